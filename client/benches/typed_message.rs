@@ -5,9 +5,9 @@
 //! `cargo bench -p hubbub-client --bench typed_message`.
 
 use divan::counter::BytesCount;
-use divan::{black_box, Bencher};
+use divan::{Bencher, black_box};
 use hubbub_shared::legacy::persistent::classes::MODULES;
-use hubbub_shared::legacy::persistent::{push_response, push_request, Dialect, Message};
+use hubbub_shared::legacy::persistent::{Dialect, Message, push_request, push_response};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::time::{Duration, Instant};
@@ -58,7 +58,11 @@ fn batch() -> Batch {
     let record = |n: u64| Record {
         id: 1_000_000 + n,
         name: format!("Müller & Söhne \"Nr. {n}\" GmbH"),
-        kind: if n.is_multiple_of(3) { Kind::Person } else { Kind::Organisation },
+        kind: if n.is_multiple_of(3) {
+            Kind::Person
+        } else {
+            Kind::Organisation
+        },
         aliases: vec![format!("Mueller und Soehne {n}"), format!("MÜLLER {n}")],
         score: n as f64 / 8.0,
         verified: n.is_multiple_of(2),
@@ -70,11 +74,18 @@ fn batch() -> Batch {
             country: "DE".into(),
         },
     };
-    let mut batch = Batch { source: "register".into(), created: "2026-05-01".into(), records: Vec::new() };
+    let mut batch = Batch {
+        source: "register".into(),
+        created: "2026-05-01".into(),
+        records: Vec::new(),
+    };
     let mut size = 0;
     while size < SIZE {
         let next = record(batch.records.len() as u64);
-        size += serde_json::to_string(&next).expect("records serialize").len() + 1;
+        size += serde_json::to_string(&next)
+            .expect("records serialize")
+            .len()
+            + 1;
         batch.records.push(next);
     }
     batch
@@ -86,8 +97,10 @@ fn value() -> Value {
 
 fn dump_typed(dialect: Dialect, batch: &Batch, out: &mut Vec<u8>) {
     out.clear();
-    push_request(dialect, MODULES, "normalize", out, |out| serde_json::to_writer(out, batch))
-        .expect("the batch serializes");
+    push_request(dialect, MODULES, "normalize", out, |out| {
+        serde_json::to_writer(out, batch)
+    })
+    .expect("the batch serializes");
 }
 
 fn dump_plain(value: &Value, out: &mut Vec<u8>) {
@@ -112,11 +125,21 @@ fn response_frame(dialect: Dialect) -> Vec<u8> {
     let json = serde_json::to_string(&batch()).expect("the batch serializes");
     let type_name = match dialect {
         Dialect::Plain => "normalize-res".to_owned(),
-        Dialect::Pickle => hubbub_shared::legacy::persistent::classes::response_class(MODULES, "Normalize"),
+        Dialect::Pickle => {
+            hubbub_shared::legacy::persistent::classes::response_class(MODULES, "Normalize")
+        }
     };
     let mut frame = Vec::new();
-    push_response(dialect, &type_name, hubbub_shared::encoding::Payload::Json(&json), &mut frame);
-    assert!(load_typed(dialect, &frame) == batch(), "the batch round-trips");
+    push_response(
+        dialect,
+        &type_name,
+        hubbub_shared::encoding::Payload::Json(&json),
+        &mut frame,
+    );
+    assert!(
+        load_typed(dialect, &frame) == batch(),
+        "the batch round-trips"
+    );
     frame
 }
 
@@ -129,30 +152,41 @@ const DIALECTS: [Dialect; 2] = [Dialect::Plain, Dialect::Pickle];
 #[divan::bench(args = DIALECTS)]
 fn dump_typed_message(bencher: Bencher<'_, '_>, dialect: Dialect) {
     let (batch, mut out) = (batch(), Vec::new());
-    bencher.counter(BytesCount::new(SIZE)).bench_local(|| dump_typed(dialect, black_box(&batch), &mut out));
+    bencher
+        .counter(BytesCount::new(SIZE))
+        .bench_local(|| dump_typed(dialect, black_box(&batch), &mut out));
 }
 
 #[divan::bench]
 fn dump_plain_value(bencher: Bencher<'_, '_>) {
     let (value, mut out) = (value(), Vec::new());
-    bencher.counter(BytesCount::new(SIZE)).bench_local(|| dump_plain(black_box(&value), &mut out));
+    bencher
+        .counter(BytesCount::new(SIZE))
+        .bench_local(|| dump_plain(black_box(&value), &mut out));
 }
 
 #[divan::bench(args = DIALECTS)]
 fn load_typed_message(bencher: Bencher<'_, '_>, dialect: Dialect) {
     let frame = response_frame(dialect);
-    bencher.counter(BytesCount::new(SIZE)).bench_local(|| load_typed(dialect, black_box(&frame)));
+    bencher
+        .counter(BytesCount::new(SIZE))
+        .bench_local(|| load_typed(dialect, black_box(&frame)));
 }
 
 #[divan::bench]
 fn load_plain_value(bencher: Bencher<'_, '_>) {
     let json = plain_json();
-    bencher.counter(BytesCount::new(SIZE)).bench_local(|| load_plain(black_box(&json)));
+    bencher
+        .counter(BytesCount::new(SIZE))
+        .bench_local(|| load_plain(black_box(&json)));
 }
 
 /// Returns the median run times of two closures, interleaved so that noise affects both equally.
 /// The times include dropping the results.
-fn medians<A, B>(mut first: impl FnMut() -> A, mut second: impl FnMut() -> B) -> (Duration, Duration) {
+fn medians<A, B>(
+    mut first: impl FnMut() -> A,
+    mut second: impl FnMut() -> B,
+) -> (Duration, Duration) {
     let (mut first_times, mut second_times) = (Vec::new(), Vec::new());
     for _ in 0..ROUNDS {
         let start = Instant::now();
@@ -174,21 +208,35 @@ fn print_ratios() {
         batch.records.len(),
         json.len()
     );
-    println!("{:8} {:6} {:>10} {:>10} {:>7}", "dialect", "", "typed", "plain", "ratio");
+    println!(
+        "{:8} {:6} {:>10} {:>10} {:>7}",
+        "dialect", "", "typed", "plain", "ratio"
+    );
     let mut worst: f64 = 0.0;
     let mut row = |dialect: Dialect, operation: &str, (typed, plain): (Duration, Duration)| {
         let ratio = typed.as_secs_f64() / plain.as_secs_f64();
         worst = worst.max(ratio);
         let dialect = format!("{dialect:?}").to_lowercase();
         let us = |time: Duration| format!("{:.0} µs", time.as_secs_f64() * 1e6);
-        println!("{dialect:8} {operation:6} {:>10} {:>10} {ratio:>7.2}", us(typed), us(plain));
+        println!(
+            "{dialect:8} {operation:6} {:>10} {:>10} {ratio:>7.2}",
+            us(typed),
+            us(plain)
+        );
     };
     for dialect in DIALECTS {
         let frame = response_frame(dialect);
         let (mut a, mut b) = (Vec::new(), Vec::new());
-        let dump = medians(|| dump_typed(dialect, &batch, &mut a), || dump_plain(&value, &mut b));
+        let dump = medians(
+            || dump_typed(dialect, &batch, &mut a),
+            || dump_plain(&value, &mut b),
+        );
         row(dialect, "dump", dump);
-        row(dialect, "load", medians(|| load_typed(dialect, &frame), || load_plain(&json)));
+        row(
+            dialect,
+            "load",
+            medians(|| load_typed(dialect, &frame), || load_plain(&json)),
+        );
     }
     let verdict = if worst <= MAX_RATIO { "met" } else { "missed" };
     println!("target ratio of at most {MAX_RATIO} {verdict}: the worst ratio is {worst:.2}\n");

@@ -1,7 +1,7 @@
 //! Publishes three jobs to a work queue and processes them. One job fails once and is redelivered.
 
 use futures::StreamExt;
-use hubbub_client::{Client, Delivery, Error, ConsumerConfig};
+use hubbub_client::{Client, ConsumerConfig, Delivery, Error};
 use std::time::Duration;
 
 const IMAGES: [&str; 3] = ["1.png", "2.png", "3.png"];
@@ -13,7 +13,9 @@ fn main() -> Result<(), Error> {
     async_std::task::block_on(async {
         // Subscribe first, because a new group receives only messages published after its creation.
         let worker = Client::connect(&server).await?;
-        let mut jobs = worker.subscribe_jobs("resizers", ["images"], ConsumerConfig::default()).await?;
+        let mut jobs = worker
+            .subscribe_jobs("resizers", ["images"], ConsumerConfig::default())
+            .await?;
 
         let producer = Client::connect(&server).await?;
         for image in IMAGES {
@@ -23,7 +25,9 @@ fn main() -> Result<(), Error> {
 
         let mut completed = 0;
         while let Some(delivery) = jobs.next().await {
-            let Delivery::Message(job) = delivery else { continue };
+            let Delivery::Message(job) = delivery else {
+                continue;
+            };
 
             // Simulate a temporary failure.
             if job.data.get().contains("2.png") && job.attempt == 1 {

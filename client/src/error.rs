@@ -76,6 +76,8 @@ pub enum Error {
 
 impl Error {
     pub(crate) fn disconnected(reason: impl Into<String>) -> Self {
-        Error::Disconnected { reason: reason.into() }
+        Error::Disconnected {
+            reason: reason.into(),
+        }
     }
 }

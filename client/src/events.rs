@@ -1,9 +1,9 @@
 //! Subscription items and client events.
 
-use crate::queue::{queue, QueueItem, Queue, Receiver};
+use crate::queue::{Queue, QueueItem, Receiver, queue};
 use futures::Stream;
-use hubbub_shared::protocol::event::{Closing, Direct, Message, Notice};
 use hubbub_shared::ProtocolError;
+use hubbub_shared::protocol::event::{Closing, Direct, Message, Notice};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -28,7 +28,11 @@ impl QueueItem for Delivery {
         match self {
             Delivery::Message(message) => {
                 let headers = message.headers.bytes();
-                size_of::<Delivery>() + message.data.get().len() + message.channel.len() + 128 + headers
+                size_of::<Delivery>()
+                    + message.data.get().len()
+                    + message.channel.len()
+                    + 128
+                    + headers
             }
             _ => 0,
         }
@@ -142,7 +146,10 @@ pub(crate) fn event_queue() -> (Arc<Queue<Event>>, Receiver<Event>) {
 
 /// Queues an event, or counts it in [`Event::Lagged`] if the queue is full.
 pub(crate) fn push(listener: &Queue<Event>, event: Event) {
-    if matches!(event, Event::Disconnected { .. } | Event::Reconnected { .. }) {
+    if matches!(
+        event,
+        Event::Disconnected { .. } | Event::Reconnected { .. }
+    ) {
         return listener.edit_markers(|items| items.push_back(event));
     }
     if listener.push(event).is_err() {

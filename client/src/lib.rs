@@ -52,31 +52,30 @@
 //! Background tasks run on async-std's global executor. The returned futures and streams can be
 //! polled from any executor.
 
-pub mod legacy;
-mod transport;
 mod client;
 mod connection;
 mod error;
 mod events;
+pub mod legacy;
 mod options;
 mod queue;
 mod rt;
 mod session;
+mod transport;
 
-pub use connection::backoff::Backoff;
 pub use client::Client;
-pub use error::Error;
-pub use events::{Delivery, Event, Events, Gap};
-pub use hubbub_shared::message::cursor::Cursor;
-pub use hubbub_shared::protocol::event::{Closing, Direct, Message, Notice};
-pub use hubbub_shared::message::Headers;
-pub use hubbub_shared::message::id::MessageId;
-pub use hubbub_shared::message::notification;
-pub use hubbub_shared::protocol::reply;
-pub use hubbub_shared::{Code, Fingerprint, ProtocolError};
-pub use options::Options;
+pub use client::consumer::ConsumerConfig;
 pub use client::publish::PublishBuilder;
 pub use client::service::{IncomingRequest, Requests};
 pub use client::since::Since;
 pub use client::subscription::Subscription;
-pub use client::consumer::ConsumerConfig;
+pub use connection::backoff::Backoff;
+pub use error::Error;
+pub use events::{Delivery, Event, Events, Gap};
+pub use hubbub_shared::message::cursor::Cursor;
+pub use hubbub_shared::message::id::MessageId;
+pub use hubbub_shared::message::{Headers, notification};
+pub use hubbub_shared::protocol::event::{Closing, Direct, Message, Notice};
+pub use hubbub_shared::protocol::reply;
+pub use hubbub_shared::{Code, Fingerprint, ProtocolError};
+pub use options::Options;

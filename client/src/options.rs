@@ -1,15 +1,15 @@
 //! Connection settings.
 
-use crate::transport::addresses::{self, has_port, is_http, TLS};
-use crate::connection::backoff::Backoff;
 use crate::client::Client;
 use crate::connection::IDLE_CHECKS;
-use crate::error::Error;
+use crate::connection::backoff::Backoff;
 use crate::connection::login::{Login, TokenSource};
+use crate::error::Error;
+use crate::transport::addresses::{self, TLS, has_port, is_http};
 use crate::transport::tls::TlsSettings;
-use hubbub_shared::protocol::limits::MAX_HEARTBEAT_S;
 use hubbub_shared::names::quote;
-use hubbub_shared::{Fingerprint, DEFAULT_CLIENT_ADDR};
+use hubbub_shared::protocol::limits::MAX_HEARTBEAT_S;
+use hubbub_shared::{DEFAULT_CLIENT_ADDR, Fingerprint};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -57,8 +57,9 @@ pub struct Options {
 impl Options {
     /// Creates the default options for connecting to `addr`.
     ///
-    /// The address is `HOST:DEFAULT_PORT` for plain TCP or `tls://HOST:PORT` for TLS. `http://HOST:PORT`
-    /// and `https://HOST:PORT` connect over a WebSocket, which works through HTTP proxies.
+    /// The address is `HOST:DEFAULT_PORT` for plain TCP or `tls://HOST:PORT` for TLS.
+    /// `http://HOST:PORT` and `https://HOST:PORT` connect over a WebSocket, which works through
+    /// HTTP proxies.
     pub fn new(addr: impl Into<String>) -> Self {
         Options {
             servers: vec![addr.into()],
@@ -88,7 +89,10 @@ impl Options {
     /// one starts in parallel.
     pub fn from_servers(list: &str) -> Self {
         let servers = list.split(',').map(str::trim).filter(|s| !s.is_empty());
-        Options { servers: servers.map(str::to_owned).collect(), ..Options::new("") }
+        Options {
+            servers: servers.map(str::to_owned).collect(),
+            ..Options::new("")
+        }
     }
 
     /// Pins a certificate by its fingerprint, in addition to trusting the system's certificate
@@ -102,8 +106,8 @@ impl Options {
     /// # let text = "SHA256:0000";
     /// use hubbub_client::Options;
     ///
-    /// let fingerprint = text.parse().expect("a fingerprint");
-    /// let client = Options::new("tls://hub.example.org:7411").fingerprint(fingerprint).connect().await?;
+    /// let fingerprint = text.parse().expect("a fingerprint"); let client =
+    /// Options::new("tls://hub.example.org:7411").fingerprint(fingerprint).connect().await?;
     /// # drop(client);
     /// # Ok::<(), hubbub_client::Error>(())
     /// # }).unwrap();
@@ -115,9 +119,12 @@ impl Options {
 
     /// Sets a callback that decides whether to accept a certificate that is not otherwise trusted.
     ///
-    /// The callback receives the server's `HOST:DEFAULT_PORT` and the certificate's fingerprint. It must
-    /// not block.
-    pub fn fingerprint_verifier(mut self, verify: impl Fn(&str, Fingerprint) -> bool + Send + Sync + 'static) -> Self {
+    /// The callback receives the server's `HOST:DEFAULT_PORT` and the certificate's fingerprint. It
+    /// must not block.
+    pub fn fingerprint_verifier(
+        mut self,
+        verify: impl Fn(&str, Fingerprint) -> bool + Send + Sync + 'static,
+    ) -> Self {
         self.tls.verifier = Some(Arc::new(verify));
         self
     }
@@ -164,7 +171,10 @@ impl Options {
     /// The account name overrides [`Self::name`]. Programs should prefer a [token](Self::token),
     /// which can be revoked individually.
     pub fn login(mut self, name: impl Into<String>, password: impl Into<String>) -> Self {
-        self.login = Some(Login::Password { name: name.into(), password: password.into() });
+        self.login = Some(Login::Password {
+            name: name.into(),
+            password: password.into(),
+        });
         self
     }
 
@@ -289,7 +299,9 @@ impl Options {
 
     /// Returns the configured idle timeout, or the default derived from the heartbeat interval.
     pub(crate) fn effective_idle_timeout(&self) -> Option<Duration> {
-        self.idle_timeout.or(self.heartbeat.map(|seconds| Duration::from_secs(seconds) * IDLE_CHECKS))
+        self.idle_timeout.or(self
+            .heartbeat
+            .map(|seconds| Duration::from_secs(seconds) * IDLE_CHECKS))
     }
 
     /// Connects to the hub and performs the `hello` handshake.
@@ -302,11 +314,15 @@ impl Options {
     /// - [`Error::BadArgument`] if there is no address, or an address has no port.
     pub async fn connect(self) -> Result<Client, Error> {
         if self.servers.is_empty() {
-            return Err(Error::BadArgument("at least one server address is required, as HOST:PORT".into()));
+            return Err(Error::BadArgument(
+                "at least one server address is required, as HOST:PORT".into(),
+            ));
         }
         if let Some(addr) = self.servers.iter().find(|addr| !has_port(addr)) {
-            let message =
-                format!("invalid address {}: expected HOST:PORT, such as {DEFAULT_CLIENT_ADDR}", quote(addr));
+            let message = format!(
+                "invalid address {}: expected HOST:PORT, such as {DEFAULT_CLIENT_ADDR}",
+                quote(addr)
+            );
             return Err(Error::BadArgument(message));
         }
         Client::open(self).await

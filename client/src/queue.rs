@@ -55,7 +55,10 @@ pub(crate) struct Receiver<T> {
 }
 
 /// Creates a queue that holds at most `max_items` items and `max_bytes` bytes.
-pub(crate) fn queue<T: QueueItem>(max_items: usize, max_bytes: usize) -> (Arc<Queue<T>>, Receiver<T>) {
+pub(crate) fn queue<T: QueueItem>(
+    max_items: usize,
+    max_bytes: usize,
+) -> (Arc<Queue<T>>, Receiver<T>) {
     let state = State {
         items: VecDeque::new(),
         bytes: 0,
@@ -65,8 +68,18 @@ pub(crate) fn queue<T: QueueItem>(max_items: usize, max_bytes: usize) -> (Arc<Qu
         error: None,
         abandoned: false,
     };
-    let queue = Arc::new(Queue { state: Mutex::new(state), max_items, max_bytes });
-    (queue.clone(), Receiver { queue, batch: VecDeque::new() })
+    let queue = Arc::new(Queue {
+        state: Mutex::new(state),
+        max_items,
+        max_bytes,
+    });
+    (
+        queue.clone(),
+        Receiver {
+            queue,
+            batch: VecDeque::new(),
+        },
+    )
 }
 
 impl<T: QueueItem> Queue<T> {
@@ -167,7 +180,9 @@ impl<T: QueueItem + Unpin> Stream for Receiver<T> {
         let mut state = this.queue.state.lock();
         let mut batch_bytes = 0;
         while this.batch.len() < BATCH_ITEMS && batch_bytes < BATCH_BYTES {
-            let Some(item) = state.items.pop_front() else { break };
+            let Some(item) = state.items.pop_front() else {
+                break;
+            };
             batch_bytes += item.cost();
             this.batch.push_back(item);
         }
@@ -244,7 +259,11 @@ mod tests {
         for n in 1..=3 {
             assert!(queue.push(vec![n]).is_ok());
         }
-        assert_eq!(queue.push(vec![4]), Err(vec![4]), "the item limit is reached");
+        assert_eq!(
+            queue.push(vec![4]),
+            Err(vec![4]),
+            "the item limit is reached"
+        );
         queue.edit_markers(|items| items.push_back(Vec::new()));
         queue.end(None);
         let rest: Vec<_> = receiver.collect().now_or_never().unwrap();
@@ -262,7 +281,10 @@ mod tests {
         assert!(queue.wait_for_capacity().now_or_never().is_some());
         assert!(queue.force_push(vec![0; 20]));
         drop(receiver);
-        assert!(queue.wait_for_capacity().now_or_never().is_some(), "the receiver was dropped");
+        assert!(
+            queue.wait_for_capacity().now_or_never().is_some(),
+            "the receiver was dropped"
+        );
     }
 
     #[test]

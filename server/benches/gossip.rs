@@ -10,8 +10,8 @@
 mod network;
 
 use hubbub_server::cluster::Load;
-use network::cluster::{addr, SimCluster};
 use network::Conditions;
+use network::cluster::{SimCluster, addr};
 use std::time::{Duration, Instant};
 
 /// The results for one cluster size. Byte counts exclude the 46 bytes of Ethernet, IP and UDP
@@ -26,28 +26,51 @@ struct Row {
 }
 
 fn network_conditions() -> Conditions {
-    Conditions { delay: (Duration::from_micros(50), Duration::from_millis(5)), loss_per_10k: 100, duplicates_per_10k: 0 }
+    Conditions {
+        delay: (Duration::from_micros(50), Duration::from_millis(5)),
+        loss_per_10k: 100,
+        duplicates_per_10k: 0,
+    }
 }
 
 /// Returns the bytes and packets sent per server per second.
 fn measure_traffic(cluster: &mut SimCluster, seconds: u64, loads: bool) -> (f64, f64) {
     let sum = |cluster: &SimCluster| {
-        let traffic = cluster.active_servers().into_iter().map(|s| cluster.membership(s).traffic());
-        traffic.fold((0, 0), |(bytes, packets), t| (bytes + t.bytes_out, packets + t.packets_out))
+        let traffic = cluster
+            .active_servers()
+            .into_iter()
+            .map(|s| cluster.membership(s).traffic());
+        traffic.fold((0, 0), |(bytes, packets), t| {
+            (bytes + t.bytes_out, packets + t.packets_out)
+        })
     };
     let before = sum(cluster);
     let servers = cluster.active_servers();
     for tick in 0..seconds * 10 {
         // Each server reports its load every five seconds, staggered.
-        for server in servers.iter().filter(|s| loads && (**s as u64 + tick).is_multiple_of(50)) {
-            cluster.with_membership(*server, |m, now| m.set_load(now, Load { clients: tick as u32, ..Load::default() }));
+        for server in servers
+            .iter()
+            .filter(|s| loads && (**s as u64 + tick).is_multiple_of(50))
+        {
+            cluster.with_membership(*server, |m, now| {
+                m.set_load(
+                    now,
+                    Load {
+                        clients: tick as u32,
+                        ..Load::default()
+                    },
+                )
+            });
         }
         cluster.run_for(Duration::from_millis(100));
     }
 
     let after = sum(cluster);
     let per_server_second = |n: u64| n as f64 / servers.len() as f64 / seconds as f64;
-    (per_server_second(after.0 - before.0), per_server_second(after.1 - before.1))
+    (
+        per_server_second(after.0 - before.0),
+        per_server_second(after.1 - before.1),
+    )
 }
 
 fn measure(servers: usize, seconds: u64, warmup_s: u64, trials: u64) -> Row {
@@ -67,16 +90,37 @@ fn measure(servers: usize, seconds: u64, warmup_s: u64, trials: u64) -> Row {
 
         let last = servers - 1;
         cluster.kill(last);
-        let is_detected = |cluster: &SimCluster| cluster.active_servers().iter().all(|s| !cluster.view(*s).contains(&addr(last)));
-        detect_s.push(cluster.run_until(limit, is_detected).map_or(f64::INFINITY, |t| t.as_secs_f64()));
+        let is_detected = |cluster: &SimCluster| {
+            cluster
+                .active_servers()
+                .iter()
+                .all(|s| !cluster.view(*s).contains(&addr(last)))
+        };
+        detect_s.push(
+            cluster
+                .run_until(limit, is_detected)
+                .map_or(f64::INFINITY, |t| t.as_secs_f64()),
+        );
         cluster.start_server(last, &[0]);
-        let has_joined = |cluster: &SimCluster| (0..last).all(|s| cluster.view(s).contains(&addr(last)));
-        join_s.push(cluster.run_until(limit, has_joined).map_or(f64::INFINITY, |t| t.as_secs_f64()));
+        let has_joined =
+            |cluster: &SimCluster| (0..last).all(|s| cluster.view(s).contains(&addr(last)));
+        join_s.push(
+            cluster
+                .run_until(limit, has_joined)
+                .map_or(f64::INFINITY, |t| t.as_secs_f64()),
+        );
     }
 
     join_s.sort_by(f64::total_cmp);
     detect_s.sort_by(f64::total_cmp);
-    Row { servers, quiet, loads, join_s, detect_s, wall_s: started.elapsed().as_secs_f64() }
+    Row {
+        servers,
+        quiet,
+        loads,
+        join_s,
+        detect_s,
+        wall_s: started.elapsed().as_secs_f64(),
+    }
 }
 
 fn quantile(sorted: &[f64], q: f64) -> f64 {
@@ -86,11 +130,17 @@ fn quantile(sorted: &[f64], q: f64) -> f64 {
 fn main() {
     let mut args = std::env::args().skip_while(|arg| arg != "--json").skip(1);
     let json = args.next();
-    println!("servers  quiet B/s (packets/s)  with loads B/s (packets/s)  join s p50/max  detect s p50/p99/max  took s");
+    println!(
+        "servers  quiet B/s (packets/s)  with loads B/s (packets/s)  join s p50/max  detect s \
+         p50/p99/max  took s"
+    );
     let mut rows = Vec::new();
-    for (servers, seconds, warmup_s, trials) in
-        [(5, 60, 5, 200), (20, 30, 5, 20), (100, 20, 5, 3), (1000, 3, 2, 1)]
-    {
+    for (servers, seconds, warmup_s, trials) in [
+        (5, 60, 5, 200),
+        (20, 30, 5, 20),
+        (100, 20, 5, 3),
+        (1000, 3, 2, 1),
+    ] {
         let row = measure(servers, seconds, warmup_s, trials);
         println!(
             "{:7}  {:9.0} ({:9.1})  {:14.0} ({:9.1})  {:6.2}/{:6.2}  {:7.2}/{:5.2}/{:5.2}  {:6.1}",

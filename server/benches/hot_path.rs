@@ -4,18 +4,24 @@
 //! Run with `cargo bench -p hubbub-server --bench hot_path [-- NAME]`.
 
 use divan::counter::{BytesCount, ItemsCount};
-use divan::{black_box, Bencher};
+use divan::{Bencher, black_box};
 use hubbub_hub::outbox::block::{Block, EncodedBlock};
-use hubbub_hub::outbox::{NextWrite, Outbox, PushResult};
-use hubbub_hub::outbox::format;
-use hubbub_hub::{TurnContext, ChannelManager, Client, ClientManager, Item, Now, Publisher, DeliveryScope, Subscription};
-use hubbub_server::cluster::link::handshake::{take_message, Responder, Initiator, Decryptor, HandshakeConfig, Encryptor};
-use hubbub_server::cluster::crypto::KeyRing;
+use hubbub_hub::outbox::{NextWrite, Outbox, PushResult, format};
+use hubbub_hub::{
+    ChannelManager, Client, ClientManager, DeliveryScope, Item, Now, Publisher, Subscription,
+    TurnContext,
+};
 use hubbub_server::cluster::Member;
-use hubbub_shared::encoding::{Decoder, Encoding, PublishPrefix, MessageRef, Payload, Decoded, Utf8Window};
-use hubbub_shared::protocol::limits::Limits;
+use hubbub_server::cluster::crypto::KeyRing;
+use hubbub_server::cluster::link::handshake::{
+    Decryptor, Encryptor, HandshakeConfig, Initiator, Responder, take_message,
+};
+use hubbub_shared::encoding::{
+    Decoded, Decoder, Encoding, MessageRef, Payload, PublishPrefix, Utf8Window,
+};
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::Pattern;
+use hubbub_shared::protocol::limits::Limits;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -23,11 +29,15 @@ fn main() {
     divan::main();
 }
 
-const PAYLOAD: &str = "Build 512 of hubbub failed on arm64: see the log, 128 bytes of payload as the comparison with other hubs uses, to the last byte.";
+const PAYLOAD: &str = "Build 512 of hubbub failed on arm64: see the log, 128 bytes of payload as the comparison \
+     with other hubs uses, to the last byte.";
 const MESSAGES: usize = 400;
 
 fn limits() -> Limits {
-    Limits { max_queue: usize::MAX, ..Limits::default() }
+    Limits {
+        max_queue: usize::MAX,
+        ..Limits::default()
+    }
 }
 
 /// Returns one read's worth of publish commands in the given encoding.
@@ -55,7 +65,9 @@ fn decode<'a>(bytes: &'a [u8], mut unit: impl FnMut(Encoding, &'a [u8])) {
 #[divan::bench(args = Encoding::ALL)]
 fn decode_and_parse(bencher: Bencher, encoding: Encoding) {
     let bytes = input(encoding);
-    let bencher = bencher.counter(ItemsCount::new(MESSAGES)).counter(BytesCount::of_slice(&bytes));
+    let bencher = bencher
+        .counter(ItemsCount::new(MESSAGES))
+        .counter(BytesCount::of_slice(&bytes));
     bencher.bench(|| {
         decode(black_box(&bytes), |encoding, unit| {
             let _ = black_box(encoding.parse(unit));
@@ -74,11 +86,16 @@ fn decode_with_head(bencher: Bencher, encoding: Encoding) {
             head.update(unit, &command);
         }
     });
-    let bencher = bencher.counter(ItemsCount::new(MESSAGES)).counter(BytesCount::of_slice(&bytes));
+    let bencher = bencher
+        .counter(ItemsCount::new(MESSAGES))
+        .counter(BytesCount::of_slice(&bytes));
     bencher.bench(|| {
         let mut utf8 = Utf8Window::new(&bytes);
         decode(black_box(&bytes), |encoding, unit| {
-            let _ = black_box(utf8.text(unit).and_then(|unit| head.match_exact(encoding, unit)));
+            let _ = black_box(
+                utf8.text(unit)
+                    .and_then(|unit| head.match_exact(encoding, unit)),
+            );
         })
     });
 }
@@ -96,7 +113,10 @@ fn encode(bencher: Bencher, encoding: Encoding) {
         channel: "ops.builds",
         from: "bob",
         seq: 123_456,
-        id: Some(MessageId { hlc: MessageId::hlc_at(1_777_627_800_123), server: 7 }),
+        id: Some(MessageId {
+            hlc: MessageId::hlc_at(1_777_627_800_123),
+            server: 7,
+        }),
         origin: "alpha-3f2a9c",
         at: "2026-05-01T09:30:00.123Z",
         payload,
@@ -150,7 +170,12 @@ impl Fixture {
     }
 
     fn client(&self) -> Arc<Client> {
-        self.clients.open(SocketAddr::from(([127, 0, 0, 1], 9)), None, &format::TEXT, self.now)
+        self.clients.open(
+            SocketAddr::from(([127, 0, 0, 1], 9)),
+            None,
+            &format::TEXT,
+            self.now,
+        )
     }
 
     fn subscribe(&self, client: &Arc<Client>, pattern: &str) {
@@ -163,10 +188,15 @@ impl Fixture {
     /// Publishes `count` messages to a channel and drains the receivers' outboxes.
     fn publish(&self, channel: &str, count: usize) {
         let mut turn = TurnContext::new(self.now);
-        let channel = self.channels.open(channel, self.now).expect("valid channel name");
+        let channel = self
+            .channels
+            .open(channel, self.now)
+            .expect("valid channel name");
         let publisher = Publisher::named("bob", DeliveryScope::Cluster);
         let items = vec![Item::new(Payload::Text(PAYLOAD)); count];
-        let published = self.channels.publish(&channel, &publisher, &items, "alpha-3f2a9c", &mut turn);
+        let published =
+            self.channels
+                .publish(&channel, &publisher, &items, "alpha-3f2a9c", &mut turn);
         black_box(published.expect("published"));
         for client in turn.into_dirty().clients {
             drain(&client.outbox);
@@ -180,7 +210,7 @@ fn publish_with_channels(bencher: Bencher, channels: usize) {
     let fixture = Fixture::new();
     let names: Vec<String> = (0..channels).map(|n| format!("ops.c{n}")).collect();
     for name in &names {
-    fixture.publish(name, 1);
+        fixture.publish(name, 1);
     }
     let mut index = 0;
     bencher.counter(ItemsCount::new(1usize)).bench_local(|| {
@@ -217,7 +247,9 @@ fn fan_out(bencher: Bencher, subscribers: usize) {
     for _ in 0..subscribers {
         fixture.subscribe(&fixture.client(), "ops");
     }
-    bencher.counter(ItemsCount::new(BATCH_LEN * subscribers)).bench_local(|| fixture.publish("ops", BATCH_LEN));
+    bencher
+        .counter(ItemsCount::new(BATCH_LEN * subscribers))
+        .bench_local(|| fixture.publish("ops", BATCH_LEN));
 }
 
 /// Performs a link handshake, and returns the sending half of one end and the receiving half of the
@@ -235,13 +267,24 @@ fn link() -> (Encryptor, Decryptor) {
         version: "1".to_owned(),
     };
     let (a, b) = (member(1), member(2));
-    let local = |me| HandshakeConfig { keys: &keys, me, is_local: false, tls: None };
-    let unframe = |mut bytes| take_message(&mut bytes).expect("within size limit").expect("complete message");
+    let local = |me| HandshakeConfig {
+        keys: &keys,
+        me,
+        is_local: false,
+        tls: None,
+    };
+    let unframe = |mut bytes| {
+        take_message(&mut bytes)
+            .expect("within size limit")
+            .expect("complete message")
+    };
     let (initiator, hello) = Initiator::new(local(&a), b.id).expect("random bytes");
     let mut response = Vec::new();
     let responder = Responder::new(local(&b), &unframe(hello), |_| Ok(()), &mut response);
     let (session_a, proof) = initiator.finish(&unframe(response)).expect("same secret");
-    let session_b = responder.and_then(|responder| responder.finish(&unframe(proof))).expect("same secret");
+    let session_b = responder
+        .and_then(|responder| responder.finish(&unframe(proof)))
+        .expect("same secret");
     (session_a.encryptor, session_b.decryptor)
 }
 
@@ -254,7 +297,8 @@ fn seal_and_open_records(bencher: Bencher, size: usize) {
     bencher.counter(BytesCount::new(size)).bench_local(|| {
         opened.clear();
         seal.encrypt(&[black_box(&plaintext[..])], &mut wire);
-        open.decrypt(&mut wire, &mut opened).expect("record is intact");
+        open.decrypt(&mut wire, &mut opened)
+            .expect("record is intact");
         black_box(opened.len())
     });
 }

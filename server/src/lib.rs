@@ -4,8 +4,8 @@
 
 #![allow(rustdoc::private_intra_doc_links)] // these docs are for contributors
 
-pub mod auth;
 pub mod app;
+pub mod auth;
 pub mod cluster;
 pub mod config;
 pub mod control;

@@ -2,12 +2,12 @@
 
 use anyhow::Context;
 use clap::ArgMatches;
-use hubbub_server::config::{self, LoadedConfig, HostInfo, RESERVED_FDS};
 use hubbub_server::app::reload::Reloader;
 use hubbub_server::app::{self, systemd};
+use hubbub_server::config::{self, HostInfo, LoadedConfig, RESERVED_FDS};
 use hubbub_server::{control, files, logging};
 use log::LevelFilter;
-use rustix::process::{getrlimit, getuid, setrlimit, Resource, Rlimit};
+use rustix::process::{Resource, Rlimit, getrlimit, getuid, setrlimit};
 use std::io::{self, IsTerminal, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -58,7 +58,10 @@ fn serve(matches: ArgMatches, host: HostInfo) -> anyhow::Result<u8> {
     // A fatal error is also printed to standard error, unless the log already goes to a terminal or
     // the journal.
     let log_is_visible = host.prefers_text_logs && loaded.config.log_level != LevelFilter::Off;
-    let reloader = Reloader::new(Arc::new(move || config::load(&matches, &host)), loaded.settings.clone());
+    let reloader = Reloader::new(
+        Arc::new(move || config::load(&matches, &host)),
+        loaded.settings.clone(),
+    );
     let result = start(loaded, reloader);
     if let Err(error) = &result {
         log::error!("{error:#}");
@@ -76,7 +79,12 @@ fn serve(matches: ArgMatches, host: HostInfo) -> anyhow::Result<u8> {
 }
 
 fn start(loaded: LoadedConfig, reloader: Reloader) -> anyhow::Result<()> {
-    let LoadedConfig { config, warnings, temporary_dir, .. } = loaded;
+    let LoadedConfig {
+        config,
+        warnings,
+        temporary_dir,
+        ..
+    } = loaded;
     // async-std reads this on first use. It must be set before any thread starts, because `set_var`
     // is not thread-safe.
     std::env::set_var("ASYNC_STD_THREAD_COUNT", config.threads.to_string());
@@ -94,7 +102,12 @@ fn start(loaded: LoadedConfig, reloader: Reloader) -> anyhow::Result<()> {
 }
 
 fn check(matches: &ArgMatches, host: &HostInfo, json: bool) -> anyhow::Result<u8> {
-    let LoadedConfig { settings, mut warnings, config, .. } = config::load(matches, host)?;
+    let LoadedConfig {
+        settings,
+        mut warnings,
+        config,
+        ..
+    } = config::load(matches, host)?;
     if let Some(files) = config.tls.and_then(|tls| tls.files) {
         warnings.extend(files.load()?.warning);
     }
@@ -102,15 +115,24 @@ fn check(matches: &ArgMatches, host: &HostInfo, json: bool) -> anyhow::Result<u8
     let mut out = io::stdout().lock();
     if json {
         let rows = settings.iter().map(|setting| {
-            let row = serde_json::json!({"value": setting.value, "from": setting.source.to_string()});
+            let row =
+                serde_json::json!({"value": setting.value, "from": setting.source.to_string()});
             (setting.name.to_owned(), row)
         });
         let rows: serde_json::Map<_, _> = rows.collect();
-        writeln!(out, "{}", serde_json::json!({"settings": rows, "warnings": warnings}))?;
+        writeln!(
+            out,
+            "{}",
+            serde_json::json!({"settings": rows, "warnings": warnings})
+        )?;
         return Ok(0);
     }
     for setting in &settings {
-        writeln!(out, "{:<20} {}  ({})", setting.name, setting.value, setting.source)?;
+        writeln!(
+            out,
+            "{:<20} {}  ({})",
+            setting.name, setting.value, setting.source
+        )?;
     }
     for warning in &warnings {
         writeln!(out, "warning: {warning}")?;
@@ -135,37 +157,66 @@ fn check_database(matches: &ArgMatches, host: &HostInfo, json: bool) -> anyhow::
 
 fn backup(matches: &ArgMatches, host: &HostInfo, options: &ArgMatches) -> anyhow::Result<u8> {
     let destination: &PathBuf = options.get_one("file").expect("the argument is required");
-    control::backup(&config::load_selector(matches, host)?, &store_or_default(matches, host), destination, &mut io::stdout().lock())
+    control::backup(
+        &config::load_selector(matches, host)?,
+        &store_or_default(matches, host),
+        destination,
+        &mut io::stdout().lock(),
+    )
 }
 
 fn migrate(matches: &ArgMatches, host: &HostInfo, options: &ArgMatches) -> anyhow::Result<u8> {
-    let (selector, out) = (config::load_selector(matches, host)?, &mut io::stdout().lock());
+    let (selector, out) = (
+        config::load_selector(matches, host)?,
+        &mut io::stdout().lock(),
+    );
     // Parsed here rather than by clap, whose errors would echo the password.
     let address = |flag| {
         let address = options.get_one::<String>(flag).map(|url| url.parse());
-        address.transpose().map_err(|error| anyhow::anyhow!("--{flag}: {error}"))
+        address
+            .transpose()
+            .map_err(|error| anyhow::anyhow!("--{flag}: {error}"))
     };
-    let directories: Vec<PathBuf> = options.get_many("directory").into_iter().flatten().cloned().collect();
+    let directories: Vec<PathBuf> = options
+        .get_many("directory")
+        .into_iter()
+        .flatten()
+        .cloned()
+        .collect();
     if let Some(store) = address("from")? {
         return control::migrate_from(&selector, &store, &directories, out).map(|()| 0);
     }
 
     let store = address("to")?;
     let db_dir = control::merge(&selector, &directories, out)?;
-    store.map_or(Ok(()), |store| control::migrate_to(&selector, &db_dir, &store, out)).map(|()| 0)
+    store
+        .map_or(Ok(()), |store| {
+            control::migrate_to(&selector, &db_dir, &store, out)
+        })
+        .map(|()| 0)
 }
 
 fn rotate_secret(matches: &ArgMatches, host: &HostInfo) -> anyhow::Result<u8> {
     let store = config::load(matches, host)?.config.store;
-    control::rotate_secret(&config::load_selector(matches, host)?, &store, &mut io::stdout().lock())
+    control::rotate_secret(
+        &config::load_selector(matches, host)?,
+        &store,
+        &mut io::stdout().lock(),
+    )
 }
 
 fn status(matches: &ArgMatches, host: &HostInfo, json: bool) -> anyhow::Result<u8> {
-    control::status(&config::load_selector(matches, host)?, json, &mut io::stdout().lock())
+    control::status(
+        &config::load_selector(matches, host)?,
+        json,
+        &mut io::stdout().lock(),
+    )
 }
 
 fn shutdown(matches: &ArgMatches, host: &HostInfo, options: &ArgMatches) -> anyhow::Result<u8> {
-    let timeout: Duration = *options.get_one("timeout").expect("the option has a default");
+    let timeout: Duration = *options
+        .get_one("timeout")
+        .expect("the option has a default");
     control::shutdown(
         &config::load_selector(matches, host)?,
         options.get_flag("all"),
@@ -183,7 +234,9 @@ fn man(options: &ArgMatches) -> anyhow::Result<u8> {
         command = subcommand.with_context(|| format!("unknown command {name}"))?;
     }
     let mut page = Vec::new();
-    clap_mangen::Man::new(command).source(concat!("hubbub ", env!("CARGO_PKG_VERSION"))).render(&mut page)?;
+    clap_mangen::Man::new(command)
+        .source(concat!("hubbub ", env!("CARGO_PKG_VERSION")))
+        .render(&mut page)?;
     print(&page)
 }
 
@@ -206,7 +259,10 @@ fn print(text: &[u8]) -> anyhow::Result<u8> {
 /// unlimited.
 fn raise_fd_limit() -> Option<u64> {
     let limit = getrlimit(Resource::Nofile);
-    let raised = Rlimit { current: limit.maximum, maximum: limit.maximum };
+    let raised = Rlimit {
+        current: limit.maximum,
+        maximum: limit.maximum,
+    };
     match setrlimit(Resource::Nofile, raised) {
         Ok(()) => limit.maximum,
         Err(_) => limit.current,
@@ -216,10 +272,16 @@ fn raise_fd_limit() -> Option<u64> {
 /// Grows the kernel's file descriptor table to fit `clients`. Growing it on demand stalls a
 /// multi-threaded process for 10 to 20 ms each time.
 fn preallocate_fd_table(clients: usize) {
-    let max_fds = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX).min(MAX_PREALLOCATED_FDS);
+    let max_fds = getrlimit(Resource::Nofile)
+        .current
+        .unwrap_or(u64::MAX)
+        .min(MAX_PREALLOCATED_FDS);
     let highest = max_fds.min(clients as u64 + RESERVED_FDS).saturating_sub(1);
     // On failure, the table just grows on demand.
-    drop(i32::try_from(highest).map(|highest| rustix::io::fcntl_dupfd_cloexec(io::stderr(), highest)));
+    drop(
+        i32::try_from(highest)
+            .map(|highest| rustix::io::fcntl_dupfd_cloexec(io::stderr(), highest)),
+    );
 }
 
 /// Returns `$XDG_RUNTIME_DIR` if it is a directory owned by this user, which may not be the case
@@ -233,7 +295,10 @@ fn runtime_dir() -> Option<PathBuf> {
 fn host_info(fd_limit: Option<u64>) -> HostInfo {
     HostInfo {
         environment: std::env::vars_os().collect(),
-        host_name: rustix::system::uname().nodename().to_string_lossy().into_owned(),
+        host_name: rustix::system::uname()
+            .nodename()
+            .to_string_lossy()
+            .into_owned(),
         temp_dir: std::env::temp_dir(),
         runtime_dir: runtime_dir(),
         uid: getuid().as_raw(),
@@ -249,10 +314,21 @@ fn memory_limit() -> usize {
     let sysinfo = rustix::system::sysinfo();
     let total = (sysinfo.totalram as u64).saturating_mul(u64::from(sysinfo.mem_unit.max(1)));
     let cgroup = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let cgroup = cgroup.lines().find_map(|line| line.strip_prefix("0::/")).unwrap_or_default();
+    let cgroup = cgroup
+        .lines()
+        .find_map(|line| line.strip_prefix("0::/"))
+        .unwrap_or_default();
     let cgroup_dir = Path::new("/sys/fs/cgroup").join(cgroup);
-    let limit = |dir: &Path| std::fs::read_to_string(dir.join("memory.max")).ok()?.trim().parse().ok();
-    let limits =
-        cgroup_dir.ancestors().take_while(|dir| dir.starts_with("/sys/fs/cgroup")).filter_map(limit);
+    let limit = |dir: &Path| {
+        std::fs::read_to_string(dir.join("memory.max"))
+            .ok()?
+            .trim()
+            .parse()
+            .ok()
+    };
+    let limits = cgroup_dir
+        .ancestors()
+        .take_while(|dir| dir.starts_with("/sys/fs/cgroup"))
+        .filter_map(limit);
     usize::try_from(limits.fold(total, u64::min)).unwrap_or(usize::MAX)
 }

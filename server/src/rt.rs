@@ -10,7 +10,7 @@ use std::net::{SocketAddr, TcpListener, TcpStream, ToSocketAddrs, UdpSocket};
 use std::os::unix::net::UnixStream;
 use std::pin::Pin;
 use std::sync::OnceLock;
-use std::task::{ready, Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 /// A non-blocking TCP connection.
@@ -111,8 +111,9 @@ impl LazyTimer {
         };
         loop {
             self.0.take_if(|armed| armed.0 > deadline);
-            let (at, timer) =
-                &mut **self.0.get_or_insert_with(|| Box::new((deadline, async_io::Timer::at(deadline))));
+            let (at, timer) = &mut **self
+                .0
+                .get_or_insert_with(|| Box::new((deadline, async_io::Timer::at(deadline))));
             ready!(Pin::new(timer).poll(context));
             let is_due = *at == deadline;
             self.0 = None;

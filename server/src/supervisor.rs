@@ -6,7 +6,7 @@
 
 use crate::logging;
 use std::cell::Cell;
-use std::future::{poll_fn, Future};
+use std::future::{Future, poll_fn};
 use std::panic::{self, AssertUnwindSafe};
 use std::task::Poll;
 use std::time::Duration;
@@ -20,7 +20,8 @@ thread_local! {
     static IS_ISOLATED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Makes every panic that is not isolated exit with status 1, after the current panic hook has reported it.
+/// Makes every panic that is not isolated exit with status 1, after the current panic hook has
+/// reported it.
 pub fn install() {
     let report = panic::take_hook();
     panic::set_hook(Box::new(move |info| {
@@ -47,7 +48,8 @@ pub fn isolate<T>(work: impl FnOnce() -> T) -> Option<T> {
     result.ok()
 }
 
-/// Wraps a future so that a panic completes it with the default output. The future must release its resources on drop.
+/// Wraps a future so that a panic completes it with the default output. The future must release its
+/// resources on drop.
 pub fn isolate_task<T: Default>(future: impl Future<Output = T>) -> impl Future<Output = T> {
     let mut future = Box::pin(future);
     poll_fn(move |context| {

@@ -6,7 +6,10 @@
 use std::process::Command;
 
 fn hubbubd(argument: &str) -> String {
-    let output = Command::new(env!("CARGO_BIN_EXE_hubbubd")).arg(argument).output().expect("hubbubd runs");
+    let output = Command::new(env!("CARGO_BIN_EXE_hubbubd"))
+        .arg(argument)
+        .output()
+        .expect("hubbubd runs");
     assert_eq!(output.status.code(), Some(0), "{argument}: {output:?}");
     assert!(output.stderr.is_empty(), "{argument}: {output:?}");
     String::from_utf8(output.stdout).expect("help is UTF-8")
@@ -14,13 +17,22 @@ fn hubbubd(argument: &str) -> String {
 
 #[test]
 fn version_flag_prints_version() {
-    assert_eq!(hubbubd("--version"), format!("hubbubd {}\n", env!("CARGO_PKG_VERSION")));
+    assert_eq!(
+        hubbubd("--version"),
+        format!("hubbubd {}\n", env!("CARGO_PKG_VERSION"))
+    );
 }
 
 #[test]
 fn help_lists_options_and_exit_codes() {
     let help = hubbubd("--help");
-    for part in ["--listen", "--data-dir", "--config", "HUBBUB_LISTEN", "Exit codes"] {
+    for part in [
+        "--listen",
+        "--data-dir",
+        "--config",
+        "HUBBUB_LISTEN",
+        "Exit codes",
+    ] {
         assert!(help.contains(part), "no {part} in:\n{help}");
     }
 }

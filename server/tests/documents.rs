@@ -3,17 +3,25 @@
 //!     UPDATE_DOCS=1 cargo test -p hubbub-server --test documents
 
 use hubbub_server::config::OPTIONS;
-use hubbub_shared::protocol::command::{Arg, ArgKind, RequiredAccess, Encodings, CommandSpec, COMMANDS};
+use hubbub_shared::protocol::command::{
+    Arg, ArgKind, COMMANDS, CommandSpec, Encodings, RequiredAccess,
+};
 use std::path::Path;
 
 /// Asserts that the section of `document` between `<!-- name -->` and `<!-- /name -->` equals
 /// `expected`, or rewrites it if `UPDATE_DOCS` is set.
 fn check_section(document: &str, name: &str, expected: &str) {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs").join(document);
+    let path = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("../docs")
+        .join(document);
     let text = std::fs::read_to_string(&path).expect("the document exists");
     let (start, end) = (format!("<!-- {name} -->\n"), format!("<!-- /{name} -->"));
-    let (before, rest) = text.split_once(&start).expect("the section has a start marker");
-    let (actual, after) = rest.split_once(&end).expect("the section has an end marker");
+    let (before, rest) = text
+        .split_once(&start)
+        .expect("the section has a start marker");
+    let (actual, after) = rest
+        .split_once(&end)
+        .expect("the section has an end marker");
     if actual == expected {
         return;
     }
@@ -23,7 +31,8 @@ fn check_section(document: &str, name: &str, expected: &str) {
         "the table `{name}` in {document} is out of date; regenerate it with\n  \
          UPDATE_DOCS=1 cargo test -p hubbub-server --test documents"
     );
-    std::fs::write(&path, format!("{before}{start}{expected}{end}{after}")).expect("the document is writable");
+    std::fs::write(&path, format!("{before}{start}{expected}{end}{after}"))
+        .expect("the document is writable");
 }
 
 /// Escapes `|` for use in a Markdown table cell.
@@ -35,7 +44,11 @@ fn escape_cell(text: &str) -> String {
 fn options_table_is_up_to_date() {
     let mut table = "| Option | Default | Description |\n|---|---|---|\n".to_owned();
     for option in OPTIONS {
-        let (value, default, about) = (escape_cell(option.value), escape_cell(option.default), escape_cell(option.about));
+        let (value, default, about) = (
+            escape_cell(option.value),
+            escape_cell(option.default),
+            escape_cell(option.about),
+        );
         table += &format!("| `--{} {value}` | {default} | {about} |\n", option.name);
     }
     check_section("reference/configuration.md", "options", &table);
@@ -43,13 +56,25 @@ fn options_table_is_up_to_date() {
 
 #[test]
 fn commands_table_is_up_to_date() {
-    let mut table = "| Text syntax | Aliases | JSON arguments | Description |\n|---|---|---|---|\n".to_owned();
+    let mut table =
+        "| Text syntax | Aliases | JSON arguments | Description |\n|---|---|---|---|\n".to_owned();
     for spec in COMMANDS {
-        let aliases: Vec<_> = spec.aliases.iter().map(|alias| format!("`{alias}`")).collect();
-        let json_args = spec.args.iter().filter(|_| spec.encodings != Encodings::TextOnly);
+        let aliases: Vec<_> = spec
+            .aliases
+            .iter()
+            .map(|alias| format!("`{alias}`"))
+            .collect();
+        let json_args = spec
+            .args
+            .iter()
+            .filter(|_| spec.encodings != Encodings::TextOnly);
         let arguments: Vec<_> = json_args.map(format_argument).collect();
         let (aliases, arguments) = (aliases.join(", "), arguments.join(", "));
-        table += &format!("| {} | {aliases} | {arguments} | {} |\n", text_syntax(spec), description(spec));
+        table += &format!(
+            "| {} | {aliases} | {arguments} | {} |\n",
+            text_syntax(spec),
+            description(spec)
+        );
     }
     check_section("reference/protocol.md", "commands", &table);
 }

@@ -5,11 +5,11 @@
 
 mod network;
 
-use hubbub_server::cluster::membership::{Event, Membership, Settings, State, MAX_MEMBERS};
 use hubbub_server::cluster::crypto::{KeyRing, PacketError};
+use hubbub_server::cluster::membership::{Event, MAX_MEMBERS, Membership, Settings, State};
 use hubbub_server::cluster::{Load, Member};
-use network::cluster::{addr, keys, SimCluster};
 use network::Conditions;
+use network::cluster::{SimCluster, addr, keys};
 use proptest::prelude::*;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -19,12 +19,18 @@ const fn secs(secs: u64) -> Duration {
 }
 
 fn lossy() -> Conditions {
-    Conditions { delay: (Duration::from_micros(50), Duration::from_millis(30)), loss_per_10k: 100, duplicates_per_10k: 100 }
+    Conditions {
+        delay: (Duration::from_micros(50), Duration::from_millis(30)),
+        loss_per_10k: 100,
+        duplicates_per_10k: 100,
+    }
 }
 
 fn converged_cluster(seed: u64, servers: usize, conditions: Conditions) -> SimCluster {
     let mut cluster = SimCluster::start(seed, servers, conditions);
-    cluster.run_until(secs(10), SimCluster::is_converged).expect("the cluster converges");
+    cluster
+        .run_until(secs(10), SimCluster::is_converged)
+        .expect("the cluster converges");
     cluster.run_for(secs(3));
     cluster.clear_events();
     cluster
@@ -35,14 +41,24 @@ fn cluster_converges_from_single_seed() {
     for (seed, servers) in [(1, 2), (2, 5), (3, 20)] {
         let mut cluster = SimCluster::start(seed, servers, lossy());
         let elapsed = cluster.run_until(secs(10), SimCluster::is_converged);
-        assert!(elapsed.is_some_and(|t| t <= secs(4)), "{servers} servers took {elapsed:?}");
+        assert!(
+            elapsed.is_some_and(|t| t <= secs(4)),
+            "{servers} servers took {elapsed:?}"
+        );
     }
 }
 
 #[test]
 fn new_server_is_discovered_within_two_seconds() {
     for seed in 0..20 {
-        let mut cluster = converged_cluster(seed, 5, Conditions { loss_per_10k: 0, ..lossy() });
+        let mut cluster = converged_cluster(
+            seed,
+            5,
+            Conditions {
+                loss_per_10k: 0,
+                ..lossy()
+            },
+        );
         cluster.kill(4);
         cluster.run_for(secs(30));
         cluster.start_server(4, &[2]);
@@ -58,11 +74,24 @@ fn killed_server_is_detected_within_ten_seconds() {
         let mut cluster = converged_cluster(seed, 5, lossy());
         cluster.run_for(Duration::from_millis(seed * 37));
         cluster.kill((seed % 5) as usize);
-        times.push(cluster.run_until(secs(60), SimCluster::is_converged).expect("the failure is detected"));
-        assert_eq!(cluster.down_event_count(), 4, "only the killed server is declared down");
+        times.push(
+            cluster
+                .run_until(secs(60), SimCluster::is_converged)
+                .expect("the failure is detected"),
+        );
+        assert_eq!(
+            cluster.down_event_count(),
+            4,
+            "only the killed server is declared down"
+        );
     }
     times.sort();
-    assert!(times[98] <= secs(10), "p99 is {:?}, the median {:?}", times[98], times[50]);
+    assert!(
+        times[98] <= secs(10),
+        "p99 is {:?}, the median {:?}",
+        times[98],
+        times[50]
+    );
 }
 
 #[test]
@@ -75,7 +104,14 @@ fn no_false_positives_with_one_percent_loss() {
 
 #[test]
 fn no_false_positives_between_two_servers_with_heavy_loss() {
-    let mut cluster = converged_cluster(12, 2, Conditions { loss_per_10k: 500, ..lossy() });
+    let mut cluster = converged_cluster(
+        12,
+        2,
+        Conditions {
+            loss_per_10k: 500,
+            ..lossy()
+        },
+    );
     cluster.run_for(secs(600));
     assert_eq!(cluster.down_event_count(), 0);
 }
@@ -89,9 +125,18 @@ fn cluster_converges_within_ten_seconds_after_partition() {
         cluster.run_for(secs(partition_secs));
         cluster.network.heal();
         let elapsed = cluster.run_until(secs(30), SimCluster::is_converged);
-        assert!(elapsed.is_some_and(|t| t <= secs(10)), "seed {seed}: {elapsed:?}");
+        assert!(
+            elapsed.is_some_and(|t| t <= secs(10)),
+            "seed {seed}: {elapsed:?}"
+        );
         let rejoined = |e: &(Duration, Event)| matches!(e.1, Event::Rejoined(_));
-        assert!(partition_secs < 30 || cluster.servers.iter().any(|s| s.events.iter().any(rejoined)));
+        assert!(
+            partition_secs < 30
+                || cluster
+                    .servers
+                    .iter()
+                    .any(|s| s.events.iter().any(rejoined))
+        );
     }
 }
 
@@ -101,9 +146,18 @@ fn isolated_server_rejoins_after_one_hour() {
     cluster.network.partition(&[addr(1)], &[addr(0), addr(2)]);
     cluster.run_for(secs(3700));
     assert_eq!(cluster.membership(1).live_count(), 0);
-    assert_eq!(cluster.membership(1).members().count(), 0, "dead members expire after an hour");
+    assert_eq!(
+        cluster.membership(1).members().count(),
+        0,
+        "dead members expire after an hour"
+    );
     cluster.network.heal();
-    assert!(cluster.run_until(secs(15), SimCluster::is_converged).is_some(), "the server keeps contacting its seeds");
+    assert!(
+        cluster
+            .run_until(secs(15), SimCluster::is_converged)
+            .is_some(),
+        "the server keeps contacting its seeds"
+    );
 }
 
 #[test]
@@ -111,7 +165,11 @@ fn one_way_partition_causes_no_false_positives() {
     let mut cluster = converged_cluster(8, 5, Conditions::default());
     cluster.network.cut(addr(1), addr(3));
     cluster.run_for(secs(300));
-    assert_eq!(cluster.down_event_count(), 0, "indirect probes reach the server");
+    assert_eq!(
+        cluster.down_event_count(),
+        0,
+        "indirect probes reach the server"
+    );
 }
 
 #[test]
@@ -121,7 +179,11 @@ fn graceful_leave_is_not_reported_as_failure() {
         cluster.with_membership(3, |m, now| m.leave(now));
         cluster.run_for(secs(3));
         for other in (0..8).filter(|s| *s != 3) {
-            assert_eq!(cluster.state_of(other, 3), Some(State::Left), "seed {seed}, server {other}");
+            assert_eq!(
+                cluster.state_of(other, 3),
+                Some(State::Left),
+                "seed {seed}, server {other}"
+            );
             let left = |e: &&(Duration, Event)| matches!(&e.1, Event::Down { left: true, .. });
             assert_eq!(cluster.servers[other].events.iter().filter(left).count(), 1);
         }
@@ -131,7 +193,11 @@ fn graceful_leave_is_not_reported_as_failure() {
         cluster.with_membership(3, |m, now| m.mark_dead(now, other));
         cluster.with_membership(3, |m, now| m.announce(now, addr(0)));
         cluster.run_for(secs(10));
-        assert_eq!(cluster.membership(3).traffic().packets_out, traffic.packets_out, "a server sends nothing after leaving");
+        assert_eq!(
+            cluster.membership(3).traffic().packets_out,
+            traffic.packets_out,
+            "a server sends nothing after leaving"
+        );
         assert_eq!(cluster.membership(3).deadline(), None);
     }
 }
@@ -139,7 +205,15 @@ fn graceful_leave_is_not_reported_as_failure() {
 #[test]
 fn unresponsive_draining_server_is_marked_left() {
     let mut cluster = converged_cluster(9, 5, Conditions::default());
-    cluster.with_membership(2, |m, now| m.set_load(now, Load { draining: true, ..Load::default() }));
+    cluster.with_membership(2, |m, now| {
+        m.set_load(
+            now,
+            Load {
+                draining: true,
+                ..Load::default()
+            },
+        )
+    });
     cluster.run_for(secs(2));
     cluster.kill(2);
     cluster.run_for(secs(15));
@@ -150,18 +224,36 @@ fn unresponsive_draining_server_is_marked_left() {
 fn latest_load_propagates_to_all_servers() {
     let mut cluster = converged_cluster(10, 5, lossy());
     for clients in 1..=30 {
-        cluster.with_membership(1, |m, now| m.set_load(now, Load { clients, ..Load::default() }));
+        cluster.with_membership(1, |m, now| {
+            m.set_load(
+                now,
+                Load {
+                    clients,
+                    ..Load::default()
+                },
+            )
+        });
         cluster.run_for(Duration::from_millis(100));
     }
     cluster.run_for(secs(3));
     for other in [0, 2, 3, 4] {
-        let load = cluster.membership(other).members().find(|m| m.member.peer_addr == addr(1)).unwrap().load;
+        let load = cluster
+            .membership(other)
+            .members()
+            .find(|m| m.member.peer_addr == addr(1))
+            .unwrap()
+            .load;
         assert_eq!(load.clients, 30, "server {other}");
     }
     cluster.kill(4);
     cluster.start_server(4, &[0]);
     cluster.run_for(secs(3));
-    let load = cluster.membership(4).members().find(|m| m.member.peer_addr == addr(1)).unwrap().load;
+    let load = cluster
+        .membership(4)
+        .members()
+        .find(|m| m.member.peer_addr == addr(1))
+        .unwrap()
+        .load;
     assert_eq!(load.clients, 30, "a new server also receives the load");
 }
 
@@ -174,7 +266,11 @@ fn restart_on_same_address_emits_down_then_up() {
     let new = cluster.id(2);
     cluster.run_for(secs(3));
     for other in [0, 1, 3, 4] {
-        let events: Vec<_> = cluster.servers[other].events.iter().map(|(_, event)| event.clone()).collect();
+        let events: Vec<_> = cluster.servers[other]
+            .events
+            .iter()
+            .map(|(_, event)| event.clone())
+            .collect();
         assert_eq!(events.len(), 2, "server {other}: {events:?}");
         assert!(matches!(&events[0], Event::Down { member, left: false } if member.id == old));
         assert!(matches!(&events[1], Event::Up(member) if member.id == new));
@@ -189,16 +285,32 @@ fn resumed_server_rejoins_without_declaring_peers_down() {
         let id = cluster.id(1);
         cluster.suspend(1);
         cluster.run_for(secs(30));
-        assert!(cluster.is_converged(), "the peers declare the suspended server down");
+        assert!(
+            cluster.is_converged(),
+            "the peers declare the suspended server down"
+        );
         cluster.clear_events();
         cluster.resume(1, timeout_first);
-        assert!(cluster.run_until(secs(10), SimCluster::is_converged).is_some());
-        assert_eq!(cluster.down_event_count(), 0, "no server declares another down");
+        assert!(
+            cluster
+                .run_until(secs(10), SimCluster::is_converged)
+                .is_some()
+        );
+        assert_eq!(
+            cluster.down_event_count(),
+            0,
+            "no server declares another down"
+        );
         let rejoined = |e: &(Duration, Event)| matches!(&e.1, Event::Rejoined(me) if me.id == id);
         assert!(cluster.servers[1].events.iter().any(rejoined));
         assert!(cluster.membership(1).me().generation > 0);
-        let up_again = |e: &(Duration, Event)| matches!(&e.1, Event::Up(m) if m.id == id && m.generation > 0);
-        assert!([0, 2, 3, 4].iter().all(|other| cluster.servers[*other].events.iter().any(up_again)));
+        let up_again =
+            |e: &(Duration, Event)| matches!(&e.1, Event::Up(m) if m.id == id && m.generation > 0);
+        assert!(
+            [0, 2, 3, 4]
+                .iter()
+                .all(|other| cluster.servers[*other].events.iter().any(up_again))
+        );
     }
 }
 
@@ -212,7 +324,11 @@ fn suspicion_is_refuted() {
     assert_eq!(cluster.state_of(0, 1), Some(State::Alive));
     cluster.run_for(secs(10));
     assert_eq!(cluster.down_event_count(), 0);
-    assert_eq!(cluster.membership(1).me().generation, 0, "the server was never declared down");
+    assert_eq!(
+        cluster.membership(1).me().generation,
+        0,
+        "the server was never declared down"
+    );
 }
 
 #[test]
@@ -222,7 +338,12 @@ fn mark_dead_takes_effect_immediately() {
     cluster.kill(1);
     cluster.with_membership(0, |m, now| m.mark_dead(now, id));
     assert_eq!(cluster.state_of(0, 1), Some(State::Down));
-    assert!(cluster.run_until(secs(1), SimCluster::is_converged).is_some(), "the state propagates to all peers");
+    assert!(
+        cluster
+            .run_until(secs(1), SimCluster::is_converged)
+            .is_some(),
+        "the state propagates to all peers"
+    );
 }
 
 #[test]
@@ -268,28 +389,57 @@ fn replayed_and_forged_packets_are_rejected() {
 fn only_loopback_peers_are_accepted_without_secret() {
     let cluster = SimCluster::start(22, 3, Conditions::default());
     let (now, me) = (cluster.now(0), cluster.membership(0).me().clone());
-    let other = Member { peer_addr: "127.0.0.1:7001".parse().unwrap(), ..cluster.membership(1).me().clone() };
-    let no_secret = || Settings { seed: Some(1), keys: KeyRing::new("lab", &[]), max_packet: 1400 };
+    let other = Member {
+        peer_addr: "127.0.0.1:7001".parse().unwrap(),
+        ..cluster.membership(1).me().clone()
+    };
+    let no_secret = || Settings {
+        seed: Some(1),
+        keys: KeyRing::new("lab", &[]),
+        max_packet: 1400,
+    };
 
-    let mut receiver =
-        Membership::new(Member { peer_addr: "127.0.0.1:7002".parse().unwrap(), ..me.clone() }, no_secret(), now);
+    let mut receiver = Membership::new(
+        Member {
+            peer_addr: "127.0.0.1:7002".parse().unwrap(),
+            ..me.clone()
+        },
+        no_secret(),
+        now,
+    );
     receiver.announce(now, addr(1));
     assert_eq!(receiver.poll(), None);
 
     let mut local = Membership::new(other, no_secret(), now);
     local.announce(now, "127.0.0.1:7002".parse().unwrap());
     let packet = next_packet(&mut local);
-    assert_eq!(receiver.handle_packet(now, addr(1), &packet), Err(PacketError::NotLoopback));
-    assert_eq!(receiver.handle_packet(now, "127.0.0.1:7001".parse().unwrap(), &packet), Ok(()));
+    assert_eq!(
+        receiver.handle_packet(now, addr(1), &packet),
+        Err(PacketError::NotLoopback)
+    );
+    assert_eq!(
+        receiver.handle_packet(now, "127.0.0.1:7001".parse().unwrap(), &packet),
+        Ok(())
+    );
     assert_eq!(receiver.live_count(), 1);
 
     // A member that advertises a remote address is rejected, even if its packet comes from
     // loopback.
-    let mut remote = Membership::new(Member { id: cluster.id(2), ..me }, no_secret(), now);
+    let mut remote = Membership::new(
+        Member {
+            id: cluster.id(2),
+            ..me
+        },
+        no_secret(),
+        now,
+    );
     remote.announce(now, "127.0.0.1:7002".parse().unwrap());
     let packet = next_packet(&mut remote);
     let from: SocketAddr = "127.0.0.1:7009".parse().unwrap();
-    assert_eq!(receiver.handle_packet(now, from, &packet), Err(PacketError::Malformed));
+    assert_eq!(
+        receiver.handle_packet(now, from, &packet),
+        Err(PacketError::Malformed)
+    );
 }
 
 fn next_packet(membership: &mut Membership) -> Vec<u8> {
@@ -304,11 +454,21 @@ fn members_beyond_limit_are_rejected() {
     let mut cluster = SimCluster::start(26, 3, Conditions::default());
     cluster.kill(2);
     cluster.network.drop_in_flight();
-    assert!(cluster.run_until(secs(5), SimCluster::is_converged).is_some(), "lost join requests are retried");
+    assert!(
+        cluster
+            .run_until(secs(5), SimCluster::is_converged)
+            .is_some(),
+        "lost join requests are retried"
+    );
     let me = cluster.membership(1).me().clone();
     let others = (100..100 + MAX_MEMBERS).map(|n| {
         let id = uuid::Uuid::from_u128(n as u128);
-        Member { id, peer_addr: addr(n), name: format!("other-{n}"), ..me.clone() }
+        Member {
+            id,
+            peer_addr: addr(n),
+            name: format!("other-{n}"),
+            ..me.clone()
+        }
     });
     cluster.with_membership(0, |m, now| m.add_members(now, others));
     let rejected_before = cluster.membership(0).traffic().packets_rejected;
@@ -316,13 +476,17 @@ fn members_beyond_limit_are_rejected() {
     cluster.run_for(Duration::from_millis(500));
     assert!(cluster.membership(0).traffic().packets_rejected > rejected_before);
     assert_eq!(cluster.state_of(0, 2), None, "the member table is full");
-    assert!(cluster.state_of(0, 1).is_some(), "existing members are unaffected");
+    assert!(
+        cluster.state_of(0, 1).is_some(),
+        "existing members are unaffected"
+    );
 }
 
 #[test]
 fn invalid_size_or_version_yields_specific_error() {
     let mut cluster = SimCluster::start(27, 2, Conditions::default());
-    let mut receive = |packet: &[u8]| cluster.with_membership(0, |m, now| m.handle_packet(now, addr(1), packet));
+    let mut receive =
+        |packet: &[u8]| cluster.with_membership(0, |m, now| m.handle_packet(now, addr(1), packet));
     assert_eq!(receive(&[1; 1401]), Err(PacketError::TooLong));
     assert_eq!(receive(&[1; 68]), Err(PacketError::TooShort));
     assert_eq!(receive(&[]), Err(PacketError::TooShort));
@@ -339,7 +503,14 @@ fn simulation_is_deterministic() {
         cluster.run_for(secs(10));
         cluster.kill(2);
         cluster.run_for(secs(20));
-        (cluster.captured.take(), cluster.servers.into_iter().map(|s| s.events).collect::<Vec<_>>())
+        (
+            cluster.captured.take(),
+            cluster
+                .servers
+                .into_iter()
+                .map(|s| s.events)
+                .collect::<Vec<_>>(),
+        )
     };
     assert!(simulate(23) == simulate(23));
     assert!(simulate(23) != simulate(24));

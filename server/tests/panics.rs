@@ -2,21 +2,22 @@
 
 #![allow(clippy::unwrap_used, clippy::disallowed_methods)] // the server's runtime wrapper is private
 
-use {hubbub_hub::outbox::format, hubbub_hub::{TurnContext, Client, Hub, Now}};
+use hubbub_hub::outbox::format;
+use hubbub_hub::{Client, Hub, Now, TurnContext};
 use hubbub_server::auth::AccessControl;
 use hubbub_server::cluster::ServerManager;
 use hubbub_server::net::connection_handler::{Input, Protocol};
 use hubbub_server::net::listener::{Listener, Port};
 use hubbub_server::net::writer::Writer;
-use hubbub_server::operations::{Server, BlockingTask};
+use hubbub_server::operations::{BlockingTask, Server};
 use hubbub_server::services::Services;
 use hubbub_server::supervisor;
 use hubbub_shared::protocol::limits::Limits;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::process::Command;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -46,8 +47,10 @@ impl Protocol for FaultyProtocol {
                 panic!("in an encoder");
             })),
             "worker" => {
-                self.job =
-                    BlockingTask::start(&self.server.services.pool, &self.client, || panic!("in a worker")).ok()
+                self.job = BlockingTask::start(&self.server.services.pool, &self.client, || {
+                    panic!("in a worker")
+                })
+                .ok()
             }
             _ => {}
         }
@@ -77,7 +80,13 @@ fn serve() -> (SocketAddr, Arc<Writer>) {
     let services = Arc::<Services>::default();
     services.pool.set_max_threads(1);
     let access = AccessControl::allow_all().into();
-    let cluster = ServerManager::new("alpha", uuid::Uuid::now_v7(), Now::read(), services.clone(), access);
+    let cluster = ServerManager::new(
+        "alpha",
+        uuid::Uuid::now_v7(),
+        Now::read(),
+        services.clone(),
+        access,
+    );
     let hub = Arc::new(Hub::new("alpha", "alpha-1", Limits::default(), Vec::new()));
     let writer = Writer::start(hub.clone());
     let server = Arc::new(Server::new(hub, services, Arc::new(cluster), None));
@@ -96,7 +105,9 @@ fn serve() -> (SocketAddr, Arc<Writer>) {
     };
     let listener = Listener::bind(([127, 0, 0, 1], 0).into()).unwrap();
     let addr = listener.local_addr().unwrap();
-    drop(async_std::task::spawn(listener.run(Arc::new(port), writer.clone())));
+    drop(async_std::task::spawn(
+        listener.run(Arc::new(port), writer.clone()),
+    ));
     (addr, writer)
 }
 
@@ -113,9 +124,24 @@ fn handler_panic_closes_only_its_own_connection() {
     assert_eq!(bystander.next().unwrap().unwrap(), "ready");
 
     FAIL_START.store(true, Ordering::SeqCst);
-    assert!(std::io::read_to_string(connect("")).unwrap().contains("handler failed"));
+    assert!(
+        std::io::read_to_string(connect(""))
+            .unwrap()
+            .contains("handler failed")
+    );
 
-    for (n, fault) in ["data", "encoder", "poll", "eof", "disconnect", "twice", "worker"].iter().enumerate() {
+    for (n, fault) in [
+        "data",
+        "encoder",
+        "poll",
+        "eof",
+        "disconnect",
+        "twice",
+        "worker",
+    ]
+    .iter()
+    .enumerate()
+    {
         let mut stream = connect(&format!("{fault}\n"));
         let _ = stream.shutdown(Shutdown::Write);
         let mut received = String::new();
@@ -125,10 +151,20 @@ fn handler_panic_closes_only_its_own_connection() {
 
         let deadline = Instant::now() + TIMEOUT;
         while writer.sockets.count() > 1 {
-            assert!(Instant::now() < deadline, "{fault}: the connection slot leaked");
+            assert!(
+                Instant::now() < deadline,
+                "{fault}: the connection slot leaked"
+            );
             std::thread::yield_now();
         }
-        assert_eq!((writer.hub.clients.count(), DISCONNECTS.load(Ordering::SeqCst)), (1, n + 1), "{fault}");
+        assert_eq!(
+            (
+                writer.hub.clients.count(),
+                DISCONNECTS.load(Ordering::SeqCst)
+            ),
+            (1, n + 1),
+            "{fault}"
+        );
     }
 }
 
@@ -149,7 +185,11 @@ fn only_background_panics_terminate_process() {
 
     for (location, status) in [("connection", 0), ("task", 1), ("thread", 1)] {
         let mut child = Command::new(std::env::current_exe().unwrap());
-        let output = child.arg("only_background_panics").env(LOCATION_VAR, location).output().unwrap();
+        let output = child
+            .arg("only_background_panics")
+            .env(LOCATION_VAR, location)
+            .output()
+            .unwrap();
         assert_eq!(output.status.code(), Some(status), "{location}: {output:?}");
     }
 }

@@ -13,17 +13,32 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 fn hubbubd(data_dir: &Path, args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_hubbubd"));
     // Ignore options in the environment.
-    for (key, _) in std::env::vars_os().filter(|(key, _)| key.to_string_lossy().starts_with("HUBBUB_")) {
+    for (key, _) in
+        std::env::vars_os().filter(|(key, _)| key.to_string_lossy().starts_with("HUBBUB_"))
+    {
         command.env_remove(key);
     }
-    command.args(args).env("HUBBUB_DATA_DIR", data_dir).stdin(Stdio::null());
-    command.env("HUBBUB_RUN_DIR", data_dir.join("run")).env("HUBBUB_PEER_LISTEN", "127.0.0.1:0");
+    command
+        .args(args)
+        .env("HUBBUB_DATA_DIR", data_dir)
+        .stdin(Stdio::null());
+    command
+        .env("HUBBUB_RUN_DIR", data_dir.join("run"))
+        .env("HUBBUB_PEER_LISTEN", "127.0.0.1:0");
     command
 }
 
 fn run(data_dir: &Path, args: &[&str]) -> (Option<i32>, String, String) {
-    let Output { status, stdout, stderr } = hubbubd(data_dir, args).output().unwrap();
-    (status.code(), String::from_utf8(stdout).unwrap(), String::from_utf8(stderr).unwrap())
+    let Output {
+        status,
+        stdout,
+        stderr,
+    } = hubbubd(data_dir, args).output().unwrap();
+    (
+        status.code(),
+        String::from_utf8(stdout).unwrap(),
+        String::from_utf8(stderr).unwrap(),
+    )
 }
 
 /// A running server, which is killed on drop.
@@ -37,7 +52,9 @@ impl ServerProcess {
         let ready = data_dir.join("ready");
         let _ = std::fs::remove_file(&ready);
         let mut command = hubbubd(data_dir, args);
-        command.env("HUBBUB_READY_FILE", &ready).env("HUBBUB_LISTEN", "127.0.0.1:0");
+        command
+            .env("HUBBUB_READY_FILE", &ready)
+            .env("HUBBUB_LISTEN", "127.0.0.1:0");
         let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
 
         let deadline = Instant::now() + TIMEOUT;
@@ -46,14 +63,23 @@ impl ServerProcess {
                 Ok(text) => break text,
                 Err(_) => std::thread::sleep(Duration::from_millis(5)),
             }
-            assert!(child.try_wait().unwrap().is_none(), "the server exited during startup");
-            assert!(Instant::now() < deadline, "timed out waiting for the server to start");
+            assert!(
+                child.try_wait().unwrap().is_none(),
+                "the server exited during startup"
+            );
+            assert!(
+                Instant::now() < deadline,
+                "timed out waiting for the server to start"
+            );
         };
 
         // The ready file is written atomically, so it is complete as soon as it exists.
         let ready: serde_json::Value = serde_json::from_str(&text).unwrap();
         assert_eq!(ready["pid"], child.id());
-        ServerProcess { child, addr: ready["client_addr"].as_str().unwrap().parse().unwrap() }
+        ServerProcess {
+            child,
+            addr: ready["client_addr"].as_str().unwrap().parse().unwrap(),
+        }
     }
 
     fn wait(&mut self) -> std::process::ExitStatus {
@@ -62,7 +88,10 @@ impl ServerProcess {
             if let Some(status) = self.child.try_wait().unwrap() {
                 return status;
             }
-            assert!(Instant::now() < deadline, "timed out waiting for the server to exit");
+            assert!(
+                Instant::now() < deadline,
+                "timed out waiting for the server to exit"
+            );
             std::thread::sleep(Duration::from_millis(5));
         }
     }
@@ -84,24 +113,42 @@ fn status_and_shutdown_control_running_server() {
 
     let mut hub = ServerProcess::start(data, &["--name", "alpha"]);
     let pid = hub.child.id().to_string();
-    assert_eq!(std::fs::read_to_string(data.join("hubbubd.pid")).unwrap().trim_end(), pid);
+    assert_eq!(
+        std::fs::read_to_string(data.join("hubbubd.pid"))
+            .unwrap()
+            .trim_end(),
+        pid
+    );
     let (code, text, _) = run(data, &["status"]);
     assert_eq!(code, Some(0), "{text}");
-    for line in [format!("pid       {pid}"), "name      alpha".into(), format!("address   {}", hub.addr)] {
+    for line in [
+        format!("pid       {pid}"),
+        "name      alpha".into(),
+        format!("address   {}", hub.addr),
+    ] {
         assert!(text.lines().any(|l| l == line), "{text}");
     }
     let (_, json, _) = run(data, &["status", "--json"]);
     let json: serde_json::Value = serde_json::from_str(&json).unwrap();
-    assert_eq!((&json["running"], &json["stats"]["server"]), (&true.into(), &"alpha".into()));
+    assert_eq!(
+        (&json["running"], &json["stats"]["server"]),
+        (&true.into(), &"alpha".into())
+    );
 
     let (code, log, stderr) = run(data, &["--listen", "127.0.0.1:0"]);
     assert_eq!(code, Some(1));
     for output in [&log, &stderr] {
-        assert!(output.contains(&format!("pid {pid}, alpha at {}", hub.addr)), "{output}");
+        assert!(
+            output.contains(&format!("pid {pid}, alpha at {}", hub.addr)),
+            "{output}"
+        );
     }
 
     let (code, text, _) = run(data, &["shutdown"]);
-    assert_eq!((code, text), (Some(0), format!("hubbubd (pid {pid}) stopped\n")));
+    assert_eq!(
+        (code, text),
+        (Some(0), format!("hubbubd (pid {pid}) stopped\n"))
+    );
     assert!(hub.wait().success());
     assert!(!data.join("hubbubd.pid").exists() && !data.join("hubbubd.pid.json").exists());
     assert_eq!(run(data, &["status"]).0, Some(1));
@@ -114,8 +161,16 @@ fn crash_is_reported_and_restart_succeeds() {
     hub.child.kill().unwrap();
     hub.child.wait().unwrap();
     let (code, text, _) = run(dir.path(), &["status"]);
-    assert_eq!((code, text.contains("left behind by a crash")), (Some(1), true), "{text}");
-    assert_eq!(run(dir.path(), &["shutdown"]).0, Some(1), "a stale pid is not signaled");
+    assert_eq!(
+        (code, text.contains("left behind by a crash")),
+        (Some(1), true),
+        "{text}"
+    );
+    assert_eq!(
+        run(dir.path(), &["shutdown"]).0,
+        Some(1),
+        "a stale pid is not signaled"
+    );
     let _next = ServerProcess::start(dir.path(), &[]);
     assert_eq!(run(dir.path(), &["status"]).0, Some(0));
 }
@@ -129,7 +184,11 @@ fn failed_start_preserves_operator_token() {
 
     let pid_file = dir.path().join("other.pid");
     let (code, _, error) = run(dir.path(), &["--pid-file", pid_file.to_str().unwrap()]);
-    assert_eq!((code, error.contains("is in use by another server")), (Some(1), true), "{error}");
+    assert_eq!(
+        (code, error.contains("is in use by another server")),
+        (Some(1), true),
+        "{error}"
+    );
     assert_eq!(token(), before);
 }
 
@@ -142,23 +201,50 @@ fn suspended_server_is_reported_as_unresponsive() {
     // Signal delivery is asynchronous. This returns once all threads have stopped.
     rustix::process::waitpid(Some(pid), rustix::process::WaitOptions::UNTRACED).unwrap();
     let (code, text, _) = run(dir.path(), &["status"]);
-    assert_eq!((code, text.contains("no response from") && text.contains("within 2 s")), (Some(3), true), "{text}");
+    assert_eq!(
+        (
+            code,
+            text.contains("no response from") && text.contains("within 2 s")
+        ),
+        (Some(3), true),
+        "{text}"
+    );
     let (code, text, _) = run(dir.path(), &["shutdown", "--timeout", "50ms"]);
-    assert_eq!((code, text.contains("still running after 50ms")), (Some(4), true), "{text}");
+    assert_eq!(
+        (code, text.contains("still running after 50ms")),
+        (Some(4), true),
+        "{text}"
+    );
 }
 
 #[test]
 fn json_log_is_valid_and_flushed_on_exit() {
     let dir = tempfile::tempdir().unwrap();
-    let mut hub = ServerProcess::start(dir.path(), &["--log-level", "debug", "--log-format", "json"]);
+    let mut hub = ServerProcess::start(
+        dir.path(),
+        &["--log-level", "debug", "--log-format", "json"],
+    );
     assert_eq!(run(dir.path(), &["shutdown"]).0, Some(0));
     let mut log = String::new();
-    hub.child.stdout.take().unwrap().read_to_string(&mut log).unwrap();
+    hub.child
+        .stdout
+        .take()
+        .unwrap()
+        .read_to_string(&mut log)
+        .unwrap();
     assert!(log.ends_with('\n') && !log.trim().is_empty(), "{log:?}");
     for line in log.lines() {
         let event: serde_json::Value = serde_json::from_str(line).unwrap();
-        assert!(event["time"].as_str().is_some_and(|time| time.ends_with('Z')), "{line}");
-        assert!(event["level"].is_string() && event["msg"].is_string(), "{line}");
+        assert!(
+            event["time"]
+                .as_str()
+                .is_some_and(|time| time.ends_with('Z')),
+            "{line}"
+        );
+        assert!(
+            event["level"].is_string() && event["msg"].is_string(),
+            "{line}"
+        );
     }
 }
 
@@ -168,7 +254,9 @@ fn server_survives_closed_stdout() {
     let mut hub = ServerProcess::start(dir.path(), &["--log-level", "trace"]);
     // Close the pipe after one line, like `hubbubd | head -1`.
     let mut first = String::new();
-    BufReader::new(hub.child.stdout.take().unwrap()).read_line(&mut first).unwrap();
+    BufReader::new(hub.child.stdout.take().unwrap())
+        .read_line(&mut first)
+        .unwrap();
     assert!(first.ends_with('\n'));
     for _ in 0..3 {
         assert_eq!(run(dir.path(), &["status"]).0, Some(0));
@@ -191,15 +279,27 @@ fn full_stdout_pipe_does_not_block_server() {
     let mut last = TcpStream::connect(hub.addr).unwrap();
     last.set_read_timeout(Some(TIMEOUT)).unwrap();
     last.write_all(b"ping\n").unwrap();
-    assert_eq!(BufReader::new(last).lines().next().unwrap().unwrap(), "ok pong");
+    assert_eq!(
+        BufReader::new(last).lines().next().unwrap().unwrap(),
+        "ok pong"
+    );
 
     assert_eq!(run(dir.path(), &["status"]).0, Some(0));
     assert_eq!(run(dir.path(), &["shutdown"]).0, Some(0));
     assert!(hub.wait().success());
     let mut log = Vec::new();
-    hub.child.stdout.take().unwrap().read_to_end(&mut log).unwrap();
+    hub.child
+        .stdout
+        .take()
+        .unwrap()
+        .read_to_end(&mut log)
+        .unwrap();
     // The kernel allocates pipe buffers in pages, which log lines do not fill exactly.
-    assert!(log.len() >= 48 << 10, "the pipe was not full, so nothing was tested: {} bytes", log.len());
+    assert!(
+        log.len() >= 48 << 10,
+        "the pipe was not full, so nothing was tested: {} bytes",
+        log.len()
+    );
 }
 
 #[test]
@@ -210,12 +310,21 @@ fn config_errors_exit_with_2_and_report_line() {
     let file = file.to_str().unwrap();
     let (code, _, stderr) = run(dir.path(), &["--config", file]);
     assert_eq!(code, Some(2));
-    assert_eq!(stderr, format!("hubbubd: {file}:2:3: \"max-queu\" is not an option; did you mean max-queue?\n"));
-    let (code, _, stderr) = run(dir.path(), &["check", "--threads", "0", "--listen", "0.0.0.0:0"]);
+    assert_eq!(
+        stderr,
+        format!("hubbubd: {file}:2:3: \"max-queu\" is not an option; did you mean max-queue?\n")
+    );
+    let (code, _, stderr) = run(
+        dir.path(),
+        &["check", "--threads", "0", "--listen", "0.0.0.0:0"],
+    );
     assert_eq!((code, stderr.lines().count()), (Some(2), 2), "{stderr}");
     assert!(stderr.contains("--insecure"), "{stderr}");
     assert_eq!(run(dir.path(), &["--no-such-flag"]).0, Some(2));
-    assert!(!dir.path().join("hubbubd.pid").exists(), "nothing was started");
+    assert!(
+        !dir.path().join("hubbubd.pid").exists(),
+        "nothing was started"
+    );
 }
 
 #[test]
@@ -223,10 +332,17 @@ fn check_prints_config_without_starting() {
     let dir = tempfile::tempdir().unwrap();
     let (code, text, _) = run(dir.path(), &["check", "--max-queue", "16MiB"]);
     assert_eq!(code, Some(0));
-    assert!(text.lines().any(|l| l == "max-queue            16MiB  (flag)"), "{text}");
+    assert!(
+        text.lines()
+            .any(|l| l == "max-queue            16MiB  (flag)"),
+        "{text}"
+    );
     let (_, json, _) = run(dir.path(), &["check", "--json"]);
     let json: serde_json::Value = serde_json::from_str(&json).unwrap();
-    assert_eq!(json["settings"]["data-dir"]["value"], dir.path().to_str().unwrap());
+    assert_eq!(
+        json["settings"]["data-dir"]["value"],
+        dir.path().to_str().unwrap()
+    );
     assert_eq!(json["settings"]["data-dir"]["from"], "environment");
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
 }
@@ -234,10 +350,21 @@ fn check_prints_config_without_starting() {
 #[test]
 fn max_clients_defaults_from_fd_limit() {
     let dir = tempfile::tempdir().unwrap();
-    let script = format!("ulimit -Sn 100 && ulimit -Hn 256 && exec {} check", env!("CARGO_BIN_EXE_hubbubd"));
+    let script = format!(
+        "ulimit -Sn 100 && ulimit -Hn 256 && exec {} check",
+        env!("CARGO_BIN_EXE_hubbubd")
+    );
     let mut command = Command::new("sh");
-    let output = command.args(["-c", &script]).env("HUBBUB_DATA_DIR", dir.path()).output().unwrap();
+    let output = command
+        .args(["-c", &script])
+        .env("HUBBUB_DATA_DIR", dir.path())
+        .output()
+        .unwrap();
     let text = String::from_utf8(output.stdout).unwrap();
     // The soft limit is raised to the hard limit of 256, of which 64 are reserved.
-    assert!(text.lines().any(|l| l == "max-clients          192  (default)"), "{text}");
+    assert!(
+        text.lines()
+            .any(|l| l == "max-clients          192  (default)"),
+        "{text}"
+    );
 }

@@ -11,7 +11,7 @@ mod stored_formats;
 #[path = "engine/toy_consumer.rs"]
 mod toy_consumer;
 
-use hubbub_hub::{TurnContext, Client, CloseReason, Format, Hub, Item, Now, Subscription};
+use hubbub_hub::{Client, CloseReason, Format, Hub, Item, Now, Subscription, TurnContext};
 use hubbub_server::auth::AccessControl;
 use hubbub_server::cluster::ServerManager;
 use hubbub_server::config::WebConfig;
@@ -22,9 +22,9 @@ use hubbub_server::operations::{Caller, Messages, Server};
 use hubbub_server::protocols::Protocols;
 use hubbub_server::services::Services;
 use hubbub_shared::encoding::{Outgoing, Payload};
-use hubbub_shared::protocol::limits::Limits;
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::Limits;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
@@ -34,7 +34,14 @@ use std::time::Duration;
 static NETSTRINGS: Format = Format {
     name: "netstrings",
     encode_message: |message, number, out| {
-        write_netstring(&format!("msg {number} {} {}", message.channel, message.payload.to_str()), out);
+        write_netstring(
+            &format!(
+                "msg {number} {} {}",
+                message.channel,
+                message.payload.to_str()
+            ),
+            out,
+        );
     },
     encode_output: |outgoing, out| {
         if let Outgoing::Error(_, error) = outgoing {
@@ -62,20 +69,36 @@ struct ToyProtocol {
 impl ToyProtocol {
     fn execute(&self, command: &str, turn: &mut TurnContext) -> Result<(), ProtocolError> {
         let mut words = command.splitn(3, ' ');
-        let mut word = || words.next().ok_or_else(|| ProtocolError::bad_argument("missing argument"));
+        let mut word = || {
+            words
+                .next()
+                .ok_or_else(|| ProtocolError::bad_argument("missing argument"))
+        };
         let (name, first, second) = (word()?, word()?, word()?);
         match name {
             "sub" => {
-                let number = first.parse().map_err(|_| ProtocolError::bad_argument("invalid subscription number"))?;
-                let subscription = Subscription { number, ..Subscription::new(Pattern::parse(second)?) };
+                let number = first
+                    .parse()
+                    .map_err(|_| ProtocolError::bad_argument("invalid subscription number"))?;
+                let subscription = Subscription {
+                    number,
+                    ..Subscription::new(Pattern::parse(second)?)
+                };
                 self.server.subscribe(&self.client, &[subscription], turn)
             }
             "pub" => {
-                let grant = self.server.authorize_publish(&self.caller, first, turn.now)?;
+                let grant = self
+                    .server
+                    .authorize_publish(&self.caller, first, turn.now)?;
                 let items = [Item::new(Payload::Text(second))];
-                self.server.publish(&self.caller, &grant, Messages::new(&items), Vec::new, turn).map(drop)
+                self.server
+                    .publish(&self.caller, &grant, Messages::new(&items), Vec::new, turn)
+                    .map(drop)
             }
-            _ => Err(ProtocolError::new(Code::BadCommand, "unknown command: expected sub or pub")),
+            _ => Err(ProtocolError::new(
+                Code::BadCommand,
+                "unknown command: expected sub or pub",
+            )),
         }
     }
 }
@@ -84,14 +107,21 @@ impl Protocol for ToyProtocol {
     fn on_data(&mut self, turn: &mut TurnContext, input: Input<'_>) -> usize {
         let (unread, mut used) = (input.unread(), 0);
         while let Some(colon) = unread[used..].iter().position(|byte| *byte == b':') {
-            let head =
-                std::str::from_utf8(&unread[used..used + colon]).ok().and_then(|head| head.parse().ok());
+            let head = std::str::from_utf8(&unread[used..used + colon])
+                .ok()
+                .and_then(|head| head.parse().ok());
             let Some(length) = head.filter(|length: &usize| *length < 1000) else {
-                self.server.hub.close(&self.client, CloseReason::ByClient("invalid netstring"), turn);
+                self.server.hub.close(
+                    &self.client,
+                    CloseReason::ByClient("invalid netstring"),
+                    turn,
+                );
                 return unread.len();
             };
             let start = used + colon + 1;
-            let Some(body) = unread.get(start..start + length).filter(|_| unread.len() > start + length)
+            let Some(body) = unread
+                .get(start..start + length)
+                .filter(|_| unread.len() > start + length)
             else {
                 break;
             };
@@ -128,14 +158,20 @@ fn serve() -> [SocketAddr; 2] {
         detectors: Vec::new(),
         default_protocol: Box::new(move |client, _| {
             let caller = Caller::new(client.clone());
-            Box::new(ToyProtocol { server: server.clone(), client: client.clone(), caller })
+            Box::new(ToyProtocol {
+                server: server.clone(),
+                client: client.clone(),
+                caller,
+            })
         }),
     };
     [toy, native].map(|port| {
         let listener = Listener::bind(([127, 0, 0, 1], 0).into()).expect("a free port");
         let addr = listener.local_addr().expect("the listener is bound");
         #[allow(clippy::disallowed_methods)] // the server's runtime wrapper is private
-        drop(async_std::task::spawn(listener.run(Arc::new(port), writer.clone())));
+        drop(async_std::task::spawn(
+            listener.run(Arc::new(port), writer.clone()),
+        ));
         addr
     })
 }
@@ -145,20 +181,28 @@ struct Connection(BufReader<TcpStream>);
 impl Connection {
     fn open(addr: SocketAddr) -> Connection {
         let stream = TcpStream::connect(addr).expect("the server is listening");
-        stream.set_read_timeout(Some(Duration::from_secs(20))).expect("a valid timeout");
+        stream
+            .set_read_timeout(Some(Duration::from_secs(20)))
+            .expect("a valid timeout");
         Connection(BufReader::new(stream))
     }
 
     fn send(&mut self, text: &str) {
         let mut out = Vec::new();
         write_netstring(text, &mut out);
-        self.0.get_mut().write_all(&out).expect("the connection is open");
+        self.0
+            .get_mut()
+            .write_all(&out)
+            .expect("the connection is open");
     }
 
     fn recv(&mut self) -> String {
         let mut head = Vec::new();
         self.0.read_until(b':', &mut head).expect("a length");
-        let length: usize = String::from_utf8_lossy(&head).trim_end_matches(':').parse().expect("a number");
+        let length: usize = String::from_utf8_lossy(&head)
+            .trim_end_matches(':')
+            .parse()
+            .expect("a number");
         let mut body = vec![0; length + 1];
         self.0.read_exact(&mut body).expect("a body and a comma");
         String::from_utf8_lossy(&body[..length]).into_owned()
@@ -179,16 +223,26 @@ fn custom_protocol_works_through_public_api() {
     }
 
     script.send("pub builds.512 failed");
-    let next_message =
-        |client: &mut Connection| std::iter::repeat_with(|| client.recv()).find(|m| !m.ends_with("ready"));
-    assert_eq!(next_message(&mut ann).as_deref(), Some("msg 7 builds.512 failed"));
-    assert_eq!(next_message(&mut bob).as_deref(), Some("msg 9 builds.512 failed"));
+    let next_message = |client: &mut Connection| {
+        std::iter::repeat_with(|| client.recv()).find(|m| !m.ends_with("ready"))
+    };
+    assert_eq!(
+        next_message(&mut ann).as_deref(),
+        Some("msg 7 builds.512 failed")
+    );
+    assert_eq!(
+        next_message(&mut bob).as_deref(),
+        Some("msg 9 builds.512 failed")
+    );
 
     // The toy protocol shares permissions and channels with all other protocols.
     script.send("pub $sys.client.opened forged");
     assert_eq!(script.recv(), "no not-allowed");
     let mut native_client = Connection::open(native).0;
-    native_client.get_mut().write_all(b"publish builds.512 who looks into it?\n").expect("the connection is open");
+    native_client
+        .get_mut()
+        .write_all(b"publish builds.512 who looks into it?\n")
+        .expect("the connection is open");
     assert_eq!(ann.recv(), "msg 7 builds.512 who looks into it?");
     let mut reply = String::new();
     native_client.read_line(&mut reply).expect("a reply");

@@ -16,11 +16,15 @@ pub fn read(path: &Path) -> Result<String, Error> {
     let file = path.display();
     let add_path = |error: Error| Error::new(error.kind(), format!("cannot read {file}: {error}"));
     let mut bytes = Vec::new();
-    File::open(path).and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes)).map_err(add_path)?;
+    File::open(path)
+        .and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes))
+        .map_err(add_path)?;
 
     let invalid_data = |message: String| Error::new(ErrorKind::InvalidData, message);
     if bytes.len() as u64 > MAX_FILE_BYTES {
-        return Err(invalid_data(format!("{file} is too large: a configuration file is limited to 1 MiB")));
+        return Err(invalid_data(format!(
+            "{file} is too large: a configuration file is limited to 1 MiB"
+        )));
     }
 
     String::from_utf8(bytes).map_err(|error| {
@@ -32,18 +36,27 @@ pub fn read(path: &Path) -> Result<String, Error> {
 
 /// Parses TOML. On failure, returns the byte offset of the error and a single-line message.
 pub fn parse(text: &str) -> Result<DeTable<'_>, (usize, String)> {
-    DeTable::parse(text).map(|table| table.into_inner()).map_err(|error| {
-        // The parser's messages may have several lines.
-        let message = error.message().split_whitespace().collect::<Vec<_>>().join(" ");
-        (error.span().unwrap_or_default().start, message)
-    })
+    DeTable::parse(text)
+        .map(|table| table.into_inner())
+        .map_err(|error| {
+            // The parser's messages may have several lines.
+            let message = error
+                .message()
+                .split_whitespace()
+                .collect::<Vec<_>>()
+                .join(" ");
+            (error.span().unwrap_or_default().start, message)
+        })
 }
 
 /// Converts a byte offset to a one-based line and column. Columns count characters.
 pub fn position(text: &str, offset: usize) -> (usize, usize) {
     let before = text.get(..offset.min(text.len())).unwrap_or(text);
     let line_start = before.rfind('\n').map_or(0, |at| at + 1);
-    (before.matches('\n').count() + 1, before[line_start..].chars().count() + 1)
+    (
+        before.matches('\n').count() + 1,
+        before[line_start..].chars().count() + 1,
+    )
 }
 
 #[cfg(test)]
@@ -58,7 +71,11 @@ mod tests {
         assert!(read_error("absent.toml").contains("absent.toml: No such file"));
         std::fs::write(dir.path().join("latin.toml"), b"# ok\nname = 'h\xf6rn'\n").unwrap();
         assert!(read_error("latin.toml").ends_with("latin.toml:2:10: invalid UTF-8"));
-        std::fs::write(dir.path().join("huge.toml"), vec![b'#'; MAX_FILE_BYTES as usize + 1]).unwrap();
+        std::fs::write(
+            dir.path().join("huge.toml"),
+            vec![b'#'; MAX_FILE_BYTES as usize + 1],
+        )
+        .unwrap();
         assert!(read_error("huge.toml").contains("limited to 1 MiB"));
         assert!(read(dir.path()).is_err());
     }

@@ -2,17 +2,26 @@
 //! time zone.
 
 use crate::duration;
-use chrono::{DateTime, Datelike, Days, Duration, Month, NaiveDate, NaiveTime, TimeZone, Timelike, Weekday};
+use chrono::{
+    DateTime, Datelike, Days, Duration, Month, NaiveDate, NaiveTime, TimeZone, Timelike, Weekday,
+};
 
 /// The maximum input length in bytes, enough for a date with every word spelled out.
 const MAX_INPUT_LEN: usize = 128;
 /// Words that do not change the meaning of a date.
 const FILLER_WORDS: [&str; 6] = ["at", "on", "the", "of", "this", "next"];
 /// Named parts of the day and their hours, as in ntfy.
-const DAY_PARTS: [(&str, u32); 5] =
-    [("morning", 8), ("noon", 12), ("afternoon", 15), ("evening", 18), ("tonight", 23)];
-const NUMBER_WORDS: [&str; 12] =
-    ["one", "two", "three", "four", "five", "six", "seven", "eight", "nine", "ten", "eleven", "twelve"];
+const DAY_PARTS: [(&str, u32); 5] = [
+    ("morning", 8),
+    ("noon", 12),
+    ("afternoon", 15),
+    ("evening", 18),
+    ("tonight", 23),
+];
+const NUMBER_WORDS: [&str; 12] = [
+    "one", "two", "three", "four", "five", "six", "seven", "eight", "nine", "ten", "eleven",
+    "twelve",
+];
 
 /// Parses an RFC 3339 time, a delay such as `in two hours`, or a day and a time of day in any
 /// order: `tomorrow at 9:30`, `6am Monday`, `Dec 24th`, `2026-12-24 18:00`.
@@ -28,19 +37,29 @@ pub fn parse<Tz: TimeZone>(text: &str, now: &DateTime<Tz>) -> Result<DateTime<Tz
     if let Ok(time) = DateTime::parse_from_rfc3339(text.trim()) {
         return Ok(time.with_timezone(&zone));
     }
-    let invalid = || format!("invalid time \"{text}\": try 9:30, 'tomorrow 9:30' or '2026-12-24 18:00'");
+    let invalid =
+        || format!("invalid time \"{text}\": try 9:30, 'tomorrow 9:30' or '2026-12-24 18:00'");
     if text.len() > MAX_INPUT_LEN {
         return Err(invalid());
     }
 
-    let mut lower = text.trim().to_ascii_lowercase().replace("a.m.", "am").replace("p.m.", "pm");
+    let mut lower = text
+        .trim()
+        .to_ascii_lowercase()
+        .replace("a.m.", "am")
+        .replace("p.m.", "pm");
     if NaiveDate::parse_and_remainder(&lower, "%Y-%m-%dt").is_ok() {
         lower = lower.replacen('t', " ", 1);
     }
     let lower = lower.replace(" am", "am").replace(" pm", "pm");
-    let words: Vec<&str> = lower.split([' ', ',']).filter(|word| !word.is_empty()).collect();
+    let words: Vec<&str> = lower
+        .split([' ', ','])
+        .filter(|word| !word.is_empty())
+        .collect();
     if let ["in" | "within", delay @ ..] | [delay @ .., "from", "now"] = &words[..] {
-        return parse_delay_words(delay).and_then(|delay| now.clone().checked_add_signed(delay)).ok_or_else(invalid);
+        return parse_delay_words(delay)
+            .and_then(|delay| now.clone().checked_add_signed(delay))
+            .ok_or_else(invalid);
     }
 
     let today = now.date_naive();
@@ -51,14 +70,21 @@ pub fn parse<Tz: TimeZone>(text: &str, now: &DateTime<Tz>) -> Result<DateTime<Tz
     };
     // A local time is ambiguous when daylight saving time ends. Use its first occurrence.
     let resolved = zone.from_local_datetime(&local).earliest();
-    resolved.ok_or_else(|| format!("{text} does not exist in your time zone because of a daylight saving time change"))
+    resolved.ok_or_else(|| {
+        format!("{text} does not exist in your time zone because of a daylight saving time change")
+    })
 }
 
 /// Parses a delay whose numbers may be words, such as `two hours` or `in half an hour`.
 pub fn parse_delay(text: &str) -> Option<std::time::Duration> {
     let lower = text.to_ascii_lowercase();
-    let words: Vec<&str> = lower.split([' ', ',']).filter(|word| !word.is_empty()).collect();
-    parse_delay_words(words.strip_prefix(&["in"]).unwrap_or(&words))?.to_std().ok()
+    let words: Vec<&str> = lower
+        .split([' ', ','])
+        .filter(|word| !word.is_empty())
+        .collect();
+    parse_delay_words(words.strip_prefix(&["in"]).unwrap_or(&words))?
+        .to_std()
+        .ok()
 }
 
 /// Parses a duration whose numbers may be words.
@@ -76,17 +102,24 @@ fn parse_delay_words(words: &[&str]) -> Option<Duration> {
 }
 
 /// Parses at most one day and one time of day. Returns `None` if any word is left over.
-fn parse_day_and_time(words: &[&str], today: NaiveDate) -> Option<(Option<NaiveDate>, Option<NaiveTime>)> {
+fn parse_day_and_time(
+    words: &[&str],
+    today: NaiveDate,
+) -> Option<(Option<NaiveDate>, Option<NaiveTime>)> {
     let (mut date, mut weekday, mut time, mut day_part) = (None, None, None, None);
     let (mut month, mut day, mut year) = (None, None, None);
     for &word in words.iter().filter(|word| !FILLER_WORDS.contains(word)) {
-        let ordinal = ["st", "nd", "rd", "th"].iter().find_map(|suffix| word.strip_suffix(suffix));
+        let ordinal = ["st", "nd", "rd", "th"]
+            .iter()
+            .find_map(|suffix| word.strip_suffix(suffix));
         let is_repeated = if let Some(parsed) = parse_date(word, today) {
             date.replace(parsed).is_some()
         } else if let Some(parsed) = parse_time(word) {
             time.replace(parsed).is_some()
         } else if let Some((_, hour)) = DAY_PARTS.iter().find(|(name, _)| *name == word) {
-            day_part.replace(NaiveTime::from_hms_opt(*hour, 0, 0)?).is_some()
+            day_part
+                .replace(NaiveTime::from_hms_opt(*hour, 0, 0)?)
+                .is_some()
         } else if let Ok(parsed) = word.parse::<Weekday>() {
             weekday.replace(parsed).is_some()
         } else if let Ok(parsed) = word.parse::<Month>() {
@@ -104,17 +137,30 @@ fn parse_day_and_time(words: &[&str], today: NaiveDate) -> Option<(Option<NaiveD
 
     let date = match (date, month, day, year) {
         (date, None, None, None) => date,
-        (None, Some(month), Some(day), Some(year)) => Some(NaiveDate::from_ymd_opt(year, month, day)?),
+        (None, Some(month), Some(day), Some(year)) => {
+            Some(NaiveDate::from_ymd_opt(year, month, day)?)
+        }
         (None, Some(month), Some(day), None) => {
             let has_passed = (month, day) < (today.month(), today.day());
-            Some(NaiveDate::from_ymd_opt(today.year() + i32::from(has_passed), month, day)?)
+            Some(NaiveDate::from_ymd_opt(
+                today.year() + i32::from(has_passed),
+                month,
+                day,
+            )?)
         }
         _ => return None,
     };
-    let next = |weekday| today.iter_days().skip(1).find(|date| date.weekday() == weekday);
+    let next = |weekday| {
+        today
+            .iter_days()
+            .skip(1)
+            .find(|date| date.weekday() == weekday)
+    };
     // In `tonight at 9:30`, the part of the day implies `pm`.
     let time = match (time, day_part) {
-        (Some(time), Some(part)) if part.hour() > 12 && time.hour() < 12 => Some(time + Duration::hours(12)),
+        (Some(time), Some(part)) if part.hour() > 12 && time.hour() < 12 => {
+            Some(time + Duration::hours(12))
+        }
         _ => time.or(day_part),
     };
     Some((date.or_else(|| weekday.and_then(next)), time))
@@ -124,16 +170,24 @@ fn parse_date(word: &str, today: NaiveDate) -> Option<NaiveDate> {
     match word {
         "today" => Some(today),
         "tomorrow" => today.succ_opt(),
-        _ => ["%Y-%m-%d", "%d/%m/%Y"].iter().find_map(|format| NaiveDate::parse_from_str(word, format).ok()),
+        _ => ["%Y-%m-%d", "%d/%m/%Y"]
+            .iter()
+            .find_map(|format| NaiveDate::parse_from_str(word, format).ok()),
     }
 }
 
 fn parse_time(word: &str) -> Option<NaiveTime> {
     // chrono requires minutes.
     let is_hour = word.ends_with('m') && !word.contains(':');
-    let word = if is_hour { word.replace("am", ":00am").replace("pm", ":00pm") } else { word.to_owned() };
+    let word = if is_hour {
+        word.replace("am", ":00am").replace("pm", ":00pm")
+    } else {
+        word.to_owned()
+    };
     let formats = ["%H:%M", "%H:%M:%S", "%I:%M%p", "%I:%M:%S%p"];
-    formats.iter().find_map(|format| NaiveTime::parse_from_str(&word, format).ok())
+    formats
+        .iter()
+        .find_map(|format| NaiveTime::parse_from_str(&word, format).ok())
 }
 
 /// Formats `time` relative to `now`: `today at 9:30`, `tomorrow at 9:30` or
@@ -141,7 +195,11 @@ fn parse_time(word: &str) -> Option<NaiveTime> {
 pub fn format_relative<Tz: TimeZone>(time: &DateTime<Tz>, now: &DateTime<Tz>) -> String {
     let (date, today) = (time.date_naive(), now.date_naive());
     let is_near = time.clone().signed_duration_since(now.clone()).abs() < Duration::minutes(5);
-    let seconds = if is_near { format!(":{:02}", time.second()) } else { String::new() };
+    let seconds = if is_near {
+        format!(":{:02}", time.second())
+    } else {
+        String::new()
+    };
     let clock = format!("{}:{:02}{seconds}", time.hour(), time.minute());
     if date == today {
         format!("today at {clock}")
@@ -183,12 +241,29 @@ mod tests {
             ("2026-12-24T18:00:05", "2026-12-24T18:00:05+01:00"),
             ("2026-12-24T18:00:00Z", "2026-12-24T19:00:00+01:00"),
         ] {
-            assert_eq!(parse(text, &now()).map(|time| time.to_rfc3339()).as_deref(), Ok(time), "{text}");
+            assert_eq!(
+                parse(text, &now()).map(|time| time.to_rfc3339()).as_deref(),
+                Ok(time),
+                "{text}"
+            );
         }
-        for text in
-            ["", "25:00", "at", "in", "24.12. 18:00", "9", "13pm", "am", "monday 6", "9am 10am", "feb 30"]
-        {
-            assert!(parse(text, &now()).expect_err(text).contains("try 9:30"), "{text}");
+        for text in [
+            "",
+            "25:00",
+            "at",
+            "in",
+            "24.12. 18:00",
+            "9",
+            "13pm",
+            "am",
+            "monday 6",
+            "9am 10am",
+            "feb 30",
+        ] {
+            assert!(
+                parse(text, &now()).expect_err(text).contains("try 9:30"),
+                "{text}"
+            );
         }
     }
 
@@ -200,7 +275,10 @@ mod tests {
             ("9:05", "tomorrow at 9:05"),
             ("2027-01-02 18:00", "on 2 Jan 2027 at 18:00"),
         ] {
-            assert_eq!(format_relative(&parse(text, &now()).expect(text), &now()), expected);
+            assert_eq!(
+                format_relative(&parse(text, &now()).expect(text), &now()),
+                expected
+            );
         }
     }
 }

@@ -31,12 +31,17 @@ pub fn parse(text: &str) -> Result<Duration, ParseError> {
     let (mut total, mut rest) = (Duration::ZERO, text);
     while !rest.is_empty() {
         let unit = rest.find(char::is_alphabetic).unwrap_or(rest.len());
-        let end = rest[unit..].find(|c: char| c.is_ascii_digit()).map_or(rest.len(), |at| unit + at);
+        let end = rest[unit..]
+            .find(|c: char| c.is_ascii_digit())
+            .map_or(rest.len(), |at| unit + at);
         let term = humantime::parse_duration(&rest[..end]).map_err(|error| match error {
             humantime::DurationError::NumberOverflow => ParseError::OutOfRange,
             _ => ParseError::Invalid,
         })?;
-        total = total.checked_add(term).filter(|sum| *sum <= MAX_DURATION).ok_or(ParseError::OutOfRange)?;
+        total = total
+            .checked_add(term)
+            .filter(|sum| *sum <= MAX_DURATION)
+            .ok_or(ParseError::OutOfRange)?;
         rest = &rest[end..];
     }
     Ok(total)

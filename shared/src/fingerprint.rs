@@ -49,12 +49,21 @@ impl FromStr for Fingerprint {
     fn from_str(text: &str) -> Result<Fingerprint, String> {
         let invalid = || "expected SHA256: followed by 64 hexadecimal digits".to_owned();
         let text = text.trim();
-        let has_prefix = text.get(..PREFIX.len()).is_some_and(|start| start.eq_ignore_ascii_case(PREFIX));
-        let digits = if has_prefix { &text[PREFIX.len()..] } else { text };
+        let has_prefix = text
+            .get(..PREFIX.len())
+            .is_some_and(|start| start.eq_ignore_ascii_case(PREFIX));
+        let digits = if has_prefix {
+            &text[PREFIX.len()..]
+        } else {
+            text
+        };
 
         let digits = digits.chars().filter(|c| *c != ':').map(|c| c.to_digit(16));
         let digits: Vec<u32> = digits.collect::<Option<_>>().ok_or_else(invalid)?;
-        let bytes: Vec<u8> = digits.chunks_exact(2).map(|pair| (pair[0] << 4 | pair[1]) as u8).collect();
+        let bytes: Vec<u8> = digits
+            .chunks_exact(2)
+            .map(|pair| (pair[0] << 4 | pair[1]) as u8)
+            .collect();
         match bytes.try_into() {
             Ok(bytes) if digits.len() == 64 => Ok(Fingerprint(bytes)),
             _ => Err(invalid()),
@@ -71,10 +80,15 @@ mod tests {
         let fingerprint = Fingerprint::from_der(b"a certificate");
         let text = fingerprint.to_string();
         assert_eq!((text.len(), text.parse()), (71, Ok(fingerprint)));
-        let pairs: Vec<String> =
-            text.as_bytes()[7..].chunks(2).map(|pair| String::from_utf8_lossy(pair).to_uppercase()).collect();
+        let pairs: Vec<String> = text.as_bytes()[7..]
+            .chunks(2)
+            .map(|pair| String::from_utf8_lossy(pair).to_uppercase())
+            .collect();
         assert_eq!(pairs.join(":").parse(), Ok(fingerprint));
-        assert_eq!(format!("sha256:{}", pairs.join(":")).parse(), Ok(fingerprint));
+        assert_eq!(
+            format!("sha256:{}", pairs.join(":")).parse(),
+            Ok(fingerprint)
+        );
     }
 
     #[test]

@@ -4,7 +4,7 @@
 //! This crate opens no sockets, reads no clocks and spawns no tasks. Input is decoded into a
 //! [`Command`], and replies and events are encoded by an [`Encoding`].
 
-pub mod protocol;
+pub mod config_file;
 pub mod datetime;
 pub mod duration;
 pub mod encoding;
@@ -12,12 +12,12 @@ pub mod fingerprint;
 pub mod legacy;
 pub mod message;
 pub mod names;
+pub mod protocol;
 pub mod run_file;
-pub mod config_file;
 
-pub use protocol::command::{Command, Op, CommandSpec};
 pub use encoding::Encoding;
 pub use fingerprint::Fingerprint;
+pub use protocol::command::{Command, CommandSpec, Op};
 pub use protocol::error::{Code, ProtocolError};
 
 /// The default address that the server listens on and clients connect to.

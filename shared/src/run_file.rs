@@ -38,8 +38,8 @@ pub struct ReadyInfo {
     /// The path of the server's certificate, if TLS is enabled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<PathBuf>,
-    /// The database: the absolute path of an SQLite file, a PostgreSQL address without its password, or `memory`. `None`
-    /// in a cluster that shares no database.
+    /// The database: the absolute path of an SQLite file, a PostgreSQL address without its
+    /// password, or `memory`. `None` in a cluster that shares no database.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub database: Option<String>,
 }
@@ -169,7 +169,13 @@ mod tests {
     #[test]
     fn runtime_dir_falls_back_to_temp_dir() {
         let temp = Path::new("/tmp");
-        assert_eq!(default_runtime_dir(Some(Path::new("/run/user/7")), temp, 7), Path::new("/run/user/7/hubbub"));
-        assert_eq!(default_runtime_dir(None, temp, 7), Path::new("/tmp/hubbub-run-7"));
+        assert_eq!(
+            default_runtime_dir(Some(Path::new("/run/user/7")), temp, 7),
+            Path::new("/run/user/7/hubbub")
+        );
+        assert_eq!(
+            default_runtime_dir(None, temp, 7),
+            Path::new("/tmp/hubbub-run-7")
+        );
     }
 }

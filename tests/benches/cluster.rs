@@ -8,17 +8,17 @@
 //! Each server has a subscriber thread that timestamps membership events and probes. State without
 //! events is polled every few milliseconds.
 
-use anyhow::{bail, ensure, Context, Result};
+use anyhow::{Context, Result, bail, ensure};
 use clap::Parser;
 use hubbub_tests::hub::{self, Hub};
 use serde::Serialize;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::sync::mpsc::{channel, Receiver, Sender};
+use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
@@ -36,7 +36,10 @@ const FAILURE_CLUSTER_SIZE: usize = 5;
 
 /// Benchmark cluster formation, failure detection and idle overhead.
 #[derive(Parser)]
-#[command(name = "cluster", bin_name = "cargo bench -p hubbub-tests --bench cluster --")]
+#[command(
+    name = "cluster",
+    bin_name = "cargo bench -p hubbub-tests --bench cluster --"
+)]
 struct Options {
     /// Number of runs for each cluster size.
     #[arg(long, default_value_t = 3)]
@@ -89,7 +92,10 @@ impl Row {
         let mut values = self.values.clone();
         values.sort_unstable_by(f64::total_cmp);
         let last = values.len().saturating_sub(1);
-        values.get(((values.len() as f64 * q) as usize).min(last)).copied().unwrap_or(f64::NAN)
+        values
+            .get(((values.len() as f64 * q) as usize).min(last))
+            .copied()
+            .unwrap_or(f64::NAN)
     }
 }
 
@@ -100,16 +106,26 @@ impl Table {
     fn add(&mut self, title: String, unit: &'static str, value: f64) {
         match self.0.iter_mut().find(|row| row.title == title) {
             Some(row) => row.values.push(value),
-            None => self.0.push(Row { title, unit, values: vec![value] }),
+            None => self.0.push(Row {
+                title,
+                unit,
+                values: vec![value],
+            }),
         }
     }
 
     fn print(&self) {
-        println!("{:<58}{:>7}{:>11}{:>11}{:>11}", "", "values", "median", "p99", "worst");
+        println!(
+            "{:<58}{:>7}{:>11}{:>11}{:>11}",
+            "", "values", "median", "p99", "worst"
+        );
         for row in &self.0 {
             let (median, p99, worst) = (row.quantile(0.5), row.quantile(0.99), row.quantile(1.0));
             let title = format!("{}, {}", row.title, row.unit);
-            println!("{title:<58}{:>7}{median:>11.1}{p99:>11.1}{worst:>11.1}", row.values.len());
+            println!(
+                "{title:<58}{:>7}{median:>11.1}{p99:>11.1}{worst:>11.1}",
+                row.values.len()
+            );
         }
     }
 }
@@ -127,8 +143,14 @@ fn measure(options: &Options) -> Result<()> {
 
     table.print();
     if let Some(path) = &options.json {
-        let arguments: Vec<_> = std::env::args().skip(1).filter(|a| a != "--bench").collect();
-        let command = format!("cargo bench -p hubbub-tests --bench cluster -- {}", arguments.join(" "));
+        let arguments: Vec<_> = std::env::args()
+            .skip(1)
+            .filter(|a| a != "--bench")
+            .collect();
+        let command = format!(
+            "cargo bench -p hubbub-tests --bench cluster -- {}",
+            arguments.join(" ")
+        );
         let report = json!({ "shape": 1, "command": command, "rows": table.0 });
         std::fs::write(path, serde_json::to_string_pretty(&report)?)
             .with_context(|| format!("cannot write {}", path.display()))?;
@@ -141,9 +163,17 @@ fn measure_formation(size: usize, idle_time: Duration, table: &mut Table) -> Res
     let start = Instant::now();
     let mut cluster = BenchCluster::start(size)?;
     cluster.wait_alive(size)?;
-    table.add(format!("{size} servers at once: all know all"), "ms", elapsed_ms(start));
+    table.add(
+        format!("{size} servers at once: all know all"),
+        "ms",
+        elapsed_ms(start),
+    );
     cluster.wait_linked()?;
-    table.add(format!("{size} servers at once: a message of each reaches all"), "ms", elapsed_ms(start));
+    table.add(
+        format!("{size} servers at once: a message of each reaches all"),
+        "ms",
+        elapsed_ms(start),
+    );
 
     if !idle_time.is_zero() {
         std::thread::sleep(SETTLE_TIME);
@@ -153,16 +183,32 @@ fn measure_formation(size: usize, idle_time: Duration, table: &mut Table) -> Res
         let (after, seconds) = (cluster.usage()?, since.elapsed().as_secs_f64());
         for (before, after) in before.iter().zip(&after) {
             let rate = |metric: fn(&Usage) -> f64| (metric(after) - metric(before)) / seconds;
-            table.add(format!("{size} servers at rest: gossip sent by each"), "B/s", rate(|s| s.gossip_bytes));
-            table.add(format!("{size} servers at rest: sent on links by each"), "B/s", rate(|s| s.link_bytes));
-            table.add(format!("{size} servers at rest: processor of each"), "ms/s", rate(|s| s.cpu_ms));
+            table.add(
+                format!("{size} servers at rest: gossip sent by each"),
+                "B/s",
+                rate(|s| s.gossip_bytes),
+            );
+            table.add(
+                format!("{size} servers at rest: sent on links by each"),
+                "B/s",
+                rate(|s| s.link_bytes),
+            );
+            table.add(
+                format!("{size} servers at rest: processor of each"),
+                "ms/s",
+                rate(|s| s.cpu_ms),
+            );
         }
     }
 
     let start = Instant::now();
     cluster.add(size)?;
     cluster.wait_alive(size + 1)?;
-    table.add(format!("one more beside {size}: all know it, and it all"), "ms", elapsed_ms(start));
+    table.add(
+        format!("one more beside {size}: all know it, and it all"),
+        "ms",
+        elapsed_ms(start),
+    );
     Ok(())
 }
 
@@ -180,7 +226,11 @@ fn measure_failure_detection(rounds: usize, failure: Failure, table: &mut Table)
     if rounds == 0 {
         return Ok(());
     }
-    let label = if failure == Failure::Killed { "killed" } else { "stopped" };
+    let label = if failure == Failure::Killed {
+        "killed"
+    } else {
+        "stopped"
+    };
     let mut cluster = BenchCluster::start(FAILURE_CLUSTER_SIZE)?;
     cluster.wait_alive(FAILURE_CLUSTER_SIZE)?;
     cluster.wait_linked()?;
@@ -188,7 +238,9 @@ fn measure_failure_detection(rounds: usize, failure: Failure, table: &mut Table)
         eprintln!("{label}: {} of {rounds}", round + 1);
         let index = round % FAILURE_CLUSTER_SIZE;
         let name = server_name(index);
-        let Some(hub) = cluster.servers.remove(&index) else { bail!("no server with index {index}") };
+        let Some(hub) = cluster.servers.remove(&index) else {
+            bail!("no server with index {index}")
+        };
         cluster.discard_events();
         let start = Instant::now();
 
@@ -207,13 +259,26 @@ fn measure_failure_detection(rounds: usize, failure: Failure, table: &mut Table)
         while reporters.len() < FAILURE_CLUSTER_SIZE - 1 {
             let remaining = TIMEOUT.saturating_sub(start.elapsed());
             let event = cluster.events.recv_timeout(remaining).ok();
-            let Some(Event { received_at, index: reporter, object }) = event else {
-                bail!("{name} was {label}, but only {reporters:?} reported it within {} s", TIMEOUT.as_secs());
+            let Some(Event {
+                received_at,
+                index: reporter,
+                object,
+            }) = event
+            else {
+                bail!(
+                    "{name} was {label}, but only {reporters:?} reported it within {} s",
+                    TIMEOUT.as_secs()
+                );
             };
-            let is_down_event = object["channel"] == "$sys.server.down" && object["data"]["name"] == *name;
+            let is_down_event =
+                object["channel"] == "$sys.server.down" && object["data"]["name"] == *name;
             if is_down_event && reporter != index && reporters.insert(reporter) {
                 let latency_ms = received_at.saturating_duration_since(start).as_secs_f64() * 1e3;
-                table.add(format!("one of {FAILURE_CLUSTER_SIZE} {label}: told by each other"), "ms", latency_ms);
+                table.add(
+                    format!("one of {FAILURE_CLUSTER_SIZE} {label}: told by each other"),
+                    "ms",
+                    latency_ms,
+                );
             }
         }
 
@@ -253,16 +318,25 @@ impl BenchCluster {
     fn start(size: usize) -> Result<BenchCluster> {
         let (sender, events) = channel();
         let run_dir = tempfile::Builder::new().prefix("hubbub-run-").tempdir()?;
-        let mut cluster = BenchCluster { servers: BTreeMap::new(), sender, events, run_dir };
+        let mut cluster = BenchCluster {
+            servers: BTreeMap::new(),
+            sender,
+            events,
+            run_dir,
+        };
         let threads: Vec<_> = (0..size)
             .map(|index| {
-                let builder =
-                    hub::builder().default_peer_timeout().name(&server_name(index)).run_dir(cluster.run_dir.path());
+                let builder = hub::builder()
+                    .default_peer_timeout()
+                    .name(&server_name(index))
+                    .run_dir(cluster.run_dir.path());
                 std::thread::spawn(move || builder.try_start())
             })
             .collect();
         for (index, thread) in threads.into_iter().enumerate() {
-            let Ok(result) = thread.join() else { bail!("starting server {index} failed") };
+            let Ok(result) = thread.join() else {
+                bail!("starting server {index} failed")
+            };
             cluster.register(index, result.map_err(anyhow::Error::msg)?)?;
         }
         Ok(cluster)
@@ -270,7 +344,10 @@ impl BenchCluster {
 
     /// Starts an additional server.
     fn add(&mut self, index: usize) -> Result<()> {
-        let builder = hub::builder().default_peer_timeout().name(&server_name(index)).run_dir(self.run_dir.path());
+        let builder = hub::builder()
+            .default_peer_timeout()
+            .name(&server_name(index))
+            .run_dir(self.run_dir.path());
         self.register(index, builder.try_start().map_err(anyhow::Error::msg)?)
     }
 
@@ -282,8 +359,17 @@ impl BenchCluster {
         std::thread::spawn(move || {
             for line in BufReader::new(stream).lines().map_while(Result::ok) {
                 let received_at = Instant::now();
-                let Ok(object) = serde_json::from_str(&line) else { continue };
-                if sender.send(Event { received_at, index, object }).is_err() {
+                let Ok(object) = serde_json::from_str(&line) else {
+                    continue;
+                };
+                if sender
+                    .send(Event {
+                        received_at,
+                        index,
+                        object,
+                    })
+                    .is_err()
+                {
                     break;
                 }
             }
@@ -303,12 +389,22 @@ impl BenchCluster {
             let mut connection = Connection::connect(hub.addr())?;
             loop {
                 let reply = connection.call("servers")?;
-                let servers = reply["servers"].as_array().map(Vec::as_slice).unwrap_or_default();
-                let alive = servers.iter().filter(|server| server["state"] == "alive").count();
+                let servers = reply["servers"]
+                    .as_array()
+                    .map(Vec::as_slice)
+                    .unwrap_or_default();
+                let alive = servers
+                    .iter()
+                    .filter(|server| server["state"] == "alive")
+                    .count();
                 if alive == size {
                     break;
                 }
-                ensure!(Instant::now() < deadline, "{} lists {alive} of {size} servers as alive", server_name(*index));
+                ensure!(
+                    Instant::now() < deadline,
+                    "{} lists {alive} of {size} servers as alive",
+                    server_name(*index)
+                );
                 std::thread::sleep(POLL_INTERVAL);
             }
         }
@@ -327,16 +423,30 @@ impl BenchCluster {
         let pair_count = publishers.len() * publishers.len();
         let deadline = Instant::now() + TIMEOUT;
         while reached.len() < pair_count {
-            ensure!(Instant::now() < deadline, "only {} of {pair_count} server pairs are linked", reached.len());
+            ensure!(
+                Instant::now() < deadline,
+                "only {} of {pair_count} server pairs are linked",
+                reached.len()
+            );
             for (index, publisher) in &mut publishers {
                 // Skip servers whose probe has already reached all subscribers.
-                if self.servers.keys().any(|to| !reached.contains(&(*index, *to))) {
-                    writeln!(publisher, "{{\"op\":\"publish\",\"channel\":\"probe\",\"data\":{index}}}")?;
+                if self
+                    .servers
+                    .keys()
+                    .any(|to| !reached.contains(&(*index, *to)))
+                {
+                    writeln!(
+                        publisher,
+                        "{{\"op\":\"publish\",\"channel\":\"probe\",\"data\":{index}}}"
+                    )?;
                 }
             }
 
             let next = Instant::now() + PROBE_INTERVAL;
-            while let Ok(event) = self.events.recv_timeout(next.saturating_duration_since(Instant::now())) {
+            while let Ok(event) = self
+                .events
+                .recv_timeout(next.saturating_duration_since(Instant::now()))
+            {
                 let from = event.object["data"].as_u64().map(|index| index as usize);
                 if let Some(from) = from.filter(|_| event.object["channel"] == "probe") {
                     reached.insert((from, event.index));
@@ -353,8 +463,16 @@ impl BenchCluster {
         let read_usage = |hub: &Hub| {
             let stats = Connection::connect(hub.addr())?.call("stats")?;
             let cpu_ms = hub.process().cpu_time().as_secs_f64() * 1e3;
-            let number = |key: &str| stats[key].as_f64().with_context(|| format!("stats has no {key}"));
-            Ok(Usage { gossip_bytes: number("gossip_bytes_out")?, link_bytes: number("link_bytes_out")?, cpu_ms })
+            let number = |key: &str| {
+                stats[key]
+                    .as_f64()
+                    .with_context(|| format!("stats has no {key}"))
+            };
+            Ok(Usage {
+                gossip_bytes: number("gossip_bytes_out")?,
+                link_bytes: number("link_bytes_out")?,
+                cpu_ms,
+            })
         };
         self.servers.values().map(read_usage).collect()
     }
@@ -379,7 +497,10 @@ impl Connection {
         writeln!(self.stream, "{{\"op\":\"{op}\",\"id\":1}}")?;
         loop {
             let mut line = String::new();
-            ensure!(self.lines.read_line(&mut line)? > 0, "connection closed by the server");
+            ensure!(
+                self.lines.read_line(&mut line)? > 0,
+                "connection closed by the server"
+            );
             let mut object: Value = serde_json::from_str(&line)?;
             if object["re"] == 1 {
                 return Ok(object["ok"].take());

@@ -1,6 +1,7 @@
 //! Measures the worst ping latency of a bystander on each protocol during each worst-case workload.
 //!
-//! Run it on an idle machine: `cargo build --release && cargo bench -p hubbub-tests --bench latency`.
+//! Run it on an idle machine: `cargo build --release && cargo bench -p hubbub-tests --bench
+//! latency`.
 
 use clap::Parser;
 use hubbub_tests::workloads::{Clock, Protocol};
@@ -22,7 +23,9 @@ struct Args {
 
 fn main() -> ExitCode {
     let args = Args::parse();
-    let columns = Protocol::ALL.map(|protocol| format!("{:>8}", protocol.name())).concat();
+    let columns = Protocol::ALL
+        .map(|protocol| format!("{:>8}", protocol.name()))
+        .concat();
     println!("Worst ping in ms, by the bystander's protocol\n{columns}   limit");
 
     let (mut measured, mut failed) = (0, 0);
@@ -39,8 +42,14 @@ fn main() -> ExitCode {
             measured += 1;
             failed += usize::from(is_late);
 
-            let columns = worst.map(|latency| format!("{:8.1}", latency.as_secs_f64() * 1e3)).concat();
-            println!("{columns}{:8}  {}  {name}", limit.as_millis(), if is_late { "FAIL" } else { "ok  " });
+            let columns = worst
+                .map(|latency| format!("{:8.1}", latency.as_secs_f64() * 1e3))
+                .concat();
+            println!(
+                "{columns}{:8}  {}  {name}",
+                limit.as_millis(),
+                if is_late { "FAIL" } else { "ok  " }
+            );
         }
     }
 

@@ -9,7 +9,7 @@
 //! results come from other machines, years ago. The blocking points server runs alongside the hub,
 //! in the same run.
 
-use anyhow::{ensure, Context, Result};
+use anyhow::{Context, Result, ensure};
 use clap::Parser;
 use hubbub_tests::hub::{self, Hub};
 use hubbub_tests::process::program::hubbub_command;
@@ -21,7 +21,10 @@ use std::process::ExitCode;
 
 /// Repeat the benchmarks of the legacy systems.
 #[derive(Parser)]
-#[command(name = "legacy", bin_name = "cargo bench -p hubbub-tests --bench legacy --")]
+#[command(
+    name = "legacy",
+    bin_name = "cargo bench -p hubbub-tests --bench legacy --"
+)]
 struct Options {
     /// Number of runs of each benchmark; the median and the worst are reported.
     #[arg(long, default_value_t = 5)]
@@ -52,8 +55,18 @@ struct Metric {
     historical: &'static str,
 }
 
-const fn metric(name: &'static str, pointer: &'static str, unit: &'static str, historical: &'static str) -> Metric {
-    Metric { name, pointer, unit, historical }
+const fn metric(
+    name: &'static str,
+    pointer: &'static str,
+    unit: &'static str,
+    historical: &'static str,
+) -> Metric {
+    Metric {
+        name,
+        pointer,
+        unit,
+        historical,
+    }
 }
 
 const BENCHMARKS: &[Benchmark] = &[
@@ -63,7 +76,12 @@ const BENCHMARKS: &[Benchmark] = &[
         command: &["blob", "busy", "--clients", "10", "--processes"],
         saturated: false,
         metrics: &[
-            metric("all answered after", "/seconds", "s", "24.059 at first, 0.059 optimised"),
+            metric(
+                "all answered after",
+                "/seconds",
+                "s",
+                "24.059 at first, 0.059 optimised",
+            ),
             metric("a request, p99", "/request_us/p99", "µs", ""),
             metric("failed", "/failed", "", "0"),
         ],
@@ -86,7 +104,12 @@ const BENCHMARKS: &[Benchmark] = &[
         command: &["points", "--clients", "10000", "--at-once", "10000"],
         saturated: false,
         metrics: &[
-            metric("served by the hub", "/door/served", "", "the question: are all served?"),
+            metric(
+                "served by the hub",
+                "/door/served",
+                "",
+                "the question: are all served?",
+            ),
             metric("all served after", "/door/seconds", "s", ""),
             metric("a client, p99", "/door/delay_us/p99", "µs", ""),
             metric("served by the blocking server", "/blocking/served", "", ""),
@@ -104,7 +127,12 @@ const BENCHMARKS: &[Benchmark] = &[
             metric("p50", "/answered_us/p50", "µs", ""),
             metric("p99", "/answered_us/p99", "µs", ""),
             metric("longest", "/answered_us/max", "µs", ""),
-            metric("of 40 ms or more", "/at_least_40_ms", "", "each (delayed acknowledgements)"),
+            metric(
+                "of 40 ms or more",
+                "/at_least_40_ms",
+                "",
+                "each (delayed acknowledgements)",
+            ),
         ],
     },
     Benchmark {
@@ -143,51 +171,81 @@ fn main() -> ExitCode {
 
 fn measure(options: &Options) -> Result<()> {
     ensure!(options.rounds > 0, "--rounds must be at least 1");
-    let listeners = ["--legacy", "blob=127.0.0.1:0", "--legacy", "points=127.0.0.1:0"];
-    let hub = hub::builder().args(listeners).try_start().map_err(anyhow::Error::msg)?;
+    let listeners = [
+        "--legacy",
+        "blob=127.0.0.1:0",
+        "--legacy",
+        "points=127.0.0.1:0",
+    ];
+    let hub = hub::builder()
+        .args(listeners)
+        .try_start()
+        .map_err(anyhow::Error::msg)?;
 
     println!("{:<34}{:>14}{:>14}  then", "", "median", "worst");
-    for benchmark in BENCHMARKS.iter().filter(|benchmark| benchmark.name.contains(&options.only)) {
+    for benchmark in BENCHMARKS
+        .iter()
+        .filter(|benchmark| benchmark.name.contains(&options.only))
+    {
         let mut rounds = Vec::new();
         for _ in 0..options.rounds {
             rounds.push(benchmark.run(&hub)?);
-            wait::until("the hub to be idle", || (hub.stat("requests_open") == 0).then_some(()));
+            wait::until("the hub to be idle", || {
+                (hub.stat("requests_open") == 0).then_some(())
+            });
         }
         println!("{}: hubbub {}", benchmark.name, benchmark.command.join(" "));
         for metric in benchmark.metrics {
             metric.print(&rounds)?;
         }
     }
-    println!("typed messages beside plain JSON: cargo bench -p hubbub-client --bench typed_message");
+    println!(
+        "typed messages beside plain JSON: cargo bench -p hubbub-client --bench typed_message"
+    );
     Ok(())
 }
 
 impl Benchmark {
     fn run(&self, hub: &Hub) -> Result<Value> {
-        let addr = if self.protocol.is_empty() { hub.addr() } else { hub.legacy_addr(self.protocol) };
-        let _attackers = if self.saturated { saturate(hub)? } else { Vec::new() };
+        let addr = if self.protocol.is_empty() {
+            hub.addr()
+        } else {
+            hub.legacy_addr(self.protocol)
+        };
+        let _attackers = if self.saturated {
+            saturate(hub)?
+        } else {
+            Vec::new()
+        };
         let mut command = hubbub_command();
-        command.args(self.command).args(["--json", "--at", &addr.to_string()]);
+        command
+            .args(self.command)
+            .args(["--json", "--at", &addr.to_string()]);
         let output = command.output().context("failed to run hubbub")?;
         let stdout = String::from_utf8_lossy(&output.stdout);
         let last = stdout.lines().last().unwrap_or_default();
         serde_json::from_str(last).with_context(|| {
-            format!("hubbub {}: {}", self.command.join(" "), String::from_utf8_lossy(&output.stderr))
+            format!(
+                "hubbub {}: {}",
+                self.command.join(" "),
+                String::from_utf8_lossy(&output.stderr)
+            )
         })
     }
 }
 
 /// Saturates the worker pool until the returned connections are dropped.
 fn saturate(hub: &Hub) -> Result<Vec<TcpStream>> {
-    let request =
-        "{\"op\":\"request\",\"id\":1,\"service\":\"fibonacci\",\"data\":1000000,\"timeout_ms\":600000}\n";
+    let request = "{\"op\":\"request\",\"id\":1,\"service\":\"fibonacci\",\"data\":1000000,\"timeout_ms\":600000}\n";
     let mut attackers = Vec::new();
     for _ in 0..ATTACKERS {
         let mut attacker = TcpStream::connect(hub.addr())?;
         attacker.write_all(request.repeat(REQUESTS_PER_ATTACKER).as_bytes())?;
         attackers.push(attacker);
     }
-    let is_saturated = || (hub.stat("requests_open") > (ATTACKERS * REQUESTS_PER_ATTACKER / 2) as u64).then_some(());
+    let is_saturated = || {
+        (hub.stat("requests_open") > (ATTACKERS * REQUESTS_PER_ATTACKER / 2) as u64).then_some(())
+    };
     wait::until("the worker pool to be saturated", is_saturated);
     Ok(attackers)
 }
@@ -196,18 +254,34 @@ impl Metric {
     fn print(&self, rounds: &[Value]) -> Result<()> {
         let value = |round: &Value| round.pointer(self.pointer).and_then(Value::as_f64);
         let values: Option<Vec<f64>> = rounds.iter().map(value).collect();
-        let mut values = values.with_context(|| format!("no number at {} in {}", self.pointer, rounds[0]))?;
+        let mut values =
+            values.with_context(|| format!("no number at {} in {}", self.pointer, rounds[0]))?;
         values.sort_unstable_by(f64::total_cmp);
 
-        let Metric { name, unit, historical, .. } = self;
+        let Metric {
+            name,
+            unit,
+            historical,
+            ..
+        } = self;
         let higher_is_better = name.contains("a second") || name.starts_with("served");
-        let worst = if higher_is_better { values.first() } else { values.last() }.copied().unwrap_or(f64::NAN);
+        let worst = if higher_is_better {
+            values.first()
+        } else {
+            values.last()
+        }
+        .copied()
+        .unwrap_or(f64::NAN);
         let show = |value: f64| match *unit {
             "s" => format!("{value:.3} s"),
             "" => format!("{value:.0}"),
             unit => format!("{value:.0} {unit}"),
         };
-        println!("  {name:<32}{:>14}{:>14}  {historical}", show(values[values.len() / 2]), show(worst));
+        println!(
+            "  {name:<32}{:>14}{:>14}  {historical}",
+            show(values[values.len() / 2]),
+            show(worst)
+        );
         Ok(())
     }
 }

@@ -5,8 +5,8 @@
 
 use crate::hub::Hub;
 use hubbub_shared::Encoding;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -39,24 +39,42 @@ impl Canary {
                 let started = Instant::now();
                 let stall = process.stall(|| {
                     publisher.call("publish canary.song tweet").ok();
-                    assert_eq!(subscriber.event().get("seq"), stalls.len() as u64 + 1, "a message was lost");
+                    assert_eq!(
+                        subscriber.event().get("seq"),
+                        stalls.len() as u64 + 1,
+                        "a message was lost"
+                    );
                 });
                 stalls.push(stall);
-                std::thread::park_timeout((Duration::from_secs(1) / MESSAGES_PER_SECOND).saturating_sub(started.elapsed()));
+                std::thread::park_timeout(
+                    (Duration::from_secs(1) / MESSAGES_PER_SECOND)
+                        .saturating_sub(started.elapsed()),
+                );
             }
             subscriber.assert_no_events();
             stalls
         };
-        Canary { stop, thread: Some(std::thread::spawn(run)) }
+        Canary {
+            stop,
+            thread: Some(std::thread::spawn(run)),
+        }
     }
 
     /// Stops the canary and asserts that no message was lost or stalled for too long.
     pub fn assert_healthy(mut self) -> CanaryReport {
-        let mut stalls = self.stop_and_join().unwrap_or_else(|_| panic!("the canary failed"));
+        let mut stalls = self
+            .stop_and_join()
+            .unwrap_or_else(|_| panic!("the canary failed"));
         stalls.sort_unstable();
         let max_stall = *stalls.last().expect("canary sent no messages");
-        assert!(max_stall < MAX_STALL, "a message waited for {max_stall:?} of the hub's CPU time");
-        CanaryReport { messages: stalls.len(), max_stall }
+        assert!(
+            max_stall < MAX_STALL,
+            "a message waited for {max_stall:?} of the hub's CPU time"
+        );
+        CanaryReport {
+            messages: stalls.len(),
+            max_stall,
+        }
     }
 
     fn stop_and_join(&mut self) -> std::thread::Result<Vec<Duration>> {

@@ -1,8 +1,7 @@
 //! Clusters of `hubbubd` processes that discover each other through a private runtime directory.
 
 use crate::hub::{self, Builder, Hub};
-use crate::wait;
-use crate::Client;
+use crate::{Client, wait};
 use hubbub_shared::Encoding;
 use rustix::process::Signal;
 use serde_json::Value;
@@ -11,7 +10,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 /// Server names, by index.
-pub const NAMES: [&str; 8] = ["alpha", "beta", "gamma", "delta", "epsilon", "zeta", "eta", "theta"];
+pub const NAMES: [&str; 8] = [
+    "alpha", "beta", "gamma", "delta", "epsilon", "zeta", "eta", "theta",
+];
 
 type Configure = dyn Fn(usize, Builder) -> Builder + Send + Sync;
 
@@ -36,7 +37,8 @@ impl Cluster {
         cluster
     }
 
-    /// Like [`Cluster::joined`], with the default `--peer-timeout`, for a test that suspends a server.
+    /// Like [`Cluster::joined`], with the default `--peer-timeout`, for a test that suspends a
+    /// server.
     pub fn with_default_peer_timeout(count: usize) -> Cluster {
         let cluster = Cluster::with(count, |_, builder| builder.default_peer_timeout());
         cluster.wait_joined();
@@ -45,12 +47,25 @@ impl Cluster {
 
     /// Like [`Cluster::start`], but passes each server's index and builder through `configure`,
     /// also on every restart.
-    pub fn with(count: usize, configure: impl Fn(usize, Builder) -> Builder + Send + Sync + 'static) -> Cluster {
-        assert!(count <= NAMES.len(), "at most {} servers are supported", NAMES.len());
+    pub fn with(
+        count: usize,
+        configure: impl Fn(usize, Builder) -> Builder + Send + Sync + 'static,
+    ) -> Cluster {
+        assert!(
+            count <= NAMES.len(),
+            "at most {} servers are supported",
+            NAMES.len()
+        );
         let dir = tempfile::Builder::new().prefix("hubbub-run-").tempdir();
         let dir = dir.expect("failed to create a temporary directory");
-        let mut cluster = Cluster { hubs: Vec::new(), configure: Box::new(configure), dir };
-        cluster.hubs = (0..count).map(|index| cluster.builder_for(index).start()).collect();
+        let mut cluster = Cluster {
+            hubs: Vec::new(),
+            configure: Box::new(configure),
+            dir,
+        };
+        cluster.hubs = (0..count)
+            .map(|index| cluster.builder_for(index).start())
+            .collect();
         cluster
     }
 
@@ -78,15 +93,24 @@ impl Cluster {
 
     /// Returns the comma-separated client addresses of all servers, starting with server `first`.
     pub fn addrs(&self, first: usize) -> String {
-        let order = (0..self.hubs.len()).map(|n| self.hubs[(first + n) % self.hubs.len()].addr().to_string());
+        let order = (0..self.hubs.len())
+            .map(|n| self.hubs[(first + n) % self.hubs.len()].addr().to_string());
         order.collect::<Vec<_>>().join(",")
     }
 
     /// Returns a builder for an additional server of this cluster.
     pub fn builder(&self) -> Builder {
         // A unique cluster name isolates these servers from those of other tests.
-        let name = self.dir.path().file_name().unwrap_or_default().to_string_lossy().into_owned();
-        hub::builder().run_dir(&self.run_dir()).env("HUBBUB_CLUSTER", &name)
+        let name = self
+            .dir
+            .path()
+            .file_name()
+            .unwrap_or_default()
+            .to_string_lossy()
+            .into_owned();
+        hub::builder()
+            .run_dir(&self.run_dir())
+            .env("HUBBUB_CLUSTER", &name)
     }
 
     /// Adds a server that was started separately.
@@ -142,8 +166,16 @@ impl Cluster {
     /// Restarts a stopped server with the same name, on its previous ports.
     pub fn restart_in_place(&mut self, index: usize) {
         let ready = self.hubs[index].ready();
-        let addr = |key: &str| ready[key].as_str().expect("ready file lacks an address").to_owned();
-        let builder = self.builder_for(index).listen(addr("client_addr")).peer_listen(addr("peer_addr"));
+        let addr = |key: &str| {
+            ready[key]
+                .as_str()
+                .expect("ready file lacks an address")
+                .to_owned()
+        };
+        let builder = self
+            .builder_for(index)
+            .listen(addr("client_addr"))
+            .peer_listen(addr("peer_addr"));
         self.hubs[index] = builder.start();
     }
 
@@ -155,7 +187,11 @@ impl Cluster {
     /// Like [`Cluster::wait_joined`], with a custom timeout. Returns the elapsed time.
     #[track_caller]
     pub fn wait_joined_within(&self, timeout: Duration) -> Duration {
-        let running: Vec<&Hub> = self.hubs.iter().filter(|hub| hub.process().is_alive()).collect();
+        let running: Vec<&Hub> = self
+            .hubs
+            .iter()
+            .filter(|hub| hub.process().is_alive())
+            .collect();
         wait_converged(&running, timeout)
     }
 }
@@ -169,10 +205,14 @@ pub fn wait_converged(hubs: &[&Hub], timeout: Duration) -> Duration {
     let joined = wait::within(timeout, || {
         views = hubs.iter().map(|hub| view(&mut hub.operator())).collect();
         let names: BTreeSet<&str> = views.iter().map(|view| view.name.as_str()).collect();
-        let is_complete = |view: &View| view.missing.is_empty() && view.alive.iter().eq(names.iter().copied());
+        let is_complete =
+            |view: &View| view.missing.is_empty() && view.alive.iter().eq(names.iter().copied());
         views.iter().all(is_complete).then_some(())
     });
-    assert!(joined.is_some(), "cluster did not converge within {timeout:?}: {views:#?}");
+    assert!(
+        joined.is_some(),
+        "cluster did not converge within {timeout:?}: {views:#?}"
+    );
     started.elapsed()
 }
 
@@ -195,18 +235,33 @@ pub fn view(client: &mut Client) -> View {
     let servers = servers.as_array().cloned().unwrap_or_default();
     let name_of = |server: &Value| server["name"].as_str().unwrap_or_default().to_owned();
 
-    let name = servers.iter().find(|server| server["self"] == true).map(name_of).unwrap_or_default();
+    let name = servers
+        .iter()
+        .find(|server| server["self"] == true)
+        .map(name_of)
+        .unwrap_or_default();
     let is_alive = |server: &&Value| server["state"] == "alive";
     let mut alive: Vec<String> = servers.iter().filter(is_alive).map(name_of).collect();
     alive.sort();
 
     let not_alive = servers.iter().filter(|server| !is_alive(server));
-    let not_alive = not_alive.map(|server| format!("{} {}", name_of(server), server["state"])).collect();
-    View { name, alive, not_alive, missing: missing(&client.call("clients").json()["missing"]) }
+    let not_alive = not_alive
+        .map(|server| format!("{} {}", name_of(server), server["state"]))
+        .collect();
+    View {
+        name,
+        alive,
+        not_alive,
+        missing: missing(&client.call("clients").json()["missing"]),
+    }
 }
 
 /// Returns the server names in a reply's `missing` array.
 pub fn missing(value: &Value) -> Vec<String> {
     let names = value.as_array().map(Vec::as_slice).unwrap_or_default();
-    names.iter().filter_map(Value::as_str).map(str::to_owned).collect()
+    names
+        .iter()
+        .filter_map(Value::as_str)
+        .map(str::to_owned)
+        .collect()
 }

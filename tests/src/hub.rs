@@ -1,9 +1,8 @@
 //! Runs `hubbubd` in a temporary directory, on reserved ports.
 
 use crate::client::Client;
-use crate::process::Process;
 use crate::client::socket::Socket;
-use crate::process::binaries;
+use crate::process::{Process, binaries};
 use crate::{port, prerequisite, wait};
 use hubbub_shared::Encoding;
 use rustix::process::Signal;
@@ -39,8 +38,10 @@ pub struct Hub {
 
 /// Returns a builder with the default configuration.
 pub fn builder() -> Builder {
-    let dir =
-        tempfile::Builder::new().prefix("hubbub-test-").tempdir().expect("failed to create a temporary directory");
+    let dir = tempfile::Builder::new()
+        .prefix("hubbub-test-")
+        .tempdir()
+        .expect("failed to create a temporary directory");
     Builder {
         args: Vec::new(),
         env: Vec::new(),
@@ -90,7 +91,8 @@ impl Builder {
     /// Uses the in-memory store and a fixed cluster secret, for a cluster without a shared
     /// database.
     pub fn live_only(self) -> Self {
-        self.args(["--store", "memory"]).env("HUBBUB_CLUSTER_SECRET", "a secret of this cluster")
+        self.args(["--store", "memory"])
+            .env("HUBBUB_CLUSTER_SECRET", "a secret of this cluster")
     }
 
     /// Sets the server's name.
@@ -135,12 +137,14 @@ impl Builder {
 
     /// Starts the hub, and waits until it accepts clients.
     pub fn start(self) -> Hub {
-        let launched =
-            self.launch().unwrap_or_else(|log| panic!("hubbubd {:?} did not start:\n{log}", self.args));
+        let launched = self
+            .launch()
+            .unwrap_or_else(|log| panic!("hubbubd {:?} did not start:\n{log}", self.args));
         self.into_hub(launched)
     }
 
-    /// Starts the hub. If it exits before it accepts clients, the error contains its status and log.
+    /// Starts the hub. If it exits before it accepts clients, the error contains its status and
+    /// log.
     pub fn try_start(self) -> Result<Hub, String> {
         let launched = self.launch()?;
         Ok(self.into_hub(launched))
@@ -150,20 +154,36 @@ impl Builder {
         let (data_dir, run_dir) = self.dirs();
         let addr = ready["client_addr"].as_str().and_then(|a| a.parse().ok());
         let addr = addr.unwrap_or_else(|| panic!("ready file has no client_addr: {ready}"));
-        Hub { child, data_dir, run_dir, addr, ready, dir: self.dir }
+        Hub {
+            child,
+            data_dir,
+            run_dir,
+            addr,
+            ready,
+            dir: self.dir,
+        }
     }
 
     /// Returns the data directory and the runtime directory.
     fn dirs(&self) -> (PathBuf, PathBuf) {
-        let or_default = |path: &Option<PathBuf>, name| path.clone().unwrap_or_else(|| self.dir.path().join(name));
-        (or_default(&self.data_dir, "data"), or_default(&self.run_dir, "run"))
+        let or_default = |path: &Option<PathBuf>, name| {
+            path.clone().unwrap_or_else(|| self.dir.path().join(name))
+        };
+        (
+            or_default(&self.data_dir, "data"),
+            or_default(&self.run_dir, "run"),
+        )
     }
 
     fn launch(&self) -> Result<(Child, Value), String> {
         let (data_dir, run_dir) = self.dirs();
         let ready_file = self.dir.path().join("ready.json");
         let mut command = self.command();
-        command.arg("--listen").arg(&self.listen).arg("--peer-listen").arg(&self.peer_listen);
+        command
+            .arg("--listen")
+            .arg(&self.listen)
+            .arg("--peer-listen")
+            .arg(&self.peer_listen);
         command.arg("--run-dir").arg(&run_dir);
         if let Some(timeout) = self.peer_timeout {
             command.env("HUBBUB_PEER_TIMEOUT", timeout);
@@ -171,13 +191,20 @@ impl Builder {
         if !self.env.iter().any(|(name, _)| name == "XDG_DATA_HOME") {
             command.arg("--data-dir").arg(&data_dir);
         }
-        command.arg("--ready-file").arg(&ready_file).args(&self.args);
+        command
+            .arg("--ready-file")
+            .arg(&ready_file)
+            .args(&self.args);
 
-        let mut child = command.spawn().unwrap_or_else(|e| panic!("failed to start hubbubd: {e}"));
+        let mut child = command
+            .spawn()
+            .unwrap_or_else(|e| panic!("failed to start hubbubd: {e}"));
         let ready = wait::within(wait::DEFAULT_TIMEOUT, || {
             if let Ok(text) = std::fs::read_to_string(&ready_file) {
                 // The file is created atomically, so it is never partial.
-                return Some(Ok(serde_json::from_str::<Value>(&text).expect("ready file is not valid JSON")));
+                return Some(Ok(
+                    serde_json::from_str::<Value>(&text).expect("ready file is not valid JSON")
+                ));
             }
             child.try_wait().expect("failed to poll hubbubd").map(Err)
         });
@@ -219,16 +246,29 @@ impl Builder {
             }
         }
 
-        let file = |name| std::fs::File::create(self.dir.path().join(name)).expect("failed to create an output file");
-        command.envs(self.env.iter().map(|(k, v)| (k, v))).current_dir(self.dir.path());
-        command.stdin(Stdio::null()).stdout(file("stdout")).stderr(file("stderr"));
+        let file = |name| {
+            std::fs::File::create(self.dir.path().join(name))
+                .expect("failed to create an output file")
+        };
+        command
+            .envs(self.env.iter().map(|(k, v)| (k, v)))
+            .current_dir(self.dir.path());
+        command
+            .stdin(Stdio::null())
+            .stdout(file("stdout"))
+            .stderr(file("stderr"));
         command
     }
 }
 
 fn read_log(dir: &Path) -> String {
-    let read = |name| std::fs::read(dir.join(name)).map(|b| String::from_utf8_lossy(&b).into_owned());
-    format!("{}{}", read("stdout").unwrap_or_default(), read("stderr").unwrap_or_default())
+    let read =
+        |name| std::fs::read(dir.join(name)).map(|b| String::from_utf8_lossy(&b).into_owned());
+    format!(
+        "{}{}",
+        read("stdout").unwrap_or_default(),
+        read("stderr").unwrap_or_default()
+    )
 }
 
 impl Hub {
@@ -249,19 +289,25 @@ impl Hub {
 
     /// Returns the address of the peer listener.
     pub fn peer_addr(&self) -> SocketAddr {
-        let addr = self.ready["peer_addr"].as_str().and_then(|addr| addr.parse().ok());
+        let addr = self.ready["peer_addr"]
+            .as_str()
+            .and_then(|addr| addr.parse().ok());
         addr.unwrap_or_else(|| panic!("ready file has no peer_addr: {}", self.ready))
     }
 
     /// Returns the address of a protocol's dedicated listener.
     pub fn port(&self, protocol: &str) -> SocketAddr {
-        let addr = self.ready["ports"][protocol].as_str().and_then(|addr| addr.parse().ok());
+        let addr = self.ready["ports"][protocol]
+            .as_str()
+            .and_then(|addr| addr.parse().ok());
         addr.unwrap_or_else(|| panic!("ready file has no port for {protocol}: {}", self.ready))
     }
 
     /// Returns the address of a legacy protocol's listener.
     pub fn legacy_addr(&self, protocol: &str) -> SocketAddr {
-        let addr = self.ready["doors"][protocol].as_str().and_then(|addr| addr.parse().ok());
+        let addr = self.ready["doors"][protocol]
+            .as_str()
+            .and_then(|addr| addr.parse().ok());
         addr.unwrap_or_else(|| panic!("ready file has no listener for {protocol}: {}", self.ready))
     }
 
@@ -272,7 +318,9 @@ impl Hub {
 
     /// Returns the `origin` of messages published on this server.
     pub fn origin(&self) -> &str {
-        self.ready["origin"].as_str().unwrap_or_else(|| panic!("no origin: {}", self.ready))
+        self.ready["origin"]
+            .as_str()
+            .unwrap_or_else(|| panic!("no origin: {}", self.ready))
     }
 
     /// Returns the contents of the ready file.
@@ -307,24 +355,29 @@ impl Hub {
     /// log.
     #[track_caller]
     pub fn wait_for_log(&self, needle: &str) -> String {
-        let found = wait::within(wait::DEFAULT_TIMEOUT, || Some(self.log()).filter(|log| log.contains(needle)));
+        let found = wait::within(wait::DEFAULT_TIMEOUT, || {
+            Some(self.log()).filter(|log| log.contains(needle))
+        });
         found.unwrap_or_else(|| panic!("{needle:?} was not logged:\n{}", self.log()))
     }
 
     /// Returns the standard error so far.
     pub fn stderr(&self) -> String {
-        std::fs::read_to_string(self.dir.path().join("stderr")).expect("failed to read the stderr file")
+        std::fs::read_to_string(self.dir.path().join("stderr"))
+            .expect("failed to read the stderr file")
     }
 
     /// Returns the standard output so far.
     pub fn stdout(&self) -> String {
-        std::fs::read_to_string(self.dir.path().join("stdout")).expect("failed to read the stdout file")
+        std::fs::read_to_string(self.dir.path().join("stdout"))
+            .expect("failed to read the stdout file")
     }
 
     /// Reads the operator token from the data directory.
     pub fn token(&self) -> String {
         let path = self.data_dir.join("operator.token");
-        let token = std::fs::read_to_string(&path).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
+        let token =
+            std::fs::read_to_string(&path).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
         token.trim().to_owned()
     }
 
@@ -348,8 +401,8 @@ impl Hub {
     /// Connects a named client from a non-loopback address, which is a [`prerequisite`].
     pub fn remote_client(&self, encoding: Encoding, name: &str) -> Option<Client> {
         prerequisite::external_ip()?;
-        let socket =
-            Socket::connect_non_loopback(self.addr).unwrap_or_else(|e| panic!("connecting to {}: {e}", self.addr));
+        let socket = Socket::connect_non_loopback(self.addr)
+            .unwrap_or_else(|e| panic!("connecting to {}: {e}", self.addr));
         let mut client = Client::from_socket(socket, encoding);
         client.call(&format!("name {name}")).ok();
         Some(client)
@@ -366,7 +419,9 @@ impl Hub {
     pub fn stat(&self, key: &str) -> u64 {
         let reply = self.client(Encoding::Json).call("stats");
         let ok = reply.json();
-        ok[key].as_u64().unwrap_or_else(|| panic!("stats has no numeric field {key}: {ok}"))
+        ok[key]
+            .as_u64()
+            .unwrap_or_else(|| panic!("stats has no numeric field {key}: {ok}"))
     }
 
     /// Suspends the hub, leaving its sockets open.
@@ -374,14 +429,20 @@ impl Hub {
     /// Holds the SQLite write lock while doing so. A server suspended during a write would block
     /// its peers.
     pub fn pause(&self) {
-        let database = self.ready()["database"].as_str().unwrap_or_default().to_owned();
+        let database = self.ready()["database"]
+            .as_str()
+            .unwrap_or_default()
+            .to_owned();
         let Ok(write_lock) = std::fs::File::open(format!("{database}.lock")) else {
             return self.process().pause();
         };
         write_lock.lock().expect("failed to acquire the write lock");
         self.process().pause();
-        // Closing is not enough: a child that another test has forked shares the lock until its `exec`.
-        write_lock.unlock().expect("failed to release the write lock");
+        // Closing is not enough: a child that another test has forked shares the lock until its
+        // `exec`.
+        write_lock
+            .unlock()
+            .expect("failed to release the write lock");
     }
 
     /// Sends `SIGTERM`.
@@ -403,13 +464,18 @@ impl Hub {
 
     /// Waits for the process to exit. Panics after `timeout`.
     pub fn wait_exit_within(&mut self, timeout: Duration) -> ExitStatus {
-        wait::within(timeout, || self.child.try_wait().expect("failed to poll hubbubd"))
-            .unwrap_or_else(|| panic!("hubbubd did not exit within {timeout:?}"))
+        wait::within(timeout, || {
+            self.child.try_wait().expect("failed to poll hubbubd")
+        })
+        .unwrap_or_else(|| panic!("hubbubd did not exit within {timeout:?}"))
     }
 
     /// Returns `true` if the process has not exited.
     pub fn is_running(&mut self) -> bool {
-        self.child.try_wait().expect("failed to poll hubbubd").is_none()
+        self.child
+            .try_wait()
+            .expect("failed to poll hubbubd")
+            .is_none()
     }
 }
 
@@ -421,7 +487,10 @@ impl Drop for Hub {
             let log = self.log();
             let tail_start = log.len().saturating_sub(8000);
             let tail = log.get(tail_start..).unwrap_or(&log);
-            eprintln!("--- hubbubd at {} ({status:?}) wrote:\n{tail}\n---", self.addr);
+            eprintln!(
+                "--- hubbubd at {} ({status:?}) wrote:\n{tail}\n---",
+                self.addr
+            );
         }
     }
 }

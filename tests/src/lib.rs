@@ -6,10 +6,10 @@
 //! Missing binaries are built on demand, but stale ones are not rebuilt. After a change, run
 //! `cargo test --workspace` instead of testing only this package.
 
-pub mod environment;
 pub mod canary;
 pub mod client;
 pub mod cluster;
+pub mod environment;
 pub mod hub;
 mod noise;
 pub mod process;
@@ -19,19 +19,19 @@ pub mod wait;
 pub mod workloads;
 
 pub use canary::Canary;
+pub use client::socket::Socket;
 pub use client::{Client, Event, Reply};
-pub use environment::clock::Clock;
 pub use cluster::Cluster;
+pub use environment::clock::Clock;
+pub use environment::closed_port::ClosedPort;
+pub use environment::network::Network;
 pub use environment::storage::{Backend, Storage};
 pub use hub::Hub;
 pub use hubbub_shared::Encoding;
 pub use hubbub_testkit::{port, prerequisite};
-pub use environment::network::Network;
-pub use environment::closed_port::ClosedPort;
 pub use noise::noise;
-pub use process::program::{hubbub, Finished, Program};
-pub use client::socket::Socket;
-pub use terminal::{assert_screen, Terminal};
+pub use process::program::{Finished, Program, hubbub};
+pub use terminal::{Terminal, assert_screen};
 
 /// Generates one test per encoding from each function that takes an [`Encoding`].
 #[macro_export]

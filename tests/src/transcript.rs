@@ -19,19 +19,28 @@ use std::collections::{HashMap, VecDeque};
 pub fn play(hub: &Hub, encoding: Encoding, script: &str) {
     let mut clients: HashMap<String, (Client, VecDeque<String>)> = HashMap::new();
     for step in script.lines().map(str::trim).filter(|l| !l.is_empty()) {
-        let index = step.find(['>', '=', '<', '.']).unwrap_or_else(|| panic!("invalid transcript step: {step}"));
+        let index = step
+            .find(['>', '=', '<', '.'])
+            .unwrap_or_else(|| panic!("invalid transcript step: {step}"));
         let (name, content) = (&step[..index], step[index + 1..].trim_start());
-        let (client, reply_lines) =
-            clients.entry(name.to_owned()).or_insert_with(|| (hub.named(encoding, name), VecDeque::new()));
+        let (client, reply_lines) = clients
+            .entry(name.to_owned())
+            .or_insert_with(|| (hub.named(encoding, name), VecDeque::new()));
         match &step[index..=index] {
             ">" => {
-                assert!(reply_lines.is_empty(), "unmatched reply lines before {step:?}: {reply_lines:?}");
+                assert!(
+                    reply_lines.is_empty(),
+                    "unmatched reply lines before {step:?}: {reply_lines:?}"
+                );
                 reply_lines.extend(client.call(content).lines().iter().cloned());
             }
             "=" => {
-                let line = reply_lines.pop_front().unwrap_or_else(|| panic!("reply ended before {step:?}"));
+                let line = reply_lines
+                    .pop_front()
+                    .unwrap_or_else(|| panic!("reply ended before {step:?}"));
                 // Only the text encoding has a summary after `ok`.
-                let summary_omitted = encoding != Encoding::Text && line == "ok" && content.starts_with("ok ");
+                let summary_omitted =
+                    encoding != Encoding::Text && line == "ok" && content.starts_with("ok ");
                 assert!(
                     summary_omitted || matches(content, &line),
                     "expected {step:?}, got {line:?} in {encoding:?}"
@@ -39,14 +48,20 @@ pub fn play(hub: &Hub, encoding: Encoding, script: &str) {
             }
             "<" => {
                 let line = client.line();
-                assert!(matches(content, &line), "expected {step:?}, got {line:?} in {encoding:?}");
+                assert!(
+                    matches(content, &line),
+                    "expected {step:?}, got {line:?} in {encoding:?}"
+                );
             }
             _ => client.assert_no_events(),
         }
     }
 
     for (name, (_, reply_lines)) in clients {
-        assert!(reply_lines.is_empty(), "unmatched lines in the last reply to {name}: {reply_lines:?}");
+        assert!(
+            reply_lines.is_empty(),
+            "unmatched lines in the last reply to {name}: {reply_lines:?}"
+        );
     }
 }
 
@@ -54,11 +69,17 @@ pub fn play(hub: &Hub, encoding: Encoding, script: &str) {
 pub fn matches(pattern: &str, text: &str) -> bool {
     let mut parts = pattern.split('…');
     let first = parts.next().unwrap_or_default();
-    let Some(mut rest) = text.strip_prefix(first) else { return false };
+    let Some(mut rest) = text.strip_prefix(first) else {
+        return false;
+    };
     let mut parts: Vec<&str> = parts.collect();
-    let Some(last) = parts.pop() else { return rest.is_empty() };
+    let Some(last) = parts.pop() else {
+        return rest.is_empty();
+    };
     for part in parts {
-        let Some(index) = rest.find(part) else { return false };
+        let Some(index) = rest.find(part) else {
+            return false;
+        };
         rest = &rest[index + part.len()..];
     }
     rest.ends_with(last)

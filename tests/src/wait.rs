@@ -26,7 +26,8 @@ pub fn allow_long_operations() {
 
 /// Calls `poll` until it returns a value. Panics with `description` after [`current_timeout`].
 pub fn until<T>(description: &str, poll: impl FnMut() -> Option<T>) -> T {
-    within(current_timeout(), poll).unwrap_or_else(|| panic!("waited {:?} for {description}", current_timeout()))
+    within(current_timeout(), poll)
+        .unwrap_or_else(|| panic!("waited {:?} for {description}", current_timeout()))
 }
 
 /// Calls `poll` until it returns a value. Returns `None` after `timeout`.

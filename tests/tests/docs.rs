@@ -4,7 +4,7 @@
 
 use hubbub_tests::prerequisite::program;
 use hubbub_tests::process::binaries;
-use hubbub_tests::{wait, Encoding, Hub, Program};
+use hubbub_tests::{Encoding, Hub, Program, wait};
 use pulldown_cmark::{CodeBlockKind, Event, LinkType, Options, Parser, Tag, TagEnd};
 use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
@@ -70,7 +70,10 @@ impl Page {
                     language: language.clone(),
                     source: text.clone(),
                 }),
-                Event::Start(Tag::Link { link_type: LinkType::Email, .. }) => {}
+                Event::Start(Tag::Link {
+                    link_type: LinkType::Email,
+                    ..
+                }) => {}
                 Event::Start(Tag::Link { dest_url, .. } | Tag::Image { dest_url, .. })
                     if !dest_url.contains(':') =>
                 {
@@ -93,7 +96,11 @@ impl Page {
             .filter(|block| block.section == section && block.language == language)
             .map(|block| block.source.as_str())
             .collect();
-        assert_eq!(sources.len(), N, "number of {language} blocks in #{section}");
+        assert_eq!(
+            sources.len(),
+            N,
+            "number of {language} blocks in #{section}"
+        );
         sources.try_into().unwrap()
     }
 }
@@ -109,7 +116,11 @@ fn slug(heading: &str) -> String {
 }
 
 fn repository_root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().canonicalize().unwrap()
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .parent()
+        .unwrap()
+        .canonicalize()
+        .unwrap()
 }
 
 /// Lists the files under `root`, excluding Git metadata, build output and installed packages.
@@ -120,7 +131,9 @@ fn source_files(root: PathBuf) -> Vec<PathBuf> {
         for entry in fs::read_dir(directory).unwrap() {
             let entry = entry.unwrap();
             let path = entry.path();
-            let is_excluded = [".git", "target", "node_modules"].iter().any(|name| path.ends_with(name))
+            let is_excluded = [".git", "target", "node_modules"]
+                .iter()
+                .any(|name| path.ends_with(name))
                 || path.join("CACHEDIR.TAG").exists();
             if is_excluded {
                 continue;
@@ -146,8 +159,14 @@ fn is_markdown(path: &Path) -> bool {
 /// Fails if the target does not exist, or if it is a Markdown file that lacks the link's anchor.
 fn resolve(file: &Path, link: &str) -> Result<PathBuf, String> {
     let (path, anchor) = link.split_once('#').unwrap_or((link, ""));
-    let target = if path.is_empty() { file.to_owned() } else { file.parent().unwrap().join(path) };
-    let target = target.canonicalize().map_err(|error| format!("{link}: {error}"))?;
+    let target = if path.is_empty() {
+        file.to_owned()
+    } else {
+        file.parent().unwrap().join(path)
+    };
+    let target = target
+        .canonicalize()
+        .map_err(|error| format!("{link}: {error}"))?;
 
     if !anchor.is_empty() && is_markdown(&target) && !Page::read(&target).anchors.contains(anchor) {
         return Err(format!("{link}: no such heading"));
@@ -168,7 +187,10 @@ fn mentioned_pages(source: &str) -> impl Iterator<Item = &str> {
 fn markdown_links_resolve() {
     let mut checked = 0;
     let mut errors = Vec::new();
-    for file in source_files(repository_root()).iter().filter(|file| is_markdown(file)) {
+    for file in source_files(repository_root())
+        .iter()
+        .filter(|file| is_markdown(file))
+    {
         for link in Page::read(file).links {
             checked += 1;
             if let Err(error) = resolve(file, &link) {
@@ -188,7 +210,9 @@ fn pages_mentioned_in_sources_exist() {
     let mut errors = Vec::new();
     for file in source_files(root).iter().filter(|file| !is_markdown(file)) {
         // Skip binary files.
-        let Ok(source) = fs::read_to_string(file) else { continue };
+        let Ok(source) = fs::read_to_string(file) else {
+            continue;
+        };
         for path in mentioned_pages(&source) {
             checked += 1;
             // The paths are relative to the repository root, like the links in the README.
@@ -205,19 +229,29 @@ fn pages_mentioned_in_sources_exist() {
 fn index_lists_every_page() {
     let docs = repository_root().join("docs");
     let index = docs.join("README.md");
-    let listed: BTreeSet<PathBuf> =
-        Page::read(&index).links.iter().filter_map(|link| resolve(&index, link).ok()).collect();
+    let listed: BTreeSet<PathBuf> = Page::read(&index)
+        .links
+        .iter()
+        .filter_map(|link| resolve(&index, link).ok())
+        .collect();
 
     let mut unlisted = source_files(docs);
     unlisted.retain(|file| is_markdown(file) && *file != index && !listed.contains(file));
-    assert!(unlisted.is_empty(), "missing from docs/README.md: {unlisted:#?}");
+    assert!(
+        unlisted.is_empty(),
+        "missing from docs/README.md: {unlisted:#?}"
+    );
 }
 
 #[test]
 fn anchors_follow_github_rules() {
-    let page =
-        Page::parse("# The hub's `--keep` rule\n## QoS 2 & Café\n## Setup\n## Setup\n```\n# code\n```");
-    assert_eq!(Vec::from_iter(page.anchors), ["qos-2--café", "setup", "setup-1", "the-hubs---keep-rule"]);
+    let page = Page::parse(
+        "# The hub's `--keep` rule\n## QoS 2 & Café\n## Setup\n## Setup\n```\n# code\n```",
+    );
+    assert_eq!(
+        Vec::from_iter(page.anchors),
+        ["qos-2--café", "setup", "setup-1", "the-hubs---keep-rule"]
+    );
 }
 
 #[test]
@@ -234,7 +268,8 @@ fn missing_files_and_anchors_are_detected() {
     }
 }
 
-/// Starts `command` in the hub's temporary directory, with `hubbub` in `PATH` and `HUBBUB_SERVER` set.
+/// Starts `command` in the hub's temporary directory, with `hubbub` in `PATH` and `HUBBUB_SERVER`
+/// set.
 fn start(hub: &Hub, mut command: Command) -> Program {
     for (name, _) in env::vars_os() {
         if name.to_string_lossy().starts_with("HUBBUB_") {
@@ -259,8 +294,14 @@ fn assert_delivery(subscribe: Command, publish: Command) {
     let hub = Hub::start();
     let mut subscriber = start(&hub, subscribe);
     let process = subscriber.process();
-    wait::until("the subscription", || (hub.stat("subscriptions") > 0 || !process.is_alive()).then_some(()));
-    assert!(process.is_alive(), "the subscriber exited: {:?}", subscriber.finish());
+    wait::until("the subscription", || {
+        (hub.stat("subscriptions") > 0 || !process.is_alive()).then_some(())
+    });
+    assert!(
+        process.is_alive(),
+        "the subscriber exited: {:?}",
+        subscriber.finish()
+    );
 
     start(&hub, publish).finish().ok();
     while !subscriber.expect_line().contains(MESSAGE) {}
@@ -277,10 +318,15 @@ fn run_shell_example(section: &str) {
     assert_delivery(subscribe, publish);
 }
 
-/// Saves the two programs in `section` of [`EXAMPLES_PAGE`] as files, and runs them with `interpreter`.
+/// Saves the two programs in `section` of [`EXAMPLES_PAGE`] as files, and runs them with
+/// `interpreter`.
 fn run_script_example(section: &str, language: &str, interpreter: &str, extension: &str) {
-    let Some(mut subscribe) = program(interpreter) else { return };
-    let Some(mut publish) = program(interpreter) else { return };
+    let Some(mut subscribe) = program(interpreter) else {
+        return;
+    };
+    let Some(mut publish) = program(interpreter) else {
+        return;
+    };
     let directory = tempfile::tempdir().unwrap();
     let save = |name: &str, source: &str| {
         let path = directory.path().join(name).with_extension(extension);
@@ -319,14 +365,18 @@ fn javascript_example_delivers_message() {
 
 #[test]
 fn rust_blocks_match_example_files() {
-    let files = ["subscribe.rs", "publish.rs"]
-        .map(|name| fs::read_to_string(repository_root().join("client/examples").join(name)).unwrap());
+    let files = ["subscribe.rs", "publish.rs"].map(|name| {
+        fs::read_to_string(repository_root().join("client/examples").join(name)).unwrap()
+    });
     assert_eq!(files, Page::read(EXAMPLES_PAGE).code::<2>("rust", "rust"));
 }
 
 #[test]
 fn rust_example_delivers_message() {
-    assert_delivery(Command::new(binaries::example("subscribe")), Command::new(binaries::example("publish")));
+    assert_delivery(
+        Command::new(binaries::example("subscribe")),
+        Command::new(binaries::example("publish")),
+    );
 }
 
 #[test]
@@ -356,7 +406,8 @@ fn work_queue_example_retries_failed_job() {
 
 /// Runs the approval recipe for `version`, sends `reply`, and returns the script's exit code.
 ///
-/// Instead of running `make`, the script appends its arguments to `make.log` in the hub's directory.
+/// Instead of running `make`, the script appends its arguments to `make.log` in the hub's
+/// directory.
 fn run_approval_recipe(hub: &Hub, version: &str, reply: &str) -> Option<i32> {
     let mut approver = hub.client(Encoding::Json);
     approver.call("subscribe deploys").ok();
@@ -370,7 +421,13 @@ fn run_approval_recipe(hub: &Hub, version: &str, reply: &str) -> Option<i32> {
 
     // The request ends with the name of the reply channel.
     let request = approver.message();
-    let channel = request.get("data").as_str().unwrap().rsplit(' ').next().unwrap();
+    let channel = request
+        .get("data")
+        .as_str()
+        .unwrap()
+        .rsplit(' ')
+        .next()
+        .unwrap();
     approver.call(&format!("publish {channel} {reply}")).ok();
     deployment.finish().code
 }
@@ -381,7 +438,13 @@ fn approval_recipe_deploys_only_when_approved() {
     assert_eq!(run_approval_recipe(&hub, "4.1", "yes"), Some(0));
     // The first approval is still in the history, and must not apply to later runs.
     assert_eq!(run_approval_recipe(&hub, "4.2", "NO, stop!"), Some(1));
-    assert_eq!(run_approval_recipe(&hub, "4.3", "yes, but not today"), Some(1));
+    assert_eq!(
+        run_approval_recipe(&hub, "4.3", "yes, but not today"),
+        Some(1)
+    );
 
-    assert_eq!(fs::read_to_string(hub.dir().join("make.log")).unwrap(), "deploy VERSION=4.1\n");
+    assert_eq!(
+        fs::read_to_string(hub.dir().join("make.log")).unwrap(),
+        "deploy VERSION=4.1\n"
+    );
 }

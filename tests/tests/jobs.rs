@@ -4,7 +4,7 @@
 
 #![allow(clippy::unwrap_used)]
 
-use hubbub_tests::{on_every_store, wait, Client, Cluster, Storage, Encoding, Event, Hub, Program};
+use hubbub_tests::{Client, Cluster, Encoding, Event, Hub, Program, Storage, on_every_store, wait};
 use rustix::process::Signal;
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -26,11 +26,15 @@ fn join_group(hub: &Hub) -> Client {
 /// Creates the group, and waits until the hub has removed its only member.
 fn create_empty_group(hub: &Hub) {
     drop(join_group(hub));
-    wait::until("the member to leave", || (hub.stat("subscriptions") == 0).then_some(()));
+    wait::until("the member to leave", || {
+        (hub.stat("subscriptions") == 0).then_some(())
+    });
 }
 
 fn ack(client: &mut Client, job: &Event) {
-    client.call(&format!("ack {}", job.get("delivery").as_str().unwrap())).ok();
+    client
+        .call(&format!("ack {}", job.get("delivery").as_str().unwrap()))
+        .ok();
 }
 
 fn data(job: &Event) -> String {
@@ -50,7 +54,9 @@ fn process_remaining(client: &mut Client, done: &mut BTreeSet<String>) {
 fn publish_jobs(hubs: &[Hub]) -> BTreeSet<String> {
     let mut publishers: Vec<Client> = hubs.iter().map(|hub| hub.client(Encoding::Json)).collect();
     let publish = |n: usize| {
-        publishers[n % hubs.len()].call(&format!("publish jobs job-{n}")).ok();
+        publishers[n % hubs.len()]
+            .call(&format!("publish jobs job-{n}"))
+            .ok();
         format!("job-{n}")
     };
     (0..JOBS).map(publish).collect()
@@ -107,9 +113,23 @@ fn job_is_redelivered_across_cluster_after_member_disconnects() {
 
 /// Starts a worker that appends each payload to the file `done` and prints the attempt number.
 fn start_worker(hub: &Hub, done: &Path) -> Program {
-    let script = format!("sleep 0.05; echo \"$HUBBUB_DATA\" >> {}; echo \"$HUBBUB_ATTEMPT\"", done.display());
-    let mut program =
-        Program::hubbub(hub, ["sub", "jobs", "--group", "workers", "--exec", &script, "--parallel", "2"]);
+    let script = format!(
+        "sleep 0.05; echo \"$HUBBUB_DATA\" >> {}; echo \"$HUBBUB_ATTEMPT\"",
+        done.display()
+    );
+    let mut program = Program::hubbub(
+        hub,
+        [
+            "sub",
+            "jobs",
+            "--group",
+            "workers",
+            "--exec",
+            &script,
+            "--parallel",
+            "2",
+        ],
+    );
     program.wait_for_stderr("subscribed to ");
     program
 }
@@ -145,8 +165,12 @@ fn jobs_complete_in_cluster_after_worker_is_killed() {
 fn failed_exec_command_is_retried() {
     let hub = Hub::start();
     let script = "echo $HUBBUB_ATTEMPT; test $HUBBUB_ATTEMPT = 2";
-    let mut program =
-        Program::hubbub(&hub, ["sub", "jobs", "--group", "workers", "--exec", script, "--count", "2"]);
+    let mut program = Program::hubbub(
+        &hub,
+        [
+            "sub", "jobs", "--group", "workers", "--exec", script, "--count", "2",
+        ],
+    );
     program.wait_for_stderr("subscribed to ");
     hub.client(Encoding::Json).call("publish jobs x").ok();
     assert_eq!([program.expect_line(), program.expect_line()], ["1", "2"]);
@@ -186,7 +210,10 @@ fn offline_group_keeps_jobs_across_crash(disk: &Storage) {
 fn durable_channel_keeps_jobs_across_immediate_crash(disk: &Storage) {
     let start = || disk.hub().start();
     let first = start();
-    first.client(Encoding::Json).call("create jobs keep=1h").ok();
+    first
+        .client(Encoding::Json)
+        .call("create jobs keep=1h")
+        .ok();
     drop(join_group(&first));
     let published = publish_jobs(std::slice::from_ref(&first));
     first.kill();
@@ -200,7 +227,9 @@ fn durable_channel_keeps_jobs_across_immediate_crash(disk: &Storage) {
 }
 
 fn count_jobs(disk: &Storage) -> usize {
-    disk.sql("SELECT count(*) FROM job JOIN consumer_group USING (queue)")[0].parse().unwrap()
+    disk.sql("SELECT count(*) FROM job JOIN consumer_group USING (queue)")[0]
+        .parse()
+        .unwrap()
 }
 
 #[test]
@@ -208,7 +237,10 @@ fn jobs_complete_after_publishing_server_restarts() {
     let mut cluster = Cluster::joined(2);
     let mut bob = join_group(cluster.hub(1));
     let leased = {
-        cluster.client(0, Encoding::Json).call("publish jobs job-0").ok();
+        cluster
+            .client(0, Encoding::Json)
+            .call("publish jobs job-0")
+            .ok();
         bob.message()
     };
     let published = publish_jobs(cluster.hubs());
@@ -232,7 +264,9 @@ fn only_leases_of_killed_server_expire() {
     let mut publisher = cluster.client(1, Encoding::Json);
     let mut lease_job = |index: usize, data: &str| {
         let mut client = cluster.client(index, Encoding::Json);
-        client.call("subscribe jobs group=workers ack=on wait=1d").ok();
+        client
+            .call("subscribe jobs group=workers ack=on wait=1d")
+            .ok();
         publisher.call(&format!("publish jobs {data}")).ok();
         let job = client.message();
         (client, job)
@@ -244,7 +278,10 @@ fn only_leases_of_killed_server_expire() {
 
     // If both leases had expired, the older job would be redelivered first.
     let job = bob.message();
-    assert_eq!((data(&job).as_str(), job.get("attempt").as_u64()), ("stranded", Some(2)));
+    assert_eq!(
+        (data(&job).as_str(), job.get("attempt").as_u64()),
+        ("stranded", Some(2))
+    );
     ack(&mut survivor, &slow);
 }
 
@@ -273,10 +310,14 @@ fn large_jobs_do_not_disconnect_member() {
     }
 
     let mut bob = hub.client(Encoding::Json);
-    bob.call("subscribe jobs group=workers ack=on in_flight=20").ok();
+    bob.call("subscribe jobs group=workers ack=on in_flight=20")
+        .ok();
     for _ in 0..JOB_COUNT {
         let job = bob.message();
-        assert_eq!((job.get("attempt").as_u64(), data(&job).len()), (Some(1), text.len()));
+        assert_eq!(
+            (job.get("attempt").as_u64(), data(&job).len()),
+            (Some(1), text.len())
+        );
         ack(&mut bob, &job);
     }
     wait_idle(&hub);
@@ -288,16 +329,22 @@ fn first_jobs_of_many_groups_do_not_overflow_outbox() {
     let channels: Vec<_> = (0..6).map(|n| format!("jobs.{n}")).collect();
     let subscribe = format!("subscribe {} group=workers ack=on", channels.join(" "));
     hub.client(Encoding::Json).call(&subscribe).ok();
-    wait::until("the first worker to leave", || (hub.stat("subscriptions") == 0).then_some(()));
+    wait::until("the first worker to leave", || {
+        (hub.stat("subscriptions") == 0).then_some(())
+    });
     let mut publisher = hub.client(Encoding::Json);
     for channel in &channels {
-        publisher.call(&format!("publish {channel} {}", "x".repeat(25_000))).ok();
+        publisher
+            .call(&format!("publish {channel} {}", "x".repeat(25_000)))
+            .ok();
     }
 
     let mut worker = hub.client(Encoding::Json);
     worker.call(&subscribe).ok();
     // Each group delivers without waiting for another group's job to be acknowledged.
-    let received: BTreeSet<_> =
-        channels.iter().map(|_| worker.message().get("channel").as_str().unwrap().to_owned()).collect();
+    let received: BTreeSet<_> = channels
+        .iter()
+        .map(|_| worker.message().get("channel").as_str().unwrap().to_owned())
+        .collect();
     assert_eq!(received, BTreeSet::from_iter(channels));
 }

@@ -2,7 +2,8 @@
 //! lookup by `status` and `shutdown`, and cleanup after a crash.
 #![allow(clippy::unwrap_used)]
 
-use {hubbub_tests::process::{binaries, program}, hubbub_tests::{prerequisite, wait, Cluster, Encoding, Program}};
+use hubbub_tests::process::{binaries, program};
+use hubbub_tests::{Cluster, Encoding, Program, prerequisite, wait};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
@@ -27,17 +28,26 @@ struct Server {
 
 impl User {
     fn new() -> User {
-        User { dir: tempfile::tempdir().unwrap(), run_dir_variable: "HUBBUB_RUN_DIR" }
+        User {
+            dir: tempfile::tempdir().unwrap(),
+            run_dir_variable: "HUBBUB_RUN_DIR",
+        }
     }
 
     fn hubbubd(&self, args: &[&str]) -> Command {
         let mut command = Command::new(binaries::hubbubd());
-        for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("HUBBUB_"))
+        for (name, _) in
+            std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("HUBBUB_"))
         {
             command.env_remove(name);
         }
-        command.env("XDG_DATA_HOME", self.dir.path()).env(self.run_dir_variable, self.dir.path().join("run"));
-        command.args(args).current_dir(self.dir.path()).stdin(Stdio::null());
+        command
+            .env("XDG_DATA_HOME", self.dir.path())
+            .env(self.run_dir_variable, self.dir.path().join("run"));
+        command
+            .args(args)
+            .current_dir(self.dir.path())
+            .stdin(Stdio::null());
         command
     }
 
@@ -45,18 +55,32 @@ impl User {
     fn start_all(&self, arg_lists: &[&[&str]]) -> Vec<Server> {
         let started = arg_lists.iter().map(|args| {
             let id = unique_file_name();
-            let (ready, log) = (self.dir.path().join(format!("{id}.ready")), self.dir.path().join(id));
+            let (ready, log) = (
+                self.dir.path().join(format!("{id}.ready")),
+                self.dir.path().join(id),
+            );
             let file = std::fs::File::create(&log).unwrap();
             let mut command = self.hubbubd(args);
-            command.env("HUBBUB_READY_FILE", &ready).stdout(file).stderr(Stdio::null());
-            let server = Server { child: command.spawn().unwrap(), log, ready: Value::Null };
+            command
+                .env("HUBBUB_READY_FILE", &ready)
+                .stdout(file)
+                .stderr(Stdio::null());
+            let server = Server {
+                child: command.spawn().unwrap(),
+                log,
+                ready: Value::Null,
+            };
             (server, ready)
         });
         // Spawn every server before waiting for the first.
         let started: Vec<_> = started.collect();
         let wait = |(mut server, ready): (Server, PathBuf)| {
             server.ready = wait::until("the server to be ready", || {
-                assert!(server.child.try_wait().unwrap().is_none(), "server exited: {}", server.log());
+                assert!(
+                    server.child.try_wait().unwrap().is_none(),
+                    "server exited: {}",
+                    server.log()
+                );
                 serde_json::from_str(&std::fs::read_to_string(&ready).ok()?).ok()
             });
             server
@@ -75,13 +99,19 @@ impl User {
     fn run(&self, args: &[&str]) -> (Option<i32>, String, String) {
         let output = self.hubbubd(args).output().unwrap();
         let text = |bytes| String::from_utf8(bytes).unwrap();
-        (output.status.code(), text(output.stdout), text(output.stderr))
+        (
+            output.status.code(),
+            text(output.stdout),
+            text(output.stderr),
+        )
     }
 
     /// Sets a server's welcome message, which requires the operator token.
     fn set_welcome(&self, addr: &str, run_dir: &str) -> program::Finished {
         let mut command = program::hubbub_command();
-        command.env("XDG_DATA_HOME", self.dir.path()).env("HUBBUB_RUN_DIR", self.dir.path().join(run_dir));
+        command
+            .env("XDG_DATA_HOME", self.dir.path())
+            .env("HUBBUB_RUN_DIR", self.dir.path().join(run_dir));
         command.args(["--server", addr, "welcome", "--scope=server", "hello"]);
         Program::start(command).finish()
     }
@@ -143,7 +173,15 @@ fn unique_file_name() -> String {
 /// Counts the servers registered in the runtime directory.
 fn registered_servers(user: &User) -> usize {
     let files = std::fs::read_dir(user.dir.path().join("run")).unwrap();
-    files.filter(|file| file.as_ref().unwrap().file_name().to_string_lossy().contains(".json")).count()
+    files
+        .filter(|file| {
+            file.as_ref()
+                .unwrap()
+                .file_name()
+                .to_string_lossy()
+                .contains(".json")
+        })
+        .count()
 }
 
 /// Re-runs the current test in a network namespace, where the default ports are free. Returns
@@ -154,39 +192,76 @@ fn isolated() -> Option<()> {
         return Some(());
     }
 
-    let (mut unshare, ip) = (prerequisite::program("unshare")?, prerequisite::program("ip")?);
-    unshare.args(["-rn", "sh", "-c", r#""$0" link set lo up && exec "$@""#]).arg(ip.get_program());
-    prerequisite::require("user namespaces", prerequisite::ROOT, prerequisite::succeeds(&mut unshare))?;
+    let (mut unshare, ip) = (
+        prerequisite::program("unshare")?,
+        prerequisite::program("ip")?,
+    );
+    unshare
+        .args(["-rn", "sh", "-c", r#""$0" link set lo up && exec "$@""#])
+        .arg(ip.get_program());
+    prerequisite::require(
+        "user namespaces",
+        prerequisite::ROOT,
+        prerequisite::succeeds(&mut unshare),
+    )?;
 
-    unshare.arg(std::env::current_exe().unwrap()).args(["--exact", std::thread::current().name().unwrap()]);
+    unshare
+        .arg(std::env::current_exe().unwrap())
+        .args(["--exact", std::thread::current().name().unwrap()]);
     let output = unshare.env(CHILD, "1").output().unwrap();
     let stdout = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success() && stdout.contains("1 passed"), "{stdout}");
+    assert!(
+        output.status.success() && stdout.contains("1 passed"),
+        "{stdout}"
+    );
     None
 }
 
 #[test]
 fn second_server_gets_own_name_ports_and_directory() {
-    let Some(()) = isolated() else { return };
+    let Some(()) = isolated() else {
+        return;
+    };
     let user = User::new();
     let (first, second) = (user.start(&[]), user.start(&[]));
     assert_eq!(second.name(), format!("{}-2", first.name()));
-    let ports = |server: &Server| (server.addr("client_addr").port(), server.addr("peer_addr").port());
-    assert_eq!((ports(&first), ports(&second)), ((7411, 7412), (7413, 7414)));
+    let ports = |server: &Server| {
+        (
+            server.addr("client_addr").port(),
+            server.addr("peer_addr").port(),
+        )
+    };
+    assert_eq!(
+        (ports(&first), ports(&second)),
+        ((7411, 7412), (7413, 7414))
+    );
 
     let log = second.wait_for_log("default port for other servers is");
     let pid = first.pid().to_string();
     for (message, detail) in [
         ("default name is in use", &*pid),
-        ("default port for clients is", &*ports(&second).0.to_string()),
-        ("default port for other servers is", &*ports(&second).1.to_string()),
+        (
+            "default port for clients is",
+            &*ports(&second).0.to_string(),
+        ),
+        (
+            "default port for other servers is",
+            &*ports(&second).1.to_string(),
+        ),
     ] {
-        assert!(log.lines().any(|line| line.contains(message) && line.contains(detail)), "{message} {detail}: {log}");
+        assert!(
+            log.lines()
+                .any(|line| line.contains(message) && line.contains(detail)),
+            "{message} {detail}: {log}"
+        );
     }
     assert!(!first.log().contains("default name is in use"));
 
     let token = |dir: PathBuf| std::fs::read_to_string(dir.join("operator.token")).unwrap();
-    assert_ne!(token(user.data_dir()), token(user.data_dir().join(second.name())));
+    assert_ne!(
+        token(user.data_dir()),
+        token(user.data_dir().join(second.name()))
+    );
     for server in [&first, &second] {
         let mut client = hubbub_tests::Client::connect(server.addr("client_addr"), Encoding::Json);
         let reply = client.call("servers");
@@ -198,20 +273,38 @@ fn second_server_gets_own_name_ports_and_directory() {
 
 #[test]
 fn busy_port_is_skipped_unless_explicitly_configured() {
-    let Some(()) = isolated() else { return };
+    let Some(()) = isolated() else {
+        return;
+    };
     let user = User::new();
     // Binding UDP is enough, because the peer port must be free for both TCP and UDP.
     let client = std::net::TcpListener::bind("127.0.0.1:7411").unwrap();
     let udp = std::net::UdpSocket::bind("127.0.0.1:7412").unwrap();
     let server = user.start(&[]);
-    assert_eq!((server.addr("client_addr").port(), server.addr("peer_addr").port()), (7413, 7414));
+    assert_eq!(
+        (
+            server.addr("client_addr").port(),
+            server.addr("peer_addr").port()
+        ),
+        (7413, 7414)
+    );
     server.wait_for_log("in use by another program");
 
     let (code, _, stderr) = user.run(&["--listen", "127.0.0.1:7411", "--name", "beta"]);
-    assert!(code == Some(1) && stderr.contains("127.0.0.1:7411"), "{stderr}");
+    assert!(
+        code == Some(1) && stderr.contains("127.0.0.1:7411"),
+        "{stderr}"
+    );
     let (code, _, stderr) = user.run(&["--peer-listen", "127.0.0.1:7412", "--name", "beta"]);
-    assert!(code == Some(1) && stderr.contains("other servers on 127.0.0.1:7412"), "{stderr}");
-    assert_eq!(registered_servers(&user), 1, "servers that failed to start must not be registered");
+    assert!(
+        code == Some(1) && stderr.contains("other servers on 127.0.0.1:7412"),
+        "{stderr}"
+    );
+    assert_eq!(
+        registered_servers(&user),
+        1,
+        "servers that failed to start must not be registered"
+    );
     drop((client, udp));
 }
 
@@ -223,10 +316,18 @@ fn concurrently_started_servers_get_distinct_names_and_ports() {
     let names: BTreeSet<&str> = servers.iter().map(Server::name).collect();
     assert_eq!(names.len(), SERVERS, "{names:?}");
     let shortest = names.iter().min_by_key(|name| name.len()).unwrap();
-    let numbered: BTreeSet<String> = (2..=SERVERS).map(|number| format!("{shortest}-{number}")).collect();
-    assert!(numbered.iter().all(|name| names.contains(&**name)), "{names:?}");
+    let numbered: BTreeSet<String> = (2..=SERVERS)
+        .map(|number| format!("{shortest}-{number}"))
+        .collect();
+    assert!(
+        numbered.iter().all(|name| names.contains(&**name)),
+        "{names:?}"
+    );
     assert_eq!(registered_servers(&user), SERVERS);
-    let peers: BTreeSet<SocketAddr> = servers.iter().map(|server| server.addr("peer_addr")).collect();
+    let peers: BTreeSet<SocketAddr> = servers
+        .iter()
+        .map(|server| server.addr("peer_addr"))
+        .collect();
     assert_eq!(peers.len(), SERVERS);
 }
 
@@ -236,13 +337,21 @@ fn explicit_name_must_be_unique_within_cluster() {
     let alpha = user.start_on_free_ports(&["--name", "alpha"]);
     let (code, _, stderr) = user.run(&[&FREE_PORTS[..], &["--name", "Alpha"]].concat());
     assert_eq!(code, Some(1), "{stderr}");
-    for expected in [alpha.pid().to_string(), alpha.addr("client_addr").to_string(), "--name".into()] {
+    for expected in [
+        alpha.pid().to_string(),
+        alpha.addr("client_addr").to_string(),
+        "--name".into(),
+    ] {
         assert!(stderr.contains(&expected), "no {expected} in {stderr}");
     }
-    assert!(user.data_dir().join("alpha/operator.token").exists(), "a named server has its own data directory");
+    assert!(
+        user.data_dir().join("alpha/operator.token").exists(),
+        "a named server has its own data directory"
+    );
 
     // Servers of different clusters may share a name.
-    let other = user.start_on_free_ports(&["--name", "alpha", "--cluster", "blue", "--data-dir", "blue"]);
+    let other =
+        user.start_on_free_ports(&["--name", "alpha", "--cluster", "blue", "--data-dir", "blue"]);
     assert_eq!(other.name(), "alpha");
 }
 
@@ -253,10 +362,18 @@ fn name_of_killed_server_is_reused() {
     let name = first.name().to_owned();
     let _second = user.start_on_free_ports(&[]);
     first.kill();
-    assert_eq!(registered_servers(&user), 2, "the stale file should still exist");
+    assert_eq!(
+        registered_servers(&user),
+        2,
+        "the stale file should still exist"
+    );
     let restarted = user.start_on_free_ports(&[]);
     assert_eq!(restarted.name(), name);
-    assert_eq!(registered_servers(&user), 2, "the stale file should have been removed");
+    assert_eq!(
+        registered_servers(&user),
+        2,
+        "the stale file should have been removed"
+    );
 }
 
 #[test]
@@ -264,24 +381,40 @@ fn single_server_is_found_with_custom_data_directory() {
     let user = User::new();
     let mut server = user.start_on_free_ports(&["--data-dir", "elsewhere"]);
     let (code, text, _) = user.run(&["status"]);
-    assert!(code == Some(0) && text.contains(&format!("pid       {}\n", server.pid())), "{text}");
-    assert!(text.contains(&format!("peers     {}\n", server.addr("peer_addr"))), "{text}");
+    assert!(
+        code == Some(0) && text.contains(&format!("pid       {}\n", server.pid())),
+        "{text}"
+    );
+    assert!(
+        text.contains(&format!("peers     {}\n", server.addr("peer_addr"))),
+        "{text}"
+    );
 
     let (code, text, _) = user.run(&["shutdown"]);
-    assert!(code == Some(0) && text.contains(&server.pid().to_string()), "{text}");
+    assert!(
+        code == Some(0) && text.contains(&server.pid().to_string()),
+        "{text}"
+    );
     assert_eq!(server.wait_for_exit(), Some(0));
     assert_eq!(user.run(&["status"]).0, Some(1));
-    assert_eq!(registered_servers(&user), 0, "the server should have unregistered");
+    assert_eq!(
+        registered_servers(&user),
+        0,
+        "the server should have unregistered"
+    );
 }
 
 #[test]
 fn status_lists_all_servers_and_shutdown_requires_name() {
     let user = User::new();
-    let (mut alpha, beta) = (user.start_on_free_ports(&["--name", "alpha"]), user.start_on_free_ports(&["--name", "beta"]));
+    let (mut alpha, beta) = (
+        user.start_on_free_ports(&["--name", "alpha"]),
+        user.start_on_free_ports(&["--name", "beta"]),
+    );
     let (code, text, _) = user.run(&["status"]);
     assert_eq!(code, Some(0), "{text}");
-    for expected in
-        [&alpha, &beta].map(|server| format!("pid       {}\nname      {}\n", server.pid(), server.name()))
+    for expected in [&alpha, &beta]
+        .map(|server| format!("pid       {}\nname      {}\n", server.pid(), server.name()))
     {
         assert!(text.contains(&expected), "{text}");
     }
@@ -289,43 +422,70 @@ fn status_lists_all_servers_and_shutdown_requires_name() {
     let (code, json, _) = user.run(&["status", "--json"]);
     let json: Value = serde_json::from_str(&json).unwrap();
     let servers = json["servers"].as_array().unwrap().iter();
-    let names: Vec<&str> = servers.map(|server| server["serving"]["name"].as_str().unwrap()).collect();
-    assert_eq!((code, &json["running"], names), (Some(0), &Value::Bool(true), vec!["alpha", "beta"]));
+    let names: Vec<&str> = servers
+        .map(|server| server["serving"]["name"].as_str().unwrap())
+        .collect();
+    assert_eq!(
+        (code, &json["running"], names),
+        (Some(0), &Value::Bool(true), vec!["alpha", "beta"])
+    );
 
     let (code, text, _) = user.run(&["status", "--name", "beta"]);
-    assert!(code == Some(0) && text.contains("beta") && !text.contains("alpha"), "{text}");
+    assert!(
+        code == Some(0) && text.contains("beta") && !text.contains("alpha"),
+        "{text}"
+    );
     assert_eq!(user.run(&["status", "--cluster", "blue"]).0, Some(1));
     assert_eq!(user.run(&["status", "--run-dir", "absent"]).0, Some(1));
 
     let (code, _, stderr) = user.run(&["shutdown"]);
     assert_eq!(code, Some(2), "{stderr}");
-    assert!(stderr.contains("alpha") && stderr.contains(&beta.pid().to_string()), "{stderr}");
+    assert!(
+        stderr.contains("alpha") && stderr.contains(&beta.pid().to_string()),
+        "{stderr}"
+    );
     assert!(stderr.contains("--name"), "{stderr}");
     assert_eq!(user.run(&["shutdown", "--name", "gamma"]).0, Some(1));
     assert_eq!(user.run(&["shutdown", "--name", "Alpha"]).0, Some(0));
     assert_eq!(alpha.wait_for_exit(), Some(0));
     let (code, text, _) = user.run(&["status"]);
-    assert!(code == Some(0) && text.contains("beta") && !text.contains("alpha"), "{text}");
+    assert!(
+        code == Some(0) && text.contains("beta") && !text.contains("alpha"),
+        "{text}"
+    );
 }
 
 #[test]
 fn shutdown_lists_remaining_servers_or_stops_whole_cluster() {
     // A plain `shutdown` selects the first server only in the default runtime directory.
-    let user = User { run_dir_variable: "XDG_RUNTIME_DIR", ..User::new() };
+    let user = User {
+        run_dir_variable: "XDG_RUNTIME_DIR",
+        ..User::new()
+    };
     std::fs::create_dir(user.dir.path().join("run")).unwrap();
     let mut servers = [(); 3].map(|()| user.start_on_free_ports(&[]));
     let mut blue = user.start_on_free_ports(&["--cluster", "blue", "--name", "other"]);
-    assert_eq!(user.run(&["shutdown", "--all", "--cluster", "red"]).0, Some(1));
+    assert_eq!(
+        user.run(&["shutdown", "--all", "--cluster", "red"]).0,
+        Some(1)
+    );
 
     let (code, text, _) = user.run(&["shutdown"]);
-    let remaining = format!(": {}, {}; use `shutdown --all`", servers[1].name(), servers[2].name());
+    let remaining = format!(
+        ": {}, {}; use `shutdown --all`",
+        servers[1].name(),
+        servers[2].name()
+    );
     assert!(code == Some(0) && text.contains(&remaining), "{text}");
     assert_eq!(servers[0].wait_for_exit(), Some(0));
     let (code, _, error) = user.run(&["shutdown", "--all"]);
     assert!(code == Some(2) && error.contains("--cluster"), "{error}");
 
     servers[0] = user.start_on_free_ports(&[]);
-    assert_eq!(user.run(&["shutdown", "--all", "--name", "typo"]).0, Some(1));
+    assert_eq!(
+        user.run(&["shutdown", "--all", "--name", "typo"]).0,
+        Some(1)
+    );
     assert_eq!(user.run(&["shutdown", "--all"]).0, Some(0));
     assert_eq!(user.run(&["status", "--name", "other"]).0, Some(0));
     assert_eq!(servers.each_mut().map(Server::wait_for_exit), [Some(0); 3]);
@@ -344,8 +504,14 @@ fn world_writable_runtime_directory_is_rejected() {
 
     let (code, _, stderr) = user.run(&FREE_PORTS);
     assert_eq!(code, Some(1), "{stderr}");
-    assert!(stderr.contains("is writable by other users") && stderr.contains("--run-dir"), "{stderr}");
-    assert!(!user.data_dir().exists(), "the data directory should not have been created");
+    assert!(
+        stderr.contains("is writable by other users") && stderr.contains("--run-dir"),
+        "{stderr}"
+    );
+    assert!(
+        !user.data_dir().exists(),
+        "the data directory should not have been created"
+    );
 }
 
 #[test]
@@ -354,7 +520,9 @@ fn cli_finds_operator_token_of_connected_server() {
     for index in [1, 0] {
         let hub = cluster.hub(index);
         let mut command = program::hubbub_command();
-        command.env("HUBBUB_RUN_DIR", cluster.run_dir()).env("XDG_DATA_HOME", Path::new("/nonexistent"));
+        command
+            .env("HUBBUB_RUN_DIR", cluster.run_dir())
+            .env("XDG_DATA_HOME", Path::new("/nonexistent"));
         command.args([
             "--server",
             &hub.addr().to_string(),
@@ -371,11 +539,21 @@ fn cli_finds_operator_token_of_connected_server() {
 #[test]
 fn cli_finds_operator_token_for_wildcard_listener() {
     let user = User::new();
-    for (listen, host) in [("0.0.0.0:0", "127.0.0.1"), ("[::]:0", "127.0.0.1"), ("[::]:0", "[::1]")] {
+    for (listen, host) in [
+        ("0.0.0.0:0", "127.0.0.1"),
+        ("[::]:0", "127.0.0.1"),
+        ("[::]:0", "[::1]"),
+    ] {
         if listen.starts_with('[') && prerequisite::ipv6().is_none() {
             return;
         }
-        let server = user.start(&["--listen", listen, "--peer-listen", "127.0.0.1:0", "--insecure"]);
+        let server = user.start(&[
+            "--listen",
+            listen,
+            "--peer-listen",
+            "127.0.0.1:0",
+            "--insecure",
+        ]);
         let addr = format!("{host}:{}", server.addr("client_addr").port());
         user.set_welcome(&addr, "run").ok();
         // A service started without the user's environment has a different runtime directory.
@@ -392,7 +570,10 @@ fn operator_token_is_not_sent_to_impostor() {
     for run_dir in ["run", "absent"] {
         let finished = user.set_welcome(&impostor.to_string(), run_dir);
         let captured = String::from_utf8(captured.lock().unwrap().clone()).unwrap();
-        assert!(captured.contains("hello") && !captured.contains(token.trim()), "{captured}");
+        assert!(
+            captured.contains("hello") && !captured.contains(token.trim()),
+            "{captured}"
+        );
         assert!(finished.failed(2).contains("--token"), "{finished:?}");
     }
 }
@@ -401,12 +582,16 @@ fn operator_token_is_not_sent_to_impostor() {
 /// Returns its address and the bytes that its clients have sent.
 fn start_impostor(hub: SocketAddr) -> (SocketAddr, Arc<Mutex<Vec<u8>>>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let (addr, captured) = (listener.local_addr().unwrap(), Arc::<Mutex<Vec<u8>>>::default());
+    let (addr, captured) = (
+        listener.local_addr().unwrap(),
+        Arc::<Mutex<Vec<u8>>>::default(),
+    );
     let log = captured.clone();
     std::thread::spawn(move || {
         for client in listener.incoming() {
             let (mut client, mut hub) = (client.unwrap(), TcpStream::connect(hub).unwrap());
-            let (mut to_client, mut from_hub) = (client.try_clone().unwrap(), hub.try_clone().unwrap());
+            let (mut to_client, mut from_hub) =
+                (client.try_clone().unwrap(), hub.try_clone().unwrap());
             std::thread::spawn(move || std::io::copy(&mut from_hub, &mut to_client));
             let mut buffer = [0; 4096];
             while let Ok(count @ 1..) = client.read(&mut buffer) {
@@ -425,7 +610,11 @@ fn until_stdin_ends_stops_server_on_eof() {
     let mut command = user.hubbubd(&[&FREE_PORTS[..], &["--until-stdin-ends"]].concat());
     let ready = user.dir.path().join("ready");
     command.env("HUBBUB_READY_FILE", &ready);
-    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
+    let mut child = command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .spawn()
+        .unwrap();
     let mut stdin = child.stdin.take().unwrap();
     wait::until("the ready file", || ready.exists().then_some(()));
 
@@ -434,5 +623,8 @@ fn until_stdin_ends_stops_server_on_eof() {
     assert!(child.try_wait().unwrap().is_none());
 
     drop(stdin);
-    assert_eq!(wait::until("the server to exit", || child.try_wait().unwrap()).code(), Some(0));
+    assert_eq!(
+        wait::until("the server to exit", || child.try_wait().unwrap()).code(),
+        Some(0)
+    );
 }

@@ -21,8 +21,14 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("store", &["auth", "services"]),
     ("cluster", &["auth", "services", "net", "config"]),
     ("engine", &["auth", "cluster", "net", "store"]),
-    ("operations", &["auth", "services", "cluster", "store", "engine", "config"]),
-    ("protocols", &["auth", "engine", "operations", "net", "config"]),
+    (
+        "operations",
+        &["auth", "services", "cluster", "store", "engine", "config"],
+    ),
+    (
+        "protocols",
+        &["auth", "engine", "operations", "net", "config"],
+    ),
     ("groups", &["cluster", "engine", "net", "operations"]),
     ("config", &["net"]),
     ("control", &["config", "cluster", "net"]),
@@ -41,7 +47,10 @@ fn source_files(root: &Path) -> BTreeMap<PathBuf, SourceFile> {
     let mut files = BTreeMap::new();
     let mut pending = vec![dir.to_owned()];
     while let Some(dir) = pending.pop() {
-        for entry in std::fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().path()) {
+        for entry in std::fs::read_dir(&dir)
+            .unwrap()
+            .map(|entry| entry.unwrap().path())
+        {
             let name = entry.file_name().unwrap().to_string_lossy().into_owned();
             if entry.is_dir() {
                 let is_other_crate = entry.join("main.rs").exists() || name == "tests";
@@ -57,16 +66,24 @@ fn source_files(root: &Path) -> BTreeMap<PathBuf, SourceFile> {
 }
 
 fn parse_file(root: &Path, path: &Path) -> SourceFile {
-    let relative = path.strip_prefix(root.parent().unwrap()).unwrap().with_extension("");
-    let mut module: Vec<String> =
-        relative.components().map(|component| component.as_os_str().to_string_lossy().into_owned()).collect();
+    let relative = path
+        .strip_prefix(root.parent().unwrap())
+        .unwrap()
+        .with_extension("");
+    let mut module: Vec<String> = relative
+        .components()
+        .map(|component| component.as_os_str().to_string_lossy().into_owned())
+        .collect();
     if path == root || module.last().is_some_and(|last| last == "mod") {
         module.pop();
     }
 
     let text = std::fs::read_to_string(path).unwrap();
     let code = text.split("#[cfg(test)]\nmod ").next().unwrap();
-    let code: String = code.lines().filter(|line| !line.trim_start().starts_with("//")).collect();
+    let code: String = code
+        .lines()
+        .filter(|line| !line.trim_start().starts_with("//"))
+        .collect();
 
     let mut paths = Vec::new();
     for (start, base) in path_starts(&code, &module) {
@@ -82,13 +99,23 @@ fn parse_file(root: &Path, path: &Path) -> SourceFile {
 fn path_starts(code: &str, module: &[String]) -> Vec<(usize, Vec<String>)> {
     let mut starts = Vec::new();
     let is_mid_path = |offset: usize| {
-        code[..offset].chars().next_back().is_some_and(|c| c.is_alphanumeric() || c == '_' || c == ':')
+        code[..offset]
+            .chars()
+            .next_back()
+            .is_some_and(|c| c.is_alphanumeric() || c == '_' || c == ':')
     };
 
-    for (offset, _) in code.match_indices("mod ").filter(|(offset, _)| !is_mid_path(*offset)) {
-        let Some((name, _)) = code[offset + 4..].split_once(';') else { continue };
+    for (offset, _) in code
+        .match_indices("mod ")
+        .filter(|(offset, _)| !is_mid_path(*offset))
+    {
+        let Some((name, _)) = code[offset + 4..].split_once(';') else {
+            continue;
+        };
         let is_name = |name: &str| name.chars().all(|c| c.is_alphanumeric() || c == '_');
-        let uses = code.match_indices(name).filter(|(offset, _)| is_name(name) && !is_mid_path(*offset));
+        let uses = code
+            .match_indices(name)
+            .filter(|(offset, _)| is_name(name) && !is_mid_path(*offset));
         let uses = uses.filter(|(offset, _)| code[offset + name.len()..].starts_with("::"));
         starts.extend(uses.map(|(offset, _)| (offset, module.to_vec())));
     }
@@ -137,7 +164,9 @@ fn expand_use_tree(code: &str, base: Vec<String>, paths: &mut Vec<Vec<String>>) 
             }
         }
 
-        let length = rest.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(rest.len());
+        let length = rest
+            .find(|c: char| !c.is_alphanumeric() && c != '_')
+            .unwrap_or(rest.len());
         if length > 0 && &rest[..length] != "self" {
             path.push(rest[..length].to_owned());
         }
@@ -152,14 +181,24 @@ fn expand_use_tree(code: &str, base: Vec<String>, paths: &mut Vec<Vec<String>>) 
 
 /// Maps each file to the files that it imports.
 fn import_graph(files: &BTreeMap<PathBuf, SourceFile>) -> BTreeMap<&PathBuf, BTreeSet<&PathBuf>> {
-    let by_module: BTreeMap<&[String], &PathBuf> =
-        files.iter().map(|(path, file)| (file.module.as_slice(), path)).collect();
-    let file_of =
-        |path: &Vec<String>| (0..=path.len()).rev().find_map(|length| by_module.get(&path[..length]));
+    let by_module: BTreeMap<&[String], &PathBuf> = files
+        .iter()
+        .map(|(path, file)| (file.module.as_slice(), path))
+        .collect();
+    let file_of = |path: &Vec<String>| {
+        (0..=path.len())
+            .rev()
+            .find_map(|length| by_module.get(&path[..length]))
+    };
     files
         .iter()
         .map(|(path, file)| {
-            let imported = file.paths.iter().filter_map(file_of).copied().filter(|other| *other != path);
+            let imported = file
+                .paths
+                .iter()
+                .filter_map(file_of)
+                .copied()
+                .filter(|other| *other != path);
             (path, imported.collect())
         })
         .collect()
@@ -178,7 +217,10 @@ fn reachable_from<'a>(
 }
 
 fn workspace_root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_owned()
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .parent()
+        .unwrap()
+        .to_owned()
 }
 
 #[test]
@@ -189,32 +231,61 @@ fn import_cycles_are_small() {
         "server/crates/builtin/src/lib.rs",
         "server/src/lib.rs",
         "client/src/lib.rs",
-        "client/cli/src/main.rs", "client/console/src/lib.rs", "client/tui/src/lib.rs",
+        "client/cli/src/main.rs",
+        "client/console/src/lib.rs",
+        "client/tui/src/lib.rs",
     ];
     let mut oversized = Vec::new();
     for name in crates {
         let files = source_files(&workspace_root().join(name));
         assert!(files.len() > 3, "{name} has {} files", files.len());
         let imports = import_graph(&files);
-        let reachable: BTreeMap<_, _> = imports.keys().map(|file| (*file, reachable_from(file, &imports))).collect();
+        let reachable: BTreeMap<_, _> = imports
+            .keys()
+            .map(|file| (*file, reachable_from(file, &imports)))
+            .collect();
 
         let mut cycles: Vec<BTreeSet<&PathBuf>> = Vec::new();
         for file in files.keys().filter(|file| reachable[file].contains(file)) {
-            let cycle: BTreeSet<_> =
-                reachable[file].iter().copied().filter(|other| reachable[other].contains(file)).collect();
+            let cycle: BTreeSet<_> = reachable[file]
+                .iter()
+                .copied()
+                .filter(|other| reachable[other].contains(file))
+                .collect();
             if !cycles.contains(&cycle) {
                 cycles.push(cycle);
             }
         }
 
         let largest = cycles.iter().map(BTreeSet::len).max().unwrap_or_default();
-        println!("{name}: {} files, {largest} in the largest import cycle", files.len());
-        oversized.extend(cycles.into_iter().filter(|cycle| cycle.len() > MAX_CYCLE_SIZE).map(|cycle| {
-            let files = cycle.iter().map(|file| file.strip_prefix(workspace_root()).unwrap().display().to_string());
-            format!("{} files: {}", cycle.len(), files.collect::<Vec<_>>().join(" "))
-        }));
+        println!(
+            "{name}: {} files, {largest} in the largest import cycle",
+            files.len()
+        );
+        oversized.extend(
+            cycles
+                .into_iter()
+                .filter(|cycle| cycle.len() > MAX_CYCLE_SIZE)
+                .map(|cycle| {
+                    let files = cycle.iter().map(|file| {
+                        file.strip_prefix(workspace_root())
+                            .unwrap()
+                            .display()
+                            .to_string()
+                    });
+                    format!(
+                        "{} files: {}",
+                        cycle.len(),
+                        files.collect::<Vec<_>>().join(" ")
+                    )
+                }),
+        );
     }
-    assert!(oversized.is_empty(), "import cycles with more than {MAX_CYCLE_SIZE} files:\n{}", oversized.join("\n"));
+    assert!(
+        oversized.is_empty(),
+        "import cycles with more than {MAX_CYCLE_SIZE} files:\n{}",
+        oversized.join("\n")
+    );
 }
 
 #[test]
@@ -222,12 +293,15 @@ fn server_modules_follow_layering_rules() {
     let files = source_files(&workspace_root().join("server/src/lib.rs"));
     let mut violations = BTreeSet::new();
     for (module, allowed) in ALLOWED_IMPORTS {
-        let module_files = files.iter().filter(|(_, file)| file.module.first().is_some_and(|first| first == module));
+        let module_files = files
+            .iter()
+            .filter(|(_, file)| file.module.first().is_some_and(|first| first == module));
         let module_files: Vec<_> = module_files.collect();
         assert!(!module_files.is_empty(), "no such module: {module}");
         for (path, file) in module_files {
             for imported in file.paths.iter().filter_map(|path| path.first()) {
-                let is_layered = ALLOWED_IMPORTS.iter().any(|(module, _)| module == imported) || imported == "app";
+                let is_layered = ALLOWED_IMPORTS.iter().any(|(module, _)| module == imported)
+                    || imported == "app";
                 if is_layered && imported != module && !allowed.contains(&imported.as_str()) {
                     let file = path.strip_prefix(workspace_root()).unwrap().display();
                     violations.insert(format!("{file} imports {imported}"));
@@ -251,12 +325,19 @@ fn protocols_do_not_import_each_other() {
         (rest.len() >= depth).then(|| rest[..depth].join("/"))
     };
     for (path, file) in &files {
-        let Some(own) = protocol(&file.module) else { continue };
+        let Some(own) = protocol(&file.module) else {
+            continue;
+        };
         for other in file.paths.iter().filter_map(|path| protocol(path)) {
             // Code shared by the legacy protocols is defined in the `legacy` module itself.
             let is_item = |rest: &str| !rest.contains(char::is_lowercase);
-            let is_shared = own.starts_with("legacy/") && other.strip_prefix("legacy/").is_some_and(is_item);
-            assert!(other == own || is_shared, "{} imports {other}", path.display());
+            let is_shared =
+                own.starts_with("legacy/") && other.strip_prefix("legacy/").is_some_and(is_item);
+            assert!(
+                other == own || is_shared,
+                "{} imports {other}",
+                path.display()
+            );
         }
     }
 }
@@ -266,37 +347,75 @@ fn protocols_do_not_import_each_other() {
 #[test]
 fn publishing_has_single_entry_point() {
     let dir = workspace_root().join("server/src");
-    let callers = source_files(&dir.join("lib.rs")).into_keys().filter(|path| {
-        let text = std::fs::read_to_string(path).unwrap();
-        text.contains("hub.publish(") || text.contains("channels.publish(")
-    });
-    let callers: Vec<_> = callers.map(|path| path.strip_prefix(&dir).unwrap().to_owned()).collect();
+    let callers = source_files(&dir.join("lib.rs"))
+        .into_keys()
+        .filter(|path| {
+            let text = std::fs::read_to_string(path).unwrap();
+            text.contains("hub.publish(") || text.contains("channels.publish(")
+        });
+    let callers: Vec<_> = callers
+        .map(|path| path.strip_prefix(&dir).unwrap().to_owned())
+        .collect();
     assert_eq!(callers, [Path::new("operations/publish/mod.rs")]);
 }
 
 /// humantime's parser can panic, and returns values that overflow a clock.
 #[test]
 fn durations_use_checked_parser() {
-    for entry in ["server/src/lib.rs", "client/src/lib.rs", "client/cli/src/main.rs", "client/console/src/lib.rs", "client/tui/src/lib.rs"] {
+    for entry in [
+        "server/src/lib.rs",
+        "client/src/lib.rs",
+        "client/cli/src/main.rs",
+        "client/console/src/lib.rs",
+        "client/tui/src/lib.rs",
+    ] {
         for path in source_files(&workspace_root().join(entry)).into_keys() {
-            let text = std::fs::read_to_string(&path).unwrap().replace("humantime::format_", "");
-            assert!(!text.contains("humantime::"), "{} must use hubbub_shared::duration", path.display());
+            let text = std::fs::read_to_string(&path)
+                .unwrap()
+                .replace("humantime::format_", "");
+            assert!(
+                !text.contains("humantime::"),
+                "{} must use hubbub_shared::duration",
+                path.display()
+            );
         }
     }
 }
 
 #[test]
 fn hub_crate_has_no_io_or_runtime() {
-    let manifest = std::fs::read_to_string(workspace_root().join("server/crates/hub/Cargo.toml")).unwrap();
-    for dependency in ["async-std", "async-io", "socket2", "rustix", "tokio", "hubbub-server"] {
-        assert!(!manifest.contains(dependency), "the hub depends on {dependency}");
+    let manifest =
+        std::fs::read_to_string(workspace_root().join("server/crates/hub/Cargo.toml")).unwrap();
+    for dependency in [
+        "async-std",
+        "async-io",
+        "socket2",
+        "rustix",
+        "tokio",
+        "hubbub-server",
+    ] {
+        assert!(
+            !manifest.contains(dependency),
+            "the hub depends on {dependency}"
+        );
     }
     for path in source_files(&workspace_root().join("server/crates/hub/src/lib.rs")).into_keys() {
         let text = std::fs::read_to_string(&path).unwrap();
         let text = text.split("#[cfg(test)]\nmod ").next().unwrap();
-        for forbidden in ["std::fs", "TcpStream", "UdpSocket", "std::thread::", "async fn", "SystemTime::now()"] {
+        for forbidden in [
+            "std::fs",
+            "TcpStream",
+            "UdpSocket",
+            "std::thread::",
+            "async fn",
+            "SystemTime::now()",
+        ] {
             let is_clock = forbidden == "SystemTime::now()" && path.ends_with("time.rs");
-            assert!(!text.contains(forbidden) || is_clock, "{} uses {forbidden}", path.display());
+            assert!(
+                !text.contains(forbidden) || is_clock,
+                "{} uses {forbidden}",
+                path.display()
+            );
         }
     }
 }

@@ -4,11 +4,11 @@
 #![allow(clippy::unwrap_used)]
 
 use hubbub_tests::client::brokers::Connect;
+use hubbub_tests::environment::postgres;
 use hubbub_tests::hub::{self, Builder};
 use hubbub_tests::process::binaries;
-use hubbub_tests::{cluster, wait, Client, Encoding, Finished, Hub, Program};
-use hubbub_tests::environment::postgres;
-use serde_json::{json, Value};
+use hubbub_tests::{Client, Encoding, Finished, Hub, Program, cluster, wait};
+use serde_json::{Value, json};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -27,7 +27,10 @@ impl Fixture {
     }
 
     fn with_version(version: &'static str, name: &str) -> Fixture {
-        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/upgrade").join(version).join(name);
+        let source = Path::new(env!("CARGO_MANIFEST_DIR"))
+            .join("fixtures/upgrade")
+            .join(version)
+            .join(name);
         let manifest: Value =
             serde_json::from_slice(&fs::read(source.join("manifest.json")).unwrap()).unwrap();
         let root = tempfile::tempdir().unwrap();
@@ -36,14 +39,20 @@ impl Fixture {
         for (name, content) in manifest["files"].as_object().unwrap() {
             fs::write(attachments.join(name), content.as_str().unwrap()).unwrap();
         }
-        Fixture { version, source, manifest, root }
+        Fixture {
+            version,
+            source,
+            manifest,
+            root,
+        }
     }
 
     /// Returns a server's SQL dump, with the channels `team.…` renamed to `téam.…` in the encoding
     /// that those versions stored.
     fn dump(&self, server: &str) -> String {
         let dump = fs::read_to_string(self.source.join(format!("{server}.sql"))).unwrap();
-        dump.replace("team.", "t%C3%A9am.").replace("team/", "téam/")
+        dump.replace("team.", "t%C3%A9am.")
+            .replace("team/", "téam/")
     }
 
     fn load_sqlite(&self, server: &str) {
@@ -52,14 +61,19 @@ impl Fixture {
         let dump = self.dump(server);
         let database = rusqlite::Connection::open(directory.join("hubbub.db")).unwrap();
         // The dump has its tables in alphabetical order, not in dependency order.
-        database.execute_batch(&format!("PRAGMA foreign_keys = OFF; {dump}")).unwrap();
+        database
+            .execute_batch(&format!("PRAGMA foreign_keys = OFF; {dump}"))
+            .unwrap();
     }
 
     fn server(&self, name: &str) -> Builder {
         let root = self.root.path();
         // The dead letter in the fixture outlives the default retention.
         let builder = hub::builder().args(["--keep", "$dead.>=forever"]);
-        builder.name(name).data_dir(&root.join(name)).run_dir(&root.join("run"))
+        builder
+            .name(name)
+            .data_dir(&root.join(name))
+            .run_dir(&root.join("run"))
     }
 
     fn token(&self, label: &str) -> &str {
@@ -82,18 +96,31 @@ impl Fixture {
 
         let hub = server().start();
         let age = hub.operator().call("hello").json()["limits"]["history_age_s"].clone();
-        assert_eq!(age, 3_155_760_000_u64, "the default age limit would delete the old history");
+        assert_eq!(
+            age, 3_155_760_000_u64,
+            "the default age limit would delete the old history"
+        );
         self.check_access(&hub);
         self.check_channels(&hub);
     }
 
     fn check_access(&self, hub: &Hub) {
-        let rules = login(hub, "ann correct horse").call("access").json().to_string();
-        assert!(rules.contains("192.0.2.7"), "the address ban is missing: {rules}");
+        let rules = login(hub, "ann correct horse")
+            .call("access")
+            .json()
+            .to_string();
+        assert!(
+            rules.contains("192.0.2.7"),
+            "the address ban is missing: {rules}"
+        );
         for credential in ["bob correct horse", self.token("bob")] {
             let mut bob = login(hub, credential);
             bob.call("publish téam.new allowed").ok();
-            for denied in ["publish téam.secret x", "subscribe other", "account add zoe"] {
+            for denied in [
+                "publish téam.secret x",
+                "subscribe other",
+                "account add zoe",
+            ] {
                 assert_eq!(bob.call(denied).code(), "not-allowed", "{denied}");
             }
         }
@@ -107,7 +134,9 @@ impl Fixture {
         assert_eq!(anonymous.call("subscribe téam.ops").code(), "not-allowed");
 
         for label in ["revoked", "expired", "eve", "mallory"] {
-            let reply = hub.client(Encoding::Json).call(&format!("login {}", self.token(label)));
+            let reply = hub
+                .client(Encoding::Json)
+                .call(&format!("login {}", self.token(label)));
             assert_eq!(reply.code(), "not-allowed", "{label}");
         }
     }
@@ -115,13 +144,22 @@ impl Fixture {
     fn check_channels(&self, hub: &Hub) {
         let mut bob = login(hub, self.token("bob"));
         let topic = bob.call("topic téam.ops");
-        assert_eq!([&topic.json()["topic"], &topic.json()["set_by"]], ["Release 4.2", "bob"]);
+        assert_eq!(
+            [&topic.json()["topic"], &topic.json()["set_by"]],
+            ["Release 4.2", "bob"]
+        );
 
         let messages = bob.call("history téam.ops").json()["messages"].clone();
         assert_eq!(messages[0]["id"], self.manifest["message_id"]);
-        assert_eq!([&messages[0]["from"], &messages[0]["data"]], ["bob", "build 512 failed"]);
+        assert_eq!(
+            [&messages[0]["from"], &messages[0]["data"]],
+            ["bob", "build 512 failed"]
+        );
         assert_eq!(messages[0]["headers"], json!({"title": "CI"}));
-        assert_eq!(messages[1]["data"], json!({"build": 513, "path": "C:\\new\\it's ✓"}));
+        assert_eq!(
+            messages[1]["data"],
+            json!({"build": 513, "path": "C:\\new\\it's ✓"})
+        );
         assert_eq!(history(hub, "téam.chat"), ["hello"]);
         assert_eq!(history(hub, "audit"), [0, 1, 2, 3, 4]);
         // One fixture has the dead letter still in the staging queue.
@@ -135,30 +173,57 @@ impl Fixture {
     /// Keys stored by 0.2.0 are not scoped to an account, so they must not deduplicate an account's
     /// messages.
     fn check_idempotency_key(&self, hub: &Hub) {
-        let publish = json!({"op": "publish", "channel": "téam.ops", "data": "again", "once": "build-512"});
-        let ids =
-            [(); 2].map(|()| login(hub, self.token("bob")).call_json(publish.clone()).json()["id"].clone());
+        let publish =
+            json!({"op": "publish", "channel": "téam.ops", "data": "again", "once": "build-512"});
+        let ids = [(); 2].map(|()| {
+            login(hub, self.token("bob"))
+                .call_json(publish.clone())
+                .json()["id"]
+                .clone()
+        });
         assert_eq!(ids[0], ids[1]);
-        assert_eq!(ids[0] != self.manifest["message_id"], self.version == "0.2.0", "{ids:?}");
+        assert_eq!(
+            ids[0] != self.manifest["message_id"],
+            self.version == "0.2.0",
+            "{ids:?}"
+        );
     }
 
     fn check_attachment(&self, hub: &Hub) {
         let authorization = format!("Authorization: Bearer {}", self.token("bob"));
-        let message = login(hub, self.token("bob")).call("history photos").json().to_string();
+        let message = login(hub, self.token("bob"))
+            .call("history photos")
+            .json()
+            .to_string();
         let file = self.manifest["files"].as_object().unwrap().keys().next();
-        let name = file.map_or_else(|| self.manifest["attachment"].as_str().unwrap(), String::as_str);
+        let name = file.map_or_else(
+            || self.manifest["attachment"].as_str().unwrap(),
+            String::as_str,
+        );
         assert!(message.contains(name), "{message}");
-        assert_eq!(hub.http(&format!("GET /file/{name}"), &[&authorization], "").body, "quarterly report");
+        assert_eq!(
+            hub.http(&format!("GET /file/{name}"), &[&authorization], "")
+                .body,
+            "quarterly report"
+        );
     }
 
     fn check_offline_message(&self, hub: &Hub) {
         let message = login(hub, self.token("carol")).event();
-        assert_eq!([message.get("from"), message.get("data")], ["bob", "call me"]);
+        assert_eq!(
+            [message.get("from"), message.get("data")],
+            ["bob", "call me"]
+        );
     }
 
     fn check_mqtt(&self, hub: &Hub) {
-        let mut app =
-            Connect { id: "app", expiry_s: 255, token: self.token("bob"), ..Connect::default() }.connect(hub);
+        let mut app = Connect {
+            id: "app",
+            expiry_s: 255,
+            token: self.token("bob"),
+            ..Connect::default()
+        }
+        .connect(hub);
         assert!(app.session_present);
         assert_eq!(app.receive_and_ack(), "téam/sensors/door open");
         hub.operator().call("publish téam.sensors.door closed").ok();
@@ -173,7 +238,8 @@ impl Fixture {
         let mut jobs = Vec::new();
         for _ in expected {
             let job = bob.event();
-            bob.call(&format!("ack {}", job.get("delivery").as_str().unwrap())).ok();
+            bob.call(&format!("ack {}", job.get("delivery").as_str().unwrap()))
+                .ok();
             jobs.push(job.get("data").as_str().unwrap().to_owned());
         }
         jobs.sort();
@@ -181,12 +247,18 @@ impl Fixture {
     }
 
     fn check_schedules(&self, hub: &Hub, pending: usize) {
-        wait::until("the overdue schedule", || (history(hub, "téam.due") == ["overdue"]).then_some(()));
+        wait::until("the overdue schedule", || {
+            (history(hub, "téam.due") == ["overdue"]).then_some(())
+        });
         let mut bob = login(hub, self.token("bob"));
-        let schedules = bob.call("schedules téam.later").json()["schedules"].as_array().unwrap().clone();
+        let schedules = bob.call("schedules téam.later").json()["schedules"]
+            .as_array()
+            .unwrap()
+            .clone();
         assert_eq!(schedules.len(), pending);
         for schedule in schedules {
-            bob.call(&format!("cancel {}", schedule["id"].as_str().unwrap())).ok();
+            bob.call(&format!("cancel {}", schedule["id"].as_str().unwrap()))
+                .ok();
         }
     }
 }
@@ -201,7 +273,10 @@ fn login(hub: &Hub, credential: &str) -> Client {
 /// Returns the payloads in a channel's history, or none if the channel does not exist.
 fn history(hub: &Hub, channel: &str) -> Vec<Value> {
     let reply = hub.operator().call(&format!("history {channel}"));
-    let messages = reply.raw_json()["ok"]["messages"].as_array().into_iter().flatten();
+    let messages = reply.raw_json()["ok"]["messages"]
+        .as_array()
+        .into_iter()
+        .flatten();
     messages.map(|message| message["data"].clone()).collect()
 }
 
@@ -220,7 +295,8 @@ fn sqlite_data_survives_upgrade() {
         fixture.load_sqlite("alpha");
         fixture.check_standalone(|| fixture.server("alpha"));
 
-        let database = rusqlite::Connection::open(fixture.root.path().join("alpha/hubbub.db")).unwrap();
+        let database =
+            rusqlite::Connection::open(fixture.root.path().join("alpha/hubbub.db")).unwrap();
         let count = format!("SELECT count(*) FROM channel WHERE {SAME_RETENTION}");
         assert_eq!(database.query_row(&count, [], |row| row.get(0)), Ok(2));
     }
@@ -228,9 +304,14 @@ fn sqlite_data_survives_upgrade() {
 
 #[test]
 fn postgres_data_survives_upgrade() {
-    let Some(postgres) = postgres::shared() else { return };
+    let Some(postgres) = postgres::shared() else {
+        return;
+    };
     for version in VERSIONS {
-        let (fixture, url) = (Fixture::with_version(version, "postgres"), postgres.create_database());
+        let (fixture, url) = (
+            Fixture::with_version(version, "postgres"),
+            postgres.create_database(),
+        );
         let dump = fixture.root.path().join("alpha.sql");
         fs::write(&dump, fixture.dump("alpha")).unwrap();
         let loaded = postgres.psql(&url).arg("-f").arg(dump).output().unwrap();
@@ -244,13 +325,20 @@ fn postgres_data_survives_upgrade() {
 
 #[test]
 fn merged_file_without_recorded_path_is_recognized() {
-    let (fixture, earlier) = (Fixture::with_version("72804867", "sqlite"), Fixture::open("cluster"));
+    let (fixture, earlier) = (
+        Fixture::with_version("72804867", "sqlite"),
+        Fixture::open("cluster"),
+    );
     fixture.load_sqlite("alpha");
     earlier.load_sqlite("beta");
     let source = earlier.root.path().join("beta");
     let database = rusqlite::Connection::open(fixture.root.path().join("alpha/hubbub.db")).unwrap();
-    database.execute("ATTACH ?1 AS beta", [source.join("hubbub.db").to_str()]).unwrap();
-    database.execute("INSERT INTO merged_file SELECT number FROM beta.server", []).unwrap();
+    database
+        .execute("ATTACH ?1 AS beta", [source.join("hubbub.db").to_str()])
+        .unwrap();
+    database
+        .execute("INSERT INTO merged_file SELECT number FROM beta.server", [])
+        .unwrap();
     drop(database);
 
     let merge = migrate(&fixture, &["--data-dir", "alpha", source.to_str().unwrap()]);
@@ -292,21 +380,41 @@ fn diverged_files_merge_in_either_direction_and_deletions_win() {
 
         // The target is upgraded first, as if its service had been restarted.
         let mut first = fixture.server(target).start();
-        assert!(fixture.server(source).try_start().err().unwrap().contains("hubbubd migrate"));
-        assert!(migrate(&fixture, &["--data-dir", target, source]).failed(2).contains("stop it first"));
+        assert!(
+            fixture
+                .server(source)
+                .try_start()
+                .err()
+                .unwrap()
+                .contains("hubbubd migrate")
+        );
+        assert!(
+            migrate(&fixture, &["--data-dir", target, source])
+                .failed(2)
+                .contains("stop it first")
+        );
         first.terminate();
         first.wait_exit();
 
         migrate(&fixture, &["--data-dir", target, source]).ok();
-        assert!(migrate(&fixture, &["--data-dir", target, source]).ok().contains("already merged"));
+        assert!(
+            migrate(&fixture, &["--data-dir", target, source])
+                .ok()
+                .contains("already merged")
+        );
         assert!(read_source() == original, "the source was changed");
-        check_merged(&fixture, &["alpha", "beta"].map(|name| fixture.server(name).start()));
+        check_merged(
+            &fixture,
+            &["alpha", "beta"].map(|name| fixture.server(name).start()),
+        );
     }
 }
 
 #[test]
 fn diverged_files_are_merged_into_postgres() {
-    let Some(postgres) = postgres::shared() else { return };
+    let Some(postgres) = postgres::shared() else {
+        return;
+    };
     let (fixture, url) = (Fixture::open("cluster"), postgres.create_database());
     fixture.load_sqlite("alpha");
     fixture.load_sqlite("beta");
@@ -325,12 +433,21 @@ fn cluster_does_not_start_empty_after_default_cluster_upgrade() {
     fixture.load_sqlite("alpha");
     fs::rename(root.join("alpha"), &base).unwrap();
     let unnamed = |cluster: &str| {
-        let builder = hub::builder().default_data_dir(root).data_dir(&base).run_dir(&root.join("run"));
+        let builder = hub::builder()
+            .default_data_dir(root)
+            .data_dir(&base)
+            .run_dir(&root.join("run"));
         builder.args(["--cluster", cluster])
     };
     let assert_start_fails = || {
-        let log = unnamed("blue").try_start().err().expect("startup should fail");
-        assert!(log.contains("may contain this cluster's data and accounts"), "{log}");
+        let log = unnamed("blue")
+            .try_start()
+            .err()
+            .expect("startup should fail");
+        assert!(
+            log.contains("may contain this cluster's data and accounts"),
+            "{log}"
+        );
     };
 
     // While the default cluster's server runs, the other server is assigned a different data
@@ -366,13 +483,28 @@ fn single_default_directory_is_adopted_and_several_require_merge() {
         }
         // The harness reads the operator token from `data_dir`.
         let server = |name: &str| {
-            fixture.server(name).default_data_dir(root).data_dir(&root.join("hubbub").join(name))
+            fixture
+                .server(name)
+                .default_data_dir(root)
+                .data_dir(&root.join("hubbub").join(name))
         };
 
         // A server adopts only its own file, because the others may belong to another cluster.
-        assert!(server("gamma").try_start().err().unwrap().contains("hubbubd migrate"));
+        assert!(
+            server("gamma")
+                .try_start()
+                .err()
+                .unwrap()
+                .contains("hubbubd migrate")
+        );
         if servers.len() > 1 {
-            assert!(server("alpha").try_start().err().unwrap().contains("hubbubd migrate"));
+            assert!(
+                server("alpha")
+                    .try_start()
+                    .err()
+                    .unwrap()
+                    .contains("hubbubd migrate")
+            );
             migrate(&fixture, &[]).ok();
         }
         let hub = server("alpha").start();

@@ -1,16 +1,16 @@
 //! Command-line definition, parsing and dispatch.
 
-use hubbub_console::connect::Globals;
-use hubbub_console::exit::{self, Exit, Failure};
-use crate::legacy::LegacyCommand;
-use crate::commands::admin::{accounts, drain, mqtt, access};
-use crate::commands::{bench, docs, properties, lists, login, ping};
-use crate::{legacy, text_args};
-use hubbub_console::credentials;
+use crate::commands::admin::{access, accounts, drain, mqtt};
 use crate::commands::messaging::{direct, publish, schedules, serve, subscribe, transfer};
+use crate::commands::{bench, docs, lists, login, ping, properties};
+use crate::legacy::LegacyCommand;
+use crate::{legacy, text_args};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use hubbub_console::connect::Globals;
+use hubbub_console::credentials;
+use hubbub_console::exit::{self, Exit, Failure};
 use std::ffi::OsString;
 
 const EXAMPLES: &str = "\
@@ -214,16 +214,28 @@ const GROUPS: [(&str, &str); 5] = [
 /// [`Command`].
 const COMBINED_ROWS: [(&str, &str); 11] = [
     ("create, delete", "Create or delete a channel"),
-    ("clients, who", "List clients, or the subscribers of a channel"),
+    (
+        "clients, who",
+        "List clients, or the subscribers of a channel",
+    ),
     ("services, groups", "List services or consumer groups"),
-    ("servers, stats", "List the servers in the cluster, or show statistics"),
+    (
+        "servers, stats",
+        "List the servers in the cluster, or show statistics",
+    ),
     ("login, logout", "Log in to or out of a hub"),
     ("allow, deny", "Grant or deny access"),
     ("account, token", "Manage accounts and access tokens"),
     ("kick, ban, unban", "Disconnect, ban or unban a client"),
     ("ping, bench", "Measure round-trip time or throughput"),
-    ("import, mqtt", "Import exported messages, or manage stored MQTT state"),
-    ("completions, man", "Generate shell completions or manual pages"),
+    (
+        "import, mqtt",
+        "Import exported messages, or manage stored MQTT state",
+    ),
+    (
+        "completions, man",
+        "Generate shell completions or manual pages",
+    ),
 ];
 
 /// Builds the help template by hand, because clap cannot group subcommands under headings.
@@ -231,13 +243,18 @@ fn help_template() -> String {
     let root = Command::augment_subcommands(clap::Command::new("hubbub"));
     let heading = root.get_styles().get_header();
     let mut commands = String::new();
-    for command in root.get_subcommands().filter(|command| !command.is_hide_set()) {
+    for command in root
+        .get_subcommands()
+        .filter(|command| !command.is_hide_set())
+    {
         let name = command.get_name();
         if let Some((_, group)) = GROUPS.iter().find(|(first, _)| *first == name) {
             commands.push_str(&format!("{heading}{group}:{heading:#}\n"));
         }
         let about = command.get_about().unwrap_or_default().to_string();
-        let combined = COMBINED_ROWS.iter().find(|(names, _)| names.split(", ").any(|other| other == name));
+        let combined = COMBINED_ROWS
+            .iter()
+            .find(|(names, _)| names.split(", ").any(|other| other == name));
         let (names, about) = combined.copied().unwrap_or((name, &about));
         if names.starts_with(name) {
             commands.push_str(&format!("  {names:<16}  {about}\n"));
@@ -245,8 +262,8 @@ fn help_template() -> String {
     }
 
     format!(
-        "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{commands}\n{heading}Options:{heading:#}\n\
-         {{options}}{{after-help}}"
+        "{{about-with-newline}}\n{{usage-heading}} \
+         {{usage}}\n\n{commands}\n{heading}Options:{heading:#}\n{{options}}{{after-help}}"
     )
 }
 
@@ -259,7 +276,9 @@ fn hide_legacy_aliases(command: clap::Command) -> clap::Command {
 /// Runs the parsed command, adding a hint to permission errors.
 pub async fn run(cli: Cli) -> Result<Exit, Failure> {
     let globals = cli.globals.clone();
-    dispatch(&globals, cli).await.map_err(|failure| globals.add_permission_hint(failure))
+    dispatch(&globals, cli)
+        .await
+        .map_err(|failure| globals.add_permission_hint(failure))
 }
 
 async fn dispatch(globals: &Globals, cli: Cli) -> Result<Exit, Failure> {
@@ -279,12 +298,22 @@ async fn dispatch(globals: &Globals, cli: Cli) -> Result<Exit, Failure> {
         Command::Msg(args) => direct::msg(globals, args).await,
         Command::Request(args) => direct::request(globals, args).await,
         Command::Serve(args) => serve::run(globals, args).await,
-        Command::Clients(args) | Command::List(List::Clients(args)) => lists::clients(globals, args).await,
-        Command::Servers(args) | Command::List(List::Servers(args)) => lists::servers(globals, args).await,
-        Command::Channels(args) | Command::List(List::Channels(args)) => lists::channels(globals, args).await,
+        Command::Clients(args) | Command::List(List::Clients(args)) => {
+            lists::clients(globals, args).await
+        }
+        Command::Servers(args) | Command::List(List::Servers(args)) => {
+            lists::servers(globals, args).await
+        }
+        Command::Channels(args) | Command::List(List::Channels(args)) => {
+            lists::channels(globals, args).await
+        }
         Command::Who(args) => lists::who(globals, args).await,
-        Command::Services(args) | Command::List(List::Services(args)) => lists::services(globals, args).await,
-        Command::Groups(args) | Command::List(List::Groups(args)) => lists::groups(globals, args).await,
+        Command::Services(args) | Command::List(List::Services(args)) => {
+            lists::services(globals, args).await
+        }
+        Command::Groups(args) | Command::List(List::Groups(args)) => {
+            lists::groups(globals, args).await
+        }
         Command::History(args) => lists::history(globals, args).await,
         Command::Schedules(args) | Command::List(List::Schedules(args)) => {
             schedules::schedules(globals, args).await
@@ -318,7 +347,9 @@ async fn dispatch(globals: &Globals, cli: Cli) -> Result<Exit, Failure> {
         Command::Drain(args) => drain::run(globals, args).await,
         Command::Completions(args) => docs::completions(Cli::command(), args),
         Command::Man(args) => docs::man(Cli::command(), args),
-        Command::Legacy(command) | Command::LegacyAlias(command) => return legacy::run(globals, command).await,
+        Command::Legacy(command) | Command::LegacyAlias(command) => {
+            return legacy::run(globals, command).await;
+        }
     }?;
     Ok(Exit::Success)
 }
@@ -328,7 +359,9 @@ async fn dispatch(globals: &Globals, cli: Cli) -> Result<Exit, Failure> {
 /// For `--help` and `--version`, prints the output and returns a silent [`Failure`] with exit code 0.
 /// Usage errors are condensed to one line.
 pub fn parse() -> Result<Cli, Failure> {
-    parse_from(text_args::reorder(Cli::command(), std::env::args_os())).map_err(|error| match error.kind() {
+    parse_from(text_args::reorder(Cli::command(), std::env::args_os())).map_err(|error| match error
+        .kind()
+    {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => {
             // Ignore write errors, such as the broken pipe of `--help | head`.
             let _ = error.print();
@@ -339,10 +372,14 @@ pub fn parse() -> Result<Cli, Failure> {
     })
 }
 
-fn parse_from(args: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> Result<Cli, clap::Error> {
+fn parse_from(
+    args: impl IntoIterator<Item = impl Into<OsString> + Clone>,
+) -> Result<Cli, clap::Error> {
     /// Stops clap from printing the whole help as an error when a subcommand is missing.
     fn disable_help_on_error(command: clap::Command) -> clap::Command {
-        command.arg_required_else_help(false).mut_subcommands(disable_help_on_error)
+        command
+            .arg_required_else_help(false)
+            .mut_subcommands(disable_help_on_error)
     }
 
     let matches = disable_help_on_error(Cli::command()).try_get_matches_from(args)?;
@@ -362,23 +399,39 @@ fn missing_subcommand_message(error: &clap::Error) -> String {
         }
     }
     let visible = command.get_subcommands().filter(|sub| !sub.is_hide_set());
-    let names: Vec<&str> = visible.map(clap::Command::get_name).filter(|name| *name != "help").collect();
+    let names: Vec<&str> = visible
+        .map(clap::Command::get_name)
+        .filter(|name| *name != "help")
+        .collect();
     format!("missing command, one of: {}; see --help", names.join(", "))
 }
 
 /// Replacements for the standard library's number parsing errors.
 const NUMBER_ERRORS: [(&str, &str); 3] = [
-    ("invalid digit found in string", "must be an integer, such as 10"),
-    ("cannot parse integer from empty string", "must be an integer, such as 10"),
-    ("invalid float literal", "must be a number, such as 10 or 12.5"),
+    (
+        "invalid digit found in string",
+        "must be an integer, such as 10",
+    ),
+    (
+        "cannot parse integer from empty string",
+        "must be an integer, such as 10",
+    ),
+    (
+        "invalid float literal",
+        "must be a number, such as 10 or 12.5",
+    ),
 ];
 
 /// Condenses a clap error to one line, replacing the usage section with a reference to `--help`.
 fn one_line_message(error: &str) -> String {
     let message = error.split("\n\nUsage:").next().unwrap_or_default();
-    let message = message.split("\n\nFor more information").next().unwrap_or_default();
+    let message = message
+        .split("\n\nFor more information")
+        .next()
+        .unwrap_or_default();
     let message = message.strip_prefix("error: ").unwrap_or(message);
-    let collapse_whitespace = |part: &str| part.split_ascii_whitespace().collect::<Vec<_>>().join(" ");
+    let collapse_whitespace =
+        |part: &str| part.split_ascii_whitespace().collect::<Vec<_>>().join(" ");
     let mut parts: Vec<String> = message.split("\n\n").map(collapse_whitespace).collect();
     for part in &mut parts {
         for (original, replacement) in NUMBER_ERRORS {
@@ -404,7 +457,9 @@ mod tests {
         let with_descendants = |sub: &clap::Command| {
             let path = format!("{path} {}", sub.get_name());
             let nested = descendants(sub, &path);
-            std::iter::once((path, sub.clone())).chain(nested).collect::<Vec<_>>()
+            std::iter::once((path, sub.clone()))
+                .chain(nested)
+                .collect::<Vec<_>>()
         };
         let visible = command.get_subcommands().filter(|sub| !sub.is_hide_set());
         visible.flat_map(with_descendants).collect()
@@ -417,7 +472,10 @@ mod tests {
         let global_ids: Vec<&str> = cli.get_arguments().map(|a| a.get_id().as_str()).collect();
         for (path, command) in descendants(&cli, "hubbub") {
             for argument in command.get_arguments() {
-                assert!(!global_ids.contains(&argument.get_id().as_str()), "{path} {argument}");
+                assert!(
+                    !global_ids.contains(&argument.get_id().as_str()),
+                    "{path} {argument}"
+                );
             }
         }
     }
@@ -426,37 +484,66 @@ mod tests {
     fn short_help_fits_screen_and_groups_commands() {
         let help = Cli::command().term_width(80).render_help().to_string();
         assert!(help.lines().count() <= 46, "{help}");
-        assert!(help.lines().all(|line| line.chars().count() <= 80), "{help}");
-        let (_, commands) =
-            help.split_once("\n\n").and_then(|(_, rest)| rest.split_once("\n\n")).expect(&help);
+        assert!(
+            help.lines().all(|line| line.chars().count() <= 80),
+            "{help}"
+        );
+        let (_, commands) = help
+            .split_once("\n\n")
+            .and_then(|(_, rest)| rest.split_once("\n\n"))
+            .expect(&help);
         let (commands, _) = commands.split_once("\n\n").expect(&help);
-        let headings: Vec<&str> = commands.lines().filter(|line| !line.starts_with(' ')).collect();
-        assert_eq!(headings, GROUPS.map(|(_, group)| format!("{group}:")), "{help}");
-        assert!(commands.starts_with("Messaging:") && commands.contains("\n  legacy "), "{help}");
+        let headings: Vec<&str> = commands
+            .lines()
+            .filter(|line| !line.starts_with(' '))
+            .collect();
+        assert_eq!(
+            headings,
+            GROUPS.map(|(_, group)| format!("{group}:")),
+            "{help}"
+        );
+        assert!(
+            commands.starts_with("Messaging:") && commands.contains("\n  legacy "),
+            "{help}"
+        );
     }
 
     #[test]
     fn man_pages_describe_all_options() {
         let mut cli = Cli::command();
         cli.build();
-        let subcommands = descendants(&cli, "hubbub").into_iter().filter(|(path, _)| !path.contains(" help"));
+        let subcommands = descendants(&cli, "hubbub")
+            .into_iter()
+            .filter(|(path, _)| !path.contains(" help"));
         for (path, command) in subcommands.chain([("hubbub".to_owned(), cli.clone())]) {
             let name = path.replace(' ', "-");
-            let page = docs::render_page(command).unwrap_or_else(|f| panic!("{name}: {}", f.message));
+            let page =
+                docs::render_page(command).unwrap_or_else(|f| panic!("{name}: {}", f.message));
             let page = String::from_utf8(page).expect("UTF-8");
             assert!(page.contains(&format!(".TH {name} 1")), "{page}");
             let lines: Vec<&str> = page.lines().collect();
-            let options = lines.windows(3).filter(|lines| lines[0] == ".TP" && lines[1].contains("\\-\\-"));
-            let undocumented: Vec<&str> =
-                options.clone().filter(|lines| lines[2].starts_with('.')).map(|lines| lines[1]).collect();
-            assert!(options.count() >= 8 && undocumented.is_empty(), "{name}: {undocumented:?}");
+            let options = lines
+                .windows(3)
+                .filter(|lines| lines[0] == ".TP" && lines[1].contains("\\-\\-"));
+            let undocumented: Vec<&str> = options
+                .clone()
+                .filter(|lines| lines[2].starts_with('.'))
+                .map(|lines| lines[1])
+                .collect();
+            assert!(
+                options.count() >= 8 && undocumented.is_empty(),
+                "{name}: {undocumented:?}"
+            );
         }
     }
 
     #[test]
     fn every_command_has_example() {
         for (path, command) in descendants(&Cli::command(), "hubbub") {
-            let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+            let help = command
+                .get_after_help()
+                .map(ToString::to_string)
+                .unwrap_or_default();
             // Paragraphs are wrapped by clap, but examples must fit without wrapping.
             let examples = help.lines().filter(|line| line.starts_with(' '));
             for line in examples {
@@ -480,18 +567,42 @@ mod tests {
             "missing command, one of: client, demo, report, runs; see --help"
         );
         let blob = usage_error(&["hubbub", "blob", "--at", "127.0.0.1:9500"]);
-        assert!(blob.starts_with("missing command, one of: factor, palindrome, fib"), "{blob}");
+        assert!(
+            blob.starts_with("missing command, one of: factor, palindrome, fib"),
+            "{blob}"
+        );
         assert!(!blob.contains("in-session"), "{blob}");
         for args in [["hubbub", "bench"], ["hubbub", "persistent"]] {
-            assert!(usage_error(&args).starts_with("missing command, one of: "), "{args:?}");
+            assert!(
+                usage_error(&args).starts_with("missing command, one of: "),
+                "{args:?}"
+            );
         }
         let cases = [
-            (&["hubbub", "ping", "-c", "0"][..], "must be a positive integer, such as 4"),
-            (&["hubbub", "persistent", "ping", "-c", "0"], "must be a positive integer, such as 4"),
-            (&["hubbub", "blob", "busy", "--clients", "x"], "must be an integer, such as 10"),
-            (&["hubbub", "fleet", "client", "--chunk-size", "10MB"], "try a number of MB, such as 10"),
-            (&["hubbub", "fleet", "client", "--runtime", "inf"], "try 500ms, 5s or 2m"),
-            (&["hubbub", "fleet", "client", "--runtime", "abc"], "try 500ms, 5s or 2m"),
+            (
+                &["hubbub", "ping", "-c", "0"][..],
+                "must be a positive integer, such as 4",
+            ),
+            (
+                &["hubbub", "persistent", "ping", "-c", "0"],
+                "must be a positive integer, such as 4",
+            ),
+            (
+                &["hubbub", "blob", "busy", "--clients", "x"],
+                "must be an integer, such as 10",
+            ),
+            (
+                &["hubbub", "fleet", "client", "--chunk-size", "10MB"],
+                "try a number of MB, such as 10",
+            ),
+            (
+                &["hubbub", "fleet", "client", "--runtime", "inf"],
+                "try 500ms, 5s or 2m",
+            ),
+            (
+                &["hubbub", "fleet", "client", "--runtime", "abc"],
+                "try 500ms, 5s or 2m",
+            ),
             (&["hubbub", "-t", ".2s", "ping"], "try 500ms, 5s or 2m"),
         ];
         for (args, hint) in cases {
@@ -503,7 +614,8 @@ mod tests {
         }
         assert_eq!(
             usage_error(&["hubbub", "channel"]),
-            "unrecognized subcommand 'channel'; tip: a similar subcommand exists: 'channels' (see --help)"
+            "unrecognized subcommand 'channel'; tip: a similar subcommand exists: 'channels' (see \
+             --help)"
         );
         assert_eq!(
             usage_error(&["hubbub", "who"]),
@@ -513,16 +625,23 @@ mod tests {
 
     #[test]
     fn duration_options_are_bounded() {
-        let is_duration =
-            |arg: &&clap::Arg| arg.get_value_parser().type_id() == std::any::TypeId::of::<Duration>();
+        let is_duration = |arg: &&clap::Arg| {
+            arg.get_value_parser().type_id() == std::any::TypeId::of::<Duration>()
+        };
         let mut checked = 0;
         for (path, command) in descendants(&Cli::command(), "hubbub") {
-            let options = command.get_arguments().filter(is_duration).filter_map(clap::Arg::get_long);
+            let options = command
+                .get_arguments()
+                .filter(is_duration)
+                .filter_map(clap::Arg::get_long);
             for long in options.chain(["timeout"]) {
                 let option = [format!("--{long}"), "1e19".to_owned()];
                 let args = path.split(' ').map(str::to_owned).chain(option);
                 let error = Cli::try_parse_from(args).expect_err("duration is out of range");
-                assert!(error.to_string().contains("at most ten years"), "{path} --{long}: {error}");
+                assert!(
+                    error.to_string().contains("at most ten years"),
+                    "{path} --{long}: {error}"
+                );
                 checked += 1;
             }
         }

@@ -1,9 +1,9 @@
 //! The `hubbub` command-line client.
 
-mod commands;
-mod progress;
 mod cli;
+mod commands;
 mod legacy;
+mod progress;
 mod text_args;
 
 use std::process::ExitCode;

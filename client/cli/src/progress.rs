@@ -20,7 +20,10 @@ impl StatusArea {
     /// Creates an empty area. Drawing has no effect unless `enabled` is set and standard error is a
     /// terminal.
     pub fn new(enabled: bool) -> StatusArea {
-        StatusArea { enabled: enabled && std::io::stderr().is_terminal(), drawn: false }
+        StatusArea {
+            enabled: enabled && std::io::stderr().is_terminal(),
+            drawn: false,
+        }
     }
 
     /// Replaces the displayed rows, truncating them to the current terminal size.
@@ -51,20 +54,31 @@ impl Progress {
     const INITIAL_DELAY: Duration = Duration::from_secs(1);
 
     pub fn new(enabled: bool) -> Self {
-        Progress { status: StatusArea::new(enabled), started: Instant::now(), last_drawn: None }
+        Progress {
+            status: StatusArea::new(enabled),
+            started: Instant::now(),
+            last_drawn: None,
+        }
     }
 
     /// Redraws the counter if a refresh is due, with a bar if the completed `fraction` is known.
     pub fn tick(&mut self, messages: u64, fraction: Option<f64>) {
         let now = Instant::now();
         let elapsed = now - self.started;
-        if elapsed < Self::INITIAL_DELAY || self.last_drawn.is_some_and(|last| now - last < REFRESH_INTERVAL) {
+        if elapsed < Self::INITIAL_DELAY
+            || self
+                .last_drawn
+                .is_some_and(|last| now - last < REFRESH_INTERVAL)
+        {
             return;
         }
 
         let rate = messages as f64 / elapsed.as_secs_f64();
-        let bar = fraction.map(|fraction| bar(fraction) + "  ").unwrap_or_default();
-        self.status.draw(&[format!("{bar}{messages} messages, {rate:.0}/s")]);
+        let bar = fraction
+            .map(|fraction| bar(fraction) + "  ")
+            .unwrap_or_default();
+        self.status
+            .draw(&[format!("{bar}{messages} messages, {rate:.0}/s")]);
         self.last_drawn = Some(now);
     }
 
@@ -92,7 +106,11 @@ const ERASE: &str = "\r\x1b[J";
 fn render_frame(rows: &[String], (height, width): (u16, u16)) -> String {
     // Some terminals wrap a row that fills the whole width.
     let width = usize::from(width).saturating_sub(1);
-    let rows: Vec<&str> = rows.iter().take(usize::from(height).max(1)).map(|row| truncate(row, width)).collect();
+    let rows: Vec<&str> = rows
+        .iter()
+        .take(usize::from(height).max(1))
+        .map(|row| truncate(row, width))
+        .collect();
     let mut out = format!("{ERASE}{}\r", rows.join("\r\n"));
     if rows.len() > 1 {
         out += &format!("\x1b[{}A", rows.len() - 1);
@@ -120,9 +138,18 @@ fn terminal_size() -> (u16, u16) {
 
 /// Renders a fraction between 0 and 1 as `[######......]  50 %`.
 pub fn bar(fraction: f64) -> String {
-    let fraction = if fraction.is_finite() { fraction.clamp(0.0, 1.0) } else { 0.0 };
+    let fraction = if fraction.is_finite() {
+        fraction.clamp(0.0, 1.0)
+    } else {
+        0.0
+    };
     let filled = (fraction * BAR_WIDTH as f64) as usize;
-    format!("[{}{}] {:>3} %", "#".repeat(filled), ".".repeat(BAR_WIDTH - filled), (fraction * 100.0) as u32)
+    format!(
+        "[{}{}] {:>3} %",
+        "#".repeat(filled),
+        ".".repeat(BAR_WIDTH - filled),
+        (fraction * 100.0) as u32
+    )
 }
 
 /// Returns `elapsed / total`, avoiding a division by zero.
@@ -137,8 +164,14 @@ mod tests {
     #[test]
     fn frame_is_truncated_and_restores_cursor() {
         let rows = ["one row", "größer", "日本語"].map(str::to_owned);
-        assert_eq!(render_frame(&rows, (24, 80)), "\r\x1b[Jone row\r\ngrößer\r\n日本語\r\x1b[2A");
-        assert_eq!(render_frame(&rows, (24, 5)), "\r\x1b[Jone \r\ngröß\r\n日本\r\x1b[2A");
+        assert_eq!(
+            render_frame(&rows, (24, 80)),
+            "\r\x1b[Jone row\r\ngrößer\r\n日本語\r\x1b[2A"
+        );
+        assert_eq!(
+            render_frame(&rows, (24, 5)),
+            "\r\x1b[Jone \r\ngröß\r\n日本\r\x1b[2A"
+        );
         assert_eq!(render_frame(&rows, (2, 4)), "\r\x1b[Jone\r\ngrö\r\x1b[1A");
         assert_eq!(render_frame(&rows[..1], (1, 1)), "\r\x1b[J\r");
         assert_eq!(render_frame(&[], (24, 80)), "\r\x1b[J\r");
@@ -150,6 +183,9 @@ mod tests {
         assert_eq!(bar(0.5), "[############............]  50 %");
         assert_eq!(bar(7.0), "[########################] 100 %");
         assert_eq!(bar(f64::NAN), bar(0.0));
-        assert_eq!(bar(elapsed_fraction(Duration::from_secs(1), Duration::ZERO)), bar(1.0));
+        assert_eq!(
+            bar(elapsed_fraction(Duration::from_secs(1), Duration::ZERO)),
+            bar(1.0)
+        );
     }
 }

@@ -26,13 +26,16 @@ pub fn reorder(mut root: Command, args: impl IntoIterator<Item = OsString>) -> V
     while let Some(arg) = args.next() {
         let arg_text = arg.to_string_lossy();
         let is_separator = arg_text == "--";
-        if let Some(takes_next) = classify_option(command, &arg_text, !text.is_empty()).filter(|_| !is_separator) {
+        if let Some(takes_next) =
+            classify_option(command, &arg_text, !text.is_empty()).filter(|_| !is_separator)
+        {
             reordered.push(arg);
             reordered.extend(args.by_ref().take(usize::from(takes_next)));
         } else if std::ptr::eq(command, &root) {
             let found = root.find_subcommand(&arg);
             reordered.push(arg);
-            match found.filter(|found| found.get_positionals().any(Arg::is_allow_hyphen_values_set)) {
+            match found.filter(|found| found.get_positionals().any(Arg::is_allow_hyphen_values_set))
+            {
                 Some(found) => command = found,
                 None => return reordered.into_iter().chain(args).collect(),
             }
@@ -56,18 +59,29 @@ pub fn reorder(mut root: Command, args: impl IntoIterator<Item = OsString>) -> V
 /// defined. A word with whitespace before its first `=` is text. Once the text has started, `-new`
 /// is text even if `-n` is an option.
 fn classify_option(command: &Command, word: &str, is_in_text: bool) -> Option<bool> {
-    let (name, value) = word.split_once('=').map_or((word, None), |(name, value)| (name, Some(value)));
-    let dashed = name.strip_prefix('-').filter(|name| !name.contains(char::is_whitespace))?;
+    let (name, value) = word
+        .split_once('=')
+        .map_or((word, None), |(name, value)| (name, Some(value)));
+    let dashed = name
+        .strip_prefix('-')
+        .filter(|name| !name.contains(char::is_whitespace))?;
     if let Some(long) = dashed.strip_prefix('-') {
         let has_name = |arg: &&Arg| arg.get_long() == Some(long);
         let known = command.get_arguments().find(has_name);
-        let takes_next = value.is_none() && known.is_some_and(|arg| arg.get_action().takes_values());
-        return long.starts_with(|c: char| c.is_ascii_alphabetic()).then_some(takes_next);
+        let takes_next =
+            value.is_none() && known.is_some_and(|arg| arg.get_action().takes_values());
+        return long
+            .starts_with(|c: char| c.is_ascii_alphabetic())
+            .then_some(takes_next);
     }
     // Short options can be combined, and the first that takes a value consumes the rest: `-qc3`.
     let mut letters = dashed.chars();
     let first = letters.next()?;
-    let find = |letter| command.get_arguments().find(|arg| arg.get_short() == Some(letter));
+    let find = |letter| {
+        command
+            .get_arguments()
+            .find(|arg| arg.get_short() == Some(letter))
+    };
     let mut arg = find(first)?;
     while !arg.get_action().takes_values() {
         match letters.next().map(find) {
@@ -88,27 +102,55 @@ mod tests {
     use clap::ArgAction;
 
     fn reordered(args: &str) -> String {
-        let flag =
-            |name: &'static str, short| Arg::new(name).long(name).short(short).action(ArgAction::SetTrue);
+        let flag = |name: &'static str, short| {
+            Arg::new(name)
+                .long(name)
+                .short(short)
+                .action(ArgAction::SetTrue)
+        };
         let text = Arg::new("text").num_args(0..).allow_hyphen_values(true);
         let say = Command::new("say")
-            .args([Arg::new("count").long("count").short('c'), flag("quiet", 'q')])
+            .args([
+                Arg::new("count").long("count").short('c'),
+                flag("quiet", 'q'),
+            ])
             .args([Arg::new("to"), text]);
         let root = Command::new("hubbub")
-            .args([Arg::new("name").long("name").short('n').global(true), flag("json", 'j').global(true)])
+            .args([
+                Arg::new("name").long("name").short('n').global(true),
+                flag("json", 'j').global(true),
+            ])
             .subcommands([say, Command::new("who").arg(Arg::new("channel"))]);
-        reorder(root, args.split('|').map(OsString::from)).join("|".as_ref()).into_string().expect("UTF-8")
+        reorder(root, args.split('|').map(OsString::from))
+            .join("|".as_ref())
+            .into_string()
+            .expect("UTF-8")
     }
 
     #[test]
     fn text_may_start_with_dash() {
         for (input, expected) in [
             ("hubbub|say|bob|-5 degrees", "hubbub|say|--|bob|-5 degrees"),
-            ("hubbub|say|bob|it|is|-5|--json", "hubbub|say|--json|--|bob|it|is|-5"),
-            ("hubbub|say|bob|-> x|-|-- cut --|---", "hubbub|say|--|bob|-> x|-|-- cut --|---"),
-            ("hubbub|say|bob|-new item|-j", "hubbub|say|-j|--|bob|-new item"),
-            ("hubbub|say|bob|-new|item|-jello|-c3", "hubbub|say|-c3|--|bob|-new|item|-jello"),
-            ("hubbub|say|bob|--|--json|-c|3", "hubbub|say|--|bob|--json|-c|3"),
+            (
+                "hubbub|say|bob|it|is|-5|--json",
+                "hubbub|say|--json|--|bob|it|is|-5",
+            ),
+            (
+                "hubbub|say|bob|-> x|-|-- cut --|---",
+                "hubbub|say|--|bob|-> x|-|-- cut --|---",
+            ),
+            (
+                "hubbub|say|bob|-new item|-j",
+                "hubbub|say|-j|--|bob|-new item",
+            ),
+            (
+                "hubbub|say|bob|-new|item|-jello|-c3",
+                "hubbub|say|-c3|--|bob|-new|item|-jello",
+            ),
+            (
+                "hubbub|say|bob|--|--json|-c|3",
+                "hubbub|say|--|bob|--json|-c|3",
+            ),
         ] {
             assert_eq!(reordered(input), expected);
         }
@@ -117,8 +159,14 @@ mod tests {
     #[test]
     fn options_keep_their_values() {
         for (input, expected) in [
-            ("hubbub|-n|eve|say|bob|hi|--count|3", "hubbub|-n|eve|say|--count|3|--|bob|hi"),
-            ("hubbub|say|-c3|bob|hi|--count=3|-qc|4|-qj", "hubbub|say|-c3|--count=3|-qc|4|-qj|--|bob|hi"),
+            (
+                "hubbub|-n|eve|say|bob|hi|--count|3",
+                "hubbub|-n|eve|say|--count|3|--|bob|hi",
+            ),
+            (
+                "hubbub|say|-c3|bob|hi|--count=3|-qc|4|-qj",
+                "hubbub|say|-c3|--count=3|-qc|4|-qj|--|bob|hi",
+            ),
             ("hubbub|say|bob|hi|--jsn", "hubbub|say|--jsn|--|bob|hi"),
             ("hubbub|say|--help", "hubbub|say|--help"),
             ("hubbub|say|-h", "hubbub|say|-h"),
@@ -129,7 +177,13 @@ mod tests {
 
     #[test]
     fn commands_without_text_are_unchanged() {
-        for args in ["hubbub", "hubbub|-j", "hubbub|who|-5|--json|x", "hubbub|--|say|-5", "hubbub|nope|-5"] {
+        for args in [
+            "hubbub",
+            "hubbub|-j",
+            "hubbub|who|-5|--json|x",
+            "hubbub|--|say|-5",
+            "hubbub|nope|-5",
+        ] {
             assert_eq!(reordered(args), args);
         }
     }

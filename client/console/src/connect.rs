@@ -1,21 +1,19 @@
 //! Global options, and connecting and authenticating with them.
 
 use crate::exit::Failure;
-use crate::known_servers;
-use crate::credentials;
-use crate::output::{OutputFormat, Output};
 use crate::local_servers::{self, LiveServer};
+use crate::output::{Output, OutputFormat};
 use crate::units::parse_timeout;
+use crate::{credentials, known_servers};
 use clap::Args;
 use hubbub_client::{Client, Error, Fingerprint, Options};
+use hubbub_shared::DEFAULT_CLIENT_ADDR;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::run_file::TOKEN_FILE;
-use hubbub_shared::DEFAULT_CLIENT_ADDR;
-use serde::de::DeserializeOwned;
 use serde::Serialize;
-use serde_json::{Map, Value};
-use serde_json::json;
+use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
+use serde_json::{Map, Value, json};
 use std::ffi::OsString;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
@@ -32,7 +30,13 @@ pub struct Globals {
     ///
     /// The first reachable address is used. Use tls://HOST for TLS and https://HOST for a secure
     /// WebSocket. After hubbub login SERVER, that server is the default
-    #[arg(long, short = 's', env = "HUBBUB_SERVER", default_value = "127.0.0.1:7411", value_name = "ADDR")]
+    #[arg(
+        long,
+        short = 's',
+        env = "HUBBUB_SERVER",
+        default_value = "127.0.0.1:7411",
+        value_name = "ADDR"
+    )]
     #[arg(global = true, hide_env_values = true)]
     pub server: String,
     /// Client name to connect with
@@ -49,16 +53,34 @@ pub struct Globals {
     pub timeout: Option<Duration>,
     /// Server data directory containing the operator token [default: detected if you run the server
     /// on this machine]
-    #[arg(long, env = "HUBBUB_DATA_DIR", global = true, value_name = "PATH", hide_short_help = true)]
+    #[arg(
+        long,
+        env = "HUBBUB_DATA_DIR",
+        global = true,
+        value_name = "PATH",
+        hide_short_help = true
+    )]
     #[arg(hide_env_values = true)]
     pub data_dir: Option<PathBuf>,
     /// Runtime directory in which local servers register [default: $XDG_RUNTIME_DIR/hubbub, or
     /// hubbub-run-UID in the temporary directory]
-    #[arg(long, env = "HUBBUB_RUN_DIR", global = true, value_name = "PATH", hide_short_help = true)]
+    #[arg(
+        long,
+        env = "HUBBUB_RUN_DIR",
+        global = true,
+        value_name = "PATH",
+        hide_short_help = true
+    )]
     #[arg(hide_env_values = true)]
     pub run_dir: Option<PathBuf>,
     /// Authenticate with this token instead of the credentials saved by hubbub login
-    #[arg(long, env = "HUBBUB_TOKEN", global = true, value_name = "TOKEN", hide_short_help = true)]
+    #[arg(
+        long,
+        env = "HUBBUB_TOKEN",
+        global = true,
+        value_name = "TOKEN",
+        hide_short_help = true
+    )]
     #[arg(hide_env_values = true)]
     pub token: Option<String>,
     /// Trust the server certificate with this fingerprint, and save it for later connections
@@ -72,11 +94,23 @@ pub struct Globals {
     #[arg(hide_env_values = true)]
     pub fingerprint: Option<Fingerprint>,
     /// Client certificate (PEM) to authenticate with over tls://
-    #[arg(long, env = "HUBBUB_CERT", global = true, value_name = "FILE", hide_short_help = true)]
+    #[arg(
+        long,
+        env = "HUBBUB_CERT",
+        global = true,
+        value_name = "FILE",
+        hide_short_help = true
+    )]
     #[arg(hide_env_values = true)]
     pub cert: Option<PathBuf>,
     /// Private key (PEM) for --cert [default: the --cert file]
-    #[arg(long, env = "HUBBUB_KEY", global = true, value_name = "FILE", hide_short_help = true)]
+    #[arg(
+        long,
+        env = "HUBBUB_KEY",
+        global = true,
+        value_name = "FILE",
+        hide_short_help = true
+    )]
     #[arg(hide_env_values = true)]
     pub key: Option<PathBuf>,
 }
@@ -123,7 +157,9 @@ impl Globals {
             // Long-running commands may be redirected to another server. One-shot commands such as
             // `drain` and `stats` must reach the specified one.
             .follow_redirects(on_disconnect == OnDisconnect::Reconnect)
-            .fingerprint_verifier(move |addr, fingerprint| known_servers::is_trusted(addr, fingerprint, pinned));
+            .fingerprint_verifier(move |addr, fingerprint| {
+                known_servers::is_trusted(addr, fingerprint, pinned)
+            });
 
         if let Some(name) = &self.name {
             options = options.name(name);
@@ -146,15 +182,28 @@ impl Globals {
         let globals = self.clone();
         Ok(options.fallback_token(move |local, peer| {
             // `--data-dir` applies only to servers on this machine.
-            let explicit_dir =
-                globals.data_dir.clone().filter(|_| peer.ip().is_loopback() || peer.ip() == local.ip());
-            read_token(&globals.local_data_dir((local, peer)).or(explicit_dir)?.join(TOKEN_FILE)).ok()
+            let explicit_dir = globals
+                .data_dir
+                .clone()
+                .filter(|_| peer.ip().is_loopback() || peer.ip() == local.ip());
+            read_token(
+                &globals
+                    .local_data_dir((local, peer))
+                    .or(explicit_dir)?
+                    .join(TOKEN_FILE),
+            )
+            .ok()
         }))
     }
 
-    /// Returns the data directory of the server at the other end of a connection, if this user runs it.
+    /// Returns the data directory of the server at the other end of a connection, if this user runs
+    /// it.
     fn local_data_dir(&self, addrs: (SocketAddr, SocketAddr)) -> Option<PathBuf> {
-        local_servers::data_dir_of_peer(&self.runtime_dir(), default_data_dir(|key| std::env::var_os(key)), addrs)
+        local_servers::data_dir_of_peer(
+            &self.runtime_dir(),
+            default_data_dir(|key| std::env::var_os(key)),
+            addrs,
+        )
     }
 
     /// Returns the `--token` value, or else the token saved for this server.
@@ -167,7 +216,9 @@ impl Globals {
 
     /// Appends a hint to a permission error. Returns other failures unchanged.
     pub fn add_permission_hint(&self, mut failure: Failure) -> Failure {
-        let Some(message) = failure.message.strip_prefix("not-allowed: ") else { return failure };
+        let Some(message) = failure.message.strip_prefix("not-allowed: ") else {
+            return failure;
+        };
 
         let default = credentials::default_server();
         let server = if self.server == default.as_deref().unwrap_or(DEFAULT_CLIENT_ADDR) {
@@ -177,17 +228,27 @@ impl Globals {
         };
 
         let hint = match &self.token {
-            Some(_) if message.contains("that token") => "the token was set by --token or HUBBUB_TOKEN".to_owned(),
+            Some(_) if message.contains("that token") => {
+                "the token was set by --token or HUBBUB_TOKEN".to_owned()
+            }
             None if message.contains("that token") => {
-                format!("your saved login is no longer valid; run hubbub login{server} to renew it or hubbub logout{server} to remove it")
+                format!(
+                    "your saved login is no longer valid; run hubbub login{server} to renew it or \
+                     hubbub logout{server} to remove it"
+                )
             }
             None if message.contains("requires admin privileges")
                 && self.login_token().is_ok_and(|saved| saved.is_some()) =>
             {
-                format!("you are not logged in as an admin; if you run the server, pass its --data-dir or run hubbub logout{server}")
+                format!(
+                    "you are not logged in as an admin; if you run the server, pass its \
+                     --data-dir or run hubbub logout{server}"
+                )
             }
             _ if message.contains("log in") => format!("to log in, run: hubbub login{server}"),
-            _ if message.starts_with("permission denied") => "run hubbub access to see your permissions".to_owned(),
+            _ if message.starts_with("permission denied") => {
+                "run hubbub access to see your permissions".to_owned()
+            }
             _ => return failure,
         };
 
@@ -198,17 +259,23 @@ impl Globals {
     /// Converts a connection error to a failure. If the connection was refused, lists the servers
     /// running on this machine.
     pub fn connect_failure(&self, error: Error) -> Failure {
-        let refused =
-            matches!(&error, Error::Connect { source, .. } if source.kind() == ErrorKind::ConnectionRefused);
+        let refused = matches!(&error, Error::Connect { source, .. } if source.kind() == ErrorKind::ConnectionRefused);
         let mut failure = Failure::from(error);
         if refused {
             let files = local_servers::run_files(&self.runtime_dir());
-            let ready = files.iter().filter(|run| LiveServer::from_run_file(run).is_some()).map(|run| &run.ready);
-            let servers: Vec<_> =
-                ready.map(|info| format!("{} at {}", escape_text(&info.name), info.client_addr)).collect();
+            let ready = files
+                .iter()
+                .filter(|run| LiveServer::from_run_file(run).is_some())
+                .map(|run| &run.ready);
+            let servers: Vec<_> = ready
+                .map(|info| format!("{} at {}", escape_text(&info.name), info.client_addr))
+                .collect();
             failure.message += &match servers.as_slice() {
                 [] => "; start a server with hubbubd".to_owned(),
-                servers => format!("; local servers: {} (select one with --server)", servers.join(", ")),
+                servers => format!(
+                    "; local servers: {} (select one with --server)",
+                    servers.join(", ")
+                ),
             };
         }
         failure
@@ -217,12 +284,17 @@ impl Globals {
     /// Returns the addresses in `servers`, or else in `--server`, with default ports added.
     pub fn addresses(&self, servers: Option<&str>) -> Vec<String> {
         let all = with_default_ports(servers.unwrap_or(&self.server));
-        all.split(',').filter(|addr| !addr.is_empty()).map(str::to_owned).collect()
+        all.split(',')
+            .filter(|addr| !addr.is_empty())
+            .map(str::to_owned)
+            .collect()
     }
 
     /// Returns the runtime directory in which local servers register.
     pub fn runtime_dir(&self) -> PathBuf {
-        self.run_dir.clone().unwrap_or_else(local_servers::runtime_dir)
+        self.run_dir
+            .clone()
+            .unwrap_or_else(local_servers::runtime_dir)
     }
 
     /// Returns the output format selected by `--json` and `--raw`.
@@ -257,13 +329,15 @@ impl Globals {
         print: impl FnOnce(&T, &mut Output) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
         let reply: Box<RawValue> = match client.command(op, &args).await {
-            Err(Error::Rejected(error)) if error.requires_login() => match self.local_operator_token(&client)? {
-                Some(token) => {
-                    client.login_with_token(&token).await?;
-                    client.command(op, &args).await?
+            Err(Error::Rejected(error)) if error.requires_login() => {
+                match self.local_operator_token(&client)? {
+                    Some(token) => {
+                        client.login_with_token(&token).await?;
+                        client.command(op, &args).await?
+                    }
+                    None => return Err(error.into()),
                 }
-                None => return Err(error.into()),
-            },
+            }
             reply => reply?,
         };
 
@@ -289,7 +363,9 @@ impl Globals {
             let _: Box<RawValue> = client.command("login", json!({ "token": token })).await?;
         } else if self.token.is_none() && client.account().is_none() {
             let message = format!(
-                "this command requires admin privileges, and you do not run the server at {} on this machine; log in with hubbub login or pass --token; if you do run it, pass its --data-dir or --run-dir",
+                "this command requires admin privileges, and you do not run the server at {} on \
+                 this machine; log in with hubbub login or pass --token; if you do run it, pass \
+                 its --data-dir or --run-dir",
                 client.addr()
             );
             return Err(Failure::usage(message));
@@ -302,7 +378,10 @@ impl Globals {
         if let Some(token) = &self.token {
             return Ok(Some(token.clone()));
         }
-        self.data_dir.as_ref().map(|dir| read_token(&dir.join(TOKEN_FILE))).transpose()
+        self.data_dir
+            .as_ref()
+            .map(|dir| read_token(&dir.join(TOKEN_FILE)))
+            .transpose()
     }
 
     /// Returns the operator token from `--data-dir`, or else that of the connected server if this
@@ -326,8 +405,12 @@ impl Globals {
         if self.token.is_some() || client.account().is_some() {
             return Ok(None);
         }
-        let data_dir = client.socket_addrs().and_then(|addrs| self.local_data_dir(addrs));
-        data_dir.map(|dir| read_token(&dir.join(TOKEN_FILE))).transpose()
+        let data_dir = client
+            .socket_addrs()
+            .and_then(|addrs| self.local_data_dir(addrs));
+        data_dir
+            .map(|dir| read_token(&dir.join(TOKEN_FILE)))
+            .transpose()
     }
 
     /// Connects to the hub and calls [`Self::login_as_operator`].
@@ -338,9 +421,17 @@ impl Globals {
     }
 
     /// Runs an admin command and prints `message` on success.
-    pub async fn run_admin_command(&self, op: &str, args: Map<String, Value>, message: &str) -> Result<(), Failure> {
+    pub async fn run_admin_command(
+        &self,
+        op: &str,
+        args: Map<String, Value>,
+        message: &str,
+    ) -> Result<(), Failure> {
         let client = self.connect_as_admin().await?;
-        self.run_command_on(client, op, args, |_: &Value, out| out.text(&format!("{}\n", escape_text(message)))).await
+        self.run_command_on(client, op, args, |_: &Value, out| {
+            out.text(&format!("{}\n", escape_text(message)))
+        })
+        .await
     }
 }
 
@@ -352,21 +443,28 @@ fn with_default_ports(servers: &str) -> String {
         }
         for (scheme, port) in [("tls://", DEFAULT_PORT), ("https://", 443), ("http://", 80)] {
             // A URL from a browser's address bar may have a channel as its path.
-            if let Some(authority) =
-                addr.strip_prefix(scheme).and_then(|rest| rest.split(['/', '?', '#']).next())
+            if let Some(authority) = addr
+                .strip_prefix(scheme)
+                .and_then(|rest| rest.split(['/', '?', '#']).next())
             {
                 return format!("{scheme}{}", with_default_port(authority, port));
             }
         }
         with_default_port(addr, DEFAULT_PORT)
     };
-    servers.split(',').map(|addr| normalize(addr.trim())).collect::<Vec<_>>().join(",")
+    servers
+        .split(',')
+        .map(|addr| normalize(addr.trim()))
+        .collect::<Vec<_>>()
+        .join(",")
 }
 
 /// Adds the `default` port to `addr` if it has none. A bare port number refers to localhost.
 pub fn with_default_port(addr: &str, default: u16) -> String {
     match addr.rsplit_once(':') {
-        None if !addr.is_empty() && addr.bytes().all(|byte| byte.is_ascii_digit()) => format!("127.0.0.1:{addr}"),
+        None if !addr.is_empty() && addr.bytes().all(|byte| byte.is_ascii_digit()) => {
+            format!("127.0.0.1:{addr}")
+        }
         // In an IPv6 address, the port follows the closing bracket.
         Some((host, _)) if !host.contains(':') || host.ends_with(']') => addr.to_owned(),
         Some(_) if !addr.starts_with('[') => format!("[{addr}]:{default}"),
@@ -377,9 +475,13 @@ pub fn with_default_port(addr: &str, default: u16) -> String {
 fn read_token(path: &Path) -> Result<String, Failure> {
     match std::fs::read_to_string(path) {
         Ok(token) if !token.trim().is_empty() => Ok(token.trim().to_owned()),
-        Ok(_) => Err(Failure::usage(format!("operator token file {} is empty", path.display()))),
+        Ok(_) => Err(Failure::usage(format!(
+            "operator token file {} is empty",
+            path.display()
+        ))),
         Err(e) => Err(Failure::usage(format!(
-            "cannot read the operator token from {}: {e}; pass the server's data directory with --data-dir or HUBBUB_DATA_DIR, or log in as an admin with hubbub login",
+            "cannot read the operator token from {}: {e}; pass the server's data directory with \
+             --data-dir or HUBBUB_DATA_DIR, or log in as an admin with hubbub login",
             path.display()
         ))),
     }
@@ -393,7 +495,11 @@ pub fn default_data_dir(env: impl Fn(&str) -> Option<OsString>) -> Option<PathBu
 
 /// Returns the directory for state that persists between invocations.
 pub fn state_dir() -> Option<PathBuf> {
-    xdg_dir(|key| std::env::var_os(key), "XDG_STATE_HOME", ".local/state")
+    xdg_dir(
+        |key| std::env::var_os(key),
+        "XDG_STATE_HOME",
+        ".local/state",
+    )
 }
 
 /// Returns the user's `hubbub` configuration directory.
@@ -401,8 +507,16 @@ pub fn config_dir() -> Option<PathBuf> {
     xdg_dir(|key| std::env::var_os(key), "XDG_CONFIG_HOME", ".config")
 }
 
-fn xdg_dir(env: impl Fn(&str) -> Option<OsString>, variable: &str, fallback: &str) -> Option<PathBuf> {
-    let absolute = |key| env(key).map(PathBuf::from).filter(|path| path.is_absolute());
+fn xdg_dir(
+    env: impl Fn(&str) -> Option<OsString>,
+    variable: &str,
+    fallback: &str,
+) -> Option<PathBuf> {
+    let absolute = |key| {
+        env(key)
+            .map(PathBuf::from)
+            .filter(|path| path.is_absolute())
+    };
     let base = absolute(variable).or_else(|| Some(absolute("HOME")?.join(fallback)))?;
     Some(base.join("hubbub"))
 }
@@ -419,7 +533,10 @@ mod tests {
 
     #[test]
     fn default_port_is_added_when_missing() {
-        assert_eq!(with_default_ports("alpha, beta:1,[::1]:2"), "alpha:7411,beta:1,[::1]:2");
+        assert_eq!(
+            with_default_ports("alpha, beta:1,[::1]:2"),
+            "alpha:7411,beta:1,[::1]:2"
+        );
         assert_eq!(with_default_ports(""), "");
         assert_eq!(
             with_default_ports("https://a/ops,http://a,https://a:1/"),
@@ -446,17 +563,31 @@ mod tests {
     #[test]
     fn default_data_dir_follows_xdg() {
         let with_env = |pairs: &'static [(&str, &str)]| {
-            default_data_dir(|key| pairs.iter().find(|(k, _)| *k == key).map(|(_, v)| OsString::from(v)))
+            default_data_dir(|key| {
+                pairs
+                    .iter()
+                    .find(|(k, _)| *k == key)
+                    .map(|(_, v)| OsString::from(v))
+            })
         };
-        assert_eq!(with_env(&[("XDG_DATA_HOME", "/d"), ("HOME", "/h")]), Some("/d/hubbub".into()));
-        assert_eq!(with_env(&[("XDG_DATA_HOME", "d"), ("HOME", "/h")]), Some("/h/.local/share/hubbub".into()));
+        assert_eq!(
+            with_env(&[("XDG_DATA_HOME", "/d"), ("HOME", "/h")]),
+            Some("/d/hubbub".into())
+        );
+        assert_eq!(
+            with_env(&[("XDG_DATA_HOME", "d"), ("HOME", "/h")]),
+            Some("/h/.local/share/hubbub".into())
+        );
         assert_eq!(with_env(&[]), None);
     }
 
     #[test]
     fn unreadable_token_error_includes_hint() {
-        let failure = read_token(Path::new("/nonexistent/operator.token")).expect_err("no such file");
+        let failure =
+            read_token(Path::new("/nonexistent/operator.token")).expect_err("no such file");
         assert_eq!(failure.exit, Exit::Usage);
-        assert!(failure.message.contains("--data-dir") && failure.message.contains("/nonexistent/"));
+        assert!(
+            failure.message.contains("--data-dir") && failure.message.contains("/nonexistent/")
+        );
     }
 }

@@ -3,8 +3,8 @@
 
 use crate::connect::config_dir;
 use crate::exit::Failure;
-use crate::private_file::{open_private, create_private_dir, replace_synced};
-use rustix::fs::{flock, FlockOperation};
+use crate::private_file::{create_private_dir, open_private, replace_synced};
+use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -30,14 +30,20 @@ type Logins = BTreeMap<String, SavedLogin>;
 
 /// Returns the first login saved for any of the comma-separated `servers`.
 pub fn find(servers: &str) -> Result<Option<SavedLogin>, Failure> {
-    let Some(dir) = config_dir() else { return Ok(None) };
+    let Some(dir) = config_dir() else {
+        return Ok(None);
+    };
     let logins = read(&dir).map_err(|error| file_error("read", &dir, &error))?;
-    Ok(servers.split(',').find_map(|server| logins.get(server)).cloned())
+    Ok(servers
+        .split(',')
+        .find_map(|server| logins.get(server))
+        .cloned())
 }
 
 /// Saves `login` for the comma-separated `servers`, or removes their logins if it is `None`.
 pub fn save(servers: &str, login: Option<&SavedLogin>) -> Result<(), Failure> {
-    let missing = || Failure::usage("cannot save the login: neither XDG_CONFIG_HOME nor HOME is set");
+    let missing =
+        || Failure::usage("cannot save the login: neither XDG_CONFIG_HOME nor HOME is set");
     let dir = config_dir().ok_or_else(missing)?;
     update(&dir, servers, login).map_err(|error| file_error("write", &dir, &error))
 }
@@ -51,7 +57,9 @@ pub fn default_server() -> Option<String> {
 /// Sets or clears the default server. The configuration directory must exist, as it does after
 /// [`save`].
 pub fn set_default_server(server: Option<&str>) -> Result<(), Failure> {
-    let Some(path) = config_dir().map(|dir| dir.join(DEFAULT_SERVER_FILE)) else { return Ok(()) };
+    let Some(path) = config_dir().map(|dir| dir.join(DEFAULT_SERVER_FILE)) else {
+        return Ok(());
+    };
     let result = match server {
         Some(server) => replace_synced(&path, format!("{server}\n").as_bytes()),
         None => std::fs::remove_file(&path),
@@ -60,7 +68,10 @@ pub fn set_default_server(server: Option<&str>) -> Result<(), Failure> {
 }
 
 fn file_error(action: &str, dir: &Path, error: &io::Error) -> Failure {
-    Failure::usage(format!("cannot {action} the saved logins in {}: {error}", dir.join(LOGINS_FILE).display()))
+    Failure::usage(format!(
+        "cannot {action} the saved logins in {}: {error}",
+        dir.join(LOGINS_FILE).display()
+    ))
 }
 
 fn read(dir: &Path) -> io::Result<Logins> {
@@ -99,14 +110,27 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path().join("hubbub");
         assert!(read(&dir).unwrap().is_empty());
-        let ann = SavedLogin { account: "ann".into(), token: "tk_1".into(), from_password: true };
+        let ann = SavedLogin {
+            account: "ann".into(),
+            token: "tk_1".into(),
+            from_password: true,
+        };
         update(&dir, "a:1,b:1", Some(&ann)).unwrap();
         update(&dir, "c:1", Some(&ann)).unwrap();
         update(&dir, "a:1", None).unwrap();
-        assert_eq!(read(&dir).unwrap().keys().collect::<Vec<_>>(), ["b:1", "c:1"]);
-        let mode = std::fs::metadata(dir.join(LOGINS_FILE)).unwrap().permissions().mode();
+        assert_eq!(
+            read(&dir).unwrap().keys().collect::<Vec<_>>(),
+            ["b:1", "c:1"]
+        );
+        let mode = std::fs::metadata(dir.join(LOGINS_FILE))
+            .unwrap()
+            .permissions()
+            .mode();
         assert_eq!(mode & 0o777, 0o600);
         std::fs::write(dir.join(LOGINS_FILE), "{").unwrap();
-        assert!(update(&dir, "a:1", None).is_err(), "a corrupt file is not overwritten");
+        assert!(
+            update(&dir, "a:1", None).is_err(),
+            "a corrupt file is not overwritten"
+        );
     }
 }

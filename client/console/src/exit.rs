@@ -1,7 +1,7 @@
 //! Exit codes, and the mapping from errors to them.
 
-use hubbub_client::legacy::persistent;
 use hubbub_client::Error;
+use hubbub_client::legacy::persistent;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::legacy::persistent::status_code;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -42,7 +42,10 @@ pub struct Failure {
 
 impl Failure {
     pub fn new(exit: Exit, message: impl Into<String>) -> Self {
-        Failure { exit, message: message.into() }
+        Failure {
+            exit,
+            message: message.into(),
+        }
     }
 
     /// Creates a failure for invalid usage or input, or an unusable local file.
@@ -57,7 +60,10 @@ impl Failure {
     /// Creates a failure for a subscription or service that ended with `error`, or because the
     /// connection closed.
     pub fn stream_ended(error: Option<ProtocolError>) -> Self {
-        error.map_or_else(|| Failure::new(Exit::NoConnection, "connection closed"), Failure::from)
+        error.map_or_else(
+            || Failure::new(Exit::NoConnection, "connection closed"),
+            Failure::from,
+        )
     }
 
     /// Creates a failure that exits without printing anything.

@@ -42,7 +42,10 @@ fn read_lines(mut input: impl Read, sender: &Sender<LineBatch>) {
             Ok(0) => (Ok(splitter.finish()), true),
             Ok(n) => (splitter.push(&buffer[..n]), false),
             Err(e) if e.kind() == std::io::ErrorKind::Interrupted => continue,
-            Err(e) => (Err(Failure::usage(format!("cannot read standard input: {e}"))), true),
+            Err(e) => (
+                Err(Failure::usage(format!("cannot read standard input: {e}"))),
+                true,
+            ),
         };
         let (lines, failure) = match batch {
             Ok(lines) => (lines, None),
@@ -95,7 +98,8 @@ impl LineSplitter {
     fn append(&mut self, piece: &[u8]) -> Result<(), Failure> {
         if self.partial.len() + piece.len() > MAX_LINE_BYTES {
             let line = self.line_count + 1;
-            let message = format!("line {line} of standard input is longer than {MAX_LINE_BYTES} bytes");
+            let message =
+                format!("line {line} of standard input is longer than {MAX_LINE_BYTES} bytes");
             return Err(Failure::usage(message));
         }
         self.partial.extend_from_slice(piece);
@@ -108,7 +112,8 @@ impl LineSplitter {
         if line.last() == Some(&b'\r') {
             line.pop();
         }
-        let line = String::from_utf8(line).unwrap_or_else(|e| lossy::decode(e.as_bytes()).into_owned());
+        let line =
+            String::from_utf8(line).unwrap_or_else(|e| lossy::decode(e.as_bytes()).into_owned());
         self.lines.push(line);
     }
 }
@@ -150,7 +155,8 @@ mod tests {
 
     #[test]
     fn overlong_line_fails_after_earlier_lines_are_delivered() {
-        let (lines, error) = read(format!("one\ntwo\n{}", "x".repeat(MAX_LINE_BYTES + 1)).as_bytes());
+        let (lines, error) =
+            read(format!("one\ntwo\n{}", "x".repeat(MAX_LINE_BYTES + 1)).as_bytes());
         assert_eq!(lines, ["one", "two"]);
         assert!(error.is_some_and(|c| c.starts_with("line 3 of standard input is longer")));
     }

@@ -18,23 +18,35 @@ fn path() -> Option<PathBuf> {
 }
 
 fn read_lines() -> Vec<String> {
-    let text = path().and_then(|path| std::fs::read_to_string(path).ok()).unwrap_or_default();
+    let text = path()
+        .and_then(|path| std::fs::read_to_string(path).ok())
+        .unwrap_or_default();
     text.lines().map(str::to_owned).collect()
 }
 
 /// Returns `true` if `line` is the entry for `addr`.
 fn is_entry_for(line: &str, addr: &str) -> bool {
-    line.split_whitespace().next().is_some_and(|first| first.eq_ignore_ascii_case(addr))
+    line.split_whitespace()
+        .next()
+        .is_some_and(|first| first.eq_ignore_ascii_case(addr))
 }
 
 /// Returns the saved fingerprint of a server.
 fn find(addr: &str) -> Option<Fingerprint> {
-    read_lines().iter().find(|line| is_entry_for(line, addr))?.split_whitespace().nth(1)?.parse().ok()
+    read_lines()
+        .iter()
+        .find(|line| is_entry_for(line, addr))?
+        .split_whitespace()
+        .nth(1)?
+        .parse()
+        .ok()
 }
 
 /// Saves the fingerprint of a server, replacing any previous one.
 fn save(addr: &str, fingerprint: Fingerprint) {
-    let Some(path) = path() else { return };
+    let Some(path) = path() else {
+        return;
+    };
     let mut lines = read_lines();
     lines.retain(|line| !is_entry_for(line, addr));
     lines.extend([format!("{addr} {fingerprint}"), String::new()]);
@@ -66,21 +78,32 @@ pub fn is_trusted(addr: &str, fingerprint: Fingerprint, pinned: Option<Fingerpri
 /// Returns `true` if the connection should be retried. Fails if the certificate has changed, the
 /// user declines, or there is no terminal.
 pub fn prompt_for_trust(error: &Error, servers: &str) -> Result<bool, Failure> {
-    let Error::UntrustedCertificate { addr, fingerprint } = error else { return Ok(false) };
+    let Error::UntrustedCertificate { addr, fingerprint } = error else {
+        return Ok(false);
+    };
     let addr = escape_text(addr);
-    let scheme = if servers.contains("https://") { "https" } else { "tls" };
-    let command = format!("hubbub --server {scheme}://{addr} --fingerprint {fingerprint} ping --count 1");
+    let scheme = if servers.contains("https://") {
+        "https"
+    } else {
+        "tls"
+    };
+    let command =
+        format!("hubbub --server {scheme}://{addr} --fingerprint {fingerprint} ping --count 1");
 
     if let Some(previous) = find(&addr) {
         let message = format!(
-            "THE CERTIFICATE OF {addr} HAS CHANGED. The connection may have been intercepted.\nPrevious fingerprint: {previous}\nCurrent fingerprint:  {fingerprint}\nIf the certificate was replaced on purpose, accept it with\n  {command}"
+            "THE CERTIFICATE OF {addr} HAS CHANGED. The connection may have been \
+             intercepted.\nPrevious fingerprint: {previous}\nCurrent fingerprint:  \
+             {fingerprint}\nIf the certificate was replaced on purpose, accept it with\n  \
+             {command}"
         );
         return Err(Failure::new(Exit::NoConnection, message));
     }
 
     // A proxy presents its own certificate, which `hubbubd status` cannot show.
     let verify_hint = if scheme == "https" {
-        "To verify it, run `hubbubd status` on the server, or check the proxy's certificate if there is a proxy."
+        "To verify it, run `hubbubd status` on the server, or check the proxy's certificate if \
+         there is a proxy."
     } else {
         "To verify it, run `hubbubd status` on the server."
     };
@@ -88,14 +111,16 @@ pub fn prompt_for_trust(error: &Error, servers: &str) -> Result<bool, Failure> {
         "If a private CA issued the certificate, set SSL_CERT_FILE to the CA's PEM file instead.";
     if !(io::stdin().is_terminal() && io::stderr().is_terminal()) {
         let message = format!(
-            "the certificate of {addr} is not signed by a trusted CA; its fingerprint is {fingerprint}.\n{verify_hint} If it matches, accept it with\n  {command}\n{ca_hint}"
+            "the certificate of {addr} is not signed by a trusted CA; its fingerprint is \
+             {fingerprint}.\n{verify_hint} If it matches, accept it with\n  {command}\n{ca_hint}"
         );
         return Err(Failure::new(Exit::NoConnection, message));
     }
 
     let mut answer = String::new();
     eprint!(
-        "This is your first connection to {addr}. Its certificate fingerprint is\n  {fingerprint}\n{verify_hint}\n{ca_hint}\nTrust this certificate? (yes/no) "
+        "This is your first connection to {addr}. Its certificate fingerprint is\n  \
+         {fingerprint}\n{verify_hint}\n{ca_hint}\nTrust this certificate? (yes/no) "
     );
     let _ = io::stderr().flush();
     let read = io::stdin().read_line(&mut answer);
@@ -103,5 +128,8 @@ pub fn prompt_for_trust(error: &Error, servers: &str) -> Result<bool, Failure> {
         save(&addr, *fingerprint);
         return Ok(true);
     }
-    Err(Failure::new(Exit::NoConnection, format!("not connected: the certificate of {addr} was not accepted")))
+    Err(Failure::new(
+        Exit::NoConnection,
+        format!("not connected: the certificate of {addr} was not accepted"),
+    ))
 }

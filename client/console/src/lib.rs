@@ -4,16 +4,15 @@
 //! This crate is internal. Programs that connect to a hub use `hubbub-client`.
 
 pub mod connect;
-pub mod exit;
-pub mod private_file;
-pub mod known_servers;
-pub mod input;
 pub mod credentials;
-pub mod output;
+pub mod exit;
+pub mod input;
+pub mod known_servers;
 pub mod local_servers;
+pub mod output;
+pub mod private_file;
 pub mod prompt;
 pub mod render;
 pub mod style;
 pub mod table;
 pub mod units;
-

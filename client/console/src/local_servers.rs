@@ -1,8 +1,11 @@
 //! Discovery of the servers that the current user runs on this machine, through the runtime
 //! directory.
 
-use hubbub_shared::run_file::{default_runtime_dir, RunFile, MAX_RUN_FILE_BYTES, MAX_RUN_FILES, RUN_FILE_SUFFIX, SERVICE_DATA_DIR};
-use rustix::fs::{flock, FlockOperation, Mode, OFlags};
+use hubbub_shared::run_file::{
+    MAX_RUN_FILE_BYTES, MAX_RUN_FILES, RUN_FILE_SUFFIX, RunFile, SERVICE_DATA_DIR,
+    default_runtime_dir,
+};
+use rustix::fs::{FlockOperation, Mode, OFlags, flock};
 use rustix::io::Errno;
 use rustix::process::geteuid;
 use std::fs::{self, File};
@@ -17,9 +20,14 @@ pub fn runtime_dir() -> PathBuf {
     let runtime = std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from);
     // After `su`, the variable may point to another user's directory, which must be ignored.
     let is_owned = |path: &PathBuf| {
-        path.is_absolute() && fs::metadata(path).is_ok_and(|metadata| metadata.is_dir() && metadata.uid() == user)
+        path.is_absolute()
+            && fs::metadata(path).is_ok_and(|metadata| metadata.is_dir() && metadata.uid() == user)
     };
-    default_runtime_dir(runtime.filter(is_owned).as_deref(), &std::env::temp_dir(), user)
+    default_runtime_dir(
+        runtime.filter(is_owned).as_deref(),
+        &std::env::temp_dir(),
+        user,
+    )
 }
 
 /// The maximum number of bytes read from a pid file. A process ID has at most ten digits.
@@ -39,12 +47,16 @@ pub fn data_dir_of_peer(
     addrs: (SocketAddr, SocketAddr),
 ) -> Option<PathBuf> {
     let socket = peer_socket(addrs)?;
-    let registered = run_files(runtime_dir).into_iter().map(|run| (run.data_dir, run.pid_file));
+    let registered = run_files(runtime_dir)
+        .into_iter()
+        .map(|run| (run.data_dir, run.pid_file));
     // A server started by a service manager may use a different runtime directory.
     let default_dirs = default_dir.into_iter().chain([SERVICE_DATA_DIR.into()]);
     let mut servers = registered.chain(default_dirs.map(|dir| (dir.clone(), dir.join(PID_FILE))));
     servers
-        .find(|(_, pid_file)| LiveServer::from_pid_file(pid_file).is_some_and(|server| server.owns_socket(&socket)))
+        .find(|(_, pid_file)| {
+            LiveServer::from_pid_file(pid_file).is_some_and(|server| server.owns_socket(&socket))
+        })
         .map(|(dir, _)| dir)
 }
 
@@ -54,22 +66,34 @@ fn peer_socket((local, peer): (SocketAddr, SocketAddr)) -> Option<String> {
     // A server that listens on [::] sees IPv4 clients at mapped IPv6 addresses.
     let canonical = |addr: SocketAddr| SocketAddr::new(addr.ip().to_canonical(), addr.port());
     let expected = Some((canonical(peer), canonical(local)));
-    ["/proc/net/tcp", "/proc/net/tcp6"].iter().find_map(|table| {
-        let table = fs::read_to_string(table).ok()?;
-        let mut rows = table.lines().map(|row| row.split_ascii_whitespace().collect::<Vec<_>>());
-        let row = rows.find(|row| match row[..] {
-            [_, local, remote, ..] => parse_proc_addr(local).zip(parse_proc_addr(remote)) == expected,
-            _ => false,
-        })?;
-        Some(format!("socket:[{}]", row.get(9)?))
-    })
+    ["/proc/net/tcp", "/proc/net/tcp6"]
+        .iter()
+        .find_map(|table| {
+            let table = fs::read_to_string(table).ok()?;
+            let mut rows = table
+                .lines()
+                .map(|row| row.split_ascii_whitespace().collect::<Vec<_>>());
+            let row = rows.find(|row| match row[..] {
+                [_, local, remote, ..] => {
+                    parse_proc_addr(local).zip(parse_proc_addr(remote)) == expected
+                }
+                _ => false,
+            })?;
+            Some(format!("socket:[{}]", row.get(9)?))
+        })
 }
 
 /// Parses an address in `/proc/net/tcp`: 32-bit words in native byte order followed by the port,
 /// all in hexadecimal.
 fn parse_proc_addr(text: &str) -> Option<SocketAddr> {
     let (ip, port) = text.split_once(':')?;
-    let word = |offset: usize| Some(u32::from_str_radix(ip.get(offset..offset + 8)?, 16).ok()?.to_ne_bytes());
+    let word = |offset: usize| {
+        Some(
+            u32::from_str_radix(ip.get(offset..offset + 8)?, 16)
+                .ok()?
+                .to_ne_bytes(),
+        )
+    };
     let ip = match ip.len() {
         8 => IpAddr::from(word(0)?),
         _ => {
@@ -92,10 +116,16 @@ pub fn run_files(runtime_dir: &Path) -> Vec<RunFile> {
         return Vec::new();
     }
 
-    let Ok(entries) = fs::read_dir(runtime_dir) else { return Vec::new() };
+    let Ok(entries) = fs::read_dir(runtime_dir) else {
+        return Vec::new();
+    };
     let entries = entries.take(MAX_RUN_FILES).filter_map(Result::ok);
-    let read_entry =
-        |entry: fs::DirEntry| read_run_file(&entry.path(), entry.file_name().to_str()?.strip_suffix(RUN_FILE_SUFFIX)?);
+    let read_entry = |entry: fs::DirEntry| {
+        read_run_file(
+            &entry.path(),
+            entry.file_name().to_str()?.strip_suffix(RUN_FILE_SUFFIX)?,
+        )
+    };
     entries.filter_map(read_entry).collect()
 }
 
@@ -121,13 +151,21 @@ impl LiveServer {
             _ => return None,
         }
         let mut text = String::new();
-        (&mut pid_file).take(MAX_PID_FILE_BYTES).read_to_string(&mut text).ok()?;
-        Some(LiveServer { pid: text.trim_ascii().parse().ok()?, pid_file })
+        (&mut pid_file)
+            .take(MAX_PID_FILE_BYTES)
+            .read_to_string(&mut text)
+            .ok()?;
+        Some(LiveServer {
+            pid: text.trim_ascii().parse().ok()?,
+            pid_file,
+        })
     }
 
     /// Returns `true` if the process has `socket` open.
     fn owns_socket(&self, socket: &str) -> bool {
-        let Ok(files) = fs::read_dir(format!("/proc/{}/fd", self.pid)) else { return false };
+        let Ok(files) = fs::read_dir(format!("/proc/{}/fd", self.pid)) else {
+            return false;
+        };
         files
             .flatten()
             .any(|file| fs::read_link(file.path()).is_ok_and(|target| target.as_os_str() == socket))
@@ -152,7 +190,9 @@ fn read_run_file(path: &Path, id: &str) -> Option<RunFile> {
         return None;
     }
     let mut content = Vec::new();
-    file.take(MAX_RUN_FILE_BYTES as u64 + 1).read_to_end(&mut content).ok()?;
+    file.take(MAX_RUN_FILE_BYTES as u64 + 1)
+        .read_to_end(&mut content)
+        .ok()?;
     RunFile::parse(id, &content).ok()
 }
 
@@ -168,9 +208,7 @@ mod tests {
         let pid_file = dir.join(format!("{id}.pid"));
         fs::write(&pid_file, format!("{pid}\n")).unwrap();
         let content = format!(
-            "{{\"id\":\"{id}\",\"cluster\":\"hubbub\",\"pid\":{pid},\"name\":\"alpha\",\"origin\":\"alpha-1\",\
-             \"client_addr\":\"127.0.0.1:7411\",\"peer_addr\":null,\"doors\":{{}},\
-             \"data_dir\":\"{data_dir}\",\"pid_file\":\"{}\"}}",
+            "{{\"id\":\"{id}\",\"cluster\":\"hubbub\",\"pid\":{pid},\"name\":\"alpha\",\"origin\":\"alpha-1\",\"client_addr\":\"127.0.0.1:7411\",\"peer_addr\":null,\"doors\":{{}},\"data_dir\":\"{data_dir}\",\"pid_file\":\"{}\"}}",
             pid_file.display()
         );
         fs::write(dir.join(format!("{id}.json")), content).unwrap();
@@ -183,7 +221,10 @@ mod tests {
     fn data_dir_is_found_by_peer_process() {
         let dir = tempfile::tempdir().unwrap();
         let pid = std::process::id();
-        let _others = [register(dir.path(), "1", 1, "/other"), register(dir.path(), "2", pid, "relative")];
+        let _others = [
+            register(dir.path(), "1", 1, "/other"),
+            register(dir.path(), "2", pid, "relative"),
+        ];
         fs::write(dir.path().join("4.json"), "not JSON").unwrap();
         for listen in ["127.0.0.1:0", "[::1]:0", "[::]:0"] {
             if listen.starts_with('[') && hubbub_testkit::prerequisite::ipv6().is_none() {
@@ -191,7 +232,11 @@ mod tests {
             }
             let listener = TcpListener::bind(listen).unwrap();
             let port = listener.local_addr().unwrap().port();
-            let host = if listen == "[::1]:0" { "::1" } else { "127.0.0.1" };
+            let host = if listen == "[::1]:0" {
+                "::1"
+            } else {
+                "127.0.0.1"
+            };
             let client = TcpStream::connect((host, port)).unwrap();
             let accepted = listener.accept().unwrap();
             let addrs = (client.local_addr().unwrap(), client.peer_addr().unwrap());
@@ -199,12 +244,22 @@ mod tests {
             assert_eq!(lookup(), None, "another process is registered");
             let lock = register(dir.path(), "3", pid, "/own");
             assert_eq!(lookup(), Some("/own".into()), "{listen}");
-            assert_eq!(data_dir_of_peer(&dir.path().join("absent"), None, addrs), None);
+            assert_eq!(
+                data_dir_of_peer(&dir.path().join("absent"), None, addrs),
+                None
+            );
             fs::rename(dir.path().join("3.pid"), dir.path().join(PID_FILE)).unwrap();
             let default_dir = Some(dir.path().to_owned());
-            assert_eq!(data_dir_of_peer(&dir.path().join("absent"), default_dir.clone(), addrs), default_dir);
+            assert_eq!(
+                data_dir_of_peer(&dir.path().join("absent"), default_dir.clone(), addrs),
+                default_dir
+            );
             lock.unlock().unwrap();
-            assert_eq!(data_dir_of_peer(dir.path(), default_dir, addrs), None, "pid file is unlocked");
+            assert_eq!(
+                data_dir_of_peer(dir.path(), default_dir, addrs),
+                None,
+                "pid file is unlocked"
+            );
             drop(accepted);
         }
     }
@@ -225,19 +280,26 @@ mod tests {
         let pid_file = dir.path().join("hubbubd.pid");
         let run = |pid| {
             let content = format!(
-                "{{\"id\":\"1\",\"cluster\":\"hubbub\",\"pid\":{pid},\"name\":\"alpha\",\"origin\":\"alpha-1\",\
-                 \"client_addr\":\"127.0.0.1:7411\",\"peer_addr\":null,\"doors\":{{}},\
-                 \"data_dir\":\"/d\",\"pid_file\":\"{}\"}}",
+                "{{\"id\":\"1\",\"cluster\":\"hubbub\",\"pid\":{pid},\"name\":\"alpha\",\"origin\":\"alpha-1\",\"client_addr\":\"127.0.0.1:7411\",\"peer_addr\":null,\"doors\":{{}},\"data_dir\":\"/d\",\"pid_file\":\"{}\"}}",
                 pid_file.display()
             );
             RunFile::parse("1", content.as_bytes()).unwrap()
         };
-        assert!(LiveServer::from_run_file(&run(7)).is_none(), "pid file is missing");
+        assert!(
+            LiveServer::from_run_file(&run(7)).is_none(),
+            "pid file is missing"
+        );
         fs::write(&pid_file, "7\n").unwrap();
-        assert!(LiveServer::from_run_file(&run(7)).is_none(), "pid file is unlocked");
+        assert!(
+            LiveServer::from_run_file(&run(7)).is_none(),
+            "pid file is unlocked"
+        );
         let lock = File::open(&pid_file).unwrap();
         flock(&lock, FlockOperation::LockExclusive).unwrap();
-        assert!(LiveServer::from_run_file(&run(8)).is_none(), "pid does not match");
+        assert!(
+            LiveServer::from_run_file(&run(8)).is_none(),
+            "pid does not match"
+        );
         let server = LiveServer::from_run_file(&run(7)).unwrap();
         let waiting = std::thread::spawn(move || server.wait_for_exit().unwrap());
         drop(lock);

@@ -2,8 +2,10 @@
 
 use crate::exit::Failure;
 use crate::style::Style;
-use hubbub_shared::encoding::escape::{is_printable_ascii, needs_escape, push_escaped, escape_text};
-use hubbub_shared::encoding::{json, text, Payload};
+use hubbub_shared::encoding::escape::{
+    escape_text, is_printable_ascii, needs_escape, push_escaped,
+};
+use hubbub_shared::encoding::{Payload, json, text};
 use serde_json::value::RawValue;
 use std::io::{self, BufWriter, StdoutLock, Write};
 
@@ -29,7 +31,10 @@ impl Output {
     pub fn new() -> Self {
         let stdout = io::stdout();
         let style = Style::detect(&stdout);
-        Output { writer: BufWriter::with_capacity(64 << 10, stdout.lock()), style }
+        Output {
+            writer: BufWriter::with_capacity(64 << 10, stdout.lock()),
+            style,
+        }
     }
 
     /// Writes text without escaping.
@@ -117,7 +122,12 @@ pub fn print_notice(message: &str) {
 pub fn print_error(message: &str) {
     let style = Style::detect(&io::stderr());
     for line in message.lines() {
-        let _ = writeln!(io::stderr(), "{} {}", style.error("hubbub:"), escape_text(line));
+        let _ = writeln!(
+            io::stderr(),
+            "{} {}",
+            style.error("hubbub:"),
+            escape_text(line)
+        );
     }
 }
 

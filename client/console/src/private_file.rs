@@ -12,7 +12,12 @@ pub fn create_private_dir(path: &Path) -> io::Result<()> {
 
 /// Opens or creates a file for writing, with mode 0600.
 pub fn open_private(path: &Path) -> io::Result<File> {
-    let file = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(path)?;
+    let file = OpenOptions::new()
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .mode(0o600)
+        .open(path)?;
     // An existing file may have wider permissions.
     file.set_permissions(Permissions::from_mode(0o600))?;
     Ok(file)

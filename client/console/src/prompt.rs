@@ -6,7 +6,9 @@
 use crate::exit::{Exit, Failure};
 use hubbub_shared::protocol::limits::MIN_PASSWORD_BYTES;
 use rustix::io::Errno;
-use rustix::termios::{tcgetattr, tcsetattr, LocalModes, OptionalActions, SpecialCodeIndex, Termios};
+use rustix::termios::{
+    LocalModes, OptionalActions, SpecialCodeIndex, Termios, tcgetattr, tcsetattr,
+};
 use std::io::{self, IsTerminal, Stdin, Write};
 
 /// The byte that Ctrl-C produces (ETX).
@@ -25,22 +27,40 @@ pub fn read_secret(label: &str) -> Result<String, Failure> {
 /// Prompts for a new password, with confirmation on a terminal. `qualifier`, such as `for ann`, is
 /// appended to the prompt.
 pub fn read_new_password(qualifier: &str) -> Result<String, Failure> {
-    let qualifier = if qualifier.is_empty() { String::new() } else { format!(" {qualifier}") };
-    let password = read_secret(&format!("New password{qualifier} (at least {MIN_PASSWORD_BYTES} characters)"))?;
+    let qualifier = if qualifier.is_empty() {
+        String::new()
+    } else {
+        format!(" {qualifier}")
+    };
+    let password = read_secret(&format!(
+        "New password{qualifier} (at least {MIN_PASSWORD_BYTES} characters)"
+    ))?;
     if !io::stdin().is_terminal() || read_secret("Retype new password")? == password {
         return Ok(password);
     }
-    Err(Failure::usage("passwords do not match; nothing was changed"))
+    Err(Failure::usage(
+        "passwords do not match; nothing was changed",
+    ))
 }
 
 fn read(label: &str, is_secret: bool) -> Result<String, Failure> {
     let stdin = io::stdin();
-    let read_error = |error: io::Error| Failure::usage(format!("cannot read from standard input: {error}"));
-    let missing = || Failure::usage(format!("missing {}: unexpected end of standard input", label.to_lowercase()));
+    let read_error =
+        |error: io::Error| Failure::usage(format!("cannot read from standard input: {error}"));
+    let missing = || {
+        Failure::usage(format!(
+            "missing {}: unexpected end of standard input",
+            label.to_lowercase()
+        ))
+    };
 
     let mut line = Vec::new();
     if stdin.is_terminal() {
-        let echo_guard = if is_secret { Some(EchoGuard::new(&stdin).map_err(read_error)?) } else { None };
+        let echo_guard = if is_secret {
+            Some(EchoGuard::new(&stdin).map_err(read_error)?)
+        } else {
+            None
+        };
         eprint!("{label}: ");
         let _ = io::stderr().flush();
         read_terminal_line(&stdin, &mut line).map_err(read_error)?;
@@ -87,7 +107,9 @@ impl<'a> EchoGuard<'a> {
         let original = tcgetattr(stdin)?;
         let mut modes = original.clone();
         // Make Ctrl-C end the line instead of killing the process, which would leave echo disabled.
-        modes.local_modes.remove(LocalModes::ECHO | LocalModes::ISIG);
+        modes
+            .local_modes
+            .remove(LocalModes::ECHO | LocalModes::ISIG);
         modes.local_modes.insert(LocalModes::ECHONL);
         modes.special_codes[SpecialCodeIndex::VEOL] = INTERRUPT;
         tcsetattr(stdin, OptionalActions::Now, &modes)?;

@@ -1,11 +1,11 @@
 //! Formatting of messages, events and replies for display. Text from other clients is escaped.
 
-use crate::output::{push_json, push_payload, OutputFormat};
+use crate::output::{OutputFormat, push_json, push_payload};
 use crate::style::Style;
-use crate::table::{format_seconds, Align, Table};
+use crate::table::{Align, Table, format_seconds};
 use crate::units;
 use hubbub_client::{Event, Gap, Message};
-use hubbub_shared::encoding::escape::{push_escaped, escape_text};
+use hubbub_shared::encoding::escape::{escape_text, push_escaped};
 use hubbub_shared::encoding::json;
 use hubbub_shared::encoding::text::quoted_list;
 use hubbub_shared::message::notification::Attachment;
@@ -19,7 +19,11 @@ pub fn pluralize(n: u64, noun: &str) -> String {
 /// Formats the confirmation of a publish.
 pub fn publish_confirmation(channel: &str, reply: &PublishedReply) -> String {
     let receivers = pluralize(reply.subscribers, "subscriber");
-    format!("published to {}, {receivers} (seq {})\n", escape_text(channel), reply.seq)
+    format!(
+        "published to {}, {receivers} (seq {})\n",
+        escape_text(channel),
+        reply.seq
+    )
 }
 
 /// Appends a channel message as one line.
@@ -55,7 +59,8 @@ pub fn push_message(message: &Message, format: OutputFormat, style: Style, out: 
     out.push(b'\n');
 }
 
-/// Returns the text that follows a message's payload for its attached file: the name and the URL, each after a space.
+/// Returns the text that follows a message's payload for its attached file: the name and the URL,
+/// each after a space.
 pub fn attachment(file: &Attachment, message: &Message) -> String {
     match json::parse_string(message.data.get()) {
         // A file sent without text has its name as the payload.
@@ -64,13 +69,19 @@ pub fn attachment(file: &Attachment, message: &Message) -> String {
     }
 }
 
-/// Returns the text that replaces a binary payload, such as `(binary, 900 kB)`, or `None` for any other payload.
+/// Returns the text that replaces a binary payload, such as `(binary, 900 kB)`, or `None` for any
+/// other payload.
 pub fn binary_summary(message: &Message) -> Option<String> {
     if !message.headers.is_base64() {
         return None;
     }
-    let digits = json::parse_string(message.data.get())?.trim_end_matches('=').len();
-    Some(format!("(binary, {})", units::format_bytes(digits as u64 * 3 / 4)))
+    let digits = json::parse_string(message.data.get())?
+        .trim_end_matches('=')
+        .len();
+    Some(format!(
+        "(binary, {})",
+        units::format_bytes(digits as u64 * 3 / 4)
+    ))
 }
 
 /// Formats an event as a line, or returns `None` if it is not displayed. Status events are prefixed
@@ -82,18 +93,26 @@ pub fn event(event: &Event, style: Style) -> Option<String> {
             let mut payload = Vec::new();
             push_payload(&direct.data, OutputFormat::Human, &mut payload);
             let payload = String::from_utf8_lossy(&payload);
-            Some(format!("{} {payload}", style.name(&format!("<{}>", escape_text(&direct.from)))))
+            Some(format!(
+                "{} {payload}",
+                style.name(&format!("<{}>", escape_text(&direct.from)))
+            ))
         }
         Event::Notice(notice) => status(&notice.message),
-        Event::Rejected(error) => Some(style.error(&format!("error {}", escape_text(&error.to_string())))),
+        Event::Rejected(error) => {
+            Some(style.error(&format!("error {}", escape_text(&error.to_string()))))
+        }
         Event::Closing(closing) => status(&format!("closing: {}", closing.error)),
         Event::Disconnected { reason } => status(&format!("disconnected: {reason}")),
-        Event::Reconnected { name, server, previous_server, .. } if server == previous_server => {
-            status(&format!("reconnected to {server} as {name}"))
-        }
-        Event::Reconnected { name, server, addr, .. } => {
-            status(&format!("connected to {server} at {addr} as {name}"))
-        }
+        Event::Reconnected {
+            name,
+            server,
+            previous_server,
+            ..
+        } if server == previous_server => status(&format!("reconnected to {server} as {name}")),
+        Event::Reconnected {
+            name, server, addr, ..
+        } => status(&format!("connected to {server} at {addr} as {name}")),
         Event::Lagged(n) => status(&format!("{} not shown", pluralize(*n, "event"))),
         // The subscription reports gaps at the point where messages are missing.
         Event::Gap(_) => None,
@@ -135,7 +154,12 @@ pub fn gap(gap: &Gap) -> String {
 
 /// Returns a warning that names the servers that did not respond, if any.
 pub fn missing_servers_warning(servers: &[String]) -> Option<String> {
-    (!servers.is_empty()).then(|| format!("no response from {}; the list is incomplete", servers.join(", ")))
+    (!servers.is_empty()).then(|| {
+        format!(
+            "no response from {}; the list is incomplete",
+            servers.join(", ")
+        )
+    })
 }
 
 /// Renders a table of servers. The connected server is marked with `*`.
@@ -172,9 +196,17 @@ pub fn clients(clients: &[ClientInfo], style: Style) -> String {
     let any_closed = clients.iter().any(|c| c.closed_at.is_some());
     let common_cells = |c: &ClientInfo| {
         let name = format!("{}@{}", c.name, c.server);
-        let from =
-            std::net::SocketAddr::new(c.ip.parse().unwrap_or(std::net::Ipv4Addr::UNSPECIFIED.into()), c.port);
-        (name, from.to_string(), c.encoding.clone(), format_seconds(c.duration_s))
+        let from = std::net::SocketAddr::new(
+            c.ip.parse()
+                .unwrap_or(std::net::Ipv4Addr::UNSPECIFIED.into()),
+            c.port,
+        );
+        (
+            name,
+            from.to_string(),
+            c.encoding.clone(),
+            format_seconds(c.duration_s),
+        )
     };
 
     if any_closed {
@@ -251,7 +283,10 @@ mod tests {
             "headers": {"encoding": "base64"},
         }))
         .expect("a message");
-        for (format, line) in [(OutputFormat::Human, "[cam] bob: (binary, 4 B)\n"), (OutputFormat::Raw, "/9j/4A==\n")] {
+        for (format, line) in [
+            (OutputFormat::Human, "[cam] bob: (binary, 4 B)\n"),
+            (OutputFormat::Raw, "/9j/4A==\n"),
+        ] {
             let mut out = Vec::new();
             push_message(&message, format, Style::PLAIN, &mut out);
             assert_eq!(String::from_utf8_lossy(&out), line);
@@ -262,11 +297,19 @@ mod tests {
     fn reconnect_shows_address_when_server_changes() {
         let reconnected = |server: &str| {
             let (name, addr) = ("bob".to_owned(), "10.0.0.2:7411".to_owned());
-            let event = Event::Reconnected { name, server: server.into(), addr, previous_server: "alpha".into() };
+            let event = Event::Reconnected {
+                name,
+                server: server.into(),
+                addr,
+                previous_server: "alpha".into(),
+            };
             self::event(&event, Style::PLAIN).expect("event is displayed")
         };
         assert_eq!(reconnected("alpha"), "* reconnected to alpha as bob");
-        assert_eq!(reconnected("beta"), "* connected to beta at 10.0.0.2:7411 as bob");
+        assert_eq!(
+            reconnected("beta"),
+            "* connected to beta at 10.0.0.2:7411 as bob"
+        );
     }
 
     #[test]
@@ -284,7 +327,10 @@ mod tests {
             uptime_s: 302.0,
             is_self: name == "alpha",
         };
-        let rows = [row("alpha", "alive", Some("alpha:7412"), 0.5), row("beta", "suspect", None, 0.0)];
+        let rows = [
+            row("alpha", "alive", Some("alpha:7412"), 0.5),
+            row("beta", "suspect", None, 0.0),
+        ];
         assert_eq!(
             servers(&rows, Style::PLAIN),
             "NAME    STATE    CLIENTS  CHANNELS  LOAD     UP  PID  ADDRESS     PEER ADDRESS\n\
@@ -304,8 +350,13 @@ mod tests {
 
     #[test]
     fn gap_is_one_line() {
-        let describe =
-            |channel: &str, missed| gap(&Gap { channel: channel.into(), origin: "a-1".into(), missed });
+        let describe = |channel: &str, missed| {
+            gap(&Gap {
+                channel: channel.into(),
+                origin: "a-1".into(),
+                missed,
+            })
+        };
         assert_eq!(describe("ops", 1), "gap: 1 message missed in ops");
         assert_eq!(describe(">", 7), "gap: 7 messages missed");
     }

@@ -16,7 +16,9 @@ impl Style {
     pub fn detect(output: &impl IsTerminal) -> Style {
         let no_color = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
         let dumb = std::env::var_os("TERM").is_some_and(|term| term == "dumb");
-        Style { color: output.is_terminal() && !no_color && !dumb }
+        Style {
+            color: output.is_terminal() && !no_color && !dumb,
+        }
     }
 
     /// Styles headers and secondary text.

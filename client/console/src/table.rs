@@ -20,13 +20,17 @@ pub struct Table {
 
 impl Table {
     pub fn new(columns: &'static [(&'static str, Align)]) -> Self {
-        Table { columns, rows: Vec::new() }
+        Table {
+            columns,
+            rows: Vec::new(),
+        }
     }
 
     /// Adds a row, which must have one cell per column.
     pub fn add_row<const N: usize>(&mut self, cells: [String; N]) {
         debug_assert_eq!(N, self.columns.len());
-        self.rows.push(cells.iter().map(|cell| escape_text(cell)).collect());
+        self.rows
+            .push(cells.iter().map(|cell| escape_text(cell)).collect());
     }
 
     /// Renders the table. Without rows, the header is omitted too, so that scripts see no output.
@@ -42,7 +46,11 @@ impl Table {
             })
             .collect();
 
-        let header: Vec<String> = self.columns.iter().map(|(title, _)| (*title).to_owned()).collect();
+        let header: Vec<String> = self
+            .columns
+            .iter()
+            .map(|(title, _)| (*title).to_owned())
+            .collect();
         let mut out = style.dim(&self.format_row(&header, &widths));
         out.push('\n');
         for row in &self.rows {
@@ -69,7 +77,11 @@ impl Table {
 /// Renders `key: value` lines with aligned values.
 pub fn key_values<'a>(pairs: impl IntoIterator<Item = (&'a str, String)>, style: Style) -> String {
     let pairs: Vec<(&str, String)> = pairs.into_iter().collect();
-    let width = pairs.iter().map(|(key, _)| key.len() + 1).max().unwrap_or(0);
+    let width = pairs
+        .iter()
+        .map(|(key, _)| key.len() + 1)
+        .max()
+        .unwrap_or(0);
     let mut out = String::new();
     for (key, value) in pairs {
         let key = format!("{:<width$}", format!("{key}:"));
@@ -101,7 +113,11 @@ mod tests {
 
     #[test]
     fn columns_are_aligned_and_cells_escaped() {
-        let mut table = Table::new(&[("NAME", Align::Left), ("N", Align::Right), ("TOPIC", Align::Left)]);
+        let mut table = Table::new(&[
+            ("NAME", Align::Left),
+            ("N", Align::Right),
+            ("TOPIC", Align::Left),
+        ]);
         assert_eq!(table.render(Style::PLAIN), "");
         table.add_row(["bob".into(), "7".into(), "a\x1b[2J".into()]);
         table.add_row(["somebody".into(), "1234".into(), String::new()]);
@@ -113,7 +129,10 @@ mod tests {
 
     #[test]
     fn key_values_are_aligned() {
-        let lines = key_values([("ip", "::1".into()), ("welcome", String::new())], Style::PLAIN);
+        let lines = key_values(
+            [("ip", "::1".into()), ("welcome", String::new())],
+            Style::PLAIN,
+        );
         assert_eq!(lines, "ip:      ::1\nwelcome:\n");
     }
 

@@ -30,30 +30,47 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
         },
     };
     match time {
-        Some(time) if time > MAX_DURATION => Err("must be at most ten years; try 500ms, 5s or 2m".into()),
+        Some(time) if time > MAX_DURATION => {
+            Err("must be at most ten years; try 500ms, 5s or 2m".into())
+        }
         Some(time) => Ok(time),
-        None => Err("invalid duration; try 500ms, 5s or 2m, or a number of seconds such as 0.5".into()),
+        None => {
+            Err("invalid duration; try 500ms, 5s or 2m, or a number of seconds such as 0.5".into())
+        }
     }
 }
 
 /// Like [`parse_duration`], but also accepts words, such as `two hours`.
 pub fn parse_delay(text: &str) -> Result<Duration, String> {
-    parse_duration(text).or_else(|error| datetime::parse_delay(text).filter(|delay| *delay <= MAX_DURATION).ok_or(error))
+    parse_duration(text).or_else(|error| {
+        datetime::parse_delay(text)
+            .filter(|delay| *delay <= MAX_DURATION)
+            .ok_or(error)
+    })
 }
 
 /// Parses a positive integer. `T` must be a `NonZero` type.
 pub fn parse_positive<T: FromStr>(text: &str) -> Result<T, String> {
-    text.parse().map_err(|_| "must be a positive integer, such as 4".to_owned())
+    text.parse()
+        .map_err(|_| "must be a positive integer, such as 4".to_owned())
 }
 
 /// Parses a positive count with optional underscores and suffix: `5000`, `100_000`, `10k`, `2M`.
 pub fn parse_count(text: &str) -> Result<u64, String> {
     let (digits, unit) = match text.strip_suffix(['k', 'K']) {
         Some(digits) => (digits, 1_000),
-        None => text.strip_suffix('M').map_or((text, 1), |digits| (digits, 1_000_000)),
+        None => text
+            .strip_suffix('M')
+            .map_or((text, 1), |digits| (digits, 1_000_000)),
     };
-    let number = digits.replace('_', "").parse::<u64>().ok().and_then(|n| n.checked_mul(unit));
-    number.filter(|n| *n > 0).ok_or_else(|| "must be a positive integer, such as 5000, 10k or 2M".to_owned())
+    let number = digits
+        .replace('_', "")
+        .parse::<u64>()
+        .ok()
+        .and_then(|n| n.checked_mul(unit));
+    number
+        .filter(|n| *n > 0)
+        .ok_or_else(|| "must be a positive integer, such as 5000, 10k or 2M".to_owned())
 }
 
 /// Formats a number with thousands separators: `1,234,567`.
@@ -96,22 +113,52 @@ mod tests {
         assert_eq!(parse_duration("500ms"), Ok(Duration::from_millis(500)));
         assert_eq!(parse_duration("1.5"), Ok(Duration::from_millis(1500)));
         assert_eq!(parse_duration("2m 30s"), Ok(Duration::from_secs(150)));
-        assert_eq!((parse_duration("0"), parse_timeout("1ms")), (Ok(Duration::ZERO), Ok(Duration::from_millis(1))));
+        assert_eq!(
+            (parse_duration("0"), parse_timeout("1ms")),
+            (Ok(Duration::ZERO), Ok(Duration::from_millis(1)))
+        );
         assert!(parse_timeout("0").is_err() && parse_timeout("0ms").is_err());
-        assert!(parse_duration("-1").is_err() && parse_duration("soon").is_err() && parse_duration("NaN").is_err());
-        assert_eq!((parse_duration("3650days"), parse_duration("315360000")), (Ok(MAX_DURATION), Ok(MAX_DURATION)));
-        for long in ["3651days", "315360001", "1e19", "1e300", "inf", "500000000000years"] {
+        assert!(
+            parse_duration("-1").is_err()
+                && parse_duration("soon").is_err()
+                && parse_duration("NaN").is_err()
+        );
+        assert_eq!(
+            (parse_duration("3650days"), parse_duration("315360000")),
+            (Ok(MAX_DURATION), Ok(MAX_DURATION))
+        );
+        for long in [
+            "3651days",
+            "315360001",
+            "1e19",
+            "1e300",
+            "inf",
+            "500000000000years",
+        ] {
             let error = parse_duration(long).expect_err(long);
-            assert!(error.contains("try 500ms") && error.contains("ten years"), "{error}");
+            assert!(
+                error.contains("try 500ms") && error.contains("ten years"),
+                "{error}"
+            );
         }
     }
 
     #[test]
     fn delays_accept_words() {
-        for text in ["two hours", "In two hours", "an hour and 60 minutes", "2h", "7200"] {
+        for text in [
+            "two hours",
+            "In two hours",
+            "an hour and 60 minutes",
+            "2h",
+            "7200",
+        ] {
             assert_eq!(parse_delay(text), Ok(Duration::from_secs(7200)), "{text}");
         }
-        assert!(["soon", "in", "-1", "eleven years"].iter().all(|text| parse_delay(text).is_err()));
+        assert!(
+            ["soon", "in", "-1", "eleven years"]
+                .iter()
+                .all(|text| parse_delay(text).is_err())
+        );
     }
 
     #[test]
@@ -120,14 +167,25 @@ mod tests {
         assert_eq!(parse_count("100_000"), Ok(100_000));
         assert_eq!(parse_count("10k"), Ok(10_000));
         assert_eq!(parse_count("2M"), Ok(2_000_000));
-        for invalid in ["", "0", "-1", "k", "1.5", "99999999999999999999", "99999999999999M"] {
+        for invalid in [
+            "",
+            "0",
+            "-1",
+            "k",
+            "1.5",
+            "99999999999999999999",
+            "99999999999999M",
+        ] {
             assert!(parse_count(invalid).is_err(), "{invalid}");
         }
     }
 
     #[test]
     fn counts_have_thousands_separators() {
-        assert_eq!([0, 999, 1000, 1234567].map(format_count), ["0", "999", "1,000", "1,234,567"]);
+        assert_eq!(
+            [0, 999, 1000, 1234567].map(format_count),
+            ["0", "999", "1,000", "1,234,567"]
+        );
     }
 
     #[test]

@@ -18,7 +18,11 @@ pub struct ConsumerConfig {
 impl Default for ConsumerConfig {
     /// Returns the hub's defaults: one job in flight, a 30-second ack timeout and five attempts.
     fn default() -> Self {
-        ConsumerConfig { max_in_flight: 1, ack_timeout: Duration::from_secs(30), max_attempts: 5 }
+        ConsumerConfig {
+            max_in_flight: 1,
+            ack_timeout: Duration::from_secs(30),
+            max_attempts: 5,
+        }
     }
 }
 

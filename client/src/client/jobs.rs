@@ -1,9 +1,9 @@
 //! Work queues: consumer groups whose members acknowledge each message.
 
-use crate::client::{parse_patterns, Client};
-use crate::error::Error;
+use crate::client::consumer::{ConsumerConfig, Membership};
 use crate::client::subscription::Subscription;
-use crate::client::consumer::{Membership, ConsumerConfig};
+use crate::client::{Client, parse_patterns};
+use crate::error::Error;
 use hubbub_shared::protocol::event::Message;
 use serde::de::IgnoredAny;
 use serde_json::json;
@@ -25,9 +25,9 @@ impl Client {
     /// # async_std::task::block_on(async {
     /// # let addr = "127.0.0.1:7411";
     /// # fn resize(_: &str) -> bool { true }
-    /// let client = Client::connect(addr).await?;
-    /// let mut jobs = client.subscribe_jobs("workers", ["images.*"], ConsumerConfig::default()).await?;
-    /// while let Some(delivery) = jobs.next().await {
+    /// let client = Client::connect(addr).await?; let mut jobs = client.subscribe_jobs("workers",
+    /// ["images.*"], ConsumerConfig::default()).await?; while let Some(delivery) =
+    /// jobs.next().await {
     ///     let Delivery::Message(message) = delivery else { continue };
     ///     if resize(message.data.get()) {
     ///         client.ack(&message).await?;
@@ -51,8 +51,12 @@ impl Client {
         P: IntoIterator,
         P::Item: AsRef<str>,
     {
-        let membership = Membership { group: group.to_owned(), config: Some(config) };
-        self.subscribe_inner(parse_patterns(patterns)?, Some(membership), None).await
+        let membership = Membership {
+            group: group.to_owned(),
+            config: Some(config),
+        };
+        self.subscribe_inner(parse_patterns(patterns)?, Some(membership), None)
+            .await
     }
 
     /// Acknowledges that a job has been processed.
@@ -71,7 +75,8 @@ impl Client {
     /// See [`Self::ack`].
     pub async fn nack(&self, message: &Message, delay: Duration) -> Result<(), Error> {
         let delay = format!("{}ms", delay.as_millis());
-        self.send_job_command("nack", message, json!({ "delay": delay })).await
+        self.send_job_command("nack", message, json!({ "delay": delay }))
+            .await
     }
 
     /// Reports that a job is still being processed, which restarts its ack timeout.
@@ -82,7 +87,12 @@ impl Client {
         self.send_job_command("working", message, json!({})).await
     }
 
-    async fn send_job_command(&self, op: &str, message: &Message, mut args: serde_json::Value) -> Result<(), Error> {
+    async fn send_job_command(
+        &self,
+        op: &str,
+        message: &Message,
+        mut args: serde_json::Value,
+    ) -> Result<(), Error> {
         let Some(delivery) = &message.delivery else {
             let reason = "message has no delivery ID: subscribe with subscribe_jobs";
             return Err(Error::BadArgument(reason.into()));

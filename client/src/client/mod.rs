@@ -1,38 +1,40 @@
 //! The [`Client`] handle and its command methods.
 
+pub(crate) mod consumer;
 pub(crate) mod jobs;
 pub(crate) mod publish;
 pub(crate) mod service;
 pub(crate) mod since;
 pub(crate) mod subscription;
-pub(crate) mod consumer;
 
-use crate::error::Error;
-use crate::events::Events;
-use crate::transport::http;
-use crate::connection::line::{self, KeyCounters, Line};
-use crate::connection::login::{Login, Identity};
-use crate::options::Options;
-use crate::connection::send_buffer::SendBuffer;
+use crate::client::consumer::Membership;
 use crate::client::publish::PublishBuilder;
-use crate::queue::queue;
 use crate::client::service::Requests;
-use crate::session::{self, CommandKind, ReplyResult, Resend, Session};
 use crate::client::since::Since;
 use crate::client::subscription::Subscription;
-use crate::client::consumer::Membership;
+use crate::connection::line::{self, KeyCounters, Line};
+use crate::connection::login::{Identity, Login};
+use crate::connection::send_buffer::SendBuffer;
 use crate::connection::supervisor;
+use crate::error::Error;
+use crate::events::Events;
+use crate::options::Options;
+use crate::queue::queue;
 use crate::rt;
+use crate::session::{self, CommandKind, ReplyResult, Resend, Session};
+use crate::transport::http;
 use futures::channel::oneshot;
 use futures::pin_mut;
 use hubbub_shared::encoding::json;
-use hubbub_shared::names::Pattern;
 use hubbub_shared::message::notification::Attachment;
-use hubbub_shared::protocol::reply::{HelloReply, MsgReply, NameReply, PublishedReply, RequestReply};
-use hubbub_shared::{Code, Op, ProtocolError, CommandSpec};
+use hubbub_shared::names::Pattern;
+use hubbub_shared::protocol::reply::{
+    HelloReply, MsgReply, NameReply, PublishedReply, RequestReply,
+};
+use hubbub_shared::{Code, CommandSpec, Op, ProtocolError};
 use parking_lot::Mutex;
-use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::Serialize;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::value::RawValue;
 use std::fmt;
 use std::future::Future;
@@ -73,14 +75,19 @@ struct Handle {
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        self.shared.send_buffer.close("all client handles were dropped");
+        self.shared
+            .send_buffer
+            .close("all client handles were dropped");
     }
 }
 
 impl fmt::Debug for Client {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let hello = self.server_info();
-        f.debug_struct("Client").field("name", &hello.name).field("server", &hello.server).finish()
+        f.debug_struct("Client")
+            .field("name", &hello.name)
+            .field("server", &hello.server)
+            .finish()
     }
 }
 
@@ -96,18 +103,33 @@ impl Client {
     pub(crate) async fn open(options: Options) -> Result<Client, Error> {
         let connection = supervisor::connect(&options).await?;
 
-        let mut session = Session::new(connection.hello.clone(), options.name.is_some(), options.echo);
+        let mut session = Session::new(
+            connection.hello.clone(),
+            options.name.is_some(),
+            options.echo,
+        );
         session.login = options.login.clone();
         session.resends_publishes = options.reconnect;
         let send_buffer = SendBuffer::new(options.reconnect);
 
         let key_prefix = format!("{:x}-", Uuid::now_v7().as_u64_pair().1);
         let session = Mutex::new(session);
-        let shared = Arc::new(Shared { options, send_buffer, session, key_prefix, key_counters: Mutex::default() });
+        let shared = Arc::new(Shared {
+            options,
+            send_buffer,
+            session,
+            key_prefix,
+            key_counters: Mutex::default(),
+        });
 
         supervisor::attach(&shared, &connection, true);
         let task = rt::spawn(supervisor::run(shared.clone(), connection));
-        Ok(Client { handle: Arc::new(Handle { shared, task: Mutex::new(Some(task)) }) })
+        Ok(Client {
+            handle: Arc::new(Handle {
+                shared,
+                task: Mutex::new(Some(task)),
+            }),
+        })
     }
 
     /// Returns the UUID that the hub assigned to the current connection.
@@ -131,7 +153,11 @@ impl Client {
     /// Returns [`Error::Rejected`] if the credentials are invalid. The previous login stays in
     /// effect.
     pub async fn login(&self, name: &str, password: &str) -> Result<(), Error> {
-        self.authenticate(Login::Password { name: name.to_owned(), password: password.to_owned() }).await
+        self.authenticate(Login::Password {
+            name: name.to_owned(),
+            password: password.to_owned(),
+        })
+        .await
     }
 
     /// Logs in with an access token, and stores it for use after a reconnect.
@@ -146,8 +172,13 @@ impl Client {
     }
 
     async fn authenticate(&self, login: Login) -> Result<(), Error> {
-        let identity = Identity { name: None, login: Some(&login) };
-        let hello: HelloReply = self.call("hello", identity.add_to(Line::new("hello"))).await?;
+        let identity = Identity {
+            name: None,
+            login: Some(&login),
+        };
+        let hello: HelloReply = self
+            .call("hello", identity.add_to(Line::new("hello")))
+            .await?;
         self.session(|session| session.on_login(hello, login));
         Ok(())
     }
@@ -179,11 +210,25 @@ impl Client {
     /// # Errors
     /// - [`Error::Rejected`] if the client may not publish to `channel`, or the file is too large.
     /// - [`Error::Connect`] or [`Error::Timeout`] if the HTTP request fails.
-    pub async fn upload(&self, channel: &str, name: &str, content: &[u8]) -> Result<Attachment, Error> {
+    pub async fn upload(
+        &self,
+        channel: &str,
+        name: &str,
+        content: &[u8],
+    ) -> Result<Attachment, Error> {
         let (addr, options) = (self.addr(), &self.handle.shared.options);
         let timeout = options.command_timeout;
-        let result = rt::timeout(timeout, http::upload(&addr, options, channel, name, content)).await;
-        result.unwrap_or_else(|| Err(Error::Timeout { operation: "upload".to_owned(), after: timeout }))
+        let result = rt::timeout(
+            timeout,
+            http::upload(&addr, options, channel, name, content),
+        )
+        .await;
+        result.unwrap_or_else(|| {
+            Err(Error::Timeout {
+                operation: "upload".to_owned(),
+                after: timeout,
+            })
+        })
     }
 
     /// Sends an arbitrary command and deserializes its reply.
@@ -212,7 +257,11 @@ impl Client {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// # }).unwrap();
     /// ```
-    pub async fn command<T: DeserializeOwned>(&self, op: &str, args: impl Serialize) -> Result<T, Error> {
+    pub async fn command<T: DeserializeOwned>(
+        &self,
+        op: &str,
+        args: impl Serialize,
+    ) -> Result<T, Error> {
         let known_op = CommandSpec::find(op).map(|spec| spec.op);
         let alternative = match known_op {
             Some(Op::Hello) => Some("Options"),
@@ -224,7 +273,9 @@ impl Client {
             _ => None,
         };
         if let Some(alternative) = alternative {
-            return Err(Error::BadArgument(format!("{op} has its own method: use {alternative}")));
+            return Err(Error::BadArgument(format!(
+                "{op} has its own method: use {alternative}"
+            )));
         }
 
         let reply = self.call_raw(op, Line::with_args(op, args)?).await?;
@@ -241,7 +292,11 @@ impl Client {
     ///
     /// # Errors
     /// See [`PublishBuilder::send`].
-    pub async fn publish(&self, channel: &str, data: impl Serialize) -> Result<PublishedReply, Error> {
+    pub async fn publish(
+        &self,
+        channel: &str,
+        data: impl Serialize,
+    ) -> Result<PublishedReply, Error> {
         self.publish_with(channel, data).send().await
     }
 
@@ -270,7 +325,9 @@ impl Client {
         self.wait_for_retries().await?;
 
         if let Some(reason) = send_buffer.confirm(sent) {
-            return Err(Error::disconnected(format!("messages may have been lost: {reason}")));
+            return Err(Error::disconnected(format!(
+                "messages may have been lost: {reason}"
+            )));
         }
         match self.session(Session::take_unacked_error) {
             Some(error) => Err(Error::Rejected(error)),
@@ -280,12 +337,24 @@ impl Client {
 
     /// Waits until all retries of unacked publishes have finished.
     async fn wait_for_retries(&self) -> Result<(), Error> {
-        let Shared { options, send_buffer, .. } = &*self.handle.shared;
-        let result = self.with_timeout(options.command_timeout, "flush", send_buffer.wait_for_retries()).await;
-        result.map_err(|error| match (&error, self.session(|session| session.adopted_error())) {
-            (Error::Timeout { .. }, Some(rejection)) => Error::Rejected(rejection),
-            _ => error,
-        })
+        let Shared {
+            options,
+            send_buffer,
+            ..
+        } = &*self.handle.shared;
+        let result = self
+            .with_timeout(
+                options.command_timeout,
+                "flush",
+                send_buffer.wait_for_retries(),
+            )
+            .await;
+        result.map_err(
+            |error| match (&error, self.session(|session| session.adopted_error())) {
+                (Error::Timeout { .. }, Some(rejection)) => Error::Rejected(rejection),
+                _ => error,
+            },
+        )
     }
 
     /// Subscribes to the channels that match `patterns`.
@@ -301,7 +370,8 @@ impl Client {
         P: IntoIterator,
         P::Item: AsRef<str>,
     {
-        self.subscribe_inner(parse_patterns(patterns)?, None, None).await
+        self.subscribe_inner(parse_patterns(patterns)?, None, None)
+            .await
     }
 
     /// Subscribes to the channels that match `patterns`, first replaying their history from
@@ -370,7 +440,15 @@ impl Client {
         P: IntoIterator,
         P::Item: AsRef<str>,
     {
-        self.subscribe_inner(parse_patterns(patterns)?, Some(Membership { group: group.to_owned(), config: None }), None).await
+        self.subscribe_inner(
+            parse_patterns(patterns)?,
+            Some(Membership {
+                group: group.to_owned(),
+                config: None,
+            }),
+            None,
+        )
+        .await
     }
 
     pub(crate) async fn subscribe_inner(
@@ -380,7 +458,9 @@ impl Client {
         since: Option<Since>,
     ) -> Result<Subscription, Error> {
         if patterns.is_empty() {
-            return Err(Error::BadArgument("at least one channel is required to subscribe".into()));
+            return Err(Error::BadArgument(
+                "at least one channel is required to subscribe".into(),
+            ));
         }
 
         let options = &self.handle.shared.options;
@@ -388,7 +468,10 @@ impl Client {
         let (id, line) = self.session(|session| {
             // The hub allows one subscription per pattern and connection.
             let conflicts = |pattern: &&Pattern| {
-                session.router.existing_membership(pattern).is_some_and(|existing| existing != membership.as_ref() || since.is_some())
+                session
+                    .router
+                    .existing_membership(pattern)
+                    .is_some_and(|existing| existing != membership.as_ref() || since.is_some())
             };
             if let Some(pattern) = patterns.iter().find(conflicts) {
                 let detail = if since.is_some() {
@@ -408,16 +491,25 @@ impl Client {
         })?;
 
         // Created before sending, so that an error or cancellation drops it and unsubscribes.
-        let mut subscription = Subscription { client: self.clone(), id, start: None, receiver };
+        let mut subscription = Subscription {
+            client: self.clone(),
+            id,
+            start: None,
+            receiver,
+        };
         let timeout = options.command_timeout;
-        let reply = self.exchange("subscribe", line, CommandKind::Subscribe(id), timeout).await?;
+        let reply = self
+            .exchange("subscribe", line, CommandKind::Subscribe(id), timeout)
+            .await?;
         subscription.start = session::start_cursor(&reply).filter(|_| since.is_none());
         Ok(subscription)
     }
 
     pub(crate) fn end_subscription(&self, id: u64) {
         let shared = &self.handle.shared;
-        shared.send_buffer.send_now(|lines| shared.session.lock().unsubscribe(id, None, lines));
+        shared
+            .send_buffer
+            .send_now(|lines| shared.session.lock().unsubscribe(id, None, lines));
     }
 
     /// Sends a direct message to the client named `NAME` or `NAME@SERVER`.
@@ -447,8 +539,13 @@ impl Client {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// # }).unwrap();
     /// ```
-    pub async fn request(&self, service: &str, data: impl Serialize) -> Result<Box<RawValue>, Error> {
-        self.request_timeout(service, data, self.handle.shared.options.command_timeout).await
+    pub async fn request(
+        &self,
+        service: &str,
+        data: impl Serialize,
+    ) -> Result<Box<RawValue>, Error> {
+        self.request_timeout(service, data, self.handle.shared.options.command_timeout)
+            .await
     }
 
     /// Sends a request to a service and waits for the response, up to `timeout`.
@@ -464,13 +561,24 @@ impl Client {
         timeout: Duration,
     ) -> Result<Box<RawValue>, Error> {
         let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
-        let line = Line::new("request").text("service", service).number("timeout_ms", timeout_ms);
+        let line = Line::new("request")
+            .text("service", service)
+            .number("timeout_ms", timeout_ms);
         let line = self.with_idempotency_key(line.value("data", data)?);
-        match self.exchange("request", line, CommandKind::Other, timeout.saturating_add(TIMEOUT_GRACE)).await {
+        match self
+            .exchange(
+                "request",
+                line,
+                CommandKind::Other,
+                timeout.saturating_add(TIMEOUT_GRACE),
+            )
+            .await
+        {
             Ok(reply) => Ok(parse_reply::<RequestReply>("request", &reply)?.data),
-            Err(Error::Rejected(error)) if error.code == Code::Timeout => {
-                Err(Error::Timeout { operation: format!("request to {service}"), after: timeout })
-            }
+            Err(Error::Rejected(error)) if error.code == Code::Timeout => Err(Error::Timeout {
+                operation: format!("request to {service}"),
+                after: timeout,
+            }),
             Err(error) => Err(error),
         }
     }
@@ -484,14 +592,26 @@ impl Client {
     pub async fn serve(&self, service: &str, description: &str) -> Result<Requests, Error> {
         let (sender, receiver) = queue(service::MAX_REQUESTS, service::MAX_BYTES);
         if !self.session(|session| session.serve(service, description, sender)) {
-            return Err(Error::BadArgument(format!("this client already offers {service}")));
+            return Err(Error::BadArgument(format!(
+                "this client already offers {service}"
+            )));
         }
 
         // Created before sending, so that an error or cancellation drops it and unregisters the
         // service.
-        let requests = Requests { client: self.clone(), service: service.to_owned(), receiver };
+        let requests = Requests {
+            client: self.clone(),
+            service: service.to_owned(),
+            receiver,
+        };
         let timeout = self.handle.shared.options.command_timeout;
-        self.exchange("serve", Line::serve(service, description), CommandKind::Serve(service.to_owned()), timeout).await?;
+        self.exchange(
+            "serve",
+            Line::serve(service, description),
+            CommandKind::Serve(service.to_owned()),
+            timeout,
+        )
+        .await?;
         Ok(requests)
     }
 
@@ -554,10 +674,22 @@ impl Client {
 
     /// Sends a command and returns its reply as raw JSON.
     pub(crate) async fn call_raw(&self, op: &str, line: Line) -> ReplyResult {
-        self.exchange(op, line, CommandKind::Other, self.handle.shared.options.command_timeout).await
+        self.exchange(
+            op,
+            line,
+            CommandKind::Other,
+            self.handle.shared.options.command_timeout,
+        )
+        .await
     }
 
-    async fn exchange(&self, op: &str, line: Line, kind: CommandKind, timeout: Duration) -> ReplyResult {
+    async fn exchange(
+        &self,
+        op: &str,
+        line: Line,
+        kind: CommandKind,
+        timeout: Duration,
+    ) -> ReplyResult {
         let shared = &self.handle.shared;
         let id = self.session(Session::next_id);
         let (spec, has_key) = (CommandSpec::find(op), line.has_key());
@@ -572,16 +704,27 @@ impl Client {
             let register = |unacked_before| {
                 if let Some((sender, kind)) = waiter.take() {
                     let resend = spec.and_then(|spec| {
-                        Resend::new(spec.op, line.clone(), has_key, shared.options.reconnect, unacked_before)
+                        Resend::new(
+                            spec.op,
+                            line.clone(),
+                            has_key,
+                            shared.options.reconnect,
+                            unacked_before,
+                        )
                     });
                     shared.session.lock().add_pending(id, sender, kind, resend);
                 }
             };
             shared.send_buffer.send(&line, false, register).await?;
-            receiver.await.unwrap_or_else(|_| Err(Error::disconnected("the client is closed")))
+            receiver
+                .await
+                .unwrap_or_else(|_| Err(Error::disconnected("the client is closed")))
         };
         let reply = self.with_timeout(timeout, op, round_trip).await;
-        reply.map_err(|error| self.session(|session| session.retry_error(id)).map_or(error, Error::Rejected))
+        reply.map_err(|error| {
+            self.session(|session| session.retry_error(id))
+                .map_or(error, Error::Rejected)
+        })
     }
 
     /// Runs `future` with a timeout that is extended while a replay is making progress, because the
@@ -599,7 +742,10 @@ impl Client {
                 return result;
             }
             if self.session(|session| session.router.replayed_count()) == replayed_before {
-                return Err(Error::Timeout { operation: operation.to_owned(), after: timeout });
+                return Err(Error::Timeout {
+                    operation: operation.to_owned(),
+                    after: timeout,
+                });
             }
         }
     }
@@ -617,8 +763,15 @@ impl Client {
     ///
     /// `channel` is empty for commands other than `publish`.
     pub(crate) fn next_key(&self, channel: &str) -> Option<(&str, u64)> {
-        let Shared { options, key_prefix, key_counters, .. } = &*self.handle.shared;
-        options.reconnect.then(|| (key_prefix.as_str(), key_counters.lock().next(channel)))
+        let Shared {
+            options,
+            key_prefix,
+            key_counters,
+            ..
+        } = &*self.handle.shared;
+        options
+            .reconnect
+            .then(|| (key_prefix.as_str(), key_counters.lock().next(channel)))
     }
 
     /// Queues a line that has no reply, waiting for space in the send buffer.
@@ -626,14 +779,21 @@ impl Client {
         self.check_length(&line)?;
         let shared = &self.handle.shared;
         let timeout = shared.options.command_timeout;
-        self.with_timeout(timeout, "waiting for send buffer space", shared.send_buffer.send(&line, true, |_| ())).await
+        self.with_timeout(
+            timeout,
+            "waiting for send buffer space",
+            shared.send_buffer.send(&line, true, |_| ()),
+        )
+        .await
     }
 
     /// Queues the lines returned by `build` without waiting. They are discarded if there is no
     /// connection.
     pub(crate) fn send_now(&self, build: impl FnOnce(&mut Session) -> Vec<u8>) {
         let shared = &self.handle.shared;
-        shared.send_buffer.send_now(|lines| lines.extend(build(&mut shared.session.lock())));
+        shared
+            .send_buffer
+            .send_now(|lines| lines.extend(build(&mut shared.session.lock())));
     }
 
     /// Rejects an oversized line, which would make the hub close the connection.
@@ -643,7 +803,10 @@ impl Client {
         if line.len() - 1 <= max {
             return Ok(());
         }
-        let message = format!("command is too large: the limit is {max} bytes, got {}", line.len() - 1);
+        let message = format!(
+            "command is too large: the limit is {max} bytes, got {}",
+            line.len() - 1
+        );
         Err(Error::Rejected(ProtocolError::new(Code::TooLarge, message)))
     }
 
@@ -657,7 +820,8 @@ impl Client {
 /// The hub's error reply would have no `id`, so the caller would wait until the timeout. All other
 /// validation is left to the hub.
 fn check_id_parses(line: &[u8], id: u64) -> Result<(), Error> {
-    let text = std::str::from_utf8(line).map_err(|error| ProtocolError::new(Code::NotUtf8, error.to_string()))?;
+    let text = std::str::from_utf8(line)
+        .map_err(|error| ProtocolError::new(Code::NotUtf8, error.to_string()))?;
     match json::parse(text) {
         Err(failure) if failure.id != Some(id.to_string().as_str()) => Err(failure.error.into()),
         _ => Ok(()),

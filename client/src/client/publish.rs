@@ -1,8 +1,8 @@
 //! Publishing with per-message options.
 
 use crate::client::Client;
-use crate::error::Error;
 use crate::connection::line::Line;
+use crate::error::Error;
 use hubbub_shared::names::validate_channel_name;
 use hubbub_shared::protocol::reply::PublishedReply;
 use serde::Serialize;
@@ -43,7 +43,11 @@ impl<'a> PublishBuilder<'a> {
         let line = validate_channel_name(channel)
             .map_err(Error::Rejected)
             .and_then(|channel| Line::publish(channel, client.next_key(channel), data));
-        PublishBuilder { client, line, headers: BTreeMap::new() }
+        PublishBuilder {
+            client,
+            line,
+            headers: BTreeMap::new(),
+        }
     }
 
     /// Sets a header, replacing any previous value for `key`.
@@ -54,7 +58,9 @@ impl<'a> PublishBuilder<'a> {
 
     /// Sets the channel to which subscribers should publish their replies.
     pub fn reply_to(mut self, channel: &str) -> Self {
-        self.line = self.line.and_then(|line| Ok(line.text("reply", validate_channel_name(channel)?)));
+        self.line = self
+            .line
+            .and_then(|line| Ok(line.text("reply", validate_channel_name(channel)?)));
         self
     }
 

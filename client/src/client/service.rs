@@ -1,12 +1,12 @@
 //! Providing a service: receiving requests and responding to them.
 
 use crate::client::Client;
-use crate::error::Error;
 use crate::connection::line::{self, Line};
+use crate::error::Error;
 use crate::queue::{QueueItem, Receiver};
 use futures::Stream;
-use hubbub_shared::protocol::event::Request;
 use hubbub_shared::ProtocolError;
+use hubbub_shared::protocol::event::Request;
 use serde::Serialize;
 use serde_json::value::RawValue;
 use std::pin::Pin;
@@ -122,9 +122,23 @@ struct Responder {
 
 impl IncomingRequest {
     fn new(request: Request, client: &Client) -> Self {
-        let Request { request_id, service, from, data } = request;
-        let responder = Responder { client: client.clone(), request_id: request_id.clone() };
-        IncomingRequest { service, from, data, request_id, responder }
+        let Request {
+            request_id,
+            service,
+            from,
+            data,
+        } = request;
+        let responder = Responder {
+            client: client.clone(),
+            request_id: request_id.clone(),
+        };
+        IncomingRequest {
+            service,
+            from,
+            data,
+            request_id,
+            responder,
+        }
     }
 
     /// Sends a response and waits for the hub to accept it.
@@ -133,7 +147,9 @@ impl IncomingRequest {
     /// Returns [`Error::Rejected`] if the request is no longer pending: it timed out, the caller
     /// disconnected, or the connection that delivered it was lost.
     pub async fn respond(self, data: impl Serialize) -> Result<(), Error> {
-        let line = Line::new("respond").text("request_id", &self.request_id).value("data", data)?;
+        let line = Line::new("respond")
+            .text("request_id", &self.request_id)
+            .value("data", data)?;
         self.responder.send(line).await
     }
 
@@ -142,7 +158,9 @@ impl IncomingRequest {
     /// # Errors
     /// See [`Self::respond`].
     pub async fn fail(self, error: &str) -> Result<(), Error> {
-        let line = Line::new("respond").text("request_id", &self.request_id).text("error", error);
+        let line = Line::new("respond")
+            .text("request_id", &self.request_id)
+            .text("error", error);
         self.responder.send(line).await
     }
 }
@@ -161,7 +179,9 @@ impl Drop for Responder {
     fn drop(&mut self) {
         if !self.request_id.is_empty() {
             let reason = "the provider dropped the request";
-            self.client.send_now(|session| line::respond_error(&self.request_id, reason, session.next_id()));
+            self.client.send_now(|session| {
+                line::respond_error(&self.request_id, reason, session.next_id())
+            });
         }
     }
 }

@@ -1,10 +1,9 @@
 //! The starting point of a replay.
 
 use hubbub_shared::message::cursor::Cursor;
-use hubbub_shared::duration;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::quote;
-use hubbub_shared::ProtocolError;
+use hubbub_shared::{ProtocolError, duration};
 use std::fmt;
 use std::str::FromStr;
 use std::time::{Duration, Instant, SystemTime};
@@ -100,8 +99,12 @@ impl FromStr for Since {
             return Ok(SystemTime::from(time).into());
         }
         duration::parse(text).map(Since::from).map_err(|_| {
-            let expected = "a message ID, a time such as 2026-05-01T09:30:00Z, or an age such as 10m";
-            ProtocolError::bad_argument(format!("invalid starting point {}: expected {expected}", quote(text)))
+            let expected =
+                "a message ID, a time such as 2026-05-01T09:30:00Z, or an age such as 10m";
+            ProtocolError::bad_argument(format!(
+                "invalid starting point {}: expected {expected}",
+                quote(text)
+            ))
         })
     }
 }
@@ -115,7 +118,9 @@ impl fmt::Display for Since {
                 let time = chrono::DateTime::<chrono::Utc>::from(time);
                 f.write_str(&time.to_rfc3339_opts(chrono::SecondsFormat::Millis, true))
             }
-            Point::Ago(age, created) => write!(f, "{}ms", age.saturating_add(created.elapsed()).as_millis()),
+            Point::Ago(age, created) => {
+                write!(f, "{}ms", age.saturating_add(created.elapsed()).as_millis())
+            }
         }
     }
 }

@@ -6,8 +6,8 @@ use crate::events::Delivery;
 use crate::queue::Receiver;
 use crate::session::router::SubscriptionId;
 use futures::Stream;
-use hubbub_shared::message::cursor::Cursor;
 use hubbub_shared::ProtocolError;
+use hubbub_shared::message::cursor::Cursor;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 

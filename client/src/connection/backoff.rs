@@ -19,14 +19,20 @@ pub struct Backoff {
 
 impl Default for Backoff {
     fn default() -> Self {
-        Backoff { initial: Duration::from_millis(100), max: Duration::from_secs(5) }
+        Backoff {
+            initial: Duration::from_millis(100),
+            max: Duration::from_secs(5),
+        }
     }
 }
 
 impl Backoff {
     /// Returns the delay before the zero-based `round`. `jitter` is a random value from 0 to 1.
     pub(crate) fn delay(&self, round: u32, jitter: f64) -> Duration {
-        let full = self.initial.saturating_mul(1u32.checked_shl(round).unwrap_or(u32::MAX)).min(self.max);
+        let full = self
+            .initial
+            .saturating_mul(1u32.checked_shl(round).unwrap_or(u32::MAX))
+            .min(self.max);
         full.mul_f64(0.5 + jitter.clamp(0.0, 1.0) / 2.0)
     }
 }
@@ -52,7 +58,10 @@ impl Round {
     /// Returns the round for the initial connection, which has no delay and uses the full connect
     /// timeout.
     pub(crate) fn first(connect_timeout: Duration) -> Self {
-        Round { delay: Duration::ZERO, timeout: connect_timeout }
+        Round {
+            delay: Duration::ZERO,
+            timeout: connect_timeout,
+        }
     }
 
     /// Returns how long an attempt runs alone before the next one starts in parallel.
@@ -90,7 +99,15 @@ impl ReconnectSchedule {
     ) -> Self {
         let requested_delay = Duration::from_millis(retry_ms).min(MAX_REQUESTED_DELAY);
         let has_multiple_addresses = address_count > 1;
-        ReconnectSchedule { backoff, connect_timeout, has_multiple_addresses, rounds: 0, previous_rounds, requested_delay, redirected }
+        ReconnectSchedule {
+            backoff,
+            connect_timeout,
+            has_multiple_addresses,
+            rounds: 0,
+            previous_rounds,
+            requested_delay,
+            redirected,
+        }
     }
 
     /// Returns the total number of rounds so far, to pass to the next schedule as
@@ -108,9 +125,13 @@ impl ReconnectSchedule {
         };
         let delay = std::mem::take(&mut self.requested_delay) + backoff_delay;
 
-        let scaled = INITIAL_ATTEMPT_TIMEOUT.saturating_mul(1u32.checked_shl(self.rounds).unwrap_or(u32::MAX));
-        let timeout =
-            if self.has_multiple_addresses { scaled.min(self.connect_timeout) } else { self.connect_timeout };
+        let scaled = INITIAL_ATTEMPT_TIMEOUT
+            .saturating_mul(1u32.checked_shl(self.rounds).unwrap_or(u32::MAX));
+        let timeout = if self.has_multiple_addresses {
+            scaled.min(self.connect_timeout)
+        } else {
+            self.connect_timeout
+        };
 
         self.rounds = self.rounds.saturating_add(1);
         Round { delay, timeout }
@@ -124,8 +145,20 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
     const TIMEOUT: Duration = Duration::from_secs(5);
 
-    fn schedule(address_count: usize, redirected: bool, retry_ms: u64, previous_rounds: u32) -> ReconnectSchedule {
-        ReconnectSchedule::new(Backoff::default(), TIMEOUT, address_count, redirected, retry_ms, previous_rounds)
+    fn schedule(
+        address_count: usize,
+        redirected: bool,
+        retry_ms: u64,
+        previous_rounds: u32,
+    ) -> ReconnectSchedule {
+        ReconnectSchedule::new(
+            Backoff::default(),
+            TIMEOUT,
+            address_count,
+            redirected,
+            retry_ms,
+            previous_rounds,
+        )
     }
 
     #[test]
@@ -140,13 +173,28 @@ mod tests {
     #[test]
     fn delay_and_timeout_grow_each_round() {
         let mut several = schedule(3, false, 0, 0);
-        let rounds: Vec<_> = (0..4).map(|_| several.next(1.0)).map(|r| (r.delay, r.timeout)).collect();
-        let expected = [(100, 1000), (200, 2000), (400, 4000), (800, 5000)].map(|(a, b)| (a * MS, b * MS));
+        let rounds: Vec<_> = (0..4)
+            .map(|_| several.next(1.0))
+            .map(|r| (r.delay, r.timeout))
+            .collect();
+        let expected =
+            [(100, 1000), (200, 2000), (400, 4000), (800, 5000)].map(|(a, b)| (a * MS, b * MS));
         assert_eq!(rounds, expected);
-        assert_eq!(schedule(1, false, 0, 0).next(1.0).timeout, TIMEOUT, "a single address gets the full timeout");
+        assert_eq!(
+            schedule(1, false, 0, 0).next(1.0).timeout,
+            TIMEOUT,
+            "a single address gets the full timeout"
+        );
         assert_eq!(schedule(2, false, 0, 0).next(1.0).stagger(), 250 * MS);
         let mut continued = schedule(3, false, 0, several.rounds());
-        assert_eq!(continued.next(1.0), Round { delay: 1600 * MS, timeout: 1000 * MS }, "backoff continues after a short-lived connection");
+        assert_eq!(
+            continued.next(1.0),
+            Round {
+                delay: 1600 * MS,
+                timeout: 1000 * MS
+            },
+            "backoff continues after a short-lived connection"
+        );
     }
 
     #[test]
@@ -155,7 +203,14 @@ mod tests {
         let mut redirected = schedule(2, true, 2000, 0);
         assert_eq!(redirected.next(0.0).delay, 2000 * MS);
         assert_eq!(redirected.next(0.0).delay, 100 * MS);
-        assert_eq!(schedule(2, true, 0, 3).next(0.0).delay, 400 * MS, "repeated redirects back off");
-        assert!(schedule(1, true, u64::MAX, 99).next(1.0).delay <= MAX_REQUESTED_DELAY + Backoff::default().max);
+        assert_eq!(
+            schedule(2, true, 0, 3).next(0.0).delay,
+            400 * MS,
+            "repeated redirects back off"
+        );
+        assert!(
+            schedule(1, true, u64::MAX, 99).next(1.0).delay
+                <= MAX_REQUESTED_DELAY + Backoff::default().max
+        );
     }
 }

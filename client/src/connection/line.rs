@@ -1,9 +1,9 @@
 //! Encodes commands as JSON lines.
 
-use crate::error::Error;
-use crate::connection::login::Identity;
-use crate::client::since::Since;
 use crate::client::consumer::Membership;
+use crate::client::since::Since;
+use crate::connection::login::Identity;
+use crate::error::Error;
 use hubbub_shared::encoding::escape::push_json_string;
 use hubbub_shared::names::Pattern;
 use serde::Serialize;
@@ -34,7 +34,10 @@ impl Line {
         let mut line = Vec::with_capacity(256);
         line.extend_from_slice(br#"{"op":"#);
         push_json_string(op, &mut line);
-        Line { bytes: line, has_key: false }
+        Line {
+            bytes: line,
+            has_key: false,
+        }
     }
 
     /// Starts a `publish` command. `channel` must already be validated, because this hot path does
@@ -47,8 +50,12 @@ impl Line {
         key: Option<(&str, u64)>,
         data: impl Serialize,
     ) -> Result<Self, Error> {
-        let mut line = Line { bytes: Vec::with_capacity(256), has_key: false };
-        line.bytes.extend_from_slice(br#"{"op":"publish","channel":""#);
+        let mut line = Line {
+            bytes: Vec::with_capacity(256),
+            has_key: false,
+        };
+        line.bytes
+            .extend_from_slice(br#"{"op":"publish","channel":""#);
         line.bytes.extend_from_slice(channel.as_bytes());
         line.bytes.push(b'"');
         if let Some((prefix, number)) = key {
@@ -72,13 +79,21 @@ impl Line {
                 line.bytes.truncate(start + inner);
                 line.bytes[start] = b',';
             }
-            _ => return Err(Error::BadArgument(format!("the arguments of {op} must be an object"))),
+            _ => {
+                return Err(Error::BadArgument(format!(
+                    "the arguments of {op} must be an object"
+                )));
+            }
         }
         Ok(line)
     }
 
     /// Starts a `subscribe` command.
-    pub(crate) fn subscribe(patterns: &[Pattern], membership: Option<&Membership>, since: Option<Since>) -> Self {
+    pub(crate) fn subscribe(
+        patterns: &[Pattern],
+        membership: Option<&Membership>,
+        since: Option<Since>,
+    ) -> Self {
         let line = channels("subscribe", patterns);
         // Group members share the messages between them, so a group subscription cannot replay
         // history.
@@ -89,7 +104,9 @@ impl Line {
             };
         };
         let line = line.text("group", group);
-        let Some(config) = config else { return line };
+        let Some(config) = config else {
+            return line;
+        };
         line.flag("ack", true)
             .number("in_flight", config.max_in_flight as u64)
             .text("wait", &format!("{}ms", config.ack_timeout.as_millis()))
@@ -122,7 +139,8 @@ impl Line {
     /// Adds a boolean argument.
     fn flag(mut self, key: &str, value: bool) -> Self {
         self.push_key(key);
-        self.bytes.extend_from_slice(if value { b"true" } else { b"false" });
+        self.bytes
+            .extend_from_slice(if value { b"true" } else { b"false" });
         self
     }
 
@@ -231,7 +249,12 @@ pub(crate) struct HelloOptions {
 }
 
 /// Encodes the `hello` command that opens a connection.
-pub(crate) fn hello(identity: Identity<'_>, agent: &str, options: HelloOptions, follow_redirects: bool) -> Vec<u8> {
+pub(crate) fn hello(
+    identity: Identity<'_>,
+    agent: &str,
+    options: HelloOptions,
+    follow_redirects: bool,
+) -> Vec<u8> {
     let mut line = identity.add_to(Line::new("hello").text("client", agent));
     for (name, value) in [("echo", options.echo), ("direct", options.direct)] {
         if !value {
@@ -244,7 +267,9 @@ pub(crate) fn hello(identity: Identity<'_>, agent: &str, options: HelloOptions, 
     if options.ordered {
         line = line.flag("ordered", true);
     }
-    line.flag("follow", follow_redirects).flag("ids", true).finish(Some(0))
+    line.flag("follow", follow_redirects)
+        .flag("ids", true)
+        .finish(Some(0))
 }
 
 pub(crate) fn unsubscribe(patterns: &[Pattern], id: u64) -> Vec<u8> {
@@ -263,12 +288,17 @@ fn channels(op: &str, patterns: &[Pattern]) -> Line {
 }
 
 pub(crate) fn unserve(service: &str, id: u64) -> Vec<u8> {
-    Line::new("unserve").text("service", service).finish(Some(id))
+    Line::new("unserve")
+        .text("service", service)
+        .finish(Some(id))
 }
 
 /// Encodes an error response to a service request.
 pub(crate) fn respond_error(request_id: &str, error: &str, id: u64) -> Vec<u8> {
-    Line::new("respond").text("request_id", request_id).text("error", error).finish(Some(id))
+    Line::new("respond")
+        .text("request_id", request_id)
+        .text("error", error)
+        .finish(Some(id))
 }
 
 #[cfg(test)]
@@ -286,7 +316,10 @@ mod tests {
     #[test]
     fn keys_increase_per_channel_and_never_repeat() {
         let mut keys = KeyCounters::default();
-        assert_eq!(["a", "a", "b", "a", "b"].map(|channel| keys.next(channel)), [1, 2, 3, 3, 4]);
+        assert_eq!(
+            ["a", "a", "b", "a", "b"].map(|channel| keys.next(channel)),
+            [1, 2, 3, 3, 4]
+        );
         let used = keys.highest;
         for n in 0..MAX_KEY_COUNTERS {
             keys.next(&format!("c{n}"));
@@ -296,10 +329,18 @@ mod tests {
 
     #[test]
     fn arguments_must_be_object_or_null() {
-        let encode = |args: serde_json::Value| Line::with_args("whois", args).map(|l| text(l.finish(Some(7))));
-        assert_eq!(encode(json!({"name": "bob"})).unwrap(), "{\"op\":\"whois\",\"name\":\"bob\",\"id\":7}\n");
+        let encode = |args: serde_json::Value| {
+            Line::with_args("whois", args).map(|l| text(l.finish(Some(7))))
+        };
+        assert_eq!(
+            encode(json!({"name": "bob"})).unwrap(),
+            "{\"op\":\"whois\",\"name\":\"bob\",\"id\":7}\n"
+        );
         assert_eq!(encode(json!({})).unwrap(), "{\"op\":\"whois\",\"id\":7}\n");
-        assert_eq!(encode(json!(null)).unwrap(), "{\"op\":\"whois\",\"id\":7}\n");
+        assert_eq!(
+            encode(json!(null)).unwrap(),
+            "{\"op\":\"whois\",\"id\":7}\n"
+        );
         for bad in [json!([1]), json!("bob"), json!(7)] {
             assert!(matches!(encode(bad), Err(Error::BadArgument(_))));
         }
@@ -311,25 +352,55 @@ mod tests {
     #[test]
     fn newlines_never_split_command() {
         let raw = RawValue::from_string("{\n  \"a\\nb\": [\n1]}".into()).unwrap();
-        let line = Line::new("publish").text("channel", "a\nb").value("data", raw).unwrap().finish(None);
-        assert_eq!(text(line), "{\"op\":\"publish\",\"channel\":\"a\\nb\",\"data\":{   \"a\\nb\": [ 1]}}\n");
+        let line = Line::new("publish")
+            .text("channel", "a\nb")
+            .value("data", raw)
+            .unwrap()
+            .finish(None);
+        assert_eq!(
+            text(line),
+            "{\"op\":\"publish\",\"channel\":\"a\\nb\",\"data\":{   \"a\\nb\": [ 1]}}\n"
+        );
     }
 
     #[test]
     fn encodes_subscribe_hello_and_serve() {
         let patterns = ["ops", "deploys.>"].map(|p| Pattern::parse(p).unwrap());
-        let bob = Identity { name: Some("bob"), login: None };
-        let workers = |config| Membership { group: "workers".into(), config };
+        let bob = Identity {
+            name: Some("bob"),
+            login: None,
+        };
+        let workers = |config| Membership {
+            group: "workers".into(),
+            config,
+        };
         assert_eq!(
             text(Line::subscribe(&patterns, Some(&workers(None)), None).finish(Some(3))),
             "{\"op\":\"subscribe\",\"channels\":[\"ops\",\"deploys.>\"],\"group\":\"workers\",\"id\":3}\n"
         );
         assert_eq!(
-            text(Line::subscribe(&patterns[..1], Some(&workers(Some(ConsumerConfig::default()))), None).finish(None)),
+            text(
+                Line::subscribe(
+                    &patterns[..1],
+                    Some(&workers(Some(ConsumerConfig::default()))),
+                    None
+                )
+                .finish(None)
+            ),
             "{\"op\":\"subscribe\",\"channels\":[\"ops\"],\"group\":\"workers\",\"ack\":true,\"in_flight\":1,\"wait\":\"30000ms\",\"attempts\":5}\n"
         );
         assert_eq!(
-            text(hello(bob, "test", HelloOptions { echo: false, direct: true, heartbeat: Some(30), ordered: false }, true)),
+            text(hello(
+                bob,
+                "test",
+                HelloOptions {
+                    echo: false,
+                    direct: true,
+                    heartbeat: Some(30),
+                    ordered: false
+                },
+                true
+            )),
             "{\"op\":\"hello\",\"client\":\"test\",\"name\":\"bob\",\"echo\":false,\"heartbeat\":30,\"follow\":true,\"ids\":true,\"id\":0}\n"
         );
         assert_eq!(

@@ -28,7 +28,9 @@ impl fmt::Debug for Login {
 
 /// A callback that returns a token for a connection's local and peer addresses.
 #[derive(Clone)]
-pub(crate) struct TokenSource(pub(crate) Arc<dyn Fn(SocketAddr, SocketAddr) -> Option<String> + Send + Sync>);
+pub(crate) struct TokenSource(
+    pub(crate) Arc<dyn Fn(SocketAddr, SocketAddr) -> Option<String> + Send + Sync>,
+);
 
 impl fmt::Debug for TokenSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -45,7 +47,9 @@ impl Identity<'_> {
             None => line,
         };
         match self.login {
-            Some(Login::Password { name, password }) => line.text("name", name).text("password", password),
+            Some(Login::Password { name, password }) => {
+                line.text("name", name).text("password", password)
+            }
             Some(Login::Token(token)) => with_name(line).text("token", token),
             None => with_name(line),
         }
@@ -58,14 +62,29 @@ mod tests {
 
     #[test]
     fn credentials_are_sent_but_redacted_from_debug() {
-        let password = Login::Password { name: "ann".into(), password: "horse".into() };
+        let password = Login::Password {
+            name: "ann".into(),
+            password: "horse".into(),
+        };
         let token = Login::Token("tk_horse".into());
         for (login, expected) in [
-            (&password, r#"{"op":"hello","name":"ann","password":"horse","id":0}"#),
-            (&token, r#"{"op":"hello","name":"bot","token":"tk_horse","id":0}"#),
+            (
+                &password,
+                r#"{"op":"hello","name":"ann","password":"horse","id":0}"#,
+            ),
+            (
+                &token,
+                r#"{"op":"hello","name":"bot","token":"tk_horse","id":0}"#,
+            ),
         ] {
-            let identity = Identity { name: Some("bot"), login: Some(login) };
-            assert_eq!(identity.add_to(Line::new("hello")).finish(Some(0)), format!("{expected}\n").as_bytes());
+            let identity = Identity {
+                name: Some("bot"),
+                login: Some(login),
+            };
+            assert_eq!(
+                identity.add_to(Line::new("hello")).finish(Some(0)),
+                format!("{expected}\n").as_bytes()
+            );
             assert!(!format!("{identity:?}").contains("horse"));
         }
     }

@@ -4,29 +4,27 @@
 //! all queued lines in one write.
 
 pub(crate) mod backoff;
-pub(crate) mod supervisor;
 pub(crate) mod line;
 pub(crate) mod login;
-pub(crate) mod send_buffer;
 pub(crate) mod race;
+pub(crate) mod send_buffer;
+pub(crate) mod supervisor;
 
-use crate::transport::addresses;
 use crate::client::Shared;
-use crate::error::Error;
-use crate::transport::http;
-use crate::connection::line::{Line, HelloOptions};
-use crate::connection::login::{Login, Identity};
-use crate::options::Options;
+use crate::connection::line::{HelloOptions, Line};
+use crate::connection::login::{Identity, Login};
 use crate::connection::send_buffer::{Adoption, SendBuffer};
+use crate::error::Error;
+use crate::options::Options;
 use crate::rt;
 use crate::session::{Effects, Session};
 use crate::transport::tls::{self, Stream};
 use crate::transport::websocket::WebSocket;
-use futures::{pin_mut, select_biased, AsyncReadExt, AsyncWriteExt, FutureExt};
+use crate::transport::{addresses, http};
+use futures::{AsyncReadExt, AsyncWriteExt, FutureExt, pin_mut, select_biased};
 use hubbub_shared::protocol::event::{Closing, Event, Incoming};
 use hubbub_shared::protocol::reply::HelloReply;
-use hubbub_shared::Code;
-use hubbub_shared::ProtocolError;
+use hubbub_shared::{Code, ProtocolError};
 use std::io;
 use std::net::SocketAddr;
 use std::ops::Range;
@@ -80,7 +78,10 @@ pub(crate) struct Disconnect {
 
 impl From<String> for Disconnect {
     fn from(reason: String) -> Self {
-        Disconnect { reason, ..Disconnect::default() }
+        Disconnect {
+            reason,
+            ..Disconnect::default()
+        }
     }
 }
 
@@ -94,7 +95,11 @@ pub(crate) struct ConnectFailure {
 
 impl From<Error> for ConnectFailure {
     fn from(error: Error) -> Self {
-        ConnectFailure { error, retry_ms: 0, alternate_servers: Vec::new() }
+        ConnectFailure {
+            error,
+            retry_ms: 0,
+            alternate_servers: Vec::new(),
+        }
     }
 }
 
@@ -102,9 +107,15 @@ impl ConnectFailure {
     /// Creates the failure for a rejected `hello`. The closing event, if any, may list alternate
     /// servers.
     fn rejected(error: ProtocolError, closing: Option<Closing>, options: &Options) -> Self {
-        let (retry_ms, mut alternate_servers) = closing.map(|c| (c.retry_ms, c.alternate_servers)).unwrap_or_default();
+        let (retry_ms, mut alternate_servers) = closing
+            .map(|c| (c.retry_ms, c.alternate_servers))
+            .unwrap_or_default();
         options.apply_transport(&mut alternate_servers);
-        ConnectFailure { error: Error::Rejected(error), retry_ms, alternate_servers: addresses::usable(&alternate_servers) }
+        ConnectFailure {
+            error: Error::Rejected(error),
+            retry_ms,
+            alternate_servers: addresses::usable(&alternate_servers),
+        }
     }
 }
 
@@ -128,8 +139,17 @@ impl Connection {
         follow_redirects: bool,
         timeout: Duration,
     ) -> Result<Self, ConnectFailure> {
-        rt::timeout(timeout, connect_and_login(addr, identity, options, follow_redirects)).await.unwrap_or_else(|| {
-            Err(Error::Timeout { operation: format!("connecting to {addr}"), after: timeout }.into())
+        rt::timeout(
+            timeout,
+            connect_and_login(addr, identity, options, follow_redirects),
+        )
+        .await
+        .unwrap_or_else(|| {
+            Err(Error::Timeout {
+                operation: format!("connecting to {addr}"),
+                after: timeout,
+            }
+            .into())
         })
     }
 
@@ -137,7 +157,14 @@ impl Connection {
     pub(crate) async fn run(mut self, shared: &Shared) -> Disconnect {
         let received = AtomicU64::new(0);
         let disconnect = {
-            let reading = read_loop(&self.stream, &mut self.lines, self.early_events, shared, &received).fuse();
+            let reading = read_loop(
+                &self.stream,
+                &mut self.lines,
+                self.early_events,
+                shared,
+                &received,
+            )
+            .fuse();
             let writing = write_loop(&self.stream, &shared.send_buffer).fuse();
             let idle_watchdog = detect_idle(shared, &received).fuse();
             let retrying = retry_loop(shared).fuse();
@@ -162,7 +189,8 @@ impl Connection {
         self.stream.shutdown();
         if shared.send_buffer.is_closed() {
             let mut discard = vec![0; MIN_READ];
-            let drained = async { while matches!((&self.stream).read(&mut discard).await, Ok(1..)) {} };
+            let drained =
+                async { while matches!((&self.stream).read(&mut discard).await, Ok(1..)) {} };
             rt::timeout(Duration::from_secs(1), drained).await;
         }
         disconnect
@@ -171,21 +199,61 @@ impl Connection {
 
 /// Connects and sends `hello`, then logs in with the fallback token if the hub restricts anonymous
 /// clients.
-async fn connect_and_login(addr: &str, identity: Identity<'_>, options: &Options, follow_redirects: bool) -> Result<Connection, ConnectFailure> {
+async fn connect_and_login(
+    addr: &str,
+    identity: Identity<'_>,
+    options: &Options,
+    follow_redirects: bool,
+) -> Result<Connection, ConnectFailure> {
     let stream = connect(addr, options).await?;
     let (mut lines, mut early_events) = (LineBuffer::default(), Vec::new());
-    let mut hello = handshake(addr, &stream, &mut lines, &mut early_events, identity, options, follow_redirects).await?;
+    let mut hello = handshake(
+        addr,
+        &stream,
+        &mut lines,
+        &mut early_events,
+        identity,
+        options,
+        follow_redirects,
+    )
+    .await?;
 
     let socket_addrs = stream.addrs();
     let source = options.fallback_token.as_ref().filter(|_| hello.restricted);
-    if let Some(token) = source.zip(socket_addrs).and_then(|(source, (local, peer))| source.0(local, peer)) {
-        let identity = Identity { login: Some(&Login::Token(token)), ..identity };
-        match handshake(addr, &stream, &mut lines, &mut Vec::new(), identity, options, false).await {
-            Err(ConnectFailure { error: Error::Rejected(error), .. }) if error.code == Code::NotAllowed => {}
+    if let Some(token) = source
+        .zip(socket_addrs)
+        .and_then(|(source, (local, peer))| source.0(local, peer))
+    {
+        let identity = Identity {
+            login: Some(&Login::Token(token)),
+            ..identity
+        };
+        match handshake(
+            addr,
+            &stream,
+            &mut lines,
+            &mut Vec::new(),
+            identity,
+            options,
+            false,
+        )
+        .await
+        {
+            Err(ConnectFailure {
+                error: Error::Rejected(error),
+                ..
+            }) if error.code == Code::NotAllowed => {}
             reply => hello = reply?,
         }
     }
-    Ok(Connection { addr: addr.to_owned(), socket_addrs, hello, stream, lines, early_events })
+    Ok(Connection {
+        addr: addr.to_owned(),
+        socket_addrs,
+        hello,
+        stream,
+        lines,
+        early_events,
+    })
 }
 
 /// Sends `hello` and reads the reply. Events that arrive first are appended to `early_events`.
@@ -198,8 +266,14 @@ async fn handshake(
     options: &Options,
     follow_redirects: bool,
 ) -> Result<HelloReply, ConnectFailure> {
-    let connect_error = |source: io::Error| Error::Connect { addr: addr.to_owned(), source };
-    let agent = options.agent.as_deref().unwrap_or(concat!("hubbub-client/", env!("CARGO_PKG_VERSION")));
+    let connect_error = |source: io::Error| Error::Connect {
+        addr: addr.to_owned(),
+        source,
+    };
+    let agent = options
+        .agent
+        .as_deref()
+        .unwrap_or(concat!("hubbub-client/", env!("CARGO_PKG_VERSION")));
     let hello_options = HelloOptions {
         echo: options.echo,
         direct: options.direct_messages,
@@ -220,16 +294,26 @@ async fn handshake(
                 continue;
             }
             if line.starts_with(b"HTTP/") {
-                let scheme =
-                    if matches!(stream, Stream::Tls(_)) { addresses::HTTPS } else { addresses::HTTP };
+                let scheme = if matches!(stream, Stream::Tls(_)) {
+                    addresses::HTTPS
+                } else {
+                    addresses::HTTP
+                };
                 let authority = addr.strip_prefix(addresses::TLS).unwrap_or(addr);
-                let advice = format!("the server responded with HTTP and may be a proxy; use {scheme}{authority}");
-                return Err(connect_error(io::Error::new(io::ErrorKind::InvalidData, advice)).into());
+                let advice = format!(
+                    "the server responded with HTTP and may be a proxy; use {scheme}{authority}"
+                );
+                return Err(
+                    connect_error(io::Error::new(io::ErrorKind::InvalidData, advice)).into(),
+                );
             }
-            let incoming = Incoming::parse(line)
-                .map_err(|error| Error::BadReply(format!("{addr} does not appear to be a hub: {error}")))?;
+            let incoming = Incoming::parse(line).map_err(|error| {
+                Error::BadReply(format!("{addr} does not appear to be a hub: {error}"))
+            })?;
             match incoming {
-                Incoming::Reply { re, result: Ok(ok) } if re.as_ref().is_some_and(|re| re.get() == "0") => {
+                Incoming::Reply { re, result: Ok(ok) }
+                    if re.as_ref().is_some_and(|re| re.get() == "0") =>
+                {
                     let mut hello: HelloReply = serde_json::from_str(ok.get())
                         .map_err(|error| Error::BadReply(format!("hello: {error}")))?;
                     hello.servers.truncate(addresses::MAX_ADDRESSES);
@@ -239,17 +323,29 @@ async fn handshake(
                     }
                     return Ok(hello);
                 }
-                Incoming::Reply { re: _, result: Ok(_) } => {}
-                Incoming::Reply { re: _, result: Err(error) } => {
+                Incoming::Reply {
+                    re: _,
+                    result: Ok(_),
+                } => {}
+                Incoming::Reply {
+                    re: _,
+                    result: Err(error),
+                } => {
                     let closing = if is_server_specific(&error) {
-                        rt::timeout(CLOSING_EVENT_TIMEOUT, read_closing_event(stream, lines)).await.flatten()
+                        rt::timeout(CLOSING_EVENT_TIMEOUT, read_closing_event(stream, lines))
+                            .await
+                            .flatten()
                     } else {
                         None
                     };
                     return Err(ConnectFailure::rejected(error, closing, options));
                 }
                 Incoming::Event(Event::Closing(closing)) => {
-                    return Err(ConnectFailure::rejected(closing.error.clone(), Some(closing), options));
+                    return Err(ConnectFailure::rejected(
+                        closing.error.clone(),
+                        Some(closing),
+                        options,
+                    ));
                 }
                 other => early_events.push(other),
             }
@@ -259,7 +355,9 @@ async fn handshake(
                 return Err(ConnectFailure::rejected(error, None, options));
             }
             let message = "connection closed before the reply to hello";
-            return Err(connect_error(io::Error::new(io::ErrorKind::UnexpectedEof, message)).into());
+            return Err(
+                connect_error(io::Error::new(io::ErrorKind::UnexpectedEof, message)).into(),
+            );
         }
     }
 }
@@ -274,7 +372,8 @@ pub(crate) fn is_server_specific(error: &ProtocolError) -> bool {
 async fn read_closing_event(stream: &Stream, lines: &mut LineBuffer) -> Option<Closing> {
     loop {
         while let Some(range) = lines.next() {
-            if let Ok(Incoming::Event(Event::Closing(closing))) = Incoming::parse(lines.get(range)) {
+            if let Ok(Incoming::Event(Event::Closing(closing))) = Incoming::parse(lines.get(range))
+            {
                 return Some(closing);
             }
         }
@@ -301,7 +400,10 @@ async fn read_loop(
             match Incoming::parse(line) {
                 Ok(item) => incoming.push(item),
                 // If this was a message, the next one reveals the gap.
-                Err(error) => log::warn!("ignoring an invalid line of {} bytes from the hub: {error}", line.len()),
+                Err(error) => log::warn!(
+                    "ignoring an invalid line of {} bytes from the hub: {error}",
+                    line.len()
+                ),
             }
         }
         if let Some(disconnect) = dispatch(&mut incoming, shared) {
@@ -346,7 +448,10 @@ fn dispatch(incoming: &mut Vec<Incoming>, shared: &Shared) -> Option<Disconnect>
         if let Some(error) = &effects.unacked_storage_error {
             session.adopt(unconfirmed, error, Instant::now());
         }
-        Adoption { adopts_all: effects.unacked_storage_error.is_some(), released_bytes: effects.released_bytes }
+        Adoption {
+            adopts_all: effects.unacked_storage_error.is_some(),
+            released_bytes: effects.released_bytes,
+        }
     });
 
     if effects.needs_retry {
@@ -363,17 +468,28 @@ fn dispatch(incoming: &mut Vec<Incoming>, shared: &Shared) -> Option<Disconnect>
         return Some("the hub now requires a login".to_owned().into());
     }
     let closing = effects.closing?;
-    let Closing { error, retry_ms, mut alternate_servers, .. } = closing;
+    let Closing {
+        error,
+        retry_ms,
+        mut alternate_servers,
+        ..
+    } = closing;
     shared.options.apply_transport(&mut alternate_servers);
     let reason = format!("{}: {}", error.code, error.message);
     let revocation = Some(error).filter(|error| error.code == Code::NotAllowed);
-    Some(Disconnect { reason, revocation, retry_ms, alternate_servers })
+    Some(Disconnect {
+        reason,
+        revocation,
+        retry_ms,
+        alternate_servers,
+    })
 }
 
 /// Returns `true` if a previously unrestricted hub has revoked a permission that reconnecting with
 /// the fallback token would restore.
 fn needs_fallback_login(incoming: &Incoming, session: &Session, options: &Options) -> bool {
-    let (Some(source), Some((local, peer))) = (&options.fallback_token, session.socket_addrs) else {
+    let (Some(source), Some((local, peer))) = (&options.fallback_token, session.socket_addrs)
+    else {
         return false;
     };
     matches!(incoming, Incoming::Event(Event::Notice(notice)) if notice.code == "access")
@@ -388,7 +504,10 @@ fn needs_fallback_login(incoming: &Incoming, session: &Session, options: &Option
 async fn wait_for_consumers(shared: &Shared, received: &AtomicU64) {
     let full_queues = shared.session.lock().router.take_full_queues();
     for queue in full_queues {
-        while rt::timeout(KEEPALIVE_INTERVAL, queue.wait_for_capacity()).await.is_none() {
+        while rt::timeout(KEEPALIVE_INTERVAL, queue.wait_for_capacity())
+            .await
+            .is_none()
+        {
             received.fetch_add(1, Ordering::Relaxed);
             shared.send_buffer.send_now(|lines| lines.push(b'\n'));
         }
@@ -408,7 +527,10 @@ async fn retry_loop(shared: &Shared) -> Disconnect {
                 let mut session = shared.session.lock();
                 let released_bytes = session.expire(shared.options.command_timeout, Instant::now());
                 is_retrying = session.retry(unconfirmed, lines);
-                Adoption { adopts_all: false, released_bytes }
+                Adoption {
+                    adopts_all: false,
+                    released_bytes,
+                }
             });
             if !is_retrying {
                 break;
@@ -436,17 +558,25 @@ async fn write_loop(mut stream: &Stream, send_buffer: &SendBuffer) -> Disconnect
 ///
 /// Pings an idle hub, because a hub that is receiving data from the client may not send heartbeats.
 async fn detect_idle(shared: &Shared, received: &AtomicU64) -> Disconnect {
-    let Some(timeout) = shared.options.effective_idle_timeout() else { return std::future::pending().await };
+    let Some(timeout) = shared.options.effective_idle_timeout() else {
+        return std::future::pending().await;
+    };
     let interval = timeout / IDLE_CHECKS;
     let mut detector = IdleDetector::default();
     while !detector.is_timed_out() {
         rt::sleep(interval).await;
         if detector.check(received.load(Ordering::Relaxed)) {
             let id = shared.session.lock().next_id();
-            shared.send_buffer.send_now(|lines| lines.extend(Line::new("ping").finish(Some(id))));
+            shared
+                .send_buffer
+                .send_now(|lines| lines.extend(Line::new("ping").finish(Some(id))));
         }
     }
-    format!("no data from the hub for {} s", (interval * detector.idle_checks).as_secs_f64()).into()
+    format!(
+        "no data from the hub for {} s",
+        (interval * detector.idle_checks).as_secs_f64()
+    )
+    .into()
 }
 
 /// Counts consecutive checks during which no data arrived.
@@ -463,7 +593,11 @@ impl IdleDetector {
     /// Records the total number of bytes received. Returns `true` if it is unchanged since the
     /// previous check.
     fn check(&mut self, received: u64) -> bool {
-        self.idle_checks = if received == self.received { self.idle_checks + 1 } else { 0 };
+        self.idle_checks = if received == self.received {
+            self.idle_checks + 1
+        } else {
+            0
+        };
         self.received = received;
         self.idle_checks > 0
     }
@@ -518,7 +652,9 @@ impl LineBuffer {
     /// Performs one read. Returns 0 at the end of the stream.
     async fn read(&mut self, mut stream: &Stream) -> io::Result<usize> {
         if self.unread.len() > MAX_LINE {
-            return Err(io::Error::other(format!("the hub sent a line of more than {MAX_LINE} bytes")));
+            return Err(io::Error::other(format!(
+                "the hub sent a line of more than {MAX_LINE} bytes"
+            )));
         }
         self.reserve();
         let count = stream.read(&mut self.buffer[self.unread.end..]).await?;
@@ -565,7 +701,10 @@ mod tests {
     fn lines_are_reassembled_across_reads() {
         let mut lines = LineBuffer::default();
         assert!(feed(&mut lines, b"{\"a\"").is_empty());
-        assert_eq!(feed(&mut lines, b":1}\r\n{}\n\n{"), ["{\"a\":1}\r", "{}", ""]);
+        assert_eq!(
+            feed(&mut lines, b":1}\r\n{}\n\n{"),
+            ["{\"a\":1}\r", "{}", ""]
+        );
         assert_eq!(feed(&mut lines, b"}\n"), ["{}"]);
     }
 
@@ -589,7 +728,10 @@ mod tests {
             assert!(!detector.is_timed_out(), "{detector:?}");
         }
         let pings: Vec<bool> = (0..4).map(|_| detector.check(3)).collect();
-        assert!(detector.is_timed_out() && pings == [true; 4], "{detector:?}");
+        assert!(
+            detector.is_timed_out() && pings == [true; 4],
+            "{detector:?}"
+        );
     }
 
     #[test]

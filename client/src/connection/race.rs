@@ -1,9 +1,9 @@
 //! Staggered parallel attempts, in the style of Happy Eyeballs (RFC 8305).
 
 use crate::rt;
-use futures::future::{pending, BoxFuture};
+use futures::future::{BoxFuture, pending};
 use futures::stream::FuturesUnordered;
-use futures::{pin_mut, select_biased, FutureExt, StreamExt};
+use futures::{FutureExt, StreamExt, pin_mut, select_biased};
 use std::time::Duration;
 
 /// Attempts each candidate in order and returns the first success, canceling the other attempts.
@@ -79,25 +79,38 @@ mod tests {
             }
             .boxed()
         };
-        let result =
-            block_on(race(candidates.split_whitespace(), stagger, attempt, |error: &String| error == "!final"));
+        let result = block_on(race(
+            candidates.split_whitespace(),
+            stagger,
+            attempt,
+            |error: &String| error == "!final",
+        ));
         (result, started.into_inner())
     }
 
     #[test]
     fn failure_starts_next_attempt_immediately() {
         assert_eq!(run_race("!a !b c d", LONG), (Ok("c".into()), 3));
-        assert_eq!(run_race("!a !b", LONG), (Err(vec!["!a".into(), "!b".into()]), 2));
+        assert_eq!(
+            run_race("!a !b", LONG),
+            (Err(vec!["!a".into(), "!b".into()]), 2)
+        );
         assert_eq!(run_race("", LONG), (Err(vec![]), 0));
     }
 
     #[test]
     fn stalled_attempt_does_not_block_next() {
-        assert_eq!(run_race("?a ?b !c d", Duration::from_millis(1)), (Ok("d".into()), 4));
+        assert_eq!(
+            run_race("?a ?b !c d", Duration::from_millis(1)),
+            (Ok("d".into()), 4)
+        );
     }
 
     #[test]
     fn fatal_error_ends_race() {
-        assert_eq!(run_race("!a !final c", LONG), (Err(vec!["!a".into(), "!final".into()]), 2));
+        assert_eq!(
+            run_race("!a !final c", LONG),
+            (Err(vec!["!a".into(), "!final".into()]), 2)
+        );
     }
 }

@@ -83,7 +83,11 @@ pub(crate) struct Adoption {
 impl UnackedSegment {
     #[cfg(test)]
     pub(crate) fn new(start: u64, line: &[u8]) -> Self {
-        UnackedSegment { start, end: start + 1, lines: line.to_owned() }
+        UnackedSegment {
+            start,
+            end: start + 1,
+            lines: line.to_owned(),
+        }
     }
 
     /// Returns each line with its one-based index among all unacked lines.
@@ -96,7 +100,11 @@ impl State {
     fn store_unacked(&mut self, line: &[u8]) {
         if self.unconfirmed.is_empty() {
             let start = self.unacked_sent - 1;
-            self.unconfirmed.push_back(UnackedSegment { start, end: start, lines: Vec::new() });
+            self.unconfirmed.push_back(UnackedSegment {
+                start,
+                end: start,
+                lines: Vec::new(),
+            });
         }
         if let Some(segment) = self.unconfirmed.back_mut() {
             segment.lines.extend_from_slice(line);
@@ -111,10 +119,18 @@ impl State {
     /// Queues a checkpoint, whose reply confirms all preceding lines, and starts a new segment.
     fn send_checkpoint(&mut self) {
         self.checkpoint_in_flight = true;
-        writeln!(self.bytes, r#"{{"op":"ping","id":"{CHECKPOINT_PREFIX}{}"}}"#, self.unacked_sent)
-            .expect("writing to a Vec cannot fail");
+        writeln!(
+            self.bytes,
+            r#"{{"op":"ping","id":"{CHECKPOINT_PREFIX}{}"}}"#,
+            self.unacked_sent
+        )
+        .expect("writing to a Vec cannot fail");
         let start = self.unacked_sent;
-        self.unconfirmed.push_back(UnackedSegment { start, end: start, lines: Vec::new() });
+        self.unconfirmed.push_back(UnackedSegment {
+            start,
+            end: start,
+            lines: Vec::new(),
+        });
     }
 }
 
@@ -123,7 +139,11 @@ const CHECKPOINT_PREFIX: &str = "sent-";
 
 /// Returns the number of confirmed lines if `re` is the ID of a checkpoint.
 pub(crate) fn parse_checkpoint(re: &str) -> Option<u64> {
-    re.strip_prefix('"')?.strip_prefix(CHECKPOINT_PREFIX)?.strip_suffix('"')?.parse().ok()
+    re.strip_prefix('"')?
+        .strip_prefix(CHECKPOINT_PREFIX)?
+        .strip_suffix('"')?
+        .parse()
+        .ok()
 }
 
 /// The connection state, which determines whether lines are admitted.
@@ -142,7 +162,13 @@ impl SendBuffer {
     /// Creates an empty, disconnected buffer. If `resends` is set, unacked lines are stored for
     /// resending after a reconnect.
     pub(crate) fn new(resends: bool) -> Self {
-        SendBuffer { state: Mutex::new(State { resends, ..State::default() }), ..SendBuffer::default() }
+        SendBuffer {
+            state: Mutex::new(State {
+                resends,
+                ..State::default()
+            }),
+            ..SendBuffer::default()
+        }
     }
 
     /// Appends a line once the client is connected and the buffer has space.
@@ -160,8 +186,11 @@ impl SendBuffer {
             match &state.gate {
                 Gate::Closed(reason) => return Some(Err(Error::disconnected(reason.clone()))),
                 Gate::Open if state.bytes.len() >= MAX_BUFFERED => return None,
-                Gate::Open if is_unacked && state.unconfirmed_bytes + state.adopted_bytes >= MAX_UNCONFIRMED => {
-                    return None
+                Gate::Open
+                    if is_unacked
+                        && state.unconfirmed_bytes + state.adopted_bytes >= MAX_UNCONFIRMED =>
+                {
+                    return None;
                 }
                 Gate::Open => {}
                 _ => return None,
@@ -208,13 +237,23 @@ impl SendBuffer {
     }
 
     /// Like [`Self::send_now`], but `write` also receives the unconfirmed lines and may adopt them.
-    pub(crate) fn update(&self, write: impl FnOnce(&mut Vec<u8>, &VecDeque<UnackedSegment>) -> Adoption) {
+    pub(crate) fn update(
+        &self,
+        write: impl FnOnce(&mut Vec<u8>, &VecDeque<UnackedSegment>) -> Adoption,
+    ) {
         let mut guard = self.state.lock();
         let state = &mut *guard;
         let queued = state.bytes.len();
         let mut discarded = Vec::new();
         let is_attached = matches!(state.gate, Gate::Restoring | Gate::Open);
-        let adoption = write(if is_attached { &mut state.bytes } else { &mut discarded }, &state.unconfirmed);
+        let adoption = write(
+            if is_attached {
+                &mut state.bytes
+            } else {
+                &mut discarded
+            },
+            &state.unconfirmed,
+        );
         if adoption.adopts_all {
             state.unconfirmed.clear();
             state.adopted_bytes += std::mem::take(&mut state.unconfirmed_bytes);
@@ -236,8 +275,13 @@ impl SendBuffer {
         loop {
             let listener = self.space_ready.listen();
             match &*self.state.lock() {
-                State { adopted_bytes: 0, .. } => return Ok(()),
-                State { gate: Gate::Closed(reason), .. } => return Err(Error::disconnected(reason.clone())),
+                State {
+                    adopted_bytes: 0, ..
+                } => return Ok(()),
+                State {
+                    gate: Gate::Closed(reason),
+                    ..
+                } => return Err(Error::disconnected(reason.clone())),
                 _ => {}
             }
             listener.await;
@@ -246,7 +290,11 @@ impl SendBuffer {
 
     /// Starts buffering for a new connection. `write` queues the commands that restore the session
     /// and resends the unconfirmed lines.
-    pub(crate) fn attach(&self, max_line: usize, write: impl FnOnce(&mut Vec<u8>, &VecDeque<UnackedSegment>)) {
+    pub(crate) fn attach(
+        &self,
+        max_line: usize,
+        write: impl FnOnce(&mut Vec<u8>, &VecDeque<UnackedSegment>),
+    ) {
         let state = &mut *self.state.lock();
         if matches!(state.gate, Gate::Disconnected) {
             self.max_line.store(max_line, Ordering::Relaxed);
@@ -351,7 +399,10 @@ impl SendBuffer {
     pub(crate) fn confirm(&self, count: u64) -> Option<String> {
         let state = &mut *self.state.lock();
         state.unacked_confirmed = state.unacked_confirmed.max(count);
-        while let Some(segment) = state.unconfirmed.pop_front_if(|segment| segment.end <= count) {
+        while let Some(segment) = state
+            .unconfirmed
+            .pop_front_if(|segment| segment.end <= count)
+        {
             state.unconfirmed_bytes -= segment.lines.len();
         }
         state.loss_reason.take()
@@ -403,7 +454,13 @@ mod tests {
         send_buffer.open();
         assert!(early.now_or_never().unwrap().is_ok());
         let long = vec![b'x'; MAX_BUFFERED];
-        assert!(send_buffer.send(&long, false, |_| ()).now_or_never().unwrap().is_ok());
+        assert!(
+            send_buffer
+                .send(&long, false, |_| ())
+                .now_or_never()
+                .unwrap()
+                .is_ok()
+        );
         let mut late = Box::pin(send_buffer.send(b"late\n", false, |_| ()));
         assert!(late.as_mut().now_or_never().is_none(), "the buffer is full");
         assert_eq!(try_take(&send_buffer).unwrap().len(), MAX_BUFFERED + 6);
@@ -413,16 +470,35 @@ mod tests {
     #[test]
     fn disconnect_discards_buffer_and_reports_loss_once() {
         let send_buffer = connected();
-        assert!(send_buffer.send(b"a\n", true, |_| ()).now_or_never().unwrap().is_ok());
+        assert!(
+            send_buffer
+                .send(b"a\n", true, |_| ())
+                .now_or_never()
+                .unwrap()
+                .is_ok()
+        );
         assert_eq!(send_buffer.confirm(send_buffer.unacked_sent()), None);
         send_buffer.detach("no reason");
-        assert_eq!(send_buffer.confirm(send_buffer.unacked_sent()), None, "everything was confirmed before");
+        assert_eq!(
+            send_buffer.confirm(send_buffer.unacked_sent()),
+            None,
+            "everything was confirmed before"
+        );
         send_buffer.attach(1 << 20, |_, _| ());
         send_buffer.open();
-        assert!(send_buffer.send(b"b\n", true, |_| ()).now_or_never().unwrap().is_ok());
+        assert!(
+            send_buffer
+                .send(b"b\n", true, |_| ())
+                .now_or_never()
+                .unwrap()
+                .is_ok()
+        );
         send_buffer.detach("reset");
         assert!(try_take(&send_buffer).is_none());
-        assert_eq!(send_buffer.confirm(send_buffer.unacked_sent()).as_deref(), Some("reset"));
+        assert_eq!(
+            send_buffer.confirm(send_buffer.unacked_sent()).as_deref(),
+            Some("reset")
+        );
         assert_eq!(send_buffer.confirm(send_buffer.unacked_sent()), None);
     }
 
@@ -432,25 +508,44 @@ mod tests {
         let reconnect = || {
             let mut lines = Vec::new();
             let collect_lines = |unconfirmed: &VecDeque<UnackedSegment>| {
-                unconfirmed.iter().flat_map(UnackedSegment::lines).map(|(n, l)| (n, l.to_vec())).collect()
+                unconfirmed
+                    .iter()
+                    .flat_map(UnackedSegment::lines)
+                    .map(|(n, l)| (n, l.to_vec()))
+                    .collect()
             };
             send_buffer.attach(1 << 20, |_, unconfirmed| lines = collect_lines(unconfirmed));
             send_buffer.open();
             lines
         };
-        let send = |line: &str| send_buffer.send(line.as_bytes(), true, |_| ()).now_or_never().unwrap().unwrap();
+        let send = |line: &str| {
+            send_buffer
+                .send(line.as_bytes(), true, |_| ())
+                .now_or_never()
+                .unwrap()
+                .unwrap()
+        };
         assert!(reconnect().is_empty());
         send("a\n");
         send("b\n");
         // Only one checkpoint is in flight at a time.
-        assert_eq!(try_take(&send_buffer).unwrap(), b"a\n{\"op\":\"ping\",\"id\":\"sent-1\"}\nb\n");
+        assert_eq!(
+            try_take(&send_buffer).unwrap(),
+            b"a\n{\"op\":\"ping\",\"id\":\"sent-1\"}\nb\n"
+        );
         assert_eq!(parse_checkpoint("\"sent-1\""), Some(1));
         send_buffer.on_checkpoint(1);
-        assert_eq!(try_take(&send_buffer).unwrap(), b"{\"op\":\"ping\",\"id\":\"sent-2\"}\n");
+        assert_eq!(
+            try_take(&send_buffer).unwrap(),
+            b"{\"op\":\"ping\",\"id\":\"sent-2\"}\n"
+        );
         send("c\n");
         send_buffer.detach("reset");
         assert_eq!(reconnect(), [(2, b"b\n".to_vec()), (3, b"c\n".to_vec())]);
-        assert_eq!(try_take(&send_buffer).unwrap(), b"{\"op\":\"ping\",\"id\":\"sent-3\"}\n");
+        assert_eq!(
+            try_take(&send_buffer).unwrap(),
+            b"{\"op\":\"ping\",\"id\":\"sent-3\"}\n"
+        );
         send_buffer.on_checkpoint(3);
         send_buffer.detach("reset");
         assert!(reconnect().is_empty() && try_take(&send_buffer).is_none());
@@ -459,7 +554,10 @@ mod tests {
         send(&long);
         assert_eq!(try_take(&send_buffer).unwrap().len(), long.len() + 28);
         let mut late = Box::pin(send_buffer.send(b"late\n", true, |_| ()));
-        assert!(late.as_mut().now_or_never().is_none(), "too much data is unconfirmed");
+        assert!(
+            late.as_mut().now_or_never().is_none(),
+            "too much data is unconfirmed"
+        );
         send_buffer.on_checkpoint(4);
         assert!(late.now_or_never().unwrap().is_ok());
     }
@@ -471,7 +569,10 @@ mod tests {
         send_buffer.close("done");
         send_buffer.attach(1 << 20, |_, _| ());
         send_buffer.open();
-        let result = send_buffer.send(b"x\n", false, |_| ()).now_or_never().unwrap();
+        let result = send_buffer
+            .send(b"x\n", false, |_| ())
+            .now_or_never()
+            .unwrap();
         assert!(matches!(result, Err(Error::Disconnected { reason }) if reason == "done"));
         assert_eq!(try_take(&send_buffer).unwrap(), b"last\n");
         assert!(!send_buffer.take(&mut Vec::new()).now_or_never().unwrap());

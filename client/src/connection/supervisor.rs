@@ -1,16 +1,16 @@
 //! The connection supervisor: a background task that drives the connection, reconnects when it is
 //! lost, and restores the session.
 
-use crate::connection::backoff::{ReconnectSchedule, Round};
 use crate::client::Shared;
-use crate::connection::{is_server_specific, Connection, Disconnect};
+use crate::connection::backoff::{ReconnectSchedule, Round};
+use crate::connection::login::Identity;
+use crate::connection::race::race;
+use crate::connection::{Connection, Disconnect, is_server_specific};
 use crate::error::Error;
 use crate::events::Event;
-use crate::connection::login::Identity;
 use crate::options::Options;
-use crate::connection::race::race;
 use crate::rt;
-use futures::{pin_mut, select_biased, FutureExt, TryFutureExt};
+use futures::{FutureExt, TryFutureExt, pin_mut, select_biased};
 use hubbub_shared::{Code, ProtocolError};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -18,58 +18,100 @@ use std::time::{Duration, Instant};
 /// Opens the initial connection, trying each configured address once, in order.
 pub(crate) async fn connect(options: &Options) -> Result<Connection, Error> {
     let round = Round::first(options.connect_timeout);
-    let identity = Identity { name: options.name.as_deref(), login: options.login.as_ref() };
+    let identity = Identity {
+        name: options.name.as_deref(),
+        login: options.login.as_ref(),
+    };
     let attempt = |addr| connect_with_redirect(addr, identity, options, round).boxed();
     // Do not fail over on errors such as a bad login: other servers would reject it too, or the
     // user meant this server.
     let is_fatal = |error: &Error| matches!(error, Error::Rejected(rejection) if !is_server_specific(rejection));
-    let result = race(options.servers.iter().map(String::as_str), round.stagger(), attempt, is_fatal).await;
+    let result = race(
+        options.servers.iter().map(String::as_str),
+        round.stagger(),
+        attempt,
+        is_fatal,
+    )
+    .await;
     result.map_err(select_error)
 }
 
 /// Connects to `addr`, following at most one redirect. Falls back to `addr` if no redirect target
 /// accepts the connection.
-async fn connect_with_redirect(addr: &str, identity: Identity<'_>, options: &Options, round: Round) -> Result<Connection, Error> {
-    let redirect = match Connection::establish(addr, identity, options, options.follow_redirects, round.timeout).await {
+async fn connect_with_redirect(
+    addr: &str,
+    identity: Identity<'_>,
+    options: &Options,
+    round: Round,
+) -> Result<Connection, Error> {
+    let redirect = match Connection::establish(
+        addr,
+        identity,
+        options,
+        options.follow_redirects,
+        round.timeout,
+    )
+    .await
+    {
         Ok(connection) => return Ok(connection),
-        Err(failure) if options.follow_redirects && !failure.alternate_servers.is_empty() => failure,
+        Err(failure) if options.follow_redirects && !failure.alternate_servers.is_empty() => {
+            failure
+        }
         Err(failure) => return Err(failure.error),
     };
 
-    log::debug!("{addr} redirected the client to {}: {}", redirect.alternate_servers.join(", "), redirect.error);
+    log::debug!(
+        "{addr} redirected the client to {}: {}",
+        redirect.alternate_servers.join(", "),
+        redirect.error
+    );
     rt::sleep(Duration::from_millis(redirect.retry_ms).min(round.timeout)).await;
 
-    let mut targets: Vec<&str> = redirect.alternate_servers.iter().map(String::as_str).collect();
+    let mut targets: Vec<&str> = redirect
+        .alternate_servers
+        .iter()
+        .map(String::as_str)
+        .collect();
     targets.retain(|other| *other != addr);
     targets.push(addr);
     let attempt = |addr| {
-        Connection::establish(addr, identity, options, false, round.timeout).map_err(|failure| failure.error).boxed()
+        Connection::establish(addr, identity, options, false, round.timeout)
+            .map_err(|failure| failure.error)
+            .boxed()
     };
-    race(targets, round.stagger(), attempt, |_| false).await.map_err(select_error)
+    race(targets, round.stagger(), attempt, |_| false)
+        .await
+        .map_err(select_error)
 }
 
 /// Selects the error to report after all attempts have failed.
 fn select_error(mut failures: Vec<Error>) -> Error {
     // Prefer a certificate error, which the user can act on.
-    if let Some(index) = failures.iter().position(|error| matches!(error, Error::UntrustedCertificate { .. })) {
+    if let Some(index) = failures
+        .iter()
+        .position(|error| matches!(error, Error::UntrustedCertificate { .. }))
+    {
         return failures.swap_remove(index);
     }
-    let no_servers = || Error::BadArgument("at least one server address is required, as HOST:PORT".into());
+    let no_servers =
+        || Error::BadArgument("at least one server address is required, as HOST:PORT".into());
     failures.pop().unwrap_or_else(no_servers)
 }
 
 /// Makes `connection` the current connection and queues the commands that restore the session.
 pub(crate) fn attach(shared: &Shared, connection: &Connection, is_first: bool) {
     let mut is_restored = false;
-    shared.send_buffer.attach(connection.hello.limits.max_frame, |lines, unconfirmed| {
-        let mut session = shared.session.lock();
-        session.socket_addrs = connection.socket_addrs;
-        is_restored = session.restore(connection.hello.clone(), &connection.addr, lines);
-        session.resend_outstanding(unconfirmed, lines);
-        if is_restored && !is_first {
-            session.on_reconnected();
-        }
-    });
+    shared
+        .send_buffer
+        .attach(connection.hello.limits.max_frame, |lines, unconfirmed| {
+            let mut session = shared.session.lock();
+            session.socket_addrs = connection.socket_addrs;
+            is_restored = session.restore(connection.hello.clone(), &connection.addr, lines);
+            session.resend_outstanding(unconfirmed, lines);
+            if is_restored && !is_first {
+                session.on_reconnected();
+            }
+        });
     if is_restored {
         shared.send_buffer.open();
     }
@@ -122,10 +164,21 @@ async fn reconnect(
     let options = &shared.options;
     let (mut name, login, addresses) = {
         let session = shared.session.lock();
-        let order = session.cluster_addrs.reconnect_order(&disconnect.alternate_servers, previous_addr, &options.servers, fastrand::f64());
-        (session.requested_name().map(str::to_owned), session.login.clone(), order)
+        let order = session.cluster_addrs.reconnect_order(
+            &disconnect.alternate_servers,
+            previous_addr,
+            &options.servers,
+            fastrand::f64(),
+        );
+        (
+            session.requested_name().map(str::to_owned),
+            session.login.clone(),
+            order,
+        )
     };
-    let redirected = addresses.first().is_some_and(|first| disconnect.alternate_servers.contains(first));
+    let redirected = addresses
+        .first()
+        .is_some_and(|first| disconnect.alternate_servers.contains(first));
     let mut schedule = ReconnectSchedule::new(
         options.backoff,
         options.connect_timeout,
@@ -139,7 +192,10 @@ async fn reconnect(
         loop {
             let round = schedule.next(fastrand::f64());
             rt::sleep(round.delay).await;
-            let identity = Identity { name: name.as_deref(), login: login.as_ref() };
+            let identity = Identity {
+                name: name.as_deref(),
+                login: login.as_ref(),
+            };
             let attempt = |addr| connect_with_redirect(addr, identity, options, round).boxed();
             let candidates = addresses.iter().map(String::as_str);
             let failures = match race(candidates, round.stagger(), attempt, |_| false).await {

@@ -1,4 +1,3 @@
 //! Clients for legacy protocols.
 
 pub mod persistent;
-

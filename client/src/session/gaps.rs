@@ -41,7 +41,11 @@ impl SeqTracker {
         // Messages arrive in batches from one origin, so it is usually at the front already.
         self.0[..=index].rotate_right(1);
         let last = &mut self.0[0].1;
-        if last.1.zip(position).map_or(seq <= last.0, |(last, position)| position <= last) {
+        if last
+            .1
+            .zip(position)
+            .map_or(seq <= last.0, |(last, position)| position <= last)
+        {
             return SeqStatus::Duplicate;
         }
         let missed = seq.saturating_sub(last.0 + 1);
@@ -72,14 +76,30 @@ mod tests {
     #[test]
     fn first_message_sets_baseline_and_gaps_are_counted() {
         let mut tracker = SeqTracker::default();
-        let statuses: Vec<_> = [5, 6, 9, 9, 7, 10].iter().map(|seq| tracker.record("a-1", *seq, None)).collect();
-        assert_eq!(statuses, [SeqStatus::InOrder, SeqStatus::InOrder, SeqStatus::Gap(2), SeqStatus::Duplicate, SeqStatus::Duplicate, SeqStatus::InOrder]);
+        let statuses: Vec<_> = [5, 6, 9, 9, 7, 10]
+            .iter()
+            .map(|seq| tracker.record("a-1", *seq, None))
+            .collect();
+        assert_eq!(
+            statuses,
+            [
+                SeqStatus::InOrder,
+                SeqStatus::InOrder,
+                SeqStatus::Gap(2),
+                SeqStatus::Duplicate,
+                SeqStatus::Duplicate,
+                SeqStatus::InOrder
+            ]
+        );
     }
 
     #[test]
     fn transient_messages_are_neither_duplicates_nor_gaps() {
         let mut tracker = SeqTracker::default();
-        assert_eq!([0, 5, 0, 0, 6].map(|seq| tracker.record("a-1", seq, None)), [SeqStatus::InOrder; 5]);
+        assert_eq!(
+            [0, 5, 0, 0, 6].map(|seq| tracker.record("a-1", seq, None)),
+            [SeqStatus::InOrder; 5]
+        );
     }
 
     #[test]
@@ -101,7 +121,11 @@ mod tests {
         tracker.record("0", 2, None);
         tracker.record("one more", 1, None);
         assert_eq!(tracker.0.len(), MAX_ORIGINS);
-        assert_eq!(tracker.record("0", 4, None), SeqStatus::Gap(1), "seen recently");
+        assert_eq!(
+            tracker.record("0", 4, None),
+            SeqStatus::Gap(1),
+            "seen recently"
+        );
         assert_eq!(tracker.record("1", 9, None), SeqStatus::InOrder, "evicted");
     }
 }

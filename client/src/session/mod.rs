@@ -5,19 +5,19 @@
 //! resulting [`Effects`].
 
 pub(crate) mod gaps;
-pub(crate) mod router;
 mod retry;
+pub(crate) mod router;
 
 pub(crate) use retry::Resend;
 
-use crate::transport::addresses::ClusterAddrs;
-use crate::error::Error;
-use crate::events::{self, Event};
 use crate::connection::line::{self, Line};
 use crate::connection::login::Login;
 use crate::connection::send_buffer::parse_checkpoint;
+use crate::error::Error;
+use crate::events::{self, Event};
 use crate::queue::{Queue, Receiver};
-use crate::session::router::{SubscriptionId, Router};
+use crate::session::router::{Router, SubscriptionId};
+use crate::transport::addresses::ClusterAddrs;
 use futures::channel::oneshot;
 use hubbub_shared::message::cursor::Cursor;
 use hubbub_shared::protocol::event::{self, Closing, Incoming, Notice, Request};
@@ -186,29 +186,55 @@ impl Session {
         kind: CommandKind,
         resend: Option<Resend>,
     ) {
-        self.pending.insert(id, PendingCommand { reply_tx: Some(reply_tx), kind, is_restore: false, resend });
+        self.pending.insert(
+            id,
+            PendingCommand {
+                reply_tx: Some(reply_tx),
+                kind,
+                is_restore: false,
+                resend,
+            },
+        );
     }
 
     /// Unregisters a command whose caller has stopped waiting. A `subscribe` that was completed
     /// early stays registered until its reply arrives.
     pub(crate) fn cancel_pending(&mut self, id: u64) {
-        if self.pending.get(&id).is_some_and(|pending| pending.reply_tx.is_some()) {
+        if self
+            .pending
+            .get(&id)
+            .is_some_and(|pending| pending.reply_tx.is_some())
+        {
             self.pending.remove(&id);
         }
     }
 
     /// Registers a service. Returns `false` if it is already registered.
-    pub(crate) fn serve(&mut self, service: &str, description: &str, queue: Arc<Queue<Request>>) -> bool {
+    pub(crate) fn serve(
+        &mut self,
+        service: &str,
+        description: &str,
+        queue: Arc<Queue<Request>>,
+    ) -> bool {
         let is_new = !self.services.contains_key(service);
         if is_new {
-            self.services.insert(service.to_owned(), Service { description: description.to_owned(), queue });
+            self.services.insert(
+                service.to_owned(),
+                Service {
+                    description: description.to_owned(),
+                    queue,
+                },
+            );
         }
         is_new
     }
 
     /// Unregisters a service. Returns `false` if it was not registered.
     pub(crate) fn unserve(&mut self, service: &str, error: Option<&ProtocolError>) -> bool {
-        self.services.remove(service).map(|service| service.queue.end(error)).is_some()
+        self.services
+            .remove(service)
+            .map(|service| service.queue.end(error))
+            .is_some()
     }
 
     /// Returns a new event stream. Only the first one includes earlier events.
@@ -254,7 +280,9 @@ impl Session {
             }
             Incoming::Reply { re, result } => self.handle_reply(re.as_deref(), result, effects),
             Incoming::Event(event::Event::Direct(direct)) => self.emit(Event::Direct(direct)),
-            Incoming::Event(event::Event::Request(request)) => self.handle_request(request, &mut effects.lines),
+            Incoming::Event(event::Event::Request(request)) => {
+                self.handle_request(request, &mut effects.lines)
+            }
             Incoming::Event(event::Event::Notice(notice)) => {
                 self.emit(Event::Notice(notice.clone()));
                 if notice.code == "access" {
@@ -297,7 +325,10 @@ impl Session {
             && (message.origin == self.hello.origin
                 || message.origin == self.previous_origin
                 || message.id.is_some_and(|id| id.position().is_some()))
-            && self.pending.values().any(|pending| matches!(pending.kind, CommandKind::Subscribe(_)))
+            && self
+                .pending
+                .values()
+                .any(|pending| matches!(pending.kind, CommandKind::Subscribe(_)))
     }
 
     /// Completes a pending `subscribe` as soon as its replay starts.
@@ -306,7 +337,11 @@ impl Session {
     /// the stream before then.
     fn on_replay_started(&mut self, id: SubscriptionId) {
         let is_match = |pending: &&mut PendingCommand| matches!(pending.kind, CommandKind::Subscribe(other) if other == id);
-        let reply_tx = self.pending.values_mut().find(is_match).and_then(|pending| pending.reply_tx.take());
+        let reply_tx = self
+            .pending
+            .values_mut()
+            .find(is_match)
+            .and_then(|pending| pending.reply_tx.take());
         if let Some(reply_tx) = reply_tx {
             drop(reply_tx.send(Ok(RawValue::NULL.to_owned())));
         }
@@ -336,7 +371,9 @@ impl Session {
         };
 
         // An unknown ID belongs to a command that has timed out.
-        let Some(mut pending) = self.pending.remove(&id) else { return };
+        let Some(mut pending) = self.pending.remove(&id) else {
+            return;
+        };
         if let (Some(resend), Err(error)) = (&mut pending.resend, &result) {
             let should_retry = error.code == Code::Storage && resend.record_failure(error);
             // A draining hub has not executed the command and is about to close the connection.
@@ -358,7 +395,9 @@ impl Session {
         match (&pending.kind, &result) {
             (CommandKind::Other, _) => {}
             (CommandKind::Subscribe(id), Ok(ok)) => self.router.confirm(*id, start_cursor(ok)),
-            (CommandKind::Subscribe(id), Err(error)) => self.unsubscribe(*id, Some(error), &mut effects.lines),
+            (CommandKind::Subscribe(id), Err(error)) => {
+                self.unsubscribe(*id, Some(error), &mut effects.lines)
+            }
             (CommandKind::Serve(_), Ok(_)) => {}
             (CommandKind::Serve(service), Err(error)) => drop(self.unserve(service, Some(error))),
         }
@@ -385,12 +424,21 @@ impl Session {
                 Err(request) => (request, "the provider has too many requests queued"),
             },
         };
-        lines.extend(line::respond_error(&request.request_id, reason, self.next_id()));
+        lines.extend(line::respond_error(
+            &request.request_id,
+            reason,
+            self.next_id(),
+        ));
     }
 
     /// Removes a subscription, and writes an `unsubscribe` for its patterns that no other
     /// subscription uses.
-    pub(crate) fn unsubscribe(&mut self, id: SubscriptionId, error: Option<&ProtocolError>, lines: &mut Vec<u8>) {
+    pub(crate) fn unsubscribe(
+        &mut self,
+        id: SubscriptionId,
+        error: Option<&ProtocolError>,
+        lines: &mut Vec<u8>,
+    ) {
         let unused = self.router.remove(id, error);
         if !unused.is_empty() {
             lines.extend(line::unsubscribe(&unused, self.next_id()));
@@ -399,7 +447,12 @@ impl Session {
 
     /// Handles a lost connection. Fails all pending commands except those that will be resent.
     pub(crate) fn on_disconnected(&mut self, reason: &str) {
-        let survives = |pending: &PendingCommand| pending.resend.as_ref().is_some_and(|resend| resend.survives_disconnect);
+        let survives = |pending: &PendingCommand| {
+            pending
+                .resend
+                .as_ref()
+                .is_some_and(|resend| resend.survives_disconnect)
+        };
         for (_, pending) in self.pending.extract_if(|_, pending| !survives(pending)) {
             if let Some(reply_tx) = pending.reply_tx {
                 drop(reply_tx.send(Err(Error::disconnected(reason))));
@@ -409,17 +462,30 @@ impl Session {
         self.pending_restores = 0;
         self.router.on_disconnected(!self.is_closing);
         if !self.is_closing {
-            self.emit(Event::Disconnected { reason: reason.to_owned() });
+            self.emit(Event::Disconnected {
+                reason: reason.to_owned(),
+            });
         }
     }
 
     /// Switches to a new connection and writes the commands that restore subscriptions and
     /// services. Returns `true` if there is nothing to restore.
     pub(crate) fn restore(&mut self, hello: HelloReply, addr: &str, lines: &mut Vec<u8>) -> bool {
-        if let Some(requested) = self.requested_name().filter(|requested| *requested != hello.name) {
-            let message = format!("{requested} is taken on this server; renamed to {}", hello.name);
+        if let Some(requested) = self
+            .requested_name()
+            .filter(|requested| *requested != hello.name)
+        {
+            let message = format!(
+                "{requested} is taken on this server; renamed to {}",
+                hello.name
+            );
             self.has_explicit_name = false;
-            self.emit(Event::Notice(Notice { code: "rename".into(), message, channel: None, service: None }));
+            self.emit(Event::Notice(Notice {
+                code: "rename".into(),
+                message,
+                channel: None,
+                service: None,
+            }));
         }
 
         self.cluster_addrs.update(&hello.servers);
@@ -431,7 +497,15 @@ impl Session {
         let mut id = self.last_id;
         let mut add_restore = |kind| {
             id += 1;
-            self.pending.insert(id, PendingCommand { reply_tx: None, kind, is_restore: true, resend: None });
+            self.pending.insert(
+                id,
+                PendingCommand {
+                    reply_tx: None,
+                    kind,
+                    is_restore: true,
+                    resend: None,
+                },
+            );
             id
         };
         for (sub, patterns, membership, since) in self.router.restore_args() {
@@ -439,7 +513,10 @@ impl Session {
             lines.extend(line.finish(Some(add_restore(CommandKind::Subscribe(sub)))));
         }
         for (name, service) in &self.services {
-            lines.extend(Line::serve(name, &service.description).finish(Some(add_restore(CommandKind::Serve(name.clone())))));
+            lines.extend(
+                Line::serve(name, &service.description)
+                    .finish(Some(add_restore(CommandKind::Serve(name.clone())))),
+            );
         }
 
         self.pending_restores = (id - self.last_id) as usize;
@@ -475,7 +552,10 @@ impl Session {
 /// Extracts the starting cursor from the reply to `subscribe`.
 pub(crate) fn start_cursor(reply: &RawValue) -> Option<Cursor> {
     let SubscribedReply { id, position, .. } = serde_json::from_str(reply.get()).ok()?;
-    Some(Cursor { id: id?, position: position.map(|id| id.hlc) })
+    Some(Cursor {
+        id: id?,
+        position: position.map(|id| id.hlc),
+    })
 }
 
 #[cfg(test)]

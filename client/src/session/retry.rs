@@ -6,9 +6,9 @@
 //! duplicates by their idempotency keys.
 
 use super::{CommandKind, PendingCommand, Session};
-use crate::events::Event;
 use crate::connection::line;
 use crate::connection::send_buffer::UnackedSegment;
+use crate::events::Event;
 use hubbub_shared::{Op, ProtocolError};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -45,7 +45,10 @@ impl Resend {
         unacked_before: u64,
     ) -> Option<Self> {
         let survives_disconnect = reconnects && (has_key || op == Op::Ping);
-        let is_query = matches!(op, Op::History | Op::Schedules | Op::Groups | Op::Retained | Op::Sessions);
+        let is_query = matches!(
+            op,
+            Op::History | Op::Schedules | Op::Groups | Op::Retained | Op::Sessions
+        );
         let is_idempotent = matches!(op, Op::Create | Op::Topic | Op::Allow | Op::Ban);
         (survives_disconnect || is_query || is_idempotent).then_some(Resend {
             op,
@@ -65,7 +68,10 @@ impl Resend {
         // Keep earlier errors, which may report that the message was possibly stored.
         let error = self.error.get_or_insert_with(|| latest.clone());
         if !error.message.contains(&*latest.message) {
-            *error = ProtocolError::new(latest.code, format!("{}; then: {}", error.message, latest.message));
+            *error = ProtocolError::new(
+                latest.code,
+                format!("{}; then: {}", error.message, latest.message),
+            );
         }
         self.is_rejected = true;
         self.op != Op::Request
@@ -80,7 +86,12 @@ impl Resend {
 impl Session {
     /// Converts all unconfirmed publishes into pending commands, because an error without an ID
     /// could refer to any of them.
-    pub(crate) fn adopt(&mut self, unconfirmed: &VecDeque<UnackedSegment>, error: &ProtocolError, now: Instant) {
+    pub(crate) fn adopt(
+        &mut self,
+        unconfirmed: &VecDeque<UnackedSegment>,
+        error: &ProtocolError,
+        now: Instant,
+    ) {
         for (count, line) in unconfirmed.iter().flat_map(UnackedSegment::lines) {
             let id = self.next_id();
             let resend = Resend {
@@ -93,8 +104,15 @@ impl Session {
                 is_resent: false,
                 adopted: Some((now, line.len())),
             };
-            self.pending
-                .insert(id, PendingCommand { reply_tx: None, kind: CommandKind::Other, is_restore: false, resend: Some(resend) });
+            self.pending.insert(
+                id,
+                PendingCommand {
+                    reply_tx: None,
+                    kind: CommandKind::Other,
+                    is_restore: false,
+                    resend: Some(resend),
+                },
+            );
         }
     }
 
@@ -102,11 +120,19 @@ impl Session {
     /// size in bytes.
     pub(crate) fn expire(&mut self, timeout: Duration, now: Instant) -> usize {
         let is_expired = |resend: &Resend| {
-            resend.is_rejected && resend.adopted.is_some_and(|(since, _)| now - since >= timeout)
+            resend.is_rejected
+                && resend
+                    .adopted
+                    .is_some_and(|(since, _)| now - since >= timeout)
         };
-        let expired = self.pending.extract_if(|_, pending| pending.resend.as_ref().is_some_and(is_expired));
+        let expired = self
+            .pending
+            .extract_if(|_, pending| pending.resend.as_ref().is_some_and(is_expired));
         let mut bytes = 0;
-        for resend in expired.filter_map(|(_, pending)| pending.resend).collect::<Vec<_>>() {
+        for resend in expired
+            .filter_map(|(_, pending)| pending.resend)
+            .collect::<Vec<_>>()
+        {
             bytes += resend.adopted_bytes();
             if let Some(error) = resend.error {
                 self.report(error);
@@ -117,8 +143,16 @@ impl Session {
 
     /// Writes a retry round, including the `unconfirmed` lines, unless the previous round is still
     /// in flight. Returns `false` if no command is being retried.
-    pub(crate) fn retry(&mut self, unconfirmed: &VecDeque<UnackedSegment>, lines: &mut Vec<u8>) -> bool {
-        let resends = || self.pending.values().filter_map(|pending| pending.resend.as_ref());
+    pub(crate) fn retry(
+        &mut self,
+        unconfirmed: &VecDeque<UnackedSegment>,
+        lines: &mut Vec<u8>,
+    ) -> bool {
+        let resends = || {
+            self.pending
+                .values()
+                .filter_map(|pending| pending.resend.as_ref())
+        };
         if resends().any(|resend| resend.is_resent && !resend.is_rejected) {
             return true;
         }
@@ -137,7 +171,11 @@ impl Session {
                 lines.extend_from_slice(line);
             }
         });
-        for resend in self.pending.values_mut().filter_map(|pending| pending.resend.as_mut()) {
+        for resend in self
+            .pending
+            .values_mut()
+            .filter_map(|pending| pending.resend.as_mut())
+        {
             if is_due(resend) {
                 resend.is_rejected = false;
                 resend.is_resent = true;
@@ -147,9 +185,21 @@ impl Session {
     }
 
     /// Writes the lines left outstanding by the previous connection, in their original order.
-    pub(crate) fn resend_outstanding(&mut self, unconfirmed: &VecDeque<UnackedSegment>, lines: &mut Vec<u8>) {
-        self.visit_in_order(unconfirmed, |_| true, |_, line| line::push_with_suffix(line, line::REPEAT_SUFFIX, lines));
-        for resend in self.pending.values_mut().filter_map(|pending| pending.resend.as_mut()) {
+    pub(crate) fn resend_outstanding(
+        &mut self,
+        unconfirmed: &VecDeque<UnackedSegment>,
+        lines: &mut Vec<u8>,
+    ) {
+        self.visit_in_order(
+            unconfirmed,
+            |_| true,
+            |_, line| line::push_with_suffix(line, line::REPEAT_SUFFIX, lines),
+        );
+        for resend in self
+            .pending
+            .values_mut()
+            .filter_map(|pending| pending.resend.as_mut())
+        {
             resend.is_rejected = false;
         }
     }
@@ -162,13 +212,21 @@ impl Session {
         select: impl Fn(&Resend) -> bool,
         mut visit: impl FnMut(Op, &[u8]),
     ) {
-        let resends = self.pending.iter().filter_map(|(id, pending)| Some((id, pending.resend.as_ref()?)));
+        let resends = self
+            .pending
+            .iter()
+            .filter_map(|(id, pending)| Some((id, pending.resend.as_ref()?)));
         let mut resends: Vec<_> = resends.filter(|(_, resend)| select(resend)).collect();
         resends.sort_by_key(|(id, resend)| (resend.unacked_before, resend.adopted.is_some(), **id));
 
-        let mut unconfirmed = unconfirmed.iter().flat_map(UnackedSegment::lines).peekable();
+        let mut unconfirmed = unconfirmed
+            .iter()
+            .flat_map(UnackedSegment::lines)
+            .peekable();
         for (_, resend) in resends {
-            while let Some((_, line)) = unconfirmed.next_if(|(count, _)| *count <= resend.unacked_before) {
+            while let Some((_, line)) =
+                unconfirmed.next_if(|(count, _)| *count <= resend.unacked_before)
+            {
                 visit(Op::Publish, line);
             }
             visit(resend.op, &resend.line);
@@ -181,13 +239,26 @@ impl Session {
     /// Returns the error that a command is being retried for, or `None` while an attempt is in
     /// flight and may still succeed.
     pub(crate) fn retry_error(&self, id: u64) -> Option<ProtocolError> {
-        self.pending.get(&id)?.resend.as_ref().filter(|resend| resend.is_rejected)?.error.clone()
+        self.pending
+            .get(&id)?
+            .resend
+            .as_ref()
+            .filter(|resend| resend.is_rejected)?
+            .error
+            .clone()
     }
 
     /// Returns the error of the oldest adopted publish, if any.
     pub(crate) fn adopted_error(&self) -> Option<ProtocolError> {
-        let resends = self.pending.values().filter_map(|pending| pending.resend.as_ref());
-        resends.filter(|resend| resend.adopted.is_some()).min_by_key(|resend| resend.unacked_before)?.error.clone()
+        let resends = self
+            .pending
+            .values()
+            .filter_map(|pending| pending.resend.as_ref());
+        resends
+            .filter(|resend| resend.adopted.is_some())
+            .min_by_key(|resend| resend.unacked_before)?
+            .error
+            .clone()
     }
 
     /// Reports the rejection of an unacked command, both as an event and to the next flush.

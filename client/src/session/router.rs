@@ -7,15 +7,15 @@
 //! The replay after a reconnect may overlap messages that were already delivered. Each subscription
 //! tracks sequence numbers per channel and origin to discard these duplicates.
 
-use crate::events::{Delivery, Gap};
-use crate::session::gaps::{SeqTracker, SeqStatus};
-use crate::queue::Queue;
-use crate::client::since::Since;
 use crate::client::consumer::Membership;
-use hubbub_shared::message::cursor::Cursor;
-use hubbub_shared::protocol::event::Message;
-use hubbub_shared::names::{is_inbox, Pattern};
+use crate::client::since::Since;
+use crate::events::{Delivery, Gap};
+use crate::queue::Queue;
+use crate::session::gaps::{SeqStatus, SeqTracker};
 use hubbub_shared::ProtocolError;
+use hubbub_shared::message::cursor::Cursor;
+use hubbub_shared::names::{Pattern, is_inbox};
+use hubbub_shared::protocol::event::Message;
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
@@ -33,7 +33,12 @@ const MAX_GAPS: usize = 64;
 pub(crate) type SubscriptionId = u64;
 
 /// The arguments for restoring a subscription: its ID, patterns, group membership and resume point.
-type RestoreArgs<'a> = (SubscriptionId, &'a [Pattern], Option<&'a Membership>, Option<Since>);
+type RestoreArgs<'a> = (
+    SubscriptionId,
+    &'a [Pattern],
+    Option<&'a Membership>,
+    Option<Since>,
+);
 
 #[derive(Debug)]
 pub(crate) struct Router {
@@ -137,10 +142,19 @@ impl Router {
         queue: Arc<Queue<Delivery>>,
     ) {
         let stage = since.map_or(Stage::Unconfirmed, Stage::Replaying);
-        let sub = SubscriptionState { patterns, membership, queue, stage, start: None, is_lossless: since.is_some() };
+        let sub = SubscriptionState {
+            patterns,
+            membership,
+            queue,
+            stage,
+            start: None,
+            is_lossless: since.is_some(),
+        };
         if since.is_some() {
             self.replaying.push(id);
-            for_each_matching(&mut self.channels, &sub.patterns, |channel| channel.add(id, &sub));
+            for_each_matching(&mut self.channels, &sub.patterns, |channel| {
+                channel.add(id, &sub)
+            });
         }
         self.subscriptions.insert(id, sub);
     }
@@ -148,7 +162,9 @@ impl Router {
     /// Marks a subscription as confirmed by the hub, initially or after a reconnect. Subsequent
     /// messages come after `start`.
     pub(crate) fn confirm(&mut self, id: SubscriptionId, start: Option<Cursor>) {
-        let Some(sub) = self.subscriptions.get_mut(&id) else { return };
+        let Some(sub) = self.subscriptions.get_mut(&id) else {
+            return;
+        };
         if std::mem::replace(&mut sub.stage, Stage::Live) == Stage::Unconfirmed {
             sub.start = start;
         }
@@ -156,28 +172,49 @@ impl Router {
         if let Some(start) = start {
             // The position applies to the whole connection, and moves backward if this subscription
             // could not catch up.
-            self.live_cursor = Some(Cursor { id: Cursor::advance(self.live_cursor, start.id).id, ..start });
+            self.live_cursor = Some(Cursor {
+                id: Cursor::advance(self.live_cursor, start.id).id,
+                ..start
+            });
         }
         // Uncached channels are resolved when their next message arrives.
-        for_each_matching(&mut self.channels, &sub.patterns, |channel| channel.add(id, sub));
+        for_each_matching(&mut self.channels, &sub.patterns, |channel| {
+            channel.add(id, sub)
+        });
     }
 
     /// Removes a subscription and returns its patterns that no other subscription uses.
-    pub(crate) fn remove(&mut self, id: SubscriptionId, error: Option<&ProtocolError>) -> Vec<Pattern> {
-        let Some(sub) = self.subscriptions.remove(&id) else { return Vec::new() };
+    pub(crate) fn remove(
+        &mut self,
+        id: SubscriptionId,
+        error: Option<&ProtocolError>,
+    ) -> Vec<Pattern> {
+        let Some(sub) = self.subscriptions.remove(&id) else {
+            return Vec::new();
+        };
         sub.queue.end(error);
         self.replaying.retain(|other| *other != id);
-        for_each_matching(&mut self.channels, &sub.patterns, |channel| channel.targets.retain(|target| target.id != id));
+        for_each_matching(&mut self.channels, &sub.patterns, |channel| {
+            channel.targets.retain(|target| target.id != id)
+        });
         if sub.patterns.iter().any(Pattern::has_wildcards) {
-            self.channels.retain(|_, channel| !channel.targets.is_empty());
+            self.channels
+                .retain(|_, channel| !channel.targets.is_empty());
         } else {
             for pattern in &sub.patterns {
-                if self.channels.get(pattern.as_str()).is_some_and(|channel| channel.targets.is_empty()) {
+                if self
+                    .channels
+                    .get(pattern.as_str())
+                    .is_some_and(|channel| channel.targets.is_empty())
+                {
                     self.channels.remove(pattern.as_str());
                 }
             }
         }
-        sub.patterns.into_iter().filter(|p| self.existing_membership(p).is_none()).collect()
+        sub.patterns
+            .into_iter()
+            .filter(|p| self.existing_membership(p).is_none())
+            .collect()
     }
 
     /// Removes a revoked pattern from all subscriptions, and returns any other patterns that are
@@ -188,9 +225,14 @@ impl Router {
     /// advance past the revoked pattern's messages.
     pub(crate) fn revoke(&mut self, pattern: &str, error: &ProtocolError) -> Vec<Pattern> {
         let mut unused = Vec::new();
-        let affected = self.subscriptions.iter().filter(|(_, sub)| sub.has_pattern(pattern));
+        let affected = self
+            .subscriptions
+            .iter()
+            .filter(|(_, sub)| sub.has_pattern(pattern));
         for id in affected.map(|(id, _)| *id).collect::<Vec<_>>() {
-            let Some(sub) = self.subscriptions.get_mut(&id) else { continue };
+            let Some(sub) = self.subscriptions.get_mut(&id) else {
+                continue;
+            };
             sub.patterns.retain(|own| own.as_str() != pattern);
             if sub.patterns.is_empty() || sub.is_lossless {
                 unused.extend(self.remove(id, Some(error)));
@@ -207,7 +249,8 @@ impl Router {
     /// is no such subscription.
     pub(crate) fn existing_membership(&self, pattern: &Pattern) -> Option<Option<&Membership>> {
         let mut subs = self.subscriptions.values();
-        subs.find(|sub| sub.patterns.contains(pattern)).map(|sub| sub.membership.as_ref())
+        subs.find(|sub| sub.patterns.contains(pattern))
+            .map(|sub| sub.membership.as_ref())
     }
 
     /// Returns the arguments for restoring every subscription on a new connection.
@@ -221,8 +264,16 @@ impl Router {
             Stage::Live => self.resume_cursor.map(Since::from),
         };
         let subs = self.subscriptions.iter();
-        let mut args: Vec<_> =
-            subs.map(|(id, sub)| (*id, sub.patterns.as_slice(), sub.membership.as_ref(), since(sub))).collect();
+        let mut args: Vec<_> = subs
+            .map(|(id, sub)| {
+                (
+                    *id,
+                    sub.patterns.as_slice(),
+                    sub.membership.as_ref(),
+                    since(sub),
+                )
+            })
+            .collect();
         args.sort_by_key(|(id, ..)| (self.replaying.contains(id), *id));
         args
     }
@@ -237,7 +288,11 @@ impl Router {
         if self.counters >= self.max_counters {
             self.prune_counters();
         }
-        let replay_target = if self.replaying.is_empty() { None } else { self.advance_replay(&message) };
+        let replay_target = if self.replaying.is_empty() {
+            None
+        } else {
+            self.advance_replay(&message)
+        };
         if let Some(id) = message.id.filter(|_| replay_target.is_none()) {
             self.live_cursor = Some(Cursor::advance(self.live_cursor, id));
         }
@@ -246,7 +301,9 @@ impl Router {
         if !self.channels.contains_key(message.channel.as_str()) {
             let mut channel = ChannelRoute::default();
             for (id, sub) in &self.subscriptions {
-                if sub.stage != Stage::Unconfirmed && sub.patterns.iter().any(|p| p.matches(&message.channel)) {
+                if sub.stage != Stage::Unconfirmed
+                    && sub.patterns.iter().any(|p| p.matches(&message.channel))
+                {
                     channel.add(*id, sub);
                 }
             }
@@ -258,10 +315,14 @@ impl Router {
             if self.channels.len() >= MAX_CHANNELS {
                 self.channels.clear();
             }
-            self.channels.insert(message.channel.as_str().into(), channel);
+            self.channels
+                .insert(message.channel.as_str().into(), channel);
         }
 
-        let channel = self.channels.get_mut(message.channel.as_str()).expect("inserted above");
+        let channel = self
+            .channels
+            .get_mut(message.channel.as_str())
+            .expect("inserted above");
         let (mut first_gap, mut last) = (None, None);
         for target in &mut channel.targets {
             let is_recipient = match replay_target {
@@ -277,7 +338,11 @@ impl Router {
             }
             if let Some(tracker) = &mut target.tracker {
                 let origins_before = tracker.len();
-                let status = tracker.record(&message.origin, message.seq, message.id.and_then(|id| id.position()));
+                let status = tracker.record(
+                    &message.origin,
+                    message.seq,
+                    message.id.and_then(|id| id.position()),
+                );
                 self.counters += tracker.len() - origins_before;
                 match status {
                     SeqStatus::Duplicate => continue,
@@ -309,7 +374,13 @@ impl Router {
     fn advance_replay(&mut self, message: &Message) -> Option<SubscriptionId> {
         let pattern = matched_pattern(message);
         for id in &self.replaying {
-            let Some(sub) = self.subscriptions.get_mut(id).filter(|sub| sub.has_pattern(pattern)) else { continue };
+            let Some(sub) = self
+                .subscriptions
+                .get_mut(id)
+                .filter(|sub| sub.has_pattern(pattern))
+            else {
+                continue;
+            };
             if let (Stage::Replaying(since), Some(id)) = (&mut sub.stage, message.id) {
                 *since = since.advance(id);
             }
@@ -337,7 +408,9 @@ impl Router {
 
     /// Delivers a job. If no subscription accepts it, the hub redelivers it.
     fn deliver_job(&self, message: Message) {
-        let accepts = |sub: &&SubscriptionState| sub.is_job_consumer() && sub.has_pattern(matched_pattern(&message));
+        let accepts = |sub: &&SubscriptionState| {
+            sub.is_job_consumer() && sub.has_pattern(matched_pattern(&message))
+        };
         if let Some(sub) = self.subscriptions.values().find(accepts) {
             let _ = sub.queue.push(Delivery::Message(message));
         }
@@ -348,12 +421,20 @@ impl Router {
     fn prune_counters(&mut self) {
         let count = |channels: &HashMap<_, ChannelRoute>| {
             let targets = channels.values().flat_map(|channel| &channel.targets);
-            targets.filter_map(|target| target.tracker.as_ref()).map(SeqTracker::len).sum()
+            targets
+                .filter_map(|target| target.tracker.as_ref())
+                .map(SeqTracker::len)
+                .sum()
         };
         self.counters = count(&self.channels);
         if self.counters > self.max_counters / 2 {
-            let targets = self.channels.values_mut().flat_map(|channel| &mut channel.targets);
-            targets.filter_map(|target| target.tracker.as_mut()).for_each(SeqTracker::retain_latest);
+            let targets = self
+                .channels
+                .values_mut()
+                .flat_map(|channel| &mut channel.targets);
+            targets
+                .filter_map(|target| target.tracker.as_mut())
+                .for_each(SeqTracker::retain_latest);
             self.counters = count(&self.channels);
         }
     }
@@ -378,7 +459,8 @@ impl Router {
 
     fn notify_all(&self, connected: bool) {
         for sub in self.subscriptions.values() {
-            sub.queue.edit_markers(|items| push_connection_state(items, connected));
+            sub.queue
+                .edit_markers(|items| push_connection_state(items, connected));
         }
     }
 
@@ -394,7 +476,9 @@ impl Router {
 
 impl SubscriptionState {
     fn is_job_consumer(&self) -> bool {
-        self.membership.as_ref().is_some_and(|membership| membership.config.is_some())
+        self.membership
+            .as_ref()
+            .is_some_and(|membership| membership.config.is_some())
     }
 }
 
@@ -433,10 +517,17 @@ impl Target {
     ) -> bool {
         // Each server publishes system events independently, so sequence numbers cannot deduplicate
         // them. Use the resume cursor instead.
-        let mut starts = self.start.into_iter().chain(resume_cursor.filter(|_| message.channel.starts_with('$')));
+        let mut starts = self
+            .start
+            .into_iter()
+            .chain(resume_cursor.filter(|_| message.channel.starts_with('$')));
         match self.tracker {
-            Some(_) => message.id.is_none_or(|id| starts.all(|start| start.precedes(id))),
-            None => subscriptions.get(&self.id).is_some_and(|sub| sub.has_pattern(matched_pattern(message))),
+            Some(_) => message
+                .id
+                .is_none_or(|id| starts.all(|start| start.precedes(id))),
+            None => subscriptions
+                .get(&self.id)
+                .is_some_and(|sub| sub.has_pattern(matched_pattern(message))),
         }
     }
 }
@@ -454,7 +545,10 @@ fn for_each_matching(
 ) {
     for pattern in patterns {
         if pattern.has_wildcards() {
-            for (_, channel) in channels.iter_mut().filter(|(name, _)| pattern.matches(name)) {
+            for (_, channel) in channels
+                .iter_mut()
+                .filter(|(name, _)| pattern.matches(name))
+            {
                 f(channel);
             }
         } else if let Some(channel) = channels.get_mut(pattern.as_str()) {
@@ -464,12 +558,17 @@ fn for_each_matching(
 }
 
 fn gap_before(message: &Message, missed: u64) -> Gap {
-    Gap { channel: message.channel.clone(), origin: message.origin.clone(), missed }
+    Gap {
+        channel: message.channel.clone(),
+        origin: message.origin.clone(),
+        missed,
+    }
 }
 
 fn push(target: &Target, message: Message, full_queues: &mut Vec<Arc<Queue<Delivery>>>) {
     if target.is_lossless {
-        if target.queue.force_push(Delivery::Message(message)) && !full_queues.iter().any(|q| Arc::ptr_eq(q, &target.queue))
+        if target.queue.force_push(Delivery::Message(message))
+            && !full_queues.iter().any(|q| Arc::ptr_eq(q, &target.queue))
         {
             full_queues.push(target.queue.clone());
         }
@@ -484,7 +583,9 @@ fn push_gap(queue: &Queue<Delivery>, gap: Gap) {
         let mut gaps = 0;
         for item in items.iter_mut().rev().take(MAX_GAPS) {
             match item {
-                Delivery::Gap(existing) if existing.channel == gap.channel && existing.origin == gap.origin => {
+                Delivery::Gap(existing)
+                    if existing.channel == gap.channel && existing.origin == gap.origin =>
+                {
                     existing.missed += gap.missed;
                     return;
                 }
@@ -495,7 +596,11 @@ fn push_gap(queue: &Queue<Delivery>, gap: Gap) {
         match items.back_mut() {
             Some(Delivery::Gap(existing)) if gaps == MAX_GAPS => {
                 let missed = existing.missed + gap.missed;
-                *existing = Gap { channel: ">".into(), origin: String::new(), missed };
+                *existing = Gap {
+                    channel: ">".into(),
+                    origin: String::new(),
+                    missed,
+                };
             }
             _ => items.push_back(Delivery::Gap(gap)),
         }
@@ -520,8 +625,8 @@ fn push_connection_state(items: &mut VecDeque<Delivery>, connected: bool) {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::queue::{queue, Receiver};
     use crate::client::consumer::ConsumerConfig;
+    use crate::queue::{Receiver, queue};
     use futures::{FutureExt, StreamExt};
     use hubbub_shared::message::id::MessageId;
 
@@ -532,10 +637,21 @@ mod tests {
         serde_json::from_str(&json).unwrap()
     }
 
-    fn subscribe(router: &mut Router, id: SubscriptionId, patterns: &[&str], group: Option<&str>) -> Receiver<Delivery> {
+    fn subscribe(
+        router: &mut Router,
+        id: SubscriptionId,
+        patterns: &[&str],
+        group: Option<&str>,
+    ) -> Receiver<Delivery> {
         let (sender, receiver) = queue(6, 1 << 20);
-        let patterns: Vec<_> = patterns.iter().map(|p| Pattern::parse(p).unwrap()).collect();
-        let membership = group.map(|group| Membership { group: group.to_owned(), config: None });
+        let patterns: Vec<_> = patterns
+            .iter()
+            .map(|p| Pattern::parse(p).unwrap())
+            .collect();
+        let membership = group.map(|group| Membership {
+            group: group.to_owned(),
+            config: None,
+        });
         router.add(id, patterns, membership, None, sender);
         router.confirm(id, None);
         receiver
@@ -572,7 +688,10 @@ mod tests {
         let mut sub = subscribe(&mut router, 1, &[">"], None);
         assert_eq!(router.deliver(message("ops", "a", 5)), None);
         let gap = router.deliver(message("ops", "a", 8)).unwrap();
-        assert_eq!((gap.channel.as_str(), gap.origin.as_str(), gap.missed), ("ops", "a", 2));
+        assert_eq!(
+            (gap.channel.as_str(), gap.origin.as_str(), gap.missed),
+            ("ops", "a", 2)
+        );
         router.deliver(message("ops", "a", 8));
         assert_eq!(received(&mut sub), ["ops 5", "gap ops 2", "ops 8"]);
     }
@@ -585,7 +704,10 @@ mod tests {
         router.on_disconnected(true);
         router.on_restored();
         router.deliver(message("ops", "a", 4));
-        assert_eq!(received(&mut sub), ["ops 1", "off", "on", "gap ops 2", "ops 4"]);
+        assert_eq!(
+            received(&mut sub),
+            ["ops 1", "off", "on", "gap ops 2", "ops 4"]
+        );
         router.deliver(message("ops", "a-restarted", 1));
         assert_eq!(received(&mut sub), ["ops 1"]);
         for connected in [false, true, false, true, false] {
@@ -595,14 +717,20 @@ mod tests {
                 router.on_disconnected(true)
             }
         }
-        assert_eq!(received(&mut sub), ["off"], "unread interruptions are merged");
+        assert_eq!(
+            received(&mut sub),
+            ["off"],
+            "unread interruptions are merged"
+        );
     }
 
     #[test]
     fn sequence_tracking_continues_on_another_server() {
         let mut router = Router::new(true);
-        let (mut one, mut two) =
-            (subscribe(&mut router, 1, &["ops"], None), subscribe(&mut router, 2, &[">"], None));
+        let (mut one, mut two) = (
+            subscribe(&mut router, 1, &["ops"], None),
+            subscribe(&mut router, 2, &[">"], None),
+        );
         for (origin, seq) in [("alpha", 1), ("beta", 7)] {
             router.deliver(message("ops", origin, seq));
         }
@@ -624,15 +752,32 @@ mod tests {
         router.max_counters = 100;
         for incarnation in 0..50 {
             for channel in 0..10 {
-                router.deliver(message(&format!("c{channel}"), &format!("alpha-{incarnation}"), 1));
+                router.deliver(message(
+                    &format!("c{channel}"),
+                    &format!("alpha-{incarnation}"),
+                    1,
+                ));
             }
-            let targets = router.channels.values().flat_map(|channel| &channel.targets);
-            let counters: usize = targets.map(|target| target.tracker.as_ref().unwrap().len()).sum();
-            assert!(counters <= 100 && counters <= router.counters, "{counters} of {}", router.counters);
+            let targets = router
+                .channels
+                .values()
+                .flat_map(|channel| &channel.targets);
+            let counters: usize = targets
+                .map(|target| target.tracker.as_ref().unwrap().len())
+                .sum();
+            assert!(
+                counters <= 100 && counters <= router.counters,
+                "{counters} of {}",
+                router.counters
+            );
         }
         received(&mut sub);
         router.deliver(message("c3", "alpha-49", 3));
-        assert_eq!(received(&mut sub), ["gap c3 1", "c3 3"], "live origins are still tracked");
+        assert_eq!(
+            received(&mut sub),
+            ["gap c3 1", "c3 3"],
+            "live origins are still tracked"
+        );
     }
 
     #[test]
@@ -645,7 +790,10 @@ mod tests {
         let mut ungrouped = subscribe(&mut router, 2, &["jobs"], None);
         router.deliver(message("jobs", "a", 20));
         router.deliver(message("jobs", "a", 22));
-        assert_eq!(received(&mut ungrouped), ["jobs 20", "gap jobs 1", "jobs 22"]);
+        assert_eq!(
+            received(&mut ungrouped),
+            ["jobs 20", "gap jobs 1", "jobs 22"]
+        );
         assert_eq!(received(&mut member), ["jobs 20", "jobs 22"]);
     }
 
@@ -654,15 +802,33 @@ mod tests {
         let mut router = Router::new(true);
         let mut add = |id, pattern: &str| {
             let (sender, receiver) = queue(6, 1 << 20);
-            let membership = Membership { group: format!("group-{id}"), config: Some(ConsumerConfig::default()) };
-            router.add(id, vec![Pattern::parse(pattern).unwrap()], Some(membership), None, sender);
+            let membership = Membership {
+                group: format!("group-{id}"),
+                config: Some(ConsumerConfig::default()),
+            };
+            router.add(
+                id,
+                vec![Pattern::parse(pattern).unwrap()],
+                Some(membership),
+                None,
+                sender,
+            );
             router.confirm(id, None);
             receiver
         };
         let (mut wild, mut exact) = (add(1, "jobs.*"), add(2, "jobs.a"));
-        for (seq, via) in [(1, Some("jobs.*")), (2, None), (3, None), (4, Some("jobs.*"))] {
+        for (seq, via) in [
+            (1, Some("jobs.*")),
+            (2, None),
+            (3, None),
+            (4, Some("jobs.*")),
+        ] {
             let (via, delivery) = (via.map(str::to_owned), Some(format!("{seq:08x}")));
-            router.deliver(Message { via, delivery, ..message("jobs.a", "a", seq) });
+            router.deliver(Message {
+                via,
+                delivery,
+                ..message("jobs.a", "a", seq)
+            });
         }
         assert_eq!(received(&mut wild), ["jobs.a 1", "jobs.a 4"]);
         assert_eq!(received(&mut exact), ["jobs.a 2", "jobs.a 3"]);
@@ -700,7 +866,18 @@ mod tests {
         for seq in 1..=10 {
             router.deliver(message("ops", "a", seq));
         }
-        assert_eq!(received(&mut sub), ["ops 1", "ops 2", "ops 3", "ops 4", "ops 5", "ops 6", "gap ops 4"]);
+        assert_eq!(
+            received(&mut sub),
+            [
+                "ops 1",
+                "ops 2",
+                "ops 3",
+                "ops 4",
+                "ops 5",
+                "ops 6",
+                "gap ops 4"
+            ]
+        );
         router.deliver(message("ops", "a", 11));
         assert_eq!(received(&mut sub), ["ops 11"]);
         for n in 0..500 {
@@ -708,7 +885,10 @@ mod tests {
         }
         let received = received(&mut sub);
         assert_eq!(received.len(), 6 + MAX_GAPS);
-        assert_eq!(received.last().unwrap(), &format!("gap > {}", 494 - (MAX_GAPS - 1)));
+        assert_eq!(
+            received.last().unwrap(),
+            &format!("gap > {}", 494 - (MAX_GAPS - 1))
+        );
     }
 
     #[test]
@@ -725,7 +905,11 @@ mod tests {
     fn with_id(hlc: u64, server: u16, pattern: &str, seq: u64) -> Message {
         let id = Some(MessageId { hlc, server });
         let via = (pattern != "ops").then(|| pattern.to_owned());
-        Message { id, via, ..message("ops", if server == 1 { "a" } else { "b" }, seq) }
+        Message {
+            id,
+            via,
+            ..message("ops", if server == 1 { "a" } else { "b" }, seq)
+        }
     }
 
     #[test]
@@ -764,7 +948,10 @@ mod tests {
         router.deliver(with_id(9, 2, ">", 1));
         router.deliver(with_id(11, 2, ">", 2));
         assert_eq!(received(&mut ops), ["ops 2"]);
-        assert!(received(&mut jobs).is_empty(), "another member may have received it");
+        assert!(
+            received(&mut jobs).is_empty(),
+            "another member may have received it"
+        );
     }
 
     #[test]
@@ -774,26 +961,54 @@ mod tests {
         router.deliver(with_id(100, 1, "ops", 100));
         let (sender, mut replaying) = queue(2, 1 << 20);
         let hour = Since::from(std::time::Duration::from_secs(3600));
-        router.add(2, vec![Pattern::parse(">").unwrap()], None, Some(hour), sender);
+        router.add(
+            2,
+            vec![Pattern::parse(">").unwrap()],
+            None,
+            Some(hour),
+            sender,
+        );
         assert_eq!(router.take_replay_started(), None);
         router.deliver(with_id(50, 1, ">", 50));
-        assert_eq!((router.take_replay_started(), router.take_replay_started(), router.replayed_count()), (Some(2), None, 1));
+        assert_eq!(
+            (
+                router.take_replay_started(),
+                router.take_replay_started(),
+                router.replayed_count()
+            ),
+            (Some(2), None, 1)
+        );
         router.deliver(with_id(101, 1, "ops", 101));
         assert!(router.take_full_queues().is_empty());
         for seq in 51..=101 {
             router.deliver(with_id(seq, 1, ">", seq));
         }
-        assert_eq!((router.take_full_queues().len(), router.take_full_queues().len()), (1, 0));
+        assert_eq!(
+            (
+                router.take_full_queues().len(),
+                router.take_full_queues().len()
+            ),
+            (1, 0)
+        );
         router.on_disconnected(false);
-        let since: Vec<_> =
-            router.restore_args().iter().map(|(id, _, _, since)| (*id, since.unwrap().to_string())).collect();
-        let id = MessageId { hlc: 101, server: 1 }.to_string();
+        let since: Vec<_> = router
+            .restore_args()
+            .iter()
+            .map(|(id, _, _, since)| (*id, since.unwrap().to_string()))
+            .collect();
+        let id = MessageId {
+            hlc: 101,
+            server: 1,
+        }
+        .to_string();
         assert_eq!(since, [(1, id.clone()), (2, id)]);
         router.on_restored();
         router.confirm(2, None);
         router.deliver(with_id(102, 1, "ops", 102));
         assert_eq!(received(&mut live), ["ops 100", "ops 101", "on", "ops 102"]);
-        let expected = (50..=101).map(|seq| format!("ops {seq}")).chain(["on".into(), "ops 102".into()]);
+        let expected = (50..=101)
+            .map(|seq| format!("ops {seq}"))
+            .chain(["on".into(), "ops 102".into()]);
         assert_eq!(received(&mut replaying), expected.collect::<Vec<_>>());
     }
 }

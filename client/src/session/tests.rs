@@ -2,12 +2,12 @@
 
 #![allow(clippy::unwrap_used)]
 use super::*;
-use crate::events::Delivery;
 use crate::connection::send_buffer::UnackedSegment;
+use crate::events::Delivery;
 use crate::queue::queue;
 use futures::{FutureExt, StreamExt};
-use hubbub_shared::names::Pattern;
 use hubbub_shared::Op;
+use hubbub_shared::names::Pattern;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
@@ -21,14 +21,23 @@ fn hello(name: &str) -> HelloReply {
 /// Returns a newly connected session and its event stream.
 fn session() -> (Session, Receiver<Event>) {
     let mut session = Session::new(hello("bob"), true, true);
-    assert!(session.restore(hello("bob"), "a:1", &mut Vec::new()), "there is nothing to restore");
+    assert!(
+        session.restore(hello("bob"), "a:1", &mut Vec::new()),
+        "there is nothing to restore"
+    );
     let events = session.event_stream();
     (session, events)
 }
 
 fn subscribe(session: &mut Session, id: SubscriptionId, pattern: &str) -> Receiver<Delivery> {
     let (sender, receiver) = queue(10, 1 << 20);
-    session.router.add(id, vec![Pattern::parse(pattern).unwrap()], None, None, sender);
+    session.router.add(
+        id,
+        vec![Pattern::parse(pattern).unwrap()],
+        None,
+        None,
+        sender,
+    );
     session.router.confirm(id, None);
     receiver
 }
@@ -45,7 +54,13 @@ fn feed(session: &mut Session, lines: &[&str]) -> Effects {
 /// Drains the queued events and returns their variant names.
 fn received(events: &mut Receiver<Event>) -> Vec<String> {
     std::iter::from_fn(|| events.next().now_or_never().flatten())
-        .map(|event| format!("{event:?}").split([' ', '(']).next().unwrap_or_default().to_owned())
+        .map(|event| {
+            format!("{event:?}")
+                .split([' ', '('])
+                .next()
+                .unwrap_or_default()
+                .to_owned()
+        })
         .collect()
 }
 
@@ -60,11 +75,20 @@ fn reply_reaches_only_its_caller() {
     let (second, mut second_reply) = oneshot::channel();
     session.add_pending(1, first, CommandKind::Other, None);
     session.add_pending(2, second, CommandKind::Other, None);
-    feed(&mut session, &[r#"{"re":2,"ok":{}}"#, r#"{"re":9,"ok":{}}"#, r#"{"re":"x","ok":{}}"#]);
+    feed(
+        &mut session,
+        &[
+            r#"{"re":2,"ok":{}}"#,
+            r#"{"re":9,"ok":{}}"#,
+            r#"{"re":"x","ok":{}}"#,
+        ],
+    );
     assert!(second_reply.try_recv().unwrap().unwrap().is_ok());
     assert!(first_reply.try_recv().unwrap().is_none());
     session.on_disconnected("reset");
-    assert!(matches!(first_reply.try_recv().unwrap().unwrap(), Err(Error::Disconnected { reason }) if reason == "reset"));
+    assert!(
+        matches!(first_reply.try_recv().unwrap().unwrap(), Err(Error::Disconnected { reason }) if reason == "reset")
+    );
     feed(&mut session, &[r#"{"re":1,"ok":{}}"#]);
     assert_eq!(received(&mut events), ["Disconnected"]);
 }
@@ -92,7 +116,10 @@ fn reconnect_restores_subscriptions_and_services() {
     session.on_reconnected();
     assert_eq!(received(&mut events), ["Disconnected", "Reconnected"]);
     let deliveries: Vec<_> = std::iter::from_fn(|| ops.next().now_or_never().flatten()).collect();
-    assert!(matches!(deliveries[..], [Delivery::Disconnected, Delivery::Reconnected]));
+    assert!(matches!(
+        deliveries[..],
+        [Delivery::Disconnected, Delivery::Reconnected]
+    ));
 }
 
 #[test]
@@ -101,13 +128,26 @@ fn failed_restore_ends_subscription_but_not_session() {
     let ops = subscribe(&mut session, 1, "ops");
     session.on_disconnected("reset");
     session.restore(hello("anon-1"), "a:1", &mut Vec::new());
-    assert_eq!(session.requested_name(), None, "another client has the name now");
+    assert_eq!(
+        session.requested_name(),
+        None,
+        "another client has the name now"
+    );
     let rejection = r#"{"re":1,"error":{"code":"not-allowed","message":"no"}}"#;
     let effects = feed(&mut session, &[rejection]);
     assert!(effects.restored);
-    assert_eq!(text(&effects.lines), "{\"op\":\"unsubscribe\",\"channels\":[\"ops\"],\"id\":2}\n");
-    assert!(matches!(ops.collect::<Vec<_>>().now_or_never().unwrap()[..], [Delivery::Disconnected]));
-    assert_eq!(received(&mut events), ["Disconnected", "Notice", "Rejected"]);
+    assert_eq!(
+        text(&effects.lines),
+        "{\"op\":\"unsubscribe\",\"channels\":[\"ops\"],\"id\":2}\n"
+    );
+    assert!(matches!(
+        ops.collect::<Vec<_>>().now_or_never().unwrap()[..],
+        [Delivery::Disconnected]
+    ));
+    assert_eq!(
+        received(&mut events),
+        ["Disconnected", "Notice", "Rejected"]
+    );
 }
 
 #[test]
@@ -139,7 +179,10 @@ fn handles_closing_heartbeats_and_errors_without_id() {
     );
     assert_eq!(effects.lines, b"\n");
     let closing = effects.closing.unwrap();
-    assert_eq!((closing.retry_ms, closing.alternate_servers), (7, vec!["b:1".to_owned()]));
+    assert_eq!(
+        (closing.retry_ms, closing.alternate_servers),
+        (7, vec!["b:1".to_owned()])
+    );
     assert_eq!(session.take_unacked_error().unwrap().message, "first");
     assert!(session.take_unacked_error().is_none());
     assert_eq!(received(&mut events), ["Rejected", "Rejected", "Closing"]);
@@ -151,12 +194,22 @@ fn late_event_streams_start_empty_and_dropped_ones_are_removed() {
     session.emit(Event::Lagged(1));
     let mut second = session.event_stream();
     session.emit(Event::Lagged(2));
-    assert_eq!((received(&mut first).len(), received(&mut second).len()), (2, 1));
+    assert_eq!(
+        (received(&mut first).len(), received(&mut second).len()),
+        (2, 1)
+    );
     drop(second);
     session.emit(Event::Lagged(3));
     assert_eq!(session.listeners.len(), 1);
     session.end(None);
-    assert!(session.event_stream().next().now_or_never().unwrap().is_none());
+    assert!(
+        session
+            .event_stream()
+            .next()
+            .now_or_never()
+            .unwrap()
+            .is_none()
+    );
 }
 
 #[test]
@@ -165,36 +218,69 @@ fn outstanding_commands_are_resent_in_order() {
     let mut send = |id: u64, unacked_before| {
         let (sender, receiver) = oneshot::channel();
         let line = Arc::new(format!("{{\"id\":{id}}}\n").into_bytes());
-        session.add_pending(id, sender, CommandKind::Other, Resend::new(Op::Publish, line, true, true, unacked_before));
+        session.add_pending(
+            id,
+            sender,
+            CommandKind::Other,
+            Resend::new(Op::Publish, line, true, true, unacked_before),
+        );
         receiver
     };
     let mut replies = [send(1, 0), send(2, 0), send(3, 1)];
-    feed(&mut session, &[r#"{"re":1,"ok":{}}"#, r#"{"re":2,"error":{"code":"draining","message":"bye"}}"#]);
+    feed(
+        &mut session,
+        &[
+            r#"{"re":1,"ok":{}}"#,
+            r#"{"re":2,"error":{"code":"draining","message":"bye"}}"#,
+        ],
+    );
     session.on_disconnected("reset");
     assert!(session.restore(hello("bob"), "a:1", &mut Vec::new()));
-    let unconfirmed = VecDeque::from([UnackedSegment::new(0, b"{\"n\":1}\n"), UnackedSegment::new(1, b"{\"n\":2}\n")]);
+    let unconfirmed = VecDeque::from([
+        UnackedSegment::new(0, b"{\"n\":1}\n"),
+        UnackedSegment::new(1, b"{\"n\":2}\n"),
+    ]);
     let mut lines = Vec::new();
     session.resend_outstanding(&unconfirmed, &mut lines);
     let expected = [r#"{"id":2"#, r#"{"n":1"#, r#"{"id":3"#, r#"{"n":2"#]
         .map(|line| line.to_owned() + ",\"repeat\":true}\n");
     assert_eq!(text(&lines), expected.concat());
-    feed(&mut session, &[r#"{"re":3,"ok":{}}"#, r#"{"re":2,"ok":{}}"#]);
-    assert!(replies.iter_mut().all(|reply| matches!(reply.try_recv(), Ok(Some(Ok(_))))));
+    feed(
+        &mut session,
+        &[r#"{"re":3,"ok":{}}"#, r#"{"re":2,"ok":{}}"#],
+    );
+    assert!(
+        replies
+            .iter_mut()
+            .all(|reply| matches!(reply.try_recv(), Ok(Some(Ok(_)))))
+    );
 }
 
 const STORAGE: &str = r#""error":{"code":"storage","message":"down"}"#;
 
 /// Registers a command that was sent after `unacked_before` unacked lines.
-fn add_command(session: &mut Session, op: Op, has_key: bool, unacked_before: u64) -> oneshot::Receiver<ReplyResult> {
+fn add_command(
+    session: &mut Session,
+    op: Op,
+    has_key: bool,
+    unacked_before: u64,
+) -> oneshot::Receiver<ReplyResult> {
     let ((sender, receiver), id) = (oneshot::channel(), session.next_id());
     let line = Arc::new(format!("{{\"id\":{id}}}\n").into_bytes());
-    session.add_pending(id, sender, CommandKind::Other, Resend::new(op, line, has_key, true, unacked_before));
+    session.add_pending(
+        id,
+        sender,
+        CommandKind::Other,
+        Resend::new(op, line, has_key, true, unacked_before),
+    );
     receiver
 }
 
 fn retry_round(session: &mut Session, unconfirmed: &VecDeque<UnackedSegment>) -> Option<String> {
     let mut lines = Vec::new();
-    session.retry(unconfirmed, &mut lines).then(|| text(&lines).replace('\n', " "))
+    session
+        .retry(unconfirmed, &mut lines)
+        .then(|| text(&lines).replace('\n', " "))
 }
 
 #[test]
@@ -202,31 +288,71 @@ fn retry_round_resends_outstanding_publishes_in_order() {
     let (mut session, mut events) = session();
     session.resends_publishes = true;
     let mut reply = add_command(&mut session, Op::Publish, true, 1);
-    let error = feed(&mut session, &[&format!(r#"{{"re":null,{STORAGE}}}"#)]).unacked_storage_error.unwrap();
-    let adopted = VecDeque::from([UnackedSegment::new(0, b"{\"n\":1}\n"), UnackedSegment::new(1, b"{\"n\":2}\n")]);
+    let error = feed(&mut session, &[&format!(r#"{{"re":null,{STORAGE}}}"#)])
+        .unacked_storage_error
+        .unwrap();
+    let adopted = VecDeque::from([
+        UnackedSegment::new(0, b"{\"n\":1}\n"),
+        UnackedSegment::new(1, b"{\"n\":2}\n"),
+    ]);
     session.adopt(&adopted, &error, Instant::now());
 
     let unconfirmed = VecDeque::from([UnackedSegment::new(2, b"{\"n\":3}\n")]);
     let round = r#"{"n":1,"id":2,"resume":true} {"id":1} {"n":2,"id":3} {"n":3} "#;
     assert_eq!(retry_round(&mut session, &unconfirmed).unwrap(), round);
-    assert_eq!(retry_round(&mut session, &unconfirmed).unwrap(), "", "the round is still in flight");
+    assert_eq!(
+        retry_round(&mut session, &unconfirmed).unwrap(),
+        "",
+        "the round is still in flight"
+    );
 
-    let effects = feed(&mut session, &[r#"{"re":2,"ok":{}}"#, r#"{"re":1,"ok":{}}"#, r#"{"re":3,"ok":{}}"#]);
-    assert_eq!((effects.released_bytes, retry_round(&mut session, &unconfirmed)), (16, None));
+    let effects = feed(
+        &mut session,
+        &[
+            r#"{"re":2,"ok":{}}"#,
+            r#"{"re":1,"ok":{}}"#,
+            r#"{"re":3,"ok":{}}"#,
+        ],
+    );
+    assert_eq!(
+        (
+            effects.released_bytes,
+            retry_round(&mut session, &unconfirmed)
+        ),
+        (16, None)
+    );
     assert!(reply.try_recv().unwrap().unwrap().is_ok());
     assert!(session.take_unacked_error().is_none() && received(&mut events).is_empty());
 }
 
 #[test]
 fn only_idempotent_commands_are_retried() {
-    let retried = [(Op::Publish, true), (Op::Msg, true), (Op::Create, false), (Op::History, false)];
-    let not_retried = [(Op::Publish, false), (Op::Request, true), (Op::Schedule, false), (Op::Token, false)];
+    let retried = [
+        (Op::Publish, true),
+        (Op::Msg, true),
+        (Op::Create, false),
+        (Op::History, false),
+    ];
+    let not_retried = [
+        (Op::Publish, false),
+        (Op::Request, true),
+        (Op::Schedule, false),
+        (Op::Token, false),
+    ];
     for (op, has_key) in retried.into_iter().chain(not_retried) {
         let (mut session, _events) = session();
         let mut reply = add_command(&mut session, op, has_key, 0);
         let effects = feed(&mut session, &[&format!(r#"{{"re":1,{STORAGE}}}"#)]);
-        assert_eq!(effects.needs_retry, retried.contains(&(op, has_key)), "{op:?}");
-        assert_eq!(reply.try_recv().unwrap().is_none(), effects.needs_retry, "{op:?}");
+        assert_eq!(
+            effects.needs_retry,
+            retried.contains(&(op, has_key)),
+            "{op:?}"
+        );
+        assert_eq!(
+            reply.try_recv().unwrap().is_none(),
+            effects.needs_retry,
+            "{op:?}"
+        );
     }
 }
 
@@ -235,14 +361,25 @@ fn unacked_publish_times_out_with_accumulated_errors() {
     let (mut session, mut events) = session();
     let (now, timeout) = (Instant::now(), Duration::from_secs(5));
     let unconfirmed = VecDeque::from([UnackedSegment::new(0, b"{\"n\":1}\n")]);
-    session.adopt(&unconfirmed, &ProtocolError::new(Code::Storage, "maybe stored"), now);
+    session.adopt(
+        &unconfirmed,
+        &ProtocolError::new(Code::Storage, "maybe stored"),
+        now,
+    );
     assert_eq!(session.expire(timeout, now + timeout / 2), 0);
 
     retry_round(&mut session, &VecDeque::new()).unwrap();
-    assert_eq!(session.expire(timeout, now + timeout), 0, "the attempt may succeed");
+    assert_eq!(
+        session.expire(timeout, now + timeout),
+        0,
+        "the attempt may succeed"
+    );
     feed(&mut session, &[&format!(r#"{{"re":1,{STORAGE}}}"#)]);
     assert_eq!(session.expire(timeout, now + timeout), 8);
-    assert_eq!(session.take_unacked_error().unwrap().message, "maybe stored; then: down");
+    assert_eq!(
+        session.take_unacked_error().unwrap().message,
+        "maybe stored; then: down"
+    );
     assert_eq!(received(&mut events), ["Rejected"]);
 }
 
@@ -251,17 +388,31 @@ fn subscribe_completes_on_first_replayed_message() {
     let (mut session, mut events) = session();
     let (sender, mut ops) = queue(10, 1 << 20);
     let since = "1h".parse().unwrap();
-    session.router.add(7, vec![Pattern::parse("ops").unwrap()], None, Some(since), sender);
+    session.router.add(
+        7,
+        vec![Pattern::parse("ops").unwrap()],
+        None,
+        Some(since),
+        sender,
+    );
     let (reply_tx, mut reply) = oneshot::channel();
     session.add_pending(1, reply_tx, CommandKind::Subscribe(7), None);
-    let message =
-        r#"{"event":"message","channel":"ops","from":"al","seq":1,"origin":"a-1","at":"T","data":1}"#;
+    let message = r#"{"event":"message","channel":"ops","from":"al","seq":1,"origin":"a-1","at":"T","data":1}"#;
     feed(&mut session, &[message]);
     assert!(reply.try_recv().unwrap().unwrap().is_ok());
     session.cancel_pending(1);
-    assert!(matches!(ops.next().now_or_never(), Some(Some(Delivery::Message(_)))));
-    feed(&mut session, &[r#"{"re":1,"error":{"code":"storage","message":"the disk fails"}}"#]);
-    assert!(ops.next().now_or_never().unwrap().is_none(), "the subscription has ended");
+    assert!(matches!(
+        ops.next().now_or_never(),
+        Some(Some(Delivery::Message(_)))
+    ));
+    feed(
+        &mut session,
+        &[r#"{"re":1,"error":{"code":"storage","message":"the disk fails"}}"#],
+    );
+    assert!(
+        ops.next().now_or_never().unwrap().is_none(),
+        "the subscription has ended"
+    );
     assert_eq!(received(&mut events), ["Rejected"]);
 }
 
@@ -269,7 +420,9 @@ fn subscribe_completes_on_first_replayed_message() {
 fn failed_replay_ends_subscription_instead_of_skipping_messages() {
     let (mut session, _events) = session();
     let ops = subscribe(&mut session, 1, "ops");
-    session.router.confirm(1, Some("Ve5QRQ800H39".parse().unwrap()));
+    session
+        .router
+        .confirm(1, Some("Ve5QRQ800H39".parse().unwrap()));
     session.on_disconnected("reset");
     let mut lines = Vec::new();
     session.restore(hello("bob"), "a:1", &mut lines);
@@ -277,8 +430,14 @@ fn failed_replay_ends_subscription_instead_of_skipping_messages() {
         text(&lines),
         "{\"op\":\"subscribe\",\"channels\":[\"ops\"],\"since\":\"Ve5QRQ800H39\",\"id\":1}\n"
     );
-    let effects = feed(&mut session, &[r#"{"re":1,"error":{"code":"storage","message":"the disk fails"}}"#]);
-    assert_eq!(text(&effects.lines), "{\"op\":\"unsubscribe\",\"channels\":[\"ops\"],\"id\":2}\n");
+    let effects = feed(
+        &mut session,
+        &[r#"{"re":1,"error":{"code":"storage","message":"the disk fails"}}"#],
+    );
+    assert_eq!(
+        text(&effects.lines),
+        "{\"op\":\"unsubscribe\",\"channels\":[\"ops\"],\"id\":2}\n"
+    );
     assert!(effects.restored);
     assert_eq!(ops.error().map(|error| error.code), Some(Code::Storage));
 }

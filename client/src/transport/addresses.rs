@@ -34,7 +34,8 @@ pub(crate) fn require_tls(advertised: &mut [String]) {
 
 /// Returns `true` if the address ends in a valid `:DEFAULT_PORT`.
 pub(crate) fn has_port(addr: &str) -> bool {
-    addr.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok())
+    addr.rsplit_once(':')
+        .is_some_and(|(_, port)| port.parse::<u16>().is_ok())
 }
 
 /// Returns `true` if an advertised address can be dialed. A wildcard address is excluded because it
@@ -53,7 +54,9 @@ fn is_dialable(addr: &str) -> bool {
 fn is_wildcard(ip: IpAddr) -> bool {
     match ip {
         IpAddr::V4(ip) => ip.is_unspecified(),
-        IpAddr::V6(ip) => ip.is_unspecified() || ip.to_ipv4_mapped().is_some_and(|ip| ip.is_unspecified()),
+        IpAddr::V6(ip) => {
+            ip.is_unspecified() || ip.to_ipv4_mapped().is_some_and(|ip| ip.is_unspecified())
+        }
     }
 }
 
@@ -62,7 +65,11 @@ pub(crate) fn usable(advertised: &[String]) -> Vec<String> {
     let mut addresses = Vec::new();
     extend_unique(
         &mut addresses,
-        advertised.iter().map(String::as_str).filter(|addr| is_dialable(addr)).take(MAX_ADDRESSES),
+        advertised
+            .iter()
+            .map(String::as_str)
+            .filter(|addr| is_dialable(addr))
+            .take(MAX_ADDRESSES),
     );
     addresses
 }
@@ -84,7 +91,10 @@ impl ClusterAddrs {
         }
         let previous = std::mem::replace(&mut self.newest, advertised);
         let mut older = Vec::new();
-        extend_unique(&mut older, previous.iter().chain(&self.older).map(String::as_str));
+        extend_unique(
+            &mut older,
+            previous.iter().chain(&self.older).map(String::as_str),
+        );
         older.retain(|addr| !self.newest.contains(addr));
         older.truncate(TARGET_COUNT.saturating_sub(self.newest.len()));
         self.older = older;
@@ -103,13 +113,22 @@ impl ClusterAddrs {
         random: f64,
     ) -> Vec<String> {
         let mut addresses = usable(redirects);
-        extend_unique(&mut addresses, [previous].into_iter().chain(configured.iter().map(String::as_str)));
+        extend_unique(
+            &mut addresses,
+            [previous]
+                .into_iter()
+                .chain(configured.iter().map(String::as_str)),
+        );
         let mut rest: Vec<&str> = self.newest.iter().map(String::as_str).collect();
         rest.retain(|addr| !addresses.iter().any(|existing| existing == addr));
         // Truncation gives each address the same probability.
         let offset = (random.clamp(0.0, 1.0) * rest.len() as f64) as usize;
         rest.rotate_left(offset);
-        extend_unique(&mut addresses, rest.into_iter().chain(self.older.iter().map(String::as_str)));
+        extend_unique(
+            &mut addresses,
+            rest.into_iter()
+                .chain(self.older.iter().map(String::as_str)),
+        );
         addresses
     }
 }
@@ -132,8 +151,10 @@ mod tests {
 
     #[test]
     fn unusable_addresses_are_ignored() {
-        let advertised =
-            list("0.0.0.0:7411 [::]:7411 [::ffff:0.0.0.0]:1 b:1 b :1 b:0 10.0.0.1:0 b:1 [::1]:7411 b:99999");
+        let advertised = list(
+            "0.0.0.0:7411 [::]:7411 [::ffff:0.0.0.0]:1 b:1 b :1 b:0 10.0.0.1:0 b:1 [::1]:7411 \
+             b:99999",
+        );
         assert_eq!(usable(&advertised), ["b:1", "[::1]:7411"]);
         assert!(usable(&[format!("{}:1", "x".repeat(300))]).is_empty());
     }
@@ -152,7 +173,10 @@ mod tests {
         let mut cluster = ClusterAddrs::default();
         cluster.update(&many);
         cluster.update(&many[500..]);
-        assert_eq!((cluster.newest.len(), cluster.older.len()), (MAX_ADDRESSES, 0));
+        assert_eq!(
+            (cluster.newest.len(), cluster.older.len()),
+            (MAX_ADDRESSES, 0)
+        );
     }
 
     #[test]
@@ -160,7 +184,10 @@ mod tests {
         let mut cluster = ClusterAddrs::default();
         cluster.update(&list("a:1 b:1 c:1"));
         cluster.update(&[]);
-        assert_eq!(cluster.reconnect_order(&[], "a:1", &[], 0.0), ["a:1", "b:1", "c:1"]);
+        assert_eq!(
+            cluster.reconnect_order(&[], "a:1", &[], 0.0),
+            ["a:1", "b:1", "c:1"]
+        );
         cluster.update(&list("a:1"));
         assert_eq!(
             cluster.reconnect_order(&[], "a:1", &[], 0.0),
@@ -168,15 +195,22 @@ mod tests {
             "a hub that has just started"
         );
         cluster.update(&list("1:1 2:1 3:1 4:1 5:1 6:1 c:1"));
-        assert_eq!(cluster.older, ["a:1"], "older addresses only fill up to the target count");
+        assert_eq!(
+            cluster.older,
+            ["a:1"],
+            "older addresses only fill up to the target count"
+        );
     }
 
     #[test]
     fn order_is_redirect_previous_configured_then_cluster() {
         let mut cluster = ClusterAddrs::default();
         cluster.update(&list("a:1 b:1 c:1 d:1"));
-        let order =
-            |random| cluster.reconnect_order(&list("c:1 0.0.0.0:1"), "a:1", &list("x:1 a:1"), random).join(" ");
+        let order = |random| {
+            cluster
+                .reconnect_order(&list("c:1 0.0.0.0:1"), "a:1", &list("x:1 a:1"), random)
+                .join(" ")
+        };
         assert_eq!(order(0.0), "c:1 a:1 x:1 b:1 d:1");
         assert_eq!(order(0.5), "c:1 a:1 x:1 d:1 b:1");
         assert_eq!(order(1.0), "c:1 a:1 x:1 b:1 d:1");

@@ -1,12 +1,12 @@
 //! A minimal HTTP client for the WebSocket handshake and attachment uploads. Each request uses its
 //! own connection.
 
-use crate::transport::addresses::{HTTP, HTTPS, TLS};
-use crate::error::Error;
 use crate::connection::login::Login;
+use crate::error::Error;
 use crate::options::Options;
+use crate::transport::addresses::{HTTP, HTTPS, TLS};
 use crate::transport::tls::{self, Stream};
-use base64::prelude::{Engine, BASE64_STANDARD};
+use base64::prelude::{BASE64_STANDARD, Engine};
 use futures::future::{self, Either};
 use futures::{AsyncReadExt, AsyncWriteExt};
 use hubbub_shared::message::notification::Attachment;
@@ -35,8 +35,13 @@ pub(crate) async fn upgrade(stream: &Stream, addr: &str) -> Result<Vec<u8>, Erro
         return Err(response.into_error(addr));
     }
     if let Some(field) = response.invalid_handshake_field(&key) {
-        let source = io::Error::other(format!("the WebSocket handshake failed: wrong or missing {field}"));
-        return Err(Error::Connect { addr: addr.to_owned(), source });
+        let source = io::Error::other(format!(
+            "the WebSocket handshake failed: wrong or missing {field}"
+        ));
+        return Err(Error::Connect {
+            addr: addr.to_owned(),
+            source,
+        });
     }
     Ok(response.body)
 }
@@ -75,14 +80,19 @@ pub(crate) async fn upload(
         let response = exchange(&stream, addr, &head, content).await?;
         if response.status == 200 {
             let parsed = serde_json::from_slice::<Uploaded>(&response.body);
-            return parsed.map(|uploaded| uploaded.attachment).map_err(|error| Error::BadReply(format!("upload: {error}")));
+            return parsed
+                .map(|uploaded| uploaded.attachment)
+                .map_err(|error| Error::BadReply(format!("upload: {error}")));
         }
 
         let fallback = options
             .fallback_token
             .as_ref()
             .filter(|_| login.is_none() && matches!(response.status, 401 | 403));
-        match fallback.zip(addrs).and_then(|(source, (local, peer))| (source.0)(local, peer)) {
+        match fallback
+            .zip(addrs)
+            .and_then(|(source, (local, peer))| (source.0)(local, peer))
+        {
             Some(token) => login = Some(Login::Token(token)),
             None => return Err(response.into_error(addr)),
         }
@@ -92,15 +102,22 @@ pub(crate) async fn upload(
 /// Returns a Basic `Authorization` header line (RFC 7617). With an empty name, the hub treats the
 /// secret as a token.
 fn basic_auth(name: &str, secret: &str) -> String {
-    format!("Authorization: Basic {}\r\n", BASE64_STANDARD.encode(format!("{name}:{secret}")))
+    format!(
+        "Authorization: Basic {}\r\n",
+        BASE64_STANDARD.encode(format!("{name}:{secret}"))
+    )
 }
 
 /// Returns the value of the `Host` header for an address.
 fn authority(addr: &str) -> &str {
     let strip = |scheme, default_port| {
-        addr.strip_prefix(scheme).map(|rest: &str| rest.strip_suffix(default_port).unwrap_or(rest))
+        addr.strip_prefix(scheme)
+            .map(|rest: &str| rest.strip_suffix(default_port).unwrap_or(rest))
     };
-    strip(HTTPS, ":443").or(strip(HTTP, ":80")).or(addr.strip_prefix(TLS)).unwrap_or(addr)
+    strip(HTTPS, ":443")
+        .or(strip(HTTP, ":80"))
+        .or(addr.strip_prefix(TLS))
+        .unwrap_or(addr)
 }
 
 struct Response {
@@ -133,12 +150,19 @@ impl Response {
         let checks = [
             ("Upgrade", has_token("Upgrade", "websocket")),
             ("Connection", has_token("Connection", "upgrade")),
-            ("Sec-WebSocket-Accept", self.values("Sec-WebSocket-Accept").eq([accept.as_str()])),
+            (
+                "Sec-WebSocket-Accept",
+                self.values("Sec-WebSocket-Accept").eq([accept.as_str()]),
+            ),
         ];
         // The request offers no extension and no subprotocol.
         let unrequested = ["Sec-WebSocket-Extensions", "Sec-WebSocket-Protocol"]
             .map(|name| (name, self.values(name).all(str::is_empty)));
-        checks.into_iter().chain(unrequested).find(|(_, is_valid)| !is_valid).map(|(name, _)| name)
+        checks
+            .into_iter()
+            .chain(unrequested)
+            .find(|(_, is_valid)| !is_valid)
+            .map(|(name, _)| name)
     }
 
     /// Converts an error response. A body that is not in the hub's format comes from a proxy or
@@ -164,9 +188,14 @@ impl Response {
                 ProtocolError::new(code, "a proxy rejected the file as too large").into()
             }
             Err(_) => {
-                let source =
-                    io::Error::other(format!("HTTP status {} from a server that is not a hub", self.status));
-                Error::Connect { addr: addr.to_owned(), source }
+                let source = io::Error::other(format!(
+                    "HTTP status {} from a server that is not a hub",
+                    self.status
+                ));
+                Error::Connect {
+                    addr: addr.to_owned(),
+                    source,
+                }
             }
         }
     }
@@ -174,7 +203,12 @@ impl Response {
 
 /// Sends a request and reads the response concurrently, because the server may reject the request
 /// before reading its body.
-async fn exchange(mut stream: &Stream, addr: &str, head: &str, body: &[u8]) -> Result<Response, Error> {
+async fn exchange(
+    mut stream: &Stream,
+    addr: &str,
+    head: &str,
+    body: &[u8],
+) -> Result<Response, Error> {
     let receive = pin!(read_response(stream));
     let send = pin!(async {
         stream.write_all(head.as_bytes()).await?;
@@ -186,7 +220,10 @@ async fn exchange(mut stream: &Stream, addr: &str, head: &str, body: &[u8]) -> R
         Either::Left((_, receive)) => receive.await,
         Either::Right((response, _)) => response,
     };
-    response.map_err(|source| Error::Connect { addr: addr.to_owned(), source })
+    response.map_err(|source| Error::Connect {
+        addr: addr.to_owned(),
+        source,
+    })
 }
 
 async fn read_response(mut stream: &Stream) -> io::Result<Response> {
@@ -200,24 +237,37 @@ async fn read_response(mut stream: &Stream) -> io::Result<Response> {
             return Ok(response);
         }
     }
-    Err(io::Error::other("the HTTP response is too long to be from a hub"))
+    Err(io::Error::other(
+        "the HTTP response is too long to be from a hub",
+    ))
 }
 
 /// Returns `None` while the response is incomplete.
 fn parse(bytes: &[u8]) -> io::Result<Option<Response>> {
     let mut fields = [httparse::EMPTY_HEADER; MAX_FIELDS];
     let mut head = httparse::Response::new(&mut fields);
-    let parsed = head.parse(bytes).map_err(|_| io::Error::other("the server did not respond with HTTP"))?;
-    let httparse::Status::Complete(start) = parsed else { return Ok(None) };
+    let parsed = head
+        .parse(bytes)
+        .map_err(|_| io::Error::other("the server did not respond with HTTP"))?;
+    let httparse::Status::Complete(start) = parsed else {
+        return Ok(None);
+    };
 
-    let fields =
-        head.headers.iter().map(|field| (field.name.into(), String::from_utf8_lossy(field.value).into()));
+    let fields = head.headers.iter().map(|field| {
+        (
+            field.name.into(),
+            String::from_utf8_lossy(field.value).into(),
+        )
+    });
     let response = Response {
         status: head.code.unwrap_or_default(),
         fields: fields.collect(),
         body: bytes[start..].to_vec(),
     };
-    let length = response.values("Content-Length").next().and_then(|value| value.parse().ok());
+    let length = response
+        .values("Content-Length")
+        .next()
+        .and_then(|value| value.parse().ok());
     Ok((response.body.len() >= length.unwrap_or(0)).then_some(response))
 }
 
@@ -227,36 +277,70 @@ mod tests {
 
     #[test]
     fn host_header_omits_default_port() {
-        let hosts =
-            ["https://a:443", "https://a:80", "http://[::1]:80", "tls://a:443", "a:80"].map(authority);
+        let hosts = [
+            "https://a:443",
+            "https://a:80",
+            "http://[::1]:80",
+            "tls://a:443",
+            "a:80",
+        ]
+        .map(authority);
         assert_eq!(hosts, ["a", "a:80", "[::1]", "a:443", "a:80"]);
     }
 
     #[test]
     fn proxy_error_is_connection_failure() {
         let bytes = b"HTTP/1.1 502 Bad Gateway\r\nContent-Length: 6\r\n\r\n<html>";
-        assert!((0..bytes.len()).all(|length| parse(&bytes[..length]).is_ok_and(|response| response.is_none())));
-        let error = parse(bytes).ok().flatten().expect("a response").into_error("https://a:443");
-        assert!(matches!(error, Error::Connect { .. }) && error.to_string().contains("502"), "{error}");
+        assert!(
+            (0..bytes.len())
+                .all(|length| parse(&bytes[..length]).is_ok_and(|response| response.is_none()))
+        );
+        let error = parse(bytes)
+            .ok()
+            .flatten()
+            .expect("a response")
+            .into_error("https://a:443");
+        assert!(
+            matches!(error, Error::Connect { .. }) && error.to_string().contains("502"),
+            "{error}"
+        );
     }
 
     #[test]
     fn invalid_handshake_headers_are_detected() {
         // The example from RFC 6455 §1.3.
-        let valid =
-            "HTTP/1.1 101 Switching Protocols\r\nUpgrade: WebSocket\r\nConnection: keep-alive, Upgrade\r\n\
-                     sec-websocket-accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\nServer: x\r\n\r\n";
+        let valid = "HTTP/1.1 101 Switching Protocols\r\nUpgrade: WebSocket\r\nConnection: keep-alive, \
+             Upgrade\r\nsec-websocket-accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\nServer: x\r\n\r\n";
         for (from, to, invalid) in [
             ("", "", None),
             ("s3p", "S3p", Some("Sec-WebSocket-Accept")),
-            ("sec-websocket-accept", "other", Some("Sec-WebSocket-Accept")),
+            (
+                "sec-websocket-accept",
+                "other",
+                Some("Sec-WebSocket-Accept"),
+            ),
             ("WebSocket", "h2c", Some("Upgrade")),
             (", Upgrade", "", Some("Connection")),
-            ("Server", "Sec-WebSocket-Extensions", Some("Sec-WebSocket-Extensions")),
-            ("Server", "Sec-WebSocket-Protocol", Some("Sec-WebSocket-Protocol")),
+            (
+                "Server",
+                "Sec-WebSocket-Extensions",
+                Some("Sec-WebSocket-Extensions"),
+            ),
+            (
+                "Server",
+                "Sec-WebSocket-Protocol",
+                Some("Sec-WebSocket-Protocol"),
+            ),
         ] {
-            let response = parse(valid.replace(from, to).as_bytes()).ok().flatten().expect("a response");
-            assert_eq!(response.invalid_handshake_field("dGhlIHNhbXBsZSBub25jZQ=="), invalid, "{from}");
+            let response = parse(valid.replace(from, to).as_bytes())
+                .ok()
+                .flatten()
+                .expect("a response");
+            assert_eq!(
+                response.invalid_handshake_field("dGhlIHNhbXBsZSBub25jZQ=="),
+                invalid,
+                "{from}"
+            );
         }
     }
 }

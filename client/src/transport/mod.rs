@@ -4,4 +4,3 @@ pub(crate) mod addresses;
 pub(crate) mod http;
 pub(crate) mod tls;
 pub(crate) mod websocket;
-

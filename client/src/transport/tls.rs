@@ -1,21 +1,22 @@
 //! TLS certificate verification and handshake, and the [`Stream`] type that abstracts over all
 //! transports.
 
-use crate::transport::addresses::{HTTP, HTTPS, MAX_ADDRESSES, TLS};
 use crate::error::Error;
 use crate::rt::{self, TcpStream};
+use crate::transport::addresses::{HTTP, HTTPS, MAX_ADDRESSES, TLS};
 use crate::transport::websocket::WebSocket;
 use futures::{AsyncRead, AsyncWrite, FutureExt};
 use hubbub_shared::{Fingerprint, ProtocolError};
 use parking_lot::Mutex;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::WebPkiServerVerifier;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{self, CryptoProvider};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{
-    CertificateError, ClientConfig, ClientConnection, DigitallySignedStruct, RootCertStore, SignatureScheme,
+    CertificateError, ClientConfig, ClientConnection, DigitallySignedStruct, RootCertStore,
+    SignatureScheme,
 };
 use std::fmt;
 use std::future::poll_fn;
@@ -24,7 +25,7 @@ use std::net::{Shutdown, SocketAddr};
 use std::ops::Range;
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
-use std::task::{ready, Context, Poll};
+use std::task::{Context, Poll, ready};
 
 /// The limit on rustls's outgoing buffer, in bytes.
 const SEND_BUFFER_LIMIT: usize = 64 << 10;
@@ -69,7 +70,8 @@ impl TlsSettings {
     pub(crate) fn set_identity(&mut self, certificate: &[u8], key: &[u8]) -> Result<(), Error> {
         let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(certificate).collect();
         let chain = chain.ok().filter(|chain| !chain.is_empty());
-        let chain = chain.ok_or_else(|| Error::BadArgument("no PEM-encoded certificate found".into()))?;
+        let chain =
+            chain.ok_or_else(|| Error::BadArgument("no PEM-encoded certificate found".into()))?;
         let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| {
             Error::BadArgument("no unencrypted PEM-encoded private key found".into())
         })?;
@@ -77,8 +79,12 @@ impl TlsSettings {
         // Build a throwaway config to check early that the key matches the certificate.
         let builder = ClientConfig::builder_with_provider(globals().provider.clone())
             .with_safe_default_protocol_versions();
-        let builder = builder.map_err(bad_argument)?.with_root_certificates(RootCertStore::empty());
-        builder.with_client_auth_cert(chain.clone(), key.clone_key()).map_err(bad_argument)?;
+        let builder = builder
+            .map_err(bad_argument)?
+            .with_root_certificates(RootCertStore::empty());
+        builder
+            .with_client_auth_cert(chain.clone(), key.clone_key())
+            .map_err(bad_argument)?;
         self.identity = Some(Arc::new((chain, key)));
         Ok(())
     }
@@ -98,7 +104,10 @@ struct Globals {
 
 fn globals() -> &'static Globals {
     static GLOBALS: OnceLock<Globals> = OnceLock::new();
-    let new = || Globals { provider: Arc::new(crypto::aws_lc_rs::default_provider()), system_verifier: OnceLock::new() };
+    let new = || Globals {
+        provider: Arc::new(crypto::aws_lc_rs::default_provider()),
+        system_verifier: OnceLock::new(),
+    };
     GLOBALS.get_or_init(new)
 }
 
@@ -106,15 +115,17 @@ fn globals() -> &'static Globals {
 fn load_system_verifier() -> Option<Arc<WebPkiServerVerifier>> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    WebPkiServerVerifier::builder_with_provider(Arc::new(roots), globals().provider.clone()).build().ok()
+    WebPkiServerVerifier::builder_with_provider(Arc::new(roots), globals().provider.clone())
+        .build()
+        .ok()
 }
 
 /// Verifies the certificate of one connection.
 #[derive(Debug)]
 struct Verifier {
-    /// The acceptable server identities, as `HOST:DEFAULT_PORT` and TLS name: the dialed address, then the
-    /// configured ones. The latter are needed because a hub advertises its peers by IP address,
-    /// which certificates rarely include.
+    /// The acceptable server identities, as `HOST:DEFAULT_PORT` and TLS name: the dialed address,
+    /// then the configured ones. The latter are needed because a hub advertises its peers by IP
+    /// address, which certificates rarely include.
     servers: Vec<(String, ServerName<'static>)>,
     settings: TlsSettings,
     /// The fingerprint of the rejected certificate, for error reporting.
@@ -124,7 +135,11 @@ struct Verifier {
 impl Verifier {
     fn is_pinned(&self, certificate: &CertificateDer<'_>) -> bool {
         let fingerprint = Fingerprint::from_der(certificate);
-        let is_accepted = |verify: &FingerprintVerifier| self.servers.iter().any(|(server, _)| verify(server, fingerprint));
+        let is_accepted = |verify: &FingerprintVerifier| {
+            self.servers
+                .iter()
+                .any(|(server, _)| verify(server, fingerprint))
+        };
         self.settings.fingerprints.contains(&fingerprint)
             || self.settings.cluster.lock().contains(&fingerprint)
             || self.settings.verifier.as_ref().is_some_and(is_accepted)
@@ -132,7 +147,12 @@ impl Verifier {
 }
 
 fn public_key(certificate: &CertificateDer<'_>) -> Option<Vec<u8>> {
-    Some(ParsedCertificate::try_from(certificate).ok()?.subject_public_key_info().to_vec())
+    Some(
+        ParsedCertificate::try_from(certificate)
+            .ok()?
+            .subject_public_key_info()
+            .to_vec(),
+    )
 }
 
 impl ServerCertVerifier for Verifier {
@@ -146,7 +166,9 @@ impl ServerCertVerifier for Verifier {
     ) -> Result<ServerCertVerified, rustls::Error> {
         let verify_with_roots = |(_, name): &(_, ServerName<'static>)| {
             let verifier = globals().system_verifier.get()?.as_ref()?;
-            verifier.verify_server_cert(certificate, intermediates, name, ocsp, now).ok()
+            verifier
+                .verify_server_cert(certificate, intermediates, name, ocsp, now)
+                .ok()
         };
         if let Some(verified) = self.servers.iter().find_map(verify_with_roots) {
             return Ok(verified);
@@ -156,13 +178,18 @@ impl ServerCertVerifier for Verifier {
         // certificate counts only if it has the same public key, since that is the key whose
         // possession the handshake proves.
         let key = public_key(certificate);
-        let has_same_key = |earlier: &CertificateDer<'_>| key.is_some() && public_key(earlier) == key;
+        let has_same_key =
+            |earlier: &CertificateDer<'_>| key.is_some() && public_key(earlier) == key;
         if self.is_pinned(certificate)
-            || intermediates.iter().any(|earlier| has_same_key(earlier) && self.is_pinned(earlier))
+            || intermediates
+                .iter()
+                .any(|earlier| has_same_key(earlier) && self.is_pinned(earlier))
         {
             return Ok(ServerCertVerified::assertion());
         }
-        let _ = self.rejected_fingerprint.set(Fingerprint::from_der(certificate));
+        let _ = self
+            .rejected_fingerprint
+            .set(Fingerprint::from_der(certificate));
         Err(CertificateError::UnknownIssuer.into())
     }
 
@@ -187,13 +214,20 @@ impl ServerCertVerifier for Verifier {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        globals().provider.signature_verification_algorithms.supported_schemes()
+        globals()
+            .provider
+            .signature_verification_algorithms
+            .supported_schemes()
     }
 }
 
 /// Pairs a `HOST:DEFAULT_PORT` address with the TLS server name of its host.
 fn with_server_name(addr: &str) -> Option<(String, ServerName<'static>)> {
-    let host = addr.rsplit_once(':')?.0.trim_start_matches('[').trim_end_matches(']');
+    let host = addr
+        .rsplit_once(':')?
+        .0
+        .trim_start_matches('[')
+        .trim_end_matches(']');
     Some((addr.to_owned(), ServerName::try_from(host.to_owned()).ok()?))
 }
 
@@ -211,7 +245,10 @@ pub(crate) async fn connect_socket(
     configured: &[String],
     settings: &TlsSettings,
 ) -> Result<Stream, Error> {
-    let connect_error = |source: io::Error| Error::Connect { addr: url.to_owned(), source };
+    let connect_error = |source: io::Error| Error::Connect {
+        addr: url.to_owned(),
+        source,
+    };
     let Some(addr) = tls_authority(url) else {
         return rt::connect(url.strip_prefix(HTTP).unwrap_or(url))
             .await
@@ -219,14 +256,17 @@ pub(crate) async fn connect_socket(
             .map_err(connect_error);
     };
 
-    let server = with_server_name(addr).ok_or_else(|| Error::BadArgument(format!("invalid host name in {addr}")))?;
+    let server = with_server_name(addr)
+        .ok_or_else(|| Error::BadArgument(format!("invalid host name in {addr}")))?;
     let name = server.1.clone();
     if globals().system_verifier.get().is_none() {
         let verifier = rt::spawn_blocking(load_system_verifier).await;
         globals().system_verifier.get_or_init(|| verifier);
     }
 
-    let configured_names = configured.iter().filter_map(|other| with_server_name(tls_authority(other)?));
+    let configured_names = configured
+        .iter()
+        .filter_map(|other| with_server_name(tls_authority(other)?));
     let verifier = Arc::new(Verifier {
         servers: std::iter::once(server).chain(configured_names).collect(),
         settings: settings.clone(),
@@ -247,16 +287,35 @@ pub(crate) async fn connect_socket(
     tls.set_buffer_limit(Some(SEND_BUFFER_LIMIT));
 
     let tcp = rt::connect(addr).await.map_err(connect_error)?;
-    let session = TlsSession { tls, ciphertext: Vec::new(), unread: 0..0, out: Vec::new(), sent: 0 };
-    let stream = TlsStream { tcp, session: Mutex::new(session) };
+    let session = TlsSession {
+        tls,
+        ciphertext: Vec::new(),
+        unread: 0..0,
+        out: Vec::new(),
+        sent: 0,
+    };
+    let stream = TlsStream {
+        tcp,
+        session: Mutex::new(session),
+    };
     match poll_fn(|cx| stream.poll_handshake(cx)).await {
         Ok(()) => Ok(Stream::Tls(Box::new(stream))),
-        Err(error) => Err(match (verifier.rejected_fingerprint.get(), stream.plaintext_response()) {
-            (Some(fingerprint), _) => Error::UntrustedCertificate { addr: addr.to_owned(), fingerprint: *fingerprint },
-            (None, Some(Some(rejection))) => Error::Rejected(rejection),
-            (None, Some(None)) => connect_error(io::Error::other("the server did not respond with TLS")),
-            (None, None) => connect_error(error),
-        }),
+        Err(error) => Err(
+            match (
+                verifier.rejected_fingerprint.get(),
+                stream.plaintext_response(),
+            ) {
+                (Some(fingerprint), _) => Error::UntrustedCertificate {
+                    addr: addr.to_owned(),
+                    fingerprint: *fingerprint,
+                },
+                (None, Some(Some(rejection))) => Error::Rejected(rejection),
+                (None, Some(None)) => {
+                    connect_error(io::Error::other("the server did not respond with TLS"))
+                }
+                (None, None) => connect_error(error),
+            },
+        ),
     }
 }
 
@@ -279,7 +338,10 @@ impl Stream {
 
     /// Returns the local and peer socket addresses.
     pub(crate) fn addrs(&self) -> Option<(SocketAddr, SocketAddr)> {
-        self.tcp().local_addr().ok().zip(self.tcp().peer_addr().ok())
+        self.tcp()
+            .local_addr()
+            .ok()
+            .zip(self.tcp().peer_addr().ok())
     }
 
     /// Shuts down the write half of the stream.
@@ -311,7 +373,11 @@ impl AsyncRead for &Stream {
 }
 
 impl AsyncWrite for &Stream {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         match *self {
             Stream::Plain(tcp) => Pin::new(&mut &*tcp).poll_write(cx, bytes),
             Stream::Tls(stream) => stream.poll_write(cx, bytes),
@@ -364,10 +430,16 @@ impl TlsSession {
             self.ciphertext.resize(read_size, 0);
             self.unread = 0..ready!(Pin::new(&mut &*tcp).poll_read(cx, &mut self.ciphertext))?;
         }
-        let length = self.tls.read_tls(&mut &self.ciphertext[self.unread.clone()])?;
+        let length = self
+            .tls
+            .read_tls(&mut &self.ciphertext[self.unread.clone()])?;
         self.unread.start += length;
         let processed = self.tls.process_new_packets();
-        Poll::Ready(processed.map(|_| length).map_err(|error| io::Error::new(ErrorKind::InvalidData, error)))
+        Poll::Ready(
+            processed
+                .map(|_| length)
+                .map_err(|error| io::Error::new(ErrorKind::InvalidData, error)),
+        )
     }
 
     fn poll_send(&mut self, tcp: &TcpStream, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -413,8 +485,14 @@ impl TlsStream {
     fn plaintext_response(&self) -> Option<Option<ProtocolError>> {
         let session = self.session.lock();
         let received = &session.ciphertext[..session.unread.end];
-        let is_plain = received.first().is_some_and(|first| !CONTENT_TYPES.contains(first));
-        is_plain.then(|| received.split(|byte| *byte == b'\n').find_map(ProtocolError::from_closing_line))
+        let is_plain = received
+            .first()
+            .is_some_and(|first| !CONTENT_TYPES.contains(first));
+        is_plain.then(|| {
+            received
+                .split(|byte| *byte == b'\n')
+                .find_map(ProtocolError::from_closing_line)
+        })
     }
 
     fn poll_read(&self, cx: &mut Context<'_>, buf: &mut [u8]) -> Poll<io::Result<usize>> {

@@ -6,7 +6,7 @@ use futures::{AsyncRead, AsyncWrite};
 use parking_lot::Mutex;
 use std::io::{self, ErrorKind, Read, Write};
 use std::pin::Pin;
-use std::task::{ready, Context, Poll};
+use std::task::{Context, Poll, ready};
 use tungstenite::protocol::{Role, WebSocketConfig, WebSocketContext};
 use tungstenite::{Bytes, Error, Message};
 
@@ -37,16 +37,29 @@ impl WebSocket {
         let config = WebSocketConfig::default().read_buffer_size(READ_SIZE);
         let config = config.max_frame_size(config.max_message_size);
         let framing = WebSocketContext::from_partially_read(unread, Role::Client, Some(config));
-        WebSocket { socket, state: Mutex::new(State { framing, incoming: None, outgoing: Vec::new() }) }
+        WebSocket {
+            socket,
+            state: Mutex::new(State {
+                framing,
+                incoming: None,
+                outgoing: Vec::new(),
+            }),
+        }
     }
 
-    pub(crate) fn poll_read(&self, cx: &mut Context<'_>, buf: &mut [u8]) -> Poll<io::Result<usize>> {
+    pub(crate) fn poll_read(
+        &self,
+        cx: &mut Context<'_>,
+        buf: &mut [u8],
+    ) -> Poll<io::Result<usize>> {
         let state = &mut *self.state.lock();
         let mut rest = loop {
             if let Some(rest) = state.incoming.take() {
                 break rest;
             }
-            match ready!(to_poll(state.framing.read(&mut NonBlocking(&self.socket, cx))))? {
+            match ready!(to_poll(
+                state.framing.read(&mut NonBlocking(&self.socket, cx))
+            ))? {
                 Message::Close(_) => return Poll::Ready(Ok(0)),
                 Message::Text(text) => state.incoming = Some(text.into()),
                 _ => {}
@@ -71,23 +84,36 @@ impl WebSocket {
         for chunk in bytes.split_inclusive(|byte| *byte == b'\n') {
             state.outgoing.extend_from_slice(chunk);
             if state.outgoing.pop_if(|last| *last == b'\n').is_some() {
-                let line =
-                    String::from_utf8(std::mem::take(&mut state.outgoing)).map_err(io::Error::other)?;
+                let line = String::from_utf8(std::mem::take(&mut state.outgoing))
+                    .map_err(io::Error::other)?;
                 // A message that would block stays in the write buffer.
-                let _ = to_poll(state.framing.write(&mut NonBlocking(&self.socket, cx), line.into()))?;
+                let _ = to_poll(
+                    state
+                        .framing
+                        .write(&mut NonBlocking(&self.socket, cx), line.into()),
+                )?;
             }
         }
         Poll::Ready(Ok(bytes.len()))
     }
 
     pub(crate) fn poll_flush(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        to_poll(self.state.lock().framing.flush(&mut NonBlocking(&self.socket, cx)))
+        to_poll(
+            self.state
+                .lock()
+                .framing
+                .flush(&mut NonBlocking(&self.socket, cx)),
+        )
     }
 
     /// Sends a close frame if that is possible without blocking.
     pub(crate) fn close(&self) {
         let mut cx = Context::from_waker(std::task::Waker::noop());
-        let _ = self.state.lock().framing.close(&mut NonBlocking(&self.socket, &mut cx), None);
+        let _ = self
+            .state
+            .lock()
+            .framing
+            .close(&mut NonBlocking(&self.socket, &mut cx), None);
     }
 }
 
@@ -100,7 +126,8 @@ fn to_poll<T>(result: Result<T, Error>) -> Poll<io::Result<T>> {
     }
 }
 
-/// Adapts an asynchronous socket to tungstenite: `Pending` becomes `WouldBlock`, with the task's waker registered.
+/// Adapts an asynchronous socket to tungstenite: `Pending` becomes `WouldBlock`, with the task's
+/// waker registered.
 struct NonBlocking<'a, 'b>(&'a Stream, &'a mut Context<'b>);
 
 fn from_poll<T>(poll: Poll<io::Result<T>>) -> io::Result<T> {

@@ -1,17 +1,20 @@
 //! Tests of the client against a single server.
 
-use hubbub_test_server::{mock_server, Hub, Relay};
-use crate::{connect, run, next_deliveries, wait_until, HELLO};
+use crate::{HELLO, connect, next_deliveries, run, wait_until};
 use futures::stream::select;
 use futures::{Stream, StreamExt};
 use hubbub_client::{Backoff, Code, Delivery, Error, Event, Options};
 use hubbub_shared::protocol::limits::Limits;
+use hubbub_test_server::{Hub, Relay, mock_server};
 use serde_json::json;
 use std::time::Duration;
 
 /// Returns options with a short reconnect backoff.
 fn options(addr: &str) -> Options {
-    let backoff = Backoff { initial: Duration::from_millis(1), max: Duration::from_millis(20) };
+    let backoff = Backoff {
+        initial: Duration::from_millis(1),
+        max: Duration::from_millis(20),
+    };
     Options::new(addr).name("alice").backoff(backoff)
 }
 
@@ -28,7 +31,10 @@ async fn find_event<T>(
 }
 
 async fn disconnected(events: &mut (impl Stream<Item = Event> + Unpin)) {
-    find_event(events, |event| matches!(event, Event::Disconnected { .. }).then_some(())).await;
+    find_event(events, |event| {
+        matches!(event, Event::Disconnected { .. }).then_some(())
+    })
+    .await;
 }
 
 async fn reconnected(events: &mut (impl Stream<Item = Event> + Unpin)) -> String {
@@ -47,11 +53,21 @@ fn message_is_delivered_with_headers_and_reply_channel() {
         let mut exact = bob.subscribe(["ops"]).await.unwrap();
         let mut wild = bob.subscribe([">"]).await.unwrap();
         let message = alice.publish_with("#ops", json!({"build": 512}));
-        let published = message.header("kind", "ci").reply_to("answers").send().await.unwrap();
+        let published = message
+            .header("kind", "ci")
+            .reply_to("answers")
+            .send()
+            .await
+            .unwrap();
         assert_eq!((published.seq, published.subscribers), (1, 1));
         for sub in [&mut exact, &mut wild] {
-            let Some(Delivery::Message(message)) = sub.next().await else { panic!("a message") };
-            assert_eq!((message.channel.as_str(), message.from.as_str(), message.seq), ("ops", "alice", 1));
+            let Some(Delivery::Message(message)) = sub.next().await else {
+                panic!("a message")
+            };
+            assert_eq!(
+                (message.channel.as_str(), message.from.as_str(), message.seq),
+                ("ops", "alice", 1)
+            );
             assert_eq!(message.data.get(), r#"{"build":512}"#);
             assert_eq!(message.headers.get("kind").unwrap(), "ci");
             assert_eq!(message.reply.as_deref(), Some("answers"));
@@ -71,7 +87,9 @@ fn unacked_publishes_are_ordered_and_flushed() {
         alice.flush().await.unwrap();
         assert_eq!(alice.publish("ops", "last").await.unwrap().seq, 20_001);
         for n in 0..20_000 {
-            let Some(Delivery::Message(message)) = sub.next().await else { panic!("message {n}") };
+            let Some(Delivery::Message(message)) = sub.next().await else {
+                panic!("message {n}")
+            };
             assert_eq!(message.data.get(), n.to_string());
         }
     });
@@ -82,15 +100,24 @@ fn group_receives_each_message_once_without_gaps() {
     run(async {
         let hub = Hub::start("alpha");
         let (alice, bob) = (connect(&hub, "alice").await, connect(&hub, "bob").await);
-        let (a, b) = (alice.subscribe_group("g", ["jobs"]), bob.subscribe_group("g", ["jobs"]));
+        let (a, b) = (
+            alice.subscribe_group("g", ["jobs"]),
+            bob.subscribe_group("g", ["jobs"]),
+        );
         let (mut a, mut b) = (a.await.unwrap(), b.await.unwrap());
-        assert!(matches!(alice.subscribe(["jobs"]).await, Err(Error::BadArgument(_))));
+        assert!(matches!(
+            alice.subscribe(["jobs"]).await,
+            Err(Error::BadArgument(_))
+        ));
         for n in 0..20 {
             assert_eq!(alice.publish("jobs", n).await.unwrap().subscribers, 1);
         }
         let mut both = next_deliveries(&mut select(&mut a, &mut b), 20).await;
         both.sort_by_key(|line| (line.len(), line.clone()));
-        assert_eq!(both, (0..20).map(|n| format!("jobs: {n}")).collect::<Vec<_>>());
+        assert_eq!(
+            both,
+            (0..20).map(|n| format!("jobs: {n}")).collect::<Vec<_>>()
+        );
         drop(b);
         wait_until(|| hub.subscriptions("bob").is_empty()).await;
         assert_eq!(alice.publish("jobs", 20).await.unwrap().subscribers, 1);
@@ -104,7 +131,11 @@ fn rejected_unacked_publish_is_reported_once() {
         let hub = Hub::start("alpha");
         let client = connect(&hub, "alice").await;
         let mut events = client.events();
-        client.publish_with("$sys.forged", 1).send_unacked().await.unwrap();
+        client
+            .publish_with("$sys.forged", 1)
+            .send_unacked()
+            .await
+            .unwrap();
         let flush_error = client.flush().await.unwrap_err();
         assert!(matches!(flush_error, Error::Rejected(error) if error.code == Code::NotAllowed));
         let code = find_event(&mut events, |event| match event {
@@ -112,7 +143,10 @@ fn rejected_unacked_publish_is_reported_once() {
             _ => None,
         });
         assert_eq!(code.await, Code::NotAllowed);
-        client.flush().await.expect("the error is reported only once");
+        client
+            .flush()
+            .await
+            .expect("the error is reported only once");
     });
 }
 
@@ -121,7 +155,10 @@ fn reconnect_restores_name_subscriptions_and_services() {
     run(async {
         let hub = Hub::start("alpha");
         let client = connect(&hub, "alice").await;
-        let _: serde_json::Value = client.command("name", json!({"name": "carol"})).await.unwrap();
+        let _: serde_json::Value = client
+            .command("name", json!({"name": "carol"}))
+            .await
+            .unwrap();
         let mut events = client.events();
         let mut ops = client.subscribe(["ops"]).await.unwrap();
         let _requests = client.serve("add", "adds numbers").await.unwrap();
@@ -141,7 +178,13 @@ fn reconnect_restores_name_subscriptions_and_services() {
 #[test]
 fn reconnect_replays_history_and_reports_evicted_messages() {
     run(async {
-        let hub = Hub::with_limits("alpha", Limits { history_messages: 2, ..Limits::default() });
+        let hub = Hub::with_limits(
+            "alpha",
+            Limits {
+                history_messages: 2,
+                ..Limits::default()
+            },
+        );
         let relay = Relay::to(&hub).await;
         let client = options(relay.addr()).connect().await.unwrap();
         let mut events = client.events();
@@ -161,7 +204,10 @@ fn reconnect_replays_history_and_reports_evicted_messages() {
         assert_eq!(gap.await.missed, 1);
         reconnected(&mut events).await;
         hub.publish("ops", "5");
-        assert_eq!(next_deliveries(&mut ops, 6).await, ["off", "gap ops 1", "ops: 3", "ops: 4", "on", "ops: 5"]);
+        assert_eq!(
+            next_deliveries(&mut ops, 6).await,
+            ["off", "gap ops 1", "ops: 3", "ops: 4", "on", "ops: 5"]
+        );
         let restarted = Hub::start("alpha");
         relay.set_target(Some(restarted.addr()));
         hub.drop_connections();
@@ -176,7 +222,10 @@ fn in_flight_request_survives_reconnect_and_runs_once() {
     run(async {
         let hub = Hub::start("alpha");
         let relay = Relay::to(&hub).await;
-        let (alice, bob) = (connect(&hub, "alice").await, options(relay.addr()).name("bob"));
+        let (alice, bob) = (
+            connect(&hub, "alice").await,
+            options(relay.addr()).name("bob"),
+        );
         let bob = bob.connect().await.unwrap();
         let mut events = bob.events();
         let mut requests = alice.serve("slow", "").await.unwrap();
@@ -198,7 +247,11 @@ fn in_flight_request_survives_reconnect_and_runs_once() {
             let (response, ()) = futures::join!(bob.request("slow", 1), interrupt);
             assert_eq!(response.unwrap().get(), r#""done""#);
         }
-        assert_eq!(hub.server.services.counts().2, 2, "each request was executed once");
+        assert_eq!(
+            hub.server.services.counts().2,
+            2,
+            "each request was executed once"
+        );
     });
 }
 
@@ -241,7 +294,14 @@ fn in_flight_publishes_are_resent_in_order() {
         };
         let disconnecting = async {
             for threshold in (100..3_000).step_by(290) {
-                wait_until(|| hub.server.hub.channels.find("ops").is_some_and(|ops| ops.message_count() >= threshold)).await;
+                wait_until(|| {
+                    hub.server
+                        .hub
+                        .channels
+                        .find("ops")
+                        .is_some_and(|ops| ops.message_count() >= threshold)
+                })
+                .await;
                 wait_until(|| !hub.server.hub.clients.find("alice").is_empty()).await;
                 hub.drop_connection("alice");
             }
@@ -302,10 +362,19 @@ fn failed_restore_ends_subscription_and_emits_error() {
         let client = options(relay.addr()).connect().await.unwrap();
         let mut events = client.events();
         let ops = client.subscribe(["ops"]).await.unwrap();
-        let strict = Hub::with_limits("beta", Limits { max_subscriptions: 0, ..Limits::default() });
+        let strict = Hub::with_limits(
+            "beta",
+            Limits {
+                max_subscriptions: 0,
+                ..Limits::default()
+            },
+        );
         relay.set_target(Some(strict.addr()));
         hub.drop_connections();
-        assert!(matches!(ops.collect::<Vec<_>>().await[..], [Delivery::Disconnected]));
+        assert!(matches!(
+            ops.collect::<Vec<_>>().await[..],
+            [Delivery::Disconnected]
+        ));
         let code = find_event(&mut events, |event| match event {
             Event::Rejected(error) => Some(error.code),
             _ => None,
@@ -319,12 +388,25 @@ fn failed_restore_ends_subscription_and_emits_error() {
 fn disconnect_closes_client_when_reconnect_is_disabled() {
     run(async {
         let hub = Hub::start("alpha");
-        let client = options(hub.addr()).reconnect(false).connect().await.unwrap();
+        let client = options(hub.addr())
+            .reconnect(false)
+            .connect()
+            .await
+            .unwrap();
         let (ops, events) = (client.subscribe(["ops"]).await.unwrap(), client.events());
         hub.drop_connections();
-        assert!(matches!(ops.collect::<Vec<_>>().await[..], [Delivery::Disconnected]));
-        assert!(matches!(events.collect::<Vec<_>>().await[..], [Event::Disconnected { .. }]));
-        assert!(matches!(client.publish("ops", 1).await, Err(Error::Disconnected { .. })));
+        assert!(matches!(
+            ops.collect::<Vec<_>>().await[..],
+            [Delivery::Disconnected]
+        ));
+        assert!(matches!(
+            events.collect::<Vec<_>>().await[..],
+            [Event::Disconnected { .. }]
+        ));
+        assert!(matches!(
+            client.publish("ops", 1).await,
+            Err(Error::Disconnected { .. })
+        ));
         assert!(client.events().next().await.is_none());
     });
 }
@@ -335,13 +417,25 @@ fn every_request_gets_response_or_error() {
         let hub = Hub::start("alpha");
         let (alice, bob) = (connect(&hub, "alice").await, connect(&hub, "bob").await);
         let mut requests = alice.serve("double", "doubles a number").await.unwrap();
-        assert!(matches!(alice.serve("double", "").await, Err(Error::BadArgument(_))));
+        assert!(matches!(
+            alice.serve("double", "").await,
+            Err(Error::BadArgument(_))
+        ));
         let provider = async {
             let request = requests.next().await.unwrap();
-            assert_eq!((request.from.as_str(), request.service.as_str()), ("bob", "double"));
+            assert_eq!(
+                (request.from.as_str(), request.service.as_str()),
+                ("bob", "double")
+            );
             let number: i64 = serde_json::from_str(request.data.get()).unwrap();
             request.respond(number * 2).await.unwrap();
-            requests.next().await.unwrap().fail("not a number").await.unwrap();
+            requests
+                .next()
+                .await
+                .unwrap()
+                .fail("not a number")
+                .await
+                .unwrap();
             drop(requests.next().await.unwrap());
         };
         let caller = async {
@@ -362,14 +456,21 @@ fn every_request_gets_response_or_error() {
 fn slow_subscriber_gets_gap_without_blocking_client() {
     run(async {
         let hub = Hub::start("alpha");
-        let client = options(hub.addr()).queue_capacity(10).connect().await.unwrap();
+        let client = options(hub.addr())
+            .queue_capacity(10)
+            .connect()
+            .await
+            .unwrap();
         let mut slow = client.subscribe(["ops"]).await.unwrap();
         for n in 0..100 {
             client.publish_with("ops", n).send_unacked().await.unwrap();
         }
         client.flush().await.unwrap();
         let deliveries = next_deliveries(&mut slow, 11).await;
-        assert_eq!((deliveries[9].as_str(), deliveries[10].as_str()), ("ops: 9", "gap ops 90"));
+        assert_eq!(
+            (deliveries[9].as_str(), deliveries[10].as_str()),
+            ("ops: 9", "gap ops 90")
+        );
     });
 }
 
@@ -380,11 +481,21 @@ fn close_ends_streams_and_last_handle_drop_disconnects() {
         let client = connect(&hub, "alice").await;
         let (ops, events) = (client.subscribe(["ops"]).await.unwrap(), client.events());
         let other = client.clone();
-        client.publish_with("ops", "last").send_unacked().await.unwrap();
+        client
+            .publish_with("ops", "last")
+            .send_unacked()
+            .await
+            .unwrap();
         client.close().await.unwrap();
-        assert!(matches!(ops.collect::<Vec<_>>().await[..], [Delivery::Message(_)]));
+        assert!(matches!(
+            ops.collect::<Vec<_>>().await[..],
+            [Delivery::Message(_)]
+        ));
         assert!(events.collect::<Vec<_>>().await.is_empty());
-        assert!(matches!(other.publish("ops", 1).await, Err(Error::Disconnected { .. })));
+        assert!(matches!(
+            other.publish("ops", 1).await,
+            Err(Error::Disconnected { .. })
+        ));
         let client = connect(&hub, "bob").await;
         let mut sub = client.subscribe(["ops"]).await.unwrap();
         drop(client);

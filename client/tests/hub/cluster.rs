@@ -1,9 +1,9 @@
 //! Tests of failover and redirects between several servers.
 
-use hubbub_test_server::{mock_server, Hub, Relay};
-use crate::{connect, run, next_deliveries, wait_until};
+use crate::{connect, next_deliveries, run, wait_until};
 use futures::{Stream, StreamExt};
 use hubbub_client::{Backoff, Code, Error, Event, Options, ProtocolError};
+use hubbub_test_server::{Hub, Relay, mock_server};
 use std::time::{Duration, Instant};
 
 /// A timeout that fails the test if the client waits for it.
@@ -22,7 +22,9 @@ async fn black_hole() -> String {
 /// Waits for the next reconnect, and returns the new server's name and address.
 async fn reconnected(events: &mut (impl Stream<Item = Event> + Unpin)) -> (String, String) {
     loop {
-        if let Event::Reconnected { server, addr, .. } = events.next().await.expect("the event stream ended") {
+        if let Event::Reconnected { server, addr, .. } =
+            events.next().await.expect("the event stream ended")
+        {
             return (server, addr);
         }
     }
@@ -38,9 +40,18 @@ fn client_fails_over_to_advertised_server() {
         let mut ops = client.subscribe(["ops"]).await.unwrap();
         let _requests = client.serve("add", "adds").await.unwrap();
         alpha.kill().await;
-        assert_eq!(reconnected(&mut events).await, ("beta".to_owned(), beta.addr().to_owned()));
-        assert_eq!((client.addr(), client.server_info().server), (beta.addr().to_owned(), "beta".to_owned()));
-        assert_eq!((beta.subscriptions("alice"), beta.has_provider("add")), (vec!["ops".into()], true));
+        assert_eq!(
+            reconnected(&mut events).await,
+            ("beta".to_owned(), beta.addr().to_owned())
+        );
+        assert_eq!(
+            (client.addr(), client.server_info().server),
+            (beta.addr().to_owned(), "beta".to_owned())
+        );
+        assert_eq!(
+            (beta.subscriptions("alice"), beta.has_provider("add")),
+            (vec!["ops".into()], true)
+        );
         beta.publish("ops", "1");
         assert_eq!(next_deliveries(&mut ops, 3).await, ["off", "on", "ops: 1"]);
     });
@@ -56,8 +67,15 @@ fn refused_connection_tries_next_address_immediately() {
         }
         let configured = format!("{},{},{}", alpha.addr(), dead.join(","), beta.addr());
         // If this backoff applied per address, the test would time out.
-        let backoff = Backoff { initial: Duration::from_secs(2), max: Duration::from_secs(2) };
-        let client = Options::from_servers(&configured).backoff(backoff).connect().await.unwrap();
+        let backoff = Backoff {
+            initial: Duration::from_secs(2),
+            max: Duration::from_secs(2),
+        };
+        let client = Options::from_servers(&configured)
+            .backoff(backoff)
+            .connect()
+            .await
+            .unwrap();
         let mut events = client.events();
         alpha.kill().await;
         assert_eq!(reconnected(&mut events).await.0, "beta");
@@ -71,7 +89,11 @@ fn reconnect_skips_unresponsive_addresses() {
         let holes = [black_hole().await, black_hole().await, black_hole().await];
         let relay = Relay::to(&alpha).await;
         let configured = format!("{},{},{}", relay.addr(), holes.join(","), beta.addr());
-        let client = Options::from_servers(&configured).connect_timeout(HOUR).connect().await.unwrap();
+        let client = Options::from_servers(&configured)
+            .connect_timeout(HOUR)
+            .connect()
+            .await
+            .unwrap();
         let mut events = client.events();
         relay.set_target(Some(&holes[0]));
         alpha.drop_connections();
@@ -86,13 +108,21 @@ fn unresponsive_address_does_not_hide_late_server() {
         let (hole, transcript) = mock_server(&[]).await;
         let late = Relay::to(&beta).await;
         let configured = [alpha.addr(), &hole, late.addr()].join(",");
-        let client = Options::from_servers(&configured).connect_timeout(HOUR).connect().await.unwrap();
+        let client = Options::from_servers(&configured)
+            .connect_timeout(HOUR)
+            .connect()
+            .await
+            .unwrap();
         let mut events = client.events();
         late.set_target(None);
         alpha.kill().await;
         wait_until(|| transcript.lock().unwrap().contains("gone")).await;
         late.set_target(Some(beta.addr()));
-        assert_eq!(reconnected(&mut events).await.0, "beta", "the unresponsive address must not stall the first round");
+        assert_eq!(
+            reconnected(&mut events).await.0,
+            "beta",
+            "the unresponsive address must not stall the first round"
+        );
     });
 }
 
@@ -102,7 +132,11 @@ fn initial_connect_skips_unresponsive_address() {
         let beta = Hub::start("beta");
         let hole = black_hole().await;
         let both = Options::from_servers(&format!("{},{}", &hole, beta.addr()));
-        let client = both.connect_timeout(Duration::from_secs(10)).connect().await.unwrap();
+        let client = both
+            .connect_timeout(Duration::from_secs(10))
+            .connect()
+            .await
+            .unwrap();
         assert_eq!(client.server_info().server, "beta");
     });
 }
@@ -113,11 +147,20 @@ fn overloaded_server_redirects_transparently() {
         let [alpha, beta] = ["alpha", "beta"].map(Hub::start);
         alpha.set_peers(&[beta.addr()], 100);
         let client = connect(&alpha, "alice").await;
-        assert_eq!((client.server_info().server.as_str(), client.name().as_str()), ("beta", "alice"));
-        assert_eq!((alpha.total_connections(), beta.total_connections()), (1, 1));
+        assert_eq!(
+            (client.server_info().server.as_str(), client.name().as_str()),
+            ("beta", "alice")
+        );
+        assert_eq!(
+            (alpha.total_connections(), beta.total_connections()),
+            (1, 1)
+        );
         let events = client.events();
         client.close().await.unwrap();
-        assert!(events.collect::<Vec<_>>().await.is_empty(), "a redirect emits no events");
+        assert!(
+            events.collect::<Vec<_>>().await.is_empty(),
+            "a redirect emits no events"
+        );
     });
 }
 
@@ -128,7 +171,10 @@ fn redirect_loop_stops_after_one_hop() {
         alpha.set_peers(&[beta.addr()], 100);
         beta.set_peers(&[alpha.addr()], 100);
         assert_eq!(connect(&alpha, "alice").await.server_info().server, "beta");
-        assert_eq!((alpha.total_connections(), beta.total_connections()), (1, 1));
+        assert_eq!(
+            (alpha.total_connections(), beta.total_connections()),
+            (1, 1)
+        );
     });
 }
 
@@ -149,7 +195,10 @@ fn redirect_uses_first_reachable_target() {
         let hole = black_hole().await;
         alpha.set_peers(&[&closed_port(), &hole, beta.addr(), gamma.addr()], 100);
         let options = Options::new(alpha.addr()).connect_timeout(Duration::from_secs(10));
-        assert_eq!(options.connect().await.unwrap().server_info().server, "beta");
+        assert_eq!(
+            options.connect().await.unwrap().server_info().server,
+            "beta"
+        );
     });
 }
 
@@ -161,7 +210,10 @@ fn name_conflict_at_redirect_target_falls_back() {
         beta.log_in(&other, "another account");
         alpha.set_peers(&[beta.addr()], 100);
         let client = connect(&alpha, "alice").await;
-        assert_eq!((client.server_info().server.as_str(), client.name().as_str()), ("alpha", "alice"));
+        assert_eq!(
+            (client.server_info().server.as_str(), client.name().as_str()),
+            ("alpha", "alice")
+        );
     });
 }
 
@@ -170,7 +222,11 @@ fn redirects_can_be_disabled() {
     run(async {
         let [alpha, beta] = ["alpha", "beta"].map(Hub::start);
         alpha.set_peers(&[beta.addr()], 100);
-        let client = Options::new(alpha.addr()).follow_redirects(false).connect().await.unwrap();
+        let client = Options::new(alpha.addr())
+            .follow_redirects(false)
+            .connect()
+            .await
+            .unwrap();
         assert_eq!(client.server_info().server, "alpha");
         assert_eq!(alpha.total_connections(), 1);
     });
@@ -180,7 +236,8 @@ fn redirects_can_be_disabled() {
 fn redirects_are_followed_on_every_reconnect() {
     run(async {
         let [mut alpha, beta, mut gamma] = ["alpha", "beta", "gamma"].map(Hub::start);
-        // If gamma is slow, the client tries beta again in parallel. The relay rejects that attempt.
+        // If gamma is slow, the client tries beta again in parallel. The relay rejects that
+        // attempt.
         let relay = Relay::to(&beta).await;
         relay.forward_once();
         alpha.set_peers(&[relay.addr()], 0);
@@ -191,12 +248,23 @@ fn redirects_are_followed_on_every_reconnect() {
         let mut ops = client.subscribe(["ops"]).await.unwrap();
         alpha.kill().await;
         assert_eq!(reconnected(&mut events).await.0, "gamma");
-        assert_eq!((beta.total_connections(), gamma.total_connections()), (1, 1));
+        assert_eq!(
+            (beta.total_connections(), gamma.total_connections()),
+            (1, 1)
+        );
         gamma.publish("ops", "1");
-        assert_eq!(next_deliveries(&mut ops, 3).await, ["off", "on", "ops: 1"], "one disconnect and one reconnect");
+        assert_eq!(
+            next_deliveries(&mut ops, 3).await,
+            ["off", "on", "ops: 1"],
+            "one disconnect and one reconnect"
+        );
         relay.set_target(Some(beta.addr()));
         gamma.kill().await;
-        assert_eq!(reconnected(&mut events).await.0, "beta", "gamma is dead, so beta accepts the client after redirecting it");
+        assert_eq!(
+            reconnected(&mut events).await.0,
+            "beta",
+            "gamma is dead, so beta accepts the client after redirecting it"
+        );
         assert_eq!(beta.total_connections(), 3);
     });
 }
@@ -207,8 +275,21 @@ fn rejection_without_closing_event_fails_promptly() {
         let beta = Hub::start("beta");
         let full = "{\"re\":0,\"error\":{\"code\":\"too-many\",\"message\":\"full\"}}\n";
         let (full, _) = mock_server(&[full]).await;
-        let error = Options::new(&full).connect_timeout(HOUR).connect().await.unwrap_err();
-        assert!(matches!(error, Error::Rejected(ProtocolError { code: Code::TooMany, .. })), "{error}");
+        let error = Options::new(&full)
+            .connect_timeout(HOUR)
+            .connect()
+            .await
+            .unwrap_err();
+        assert!(
+            matches!(
+                error,
+                Error::Rejected(ProtocolError {
+                    code: Code::TooMany,
+                    ..
+                })
+            ),
+            "{error}"
+        );
         let both = Options::from_servers(&[&full, beta.addr()].join(","));
         assert_eq!(both.connect().await.unwrap().server_info().server, "beta");
     });
@@ -223,12 +304,33 @@ fn draining_server_redirects_new_clients() {
                 "{{\"event\":\"closing\",\"code\":\"draining\",\"message\":\"bye\",\"retry_ms\":0{extra}}}\n"
             )
         };
-        let (redirecting, _) = mock_server(&[&closing(&format!(",\"try\":[\"{}\"]", beta.addr()))]).await;
-        assert_eq!(Options::new(&redirecting).connect().await.unwrap().server_info().server, "beta");
+        let (redirecting, _) =
+            mock_server(&[&closing(&format!(",\"try\":[\"{}\"]", beta.addr()))]).await;
+        assert_eq!(
+            Options::new(&redirecting)
+                .connect()
+                .await
+                .unwrap()
+                .server_info()
+                .server,
+            "beta"
+        );
         let (not_redirecting, _) = mock_server(&[&closing("")]).await;
-        for options in [Options::new(&not_redirecting), Options::new(&redirecting).follow_redirects(false)] {
+        for options in [
+            Options::new(&not_redirecting),
+            Options::new(&redirecting).follow_redirects(false),
+        ] {
             let error = options.connect().await.unwrap_err();
-            assert!(matches!(error, Error::Rejected(ProtocolError { code: Code::Draining, .. })), "{error}");
+            assert!(
+                matches!(
+                    error,
+                    Error::Rejected(ProtocolError {
+                        code: Code::Draining,
+                        ..
+                    })
+                ),
+                "{error}"
+            );
         }
     });
 }
@@ -239,8 +341,10 @@ fn drain_migrates_session_and_reports_gaps() {
         let [alpha, beta] = ["alpha", "beta"].map(Hub::start);
         let client = connect(&alpha, "alice").await;
         let mut events = client.events();
-        let (mut ops, mut all) =
-            (client.subscribe(["ops"]).await.unwrap(), client.subscribe([">"]).await.unwrap());
+        let (mut ops, mut all) = (
+            client.subscribe(["ops"]).await.unwrap(),
+            client.subscribe([">"]).await.unwrap(),
+        );
         let _requests = client.serve("add", "adds").await.unwrap();
         alpha.publish("ops", "1");
         alpha.deliver("gamma-1", 7, "ops", "2");
@@ -258,12 +362,21 @@ fn drain_migrates_session_and_reports_gaps() {
             }
         };
         assert_eq!(reconnected(&mut events).await.0, "beta");
-        assert!(start.elapsed() >= Duration::from_millis(retry_ms), "the client honors the requested delay");
-        assert_eq!((client.name().as_str(), beta.has_provider("add")), ("alice", true));
+        assert!(
+            start.elapsed() >= Duration::from_millis(retry_ms),
+            "the client honors the requested delay"
+        );
+        assert_eq!(
+            (client.name().as_str(), beta.has_provider("add")),
+            ("alice", true)
+        );
         beta.deliver("gamma-1", 8, "ops", "3");
         beta.deliver(&alpha.server.hub.origin, 4, "ops", "4");
         for sub in [&mut ops, &mut all] {
-            assert_eq!(next_deliveries(sub, 5).await, ["off", "on", "ops: 3", "gap ops 2", "ops: 4"]);
+            assert_eq!(
+                next_deliveries(sub, 5).await,
+                ["off", "on", "ops: 3", "gap ops 2", "ops: 4"]
+            );
         }
     });
 }
@@ -275,7 +388,11 @@ fn name_conflict_on_one_server_tries_next() {
         let other = connect(&beta, "alice").await;
         beta.log_in(&other, "another account");
         let configured = [alpha.addr(), beta.addr(), gamma.addr()].join(",");
-        let client = Options::from_servers(&configured).name("alice").connect().await.unwrap();
+        let client = Options::from_servers(&configured)
+            .name("alice")
+            .connect()
+            .await
+            .unwrap();
         let mut events = client.events();
         alpha.kill().await;
         assert_eq!(reconnected(&mut events).await.0, "gamma");
@@ -289,9 +406,14 @@ fn name_conflict_on_all_servers_drops_name() {
         let [mut alpha, beta] = ["alpha", "beta"].map(Hub::start);
         let other = connect(&beta, "alice").await;
         beta.log_in(&other, "another account");
-        let backoff = Backoff { initial: Duration::from_millis(1), max: Duration::from_millis(20) };
+        let backoff = Backoff {
+            initial: Duration::from_millis(1),
+            max: Duration::from_millis(20),
+        };
         let configured = [alpha.addr(), beta.addr()].join(",");
-        let options = Options::from_servers(&configured).name("alice").backoff(backoff);
+        let options = Options::from_servers(&configured)
+            .name("alice")
+            .backoff(backoff);
         let client = options.connect().await.unwrap();
         let mut events = client.events();
         alpha.kill().await;

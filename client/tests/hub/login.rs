@@ -1,10 +1,10 @@
 //! Tests of login across reconnects, and of revocation.
 
-use hubbub_test_server::Hub;
-use crate::{run, next_deliveries, wait_until};
+use crate::{next_deliveries, run, wait_until};
 use futures::StreamExt;
 use hubbub_client::{Code, Error, Event, Options};
 use hubbub_shared::protocol::access::Access;
+use hubbub_test_server::Hub;
 
 /// Returns a hub on which only `ann` can access `team.>`, and her token.
 fn restricted_hub() -> (Hub, String) {
@@ -20,8 +20,15 @@ fn login_is_restored_until_token_is_deleted() {
     run(async {
         let (hub, token) = restricted_hub();
         let id = hubbub_server::auth::token_id_and_hash(&token).0;
-        let client = Options::new(hub.addr()).token(token).connect().await.unwrap();
-        assert_eq!((client.account().as_deref(), client.name().as_str()), (Some("ann"), "ann"));
+        let client = Options::new(hub.addr())
+            .token(token)
+            .connect()
+            .await
+            .unwrap();
+        assert_eq!(
+            (client.account().as_deref(), client.name().as_str()),
+            (Some("ann"), "ann")
+        );
         let mut events = client.events();
         let mut team = client.subscribe(["team.x"]).await.unwrap();
         hub.drop_connections();
@@ -37,9 +44,15 @@ fn login_is_restored_until_token_is_deleted() {
             }
         };
         assert_eq!(rejection.code, Code::NotAllowed);
-        assert!(events.next().await.is_none(), "the client stops reconnecting");
+        assert!(
+            events.next().await.is_none(),
+            "the client stops reconnecting"
+        );
         let error = client.publish("team.x", 2).await.unwrap_err();
-        assert!(matches!(&error, Error::Disconnected { reason } if reason.contains("not-allowed")), "{error}");
+        assert!(
+            matches!(&error, Error::Disconnected { reason } if reason.contains("not-allowed")),
+            "{error}"
+        );
     });
 }
 
@@ -63,7 +76,11 @@ fn login_after_connect_survives_reconnect() {
 fn revoked_pattern_does_not_affect_other_patterns() {
     run(async {
         let (hub, token) = restricted_hub();
-        let client = Options::new(hub.addr()).token(token).connect().await.unwrap();
+        let client = Options::new(hub.addr())
+            .token(token)
+            .connect()
+            .await
+            .unwrap();
         let mut both = client.subscribe(["team.a", "team.b"]).await.unwrap();
         let mut one = client.subscribe(["team.b"]).await.unwrap();
         hub.set_rule("ann", "team.b", Access::None);
@@ -84,7 +101,11 @@ fn dropping_revoked_service_keeps_its_successor() {
         let (hub, token) = restricted_hub();
         let set_access = |access| hub.set_rule("ann", "service:copy", access);
         set_access(Access::ReadWrite);
-        let client = Options::new(hub.addr()).token(token).connect().await.unwrap();
+        let client = Options::new(hub.addr())
+            .token(token)
+            .connect()
+            .await
+            .unwrap();
         let mut revoked = client.serve("copy", "").await.unwrap();
         set_access(Access::None);
         assert!(revoked.next().await.is_none());
@@ -93,7 +114,10 @@ fn dropping_revoked_service_keeps_its_successor() {
         set_access(Access::ReadWrite);
         let _successor = client.serve("copy", "").await.unwrap();
         drop(revoked);
-        assert!(matches!(client.serve("copy", "").await, Err(Error::BadArgument(_))), "the service is still registered");
+        assert!(
+            matches!(client.serve("copy", "").await, Err(Error::BadArgument(_))),
+            "the service is still registered"
+        );
     });
 }
 
@@ -103,7 +127,12 @@ fn subscription_reports_revoked_login() {
         run(async {
             let (hub, token) = restricted_hub();
             let id = hubbub_server::auth::token_id_and_hash(&token).0;
-            let client = Options::new(hub.addr()).token(token).reconnect(reconnect).connect().await.unwrap();
+            let client = Options::new(hub.addr())
+                .token(token)
+                .reconnect(reconnect)
+                .connect()
+                .await
+                .unwrap();
             let mut team = client.subscribe(["team.x"]).await.unwrap();
             assert!(team.error().is_none());
 

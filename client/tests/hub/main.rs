@@ -4,18 +4,18 @@
 
 #![allow(clippy::unwrap_used)]
 
-mod validation;
 mod client;
 mod cluster;
 mod login;
-mod replay;
 mod persistent;
+mod replay;
 mod timeouts;
+mod validation;
 
 use futures::{Stream, StreamExt};
 use hubbub_client::{Client, Delivery, Options};
+use hubbub_test_server::{HELLO, Hub, run};
 use std::time::Duration;
-use hubbub_test_server::{run, Hub, HELLO};
 
 async fn connect(hub: &Hub, name: &str) -> Client {
     Options::new(hub.addr()).name(name).connect().await.unwrap()
@@ -23,7 +23,10 @@ async fn connect(hub: &Hub, name: &str) -> Client {
 
 /// Returns the next `count` deliveries as strings such as `ops: "text"`, `gap ops 2`, `off` and
 /// `on`.
-async fn next_deliveries(stream: &mut (impl Stream<Item = Delivery> + Unpin), count: usize) -> Vec<String> {
+async fn next_deliveries(
+    stream: &mut (impl Stream<Item = Delivery> + Unpin),
+    count: usize,
+) -> Vec<String> {
     let deliveries = stream.take(count).map(|delivery| match delivery {
         Delivery::Message(m) => format!("{}: {}", m.channel, m.data),
         Delivery::Gap(gap) => format!("gap {} {}", gap.channel, gap.missed),

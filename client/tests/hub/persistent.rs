@@ -1,12 +1,12 @@
 //! Tests of the persistent-protocol client.
 
-use hubbub_test_server::{mock_server, Hub};
 use crate::{connect, run, wait_until};
 use futures::StreamExt;
-use hubbub_client::legacy::persistent::{Connection, Error, Options};
 use hubbub_client::Error as ClientError;
+use hubbub_client::legacy::persistent::{Connection, Error, Options};
+use hubbub_test_server::{Hub, mock_server};
 use serde::{Deserialize, Serialize};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use std::time::Duration;
 
 #[derive(Debug, Serialize, Deserialize, PartialEq, Clone)]
@@ -17,7 +17,11 @@ struct Order {
 }
 
 fn order(id: u64) -> Order {
-    Order { id, note: None, lines: vec!["ü\"\n".into(), String::new()] }
+    Order {
+        id,
+        note: None,
+        lines: vec!["ü\"\n".into(), String::new()],
+    }
 }
 
 /// Returns options for each dialect.
@@ -33,13 +37,31 @@ fn typed_requests_round_trip() {
             let connection = options.connect().await.unwrap();
             assert_eq!(connection.process_id(), u64::from(std::process::id()));
             for id in 0..10 {
-                assert_eq!(connection.call::<_, Order>("echo", &order(id)).await.unwrap(), order(id));
+                assert_eq!(
+                    connection
+                        .call::<_, Order>("echo", &order(id))
+                        .await
+                        .unwrap(),
+                    order(id)
+                );
             }
-            for data in [json!(null), json!({}), json!([1, {}]), json!("x"), json!({"a": {"b": 1}})] {
-                assert_eq!(connection.call::<_, Value>("echo", &data).await.unwrap(), data);
+            for data in [
+                json!(null),
+                json!({}),
+                json!([1, {}]),
+                json!("x"),
+                json!({"a": {"b": 1}}),
+            ] {
+                assert_eq!(
+                    connection.call::<_, Value>("echo", &data).await.unwrap(),
+                    data
+                );
             }
             let long = "x".repeat(300_000);
-            assert_eq!(connection.call::<_, String>("echo", &long).await.unwrap(), long);
+            assert_eq!(
+                connection.call::<_, String>("echo", &long).await.unwrap(),
+                long
+            );
             connection.ping().await.unwrap();
             connection.close().await.unwrap();
         }
@@ -51,11 +73,20 @@ fn extra_response_members_are_ignored() {
     run(async {
         let frame = |json: String| format!("\0\0\0{}{json}", json.len() as u8 as char);
         let order = serde_json::to_string(&order(1)).unwrap();
-        let opened = frame(r#"{"name":"open-res","data":{"status":"OK","process_id":5}}"#.to_owned());
-        let more = frame(format!(r#"{{"name":"more-res","data":{order},"more":[1]}}"#));
+        let opened =
+            frame(r#"{"name":"open-res","data":{"status":"OK","process_id":5}}"#.to_owned());
+        let more = frame(format!(
+            r#"{{"name":"more-res","data":{order},"more":[1]}}"#
+        ));
         let (addr, _) = mock_server(&[&opened, &more]).await;
         let connection = Connection::connect(&addr).await.unwrap();
-        assert_eq!(connection.call::<_, Order>("more", &self::order(1)).await.unwrap(), self::order(1));
+        assert_eq!(
+            connection
+                .call::<_, Order>("more", &self::order(1))
+                .await
+                .unwrap(),
+            self::order(1)
+        );
     });
 }
 
@@ -66,20 +97,38 @@ fn errors_leave_connection_usable() {
         for options in dialects(&hub) {
             let connection = options.connect().await.unwrap();
             let error = connection.request("nonsense", ()).await.unwrap_err();
-            assert!(matches!(error, Error::Rejected { code: 404, .. }), "{error}");
+            assert!(
+                matches!(error, Error::Rejected { code: 404, .. }),
+                "{error}"
+            );
             let error = connection.shutdown().await.unwrap_err();
-            assert!(matches!(error, Error::Rejected { code: 403, .. }), "{error}");
-            let wrong_type = connection.call::<_, Order>("echo", "no order").await.unwrap_err();
-            assert!(matches!(wrong_type, Error::Client(ClientError::BadReply(_))), "{wrong_type}");
+            assert!(
+                matches!(error, Error::Rejected { code: 403, .. }),
+                "{error}"
+            );
+            let wrong_type = connection
+                .call::<_, Order>("echo", "no order")
+                .await
+                .unwrap_err();
+            assert!(
+                matches!(wrong_type, Error::Client(ClientError::BadReply(_))),
+                "{wrong_type}"
+            );
             let nan = connection.request("echo", f64::NAN).await.unwrap();
             assert_eq!(nan.get(), "null");
             let reserved = connection.request("close", ()).await.unwrap_err();
-            assert!(matches!(reserved, Error::Client(ClientError::BadArgument(_))), "{reserved}");
+            assert!(
+                matches!(reserved, Error::Client(ClientError::BadArgument(_))),
+                "{reserved}"
+            );
             assert_eq!(connection.call::<_, u8>("echo", &7).await.unwrap(), 7);
         }
         let connection = Options::new(hub.addr()).pickle().connect().await.unwrap();
         let no_class = connection.request("team.thing", ()).await.unwrap_err();
-        assert!(matches!(no_class, Error::Client(ClientError::BadArgument(_))), "{no_class}");
+        assert!(
+            matches!(no_class, Error::Client(ClientError::BadArgument(_))),
+            "{no_class}"
+        );
         connection.ping().await.unwrap();
     });
 }
@@ -91,11 +140,18 @@ fn late_response_is_discarded() {
         let provider = connect(&hub, "provider").await;
         let mut requests = provider.serve("later", "").await.unwrap();
         for options in dialects(&hub) {
-            let connection =
-                options.request_timeout(Duration::from_millis(200)).keep_alive(None).connect().await.unwrap();
+            let connection = options
+                .request_timeout(Duration::from_millis(200))
+                .keep_alive(None)
+                .connect()
+                .await
+                .unwrap();
             for n in 0..3 {
                 let error = connection.call::<_, u8>("later", &0).await.unwrap_err();
-                assert!(matches!(error, Error::Client(ClientError::Timeout { .. })), "{error}");
+                assert!(
+                    matches!(error, Error::Client(ClientError::Timeout { .. })),
+                    "{error}"
+                );
                 requests.next().await.unwrap().respond(0).await.unwrap();
                 // The short timeout applies to this request too.
                 let echoed = loop {
@@ -117,9 +173,20 @@ fn concurrent_requests_get_their_own_responses() {
         let connection = Connection::connect(hub.addr()).await.unwrap();
         let calls = (0..50_u64).map(|id| {
             let connection = &connection;
-            async move { connection.call::<_, Order>("echo", &order(id)).await.unwrap() == order(id) }
+            async move {
+                connection
+                    .call::<_, Order>("echo", &order(id))
+                    .await
+                    .unwrap()
+                    == order(id)
+            }
         });
-        assert!(futures::future::join_all(calls).await.into_iter().all(|same| same));
+        assert!(
+            futures::future::join_all(calls)
+                .await
+                .into_iter()
+                .all(|same| same)
+        );
     });
 }
 
@@ -128,7 +195,11 @@ fn idle_connection_sends_pings_until_dropped() {
     run(async {
         let hub = Hub::start("alpha");
         for options in dialects(&hub) {
-            let connection = options.keep_alive(Some(Duration::from_millis(20))).connect().await.unwrap();
+            let connection = options
+                .keep_alive(Some(Duration::from_millis(20)))
+                .connect()
+                .await
+                .unwrap();
             let bytes_in = &hub.server.hub.counters.bytes_in;
             let initial = bytes_in.get();
             wait_until(|| bytes_in.get() > initial + 200).await;
@@ -157,7 +228,10 @@ fn graceful_close_is_distinguished_from_connection_loss() {
             let connection = options.connect().await.unwrap();
             hub.drop_connections();
             let error = connection.ping().await.unwrap_err();
-            assert!(matches!(error, Error::Client(ClientError::Disconnected { .. })), "{error}");
+            assert!(
+                matches!(error, Error::Client(ClientError::Disconnected { .. })),
+                "{error}"
+            );
         }
     });
 }
@@ -166,12 +240,25 @@ fn graceful_close_is_distinguished_from_connection_loss() {
 fn connect_failures_return_specific_errors() {
     run(async {
         let no_port = Connection::connect("localhost").await.unwrap_err();
-        assert!(matches!(no_port, Error::Client(ClientError::BadArgument(_))), "{no_port}");
-        let bad_prefix = Options::new("127.0.0.1:1").module_prefix("os.system(").connect().await.unwrap_err();
-        assert!(matches!(bad_prefix, Error::Client(ClientError::BadArgument(_))), "{bad_prefix}");
+        assert!(
+            matches!(no_port, Error::Client(ClientError::BadArgument(_))),
+            "{no_port}"
+        );
+        let bad_prefix = Options::new("127.0.0.1:1")
+            .module_prefix("os.system(")
+            .connect()
+            .await
+            .unwrap_err();
+        assert!(
+            matches!(bad_prefix, Error::Client(ClientError::BadArgument(_))),
+            "{bad_prefix}"
+        );
         let (addr, _) = mock_server(&[]).await;
         let options = Options::new(&addr).connect_timeout(Duration::from_millis(50));
         let unresponsive = options.connect().await.unwrap_err();
-        assert!(matches!(unresponsive, Error::Client(ClientError::Timeout { .. })), "{unresponsive}");
+        assert!(
+            matches!(unresponsive, Error::Client(ClientError::Timeout { .. })),
+            "{unresponsive}"
+        );
     });
 }

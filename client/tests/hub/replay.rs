@@ -1,22 +1,32 @@
 //! Tests of history replay, both for new subscriptions and after a reconnect.
 
-use hubbub_test_server::{mock_server, Hub};
-use crate::{connect, run, next_deliveries, wait_until, HELLO};
+use crate::{HELLO, connect, next_deliveries, run, wait_until};
 use futures::StreamExt;
 use hubbub_client::{Backoff, Code, Delivery, Error, Event, Options};
 use hubbub_shared::protocol::limits::Limits;
+use hubbub_test_server::{Hub, mock_server};
 use std::time::Duration;
 
 const HOUR: Duration = Duration::from_secs(3600);
 
 fn options(addr: &str) -> Options {
-    let backoff = Backoff { initial: Duration::from_millis(1), max: Duration::from_millis(20) };
+    let backoff = Backoff {
+        initial: Duration::from_millis(1),
+        max: Duration::from_millis(20),
+    };
     Options::new(addr).name("alice").backoff(backoff)
 }
 
 /// Starts a hub with a large history cache.
 fn hub_with_large_history() -> Hub {
-    Hub::with_limits("alpha", Limits { history_messages: 100_000, history_bytes: 64 << 20, ..Limits::default() })
+    Hub::with_limits(
+        "alpha",
+        Limits {
+            history_messages: 100_000,
+            history_bytes: 64 << 20,
+            ..Limits::default()
+        },
+    )
 }
 
 #[test]
@@ -31,18 +41,35 @@ fn replay_precedes_live_messages() {
         }
         let mut all = client.subscribe_since([">"], HOUR).await.unwrap();
         hub.publish("ops", "4");
-        assert_eq!(next_deliveries(&mut live, 4).await, ["ops: 1", "ops: 2", "ops: 3", "ops: 4"]);
-        assert_eq!(next_deliveries(&mut all, 4).await, ["ops: 1", "ops: 2", "ops: 3", "ops: 4"]);
+        assert_eq!(
+            next_deliveries(&mut live, 4).await,
+            ["ops: 1", "ops: 2", "ops: 3", "ops: 4"]
+        );
+        assert_eq!(
+            next_deliveries(&mut all, 4).await,
+            ["ops: 1", "ops: 2", "ops: 3", "ops: 4"]
+        );
         let error = client.subscribe_since(["ops"], HOUR).await.unwrap_err();
-        assert!(matches!(&error, Error::BadArgument(message) if message.contains("already subscribed")), "{error}");
+        assert!(
+            matches!(&error, Error::BadArgument(message) if message.contains("already subscribed")),
+            "{error}"
+        );
 
         drop(live);
         let mut ops = client.subscribe_since(["ops"], start).await.unwrap();
-        let Some(Delivery::Message(first)) = ops.next().await else { panic!("a message") };
+        let Some(Delivery::Message(first)) = ops.next().await else {
+            panic!("a message")
+        };
         assert_eq!(first.data.get(), "1");
         drop(ops);
-        let mut ops = client.subscribe_since(["ops"], first.id.unwrap()).await.unwrap();
-        assert_eq!(next_deliveries(&mut ops, 3).await, ["ops: 2", "ops: 3", "ops: 4"]);
+        let mut ops = client
+            .subscribe_since(["ops"], first.id.unwrap())
+            .await
+            .unwrap();
+        assert_eq!(
+            next_deliveries(&mut ops, 3).await,
+            ["ops: 2", "ops: 3", "ops: 4"]
+        );
     });
 }
 
@@ -54,7 +81,11 @@ fn replay_longer_than_queue_applies_backpressure() {
         for n in 0..20_000 {
             hub.publish("ops", &n.to_string());
         }
-        let client = options(hub.addr()).queue_capacity(10).connect().await.unwrap();
+        let client = options(hub.addr())
+            .queue_capacity(10)
+            .connect()
+            .await
+            .unwrap();
         let mut ops = client.subscribe_since(["ops"], HOUR).await.unwrap();
         // Drop the connection halfway through the replay.
         assert_eq!(next_deliveries(&mut ops, 10_000).await, expected[..10_000]);
@@ -69,7 +100,12 @@ fn replay_longer_than_queue_applies_backpressure() {
             }
         }
         assert_eq!(messages, expected[10_000..]);
-        assert!(markers.iter().all(|marker| marker == "off" || marker == "on"), "{markers:?}");
+        assert!(
+            markers
+                .iter()
+                .all(|marker| marker == "off" || marker == "on"),
+            "{markers:?}"
+        );
         assert_eq!(client.publish("ops", "last").await.unwrap().seq, 20_001);
     });
 }
@@ -95,9 +131,20 @@ fn idle_subscription_resumes_without_loss() {
         beta.publish("busy.a", "3");
         while !matches!(events.next().await, Some(Event::Reconnected { .. }) | None) {}
         beta.publish("quiet", "4");
-        let messages_only = |deliveries: Vec<String>| deliveries.into_iter().filter(|w| w.contains(':')).collect::<Vec<_>>();
-        assert_eq!(messages_only(next_deliveries(&mut quiet, 4).await), ["quiet: 2", "quiet: 4"]);
-        assert_eq!(messages_only(next_deliveries(&mut busy, 3).await), ["busy.a: 3"]);
+        let messages_only = |deliveries: Vec<String>| {
+            deliveries
+                .into_iter()
+                .filter(|w| w.contains(':'))
+                .collect::<Vec<_>>()
+        };
+        assert_eq!(
+            messages_only(next_deliveries(&mut quiet, 4).await),
+            ["quiet: 2", "quiet: 4"]
+        );
+        assert_eq!(
+            messages_only(next_deliveries(&mut busy, 3).await),
+            ["busy.a: 3"]
+        );
     });
 }
 
@@ -121,8 +168,7 @@ fn replay_omits_own_messages_without_echo() {
 #[test]
 fn no_replay_is_requested_without_message_ids() {
     run(async {
-        let message =
-            r#"{"event":"message","channel":"ops","from":"hub","seq":1,"origin":"odd-1","at":"T","data":1}"#;
+        let message = r#"{"event":"message","channel":"ops","from":"hub","seq":1,"origin":"odd-1","at":"T","data":1}"#;
         let closing = r#"{"event":"closing","code":"timeout","message":"bye"}"#;
         let response = format!("{{\"re\":2,\"ok\":{{}}}}\n{message}\n{closing}\n");
         let (addr, transcript) = mock_server(&[HELLO, &response]).await;
@@ -137,7 +183,13 @@ fn no_replay_is_requested_without_message_ids() {
 #[test]
 fn rejected_subscribe_since_returns_error() {
     run(async {
-        let hub = Hub::with_limits("alpha", Limits { max_subscriptions: 0, ..Limits::default() });
+        let hub = Hub::with_limits(
+            "alpha",
+            Limits {
+                max_subscriptions: 0,
+                ..Limits::default()
+            },
+        );
         let client = connect(&hub, "alice").await;
         let error = client.subscribe_since(["ops"], HOUR).await.unwrap_err();
         assert!(matches!(error, Error::Rejected(rejection) if rejection.code == Code::TooMany));

@@ -1,12 +1,12 @@
 //! Formats incoming items for the line-based front ends.
 
 use crate::inbox::{Incoming, ServiceRequest};
-use hubbub_console::output::{push_json, OutputFormat};
+use hubbub_client::Event;
+use hubbub_console::output::{OutputFormat, push_json};
 use hubbub_console::render;
 use hubbub_console::style::Style;
-use hubbub_client::Event;
 use hubbub_shared::encoding::escape::escape_text;
-use hubbub_shared::encoding::{json, text, Payload};
+use hubbub_shared::encoding::{Payload, json, text};
 
 /// Appends `incoming` to `out` as lines of text or JSON.
 pub fn push_incoming(incoming: &Incoming, format: OutputFormat, style: Style, out: &mut Vec<u8>) {
@@ -43,7 +43,8 @@ fn push_notice(code: &str, message: &str, format: OutputFormat, style: Style, ou
 
 fn push_request(request: &ServiceRequest, format: OutputFormat, out: &mut Vec<u8>) {
     let payload = Payload::Json(request.data.get());
-    let [id, service, from] = [&request.request_id, &request.service, &request.from].map(|s| escape_text(s));
+    let [id, service, from] =
+        [&request.request_id, &request.service, &request.from].map(|s| escape_text(s));
     match format {
         OutputFormat::Json => {
             let mut object = Vec::new();

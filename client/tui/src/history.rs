@@ -3,7 +3,7 @@
 
 use hubbub_console::connect::state_dir;
 use hubbub_console::private_file::{create_private_dir, replace};
-use hubbub_shared::protocol::command::{Op, CommandSpec};
+use hubbub_shared::protocol::command::{CommandSpec, Op};
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
@@ -35,7 +35,10 @@ impl History {
         }
 
         // A write error disables the history but must not end the session.
-        let written = self.file.as_mut().map(|file| file.write_all(format!("{line}\n").as_bytes()));
+        let written = self
+            .file
+            .as_mut()
+            .map(|file| file.write_all(format!("{line}\n").as_bytes()));
         if matches!(written, Some(Err(_))) {
             self.file = None;
         }
@@ -44,8 +47,13 @@ impl History {
 
 /// Returns `true` if `line` is a command that may contain a password or token.
 pub fn contains_secret(line: &str) -> bool {
-    let word = line.trim_start().trim_start_matches('/').split_ascii_whitespace().next();
-    word.and_then(CommandSpec::find).is_some_and(|spec| matches!(spec.op, Op::Login | Op::Account | Op::Password))
+    let word = line
+        .trim_start()
+        .trim_start_matches('/')
+        .split_ascii_whitespace()
+        .next();
+    word.and_then(CommandSpec::find)
+        .is_some_and(|spec| matches!(spec.op, Op::Login | Op::Account | Op::Password))
 }
 
 fn open_in(dir: &Path) -> io::Result<(File, Vec<String>)> {
@@ -58,7 +66,11 @@ fn open_in(dir: &Path) -> io::Result<(File, Vec<String>)> {
         replace(&path, (lines.join("\n") + "\n").as_bytes())?;
     }
 
-    let file = OpenOptions::new().append(true).create(true).mode(0o600).open(&path)?;
+    let file = OpenOptions::new()
+        .append(true)
+        .create(true)
+        .mode(0o600)
+        .open(&path)?;
     // An existing file may have broader permissions.
     file.set_permissions(std::fs::Permissions::from_mode(0o600))?;
     Ok((file, lines))
@@ -73,7 +85,11 @@ fn read_lines(path: &Path) -> Vec<String> {
         file.seek(SeekFrom::Start(length.saturating_sub(MAX_BYTES)))?;
         file.read_to_end(&mut bytes)
     });
-    String::from_utf8_lossy(&bytes).lines().filter(|line| !line.is_empty()).map(str::to_owned).collect()
+    String::from_utf8_lossy(&bytes)
+        .lines()
+        .filter(|line| !line.is_empty())
+        .map(str::to_owned)
+        .collect()
 }
 
 #[cfg(test)]
@@ -93,7 +109,10 @@ mod tests {
         }
         let (_, lines) = open_in(&dir).unwrap();
         assert_eq!(lines, ["/join ops", "hello"]);
-        let mode = std::fs::metadata(dir.join("history")).unwrap().permissions().mode();
+        let mode = std::fs::metadata(dir.join("history"))
+            .unwrap()
+            .permissions()
+            .mode();
         assert_eq!(mode & 0o777, 0o600);
     }
 

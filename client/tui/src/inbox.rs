@@ -1,10 +1,10 @@
 //! Merges a session's subscriptions, service requests and connection events into one stream.
 
-use hubbub_console::exit::{Exit, Failure};
 use futures::StreamExt;
 use hubbub_client::{
     Client, Delivery, Event, Events, Gap, IncomingRequest, Message, Notice, Requests, Subscription,
 };
+use hubbub_console::exit::{Exit, Failure};
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::names::Pattern;
 use serde_json::value::RawValue;
@@ -91,7 +91,11 @@ impl Inbox {
 
     /// Returns the error to report once the connection has closed.
     pub fn close_error(&self) -> Failure {
-        let reason = self.last_error.as_ref().map(|error| format!(": {error}")).unwrap_or_default();
+        let reason = self
+            .last_error
+            .as_ref()
+            .map(|error| format!(": {error}"))
+            .unwrap_or_default();
         Failure::new(Exit::NoConnection, format!("connection closed{reason}"))
     }
 
@@ -107,12 +111,18 @@ impl Inbox {
 
     /// Adds a subscription.
     pub fn join(&mut self, pattern: Pattern, subscription: Subscription) {
-        self.subscriptions.push(JoinedPattern { pattern, subscription });
+        self.subscriptions.push(JoinedPattern {
+            pattern,
+            subscription,
+        });
     }
 
     /// Removes a subscription.
     pub fn leave(&mut self, pattern: &Pattern) -> Option<Subscription> {
-        let index = self.subscriptions.iter().position(|joined| joined.pattern == *pattern)?;
+        let index = self
+            .subscriptions
+            .iter()
+            .position(|joined| joined.pattern == *pattern)?;
         Some(self.subscriptions.remove(index).subscription)
     }
 
@@ -129,7 +139,10 @@ impl Inbox {
 
     /// Removes and returns an unanswered request.
     pub fn take_request(&mut self, request_id: &str) -> Option<IncomingRequest> {
-        let index = self.requests.iter().position(|request| request.request_id == request_id)?;
+        let index = self
+            .requests
+            .iter()
+            .position(|request| request.request_id == request_id)?;
         self.requests.remove(index)
     }
 
@@ -145,7 +158,11 @@ impl Inbox {
         }
 
         // `Closed` is yielded only after all buffered messages and requests.
-        let event = if self.pending_reconnect.is_none() { self.events.poll_next_unpin(cx) } else { Poll::Pending };
+        let event = if self.pending_reconnect.is_none() {
+            self.events.poll_next_unpin(cx)
+        } else {
+            Poll::Pending
+        };
         let closed = matches!(event, Poll::Ready(None));
         match event {
             Poll::Ready(Some(event @ Event::Reconnected { .. })) => {
@@ -156,11 +173,20 @@ impl Inbox {
                     Event::Rejected(error) => Some(escape_text(&error.to_string())),
                     _ => None,
                 };
-                if let Event::Notice(Notice { channel: Some(channel), .. }) = &event {
+                if let Event::Notice(Notice {
+                    channel: Some(channel),
+                    ..
+                }) = &event
+                {
                     // The notice itself gives the user the reason.
-                    self.subscriptions.retain(|joined| joined.pattern.as_str() != channel);
+                    self.subscriptions
+                        .retain(|joined| joined.pattern.as_str() != channel);
                 }
-                if let Event::Notice(Notice { service: Some(service), .. }) = &event {
+                if let Event::Notice(Notice {
+                    service: Some(service),
+                    ..
+                }) = &event
+                {
                     self.unserve(service);
                 }
                 return Poll::Ready(Incoming::Event(event));
@@ -179,7 +205,11 @@ impl Inbox {
         }
 
         self.closed = closed;
-        if closed { Poll::Ready(Incoming::Closed) } else { Poll::Pending }
+        if closed {
+            Poll::Ready(Incoming::Closed)
+        } else {
+            Poll::Pending
+        }
     }
 
     fn poll_services(&mut self, cx: &mut Context<'_>) -> Poll<ServiceRequest> {
@@ -205,17 +235,26 @@ impl Inbox {
     fn poll_subscriptions(&mut self, cx: &mut Context<'_>, closed: bool) -> Poll<Incoming> {
         let mut idle = 0;
         while idle < self.subscriptions.len() {
-            let (index, burst) = (self.round_robin.0 % self.subscriptions.len(), self.round_robin.1);
+            let (index, burst) = (
+                self.round_robin.0 % self.subscriptions.len(),
+                self.round_robin.1,
+            );
             match self.subscriptions[index].subscription.poll_next_unpin(cx) {
                 Poll::Ready(Some(delivery)) => {
                     idle = 0;
-                    self.round_robin = if burst + 1 < MAX_BURST { (index, burst + 1) } else { (index + 1, 0) };
+                    self.round_robin = if burst + 1 < MAX_BURST {
+                        (index, burst + 1)
+                    } else {
+                        (index + 1, 0)
+                    };
                     if let Some(incoming) = self.filter_delivery(index, delivery) {
                         return Poll::Ready(incoming);
                     }
                 }
                 Poll::Ready(None) if !closed => {
-                    return Poll::Ready(Incoming::Unsubscribed(self.subscriptions.remove(index).pattern));
+                    return Poll::Ready(Incoming::Unsubscribed(
+                        self.subscriptions.remove(index).pattern,
+                    ));
                 }
                 Poll::Ready(None) | Poll::Pending => {
                     idle += 1;
@@ -228,17 +267,21 @@ impl Inbox {
 
     /// Returns `false` if the first subscription that matches `channel` is not the one at `index`.
     fn is_first_match(&self, index: usize, channel: &str) -> bool {
-        self.joined().position(|pattern| pattern.matches(channel)).is_none_or(|first| first == index)
+        self.joined()
+            .position(|pattern| pattern.matches(channel))
+            .is_none_or(|first| first == index)
     }
 
     fn filter_delivery(&mut self, index: usize, delivery: Delivery) -> Option<Incoming> {
         match delivery {
             // The library delivers a message to every matching subscription, so drop the
             // duplicates. Gaps are treated likewise, unless they summarize several channels.
-            Delivery::Message(message) => {
-                self.is_first_match(index, &message.channel).then_some(Incoming::Message(message))
-            }
-            Delivery::Gap(gap) => self.is_first_match(index, &gap.channel).then_some(Incoming::Gap(gap)),
+            Delivery::Message(message) => self
+                .is_first_match(index, &message.channel)
+                .then_some(Incoming::Message(message)),
+            Delivery::Gap(gap) => self
+                .is_first_match(index, &gap.channel)
+                .then_some(Incoming::Gap(gap)),
             // Already reported by the event stream.
             Delivery::Disconnected => None,
             Delivery::Reconnected => {

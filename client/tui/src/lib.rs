@@ -3,22 +3,22 @@
 //! Three front ends share one command parser and `Session`: a full-screen interface (`full`), a
 //! line editor (`plain`) and a non-interactive mode for scripts (`piped`).
 
+mod format;
 mod full;
 mod history;
 mod inbox;
-mod parser;
 mod local_commands;
+mod parser;
 mod piped;
 mod plain;
 mod reply;
 mod session;
 #[cfg(test)]
 mod tests;
-mod format;
 
+use clap::Args;
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::{Exit, Failure};
-use clap::Args;
 use std::io::IsTerminal;
 use std::path::PathBuf;
 
@@ -33,7 +33,12 @@ pub struct TerminalArgs {
     pub plain: bool,
     /// Configuration file for the full-screen interface [default:
     /// $XDG_CONFIG_HOME/hubbub/terminal.toml or ~/.config/hubbub/terminal.toml]
-    #[arg(long, value_name = "PATH", env = "HUBBUB_TERMINAL_CONFIG", hide_env_values = true)]
+    #[arg(
+        long,
+        value_name = "PATH",
+        env = "HUBBUB_TERMINAL_CONFIG",
+        hide_env_values = true
+    )]
     #[arg(hide_short_help = true)]
     pub config: Option<PathBuf>,
 }

@@ -48,7 +48,15 @@ const fn row(
     arg_types: &'static [ArgType],
     full_screen_only: bool,
 ) -> LocalCommand {
-    LocalCommand { op, name, aliases, usage, about, arg_types, full_screen_only }
+    LocalCommand {
+        op,
+        name,
+        aliases,
+        usage,
+        about,
+        arg_types,
+        full_screen_only,
+    }
 }
 
 #[rustfmt::skip]
@@ -57,7 +65,9 @@ pub const LOCAL_COMMANDS: &[LocalCommand] = &[
     row(LocalOp::Query, "query", &["dm"], "NAME [TEXT…]", "start a direct conversation", &[ArgType::User, ArgType::Text], false),
     row(LocalOp::Go, "go", &["window", "buffer"], "NAME", "switch to a conversation", &[ArgType::Channel], true),
     row(LocalOp::Mute, "mute", &["unmute"], "[NAME]", "mute or unmute a conversation", &[ArgType::Channel], true),
-    row(LocalOp::Away, "away", &["back"], "[TEXT…]", "set an away message until your next key press; shown in /whois and to users who message you", &[ArgType::Text], true),
+    row(LocalOp::Away, "away", &["back"], "[TEXT…]",
+        "set an away message until your next key press; shown in /whois and to users who message \
+         you", &[ArgType::Text], true),
     row(LocalOp::Clear, "clear", &[], "", "clear this conversation", &[], true),
     row(LocalOp::Search, "search", &["find"], "TEXT…", "search this conversation", &[], true),
     row(LocalOp::Keys, "keys", &["bindings"], "", "show the key bindings", &[], true),
@@ -67,7 +77,9 @@ impl LocalCommand {
     /// Looks up a command by name or alias, ignoring ASCII case.
     pub fn find(word: &str) -> Option<&'static LocalCommand> {
         let matches_word = |name: &&str| name.eq_ignore_ascii_case(word);
-        LOCAL_COMMANDS.iter().find(|local| matches_word(&local.name) || local.aliases.iter().any(matches_word))
+        LOCAL_COMMANDS
+            .iter()
+            .find(|local| matches_word(&local.name) || local.aliases.iter().any(matches_word))
     }
 
     /// Returns `true` if the command has a required argument.
@@ -77,32 +89,52 @@ impl LocalCommand {
 
     /// Returns the name followed by the argument synopsis.
     pub fn usage_line(&self) -> String {
-        format!("{} {}", self.name, self.usage).trim_end().to_owned()
+        format!("{} {}", self.name, self.usage)
+            .trim_end()
+            .to_owned()
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use crate::tests::check_guide_section;
     use super::*;
+    use crate::tests::check_guide_section;
     use hubbub_shared::protocol::command::CommandSpec;
 
     #[test]
     fn guide_lists_every_command() {
         let row = |local: &LocalCommand| {
-            let aliases: Vec<String> = local.aliases.iter().map(|alias| format!("`/{alias}`")).collect();
-            format!("| `/{}` | {} | {} |\n", local.usage_line(), aliases.join(", "), local.about)
+            let aliases: Vec<String> = local
+                .aliases
+                .iter()
+                .map(|alias| format!("`/{alias}`"))
+                .collect();
+            format!(
+                "| `/{}` | {} | {} |\n",
+                local.usage_line(),
+                aliases.join(", "),
+                local.about
+            )
         };
         let rows: String = LOCAL_COMMANDS.iter().map(row).collect();
-        check_guide_section("commands", format!("| Command | Aliases | Description |\n|---|---|---|\n{rows}").trim_end());
+        check_guide_section(
+            "commands",
+            format!("| Command | Aliases | Description |\n|---|---|---|\n{rows}").trim_end(),
+        );
     }
 
     #[test]
     fn local_commands_do_not_shadow_hub_commands() {
         for local in LOCAL_COMMANDS {
             for name in std::iter::once(&local.name).chain(local.aliases) {
-                assert!(CommandSpec::find(name).is_none(), "{name} shadows a hub command");
-                assert_eq!(LocalCommand::find(&name.to_uppercase()).map(|l| l.op), Some(local.op));
+                assert!(
+                    CommandSpec::find(name).is_none(),
+                    "{name} shadows a hub command"
+                );
+                assert_eq!(
+                    LocalCommand::find(&name.to_uppercase()).map(|l| l.op),
+                    Some(local.op)
+                );
             }
         }
     }

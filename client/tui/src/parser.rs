@@ -2,10 +2,12 @@
 //!
 //! Commands and their arguments are defined by the hub's command table and by [`LOCAL_COMMANDS`].
 
-use crate::local_commands::{LocalCommand, LocalOp, LOCAL_COMMANDS};
-use hubbub_shared::protocol::command::{two_word_aliases, Command, RequiredAccess, Op, Encodings, Value as Raw, CommandSpec, COMMANDS};
+use crate::local_commands::{LOCAL_COMMANDS, LocalCommand, LocalOp};
 use hubbub_shared::encoding::text;
-use hubbub_shared::names::{closest_match, quote, ChannelName, ClientName, Pattern};
+use hubbub_shared::names::{ChannelName, ClientName, Pattern, closest_match, quote};
+use hubbub_shared::protocol::command::{
+    COMMANDS, Command, CommandSpec, Encodings, Op, RequiredAccess, Value as Raw, two_word_aliases,
+};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use serde_json::{Map, Value};
 
@@ -52,23 +54,44 @@ pub enum Action {
     /// A blank line.
     Empty,
     /// Publishes text to a channel.
-    Publish { channel: String, text: String },
+    Publish {
+        channel: String,
+        text: String,
+    },
     /// Subscribes to the patterns. The last one without wildcards becomes the target.
-    Join { patterns: Vec<Pattern>, group: Option<String> },
+    Join {
+        patterns: Vec<Pattern>,
+        group: Option<String>,
+    },
     /// Unsubscribes from the patterns.
-    Part { patterns: Vec<Pattern> },
+    Part {
+        patterns: Vec<Pattern>,
+    },
     /// Registers a service.
-    Serve { service: String, about: String },
+    Serve {
+        service: String,
+        about: String,
+    },
     /// Unregisters a service.
-    Unserve { service: String },
+    Unserve {
+        service: String,
+    },
     /// Responds to a request to one of this session's services.
-    Respond { request_id: String, text: String },
+    Respond {
+        request_id: String,
+        text: String,
+    },
     /// Suppresses or restores publish confirmations.
     Quiet(bool),
     /// Changes the target, and sends `text` to it if given.
-    SwitchTarget { target: Target, text: Option<String> },
+    SwitchTarget {
+        target: Target,
+        text: Option<String>,
+    },
     /// Closes the direct conversation with a user.
-    CloseDirect { user: String },
+    CloseDirect {
+        user: String,
+    },
     /// A full-screen command and its arguments.
     Local(LocalOp, String),
     /// Any other command, which is forwarded to the hub.
@@ -90,7 +113,10 @@ pub struct HubCommand {
 impl HubCommand {
     /// Returns a string argument, or `""` if it is absent.
     pub fn text(&self, name: &str) -> &str {
-        self.args.get(name).and_then(Value::as_str).unwrap_or_default()
+        self.args
+            .get(name)
+            .and_then(Value::as_str)
+            .unwrap_or_default()
     }
 }
 
@@ -111,7 +137,8 @@ pub fn parse_line(line: &str, context: ParseContext<'_>) -> Result<Action, Proto
         InputMode::Script => {
             let (spec, ..) = text::split_command(line);
             // `hello` is a JSON-only command, and far more likely to be meant as text.
-            line.trim_start().starts_with('/') || spec.is_some_and(|v| v.encodings != Encodings::JsonOnly)
+            line.trim_start().starts_with('/')
+                || spec.is_some_and(|v| v.encodings != Encodings::JsonOnly)
         }
     };
     if !is_command {
@@ -124,9 +151,13 @@ pub fn parse_line(line: &str, context: ParseContext<'_>) -> Result<Action, Proto
 
     match LocalCommand::find(word.trim_start_matches('/')) {
         Some(local) => local_action(local, line.trim_start()[word.len()..].trim(), context),
-        None if context.mode == InputMode::Interactive && command_op(line).is_none() => Err(unknown_command(word)),
+        None if context.mode == InputMode::Interactive && command_op(line).is_none() => {
+            Err(unknown_command(word))
+        }
         // Accept and ignore an IRC-style reason after `/quit`.
-        None if context.mode == InputMode::Interactive && command_op(word) == Some(Op::Close) => Ok(Action::Quit),
+        None if context.mode == InputMode::Interactive && command_op(word) == Some(Op::Close) => {
+            Ok(Action::Quit)
+        }
         None => {
             let expanded = insert_current_channel(line, context);
             command(&text::parse(expanded.as_deref().unwrap_or(line))?, context)
@@ -150,9 +181,14 @@ fn is_token(word: &str) -> bool {
 
 /// Builds the error for an unknown slash command, suggesting the closest match.
 fn unknown_command(word: &str) -> ProtocolError {
-    let hub_names = COMMANDS.iter().filter(|spec| spec.encodings != Encodings::JsonOnly);
-    let hub_names = hub_names.flat_map(|spec| std::iter::once(spec.name).chain(spec.aliases.iter().copied()));
-    let local_names = LOCAL_COMMANDS.iter().flat_map(|local| std::iter::once(local.name).chain(local.aliases.iter().copied()));
+    let hub_names = COMMANDS
+        .iter()
+        .filter(|spec| spec.encodings != Encodings::JsonOnly);
+    let hub_names =
+        hub_names.flat_map(|spec| std::iter::once(spec.name).chain(spec.aliases.iter().copied()));
+    let local_names = LOCAL_COMMANDS
+        .iter()
+        .flat_map(|local| std::iter::once(local.name).chain(local.aliases.iter().copied()));
     let word = word.trim_start_matches('/');
     if two_word_aliases(word).next().is_some() {
         return CommandSpec::unknown_command_error(word);
@@ -164,7 +200,9 @@ fn unknown_command(word: &str) -> ProtocolError {
     let quoted = quote(&format!("/{word}"));
     ProtocolError::new(
         Code::BadCommand,
-        format!("unknown command {quoted}; {suggestion}/help lists commands, // escapes a leading slash"),
+        format!(
+            "unknown command {quoted}; {suggestion}/help lists commands, // escapes a leading slash"
+        ),
     )
 }
 
@@ -189,26 +227,46 @@ fn send_to_target(text: &str, context: ParseContext<'_>) -> Result<Action, Proto
 /// Returns the action that sends `text` to `target`.
 pub fn send_action(target: &Target, text: &str) -> Result<Action, ProtocolError> {
     Ok(match target {
-        Target::Channel(channel) => Action::Publish { channel: channel.clone(), text: text.to_owned() },
+        Target::Channel(channel) => Action::Publish {
+            channel: channel.clone(),
+            text: text.to_owned(),
+        },
         Target::User(name) => {
             let args = [("to", name.as_str()), ("data", text)];
             let args = args.map(|(key, value)| (key.to_owned(), Value::from(value)));
-            Action::Forward(HubCommand { op: Op::Msg, name: "msg", args: args.into_iter().collect(), requires_operator: false })
+            Action::Forward(HubCommand {
+                op: Op::Msg,
+                name: "msg",
+                args: args.into_iter().collect(),
+                requires_operator: false,
+            })
         }
     })
 }
 
-fn local_action(local: &'static LocalCommand, rest: &str, context: ParseContext<'_>) -> Result<Action, ProtocolError> {
+fn local_action(
+    local: &'static LocalCommand,
+    rest: &str,
+    context: ParseContext<'_>,
+) -> Result<Action, ProtocolError> {
     if local.requires_args() && rest.is_empty() {
-        return Err(ProtocolError::bad_argument(format!("usage: /{}", local.usage_line())));
+        return Err(ProtocolError::bad_argument(format!(
+            "usage: /{}",
+            local.usage_line()
+        )));
     }
     Ok(match local.op {
         // As in XEP-0245, the `/me` prefix stays in the text, so it works in every encoding.
         LocalOp::Me => return send_to_target(&format!("/me {rest}"), context),
         LocalOp::Query => {
             let (name, text) = rest.split_once(char::is_whitespace).unwrap_or((rest, ""));
-            let text = Some(text.trim()).filter(|text| !text.is_empty()).map(str::to_owned);
-            Action::SwitchTarget { target: Target::User(parse_user(name)?), text }
+            let text = Some(text.trim())
+                .filter(|text| !text.is_empty())
+                .map(str::to_owned);
+            Action::SwitchTarget {
+                target: Target::User(parse_user(name)?),
+                text,
+            }
         }
         op => Action::Local(op, rest.to_owned()),
     })
@@ -222,7 +280,10 @@ pub fn parse_user(name: &str) -> Result<String, ProtocolError> {
     if is_valid_server && !name.ends_with('@') {
         Ok(name.to_owned())
     } else {
-        Err(ProtocolError::new(Code::BadName, format!("invalid name {}: expected NAME@SERVER", quote(name))))
+        Err(ProtocolError::new(
+            Code::BadName,
+            format!("invalid name {}: expected NAME@SERVER", quote(name)),
+        ))
     }
 }
 
@@ -235,22 +296,33 @@ fn command(command: &Command<'_>, context: ParseContext<'_>) -> Result<Action, P
             if patterns.is_empty() {
                 return Err(command.missing_argument("channels"));
             }
-            Action::Join { patterns, group: optional("group")? }
+            Action::Join {
+                patterns,
+                group: optional("group")?,
+            }
         }
         Op::Unsubscribe => {
             let mut patterns = patterns(command)?;
             if patterns.is_empty() {
-                match context.target.ok_or_else(|| command.missing_argument("channels"))? {
+                match context
+                    .target
+                    .ok_or_else(|| command.missing_argument("channels"))?
+                {
                     Target::Channel(channel) => patterns.push(Pattern::parse(channel)?),
-                    Target::User(user) => return Ok(Action::CloseDirect { user: user.clone() }),
+                    Target::User(user) => {
+                        return Ok(Action::CloseDirect { user: user.clone() });
+                    }
                 }
             }
             Action::Part { patterns }
         }
-        Op::Serve => {
-            Action::Serve { service: required("service")?, about: optional("about")?.unwrap_or_default() }
-        }
-        Op::Unserve => Action::Unserve { service: required("service")? },
+        Op::Serve => Action::Serve {
+            service: required("service")?,
+            about: optional("about")?.unwrap_or_default(),
+        },
+        Op::Unserve => Action::Unserve {
+            service: required("service")?,
+        },
         Op::Respond => Action::Respond {
             request_id: required("request_id")?,
             text: optional("data")?.unwrap_or_default(),
@@ -266,7 +338,8 @@ fn command(command: &Command<'_>, context: ParseContext<'_>) -> Result<Action, P
             op,
             name: command.spec.name,
             args: arguments(command),
-            requires_operator: command.spec.required_access == RequiredAccess::Admin || sets_server_welcome(command),
+            requires_operator: command.spec.required_access == RequiredAccess::Admin
+                || sets_server_welcome(command),
         }),
     })
 }
@@ -274,7 +347,11 @@ fn command(command: &Command<'_>, context: ParseContext<'_>) -> Result<Action, P
 /// Inserts the current channel into a command that omits it, such as `/who`, `/topic TEXT` or
 /// `/history 20`.
 fn insert_current_channel(line: &str, context: ParseContext<'_>) -> Option<String> {
-    let channel = text::quoted(context.channel().filter(|_| context.mode == InputMode::Interactive)?);
+    let channel = text::quoted(
+        context
+            .channel()
+            .filter(|_| context.mode == InputMode::Interactive)?,
+    );
     let mut words = text::split_arguments(line);
     let (command, first) = (words.next()?, words.next());
     let op = command_op(command)?;
@@ -286,7 +363,10 @@ fn insert_current_channel(line: &str, context: ParseContext<'_>) -> Option<Strin
         (Op::Topic, Some(first), _, Some(_))
             if !first.starts_with('#') && !context.joined.iter().any(|j| j == first) =>
         {
-            Some(format!("{command} {channel} {}", line.trim_start()[command.len()..].trim()))
+            Some(format!(
+                "{command} {channel} {}",
+                line.trim_start()[command.len()..].trim()
+            ))
         }
         _ => None,
     }
@@ -296,11 +376,17 @@ fn insert_current_channel(line: &str, context: ParseContext<'_>) -> Option<Strin
 /// operator access.
 fn sets_server_welcome(command: &Command<'_>) -> bool {
     let arg = |name| command.value(name);
-    command.spec.op == Op::Welcome && arg("scope") == Some(Raw::Text("server")) && arg("text").is_some()
+    command.spec.op == Op::Welcome
+        && arg("scope") == Some(Raw::Text("server"))
+        && arg("text").is_some()
 }
 
 fn patterns(command: &Command<'_>) -> Result<Vec<Pattern>, ProtocolError> {
-    command.words("channels")?.iter().map(|word| Pattern::parse(word)).collect()
+    command
+        .words("channels")?
+        .iter()
+        .map(|word| Pattern::parse(word))
+        .collect()
 }
 
 /// Returns the last pattern that has no wildcards, as a channel name.
@@ -314,9 +400,17 @@ const NUMERIC_ARGS: &[&str] = &["limit", "deadline_ms"];
 fn arguments(command: &Command<'_>) -> Map<String, Value> {
     let mut args = Map::new();
     for (arg, value) in command.spec.args.iter().zip(&command.values) {
-        let Some(Raw::Text(text)) = value else { continue };
-        let number = text.parse::<u64>().ok().filter(|_| NUMERIC_ARGS.contains(&arg.name));
-        args.insert(arg.name.to_owned(), number.map_or_else(|| Value::from(*text), Value::from));
+        let Some(Raw::Text(text)) = value else {
+            continue;
+        };
+        let number = text
+            .parse::<u64>()
+            .ok()
+            .filter(|_| NUMERIC_ARGS.contains(&arg.name));
+        args.insert(
+            arg.name.to_owned(),
+            number.map_or_else(|| Value::from(*text), Value::from),
+        );
     }
     args
 }
@@ -332,11 +426,19 @@ mod tests {
     }
 
     fn with_target(target: &Target, mode: InputMode) -> ParseContext<'_> {
-        ParseContext { target: Some(target), mode, joined: &[] }
+        ParseContext {
+            target: Some(target),
+            mode,
+            joined: &[],
+        }
     }
 
     fn without_target(mode: InputMode) -> ParseContext<'static> {
-        ParseContext { target: None, mode, joined: &[] }
+        ParseContext {
+            target: None,
+            mode,
+            joined: &[],
+        }
     }
 
     fn parse(line: &str) -> Action {
@@ -345,22 +447,36 @@ mod tests {
 
     fn forwarded(line: &str) -> (&'static str, Value, bool) {
         match parse(line) {
-            Action::Forward(command) => (command.name, Value::Object(command.args), command.requires_operator),
+            Action::Forward(command) => (
+                command.name,
+                Value::Object(command.args),
+                command.requires_operator,
+            ),
             other => panic!("{line}: {other:?}"),
         }
     }
 
     fn publish(text: &str) -> Action {
-        Action::Publish { channel: "ops".into(), text: text.into() }
+        Action::Publish {
+            channel: "ops".into(),
+            text: text.into(),
+        }
     }
 
     #[test]
     fn interactive_commands_require_slash() {
         assert_eq!(parse("who is there?"), publish("who is there?"));
         assert_eq!(parse("//etc/passwd"), publish("/etc/passwd"));
-        for (typo, suggestion) in [("/jion ops", "/join?"), ("/qurey bob", "/query?"), ("/serach x", "/search?")] {
+        for (typo, suggestion) in [
+            ("/jion ops", "/join?"),
+            ("/qurey bob", "/query?"),
+            ("/serach x", "/search?"),
+        ] {
             let error = parse_line(typo, with_target(&ops(), InputMode::Interactive)).unwrap_err();
-            assert!(error.code == Code::BadCommand && error.message.contains(suggestion), "{error:?}");
+            assert!(
+                error.code == Code::BadCommand && error.message.contains(suggestion),
+                "{error:?}"
+            );
         }
         assert_eq!(parse("  indented /who"), publish("  indented /who"));
         assert_eq!(parse("  "), Action::Empty);
@@ -373,7 +489,14 @@ mod tests {
     fn login_without_password_needs_prompt() {
         assert_eq!(needs_password_prompt("/login ann"), Some("ann"));
         let operator_login = format!("/operator {}", "0a".repeat(32));
-        for line in ["/login", "/login ann secret", "/login tk_x", &operator_login, "login ann", "/whois ann"] {
+        for line in [
+            "/login",
+            "/login ann secret",
+            "/login tk_x",
+            &operator_login,
+            "login ann",
+            "/whois ann",
+        ] {
             assert_eq!(needs_password_prompt(line), None, "{line}");
         }
     }
@@ -384,20 +507,47 @@ mod tests {
             Some(_) => parse_line(line, with_target(&ops(), InputMode::Script)),
             None => parse_line(line, without_target(InputMode::Script)),
         };
-        assert!(matches!(piped("who ops", None), Ok(Action::Forward(HubCommand { op: Op::Who, .. }))));
-        assert!(matches!(piped("/who ops", None), Ok(Action::Forward(HubCommand { op: Op::Who, .. }))));
+        assert!(matches!(
+            piped("who ops", None),
+            Ok(Action::Forward(HubCommand { op: Op::Who, .. }))
+        ));
+        assert!(matches!(
+            piped("/who ops", None),
+            Ok(Action::Forward(HubCommand { op: Op::Who, .. }))
+        ));
         assert_eq!(piped("hello all", Some("ops")), Ok(publish("hello all")));
-        assert_eq!(piped("subcribe ops", None).unwrap_err().code, Code::BadCommand);
-        assert_eq!(piped("/nonsense", Some("ops")).unwrap_err().code, Code::BadCommand);
+        assert_eq!(
+            piped("subcribe ops", None).unwrap_err().code,
+            Code::BadCommand
+        );
+        assert_eq!(
+            piped("/nonsense", Some("ops")).unwrap_err().code,
+            Code::BadCommand
+        );
     }
 
     #[test]
     fn arguments_become_json() {
-        assert_eq!(forwarded("/msg bob hi  there"), ("msg", json!({"to": "bob", "data": "hi  there"}), false));
-        assert_eq!(forwarded("/history ops 5"), ("history", json!({"channel": "ops", "limit": 5}), false));
-        assert_eq!(forwarded("/whois 7"), ("whois", json!({"name": "7"}), false));
-        assert_eq!(forwarded("/nick bob"), ("name", json!({"name": "bob"}), false));
-        assert_eq!(forwarded("/drain 500"), ("drain", json!({"deadline_ms": 500}), true));
+        assert_eq!(
+            forwarded("/msg bob hi  there"),
+            ("msg", json!({"to": "bob", "data": "hi  there"}), false)
+        );
+        assert_eq!(
+            forwarded("/history ops 5"),
+            ("history", json!({"channel": "ops", "limit": 5}), false)
+        );
+        assert_eq!(
+            forwarded("/whois 7"),
+            ("whois", json!({"name": "7"}), false)
+        );
+        assert_eq!(
+            forwarded("/nick bob"),
+            ("name", json!({"name": "bob"}), false)
+        );
+        assert_eq!(
+            forwarded("/drain 500"),
+            ("drain", json!({"deadline_ms": 500}), true)
+        );
         assert!(forwarded("/welcome scope=server hi").2);
         assert!(!forwarded("/welcome scope=server").2 && !forwarded("/welcome hi").2);
     }
@@ -405,43 +555,104 @@ mod tests {
     #[test]
     fn channel_name_with_space_is_quoted() {
         let channel = Target::Channel("living room".into());
-        let Ok(Action::Forward(command)) = parse_line("/history 5", with_target(&channel, InputMode::Interactive)) else {
+        let Ok(Action::Forward(command)) =
+            parse_line("/history 5", with_target(&channel, InputMode::Interactive))
+        else {
             panic!("expected a hub command")
         };
-        assert_eq!(Value::from(command.args), json!({"channel": "living room", "limit": 5}));
-        let Action::Join { patterns, .. } = parse("/join \"living room\" büro") else { panic!("expected a join") };
-        assert_eq!(patterns.iter().map(Pattern::as_str).collect::<Vec<_>>(), ["living room", "büro"]);
+        assert_eq!(
+            Value::from(command.args),
+            json!({"channel": "living room", "limit": 5})
+        );
+        let Action::Join { patterns, .. } = parse("/join \"living room\" büro") else {
+            panic!("expected a join")
+        };
+        assert_eq!(
+            patterns.iter().map(Pattern::as_str).collect::<Vec<_>>(),
+            ["living room", "büro"]
+        );
     }
 
     #[test]
     fn parses_join_and_part() {
-        let Action::Join { patterns, group } = parse("/join #a b.* group=g") else { panic!("expected a join") };
-        assert_eq!(patterns.iter().map(Pattern::as_str).collect::<Vec<_>>(), ["a", "b.*"]);
+        let Action::Join { patterns, group } = parse("/join #a b.* group=g") else {
+            panic!("expected a join")
+        };
+        assert_eq!(
+            patterns.iter().map(Pattern::as_str).collect::<Vec<_>>(),
+            ["a", "b.*"]
+        );
         assert_eq!(group.as_deref(), Some("g"));
         assert_eq!(last_channel(&patterns).unwrap().as_str(), "a");
-        assert_eq!(parse("/part"), Action::Part { patterns: vec![Pattern::parse("ops").unwrap()] });
-        assert_eq!(parse_line("/join", without_target(InputMode::Interactive)).unwrap_err().code, Code::BadArgument);
-        assert_eq!(parse_line("/join a..b", without_target(InputMode::Interactive)).unwrap_err().code, Code::BadChannel);
+        assert_eq!(
+            parse("/part"),
+            Action::Part {
+                patterns: vec![Pattern::parse("ops").unwrap()]
+            }
+        );
+        assert_eq!(
+            parse_line("/join", without_target(InputMode::Interactive))
+                .unwrap_err()
+                .code,
+            Code::BadArgument
+        );
+        assert_eq!(
+            parse_line("/join a..b", without_target(InputMode::Interactive))
+                .unwrap_err()
+                .code,
+            Code::BadChannel
+        );
     }
 
     #[test]
     fn channel_argument_defaults_to_current_channel() {
-        assert_eq!(forwarded("/names"), ("who", json!({"channel": "ops"}), false));
-        assert_eq!(forwarded("/topic"), ("topic", json!({"channel": "ops"}), false));
-        assert_eq!(forwarded("/history 20"), ("history", json!({"channel": "ops", "limit": 20}), false));
-        assert_eq!(forwarded("/history dev"), ("history", json!({"channel": "dev"}), false));
-        assert_eq!(forwarded("/topic dev"), ("topic", json!({"channel": "dev"}), false));
+        assert_eq!(
+            forwarded("/names"),
+            ("who", json!({"channel": "ops"}), false)
+        );
+        assert_eq!(
+            forwarded("/topic"),
+            ("topic", json!({"channel": "ops"}), false)
+        );
+        assert_eq!(
+            forwarded("/history 20"),
+            ("history", json!({"channel": "ops", "limit": 20}), false)
+        );
+        assert_eq!(
+            forwarded("/history dev"),
+            ("history", json!({"channel": "dev"}), false)
+        );
+        assert_eq!(
+            forwarded("/topic dev"),
+            ("topic", json!({"channel": "dev"}), false)
+        );
         let late = json!({"channel": "ops", "topic": "we are  late"});
         assert_eq!(forwarded("/topic we are  late"), ("topic", late, false));
         assert_eq!(
             forwarded("/topic #dev is late"),
-            ("topic", json!({"channel": "#dev", "topic": "is late"}), false)
+            (
+                "topic",
+                json!({"channel": "#dev", "topic": "is late"}),
+                false
+            )
         );
         let (target, joined) = (ops(), ["dev".to_owned()]);
-        let context = ParseContext { target: Some(&target), mode: InputMode::Interactive, joined: &joined };
-        let Ok(Action::Forward(topic)) = parse_line("/topic dev is late", context) else { panic!("expected a hub command") };
+        let context = ParseContext {
+            target: Some(&target),
+            mode: InputMode::Interactive,
+            joined: &joined,
+        };
+        let Ok(Action::Forward(topic)) = parse_line("/topic dev is late", context) else {
+            panic!("expected a hub command")
+        };
         assert_eq!(topic.text("channel"), "dev");
-        assert_eq!(parse("/msg #dev hi all"), Action::Publish { channel: "dev".into(), text: "hi all".into() });
+        assert_eq!(
+            parse("/msg #dev hi all"),
+            Action::Publish {
+                channel: "dev".into(),
+                text: "hi all".into()
+            }
+        );
         assert_eq!(parse("/quit until tomorrow"), Action::Quit);
         // Scripts must name the channel.
         assert!(parse_line("who", with_target(&ops(), InputMode::Script)).is_err());
@@ -450,18 +661,35 @@ mod tests {
     #[test]
     fn user_target_receives_direct_messages() {
         let bob = Target::User("bob@beta".into());
-        let to_bob = |line: &str| parse_line(line, with_target(&bob, InputMode::Interactive)).unwrap();
-        let Action::Forward(hi) = to_bob("hi there") else { panic!("expected a hub command") };
-        assert_eq!((hi.op, Value::Object(hi.args)), (Op::Msg, json!({"to": "bob@beta", "data": "hi there"})));
-        assert_eq!(to_bob("/part"), Action::CloseDirect { user: "bob@beta".into() });
+        let to_bob =
+            |line: &str| parse_line(line, with_target(&bob, InputMode::Interactive)).unwrap();
+        let Action::Forward(hi) = to_bob("hi there") else {
+            panic!("expected a hub command")
+        };
+        assert_eq!(
+            (hi.op, Value::Object(hi.args)),
+            (Op::Msg, json!({"to": "bob@beta", "data": "hi there"}))
+        );
+        assert_eq!(
+            to_bob("/part"),
+            Action::CloseDirect {
+                user: "bob@beta".into()
+            }
+        );
         let switch_to = |name: &str, text: Option<&str>| Action::SwitchTarget {
             target: Target::User(name.into()),
             text: text.map(str::to_owned),
         };
         assert_eq!(parse("/query eve"), switch_to("eve", None));
-        assert_eq!(parse("/query eve@beta  psst "), switch_to("eve@beta", Some("psst")));
+        assert_eq!(
+            parse("/query eve@beta  psst "),
+            switch_to("eve@beta", Some("psst"))
+        );
         for invalid in ["/query", "/query a/b", "/query eve@", "/me"] {
-            assert!(parse_line(invalid, with_target(&ops(), InputMode::Interactive)).is_err(), "{invalid}");
+            assert!(
+                parse_line(invalid, with_target(&ops(), InputMode::Interactive)).is_err(),
+                "{invalid}"
+            );
         }
         assert_eq!(parse("/me waves"), publish("/me waves"));
         assert_eq!(parse("/mute"), Action::Local(LocalOp::Mute, String::new()));
@@ -469,10 +697,22 @@ mod tests {
 
     #[test]
     fn every_text_command_can_be_parsed() {
-        for spec in COMMANDS.iter().filter(|v| v.encodings != Encodings::JsonOnly) {
-            let parses =
-                |rest| parse_line(&format!("/{}{rest}", spec.name), with_target(&ops(), InputMode::Interactive)).is_ok();
-            assert!([" on a b", " on a", " on", ""].into_iter().any(parses), "{}", spec.name);
+        for spec in COMMANDS
+            .iter()
+            .filter(|v| v.encodings != Encodings::JsonOnly)
+        {
+            let parses = |rest| {
+                parse_line(
+                    &format!("/{}{rest}", spec.name),
+                    with_target(&ops(), InputMode::Interactive),
+                )
+                .is_ok()
+            };
+            assert!(
+                [" on a b", " on a", " on", ""].into_iter().any(parses),
+                "{}",
+                spec.name
+            );
         }
     }
 }

@@ -5,21 +5,24 @@
 //! most severe one of any line.
 
 use crate::parser::InputMode;
-use crate::session::{Outcome, Session, Execution};
-use hubbub_console::connect::Globals;
-use hubbub_console::connect::OnDisconnect;
+use crate::session::{Execution, Outcome, Session};
+use futures::FutureExt;
+use futures::future::LocalBoxFuture;
+use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::{Exit, Failure};
 use hubbub_console::input;
-use hubbub_console::output::{print_error, Output};
-use futures::future::LocalBoxFuture;
-use futures::FutureExt;
+use hubbub_console::output::{Output, print_error};
 
 /// Executes commands from standard input until end of file or `quit`.
 pub async fn run(globals: &Globals, join: &[String]) -> Result<Exit, Failure> {
     let client = globals.connect(OnDisconnect::Exit).await?;
     let out = Output::new();
     let session = Session::new(client, globals, InputMode::Script, out.style);
-    let mut script = Script { session, out, worst_exit: Exit::Success };
+    let mut script = Script {
+        session,
+        out,
+        worst_exit: Exit::Success,
+    };
     if !join.is_empty() {
         let join_future = script.session.join(join);
         script.execute(join_future).await?;
@@ -46,11 +49,15 @@ impl Script {
                     continue;
                 }
             };
-            let Ok(batch) = batch else { break };
+            let Ok(batch) = batch else {
+                break;
+            };
             for line in batch? {
                 match self.session.start(&line) {
                     Execution::Quit => return self.finish().await,
-                    Execution::Exclusive(future) | Execution::Concurrent(future) => self.execute(future).await?,
+                    Execution::Exclusive(future) | Execution::Concurrent(future) => {
+                        self.execute(future).await?
+                    }
                 }
             }
         }
@@ -58,7 +65,10 @@ impl Script {
     }
 
     /// Drives a command to completion, printing incoming messages in the meantime.
-    async fn execute(&mut self, mut future: LocalBoxFuture<'static, Outcome>) -> Result<(), Failure> {
+    async fn execute(
+        &mut self,
+        mut future: LocalBoxFuture<'static, Outcome>,
+    ) -> Result<(), Failure> {
         let mut outcome = loop {
             futures::select_biased! {
                 outcome = (&mut future).fuse() => break outcome,

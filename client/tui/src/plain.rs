@@ -4,18 +4,17 @@
 //! The client library reads the socket on its own task, so neither a slow terminal nor a slow
 //! command makes this client a slow consumer.
 
-use crate::history::{contains_secret, History};
-use crate::parser::{needs_password_prompt, InputMode};
-use crate::session::{Outcome, Session, Execution, IDLE_TIMEOUT};
-use hubbub_console::connect::Globals;
-use hubbub_console::connect::OnDisconnect;
-use hubbub_console::exit::{Exit, Failure};
-use hubbub_console::prompt;
-use hubbub_console::style::Style;
+use crate::history::{History, contains_secret};
+use crate::parser::{InputMode, needs_password_prompt};
+use crate::session::{Execution, IDLE_TIMEOUT, Outcome, Session};
 use async_signal::{Signal, Signals};
 use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
+use hubbub_console::connect::{Globals, OnDisconnect};
+use hubbub_console::exit::{Exit, Failure};
+use hubbub_console::prompt;
+use hubbub_console::style::Style;
 use hubbub_shared::encoding::escape::escape_text;
 use rustyline_async::{Readline, ReadlineError, ReadlineEvent, SharedWriter};
 use std::collections::VecDeque;
@@ -33,8 +32,15 @@ type CommandFuture = LocalBoxFuture<'static, (bool, Outcome)>;
 
 /// Runs until the user quits.
 pub async fn run(globals: &Globals, join: &[String]) -> Result<Exit, Failure> {
-    let configure = |options: hubbub_client::Options| options.direct_messages(true).queue_capacity(QUEUE_CAPACITY).idle_timeout(IDLE_TIMEOUT);
-    let client = globals.connect_with(OnDisconnect::Reconnect, configure).await?;
+    let configure = |options: hubbub_client::Options| {
+        options
+            .direct_messages(true)
+            .queue_capacity(QUEUE_CAPACITY)
+            .idle_timeout(IDLE_TIMEOUT)
+    };
+    let client = globals
+        .connect_with(OnDisconnect::Reconnect, configure)
+        .await?;
     let server = client.server_info();
     let style = Style::detect(&std::io::stdout());
     let mut session = Session::new(client, globals, InputMode::Interactive, style);
@@ -45,14 +51,22 @@ pub async fn run(globals: &Globals, join: &[String]) -> Result<Exit, Failure> {
     let (mut history, saved_lines) = History::open();
     let mut prompt = session.prompt();
     let (mut readline, mut printer) = open_editor(&prompt, saved_lines)?;
-    let greeting = format!("* {} {}; /help for commands, Ctrl-D to quit", server.server, server.version);
+    let greeting = format!(
+        "* {} {}; /help for commands, Ctrl-D to quit",
+        server.server, server.version
+    );
     printer.print_line(&style.dim(&escape_text(&greeting)));
 
     let mut lines: VecDeque<String> = VecDeque::new();
     let mut in_flight: FuturesUnordered<CommandFuture> = FuturesUnordered::new();
     let mut exclusive = !join.is_empty();
     if exclusive {
-        in_flight.push(session.join(join).map(|outcome| (true, outcome)).boxed_local());
+        in_flight.push(
+            session
+                .join(join)
+                .map(|outcome| (true, outcome))
+                .boxed_local(),
+        );
     }
     let mut interrupted_at: Option<Instant> = None;
     let mut pending_login: Option<String> = None;
@@ -70,10 +84,14 @@ pub async fn run(globals: &Globals, join: &[String]) -> Result<Exit, Failure> {
         }
 
         while !exclusive {
-            let Some(line) = lines.pop_front() else { break };
+            let Some(line) = lines.pop_front() else {
+                break;
+            };
             match session.start(&line) {
                 Execution::Quit => break 'main Exit::Success,
-                Execution::Concurrent(future) => in_flight.push(future.map(|outcome| (false, outcome)).boxed_local()),
+                Execution::Concurrent(future) => {
+                    in_flight.push(future.map(|outcome| (false, outcome)).boxed_local())
+                }
                 Execution::Exclusive(future) => {
                     exclusive = true;
                     in_flight.push(future.map(|outcome| (true, outcome)).boxed_local());
@@ -88,7 +106,9 @@ pub async fn run(globals: &Globals, join: &[String]) -> Result<Exit, Failure> {
 
         let new_prompt = session.prompt();
         if new_prompt != prompt {
-            readline.update_prompt(&new_prompt).map_err(terminal_error)?;
+            readline
+                .update_prompt(&new_prompt)
+                .map_err(terminal_error)?;
             prompt = new_prompt;
         }
 

@@ -2,15 +2,23 @@
 
 use crate::parser::HubCommand;
 use hubbub_client::reply::{Done, HelpReply, PublishedReply, Reply};
-use hubbub_shared::protocol::command::{Op, Encodings, CommandSpec};
 use hubbub_shared::encoding::text;
+use hubbub_shared::protocol::command::{CommandSpec, Encodings, Op};
 use serde_json::value::RawValue;
 
 /// Appends the text form of `raw`, the reply to `command`.
-pub fn push_reply(command: &HubCommand, raw: &RawValue, out: &mut Vec<u8>) -> Result<(), serde_json::Error> {
+pub fn push_reply(
+    command: &HubCommand,
+    raw: &RawValue,
+    out: &mut Vec<u8>,
+) -> Result<(), serde_json::Error> {
     if command.op == Op::Publish {
         let published: PublishedReply = serde_json::from_str(raw.get())?;
-        text::push_published(command.text("channel").trim_start_matches('#'), published.subscribers, out);
+        text::push_published(
+            command.text("channel").trim_start_matches('#'),
+            published.subscribers,
+            out,
+        );
     } else {
         text::push_ok(&parse_reply(command, raw)?, out);
     }
@@ -19,7 +27,12 @@ pub fn push_reply(command: &HubCommand, raw: &RawValue, out: &mut Vec<u8>) -> Re
 
 /// Appends an `ok` line for a command that was handled locally.
 pub fn push_done(summary: impl Into<String>, out: &mut Vec<u8>) {
-    text::push_ok(&Reply::Done(Done { summary: summary.into() }), out);
+    text::push_ok(
+        &Reply::Done(Done {
+            summary: summary.into(),
+        }),
+        out,
+    );
 }
 
 fn parse_reply(command: &HubCommand, raw: &RawValue) -> Result<Reply, serde_json::Error> {
@@ -40,16 +53,25 @@ fn parse_reply(command: &HubCommand, raw: &RawValue) -> Result<Reply, serde_json
         Op::Schedules => Reply::Schedules(serde_json::from_str(raw)?),
         Op::Services => Reply::Services(serde_json::from_str(raw)?),
         Op::Groups => Reply::Groups(serde_json::from_str(raw)?),
-        Op::Reverse | Op::Welcome => match serde_json::from_str::<hubbub_client::reply::TextReply>(raw)? {
-            reply if command.op == Op::Welcome && reply.text.is_empty() => return done("no welcome is set".into()),
-            reply => Reply::Text(reply),
-        },
+        Op::Reverse | Op::Welcome => {
+            match serde_json::from_str::<hubbub_client::reply::TextReply>(raw)? {
+                reply if command.op == Op::Welcome && reply.text.is_empty() => {
+                    return done("no welcome is set".into());
+                }
+                reply => Reply::Text(reply),
+            }
+        }
         Op::Group if raw.contains("\"retried\"") => Reply::Retry(serde_json::from_str(raw)?),
         Op::Token if raw.contains("\"token\"") => Reply::Token(serde_json::from_str(raw)?),
         Op::Access if raw.contains("\"allowed\"") => Reply::Decision(serde_json::from_str(raw)?),
         Op::Access => Reply::Access(serde_json::from_str(raw)?),
         Op::Retained => Reply::Retained(serde_json::from_str(raw)?),
-        Op::Unretain => return done(format!("deleted the retained message of {}", command.text("channel"))),
+        Op::Unretain => {
+            return done(format!(
+                "deleted the retained message of {}",
+                command.text("channel")
+            ));
+        }
         Op::Sessions => Reply::Sessions(serde_json::from_str(raw)?),
         Op::Discard => return done(format!("discarded session {}", command.text("session_id"))),
         Op::Ping => Reply::Pong(serde_json::from_str(raw)?),
@@ -72,7 +94,13 @@ fn parse_reply(command: &HubCommand, raw: &RawValue) -> Result<Reply, serde_json
         }
         Op::Create => return done(format!("created {}", command.text("channel"))),
         Op::Delete => return done(format!("deleted {}", command.text("channel"))),
-        Op::Cancel => return done(format!("cancelled {}{}", command.text("schedule_id"), command.text("key"))),
+        Op::Cancel => {
+            return done(format!(
+                "cancelled {}{}",
+                command.text("schedule_id"),
+                command.text("key")
+            ));
+        }
         Op::Group
         | Op::Account
         | Op::Password
@@ -103,7 +131,9 @@ fn parse_reply(command: &HubCommand, raw: &RawValue) -> Result<Reply, serde_json
 /// Removes the JSON-only commands, which cannot be typed, from a command list.
 pub fn without_json_only(mut help: HelpReply) -> HelpReply {
     if help.commands.len() > 1 {
-        let json_only = |name: &str| CommandSpec::find(name).is_some_and(|spec| spec.encodings == Encodings::JsonOnly);
+        let json_only = |name: &str| {
+            CommandSpec::find(name).is_some_and(|spec| spec.encodings == Encodings::JsonOnly)
+        };
         help.commands.retain(|row| !json_only(&row.name));
     }
     help
@@ -112,17 +142,28 @@ pub fn without_json_only(mut help: HelpReply) -> HelpReply {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use crate::parser::{parse_line, Action, ParseContext, InputMode};
     use super::*;
+    use crate::parser::{Action, InputMode, ParseContext, parse_line};
 
     fn render(line: &str, ok: &str) -> String {
-        let Action::Forward(command) =
-            parse_line(line, ParseContext { target: None, mode: InputMode::Interactive, joined: &[] }).unwrap()
-        else {
+        let Action::Forward(command) = parse_line(
+            line,
+            ParseContext {
+                target: None,
+                mode: InputMode::Interactive,
+                joined: &[],
+            },
+        )
+        .unwrap() else {
             panic!("{line}")
         };
         let mut out = Vec::new();
-        push_reply(&command, &RawValue::from_string(ok.to_owned()).unwrap(), &mut out).unwrap();
+        push_reply(
+            &command,
+            &RawValue::from_string(ok.to_owned()).unwrap(),
+            &mut out,
+        )
+        .unwrap();
         String::from_utf8(out).unwrap()
     }
 
@@ -132,10 +173,19 @@ mod tests {
             render("/pub ops hi", r#"{"origin":"a-1","seq":4,"subscribers":3}"#),
             "ok published ops to 3\n"
         );
-        assert_eq!(render("/msg bob hi", r#"{"delivered_to":["x"]}"#), "ok sent to bob\n");
-        assert_eq!(render("/request up x", r#"{"data":"a\u001bb"}"#), "ok up: a\\x1bb\n");
         assert_eq!(
-            render("/topic ops", r#"{"topic":"builds","set_by":"bob","set_at":"T"}"#),
+            render("/msg bob hi", r#"{"delivered_to":["x"]}"#),
+            "ok sent to bob\n"
+        );
+        assert_eq!(
+            render("/request up x", r#"{"data":"a\u001bb"}"#),
+            "ok up: a\\x1bb\n"
+        );
+        assert_eq!(
+            render(
+                "/topic ops",
+                r#"{"topic":"builds","set_by":"bob","set_at":"T"}"#
+            ),
             "ok topic of ops: builds (set by bob)\n"
         );
         assert_eq!(render("/create ops", "{}"), "ok created ops\n");
@@ -145,12 +195,22 @@ mod tests {
 
     #[test]
     fn help_omits_json_only_commands() {
-        let row =
-            |name| format!(r#"{{"name":"{name}","aliases":[],"usage":"","about":"does it","arguments":[]}}"#);
-        let list = format!(r#"{{"commands":[{},{},{}]}}"#, row("hello"), row("ip"), row("later"));
+        let row = |name| {
+            format!(
+                r#"{{"name":"{name}","aliases":[],"usage":"","about":"does it","arguments":[]}}"#
+            )
+        };
+        let list = format!(
+            r#"{{"commands":[{},{},{}]}}"#,
+            row("hello"),
+            row("ip"),
+            row("later")
+        );
         let help = render("/help", &list);
         assert!(
-            help.contains("  ip ") && help.contains("  later ") && help.ends_with("ok 2 commands\n"),
+            help.contains("  ip ")
+                && help.contains("  later ")
+                && help.ends_with("ok 2 commands\n"),
             "{help}"
         );
     }

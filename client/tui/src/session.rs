@@ -2,25 +2,27 @@
 //!
 //! A session does not access the terminal. It returns its output as bytes.
 
-use crate::inbox::{Incoming, Inbox};
-use crate::parser::{last_channel, parse_line, send_action, Action, HubCommand, ParseContext, InputMode, Target};
-use crate::local_commands::{LocalCommand, LOCAL_COMMANDS};
-use crate::reply::{push_done, push_reply, without_json_only};
 use crate::format::push_incoming;
-use hubbub_console::connect::Globals;
-use hubbub_console::exit::{Exit, Failure};
-use hubbub_console::output::{push_json, OutputFormat};
-use hubbub_console::style::Style;
+use crate::inbox::{Inbox, Incoming};
+use crate::local_commands::{LOCAL_COMMANDS, LocalCommand};
+use crate::parser::{
+    Action, HubCommand, InputMode, ParseContext, Target, last_channel, parse_line, send_action,
+};
+use crate::reply::{push_done, push_reply, without_json_only};
 use futures::future::LocalBoxFuture;
 use futures::{FutureExt, TryFutureExt};
 use hubbub_client::{Client, Error, Event, ProtocolError, Requests, Subscription};
-use hubbub_shared::protocol::command::Op;
+use hubbub_console::connect::Globals;
+use hubbub_console::exit::{Exit, Failure};
+use hubbub_console::output::{OutputFormat, push_json};
+use hubbub_console::style::Style;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::text;
 use hubbub_shared::encoding::text::quoted_list;
-use hubbub_shared::protocol::limits::DEFAULT_REQUEST_TIMEOUT;
 use hubbub_shared::names::Pattern;
+use hubbub_shared::protocol::command::Op;
 use hubbub_shared::protocol::error::Code;
+use hubbub_shared::protocol::limits::DEFAULT_REQUEST_TIMEOUT;
 use serde_json::json;
 use serde_json::value::RawValue;
 use std::future::poll_fn;
@@ -34,8 +36,8 @@ const HELP: &str = "\
 ";
 /// Usage notes for the full-screen interface. They are part of the `ok` line, which it displays
 /// first.
-const FULL_SCREEN_HELP: &str =
-    "commands start with /, other lines are sent to the current conversation, // escapes a leading slash, F1 shows the key bindings";
+const FULL_SCREEN_HELP: &str = "commands start with /, other lines are sent to the current conversation, // escapes a \
+     leading slash, F1 shows the key bindings";
 
 /// Size limit of one batch of output: a few screens, so that writing it does not delay key presses.
 const MAX_BATCH_BYTES: usize = 64 << 10;
@@ -112,7 +114,11 @@ impl Session {
     /// Creates a session for the full-screen interface.
     pub fn new_full_screen(client: Client, globals: &Globals) -> Self {
         let session = Session::new(client, globals, InputMode::Interactive, Style::PLAIN);
-        Session { full_screen: true, format: OutputFormat::Human, ..session }
+        Session {
+            full_screen: true,
+            format: OutputFormat::Human,
+            ..session
+        }
     }
 
     pub fn client(&self) -> &Client {
@@ -121,7 +127,10 @@ impl Session {
 
     /// Returns the prompt, such as `bob@ops> ` or `bob to eve> `.
     pub fn prompt(&self) -> String {
-        let name = escape_text(&display_name(&self.client.name(), self.client.account().as_deref()));
+        let name = escape_text(&display_name(
+            &self.client.name(),
+            self.client.account().as_deref(),
+        ));
         match &self.target {
             Some(Target::Channel(channel)) => format!("{name}@{channel}> "),
             Some(Target::User(user)) => format!("{name} to {}> ", escape_text(user)),
@@ -152,10 +161,16 @@ impl Session {
     /// Parses `line` and starts executing it.
     pub fn start(&mut self, line: &str) -> Execution {
         let joined: Vec<String> = self.inbox.joined().map(Pattern::to_string).collect();
-        let context = ParseContext { target: self.target.as_ref(), mode: self.mode, joined: &joined };
+        let context = ParseContext {
+            target: self.target.as_ref(),
+            mode: self.mode,
+            joined: &joined,
+        };
         match parse_line(line, context) {
             Ok(Action::Quit) => Execution::Quit,
-            Ok(Action::Forward(command)) if command.op == Op::Request => Execution::Concurrent(self.forward(command)),
+            Ok(Action::Forward(command)) if command.op == Op::Request => {
+                Execution::Concurrent(self.forward(command))
+            }
             Ok(action) => Execution::Exclusive(self.perform(action)),
             Err(error) => Execution::Exclusive(rejected(error)),
         }
@@ -164,7 +179,10 @@ impl Session {
     /// Starts subscribing to `channels`.
     pub fn join(&mut self, channels: &[String]) -> LocalBoxFuture<'static, Outcome> {
         match channels.iter().map(|c| Pattern::parse(c)).collect() {
-            Ok(patterns) => self.perform(Action::Join { patterns, group: None }),
+            Ok(patterns) => self.perform(Action::Join {
+                patterns,
+                group: None,
+            }),
             Err(error) => rejected(error),
         }
     }
@@ -177,11 +195,17 @@ impl Session {
             Action::Part { patterns } => self.unsubscribe(patterns),
             Action::Serve { service, about } => {
                 let client = self.client.clone();
-                let lines = self.ok_line(format!("serving {service}; reply with /respond REQUEST_ID TEXT"));
+                let lines = self.ok_line(format!(
+                    "serving {service}; reply with /respond REQUEST_ID TEXT"
+                ));
                 catch_errors(async move {
                     let requests = client.serve(&service, &about).await?;
                     let changes = vec![Change::Serving(service, requests)];
-                    Ok(Outcome { lines, changes, ..Outcome::default() })
+                    Ok(Outcome {
+                        lines,
+                        changes,
+                        ..Outcome::default()
+                    })
                 })
             }
             Action::Unserve { service } => {
@@ -190,7 +214,10 @@ impl Session {
                     return rejected(ProtocolError::new(Code::NoSuchService, message));
                 };
                 let lines = self.ok_line(format!("no longer serving {service}"));
-                catch_errors(requests.unserve().map_ok(|()| Outcome { lines, ..Outcome::default() }))
+                catch_errors(requests.unserve().map_ok(|()| Outcome {
+                    lines,
+                    ..Outcome::default()
+                }))
             }
             Action::Respond { request_id, text } => {
                 let Some(request) = self.inbox.take_request(&request_id) else {
@@ -198,12 +225,21 @@ impl Session {
                     return rejected(ProtocolError::bad_argument(message));
                 };
                 let lines = self.ok_line(format!("responded to {request_id}"));
-                catch_errors(request.respond(text).map_ok(|()| Outcome { lines, ..Outcome::default() }))
+                catch_errors(request.respond(text).map_ok(|()| Outcome {
+                    lines,
+                    ..Outcome::default()
+                }))
             }
             Action::Quiet(quiet) => {
                 self.quiet = quiet;
                 let lines = self.ok_line(format!("quiet {}", if quiet { "on" } else { "off" }));
-                async { Outcome { lines, ..Outcome::default() } }.boxed_local()
+                async {
+                    Outcome {
+                        lines,
+                        ..Outcome::default()
+                    }
+                }
+                .boxed_local()
             }
             Action::SwitchTarget { target, text } => {
                 let action = text.map(|text| send_action(&target, &text));
@@ -218,12 +254,21 @@ impl Session {
                 self.target = None;
                 self.ensure_target();
                 let lines = self.ok_line(format!("closed conversation with {user}"));
-                async { Outcome { lines, closed_direct: Some(user), ..Outcome::default() } }.boxed_local()
+                async {
+                    Outcome {
+                        lines,
+                        closed_direct: Some(user),
+                        ..Outcome::default()
+                    }
+                }
+                .boxed_local()
             }
             Action::Local(op, _) => {
                 let row = LOCAL_COMMANDS.iter().find(|row| row.op == op);
                 let usage = row.map(LocalCommand::usage_line).unwrap_or_default();
-                let message = format!("/{usage} requires the full-screen interface: start hubbub without --plain");
+                let message = format!(
+                    "/{usage} requires the full-screen interface: start hubbub without --plain"
+                );
                 rejected(ProtocolError::new(Code::BadCommand, message))
             }
             Action::Forward(command) if command.op == Op::Login => self.log_in(&command),
@@ -233,14 +278,21 @@ impl Session {
 
     /// Logs in, then retries the subscriptions that were denied.
     fn log_in(&mut self, command: &HubCommand) -> LocalBoxFuture<'static, Outcome> {
-        let (token, password) = (command.text("token").to_owned(), command.text("password").to_owned());
+        let (token, password) = (
+            command.text("token").to_owned(),
+            command.text("password").to_owned(),
+        );
         if token.is_empty() {
             return rejected(ProtocolError::bad_argument(
                 "usage: /login NAME (you will be prompted for the password)",
             ));
         }
         let (client, format, denied) = (self.client.clone(), self.format, self.denied.clone());
-        let resubscribe = if denied.is_empty() { None } else { Some(self.subscribe(denied, None)) };
+        let resubscribe = if denied.is_empty() {
+            None
+        } else {
+            Some(self.subscribe(denied, None))
+        };
         catch_errors(async move {
             match password.as_str() {
                 "" => client.login_with_token(&token).await?,
@@ -248,7 +300,9 @@ impl Session {
             }
             let summary = client
                 .account()
-                .map_or("logged in as operator".to_owned(), |name| format!("logged in as {name}"));
+                .map_or("logged in as operator".to_owned(), |name| {
+                    format!("logged in as {name}")
+                });
             let mut outcome = match resubscribe {
                 Some(resubscribe) => resubscribe.await,
                 None => Outcome::default(),
@@ -259,16 +313,22 @@ impl Session {
     }
 
     fn publish(&self, channel: String, text: String) -> LocalBoxFuture<'static, Outcome> {
-        let (client, confirm, format) = (self.client.clone(), self.confirms_publishes(), self.format);
+        let (client, confirm, format) =
+            (self.client.clone(), self.confirms_publishes(), self.format);
         catch_errors(async move {
             let reply = client.publish(&channel, text).await?;
             let mut lines = Vec::new();
             match format {
                 _ if !confirm => {}
-                OutputFormat::Json => lines.extend_from_slice(format!("{}\n", json!(reply)).as_bytes()),
+                OutputFormat::Json => {
+                    lines.extend_from_slice(format!("{}\n", json!(reply)).as_bytes())
+                }
                 _ => text::push_published(&channel, reply.subscribers, &mut lines),
             }
-            Ok(Outcome { lines, ..Outcome::default() })
+            Ok(Outcome {
+                lines,
+                ..Outcome::default()
+            })
         })
     }
 
@@ -280,8 +340,11 @@ impl Session {
         if let Some(channel) = last_channel(&patterns) {
             self.target = Some(Target::Channel(channel.as_str().to_owned()));
         }
-        let new: Vec<Pattern> =
-            patterns.iter().filter(|p| !self.inbox.is_joined(p.as_str())).cloned().collect();
+        let new: Vec<Pattern> = patterns
+            .iter()
+            .filter(|p| !self.inbox.is_joined(p.as_str()))
+            .cloned()
+            .collect();
         let (client, format) = (self.client.clone(), self.format);
         async move {
             let mut outcome = Outcome::default();
@@ -297,7 +360,8 @@ impl Session {
                     Ok(subscription) => outcome.changes.push(Change::Joined(pattern, subscription)),
                     Err(e) => {
                         joined.retain(|p| *p != pattern.as_str());
-                        let is_denied = matches!(&e, Error::Rejected(error) if error.code == Code::NotAllowed);
+                        let is_denied =
+                            matches!(&e, Error::Rejected(error) if error.code == Code::NotAllowed);
                         outcome.failures.push(to_failure(e));
                         if is_denied {
                             outcome.changes.push(Change::Denied(pattern));
@@ -307,7 +371,9 @@ impl Session {
             }
             if !joined.is_empty() {
                 outcome.lines = match format {
-                    OutputFormat::Json => format!("{}\n", json!({ "channels": joined })).into_bytes(),
+                    OutputFormat::Json => {
+                        format!("{}\n", json!({ "channels": joined })).into_bytes()
+                    }
                     _ => ok_line(format, format!("subscribed to {}", quoted_list(&joined))),
                 };
             }
@@ -330,7 +396,10 @@ impl Session {
         self.ensure_target();
         let format = self.format;
         async move {
-            let mut outcome = Outcome { failures, ..Outcome::default() };
+            let mut outcome = Outcome {
+                failures,
+                ..Outcome::default()
+            };
             let mut names = Vec::new();
             for (pattern, subscription) in removed {
                 match subscription.unsubscribe().await {
@@ -339,7 +408,8 @@ impl Session {
                 }
             }
             if !names.is_empty() {
-                outcome.lines = ok_line(format, format!("unsubscribed from {}", quoted_list(&names)));
+                outcome.lines =
+                    ok_line(format, format!("unsubscribed from {}", quoted_list(&names)));
             }
             outcome
         }
@@ -357,7 +427,9 @@ impl Session {
         // Without an account, log in with the operator token if it is available on this machine.
         // Otherwise, let the hub reject the command.
         let needs_token = command.requires_operator && self.client.account().is_none();
-        let token = needs_token.then(|| globals.operator_token(&self.client).ok().flatten()).flatten();
+        let token = needs_token
+            .then(|| globals.operator_token(&self.client).ok().flatten())
+            .flatten();
 
         catch_errors(async move {
             let mut outcome = Outcome::default();
@@ -369,7 +441,9 @@ impl Session {
                 Op::Request => {
                     let timeout = globals.timeout.unwrap_or(DEFAULT_REQUEST_TIMEOUT);
                     let data = command.text("data");
-                    let response = client.request_timeout(command.text("service"), data, timeout).await?;
+                    let response = client
+                        .request_timeout(command.text("service"), data, timeout)
+                        .await?;
                     let reply = RawValue::from_string(format!("{{\"data\":{}}}", response.get()));
                     reply.map_err(|e| Error::BadReply(e.to_string()))?
                 }
@@ -377,7 +451,10 @@ impl Session {
             };
 
             if command.op == Op::Msg {
-                outcome.sent_direct = Some((command.text("to").to_owned(), command.text("data").to_owned()));
+                outcome.sent_direct = Some((
+                    command.text("to").to_owned(),
+                    command.text("data").to_owned(),
+                ));
             }
             match format {
                 // The full-screen interface displays a direct message in its conversation instead.
@@ -387,7 +464,8 @@ impl Session {
                     outcome.lines.push(b'\n');
                 }
                 _ if full_screen && command.op == Op::Help && command.args.is_empty() => {
-                    push_full_screen_help(&reply, &mut outcome.lines).map_err(|e| Error::BadReply(e.to_string()))?;
+                    push_full_screen_help(&reply, &mut outcome.lines)
+                        .map_err(|e| Error::BadReply(e.to_string()))?;
                 }
                 _ => {
                     let result = push_reply(&command, &reply, &mut outcome.lines);
@@ -450,20 +528,30 @@ impl Session {
         let (mut out, mut closed) = (Vec::new(), false);
         let identity = (self.mode == InputMode::Interactive).then(|| self.client.server_info());
         while out.len() < MAX_BATCH_BYTES {
-            let Poll::Ready(incoming) = self.inbox.poll(cx) else { break };
+            let Poll::Ready(incoming) = self.inbox.poll(cx) else {
+                break;
+            };
             closed = closed || matches!(incoming, Incoming::Closed);
-            if matches!(incoming, Incoming::Unsubscribed(_) | Incoming::Event(Event::Notice(_))) {
+            if matches!(
+                incoming,
+                Incoming::Unsubscribed(_) | Incoming::Event(Event::Notice(_))
+            ) {
                 // The target channel may have been unsubscribed.
                 self.ensure_target();
             }
             match (&incoming, &identity) {
                 // Suppress the echo of the user's own messages. The hub must still send them,
                 // because the library uses them to detect gaps.
-                (Incoming::Message(m), Some(identity)) if m.from == identity.name && m.origin == identity.origin => {}
+                (Incoming::Message(m), Some(identity))
+                    if m.from == identity.name && m.origin == identity.origin => {}
                 _ => push_incoming(&incoming, self.format, self.style, &mut out),
             }
         }
-        if out.is_empty() && !closed { Poll::Pending } else { Poll::Ready(out) }
+        if out.is_empty() && !closed {
+            Poll::Pending
+        } else {
+            Poll::Ready(out)
+        }
     }
 
     fn ok_line(&self, summary: String) -> Vec<u8> {
@@ -484,14 +572,21 @@ impl Session {
 impl Outcome {
     /// Returns the most severe exit code among the failures.
     pub fn exit(&self) -> Exit {
-        self.failures.iter().map(|failure| failure.exit).max().unwrap_or(Exit::Success)
+        self.failures
+            .iter()
+            .map(|failure| failure.exit)
+            .max()
+            .unwrap_or(Exit::Success)
     }
 }
 
 /// Appends the usage notes and the local commands to the hub's command list.
 fn push_help(lines: &mut Vec<u8>) {
     lines.extend_from_slice(HELP.as_bytes());
-    for local in LOCAL_COMMANDS.iter().filter(|local| !local.full_screen_only) {
+    for local in LOCAL_COMMANDS
+        .iter()
+        .filter(|local| !local.full_screen_only)
+    {
         lines.extend_from_slice(format!("* /{}: {}\n", local.usage_line(), local.about).as_bytes());
     }
 }
@@ -500,12 +595,22 @@ fn push_help(lines: &mut Vec<u8>) {
 /// itself.
 fn push_full_screen_help(reply: &RawValue, lines: &mut Vec<u8>) -> serde_json::Result<()> {
     let hub_commands = without_json_only(serde_json::from_str(reply.get())?).commands;
-    let hub_commands = hub_commands.iter().map(|row| (format!("{} {}", row.name, row.usage), row.about.as_str()));
-    let commands: Vec<_> = hub_commands.chain(LOCAL_COMMANDS.iter().map(|local| (local.usage_line(), local.about))).collect();
+    let hub_commands = hub_commands
+        .iter()
+        .map(|row| (format!("{} {}", row.name, row.usage), row.about.as_str()));
+    let commands: Vec<_> = hub_commands
+        .chain(
+            LOCAL_COMMANDS
+                .iter()
+                .map(|local| (local.usage_line(), local.about)),
+        )
+        .collect();
     for (usage, about) in &commands {
         lines.extend_from_slice(format!("  {}: {about}\n", usage.trim_end()).as_bytes());
     }
-    lines.extend_from_slice(format!("ok {} commands; {FULL_SCREEN_HELP}\n", commands.len()).as_bytes());
+    lines.extend_from_slice(
+        format!("ok {} commands; {FULL_SCREEN_HELP}\n", commands.len()).as_bytes(),
+    );
     Ok(())
 }
 
@@ -536,7 +641,13 @@ fn to_failure(error: Error) -> Failure {
 }
 
 fn rejected(error: ProtocolError) -> LocalBoxFuture<'static, Outcome> {
-    async { Outcome { failures: vec![error.into()], ..Outcome::default() } }.boxed_local()
+    async {
+        Outcome {
+            failures: vec![error.into()],
+            ..Outcome::default()
+        }
+    }
+    .boxed_local()
 }
 
 fn catch_errors(
@@ -544,7 +655,10 @@ fn catch_errors(
 ) -> LocalBoxFuture<'static, Outcome> {
     future
         .map(|outcome| {
-            outcome.unwrap_or_else(|e| Outcome { failures: vec![to_failure(e)], ..Outcome::default() })
+            outcome.unwrap_or_else(|e| Outcome {
+                failures: vec![to_failure(e)],
+                ..Outcome::default()
+            })
         })
         .boxed_local()
 }

@@ -4,17 +4,16 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::parser::InputMode;
-use crate::session::{Outcome, Session, Execution};
-use hubbub_console::connect::Globals;
-use hubbub_console::connect::OnDisconnect;
+use crate::session::{Execution, Outcome, Session};
+use async_io::{Timer, block_on};
+use futures::future::{Either, select};
+use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::Exit;
 use hubbub_console::style::Style;
-use async_io::{block_on, Timer};
-use futures::future::{select, Either};
+use hubbub_test_server::Hub;
 use std::path::Path;
 use std::sync::Mutex;
 use std::time::Duration;
-use hubbub_test_server::Hub;
 
 /// Upper bound for any wait; only a failing test reaches it.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -24,7 +23,9 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 pub fn check_guide_section(name: &str, expected: &str) {
     /// Serializes the tests that rewrite sections of the file.
     static GUIDE_LOCK: Mutex<()> = Mutex::new(());
-    let _guard = GUIDE_LOCK.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+    let _guard = GUIDE_LOCK
+        .lock()
+        .unwrap_or_else(|poisoned| poisoned.into_inner());
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/guides/terminal.md");
     let text = std::fs::read_to_string(&path).expect("cannot read docs/guides/terminal.md");
     let (start, end) = (format!("<!-- {name} -->\n"), format!("<!-- /{name} -->"));
@@ -80,7 +81,12 @@ impl TestSession {
     /// Executes `line`, asserts that it succeeds and returns its output.
     async fn run_ok(&mut self, line: &str) -> String {
         let outcome = self.execute(line).await;
-        assert_eq!(outcome.exit(), Exit::Success, "{line}: {:?}", outcome.failures);
+        assert_eq!(
+            outcome.exit(),
+            Exit::Success,
+            "{line}: {:?}",
+            outcome.failures
+        );
         String::from_utf8(outcome.lines).unwrap()
     }
 
@@ -116,12 +122,20 @@ fn users_exchange_channel_messages() {
         assert_eq!(bob.run_ok("/join #ops").await, "ok subscribed to ops\n");
         assert_eq!(bob.0.prompt(), "bob@ops> ");
         eve.run_ok("/join ops").await;
-        assert_eq!(eve.run_ok("hello \u{1b}[2J").await, "", "an interactive publish prints nothing");
+        assert_eq!(
+            eve.run_ok("hello \u{1b}[2J").await,
+            "",
+            "an interactive publish prints nothing"
+        );
         assert_eq!(bob.read_until("J").await, "[ops] eve: hello \\x1b[2J\n");
         assert_eq!(bob.run_ok("hi eve").await, "");
         assert_eq!(eve.read_until("hi eve").await, "[ops] bob: hi eve\n");
         eve.run_ok("bye").await;
-        assert_eq!(bob.read_until("bye").await, "[ops] eve: bye\n", "own messages are not echoed");
+        assert_eq!(
+            bob.read_until("bye").await,
+            "[ops] eve: bye\n",
+            "own messages are not echoed"
+        );
     });
 }
 
@@ -139,10 +153,20 @@ fn overlapping_subscriptions_show_message_once() {
             received.extend(bob.read_until("").await.lines().map(str::to_owned));
         }
         received.sort();
-        assert!(received[0].starts_with("[ops.a] ") && received[1].starts_with("[ops.b] "), "{received:?}");
-        assert_eq!(bob.run_ok("/part ops.a").await, "ok unsubscribed from ops.a\n");
+        assert!(
+            received[0].starts_with("[ops.a] ") && received[1].starts_with("[ops.b] "),
+            "{received:?}"
+        );
+        assert_eq!(
+            bob.run_ok("/part ops.a").await,
+            "ok unsubscribed from ops.a\n"
+        );
         assert_eq!(bob.0.prompt(), "bob> ");
-        assert!(bob.run_err("/part ops.a").await.starts_with("not-subscribed"));
+        assert!(
+            bob.run_err("/part ops.a")
+                .await
+                .starts_with("not-subscribed")
+        );
         hub.publish("ops.a", "\"three\"");
         assert!(bob.read_until("three").await.lines().count() == 1);
     });
@@ -177,13 +201,30 @@ fn service_request_is_answered_manually() {
         let respond = async {
             let received = bob.read_until("what now?").await;
             let id = received.split(' ').nth(1).unwrap().to_owned();
-            assert_eq!(bob.run_ok(&format!("/respond {id} wait")).await, format!("ok responded to {id}\n"));
-            assert!(bob.run_err(&format!("/respond {id} again")).await.contains("no pending request"));
+            assert_eq!(
+                bob.run_ok(&format!("/respond {id} wait")).await,
+                format!("ok responded to {id}\n")
+            );
+            assert!(
+                bob.run_err(&format!("/respond {id} again"))
+                    .await
+                    .contains("no pending request")
+            );
         };
         let (response, ()) = futures::join!(request, respond);
-        assert_eq!(String::from_utf8(response.lines).unwrap(), "ok advice: wait\n");
-        assert_eq!(bob.run_ok("/unserve advice").await, "ok no longer serving advice\n");
-        assert!(bob.run_err("/unserve advice").await.starts_with("no-such-service"));
+        assert_eq!(
+            String::from_utf8(response.lines).unwrap(),
+            "ok advice: wait\n"
+        );
+        assert_eq!(
+            bob.run_ok("/unserve advice").await,
+            "ok no longer serving advice\n"
+        );
+        assert!(
+            bob.run_err("/unserve advice")
+                .await
+                .starts_with("no-such-service")
+        );
     });
 }
 
@@ -196,7 +237,11 @@ fn gaps_and_reconnects_are_reported() {
         hub.deliver("beta-1", 1, "ops", "1");
         bob.read_until(" 1").await;
         hub.deliver("beta-1", 5, "ops", "5");
-        assert!(bob.read_until(" 5").await.starts_with("* gap: 3 messages missed in ops\n[ops] "));
+        assert!(
+            bob.read_until(" 5")
+                .await
+                .starts_with("* gap: 3 messages missed in ops\n[ops] ")
+        );
         hub.drop_connections();
         let received = bob.read_until(" as bob").await;
         assert!(
@@ -216,7 +261,13 @@ fn failover_reports_new_server() {
         let mut bob = TestSession::interactive(&alpha, "bob").await;
         alpha.kill().await;
         let received = bob.read_until(" as bob").await;
-        assert!(received.ends_with(&format!("\n* connected to beta at {} as bob\n", beta.addr())), "{received}");
+        assert!(
+            received.ends_with(&format!(
+                "\n* connected to beta at {} as bob\n",
+                beta.addr()
+            )),
+            "{received}"
+        );
     });
 }
 
@@ -227,7 +278,10 @@ fn script_mode_confirms_publishes_unless_quiet() {
         let mut script = TestSession::new(&hub, "bob", InputMode::Script).await;
         script.run_ok("join ops").await;
         assert_eq!(script.run_ok("hello all").await, "ok published ops to 1\n");
-        assert_eq!(script.read_until("hello all").await, "[ops] bob: hello all\n");
+        assert_eq!(
+            script.read_until("hello all").await,
+            "[ops] bob: hello all\n"
+        );
         assert_eq!(script.run_ok("quiet on").await, "ok quiet on\n");
         assert_eq!(script.run_ok("pub ops hush").await, "");
         assert_eq!(script.run_ok("hush").await, "");

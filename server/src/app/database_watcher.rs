@@ -5,8 +5,8 @@ use crate::operations::Incoming;
 use crate::store::Store;
 use hubbub_hub::{Hub, Now};
 use hubbub_store::{Error, Replication, Watch};
-use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::sync::Arc;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -16,11 +16,19 @@ const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// Spawns the watcher thread, which exits when the server starts draining.
 pub fn start(watch: Box<dyn Watch>, store: &Arc<Store>, hub: &Arc<Hub>) -> std::io::Result<()> {
-    let mut watcher = Watcher { watch, store: store.clone(), hub: hub.clone(), in_flight: None };
+    let mut watcher = Watcher {
+        watch,
+        store: store.clone(),
+        hub: hub.clone(),
+        in_flight: None,
+    };
     // Check once up front, so that the replication status is known before the first client
     // connects.
     watcher.check_replication();
-    thread::Builder::new().name("watch".to_owned()).spawn(|| watcher.run()).map(drop)
+    thread::Builder::new()
+        .name("watch".to_owned())
+        .spawn(|| watcher.run())
+        .map(drop)
 }
 
 struct Watcher {
@@ -35,7 +43,9 @@ impl Watcher {
     fn run(mut self) {
         let mut next_check = Instant::now() + REPLICATION_CHECK_INTERVAL;
         while !self.hub.is_draining() {
-            if let Err(error) = self.poll_incoming(next_check.saturating_duration_since(Instant::now())) {
+            if let Err(error) =
+                self.poll_incoming(next_check.saturating_duration_since(Instant::now()))
+            {
                 log::debug!("cannot watch the database: {error}");
                 self.store.set_replication(Replication::Unavailable);
                 thread::sleep(RETRY_DELAY);
@@ -51,7 +61,11 @@ impl Watcher {
     /// Submits the next batch of incoming messages to the database writer. Waits up to `timeout`
     /// for the previous batch to finish or for new messages to arrive.
     fn poll_incoming(&mut self, timeout: Duration) -> Result<(), Error> {
-        match self.in_flight.as_ref().map(|in_flight| in_flight.recv_timeout(timeout)) {
+        match self
+            .in_flight
+            .as_ref()
+            .map(|in_flight| in_flight.recv_timeout(timeout))
+        {
             Some(Err(RecvTimeoutError::Timeout)) => return Ok(()),
             Some(Ok(false)) => thread::sleep(RETRY_DELAY),
             _ => {}
@@ -75,6 +89,7 @@ impl Watcher {
 
     /// Updates the store's replication status.
     fn check_replication(&mut self) {
-        self.store.set_replication(self.watch.replication().unwrap_or(Replication::Unavailable));
+        self.store
+            .set_replication(self.watch.replication().unwrap_or(Replication::Unavailable));
     }
 }

@@ -1,51 +1,48 @@
 //! Server lifecycle: wires the components together, starts their tasks, and shuts them down in
 //! order.
 
+pub mod database_watcher;
 pub mod reload;
 pub(crate) mod scheduler;
 pub(crate) mod startup;
 pub mod systemd;
-pub mod database_watcher;
 
-use crate::cluster::discovery::runtime_dir::RuntimeDir;
-use crate::cluster::peer_port::{advertised, on_loopback, PeerPort, ROUTE_PROBE_ADDR};
+use crate::app::reload::Reloader;
 use crate::cluster::crypto::KeyRing;
-use crate::cluster::driver::{DriverConfig, Driver};
-use crate::cluster::{discovery, Member};
+use crate::cluster::discovery::runtime_dir::RuntimeDir;
+use crate::cluster::driver::{Driver, DriverConfig};
+use crate::cluster::peer_port::{PeerPort, ROUTE_PROBE_ADDR, advertised, on_loopback};
+use crate::cluster::{Member, discovery};
 use crate::config::{Config, JoinAddr, StoreConfig};
 use crate::control::{self, ReadyInfo};
-use crate::files::data_dir::Marker;
-use crate::engine;
 use crate::engine::peer_registry::{self, PeerRegistry};
+use crate::files::data_dir::Marker;
 use crate::groups::GroupTasks;
 use crate::net::listener::{Listener, Port};
 use crate::net::writer::Writer;
 use crate::operations::Server;
 use crate::protocols::Protocols;
-use crate::app::reload::Reloader;
-use crate::rt;
+use crate::{engine, rt};
 
-use crate::app::startup::{OpenDatabase, BoundServer};
+use crate::app::startup::{BoundServer, OpenDatabase};
 use crate::store::{self, DatabaseArchive, Store};
 use crate::supervisor;
 
-
 use anyhow::Context;
 use async_signal::{Signal, Signals};
-use futures::future::{join_all, select, Either};
 use futures::StreamExt;
+use futures::future::{Either, join_all, select};
 use hubbub_hub::quota::memory;
-use hubbub_hub::{TurnContext, Hub, Now, SysEvent};
+use hubbub_hub::{Hub, Now, SysEvent, TurnContext};
 use hubbub_shared::fingerprint::Fingerprint;
 use sd_notify::NotifyState;
 use std::future::Future;
-use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::sync::Arc;
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{io, thread};
 
 /// How long before the drain deadline to fail pending requests, leaving a few round trips to
 /// deliver the errors.
@@ -67,13 +64,42 @@ pub fn run(config: Config, sockets: Vec<TcpListener>, reloader: Reloader) -> any
     rt::run(serve(config, bound, reloader, now))
 }
 
-async fn serve(mut config: Config, bound: BoundServer, reloader: Reloader, now: Now) -> anyhow::Result<()> {
-    let BoundServer { services, cluster, listener, extra_listeners, peer_port, runtime_dir, .. } = bound;
-    let BoundServer { data_dir, database: OpenDatabase { mut database, marker_dir, .. }, ready_info, guards, .. } = bound;
+async fn serve(
+    mut config: Config,
+    bound: BoundServer,
+    reloader: Reloader,
+    now: Now,
+) -> anyhow::Result<()> {
+    let BoundServer {
+        services,
+        cluster,
+        listener,
+        extra_listeners,
+        peer_port,
+        runtime_dir,
+        ..
+    } = bound;
+    let BoundServer {
+        data_dir,
+        database:
+            OpenDatabase {
+                mut database,
+                marker_dir,
+                ..
+            },
+        ready_info,
+        guards,
+        ..
+    } = bound;
     let has_shared_state = !matches!(config.store, StoreConfig::MemoryCluster);
     let policy = startup::load_retention(&mut *database, &mut config);
-    let add_hint =
-        |error| startup::with_recovery_hint(error, marker_dir.as_ref().unwrap_or(&data_dir), config.store.postgres());
+    let add_hint = |error| {
+        startup::with_recovery_hint(
+            error,
+            marker_dir.as_ref().unwrap_or(&data_dir),
+            config.store.postgres(),
+        )
+    };
     let policy = policy.map_err(add_hint)?;
 
     let hub = Hub::new(
@@ -84,29 +110,53 @@ async fn serve(mut config: Config, bound: BoundServer, reloader: Reloader, now: 
     );
     let writer = Writer::start(Arc::new(hub));
     let hub = &writer.hub;
-    hub.channels.history.set_rules(config.retention_rules.clone());
-    let watch = has_shared_state.then(|| database.watch()).transpose().context("cannot watch the database")?;
+    hub.channels
+        .history
+        .set_rules(config.retention_rules.clone());
+    let watch = has_shared_state
+        .then(|| database.watch())
+        .transpose()
+        .context("cannot watch the database")?;
     if has_shared_state {
         store::restore(&mut *database, &policy, hub).map_err(add_hint)?;
         store::acl::restore(&mut *database.reader()?, &cluster.access).map_err(add_hint)?;
     }
 
-    let store = Arc::new(Store::start(database, marker_dir.as_deref().map(Marker::new), hub).map_err(add_hint)?);
+    let store = Arc::new(
+        Store::start(database, marker_dir.as_deref().map(Marker::new), hub).map_err(add_hint)?,
+    );
     let server = Server::new(hub.clone(), services, cluster, Some(store.clone()));
-    let server = Arc::new(if has_shared_state { server } else { server.without_shared_state() });
+    let server = Arc::new(if has_shared_state {
+        server
+    } else {
+        server.without_shared_state()
+    });
     if let Ok(engine) = server.engine() {
-        server.channel_sync.refresh(engine).await.context("cannot load the channels")?;
+        server
+            .channel_sync
+            .refresh(engine)
+            .await
+            .context("cannot load the channels")?;
     }
 
     let signals = Signals::new(handled_signals()).context("cannot register signal handlers")?;
-    guards.pid_file.write_ready_info(&ready_info).context("cannot write the pid file's metadata")?;
+    guards
+        .pid_file
+        .write_ready_info(&ready_info)
+        .context("cannot write the pid file's metadata")?;
     let ready_file = RemoveOnDrop(config.ready_file.clone());
 
     // The first call opens a socket pair. Do it now, before clients can exhaust the file
     // descriptors.
     rt::yield_now().await;
     let mut turn = TurnContext::new(now);
-    hub.announce(&SysEvent::ServerJoined { name: &hub.name, origin: &hub.origin }, &mut turn);
+    hub.announce(
+        &SysEvent::ServerJoined {
+            name: &hub.name,
+            origin: &hub.origin,
+        },
+        &mut turn,
+    );
     writer.finish_turn(turn).await;
 
     server.services.pool.set_max_threads(config.workers);
@@ -132,7 +182,9 @@ async fn serve(mut config: Config, bound: BoundServer, reloader: Reloader, now: 
         server.channel_sync.start(engine, &writer);
         rt::spawn(server.inboxes.clone().run(engine.clone(), writer.clone()));
     }
-    let groups = GroupTasks::start(&server, &writer).await.context("cannot load the consumer groups")?;
+    let groups = GroupTasks::start(&server, &writer)
+        .await
+        .context("cannot load the consumer groups")?;
     if let Some(tls) = &listener.tls {
         rt::spawn(tls.clone().reload_on_change());
         let _ = server.cluster.tls.set(tls.clone());
@@ -151,17 +203,25 @@ async fn serve(mut config: Config, bound: BoundServer, reloader: Reloader, now: 
             .context("cannot watch standard input")?;
     }
     protocols
-        .start(&writer, |name| ready_info.ports.get(name).map(|addr| advertised_addr(&config, *addr)))
+        .start(&writer, |name| {
+            ready_info
+                .ports
+                .get(name)
+                .map(|addr| advertised_addr(&config, *addr))
+        })
         .await
         .context("cannot load the MQTT state")?;
-    let (driver, expected_peers) = join_cluster(&server, &writer, &config, peer_port, &runtime_dir, now).await?;
+    let (driver, expected_peers) =
+        join_cluster(&server, &writer, &config, peer_port, &runtime_dir, now).await?;
 
     let mut failure = None;
     let timeout = {
-        let extra_ports =
-            extra_listeners.into_iter().filter_map(|(name, listener)| Some((listener, protocols.port(name)?)));
+        let extra_ports = extra_listeners
+            .into_iter()
+            .filter_map(|(name, listener)| Some((listener, protocols.port(name)?)));
         let ports = std::iter::once((listener, protocols.client_port())).chain(extra_ports);
-        let accept = |(listener, port): (Listener, Port)| listener.run(Arc::new(port), writer.clone());
+        let accept =
+            |(listener, port): (Listener, Port)| listener.run(Arc::new(port), writer.clone());
         let accepting = pin!(async {
             discovery::wait_for_links(&driver, &expected_peers, &config.cluster).await;
             if let Ok(engine) = server.engine() {
@@ -196,7 +256,10 @@ async fn serve(mut config: Config, bound: BoundServer, reloader: Reloader, now: 
             join_all(ports.map(accept)).await;
             Ok(())
         });
-        let (drain_requested, name_conflict) = (pin!(wait_for_drain_request(&server)), pin!(driver.wait_for_conflict()));
+        let (drain_requested, name_conflict) = (
+            pin!(wait_for_drain_request(&server)),
+            pin!(driver.wait_for_conflict()),
+        );
         match select(accepting, select(drain_requested, name_conflict)).await {
             Either::Left((result, _)) => {
                 failure = result.err();
@@ -218,11 +281,21 @@ async fn serve(mut config: Config, bound: BoundServer, reloader: Reloader, now: 
     drain(&server, &writer, deadline).await;
 
     if let Some(groups) = groups {
-        rt::timeout_at(deadline.max(Instant::now() + MIN_FLUSH_TIMEOUT), groups.stop()).await;
+        rt::timeout_at(
+            deadline.max(Instant::now() + MIN_FLUSH_TIMEOUT),
+            groups.stop(),
+        )
+        .await;
     }
-    rt::timeout_at(deadline.max(Instant::now() + MIN_FLUSH_TIMEOUT), protocols.flush()).await;
+    rt::timeout_at(
+        deadline.max(Instant::now() + MIN_FLUSH_TIMEOUT),
+        protocols.flush(),
+    )
+    .await;
     // Allow the links time to flush even if a slow client has used up the deadline.
-    driver.leave(deadline.max(Instant::now() + MIN_FLUSH_TIMEOUT)).await;
+    driver
+        .leave(deadline.max(Instant::now() + MIN_FLUSH_TIMEOUT))
+        .await;
     if let Ok(engine) = server.engine() {
         server.acl.save_token_uses(engine);
     }
@@ -230,7 +303,9 @@ async fn serve(mut config: Config, bound: BoundServer, reloader: Reloader, now: 
     // Final flush, now that the state can no longer change.
     rt::timeout_at(Instant::now() + MIN_FLUSH_TIMEOUT, protocols.flush()).await;
     peer_registry::unregister(&store, server.cluster.id);
-    let closed = rt::unblock(move || store.close()).await.context("cannot save all data");
+    let closed = rt::unblock(move || store.close())
+        .await
+        .context("cannot save all data");
     drop((ready_file, guards));
 
     if let Some(failure) = failure {
@@ -261,7 +336,10 @@ fn announce_ready(
             .with_context(|| format!("cannot write {}", path.display()))?;
     }
 
-    let (addr, peer_addr) = (ready_info.client_addr, ready_info.peer_addr.map(|addr| addr.to_string()));
+    let (addr, peer_addr) = (
+        ready_info.client_addr,
+        ready_info.peer_addr.map(|addr| addr.to_string()),
+    );
     let scheme = if tls.is_some() { "https" } else { "http" };
     log::info!(
         name = ready_info.name.as_str(), addr:% = addr, pid = ready_info.pid, version = env!("CARGO_PKG_VERSION"),
@@ -283,7 +361,9 @@ fn announce_ready(
         log::info!(protocol = name.as_str(), addr:% = addr; "listening for legacy {name} clients");
     }
 
-    if (!addr.ip().is_loopback() || config.web.base_url.is_some() && !config.insecure) && !has_accounts {
+    if (!addr.ip().is_loopback() || config.web.base_url.is_some() && !config.insecure)
+        && !has_accounts
+    {
         if config.insecure {
             log::warn!(addr:% = addr; "no accounts exist: anyone who can reach this address has full access");
         } else {
@@ -322,28 +402,59 @@ async fn join_cluster(
         Ok(engine) => Some(PeerRegistry::join(engine.store.clone(), name, &local_member).await?),
         Err(_) => None,
     };
-    let secrets: Vec<_> = config.cluster.secrets.iter().map(|secret| secret.expose().to_owned()).collect();
-    let keys = registry.as_ref().map_or_else(|| KeyRing::new(name, &secrets), PeerRegistry::keys);
+    let secrets: Vec<_> = config
+        .cluster
+        .secrets
+        .iter()
+        .map(|secret| secret.expose().to_owned())
+        .collect();
+    let keys = registry
+        .as_ref()
+        .map_or_else(|| KeyRing::new(name, &secrets), PeerRegistry::keys);
 
-    let driver_config = DriverConfig { me: local_member, cluster: name.clone(), keys, tcp: peer_port.tcp, udp: peer_port.udp };
+    let driver_config = DriverConfig {
+        me: local_member,
+        cluster: name.clone(),
+        keys,
+        tcp: peer_port.tcp,
+        udp: peer_port.udp,
+    };
     let driver = Driver::start(writer, cluster, driver_config, now)
         .with_context(|| format!("cannot accept peers on {}", peer_port.addr))?;
-    discovery::start(&driver, registry.is_none().then_some(runtime_dir), &config.cluster)
-        .context("cannot start multicast discovery")?;
+    discovery::start(
+        &driver,
+        registry.is_none().then_some(runtime_dir),
+        &config.cluster,
+    )
+    .context("cannot start multicast discovery")?;
     let expected_peers = match registry {
         Some(registry) => {
             let run_ids = registry.peer_run_ids();
             rt::spawn(registry.run(driver.clone()));
             run_ids
         }
-        None => discovery::local_peers(&driver, runtime_dir).await.into_iter().map(|peer| peer.id).collect(),
+        None => discovery::local_peers(&driver, runtime_dir)
+            .await
+            .into_iter()
+            .map(|peer| peer.id)
+            .collect(),
     };
     Ok((driver, expected_peers))
 }
 
 /// Returns the address at which other hosts can reach a socket bound to `bound`.
 fn advertised_addr(config: &Config, bound: SocketAddr) -> SocketAddr {
-    advertised(bound, Some(config.cluster.join.iter().find_map(JoinAddr::ip).unwrap_or(ROUTE_PROBE_ADDR)))
+    advertised(
+        bound,
+        Some(
+            config
+                .cluster
+                .join
+                .iter()
+                .find_map(JoinAddr::ip)
+                .unwrap_or(ROUTE_PROBE_ADDR),
+        ),
+    )
 }
 
 async fn wait_for_drain_request(server: &Server) -> Duration {
@@ -362,7 +473,9 @@ async fn drain(server: &Server, writer: &Writer, deadline: Instant) {
     let timeout = deadline.saturating_duration_since(Instant::now());
     let (clients, sockets) = (&server.hub.clients, &writer.sockets);
     log::info!(clients = clients.count(), within_ms = timeout.as_millis() as u64; "draining");
-    let force_close_at = deadline.checked_sub(DRAIN_CLOSE_MARGIN.min(timeout / 2)).unwrap_or(deadline);
+    let force_close_at = deadline
+        .checked_sub(DRAIN_CLOSE_MARGIN.min(timeout / 2))
+        .unwrap_or(deadline);
 
     loop {
         let change = select(server.services.reply_sent.listen(), sockets.closed.listen());
@@ -396,7 +509,9 @@ async fn drain(server: &Server, writer: &Writer, deadline: Instant) {
 fn handled_signals() -> Vec<Signal> {
     let ignores_hangup = || -> Option<bool> {
         let status = std::fs::read_to_string("/proc/self/status").ok()?;
-        let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"))?;
+        let mask = status
+            .lines()
+            .find_map(|line| line.strip_prefix("SigIgn:"))?;
         Some(u64::from_str_radix(mask.trim(), 16).ok()? & 1 == 1)
     };
     let mut signals = vec![Signal::Term, Signal::Int, Signal::Usr1, Signal::Usr2];
@@ -439,7 +554,8 @@ async fn watch_signals(
         // log, and SIGUSR2 to enter lame duck mode.
         if signal == Signal::Usr1 {
             log::info!(
-                "ignored SIGUSR1: the state is saved continuously, and there is no log file to reopen"
+                "ignored SIGUSR1: the state is saved continuously, and there is no log file to \
+                 reopen"
             );
             continue;
         }
@@ -498,7 +614,9 @@ async fn expire_provisional(server: Arc<Server>, writer: Arc<Writer>) {
 async fn deliver_results(server: Arc<Server>, writer: Arc<Writer>) {
     while let Some(outcome) = server.services.pool.next_outcome().await {
         let mut turn = TurnContext::new(Now::read());
-        server.services.on_pool_outcome(&outcome, &server.hub, &mut turn);
+        server
+            .services
+            .on_pool_outcome(&outcome, &server.hub, &mut turn);
         writer.finish_turn(turn).await;
     }
 }

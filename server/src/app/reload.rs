@@ -3,9 +3,9 @@
 //! Only the log level can change at run time. Certificates and ACLs are updated automatically and
 //! need no reload.
 
-use crate::config::{LoadedConfig, Setting, ConfigErrors};
-use crate::rt;
 use crate::app::systemd;
+use crate::config::{ConfigErrors, LoadedConfig, Setting};
+use crate::rt;
 use sd_notify::NotifyState;
 use std::sync::Arc;
 
@@ -30,7 +30,10 @@ impl Reloader {
     /// Reloads the configuration and logs the outcome.
     pub async fn run(&self) {
         let timestamp = NotifyState::monotonic_usec_now().ok();
-        let states: Vec<_> = [NotifyState::Reloading].into_iter().chain(timestamp).collect();
+        let states: Vec<_> = [NotifyState::Reloading]
+            .into_iter()
+            .chain(timestamp)
+            .collect();
         systemd::notify(&states);
 
         let loader = self.loader.clone();
@@ -40,7 +43,10 @@ impl Reloader {
                 let pending = self.options_needing_restart(&loaded.settings);
                 log::info!("configuration reloaded");
                 if !pending.is_empty() {
-                    log::warn!("restart required to apply these options: {}", pending.join(", "));
+                    log::warn!(
+                        "restart required to apply these options: {}",
+                        pending.join(", ")
+                    );
                 }
             }
             Err(errors) => {
@@ -56,7 +62,9 @@ impl Reloader {
 
     fn options_needing_restart(&self, new: &[Setting]) -> Vec<&'static str> {
         let pairs = self.settings.iter().zip(new);
-        let changed = pairs.filter(|(old, new)| old.value != new.value).map(|(old, _)| old.name);
+        let changed = pairs
+            .filter(|(old, new)| old.value != new.value)
+            .map(|(old, _)| old.name);
         changed.filter(|name| *name != LOG_LEVEL).collect()
     }
 }

@@ -1,17 +1,18 @@
 //! Tasks that publish scheduled messages when they are due and delete the schedules of revoked
 //! senders. They run on every server.
 //!
-//! A message for a durable channel is committed together with the deletion of its timer, so it is published exactly once.
-//! Any other message is published again if its server fails before the deletion.
+//! A message for a durable channel is committed together with the deletion of its timer, so it is
+//! published exactly once. Any other message is published again if its server fails before the
+//! deletion.
 
 use crate::engine::schedules::Schedule;
 use crate::engine::{Consumer, POLL_INTERVAL};
 use crate::net::writer::Writer;
 use crate::operations::Server;
 use crate::rt;
-use futures::future::{select, Either};
+use futures::future::{Either, select};
 use hubbub_hub::quota::Tenant;
-use hubbub_hub::{escaped_len, TurnContext, Now};
+use hubbub_hub::{Now, TurnContext, escaped_len};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_store::repository::queue::{self, Claim, Job};
 use std::future::Future;
@@ -25,7 +26,11 @@ const STARTUP_GRACE: Duration = Duration::from_secs(5);
 const BYTES_PER_SECOND: f64 = 10e6;
 /// The limits of one claim. Small enough to publish well within the lease, even if escaping expands
 /// the payloads sixfold.
-const CLAIM: Claim = Claim { jobs: 256, bytes: 1 << 20, lease: Duration::from_secs(10) };
+const CLAIM: Claim = Claim {
+    jobs: 256,
+    bytes: 1 << 20,
+    lease: Duration::from_secs(10),
+};
 /// The retry delay when a capacity limit rejects the message or its channel.
 const RETRY_WHEN_FULL: Duration = Duration::from_secs(60);
 /// The retry delay after a database error.
@@ -33,8 +38,13 @@ const RETRY_AFTER_FAILURE: Duration = Duration::from_secs(5);
 
 /// Publishes messages when they are due, until `stop` completes.
 pub async fn publish_due(server: Arc<Server>, writer: Arc<Writer>, stop: impl Future) {
-    let Ok(schedules) = server.schedules() else { return };
-    let next_due = schedules.timers.query(Tenant::default().id, queue::next_due).await;
+    let Ok(schedules) = server.schedules() else {
+        return;
+    };
+    let next_due = schedules
+        .timers
+        .query(Tenant::default().id, queue::next_due)
+        .await;
     if next_due.is_ok_and(|next| next.flatten().is_some_and(|next| next < STARTUP_GRACE)) {
         rt::sleep(STARTUP_GRACE).await;
     }
@@ -42,14 +52,16 @@ pub async fn publish_due(server: Arc<Server>, writer: Arc<Writer>, stop: impl Fu
     let consumer = schedules.timers.consumer();
     let mut stop = pin!(stop);
     while let Either::Right((due, _)) = select(stop.as_mut(), pin!(consumer.claim(CLAIM))).await {
-        // The sender's credentials may be newer than this server's cache. On failure, the leases expire.
+        // The sender's credentials may be newer than this server's cache. On failure, the leases
+        // expire.
         if server.refresh_acl().await.is_ok() {
             publish(&server, &writer, &consumer, due).await;
         }
     }
 }
 
-/// Deletes the schedules of revoked senders, and retries until that succeeds. Drops `waiters` after the first attempt.
+/// Deletes the schedules of revoked senders, and retries until that succeeds. Drops `waiters` after
+/// the first attempt.
 pub async fn delete_revoked(server: Arc<Server>, waiters: impl Send) {
     let mut result = server.delete_revoked_schedules().await;
     drop(waiters);
@@ -63,13 +75,16 @@ pub async fn delete_revoked(server: Arc<Server>, waiters: impl Send) {
 async fn publish(server: &Server, writer: &Writer, consumer: &Consumer, due: Vec<Job>) {
     let decode = |job: Job| {
         let lease = job.lease;
-        let schedule = Schedule::from_job(job).inspect_err(|error| log::error!(job = lease.job; "{error}"));
+        let schedule =
+            Schedule::from_job(job).inspect_err(|error| log::error!(job = lease.job; "{error}"));
         Some((lease, schedule.ok()?))
     };
     let mut due = due.into_iter().filter_map(decode).peekable();
     while due.peek().is_some() {
         let (mut turn, mut bytes, mut receipts) = (TurnContext::new(Now::read()), 0, Vec::new());
-        while let Some((lease, schedule)) = due.next_if(|_| bytes <= server.hub.limits.max_queue / 8) {
+        while let Some((lease, schedule)) =
+            due.next_if(|_| bytes <= server.hub.limits.max_queue / 8)
+        {
             let item = schedule.message.item();
             bytes += escaped_len(&item.payload.to_str()) + item.headers.map_or(0, escaped_len);
             let receipt = server.publish_scheduled(&schedule, lease, &mut turn);
@@ -84,7 +99,9 @@ async fn publish(server: &Server, writer: &Writer, consumer: &Consumer, due: Vec
                 Ok(receipt) => receipt.await,
                 Err(error) => Err(error),
             };
-            let Err(error) = published else { continue };
+            let Err(error) = published else {
+                continue;
+            };
             log_failure(&schedule, &error);
             match error.code {
                 Code::TooMany => full.push(lease),

@@ -18,7 +18,9 @@ const STATUS_INTERVAL: Duration = Duration::from_secs(10);
 /// before any thread starts.
 pub fn take_listeners() -> io::Result<Vec<TcpListener>> {
     let mut fds = ListenFd::from_env();
-    (0..fds.len()).filter_map(|index| fds.take_tcp_listener(index).transpose()).collect()
+    (0..fds.len())
+        .filter_map(|index| fds.take_tcp_listener(index).transpose())
+        .collect()
 }
 
 /// Sends a notification to systemd, if it started this process.
@@ -33,7 +35,8 @@ pub async fn report_status(hub: Arc<Hub>) {
     if std::env::var_os("NOTIFY_SOCKET").is_none() {
         return;
     }
-    let interval = sd_notify::watchdog_enabled().map_or(STATUS_INTERVAL, |limit| STATUS_INTERVAL.min(limit / 3));
+    let interval = sd_notify::watchdog_enabled()
+        .map_or(STATUS_INTERVAL, |limit| STATUS_INTERVAL.min(limit / 3));
     let (mut last_messages, mut last_report) = (hub.counters.messages_in.get(), Utc::now());
     loop {
         let (messages, now) = (hub.counters.messages_in.get(), Utc::now());
@@ -41,7 +44,10 @@ pub async fn report_status(hub: Arc<Hub>) {
         let rate = (messages - last_messages) as f64 / seconds;
         (last_messages, last_report) = (messages, now);
         let prefix = if hub.is_draining() { "stopping: " } else { "" };
-        let status = format!("{prefix}{} clients, {rate:.0} messages/s", hub.clients.count());
+        let status = format!(
+            "{prefix}{} clients, {rate:.0} messages/s",
+            hub.clients.count()
+        );
         notify(&[NotifyState::Status(&status), NotifyState::Watchdog]);
         rt::sleep(interval).await;
     }

@@ -2,11 +2,11 @@
 //!
 //! Only committed changes are applied to it, through [`super::AccessControl`].
 
-use super::reserved_names::ReservedNames;
 use super::records::{Account, Ban, Changes, Token, Version};
+use super::reserved_names::ReservedNames;
 use super::rules;
-use hubbub_shared::protocol::access::{Access, Rule, Subject};
 use hubbub_shared::names::fold_case;
+use hubbub_shared::protocol::access::{Access, Rule, Subject};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 /// The accounts, tokens, rules and bans of one [`Version`] of the database.
@@ -71,23 +71,38 @@ impl AclCache {
 
     fn set_token(&mut self, id: String, token: Option<Token>) {
         let accounts = |token: &Token| {
-            let issuer = token.issuer().account().map(|issuer| fold_case(&issuer.name).into());
-            issuer.into_iter().chain([fold_case(&token.account).into()]).collect::<Vec<String>>()
+            let issuer = token
+                .issuer()
+                .account()
+                .map(|issuer| fold_case(&issuer.name).into());
+            issuer
+                .into_iter()
+                .chain([fold_case(&token.account).into()])
+                .collect::<Vec<String>>()
         };
         if let Some(old) = self.tokens.remove(&id) {
             for account in accounts(&old) {
-                self.tokens_by_account.entry(account).or_default().remove(&id);
+                self.tokens_by_account
+                    .entry(account)
+                    .or_default()
+                    .remove(&id);
             }
             if let Some(at_ms) = old.expires_ms {
                 self.tokens_by_expiry.remove(&(at_ms, id.clone()));
             }
         }
 
-        let Some(token) = token else { return };
+        let Some(token) = token else {
+            return;
+        };
         for account in accounts(&token) {
-            self.tokens_by_account.entry(account).or_default().insert(id.clone());
+            self.tokens_by_account
+                .entry(account)
+                .or_default()
+                .insert(id.clone());
         }
-        self.tokens_by_expiry.extend(token.expires_ms.map(|at_ms| (at_ms, id.clone())));
+        self.tokens_by_expiry
+            .extend(token.expires_ms.map(|at_ms| (at_ms, id.clone())));
         self.tokens.insert(id, token);
     }
 
@@ -134,39 +149,64 @@ impl AclCache {
 
     /// Iterates over the tokens that an account owns or has issued, by id.
     pub fn related_tokens(&self, account: &str) -> impl Iterator<Item = (&str, &Token)> + Clone {
-        let ids = self.tokens_by_account.get(&*fold_case(account)).into_iter().flatten();
+        let ids = self
+            .tokens_by_account
+            .get(&*fold_case(account))
+            .into_iter()
+            .flatten();
         ids.map(|id| (id.as_str(), &self.tokens[id]))
     }
 
     /// Summarizes the tokens of an account, for its quotas.
     pub fn token_usage(&self, account: &str, now_ms: i64) -> TokenUsage {
         let related = self.related_tokens(account);
-        let owned = related.clone().filter(|(_, token)| token.account.eq_ignore_ascii_case(account));
-        let (usable, mut inactive): (Vec<_>, Vec<_>) = owned
-            .partition(|(_, token)| !token.logged_out && token.expires_ms.is_none_or(|at_ms| at_ms > now_ms));
-        let bytes = usable.iter().chain(&inactive).map(|(_, token)| token.bytes()).sum();
+        let owned = related
+            .clone()
+            .filter(|(_, token)| token.account.eq_ignore_ascii_case(account));
+        let (usable, mut inactive): (Vec<_>, Vec<_>) = owned.partition(|(_, token)| {
+            !token.logged_out && token.expires_ms.is_none_or(|at_ms| at_ms > now_ms)
+        });
+        let bytes = usable
+            .iter()
+            .chain(&inactive)
+            .map(|(_, token)| token.bytes())
+            .sum();
 
-        let issuers: HashSet<_> =
-            related.filter_map(|(_, token)| token.issued_by.as_ref()?.token()).collect();
+        let issuers: HashSet<_> = related
+            .filter_map(|(_, token)| token.issued_by.as_ref()?.token())
+            .collect();
         inactive.retain(|(id, _)| !issuers.contains(id));
         inactive.sort_by_key(|(_, token)| token.created_ms);
         let prunable = inactive.into_iter().map(|(id, _)| id.to_owned()).collect();
-        TokenUsage { usable: usable.len(), bytes, prunable }
+        TokenUsage {
+            usable: usable.len(),
+            bytes,
+            prunable,
+        }
     }
 
     /// Returns when the next token expires after `now_ms`, in milliseconds since the Unix epoch.
     pub fn next_expiry(&self, now_ms: i64) -> Option<i64> {
-        self.tokens_by_expiry.range((now_ms + 1, String::new())..).next().map(|(at_ms, _)| *at_ms)
+        self.tokens_by_expiry
+            .range((now_ms + 1, String::new())..)
+            .next()
+            .map(|(at_ms, _)| *at_ms)
     }
 
     /// Returns the rules of an account or of `everyone`, in order of precedence.
     pub fn rules_of(&self, grantee: &str) -> &[Rule] {
-        self.rules.get(&*fold_case(grantee)).map(Vec::as_slice).unwrap_or_default()
+        self.rules
+            .get(&*fold_case(grantee))
+            .map(Vec::as_slice)
+            .unwrap_or_default()
     }
 
     /// Looks up the rule for exactly this subject.
     pub fn rule(&self, grantee: &str, subject: &Subject) -> Option<Access> {
-        self.rules_of(grantee).iter().find(|rule| rule.subject == *subject).map(|rule| rule.access)
+        self.rules_of(grantee)
+            .iter()
+            .find(|rule| rule.subject == *subject)
+            .map(|rule| rule.access)
     }
 
     /// Looks up the ban of an account or an address. The ban may have expired.
@@ -185,10 +225,14 @@ impl AclCache {
     /// Call [`AclCache::revoke_orphans`] to delete the account's tokens as well.
     pub fn delete_account(&self, name: &str, now_ms: i64, changes: &mut Changes) {
         let key: String = fold_case(name).into();
+        changes.rules.extend(
+            self.rules_of(name)
+                .iter()
+                .map(|rule| ((key.clone(), rule.subject.clone()), None)),
+        );
         changes
-            .rules
-            .extend(self.rules_of(name).iter().map(|rule| ((key.clone(), rule.subject.clone()), None)));
-        changes.bans.extend(self.ban(name).map(|_| (key.clone(), None)));
+            .bans
+            .extend(self.ban(name).map(|_| (key.clone(), None)));
         changes.names.insert(key.clone(), Some(now_ms));
         changes.accounts.insert(key, None);
     }

@@ -5,34 +5,40 @@
 //! Until access control is configured, a hub that listens on loopback allows everything.
 
 mod cache;
-mod reserved_names;
 pub mod operator;
 mod principals;
 mod read_filter;
 pub mod records;
+mod reserved_names;
 pub mod rules;
 mod secrets;
 pub mod throttle;
 mod visibility;
 
 pub use cache::{AclCache, TokenUsage};
-pub use read_filter::{ReadFilter, AUTHORIZATION_COST};
-pub use secrets::{digest, hash_password, verify_password, token_id_and_hash, new_token, random_secret};
+pub use read_filter::{AUTHORIZATION_COST, ReadFilter};
+pub use secrets::{
+    digest, hash_password, new_token, random_secret, token_id_and_hash, verify_password,
+};
 pub use visibility::Visibility;
 
 use event_listener::Event;
 use hubbub_hub::quota::TenantLimits;
 use hubbub_hub::{Client, Login, Principal};
-use hubbub_shared::protocol::access::{Access as AccessLevel, SubjectKind, Permission, Rule, Subject};
-use hubbub_shared::names::{fold_case, is_dead_letter_channel, is_system_channel, quote, ClientName};
+use hubbub_shared::names::{
+    ClientName, fold_case, is_dead_letter_channel, is_system_channel, quote,
+};
+use hubbub_shared::protocol::access::{
+    Access as AccessLevel, Permission, Rule, Subject, SubjectKind,
+};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use operator::OperatorToken;
 use parking_lot::RwLock;
-use records::{Ban, Changes, Role, Version, EVERYONE};
+use records::{Ban, Changes, EVERYONE, Role, Version};
 use std::borrow::Cow;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 /// Maximum total number of accounts, tokens, rules and bans (roughly ten megabytes).
 const MAX_RECORDS: usize = 100_000;
@@ -69,8 +75,14 @@ pub struct AccessControl {
 
 /// The rule that grants read and write access to everything.
 static ALLOW_ALL: std::sync::LazyLock<[Rule; 1]> = std::sync::LazyLock::new(|| {
-    let subject = Subject { kind: SubjectKind::Channel, pattern: ">".into() };
-    [Rule { access: AccessLevel::ReadWrite, subject }]
+    let subject = Subject {
+        kind: SubjectKind::Channel,
+        pattern: ">".into(),
+    };
+    [Rule {
+        access: AccessLevel::ReadWrite,
+        subject,
+    }]
 });
 
 impl AccessControl {
@@ -91,7 +103,10 @@ impl AccessControl {
 
     /// Creates an instance that allows everything, for tests.
     pub fn allow_all() -> AccessControl {
-        AccessControl::new(OperatorToken::generate().expect("failed to generate a random token"), AnonymousPolicy::Open)
+        AccessControl::new(
+            OperatorToken::generate().expect("failed to generate a random token"),
+            AnonymousPolicy::Open,
+        )
     }
 
     /// Returns a value that changes whenever the permissions of `login` may have changed.
@@ -114,7 +129,8 @@ impl AccessControl {
     pub fn apply(&self, version: Version, changes: Changes) {
         let mut cache = self.cache.write();
         // Creating a token does not affect the permissions of existing connections.
-        let affects_permissions = changes.has_acl() || changes.tokens.keys().any(|id| cache.token(id).is_some());
+        let affects_permissions =
+            changes.has_acl() || changes.tokens.keys().any(|id| cache.token(id).is_some());
         cache.apply(version, changes);
         if affects_permissions {
             self.is_open.store(false, Ordering::Release);
@@ -131,9 +147,20 @@ impl AccessControl {
         // Retain known account names, so that restoring a backup from before the first account does
         // not open up a running hub.
         let is_missing = |(name, _): &(&String, &Option<i64>)| !cache.was_account(name);
-        let names =
-            self.cache().names.iter().filter(is_missing).map(|(name, deleted_ms)| (name.clone(), *deleted_ms)).collect();
-        cache.apply(cache.version, Changes { names, ..Changes::default() });
+        let names = self
+            .cache()
+            .names
+            .iter()
+            .filter(is_missing)
+            .map(|(name, deleted_ms)| (name.clone(), *deleted_ms))
+            .collect();
+        cache.apply(
+            cache.version,
+            Changes {
+                names,
+                ..Changes::default()
+            },
+        );
 
         let mut current = self.cache.write();
         if has_acl || cache.has_accounts() || cache.row_count() > 0 {
@@ -147,7 +174,12 @@ impl AccessControl {
 
     /// Returns `true` if more records can be added. Half of the capacity is reserved for admins.
     pub fn has_capacity(&self, for_admin: bool) -> bool {
-        self.cache().row_count() < if for_admin { MAX_RECORDS } else { MAX_RECORDS / 2 }
+        self.cache().row_count()
+            < if for_admin {
+                MAX_RECORDS
+            } else {
+                MAX_RECORDS / 2
+            }
     }
 
     /// Returns the welcome message for new clients, or an empty string if none is set.
@@ -168,11 +200,17 @@ impl AccessControl {
         kind: SubjectKind,
         name: &str,
     ) -> Result<(), ProtocolError> {
-        if permission == Permission::Write && kind == SubjectKind::Channel && is_broker_statistic(name) {
-            return not_allowed("topics below $SYS/broker are reserved for the statistics of MQTT brokers");
+        if permission == Permission::Write
+            && kind == SubjectKind::Channel
+            && is_broker_statistic(name)
+        {
+            return not_allowed(
+                "topics below $SYS/broker are reserved for the statistics of MQTT brokers",
+            );
         }
 
-        let is_system = kind == SubjectKind::Channel && is_system_channel(name.strip_prefix('#').unwrap_or(name));
+        let is_system = kind == SubjectKind::Channel
+            && is_system_channel(name.strip_prefix('#').unwrap_or(name));
         if self.is_open() && !is_system {
             return Ok(());
         }
@@ -198,28 +236,47 @@ impl AccessControl {
     /// Returns `true` if the caller may see an entry in a list.
     pub fn can_see(&self, login: Option<&Login>, kind: SubjectKind, name: &str) -> bool {
         // An account is always visible to itself.
-        let is_self = || login.and_then(Login::account).is_some_and(|account| account.eq_ignore_ascii_case(name));
+        let is_self = || {
+            login
+                .and_then(Login::account)
+                .is_some_and(|account| account.eq_ignore_ascii_case(name))
+        };
         self.allows(login, Permission::Read, kind, name) || kind == SubjectKind::Person && is_self()
     }
 
     /// Like [`AccessControl::authorize`] for a caller without a connection, but avoids the cost of
     /// building an error message.
-    pub fn allows(&self, login: Option<&Login>, permission: Permission, kind: SubjectKind, name: &str) -> bool {
+    pub fn allows(
+        &self,
+        login: Option<&Login>,
+        permission: Permission,
+        kind: SubjectKind,
+        name: &str,
+    ) -> bool {
         if self.is_open() || is_system_channel(name) {
             return self.authorize(login, None, permission, kind, name).is_ok();
         }
-        Subject::new(kind, name)
-            .is_ok_and(|subject| self.evaluate(&self.cache(), login, permission, &subject).is_ok())
+        Subject::new(kind, name).is_ok_and(|subject| {
+            self.evaluate(&self.cache(), login, permission, &subject)
+                .is_ok()
+        })
     }
 
     /// Returns `true` if the caller may be able to read some of the channels that match `pattern`.
     /// Each channel must still be authorized.
     pub fn can_read_subset(&self, login: Option<&Login>, pattern: &str) -> bool {
-        let Ok(subject) = Subject::new(SubjectKind::Channel, pattern) else { return false };
+        let Ok(subject) = Subject::new(SubjectKind::Channel, pattern) else {
+            return false;
+        };
         let cache = self.cache();
-        cache.token_restrictions(login).is_none_or(|token_rules| rules::grants_subset(token_rules.iter(), Permission::Read, &subject))
-            && (cache.has_admin_role(login)
-                || rules::grants_subset(self.effective_rules(&cache, login), Permission::Read, &subject))
+        cache.token_restrictions(login).is_none_or(|token_rules| {
+            rules::grants_subset(token_rules.iter(), Permission::Read, &subject)
+        }) && (cache.has_admin_role(login)
+            || rules::grants_subset(
+                self.effective_rules(&cache, login),
+                Permission::Read,
+                &subject,
+            ))
     }
 
     /// Returns the rule that allows the access or, as the error, the rule that denies it, if any.
@@ -245,22 +302,36 @@ impl AccessControl {
         cache: &'a AclCache,
         login: Option<&Login>,
     ) -> impl Iterator<Item = &'a Rule> + Clone {
-        let lookup = |grantee: &str| cache.rules.get(grantee).map(Vec::as_slice).unwrap_or_default();
-        let account_rules = login.and_then(Login::account).map(|name| lookup(&fold_case(name)));
-        account_rules.unwrap_or_default().iter().chain(lookup(EVERYONE)).chain(self.default_rules(cache))
+        let lookup = |grantee: &str| {
+            cache
+                .rules
+                .get(grantee)
+                .map(Vec::as_slice)
+                .unwrap_or_default()
+        };
+        let account_rules = login
+            .and_then(Login::account)
+            .map(|name| lookup(&fold_case(name)));
+        account_rules
+            .unwrap_or_default()
+            .iter()
+            .chain(lookup(EVERYONE))
+            .chain(self.default_rules(cache))
     }
 
     /// Returns the rules that apply to all callers when no configured rule matches.
     fn default_rules(&self, cache: &AclCache) -> &'static [Rule] {
-        let everyone = cache.rules.get(EVERYONE).map(Vec::as_slice).unwrap_or_default();
+        let everyone = cache
+            .rules
+            .get(EVERYONE)
+            .map(Vec::as_slice)
+            .unwrap_or_default();
         let allows_all = self.anonymous == AnonymousPolicy::Open
             && !cache.has_accounts()
-            && !everyone.iter().any(|rule| rule.subject == ALLOW_ALL[0].subject);
-        if allows_all {
-            &*ALLOW_ALL
-        } else {
-            &[]
-        }
+            && !everyone
+                .iter()
+                .any(|rule| rule.subject == ALLOW_ALL[0].subject);
+        if allows_all { &*ALLOW_ALL } else { &[] }
     }
 
     /// Builds the error for a denied access, with a hint about what would be allowed.
@@ -280,9 +351,17 @@ impl AccessControl {
             (SubjectKind::Person, Permission::Read) => "looking up",
             (SubjectKind::Person, Permission::Write) => "messaging",
         };
-        let mut message = format!("permission denied: {action} {} requires {permission} access", quote(&subject.pattern));
-        if let Some(rule) = denied_by.filter(|rule| rule.subject != *subject && !rule.subject.covers(subject)) {
-            message += &format!(" (denied by the rule for {})", quote(&rule.subject.to_string()));
+        let mut message = format!(
+            "permission denied: {action} {} requires {permission} access",
+            quote(&subject.pattern)
+        );
+        if let Some(rule) =
+            denied_by.filter(|rule| rule.subject != *subject && !rule.subject.covers(subject))
+        {
+            message += &format!(
+                " (denied by the rule for {})",
+                quote(&rule.subject.to_string())
+            );
         }
 
         let widest = match cache.token_restrictions(login) {
@@ -311,14 +390,19 @@ impl AccessControl {
             // A client that may read any messages may also reply to them.
             return match first.filter(|_| tokens.next().is_some()) {
                 Some("inbox") if self.has_any_permission(login, Some(Permission::Read)) => Ok(()),
-                Some("inbox") => not_allowed("permission denied: cannot publish to inboxes; log in first"),
+                Some("inbox") => {
+                    not_allowed("permission denied: cannot publish to inboxes; log in first")
+                }
                 _ => not_allowed(
-                    "channels that start with $ are reserved; only $inbox channels accept publishes",
+                    "channels that start with $ are reserved; only $inbox channels accept \
+                     publishes",
                 ),
             };
         }
 
-        let id = client.map(|client| client.id.to_string()).unwrap_or_default();
+        let id = client
+            .map(|client| client.id.to_string())
+            .unwrap_or_default();
         match first {
             Some("sys" | "dead") => {
                 let cache = self.cache();
@@ -328,35 +412,61 @@ impl AccessControl {
                 if first == Some("sys") {
                     return not_allowed("reading channels below $sys requires admin privileges");
                 }
-                if self.can_read_dead_letters(&cache, login, &Subject::new(SubjectKind::Channel, pattern)?) {
+                if self.can_read_dead_letters(
+                    &cache,
+                    login,
+                    &Subject::new(SubjectKind::Channel, pattern)?,
+                ) {
                     return Ok(());
                 }
                 not_allowed(format!(
-                    "permission denied: cannot read {pattern}; an admin can grant access with: allow NAME {pattern} read"
+                    "permission denied: cannot read {pattern}; an admin can grant access with: \
+                     allow NAME {pattern} read"
                 ))
             }
-            Some("inbox") if !self.has_any_permission(login, None) => self.require_any_permission(login),
+            Some("inbox") if !self.has_any_permission(login, None) => {
+                self.require_any_permission(login)
+            }
             Some("inbox") if tokens.next() == Some(&id) && tokens.next().is_some() => Ok(()),
-            Some("inbox") => not_allowed(format!("a client may subscribe only to its own inbox: $inbox.{id}.>")),
+            Some("inbox") => not_allowed(format!(
+                "a client may subscribe only to its own inbox: $inbox.{id}.>"
+            )),
             _ => not_allowed("system channels start with $sys, $dead or $inbox"),
         }
     }
 
     /// Returns `true` if a rule below `$dead` grants read access. Other rules, such as `>`, do not
     /// cover dead letters.
-    fn can_read_dead_letters(&self, cache: &AclCache, login: Option<&Login>, subject: &Subject) -> bool {
+    fn can_read_dead_letters(
+        &self,
+        cache: &AclCache,
+        login: Option<&Login>,
+        subject: &Subject,
+    ) -> bool {
         let is_explicit = |rule: &&Rule| is_dead_letter_channel(&rule.subject.pattern);
-        cache
-            .token_restrictions(login)
-            .is_none_or(|token_rules| rules::evaluate(token_rules.iter().filter(is_explicit), Permission::Read, subject).is_ok())
-            && (cache.has_admin_role(login)
-                || rules::evaluate(self.effective_rules(cache, login).filter(is_explicit), Permission::Read, subject)
-                    .is_ok())
+        cache.token_restrictions(login).is_none_or(|token_rules| {
+            rules::evaluate(
+                token_rules.iter().filter(is_explicit),
+                Permission::Read,
+                subject,
+            )
+            .is_ok()
+        }) && (cache.has_admin_role(login)
+            || rules::evaluate(
+                self.effective_rules(cache, login).filter(is_explicit),
+                Permission::Read,
+                subject,
+            )
+            .is_ok())
     }
 
     /// Returns `true` if some rule grants the caller `permission`, or any permission at all if it
     /// is `None`.
-    pub fn has_any_permission(&self, login: Option<&Login>, permission: Option<Permission>) -> bool {
+    pub fn has_any_permission(
+        &self,
+        login: Option<&Login>,
+        permission: Option<Permission>,
+    ) -> bool {
         if self.is_open() {
             return true;
         }
@@ -365,7 +475,9 @@ impl AccessControl {
             Some(permission) => rule.access.grants(permission),
             None => rule.access != AccessLevel::None,
         };
-        cache.token_restrictions(login).is_none_or(|token_rules| token_rules.iter().any(grants))
+        cache
+            .token_restrictions(login)
+            .is_none_or(|token_rules| token_rules.iter().any(grants))
             && (cache.has_admin_role(login) || self.effective_rules(&cache, login).any(grants))
     }
 
@@ -376,7 +488,9 @@ impl AccessControl {
             return Ok(());
         }
         match login.and_then(Login::account) {
-            Some(name) => not_allowed(format!("{name} has no permissions; an admin can grant them with the allow command")),
+            Some(name) => not_allowed(format!(
+                "{name} has no permissions; an admin can grant them with the allow command"
+            )),
             None => not_allowed("this hub requires an account; log in first"),
         }
     }
@@ -386,7 +500,10 @@ impl AccessControl {
         if self.is_admin(login) {
             return Ok(());
         }
-        not_allowed(format!("{action} requires admin privileges; log in as an admin, or with the token in operator.token"))
+        not_allowed(format!(
+            "{action} requires admin privileges; log in as an admin, or with the token in \
+             operator.token"
+        ))
     }
 
     /// Returns `true` if the caller is the operator, or an admin whose token is unrestricted.
@@ -403,7 +520,11 @@ impl AccessControl {
     /// same restrictions have equal keys.
     pub fn token_scope(&self, login: Option<&Login>) -> String {
         let cache = self.cache();
-        cache.token_restrictions(login).map_or("*".into(), |token_rules| token_rules.iter().map(|rule| format!("{rule}\n")).collect())
+        cache
+            .token_restrictions(login)
+            .map_or("*".into(), |token_rules| {
+                token_rules.iter().map(|rule| format!("{rule}\n")).collect()
+            })
     }
 
     /// Returns `true` if an account has ever been created. Deleting the last account does not
@@ -421,9 +542,16 @@ impl AccessControl {
 
     /// Returns whether `grantee` has `permission` on `subject`, and the reason in human-readable
     /// form.
-    pub fn explain(&self, grantee: &str, permission: Permission, subject: &Subject) -> (bool, String) {
+    pub fn explain(
+        &self,
+        grantee: &str,
+        permission: Permission,
+        subject: &Subject,
+    ) -> (bool, String) {
         let cache = self.cache();
-        let login = cache.account(grantee).map(|account| self.login(account.password_principal()));
+        let login = cache
+            .account(grantee)
+            .map(|account| self.login(account.password_principal()));
         if cache.is_admin(login.as_ref()) {
             return (true, format!("{grantee} is an admin"));
         }
@@ -434,9 +562,15 @@ impl AccessControl {
             return (false, "no rule allows it".to_owned());
         };
 
-        let is_own = cache.rules.get(&*fold_case(grantee)).is_some_and(|rules| rules.contains(rule));
+        let is_own = cache
+            .rules
+            .get(&*fold_case(grantee))
+            .is_some_and(|rules| rules.contains(rule));
         let rule_owner = if is_own { grantee } else { EVERYONE };
-        (is_allowed, format!("{rule_owner} has {} on {}", rule.access, rule.subject))
+        (
+            is_allowed,
+            format!("{rule_owner} has {} on {}", rule.access, rule.subject),
+        )
     }
 
     /// Returns the rules that apply to `grantee` in order of precedence, or all rules if it is
@@ -446,17 +580,33 @@ impl AccessControl {
         let mut names: Vec<&str> = match grantee {
             Some(grantee) if !grantee.eq_ignore_ascii_case(EVERYONE) => vec![grantee],
             Some(_) => Vec::new(),
-            None => cache.rules.keys().map(|name| &**name).filter(|name| *name != EVERYONE).collect(),
+            None => cache
+                .rules
+                .keys()
+                .map(|name| &**name)
+                .filter(|name| *name != EVERYONE)
+                .collect(),
         };
         names.sort_unstable();
         names.push(EVERYONE);
 
         let lookup = |name: &&str| {
-            let rules = cache.rules.get(&*fold_case(name)).cloned().unwrap_or_default();
-            rules.into_iter().map(|rule| ((*name).to_owned(), rule)).collect::<Vec<_>>()
+            let rules = cache
+                .rules
+                .get(&*fold_case(name))
+                .cloned()
+                .unwrap_or_default();
+            rules
+                .into_iter()
+                .map(|rule| ((*name).to_owned(), rule))
+                .collect::<Vec<_>>()
         };
         let mut rules: Vec<_> = names.iter().flat_map(lookup).collect();
-        rules.extend(self.default_rules(&cache).iter().map(|rule| (EVERYONE.to_owned(), rule.clone())));
+        rules.extend(
+            self.default_rules(&cache)
+                .iter()
+                .map(|rule| (EVERYONE.to_owned(), rule.clone())),
+        );
         rules
     }
 
@@ -464,28 +614,47 @@ impl AccessControl {
     ///
     /// The client must present the operator token, or connect over loopback to a server that runs
     /// with `--allow-shutdown`.
-    pub fn authorize_shutdown(&self, client: &Client, token: Option<&str>) -> Result<(), ProtocolError> {
+    pub fn authorize_shutdown(
+        &self,
+        client: &Client,
+        token: Option<&str>,
+    ) -> Result<(), ProtocolError> {
         let is_local = client.addr.ip().to_canonical().is_loopback();
-        if token.is_some_and(|token| self.operator.matches(token)) || self.allow_shutdown && is_local {
+        if token.is_some_and(|token| self.operator.matches(token))
+            || self.allow_shutdown && is_local
+        {
             return Ok(());
         }
         not_allowed(
-            "this server is shut down by its operators, who send their token (as token in the data), \
-             or by any client on its loopback where it runs with --allow-shutdown",
+            "this server is shut down by its operators, who send their token (as token in the \
+             data), or by any client on its loopback where it runs with --allow-shutdown",
         )
     }
 
-    /// Checks that a caller may use a display name, and returns whether the name is reserved for the caller's account.
+    /// Checks that a caller may use a display name, and returns whether the name is reserved for
+    /// the caller's account.
     ///
     /// # Errors
     /// `name-taken` if another account has, or had, this name or a confusable one.
-    pub fn check_name(&self, name: &ClientName, login: Option<&Login>) -> Result<bool, ProtocolError> {
+    pub fn check_name(
+        &self,
+        name: &ClientName,
+        login: Option<&Login>,
+    ) -> Result<bool, ProtocolError> {
         let cache = self.cache();
-        let Some(holder) = cache.reserved.holder(name.as_str()) else { return Ok(false) };
-        if login.and_then(Login::account).is_some_and(|account| account.eq_ignore_ascii_case(holder)) {
+        let Some(holder) = cache.reserved.holder(name.as_str()) else {
+            return Ok(false);
+        };
+        if login
+            .and_then(Login::account)
+            .is_some_and(|account| account.eq_ignore_ascii_case(holder))
+        {
             return Ok(true);
         }
-        let message = format!("{name} is reserved for an account with this or a similar name; log in to it, or choose another name");
+        let message = format!(
+            "{name} is reserved for an account with this or a similar name; log in to it, or \
+             choose another name"
+        );
         Err(ProtocolError::new(Code::NameTaken, message))
     }
 
@@ -499,7 +668,8 @@ impl AccessControl {
         if self.is_open() || is_localhost(addr) {
             return Ok(());
         }
-        self.cache().check_not_banned(&addr.to_canonical().to_string(), now_ms)
+        self.cache()
+            .check_not_banned(&addr.to_canonical().to_string(), now_ms)
     }
 }
 
@@ -516,9 +686,9 @@ impl AclCache {
     fn has_admin_role(&self, login: Option<&Login>) -> bool {
         match login.map(|login| &login.principal) {
             Some(Principal::Operator) => true,
-            Some(Principal::Account(id, _)) => {
-                self.account(&id.name).is_some_and(|account| account.role == Role::Admin)
-            }
+            Some(Principal::Account(id, _)) => self
+                .account(&id.name)
+                .is_some_and(|account| account.role == Role::Admin),
             _ => false,
         }
     }
@@ -536,7 +706,11 @@ impl AclCache {
     fn check_not_banned(&self, target: &str, now_ms: i64) -> Result<(), ProtocolError> {
         match self.ban(target) {
             Some(Ban { until_ms, reason }) if until_ms.is_none_or(|until| until > now_ms) => {
-                let reason = if reason.is_empty() { String::new() } else { format!(": {reason}") };
+                let reason = if reason.is_empty() {
+                    String::new()
+                } else {
+                    format!(": {reason}")
+                };
                 not_allowed(format!("{target} is banned{reason}"))
             }
             _ => Ok(()),
@@ -547,14 +721,21 @@ impl AclCache {
 /// Returns `true` for `127.0.0.1` and `::1`, which cannot be banned because the operator connects
 /// from them.
 pub fn is_localhost(addr: IpAddr) -> bool {
-    [IpAddr::from(Ipv4Addr::LOCALHOST), Ipv6Addr::LOCALHOST.into()].contains(&addr.to_canonical())
+    [
+        IpAddr::from(Ipv4Addr::LOCALHOST),
+        Ipv6Addr::LOCALHOST.into(),
+    ]
+    .contains(&addr.to_canonical())
 }
 
 /// Returns `true` if a channel maps to an MQTT topic for broker statistics. The state topics of
 /// bridges are exempt.
 #[inline]
 fn is_broker_statistic(channel: &str) -> bool {
-    let topic = channel.strip_prefix('#').unwrap_or(channel).strip_prefix("%24SYS.broker.");
+    let topic = channel
+        .strip_prefix('#')
+        .unwrap_or(channel)
+        .strip_prefix("%24SYS.broker.");
     topic.is_some_and(|topic| !(topic.starts_with("connection.") && topic.ends_with(".state")))
 }
 

@@ -22,7 +22,11 @@ impl OperatorToken {
     pub fn create(data_dir: &Path) -> io::Result<OperatorToken> {
         let token = OperatorToken::generate()?;
         files::create_private_dir(data_dir)?;
-        files::write_atomic(&data_dir.join(TOKEN_FILE), format!("{}\n", token.0).as_bytes(), 0o600)?;
+        files::write_atomic(
+            &data_dir.join(TOKEN_FILE),
+            format!("{}\n", token.0).as_bytes(),
+            0o600,
+        )?;
         Ok(token)
     }
 
@@ -30,7 +34,9 @@ impl OperatorToken {
     pub fn generate() -> io::Result<OperatorToken> {
         let mut random = [0u8; TOKEN_BYTES];
         getrandom::fill(&mut random).map_err(io::Error::other)?;
-        Ok(OperatorToken(random.iter().map(|byte| format!("{byte:02x}")).collect()))
+        Ok(OperatorToken(
+            random.iter().map(|byte| format!("{byte:02x}")).collect(),
+        ))
     }
 
     /// Compares `candidate` with the token in constant time. Ignores surrounding whitespace, such
@@ -56,8 +62,14 @@ mod tests {
         let written = fs::read_to_string(&path).unwrap();
         assert_eq!(written.trim_end().len(), 2 * TOKEN_BYTES);
         assert!(token.matches(&written) && token.matches(written.trim_end()));
-        assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
-        assert_eq!(fs::metadata(&data).unwrap().permissions().mode() & 0o777, 0o700);
+        assert_eq!(
+            fs::metadata(&path).unwrap().permissions().mode() & 0o777,
+            0o600
+        );
+        assert_eq!(
+            fs::metadata(&data).unwrap().permissions().mode() & 0o777,
+            0o700
+        );
     }
 
     #[test]
@@ -68,9 +80,17 @@ mod tests {
         for index in [0, 31, 63] {
             let mut wrong = correct.clone().into_bytes();
             wrong[index] = if wrong[index] == b'0' { b'1' } else { b'0' };
-            assert!(!token.matches(std::str::from_utf8(&wrong).unwrap()), "differs at {index}");
+            assert!(
+                !token.matches(std::str::from_utf8(&wrong).unwrap()),
+                "differs at {index}"
+            );
         }
-        for wrong in ["", &correct[1..], &format!("{correct}0"), &correct.to_uppercase().replace('0', "O")] {
+        for wrong in [
+            "",
+            &correct[1..],
+            &format!("{correct}0"),
+            &correct.to_uppercase().replace('0', "O"),
+        ] {
             assert!(!token.matches(wrong), "{wrong}");
         }
     }

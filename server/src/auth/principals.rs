@@ -1,14 +1,14 @@
 //! Validity of principals. Logins, open connections and deferred work are all checked here.
 //!
-//! A token records the principal that issued it, and is valid only while that principal is. Revoking a credential
-//! therefore revokes everything derived from it.
+//! A token records the principal that issued it, and is valid only while that principal is.
+//! Revoking a credential therefore revokes everything derived from it.
 
 use super::records::{Account, Changes, Role, Token};
-use super::{not_allowed, secrets, AccessControl, AclCache};
+use super::{AccessControl, AclCache, not_allowed, secrets};
 use hubbub_hub::{AccountId, Credential, Login, Principal};
-use hubbub_shared::protocol::limits::MAX_TOKEN_DEPTH;
 use hubbub_shared::names::fold_case;
 use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_shared::protocol::limits::MAX_TOKEN_DEPTH;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::atomic::Ordering;
@@ -19,7 +19,9 @@ struct Overlay<'a>(&'a AclCache, Option<&'a Changes>);
 
 impl<'a> Overlay<'a> {
     fn account(self, name: &str) -> Option<&'a Account> {
-        let changed = self.1.and_then(|changes| changes.accounts.get(&*fold_case(name)));
+        let changed = self
+            .1
+            .and_then(|changes| changes.accounts.get(&*fold_case(name)));
         changed.map_or_else(|| self.0.account(name), Option::as_ref)
     }
 
@@ -34,16 +36,23 @@ impl<'a> Overlay<'a> {
     }
 
     fn check_current(self, principal: &Principal) -> Result<(), ProtocolError> {
-        let Principal::Account(id, credential) = principal else { return Ok(()) };
-        let Some(account) = self.account(&id.name).filter(|account| account.serial == id.serial) else {
+        let Principal::Account(id, credential) = principal else {
+            return Ok(());
+        };
+        let Some(account) = self
+            .account(&id.name)
+            .filter(|account| account.serial == id.serial)
+        else {
             return not_allowed(format!("the account {} was deleted", id.name));
         };
 
         match credential {
-            Credential::Password(version) if *version != account.password_version => {
-                not_allowed(format!("the password of {} was changed; log in again", id.name))
+            Credential::Password(version) if *version != account.password_version => not_allowed(
+                format!("the password of {} was changed; log in again", id.name),
+            ),
+            Credential::Token(token) if self.token(token).is_none() => {
+                not_allowed("your token was revoked")
             }
-            Credential::Token(token) if self.token(token).is_none() => not_allowed("your token was revoked"),
             _ => Ok(()),
         }
     }
@@ -54,10 +63,17 @@ impl<'a> Overlay<'a> {
 
         let is_revoked = |issuer: Principal| {
             let is_same_account = issuer.namespace() == principal.namespace();
-            let role = issuer.account().and_then(|id| self.account(&id.name)).map(|account| account.role);
+            let role = issuer
+                .account()
+                .and_then(|id| self.account(&id.name))
+                .map(|account| account.role);
             // Only admins can issue tokens to other accounts.
             self.check_current(&issuer).is_err()
-                || if is_same_account { self.is_logged_out(&issuer) } else { role == Some(Role::User) }
+                || if is_same_account {
+                    self.is_logged_out(&issuer)
+                } else {
+                    role == Some(Role::User)
+                }
         };
         if self.issuers(principal).skip(1).any(is_revoked) {
             return not_allowed("your token was revoked, together with the login that created it");
@@ -66,7 +82,10 @@ impl<'a> Overlay<'a> {
     }
 
     fn is_logged_out(self, principal: &Principal) -> bool {
-        principal.token().and_then(|id| self.token(id)).is_some_and(|token| token.logged_out)
+        principal
+            .token()
+            .and_then(|id| self.token(id))
+            .is_some_and(|token| token.logged_out)
     }
 }
 
@@ -76,7 +95,8 @@ impl AclCache {
         Overlay(self, None).issuers(principal)
     }
 
-    /// Checks that a principal's account and credential still exist. Ignores issuers, bans and expiry.
+    /// Checks that a principal's account and credential still exist. Ignores issuers, bans and
+    /// expiry.
     pub fn check_current(&self, principal: &Principal) -> Result<(), ProtocolError> {
         Overlay(self, None).check_current(principal)
     }
@@ -85,8 +105,16 @@ impl AclCache {
     /// `changes`.
     pub fn revoke_orphans(&self, changes: &mut Changes) {
         let after = Overlay(self, Some(changes));
-        let owners = changes.tokens.keys().filter_map(|id| Some(self.token(id)?.account.as_str()));
-        let mut accounts: Vec<&str> = changes.accounts.keys().map(String::as_str).chain(owners).collect();
+        let owners = changes
+            .tokens
+            .keys()
+            .filter_map(|id| Some(self.token(id)?.account.as_str()));
+        let mut accounts: Vec<&str> = changes
+            .accounts
+            .keys()
+            .map(String::as_str)
+            .chain(owners)
+            .collect();
         let mut visited = BTreeSet::new();
         let mut ids = BTreeSet::from_iter(changes.tokens.keys().map(|id| &**id));
         // A depth-first search from issuers to the owners of their tokens.
@@ -99,9 +127,16 @@ impl AclCache {
             }
         }
 
-        let is_orphan =
-            |id: &&str| after.token(id).is_some_and(|token| after.check_chain(&token.principal(id)).is_err());
-        let orphans: Vec<_> = ids.into_iter().filter(is_orphan).map(|id| (id.to_owned(), None)).collect();
+        let is_orphan = |id: &&str| {
+            after
+                .token(id)
+                .is_some_and(|token| after.check_chain(&token.principal(id)).is_err())
+        };
+        let orphans: Vec<_> = ids
+            .into_iter()
+            .filter(is_orphan)
+            .map(|id| (id.to_owned(), None))
+            .collect();
         changes.tokens.extend(orphans);
     }
 }
@@ -109,7 +144,10 @@ impl AclCache {
 impl AccessControl {
     /// Creates a login for a principal, without checking that the principal is valid.
     pub fn login(&self, principal: Principal) -> Login {
-        Login { number: self.last_login_number.fetch_add(1, Ordering::Relaxed) + 1, principal }
+        Login {
+            number: self.last_login_number.fetch_add(1, Ordering::Relaxed) + 1,
+            principal,
+        }
     }
 
     /// Returns the login that a token authenticates. Expiry is checked separately, by
@@ -122,12 +160,14 @@ impl AccessControl {
         let hash = secrets::hash_token(secret.trim());
         let id = secrets::token_id(&hash);
         let cache = self.cache();
-        let token =
-            cache.token(id).filter(|token| secrets::constant_time_eq(&token.hash, &hash) && !token.logged_out)?;
+        let token = cache
+            .token(id)
+            .filter(|token| secrets::constant_time_eq(&token.hash, &hash) && !token.logged_out)?;
         Some(self.login(token.principal(id)))
     }
 
-    /// Returns the hash of an account's password, and the principal that this password authenticates.
+    /// Returns the hash of an account's password, and the principal that this password
+    /// authenticates.
     pub fn password_hash(&self, name: &str) -> Option<(String, Principal)> {
         let cache = self.cache();
         let account = cache.account(name)?;
@@ -142,7 +182,13 @@ impl AccessControl {
         if self.is_open() {
             Principal::Anonymous
         } else if self.cache().was_account(sender) {
-            Principal::Account(AccountId { name: sender.into(), serial: 0 }, Credential::External)
+            Principal::Account(
+                AccountId {
+                    name: sender.into(),
+                    serial: 0,
+                },
+                Credential::External,
+            )
         } else {
             Principal::Operator
         }
@@ -158,18 +204,32 @@ impl AccessControl {
     /// # Errors
     /// `not-allowed` if the principal, or an issuer of its token, was deleted, banned, revoked or
     /// had its password changed. Logout and token expiry do not count as revocation.
-    pub fn check_not_revoked(&self, principal: &Principal, now_ms: i64) -> Result<(), ProtocolError> {
+    pub fn check_not_revoked(
+        &self,
+        principal: &Principal,
+        now_ms: i64,
+    ) -> Result<(), ProtocolError> {
         let cache = self.cache();
         Overlay(&cache, None).check_chain(principal)?;
         let mut chain = cache.issuers(principal);
-        chain.try_for_each(|issuer| issuer.account().map_or(Ok(()), |id| cache.check_not_banned(&id.name, now_ms)))
+        chain.try_for_each(|issuer| {
+            issuer
+                .account()
+                .map_or(Ok(()), |id| cache.check_not_banned(&id.name, now_ms))
+        })
     }
 
     /// Checks that a connection from `addr` may use a login.
     ///
     /// # Errors
-    /// `not-allowed` if the principal was revoked, its token has expired or logged out, or the address is banned.
-    pub fn validate_login(&self, login: &Login, addr: Option<IpAddr>, now_ms: i64) -> Result<(), ProtocolError> {
+    /// `not-allowed` if the principal was revoked, its token has expired or logged out, or the
+    /// address is banned.
+    pub fn validate_login(
+        &self,
+        login: &Login,
+        addr: Option<IpAddr>,
+        now_ms: i64,
+    ) -> Result<(), ProtocolError> {
         if let Some(addr) = addr {
             self.check_address(addr, now_ms)?;
         }
@@ -178,7 +238,10 @@ impl AccessControl {
         if Overlay(&self.cache(), None).is_logged_out(&login.principal) {
             return not_allowed("your token was revoked");
         }
-        if self.token_expiry(&login.principal).is_some_and(|at_ms| at_ms <= now_ms) {
+        if self
+            .token_expiry(&login.principal)
+            .is_some_and(|at_ms| at_ms <= now_ms)
+        {
             return not_allowed("your token has expired");
         }
         Ok(())

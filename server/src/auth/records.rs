@@ -55,7 +55,10 @@ pub struct Account {
 
 impl Account {
     pub fn id(&self) -> AccountId {
-        AccountId { name: self.name.as_str().into(), serial: self.serial }
+        AccountId {
+            name: self.name.as_str().into(),
+            serial: self.serial,
+        }
     }
 
     /// Returns the principal that the current password authenticates.
@@ -84,7 +87,8 @@ pub struct Token {
     /// The expiry time, in milliseconds since the Unix epoch.
     pub expires_ms: Option<i64>,
     /// The rules that restrict the token to a subset of its account's permissions, if any.
-    #[serde(rename = "can")] pub restrictions: Option<Vec<Rule>>,
+    #[serde(rename = "can")]
+    pub restrictions: Option<Vec<Rule>>,
     /// The [`AccountId::serial`] of the account.
     #[serde(default)]
     pub serial: u64,
@@ -103,7 +107,10 @@ pub struct Token {
 
 impl Token {
     fn account_id(&self) -> AccountId {
-        AccountId { name: self.account.as_str().into(), serial: self.serial }
+        AccountId {
+            name: self.account.as_str().into(),
+            serial: self.serial,
+        }
     }
 
     /// Returns the principal that this token, stored under `id`, authenticates.
@@ -120,7 +127,11 @@ impl Token {
 
     /// Estimates the token's size in memory, in bytes.
     pub fn bytes(&self) -> usize {
-        let rules = self.restrictions.iter().flatten().map(|rule| size_of::<Rule>() + rule.subject.pattern.len());
+        let rules = self
+            .restrictions
+            .iter()
+            .flatten()
+            .map(|rule| size_of::<Rule>() + rule.subject.pattern.len());
         size_of::<Token>() + self.hash.len() + self.label.len() + rules.sum::<usize>()
     }
 
@@ -154,7 +165,8 @@ pub struct Version {
 /// Rows to insert or replace, by key. `None` deletes a row. Names in keys are case-folded.
 #[derive(Debug, Clone, Default)]
 pub struct Changes {
-    /// Names to reserve, with the time at which their account was last deleted, in milliseconds since the Unix epoch.
+    /// Names to reserve, with the time at which their account was last deleted, in milliseconds
+    /// since the Unix epoch.
     pub names: BTreeMap<String, Option<i64>>,
     /// Accounts, by name.
     pub accounts: BTreeMap<String, Option<Account>>,
@@ -171,11 +183,16 @@ pub struct Changes {
 impl Changes {
     /// Returns whether an account, a rule or a ban changes.
     pub fn has_acl(&self) -> bool {
-        !(self.names.is_empty() && self.accounts.is_empty() && self.rules.is_empty() && self.bans.is_empty())
+        !(self.names.is_empty()
+            && self.accounts.is_empty()
+            && self.rules.is_empty()
+            && self.bans.is_empty())
     }
 
     /// Returns whether a token is deleted or logged out.
     pub fn revokes_token(&self) -> bool {
-        self.tokens.values().any(|token| token.as_ref().is_none_or(|token| token.logged_out))
+        self.tokens
+            .values()
+            .any(|token| token.as_ref().is_none_or(|token| token.logged_out))
     }
 }

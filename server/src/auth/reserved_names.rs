@@ -1,7 +1,8 @@
 //! Display names that are reserved for accounts, so that no client can impersonate one.
 //!
-//! The account `alice` reserves its name, confusable spellings (`alice.`, `a_lice`, `a1ice`), and names that extend it
-//! after punctuation (`alice-phone`). Names are compared by their skeleton, an ASCII version of UTS #39, section 4.
+//! The account `alice` reserves its name, confusable spellings (`alice.`, `a_lice`, `a1ice`), and
+//! names that extend it after punctuation (`alice-phone`). Names are compared by their skeleton, an
+//! ASCII version of UTS #39, section 4.
 
 use hubbub_hub::ANONYMOUS_PREFIX;
 use hubbub_shared::names::fold_case;
@@ -13,7 +14,10 @@ pub(super) struct ReservedNames(HashMap<String, BTreeSet<Box<str>>>);
 
 impl ReservedNames {
     pub(super) fn insert(&mut self, account: &str) {
-        self.0.entry(skeleton(account)).or_default().insert(fold_case(account));
+        self.0
+            .entry(skeleton(account))
+            .or_default()
+            .insert(fold_case(account));
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -22,14 +26,22 @@ impl ReservedNames {
 
     /// Returns the account that reserves a name. The longest match wins.
     pub(super) fn holder(&self, name: &str) -> Option<&str> {
-        if name.strip_prefix(ANONYMOUS_PREFIX).is_some_and(|rest| rest.bytes().all(|byte| byte.is_ascii_hexdigit())) {
+        if name
+            .strip_prefix(ANONYMOUS_PREFIX)
+            .is_some_and(|rest| rest.bytes().all(|byte| byte.is_ascii_hexdigit()))
+        {
             return None;
         }
 
-        let prefixes = name.rmatch_indices(|c: char| c.is_ascii_punctuation()).map(|(index, _)| &name[..index]);
+        let prefixes = name
+            .rmatch_indices(|c: char| c.is_ascii_punctuation())
+            .map(|(index, _)| &name[..index]);
         std::iter::once(name).chain(prefixes).find_map(|prefix| {
             let accounts = self.0.get(&skeleton(prefix))?;
-            accounts.get(&fold_case(prefix)).or(accounts.first()).map(|account| &**account)
+            accounts
+                .get(&fold_case(prefix))
+                .or(accounts.first())
+                .map(|account| &**account)
         })
     }
 }
@@ -54,7 +66,16 @@ mod tests {
             names.insert(account);
         }
 
-        for name in ["ALICE", "alice.", "_alice", "a.lice", "a1ice", "aIice", "alice|", "alice[admin]"] {
+        for name in [
+            "ALICE",
+            "alice.",
+            "_alice",
+            "a.lice",
+            "a1ice",
+            "aIice",
+            "alice|",
+            "alice[admin]",
+        ] {
             assert_eq!(names.holder(name), Some("alice"), "{name}");
         }
         assert_eq!(names.holder("alice.b.phone"), Some("alice.b"));

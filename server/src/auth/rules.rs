@@ -57,7 +57,9 @@ pub fn evaluate<'a>(
                 wildcards.push(&rule.subject);
             }
         } else if !allowed.contains(&rule.subject)
-            && !wildcards.iter().any(|earlier| earlier.covers(&rule.subject))
+            && !wildcards
+                .iter()
+                .any(|earlier| earlier.covers(&rule.subject))
         {
             return Err(Some(rule));
         }
@@ -67,7 +69,11 @@ pub fn evaluate<'a>(
 
 /// Returns `true` if a rule grants `permission` on part of `subject` before another rule denies all
 /// of it.
-pub fn grants_subset<'a>(rules: impl Iterator<Item = &'a Rule>, permission: Permission, subject: &Subject) -> bool {
+pub fn grants_subset<'a>(
+    rules: impl Iterator<Item = &'a Rule>,
+    permission: Permission,
+    subject: &Subject,
+) -> bool {
     rules
         .filter(|rule| rule.subject.kind == subject.kind && rule.subject.overlaps(subject))
         .find(|rule| rule.access.grants(permission) || rule.subject.covers(subject))
@@ -84,30 +90,43 @@ pub fn widest_allowed<'a>(
         return None;
     }
 
-    let to_subject = |pattern: String| Subject { pattern: pattern.into(), kind: subject.kind };
+    let to_subject = |pattern: String| Subject {
+        pattern: pattern.into(),
+        kind: subject.kind,
+    };
     // The denied channels may all be at deeper levels, so also try `*` and `*.*` in place of `>`.
-    let shallower = subject.pattern.strip_suffix('>').map(|prefix| [format!("{prefix}*.*"), format!("{prefix}*")]);
-    let granted = rules.clone().filter(|rule| rule.access.grants(permission) && subject.covers(&rule.subject));
+    let shallower = subject
+        .pattern
+        .strip_suffix('>')
+        .map(|prefix| [format!("{prefix}*.*"), format!("{prefix}*")]);
+    let granted = rules
+        .clone()
+        .filter(|rule| rule.access.grants(permission) && subject.covers(&rule.subject));
     let mut candidates: Vec<Subject> = granted.map(|rule| rule.subject.clone()).collect();
     candidates.extend(shallower.into_iter().flatten().map(to_subject));
     candidates.retain(|candidate| candidate.kind == subject.kind);
     candidates.sort_by_cached_key(|candidate| std::cmp::Reverse(candidate.sort_key()));
 
-    candidates.into_iter().take(MAX_SUGGESTIONS).find(|candidate| evaluate(rules.clone(), permission, candidate).is_ok())
+    candidates
+        .into_iter()
+        .take(MAX_SUGGESTIONS)
+        .find(|candidate| evaluate(rules.clone(), permission, candidate).is_ok())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hubbub_shared::protocol::access::SubjectKind;
     use hubbub_shared::names::Pattern;
+    use hubbub_shared::protocol::access::SubjectKind;
     use proptest::prelude::*;
 
     /// Parses an account's rules and those for `everyone`, in order of precedence.
     fn rules(own: &str, everyone: &str) -> Vec<Rule> {
         let parse = |texts: &str| {
-            let mut rules: Vec<Rule> =
-                texts.split_whitespace().map(|text| text.parse().expect(text)).collect();
+            let mut rules: Vec<Rule> = texts
+                .split_whitespace()
+                .map(|text| text.parse().expect(text))
+                .collect();
             sort(&mut rules);
             rules
         };
@@ -124,24 +143,37 @@ mod tests {
 
     #[test]
     fn account_rules_and_specific_rules_take_precedence() {
-        let rules =
-            rules("read=team.> read-write=team.private.ann", "read=> none=team.private.> read-write=lobby");
+        let rules = rules(
+            "read=team.> read-write=team.private.ann",
+            "read=> none=team.private.> read-write=lobby",
+        );
         for (permission, subject, expected) in [
             (Permission::Read, "team.private.x", "yes read=team.>"),
-            (Permission::Write, "team.private.ann", "yes read-write=team.private.ann"),
+            (
+                Permission::Write,
+                "team.private.ann",
+                "yes read-write=team.private.ann",
+            ),
             (Permission::Write, "team.x", "no read=team.>"),
             (Permission::Write, "lobby", "yes read-write=lobby"),
             (Permission::Read, "service:deploy", "yes read=>"),
             (Permission::Read, "$sys.>", "no"),
         ] {
-            assert_eq!(verdict(&rules, permission, subject), expected, "{permission} {subject}");
+            assert_eq!(
+                verdict(&rules, permission, subject),
+                expected,
+                "{permission} {subject}"
+            );
         }
     }
 
     #[test]
     fn set_preserves_sort_order() {
         let mut inserted = Vec::new();
-        let all = rules("read=team.> none=> write=team.x read=*.x read=service:>", "");
+        let all = rules(
+            "read=team.> none=> write=team.x read=*.x read=service:>",
+            "",
+        );
         for rule in all.iter().rev().chain(&all) {
             set(&mut inserted, rule.subject.clone(), Some(rule.access));
         }
@@ -154,15 +186,28 @@ mod tests {
     #[test]
     fn partly_denied_pattern_is_denied() {
         let rules = rules("", "read=> none=team.private.> read=team.private.open");
-        assert_eq!(verdict(&rules, Permission::Read, ">"), "no none=team.private.>");
+        assert_eq!(
+            verdict(&rules, Permission::Read, ">"),
+            "no none=team.private.>"
+        );
         assert_eq!(verdict(&rules, Permission::Read, "team.*"), "yes read=>");
-        assert_eq!(verdict(&rules, Permission::Read, "team.private.open"), "yes read=team.private.open");
+        assert_eq!(
+            verdict(&rules, Permission::Read, "team.private.open"),
+            "yes read=team.private.open"
+        );
         let suggest = |subject: &str| {
-            let candidate = widest_allowed(rules.iter(), Permission::Read, &subject.parse().expect(subject));
+            let candidate = widest_allowed(
+                rules.iter(),
+                Permission::Read,
+                &subject.parse().expect(subject),
+            );
             candidate.map(|candidate| candidate.to_string())
         };
         assert_eq!(suggest(">").as_deref(), Some("*.*"));
-        assert_eq!(suggest("team.private.*").as_deref(), Some("team.private.open"));
+        assert_eq!(
+            suggest("team.private.*").as_deref(),
+            Some("team.private.open")
+        );
         assert_eq!(suggest("team.private.x"), None);
     }
 

@@ -3,8 +3,8 @@
 //! Passwords are stored as Argon2id hashes, which take about 30 ms to verify. Tokens are random, so
 //! SHA-256 is sufficient for them.
 
-use argon2::password_hash::{PasswordHasher, PasswordVerifier};
 use argon2::Argon2;
+use argon2::password_hash::{PasswordHasher, PasswordVerifier};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use sha2::{Digest, Sha256};
 
@@ -23,18 +23,31 @@ pub fn new_token() -> Result<String, ProtocolError> {
 pub fn random_secret() -> Result<String, ProtocolError> {
     let mut random = [0u8; SECRET_LEN];
     getrandom::fill(&mut random).map_err(|e| ProtocolError::new(Code::Internal, e.to_string()))?;
-    Ok(random.iter().map(|byte| ALPHABET[usize::from(byte % 32)] as char).collect())
+    Ok(random
+        .iter()
+        .map(|byte| ALPHABET[usize::from(byte % 32)] as char)
+        .collect())
 }
 
 /// Returns the SHA-256 hash of a token, in hexadecimal.
 pub fn hash_token(token: &str) -> String {
-    Sha256::digest(token).iter().map(|byte| format!("{byte:02x}")).collect()
+    Sha256::digest(token)
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect()
 }
 
 /// Derives an identifier of 32 hexadecimal digits from several strings, by truncated SHA-256.
 pub fn digest(parts: &[&str]) -> String {
-    let hash = parts.iter().fold(Sha256::new(), |hash, part| hash.chain_update(part).chain_update([0xff]));
-    format!("{:032x}", hash.finalize().iter().fold(0, |id: u128, byte| id << 8 | u128::from(*byte)))
+    let hash = parts.iter().fold(Sha256::new(), |hash, part| {
+        hash.chain_update(part).chain_update([0xff])
+    });
+    format!(
+        "{:032x}",
+        hash.finalize()
+            .iter()
+            .fold(0, |id: u128, byte| id << 8 | u128::from(*byte))
+    )
 }
 
 /// Returns the id of the token with this hash.
@@ -50,15 +63,20 @@ pub fn token_id_and_hash(token: &str) -> (String, String) {
 
 /// Compares hashes in constant time.
 pub fn constant_time_eq(left: &str, right: &str) -> bool {
-    let difference =
-        left.bytes().zip(right.bytes()).fold(left.len() ^ right.len(), |sum, (a, b)| sum | usize::from(a ^ b));
+    let difference = left
+        .bytes()
+        .zip(right.bytes())
+        .fold(left.len() ^ right.len(), |sum, (a, b)| {
+            sum | usize::from(a ^ b)
+        });
     std::hint::black_box(difference) == 0
 }
 
 /// Hashes a password with Argon2id. This is slow, so call it off the executor thread.
 pub fn hash_password(password: &str) -> Result<String, ProtocolError> {
     let hash = Argon2::default().hash_password(password.as_bytes());
-    hash.map(|hash| hash.to_string()).map_err(|e| ProtocolError::new(Code::Internal, e.to_string()))
+    hash.map(|hash| hash.to_string())
+        .map_err(|e| ProtocolError::new(Code::Internal, e.to_string()))
 }
 
 /// Returns `true` if `password` matches `hash`.
@@ -70,7 +88,11 @@ pub fn verify_password(password: &str, hash: Option<&str>) -> bool {
                           AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA";
     let hash = hash.unwrap_or(DUMMY_HASH);
     let parsed = argon2::PasswordHash::new(hash);
-    parsed.is_ok_and(|parsed| Argon2::default().verify_password(password.as_bytes(), &parsed).is_ok())
+    parsed.is_ok_and(|parsed| {
+        Argon2::default()
+            .verify_password(password.as_bytes(), &parsed)
+            .is_ok()
+    })
 }
 
 #[cfg(test)]
@@ -79,10 +101,16 @@ mod tests {
 
     #[test]
     fn tokens_are_unique_and_identified_by_hash() {
-        let (token, other) = (new_token().expect("random token"), new_token().expect("random token"));
+        let (token, other) = (
+            new_token().expect("random token"),
+            new_token().expect("random token"),
+        );
         assert!(token.starts_with("tk_") && token.len() == 32 && token != other);
         let hash = hash_token(&token);
-        assert!(constant_time_eq(&hash, &hash_token(&token)) && !constant_time_eq(&hash, &hash_token(&other)));
+        assert!(
+            constant_time_eq(&hash, &hash_token(&token))
+                && !constant_time_eq(&hash, &hash_token(&other))
+        );
         assert_eq!(token_id(&hash).len(), 12);
     }
 
@@ -90,7 +118,9 @@ mod tests {
     fn only_correct_password_matches() {
         let hash = hash_password("horse battery").expect("hashing succeeds");
         assert!(hash.starts_with("$argon2id$") && !hash.contains("horse"));
-        assert!(verify_password("horse battery", Some(&hash)) && !verify_password("horse", Some(&hash)));
+        assert!(
+            verify_password("horse battery", Some(&hash)) && !verify_password("horse", Some(&hash))
+        );
         assert!(!verify_password("", None) && !verify_password("horse", Some("damaged")));
     }
 }

@@ -1,7 +1,8 @@
 //! Throttles password guessing and caches verified passwords. The caller does the hashing and
 //! supplies the time.
 //!
-//! Only failures count, and a success never resets a counter. Each failure is charged to several scopes:
+//! Only failures count, and a success never resets a counter. Each failure is charged to several
+//! scopes:
 //!
 //! | scope | defends against |
 //! |---|---|
@@ -13,7 +14,7 @@
 //! Repeating a wrong password does not count as a new guess and throttles only that password, so a
 //! misconfigured device affects no other client.
 
-use super::secrets::{hash_token, constant_time_eq};
+use super::secrets::{constant_time_eq, hash_token};
 use hubbub_hub::quota::network;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use std::collections::hash_map::{HashMap, RandomState};
@@ -100,11 +101,19 @@ impl Throttle {
     /// Fails with `rate-limited` during a backoff. A mismatch with the cache is counted
     /// immediately, because the absence of an instant reply reveals the result even if the client
     /// disconnects.
-    pub fn begin(&mut self, attempt: &Attempt, now: Instant) -> Result<Option<bool>, ProtocolError> {
+    pub fn begin(
+        &mut self,
+        attempt: &Attempt,
+        now: Instant,
+    ) -> Result<Option<bool>, ProtocolError> {
         self.check(attempt, now)?;
-        let is_current =
-            |cached: &&Verified| cached.credential == attempt.credential && now - cached.at < CACHE_TTL;
-        let cached = self.verified.get(&self.key(Scope::AddressAndName, attempt)).filter(is_current);
+        let is_current = |cached: &&Verified| {
+            cached.credential == attempt.credential && now - cached.at < CACHE_TTL
+        };
+        let cached = self
+            .verified
+            .get(&self.key(Scope::AddressAndName, attempt))
+            .filter(is_current);
         let is_correct = cached.map(|cached| constant_time_eq(&cached.password, &attempt.password));
         if is_correct == Some(false) {
             self.record_failure(attempt, now);
@@ -112,14 +121,26 @@ impl Throttle {
         Ok(is_correct)
     }
 
-    /// Records the result of hashing. Fails with `rate-limited` if parallel attempts have started a backoff in the
-    /// meantime; the result must then be withheld.
-    pub fn finish(&mut self, attempt: &Attempt, is_correct: bool, now: Instant) -> Result<(), ProtocolError> {
+    /// Records the result of hashing. Fails with `rate-limited` if parallel attempts have started a
+    /// backoff in the meantime; the result must then be withheld.
+    pub fn finish(
+        &mut self,
+        attempt: &Attempt,
+        is_correct: bool,
+        now: Instant,
+    ) -> Result<(), ProtocolError> {
         self.check(attempt, now)?;
         if is_correct {
             prune(&mut self.verified, |verified| verified.at);
             let (credential, password) = (attempt.credential.clone(), attempt.password.clone());
-            self.verified.insert(self.key(Scope::AddressAndName, attempt), Verified { credential, password, at: now });
+            self.verified.insert(
+                self.key(Scope::AddressAndName, attempt),
+                Verified {
+                    credential,
+                    password,
+                    at: now,
+                },
+            );
         } else {
             self.record_failure(attempt, now);
         }
@@ -129,26 +150,40 @@ impl Throttle {
     /// Returns `true` if the account is under a distributed attack and has not logged in from this
     /// address before.
     pub fn is_suspect(&self, attempt: &Attempt, now: Instant) -> bool {
-        !self.is_known_address(attempt) && self.failure_count(Scope::Name, attempt, now) >= Scope::Name.policy().0
+        !self.is_known_address(attempt)
+            && self.failure_count(Scope::Name, attempt, now) >= Scope::Name.policy().0
     }
 
     fn is_known_address(&self, attempt: &Attempt) -> bool {
-        self.verified.contains_key(&self.key(Scope::AddressAndName, attempt))
+        self.verified
+            .contains_key(&self.key(Scope::AddressAndName, attempt))
     }
 
     fn check(&self, attempt: &Attempt, now: Instant) -> Result<(), ProtocolError> {
         let scopes: &[Scope] = if self.is_known_address(attempt) {
             &[Scope::Password, Scope::AddressAndName]
         } else {
-            &[Scope::Password, Scope::AddressAndName, Scope::Address, Scope::Site]
+            &[
+                Scope::Password,
+                Scope::AddressAndName,
+                Scope::Address,
+                Scope::Site,
+            ]
         };
-        let buckets = scopes.iter().filter_map(|scope| self.failures.get(&self.key(*scope, attempt)));
-        let wait = buckets.map(|bucket| bucket.blocked_until - now).max().unwrap_or_default();
+        let buckets = scopes
+            .iter()
+            .filter_map(|scope| self.failures.get(&self.key(*scope, attempt)));
+        let wait = buckets
+            .map(|bucket| bucket.blocked_until - now)
+            .max()
+            .unwrap_or_default();
         if wait.is_zero() {
             return Ok(());
         }
-        let message =
-            format!("too many failed logins from your address; wait {} s", wait.as_secs_f64().ceil());
+        let message = format!(
+            "too many failed logins from your address; wait {} s",
+            wait.as_secs_f64().ceil()
+        );
         Err(ProtocolError::new(Code::RateLimited, message).retry_after(wait))
     }
 
@@ -174,10 +209,15 @@ impl Throttle {
         let (threshold, leak_interval) = scope.policy();
         let excess = (self.failure_count(scope, attempt, now) + 1).checked_sub(threshold);
         let key = self.key(scope, attempt);
-        let bucket = self.failures.entry(key).or_insert(Bucket { empty_at: now, blocked_until: now });
-        bucket.empty_at = (bucket.empty_at.max(now) + leak_interval).min(now + leak_interval * (threshold + MAX_DOUBLINGS));
+        let bucket = self.failures.entry(key).or_insert(Bucket {
+            empty_at: now,
+            blocked_until: now,
+        });
+        bucket.empty_at = (bucket.empty_at.max(now) + leak_interval)
+            .min(now + leak_interval * (threshold + MAX_DOUBLINGS));
         if let Some(excess) = excess {
-            bucket.blocked_until = now + MAX_BACKOFF.min(Duration::from_secs(1 << excess.min(MAX_DOUBLINGS)));
+            bucket.blocked_until =
+                now + MAX_BACKOFF.min(Duration::from_secs(1 << excess.min(MAX_DOUBLINGS)));
         }
         bucket
     }
@@ -185,15 +225,26 @@ impl Throttle {
     /// Returns the number of failures in a scope's bucket.
     fn failure_count(&self, scope: Scope, attempt: &Attempt, now: Instant) -> u32 {
         let bucket = self.failures.get(&self.key(scope, attempt));
-        bucket.map_or(0, |bucket| (bucket.empty_at - now).div_duration_f64(scope.policy().1).ceil() as u32)
+        bucket.map_or(0, |bucket| {
+            (bucket.empty_at - now)
+                .div_duration_f64(scope.policy().1)
+                .ceil() as u32
+        })
     }
 
     fn key(&self, scope: Scope, attempt: &Attempt) -> u64 {
-        let Attempt { network, name, password, .. } = attempt;
+        let Attempt {
+            network,
+            name,
+            password,
+            ..
+        } = attempt;
         match (scope, network) {
             (Scope::Password, _) => self.hasher.hash_one((scope, network, name, password)),
             (Scope::AddressAndName, _) => self.hasher.hash_one((scope, network, name)),
-            (Scope::Site, IpAddr::V6(network)) => self.hasher.hash_one((scope, network.to_bits() >> 80)),
+            (Scope::Site, IpAddr::V6(network)) => {
+                self.hasher.hash_one((scope, network.to_bits() >> 80))
+            }
             (Scope::Address | Scope::Site, _) => self.hasher.hash_one((scope, network)),
             (Scope::Name, _) => self.hasher.hash_one((scope, name)),
         }
@@ -219,10 +270,21 @@ mod tests {
     }
 
     /// Attempts a login, and returns whether it succeeded, or `None` if it was throttled.
-    fn login(throttle: &mut Throttle, host: u32, name: &str, password: &str, now: Instant) -> Option<bool> {
+    fn login(
+        throttle: &mut Throttle,
+        host: u32,
+        name: &str,
+        password: &str,
+        now: Instant,
+    ) -> Option<bool> {
         let (attempt, is_correct) = (attempt(host, name, password), password == "right");
         let cached = throttle.begin(&attempt, now).ok()?;
-        cached.or_else(|| throttle.finish(&attempt, is_correct, now).ok().map(|()| is_correct))
+        cached.or_else(|| {
+            throttle
+                .finish(&attempt, is_correct, now)
+                .ok()
+                .map(|()| is_correct)
+        })
     }
 
     #[test]
@@ -237,7 +299,10 @@ mod tests {
             assert_eq!(login(throttle, 1, "ANN", &n.to_string(), now), Some(false));
             (now - before).as_secs()
         });
-        assert_eq!(waits.collect::<Vec<_>>(), [0, 0, 0, 0, 0, 1, 2, 4, 8, 16, 32, 60, 60]);
+        assert_eq!(
+            waits.collect::<Vec<_>>(),
+            [0, 0, 0, 0, 0, 1, 2, 4, 8, 16, 32, 60, 60]
+        );
     }
 
     #[test]
@@ -247,7 +312,11 @@ mod tests {
         let changed = Attempt::new([0, 0, 0, 1].into(), "ann", "right", Some("new hash"));
         assert_eq!(throttle.begin(&changed, now).ok(), Some(None));
         assert_eq!(
-            (0..99).filter(|n| throttle.begin(&attempt(1, "ann", &n.to_string()), now).is_ok()).count(),
+            (0..99)
+                .filter(|n| throttle
+                    .begin(&attempt(1, "ann", &n.to_string()), now)
+                    .is_ok())
+                .count(),
             5
         );
         assert_eq!(login(throttle, 1, "ann", "right", now), None);
@@ -257,15 +326,30 @@ mod tests {
     fn parallel_attempts_do_not_bypass_throttle() {
         let (throttle, now) = (&mut Throttle::default(), Instant::now());
         let attempts: Vec<_> = (0..99).map(|n| attempt(1, "ann", &n.to_string())).collect();
-        assert!(attempts.iter().all(|attempt| throttle.begin(attempt, now).is_ok()));
-        assert_eq!(attempts.iter().filter(|attempt| throttle.finish(attempt, false, now).is_ok()).count(), 5);
+        assert!(
+            attempts
+                .iter()
+                .all(|attempt| throttle.begin(attempt, now).is_ok())
+        );
+        assert_eq!(
+            attempts
+                .iter()
+                .filter(|attempt| throttle.finish(attempt, false, now).is_ok())
+                .count(),
+            5
+        );
     }
 
     #[test]
     fn spraying_is_throttled_without_blocking_known_logins() {
         let (throttle, now) = (&mut Throttle::default(), Instant::now());
         login(throttle, 1, "ann", "right", now);
-        assert_eq!((0..99).filter_map(|n| login(throttle, 1, &n.to_string(), "wrong", now)).count(), 20);
+        assert_eq!(
+            (0..99)
+                .filter_map(|n| login(throttle, 1, &n.to_string(), "wrong", now))
+                .count(),
+            20
+        );
         assert_eq!(login(throttle, 1, "ann", "right", now), Some(true));
     }
 
@@ -273,7 +357,9 @@ mod tests {
     fn distributed_attack_neither_evicts_buckets_nor_locks_account() {
         let (throttle, now) = (&mut Throttle::default(), Instant::now());
         let guesses = |throttle: &mut Throttle, host| {
-            (0..9).map_while(|n| login(throttle, host, "ann", &n.to_string(), now)).count()
+            (0..9)
+                .map_while(|n| login(throttle, host, "ann", &n.to_string(), now))
+                .count()
         };
         assert_eq!(guesses(throttle, 1), 5);
         for host in 10..20_000 {

@@ -18,7 +18,10 @@ pub struct Visibility {
 impl Visibility {
     /// Creates the filter for a caller on this server.
     pub fn new(access: &Arc<AccessControl>, login: Option<Arc<Login>>) -> Visibility {
-        Visibility { access: (!access.is_open()).then(|| access.clone()), login }
+        Visibility {
+            access: (!access.is_open()).then(|| access.clone()),
+            login,
+        }
     }
 
     /// Creates the filter for a caller on a peer.
@@ -30,12 +33,17 @@ impl Visibility {
     /// filter.
     pub fn viewer(&self) -> Option<Principal> {
         let login = self.login.as_deref();
-        (!self.access.as_ref()?.is_admin(login))
-            .then(|| login.map(|login| login.principal.clone()).unwrap_or_default())
+        (!self.access.as_ref()?.is_admin(login)).then(|| {
+            login
+                .map(|login| login.principal.clone())
+                .unwrap_or_default()
+        })
     }
 
     /// Returns `true` if the caller may see a channel, a service or a user.
     pub fn includes(&self, kind: SubjectKind, name: &str) -> bool {
-        self.access.as_ref().is_none_or(|access| access.can_see(self.login.as_deref(), kind, name))
+        self.access
+            .as_ref()
+            .is_none_or(|access| access.can_see(self.login.as_deref(), kind, name))
     }
 }

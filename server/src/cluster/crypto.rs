@@ -72,7 +72,10 @@ impl Key {
     fn new(cluster: &str, secret: &str) -> Key {
         let hkdf = Hkdf::<Sha256>::new(Some(b"hubbub cluster secret"), secret.as_bytes());
         let key = expand(&hkdf, &[b"hubbub message", b"\0", cluster.as_bytes()]);
-        Key { hkdf, cipher: XChaCha20Poly1305::new(&key.into()) }
+        Key {
+            hkdf,
+            cipher: XChaCha20Poly1305::new(&key.into()),
+        }
     }
 }
 
@@ -91,7 +94,10 @@ pub struct KeyRing {
 impl fmt::Debug for KeyRing {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (cluster, keys) = (&self.cluster, self.keys.read().len());
-        f.debug_struct("KeyRing").field("cluster", cluster).field("keys", &keys).finish_non_exhaustive()
+        f.debug_struct("KeyRing")
+            .field("cluster", cluster)
+            .field("keys", &keys)
+            .finish_non_exhaustive()
     }
 }
 
@@ -99,25 +105,45 @@ impl KeyRing {
     /// Derives one key from each non-empty secret. If there is none, uses a publicly known key.
     pub fn new(cluster: &str, secrets: &[String]) -> KeyRing {
         let has_secret = secrets.iter().any(|s| !s.is_empty());
-        let mut effective: Vec<&str> = secrets.iter().map(String::as_str).filter(|s| !s.is_empty()).collect();
+        let mut effective: Vec<&str> = secrets
+            .iter()
+            .map(String::as_str)
+            .filter(|s| !s.is_empty())
+            .collect();
         if !has_secret {
             effective.push("");
         }
-        let keys = Arc::new(RwLock::new(effective.into_iter().map(|secret| Key::new(cluster, secret)).collect()));
-        KeyRing { cluster: cluster.to_owned(), keys, admitted: Arc::default(), has_secret }
+        let keys = Arc::new(RwLock::new(
+            effective
+                .into_iter()
+                .map(|secret| Key::new(cluster, secret))
+                .collect(),
+        ));
+        KeyRing {
+            cluster: cluster.to_owned(),
+            keys,
+            admitted: Arc::default(),
+            has_secret,
+        }
     }
 
     /// Replaces the set of admitted run IDs and, unless `secrets` is empty, the keys.
     pub fn update(&self, secrets: &[String], admitted: HashSet<Uuid>) {
         if !secrets.is_empty() {
-            *self.keys.write() = secrets.iter().map(|secret| Key::new(&self.cluster, secret)).collect();
+            *self.keys.write() = secrets
+                .iter()
+                .map(|secret| Key::new(&self.cluster, secret))
+                .collect();
         }
         *self.admitted.write() = Some(admitted);
     }
 
     /// Returns `true` if the server with this run ID may join the cluster.
     pub fn admits(&self, run_id: Uuid) -> bool {
-        self.admitted.read().as_ref().is_none_or(|admitted| admitted.contains(&run_id))
+        self.admitted
+            .read()
+            .as_ref()
+            .is_none_or(|admitted| admitted.contains(&run_id))
     }
 
     /// Returns `true` if the keys are derived from a secret rather than publicly known.
@@ -128,13 +154,24 @@ impl KeyRing {
     /// Derives a key for `purpose` from each secret. Initiators use the first.
     pub fn derive<'a>(&'a self, purpose: &'a [u8]) -> impl Iterator<Item = [u8; 32]> + 'a {
         let derive = |key: &Key| expand(&key.hkdf, &[purpose, b"\0", self.cluster.as_bytes()]);
-        self.keys.read().iter().map(derive).collect::<Vec<_>>().into_iter()
+        self.keys
+            .read()
+            .iter()
+            .map(derive)
+            .collect::<Vec<_>>()
+            .into_iter()
     }
 
     /// Encrypts a message with the first key. `nonce` must be unique, and `aad` identifies the kind
     /// of message.
     pub fn seal_message(&self, nonce: [u8; 24], aad: &[u8], plaintext: &[u8]) -> Vec<u8> {
-        let sealed = self.keys.read()[0].cipher.encrypt(&XNonce::from(nonce), Payload { msg: plaintext, aad });
+        let sealed = self.keys.read()[0].cipher.encrypt(
+            &XNonce::from(nonce),
+            Payload {
+                msg: plaintext,
+                aad,
+            },
+        );
         let sealed = sealed.expect("a message is shorter than 256 GiB");
         let mut out = Vec::with_capacity(1 + nonce.len() + sealed.len());
         out.push(VERSION);
@@ -151,7 +188,10 @@ impl KeyRing {
             return None;
         }
         let nonce = XNonce::from(*nonce);
-        self.keys.read().iter().find_map(|key| key.cipher.decrypt(&nonce, Payload { msg, aad }).ok())
+        self.keys
+            .read()
+            .iter()
+            .find_map(|key| key.cipher.decrypt(&nonce, Payload { msg, aad }).ok())
     }
 
     /// Encrypts a gossip packet.
@@ -173,7 +213,9 @@ impl KeyRing {
         if packet.len() < SEAL_OVERHEAD + PACKET_HEADER_LEN {
             return Err(PacketError::TooShort);
         }
-        let mut plaintext = self.open_message(PACKET_AAD, packet).ok_or(PacketError::Unauthenticated)?;
+        let mut plaintext = self
+            .open_message(PACKET_AAD, packet)
+            .ok_or(PacketError::Unauthenticated)?;
         let header = PacketHeader::parse(&plaintext).ok_or(PacketError::TooShort)?;
         if !self.admits(header.run_id) {
             return Err(PacketError::Unregistered);
@@ -185,7 +227,8 @@ impl KeyRing {
 
 fn expand(hkdf: &Hkdf<Sha256>, info: &[&[u8]]) -> [u8; 32] {
     let mut key = [0; 32];
-    hkdf.expand_multi_info(info, &mut key).expect("32 bytes are within HKDF's limit of 255 hashes");
+    hkdf.expand_multi_info(info, &mut key)
+        .expect("32 bytes are within HKDF's limit of 255 hashes");
     key
 }
 
@@ -205,7 +248,11 @@ impl PacketHeader {
         let (seconds, rest) = rest.split_first_chunk::<4>()?;
         let (sequence, _) = rest.split_first_chunk::<8>()?;
         let (seconds, sequence) = (u32::from_be_bytes(*seconds), u64::from_be_bytes(*sequence));
-        Some(PacketHeader { run_id: Uuid::from_bytes(*run_id), seconds, sequence })
+        Some(PacketHeader {
+            run_id: Uuid::from_bytes(*run_id),
+            seconds,
+            sequence,
+        })
     }
 }
 
@@ -268,7 +315,11 @@ impl ReplayFilter {
         self.clock += 1;
         if let Some(window) = self.windows.get_mut(&header.run_id) {
             window.last_used = self.clock;
-            return if window.admit(header.sequence) { Ok(()) } else { Err(PacketError::Replayed) };
+            return if window.admit(header.sequence) {
+                Ok(())
+            } else {
+                Err(PacketError::Replayed)
+            };
         }
 
         let started = started_ms(header.run_id).ok_or(PacketError::ClockSkew)?;
@@ -278,13 +329,20 @@ impl ReplayFilter {
         }
 
         if self.windows.len() >= MAX_SENDERS {
-            let least_recent = self.windows.iter().min_by_key(|(_, w)| w.last_used).map(|(run_id, _)| *run_id);
+            let least_recent = self
+                .windows
+                .iter()
+                .min_by_key(|(_, w)| w.last_used)
+                .map(|(run_id, _)| *run_id);
             if let Some(run_id) = least_recent {
                 self.windows.remove(&run_id);
             }
         }
-        let mut window =
-            ReplayWindow { highest: header.sequence, seen: [0; WINDOW_SIZE as usize / 64], last_used: self.clock };
+        let mut window = ReplayWindow {
+            highest: header.sequence,
+            seen: [0; WINDOW_SIZE as usize / 64],
+            last_used: self.clock,
+        };
         window.set(header.sequence, true);
         self.windows.insert(header.run_id, window);
         Ok(())
@@ -300,7 +358,10 @@ mod tests {
     const NOW: i64 = 1_777_627_800_000;
 
     fn ring(secrets: &[&str]) -> KeyRing {
-        KeyRing::new("lab", &secrets.iter().map(|s| (*s).to_owned()).collect::<Vec<_>>())
+        KeyRing::new(
+            "lab",
+            &secrets.iter().map(|s| (*s).to_owned()).collect::<Vec<_>>(),
+        )
     }
 
     fn run_id(n: u64) -> Uuid {
@@ -310,7 +371,11 @@ mod tests {
     }
 
     fn header(sequence: u64) -> PacketHeader {
-        PacketHeader { run_id: run_id(1), seconds: 3, sequence }
+        PacketHeader {
+            run_id: run_id(1),
+            seconds: 3,
+            sequence,
+        }
     }
 
     #[test]
@@ -331,10 +396,19 @@ mod tests {
         let packet = keys.seal_packet([1; 24], header(1), b"data");
         assert_eq!(keys.open_packet(&packet), Ok((header(1), b"data".to_vec())));
         assert_eq!(keys.open_message(b"link", &packet), None);
-        assert_eq!(ring(&["t"]).open_packet(&packet), Err(PacketError::Unauthenticated));
-        assert_eq!(KeyRing::new("other", &["s".to_owned()]).open_packet(&packet), Err(PacketError::Unauthenticated));
+        assert_eq!(
+            ring(&["t"]).open_packet(&packet),
+            Err(PacketError::Unauthenticated)
+        );
+        assert_eq!(
+            KeyRing::new("other", &["s".to_owned()]).open_packet(&packet),
+            Err(PacketError::Unauthenticated)
+        );
         assert_eq!(keys.open_packet(&packet[..60]), Err(PacketError::TooShort));
-        assert_eq!(keys.open_packet(b"\x02more"), Err(PacketError::VersionMismatch));
+        assert_eq!(
+            keys.open_packet(b"\x02more"),
+            Err(PacketError::VersionMismatch)
+        );
         assert_eq!(keys.open_packet(b""), Err(PacketError::TooShort));
     }
 
@@ -343,10 +417,20 @@ mod tests {
         let keys = ring(&["swordfish"]);
         let other = KeyRing::new("other", &["swordfish".to_owned()]);
         let both = ring(&["x", "swordfish"]);
-        let all =
-            keys.derive(b"a").chain(keys.derive(b"b")).chain(other.derive(b"a")).chain(both.derive(b"a"));
-        assert_eq!(all.collect::<BTreeSet<_>>().len(), 4, "exactly two of the five keys share their secret, cluster and purpose");
-        assert_eq!(format!("{keys:?}"), r#"KeyRing { cluster: "lab", keys: 1, .. }"#);
+        let all = keys
+            .derive(b"a")
+            .chain(keys.derive(b"b"))
+            .chain(other.derive(b"a"))
+            .chain(both.derive(b"a"));
+        assert_eq!(
+            all.collect::<BTreeSet<_>>().len(),
+            4,
+            "exactly two of the five keys share their secret, cluster and purpose"
+        );
+        assert_eq!(
+            format!("{keys:?}"),
+            r#"KeyRing { cluster: "lab", keys: 1, .. }"#
+        );
         assert!(keys.has_secret());
         assert!(!ring(&[]).has_secret() && !ring(&[""]).has_secret());
         assert_eq!(ring(&[]).derive(b"a").count(), 1);
@@ -355,25 +439,70 @@ mod tests {
     #[test]
     fn first_packet_requires_synchronized_clock() {
         let mut filter = ReplayFilter::default();
-        assert_eq!(filter.admit(header(1), NOW + 3_000 + MAX_CLOCK_SKEW_MS + 1), Err(PacketError::ClockSkew));
-        assert_eq!(filter.admit(header(1), NOW + 3_000 - MAX_CLOCK_SKEW_MS), Ok(()));
+        assert_eq!(
+            filter.admit(header(1), NOW + 3_000 + MAX_CLOCK_SKEW_MS + 1),
+            Err(PacketError::ClockSkew)
+        );
+        assert_eq!(
+            filter.admit(header(1), NOW + 3_000 - MAX_CLOCK_SKEW_MS),
+            Ok(())
+        );
         // Clock jumps no longer matter once the sender is known.
         assert_eq!(filter.admit(header(2), NOW + 86_400_000), Ok(()));
-        assert_eq!(filter.admit(PacketHeader { run_id: Uuid::nil(), ..header(1) }, 0), Err(PacketError::ClockSkew));
+        assert_eq!(
+            filter.admit(
+                PacketHeader {
+                    run_id: Uuid::nil(),
+                    ..header(1)
+                },
+                0
+            ),
+            Err(PacketError::ClockSkew)
+        );
     }
 
     #[test]
     fn least_recently_used_window_is_evicted() {
         let mut filter = ReplayFilter::default();
         for n in 0..MAX_SENDERS as u64 + 10 {
-            assert_eq!(filter.admit(PacketHeader { run_id: run_id(n), ..header(7) }, NOW), Ok(()));
-            let result = filter.admit(PacketHeader { run_id: run_id(0), ..header(8 + n) }, NOW);
+            assert_eq!(
+                filter.admit(
+                    PacketHeader {
+                        run_id: run_id(n),
+                        ..header(7)
+                    },
+                    NOW
+                ),
+                Ok(())
+            );
+            let result = filter.admit(
+                PacketHeader {
+                    run_id: run_id(0),
+                    ..header(8 + n)
+                },
+                NOW,
+            );
             assert_eq!(result, Ok(()), "the active sender is never evicted");
         }
         assert_eq!(filter.windows.len(), MAX_SENDERS);
-        let replay = |filter: &mut ReplayFilter, n| filter.admit(PacketHeader { run_id: run_id(n), ..header(7) }, NOW);
-        assert_eq!(replay(&mut filter, MAX_SENDERS as u64 + 9), Err(PacketError::Replayed));
-        assert_eq!(replay(&mut filter, 1), Ok(()), "the evicted sender is accepted as new");
+        let replay = |filter: &mut ReplayFilter, n| {
+            filter.admit(
+                PacketHeader {
+                    run_id: run_id(n),
+                    ..header(7)
+                },
+                NOW,
+            )
+        };
+        assert_eq!(
+            replay(&mut filter, MAX_SENDERS as u64 + 9),
+            Err(PacketError::Replayed)
+        );
+        assert_eq!(
+            replay(&mut filter, 1),
+            Ok(()),
+            "the evicted sender is accepted as new"
+        );
     }
 
     proptest! {

@@ -7,16 +7,16 @@
 //! cluster through [`ServerManager`].
 
 pub mod balancer;
+pub mod crypto;
 pub mod discovery;
+pub mod driver;
 pub mod link;
 pub mod membership;
 pub mod node;
 pub mod peer_port;
 pub mod peers;
 pub mod rpc;
-pub mod crypto;
 pub mod server_manager;
-pub mod driver;
 
 pub use membership::member::{Load, Member};
 pub use peers::peer::Peer;

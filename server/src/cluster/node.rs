@@ -3,11 +3,11 @@
 //! [`Node`] combines [`Membership`] with [`LinkArbiter`]. Its inputs are packets, timeouts and
 //! connection events; its output is a queue of [`Effect`]s for the driver.
 
+use super::crypto::PacketError;
+use super::link::arbiter::{Action, DialError, LinkArbiter, LinkCloseReason};
 use super::link::handshake::RejectCode;
 use super::membership::member::{Load, Member};
 use super::membership::{self, Event, MemberRef, Membership, Settings, Traffic};
-use super::crypto::PacketError;
-use super::link::arbiter::{Action, DialError, LinkArbiter, LinkCloseReason};
 use hubbub_hub::Now;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
@@ -30,32 +30,17 @@ const REFUTATION_GRACE: Duration = Duration::from_secs(3);
 #[derive(Debug)]
 pub enum Effect {
     /// Send a gossip packet.
-    Send {
-        to: SocketAddr,
-        packet: Vec<u8>,
-    },
+    Send { to: SocketAddr, packet: Vec<u8> },
     /// Connect to a peer and perform the handshake.
-    Dial {
-        peer: Uuid,
-        addr: SocketAddr,
-    },
+    Dial { peer: Uuid, addr: SocketAddr },
     /// Send an `Adopt` frame on a link.
-    Adopt {
-        link: u64,
-    },
+    Adopt { link: u64 },
     /// Start routing traffic over a link.
-    Activate {
-        link: u64,
-    },
+    Activate { link: u64 },
     /// Close a link.
-    Close {
-        link: u64,
-        reason: LinkCloseReason,
-    },
+    Close { link: u64, reason: LinkCloseReason },
     /// The active link to a peer was lost.
-    LinkLost {
-        peer: Uuid,
-    },
+    LinkLost { peer: Uuid },
     /// A server joined the cluster.
     MemberUp(Member),
     /// A server left the cluster or was declared dead.
@@ -128,7 +113,9 @@ impl Node {
 
     /// Announces this server to `seed`, unless a live member already has that address.
     pub fn add_seed(&mut self, now: Now, seed: SocketAddr) {
-        let is_known = self.members().any(|entry| entry.member.peer_addr == seed && entry.state.is_live());
+        let is_known = self
+            .members()
+            .any(|entry| entry.member.peer_addr == seed && entry.state.is_live());
         if !is_known {
             self.membership.announce(now, seed);
             self.drain_events(now);
@@ -136,7 +123,12 @@ impl Node {
     }
 
     /// Processes a gossip packet.
-    pub fn handle_packet(&mut self, now: Now, from: SocketAddr, packet: &[u8]) -> Result<(), PacketError> {
+    pub fn handle_packet(
+        &mut self,
+        now: Now,
+        from: SocketAddr,
+        packet: &[u8],
+    ) -> Result<(), PacketError> {
         let result = self.membership.handle_packet(now, from, packet);
         self.drain_events(now);
         result
@@ -154,7 +146,11 @@ impl Node {
         if !member.name.eq_ignore_ascii_case(&self.me().name) {
             return Ok(());
         }
-        let (earlier, owns_name) = if member.id < self.me().id { (member, false) } else { (self.me(), true) };
+        let (earlier, owns_name) = if member.id < self.me().id {
+            (member, false)
+        } else {
+            (self.me(), true)
+        };
         let message = name_conflict_message(earlier);
         if !owns_name {
             self.report_conflict(now, message.clone());
@@ -166,7 +162,8 @@ impl Node {
     pub fn on_handshake(&mut self, now: Now, link: u64, peer: &Member, outbound: bool) {
         self.membership.add_members(now, [peer.clone()]);
         self.drain_events(now);
-        self.arbiter.on_handshake(now.instant, link, peer.id, outbound);
+        self.arbiter
+            .on_handshake(now.instant, link, peer.id, outbound);
         self.drain_events(now);
     }
 
@@ -190,21 +187,43 @@ impl Node {
 
     /// Returns when [`Node::handle_timeout`] must next be called.
     pub fn deadline(&self) -> Option<Instant> {
-        let refutation_deadline = self.awaiting_refutation.values().map(|(_, until)| *until).min();
-        [self.membership.deadline(), self.arbiter.deadline(), refutation_deadline].into_iter().flatten().min()
+        let refutation_deadline = self
+            .awaiting_refutation
+            .values()
+            .map(|(_, until)| *until)
+            .min();
+        [
+            self.membership.deadline(),
+            self.arbiter.deadline(),
+            refutation_deadline,
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
 
     /// Processes expired timers. `jitter` is a random number between 0 and 1.
     pub fn handle_timeout(&mut self, now: Now, jitter: f64) {
-        if self.membership.deadline().is_some_and(|deadline| deadline <= now.instant) {
+        if self
+            .membership
+            .deadline()
+            .is_some_and(|deadline| deadline <= now.instant)
+        {
             self.membership.handle_timeout(now);
         }
-        if self.arbiter.deadline().is_some_and(|deadline| deadline <= now.instant) {
+        if self
+            .arbiter
+            .deadline()
+            .is_some_and(|deadline| deadline <= now.instant)
+        {
             self.arbiter.handle_timeout(now.instant, jitter);
         }
         self.drain_events(now);
 
-        let expired = self.awaiting_refutation.iter().filter(|(_, (_, until))| *until <= now.instant);
+        let expired = self
+            .awaiting_refutation
+            .iter()
+            .filter(|(_, (_, until))| *until <= now.instant);
         let expired: Vec<Uuid> = expired.map(|(id, _)| *id).collect();
         for id in expired {
             self.confirm_dead(now, id);
@@ -249,7 +268,8 @@ impl Node {
             membership::Effect::Event(Event::Down { member, left }) => {
                 let id = member.id;
                 if !left && self.arbiter.is_linked(id) {
-                    self.awaiting_refutation.insert(id, (member, now.instant + REFUTATION_GRACE));
+                    self.awaiting_refutation
+                        .insert(id, (member, now.instant + REFUTATION_GRACE));
                     return;
                 }
                 self.arbiter.remove_peer(now.instant, id);
@@ -279,13 +299,22 @@ impl Node {
                 return self.confirm_dead(now, peer);
             }
             // If no link has ever worked, the refused connection may be due to a firewall.
-            Action::Dead { peer } if self.ever_linked.contains(&peer) => return self.membership.mark_dead(now, peer),
+            Action::Dead { peer } if self.ever_linked.contains(&peer) => {
+                return self.membership.mark_dead(now, peer);
+            }
             Action::Dead { peer } => return self.membership.suspect(now, peer),
             Action::Suspect { peer } => return self.membership.suspect(now, peer),
-            Action::Conflict { code: RejectCode::NameTaken, peer, message } if peer < self.me().id => {
+            Action::Conflict {
+                code: RejectCode::NameTaken,
+                peer,
+                message,
+            } if peer < self.me().id => {
                 return self.report_conflict(now, message);
             }
-            Action::Conflict { message, .. } => Effect::Conflict { message, fatal: false },
+            Action::Conflict { message, .. } => Effect::Conflict {
+                message,
+                fatal: false,
+            },
         };
         self.effects.push_back(effect);
     }
@@ -293,27 +322,39 @@ impl Node {
     /// Removes a member that failed to refute a report of its death. Has no effect on other
     /// members.
     fn confirm_dead(&mut self, now: Now, id: Uuid) {
-        let Some((member, _)) = self.awaiting_refutation.remove(&id) else { return };
+        let Some((member, _)) = self.awaiting_refutation.remove(&id) else {
+            return;
+        };
         self.arbiter.remove_peer(now.instant, id);
         while let Some(action) = self.arbiter.poll() {
             self.handle_arbiter_action(now, action);
         }
         self.ever_linked.remove(&id);
-        self.effects.push_back(Effect::MemberDown { member, left: false });
+        self.effects.push_back(Effect::MemberDown {
+            member,
+            left: false,
+        });
     }
 
     /// Reports that an older member already has this server's name.
     fn report_conflict(&mut self, now: Now, message: String) {
         if self.last_conflict.as_ref() != Some(&message) {
             self.last_conflict = Some(message.clone());
-            let fatal = self.has_secret && now.instant.saturating_duration_since(self.started) < FATAL_CONFLICT_WINDOW;
+            let fatal = self.has_secret
+                && now.instant.saturating_duration_since(self.started) < FATAL_CONFLICT_WINDOW;
             self.effects.push_back(Effect::Conflict { message, fatal });
         }
     }
 }
 
 fn name_conflict_message(earlier: &Member) -> String {
-    let Member { name, pid, peer_addr, client_addr, .. } = earlier;
+    let Member {
+        name,
+        pid,
+        peer_addr,
+        client_addr,
+        ..
+    } = earlier;
     format!(
         "a server named {name} is already in the cluster (pid {pid}, client address {client_addr}, \
          peer address {peer_addr}); choose a different name with --name"

@@ -31,7 +31,11 @@ pub struct PeerPort {
 impl PeerPort {
     /// Binds both sockets. Port 0 picks a number that is free for both.
     pub fn bind(addr: SocketAddr) -> io::Result<PeerPort> {
-        let mut tries = if addr.port() == 0 { MAX_EPHEMERAL_ATTEMPTS } else { 1 };
+        let mut tries = if addr.port() == 0 {
+            MAX_EPHEMERAL_ATTEMPTS
+        } else {
+            1
+        };
         loop {
             let tcp = bind(addr, Type::STREAM, Protocol::TCP)?;
             tcp.listen(BACKLOG)?;
@@ -39,7 +43,13 @@ impl PeerPort {
             let bound = tcp.local_addr()?;
             tries -= 1;
             match bind(bound, Type::DGRAM, Protocol::UDP) {
-                Ok(udp) => return Ok(PeerPort { tcp, udp: udp.into(), addr: bound }),
+                Ok(udp) => {
+                    return Ok(PeerPort {
+                        tcp,
+                        udp: udp.into(),
+                        addr: bound,
+                    });
+                }
                 Err(error) if error.kind() == io::ErrorKind::AddrInUse && tries > 0 => {}
                 Err(error) => return Err(error),
             }
@@ -49,8 +59,8 @@ impl PeerPort {
 
 fn bind(addr: SocketAddr, kind: Type, protocol: Protocol) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(addr), kind, Some(protocol))?;
-    // TCP only: a restarted server need not wait until its old connections time out. On UDP the option would
-    // let two servers share a port.
+    // TCP only: a restarted server need not wait until its old connections time out. On UDP the
+    // option would let two servers share a port.
     if protocol == Protocol::TCP {
         socket.set_reuse_address(true)?;
     }
@@ -71,11 +81,14 @@ pub fn bind_choice<T>(
         match bind(addr) {
             Ok(bound) => return Ok((bound, in_use)),
             Err(error) if error.kind() != io::ErrorKind::AddrInUse || !choice.is_default => {
-                return Err(error)
+                return Err(error);
             }
             Err(error) => {
                 in_use.push(addr.port());
-                let next = addr.port().checked_add(PORT_STEP).filter(|_| in_use.len() < MAX_PORT_ATTEMPTS.into());
+                let next = addr
+                    .port()
+                    .checked_add(PORT_STEP)
+                    .filter(|_| in_use.len() < MAX_PORT_ATTEMPTS.into());
                 addr.set_port(next.ok_or(error)?);
             }
         }
@@ -84,7 +97,8 @@ pub fn bind_choice<T>(
 
 /// A stand-in for an arbitrary remote host in route lookups. Reserved for documentation (RFC 5737),
 /// and never sent to.
-pub const ROUTE_PROBE_ADDR: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 9);
+pub const ROUTE_PROBE_ADDR: SocketAddr =
+    SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 9);
 
 /// Returns the address that other hosts should use to reach a socket bound to `bound`.
 ///
@@ -140,8 +154,14 @@ mod tests {
         assert_eq!(port.tcp.local_addr().unwrap(), port.addr);
         assert_eq!(port.udp.local_addr().unwrap(), port.addr);
         // Neither blocks.
-        assert_eq!(port.tcp.accept().unwrap_err().kind(), io::ErrorKind::WouldBlock);
-        assert_eq!(port.udp.recv(&mut [0]).unwrap_err().kind(), io::ErrorKind::WouldBlock);
+        assert_eq!(
+            port.tcp.accept().unwrap_err().kind(),
+            io::ErrorKind::WouldBlock
+        );
+        assert_eq!(
+            port.udp.recv(&mut [0]).unwrap_err().kind(),
+            io::ErrorKind::WouldBlock
+        );
     }
 
     #[test]
@@ -150,7 +170,10 @@ mod tests {
         let error = PeerPort::bind(udp.local_addr().unwrap()).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::AddrInUse);
         let first = PeerPort::bind(addr("127.0.0.1:0")).unwrap();
-        assert_eq!(PeerPort::bind(first.addr).unwrap_err().kind(), io::ErrorKind::AddrInUse);
+        assert_eq!(
+            PeerPort::bind(first.addr).unwrap_err().kind(),
+            io::ErrorKind::AddrInUse
+        );
     }
 
     #[test]
@@ -164,9 +187,18 @@ mod tests {
                 }
             }
         };
-        let choice = |is_default| MaybeDefault { value: addr("127.0.0.1:7411"), is_default };
-        assert_eq!(bind_choice(&choice(true), fake_bind(&[])).unwrap(), (7411, vec![]));
-        assert_eq!(bind_choice(&choice(true), fake_bind(&[7411, 7413])).unwrap(), (7415, vec![7411, 7413]));
+        let choice = |is_default| MaybeDefault {
+            value: addr("127.0.0.1:7411"),
+            is_default,
+        };
+        assert_eq!(
+            bind_choice(&choice(true), fake_bind(&[])).unwrap(),
+            (7411, vec![])
+        );
+        assert_eq!(
+            bind_choice(&choice(true), fake_bind(&[7411, 7413])).unwrap(),
+            (7415, vec![7411, 7413])
+        );
         let explicit = bind_choice(&choice(false), fake_bind(&[7411])).unwrap_err();
         assert_eq!(explicit.kind(), io::ErrorKind::AddrInUse);
 
@@ -187,11 +219,20 @@ mod tests {
 
     #[test]
     fn unspecified_addresses_are_advertised_as_reachable_ones() {
-        assert_eq!(advertised(addr("192.0.2.1:7"), Some(addr("127.0.0.1:1"))), addr("192.0.2.1:7"));
+        assert_eq!(
+            advertised(addr("192.0.2.1:7"), Some(addr("127.0.0.1:1"))),
+            addr("192.0.2.1:7")
+        );
         assert_eq!(advertised(addr("0.0.0.0:7"), None), addr("127.0.0.1:7"));
         assert_eq!(advertised(addr("[::]:7"), None), addr("[::1]:7"));
-        assert_eq!(advertised(addr("0.0.0.0:7"), Some(addr("127.0.0.9:1"))), addr("127.0.0.1:7"));
-        assert_eq!(advertised(addr("[::]:7"), Some(addr("127.0.0.9:1"))), addr("127.0.0.1:7"));
+        assert_eq!(
+            advertised(addr("0.0.0.0:7"), Some(addr("127.0.0.9:1"))),
+            addr("127.0.0.1:7")
+        );
+        assert_eq!(
+            advertised(addr("[::]:7"), Some(addr("127.0.0.9:1"))),
+            addr("127.0.0.1:7")
+        );
     }
 
     #[test]

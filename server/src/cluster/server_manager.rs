@@ -1,15 +1,15 @@
 //! This server's view of the cluster: its own identity, the gossiped members and the linked peers.
 
+use super::Peer;
 use super::balancer::{Balancer, PeerLoad, Placement};
-use super::membership::member::{origin, Load, Member};
+use super::membership::member::{Load, Member, origin};
 use super::membership::{State, Traffic};
 use super::peers::Peers;
-use super::Peer;
 use crate::auth::AccessControl;
 use crate::config::DEFAULT_PEER_TIMEOUT;
 use crate::net::tls::TlsAcceptor;
 use crate::services::{GatherTargets, RemoteServer, Services};
-use hubbub_hub::{seconds, TurnContext, Client, Hub, Now, Observer, Owner};
+use hubbub_hub::{Client, Hub, Now, Observer, Owner, TurnContext, seconds};
 use hubbub_shared::fingerprint::Fingerprint;
 use hubbub_shared::protocol::reply::{ClientInfo, ServerInfo};
 use parking_lot::Mutex;
@@ -73,7 +73,13 @@ struct Addrs {
 
 impl ServerManager {
     /// Creates a manager with no addresses and no known members.
-    pub fn new(name: &str, id: Uuid, started: Now, services: Arc<Services>, access: Arc<AccessControl>) -> Self {
+    pub fn new(
+        name: &str,
+        id: Uuid,
+        started: Now,
+        services: Arc<Services>,
+        access: Arc<AccessControl>,
+    ) -> Self {
         ServerManager {
             name: name.to_owned(),
             id,
@@ -95,7 +101,10 @@ impl ServerManager {
 
     /// Sets the addresses that this server listens on.
     pub fn set_addrs(&self, client: SocketAddr, peer: Option<SocketAddr>) {
-        *self.addrs.lock() = Addrs { client: Some(client), peer };
+        *self.addrs.lock() = Addrs {
+            client: Some(client),
+            peer,
+        };
     }
 
     /// Returns the address that clients connect to.
@@ -119,7 +128,10 @@ impl ServerManager {
     /// Returns the gossip bytes received and sent.
     pub fn gossip_bytes(&self) -> (u64, u64) {
         let [received, sent] = &self.gossip;
-        (received.load(Ordering::Relaxed), sent.load(Ordering::Relaxed))
+        (
+            received.load(Ordering::Relaxed),
+            sent.load(Ordering::Relaxed),
+        )
     }
 
     /// Records this server's latest load.
@@ -136,7 +148,10 @@ impl ServerManager {
         if others.is_empty() {
             return None;
         }
-        let own_load = Load { clients: clients as u32, ..*self.load.lock() };
+        let own_load = Load {
+            clients: clients as u32,
+            ..*self.load.lock()
+        };
         match self.balancer.lock().place(&own_load, &others) {
             Placement::Local => None,
             Placement::Redirect(addrs) => Some(addrs),
@@ -145,15 +160,25 @@ impl ServerManager {
 
     /// Returns the addresses to redirect one client to while this server drains, best first.
     pub fn drain_targets(&self) -> Vec<String> {
-        self.balancer.lock().drain_targets(&self.reachable_servers())
+        self.balancer
+            .lock()
+            .drain_targets(&self.reachable_servers())
     }
 
     /// Returns the live servers that this server's clients can connect to.
     fn reachable_servers(&self) -> Vec<PeerLoad> {
         let members = self.members.lock();
         let own_addr = self.addrs.lock().peer;
-        let alive = members.iter().filter(|s| s.state == State::Alive && is_reachable(&s.member, own_addr));
-        alive.map(|s| PeerLoad { id: s.member.id, addr: s.member.client_addr, load: s.load }).collect()
+        let alive = members
+            .iter()
+            .filter(|s| s.state == State::Alive && is_reachable(&s.member, own_addr));
+        alive
+            .map(|s| PeerLoad {
+                id: s.member.id,
+                addr: s.member.client_addr,
+                load: s.load,
+            })
+            .collect()
     }
 
     /// Marks this server as shutting down.
@@ -174,8 +199,16 @@ impl ServerManager {
     /// Returns the client addresses of this server and of all reachable peers that are not
     /// draining, in that order.
     pub fn client_addrs(&self) -> Vec<String> {
-        let others = self.reachable_servers().into_iter().filter(|s| !s.load.draining).map(|s| s.addr);
-        self.client_addr().into_iter().chain(others).map(|addr| addr.to_string()).collect()
+        let others = self
+            .reachable_servers()
+            .into_iter()
+            .filter(|s| !s.load.draining)
+            .map(|s| s.addr);
+        self.client_addr()
+            .into_iter()
+            .chain(others)
+            .map(|addr| addr.to_string())
+            .collect()
     }
 
     /// Returns the fingerprint of this server's certificate.
@@ -186,7 +219,11 @@ impl ServerManager {
     /// Returns the certificate fingerprints that the linked peers presented when their links were
     /// established.
     pub fn peer_fingerprints(&self) -> Vec<Fingerprint> {
-        self.peers.all().iter().filter_map(|peer| peer.tls).collect()
+        self.peers
+            .all()
+            .iter()
+            .filter_map(|peer| peer.tls)
+            .collect()
     }
 
     /// Returns the targets of a cluster-wide request: all linked peers, with unlinked live members
@@ -208,25 +245,44 @@ impl ServerManager {
     /// A server that is marked down counts, because it may only be partitioned.
     pub fn may_have_unknown_interest(&self, now: Now) -> bool {
         let peers = self.peers.all();
-        let is_synced = |id| peers.iter().any(|peer| peer.member.id == id && peer.is_confirmed());
-        self.started_without_all_links.load(Ordering::Relaxed) && now.since(self.started) < DISCOVERY_GRACE
-            || self.members.lock().iter().any(|status| status.state != State::Left && !is_synced(status.member.id))
+        let is_synced = |id| {
+            peers
+                .iter()
+                .any(|peer| peer.member.id == id && peer.is_confirmed())
+        };
+        self.started_without_all_links.load(Ordering::Relaxed)
+            && now.since(self.started) < DISCOVERY_GRACE
+            || self
+                .members
+                .lock()
+                .iter()
+                .any(|status| status.state != State::Left && !is_synced(status.member.id))
     }
 
     /// Returns the names of the linked peers that are not draining.
     pub fn serving_peer_names(&self) -> Vec<Arc<str>> {
         let peers = self.peers.all();
         let members = self.members.lock();
-        let is_draining =
-            |peer: &Peer| members.iter().any(|status| status.member.id == peer.member.id && status.load.draining);
-        peers.iter().filter(|peer| !is_draining(peer)).map(|peer| peer.name.clone()).collect()
+        let is_draining = |peer: &Peer| {
+            members
+                .iter()
+                .any(|status| status.member.id == peer.member.id && status.load.draining)
+        };
+        peers
+            .iter()
+            .filter(|peer| !is_draining(peer))
+            .map(|peer| peer.name.clone())
+            .collect()
     }
 
     /// Returns the linked peer named `name` as the target of a request.
     pub fn target_by_name(&self, name: &str) -> Option<GatherTargets> {
         let mut peers = self.peers.all();
         peers.retain(|peer| peer.name.eq_ignore_ascii_case(name));
-        (!peers.is_empty()).then_some(GatherTargets { servers: into_remote_servers(peers), ..GatherTargets::default() })
+        (!peers.is_empty()).then_some(GatherTargets {
+            servers: into_remote_servers(peers),
+            ..GatherTargets::default()
+        })
     }
 
     /// Returns the other servers that have a client named `name`. Unlinked servers are included
@@ -241,7 +297,11 @@ impl ServerManager {
                     Some(peer) => owner.with_host(peer.member.peer_addr.ip()),
                     None => owner,
                 };
-                ClientLocation { server, owner, peer }
+                ClientLocation {
+                    server,
+                    owner,
+                    peer,
+                }
             })
             .collect();
         if locations.iter().any(|location| location.peer.is_some()) {
@@ -275,7 +335,13 @@ impl ServerManager {
             pid: std::process::id(),
             client_addr: addrs.client.map(|a| a.to_string()).unwrap_or_default(),
             peer_addr: addrs.peer.map(|a| a.to_string()),
-            state: if hub.is_draining() { State::Left } else { State::Alive }.as_str().to_owned(),
+            state: if hub.is_draining() {
+                State::Left
+            } else {
+                State::Alive
+            }
+            .as_str()
+            .to_owned(),
             clients,
             channels: hub.channels.count() as u64,
             load: load_ratio(clients, hub.limits.max_clients as u64),
@@ -284,7 +350,13 @@ impl ServerManager {
         };
 
         let to_info = |status: &MemberStatus| {
-            let Load { clients, max_clients, channels, uptime_s, .. } = status.load;
+            let Load {
+                clients,
+                max_clients,
+                channels,
+                uptime_s,
+                ..
+            } = status.load;
             let age_s = seconds(now.since(status.updated));
             ServerInfo {
                 id: status.member.id.to_string(),
@@ -306,11 +378,16 @@ impl ServerManager {
         // Hide the previous incarnation of a restarted server.
         let is_replaced = |old: &MemberStatus| {
             let is_newer = |new: &MemberStatus| {
-                new.member.name.eq_ignore_ascii_case(&old.member.name) && new.member.id > old.member.id
+                new.member.name.eq_ignore_ascii_case(&old.member.name)
+                    && new.member.id > old.member.id
             };
             !old.state.is_live() && members.iter().any(is_newer)
         };
-        let mut others: Vec<_> = members.iter().filter(|server| !is_replaced(server)).map(to_info).collect();
+        let mut others: Vec<_> = members
+            .iter()
+            .filter(|server| !is_replaced(server))
+            .map(to_info)
+            .collect();
         others.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
         rows.extend(others);
         rows
@@ -323,7 +400,8 @@ impl Observer for ServerManager {
     }
 
     fn client_closed(&self, _: &Hub, _: &Arc<Client>, info: &ClientInfo, turn: &mut TurnContext) {
-        self.peers.replicate_client_close(info, info.reason.as_deref().unwrap_or_default(), turn);
+        self.peers
+            .replicate_client_close(info, info.reason.as_deref().unwrap_or_default(), turn);
     }
 
     fn batch_committed(&self, batch: &hubbub_hub::MessageBatch<'_>, turn: &mut TurnContext) {
@@ -349,14 +427,17 @@ pub struct ClientLocation {
 
 /// Converts peers to the trait objects that requests are sent through.
 pub fn into_remote_servers(peers: Vec<Arc<Peer>>) -> Vec<Arc<dyn RemoteServer>> {
-    peers.into_iter().map(|peer| peer as Arc<dyn RemoteServer>).collect()
+    peers
+        .into_iter()
+        .map(|peer| peer as Arc<dyn RemoteServer>)
+        .collect()
 }
 
 /// Returns `true` if this server's clients can connect to `member`. A loopback client address only
 /// works on the same host.
 fn is_reachable(member: &Member, own_addr: Option<SocketAddr>) -> bool {
-    let is_same_host =
-        member.peer_addr.ip().is_loopback() || own_addr.is_some_and(|own| own.ip() == member.peer_addr.ip());
+    let is_same_host = member.peer_addr.ip().is_loopback()
+        || own_addr.is_some_and(|own| own.ip() == member.peer_addr.ip());
     is_same_host || !member.client_addr.ip().to_canonical().is_loopback()
 }
 

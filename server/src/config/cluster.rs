@@ -1,6 +1,6 @@
 //! Cluster options: name, secrets, seed addresses and the peer listen address.
 
-use super::{is_external, format_path, values, MaybeDefault, Resolver};
+use super::{MaybeDefault, Resolver, format_path, is_external, values};
 use crate::config::values::ParseResult;
 use hubbub_shared::names::quote;
 use std::fmt;
@@ -51,12 +51,16 @@ pub struct JoinAddr {
 impl JoinAddr {
     /// Returns the socket address, or `None` if the host is a name.
     pub fn ip(&self) -> Option<SocketAddr> {
-        self.host.parse().ok().map(|ip: IpAddr| SocketAddr::new(ip, self.port))
+        self.host
+            .parse()
+            .ok()
+            .map(|ip: IpAddr| SocketAddr::new(ip, self.port))
     }
 
     /// Returns `true` if the host may be another machine.
     pub(super) fn is_remote(&self) -> bool {
-        self.ip().map_or_else(|| !self.host.eq_ignore_ascii_case("localhost"), is_external)
+        self.ip()
+            .map_or_else(|| !self.host.eq_ignore_ascii_case("localhost"), is_external)
     }
 }
 
@@ -84,7 +88,8 @@ impl Secret {
         let length = text.chars().count();
         if length < MIN_SECRET_CHARS {
             return Err(format!(
-                "a secret of {length} characters is too weak; use at least {MIN_SECRET_CHARS}, for example from `openssl rand -hex 32`"
+                "a secret of {length} characters is too weak; use at least {MIN_SECRET_CHARS}, \
+                 for example from `openssl rand -hex 32`"
             ));
         }
         Ok(Secret(text.into()))
@@ -100,29 +105,54 @@ impl fmt::Debug for Secret {
 impl Resolver {
     /// Resolves only the cluster name, which `status` and `shutdown` also need.
     pub(super) fn cluster_name(&mut self) -> MaybeDefault<String> {
-        self.resolve_maybe_default("cluster", DEFAULT_CLUSTER.to_owned(), values::name, String::clone)
+        self.resolve_maybe_default(
+            "cluster",
+            DEFAULT_CLUSTER.to_owned(),
+            values::name,
+            String::clone,
+        )
     }
 
-    pub(super) fn cluster(&mut self, run_dir: MaybeDefault<PathBuf>) -> (ClusterConfig, MaybeDefault<SocketAddr>) {
+    pub(super) fn cluster(
+        &mut self,
+        run_dir: MaybeDefault<PathBuf>,
+    ) -> (ClusterConfig, MaybeDefault<SocketAddr>) {
         let name = self.cluster_name().value;
-        let join = self.resolve("join", Vec::new(), parse_join_addrs, |addrs| format_join_addrs(addrs));
+        let join = self.resolve("join", Vec::new(), parse_join_addrs, |addrs| {
+            format_join_addrs(addrs)
+        });
         let secrets = self.secrets();
         let lan = self.resolve("lan", false, values::boolean, bool::to_string);
         let remote_seed = join.iter().find(|addr| addr.is_remote()).cloned();
 
         // Peers on other machines must be able to connect back to this server.
-        let ip = if lan || remote_seed.is_some() { Ipv4Addr::UNSPECIFIED } else { Ipv4Addr::LOCALHOST };
+        let ip = if lan || remote_seed.is_some() {
+            Ipv4Addr::UNSPECIFIED
+        } else {
+            Ipv4Addr::LOCALHOST
+        };
         let default_addr = SocketAddr::from((ip, DEFAULT_PEER_PORT));
         let parse = values::listen(DEFAULT_PEER_PORT);
-        let peer_listen = self.resolve_maybe_default("peer-listen", default_addr, parse, SocketAddr::to_string);
+        let peer_listen =
+            self.resolve_maybe_default("peer-listen", default_addr, parse, SocketAddr::to_string);
         if (lan || remote_seed.is_some()) && !is_external(peer_listen.value) {
             self.raw.warnings.push(format!(
-                "peer-listen is {}, which servers on other machines cannot reach; use 0.0.0.0:{} instead",
+                "peer-listen is {}, which servers on other machines cannot reach; use 0.0.0.0:{} \
+                 instead",
                 peer_listen.value,
                 peer_listen.value.port()
             ));
         }
-        (ClusterConfig { name, join, secrets, lan, run_dir: run_dir.value }, peer_listen)
+        (
+            ClusterConfig {
+                name,
+                join,
+                secrets,
+                lan,
+                run_dir: run_dir.value,
+            },
+            peer_listen,
+        )
     }
 
     fn secrets(&mut self) -> Vec<Secret> {
@@ -133,10 +163,19 @@ impl Resolver {
                 let path = values::path(text)?;
                 read_secrets(&path).map(|secrets| Some((path, secrets)))
             },
-            |file| file.as_ref().map_or_else(|| "none".into(), |(path, _)| format_path(path)),
+            |file| {
+                file.as_ref()
+                    .map_or_else(|| "none".into(), |(path, _)| format_path(path))
+            },
         );
-        let redact = |secret: &Option<Secret>| if secret.is_some() { "(set)" } else { "none" }.to_owned();
-        let text = self.resolve("cluster-secret", None, |text| Secret::parse(text).map(Some), redact);
+        let redact =
+            |secret: &Option<Secret>| if secret.is_some() { "(set)" } else { "none" }.to_owned();
+        let text = self.resolve(
+            "cluster-secret",
+            None,
+            |text| Secret::parse(text).map(Some),
+            redact,
+        );
         match (from_file, text) {
             (Some(_), Some(_)) => {
                 let message = "conflicts with --cluster-secret-file; set only one of the two";
@@ -153,14 +192,22 @@ fn format_join_addrs(addrs: &[JoinAddr]) -> String {
     if addrs.is_empty() {
         return "none".into();
     }
-    addrs.iter().map(JoinAddr::to_string).collect::<Vec<_>>().join(",")
+    addrs
+        .iter()
+        .map(JoinAddr::to_string)
+        .collect::<Vec<_>>()
+        .join(",")
 }
 
 fn parse_join_addrs(text: &str) -> ParseResult<Vec<JoinAddr>> {
-    let addrs = text.split(',').map(|item| parse_join_addr(item.trim())).collect::<ParseResult<Vec<_>>>()?;
+    let addrs = text
+        .split(',')
+        .map(|item| parse_join_addr(item.trim()))
+        .collect::<ParseResult<Vec<_>>>()?;
     if addrs.len() > MAX_JOIN_ADDRS {
         return Err(format!(
-            "too many addresses ({}): the limit is {MAX_JOIN_ADDRS}, and one is enough to discover the other servers",
+            "too many addresses ({}): the limit is {MAX_JOIN_ADDRS}, and one is enough to \
+             discover the other servers",
             addrs.len()
         ));
     }
@@ -170,7 +217,8 @@ fn parse_join_addrs(text: &str) -> ParseResult<Vec<JoinAddr>> {
 fn parse_join_addr(text: &str) -> ParseResult<JoinAddr> {
     let invalid = || {
         format!(
-            "{}: expected a host name or IP address with an optional port, such as beta.example:{DEFAULT_PEER_PORT}, 192.0.2.7 or [2001:db8::7]:{DEFAULT_PEER_PORT}",
+            "{}: expected a host name or IP address with an optional port, such as \
+             beta.example:{DEFAULT_PEER_PORT}, 192.0.2.7 or [2001:db8::7]:{DEFAULT_PEER_PORT}",
             quote(text)
         )
     };
@@ -197,12 +245,18 @@ fn parse_join_addr(text: &str) -> ParseResult<JoinAddr> {
 
     let ip: Option<IpAddr> = host.parse().ok();
     if ip.is_some_and(|ip| ip.is_unspecified() || ip.is_multicast()) {
-        return Err(format!("{} is not a unicast address; specify the address of one server", quote(text)));
+        return Err(format!(
+            "{} is not a unicast address; specify the address of one server",
+            quote(text)
+        ));
     }
     if ip.is_none() && !is_host_name(host) {
         return Err(invalid());
     }
-    Ok(JoinAddr { host: host.to_owned(), port })
+    Ok(JoinAddr {
+        host: host.to_owned(),
+        port,
+    })
 }
 
 /// Returns `true` if `host` is a valid host name. An all-digit last label is rejected as a mistyped
@@ -211,11 +265,15 @@ fn is_host_name(host: &str) -> bool {
     let is_label = |label: &str| {
         (1..=MAX_LABEL_BYTES).contains(&label.len())
             && !label.starts_with('-')
-            && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_')
+            && label
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_')
     };
     let name = host.strip_suffix('.').unwrap_or(host);
     let last = name.rsplit('.').next().unwrap_or(name);
-    name.len() <= MAX_HOST_BYTES && name.split('.').all(is_label) && !last.bytes().all(|byte| byte.is_ascii_digit())
+    name.len() <= MAX_HOST_BYTES
+        && name.split('.').all(is_label)
+        && !last.bytes().all(|byte| byte.is_ascii_digit())
 }
 
 /// Reads one secret per line, skipping blank lines and lines that start with `#`.
@@ -236,9 +294,13 @@ fn read_secrets(path: &Path) -> ParseResult<Vec<Secret>> {
     }
 
     let mut bytes = Vec::new();
-    file.take(MAX_SECRET_FILE_BYTES + 1).read_to_end(&mut bytes).map_err(read_error)?;
+    file.take(MAX_SECRET_FILE_BYTES + 1)
+        .read_to_end(&mut bytes)
+        .map_err(read_error)?;
     if bytes.len() as u64 > MAX_SECRET_FILE_BYTES {
-        return Err(format!("{path_text} is too large for a secret file: the limit is 64KiB"));
+        return Err(format!(
+            "{path_text} is too large for a secret file: the limit is 64KiB"
+        ));
     }
     let text = String::from_utf8(bytes).map_err(|_| format!("{path_text} is not UTF-8"))?;
 
@@ -248,12 +310,19 @@ fn read_secrets(path: &Path) -> ParseResult<Vec<Secret>> {
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
-        secrets.push(Secret::parse(line).map_err(|error| format!("{path_text}:{}: {error}", index + 1))?);
+        secrets.push(
+            Secret::parse(line).map_err(|error| format!("{path_text}:{}: {error}", index + 1))?,
+        );
     }
     match secrets.len() {
-        0 => Err(format!("{path_text} contains no secret; write one per line, at least {MIN_SECRET_CHARS} characters long")),
+        0 => Err(format!(
+            "{path_text} contains no secret; write one per line, at least {MIN_SECRET_CHARS} \
+             characters long"
+        )),
         1..=MAX_SECRETS => Ok(secrets),
-        count => Err(format!("{path_text} contains {count} secrets; the limit is {MAX_SECRETS}")),
+        count => Err(format!(
+            "{path_text} contains {count} secrets; the limit is {MAX_SECRETS}"
+        )),
     }
 }
 
@@ -277,7 +346,10 @@ mod tests {
             ("[2001:db8::7]:9", "[2001:db8::7]:9"),
             ("a, b:1 ,[::1]", "a:7412,b:1,[::1]:7412"),
         ] {
-            assert_eq!(format_join_addrs(&parse_join_addrs(text).unwrap()), expected);
+            assert_eq!(
+                format_join_addrs(&parse_join_addrs(text).unwrap()),
+                expected
+            );
         }
         for text in [
             "",
@@ -294,14 +366,33 @@ mod tests {
             "[::1",
             "[::1]1",
         ] {
-            assert!(parse_join_addrs(text).unwrap_err().contains("such as beta.example:7412"), "{text}");
+            assert!(
+                parse_join_addrs(text)
+                    .unwrap_err()
+                    .contains("such as beta.example:7412"),
+                "{text}"
+            );
         }
         for text in ["0.0.0.0", "[::]:1", "224.0.0.1:1"] {
-            assert!(parse_join_addrs(text).unwrap_err().contains("not a unicast address"), "{text}");
+            assert!(
+                parse_join_addrs(text)
+                    .unwrap_err()
+                    .contains("not a unicast address"),
+                "{text}"
+            );
         }
-        assert!(parse_join_addrs("a,".repeat(65).trim_end_matches(',')).unwrap_err().contains("the limit is 64"));
+        assert!(
+            parse_join_addrs("a,".repeat(65).trim_end_matches(','))
+                .unwrap_err()
+                .contains("the limit is 64")
+        );
         let is_remote = |text: &str| parse_join_addrs(text).unwrap()[0].is_remote();
-        assert!(!is_remote("localhost") && !is_remote("127.0.0.1:1") && !is_remote("[::1]") && !is_remote("[::ffff:127.0.0.1]"));
+        assert!(
+            !is_remote("localhost")
+                && !is_remote("127.0.0.1:1")
+                && !is_remote("[::1]")
+                && !is_remote("[::ffff:127.0.0.1]")
+        );
         assert!(is_remote("beta") && is_remote("192.0.2.7"));
     }
 
@@ -325,21 +416,45 @@ mod tests {
             fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
             read_secrets(&path)
         };
-        let secrets = read(b"# new\n  0123456789abcdef \n\n#old\nfedcba9876543210", 0o600).unwrap();
+        let secrets = read(
+            b"# new\n  0123456789abcdef \n\n#old\nfedcba9876543210",
+            0o600,
+        )
+        .unwrap();
         let secrets: Vec<&str> = secrets.iter().map(Secret::expose).collect();
         assert_eq!(secrets, ["0123456789abcdef", "fedcba9876543210"]);
         let error = read(b"0123456789abcdef", 0o640).unwrap_err();
-        assert!(error.contains("mode 640") && error.contains("chmod 600"), "{error}");
+        assert!(
+            error.contains("mode 640") && error.contains("chmod 600"),
+            "{error}"
+        );
         let error = read(b"# one\nshort", 0o600).unwrap_err();
-        assert!(error.contains("secrets:2: a secret of 5 characters") && !error.contains("short"), "{error}");
-        assert!(read(b"# none\n", 0o400).unwrap_err().contains("contains no secret"));
+        assert!(
+            error.contains("secrets:2: a secret of 5 characters") && !error.contains("short"),
+            "{error}"
+        );
+        assert!(
+            read(b"# none\n", 0o400)
+                .unwrap_err()
+                .contains("contains no secret")
+        );
         assert!(read(b"\xff", 0o600).unwrap_err().contains("UTF-8"));
-        assert!(read(&[b'#'; 65 << 10], 0o600).unwrap_err().contains("the limit is 64KiB"));
-        assert!(read("0123456789abcdef\n".repeat(17).as_bytes(), 0o600)
-            .unwrap_err()
-            .contains("the limit is 16"));
+        assert!(
+            read(&[b'#'; 65 << 10], 0o600)
+                .unwrap_err()
+                .contains("the limit is 64KiB")
+        );
+        assert!(
+            read("0123456789abcdef\n".repeat(17).as_bytes(), 0o600)
+                .unwrap_err()
+                .contains("the limit is 16")
+        );
         assert!(read_secrets(dir.path()).unwrap_err().contains("not a file"));
-        assert!(read_secrets(&dir.path().join("absent")).unwrap_err().contains("No such file"));
+        assert!(
+            read_secrets(&dir.path().join("absent"))
+                .unwrap_err()
+                .contains("No such file")
+        );
     }
 
     #[test]

@@ -1,8 +1,8 @@
 //! The `--legacy` option, which enables listeners for legacy protocols.
 
 use super::values::{self, ParseResult};
-use super::{is_external, Resolver};
-use hubbub_shared::legacy::{LegacyProtocol, LEGACY_PROTOCOLS};
+use super::{Resolver, is_external};
+use hubbub_shared::legacy::{LEGACY_PROTOCOLS, LegacyProtocol};
 use hubbub_shared::names::quote;
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -11,11 +11,18 @@ pub type Listeners = Vec<(&'static LegacyProtocol, SocketAddr)>;
 
 impl Resolver {
     pub(super) fn legacy(&mut self, insecure: bool) -> Listeners {
-        let listeners = self.resolve("legacy", Listeners::new(), parse_listeners, format_listeners);
+        let listeners = self.resolve(
+            "legacy",
+            Listeners::new(),
+            parse_listeners,
+            format_listeners,
+        );
         for (protocol, addr) in &listeners {
             if is_external(*addr) && !insecure {
                 let message = format!(
-                    "{}={addr} is reachable from other machines, but the protocol has no authentication; listen on 127.0.0.1, or add --insecure if the whole network is trusted",
+                    "{}={addr} is reachable from other machines, but the protocol has no \
+                     authentication; listen on 127.0.0.1, or add --insecure if the whole network \
+                     is trusted",
                     protocol.name
                 );
                 self.reject("legacy", message);
@@ -30,7 +37,9 @@ impl Resolver {
 fn parse_listeners(text: &str) -> ParseResult<Listeners> {
     let mut listeners = Listeners::new();
     let mut all = false;
-    let is_listed = |listeners: &Listeners, name: &str| listeners.iter().any(|(protocol, _)| protocol.name == name);
+    let is_listed = |listeners: &Listeners, name: &str| {
+        listeners.iter().any(|(protocol, _)| protocol.name == name)
+    };
     for item in text.split(',').map(str::trim) {
         match item {
             "all" => all = true,
@@ -38,7 +47,10 @@ fn parse_listeners(text: &str) -> ParseResult<Listeners> {
             item => {
                 let (protocol, addr) = parse_listener(item)?;
                 if is_listed(&listeners, protocol.name) {
-                    return Err(format!("{} is listed twice, but can have only one address", protocol.name));
+                    return Err(format!(
+                        "{} is listed twice, but can have only one address",
+                        protocol.name
+                    ));
                 }
                 listeners.push((protocol, addr));
             }
@@ -54,11 +66,19 @@ fn parse_listeners(text: &str) -> ParseResult<Listeners> {
 
 /// Parses `NAME` or `NAME=ADDR`. A bare port implies the loopback address.
 fn parse_listener(text: &str) -> ParseResult<(&'static LegacyProtocol, SocketAddr)> {
-    let (name, addr) = text.split_once('=').map_or((text, None), |(name, addr)| (name, Some(addr)));
-    let protocol = LEGACY_PROTOCOLS.iter().find(|protocol| protocol.name == name.trim()).ok_or_else(|| {
-        let names = LEGACY_PROTOCOLS.map(|protocol| protocol.name).join(", ");
-        format!("{}: unknown legacy protocol; expected {names} or all", quote(name.trim()))
-    })?;
+    let (name, addr) = text
+        .split_once('=')
+        .map_or((text, None), |(name, addr)| (name, Some(addr)));
+    let protocol = LEGACY_PROTOCOLS
+        .iter()
+        .find(|protocol| protocol.name == name.trim())
+        .ok_or_else(|| {
+            let names = LEGACY_PROTOCOLS.map(|protocol| protocol.name).join(", ");
+            format!(
+                "{}: unknown legacy protocol; expected {names} or all",
+                quote(name.trim())
+            )
+        })?;
     let addr = match addr.map(str::trim) {
         None => protocol.addr(),
         Some(addr) => match addr.parse() {
@@ -73,7 +93,11 @@ fn format_listeners(listeners: &Listeners) -> String {
     if listeners.is_empty() {
         return "none".into();
     }
-    listeners.iter().map(|(protocol, addr)| format!("{}={addr}", protocol.name)).collect::<Vec<_>>().join(",")
+    listeners
+        .iter()
+        .map(|(protocol, addr)| format!("{}={addr}", protocol.name))
+        .collect::<Vec<_>>()
+        .join(",")
 }
 
 #[cfg(test)]
@@ -91,8 +115,20 @@ mod tests {
             Ok("fleet=127.0.0.1:1,blob=127.0.0.1:9500,points=127.0.0.1:5000".into())
         );
         assert_eq!(normalize("none"), Ok("none".into()));
-        assert!(normalize("blob,blob=1").expect_err("twice").contains("twice"));
-        assert!(normalize("blubb").expect_err("unknown").contains("expected blob"));
-        assert!(normalize("blob=x").expect_err("no address").contains("127.0.0.1:9500"));
+        assert!(
+            normalize("blob,blob=1")
+                .expect_err("twice")
+                .contains("twice")
+        );
+        assert!(
+            normalize("blubb")
+                .expect_err("unknown")
+                .contains("expected blob")
+        );
+        assert!(
+            normalize("blob=x")
+                .expect_err("no address")
+                .contains("127.0.0.1:9500")
+        );
     }
 }

@@ -4,21 +4,21 @@
 //! the configuration file, and [`Resolver`] parses and validates them, collecting all errors. Facts
 //! about the machine are passed in as [`HostInfo`].
 
-pub mod retention;
 mod cluster;
 mod legacy;
 mod options;
 mod paths;
 mod ports;
+pub mod retention;
 mod sources;
 mod store;
 mod tls;
 mod values;
 mod web;
 
-pub use cluster::{ClusterConfig, JoinAddr, Secret, DEFAULT_CLUSTER, DEFAULT_PEER_PORT};
-pub use options::{command, example, CHECK_DATABASE, OPTIONS};
-pub use paths::{load_selector, ServerSelector, PID_FILE};
+pub use cluster::{ClusterConfig, DEFAULT_CLUSTER, DEFAULT_PEER_PORT, JoinAddr, Secret};
+pub use options::{CHECK_DATABASE, OPTIONS, command, example};
+pub use paths::{PID_FILE, ServerSelector, load_selector};
 pub use sources::Source;
 pub use store::StoreConfig;
 pub use tls::TlsConfig;
@@ -27,10 +27,10 @@ pub use web::WebConfig;
 use crate::logging::LogFormat;
 
 use clap::ArgMatches;
-use hubbub_hub::quota::TenantLimits;
 use hubbub_hub::Retention;
-use hubbub_shared::protocol::limits::{Limits, MAX_DURATION};
+use hubbub_hub::quota::TenantLimits;
 use hubbub_shared::names::Pattern;
+use hubbub_shared::protocol::limits::{Limits, MAX_DURATION};
 use log::LevelFilter;
 use paths::Paths;
 use sources::{RawConfig, RawValue};
@@ -38,7 +38,7 @@ use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use values::{bytes, count, duration, one_of, seconds, format_bytes, format_duration, ParseResult};
+use values::{ParseResult, bytes, count, duration, format_bytes, format_duration, one_of, seconds};
 
 /// The default of `--peer-timeout`: about a hundred round trips between machines.
 pub const DEFAULT_PEER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -176,9 +176,23 @@ pub fn load(matches: &ArgMatches, host: &HostInfo) -> Result<LoadedConfig, Confi
     if !resolver.errors.is_empty() {
         return Err(ConfigErrors(resolver.errors));
     }
-    let Resolver { raw, mut settings, temporary_dir, .. } = resolver;
-    settings.sort_by_key(|setting| OPTIONS.iter().position(|option| option.name == setting.name));
-    Ok(LoadedConfig { config, settings, warnings: raw.warnings, temporary_dir })
+    let Resolver {
+        raw,
+        mut settings,
+        temporary_dir,
+        ..
+    } = resolver;
+    settings.sort_by_key(|setting| {
+        OPTIONS
+            .iter()
+            .position(|option| option.name == setting.name)
+    });
+    Ok(LoadedConfig {
+        config,
+        settings,
+        warnings: raw.warnings,
+        temporary_dir,
+    })
 }
 
 /// Parses raw option values, accumulating the effective settings and any errors.
@@ -191,7 +205,12 @@ struct Resolver {
 
 impl Resolver {
     fn new(raw: RawConfig) -> Resolver {
-        Resolver { raw, settings: Vec::new(), errors: Vec::new(), temporary_dir: None }
+        Resolver {
+            raw,
+            settings: Vec::new(),
+            errors: Vec::new(),
+            temporary_dir: None,
+        }
     }
 
     /// Returns the parsed value of an option, or `default` if it is unset. If the value is invalid,
@@ -208,12 +227,17 @@ impl Resolver {
             Some(raw) => match parse(&raw.text) {
                 Ok(value) => (value, raw.source.clone()),
                 Err(message) => {
-                    self.errors.push(format!("{}: {message}", raw.location(name)));
+                    self.errors
+                        .push(format!("{}: {message}", raw.location(name)));
                     (default, Source::Default)
                 }
             },
         };
-        self.settings.push(Setting { name, value: display(&value), source });
+        self.settings.push(Setting {
+            name,
+            value: display(&value),
+            source,
+        });
         value
     }
 
@@ -226,7 +250,10 @@ impl Resolver {
         display: impl Fn(&T) -> String,
     ) -> MaybeDefault<T> {
         let value = self.resolve(name, default, parse, display);
-        MaybeDefault { value, is_default: !self.is_set(name) }
+        MaybeDefault {
+            value,
+            is_default: !self.is_set(name),
+        }
     }
 
     fn is_set(&self, name: &str) -> bool {
@@ -235,44 +262,78 @@ impl Resolver {
 
     /// Resolves an optional path.
     fn resolve_path(&mut self, name: &'static str) -> Option<PathBuf> {
-        let display = |path: &Option<PathBuf>| path.as_deref().map_or_else(|| "none".into(), format_path);
+        let display =
+            |path: &Option<PathBuf>| path.as_deref().map_or_else(|| "none".into(), format_path);
         self.resolve(name, None, |text| values::path(text).map(Some), display)
     }
 
     fn reject(&mut self, name: &'static str, message: String) {
-        let location = self.raw.values.get(name).map(|raw: &RawValue| raw.location(name));
-        self.errors.push(format!("{}: {message}", location.unwrap_or_else(|| format!("--{name}"))));
+        let location = self
+            .raw
+            .values
+            .get(name)
+            .map(|raw: &RawValue| raw.location(name));
+        self.errors.push(format!(
+            "{}: {message}",
+            location.unwrap_or_else(|| format!("--{name}"))
+        ));
     }
 
     fn resolve_all(&mut self, host: &HostInfo) -> Config {
         let default_listen = SocketAddr::from(([127, 0, 0, 1], 7411));
-        let listen = self.resolve_maybe_default("listen", default_listen, values::listen(default_listen.port()), SocketAddr::to_string);
+        let listen = self.resolve_maybe_default(
+            "listen",
+            default_listen,
+            values::listen(default_listen.port()),
+            SocketAddr::to_string,
+        );
         let insecure = self.resolve("insecure", false, values::boolean, bool::to_string);
         let tls = self.tls();
         let ports = self.ports(insecure || tls.is_some());
         let web = self.web();
         let legacy = self.legacy(insecure);
-        let allow_shutdown = self.resolve("allow-shutdown", false, values::boolean, bool::to_string);
-        let until_stdin_ends = self.resolve("until-stdin-ends", false, values::boolean, bool::to_string);
+        let allow_shutdown =
+            self.resolve("allow-shutdown", false, values::boolean, bool::to_string);
+        let until_stdin_ends =
+            self.resolve("until-stdin-ends", false, values::boolean, bool::to_string);
 
         let threads = self.resolve("threads", 1, count(1..=256), usize::to_string);
         // Leave one core for the executor.
         let spare_cores = host.cores.saturating_sub(1).clamp(1, 256);
         let workers = self.resolve("workers", spare_cores, count(1..=256), usize::to_string);
 
-        let Paths { name, data_dir, pid_file } = self.paths(host);
+        let Paths {
+            name,
+            data_dir,
+            pid_file,
+        } = self.paths(host);
         let run_dir = self.run_dir(host);
         let (cluster, peer_listen) = self.cluster(run_dir);
         let ready_file = self.resolve_path("ready-file");
 
-        let log_level =
-            self.resolve("log-level", LevelFilter::Info, one_of(LOG_LEVELS), |level| keyword_for(LOG_LEVELS, level));
-        let default_format = if host.prefers_text_logs { LogFormat::Text } else { LogFormat::Json };
-        let log_format = self.resolve("log-format", default_format, one_of(LOG_FORMATS), |format| keyword_for(LOG_FORMATS, format));
+        let log_level = self.resolve(
+            "log-level",
+            LevelFilter::Info,
+            one_of(LOG_LEVELS),
+            |level| keyword_for(LOG_LEVELS, level),
+        );
+        let default_format = if host.prefers_text_logs {
+            LogFormat::Text
+        } else {
+            LogFormat::Json
+        };
+        let log_format = self.resolve(
+            "log-format",
+            default_format,
+            one_of(LOG_FORMATS),
+            |format| keyword_for(LOG_FORMATS, format),
+        );
 
         let store = self.store(&cluster, &peer_listen);
         let database_dir = paths::database_dir(&data_dir, &cluster.name, host);
-        let retention_rules = self.resolve("keep", Vec::new(), retention::parse_rules, |rules| retention::format_rules(rules));
+        let retention_rules = self.resolve("keep", Vec::new(), retention::parse_rules, |rules| {
+            retention::format_rules(rules)
+        });
         let limits = self.limits(host);
         let parse_quota = |text: &str| count(0..=1_000_000_000)(text).map(|n| n as u64);
         let tenant_limits = TenantLimits {
@@ -282,15 +343,28 @@ impl Resolver {
         };
 
         let drain = duration(Duration::ZERO..=Duration::from_secs(3600));
-        let drain_deadline = self.resolve("drain-deadline", Duration::from_secs(5), drain, format_duration);
+        let drain_deadline = self.resolve(
+            "drain-deadline",
+            Duration::from_secs(5),
+            drain,
+            format_duration,
+        );
         let timeout = duration(Duration::from_millis(100)..=Duration::from_secs(20));
-        let peer_timeout = self.resolve("peer-timeout", DEFAULT_PEER_TIMEOUT, timeout, format_duration);
+        let peer_timeout = self.resolve(
+            "peer-timeout",
+            DEFAULT_PEER_TIMEOUT,
+            timeout,
+            format_duration,
+        );
 
         if is_external(listen.value) && !insecure && tls.is_none() {
             self.reject(
                 "listen",
                 format!(
-                    "{} is reachable from other machines, which requires TLS and authentication. Run `hubbubd --listen {0} --tls self-signed,required` and create an account with `hubbub account add NAME --admin`, or add --insecure if the whole network is trusted",
+                    "{} is reachable from other machines, which requires TLS and authentication. \
+                     Run `hubbubd --listen {0} --tls self-signed,required` and create an account \
+                     with `hubbub account add NAME --admin`, or add --insecure if the whole \
+                     network is trusted",
                     listen.value
                 ),
             );
@@ -335,57 +409,146 @@ impl Resolver {
         let defaults = Limits::default();
         let capacity = max_clients_for_fd_limit(host.fd_limit);
 
-        let max_memory = self.resolve("max-memory", host.memory / 4, bytes(32 * MIB..=1024 * GIB), format_bytes);
-        let max_clients = self.resolve("max-clients", capacity, count(1..=MAX_CLIENTS), usize::to_string);
+        let max_memory = self.resolve(
+            "max-memory",
+            host.memory / 4,
+            bytes(32 * MIB..=1024 * GIB),
+            format_bytes,
+        );
+        let max_clients = self.resolve(
+            "max-clients",
+            capacity,
+            count(1..=MAX_CLIENTS),
+            usize::to_string,
+        );
         // The minimum of 128 fits an `operator` command with its token. A frame's first byte is at
         // most 8, so its length must stay below 144 MiB.
-        let max_line = self.resolve("max-line", defaults.max_line, bytes(128..=64 * MIB), format_bytes);
-        let max_frame = self.resolve("max-frame", defaults.max_frame, bytes(128..=128 * MIB), format_bytes);
+        let max_line = self.resolve(
+            "max-line",
+            defaults.max_line,
+            bytes(128..=64 * MIB),
+            format_bytes,
+        );
+        let max_frame = self.resolve(
+            "max-frame",
+            defaults.max_frame,
+            bytes(128..=128 * MIB),
+            format_bytes,
+        );
         // A custom `max-frame` also applies to MQTT, unless `max-packet` is set.
-        let default_packet = if max_frame == defaults.max_frame { defaults.max_packet } else { max_frame };
-        let max_packet = self.resolve("max-packet", default_packet, bytes(128..=128 * MIB), format_bytes);
-        let max_queue = self.resolve("max-queue", defaults.max_queue, bytes(KIB..=4 * GIB), format_bytes);
+        let default_packet = if max_frame == defaults.max_frame {
+            defaults.max_packet
+        } else {
+            max_frame
+        };
+        let max_packet = self.resolve(
+            "max-packet",
+            default_packet,
+            bytes(128..=128 * MIB),
+            format_bytes,
+        );
+        let max_queue = self.resolve(
+            "max-queue",
+            defaults.max_queue,
+            bytes(KIB..=4 * GIB),
+            format_bytes,
+        );
 
         let format_seconds = |s: &u64| format_duration(&Duration::from_secs(*s));
-        let stall_timeout_s = self.resolve("stall-timeout", defaults.stall_timeout_s, seconds(1..=3600), format_seconds);
-        let idle_timeout_s = self.resolve("idle-timeout", defaults.idle_timeout_s, seconds(1..=86_400), format_seconds);
-        let persistent_timeout_s =
-            self.resolve("persistent-timeout", defaults.persistent_timeout_s, seconds(1..=86_400), format_seconds);
-        let max_subscriptions =
-            self.resolve("max-subscriptions", defaults.max_subscriptions, count(1..=10_000_000), usize::to_string);
-        let max_channels =
-            self.resolve("max-channels", defaults.max_channels, count(1..=100_000_000), usize::to_string);
-        let max_job_bytes =
-            self.resolve("max-job-bytes", defaults.max_job_bytes, bytes(1..=65_536 * GIB), format_bytes);
+        let stall_timeout_s = self.resolve(
+            "stall-timeout",
+            defaults.stall_timeout_s,
+            seconds(1..=3600),
+            format_seconds,
+        );
+        let idle_timeout_s = self.resolve(
+            "idle-timeout",
+            defaults.idle_timeout_s,
+            seconds(1..=86_400),
+            format_seconds,
+        );
+        let persistent_timeout_s = self.resolve(
+            "persistent-timeout",
+            defaults.persistent_timeout_s,
+            seconds(1..=86_400),
+            format_seconds,
+        );
+        let max_subscriptions = self.resolve(
+            "max-subscriptions",
+            defaults.max_subscriptions,
+            count(1..=10_000_000),
+            usize::to_string,
+        );
+        let max_channels = self.resolve(
+            "max-channels",
+            defaults.max_channels,
+            count(1..=100_000_000),
+            usize::to_string,
+        );
+        let max_job_bytes = self.resolve(
+            "max-job-bytes",
+            defaults.max_job_bytes,
+            bytes(1..=65_536 * GIB),
+            format_bytes,
+        );
 
-        let history_messages =
-            self.resolve("history-messages", defaults.history_messages, count(0..=10_000_000), usize::to_string);
-        let history_bytes = self.resolve("history-bytes", defaults.history_bytes, bytes(0..=64 * GIB), format_bytes);
-        let history_age_s =
-            self.resolve("history-age", defaults.history_age_s as u64, seconds(1..=MAX_DURATION.as_secs()), format_seconds)
-                as usize;
-        let history_disk_bytes =
-            self.resolve("history-disk-bytes", defaults.history_disk_bytes, bytes(0..=65_536 * GIB), format_bytes);
+        let history_messages = self.resolve(
+            "history-messages",
+            defaults.history_messages,
+            count(0..=10_000_000),
+            usize::to_string,
+        );
+        let history_bytes = self.resolve(
+            "history-bytes",
+            defaults.history_bytes,
+            bytes(0..=64 * GIB),
+            format_bytes,
+        );
+        let history_age_s = self.resolve(
+            "history-age",
+            defaults.history_age_s as u64,
+            seconds(1..=MAX_DURATION.as_secs()),
+            format_seconds,
+        ) as usize;
+        let history_disk_bytes = self.resolve(
+            "history-disk-bytes",
+            defaults.history_disk_bytes,
+            bytes(0..=65_536 * GIB),
+            format_bytes,
+        );
         // On a small machine, the history cache must leave memory for large messages.
         let default_total = defaults.history_total_bytes.min(max_memory / 8);
-        let history_total_bytes =
-            self.resolve("history-total-bytes", default_total, bytes(0..=1024 * GIB), format_bytes);
+        let history_total_bytes = self.resolve(
+            "history-total-bytes",
+            default_total,
+            bytes(0..=1024 * GIB),
+            format_bytes,
+        );
 
-        let max_factor_bits =
-            self.resolve("max-factor-bits", defaults.max_factor_bits as usize, count(1..=64), usize::to_string)
-                as u32;
+        let max_factor_bits = self.resolve(
+            "max-factor-bits",
+            defaults.max_factor_bits as usize,
+            count(1..=64),
+            usize::to_string,
+        ) as u32;
         let fibonacci_bound = MAX_FIBONACCI as usize;
-        let max_fibonacci =
-            self.resolve("max-fibonacci", defaults.max_fibonacci as usize, count(0..=fibonacci_bound), usize::to_string) as u64;
+        let max_fibonacci = self.resolve(
+            "max-fibonacci",
+            defaults.max_fibonacci as usize,
+            count(0..=fibonacci_bound),
+            usize::to_string,
+        ) as u64;
 
         if max_clients > capacity {
             self.raw.warnings.push(format!(
-                "max-clients is {max_clients}, but the open file limit allows only {capacity}; raise it with `ulimit -Hn` or LimitNOFILE= in systemd"
+                "max-clients is {max_clients}, but the open file limit allows only \
+                     {capacity}; raise it with `ulimit -Hn` or LimitNOFILE= in systemd"
             ));
         }
         if max_queue < max_frame.max(max_line) {
             self.raw.warnings.push(format!(
-                "max-queue ({}) is smaller than the largest message allowed by max-frame ({}) and max-line ({}); messages larger than half of max-queue are rejected",
+                "max-queue ({}) is smaller than the largest message allowed by max-frame ({}) and \
+                 max-line ({}); messages larger than half of max-queue are rejected",
                 format_bytes(&max_queue),
                 format_bytes(&max_frame),
                 format_bytes(&max_line)
@@ -417,8 +580,12 @@ impl Resolver {
 
 /// Returns the number of clients that a file descriptor limit allows.
 fn max_clients_for_fd_limit(fd_limit: Option<u64>) -> usize {
-    let capacity = fd_limit.map_or(MAX_CLIENTS as u64, |limit| limit.saturating_sub(RESERVED_FDS));
-    usize::try_from(capacity).unwrap_or(MAX_CLIENTS).clamp(1, MAX_CLIENTS)
+    let capacity = fd_limit.map_or(MAX_CLIENTS as u64, |limit| {
+        limit.saturating_sub(RESERVED_FDS)
+    });
+    usize::try_from(capacity)
+        .unwrap_or(MAX_CLIENTS)
+        .clamp(1, MAX_CLIENTS)
 }
 
 /// Returns `true` if `addr` is not a loopback address.
@@ -431,7 +598,11 @@ fn format_path(path: &Path) -> String {
 }
 
 fn keyword_for<T: PartialEq>(keywords: &[(&'static str, T)], value: &T) -> String {
-    keywords.iter().find(|(_, candidate)| candidate == value).map(|(keyword, _)| (*keyword).to_owned()).unwrap_or_default()
+    keywords
+        .iter()
+        .find(|(_, candidate)| candidate == value)
+        .map(|(keyword, _)| (*keyword).to_owned())
+        .unwrap_or_default()
 }
 
 #[cfg(test)]

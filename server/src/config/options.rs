@@ -15,13 +15,14 @@ pub struct OptionSpec {
     pub about: &'static str,
     /// The default, as shown in `--help`.
     pub default: &'static str,
-    /// Whether the option selects a server, and so also applies to `status`, `shutdown` and `backup`.
+    /// Whether the option selects a server, and so also applies to `status`, `shutdown` and
+    /// `backup`.
     pub is_selector: bool,
     /// Whether the flag may be repeated, and the file may hold an array. The values are joined with
     /// commas, as in the environment variable.
     pub many: bool,
-    /// Whether the option exists for the legacy protocols. Legacy options come last in [`OPTIONS`], have
-    /// their own heading, and are omitted from the short help.
+    /// Whether the option exists for the legacy protocols. Legacy options come last in [`OPTIONS`],
+    /// have their own heading, and are omitted from the short help.
     pub is_legacy: bool,
 }
 
@@ -69,25 +70,26 @@ macro_rules! options {
 
 options! {
     "listen" "ADDR" ["127.0.0.1:7411"]
-        "IP address and port to listen on for clients; port 0 picks a free port. If the default port \
-         is in use, the server tries 7413, 7415 and so on";
+        "IP address and port to listen on for clients; port 0 picks a free port. If the default \
+         port is in use, the server tries 7413, 7415 and so on";
     "peer-listen" "ADDR" ["127.0.0.1:7412"]
-        "Address to listen on for other servers, over TCP and UDP. If the default port is in use, the \
-         server tries 7414, 7416 and so on. With --lan or a remote --join, the default is to listen \
-         on all interfaces";
+        "Address to listen on for other servers, over TCP and UDP. If the default port is in use, \
+         the server tries 7414, 7416 and so on. With --lan or a remote --join, the default is to \
+         listen on all interfaces";
     "name" "NAME" ["the host name"] (selector)
-        "Server name: 1 to 32 characters from A-Z a-z 0-9 _ - . [ ] { } ^ |. If the default name is \
-         in use, a number is appended";
+        "Server name: 1 to 32 characters from A-Z a-z 0-9 _ - . [ ] { } ^ |. If the default name \
+         is in use, a number is appended";
     "cluster" "NAME" ["hubbub"] (selector)
         "Name of the cluster to join. Servers of other clusters are ignored";
     "join" "ADDR" ["none"] (many)
-        "Address of a cluster member on another machine, as HOST or HOST:PORT. Repeat the option or \
-         separate addresses with commas. Only needed with --store memory";
+        "Address of a cluster member on another machine, as HOST or HOST:PORT. Repeat the option \
+         or separate addresses with commas. Only needed with --store memory";
     "cluster-secret-file" "PATH" ["none"]
         "File of cluster secrets for --store memory, one per line and readable only by its owner. \
          The first secret encrypts traffic between servers; all are accepted for decryption";
     "cluster-secret" "TEXT" ["none"]
-        "Cluster secret. Prefer --cluster-secret-file, because flags are visible to all local users";
+        "Cluster secret. Prefer --cluster-secret-file, because flags are visible to all local \
+         users";
     "lan" "BOOL" ["false"]
         "Discover cluster members on the local network by multicast";
     "run-dir" "PATH" ["$XDG_RUNTIME_DIR/hubbub, or hubbub-run-UID in the temporary directory"] (selector)
@@ -112,8 +114,8 @@ options! {
         "Reverse proxies whose X-Forwarded-For header is trusted: an IP address, a network such as \
          10.0.0.0/24, or none";
     "files" "BYTES" ["1GiB"]
-        "Total size of attachments in the database. A user's oldest attachments are evicted first; 0 \
-         disables attachments";
+        "Total size of attachments in the database. A user's oldest attachments are evicted \
+         first; 0 disables attachments";
     "tls" "WORDS" ["none"] (many)
         "Comma-separated TLS settings: self-signed generates a certificate in the data directory; \
          required rejects unencrypted clients from other machines; nats-first expects NATS clients \
@@ -125,8 +127,8 @@ options! {
     "tls-client-ca" "FILE" ["none"]
         "CA certificates for authenticating clients by certificate, in PEM format";
     "threads" "N" ["1"]
-        "Number of threads that serve clients. One is fastest for most workloads; more only help if \
-         cores are idle";
+        "Number of threads that serve clients. One is fastest for most workloads; more only help \
+         if cores are idle";
     "workers" "N" ["the number of cores minus one, at least 1"]
         "Number of additional low-priority threads for CPU-intensive requests. Using more threads \
          than cores has no benefit";
@@ -145,10 +147,11 @@ options! {
         "Memory limit. Near the limit, the server evicts unused channels and cached history, and \
          denies more memory to the clients that use the most";
     "max-clients" "N" ["the open file limit minus 64"]
-        "Maximum number of connected clients. Further clients receive an error and are disconnected";
+        "Maximum number of connected clients. Further clients receive an error and are \
+         disconnected";
     "max-line" "BYTES" ["64KiB"]
-        "Maximum length of a text line. Clients that exceed it are disconnected. A higher limit lets \
-         each client use more memory";
+        "Maximum length of a text line. Clients that exceed it are disconnected. A higher limit \
+         lets each client use more memory";
     "max-frame" "BYTES" ["1MiB"]
         "Maximum size of a JSON line or frame. Clients that exceed it are disconnected";
     "max-packet" "BYTES" ["4MiB"]
@@ -158,7 +161,8 @@ options! {
         "Maximum output queued for one client before it is disconnected as a slow consumer. The \
          limit shrinks when memory is low";
     "stall-timeout" "DURATION" ["10s"]
-        "How long a client may leave queued output unread before it is disconnected as a slow consumer";
+        "How long a client may leave queued output unread before it is disconnected as a slow \
+         consumer";
     "idle-timeout" "DURATION" ["60s"]
         "How long a client may stay connected before its first command, or without any permissions";
     "max-subscriptions" "N" ["10000"]
@@ -167,22 +171,23 @@ options! {
         "Maximum number of connections per user (an account or an anonymous IP address); 0 means a \
          fair share of --max-clients";
     "user-messages" "N" ["0"]
-        "Maximum messages per second per user, with bursts of five seconds' worth; 0 means unlimited";
+        "Maximum messages per second per user, with bursts of five seconds' worth; 0 means \
+         unlimited";
     "user-bytes" "BYTES" ["0"]
         "Maximum bytes per second per user, including headers and attachments, with bursts of five \
          seconds' worth; 0 means unlimited";
     "max-channels" "N" ["1048576"]
         "Maximum number of channels. At the limit, unused channels are evicted, longest idle first";
     "max-job-bytes" "BYTES" ["1GiB"]
-        "Maximum size of an account's queued jobs, divided equally among its consumer groups. Above \
-         the limit, the oldest jobs become dead letters. Admins are exempt";
+        "Maximum size of an account's queued jobs, divided equally among its consumer groups. \
+         Above the limit, the oldest jobs become dead letters. Admins are exempt";
     "database" "BOOL" ["true"]
         "Deprecated: use --store memory instead of --database=false";
     "store" "URL" ["hubbub.db"]
-        "Database: hubbub.db for an SQLite file in --data-dir, shared by the servers on one machine; \
-         a URL such as postgres://hubbub@db.example.org/hubbub for several machines; or memory, \
-         which is lost on restart. Flags are visible to all local users, so put a URL with a \
-         password in the configuration file or the environment";
+        "Database: hubbub.db for an SQLite file in --data-dir, shared by the servers on one \
+         machine; a URL such as postgres://hubbub@db.example.org/hubbub for several machines; or \
+         memory, which is lost on restart. Flags are visible to all local users, so put a URL \
+         with a password in the configuration file or the environment";
     "keep" "CHANNEL=TIME" ["none"] (many)
         "Durable channels and their retention, such as alerts.>=30d or audit=forever/1GiB. Their \
          messages are committed to disk before they are acknowledged";
@@ -196,8 +201,8 @@ options! {
         "Total disk space for non-durable channels. Above the limit, the oldest messages of the \
          largest channels are deleted";
     "history-total-bytes" "BYTES" ["256MiB, at most an eighth of --max-memory"]
-        "Total memory for the history cache. Above the limit, busy channels lose messages that have \
-         not been saved yet";
+        "Total memory for the history cache. Above the limit, busy channels lose messages that \
+         have not been saved yet";
     "drain-deadline" "DURATION" ["5s"]
         "How long a stopping server waits for clients to receive their queued output";
     "peer-timeout" "DURATION" ["1s"]
@@ -210,7 +215,8 @@ options! {
     "allow-shutdown" "BOOL" ["false"] (legacy)
         "Allow any local client to shut down the server through the persistent protocol";
     "persistent-timeout" "DURATION" ["60s"] (legacy)
-        "Idle timeout for clients of the persistent protocol. Must be longer than their ping interval";
+        "Idle timeout for clients of the persistent protocol. Must be longer than their ping \
+         interval";
     "max-factor-bits" "N" ["64"] (legacy)
         "Maximum size, in bits, of a number that the factor service accepts";
     "max-fibonacci" "N" ["1000000"] (legacy)
@@ -248,23 +254,36 @@ pub fn command() -> Command {
         .version(env!("CARGO_PKG_VERSION"))
         .about(ABOUT)
         .after_long_help(AFTER_LONG_HELP)
-        .after_help("See `hubbubd --help` for all options, environment variables, the configuration file and examples.")
+        .after_help(
+            "See `hubbubd --help` for all options, environment variables, the configuration file \
+             and examples.",
+        )
         .args(args(|_| true))
         .subcommand(
             Command::new("check")
                 .about("Validate the configuration and print every setting and its source")
                 .after_help(
-                    "Exit codes: 0 valid, 2 invalid. With --database: 0 intact, 1 damaged, 2 unreadable.",
+                    "Exit codes: 0 valid, 2 invalid. With --database: 0 intact, 1 damaged, 2 \
+                     unreadable.",
                 )
                 .arg(flag("json", "Print JSON"))
-                .arg(flag(CHECK_DATABASE, "Check the database instead; works while the server runs").long("database"))
+                .arg(
+                    flag(
+                        CHECK_DATABASE,
+                        "Check the database instead; works while the server runs",
+                    )
+                    .long("database"),
+                )
                 .args(args(|option| option.name != "database")),
         )
         .subcommand(
             Command::new("backup")
                 .about("Back up the database to a new file; works while the server runs")
                 .after_help(
-                    "To restore a backup, run `hubbubd shutdown --all`, copy the backup to hubbub.db in the data directory, and delete hubbub.db-wal and hubbub.db-shm.\n\nExample: hubbubd backup /backup/hubbub-$(date +%F).db\n\nExit codes: 0 success, 2 failure.",
+                    "To restore a backup, run `hubbubd shutdown --all`, copy the backup to \
+                     hubbub.db in the data directory, and delete hubbub.db-wal and \
+                     hubbub.db-shm.\n\nExample: hubbubd backup /backup/hubbub-$(date \
+                     +%F).db\n\nExit codes: 0 success, 2 failure.",
                 )
                 .arg(
                     Arg::new("file")
@@ -279,14 +298,12 @@ pub fn command() -> Command {
             Command::new("migrate")
                 .about("Merge the databases of stopped servers, or copy data to or from PostgreSQL")
                 .after_help(
-                    "Stop all servers first with `hubbubd shutdown --all`. Select the hub with --config, \
-                     --cluster or --data-dir. The PostgreSQL password can be set in PGPASSWORD. Source \
-                     databases are preserved, and an interrupted migration can be run again.\n\n\
-                     Examples:\n  \
-                     hubbubd migrate\n  \
-                     hubbubd migrate --data-dir /srv/alpha /srv/beta /srv/gamma\n  \
-                     hubbubd migrate --to postgres://hubbub@db.example.org/hubbub\n\n\
-                     Exit codes: 0 success, 2 failure.",
+                    "Stop all servers first with `hubbubd shutdown --all`. Select the hub with \
+                     --config, --cluster or --data-dir. The PostgreSQL password can be set in \
+                     PGPASSWORD. Source databases are preserved, and an interrupted migration can \
+                     be run again.\n\nExamples:\n  hubbubd migrate\n  hubbubd migrate --data-dir \
+                     /srv/alpha /srv/beta /srv/gamma\n  hubbubd migrate --to \
+                     postgres://hubbub@db.example.org/hubbub\n\nExit codes: 0 success, 2 failure.",
                 )
                 .arg(
                     Arg::new("directory")
@@ -294,10 +311,17 @@ pub fn command() -> Command {
                         .num_args(0..)
                         .value_parser(clap::value_parser!(std::path::PathBuf))
                         .help(
-                            "Data directories from an earlier version to merge; with --from, the data directories of the other servers [default: this user's default directories]",
+                            "Data directories from an earlier version to merge; with --from, the \
+                             data directories of the other servers [default: this user's default \
+                             directories]",
                         ),
                 )
-                .arg(Arg::new("to").long("to").value_name("URL").help("After merging, copy hubbub.db to this empty PostgreSQL database"))
+                .arg(
+                    Arg::new("to")
+                        .long("to")
+                        .value_name("URL")
+                        .help("After merging, copy hubbub.db to this empty PostgreSQL database"),
+                )
                 .arg(
                     Arg::new("from")
                         .long("from")
@@ -305,17 +329,24 @@ pub fn command() -> Command {
                         .conflicts_with("to")
                         .help("Create a new hubbub.db from this PostgreSQL database"),
                 )
-                .args(args(|option| ["name", "cluster", "data-dir"].contains(&option.name))),
+                .args(args(|option| {
+                    ["name", "cluster", "data-dir"].contains(&option.name)
+                })),
         )
         .subcommand(
             Command::new("rotate-secret")
                 .about("Replace the cluster secret in the database; works while the servers run")
-                .args(args(|option| ["cluster", "data-dir", "run-dir", "store"].contains(&option.name))),
+                .args(args(|option| {
+                    ["cluster", "data-dir", "run-dir", "store"].contains(&option.name)
+                })),
         )
         .subcommand(
             Command::new("status")
                 .about("Show the status of the running servers")
-                .after_help("Exit codes: 0 running, 1 not running, 2 invalid usage, 3 running but not responding.")
+                .after_help(
+                    "Exit codes: 0 running, 1 not running, 2 invalid usage, 3 running but not \
+                     responding.",
+                )
                 .arg(flag("json", "Print JSON"))
                 .args(args(|option| option.is_selector)),
         )
@@ -323,9 +354,14 @@ pub fn command() -> Command {
             Command::new("shutdown")
                 .about("Stop a running server and wait for it to exit")
                 .after_help(
-                    "By default, stops the server in the default data directory, or else the only running server. Select another with --name.\n\nExit codes: 0 stopped, 1 not running, 2 invalid usage, 4 still running.",
+                    "By default, stops the server in the default data directory, or else the only \
+                     running server. Select another with --name.\n\nExit codes: 0 stopped, 1 not \
+                     running, 2 invalid usage, 4 still running.",
                 )
-                .arg(flag("all", "Stop all of the cluster's servers on this machine"))
+                .arg(flag(
+                    "all",
+                    "Stop all of the cluster's servers on this machine",
+                ))
                 .arg(
                     Arg::new("timeout")
                         .long("timeout")
@@ -339,18 +375,26 @@ pub fn command() -> Command {
         .subcommand(
             Command::new("config")
                 .about("Print an example configuration file with all options commented out")
-                .after_help("Example: hubbubd config > hubbubd.toml; hubbubd --config hubbubd.toml"),
+                .after_help(
+                    "Example: hubbubd config > hubbubd.toml; hubbubd --config hubbubd.toml",
+                ),
         )
         .subcommand(
             Command::new("man")
                 .about("Print the man page of hubbubd or of a command")
                 .after_help("Example: hubbubd man | man -l -")
-                .arg(Arg::new("command").value_name("COMMAND").help("Command whose man page to print")),
+                .arg(
+                    Arg::new("command")
+                        .value_name("COMMAND")
+                        .help("Command whose man page to print"),
+                ),
         )
         .subcommand(
             Command::new("completions")
                 .about("Print a shell completion script")
-                .after_help("Example: hubbubd completions fish > ~/.config/fish/completions/hubbubd.fish")
+                .after_help(
+                    "Example: hubbubd completions fish > ~/.config/fish/completions/hubbubd.fish",
+                )
                 .arg(
                     Arg::new("shell")
                         .value_name("SHELL")
@@ -367,34 +411,42 @@ fn args(include: impl Fn(&OptionSpec) -> bool) -> Vec<Arg> {
         .long(CONFIG)
         .value_name("PATH")
         .help("TOML configuration file")
-        .long_help(format!("TOML configuration file, which can set any of these options\n[env: {}]", env_var(CONFIG)));
-    let options = OPTIONS.iter().filter(|option| include(option)).map(|option| {
-        let arg = Arg::new(option.name)
-            .long(option.name)
-            .value_name(option.value)
-            .help(format!("{} [default: {}]", option.about, option.default))
-            .long_help(format!(
-                "{}\n[default: {}] [env: {}]",
-                option.about,
-                option.default,
-                option.env_var()
-            ));
-        let former = FORMER_NAMES.iter().filter(|(name, _)| *name == option.name);
-        let mut arg = arg.aliases(former.map(|(_, former)| *former));
-        if option.is_legacy {
-            arg = arg.help_heading(LEGACY_HEADING).hide_short_help(true);
-        }
+        .long_help(format!(
+            "TOML configuration file, which can set any of these options\n[env: {}]",
+            env_var(CONFIG)
+        ));
+    let options = OPTIONS
+        .iter()
+        .filter(|option| include(option))
+        .map(|option| {
+            let arg = Arg::new(option.name)
+                .long(option.name)
+                .value_name(option.value)
+                .help(format!("{} [default: {}]", option.about, option.default))
+                .long_help(format!(
+                    "{}\n[default: {}] [env: {}]",
+                    option.about,
+                    option.default,
+                    option.env_var()
+                ));
+            let former = FORMER_NAMES.iter().filter(|(name, _)| *name == option.name);
+            let mut arg = arg.aliases(former.map(|(_, former)| *former));
+            if option.is_legacy {
+                arg = arg.help_heading(LEGACY_HEADING).hide_short_help(true);
+            }
 
-        if option.value == "BOOL" {
-            arg.num_args(0..=1).require_equals(true).default_missing_value("true")
-        } else if option.many {
-            arg.allow_hyphen_values(true).action(ArgAction::Append)
-        } else {
-            // Accept values such as `-1`, so that they are reported as invalid values rather than
-            // unknown flags.
-            arg.allow_hyphen_values(true)
-        }
-    });
+            if option.value == "BOOL" {
+                arg.num_args(0..=1)
+                    .require_equals(true)
+                    .default_missing_value("true")
+            } else if option.many {
+                arg.allow_hyphen_values(true).action(ArgAction::Append)
+            } else {
+                // Accept values such as `-1`, so that they are reported as invalid values rather
+                // than unknown flags.
+                arg.allow_hyphen_values(true)
+            }
+        });
     std::iter::once(file).chain(options).collect()
 }
 
@@ -410,16 +462,27 @@ pub fn example() -> String {
         let about = wrap_words(option.about, 98).join("\n# ");
         // Use the placeholder if there is no default, or if the default is a description.
         let is_literal = option.default != "none" && !option.default.contains(' ');
-        let value = if is_literal { option.default } else { option.value };
+        let value = if is_literal {
+            option.default
+        } else {
+            option.value
+        };
         let is_bare = value.parse::<u64>().is_ok() || value.parse::<bool>().is_ok();
-        let value = if is_bare { value.to_owned() } else { format!("{value:?}") };
+        let value = if is_bare {
+            value.to_owned()
+        } else {
+            format!("{value:?}")
+        };
         file += &format!("\n# {about}.\n#{} = {value}\n", option.name);
     }
     file
 }
 
 fn flag(name: &'static str, about: &'static str) -> Arg {
-    Arg::new(name).long(name).action(ArgAction::SetTrue).help(about)
+    Arg::new(name)
+        .long(name)
+        .action(ArgAction::SetTrue)
+        .help(about)
 }
 
 #[cfg(test)]
@@ -438,16 +501,26 @@ mod tests {
             let prefix = format!("\n#{} = ", option.name);
             let start = file.find(&prefix).expect(option.name) + prefix.len();
             let line = file[start..].lines().next().unwrap_or_default();
-            assert!(format!("x = {line}").parse::<toml::Table>().is_ok(), "{line}");
+            assert!(
+                format!("x = {line}").parse::<toml::Table>().is_ok(),
+                "{line}"
+            );
         }
-        assert!(file.parse::<toml::Table>().is_ok_and(|table| table.is_empty()));
+        assert!(
+            file.parse::<toml::Table>()
+                .is_ok_and(|table| table.is_empty())
+        );
     }
 
     #[test]
     fn help_lists_every_flag_variable_and_default() {
         let help = command().render_long_help().to_string();
         for option in OPTIONS {
-            for part in [format!("--{}", option.name), option.env_var(), option.default.to_owned()] {
+            for part in [
+                format!("--{}", option.name),
+                option.env_var(),
+                option.default.to_owned(),
+            ] {
                 assert!(help.contains(&part), "{part} is missing in:\n{help}");
             }
         }
@@ -461,15 +534,25 @@ mod tests {
         let long = command().render_long_help().to_string();
         let file = example();
         let (_, legacy_help) = long.split_once(LEGACY_HEADING).expect("heading in --help");
-        let (_, legacy_keys) = file.split_once(LEGACY_HEADING).expect("heading in the example");
+        let (_, legacy_keys) = file
+            .split_once(LEGACY_HEADING)
+            .expect("heading in the example");
         assert!(!short.contains(LEGACY_HEADING), "{short}");
 
         for option in OPTIONS {
             let name = option.name;
             let env = format!("{}]", option.env_var());
             assert_eq!(legacy_help.contains(&env), option.is_legacy, "{name}");
-            assert_eq!(legacy_keys.contains(&format!("\n#{name} = ")), option.is_legacy, "{name}");
-            assert_eq!(short.contains(&format!("--{name}")), !option.is_legacy, "{name}");
+            assert_eq!(
+                legacy_keys.contains(&format!("\n#{name} = ")),
+                option.is_legacy,
+                "{name}"
+            );
+            assert_eq!(
+                short.contains(&format!("--{name}")),
+                !option.is_legacy,
+                "{name}"
+            );
         }
     }
 }

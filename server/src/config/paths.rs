@@ -3,8 +3,7 @@
 //! Startup may later adjust the defaults to avoid conflicts with other running servers.
 
 use super::cluster::DEFAULT_CLUSTER;
-use super::sources;
-use super::{format_path, values, MaybeDefault, Resolver, HostInfo, ConfigErrors};
+use super::{ConfigErrors, HostInfo, MaybeDefault, Resolver, format_path, sources, values};
 use clap::ArgMatches;
 use hubbub_shared::names::ClientName;
 use hubbub_shared::run_file;
@@ -42,10 +41,17 @@ pub(super) struct Paths {
 }
 
 /// Loads only the options that select a server.
-pub fn load_selector(matches: &ArgMatches, host: &HostInfo) -> Result<ServerSelector, ConfigErrors> {
+pub fn load_selector(
+    matches: &ArgMatches,
+    host: &HostInfo,
+) -> Result<ServerSelector, ConfigErrors> {
     let raw = sources::collect(matches, &host.environment).map_err(ConfigErrors)?;
     let mut resolver = Resolver::new(raw);
-    let Paths { name, data_dir, pid_file } = resolver.paths(host);
+    let Paths {
+        name,
+        data_dir,
+        pid_file,
+    } = resolver.paths(host);
     let run_dir = resolver.run_dir(host);
     let cluster = resolver.cluster_name();
     if !resolver.errors.is_empty() {
@@ -64,11 +70,17 @@ pub fn load_selector(matches: &ArgMatches, host: &HostInfo) -> Result<ServerSele
 
 impl Resolver {
     pub(super) fn paths(&mut self, host: &HostInfo) -> Paths {
-        let name = self.resolve_maybe_default("name", server_name(&host.host_name), values::name, String::clone);
+        let name = self.resolve_maybe_default(
+            "name",
+            server_name(&host.host_name),
+            values::name,
+            String::clone,
+        );
         let (base, is_temporary) = default_data_dir(host);
         if is_temporary && !self.is_set("data-dir") {
             self.raw.warnings.push(format!(
-                "neither XDG_DATA_HOME nor HOME is set; using the data directory {}, which may be deleted on reboot. Choose another with --data-dir",
+                "neither XDG_DATA_HOME nor HOME is set; using the data directory {}, which may be \
+                 deleted on reboot. Choose another with --data-dir",
                 base.display()
             ));
             self.temporary_dir = Some(base.clone());
@@ -76,20 +88,36 @@ impl Resolver {
 
         // A named server gets its own subdirectory, so that it finds its data regardless of start
         // order.
-        let default_dir = if name.is_default { base } else { base.join(&name.value) };
-        let data_dir = self.resolve_maybe_default("data-dir", default_dir, values::path, |path| format_path(path));
+        let default_dir = if name.is_default {
+            base
+        } else {
+            base.join(&name.value)
+        };
+        let data_dir = self.resolve_maybe_default("data-dir", default_dir, values::path, |path| {
+            format_path(path)
+        });
         let in_data_dir = data_dir.value.join(PID_FILE);
-        let pid_file = self.resolve_maybe_default("pid-file", in_data_dir, values::path, |path| format_path(path));
-        Paths { name, data_dir, pid_file: (!pid_file.is_default).then_some(pid_file.value) }
+        let pid_file = self.resolve_maybe_default("pid-file", in_data_dir, values::path, |path| {
+            format_path(path)
+        });
+        Paths {
+            name,
+            data_dir,
+            pid_file: (!pid_file.is_default).then_some(pid_file.value),
+        }
     }
 
     pub(super) fn run_dir(&mut self, host: &HostInfo) -> MaybeDefault<PathBuf> {
-        let default_dir = run_file::default_runtime_dir(host.runtime_dir.as_deref(), &host.temp_dir, host.uid);
-        self.resolve_maybe_default("run-dir", default_dir, values::path, |path| format_path(path))
+        let default_dir =
+            run_file::default_runtime_dir(host.runtime_dir.as_deref(), &host.temp_dir, host.uid);
+        self.resolve_maybe_default("run-dir", default_dir, values::path, |path| {
+            format_path(path)
+        })
     }
 }
 
-/// Returns the default directory of a cluster's SQLite file, which depends only on the user and the cluster's name.
+/// Returns the default directory of a cluster's SQLite file, which depends only on the user and the
+/// cluster's name.
 pub(super) fn database_dir(
     data_dir: &MaybeDefault<PathBuf>,
     cluster: &str,
@@ -98,16 +126,32 @@ pub(super) fn database_dir(
     let (base, _) = default_data_dir(host);
     let cluster = cluster.to_ascii_lowercase();
     // Server names cannot contain `@`, so this cannot collide with a server's subdirectory.
-    let directory = if cluster == DEFAULT_CLUSTER { base } else { base.join(format!("@{cluster}")) };
+    let directory = if cluster == DEFAULT_CLUSTER {
+        base
+    } else {
+        base.join(format!("@{cluster}"))
+    };
     data_dir.is_default.then_some(directory)
 }
 
 /// Derives a server name from a host name, replacing invalid characters with `-` and dropping the
 /// domain if the name is too long.
 fn server_name(host_name: &str) -> String {
-    let short = if host_name.len() > 32 { host_name.split('.').next().unwrap_or(host_name) } else { host_name };
-    let sanitized: String =
-        short.chars().map(|ch| if ClientName::parse(&format!("x{ch}")).is_ok() { ch } else { '-' }).collect();
+    let short = if host_name.len() > 32 {
+        host_name.split('.').next().unwrap_or(host_name)
+    } else {
+        host_name
+    };
+    let sanitized: String = short
+        .chars()
+        .map(|ch| {
+            if ClientName::parse(&format!("x{ch}")).is_ok() {
+                ch
+            } else {
+                '-'
+            }
+        })
+        .collect();
     let trimmed = sanitized.trim_start_matches(|ch: char| !ch.is_ascii_alphanumeric() && ch != '_');
     let name: String = trimmed.chars().take(32).collect();
     let name = name.trim_end_matches(['-', '.']);
@@ -122,7 +166,11 @@ fn server_name(host_name: &str) -> String {
 /// the XDG Base Directory Specification requires.
 fn default_data_dir(host: &HostInfo) -> (PathBuf, bool) {
     let absolute = |key: &str| {
-        let value = host.environment.iter().find(|(name, _)| name == key).map(|(_, value)| value);
+        let value = host
+            .environment
+            .iter()
+            .find(|(name, _)| name == key)
+            .map(|(_, value)| value);
         value.map(PathBuf::from).filter(|path| path.is_absolute())
     };
     match (absolute("XDG_DATA_HOME"), absolute("HOME")) {

@@ -1,7 +1,7 @@
 //! Options for dedicated HTTP, MQTT and NATS listeners.
 
-use super::web::{split_list, format_list};
-use super::{is_external, values, Resolver};
+use super::web::{format_list, split_list};
+use super::{Resolver, is_external, values};
 use std::net::SocketAddr;
 
 /// Each protocol's option name and well-known port.
@@ -13,9 +13,17 @@ impl Resolver {
     pub(super) fn ports(&mut self, allow_external: bool) -> Vec<(&'static str, SocketAddr)> {
         let mut ports = Vec::new();
         for &(protocol, well_known_port) in PROTOCOLS {
-            let parse = |text: &str| split_list(text).map(values::listen(well_known_port)).collect();
-            let addrs: Vec<SocketAddr> = self.resolve(protocol, Vec::new(), parse, |addrs| format_list(addrs));
-            if let Some(addr) = addrs.iter().find(|addr| is_external(**addr) && !allow_external) {
+            let parse = |text: &str| {
+                split_list(text)
+                    .map(values::listen(well_known_port))
+                    .collect()
+            };
+            let addrs: Vec<SocketAddr> =
+                self.resolve(protocol, Vec::new(), parse, |addrs| format_list(addrs));
+            if let Some(addr) = addrs
+                .iter()
+                .find(|addr| is_external(**addr) && !allow_external)
+            {
                 let message = format!(
                     "{addr} is reachable from other machines; add --tls self-signed or --insecure"
                 );

@@ -6,47 +6,79 @@
 use bytesize::ByteSize;
 use hubbub_hub::Retention;
 use hubbub_shared::duration;
+use hubbub_shared::names::{Pattern, quote};
 use hubbub_shared::protocol::limits::Limits;
-use hubbub_shared::names::{quote, Pattern};
 use std::time::Duration;
 
 /// Parses a retention such as `30d`, `forever` or `30d/1GiB`.
 pub fn parse(text: &str) -> Result<Retention, String> {
-    let invalid =
-        || format!("{}: expected a duration such as 30d or forever, with an optional size limit as in 30d/1GiB", quote(text));
-    let (time, bytes) = text.split_once('/').map_or((text, None), |(time, bytes)| (time, Some(bytes)));
+    let invalid = || {
+        format!(
+            "{}: expected a duration such as 30d or forever, with an optional size limit as in \
+             30d/1GiB",
+            quote(text)
+        )
+    };
+    let (time, bytes) = text
+        .split_once('/')
+        .map_or((text, None), |(time, bytes)| (time, Some(bytes)));
     let seconds = match time {
         "forever" => None,
-        _ => Some(duration::parse(time).map_err(|_| invalid())?.as_secs().max(1)),
+        _ => Some(
+            duration::parse(time)
+                .map_err(|_| invalid())?
+                .as_secs()
+                .max(1),
+        ),
     };
-    let bytes = bytes.map(|bytes| bytes.parse::<ByteSize>().map(|size| size.as_u64())).transpose();
-    Ok(Retention { seconds, bytes: bytes.map_err(|_| invalid())? })
+    let bytes = bytes
+        .map(|bytes| bytes.parse::<ByteSize>().map(|size| size.as_u64()))
+        .transpose();
+    Ok(Retention {
+        seconds,
+        bytes: bytes.map_err(|_| invalid())?,
+    })
 }
 
 /// Parses comma-separated rules such as `alerts.>=30d,audit=forever/1GiB`.
 pub fn parse_rules(text: &str) -> Result<Vec<(Pattern, Retention)>, String> {
     let parse_rule = |rule: &str| {
         // Split at the last `=`, because channel names may contain one.
-        let (pattern, time) = rule
-            .rsplit_once('=')
-            .ok_or_else(|| format!("{}: expected CHANNEL=TIME, such as alerts.>=30d", quote(rule)))?;
-        Ok((Pattern::parse(pattern).map_err(|error| error.message)?, parse(time)?))
+        let (pattern, time) = rule.rsplit_once('=').ok_or_else(|| {
+            format!(
+                "{}: expected CHANNEL=TIME, such as alerts.>=30d",
+                quote(rule)
+            )
+        })?;
+        Ok((
+            Pattern::parse(pattern).map_err(|error| error.message)?,
+            parse(time)?,
+        ))
     };
-    text.split(',').map(str::trim).filter(|part| !part.is_empty() && *part != "none").map(parse_rule).collect()
+    text.split(',')
+        .map(str::trim)
+        .filter(|part| !part.is_empty() && *part != "none")
+        .map(parse_rule)
+        .collect()
 }
 
 /// Formats a retention in the syntax that [`parse`] accepts.
 pub fn format(Retention { seconds, bytes }: Retention) -> String {
-    let time =
-        seconds.map_or("forever".into(), |s| humantime::format_duration(Duration::from_secs(s)).to_string());
-    let bytes = bytes.map(|bytes| format!("/{}", ByteSize(bytes).display().iec())).unwrap_or_default();
+    let time = seconds.map_or("forever".into(), |s| {
+        humantime::format_duration(Duration::from_secs(s)).to_string()
+    });
+    let bytes = bytes
+        .map(|bytes| format!("/{}", ByteSize(bytes).display().iec()))
+        .unwrap_or_default();
     format!("{time}{bytes}").replace(' ', "")
 }
 
 /// Formats the retention of non-durable channels, which also limits the number of messages.
 pub fn format_default(limits: &Limits) -> String {
-    let retention =
-        Retention { seconds: Some(limits.history_age_s as u64), bytes: Some(limits.history_bytes as u64) };
+    let retention = Retention {
+        seconds: Some(limits.history_age_s as u64),
+        bytes: Some(limits.history_bytes as u64),
+    };
     format!("{}/{}msgs", format(retention), limits.history_messages)
 }
 
@@ -70,9 +102,24 @@ mod tests {
     fn rules_round_trip() {
         let text = "alerts.>=30days,audit=forever/1.0GiB,a=b=1h";
         let parsed = parse_rules(text).expect("rules");
-        assert_eq!(parsed[0].1, Retention { seconds: Some(30 * 86_400), bytes: None });
-        assert_eq!(parsed[1].1, Retention { seconds: None, bytes: Some(1 << 30) });
-        assert_eq!((parsed[2].0.as_str(), format_rules(&parsed).as_str()), ("a=b", text));
+        assert_eq!(
+            parsed[0].1,
+            Retention {
+                seconds: Some(30 * 86_400),
+                bytes: None
+            }
+        );
+        assert_eq!(
+            parsed[1].1,
+            Retention {
+                seconds: None,
+                bytes: Some(1 << 30)
+            }
+        );
+        assert_eq!(
+            (parsed[2].0.as_str(), format_rules(&parsed).as_str()),
+            ("a=b", text)
+        );
         assert_eq!(parse_rules(&format_rules(&[])), Ok(vec![]));
         for invalid in ["alerts", "alerts=soon", "a=30d/lots", "a..b=30d"] {
             assert!(parse_rules(invalid).is_err(), "{invalid}");

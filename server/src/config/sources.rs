@@ -1,10 +1,10 @@
 //! Collects raw option values from flags, environment variables and the configuration file, in that
 //! order of precedence.
 
-use super::options::{env_var, CONFIG, FORMER_NAMES, OPTIONS};
+use super::options::{CONFIG, FORMER_NAMES, OPTIONS, env_var};
 use clap::ArgMatches;
-use hubbub_shared::names::{closest_match, quote};
 use hubbub_shared::config_file::{parse, position, read};
+use hubbub_shared::names::{closest_match, quote};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fmt;
@@ -70,12 +70,18 @@ pub struct RawConfig {
 
 /// Collects the raw values. Flags take precedence over the environment, and the environment over
 /// the file. On failure, returns all errors.
-pub fn collect(matches: &ArgMatches, environment: &[(OsString, OsString)]) -> Result<RawConfig, Vec<String>> {
+pub fn collect(
+    matches: &ArgMatches,
+    environment: &[(OsString, OsString)],
+) -> Result<RawConfig, Vec<String>> {
     let (mut raw, mut errors) = (RawConfig::default(), Vec::new());
     let mut config = None;
     for name in OPTIONS.iter().map(|option| option.name).chain([CONFIG]) {
         let value = match from_flags(matches, name) {
-            Some(text) => Some(RawValue { text, source: Source::Flag }),
+            Some(text) => Some(RawValue {
+                text,
+                source: Source::Flag,
+            }),
             None => from_environment(environment, name).unwrap_or_else(|error| {
                 errors.push(error);
                 None
@@ -88,7 +94,11 @@ pub fn collect(matches: &ArgMatches, environment: &[(OsString, OsString)]) -> Re
         }
     }
 
-    raw.warnings.extend(environment.iter().filter_map(|(key, _)| typo_warning(key.to_str()?)));
+    raw.warnings.extend(
+        environment
+            .iter()
+            .filter_map(|(key, _)| typo_warning(key.to_str()?)),
+    );
     if let Some(config) = config {
         let path = Path::new(&config.text);
         match read(path) {
@@ -116,20 +126,35 @@ fn from_flags(matches: &ArgMatches, name: &str) -> Option<String> {
         let values = matches.try_get_many::<String>(name).ok().flatten()?;
         Some(values.map(String::as_str).collect::<Vec<_>>().join(","))
     };
-    let after_subcommand = matches.subcommand().and_then(|(_, submatches)| value_in(submatches));
+    let after_subcommand = matches
+        .subcommand()
+        .and_then(|(_, submatches)| value_in(submatches));
     after_subcommand.or_else(|| value_in(matches))
 }
 
-fn from_environment(environment: &[(OsString, OsString)], name: &str) -> Result<Option<RawValue>, String> {
-    let former = FORMER_NAMES.iter().filter(|(current, _)| *current == name).map(|(_, former)| *former);
+fn from_environment(
+    environment: &[(OsString, OsString)],
+    name: &str,
+) -> Result<Option<RawValue>, String> {
+    let former = FORMER_NAMES
+        .iter()
+        .filter(|(current, _)| *current == name)
+        .map(|(_, former)| *former);
     let mut variables = std::iter::once(name).chain(former).map(env_var);
     let found = variables.find_map(|variable| {
-        let (_, value) = environment.iter().find(|(key, value)| *key == *variable && !value.is_empty())?;
+        let (_, value) = environment
+            .iter()
+            .find(|(key, value)| *key == *variable && !value.is_empty())?;
         Some((variable, value))
     });
-    let Some((variable, value)) = found else { return Ok(None) };
+    let Some((variable, value)) = found else {
+        return Ok(None);
+    };
     match value.to_str() {
-        Some(text) => Ok(Some(RawValue { text: text.into(), source: Source::Environment })),
+        Some(text) => Ok(Some(RawValue {
+            text: text.into(),
+            source: Source::Environment,
+        })),
         None => Err(format!("{variable}: the value is not UTF-8")),
     }
 }
@@ -139,7 +164,13 @@ fn from_environment(environment: &[(OsString, OsString)], name: &str) -> Result<
 fn typo_warning(key: &str) -> Option<String> {
     let rest = key.strip_prefix(PREFIX)?;
     let former = || FORMER_NAMES.iter().map(|(_, former)| *former);
-    let names = || OPTIONS.iter().map(|option| option.name).chain([CONFIG]).chain(former());
+    let names = || {
+        OPTIONS
+            .iter()
+            .map(|option| option.name)
+            .chain([CONFIG])
+            .chain(former())
+    };
     let as_name = rest.to_ascii_lowercase().replace('_', "-");
     // The listed names are read by the command-line client.
     if names().any(|name| env_var(name) == key)
@@ -148,14 +179,21 @@ fn typo_warning(key: &str) -> Option<String> {
         return None;
     }
     let suggestion = closest_match(&as_name, names())?;
-    Some(format!("unknown variable {key}; did you mean {}?", env_var(suggestion)))
+    Some(format!(
+        "unknown variable {key}; did you mean {}?",
+        env_var(suggestion)
+    ))
 }
 
 /// Parses a configuration file, returning its options and any errors.
 fn from_file(path: &Path, text: &str) -> (BTreeMap<&'static str, RawValue>, Vec<String>) {
     let source_at = |byte: usize| {
         let (line, column) = position(text, byte);
-        Source::File { path: path.into(), line, column }
+        Source::File {
+            path: path.into(),
+            line,
+            column,
+        }
     };
     let (mut values, mut errors) = (BTreeMap::new(), Vec::new());
     let table = match parse(text) {
@@ -163,20 +201,28 @@ fn from_file(path: &Path, text: &str) -> (BTreeMap<&'static str, RawValue>, Vec<
         Err((byte, error)) => return (values, vec![format!("{}: {error}", source_at(byte))]),
     };
     for (key, value) in table.iter() {
-        let former = FORMER_NAMES.iter().find(|(_, former)| **former == **key.get_ref());
+        let former = FORMER_NAMES
+            .iter()
+            .find(|(_, former)| **former == **key.get_ref());
         let name = former.map_or(&**key.get_ref(), |(current, _)| current);
         let Some(option) = OPTIONS.iter().find(|option| option.name == name) else {
-            errors.push(format!("{}: {}", source_at(key.span().start), unknown_key(key.get_ref(), value.get_ref())));
+            errors.push(format!(
+                "{}: {}",
+                source_at(key.span().start),
+                unknown_key(key.get_ref(), value.get_ref())
+            ));
             continue;
         };
         let text = match value.get_ref() {
             DeValue::Array(items) if option.many => {
-                let items: Option<Vec<&str>> = items.iter().map(|item| item.get_ref().as_str()).collect();
+                let items: Option<Vec<&str>> =
+                    items.iter().map(|item| item.get_ref().as_str()).collect();
                 items.map(|items| items.join(","))
             }
             DeValue::String(text) => Some(text.to_string()),
             DeValue::Boolean(value) => Some(value.to_string()),
-            DeValue::Integer(number) => match i128::from_str_radix(number.as_str(), number.radix()) {
+            DeValue::Integer(number) => match i128::from_str_radix(number.as_str(), number.radix())
+            {
                 Ok(number) => Some(number.to_string()),
                 Err(_) => Some(number.to_string()),
             },
@@ -203,7 +249,10 @@ fn unknown_key(key: &str, value: &DeValue<'_>) -> String {
     match closest_match(key, OPTIONS.iter().map(|option| option.name)) {
         Some(suggestion) => format!("{quoted} is not an option; did you mean {suggestion}?"),
         None if matches!(value, DeValue::Table(_)) => {
-            format!("{quoted} is not an option, and sections are not supported; write options as `key = value`")
+            format!(
+                "{quoted} is not an option, and sections are not supported; write options as `key \
+                 = value`"
+            )
         }
         None => format!("{quoted} is not an option; see `hubbubd --help`"),
     }
@@ -221,11 +270,14 @@ mod tests {
     #[test]
     fn file_values_carry_line_and_column() {
         let (values, errors) = file(
-            "# a hub\nname = 'alpha'\n  max-queue = 8_388_608 # bytes\ninsecure=true\nmax-line = 0x10000\n",
+            "# a hub\nname = 'alpha'\n  max-queue = 8_388_608 # bytes\ninsecure=true\nmax-line = \
+             0x10000\n",
         );
         assert!(errors.is_empty(), "{errors:?}");
-        let actual: Vec<String> =
-            values.iter().map(|(name, value)| format!("{name} {} {}", value.text, value.source)).collect();
+        let actual: Vec<String> = values
+            .iter()
+            .map(|(name, value)| format!("{name} {} {}", value.text, value.source))
+            .collect();
         assert_eq!(
             actual,
             [
@@ -240,22 +292,46 @@ mod tests {
     #[test]
     fn file_errors_carry_line_and_column() {
         let cases = [
-            ("ok = 1\n", "hub.toml:1:1: \"ok\" is not an option; see `hubbubd --help`"),
-            ("\n  max_queue = 1\n", "hub.toml:2:3: \"max_queue\" is not an option; did you mean max-queue?"),
-            ("[limits]\nx = 1\n", "hub.toml:1:2: \"limits\" is not an option, and sections are not supported"),
-            ("name = ['a']\n", "hub.toml:1:8: name: expected a string, an integer or a boolean"),
-            ("join = ['a', 7]\n", "hub.toml:1:8: join: expected a string or an array of strings"),
-            ("threads = 1.5\n", "hub.toml:1:11: threads: expected a string"),
+            (
+                "ok = 1\n",
+                "hub.toml:1:1: \"ok\" is not an option; see `hubbubd --help`",
+            ),
+            (
+                "\n  max_queue = 1\n",
+                "hub.toml:2:3: \"max_queue\" is not an option; did you mean max-queue?",
+            ),
+            (
+                "[limits]\nx = 1\n",
+                "hub.toml:1:2: \"limits\" is not an option, and sections are not supported",
+            ),
+            (
+                "name = ['a']\n",
+                "hub.toml:1:8: name: expected a string, an integer or a boolean",
+            ),
+            (
+                "join = ['a', 7]\n",
+                "hub.toml:1:8: join: expected a string or an array of strings",
+            ),
+            (
+                "threads = 1.5\n",
+                "hub.toml:1:11: threads: expected a string",
+            ),
             ("name = \"ø\" x\n", "hub.toml:1:12: "),
             ("threads = 1\nthreads = 2\n", "hub.toml:2:1: "),
             ("threads 1\n", "hub.toml:1:"),
-            ("config = 'other.toml'\n", "hub.toml:1:1: \"config\" is not an option"),
+            (
+                "config = 'other.toml'\n",
+                "hub.toml:1:1: \"config\" is not an option",
+            ),
         ];
         for (text, start) in cases {
             let (_, errors) = file(text);
             assert_eq!(errors.len(), 1, "{text}: {errors:?}");
             assert!(errors[0].starts_with(start), "{text}: {errors:?}");
-            assert!(!errors[0].contains('\n') && errors[0].len() > start.len() - 1, "{errors:?}");
+            assert!(
+                !errors[0].contains('\n') && errors[0].len() > start.len() - 1,
+                "{errors:?}"
+            );
         }
         let (_, errors) = file("a = 1\nthreads = []\nb = 2\n");
         assert_eq!(errors.len(), 3, "all errors should be reported: {errors:?}");
@@ -264,10 +340,18 @@ mod tests {
     #[test]
     fn typos_in_variables_cause_warnings() {
         let warning = typo_warning("HUBBUB_MAX_QUEU").unwrap();
-        assert_eq!(warning, "unknown variable HUBBUB_MAX_QUEU; did you mean HUBBUB_MAX_QUEUE?");
-        for key in
-            ["HUBBUB_MAX_QUEUE", "HUBBUB_CONFIG", "HUBBUB_SERVER", "HUBBUB_COLOR_OF_SKY", "HOME", "HUBBUB"]
-        {
+        assert_eq!(
+            warning,
+            "unknown variable HUBBUB_MAX_QUEU; did you mean HUBBUB_MAX_QUEUE?"
+        );
+        for key in [
+            "HUBBUB_MAX_QUEUE",
+            "HUBBUB_CONFIG",
+            "HUBBUB_SERVER",
+            "HUBBUB_COLOR_OF_SKY",
+            "HOME",
+            "HUBBUB",
+        ] {
             assert_eq!(typo_warning(key), None, "{key}");
         }
     }

@@ -1,6 +1,6 @@
 //! The `--store` option and its validation against the cluster options.
 
-use super::{is_external, values, MaybeDefault, ClusterConfig, Resolver};
+use super::{ClusterConfig, MaybeDefault, Resolver, is_external, values};
 use hubbub_store::PostgresUrl;
 use std::fmt;
 use std::net::SocketAddr;
@@ -36,9 +36,14 @@ impl FromStr for StoreConfig {
         match text.trim() {
             "hubbub.db" => Ok(StoreConfig::Sqlite),
             "memory" => Ok(StoreConfig::Memory),
-            url if PostgresUrl::has_scheme(url) => url.parse().map(Box::new).map(StoreConfig::Postgres),
-            _ => Err("expected hubbub.db, memory or postgres://USER@HOST/DATABASE; to move the SQLite file, set --data-dir"
-                .to_owned()),
+            url if PostgresUrl::has_scheme(url) => {
+                url.parse().map(Box::new).map(StoreConfig::Postgres)
+            }
+            _ => Err(
+                "expected hubbub.db, memory or postgres://USER@HOST/DATABASE; to move the SQLite \
+                 file, set --data-dir"
+                    .to_owned(),
+            ),
         }
     }
 }
@@ -54,10 +59,16 @@ impl fmt::Display for StoreConfig {
 }
 
 impl Resolver {
-    pub(super) fn store(&mut self, cluster: &ClusterConfig, peer_listen: &MaybeDefault<SocketAddr>) -> StoreConfig {
+    pub(super) fn store(
+        &mut self,
+        cluster: &ClusterConfig,
+        peer_listen: &MaybeDefault<SocketAddr>,
+    ) -> StoreConfig {
         let mut default = StoreConfig::Sqlite;
         if !self.resolve("database", true, values::boolean, bool::to_string) {
-            self.raw.warnings.push("--database=false is deprecated: use --store memory".to_owned());
+            self.raw
+                .warnings
+                .push("--database=false is deprecated: use --store memory".to_owned());
             default = StoreConfig::Memory;
         }
         let store = self.resolve("store", default, str::parse, StoreConfig::to_string);
@@ -65,22 +76,31 @@ impl Resolver {
         // The options that imply peers on other machines, each with an explanation.
         let mut remote = Vec::new();
         if !peer_listen.is_default && is_external(peer_listen.value) {
-            remote.push(("peer-listen", format!("{} is reachable from other machines", peer_listen.value)));
+            remote.push((
+                "peer-listen",
+                format!("{} is reachable from other machines", peer_listen.value),
+            ));
         }
         if let Some(addr) = cluster.join.iter().find(|addr| addr.is_remote()) {
             remote.push(("join", format!("{addr} is on another machine")));
         }
         if cluster.lan {
-            remote.push(("lan", "multicast discovers servers on other machines".to_owned()));
+            remote.push((
+                "lan",
+                "multicast discovers servers on other machines".to_owned(),
+            ));
         }
 
         let has_secret = !cluster.secrets.is_empty();
         let problem = match store {
             StoreConfig::Sqlite => Some(
-                "but servers on different machines cannot share an SQLite file; use --store postgres://… (`hubbubd migrate --to` moves the data), or --store memory with --cluster-secret-file for live traffic only",
+                "but servers on different machines cannot share an SQLite file; use --store \
+                 postgres://… (`hubbubd migrate --to` moves the data), or --store memory with \
+                 --cluster-secret-file for live traffic only",
             ),
             StoreConfig::Memory if !has_secret => Some(
-                "but without a secret, anyone who can reach the peer port can join the cluster; give all servers the same --cluster-secret-file",
+                "but without a secret, anyone who can reach the peer port can join the cluster; \
+                 give all servers the same --cluster-secret-file",
             ),
             _ => None,
         };
@@ -92,7 +112,8 @@ impl Resolver {
 
         if !matches!(store, StoreConfig::Memory) {
             if has_secret {
-                let warning = "ignoring the cluster secret: servers with a database use the secret stored there";
+                let warning = "ignoring the cluster secret: servers with a database use the secret stored \
+                     there";
                 self.raw.warnings.push(warning.to_owned());
             }
             return store;
@@ -101,7 +122,8 @@ impl Resolver {
             return store;
         }
         if self.is_set("keep") {
-            let reason = "a cluster with --store memory has no durable channels: use --store postgres://…";
+            let reason =
+                "a cluster with --store memory has no durable channels: use --store postgres://…";
             self.reject("keep", reason.to_owned());
         }
         StoreConfig::MemoryCluster

@@ -6,7 +6,10 @@ use std::fs;
 
 fn host_info(variables: &[(&str, &str)]) -> HostInfo {
     HostInfo {
-        environment: variables.iter().map(|(key, value)| (key.into(), value.into())).collect(),
+        environment: variables
+            .iter()
+            .map(|(key, value)| (key.into(), value.into()))
+            .collect(),
         host_name: "box.example".into(),
         temp_dir: "/tmp".into(),
         runtime_dir: None,
@@ -20,37 +23,78 @@ fn host_info(variables: &[(&str, &str)]) -> HostInfo {
 
 fn load_with(flags: &[&str], variables: &[(&str, &str)]) -> Result<LoadedConfig, Vec<String>> {
     let args = ["hubbubd"].into_iter().chain(flags.iter().copied());
-    let matches = command().try_get_matches_from(args).map_err(|error| vec![error.to_string()])?;
+    let matches = command()
+        .try_get_matches_from(args)
+        .map_err(|error| vec![error.to_string()])?;
     load(&matches, &host_info(variables)).map_err(|errors| errors.0)
 }
 
 fn load_errors(flags: &[&str], variables: &[(&str, &str)]) -> Vec<String> {
-    load_with(flags, variables).map(|loaded| loaded.config).unwrap_err()
+    load_with(flags, variables)
+        .map(|loaded| loaded.config)
+        .unwrap_err()
 }
 
 #[test]
 fn defaults_match_specification() {
-    let LoadedConfig { config, settings, warnings, .. } = load_with(&[], &[("HOME", "/home/bob")]).unwrap();
-    assert_eq!(config.listen.value.to_string(), hubbub_shared::DEFAULT_CLIENT_ADDR);
+    let LoadedConfig {
+        config,
+        settings,
+        warnings,
+        ..
+    } = load_with(&[], &[("HOME", "/home/bob")]).unwrap();
+    assert_eq!(
+        config.listen.value.to_string(),
+        hubbub_shared::DEFAULT_CLIENT_ADDR
+    );
     assert_eq!(config.peer_listen.value.to_string(), "127.0.0.1:7412");
-    assert_eq!((config.name.value.as_str(), config.threads, config.insecure), ("box.example", 1, false));
-    assert_eq!(config.workers, 3, "one of four cores is reserved for the executor");
-    assert_eq!(config.data_dir.value, Path::new("/home/bob/.local/share/hubbub"));
+    assert_eq!(
+        (config.name.value.as_str(), config.threads, config.insecure),
+        ("box.example", 1, false)
+    );
+    assert_eq!(
+        config.workers, 3,
+        "one of four cores is reserved for the executor"
+    );
+    assert_eq!(
+        config.data_dir.value,
+        Path::new("/home/bob/.local/share/hubbub")
+    );
     assert!(config.listen.is_default && config.peer_listen.is_default);
     assert!(config.name.is_default && config.data_dir.is_default);
     assert_eq!(config.pid_file, None);
-    let ClusterConfig { name, join, secrets, lan, run_dir } = config.cluster;
-    assert_eq!((name.as_str(), join, secrets, lan), ("hubbub", vec![], vec![], false));
+    let ClusterConfig {
+        name,
+        join,
+        secrets,
+        lan,
+        run_dir,
+    } = config.cluster;
+    assert_eq!(
+        (name.as_str(), join, secrets, lan),
+        ("hubbub", vec![], vec![], false)
+    );
     assert_eq!(run_dir, Path::new("/tmp/hubbub-run-1000"));
     assert_eq!(config.ready_file, None);
     assert_eq!(
         config.limits,
-        Limits { max_clients: 960, history_total_bytes: 128 << 20, ..Limits::default() }
+        Limits {
+            max_clients: 960,
+            history_total_bytes: 128 << 20,
+            ..Limits::default()
+        }
     );
-    assert_eq!((config.log_level, config.log_format), (LevelFilter::Info, LogFormat::Json));
+    assert_eq!(
+        (config.log_level, config.log_format),
+        (LevelFilter::Info, LogFormat::Json)
+    );
     assert_eq!(config.drain_deadline, Duration::from_secs(5));
     assert!(warnings.is_empty(), "{warnings:?}");
-    assert!(settings.iter().all(|setting| setting.source == Source::Default));
+    assert!(
+        settings
+            .iter()
+            .all(|setting| setting.source == Source::Default)
+    );
 }
 
 #[test]
@@ -62,17 +106,36 @@ fn every_option_resolves_to_its_documented_default() {
     defined.sort_unstable();
     assert_eq!(resolved, defined);
     for option in options::OPTIONS {
-        let value = &settings.iter().find(|setting| setting.name == option.name).unwrap().value;
+        let value = &settings
+            .iter()
+            .find(|setting| setting.name == option.name)
+            .unwrap()
+            .value;
         let documented = option.default;
         // Defaults that depend on the machine are described in words.
-        let described =
-            ["name", "run-dir", "workers", "data-dir", "pid-file", "log-format", "max-memory", "max-clients"];
+        let described = [
+            "name",
+            "run-dir",
+            "workers",
+            "data-dir",
+            "pid-file",
+            "log-format",
+            "max-memory",
+            "max-clients",
+        ];
         let is_described = described.contains(&option.name) || documented.ends_with("--max-memory");
-        let is_equal = match (values::unbounded_duration(documented), values::unbounded_duration(value)) {
+        let is_equal = match (
+            values::unbounded_duration(documented),
+            values::unbounded_duration(value),
+        ) {
             (Ok(documented), Ok(value)) => documented == value,
             _ => documented == value,
         };
-        assert!(is_described || is_equal, "{}: documented as {documented}, but is {value}", option.name);
+        assert!(
+            is_described || is_equal,
+            "{}: documented as {documented}, but is {value}",
+            option.name
+        );
     }
 }
 
@@ -92,12 +155,30 @@ fn flags_override_environment_which_overrides_file() {
         ("HUBBUB_THREADS", "3"),
         ("HUBBUB_MAX_LINE", ""),
     ];
-    let LoadedConfig { config, settings, .. } =
-        load_with(&["--name", "flag", "--insecure=false"], &variables).unwrap();
-    assert_eq!((config.name.value.as_str(), config.threads, config.insecure), ("flag", 3, false));
-    assert_eq!((config.limits.max_queue, config.limits.idle_timeout_s), (2 << 20, 120));
-    assert_eq!(config.limits.max_line, 64 << 10, "an empty variable counts as unset");
-    let source = |name: &str| settings.iter().find(|s| s.name == name).unwrap().source.to_string();
+    let LoadedConfig {
+        config, settings, ..
+    } = load_with(&["--name", "flag", "--insecure=false"], &variables).unwrap();
+    assert_eq!(
+        (config.name.value.as_str(), config.threads, config.insecure),
+        ("flag", 3, false)
+    );
+    assert_eq!(
+        (config.limits.max_queue, config.limits.idle_timeout_s),
+        (2 << 20, 120)
+    );
+    assert_eq!(
+        config.limits.max_line,
+        64 << 10,
+        "an empty variable counts as unset"
+    );
+    let source = |name: &str| {
+        settings
+            .iter()
+            .find(|s| s.name == name)
+            .unwrap()
+            .source
+            .to_string()
+    };
     assert_eq!(source("name"), "flag");
     assert_eq!(source("threads"), "environment");
     assert_eq!(source("max-queue"), format!("{file}:3:13"));
@@ -106,9 +187,16 @@ fn flags_override_environment_which_overrides_file() {
     // A flag after the subcommand overrides one before it, and `--config` overrides
     // `HUBBUB_CONFIG`.
     let absent = [("HUBBUB_CONFIG", "/absent.toml")];
-    let config =
-        load_with(&["--name", "far", "check", "--name", "near", "--config", file], &absent).unwrap().config;
-    assert_eq!((config.name.value.as_str(), config.threads, config.insecure), ("near", 2, true));
+    let config = load_with(
+        &["--name", "far", "check", "--name", "near", "--config", file],
+        &absent,
+    )
+    .unwrap()
+    .config;
+    assert_eq!(
+        (config.name.value.as_str(), config.threads, config.insecure),
+        ("near", 2, true)
+    );
 }
 
 #[test]
@@ -185,19 +273,35 @@ fn every_option_reports_errors_from_each_source() {
             "store" => "expected hubbub.db, memory or postgres://".into(),
             _ => format!("\"{value}\""),
         };
-        assert!(errors[0].starts_with(&format!("--{name}: {expected}")), "{errors:?}");
+        assert!(
+            errors[0].starts_with(&format!("--{name}: {expected}")),
+            "{errors:?}"
+        );
         let reason = errors[0].split_once(": ").unwrap().1.to_owned();
 
         let variable = options::env_var(name);
-        assert_eq!(load_errors(&[], &[("HOME", "/h"), (&variable, value)]), [format!("{variable}: {reason}")]);
+        assert_eq!(
+            load_errors(&[], &[("HOME", "/h"), (&variable, value)]),
+            [format!("{variable}: {reason}")]
+        );
 
         fs::write(&file, format!("\n{name} = '{value}'\n")).unwrap();
         let location = format!("{}:2:{}: {name}", file.display(), name.len() + 4);
-        assert_eq!(load_errors(&["--config", file.to_str().unwrap()], &[]), [format!("{location}: {reason}")]);
+        assert_eq!(
+            load_errors(&["--config", file.to_str().unwrap()], &[]),
+            [format!("{location}: {reason}")]
+        );
     }
-    let all: Vec<String> = invalid.iter().map(|(name, value)| format!("--{name}={value}")).collect();
+    let all: Vec<String> = invalid
+        .iter()
+        .map(|(name, value)| format!("--{name}={value}"))
+        .collect();
     let all: Vec<&str> = all.iter().map(String::as_str).collect();
-    assert_eq!(load_errors(&all, &[]).len(), invalid.len(), "all errors should be reported");
+    assert_eq!(
+        load_errors(&all, &[]).len(),
+        invalid.len(),
+        "all errors should be reported"
+    );
 }
 
 #[test]
@@ -206,10 +310,15 @@ fn usage_errors_name_offending_argument() {
     assert!(error.contains("--max-queue"), "{error}");
     assert!(load_errors(&["--name"], &[])[0].contains("--name"));
     assert!(load_errors(&["serve"], &[])[0].contains("serve"));
-    assert!(load_errors(&["--config", "/absent.toml"], &[])[0]
-        .starts_with("--config: cannot read /absent.toml: No such"));
+    assert!(
+        load_errors(&["--config", "/absent.toml"], &[])[0]
+            .starts_with("--config: cannot read /absent.toml: No such")
+    );
     let errors = load_errors(&[], &[("HUBBUB_CONFIG", "/absent.toml")]);
-    assert!(errors[0].starts_with("HUBBUB_CONFIG: cannot read"), "{errors:?}");
+    assert!(
+        errors[0].starts_with("HUBBUB_CONFIG: cannot read"),
+        "{errors:?}"
+    );
 }
 
 #[test]
@@ -217,20 +326,49 @@ fn non_utf8_variable_is_rejected() {
     use std::os::unix::ffi::OsStringExt;
     let matches = command().try_get_matches_from(["hubbubd"]).unwrap();
     let mut host = host_info(&[]);
-    host.environment.push(("HUBBUB_NAME".into(), OsString::from_vec(vec![0xff])));
-    assert_eq!(load(&matches, &host).unwrap_err().0, ["HUBBUB_NAME: the value is not UTF-8"]);
+    host.environment
+        .push(("HUBBUB_NAME".into(), OsString::from_vec(vec![0xff])));
+    assert_eq!(
+        load(&matches, &host).unwrap_err().0,
+        ["HUBBUB_NAME: the value is not UTF-8"]
+    );
 }
 
 #[test]
 fn plaintext_external_listener_requires_insecure() {
-    for external in ["0.0.0.0:7411", "[::]:7411", "192.0.2.7:7411", "[::ffff:192.0.2.7]:1"] {
+    for external in [
+        "0.0.0.0:7411",
+        "[::]:7411",
+        "192.0.2.7:7411",
+        "[::ffff:192.0.2.7]:1",
+    ] {
         let errors = load_errors(&["--listen", external], &[]);
-        assert!(errors[0].starts_with(&format!("--listen: {external} is reachable")), "{errors:?}");
+        assert!(
+            errors[0].starts_with(&format!("--listen: {external} is reachable")),
+            "{errors:?}"
+        );
         assert!(errors[0].contains("--insecure"), "{errors:?}");
-        assert!(load_with(&["--listen", external, "--insecure"], &[]).unwrap().config.insecure);
+        assert!(
+            load_with(&["--listen", external, "--insecure"], &[])
+                .unwrap()
+                .config
+                .insecure
+        );
     }
-    for loopback in ["127.0.0.1:0", "127.8.8.8:1", "[::1]:0", "localhost:0", "[::ffff:127.0.0.1]:0"] {
-        assert!(!load_with(&["--listen", loopback], &[]).unwrap().config.insecure, "{loopback}");
+    for loopback in [
+        "127.0.0.1:0",
+        "127.8.8.8:1",
+        "[::1]:0",
+        "localhost:0",
+        "[::ffff:127.0.0.1]:0",
+    ] {
+        assert!(
+            !load_with(&["--listen", loopback], &[])
+                .unwrap()
+                .config
+                .insecure,
+            "{loopback}"
+        );
     }
     let errors = load_errors(&[], &[("HUBBUB_LISTEN", "0.0.0.0:1")]);
     assert!(errors[0].starts_with("HUBBUB_LISTEN: "), "{errors:?}");
@@ -239,19 +377,47 @@ fn plaintext_external_listener_requires_insecure() {
 #[test]
 fn data_dir_follows_xdg_and_server_name() {
     let dir = |variables: &[(&str, &str)]| load_with(&[], variables).unwrap().config.data_dir.value;
-    assert_eq!(dir(&[("HOME", "/h"), ("XDG_DATA_HOME", "/x")]), Path::new("/x/hubbub"));
-    assert_eq!(dir(&[("HOME", "/h"), ("XDG_DATA_HOME", "relative")]), Path::new("/h/.local/share/hubbub"));
+    assert_eq!(
+        dir(&[("HOME", "/h"), ("XDG_DATA_HOME", "/x")]),
+        Path::new("/x/hubbub")
+    );
+    assert_eq!(
+        dir(&[("HOME", "/h"), ("XDG_DATA_HOME", "relative")]),
+        Path::new("/h/.local/share/hubbub")
+    );
     // A named server gets its own subdirectory.
-    assert_eq!(dir(&[("HOME", "/h"), ("HUBBUB_NAME", "beta")]), Path::new("/h/.local/share/hubbub/beta"));
-    let LoadedConfig { config, warnings, temporary_dir, .. } = load_with(&["--name", "beta"], &[]).unwrap();
+    assert_eq!(
+        dir(&[("HOME", "/h"), ("HUBBUB_NAME", "beta")]),
+        Path::new("/h/.local/share/hubbub/beta")
+    );
+    let LoadedConfig {
+        config,
+        warnings,
+        temporary_dir,
+        ..
+    } = load_with(&["--name", "beta"], &[]).unwrap();
     assert_eq!(config.data_dir.value, Path::new("/tmp/hubbub-1000/beta"));
-    assert_eq!(temporary_dir.as_deref(), Some(Path::new("/tmp/hubbub-1000")));
+    assert_eq!(
+        temporary_dir.as_deref(),
+        Some(Path::new("/tmp/hubbub-1000"))
+    );
     assert!(warnings[0].contains("--data-dir"), "{warnings:?}");
     let args = ["--data-dir", "/d", "--name", "beta"];
-    let LoadedConfig { config, warnings, temporary_dir, settings } = load_with(&args, &[]).unwrap();
-    assert_eq!((config.data_dir.value.as_path(), config.data_dir.is_default), (Path::new("/d"), false));
+    let LoadedConfig {
+        config,
+        warnings,
+        temporary_dir,
+        settings,
+    } = load_with(&args, &[]).unwrap();
+    assert_eq!(
+        (config.data_dir.value.as_path(), config.data_dir.is_default),
+        (Path::new("/d"), false)
+    );
     assert_eq!((temporary_dir, warnings.len()), (None, 0));
-    let pid_file = settings.iter().find(|setting| setting.name == "pid-file").unwrap();
+    let pid_file = settings
+        .iter()
+        .find(|setting| setting.name == "pid-file")
+        .unwrap();
     assert_eq!(pid_file.value, "/d/hubbubd.pid");
 }
 
@@ -263,16 +429,34 @@ fn selector_loads_despite_other_invalid_options() {
         load_selector(&matches, &host_info(&[variable, ("HOME", "/h")])).unwrap()
     };
     let by_dir = select(&["--data-dir", "/d"], ("HUBBUB_MAX_QUEUE", "8 parsecs"));
-    assert_eq!((by_dir.pid_file.as_path(), by_dir.is_exact), (Path::new("/d/hubbubd.pid"), true));
+    assert_eq!(
+        (by_dir.pid_file.as_path(), by_dir.is_exact),
+        (Path::new("/d/hubbubd.pid"), true)
+    );
     let by_file = select(&[], ("HUBBUB_PID_FILE", "/run/hub.pid"));
-    assert_eq!((by_file.pid_file.as_path(), by_file.is_exact), (Path::new("/run/hub.pid"), true));
+    assert_eq!(
+        (by_file.pid_file.as_path(), by_file.is_exact),
+        (Path::new("/run/hub.pid"), true)
+    );
 
-    let by_name = select(&["--name", "beta", "--cluster", "blue"], ("HUBBUB_RUN_DIR", "/r"));
-    assert_eq!(by_name.pid_file, Path::new("/h/.local/share/hubbub/beta/hubbubd.pid"));
+    let by_name = select(
+        &["--name", "beta", "--cluster", "blue"],
+        ("HUBBUB_RUN_DIR", "/r"),
+    );
+    assert_eq!(
+        by_name.pid_file,
+        Path::new("/h/.local/share/hubbub/beta/hubbubd.pid")
+    );
     assert!(!by_name.is_exact && !by_name.run_dir.is_default);
-    assert_eq!((by_name.name.as_deref(), by_name.cluster.as_deref()), (Some("beta"), Some("blue")));
+    assert_eq!(
+        (by_name.name.as_deref(), by_name.cluster.as_deref()),
+        (Some("beta"), Some("blue"))
+    );
     let by_default = select(&[], ("HUBBUB_THREADS", "3"));
-    assert_eq!((by_default.name, by_default.cluster, by_default.is_exact), (None, None, false));
+    assert_eq!(
+        (by_default.name, by_default.cluster, by_default.is_exact),
+        (None, None, false)
+    );
     assert!(by_default.run_dir.is_default);
 }
 
@@ -283,7 +467,14 @@ fn runtime_dir_follows_xdg_unless_configured() {
     let matches = command().try_get_matches_from(["hubbubd"]).unwrap();
     let run_dir = load(&matches, &host).unwrap().config.cluster.run_dir;
     assert_eq!(run_dir, Path::new("/run/user/1000/hubbub"));
-    assert_eq!(load_with(&["--run-dir", "r"], &[]).unwrap().config.cluster.run_dir, Path::new("r"));
+    assert_eq!(
+        load_with(&["--run-dir", "r"], &[])
+            .unwrap()
+            .config
+            .cluster
+            .run_dir,
+        Path::new("r")
+    );
 }
 
 #[test]
@@ -296,16 +487,35 @@ fn join_addresses_load_from_every_source() {
         let join = load_with(args, &variables).unwrap().config.cluster.join;
         join.iter().map(JoinAddr::to_string).collect::<Vec<_>>()
     };
-    assert_eq!(join_addrs(&["--join", "a", "--join=b:1,c"], &[]), ["a:7412", "b:1", "c:7412"]);
-    assert_eq!(join_addrs(&["--join", "a", "check", "--join", "b"], &[]), ["b:7412"], "flags after the subcommand take precedence");
-    assert_eq!(join_addrs(&[], &[("HUBBUB_JOIN", "a, [::1]:1")]), ["a:7412", "[::1]:1"]);
+    assert_eq!(
+        join_addrs(&["--join", "a", "--join=b:1,c"], &[]),
+        ["a:7412", "b:1", "c:7412"]
+    );
+    assert_eq!(
+        join_addrs(&["--join", "a", "check", "--join", "b"], &[]),
+        ["b:7412"],
+        "flags after the subcommand take precedence"
+    );
+    assert_eq!(
+        join_addrs(&[], &[("HUBBUB_JOIN", "a, [::1]:1")]),
+        ["a:7412", "[::1]:1"]
+    );
     fs::write(&file, "join = 'a,b'\n").unwrap();
-    assert_eq!(join_addrs(&["--config", file.to_str().unwrap()], &[]), ["a:7412", "b:7412"]);
+    assert_eq!(
+        join_addrs(&["--config", file.to_str().unwrap()], &[]),
+        ["a:7412", "b:7412"]
+    );
     fs::write(&file, "join = ['a', 'b:1']\n").unwrap();
-    assert_eq!(join_addrs(&["--config", file.to_str().unwrap()], &[]), ["a:7412", "b:1"]);
+    assert_eq!(
+        join_addrs(&["--config", file.to_str().unwrap()], &[]),
+        ["a:7412", "b:1"]
+    );
     fs::write(&file, "join = ['a', 'b c']\n").unwrap();
     let errors = load_errors(&["--config", file.to_str().unwrap()], &[store]);
-    assert!(errors[0].contains("hub.toml:1:8: join: \"b c\": expected a host name or"), "{errors:?}");
+    assert!(
+        errors[0].contains("hub.toml:1:8: join: \"b c\": expected a host name or"),
+        "{errors:?}"
+    );
 }
 
 #[test]
@@ -320,17 +530,32 @@ fn remote_peers_require_postgres_or_secret() {
     ] {
         let errors = load_errors(args, &[]);
         assert_eq!(errors.len(), 1, "{errors:?}");
-        assert!(errors[0].starts_with(&format!("--{option}: ")), "{errors:?}");
+        assert!(
+            errors[0].starts_with(&format!("--{option}: ")),
+            "{errors:?}"
+        );
         assert!(errors[0].contains("--cluster-secret-file"), "{errors:?}");
-        let (memory, secret) = (("HUBBUB_STORE", "memory"), ("HUBBUB_CLUSTER_SECRET", "0123456789abcdef"));
+        let (memory, secret) = (
+            ("HUBBUB_STORE", "memory"),
+            ("HUBBUB_CLUSTER_SECRET", "0123456789abcdef"),
+        );
         assert!(load_errors(args, &[secret])[0].contains("--store postgres://"));
         assert!(load_errors(args, &[memory])[0].contains("without a secret"));
-        for variables in [&[memory, secret][..], &[("HUBBUB_STORE", "postgres://hubbub@db/hubbub")]] {
+        for variables in [
+            &[memory, secret][..],
+            &[("HUBBUB_STORE", "postgres://hubbub@db/hubbub")],
+        ] {
             let config = load_with(args, variables).unwrap().config;
-            assert!(is_external(config.peer_listen.value), "{args:?}: the peer port should be reachable");
+            assert!(
+                is_external(config.peer_listen.value),
+                "{args:?}: the peer port should be reachable"
+            );
         }
     }
-    for args in [&["--peer-listen", "[::1]:0"][..], &["--join", "localhost,127.0.0.1:1"]] {
+    for args in [
+        &["--peer-listen", "[::1]:0"][..],
+        &["--join", "localhost,127.0.0.1:1"],
+    ] {
         let config = load_with(args, &[]).unwrap().config;
         assert!(!is_external(config.peer_listen.value), "{args:?}");
     }
@@ -345,43 +570,99 @@ fn secrets_load_from_file_or_option_and_are_redacted() {
     fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).unwrap();
     let path = file.to_str().unwrap();
     let exposed = |args: &[&str]| {
-        let LoadedConfig { config, settings, .. } = load_with(args, &[]).unwrap();
+        let LoadedConfig {
+            config, settings, ..
+        } = load_with(args, &[]).unwrap();
         let values: Vec<String> = settings.into_iter().map(|setting| setting.value).collect();
-        assert!(!values.iter().any(|value| value.contains("abcdef")), "{values:?}");
+        assert!(
+            !values.iter().any(|value| value.contains("abcdef")),
+            "{values:?}"
+        );
         assert!(!format!("{config:?}").contains("abcdef"));
-        config.cluster.secrets.iter().map(|secret| secret.expose().to_owned()).collect::<Vec<_>>()
+        config
+            .cluster
+            .secrets
+            .iter()
+            .map(|secret| secret.expose().to_owned())
+            .collect::<Vec<_>>()
     };
-    assert_eq!(exposed(&["--cluster-secret-file", path]), ["0123456789abcdef", "fedcba9876543210"]);
-    assert_eq!(exposed(&["--cluster-secret", " 0123456789abcdef"]), ["0123456789abcdef"]);
-    let settings = load_with(&["--cluster-secret", "0123456789abcdef"], &[]).unwrap().settings;
-    assert!(settings.iter().any(|setting| setting.name == "cluster-secret" && setting.value == "(set)"));
+    assert_eq!(
+        exposed(&["--cluster-secret-file", path]),
+        ["0123456789abcdef", "fedcba9876543210"]
+    );
+    assert_eq!(
+        exposed(&["--cluster-secret", " 0123456789abcdef"]),
+        ["0123456789abcdef"]
+    );
+    let settings = load_with(&["--cluster-secret", "0123456789abcdef"], &[])
+        .unwrap()
+        .settings;
+    assert!(
+        settings
+            .iter()
+            .any(|setting| setting.name == "cluster-secret" && setting.value == "(set)")
+    );
 
-    let both = load_errors(&["--cluster-secret-file", path], &[("HUBBUB_CLUSTER_SECRET", "0123456789abcdef")]);
-    assert!(both[0].starts_with("HUBBUB_CLUSTER_SECRET: ") && both[0].contains("one of the two"), "{both:?}");
+    let both = load_errors(
+        &["--cluster-secret-file", path],
+        &[("HUBBUB_CLUSTER_SECRET", "0123456789abcdef")],
+    );
+    assert!(
+        both[0].starts_with("HUBBUB_CLUSTER_SECRET: ") && both[0].contains("one of the two"),
+        "{both:?}"
+    );
     fs::set_permissions(&file, fs::Permissions::from_mode(0o644)).unwrap();
     let errors = load_errors(&["--cluster-secret-file", path], &[]);
-    assert!(errors[0].starts_with("--cluster-secret-file: ") && errors[0].contains("chmod 600"), "{errors:?}");
+    assert!(
+        errors[0].starts_with("--cluster-secret-file: ") && errors[0].contains("chmod 600"),
+        "{errors:?}"
+    );
 }
 
 #[test]
 fn questionable_values_cause_warnings() {
     let warnings = |flags: &[&str], variables: &[(&str, &str)]| {
-        let variables: Vec<_> = [("HOME", "/h")].into_iter().chain(variables.iter().copied()).collect();
+        let variables: Vec<_> = [("HOME", "/h")]
+            .into_iter()
+            .chain(variables.iter().copied())
+            .collect();
         load_with(flags, &variables).unwrap().warnings.join("\n")
     };
     assert!(warnings(&["--max-clients", "961"], &[]).contains("allows only 960"));
     assert!(warnings(&["--max-queue", "64KiB"], &[]).contains("max-frame (1MiB)"));
     assert!(warnings(&[], &[("HUBBUB_LISTN", "x")]).contains("HUBBUB_LISTEN"));
-    let remote = ["--join", "beta", "--peer-listen", "127.0.0.1:7412", "--cluster-secret", "0123456789abcdef"];
+    let remote = [
+        "--join",
+        "beta",
+        "--peer-listen",
+        "127.0.0.1:7412",
+        "--cluster-secret",
+        "0123456789abcdef",
+    ];
     assert!(warnings(&remote, &[("HUBBUB_STORE", "memory")]).contains("use 0.0.0.0:7412 instead"));
-    assert_eq!(warnings(&["--max-clients", "960", "--max-queue", "1MiB"], &[]), "");
+    assert_eq!(
+        warnings(&["--max-clients", "960", "--max-queue", "1MiB"], &[]),
+        ""
+    );
 }
 
 #[test]
 fn max_clients_follows_fd_limit() {
     assert_eq!(max_clients_for_fd_limit(Some(256)), 192);
-    assert_eq!((max_clients_for_fd_limit(Some(64)), max_clients_for_fd_limit(Some(0))), (1, 1));
-    assert_eq!((max_clients_for_fd_limit(None), max_clients_for_fd_limit(Some(u64::MAX))), (MAX_CLIENTS, MAX_CLIENTS));
+    assert_eq!(
+        (
+            max_clients_for_fd_limit(Some(64)),
+            max_clients_for_fd_limit(Some(0))
+        ),
+        (1, 1)
+    );
+    assert_eq!(
+        (
+            max_clients_for_fd_limit(None),
+            max_clients_for_fd_limit(Some(u64::MAX))
+        ),
+        (MAX_CLIENTS, MAX_CLIENTS)
+    );
 }
 
 #[test]
@@ -390,17 +671,34 @@ fn tls_needs_exactly_one_certificate() {
     assert_eq!(tls(&[]), Ok(None));
     let self_signed = tls(&["--tls", "required,self-signed"]).unwrap().unwrap();
     assert!(self_signed.files.is_none() && self_signed.is_required);
-    let from_files = tls(&["--tls-cert", "both.pem", "--tls-client-ca", "ca.pem"]).unwrap().unwrap();
+    let from_files = tls(&["--tls-cert", "both.pem", "--tls-client-ca", "ca.pem"])
+        .unwrap()
+        .unwrap();
     let files = from_files.files.unwrap();
-    assert_eq!((files.certificate, files.key), ("both.pem".into(), "both.pem".into()));
+    assert_eq!(
+        (files.certificate, files.key),
+        ("both.pem".into(), "both.pem".into())
+    );
     assert!(files.client_ca.is_some() && !from_files.is_required);
     for (flags, expected) in [
         (&["--tls", "required"][..], "--tls: requires a certificate"),
-        (&["--tls-client-ca", "ca.pem"], "--tls-client-ca: requires a certificate"),
-        (&["--tls-key", "key.pem"], "--tls-key: requires a certificate"),
-        (&["--tls", "self-signed", "--tls-cert", "a.pem"], "--tls: self-signed conflicts with --tls-cert"),
+        (
+            &["--tls-client-ca", "ca.pem"],
+            "--tls-client-ca: requires a certificate",
+        ),
+        (
+            &["--tls-key", "key.pem"],
+            "--tls-key: requires a certificate",
+        ),
+        (
+            &["--tls", "self-signed", "--tls-cert", "a.pem"],
+            "--tls: self-signed conflicts with --tls-cert",
+        ),
     ] {
         let errors = load_errors(flags, &[("HOME", "/h")]);
-        assert!(errors.len() == 1 && errors[0].starts_with(expected), "{errors:?}");
+        assert!(
+            errors.len() == 1 && errors[0].starts_with(expected),
+            "{errors:?}"
+        );
     }
 }

@@ -1,7 +1,7 @@
 //! TLS options.
 
-use super::values::ParseResult;
 use super::Resolver;
+use super::values::ParseResult;
 use crate::net::tls::certificates::TlsFiles;
 use hubbub_shared::names::quote;
 use std::path::PathBuf;
@@ -27,14 +27,19 @@ pub struct TlsConfig {
 impl Resolver {
     /// Resolves the TLS options. Returns `None` if TLS is disabled.
     pub(super) fn tls(&mut self) -> Option<TlsConfig> {
-        let keywords = self.resolve("tls", Vec::new(), parse_keywords, |keywords| match keywords.as_slice() {
+        let keywords = self.resolve("tls", Vec::new(), parse_keywords, |keywords| match keywords
+            .as_slice()
+        {
             [] => "none".into(),
             keywords => keywords.join(","),
         });
         let certificate = self.resolve_path("tls-cert");
         let key = self.resolve_path("tls-key");
         let client_ca = self.resolve_path("tls-client-ca");
-        let (is_self_signed, is_required) = (keywords.contains(&SELF_SIGNED), keywords.contains(&REQUIRED));
+        let (is_self_signed, is_required) = (
+            keywords.contains(&SELF_SIGNED),
+            keywords.contains(&REQUIRED),
+        );
         let is_nats_first = keywords.contains(&NATS_FIRST);
 
         if is_self_signed && certificate.is_some() {
@@ -44,12 +49,16 @@ impl Resolver {
             );
         }
         if key.is_some() && certificate.is_none() {
-            self.reject("tls-key", "requires a certificate; add --tls-cert FILE".into());
+            self.reject(
+                "tls-key",
+                "requires a certificate; add --tls-cert FILE".into(),
+            );
         }
         if certificate.is_none() && !is_self_signed {
-            for (name, is_set) in
-                [("tls-client-ca", client_ca.is_some()), ("tls", is_required || is_nats_first)]
-            {
+            for (name, is_set) in [
+                ("tls-client-ca", client_ca.is_some()),
+                ("tls", is_required || is_nats_first),
+            ] {
                 if is_set {
                     self.reject(
                         name,
@@ -66,16 +75,30 @@ impl Resolver {
             certificate,
             client_ca: client_ca.clone(),
         });
-        Some(TlsConfig { files, client_ca, is_required, is_nats_first })
+        Some(TlsConfig {
+            files,
+            client_ca,
+            is_required,
+            is_nats_first,
+        })
     }
 }
 
 fn parse_keywords(text: &str) -> ParseResult<Vec<&'static str>> {
     let mut keywords = Vec::new();
-    for word in text.split(',').map(str::trim).filter(|word| !word.is_empty() && *word != "none") {
-        let known = [SELF_SIGNED, REQUIRED, NATS_FIRST].into_iter().find(|known| *known == word);
+    for word in text
+        .split(',')
+        .map(str::trim)
+        .filter(|word| !word.is_empty() && *word != "none")
+    {
+        let known = [SELF_SIGNED, REQUIRED, NATS_FIRST]
+            .into_iter()
+            .find(|known| *known == word);
         keywords.push(known.ok_or_else(|| {
-            format!("{}: expected one or more of self-signed, required, nats-first", quote(word))
+            format!(
+                "{}: expected one or more of self-signed, required, nats-first",
+                quote(word)
+            )
         })?);
     }
     Ok(keywords)

@@ -4,7 +4,7 @@
 
 use bytesize::ByteSize;
 use hubbub_shared::duration;
-use hubbub_shared::names::{closest_match, quote, ClientName};
+use hubbub_shared::names::{ClientName, closest_match, quote};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
@@ -16,8 +16,19 @@ pub type ParseResult<T> = Result<T, String>;
 /// Returns a parser for integers within `bounds`.
 pub fn count(bounds: RangeInclusive<usize>) -> impl Fn(&str) -> ParseResult<usize> {
     move |text| {
-        let invalid = || format!("{}: expected an integer from {} to {}", quote(text), bounds.start(), bounds.end());
-        text.trim().parse().ok().filter(|n| bounds.contains(n)).ok_or_else(invalid)
+        let invalid = || {
+            format!(
+                "{}: expected an integer from {} to {}",
+                quote(text),
+                bounds.start(),
+                bounds.end()
+            )
+        };
+        text.trim()
+            .parse()
+            .ok()
+            .filter(|n| bounds.contains(n))
+            .ok_or_else(invalid)
     }
 }
 
@@ -27,10 +38,14 @@ pub fn bytes(bounds: RangeInclusive<usize>) -> impl Fn(&str) -> ParseResult<usiz
         let expected = || {
             let (min, max) = (format_bytes(bounds.start()), format_bytes(bounds.end()));
             format!(
-                "expected a size from {min} to {max}, such as 65536, 64KiB (65,536 bytes) or 64kB (64,000 bytes)"
+                "expected a size from {min} to {max}, such as 65536, 64KiB (65,536 bytes) or 64kB \
+                 (64,000 bytes)"
             )
         };
-        let size: ByteSize = text.trim().parse().map_err(|_| format!("{}: {}", quote(text), expected()))?;
+        let size: ByteSize = text
+            .trim()
+            .parse()
+            .map_err(|_| format!("{}: {}", quote(text), expected()))?;
         usize::try_from(size.as_u64())
             .ok()
             .filter(|n| bounds.contains(n))
@@ -45,8 +60,14 @@ pub fn duration(bounds: RangeInclusive<Duration>) -> impl Fn(&str) -> ParseResul
         if bounds.contains(&time) {
             return Ok(time);
         }
-        let (min, max) = (format_duration(bounds.start()), format_duration(bounds.end()));
-        Err(format!("{} is out of range: expected a duration from {min} to {max}", quote(text)))
+        let (min, max) = (
+            format_duration(bounds.start()),
+            format_duration(bounds.end()),
+        );
+        Err(format!(
+            "{} is out of range: expected a duration from {min} to {max}",
+            quote(text)
+        ))
     }
 }
 
@@ -56,7 +77,13 @@ pub fn seconds(bounds: RangeInclusive<u64>) -> impl Fn(&str) -> ParseResult<u64>
     move |text| {
         let time = parse(text)?;
         let seconds = (time.subsec_nanos() == 0).then_some(time.as_secs());
-        seconds.ok_or_else(|| format!("{}: expected whole seconds, such as {}s", quote(text), time.as_secs() + 1))
+        seconds.ok_or_else(|| {
+            format!(
+                "{}: expected whole seconds, such as {}s",
+                quote(text),
+                time.as_secs() + 1
+            )
+        })
     }
 }
 
@@ -76,14 +103,20 @@ pub fn unbounded_duration(text: &str) -> ParseResult<Duration> {
 pub fn listen(example_port: u16) -> impl Fn(&str) -> ParseResult<SocketAddr> {
     move |text| {
         let text = text.trim();
-        let local = text.strip_prefix("localhost:").and_then(|port| port.parse().ok());
+        let local = text
+            .strip_prefix("localhost:")
+            .and_then(|port| port.parse().ok());
         local
             .map(|port: u16| SocketAddr::from((Ipv4Addr::LOCALHOST, port)))
             .or_else(|| text.parse().ok())
             .ok_or_else(|| match text.parse::<u16>() {
-                Ok(port) => format!("{} is only a port; did you mean 127.0.0.1:{port}?", quote(text)),
+                Ok(port) => format!(
+                    "{} is only a port; did you mean 127.0.0.1:{port}?",
+                    quote(text)
+                ),
                 Err(_) => format!(
-                    "{}: expected an IP address and a port, such as 127.0.0.1:{example_port}, [::1]:{example_port} or localhost:{example_port}",
+                    "{}: expected an IP address and a port, such as 127.0.0.1:{example_port}, \
+                 [::1]:{example_port} or localhost:{example_port}",
                     quote(text)
                 ),
             })
@@ -92,13 +125,18 @@ pub fn listen(example_port: u16) -> impl Fn(&str) -> ParseResult<SocketAddr> {
 
 /// Parses a server name, which follows the rules for client names.
 pub fn name(text: &str) -> ParseResult<String> {
-    ClientName::parse(text).map(|name| name.to_string()).map_err(|error| error.message.into())
+    ClientName::parse(text)
+        .map(|name| name.to_string())
+        .map_err(|error| error.message.into())
 }
 
 /// Parses a path. Does not expand `~`, which is left to the shell.
 pub fn path(text: &str) -> ParseResult<PathBuf> {
     if text.starts_with("~/") {
-        return Err(format!("{}: ~ is not expanded here; use the full path", quote(text)));
+        return Err(format!(
+            "{}: ~ is not expanded here; use the full path",
+            quote(text)
+        ));
     }
     if text.is_empty() {
         return Err("the path is empty".into());
@@ -119,21 +157,32 @@ pub fn boolean(text: &str) -> ParseResult<bool> {
 pub fn one_of<T: Copy>(words: &'static [(&'static str, T)]) -> impl Fn(&str) -> ParseResult<T> {
     move |text| {
         let input = text.trim();
-        words.iter().find(|(word, _)| word.eq_ignore_ascii_case(input)).map(|(_, value)| *value).ok_or_else(
-            || {
+        words
+            .iter()
+            .find(|(word, _)| word.eq_ignore_ascii_case(input))
+            .map(|(_, value)| *value)
+            .ok_or_else(|| {
                 let choices: Vec<&str> = words.iter().map(|(word, _)| *word).collect();
                 let suggestion = closest_match(input, choices.iter().copied());
-                let suggestion = suggestion.map(|word| format!("; did you mean {word}?")).unwrap_or_default();
-                format!("{}: expected one of {}{suggestion}", quote(text), choices.join(", "))
-            },
-        )
+                let suggestion = suggestion
+                    .map(|word| format!("; did you mean {word}?"))
+                    .unwrap_or_default();
+                format!(
+                    "{}: expected one of {}{suggestion}",
+                    quote(text),
+                    choices.join(", ")
+                )
+            })
     }
 }
 
 /// Formats a size in the largest unit that represents it exactly.
 pub fn format_bytes(bytes: &usize) -> String {
     let units = [(1usize << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")];
-    match units.iter().find(|(unit, _)| *bytes > 0 && bytes.is_multiple_of(*unit)) {
+    match units
+        .iter()
+        .find(|(unit, _)| *bytes > 0 && bytes.is_multiple_of(*unit))
+    {
         Some((unit, name)) => format!("{}{name}", bytes / unit),
         None => bytes.to_string(),
     }
@@ -163,24 +212,49 @@ mod tests {
         ] {
             assert_eq!(size(text), Ok(value), "{text}");
         }
-        for text in ["", "-1", "many", "8 parsecs", "MiB", "1e9", "NaN", "∞", "0x10"] {
+        for text in [
+            "",
+            "-1",
+            "many",
+            "8 parsecs",
+            "MiB",
+            "1e9",
+            "NaN",
+            "∞",
+            "0x10",
+        ] {
             assert!(size(text).unwrap_err().contains("64KiB"), "{text}");
         }
         let error = bytes(1024..=4096)("5KiB").unwrap_err();
-        assert!(error.starts_with("\"5KiB\" is out of range: expected a size from 1KiB to 4KiB"), "{error}");
+        assert!(
+            error.starts_with("\"5KiB\" is out of range: expected a size from 1KiB to 4KiB"),
+            "{error}"
+        );
         assert!(bytes(1..=10)("99999999999999999999999YiB").is_err());
     }
 
     #[test]
     fn parses_durations() {
         assert_eq!(unbounded_duration("1h 30m"), Ok(Duration::from_secs(5400)));
-        assert!(unbounded_duration("60").unwrap_err().contains("such as 60s"));
-        assert!(unbounded_duration("soon").unwrap_err().contains("10s, 500ms"));
+        assert!(
+            unbounded_duration("60")
+                .unwrap_err()
+                .contains("such as 60s")
+        );
+        assert!(
+            unbounded_duration("soon")
+                .unwrap_err()
+                .contains("10s, 500ms")
+        );
         assert!(unbounded_duration("-1s").is_err());
         assert!(unbounded_duration("99999999999999999999s").is_err());
         let parse = seconds(1..=60);
         assert_eq!(parse("1m"), Ok(60));
-        assert!(parse("1500ms").unwrap_err().contains("whole seconds, such as 2s"));
+        assert!(
+            parse("1500ms")
+                .unwrap_err()
+                .contains("whole seconds, such as 2s")
+        );
         assert!(parse("61s").unwrap_err().contains("from 1s to 1m"));
         assert!(parse("0s").is_err());
     }
@@ -190,9 +264,22 @@ mod tests {
         let listen = listen(7411);
         assert_eq!(listen("localhost:80").unwrap().to_string(), "127.0.0.1:80");
         assert_eq!(listen("[::1]:0").unwrap().to_string(), "[::1]:0");
-        assert_eq!(listen("7411").unwrap_err(), "\"7411\" is only a port; did you mean 127.0.0.1:7411?");
-        for text in ["", "127.0.0.1", "127.0.0.1:65536", "hub.example:7411", "::1:x", "localhost"] {
-            assert!(listen(text).unwrap_err().contains("such as 127.0.0.1:7411"), "{text}");
+        assert_eq!(
+            listen("7411").unwrap_err(),
+            "\"7411\" is only a port; did you mean 127.0.0.1:7411?"
+        );
+        for text in [
+            "",
+            "127.0.0.1",
+            "127.0.0.1:65536",
+            "hub.example:7411",
+            "::1:x",
+            "localhost",
+        ] {
+            assert!(
+                listen(text).unwrap_err().contains("such as 127.0.0.1:7411"),
+                "{text}"
+            );
         }
     }
 
@@ -200,10 +287,23 @@ mod tests {
     fn parses_keywords_integers_booleans_paths_and_names() {
         let word = one_of(&[("text", 1), ("json", 2)]);
         assert_eq!(word("JSON"), Ok(2));
-        assert_eq!(word("jsn").unwrap_err(), "\"jsn\": expected one of text, json; did you mean json?");
-        assert_eq!(word("xml").unwrap_err(), "\"xml\": expected one of text, json");
-        assert_eq!(count(1..=9)("10").unwrap_err(), "\"10\": expected an integer from 1 to 9");
-        assert!(count(0..=9)("-1").is_err() && count(0..=9)("1.0").is_err() && count(0..=9)("").is_err());
+        assert_eq!(
+            word("jsn").unwrap_err(),
+            "\"jsn\": expected one of text, json; did you mean json?"
+        );
+        assert_eq!(
+            word("xml").unwrap_err(),
+            "\"xml\": expected one of text, json"
+        );
+        assert_eq!(
+            count(1..=9)("10").unwrap_err(),
+            "\"10\": expected an integer from 1 to 9"
+        );
+        assert!(
+            count(0..=9)("-1").is_err()
+                && count(0..=9)("1.0").is_err()
+                && count(0..=9)("").is_err()
+        );
         assert_eq!((boolean("On"), boolean("0")), (Ok(true), Ok(false)));
         assert!(boolean("maybe").is_err());
         assert!(path("~/hub").is_err() && path("").is_err() && path("a b").is_ok());
@@ -217,7 +317,9 @@ mod tests {
         }
         assert_eq!(format_bytes(&0), "0");
         assert_eq!(
-            unbounded_duration(&format_duration(&Duration::from_millis(61_500))).unwrap().as_millis(),
+            unbounded_duration(&format_duration(&Duration::from_millis(61_500)))
+                .unwrap()
+                .as_millis(),
             61_500
         );
     }

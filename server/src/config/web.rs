@@ -1,7 +1,7 @@
 //! HTTP options: the public URL, allowed origins, trusted proxies and the attachment budget.
 
-use super::values::{self, ParseResult};
 use super::Resolver;
+use super::values::{self, ParseResult};
 use hubbub_shared::names::quote;
 use ipnet::IpNet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -48,41 +48,93 @@ impl Resolver {
             |url: &Option<String>| url.clone().unwrap_or_else(|| "none".into()),
         );
         let origins = |text: &str| {
-            split_list(text).map(|item| if item == "*" { Ok(item.to_owned()) } else { parse_origin(item) }).collect()
+            split_list(text)
+                .map(|item| {
+                    if item == "*" {
+                        Ok(item.to_owned())
+                    } else {
+                        parse_origin(item)
+                    }
+                })
+                .collect()
         };
-        let allow_origin = self.resolve("allow-origin", Vec::new(), origins, |items: &Vec<String>| format_list(items));
-        let loopback = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)].map(IpNet::from);
+        let allow_origin = self.resolve(
+            "allow-origin",
+            Vec::new(),
+            origins,
+            |items: &Vec<String>| format_list(items),
+        );
+        let loopback = [
+            IpAddr::V4(Ipv4Addr::LOCALHOST),
+            IpAddr::V6(Ipv6Addr::LOCALHOST),
+        ]
+        .map(IpNet::from);
         let networks = |text: &str| split_list(text).map(parse_network).collect();
-        let trusted_proxies =
-            self.resolve("trusted-proxy", loopback.to_vec(), networks, |items: &Vec<IpNet>| format_list(items));
-        let max_attachment_bytes = self.resolve("files", 1 << 30, values::bytes(0..=1 << 50), values::format_bytes);
-        WebConfig { base_url, allow_origin, trusted_proxies, max_attachment_bytes }
+        let trusted_proxies = self.resolve(
+            "trusted-proxy",
+            loopback.to_vec(),
+            networks,
+            |items: &Vec<IpNet>| format_list(items),
+        );
+        let max_attachment_bytes = self.resolve(
+            "files",
+            1 << 30,
+            values::bytes(0..=1 << 50),
+            values::format_bytes,
+        );
+        WebConfig {
+            base_url,
+            allow_origin,
+            trusted_proxies,
+            max_attachment_bytes,
+        }
     }
 }
 
 pub(super) fn format_list(list: &[impl ToString]) -> String {
     match list {
         [] => "none".to_owned(),
-        list => list.iter().map(ToString::to_string).collect::<Vec<_>>().join(","),
+        list => list
+            .iter()
+            .map(ToString::to_string)
+            .collect::<Vec<_>>()
+            .join(","),
     }
 }
 
 pub(super) fn split_list(text: &str) -> impl Iterator<Item = &str> {
-    text.split(',').map(str::trim).filter(|item| !item.is_empty() && *item != "none")
+    text.split(',')
+        .map(str::trim)
+        .filter(|item| !item.is_empty() && *item != "none")
 }
 
 fn parse_network(text: &str) -> ParseResult<IpNet> {
-    let parsed = text.parse::<IpAddr>().map(IpNet::from).or_else(|_| text.parse());
-    parsed.map_err(|_| format!("{}: expected an IP address or a network such as 10.0.0.0/24", quote(text)))
+    let parsed = text
+        .parse::<IpAddr>()
+        .map(IpNet::from)
+        .or_else(|_| text.parse());
+    parsed.map_err(|_| {
+        format!(
+            "{}: expected an IP address or a network such as 10.0.0.0/24",
+            quote(text)
+        )
+    })
 }
 
 /// Parses a URL without a path, the only form that ntfy clients accept.
 fn parse_origin(text: &str) -> ParseResult<String> {
     let bare = text.trim().trim_end_matches('/');
-    let host = bare.strip_prefix("https://").or_else(|| bare.strip_prefix("http://"));
+    let host = bare
+        .strip_prefix("https://")
+        .or_else(|| bare.strip_prefix("http://"));
     match host {
-        Some(host) if !host.is_empty() && !host.contains(['/', '?', '#', '@']) => Ok(bare.to_owned()),
-        _ => Err(format!("{}: expected a URL without a path, such as https://hub.example.org", quote(text))),
+        Some(host) if !host.is_empty() && !host.contains(['/', '?', '#', '@']) => {
+            Ok(bare.to_owned())
+        }
+        _ => Err(format!(
+            "{}: expected a URL without a path, such as https://hub.example.org",
+            quote(text)
+        )),
     }
 }
 
@@ -92,19 +144,38 @@ mod tests {
 
     #[test]
     fn host_omits_port_and_brackets() {
-        for (url, host) in
-            [("https://a.org:8443", "a.org"), ("http://[::1]", "::1"), ("http://[::1]:80", "::1")]
-        {
-            assert_eq!(WebConfig { base_url: Some(url.into()), ..WebConfig::default() }.host(), Some(host));
+        for (url, host) in [
+            ("https://a.org:8443", "a.org"),
+            ("http://[::1]", "::1"),
+            ("http://[::1]:80", "::1"),
+        ] {
+            assert_eq!(
+                WebConfig {
+                    base_url: Some(url.into()),
+                    ..WebConfig::default()
+                }
+                .host(),
+                Some(host)
+            );
         }
     }
 
     #[test]
     fn origin_requires_scheme_and_rejects_path() {
-        assert_eq!(parse_origin("https://hub.example.org/"), Ok("https://hub.example.org".into()));
-        assert_eq!(parse_origin("http://[::1]:7411"), Ok("http://[::1]:7411".into()));
+        assert_eq!(
+            parse_origin("https://hub.example.org/"),
+            Ok("https://hub.example.org".into())
+        );
+        assert_eq!(
+            parse_origin("http://[::1]:7411"),
+            Ok("http://[::1]:7411".into())
+        );
         for invalid in ["hub.example.org", "https://", "https://a/b", "ftp://a"] {
-            assert!(parse_origin(invalid).expect_err(invalid).contains("https://hub.example.org"));
+            assert!(
+                parse_origin(invalid)
+                    .expect_err(invalid)
+                    .contains("https://hub.example.org")
+            );
         }
     }
 }

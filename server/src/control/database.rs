@@ -1,13 +1,13 @@
 //! The `check --database`, `backup` and `rotate-secret` subcommands. All of them work while the
 //! server is running.
 
-use super::find::{database_dir, IN_MEMORY_ERROR};
+use super::find::{IN_MEMORY_ERROR, database_dir};
 use crate::config::{ServerSelector, StoreConfig};
-use crate::files::data_dir::{has_own_database, Location, Marker};
-use anyhow::{bail, Context};
+use crate::files::data_dir::{Location, Marker, has_own_database};
+use anyhow::{Context, bail};
 use hubbub_hub::Timestamp;
 use hubbub_store::repository::peers::{self, ROTATION_DELAY, ROTATION_OVERLAP};
-use hubbub_store::{Database, Durability, Postgres, CheckReport, Sqlite, SqliteReader};
+use hubbub_store::{CheckReport, Database, Durability, Postgres, Sqlite, SqliteReader};
 use serde_json::json;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -25,7 +25,14 @@ pub fn check_database(
     let db_dir = sqlite_dir(selector, store, "check it with pg_amcheck")?;
     let report = hubbub_store::check(&db_dir)?;
     if json {
-        let CheckReport { channels, messages, bytes, corruption, inconsistencies, .. } = &report;
+        let CheckReport {
+            channels,
+            messages,
+            bytes,
+            corruption,
+            inconsistencies,
+            ..
+        } = &report;
         let time = |ms: Option<i64>| ms.map(|ms| Timestamp::from_unix_ms(ms).to_string());
         let report = json!({
             "data_dir": db_dir, "channels": channels, "messages": messages, "bytes": bytes,
@@ -36,12 +43,20 @@ pub fn check_database(
     } else {
         print_report(&db_dir, &report, out)?;
     }
-    Ok(if report.corruption.is_empty() { EXIT_SUCCESS } else { EXIT_DAMAGED })
+    Ok(if report.corruption.is_empty() {
+        EXIT_SUCCESS
+    } else {
+        EXIT_DAMAGED
+    })
 }
 
 fn print_report(db_dir: &Path, report: &CheckReport, out: &mut impl Write) -> io::Result<()> {
     writeln!(out, "database  {}", db_dir.join("hubbub.db").display())?;
-    writeln!(out, "channels  {}\nmessages  {} ({} bytes)", report.channels, report.messages, report.bytes)?;
+    writeln!(
+        out,
+        "channels  {}\nmessages  {} ({} bytes)",
+        report.channels, report.messages, report.bytes
+    )?;
     for (name, time) in [("oldest", report.oldest_ms), ("newest", report.newest_ms)] {
         if let Some(ms) = time {
             writeln!(out, "{name}    {}", Timestamp::from_unix_ms(ms))?;
@@ -56,39 +71,78 @@ fn print_report(db_dir: &Path, report: &CheckReport, out: &mut impl Write) -> io
     if report.corruption.is_empty() {
         return writeln!(out, "damage    none");
     }
-    writeln!(out, "The server will not start with this file. Restore a backup: see hubbubd backup --help.")
+    writeln!(
+        out,
+        "The server will not start with this file. Restore a backup: see hubbubd backup --help."
+    )
 }
 
 /// Writes a consistent copy of the database to a new file.
-pub fn backup(selector: &ServerSelector, store: &StoreConfig, destination: &Path, out: &mut impl Write) -> anyhow::Result<u8> {
+pub fn backup(
+    selector: &ServerSelector,
+    store: &StoreConfig,
+    destination: &Path,
+    out: &mut impl Write,
+) -> anyhow::Result<u8> {
     let db_dir = sqlite_dir(selector, store, "copy it with pg_dump")?;
     SqliteReader::open(&db_dir)?.backup(destination)?;
-    let bytes = std::fs::metadata(destination).with_context(|| format!("cannot read {}", destination.display()))?.len();
-    writeln!(out, "copied the database of {} to {} ({bytes} bytes)", db_dir.display(), destination.display())?;
+    let bytes = std::fs::metadata(destination)
+        .with_context(|| format!("cannot read {}", destination.display()))?
+        .len();
+    writeln!(
+        out,
+        "copied the database of {} to {} ({bytes} bytes)",
+        db_dir.display(),
+        destination.display()
+    )?;
     Ok(EXIT_SUCCESS)
 }
 
 /// Replaces the cluster secret in the database. Running servers adopt the new secret automatically.
-pub fn rotate_secret(selector: &ServerSelector, store: &StoreConfig, out: &mut impl Write) -> anyhow::Result<u8> {
+pub fn rotate_secret(
+    selector: &ServerSelector,
+    store: &StoreConfig,
+    out: &mut impl Write,
+) -> anyhow::Result<u8> {
     let mut database: Box<dyn Database> = match store.postgres() {
-        Some(address) => Box::new(Postgres::open_existing(address.clone(), "hubbubd-rotate-secret")?),
-        None => Box::new(Sqlite::open_existing(&sqlite_dir(selector, store, "pass that URL as --store")?)?),
+        Some(address) => Box::new(Postgres::open_existing(
+            address.clone(),
+            "hubbubd-rotate-secret",
+        )?),
+        None => Box::new(Sqlite::open_existing(&sqlite_dir(
+            selector,
+            store,
+            "pass that URL as --store",
+        )?)?),
     };
 
     let mut secret = [0_u8; 32];
     getrandom::fill(&mut secret).map_err(anyhow::Error::msg)?;
     let mut transaction = database.begin(Durability::Sync, &[])?;
-    peers::rotate_secret(&mut *transaction, &secret.map(|byte| format!("{byte:02x}")).concat())?;
+    peers::rotate_secret(
+        &mut *transaction,
+        &secret.map(|byte| format!("{byte:02x}")).concat(),
+    )?;
     transaction.commit()?;
 
-    let (delay, end) = (ROTATION_DELAY.as_secs(), (ROTATION_DELAY + ROTATION_OVERLAP).as_secs());
-    writeln!(out, "servers will switch to the new secret in {delay} s and reject the old one in {end} s")?;
+    let (delay, end) = (
+        ROTATION_DELAY.as_secs(),
+        (ROTATION_DELAY + ROTATION_OVERLAP).as_secs(),
+    );
+    writeln!(
+        out,
+        "servers will switch to the new secret in {delay} s and reject the old one in {end} s"
+    )?;
     Ok(EXIT_SUCCESS)
 }
 
 /// Returns the directory of the selected SQLite file. If the hub uses PostgreSQL, fails with an
 /// error that ends in `postgres_hint`.
-fn sqlite_dir(selector: &ServerSelector, store: &StoreConfig, postgres_hint: &str) -> anyhow::Result<PathBuf> {
+fn sqlite_dir(
+    selector: &ServerSelector,
+    store: &StoreConfig,
+    postgres_hint: &str,
+) -> anyhow::Result<PathBuf> {
     if matches!(store, StoreConfig::Memory | StoreConfig::MemoryCluster) {
         bail!(IN_MEMORY_ERROR);
     }
@@ -98,7 +152,9 @@ fn sqlite_dir(selector: &ServerSelector, store: &StoreConfig, postgres_hint: &st
     }
     if !has_own_database(&db_dir)? {
         bail!(
-            "no database in {}; check the data directory. Servers started without --data-dir share their cluster's database, which --cluster selects. Servers with --store memory have no database",
+            "no database in {}; check the data directory. Servers started without --data-dir \
+             share their cluster's database, which --cluster selects. Servers with --store memory \
+             have no database",
             db_dir.display()
         );
     }

@@ -5,15 +5,15 @@
 
 use super::pid_file::{self, PidFileState};
 use crate::cluster::discovery::runtime_dir::RuntimeDir;
-use crate::config::{ServerSelector, StoreConfig, PID_FILE};
+use crate::config::{PID_FILE, ServerSelector, StoreConfig};
 use crate::files::data_dir::Marker;
-use anyhow::{bail, Context};
-use hubbub_shared::run_file::{RunFile, ReadyInfo, SERVICE_DATA_DIR};
+use anyhow::{Context, bail};
+use hubbub_shared::run_file::{ReadyInfo, RunFile, SERVICE_DATA_DIR};
 use std::path::{Path, PathBuf};
 
 /// The error for a database subcommand on a hub that has no database file.
-pub const IN_MEMORY_ERROR: &str =
-    "a hub with --store memory has no database file, and reads its secret from --cluster-secret-file";
+pub const IN_MEMORY_ERROR: &str = "a hub with --store memory has no database file, and reads its secret from \
+     --cluster-secret-file";
 
 /// The result of [`find`].
 pub enum Target {
@@ -25,26 +25,44 @@ pub enum Target {
 
 /// Finds the servers that match `selector`.
 pub fn find(selector: &ServerSelector) -> anyhow::Result<Target> {
-    let has_filter = selector.name.is_some() || selector.cluster.is_some() || !selector.run_dir.is_default;
+    let has_filter =
+        selector.name.is_some() || selector.cluster.is_some() || !selector.run_dir.is_default;
     let default_target = || {
         let service = Path::new(SERVICE_DATA_DIR).join(PID_FILE);
-        let is_service =
-            !selector.is_exact && !has_filter && matches!(pid_file::probe(&service), Ok(PidFileState::Running(_)));
-        Target::PidFile(if is_service { service } else { selector.pid_file.clone() })
+        let is_service = !selector.is_exact
+            && !has_filter
+            && matches!(pid_file::probe(&service), Ok(PidFileState::Running(_)));
+        Target::PidFile(if is_service {
+            service
+        } else {
+            selector.pid_file.clone()
+        })
     };
-    if selector.is_exact || !has_filter && matches!(pid_file::probe(&selector.pid_file)?, PidFileState::Running(_)) {
+    if selector.is_exact
+        || !has_filter
+            && matches!(
+                pid_file::probe(&selector.pid_file)?,
+                PidFileState::Running(_)
+            )
+    {
         return Ok(Target::PidFile(selector.pid_file.clone()));
     }
 
     let path = &selector.run_dir.value;
     let context = || format!("cannot read the runtime directory {}", path.display());
-    let Some(run_dir) = RuntimeDir::open_existing(path).with_context(context)? else { return Ok(default_target()) };
+    let Some(run_dir) = RuntimeDir::open_existing(path).with_context(context)? else {
+        return Ok(default_target());
+    };
     let mut running = run_dir.running().with_context(context)?;
 
     let is_match = |filter: &Option<String>, value: &str| {
-        filter.as_ref().is_none_or(|filter| filter.eq_ignore_ascii_case(value))
+        filter
+            .as_ref()
+            .is_none_or(|filter| filter.eq_ignore_ascii_case(value))
     };
-    running.retain(|server| is_match(&selector.name, &server.ready.name) && is_match(&selector.cluster, &server.cluster));
+    running.retain(|server| {
+        is_match(&selector.name, &server.ready.name) && is_match(&selector.cluster, &server.cluster)
+    });
     Ok(match running.len() {
         0 => default_target(),
         1 => Target::PidFile(running.swap_remove(0).pid_file),
@@ -60,11 +78,16 @@ pub fn find(selector: &ServerSelector) -> anyhow::Result<Target> {
 pub fn database_dir(selector: &ServerSelector) -> anyhow::Result<PathBuf> {
     let directory = |server: &RunFile| {
         let file = Path::new(server.ready.database.as_deref().unwrap_or_default());
-        file.parent().filter(|_| file.is_absolute()).unwrap_or(&server.data_dir).to_owned()
+        file.parent()
+            .filter(|_| file.is_absolute())
+            .unwrap_or(&server.data_dir)
+            .to_owned()
     };
     let pid_file = match find(selector)? {
         Target::Several(mut running)
-            if running.iter().all(|server| directory(server) == directory(&running[0])) =>
+            if running
+                .iter()
+                .all(|server| directory(server) == directory(&running[0])) =>
         {
             running.swap_remove(0).pid_file
         }
@@ -72,19 +95,29 @@ pub fn database_dir(selector: &ServerSelector) -> anyhow::Result<PathBuf> {
         Target::PidFile(pid_file) => std::path::absolute(pid_file)?,
     };
     let running = running_servers(selector)?;
-    Ok(match (running.iter().find(|server| server.pid_file == pid_file), &selector.database_dir) {
-        (Some(server), _) if server.ready.database == Some(StoreConfig::Memory.to_string()) => bail!(IN_MEMORY_ERROR),
-        (Some(server), _) => directory(server),
-        _ if !selector.is_exact && pid_file.starts_with(SERVICE_DATA_DIR) => SERVICE_DATA_DIR.into(),
-        // A default data directory has its own marker only with PostgreSQL or after an upgrade from
-        // an earlier version.
-        (None, Some(shared))
-            if selector.name.is_none() || Marker::new(&selector.data_dir).location()?.is_none() =>
-        {
-            shared.clone()
-        }
-        _ => selector.data_dir.clone(),
-    })
+    Ok(
+        match (
+            running.iter().find(|server| server.pid_file == pid_file),
+            &selector.database_dir,
+        ) {
+            (Some(server), _) if server.ready.database == Some(StoreConfig::Memory.to_string()) => {
+                bail!(IN_MEMORY_ERROR)
+            }
+            (Some(server), _) => directory(server),
+            _ if !selector.is_exact && pid_file.starts_with(SERVICE_DATA_DIR) => {
+                SERVICE_DATA_DIR.into()
+            }
+            // A default data directory has its own marker only with PostgreSQL or after an upgrade
+            // from an earlier version.
+            (None, Some(shared))
+                if selector.name.is_none()
+                    || Marker::new(&selector.data_dir).location()?.is_none() =>
+            {
+                shared.clone()
+            }
+            _ => selector.data_dir.clone(),
+        },
+    )
 }
 
 /// Returns all servers registered in the runtime directory. Failure to open it is ignored if
@@ -102,10 +135,26 @@ pub fn ambiguity_message(running: &[RunFile], selector: &ServerSelector) -> Stri
     let names: Vec<String> = running
         .iter()
         .map(|server| {
-            let ReadyInfo { name, pid, client_addr, .. } = &server.ready;
-            format!("{name} in cluster {} (pid {pid}, {client_addr})", server.cluster)
+            let ReadyInfo {
+                name,
+                pid,
+                client_addr,
+                ..
+            } = &server.ready;
+            format!(
+                "{name} in cluster {} (pid {pid}, {client_addr})",
+                server.cluster
+            )
         })
         .collect();
-    let option = if selector.name.is_some() { "--cluster" } else { "--name" };
-    format!("{} servers are running: {}; choose one with {option}", running.len(), names.join(", "))
+    let option = if selector.name.is_some() {
+        "--cluster"
+    } else {
+        "--name"
+    };
+    format!(
+        "{} servers are running: {}; choose one with {option}",
+        running.len(),
+        names.join(", ")
+    )
 }

@@ -3,12 +3,12 @@
 //! All servers must be stopped. Source databases and replaced files are never deleted.
 
 use crate::config::ServerSelector;
-use crate::files::data_dir::{has_own_database, resolve, Flag, Location, Marker, SQLITE_FILE};
+use crate::files::data_dir::{Flag, Location, Marker, SQLITE_FILE, has_own_database, resolve};
 use crate::{files, upgrade};
-use anyhow::{bail, Context};
+use anyhow::{Context, bail};
 use hubbub_hub::Now;
 use hubbub_store::repository::{has_acl, peers};
-use hubbub_store::{PostgresUrl, CopyStats, Database, ErrorKind, Postgres, Sqlite, SqliteReader};
+use hubbub_store::{CopyStats, Database, ErrorKind, Postgres, PostgresUrl, Sqlite, SqliteReader};
 use std::fs::{self, File};
 use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
@@ -18,7 +18,11 @@ const PROGRESS_BAR_WIDTH: usize = 40;
 /// Merges the SQLite files in `sources` into the selected database and returns its directory. If
 /// `sources` is empty and `--data-dir` is not set, merges the files in the default data
 /// directories.
-pub fn merge(selector: &ServerSelector, sources: &[PathBuf], out: &mut impl Write) -> anyhow::Result<PathBuf> {
+pub fn merge(
+    selector: &ServerSelector,
+    sources: &[PathBuf],
+    out: &mut impl Write,
+) -> anyhow::Result<PathBuf> {
     let db_dir = target_dir(selector)?;
     if let Some(Location::Postgres(address)) = Marker::new(&db_dir).location()? {
         bail!("the data of {} is already in {address}", db_dir.display());
@@ -52,7 +56,12 @@ pub fn merge(selector: &ServerSelector, sources: &[PathBuf], out: &mut impl Writ
             .merge(source)
             .with_context(|| format!("cannot merge the database in {}", source.display()))?;
         let verb = if is_new { "merged" } else { "already merged" };
-        writeln!(out, "{verb} {} into {}", source.display(), db_dir.join(SQLITE_FILE).display())?;
+        writeln!(
+            out,
+            "{verb} {} into {}",
+            source.display(),
+            db_dir.join(SQLITE_FILE).display()
+        )?;
     }
     // Import only after all files are merged, so that deletions recorded in one file apply to the
     // others.
@@ -82,7 +91,10 @@ pub fn migrate_to(
     Marker::new(db_dir)
         .set_location(&Location::Postgres(store.to_string()))
         .with_context(|| format!("cannot write to {}", db_dir.display()))?;
-    writeln!(out, "{copied} to {store}\nstart all servers with --store {store}")?;
+    writeln!(
+        out,
+        "{copied} to {store}\nstart all servers with --store {store}"
+    )?;
     Ok(())
 }
 
@@ -109,19 +121,29 @@ pub fn migrate_from(
         bail!("{store} contains no Hubbub data; check the database URL");
     }
 
-    if old.as_ref().is_some_and(|old| old.origin() == postgres.origin()) && has_own_database(&db_dir)? {
+    if old
+        .as_ref()
+        .is_some_and(|old| old.origin() == postgres.origin())
+        && has_own_database(&db_dir)?
+    {
         let file = path.display();
         // The file may instead be stale, if the servers later returned to PostgreSQL. Only link
         // directories to it when the user has listed them explicitly.
         if other_dirs.is_empty() || directories.is_empty() {
-            bail!("this hub already uses {file}, which may be newer than {store}. To replace it anyway, move {file}* elsewhere");
+            bail!(
+                "this hub already uses {file}, which may be newer than {store}. To replace it \
+                 anyway, move {file}* elsewhere"
+            );
         }
         writeln!(out, "nothing copied: this hub already uses {file}")?;
         return link_directories(&other_dirs, &db_dir, out);
     }
 
     if !postgres.watch()?.incoming(1)?.is_empty() {
-        bail!("{store} has pending messages from hubbub_publish; stop the publishing applications and run a server until hubbub.incoming is empty");
+        bail!(
+            "{store} has pending messages from hubbub_publish; stop the publishing applications \
+             and run a server until hubbub.incoming is empty"
+        );
     }
     upgrade::run(&mut postgres)?;
 
@@ -138,9 +160,13 @@ pub fn migrate_from(
         writeln!(out, "renamed the previous file to {}", backup.display())?;
     }
     fs::rename(staging_dir.join(SQLITE_FILE), &path).with_context(write_context)?;
-    fs::remove_dir_all(&staging_dir).and_then(|()| File::open(&db_dir)?.sync_all()).with_context(write_context)?;
+    fs::remove_dir_all(&staging_dir)
+        .and_then(|()| File::open(&db_dir)?.sync_all())
+        .with_context(write_context)?;
 
-    Marker::new(&db_dir).set_location(&Location::Own).with_context(write_context)?;
+    Marker::new(&db_dir)
+        .set_location(&Location::Own)
+        .with_context(write_context)?;
     writeln!(out, "{copied} to {}", path.display())?;
     link_directories(&other_dirs, &db_dir, out)
 }
@@ -152,7 +178,10 @@ fn other_directories(
     store: &PostgresUrl,
     explicit: &[PathBuf],
 ) -> anyhow::Result<Vec<PathBuf>> {
-    if let Some(missing) = explicit.iter().find(|directory| !Marker::new(directory).path().exists()) {
+    if let Some(missing) = explicit
+        .iter()
+        .find(|directory| !Marker::new(directory).path().exists())
+    {
         bail!("{} is not a server's data directory", missing.display());
     }
     let mut found = Vec::new();
@@ -164,15 +193,24 @@ fn other_directories(
 
     // A default directory may belong to any cluster, so its recorded address must match. Also
     // accept the address in the marker of `db_dir`, which may be spelled differently from `store`.
-    let addresses = [Some(Location::Postgres(store.to_string())), Marker::new(db_dir).location()?];
-    let base = if selector.name.is_some() { selector.data_dir.parent() } else { Some(&*selector.data_dir) };
+    let addresses = [
+        Some(Location::Postgres(store.to_string())),
+        Marker::new(db_dir).location()?,
+    ];
+    let base = if selector.name.is_some() {
+        selector.data_dir.parent()
+    } else {
+        Some(&*selector.data_dir)
+    };
     if let Some(base) = base.filter(|base| selector.database_dir.is_some() && base.exists()) {
         for entry in fs::read_dir(base)? {
             let entry = entry?;
             // Directories that start with `@` belong to clusters, not servers.
-            if entry.path().is_dir() && !entry.file_name().to_string_lossy().starts_with(['@', '.']) {
+            if entry.path().is_dir() && !entry.file_name().to_string_lossy().starts_with(['@', '.'])
+            {
                 let location = Marker::new(&entry.path()).location()?;
-                if matches!(location, Some(Location::Postgres(_))) && addresses.contains(&location) {
+                if matches!(location, Some(Location::Postgres(_))) && addresses.contains(&location)
+                {
                     found.push(entry.path().canonicalize()?);
                 }
             }
@@ -187,7 +225,11 @@ fn other_directories(
 }
 
 /// Points the marker of each directory to the SQLite file in `db_dir`.
-fn link_directories(directories: &[PathBuf], db_dir: &Path, out: &mut impl Write) -> anyhow::Result<()> {
+fn link_directories(
+    directories: &[PathBuf],
+    db_dir: &Path,
+    out: &mut impl Write,
+) -> anyhow::Result<()> {
     for directory in directories {
         Marker::new(directory)
             .set_location(&Location::Shared(db_dir.canonicalize()?))
@@ -199,7 +241,9 @@ fn link_directories(directories: &[PathBuf], db_dir: &Path, out: &mut impl Write
 
 /// Returns the directory of the SQLite file that a server with these options uses.
 fn target_dir(selector: &ServerSelector) -> anyhow::Result<PathBuf> {
-    Ok(resolve(selector.database_dir.as_ref().unwrap_or(&selector.data_dir))?)
+    Ok(resolve(
+        selector.database_dir.as_ref().unwrap_or(&selector.data_dir),
+    )?)
 }
 
 fn open(directory: &Path) -> anyhow::Result<Sqlite> {
@@ -209,9 +253,13 @@ fn open(directory: &Path) -> anyhow::Result<Sqlite> {
 
 fn open_postgres(selector: &ServerSelector, store: &PostgresUrl) -> anyhow::Result<Postgres> {
     let name = selector.name.as_deref().unwrap_or("hubbubd-migrate");
-    let database = Postgres::open(store.clone(), name).with_context(|| format!("cannot open {store}"))?;
+    let database =
+        Postgres::open(store.clone(), name).with_context(|| format!("cannot open {store}"))?;
     if let Some(peer) = peers::list(&mut *database.reader()?)?.first() {
-        bail!("the server {} uses {store}; stop it first with `hubbubd shutdown --all`", peer.name);
+        bail!(
+            "the server {} uses {store}; stop it first with `hubbubd shutdown --all`",
+            peer.name
+        );
     }
     Ok(database)
 }
@@ -231,9 +279,15 @@ fn copy(from: &dyn Database, to: &mut dyn Database) -> anyhow::Result<String> {
         let percent = (done * 100).checked_div(total).unwrap_or(100) as usize;
         let step = if is_terminal { percent } else { percent / 10 };
         if last_step.replace(step) != Some(step) {
-            let (bar, label) =
-                ("#".repeat(percent * PROGRESS_BAR_WIDTH / 100), format!("{percent:3}%  {done} of {total} messages"));
-            let line = if is_terminal { format!("\r[{bar:PROGRESS_BAR_WIDTH$}] {label}") } else { label + "\n" };
+            let (bar, label) = (
+                "#".repeat(percent * PROGRESS_BAR_WIDTH / 100),
+                format!("{percent:3}%  {done} of {total} messages"),
+            );
+            let line = if is_terminal {
+                format!("\r[{bar:PROGRESS_BAR_WIDTH$}] {label}")
+            } else {
+                label + "\n"
+            };
             let _ = io::stderr().write_all(line.as_bytes());
         }
     });
@@ -241,14 +295,26 @@ fn copy(from: &dyn Database, to: &mut dyn Database) -> anyhow::Result<String> {
         let _ = writeln!(io::stderr());
     }
 
-    let CopyStats { channels, messages, tables } = match copied {
+    let CopyStats {
+        channels,
+        messages,
+        tables,
+    } = match copied {
         // Nothing was copied, for example because the target is not empty.
-        Err(error) if last_step.is_none() && error.kind == ErrorKind::Other => return Err(error.into()),
+        Err(error) if last_step.is_none() && error.kind == ErrorKind::Other => {
+            return Err(error.into());
+        }
         copied => copied.context("the copy is incomplete and can be retried")?,
     };
-    let rows = |name| tables.iter().find(|(table, _)| *table == name).map_or(0, |(_, rows)| *rows);
+    let rows = |name| {
+        tables
+            .iter()
+            .find(|(table, _)| *table == name)
+            .map_or(0, |(_, rows)| *rows)
+    };
     Ok(format!(
-        "copied messages ({messages}), channels ({channels}), schedules ({}), other jobs ({}), accounts ({}) and attachments ({})",
+        "copied messages ({messages}), channels ({channels}), schedules ({}), other jobs ({}), \
+         accounts ({}) and attachments ({})",
         rows("schedule"),
         rows("job") - rows("schedule"),
         rows("account"),

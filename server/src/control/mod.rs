@@ -64,6 +64,9 @@ mod tests {
                  \"doors\":{{\"blob\":\"127.0.0.1:9500\"}}}}\n"
             )
         );
-        assert_eq!(serde_json::from_str::<ReadyInfo>(&written).unwrap(), example());
+        assert_eq!(
+            serde_json::from_str::<ReadyInfo>(&written).unwrap(),
+            example()
+        );
     }
 }

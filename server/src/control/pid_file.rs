@@ -7,8 +7,8 @@
 
 use super::ReadyInfo;
 use crate::files;
-use anyhow::{bail, Context};
-use rustix::fs::{flock, FlockOperation};
+use anyhow::{Context, bail};
+use rustix::fs::{FlockOperation, flock};
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::mem::ManuallyDrop;
@@ -61,8 +61,12 @@ impl PidFile {
     /// lock, the error identifies that server.
     pub fn acquire(path: &Path) -> anyhow::Result<PidFile> {
         if let Some(dir) = path.parent().filter(|dir| !dir.as_os_str().is_empty()) {
-            files::create_private_dir(dir)
-                .with_context(|| format!("cannot create the directory {} for the pid file", dir.display()))?;
+            files::create_private_dir(dir).with_context(|| {
+                format!(
+                    "cannot create the directory {} for the pid file",
+                    dir.display()
+                )
+            })?;
         }
         let context = || format!("cannot acquire the pid file {}", path.display());
         let started = Instant::now();
@@ -80,7 +84,13 @@ impl PidFile {
 
             // A server holds the lock exclusively, whereas a probe holds it shared.
             let is_probed = flock(&file, FlockOperation::NonBlockingLockShared).is_ok();
-            if started.elapsed() >= if is_probed { PROBE_TIMEOUT } else { HOLDER_EXIT_TIMEOUT } {
+            if started.elapsed()
+                >= if is_probed {
+                    PROBE_TIMEOUT
+                } else {
+                    HOLDER_EXIT_TIMEOUT
+                }
+            {
                 bail!(conflict_message(path, &file));
             }
             drop(file);
@@ -93,7 +103,8 @@ impl PidFile {
         if length > MAX_PID_FILE_BYTES || length > 0 && read_pid(&mut file).is_none() {
             return Err(io::Error::new(
                 io::ErrorKind::AlreadyExists,
-                "the file contains something other than a process ID; remove it or choose another path",
+                "the file contains something other than a process ID; remove it or choose another \
+                 path",
             ));
         }
 
@@ -102,7 +113,10 @@ impl PidFile {
         file.set_len(0)?;
         io::Seek::rewind(&mut file)?;
         file.write_all(format!("{}\n", std::process::id()).as_bytes())?;
-        Ok(PidFile { path: path.into(), _locked: ManuallyDrop::new(file) })
+        Ok(PidFile {
+            path: path.into(),
+            _locked: ManuallyDrop::new(file),
+        })
     }
 
     /// Writes the server's addresses next to the pid file, for `status` and for the error message
@@ -125,19 +139,28 @@ pub fn probe(path: &Path) -> io::Result<PidFileState> {
     loop {
         let mut file = match File::open(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                return Ok(PidFileState::NotRunning { stale: false })
+                return Ok(PidFileState::NotRunning { stale: false });
             }
             opened => opened?,
         };
         match flock(&file, FlockOperation::NonBlockingLockShared).map_err(io::Error::from) {
-            Ok(()) => return Ok(PidFileState::NotRunning { stale: is_same_file(&file, path) }),
+            Ok(()) => {
+                return Ok(PidFileState::NotRunning {
+                    stale: is_same_file(&file, path),
+                });
+            }
             Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
             Err(_) => {}
         }
         // A server that has just acquired the lock may not have written its pid yet.
         if let Some(pid) = read_pid(&mut file) {
             let owner = file.metadata()?.uid();
-            return Ok(PidFileState::Running(Holder { pid, owner, ready_info: read_ready_info(path, pid), file }));
+            return Ok(PidFileState::Running(Holder {
+                pid,
+                owner,
+                ready_info: read_ready_info(path, pid),
+                file,
+            }));
         }
         if Instant::now() >= deadline {
             let message = format!("{} is locked but contains no process ID", path.display());
@@ -150,20 +173,27 @@ pub fn probe(path: &Path) -> io::Result<PidFileState> {
 impl Holder {
     /// Waits for the process to exit, calling `tick` every `interval`. Returns `false` if it is
     /// still running after `timeout`.
-    pub fn wait_for_exit(self, timeout: Duration, interval: Duration, mut tick: impl FnMut()) -> io::Result<bool> {
+    pub fn wait_for_exit(
+        self,
+        timeout: Duration,
+        interval: Duration,
+        mut tick: impl FnMut(),
+    ) -> io::Result<bool> {
         let deadline = Instant::now() + timeout;
         let (sender, receiver) = mpsc::channel();
         // The lock becomes available when the process exits. `flock` has no timeout, so wait on a
         // separate thread, which is abandoned on timeout.
-        std::thread::Builder::new().name("wait".into()).spawn(move || {
-            let result = loop {
-                match flock(&self.file, FlockOperation::LockShared) {
-                    Err(rustix::io::Errno::INTR) => {}
-                    result => break result,
-                }
-            };
-            let _ = sender.send(result);
-        })?;
+        std::thread::Builder::new()
+            .name("wait".into())
+            .spawn(move || {
+                let result = loop {
+                    match flock(&self.file, FlockOperation::LockShared) {
+                        Err(rustix::io::Errno::INTR) => {}
+                        result => break result,
+                    }
+                };
+                let _ = sender.send(result);
+            })?;
         loop {
             let remaining = deadline.saturating_duration_since(Instant::now());
             match receiver.recv_timeout(remaining.min(interval)) {
@@ -178,7 +208,13 @@ impl Holder {
 /// Opens or creates the pid file with mode 0600. Any user who can read the file could lock it and
 /// prevent the server from starting.
 fn open_to_lock(path: &Path) -> io::Result<File> {
-    OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o600).open(path)
+    OpenOptions::new()
+        .read(true)
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .mode(0o600)
+        .open(path)
 }
 
 fn ready_info_path(path: &Path) -> PathBuf {
@@ -195,19 +231,26 @@ fn is_same_file(file: &File, path: &Path) -> bool {
 
 fn read_pid(file: &mut impl Read) -> Option<u32> {
     let mut text = String::new();
-    file.take(MAX_PID_FILE_BYTES).read_to_string(&mut text).ok()?;
+    file.take(MAX_PID_FILE_BYTES)
+        .read_to_string(&mut text)
+        .ok()?;
     parse_pid(&text)
 }
 
 fn parse_pid(text: &str) -> Option<u32> {
     // The pid must be a positive `pid_t`, because `kill` interprets zero and negative values as
     // process groups.
-    text.trim_ascii().parse().ok().filter(|pid| (1..=i32::MAX as u32).contains(pid))
+    text.trim_ascii()
+        .parse()
+        .ok()
+        .filter(|pid| (1..=i32::MAX as u32).contains(pid))
 }
 
 fn read_ready_info(path: &Path, pid: u32) -> Option<ReadyInfo> {
     let json = fs::read(ready_info_path(path)).ok()?;
-    serde_json::from_slice(&json).ok().filter(|ready_info: &ReadyInfo| ready_info.pid == pid)
+    serde_json::from_slice(&json)
+        .ok()
+        .filter(|ready_info: &ReadyInfo| ready_info.pid == pid)
 }
 
 fn conflict_message(path: &Path, mut file: &File) -> String {
@@ -216,12 +259,16 @@ fn conflict_message(path: &Path, mut file: &File) -> String {
         Some(pid) => match read_ready_info(path, pid) {
             None => format!("held by a server that is still starting (pid {pid})"),
             Some(ready_info) => {
-                format!("held by a running server (pid {pid}, {} at {})", ready_info.name, ready_info.client_addr)
+                format!(
+                    "held by a running server (pid {pid}, {} at {})",
+                    ready_info.name, ready_info.client_addr
+                )
             }
         },
     };
     format!(
-        "cannot acquire the pid file {}: {holder}; stop it with `hubbubd shutdown`, or choose a different --data-dir or --pid-file",
+        "cannot acquire the pid file {}: {holder}; stop it with `hubbubd shutdown`, or choose a \
+         different --data-dir or --pid-file",
         path.display()
     )
 }
@@ -254,12 +301,18 @@ mod tests {
         assert_eq!(staleness(&path), Some(false));
 
         let pid_file = PidFile::acquire(&path).unwrap();
-        assert_eq!(fs::read_to_string(&path).unwrap(), format!("{}\n", std::process::id()));
+        assert_eq!(
+            fs::read_to_string(&path).unwrap(),
+            format!("{}\n", std::process::id())
+        );
         assert!(expect_running(&path).ready_info.is_none());
 
         pid_file.write_ready_info(&example()).unwrap();
         let holder = expect_running(&path);
-        assert_eq!((holder.pid, holder.ready_info), (std::process::id(), Some(example())));
+        assert_eq!(
+            (holder.pid, holder.ready_info),
+            (std::process::id(), Some(example()))
+        );
 
         drop(pid_file);
         assert_eq!(staleness(&path), Some(false));
@@ -275,10 +328,16 @@ mod tests {
         let pid_file = PidFile::acquire(&path).unwrap();
         let pid = std::process::id();
         let early = PidFile::acquire(&path).err().unwrap().to_string();
-        assert!(early.contains(&format!("pid {pid}")) && early.contains("still starting"), "{early}");
+        assert!(
+            early.contains(&format!("pid {pid}")) && early.contains("still starting"),
+            "{early}"
+        );
         pid_file.write_ready_info(&example()).unwrap();
         let error = PidFile::acquire(&path).err().unwrap().to_string();
-        assert!(error.contains(&format!("pid {pid}, alpha at 127.0.0.1:7411")), "{error}");
+        assert!(
+            error.contains(&format!("pid {pid}, alpha at 127.0.0.1:7411")),
+            "{error}"
+        );
         assert!(error.contains("hubbubd shutdown"), "{error}");
         // The failed attempts did not touch the holder's files.
         assert_eq!(expect_running(&path).ready_info, Some(example()));
@@ -314,12 +373,20 @@ mod tests {
     #[test]
     fn unrelated_file_is_not_overwritten() {
         let dir = tempfile::tempdir().unwrap();
-        for content in [b"listen = 1\n".to_vec(), b"1".repeat(5000), b"-1".into(), b"0".into(), vec![0xff; 9]]
-        {
+        for content in [
+            b"listen = 1\n".to_vec(),
+            b"1".repeat(5000),
+            b"-1".into(),
+            b"0".into(),
+            vec![0xff; 9],
+        ] {
             let path = dir.path().join("hubbub.toml");
             fs::write(&path, &content).unwrap();
             let error = format!("{:#}", PidFile::acquire(&path).err().unwrap());
-            assert!(error.contains("something other than a process ID"), "{error}");
+            assert!(
+                error.contains("something other than a process ID"),
+                "{error}"
+            );
             assert_eq!(fs::read(&path).unwrap(), content);
         }
     }
@@ -335,11 +402,16 @@ mod tests {
 
         let short = Duration::from_millis(20);
         let mut ticks = 0;
-        assert!(!expect_running(&path).wait_for_exit(5 * short, short, || ticks += 1).unwrap());
+        assert!(
+            !expect_running(&path)
+                .wait_for_exit(5 * short, short, || ticks += 1)
+                .unwrap()
+        );
         assert!(ticks > 0);
 
         let mut file = Some(file);
-        let exited = expect_running(&path).wait_for_exit(Duration::from_secs(10), short, || drop(file.take()));
+        let exited = expect_running(&path)
+            .wait_for_exit(Duration::from_secs(10), short, || drop(file.take()));
         assert!(exited.unwrap());
     }
 }

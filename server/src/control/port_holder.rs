@@ -1,14 +1,15 @@
 //! Identifies the process that occupies a port, for use in startup errors.
 
-use procfs::net::{tcp, tcp6, TcpNetEntry, TcpState};
-use procfs::process::{all_processes, FDTarget, Process};
+use procfs::net::{TcpNetEntry, TcpState, tcp, tcp6};
+use procfs::process::{FDTarget, Process, all_processes};
 use std::net::SocketAddr;
 
 /// Describes the process whose listener conflicts with `addr`. Returns `None` if `/proc` does not
 /// reveal it, as with other users' processes.
 pub fn port_holder(addr: SocketAddr) -> Option<String> {
-    let listening =
-        |entry: &TcpNetEntry| entry.state == TcpState::Listen && conflicts(entry.local_address, addr);
+    let listening = |entry: &TcpNetEntry| {
+        entry.state == TcpState::Listen && conflicts(entry.local_address, addr)
+    };
     let entries = tcp().into_iter().chain(tcp6()).flatten();
     let sockets: Vec<u64> = entries.filter(listening).map(|entry| entry.inode).collect();
     let owns_socket = |process: &Process| {
@@ -17,12 +18,20 @@ pub fn port_holder(addr: SocketAddr) -> Option<String> {
             .into_iter()
             .any(|file| matches!(file.target, FDTarget::Socket(inode) if sockets.contains(&inode)))
     };
-    let process = all_processes().ok()?.flatten().filter(|_| !sockets.is_empty()).find(owns_socket)?;
+    let process = all_processes()
+        .ok()?
+        .flatten()
+        .filter(|_| !sockets.is_empty())
+        .find(owns_socket)?;
     if process.pid.unsigned_abs() == std::process::id() {
         return Some("another listener of this server".to_owned());
     }
     let name = process.stat().ok()?.comm;
-    Some(format!("{} (pid {})", hubbub_shared::encoding::escape::escape_text(&name), process.pid))
+    Some(format!(
+        "{} (pid {})",
+        hubbub_shared::encoding::escape::escape_text(&name),
+        process.pid
+    ))
 }
 
 /// Returns `true` if listeners on the two addresses would conflict.
@@ -41,7 +50,10 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let addr = listener.local_addr().expect("bound");
         let holder = port_holder(addr).expect("this process holds the port");
-        assert!(holder.starts_with("another listener of this server"), "{holder}");
+        assert!(
+            holder.starts_with("another listener of this server"),
+            "{holder}"
+        );
         assert_eq!(port_holder(hubbub_testkit::port::reserve()), None);
     }
 

@@ -1,11 +1,11 @@
 //! The `shutdown` subcommand: signals a running server and waits for it to exit.
 
-use super::find::{self, ambiguity_message, Target};
-use super::pid_file::{self, PidFileState, Holder};
-use crate::config::{ServerSelector, DEFAULT_CLUSTER};
-use anyhow::{bail, Context};
+use super::find::{self, Target, ambiguity_message};
+use super::pid_file::{self, Holder, PidFileState};
+use crate::config::{DEFAULT_CLUSTER, ServerSelector};
+use anyhow::{Context, bail};
 use hubbub_shared::run_file::RunFile;
-use rustix::process::{geteuid, kill_process, Pid, Signal};
+use rustix::process::{Pid, Signal, geteuid, kill_process};
 use std::fs;
 use std::io::{IsTerminal, Write};
 use std::os::unix::fs::MetadataExt;
@@ -24,15 +24,26 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 /// # Errors
 /// Fails without stopping anything if several servers match or, with `all`, if several clusters
 /// match.
-pub fn shutdown(selector: &ServerSelector, all: bool, timeout: Duration, out: &mut impl Write) -> anyhow::Result<u8> {
+pub fn shutdown(
+    selector: &ServerSelector,
+    all: bool,
+    timeout: Duration,
+    out: &mut impl Write,
+) -> anyhow::Result<u8> {
     let running = find::running_servers(selector)?;
     let pid_file = match find::find(selector)? {
         Target::PidFile(pid_file) => pid_file,
         Target::Several(servers) if !all => bail!(ambiguity_message(&servers, selector)),
-        Target::Several(servers) if servers.iter().all(|server| in_cluster(server, &servers[0].cluster)) => {
+        Target::Several(servers)
+            if servers
+                .iter()
+                .all(|server| in_cluster(server, &servers[0].cluster)) =>
+        {
             servers[0].pid_file.clone()
         }
-        Target::Several(_) => bail!("servers of several clusters are running; choose one with --cluster"),
+        Target::Several(_) => {
+            bail!("servers of several clusters are running; choose one with --cluster")
+        }
     };
     let absolute = std::path::absolute(&pid_file)?;
     let selected = running.iter().find(|server| server.pid_file == absolute);
@@ -53,14 +64,19 @@ pub fn shutdown(selector: &ServerSelector, all: bool, timeout: Duration, out: &m
             Some(cluster) => cluster,
             None if !selector.is_exact && selector.name.is_none() => DEFAULT_CLUSTER,
             None => {
-                writeln!(out, "to stop the other servers in its cluster, specify --cluster")?;
+                writeln!(
+                    out,
+                    "to stop the other servers in its cluster, specify --cluster"
+                )?;
                 return Ok(code);
             }
         },
         None => return Ok(code),
     };
 
-    let others = running.iter().filter(|server| in_cluster(server, cluster) && server.pid_file != absolute);
+    let others = running
+        .iter()
+        .filter(|server| in_cluster(server, cluster) && server.pid_file != absolute);
     if all {
         for server in others {
             let stopped = stop_server(&server.pid_file, timeout, out)?;
@@ -90,7 +106,11 @@ fn stop_server(pid_file: &Path, timeout: Duration, out: &mut impl Write) -> anyh
     let holder = match pid_file::probe(pid_file)? {
         PidFileState::Running(holder) => holder,
         PidFileState::NotRunning { .. } => {
-            writeln!(out, "no server is running with the pid file {}", pid_file.display())?;
+            writeln!(
+                out,
+                "no server is running with the pid file {}",
+                pid_file.display()
+            )?;
             return Ok(EXIT_NOT_RUNNING);
         }
     };
@@ -101,7 +121,10 @@ fn stop_server(pid_file: &Path, timeout: Duration, out: &mut impl Write) -> anyh
     let on_terminal = std::io::stderr().is_terminal();
     let exited = holder.wait_for_exit(timeout, PROGRESS_INTERVAL, || {
         if on_terminal {
-            eprint!("\rwaiting for hubbubd (pid {pid}) to stop… {} s", started.elapsed().as_secs());
+            eprint!(
+                "\rwaiting for hubbubd (pid {pid}) to stop… {} s",
+                started.elapsed().as_secs()
+            );
         }
     })?;
     if on_terminal && started.elapsed() >= PROGRESS_INTERVAL {
@@ -113,21 +136,32 @@ fn stop_server(pid_file: &Path, timeout: Duration, out: &mut impl Write) -> anyh
         return Ok(EXIT_STOPPED);
     }
     let timeout = humantime::format_duration(timeout);
-    writeln!(out, "hubbubd (pid {pid}) is still running after {timeout}; force it to stop with `kill -KILL {pid}`")?;
+    writeln!(
+        out,
+        "hubbubd (pid {pid}) is still running after {timeout}; force it to stop with `kill -KILL \
+         {pid}`"
+    )?;
     Ok(EXIT_STILL_RUNNING)
 }
 
 fn signal(holder: &Holder, pid_file: &Path) -> anyhow::Result<()> {
-    let process = fs::metadata(format!("/proc/{}", holder.pid)).map(|process| process.uid()).ok();
+    let process = fs::metadata(format!("/proc/{}", holder.pid))
+        .map(|process| process.uid())
+        .ok();
     if !is_trusted(holder.owner, geteuid().as_raw(), process) {
-        bail!("the pid file {} and the process it names belong to different users", pid_file.display());
+        bail!(
+            "the pid file {} and the process it names belong to different users",
+            pid_file.display()
+        );
     }
     let pid = i32::try_from(holder.pid).ok().and_then(Pid::from_raw);
     let pid = pid.context("the pid file contains no process ID")?;
     match kill_process(pid, Signal::TERM) {
         // `ESRCH` means that the process exited after the probe.
         Ok(()) | Err(rustix::io::Errno::SRCH) => Ok(()),
-        Err(error) => Err(error).with_context(|| format!("cannot signal the server (pid {})", holder.pid)),
+        Err(error) => {
+            Err(error).with_context(|| format!("cannot signal the server (pid {})", holder.pid))
+        }
     }
 }
 
@@ -147,8 +181,15 @@ mod tests {
     /// first.
     fn spawn_holder(pid_file: &Path, setup: &str) -> Child {
         // The builtin `read` blocks without forking a child, which would inherit the lock.
-        let script = format!("{setup} exec 9>{}; flock 9; echo $$ >&9; read line", pid_file.display());
-        let child = Command::new("bash").args(["-c", &script]).stdin(Stdio::piped()).spawn().unwrap();
+        let script = format!(
+            "{setup} exec 9>{}; flock 9; echo $$ >&9; read line",
+            pid_file.display()
+        );
+        let child = Command::new("bash")
+            .args(["-c", &script])
+            .stdin(Stdio::piped())
+            .spawn()
+            .unwrap();
         let deadline = Instant::now() + Duration::from_secs(10);
         while !matches!(pid_file::probe(pid_file), Ok(PidFileState::Running(_))) {
             assert!(Instant::now() < deadline, "the holder did not start");
@@ -167,7 +208,10 @@ mod tests {
     fn another_users_pid_file_is_not_trusted() {
         let (root, user, other) = (0, 1000, 1001);
         assert!(is_trusted(root, user, Some(user)) && is_trusted(user, user, None));
-        assert!(is_trusted(user, root, Some(user)), "root may stop any user's server");
+        assert!(
+            is_trusted(user, root, Some(user)),
+            "root may stop any user's server"
+        );
         assert!(!is_trusted(other, user, Some(user)) && !is_trusted(other, root, Some(user)));
         assert!(!is_trusted(other, user, None));
     }
@@ -176,11 +220,20 @@ mod tests {
     fn exit_code_reflects_outcome() {
         let dir = tempfile::tempdir().unwrap();
         let pid_file = dir.path().join("hubbubd.pid");
-        assert_eq!(run_shutdown(&pid_file, Duration::from_secs(1)).0, EXIT_NOT_RUNNING);
+        assert_eq!(
+            run_shutdown(&pid_file, Duration::from_secs(1)).0,
+            EXIT_NOT_RUNNING
+        );
 
         let mut child = spawn_holder(&pid_file, "");
         let (code, text) = run_shutdown(&pid_file, Duration::from_secs(10));
-        assert_eq!((code, text), (EXIT_STOPPED, format!("hubbubd (pid {}) stopped\n", child.id())));
+        assert_eq!(
+            (code, text),
+            (
+                EXIT_STOPPED,
+                format!("hubbubd (pid {}) stopped\n", child.id())
+            )
+        );
         child.wait().unwrap();
 
         let mut child = spawn_holder(&pid_file, "trap '' TERM;");
@@ -189,6 +242,10 @@ mod tests {
         assert!(text.contains("still running after 50ms"), "{text}");
         child.kill().unwrap();
         child.wait().unwrap();
-        assert_eq!(run_shutdown(&pid_file, Duration::from_secs(1)).0, EXIT_NOT_RUNNING, "a stale pid is not signaled");
+        assert_eq!(
+            run_shutdown(&pid_file, Duration::from_secs(1)).0,
+            EXIT_NOT_RUNNING,
+            "a stale pid is not signaled"
+        );
     }
 }

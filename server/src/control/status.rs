@@ -1,11 +1,11 @@
 //! The `status` subcommand: finds the running servers and queries their statistics.
 
+use super::ReadyInfo;
 use super::find::{self, Target};
 use super::pid_file::{self, PidFileState};
-use super::ReadyInfo;
-use crate::net::tls::certificates;
 use crate::cluster::peer_port::on_loopback;
 use crate::config::ServerSelector;
+use crate::net::tls::certificates;
 use anyhow::{anyhow, bail};
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -54,15 +54,27 @@ pub fn status(selector: &ServerSelector, json: bool, out: &mut impl Write) -> an
     match find::find(selector)? {
         Target::PidFile(pid_file) => print_status(&pid_file, json, out),
         Target::Several(running) => {
-            let mut statuses =
-                running.iter().map(|server| query_status(&server.pid_file)).collect::<Result<Vec<_>, _>>()?;
+            let mut statuses = running
+                .iter()
+                .map(|server| query_status(&server.pid_file))
+                .collect::<Result<Vec<_>, _>>()?;
             // Skip servers that have exited in the meantime.
             statuses.retain(|status| status.code != EXIT_NOT_RUNNING);
 
-            let code = statuses.iter().map(|status| status.code).max().unwrap_or(EXIT_NOT_RUNNING);
+            let code = statuses
+                .iter()
+                .map(|status| status.code)
+                .max()
+                .unwrap_or(EXIT_NOT_RUNNING);
             if json {
                 let servers: Vec<&Report> = statuses.iter().map(|status| &status.report).collect();
-                print_json(out, &Reports { running: !servers.is_empty(), servers })?;
+                print_json(
+                    out,
+                    &Reports {
+                        running: !servers.is_empty(),
+                        servers,
+                    },
+                )?;
             } else {
                 let texts: Vec<&str> = statuses.iter().map(|status| status.text.as_str()).collect();
                 out.write_all(texts.join("\n").as_bytes())?;
@@ -100,10 +112,24 @@ fn query_status(pid_file: &Path) -> io::Result<ServerStatus> {
         PidFileState::Running(holder) => holder,
         PidFileState::NotRunning { stale } => {
             let stale_pid_file = stale.then(|| pid_file.to_owned());
-            let report = Report { stale_pid_file, ..Report::default() };
-            let note = if stale { "; the file was left behind by a crash" } else { "" };
-            let text = format!("no server is running with the pid file {}{note}\n", pid_file.display());
-            return Ok(ServerStatus { report, text, code: EXIT_NOT_RUNNING });
+            let report = Report {
+                stale_pid_file,
+                ..Report::default()
+            };
+            let note = if stale {
+                "; the file was left behind by a crash"
+            } else {
+                ""
+            };
+            let text = format!(
+                "no server is running with the pid file {}{note}\n",
+                pid_file.display()
+            );
+            return Ok(ServerStatus {
+                report,
+                text,
+                code: EXIT_NOT_RUNNING,
+            });
         }
     };
 
@@ -119,7 +145,11 @@ fn query_status(pid_file: &Path) -> io::Result<ServerStatus> {
 
     let mut text = format!("pid       {}\n", holder.pid);
     if let Some(info) = &holder.ready_info {
-        text += &format!("name      {}\naddress   {}\n", escape_text(&info.name), info.client_addr);
+        text += &format!(
+            "name      {}\naddress   {}\n",
+            escape_text(&info.name),
+            info.client_addr
+        );
         if let Some(peer_addr) = info.peer_addr {
             text += &format!("peers     {peer_addr}\n");
         }
@@ -147,7 +177,11 @@ fn query_status(pid_file: &Path) -> io::Result<ServerStatus> {
         Err(error) => text += &format!("problem   {error:#}\n"),
     }
 
-    let code = if response.is_ok() { EXIT_RUNNING } else { EXIT_NOT_RESPONDING };
+    let code = if response.is_ok() {
+        EXIT_RUNNING
+    } else {
+        EXIT_NOT_RESPONDING
+    };
     let (stats, problem) = match response {
         Ok(stats) => (stats, None),
         Err(error) => (None, Some(format!("{error:#}"))),
@@ -183,18 +217,28 @@ fn request_stats(addr: SocketAddr, token: Option<&str>) -> anyhow::Result<Option
     let no_response = |error: io::Error| match error.kind() {
         // The error kind of a socket timeout depends on the platform.
         ErrorKind::WouldBlock | ErrorKind::TimedOut => {
-            anyhow!("no response from {addr} within {} s", RESPONSE_TIMEOUT.as_secs())
+            anyhow!(
+                "no response from {addr} within {} s",
+                RESPONSE_TIMEOUT.as_secs()
+            )
         }
         _ => anyhow!("no response from {addr}: {error}"),
     };
 
-    let mut stream = TcpStream::connect_timeout(&on_loopback(addr), RESPONSE_TIMEOUT).map_err(no_response)?;
+    let mut stream =
+        TcpStream::connect_timeout(&on_loopback(addr), RESPONSE_TIMEOUT).map_err(no_response)?;
     stream.set_write_timeout(Some(RESPONSE_TIMEOUT))?;
     let login = token.map(|token| format!("{}\n", json!({ "op": "login", "token": token })));
     let request = login.unwrap_or_default() + "{\"op\":\"stats\",\"id\":1}\n";
     stream.write_all(request.as_bytes()).map_err(no_response)?;
 
-    let mut lines = BufReader::new(DeadlineReader { stream: &stream, deadline }.take(MAX_RESPONSE_BYTES));
+    let mut lines = BufReader::new(
+        DeadlineReader {
+            stream: &stream,
+            deadline,
+        }
+        .take(MAX_RESPONSE_BYTES),
+    );
     let mut line = String::new();
     loop {
         line.clear();
@@ -202,13 +246,21 @@ fn request_stats(addr: SocketAddr, token: Option<&str>) -> anyhow::Result<Option
             bail!("{addr} closed the connection without responding");
         }
         match serde_json::from_str::<Reply>(&line) {
-            Ok(Reply { re: Some(1), ok: Some(stats), .. }) => return Ok(Some(stats)),
-            Ok(Reply { re: Some(1), error: Some(error), .. })
-                if error.code == Code::NotAllowed.as_str() =>
-            {
-                return Ok(None)
-            }
-            Ok(Reply { re: Some(1), error: Some(error), .. }) => {
+            Ok(Reply {
+                re: Some(1),
+                ok: Some(stats),
+                ..
+            }) => return Ok(Some(stats)),
+            Ok(Reply {
+                re: Some(1),
+                error: Some(error),
+                ..
+            }) if error.code == Code::NotAllowed.as_str() => return Ok(None),
+            Ok(Reply {
+                re: Some(1),
+                error: Some(error),
+                ..
+            }) => {
                 bail!("request rejected: {}", escape_text(&error.message))
             }
             // Skip greetings and notices, but report a closing error, for example from a full
@@ -218,7 +270,10 @@ fn request_stats(addr: SocketAddr, token: Option<&str>) -> anyhow::Result<Option
                     if error.code == Code::NotAllowed {
                         return Ok(None);
                     }
-                    bail!("{addr} rejected the connection: {}", escape_text(&error.message));
+                    bail!(
+                        "{addr} rejected the connection: {}",
+                        escape_text(&error.message)
+                    );
                 }
             }
         }
@@ -246,7 +301,8 @@ impl Read for DeadlineReader<'_> {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use super::super::{tests::example, PidFile};
+    use super::super::PidFile;
+    use super::super::tests::example;
     use super::*;
     use std::net::TcpListener;
     use std::thread;
@@ -262,7 +318,12 @@ mod tests {
     fn fake_server(dir: &Path, script: &'static str) -> (PidFile, thread::JoinHandle<String>) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let guard = PidFile::acquire(&dir.join("hubbubd.pid")).unwrap();
-        guard.write_ready_info(&ReadyInfo { client_addr: listener.local_addr().unwrap(), ..example() }).unwrap();
+        guard
+            .write_ready_info(&ReadyInfo {
+                client_addr: listener.local_addr().unwrap(),
+                ..example()
+            })
+            .unwrap();
         let server = thread::spawn(move || {
             let (mut stream, _) = listener.accept().unwrap();
             let mut request = String::new();
@@ -278,27 +339,37 @@ mod tests {
     #[test]
     fn reports_statistics_of_running_server() {
         let dir = tempfile::tempdir().unwrap();
-        let script = "* welcome\n{\"event\":\"notice\",\"code\":\"welcome\",\"message\":\"hi\"}\n\
-            {\"re\":1,\"ok\":{\"server\":\"alpha\",\"version\":\"0.1.0\",\"pid\":9,\"uptime_s\":3723.9,\
-            \"clients\":3,\"clients_total\":9,\"clients_refused\":0,\"channels\":4,\"subscriptions\":5,\
-            \"patterns\":1,\"messages_in\":70,\"messages_out\":210,\"bytes_in\":1,\"bytes_out\":2,\
-            \"slow_consumers\":0,\"refusals\":0,\"services\":2,\"requests_open\":0,\"requests_total\":0,\
-            \"history_bytes\":0}}\n";
+        let script = "* \
+             welcome\n{\"event\":\"notice\",\"code\":\"welcome\",\"message\":\"hi\"}\n{\"re\":1,\"ok\":{\"server\":\"alpha\",\"version\":\"0.1.0\",\"pid\":9,\"uptime_s\":3723.9,\"clients\":3,\"clients_total\":9,\"clients_refused\":0,\"channels\":4,\"subscriptions\":5,\"patterns\":1,\"messages_in\":70,\"messages_out\":210,\"bytes_in\":1,\"bytes_out\":2,\"slow_consumers\":0,\"refusals\":0,\"services\":2,\"requests_open\":0,\"requests_total\":0,\"history_bytes\":0}}\n";
         let (guard, server) = fake_server(dir.path(), script);
         let pid_file = dir.path().join("hubbubd.pid");
         let (code, text) = run_status(&pid_file, false);
         assert_eq!(code, EXIT_RUNNING);
-        for line in ["uptime    1h 2m 3s", "clients   3", "channels  4", "messages  70 in, 210 out"] {
+        for line in [
+            "uptime    1h 2m 3s",
+            "clients   3",
+            "channels  4",
+            "messages  70 in, 210 out",
+        ] {
             assert!(text.lines().any(|l| l == line), "{text}");
         }
-        assert!(text.starts_with(&format!("pid       {}\nname      alpha\n", std::process::id())), "{text}");
+        assert!(
+            text.starts_with(&format!(
+                "pid       {}\nname      alpha\n",
+                std::process::id()
+            )),
+            "{text}"
+        );
         assert_eq!(server.join().unwrap(), "{\"op\":\"stats\",\"id\":1}\n");
 
         drop(guard);
         let (_guard, _server) = fake_server(dir.path(), script);
         let (code, json) = run_status(&pid_file, true);
         let report: serde_json::Value = serde_json::from_str(&json).unwrap();
-        assert_eq!((code, &report["running"], &report["stats"]["clients"]), (0, &true.into(), &3.into()));
+        assert_eq!(
+            (code, &report["running"], &report["stats"]["clients"]),
+            (0, &true.into(), &3.into())
+        );
         assert_eq!(report["serving"]["name"], "alpha");
     }
 
@@ -322,17 +393,31 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let guard = PidFile::acquire(&dir.path().join("hubbubd.pid")).unwrap();
         let (code, text) = run_status(&dir.path().join("hubbubd.pid"), false);
-        assert_eq!((code, text.contains("still starting")), (EXIT_NOT_RESPONDING, true));
+        assert_eq!(
+            (code, text.contains("still starting")),
+            (EXIT_NOT_RESPONDING, true)
+        );
         let closed = hubbub_testkit::port::reserve();
-        guard.write_ready_info(&ReadyInfo { client_addr: closed, ..example() }).unwrap();
-        assert_eq!(run_status(&dir.path().join("hubbubd.pid"), true).0, EXIT_NOT_RESPONDING);
+        guard
+            .write_ready_info(&ReadyInfo {
+                client_addr: closed,
+                ..example()
+            })
+            .unwrap();
+        assert_eq!(
+            run_status(&dir.path().join("hubbubd.pid"), true).0,
+            EXIT_NOT_RESPONDING
+        );
     }
 
     #[test]
     fn reports_missing_or_stale_pid_file() {
         let dir = tempfile::tempdir().unwrap();
         let pid_file = dir.path().join("hubbubd.pid");
-        assert_eq!(run_status(&pid_file, true), (EXIT_NOT_RUNNING, "{\"running\":false}\n".into()));
+        assert_eq!(
+            run_status(&pid_file, true),
+            (EXIT_NOT_RUNNING, "{\"running\":false}\n".into())
+        );
         std::fs::write(&pid_file, "1\n").unwrap();
         let (code, text) = run_status(&pid_file, false);
         assert_eq!(code, EXIT_NOT_RUNNING);

@@ -2,15 +2,15 @@
 
 use super::poller::SYNC_TIMEOUT;
 use super::{Barrier, Engine, Hint, RefreshTrigger};
-use crate::auth::records::Changes;
 use crate::auth::AccessControl;
+use crate::auth::records::Changes;
 use crate::cluster::ServerManager;
 use crate::net::writer::Writer;
 use crate::rt;
 use crate::store::acl;
 use futures::channel::oneshot;
-use hubbub_hub::quota::Tenant;
 use hubbub_hub::Now;
+use hubbub_hub::quota::Tenant;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -72,9 +72,15 @@ impl AclSync {
         mut plan: impl FnMut(&AccessControl) -> Result<Changes, ProtocolError> + Send + 'static,
         on_commit: impl FnOnce(&Changes),
     ) -> Result<(), ProtocolError> {
-        let busy =
-            || ProtocolError::new(Code::Storage, "the database is not accepting writes; try again later");
-        let guard = rt::timeout_at(Instant::now() + QUEUE_TIMEOUT, self.update_lock.lock()).await.ok_or_else(busy)?;
+        let busy = || {
+            ProtocolError::new(
+                Code::Storage,
+                "the database is not accepting writes; try again later",
+            )
+        };
+        let guard = rt::timeout_at(Instant::now() + QUEUE_TIMEOUT, self.update_lock.lock())
+            .await
+            .ok_or_else(busy)?;
 
         let access = self.cluster.access.clone();
         let transaction = engine.store.transact_acl(
@@ -87,18 +93,34 @@ impl AclSync {
                 let cache = access.cache();
                 cache.revoke_orphans(&mut changes);
                 let version = acl::write(sql, &cache, &changes)?;
-                Ok(Ok((version, acl::notify_admins(sql, &cache, &changes)?, changes)))
+                Ok(Ok((
+                    version,
+                    acl::notify_admins(sql, &cache, &changes)?,
+                    changes,
+                )))
             },
-            |output| output.as_ref().is_ok_and(|(.., changes)| changes.has_acl() || changes.revokes_token()),
+            |output| {
+                output
+                    .as_ref()
+                    .is_ok_and(|(.., changes)| changes.has_acl() || changes.revokes_token())
+            },
         );
         let (version, notified, changes) = transaction.await??;
         on_commit(&changes);
         self.cluster.access.apply(version, changes);
         drop(guard);
-        for admin in notified { engine.hints.announce(Hint::Inbox(admin)); }
+        for admin in notified {
+            engine.hints.announce(Hint::Inbox(admin));
+        }
 
-        let barrier = self.barrier.get().expect("AclSync::start was called at startup");
-        futures::join!(barrier.wait(self.cluster.peer_timeout.min(SYNC_TIMEOUT)), self.await_local_enforcement());
+        let barrier = self
+            .barrier
+            .get()
+            .expect("AclSync::start was called at startup");
+        futures::join!(
+            barrier.wait(self.cluster.peer_timeout.min(SYNC_TIMEOUT)),
+            self.await_local_enforcement()
+        );
         Ok(())
     }
 
@@ -106,13 +128,20 @@ impl AclSync {
     pub async fn refresh(&self, engine: &Engine) -> Result<(), ProtocolError> {
         let mut is_failing = self.update_lock.lock().await;
         let access = self.cluster.access.clone();
-        let refreshed = engine.store.query(Tenant::default().id, move |sql| Ok(acl::refresh(sql, &access)));
+        let refreshed = engine.store.query(Tenant::default().id, move |sql| {
+            Ok(acl::refresh(sql, &access))
+        });
         let error = refreshed.await?.err();
         if let Some(error) = error.as_ref().filter(|_| !*is_failing) {
             log::warn!("cannot read accounts and rules; using the cached ones: {error}");
         }
         *is_failing = error.is_some();
-        error.map_or(Ok(()), |_| Err(ProtocolError::new(Code::Storage, "cannot read accounts and rules")))
+        error.map_or(Ok(()), |_| {
+            Err(ProtocolError::new(
+                Code::Storage,
+                "cannot read accounts and rules",
+            ))
+        })
     }
 
     /// Starts applying changes made by other servers: immediately for linked peers, otherwise by
@@ -123,7 +152,8 @@ impl AclSync {
     pub fn start(self: &Arc<Self>, engine: &Engine, writer: &Arc<Writer>) {
         let (this, engine) = (self.clone(), engine.clone());
         let refresh = move |trigger| this.clone().handle_refresh(engine.clone(), trigger);
-        self.barrier.get_or_init(|| Barrier::for_cache("acl", &self.cluster, writer, refresh));
+        self.barrier
+            .get_or_init(|| Barrier::for_cache("acl", &self.cluster, writer, refresh));
     }
 
     /// Takes the senders of commits that are waiting for re-authorization. Dropping them resumes
@@ -144,17 +174,29 @@ impl AclSync {
     /// Queues unsaved last-used times for the database writer. They are lost if the write fails.
     pub fn save_token_uses(&self, engine: &Engine) {
         let (mut uses, now_ms) = (self.token_uses.lock(), Now::read().unix_ms);
-        uses.recent.retain(|_, at_ms| (now_ms - *at_ms).abs() < TOKEN_USE_INTERVAL_MS);
+        uses.recent
+            .retain(|_, at_ms| (now_ms - *at_ms).abs() < TOKEN_USE_INTERVAL_MS);
         let unsaved = std::mem::take(&mut uses.unsaved);
         if !unsaved.is_empty() {
-            drop(engine.store.transact_relaxed(move |sql| acl::save_token_uses(sql, &unsaved)));
+            drop(
+                engine
+                    .store
+                    .transact_relaxed(move |sql| acl::save_token_uses(sql, &unsaved)),
+            );
         }
     }
 
     /// Returns the last-used time of each token by ID, optionally for one account only. While the
     /// database is unavailable, returns only this server's recent uses.
-    pub async fn last_used(&self, engine: &Engine, tenant: u64, account: Option<String>) -> HashMap<String, i64> {
-        let stored = engine.store.query(tenant, move |sql| acl::token_uses(sql, account.as_deref()));
+    pub async fn last_used(
+        &self,
+        engine: &Engine,
+        tenant: u64,
+        account: Option<String>,
+    ) -> HashMap<String, i64> {
+        let stored = engine
+            .store
+            .query(tenant, move |sql| acl::token_uses(sql, account.as_deref()));
         let stored = rt::timeout_at(Instant::now() + SYNC_TIMEOUT, stored).await;
         let mut uses = stored.and_then(Result::ok).unwrap_or_default();
         for (id, at_ms) in &self.token_uses.lock().recent {
@@ -171,7 +213,11 @@ impl AclSync {
         let _ = receiver.await;
     }
 
-    async fn handle_refresh(self: Arc<Self>, engine: Engine, trigger: RefreshTrigger) -> Result<(), ProtocolError> {
+    async fn handle_refresh(
+        self: Arc<Self>,
+        engine: Engine,
+        trigger: RefreshTrigger,
+    ) -> Result<(), ProtocolError> {
         self.refresh(&engine).await?;
         match trigger {
             RefreshTrigger::Hint => self.await_local_enforcement().await,

@@ -8,16 +8,16 @@ use crate::store::Store;
 use bytes::Bytes;
 use hubbub_hub::quota::{self, Tenant};
 use hubbub_hub::{ClockMonitor, Now};
-use hubbub_shared::protocol::limits::MAX_INCOMPLETE_UPLOAD_BYTES;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::MAX_INCOMPLETE_UPLOAD_BYTES;
 use hubbub_store::repository::attachment::{self, NewAttachment};
-use hubbub_store::{repository, Error, Sql, Transaction};
+use hubbub_store::{Error, Sql, Transaction, repository};
 use parking_lot::Mutex;
 use std::collections::hash_map::{Entry, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-pub use hubbub_store::repository::attachment::{StoredAttachment, CHUNK_BYTES};
+pub use hubbub_store::repository::attachment::{CHUNK_BYTES, StoredAttachment};
 
 /// How long an attachment is stored unless it is evicted, in milliseconds.
 pub const RETENTION_MS: i64 = 7 * 86_400_000;
@@ -65,7 +65,8 @@ impl Attachments {
         }
     }
 
-    /// Fails with `too-large` if an attachment of `size` bytes would exceed the tenant's quota, even after evictions.
+    /// Fails with `too-large` if an attachment of `size` bytes would exceed the tenant's quota,
+    /// even after evictions.
     pub async fn check_quota(&self, tenant: Tenant, size: usize) -> Result<(), ProtocolError> {
         let budget = self.budget;
         let fits = self.store.query(tenant.id, move |sql| {
@@ -102,7 +103,10 @@ impl Attachments {
                 size: 0,
                 charged: 0,
             };
-            Ok((attachment::create(sql, attachment_row)?, attachment::needs_purge(sql)?))
+            Ok((
+                attachment::create(sql, attachment_row)?,
+                attachment::needs_purge(sql)?,
+            ))
         });
         let (id, needs_purge) = create.await?;
         upload.id = id;
@@ -116,7 +120,9 @@ impl Attachments {
 
     /// Deletes an attachment in the background. If that fails, the attachment expires.
     pub fn discard(self: &Arc<Self>, name: String) {
-        let deleted = self.store.transact_relaxed(move |sql| attachment::delete_by_name(sql, &name));
+        let deleted = self
+            .store
+            .transact_relaxed(move |sql| attachment::delete_by_name(sql, &name));
         let this = self.clone();
         rt::spawn(async move {
             if deleted.await.is_ok() {
@@ -126,17 +132,36 @@ impl Attachments {
     }
 
     /// Looks up an attachment by name. The query is charged to `tenant`.
-    pub async fn find(&self, name: String, tenant: u64) -> Result<Option<StoredAttachment>, ProtocolError> {
-        self.store.query(tenant, move |sql| attachment::find(sql, &name, RETENTION_MS)).await
+    pub async fn find(
+        &self,
+        name: String,
+        tenant: u64,
+    ) -> Result<Option<StoredAttachment>, ProtocolError> {
+        self.store
+            .query(tenant, move |sql| {
+                attachment::find(sql, &name, RETENTION_MS)
+            })
+            .await
     }
 
     /// Reads from `offset` to the end of the chunk that contains it. Returns `None` if `offset` is
     /// past the end. The query is charged to `tenant`.
-    pub async fn read(&self, id: i64, offset: usize, tenant: u64) -> Result<Option<Bytes>, ProtocolError> {
+    pub async fn read(
+        &self,
+        id: i64,
+        offset: usize,
+        tenant: u64,
+    ) -> Result<Option<Bytes>, ProtocolError> {
         let skipped = offset % CHUNK_BYTES;
-        let chunk =
-            self.store.query(tenant, move |sql| attachment::read_chunk(sql, id, offset - skipped)).await?;
-        Ok(chunk.filter(|chunk| skipped < chunk.len()).map(|chunk| Bytes::from(chunk).slice(skipped..)))
+        let chunk = self
+            .store
+            .query(tenant, move |sql| {
+                attachment::read_chunk(sql, id, offset - skipped)
+            })
+            .await?;
+        Ok(chunk
+            .filter(|chunk| skipped < chunk.len())
+            .map(|chunk| Bytes::from(chunk).slice(skipped..)))
     }
 
     /// Periodically removes expired, abandoned and deleted attachments. Performs no writes if there
@@ -146,12 +171,22 @@ impl Attachments {
         loop {
             let read = self.store.query(Tenant::default().id, |sql| {
                 let expired = attachment::expired(sql, RETENTION_MS, MAX_UPLOAD_MS)?;
-                Ok((expired, attachment::needs_purge(sql)?, repository::now_ms(sql)?))
+                Ok((
+                    expired,
+                    attachment::needs_purge(sql)?,
+                    repository::now_ms(sql)?,
+                ))
             });
             if let Ok((mut expired, needs_purge, now_ms)) = read.await {
                 // Expiry uses the database's clock, which may be on another machine.
-                let now = Now { instant: Instant::now(), unix_ms: now_ms };
-                if !clock.get_or_insert_with(|| ClockMonitor::new(now)).is_steady(now) {
+                let now = Now {
+                    instant: Instant::now(),
+                    unix_ms: now_ms,
+                };
+                if !clock
+                    .get_or_insert_with(|| ClockMonitor::new(now))
+                    .is_steady(now)
+                {
                     expired.clear();
                 }
                 if (needs_purge || !expired.is_empty()) && self.remove(expired).await.is_ok() {
@@ -166,14 +201,20 @@ impl Attachments {
     }
 
     async fn remove(&self, ids: Vec<i64>) -> Result<(), ProtocolError> {
-        self.store.transact_relaxed(move |sql| attachment::delete(sql, &ids)).await?;
+        self.store
+            .transact_relaxed(move |sql| attachment::delete(sql, &ids))
+            .await?;
         self.purge().await
     }
 
     async fn purge(&self) -> Result<(), ProtocolError> {
         loop {
             let _guard = self.write_lock.lock().await;
-            if !self.store.transact_relaxed(|sql| attachment::purge(sql)).await? {
+            if !self
+                .store
+                .transact_relaxed(|sql| attachment::purge(sql))
+                .await?
+            {
                 return Ok(());
             }
         }
@@ -189,17 +230,29 @@ impl Upload {
     /// concurrent uploads exceed their limit.
     pub async fn write(&mut self, chunk: Bytes) -> Result<(), ProtocolError> {
         debug_assert_eq!(chunk.len(), CHUNK_BYTES);
-        let Upload { id, tenant, written: offset, .. } = *self;
+        let Upload {
+            id,
+            tenant,
+            written: offset,
+            ..
+        } = *self;
         self.reserve(chunk.len())?;
 
-        let Attachments { budget, ref store, ref write_lock, .. } = *self.attachments;
+        let Attachments {
+            budget,
+            ref store,
+            ref write_lock,
+            ..
+        } = *self.attachments;
         let _guard = write_lock.lock().await;
         let write = store.transact_relaxed(move |sql| {
             if !Usage::lock(sql, tenant, budget)?.fits_after_eviction(offset + chunk.len()) {
                 return Ok(Err(over_quota_error()));
             }
             attachment::touch(sql, id)?;
-            Ok(attachment::write_chunk(sql, id, offset, &chunk)?.then_some(()).ok_or_else(upload_deleted_error))
+            Ok(attachment::write_chunk(sql, id, offset, &chunk)?
+                .then_some(())
+                .ok_or_else(upload_deleted_error))
         });
         write.await?
     }
@@ -212,8 +265,18 @@ impl Upload {
     ///
     /// Fails with `too-large` if the attachment exceeds the tenant's quota.
     pub async fn finish(mut self, last_chunk: Bytes) -> Result<i64, ProtocolError> {
-        let Upload { id, tenant, written: offset, .. } = self;
-        let Attachments { budget, ref store, ref write_lock, .. } = *self.attachments;
+        let Upload {
+            id,
+            tenant,
+            written: offset,
+            ..
+        } = self;
+        let Attachments {
+            budget,
+            ref store,
+            ref write_lock,
+            ..
+        } = *self.attachments;
         let size = offset + last_chunk.len();
         if !last_chunk.is_empty() {
             let _guard = write_lock.lock().await;
@@ -222,13 +285,19 @@ impl Upload {
                 attachment::lock_usage(sql)?;
                 attachment::write_chunk(sql, id, offset, &last_chunk)
             };
-            store.transact_relaxed(write).await?.then_some(()).ok_or_else(upload_deleted_error)?;
+            store
+                .transact_relaxed(write)
+                .await?
+                .then_some(())
+                .ok_or_else(upload_deleted_error)?;
         }
 
         // This fsync also covers the chunks, which precede it in the log.
         let complete = store.transact(move |sql| {
             let usage = Usage::lock(sql, tenant, budget)?;
-            let Some(victims) = select_victims(sql, usage, size)? else { return Ok(Err(over_quota_error())) };
+            let Some(victims) = select_victims(sql, usage, size)? else {
+                return Ok(Err(over_quota_error()));
+            };
             let Some(created_ms) = attachment::complete(sql, id, size, usage.charge(size))? else {
                 return Ok(Err(upload_deleted_error()));
             };
@@ -246,8 +315,15 @@ impl Upload {
 
     /// Reserves `bytes` from the tenant's share of [`MAX_INCOMPLETE_UPLOAD_BYTES`].
     fn reserve(&mut self, bytes: usize) -> Result<(), ProtocolError> {
-        let Attachments { budget, in_flight_bytes, .. } = &*self.attachments;
-        let (mut in_flight_bytes, capacity) = (in_flight_bytes.lock(), MAX_INCOMPLETE_UPLOAD_BYTES.min(*budget));
+        let Attachments {
+            budget,
+            in_flight_bytes,
+            ..
+        } = &*self.attachments;
+        let (mut in_flight_bytes, capacity) = (
+            in_flight_bytes.lock(),
+            MAX_INCOMPLETE_UPLOAD_BYTES.min(*budget),
+        );
         let used: usize = in_flight_bytes.values().sum();
         let tenant_total = in_flight_bytes.get(&self.tenant.id).unwrap_or(&0) + bytes;
         // Exclude the tenant's own usage, so that a single file can use its entire quota.
@@ -270,7 +346,12 @@ impl Upload {
 
 impl Drop for Upload {
     fn drop(&mut self) {
-        if let Entry::Occupied(mut entry) = self.attachments.in_flight_bytes.lock().entry(self.tenant.id) {
+        if let Entry::Occupied(mut entry) = self
+            .attachments
+            .in_flight_bytes
+            .lock()
+            .entry(self.tenant.id)
+        {
             *entry.get_mut() -= self.written;
             if *entry.get() == 0 {
                 entry.remove();
@@ -283,7 +364,10 @@ impl Drop for Upload {
 }
 
 fn over_quota_error() -> ProtocolError {
-    ProtocolError::new(Code::TooLarge, "the file exceeds your storage quota; upload a smaller one")
+    ProtocolError::new(
+        Code::TooLarge,
+        "the file exceeds your storage quota; upload a smaller one",
+    )
 }
 
 fn upload_deleted_error() -> ProtocolError {
@@ -295,7 +379,12 @@ fn upload_deleted_error() -> ProtocolError {
 
 /// Returns the owner that a tenant's attachments are charged to. All unlimited tenants share one.
 pub fn owner(tenant: Tenant) -> String {
-    if tenant.is_limited() { tenant } else { Tenant::default() }.to_string()
+    if tenant.is_limited() {
+        tenant
+    } else {
+        Tenant::default()
+    }
+    .to_string()
 }
 
 /// Attachment quota usage of one tenant and of the whole hub.
@@ -308,8 +397,18 @@ struct Usage {
 }
 
 impl Usage {
-    fn read(sql: &mut dyn Sql, tenant: Tenant, total_bytes: usize, budget: usize) -> Result<Usage, Error> {
-        Ok(Usage { tenant, tenant_bytes: attachment::usage(sql, &owner(tenant))?, total_bytes, budget })
+    fn read(
+        sql: &mut dyn Sql,
+        tenant: Tenant,
+        total_bytes: usize,
+        budget: usize,
+    ) -> Result<Usage, Error> {
+        Ok(Usage {
+            tenant,
+            tenant_bytes: attachment::usage(sql, &owner(tenant))?,
+            total_bytes,
+            budget,
+        })
     }
 
     /// Reads the usage and locks it until the transaction ends.
@@ -327,13 +426,24 @@ impl Usage {
     fn fits(self, size: usize, freed: usize) -> bool {
         let (bytes, used) = (self.charge(size), self.total_bytes.saturating_sub(freed));
         used + bytes <= self.budget
-            && self.tenant.may_hold(self.tenant_bytes.saturating_sub(freed) + bytes, used, self.budget)
+            && self.tenant.may_hold(
+                self.tenant_bytes.saturating_sub(freed) + bytes,
+                used,
+                self.budget,
+            )
     }
 
     /// Returns `true` if an attachment of `size` bytes fits after all eligible attachments are
     /// evicted.
     fn fits_after_eviction(self, size: usize) -> bool {
-        self.fits(size, if self.tenant.is_limited() { self.tenant_bytes } else { self.total_bytes })
+        self.fits(
+            size,
+            if self.tenant.is_limited() {
+                self.tenant_bytes
+            } else {
+                self.total_bytes
+            },
+        )
     }
 }
 
@@ -355,7 +465,9 @@ fn select_victims(sql: &mut dyn Sql, usage: Usage, size: usize) -> Result<Option
         let mut after = (i64::MIN, 0);
         while !fits(freed) {
             let page = next_page(sql, &owner, after)?;
-            let Some(last) = page.last() else { break };
+            let Some(last) = page.last() else {
+                break;
+            };
             after = last.cursor;
             for candidate in page {
                 if !fits(freed) {

@@ -4,15 +4,15 @@ use crate::cluster::ServerManager;
 use crate::net::writer::Writer;
 use crate::rt;
 use futures::channel::oneshot;
-use futures::future::{join_all, select, Either, FutureExt};
-use hubbub_hub::{TurnContext, Now};
+use futures::future::{Either, FutureExt, join_all, select};
+use hubbub_hub::{Now, TurnContext};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::future::Future;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 /// A cluster-wide barrier: each peer performs a step, such as flushing its write-behind buffer, and
@@ -28,12 +28,22 @@ impl Barrier {
         writer: &Arc<Writer>,
         step: impl Fn() -> F + Send + Sync + 'static,
     ) -> Arc<Barrier> {
-        Arc::new(Barrier(Rpc::start(topic, cluster, writer, move |(), _| step().map(|_| true))))
+        Arc::new(Barrier(Rpc::start(topic, cluster, writer, move |(), _| {
+            step().map(|_| true)
+        })))
     }
 
     /// Waits up to `timeout` until every peer has completed the step or lost its link.
     pub async fn wait(&self, timeout: Duration) {
-        join_all(self.0.cluster.peers.origins().into_iter().map(|to| self.0.call(to, (), timeout))).await;
+        join_all(
+            self.0
+                .cluster
+                .peers
+                .origins()
+                .into_iter()
+                .map(|to| self.0.call(to, (), timeout)),
+        )
+        .await;
     }
 }
 
@@ -69,17 +79,21 @@ impl Rpc {
             pending: Mutex::default(),
         });
         let this = rpc.clone();
-        cluster.peers.on_protocol_message(topic, move |from, message, turn| match message {
-            RpcMessage::Request(id, request) => {
-                let (this, from, reply) = (this.clone(), from.clone(), handler(request, turn));
-                rt::spawn(async move { this.send(&from, &RpcMessage::<()>::Reply(id, reply.await)) });
-            }
-            RpcMessage::Reply(id, is_ok) => {
-                if let Some(reply) = this.pending.lock().remove(&id) {
-                    let _ = reply.send(is_ok);
+        cluster
+            .peers
+            .on_protocol_message(topic, move |from, message, turn| match message {
+                RpcMessage::Request(id, request) => {
+                    let (this, from, reply) = (this.clone(), from.clone(), handler(request, turn));
+                    rt::spawn(async move {
+                        this.send(&from, &RpcMessage::<()>::Reply(id, reply.await))
+                    });
                 }
-            }
-        });
+                RpcMessage::Reply(id, is_ok) => {
+                    if let Some(reply) = this.pending.lock().remove(&id) {
+                        let _ = reply.send(is_ok);
+                    }
+                }
+            });
         rpc
     }
 
@@ -124,7 +138,9 @@ impl Rpc {
 
     fn send(&self, to: &str, message: &RpcMessage<impl Serialize>) {
         let mut turn = TurnContext::new(Now::read());
-        self.cluster.peers.send_protocol_message(to, self.topic, message, &mut turn);
+        self.cluster
+            .peers
+            .send_protocol_message(to, self.topic, message, &mut turn);
         let _ = self.writer.submit(turn);
     }
 }

@@ -9,8 +9,8 @@ use crate::store::{from_stored_retention, stored_rules};
 use hubbub_hub::quota::{Quotas, Resource, Tenant};
 use hubbub_hub::{Hub, Now, Topic};
 use hubbub_shared::protocol::error::ProtocolError;
-use hubbub_store::repository::channels::{self, Metadata, StoredChannel};
 use hubbub_store::repository::FeedCursor;
+use hubbub_store::repository::channels::{self, Metadata, StoredChannel};
 use hubbub_store::{Error, Reader, Sql};
 use parking_lot::Mutex;
 use std::future::Future;
@@ -41,7 +41,13 @@ impl ChannelSync {
     /// Creates a synchronizer for the channels of `hub`. The first [`ChannelSync::refresh`] loads
     /// the cache.
     pub fn new(hub: Arc<Hub>, cluster: Arc<ServerManager>, quotas: Arc<Quotas>) -> ChannelSync {
-        ChannelSync { hub, cluster, quotas, cursor: Mutex::default(), barrier: OnceLock::new() }
+        ChannelSync {
+            hub,
+            cluster,
+            quotas,
+            cursor: Mutex::default(),
+            barrier: OnceLock::new(),
+        }
     }
 
     /// Commits the change that `plan` derives from a channel's stored state, and returns the
@@ -59,10 +65,13 @@ impl ChannelSync {
         engine: Engine,
         tenant: u64,
         name: String,
-        plan: impl Fn(&mut dyn Sql, &StoredChannel) -> Result<Result<ChannelChange, ProtocolError>, Error>
-            + Send
-            + Sync
-            + 'static,
+        plan: impl Fn(
+            &mut dyn Sql,
+            &StoredChannel,
+        ) -> Result<Result<ChannelChange, ProtocolError>, Error>
+        + Send
+        + Sync
+        + 'static,
     ) -> Result<StoredChannel, ProtocolError> {
         let channel = name.clone();
         let plan = Arc::new(move |sql: &mut dyn Sql| {
@@ -72,21 +81,26 @@ impl ChannelSync {
         // Do a dry run first, so that a rejected command takes no lock. On PostgreSQL, locking a
         // channel creates its row.
         let dry_run = plan.clone();
-        engine.store.query(tenant, move |sql| dry_run(sql)).await??;
+        engine
+            .store
+            .query(tenant, move |sql| dry_run(sql))
+            .await??;
 
-        let transaction = engine.store.transact_channels(vec![name.clone()], move |sql| {
-            // Flush staged messages so that `plan` can tell whether the channel has been used.
-            sql.flush_channel(&name)?;
-            let planned = plan(sql)?;
-            match &planned {
-                Ok((previous, ChannelChange::Put(new))) if *new != previous.metadata => {
-                    channels::put(sql, &previous.name, new)?;
+        let transaction = engine
+            .store
+            .transact_channels(vec![name.clone()], move |sql| {
+                // Flush staged messages so that `plan` can tell whether the channel has been used.
+                sql.flush_channel(&name)?;
+                let planned = plan(sql)?;
+                match &planned {
+                    Ok((previous, ChannelChange::Put(new))) if *new != previous.metadata => {
+                        channels::put(sql, &previous.name, new)?;
+                    }
+                    Ok((previous, ChannelChange::Delete)) => channels::delete(sql, &previous.name)?,
+                    _ => {}
                 }
-                Ok((previous, ChannelChange::Delete)) => channels::delete(sql, &previous.name)?,
-                _ => {}
-            }
-            Ok(planned)
-        });
+                Ok(planned)
+            });
         let (previous, change) = transaction.await??;
         let affects_messages = match change {
             ChannelChange::Put(new) => new.retention != previous.metadata.retention,
@@ -100,7 +114,10 @@ impl ChannelSync {
         }
 
         let deadline = Instant::now() + SYNC_TIMEOUT;
-        let barrier = self.barrier.get().expect("ChannelSync::start was called at startup");
+        let barrier = self
+            .barrier
+            .get()
+            .expect("ChannelSync::start was called at startup");
         futures::join!(self.refresh(&engine), barrier.wait(SYNC_TIMEOUT)).0?;
         if affects_messages && !self.cluster.all_targets().missing.is_empty() {
             rt::sleep(deadline.saturating_duration_since(Instant::now())).await;
@@ -114,7 +131,9 @@ impl ChannelSync {
         engine: &Engine,
     ) -> impl Future<Output = Result<(), ProtocolError>> + Send + 'static {
         let this = self.clone();
-        engine.store.query(Tenant::default().id, move |sql| this.update(sql))
+        engine
+            .store
+            .query(Tenant::default().id, move |sql| this.update(sql))
     }
 
     /// Starts applying changes made by other servers: immediately for linked peers, otherwise by
@@ -125,7 +144,9 @@ impl ChannelSync {
     pub fn start(self: &Arc<Self>, engine: &Engine, writer: &Arc<Writer>) {
         let (this, engine) = (self.clone(), engine.clone());
         self.barrier.get_or_init(|| {
-            Barrier::for_cache("channels", &self.cluster, writer, move |_| this.refresh(&engine))
+            Barrier::for_cache("channels", &self.cluster, writer, move |_| {
+                this.refresh(&engine)
+            })
         });
     }
 
@@ -143,7 +164,7 @@ impl ChannelSync {
         match *cached {
             Some(cached) if cursor.continues(cached) => {
                 for channel in channels::changed_after(sql, cached.version)? {
-                self.apply(channel);
+                    self.apply(channel);
                 }
             }
             // Reload everything at startup, or if the database may have lost commits and reused
@@ -155,7 +176,10 @@ impl ChannelSync {
                     self.apply(channel);
                 })?;
                 for name in stale {
-                    self.apply(StoredChannel { name: name.into(), ..StoredChannel::default() });
+                    self.apply(StoredChannel {
+                        name: name.into(),
+                        ..StoredChannel::default()
+                    });
                 }
             }
         }
@@ -163,14 +187,30 @@ impl ChannelSync {
         Ok(())
     }
 
-    fn apply(&self, StoredChannel { name, metadata, deleted_version, .. }: StoredChannel) {
-        let tenant = metadata.tenant.as_deref().and_then(Tenant::parse).unwrap_or_default();
+    fn apply(
+        &self,
+        StoredChannel {
+            name,
+            metadata,
+            deleted_version,
+            ..
+        }: StoredChannel,
+    ) {
+        let tenant = metadata
+            .tenant
+            .as_deref()
+            .and_then(Tenant::parse)
+            .unwrap_or_default();
         let metadata = hubbub_hub::Metadata {
             is_permanent: metadata.is_permanent,
-            topic: metadata.topic.map(|channels::Topic { text, by, at_ms }| Topic { text, by, at_ms }),
+            topic: metadata
+                .topic
+                .map(|channels::Topic { text, by, at_ms }| Topic { text, by, at_ms }),
             retention: metadata.retention.map(from_stored_retention),
             lease: self.quotas.record_shared(tenant, Resource::Channels, &name),
         };
-        self.hub.channels.set_metadata(&name, metadata, deleted_version, Now::read());
+        self.hub
+            .channels
+            .set_metadata(&name, metadata, deleted_version, Now::read());
     }
 }

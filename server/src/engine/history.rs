@@ -3,8 +3,8 @@
 //! Authorization is the caller's responsibility.
 
 use super::{Engine, Envelope};
-use hubbub_shared::message::cursor::Cursor;
 use hubbub_shared::message::Message;
+use hubbub_shared::message::cursor::Cursor;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::error::ProtocolError;
@@ -29,7 +29,13 @@ impl Seek {
 
     /// Reads forward from the first message after the given [`MessageId::hlc`].
     pub fn after_hlc(hlc: u64) -> Seek {
-        Seek::After(Cursor { id: MessageId { hlc, server: u16::MAX }, position: Some(hlc) })
+        Seek::After(Cursor {
+            id: MessageId {
+                hlc,
+                server: u16::MAX,
+            },
+            position: Some(hlc),
+        })
     }
 }
 
@@ -64,7 +70,9 @@ impl Engine {
         tenant: u64,
     ) -> Result<Page, ProtocolError> {
         if filter.has_wildcards() && matches!(seek, Seek::Before(_)) {
-            return Err(ProtocolError::bad_argument("only a single channel can be read backwards"));
+            return Err(ProtocolError::bad_argument(
+                "only a single channel can be read backwards",
+            ));
         }
 
         let server = self.store.server;
@@ -84,7 +92,10 @@ fn read_after(
     server: u16,
 ) -> Result<Page, Error> {
     // Include the cursor's own clock value, since other servers may have IDs with the same one.
-    let after = cursor.id.hlc.saturating_sub(u64::from(cursor.id.server < u16::MAX));
+    let after = cursor
+        .id
+        .hlc
+        .saturating_sub(u64::from(cursor.id.server < u16::MAX));
     let position = cursor.position.unwrap_or(after);
     let name = [filter.as_str()];
     let names = (!filter.has_wildcards()).then_some(&name[..]);
@@ -93,13 +104,28 @@ fn read_after(
     // Read the head first, because a durable message committed later may still sort before the end
     // of the page.
     let head = history::last_position(reader)?;
-    let query = Query { after: Some(after), position, names, accept, max_messages: limit, max_bytes: PAGE_BYTES };
+    let query = Query {
+        after: Some(after),
+        position,
+        names,
+        accept,
+        max_messages: limit,
+        max_bytes: PAGE_BYTES,
+    };
     let page = history::read(reader, &query)?;
 
-    let unseen: Vec<_> = entries(&page, server).filter(|entry| cursor.precedes(entry.envelope.id)).collect();
-    let position = unseen.iter().filter_map(|entry| entry.envelope.id.position()).fold(position, u64::max);
+    let unseen: Vec<_> = entries(&page, server)
+        .filter(|entry| cursor.precedes(entry.envelope.id))
+        .collect();
+    let position = unseen
+        .iter()
+        .filter_map(|entry| entry.envelope.id.position())
+        .fold(position, u64::max);
     let next = page.resume_after().map(|hlc| Cursor {
-        id: cursor.id.max(MessageId { hlc, server: u16::MAX }),
+        id: cursor.id.max(MessageId {
+            hlc,
+            server: u16::MAX,
+        }),
         position: Some(position.max(hlc.min(head))),
     });
     Ok((unseen, next.map(Seek::After)))
@@ -113,25 +139,46 @@ fn read_before(
     server: u16,
 ) -> Result<Page, Error> {
     let before = id.hlc.saturating_add(u64::from(id.server > 0));
-    let mut page = history::newest(reader, channel, HlcRange { after: 0, before }, limit, PAGE_BYTES)?;
-    let oldest = page.iter().next().map(|(_, record)| record.hlc).filter(|_| page.has_more());
+    let mut page = history::newest(
+        reader,
+        channel,
+        HlcRange { after: 0, before },
+        limit,
+        PAGE_BYTES,
+    )?;
+    let oldest = page
+        .iter()
+        .next()
+        .map(|(_, record)| record.hlc)
+        .filter(|_| page.has_more());
     if let Some(hlc) = oldest {
         // Read again without a limit, in case it split messages from several servers with the same
         // clock value.
         page = history::newest(
             reader,
             channel,
-            HlcRange { after: hlc.saturating_sub(1), before },
+            HlcRange {
+                after: hlc.saturating_sub(1),
+                before,
+            },
             usize::MAX,
             usize::MAX,
         )?;
     }
 
-    let older = entries(&page, server).rev().filter(|entry| entry.envelope.id < id);
-    Ok((older.collect(), oldest.map(|hlc| Seek::Before(MessageId { hlc, server: 0 }))))
+    let older = entries(&page, server)
+        .rev()
+        .filter(|entry| entry.envelope.id < id);
+    Ok((
+        older.collect(),
+        oldest.map(|hlc| Seek::Before(MessageId { hlc, server: 0 })),
+    ))
 }
 
-fn entries(page: &hubbub_store::Page, server: u16) -> impl DoubleEndedIterator<Item = HistoryEntry> + '_ {
+fn entries(
+    page: &hubbub_store::Page,
+    server: u16,
+) -> impl DoubleEndedIterator<Item = HistoryEntry> + '_ {
     page.iter().map(move |(channel, record)| HistoryEntry {
         channel: channel.to_owned(),
         envelope: Envelope::new(&record, server),

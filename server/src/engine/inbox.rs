@@ -10,8 +10,8 @@ use crate::cluster::peers::hints::Hint;
 use crate::net::writer::Writer;
 use crate::rt;
 use event_listener::Event;
-use futures::future::{select, Either};
-use hubbub_hub::{AccountId, TurnContext, Client, Now, Timestamp};
+use futures::future::{Either, select};
+use hubbub_hub::{AccountId, Client, Now, Timestamp, TurnContext};
 use hubbub_shared::encoding::DirectRef;
 use hubbub_shared::names::fold_case;
 use hubbub_shared::protocol::error::ProtocolError;
@@ -61,7 +61,9 @@ impl Inboxes {
     /// accepts direct messages.
     pub fn deliver_to(&self, client: &Arc<Client>) {
         let principal = client.principal();
-        let Some(account) = principal.account().filter(|_| client.accepts_direct()) else { return };
+        let Some(account) = principal.account().filter(|_| client.accepts_direct()) else {
+            return;
+        };
 
         let mut readers = self.readers.lock();
         let readers = readers.entry(account.clone()).or_insert_with(|| {
@@ -70,14 +72,18 @@ impl Inboxes {
             Readers::default()
         });
         let reader = Arc::downgrade(client);
-        readers.clients.retain(|other| other.strong_count() > 0 && !other.ptr_eq(&reader));
+        readers
+            .clients
+            .retain(|other| other.strong_count() > 0 && !other.ptr_eq(&reader));
         readers.clients.push(reader);
         readers.is_stale = true;
     }
 
     /// Starts a delivery task for each account that needs one. Never returns.
     pub async fn run(self: Arc<Self>, engine: Engine, writer: Arc<Writer>) {
-        let hints = engine.hints.subscribe(|hint| matches!(hint, Hint::Inbox(_)));
+        let hints = engine
+            .hints
+            .subscribe(|hint| matches!(hint, Hint::Inbox(_)));
         loop {
             let account_added = self.account_added.listen();
             for account in std::mem::take(&mut *self.new_accounts.lock()) {
@@ -87,8 +93,16 @@ impl Inboxes {
             // The recipient may have logged in while its message was being committed.
             if let Either::Left((hints, _)) = select(pin!(hints.next()), account_added).await {
                 for hint in hints {
-                    let Hint::Inbox(name) = hint else { continue };
-                    if let Some(client) = writer.hub.clients.find(&name).iter().find(|client| client.accepts_direct()) {
+                    let Hint::Inbox(name) = hint else {
+                        continue;
+                    };
+                    if let Some(client) = writer
+                        .hub
+                        .clients
+                        .find(&name)
+                        .iter()
+                        .find(|client| client.accepts_direct())
+                    {
                         self.deliver_to(client);
                     }
                 }
@@ -129,31 +143,62 @@ impl Inboxes {
             }
             readers.clients.clone()
         };
-        let reader = clients.iter().rev().filter_map(Weak::upgrade).find(|client| can_receive(client, account));
+        let reader = clients
+            .iter()
+            .rev()
+            .filter_map(Weak::upgrade)
+            .find(|client| can_receive(client, account));
         reader.or_else(|| self.next_reader(account, true))
     }
 }
 
 fn can_receive(client: &Client, account: &AccountId) -> bool {
-    client.outbox.is_open() && client.accepts_direct() && client.principal().account() == Some(account)
+    client.outbox.is_open()
+        && client.accepts_direct()
+        && client.principal().account() == Some(account)
 }
 
 /// Leases as many messages as fit into the client's outbox.
-async fn claim(engine: &Engine, account: &AccountId, client: &Client) -> Result<ClaimOutcome, ProtocolError> {
+async fn claim(
+    engine: &Engine,
+    account: &AccountId,
+    client: &Client,
+) -> Result<ClaimOutcome, ProtocolError> {
     let (name, serial) = (fold_case(&account.name), account.serial);
     // JSON escaping can expand each byte to six.
-    let claim = Claim { jobs: MAX_CLAIM, bytes: client.outbox.reply_capacity() / 6, lease: LEASE_DURATION };
-    engine.try_claim(client.tenant().id, move |sql| inbox::find(sql, &name, serial), claim).await
+    let claim = Claim {
+        jobs: MAX_CLAIM,
+        bytes: client.outbox.reply_capacity() / 6,
+        lease: LEASE_DURATION,
+    };
+    engine
+        .try_claim(
+            client.tenant().id,
+            move |sql| inbox::find(sql, &name, serial),
+            claim,
+        )
+        .await
 }
 
 /// Writes messages to a client and spawns a task to confirm their delivery.
-async fn send(engine: &Engine, writer: &Writer, account: &AccountId, client: Arc<Client>, jobs: Vec<Job>) {
+async fn send(
+    engine: &Engine,
+    writer: &Writer,
+    account: &AccountId,
+    client: Arc<Client>,
+    jobs: Vec<Job>,
+) {
     let (hub, mut turn) = (&writer.hub, TurnContext::new(Now::read()));
     let is_queued = can_receive(&client, account)
         && jobs.iter().all(|job| match envelope::decode(job) {
             Ok((Envelope { from, at_ms }, message)) => {
                 let (at, payload) = (Timestamp::from_unix_ms(at_ms), message.payload.get());
-                let direct = DirectRef { from: &from, origin: &hub.origin, at: at.as_str(), payload };
+                let direct = DirectRef {
+                    from: &from,
+                    origin: &hub.origin,
+                    at: at.as_str(),
+                    payload,
+                };
                 hub.send_direct(&client, direct, &mut turn).is_ok()
             }
             Err(error) => {
@@ -168,7 +213,10 @@ async fn send(engine: &Engine, writer: &Writer, account: &AccountId, client: Arc
         rt::spawn(confirm(engine.clone(), client, leases));
     } else {
         // If this fails, the leases expire.
-        let _ = engine.store.transact_relaxed(move |sql| queue::release(sql, &leases)).await;
+        let _ = engine
+            .store
+            .transact_relaxed(move |sql| queue::release(sql, &leases))
+            .await;
     }
 }
 
@@ -179,7 +227,11 @@ async fn wait_until_written(engine: &Engine, client: &Client, leases: &[Lease]) 
     while client.outbox.queued() > 0 {
         if renewed_at.elapsed() > LEASE_DURATION / 3 {
             let leases = leases.to_vec();
-            drop(engine.store.transact_relaxed(move |sql| queue::extend(sql, &leases, LEASE_DURATION)));
+            drop(
+                engine
+                    .store
+                    .transact_relaxed(move |sql| queue::extend(sql, &leases, LEASE_DURATION)),
+            );
             renewed_at = Instant::now();
         }
         rt::sleep(CHECK_INTERVAL).await;
@@ -192,7 +244,11 @@ async fn confirm(engine: Engine, client: Arc<Client>, leases: Vec<Lease>) {
     let written_at = Instant::now();
     let is_reset = loop {
         let is_reset = client.stream().is_some_and(|stream| stream.is_reset());
-        let delay = if client.outbox.is_open() { CONFIRMATION_DELAY } else { RESET_GRACE };
+        let delay = if client.outbox.is_open() {
+            CONFIRMATION_DELAY
+        } else {
+            RESET_GRACE
+        };
         if is_reset || written_at.elapsed() >= delay {
             break is_reset;
         }
@@ -205,7 +261,12 @@ async fn confirm(engine: Engine, client: Arc<Client>, leases: Vec<Lease>) {
     let complete = if is_reset { queue::release } else { queue::ack };
     loop {
         let leases = leases.clone();
-        if engine.store.transact_relaxed(move |sql| complete(sql, &leases)).await.is_ok() {
+        if engine
+            .store
+            .transact_relaxed(move |sql| complete(sql, &leases))
+            .await
+            .is_ok()
+        {
             return;
         }
         drop(client.take());

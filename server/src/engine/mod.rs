@@ -6,9 +6,9 @@ mod barrier;
 mod channel_sync;
 mod history;
 mod inbox;
+pub mod peer_registry;
 mod poller;
 mod queue;
-pub mod peer_registry;
 pub mod schedules;
 mod tail;
 
@@ -17,18 +17,18 @@ pub use crate::store::{CommitHook, WriteOp};
 pub use acl_sync::AclSync;
 pub use barrier::{Barrier, Rpc};
 pub use channel_sync::{ChannelChange, ChannelSync};
-pub use queue::group_job::{Envelope, Failure, GroupJob};
 pub use history::{HistoryEntry, Page, Seek};
 pub use inbox::Inboxes;
 pub use poller::{Poller, RefreshTrigger};
+pub use queue::group_job::{Envelope, Failure, GroupJob};
+pub use queue::timer::Timer;
 pub use queue::{ClaimOutcome, Consumer, Queue};
 pub use tail::{await_commits, follow_commits};
-pub use queue::timer::Timer;
 
 use crate::cluster::peers::hints::Hints;
 use crate::net::writer::Writer;
 use crate::store::Store;
-use hubbub_hub::{TurnContext, Now};
+use hubbub_hub::{Now, TurnContext};
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -1,9 +1,9 @@
 //! Peer discovery through the database: registers this server and tracks the other servers and the
 //! cluster secret.
 
+use crate::cluster::Member;
 use crate::cluster::crypto::KeyRing;
 use crate::cluster::driver::Driver;
-use crate::cluster::Member;
 use crate::rt;
 use crate::store::Store;
 use hubbub_hub::quota::Tenant;
@@ -45,7 +45,11 @@ impl PeerRegistry {
     ///
     /// Fails with `storage` if the database cannot be read. A failed registration is retried by
     /// [`PeerRegistry::run`].
-    pub async fn join(store: Arc<Store>, cluster: &str, member: &Member) -> Result<PeerRegistry, ProtocolError> {
+    pub async fn join(
+        store: Arc<Store>,
+        cluster: &str,
+        member: &Member,
+    ) -> Result<PeerRegistry, ProtocolError> {
         let local = Peer {
             id: member.id.to_string(),
             name: member.name.clone(),
@@ -98,7 +102,11 @@ impl PeerRegistry {
             if !self.is_registered || is_due && !self.peers.is_empty() {
                 // Do not wait for the write, which may block for seconds while new servers need to
                 // be admitted.
-                rt::timeout_at(Instant::now() + MIN_INTERVAL, self.register(self.is_registered)).await;
+                rt::timeout_at(
+                    Instant::now() + MIN_INTERVAL,
+                    self.register(self.is_registered),
+                )
+                .await;
             }
 
             rt::sleep(MIN_INTERVAL).await;
@@ -128,14 +136,20 @@ impl PeerRegistry {
     }
 
     async fn refresh(&mut self) -> Result<(), ProtocolError> {
-        let query =
-            self.store.query(Tenant::default().id, |sql| Ok((peers::list(sql)?, peers::secrets(sql)?)));
+        let query = self.store.query(Tenant::default().id, |sql| {
+            Ok((peers::list(sql)?, peers::secrets(sql)?))
+        });
         let (mut rows, secrets) = query.await?;
 
         let now = Instant::now();
-        self.last_seen.extend(rows.iter().filter_map(|peer| Some((peer.id.parse::<Uuid>().ok()?, now))));
-        self.last_seen.retain(|_, at| now.duration_since(*at) < GRACE_PERIOD);
-        self.keys.update(&secrets, self.last_seen.keys().copied().collect());
+        self.last_seen.extend(
+            rows.iter()
+                .filter_map(|peer| Some((peer.id.parse::<Uuid>().ok()?, now))),
+        );
+        self.last_seen
+            .retain(|_, at| now.duration_since(*at) < GRACE_PERIOD);
+        self.keys
+            .update(&secrets, self.last_seen.keys().copied().collect());
 
         self.is_registered = rows.iter().any(|peer| peer.id == self.local.id);
         rows.retain(|peer| peer.id != self.local.id);
@@ -147,11 +161,19 @@ impl PeerRegistry {
     /// one.
     fn warn_about_unlinked_peers(&self, previous: &[Peer], driver: &Driver) {
         for peer in &self.peers {
-            let has_renewed = previous.iter().any(|old| old.id == peer.id && old.renewed_ms != peer.renewed_ms);
-            if has_renewed && peer.id.parse().is_ok_and(|id| driver.servers.peers.get(id).is_none()) {
+            let has_renewed = previous
+                .iter()
+                .any(|old| old.id == peer.id && old.renewed_ms != peer.renewed_ms);
+            if has_renewed
+                && peer
+                    .id
+                    .parse()
+                    .is_ok_and(|id| driver.servers.peers.get(id).is_none())
+            {
                 log::warn!(
                     server = peer.name.as_str(), addr = peer.address.as_str();
-                    "another server uses this database but is not linked; set the same --cluster on both, and a --peer-listen address that is reachable over UDP and TCP"
+                    "another server uses this database but is not linked; set the same --cluster \
+                     on both, and a --peer-listen address that is reachable over UDP and TCP"
                 );
             }
         }

@@ -2,11 +2,11 @@
 //! lost.
 
 use super::{Barrier, Engine, POLL_INTERVAL};
-use crate::cluster::peers::hints::{Hint, HintSubscription};
 use crate::cluster::ServerManager;
+use crate::cluster::peers::hints::{Hint, HintSubscription};
 use crate::net::writer::Writer;
 use crate::rt;
-use futures::future::{select, Either};
+use futures::future::{Either, select};
 use hubbub_shared::protocol::error::ProtocolError;
 use std::future::Future;
 use std::pin::pin;
@@ -43,7 +43,11 @@ impl Poller {
 
     /// Waits until a refresh is due. Returns `None` if `deadline` passes or `interrupt` completes
     /// first.
-    pub async fn wait(&mut self, deadline: Option<Instant>, interrupt: impl Future) -> Option<RefreshTrigger> {
+    pub async fn wait(
+        &mut self,
+        deadline: Option<Instant>,
+        interrupt: impl Future,
+    ) -> Option<RefreshTrigger> {
         let deadline = deadline.map_or(self.poll_at, |at| at.min(self.poll_at));
         let is_hinted = matches!(
             rt::timeout_at(deadline, select(pin!(self.hints.next()), pin!(interrupt))).await,

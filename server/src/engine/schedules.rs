@@ -1,15 +1,15 @@
 //! Stores scheduled messages as durable timers and enforces their quotas.
 //!
-//! Authorization is the caller's responsibility. Due messages are published by `crate::app::scheduler`.
+//! Authorization is the caller's responsibility. Due messages are published by
+//! `crate::app::scheduler`.
 
-use super::{Engine, Queue, Timer, POLL_INTERVAL};
-use hubbub_hub::quota::{exceeded, network, Tenant};
-use hubbub_hub::quota::memory;
+use super::{Engine, POLL_INTERVAL, Queue, Timer};
 use hubbub_hub::Principal;
-use hubbub_shared::protocol::limits::{MAX_SCHEDULED_BYTES, MAX_SCHEDULED_BYTES_PER_TENANT};
+use hubbub_hub::quota::{Tenant, exceeded, memory, network};
 use hubbub_shared::message::Message;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::{MAX_SCHEDULED_BYTES, MAX_SCHEDULED_BYTES_PER_TENANT};
 use hubbub_store::repository::queue::{self, QueueId};
 use hubbub_store::repository::{self, schedule};
 use hubbub_store::{Error, Sql};
@@ -71,7 +71,10 @@ impl Schedule {
     /// Creates a schedule. `scope` is the namespace of the sender's keys. The ID is used if the
     /// envelope has no key.
     pub fn new(scope: &str, channel: &str, envelope: Envelope, message: Message<'_>) -> Schedule {
-        let key = envelope.key.clone().unwrap_or_else(|| envelope.id.to_string());
+        let key = envelope
+            .key
+            .clone()
+            .unwrap_or_else(|| envelope.id.to_string());
         Timer {
             key: scoped_key(scope, channel, &key),
             owner: envelope.sender.owner(),
@@ -117,7 +120,11 @@ pub struct Schedules {
 impl Schedules {
     /// Creates a handle to the schedules in the engine's database.
     pub fn new(engine: &Engine) -> Schedules {
-        Schedules { timers: engine.queue(schedule::QUEUE), engine: engine.clone(), cached_total: Arc::default() }
+        Schedules {
+            timers: engine.queue(schedule::QUEUE),
+            engine: engine.clone(),
+            cached_total: Arc::default(),
+        }
     }
 
     /// Commits a schedule and returns its ID and due time. A schedule that replaces one with the
@@ -135,7 +142,11 @@ impl Schedules {
         delay: Option<Duration>,
         tenant: Tenant,
     ) -> Result<(MessageId, i64), ProtocolError> {
-        if !self.engine.store.has_capacity(new_schedule.message.payload.get().len()) {
+        if !self
+            .engine
+            .store
+            .has_capacity(new_schedule.message.payload.get().len())
+        {
             return Err(memory::exhausted_error());
         }
         let cached_total = self.cached_total.clone();
@@ -146,17 +157,31 @@ impl Schedules {
                 new_schedule.value.at_ms = new_schedule.due_ms;
             }
 
-            let mut tenant_bytes = queue::usage(sql, queue, new_schedule.owner.as_deref().unwrap_or_default())?.bytes;
-            let cached = cached_total.lock().filter(|(computed_at, _)| computed_at.elapsed() < POLL_INTERVAL);
+            let mut tenant_bytes = queue::usage(
+                sql,
+                queue,
+                new_schedule.owner.as_deref().unwrap_or_default(),
+            )?
+            .bytes;
+            let cached = cached_total
+                .lock()
+                .filter(|(computed_at, _)| computed_at.elapsed() < POLL_INTERVAL);
             let (computed_at, mut total) = match cached {
                 Some(cached) => cached,
                 None => (Instant::now(), schedule::total_bytes(sql)?),
             };
             *cached_total.lock() = Some((computed_at, total));
-            if let Some(old) = queue::get(sql, queue, &new_schedule.key)?.map(Schedule::from_job).transpose()? {
+            if let Some(old) = queue::get(sql, queue, &new_schedule.key)?
+                .map(Schedule::from_job)
+                .transpose()?
+            {
                 new_schedule.value.id = old.value.id;
                 total = total.saturating_sub(old.bytes());
-                tenant_bytes = tenant_bytes.saturating_sub(if old.owner == new_schedule.owner { old.bytes() } else { 0 });
+                tenant_bytes = tenant_bytes.saturating_sub(if old.owner == new_schedule.owner {
+                    old.bytes()
+                } else {
+                    0
+                });
             }
             let bytes = new_schedule.bytes();
             if let Err(error) = check_quota(bytes, tenant_bytes, total, tenant) {
@@ -172,25 +197,40 @@ impl Schedules {
     }
 
     /// Looks up a schedule by ID.
-    pub async fn by_id(&self, id: MessageId, tenant: Tenant) -> Result<Option<Schedule>, ProtocolError> {
+    pub async fn by_id(
+        &self,
+        id: MessageId,
+        tenant: Tenant,
+    ) -> Result<Option<Schedule>, ProtocolError> {
         let find = move |sql: &mut dyn Sql, _| {
-            schedule::get(sql, &id.to_string())?.map(Schedule::from_job).transpose()
+            schedule::get(sql, &id.to_string())?
+                .map(Schedule::from_job)
+                .transpose()
         };
         Ok(self.timers.query(tenant.id, find).await?.flatten())
     }
 
     /// Looks up a schedule by its [`scoped_key`].
-    pub async fn by_key(&self, key: String, tenant: Tenant) -> Result<Option<Schedule>, ProtocolError> {
-        let find =
-            move |sql: &mut dyn Sql, queue| queue::get(sql, queue, &key)?.map(Schedule::from_job).transpose();
+    pub async fn by_key(
+        &self,
+        key: String,
+        tenant: Tenant,
+    ) -> Result<Option<Schedule>, ProtocolError> {
+        let find = move |sql: &mut dyn Sql, queue| {
+            queue::get(sql, queue, &key)?
+                .map(Schedule::from_job)
+                .transpose()
+        };
         Ok(self.timers.query(tenant.id, find).await?.flatten())
     }
 
     /// Deletes a schedule. Returns `false` if it no longer exists or is already being published.
     pub async fn cancel(&self, schedule: &Schedule) -> Result<bool, ProtocolError> {
         let key = schedule.key.clone();
-        let is_deleted =
-            self.timers.transact(move |sql, queue| queue::cancel_unleased(sql, queue, &key)).await?;
+        let is_deleted = self
+            .timers
+            .transact(move |sql, queue| queue::cancel_unleased(sql, queue, &key))
+            .await?;
         let bytes = if is_deleted { schedule.bytes() } else { 0 };
         if let Some((_, total)) = &mut *self.cached_total.lock() {
             *total = total.saturating_sub(bytes);
@@ -222,17 +262,26 @@ impl Schedules {
                     break;
                 }
             }
-            let schedules: Result<_, _> =
-                queue::load(sql, &ids)?.into_iter().map(Schedule::from_job).collect();
+            let schedules: Result<_, _> = queue::load(sql, &ids)?
+                .into_iter()
+                .map(Schedule::from_job)
+                .collect();
             Ok((schedules?, next))
         };
-        Ok(self.timers.query(tenant.id, read).await?.unwrap_or_default())
+        Ok(self
+            .timers
+            .query(tenant.id, read)
+            .await?
+            .unwrap_or_default())
     }
 
     /// Returns the distinct senders of all schedules.
     pub async fn senders(&self) -> Result<Vec<Sender>, ProtocolError> {
         let read = self.engine.store.query(Tenant::default().id, |sql| {
-            Ok(schedule::senders(sql)?.iter().filter_map(|json| serde_json::from_str(json).ok()).collect())
+            Ok(schedule::senders(sql)?
+                .iter()
+                .filter_map(|json| serde_json::from_str(json).ok())
+                .collect())
         });
         read.await
     }
@@ -240,20 +289,31 @@ impl Schedules {
     /// Deletes all schedules of `senders` and returns how many were deleted.
     pub async fn delete_by_senders(&self, senders: &[Sender]) -> Result<u64, ProtocolError> {
         let senders: Vec<String> = senders.iter().map(Sender::to_json).collect();
-        self.engine.store.transact(move |sql| schedule::delete_by_senders(sql, &senders)).await
+        self.engine
+            .store
+            .transact(move |sql| schedule::delete_by_senders(sql, &senders))
+            .await
     }
 }
 
 /// Checks that a tenant using `tenant_bytes` of `total` may schedule another `bytes`.
-fn check_quota(bytes: usize, tenant_bytes: usize, total: usize, tenant: Tenant) -> Result<(), ProtocolError> {
+fn check_quota(
+    bytes: usize,
+    tenant_bytes: usize,
+    total: usize,
+    tenant: Tenant,
+) -> Result<(), ProtocolError> {
     let too_many = |message: String| Err(ProtocolError::new(Code::TooMany, message));
     if tenant_bytes + bytes > MAX_SCHEDULED_BYTES_PER_TENANT {
         return too_many(format!(
-            "scheduled messages are limited to {MAX_SCHEDULED_BYTES_PER_TENANT} bytes per account or address; cancel some or wait"
+            "scheduled messages are limited to {MAX_SCHEDULED_BYTES_PER_TENANT} bytes per account \
+             or address; cancel some or wait"
         ));
     }
     if total + bytes > MAX_SCHEDULED_BYTES {
-        return too_many(format!("the hub's schedule storage is full (limit: {MAX_SCHEDULED_BYTES} bytes)"));
+        return too_many(format!(
+            "the hub's schedule storage is full (limit: {MAX_SCHEDULED_BYTES} bytes)"
+        ));
     }
     if !tenant.may_hold(tenant_bytes + bytes, total, MAX_SCHEDULED_BYTES) {
         return Err(exceeded("schedules"));
@@ -271,11 +331,32 @@ mod tests {
         let (bytes, mut total) = (1 << 20, 0);
         for id in 1..100 {
             let mut tenant_bytes = 0;
-            while check_quota(bytes, tenant_bytes, total, Tenant { id, tier: Tier::Anonymous }).is_ok() {
+            while check_quota(
+                bytes,
+                tenant_bytes,
+                total,
+                Tenant {
+                    id,
+                    tier: Tier::Anonymous,
+                },
+            )
+            .is_ok()
+            {
                 (tenant_bytes, total) = (tenant_bytes + bytes, total + bytes);
             }
             assert!(tenant_bytes <= MAX_SCHEDULED_BYTES_PER_TENANT);
         }
-        assert!(check_quota(bytes, 0, total, Tenant { id: 100, tier: Tier::Account }).is_ok());
+        assert!(
+            check_quota(
+                bytes,
+                0,
+                total,
+                Tenant {
+                    id: 100,
+                    tier: Tier::Account
+                }
+            )
+            .is_ok()
+        );
     }
 }

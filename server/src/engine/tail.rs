@@ -1,11 +1,12 @@
-//! Catch-up reads for durable messages that did not arrive in order. See [`hubbub_hub::channel::tail`].
+//! Catch-up reads for durable messages that did not arrive in order. See
+//! [`hubbub_hub::channel::tail`].
 
 use super::POLL_INTERVAL;
 use crate::net::writer::Writer;
 use crate::rt;
 use crate::store::Store;
 use hubbub_hub::quota::Tenant;
-use hubbub_hub::{TurnContext, CloseReason, Hub, Now, MessageBatch, Timestamp};
+use hubbub_hub::{CloseReason, Hub, MessageBatch, Now, Timestamp, TurnContext};
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_store::repository::history::{self, Query};
@@ -28,7 +29,11 @@ const CATCH_UP_INTERVAL: Duration = Duration::from_millis(2);
 pub async fn follow_commits(store: Arc<Store>, writer: Arc<Writer>) {
     let tail = &writer.hub.channels.tail;
     loop {
-        rt::timeout_at(Instant::now() + POLL_INTERVAL, poll_fn(|context| tail.poll_behind(context))).await;
+        rt::timeout_at(
+            Instant::now() + POLL_INTERVAL,
+            poll_fn(|context| tail.poll_behind(context)),
+        )
+        .await;
 
         let after = tail.lock().position();
         let read = store.query(Tenant::default().id, move |reader| {
@@ -63,8 +68,12 @@ pub async fn await_commits(store: &Store, hub: &Hub) {
     if tail.origin().is_none() {
         return;
     }
-    let head = store.query(Tenant::default().id, |reader| history::last_position(reader));
-    let Ok(head) = head.await else { return };
+    let head = store.query(Tenant::default().id, |reader| {
+        history::last_position(reader)
+    });
+    let Ok(head) = head.await else {
+        return;
+    };
     let is_behind = || tail.lock().position() < head;
     if is_behind() {
         tail.request_read();
@@ -78,11 +87,16 @@ pub async fn await_commits(store: &Store, hub: &Hub) {
 async fn deliver(writer: &Writer, mut previous: u64, head: u64, page: &Page) {
     let (hub, mut turn) = (&writer.hub, TurnContext::new(Now::read()));
     let tail = &hub.channels.tail;
-    let Some(origin) = tail.origin() else { return };
+    let Some(origin) = tail.origin() else {
+        return;
+    };
     close_lagging(hub, &mut turn);
 
     // Messages imported from other hubs are not delivered live.
-    let messages: Vec<_> = page.iter().filter(|(_, record)| record.origin == &**origin).collect();
+    let messages: Vec<_> = page
+        .iter()
+        .filter(|(_, record)| record.origin == &**origin)
+        .collect();
     let is_same_batch = |(channel, a): &(&str, Record<'_>), (other, b): &(&str, Record<'_>)| {
         (channel, a.from, a.at_ms, a.seq + 1, a.hlc + 1) == (other, b.from, b.at_ms, b.seq, b.hlc)
     };
@@ -92,8 +106,13 @@ async fn deliver(writer: &Writer, mut previous: u64, head: u64, page: &Page) {
             // Split at the original batch boundary, since two connections may publish under the
             // same name.
             let boundary = tail.lock().batch_boundary(first.hlc);
-            let length = boundary.map_or(remaining.len(), |end| remaining.len().min((end - first.hlc) as usize));
-            let items: Vec<_> = remaining[..length].iter().map(|(_, record)| record.item()).collect();
+            let length = boundary.map_or(remaining.len(), |end| {
+                remaining.len().min((end - first.hlc) as usize)
+            });
+            let items: Vec<_> = remaining[..length]
+                .iter()
+                .map(|(_, record)| record.item())
+                .collect();
             let batch = MessageBatch {
                 channel,
                 origin,
@@ -126,7 +145,10 @@ fn close_lagging(hub: &Hub, turn: &mut TurnContext) {
     let lagging = hub.channels.tail.lock().lagging();
     for (key, client) in lagging {
         if let Some(client) = client {
-            let error = ProtocolError::new(Code::Storage, "the database is available again; reconnect to catch up");
+            let error = ProtocolError::new(
+                Code::Storage,
+                "the database is available again; reconnect to catch up",
+            );
             hub.close(&client, CloseReason::Error(error), turn);
         }
         hub.channels.tail.lock().remove_lagging(key);

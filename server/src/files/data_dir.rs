@@ -5,7 +5,7 @@
 //! is a [`Location`], and each further line is a [`Flag`].
 
 use crate::files;
-use anyhow::{bail, Context};
+use anyhow::{Context, bail};
 use std::fs::{self, File, Permissions};
 use std::io::{self, Write};
 use std::os::unix::fs::PermissionsExt;
@@ -30,9 +30,10 @@ pub enum Location {
 /// Returns whether a directory has, or once had, an SQLite file of its own.
 pub fn has_own_database(data_dir: &Path) -> io::Result<bool> {
     let exists = |suffix| data_dir.join(format!("{SQLITE_FILE}{suffix}")).exists();
-    Ok(Marker::new(data_dir)
-        .location()?
-        .map_or_else(|| ["", "-wal", ".lock"].into_iter().any(exists), |location| location == Location::Own))
+    Ok(Marker::new(data_dir).location()?.map_or_else(
+        || ["", "-wal", ".lock"].into_iter().any(exists),
+        |location| location == Location::Own,
+    ))
 }
 
 /// Follows [`Location::Shared`] references from `data_dir` and returns the directory that contains
@@ -42,7 +43,10 @@ pub fn resolve(data_dir: &Path) -> io::Result<PathBuf> {
     let mut directory = data_dir.to_owned();
     while let Some(Location::Shared(next)) = Marker::new(&directory).location()? {
         if visited.contains(&next) {
-            return Err(io::Error::other(format!("the marker in {} is part of a reference cycle", next.display())));
+            return Err(io::Error::other(format!(
+                "the marker in {} is part of a reference cycle",
+                next.display()
+            )));
         }
         visited.push(std::mem::replace(&mut directory, next));
     }
@@ -102,13 +106,17 @@ impl Marker {
 
     /// Returns the recorded database, if any.
     pub fn location(&self) -> io::Result<Option<Location>> {
-        Ok(self.read()?.lines().next().map(|line| match line.strip_suffix(SQLITE_FILE) {
-            Some("") => Location::Own,
-            Some(directory) if line.starts_with('/') => {
-                Location::Shared(Path::new(directory).components().collect())
-            }
-            _ => Location::Postgres(line.to_owned()),
-        }))
+        Ok(self
+            .read()?
+            .lines()
+            .next()
+            .map(|line| match line.strip_suffix(SQLITE_FILE) {
+                Some("") => Location::Own,
+                Some(directory) if line.starts_with('/') => {
+                    Location::Shared(Path::new(directory).components().collect())
+                }
+                _ => Location::Postgres(line.to_owned()),
+            }))
     }
 
     /// Records the database. Preserves the flags.
@@ -119,7 +127,10 @@ impl Marker {
             Location::Shared(directory) => directory.join(SQLITE_FILE).display().to_string(),
             Location::Postgres(address) => address.clone(),
         };
-        let new = format!("{first_line}\n{}", old.split_once('\n').map_or("", |(_, flags)| flags));
+        let new = format!(
+            "{first_line}\n{}",
+            old.split_once('\n').map_or("", |(_, flags)| flags)
+        );
         if new != old {
             files::write_atomic(&self.0, new.as_bytes(), 0o600)?;
         }
@@ -157,14 +168,22 @@ impl Marker {
 pub fn restrict_permissions(data_dir: &Path) -> io::Result<()> {
     for entry in fs::read_dir(data_dir)? {
         let path = entry?.path();
-        let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-        let is_data =
-            name.starts_with(SQLITE_FILE) || [MARKER_FILE, "files", "fleet", "tls-key.pem"].contains(&name);
-        let mode = path.metadata().map_or(0, |metadata| metadata.permissions().mode());
+        let name = path
+            .file_name()
+            .and_then(|name| name.to_str())
+            .unwrap_or_default();
+        let is_data = name.starts_with(SQLITE_FILE)
+            || [MARKER_FILE, "files", "fleet", "tls-key.pem"].contains(&name);
+        let mode = path
+            .metadata()
+            .map_or(0, |metadata| metadata.permissions().mode());
         if is_data && mode & 0o077 != 0 {
             // Not fatal: some volumes do not support modes or belong to another user.
             if let Err(error) = fs::set_permissions(&path, Permissions::from_mode(mode & 0o700)) {
-                log::warn!("other users can access {}: {error}; run chmod go= on it", path.display());
+                log::warn!(
+                    "other users can access {}: {error}; run chmod go= on it",
+                    path.display()
+                );
             }
         }
     }

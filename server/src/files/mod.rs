@@ -30,7 +30,11 @@ pub fn write_atomic_with(
     // pid.
     let _ = fs::remove_file(&temporary);
     let result = (|| {
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary)?;
+        let mut file = OpenOptions::new()
+            .write(true)
+            .create_new(true)
+            .mode(mode)
+            .open(&temporary)?;
         file.write_all(content)?;
         file.sync_all()?;
         before_rename(&file)?;
@@ -58,8 +62,10 @@ pub fn ensure_private_dir(path: &Path) -> io::Result<()> {
     if metadata.is_dir() && metadata.uid() == uid && metadata.mode() & 0o077 == 0 {
         return Ok(());
     }
-    let message =
-        format!("{} is not private to this user; choose another directory with --data-dir", path.display());
+    let message = format!(
+        "{} is not private to this user; choose another directory with --data-dir",
+        path.display()
+    );
     Err(io::Error::new(io::ErrorKind::PermissionDenied, message))
 }
 
@@ -83,7 +89,10 @@ mod tests {
         fs::write(&path, "a longer old content").unwrap();
         write_atomic(&path, b"new", 0o600).unwrap();
         assert_eq!(fs::read_to_string(&path).unwrap(), "new");
-        assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+        assert_eq!(
+            fs::metadata(&path).unwrap().permissions().mode() & 0o777,
+            0o600
+        );
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
     }
 
@@ -104,7 +113,10 @@ mod tests {
         let path = dir.path().join("a/b");
         create_private_dir(&path).unwrap();
         create_private_dir(&path).unwrap();
-        assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o700);
+        assert_eq!(
+            fs::metadata(&path).unwrap().permissions().mode() & 0o777,
+            0o700
+        );
     }
 
     #[test]
@@ -114,7 +126,12 @@ mod tests {
         ensure_private_dir(&path).unwrap();
         ensure_private_dir(&path).unwrap();
         fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
-        assert!(ensure_private_dir(&path).unwrap_err().to_string().contains("--data-dir"));
+        assert!(
+            ensure_private_dir(&path)
+                .unwrap_err()
+                .to_string()
+                .contains("--data-dir")
+        );
         fs::set_permissions(&path, fs::Permissions::from_mode(0o700)).unwrap();
         let link = dir.path().join("link");
         std::os::unix::fs::symlink(&path, &link).unwrap();

@@ -12,9 +12,9 @@ use crate::engine::{Engine, Envelope, Failure};
 use crate::net::writer::Writer;
 use crate::operations::{DeadLetterQuotas, Server, StageOutcome};
 use crate::rt;
-use futures::future::{select, Either, FutureExt};
+use futures::future::{Either, FutureExt, select};
 use hubbub_hub::groups::{Completion, ConsumerGroup, Disposition, GroupId, LeasedJob};
-use hubbub_hub::{TurnContext, Now, Timestamp};
+use hubbub_hub::{Now, Timestamp, TurnContext};
 use hubbub_shared::encoding::MessageRef;
 use hubbub_store::repository::queue::{self, Claim, Job, Lease};
 use hubbub_store::repository::{envelope, groups};
@@ -83,8 +83,18 @@ struct RoundResult {
 
 impl Dispatcher {
     pub fn new(server: Arc<Server>, writer: Arc<Writer>, engine: Engine) -> Dispatcher {
-        let hints = engine.hints.subscribe(|hint| matches!(hint, Hint::Queue(_)));
-        Dispatcher { server, writer, engine, hints, due: HashMap::new(), renew_at: None, has_failed: false }
+        let hints = engine
+            .hints
+            .subscribe(|hint| matches!(hint, Hint::Queue(_)));
+        Dispatcher {
+            server,
+            writer,
+            engine,
+            hints,
+            due: HashMap::new(),
+            renew_at: None,
+            has_failed: false,
+        }
     }
 
     /// Runs until `stop` is closed and all completions are committed, or a commit fails after that.
@@ -104,12 +114,18 @@ impl Dispatcher {
             for group in hub.groups.take_with_new_members() {
                 self.due.insert(group, now);
             }
-            let mut round = Round { renewals: self.due_renewals(deadline.is_some(), now), ..Round::default() };
+            let mut round = Round {
+                renewals: self.due_renewals(deadline.is_some(), now),
+                ..Round::default()
+            };
             let completions = hub.groups.deliveries.take_completions(MAX_COMPLETIONS);
             round.completions = self.job_updates(&completions);
             let (groups, next_claim) = self.plan_claims(&mut round, now);
 
-            if !(round.completions.is_empty() && round.renewals.is_empty() && round.claims.is_empty()) {
+            if !(round.completions.is_empty()
+                && round.renewals.is_empty()
+                && round.claims.is_empty())
+            {
                 self.commit(round, completions, groups).await;
                 if self.has_failed {
                     if stop.is_closed() {
@@ -120,11 +136,16 @@ impl Dispatcher {
             } else if stop.is_closed() {
                 return;
             } else {
-                let wake_at = [deadline, self.renew_at, next_claim].into_iter().flatten().min();
+                let wake_at = [deadline, self.renew_at, next_claim]
+                    .into_iter()
+                    .flatten()
+                    .min();
                 let hints = {
                     let (hints, stopped) = (pin!(self.hints.next()), pin!(stop.recv()));
                     let woken = select(hints, select(activity, stopped));
-                    match rt::timeout_at(wake_at.unwrap_or(now + Duration::from_secs(3_600)), woken).await {
+                    match rt::timeout_at(wake_at.unwrap_or(now + Duration::from_secs(3_600)), woken)
+                        .await
+                    {
                         Some(Either::Left((hints, _))) => hints,
                         _ => BTreeSet::new(),
                     }
@@ -139,7 +160,10 @@ impl Dispatcher {
         for hint in hints {
             if let Hint::Queue(group) = hint {
                 // Keep an earlier time, which preserves the group's round-robin position.
-                self.due.entry(group).and_modify(|at| *at = now.min(*at)).or_insert(now);
+                self.due
+                    .entry(group)
+                    .and_modify(|at| *at = now.min(*at))
+                    .or_insert(now);
             }
         }
     }
@@ -165,7 +189,9 @@ impl Dispatcher {
 
     fn job_updates(&self, completions: &[Completion]) -> Vec<(Lease, JobUpdate)> {
         let mut quotas = HashMap::new();
-        let to_update = |Completion { job, disposition, .. }: &Completion| {
+        let to_update = |Completion {
+                             job, disposition, ..
+                         }: &Completion| {
             let update = match disposition {
                 Disposition::Ack => JobUpdate::Ack,
                 Disposition::Retry(delay) => JobUpdate::Retry(*delay),
@@ -175,17 +201,34 @@ impl Dispatcher {
                     let quotas = quotas
                         .entry(job.group.id)
                         .or_insert_with(|| self.server.dead_letter_quotas(&job.group));
-                    JobUpdate::DeadLetter(Failure { group, reason, attempts: job.attempt }, quotas.clone())
+                    JobUpdate::DeadLetter(
+                        Failure {
+                            group,
+                            reason,
+                            attempts: job.attempt,
+                        },
+                        quotas.clone(),
+                    )
                 }
             };
-            (Lease { job: job.id, fence: job.fence }, update)
+            (
+                Lease {
+                    job: job.id,
+                    fence: job.fence,
+                },
+                update,
+            )
         };
         completions.iter().map(to_update).collect()
     }
 
     /// Adds claims for the longest-waiting groups whose members have capacity. Returns those groups
     /// and the time at which to plan again.
-    fn plan_claims(&mut self, round: &mut Round, now: Instant) -> (Vec<Arc<ConsumerGroup>>, Option<Instant>) {
+    fn plan_claims(
+        &mut self,
+        round: &mut Round,
+        now: Instant,
+    ) -> (Vec<Arc<ConsumerGroup>>, Option<Instant>) {
         let hub = &self.server.hub;
         if hub.is_draining() {
             return (Vec::new(), None);
@@ -216,30 +259,58 @@ impl Dispatcher {
         ready.truncate(MAX_GROUPS);
         let bytes = MAX_BYTES_PER_GROUP.min(hub.limits.max_queue / 2);
         for (_, jobs, group) in &ready {
-            round.claims.push((group.id, Claim { jobs: MAX_JOBS_PER_GROUP.min(*jobs), bytes, lease: LEASE_DURATION }));
+            round.claims.push((
+                group.id,
+                Claim {
+                    jobs: MAX_JOBS_PER_GROUP.min(*jobs),
+                    bytes,
+                    lease: LEASE_DURATION,
+                },
+            ));
         }
-        (ready.into_iter().map(|(.., group)| group).collect(), wakeups.into_iter().min())
+        (
+            ready.into_iter().map(|(.., group)| group).collect(),
+            wakeups.into_iter().min(),
+        )
     }
 
-    /// Commits a round, replies to the members, and delivers the jobs that were claimed for `groups`.
+    /// Commits a round, replies to the members, and delivers the jobs that were claimed for
+    /// `groups`.
     async fn commit(
         &mut self,
         round: Round,
         mut completions: Vec<Completion>,
         groups: Vec<Arc<ConsumerGroup>>,
     ) {
-        let result = self.engine.store.transact_relaxed(move |sql| round.write(sql)).await;
+        let result = self
+            .engine
+            .store
+            .transact_relaxed(move |sql| round.write(sql))
+            .await;
         self.has_failed = result.is_err();
         let mut turn = TurnContext::new(Now::read());
 
         for (index, completion) in completions.iter_mut().enumerate() {
             if let Some(on_commit) = completion.on_commit.take() {
-                on_commit(result.as_ref().map(|outcome| outcome.lease_valid[index]).map_err(Clone::clone), &mut turn);
+                on_commit(
+                    result
+                        .as_ref()
+                        .map(|outcome| outcome.lease_valid[index])
+                        .map_err(Clone::clone),
+                    &mut turn,
+                );
             }
         }
 
-        let Ok(RoundResult { discarded, claimed, .. }) = result else {
-            self.server.hub.groups.deliveries.restore_completions(completions);
+        let Ok(RoundResult {
+            discarded, claimed, ..
+        }) = result
+        else {
+            self.server
+                .hub
+                .groups
+                .deliveries
+                .restore_completions(completions);
             return self.writer.finish_turn(turn).await;
         };
 
@@ -250,17 +321,27 @@ impl Dispatcher {
             );
         }
 
-        let hints = completions.iter().filter_map(|completion| match completion.disposition {
-            Disposition::Ack => None,
-            Disposition::Retry(_) | Disposition::Release => Some(Hint::Queue(completion.job.group.id)),
-            Disposition::DeadLetter(_) => Some(Hint::NamedQueue(groups::DEAD_LETTER_QUEUE.to_owned())),
-        });
+        let hints = completions
+            .iter()
+            .filter_map(|completion| match completion.disposition {
+                Disposition::Ack => None,
+                Disposition::Retry(_) | Disposition::Release => {
+                    Some(Hint::Queue(completion.job.group.id))
+                }
+                Disposition::DeadLetter(_) => {
+                    Some(Hint::NamedQueue(groups::DEAD_LETTER_QUEUE.to_owned()))
+                }
+            });
         for hint in hints.collect::<BTreeSet<_>>() {
             self.engine.hints.announce(hint);
         }
 
         for (group, (jobs, next_due)) in groups.into_iter().zip(claimed) {
-            let pause = if jobs.is_empty() { RECHECK_DELAY } else { Duration::ZERO };
+            let pause = if jobs.is_empty() {
+                RECHECK_DELAY
+            } else {
+                Duration::ZERO
+            };
             match next_due {
                 Some(delay) => self.due.insert(group.id, Instant::now() + delay.max(pause)),
                 None => self.due.remove(&group.id),
@@ -275,12 +356,22 @@ impl Dispatcher {
 
     fn deliver(&self, group: &Arc<ConsumerGroup>, job: &Job, turn: &mut TurnContext) {
         let Lease { job: id, fence } = job.lease;
-        let leased = LeasedJob { group: group.clone(), id, fence, attempt: job.attempts };
+        let leased = LeasedJob {
+            group: group.clone(),
+            id,
+            fence,
+            attempt: job.attempts,
+        };
         let deliveries = &self.server.hub.groups.deliveries;
-        let (Ok((envelope, message)), Some(channel)) = (envelope::decode::<Envelope>(job), &job.channel)
+        let (Ok((envelope, message)), Some(channel)) =
+            (envelope::decode::<Envelope>(job), &job.channel)
         else {
             log::error!(group = &*group.key.1, job = id; "deleting a job with a corrupt database row");
-            let completion = Completion { job: leased, disposition: Disposition::Ack, on_commit: None };
+            let completion = Completion {
+                job: leased,
+                disposition: Disposition::Ack,
+                on_commit: None,
+            };
             return deliveries.restore_completions(vec![completion]);
         };
 
@@ -304,7 +395,8 @@ impl Dispatcher {
 impl Round {
     fn write(&self, sql: &mut dyn Sql) -> Result<RoundResult, Error> {
         let (mut lease_valid, mut discarded) = (Vec::new(), Vec::new());
-        let is_same_update = |(_, a): &(Lease, JobUpdate), (_, b): &(Lease, JobUpdate)| match (a, b) {
+        let is_same_update = |(_, a): &(Lease, JobUpdate), (_, b): &(Lease, JobUpdate)| match (a, b)
+        {
             (JobUpdate::Ack, JobUpdate::Ack) | (JobUpdate::Release, JobUpdate::Release) => true,
             (JobUpdate::Retry(a), JobUpdate::Retry(b)) => a == b,
             _ => false,
@@ -319,7 +411,7 @@ impl Round {
                     let staged = quotas.stage(sql, leases[0], failure)?;
                     lease_valid.push(staged != StageOutcome::LeaseLost);
                     if staged == StageOutcome::Discarded {
-                    discarded.push(failure.group.clone());
+                        discarded.push(failure.group.clone());
                     }
                 }
             }
@@ -333,8 +425,19 @@ impl Round {
         for &(group, claim) in &self.claims {
             let jobs = queue::claim(sql, group, claim)?;
             let is_full = jobs.len() == claim.jobs;
-            claimed.push((jobs, if is_full { Some(Duration::ZERO) } else { queue::next_due(sql, group)? }));
+            claimed.push((
+                jobs,
+                if is_full {
+                    Some(Duration::ZERO)
+                } else {
+                    queue::next_due(sql, group)?
+                },
+            ));
         }
-        Ok(RoundResult { lease_valid, discarded, claimed })
+        Ok(RoundResult {
+            lease_valid,
+            discarded,
+            claimed,
+        })
     }
 }

@@ -7,19 +7,19 @@ mod dispatcher;
 mod quota;
 
 use crate::cluster::peers::hints::Hint;
-use crate::engine::{ClaimOutcome, Consumer, Engine, Poller, POLL_INTERVAL};
+use crate::engine::{ClaimOutcome, Consumer, Engine, POLL_INTERVAL, Poller};
 use crate::net::writer::Writer;
-use crate::operations::{group_definition, Result, Server};
+use crate::operations::{Result, Server, group_definition};
 use crate::rt;
 use dispatcher::{Dispatcher, LEASE_DURATION, RENEWAL_INTERVAL};
 use futures::channel::oneshot;
 use futures::future::{join_all, pending};
 use hubbub_hub::groups::GroupId;
 use hubbub_hub::quota::Tenant;
-use hubbub_hub::{TurnContext, Now};
-use hubbub_shared::protocol::limits::CONSUMER_GROUP_TTL;
+use hubbub_hub::{Now, TurnContext};
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::protocol::error::Code;
+use hubbub_shared::protocol::limits::CONSUMER_GROUP_TTL;
 use hubbub_store::repository::groups::{self, DEAD_LETTER_QUEUE};
 use hubbub_store::repository::queue::{Claim, Job};
 use std::collections::HashMap;
@@ -31,7 +31,11 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(3_600);
 /// Jobs of a deleted group purged per transaction, roughly 10 ms of work.
 const PURGE_BATCH: usize = 1_000;
 /// Limits for one batch of dead letters, roughly a millisecond of delivery work.
-const DEAD_LETTER_CLAIM: Claim = Claim { jobs: 256, bytes: 1 << 20, lease: LEASE_DURATION };
+const DEAD_LETTER_CLAIM: Claim = Claim {
+    jobs: 256,
+    bytes: 1 << 20,
+    lease: LEASE_DURATION,
+};
 
 /// A handle to the running tasks.
 pub struct GroupTasks {
@@ -54,8 +58,14 @@ impl GroupTasks {
     /// # Errors
     /// Fails with `storage` if the groups cannot be read.
     pub async fn start(server: &Arc<Server>, writer: &Arc<Writer>) -> Result<Option<GroupTasks>> {
-        let Ok(engine) = server.engine() else { return Ok(None) };
-        let context = TaskContext { server: server.clone(), writer: writer.clone(), engine: engine.clone() };
+        let Ok(engine) = server.engine() else {
+            return Ok(None);
+        };
+        let context = TaskContext {
+            server: server.clone(),
+            writer: writer.clone(),
+            engine: engine.clone(),
+        };
         context.reload().await?;
 
         let (stop, stop_signal) = async_channel::bounded(1);
@@ -70,7 +80,11 @@ impl GroupTasks {
         rt::spawn(context.clone().maintain(maintenance));
         rt::spawn(context.clone().expire_unused_groups());
         rt::spawn(context.clone().enforce_quota());
-        Ok(Some(GroupTasks { context, stop, stopped }))
+        Ok(Some(GroupTasks {
+            context,
+            stop,
+            stopped,
+        }))
     }
 
     /// Catches up with the cluster. Call it after this server is linked and before it accepts
@@ -83,11 +97,18 @@ impl GroupTasks {
         rt::spawn(self.context.clone().relay_dead_letters());
 
         let peers = server.cluster.all_targets();
-        if peers.servers.is_empty() && peers.missing.is_empty() && !server.hub.groups.all().is_empty() {
+        if peers.servers.is_empty()
+            && peers.missing.is_empty()
+            && !server.hub.groups.all().is_empty()
+        {
             // Without peers, any active leases probably belong to a crashed server. A live holder
             // still has time to renew them.
             let reduction = LEASE_DURATION - RENEWAL_INTERVAL.mul_f32(1.5);
-            drop(engine.store.transact_relaxed(move |sql| groups::shorten_leases(sql, reduction)));
+            drop(
+                engine
+                    .store
+                    .transact_relaxed(move |sql| groups::shorten_leases(sql, reduction)),
+            );
         }
     }
 
@@ -115,14 +136,29 @@ impl TaskContext {
         let read_at = Instant::now();
         // Read the version first. If the rows are newer, the next poll reloads them.
         let read = self.engine.store.query(Tenant::default().id, |sql| {
-            Ok((groups::version(sql)?, groups::all(sql)?.into_iter().map(group_definition).collect()))
+            Ok((
+                groups::version(sql)?,
+                groups::all(sql)?
+                    .into_iter()
+                    .map(group_definition)
+                    .collect(),
+            ))
         });
         let (version, snapshot) = read.await?;
 
         let (hub, mut turn) = (&self.server.hub, TurnContext::new(Now::read()));
-        let previous_owners: Vec<_> = hub.groups.all().into_iter().map(|group| (group.owner(), group)).collect();
-        hub.groups.reload(version, snapshot, read_at, &hub.channels, &mut turn);
-        for (_, group) in previous_owners.iter().filter(|(owner, group)| *owner != group.owner()) {
+        let previous_owners: Vec<_> = hub
+            .groups
+            .all()
+            .into_iter()
+            .map(|group| (group.owner(), group))
+            .collect();
+        hub.groups
+            .reload(version, snapshot, read_at, &hub.channels, &mut turn);
+        for (_, group) in previous_owners
+            .iter()
+            .filter(|(owner, group)| *owner != group.owner())
+        {
             for member in group.members() {
                 self.server.reauthorize(&member, &mut turn);
                 self.writer.yield_if_needed(&mut turn).await;
@@ -139,9 +175,17 @@ impl TaskContext {
         let mut poller = Poller::new(&self.engine, Hint::Groups);
         let mut touched = HashMap::<GroupId, Instant>::new();
         loop {
-            let active: Vec<_> = cache.member_counts().into_iter().map(|(group, _)| group).collect();
+            let active: Vec<_> = cache
+                .member_counts()
+                .into_iter()
+                .map(|(group, _)| group)
+                .collect();
             let poll = store.query(Tenant::default().id, move |sql| {
-                let due = if active.is_empty() { Vec::new() } else { groups::with_due_jobs(sql, &active)? };
+                let due = if active.is_empty() {
+                    Vec::new()
+                } else {
+                    groups::with_due_jobs(sql, &active)?
+                };
                 Ok((groups::status(sql)?, due))
             });
             if let Ok((status, due)) = poll.await {
@@ -162,9 +206,14 @@ impl TaskContext {
             }
 
             touched.retain(|_, at| at.elapsed() < EXPIRY_INTERVAL);
-            let untouched = cache.all().into_iter().filter(|group| !touched.contains_key(&group.id));
-            let used: Vec<_> =
-                untouched.filter(|group| group.take_was_used()).map(|group| group.id).collect();
+            let untouched = cache
+                .all()
+                .into_iter()
+                .filter(|group| !touched.contains_key(&group.id));
+            let used: Vec<_> = untouched
+                .filter(|group| group.take_was_used())
+                .map(|group| group.id)
+                .collect();
             if !used.is_empty() {
                 touched.extend(used.iter().map(|group| (*group, Instant::now())));
                 drop(store.transact_relaxed(move |sql| groups::touch(sql, &used)));
@@ -184,19 +233,31 @@ impl TaskContext {
     /// any work.
     async fn maintain_once(&self) -> Result<bool> {
         let (store, tenant) = (&self.engine.store, Tenant::default().id);
-        let now = MessageId::hlc_at(self.server.hub.channels.history.clock_ms(Now::read().unix_ms));
-        let backfills = store.query(tenant, move |sql| groups::backfills(sql, now)).await?;
+        let now = MessageId::hlc_at(
+            self.server
+                .hub
+                .channels
+                .history
+                .clock_ms(Now::read().unix_ms),
+        );
+        let backfills = store
+            .query(tenant, move |sql| groups::backfills(sql, now))
+            .await?;
         let has_backfills = !backfills.is_empty();
         for backfill in backfills {
             self.engine.advance_backfill(backfill, tenant).await?;
         }
-        Ok(store.transact_relaxed(|sql| groups::purge(sql, PURGE_BATCH)).await? || has_backfills)
+        Ok(store
+            .transact_relaxed(|sql| groups::purge(sql, PURGE_BATCH))
+            .await?
+            || has_backfills)
     }
 
     async fn relay_dead_letters(self) {
         let consumer = self.engine.queue(DEAD_LETTER_QUEUE).consumer();
         loop {
-            self.publish_dead_letters(&consumer, consumer.claim(DEAD_LETTER_CLAIM).await).await;
+            self.publish_dead_letters(&consumer, consumer.claim(DEAD_LETTER_CLAIM).await)
+                .await;
         }
     }
 
@@ -238,7 +299,10 @@ impl TaskContext {
                 continue;
             }
 
-            let expired = self.engine.store.transact_relaxed(|sql| groups::expire(sql, CONSUMER_GROUP_TTL));
+            let expired = self
+                .engine
+                .store
+                .transact_relaxed(|sql| groups::expire(sql, CONSUMER_GROUP_TTL));
             for group in expired.await.unwrap_or_default() {
                 log::info!(group = group.name.as_str(), channel = group.pattern.as_str(); "deleted an unused group");
                 self.engine.hints.announce(Hint::Groups);

@@ -11,7 +11,7 @@ use crate::operations::{Result, StageOutcome};
 use crate::rt;
 use hubbub_hub::groups::{ConsumerGroup, GroupId};
 use hubbub_hub::quota::Tenant;
-use hubbub_store::repository::groups::{self, JobOrder, DEAD_LETTER_QUEUE};
+use hubbub_store::repository::groups::{self, DEAD_LETTER_QUEUE, JobOrder};
 use std::time::Duration;
 
 /// Job sizes read per query, roughly 5 ms of work or a tenth of [`QUERY_PAUSE`].
@@ -26,8 +26,10 @@ impl TaskContext {
         loop {
             rt::sleep(POLL_INTERVAL).await;
             let cached_groups = self.server.hub.groups.all();
-            let charged: Vec<_> =
-                cached_groups.iter().filter_map(|group| Some((self.server.charged_owner(group)?, group))).collect();
+            let charged: Vec<_> = cached_groups
+                .iter()
+                .filter_map(|group| Some((self.server.charged_owner(group)?, group)))
+                .collect();
             for (owner, group) in &charged {
                 let share = self.server.hub.limits.max_job_bytes
                     / charged.iter().filter(|(other, _)| other == owner).count();
@@ -47,7 +49,9 @@ impl TaskContext {
             let page = self
                 .engine
                 .store
-                .query(Tenant::default().id, move |sql| groups::job_sizes(sql, group, before, PAGE_SIZE))
+                .query(Tenant::default().id, move |sql| {
+                    groups::job_sizes(sql, group, before, PAGE_SIZE)
+                })
                 .await?;
             for &(job, bytes) in &page {
                 before = job;
@@ -64,7 +68,11 @@ impl TaskContext {
 
     async fn evict(&self, group: &ConsumerGroup, last: JobOrder) -> Result<()> {
         loop {
-            let (id, name, quotas) = (group.id, group.key.1.clone(), self.server.dead_letter_quotas(group));
+            let (id, name, quotas) = (
+                group.id,
+                group.key.1.clone(),
+                self.server.dead_letter_quotas(group),
+            );
             let evict = self.engine.store.transact_relaxed(move |sql| {
                 let mut staged = Vec::new();
                 for (lease, attempts) in groups::lock_waiting(sql, id, last, EVICTION_BATCH)? {
@@ -72,7 +80,11 @@ impl TaskContext {
                     staged.push(quotas.stage(
                         sql,
                         lease,
-                        &Failure { group: name.to_string(), reason, attempts },
+                        &Failure {
+                            group: name.to_string(),
+                            reason,
+                            attempts,
+                        },
                     )?);
                 }
                 Ok(staged)
@@ -82,9 +94,14 @@ impl TaskContext {
                 return Ok(());
             }
 
-            let discarded = staged.iter().filter(|job| **job == StageOutcome::Discarded).count();
+            let discarded = staged
+                .iter()
+                .filter(|job| **job == StageOutcome::Discarded)
+                .count();
             log::warn!(group = &*group.key.1, evicted = staged.len(), discarded; "a group has exceeded --max-job-bytes");
-            self.engine.hints.announce(Hint::NamedQueue(DEAD_LETTER_QUEUE.to_owned()));
+            self.engine
+                .hints
+                .announce(Hint::NamedQueue(DEAD_LETTER_QUEUE.to_owned()));
         }
     }
 }

@@ -3,7 +3,8 @@
 use hubbub_hub::{Client, LogLimit};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use parking_lot::Mutex;
-use prometheus_client::metrics::{counter::Counter, family::Family};
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 use std::time::Instant;
@@ -20,14 +21,23 @@ pub static LOGINS: LazyLock<Family<[(&str, &str); 2], Counter>> = LazyLock::new(
 
 /// Counts a successful login. `method` is as for [`login_failed`].
 pub fn login_succeeded(method: &'static str) {
-    LOGINS.get_or_create(&[("method", method), ("result", "accepted")]).inc();
+    LOGINS
+        .get_or_create(&[("method", method), ("result", "accepted")])
+        .inc();
 }
 
 /// Logs a failed login, rate-limited. `method` is `password`, `token` or `certificate`.
-pub fn login_failed(client: &Client, method: &'static str, account: Option<&str>, error: &ProtocolError) {
+pub fn login_failed(
+    client: &Client,
+    method: &'static str,
+    account: Option<&str>,
+    error: &ProtocolError,
+) {
     let is_throttled = error.code == Code::RateLimited;
     let result = if is_throttled { "throttled" } else { "refused" };
-    LOGINS.get_or_create(&[("method", method), ("result", result)]).inc();
+    LOGINS
+        .get_or_create(&[("method", method), ("result", result)])
+        .inc();
 
     let Some(suppressed) = LIMITS
         .lock()
@@ -44,7 +54,8 @@ pub fn login_failed(client: &Client, method: &'static str, account: Option<&str>
     );
 }
 
-/// Logs a change that `client` made to an account, token, rule, ban or connection. Not rate-limited.
+/// Logs a change that `client` made to an account, token, rule, ban or connection. Not
+/// rate-limited.
 pub fn access_changed(client: &Client, object: &str, change: &str) {
     let account = client.account();
     log::info!(by = account.as_deref().unwrap_or("$operator"), addr:% = client.ip(), object, change; "access changed");

@@ -25,9 +25,9 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, IsTerminal, Read, Write};
 use std::os::fd::AsFd;
 use std::panic::PanicHookInfo;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, Receiver, SyncSender, TrySendError};
-use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
@@ -51,8 +51,15 @@ static WRITER_DONE: Mutex<Option<Receiver<()>>> = Mutex::new(None);
 pub fn start(level: LevelFilter, format: LogFormat) -> io::Result<()> {
     let output = File::from(rustix::io::fcntl_dupfd_cloexec(io::stdout(), 3)?);
     let is_journal = format == LogFormat::Text && is_journal(&output);
-    let format = if is_journal { LogFormat::Journal } else { format };
-    let style = Style { format, color: format == LogFormat::Text && use_color(&output) };
+    let format = if is_journal {
+        LogFormat::Journal
+    } else {
+        format
+    };
+    let style = Style {
+        format,
+        color: format == LogFormat::Text && use_color(&output),
+    };
     let (read_end, write_end) = rustix::pipe::pipe_with(rustix::pipe::PipeFlags::CLOEXEC)?;
     let (lines, queue) = mpsc::sync_channel(QUEUE_CAPACITY);
     let dropped = Arc::new(AtomicU64::new(0));
@@ -62,10 +69,12 @@ pub fn start(level: LevelFilter, format: LogFormat) -> io::Result<()> {
     thread::Builder::new()
         .name("log-reader".into())
         .spawn(move || read_events(File::from(read_end), &lines, &counter, style))?;
-    thread::Builder::new().name("log-writer".into()).spawn(move || {
-        write_lines(&queue, output, &dropped, style);
-        let _ = done_tx.send(());
-    })?;
+    thread::Builder::new()
+        .name("log-writer".into())
+        .spawn(move || {
+            write_lines(&queue, output, &dropped, style);
+            let _ = done_tx.send(());
+        })?;
 
     rustix::stdio::dup2_stdout(&write_end)?;
     femme::with_level(level);
@@ -77,15 +86,20 @@ pub fn start(level: LevelFilter, format: LogFormat) -> io::Result<()> {
 /// Flushes the log, waiting up to [`FLUSH_TIMEOUT`], and discards all later events. Does nothing if
 /// logging is not running.
 pub fn finish() {
-    let Some(done_rx) = WRITER_DONE.lock().take() else { return };
+    let Some(done_rx) = WRITER_DONE.lock().take() else {
+        return;
+    };
     log::set_max_level(LevelFilter::Off);
     // Standard output is the pipe's only write end. Replacing it stops the reader thread, which in
     // turn stops the writer.
-    let closed = File::options().write(true).open("/dev/null").and_then(|null| {
-        // Hold the lock so that another thread's line is not split.
-        let _guard = io::stdout().lock();
-        rustix::stdio::dup2_stdout(&null).map_err(io::Error::from)
-    });
+    let closed = File::options()
+        .write(true)
+        .open("/dev/null")
+        .and_then(|null| {
+            // Hold the lock so that another thread's line is not split.
+            let _guard = io::stdout().lock();
+            rustix::stdio::dup2_stdout(&null).map_err(io::Error::from)
+        });
     if closed.is_ok() {
         let _ = done_rx.recv_timeout(FLUSH_TIMEOUT);
     }
@@ -100,22 +114,32 @@ fn use_color(output: &File) -> bool {
 /// Returns `true` if `output` is connected to the systemd journal. See `$JOURNAL_STREAM` in
 /// systemd.exec(5).
 pub fn is_journal(output: impl AsFd) -> bool {
-    let Ok(stream) = std::env::var("JOURNAL_STREAM") else { return false };
+    let Ok(stream) = std::env::var("JOURNAL_STREAM") else {
+        return false;
+    };
     rustix::fs::fstat(output).is_ok_and(|stat| stream == format!("{}:{}", stat.st_dev, stat.st_ino))
 }
 
 /// Logs a panic with its location. If the log is off, prints it to standard error.
 fn log_panic(panic: &PanicHookInfo<'_>) {
-    let location = panic.location().map(|location| location.to_string()).unwrap_or_default();
+    let location = panic
+        .location()
+        .map(|location| location.to_string())
+        .unwrap_or_default();
     let payload = panic.payload();
-    let text =
-        payload.downcast_ref::<&str>().copied().or_else(|| payload.downcast_ref::<String>().map(|s| &**s));
+    let text = payload
+        .downcast_ref::<&str>()
+        .copied()
+        .or_else(|| payload.downcast_ref::<String>().map(|s| &**s));
     let message = text.unwrap_or("non-string payload");
     let thread = thread::current().name().unwrap_or("unnamed").to_owned();
     if log::log_enabled!(log::Level::Error) {
         log::error!(place = location, thread = thread; "panic: {message}");
     } else {
-        let _ = writeln!(io::stderr(), "hubbubd: panic at {location} in thread {thread}: {message}");
+        let _ = writeln!(
+            io::stderr(),
+            "hubbubd: panic at {location} in thread {thread}: {message}"
+        );
     }
 }
 
@@ -145,7 +169,12 @@ fn read_events(source: impl Read, lines: &SyncSender<String>, dropped: &AtomicU6
 /// Reads the next event, or returns `None` at end of file. `raw` is a reusable buffer.
 fn read_event(source: &mut impl BufRead, raw: &mut Vec<u8>) -> io::Result<Option<Event>> {
     raw.clear();
-    if source.by_ref().take(MAX_LINE_BYTES as u64).read_until(b'\n', raw)? == 0 {
+    if source
+        .by_ref()
+        .take(MAX_LINE_BYTES as u64)
+        .read_until(b'\n', raw)?
+        == 0
+    {
         return Ok(None);
     }
     if raw.len() < MAX_LINE_BYTES || raw.ends_with(b"\n") {
@@ -156,17 +185,29 @@ fn read_event(source: &mut impl BufRead, raw: &mut Vec<u8>) -> io::Result<Option
     raw.truncate(200);
     let start = String::from_utf8_lossy(raw).into_owned();
     let message = format!("truncated an event larger than {MAX_LINE_BYTES} bytes");
-    Ok(Some(Event::new(now_ms(), Level::Warn, message, vec![("start".into(), start.into())])))
+    Ok(Some(Event::new(
+        now_ms(),
+        Level::Warn,
+        message,
+        vec![("start".into(), start.into())],
+    )))
 }
 
 /// Runs the writer thread, which writes queued lines to the real output in batches. Only this
 /// thread blocks on a slow consumer. Lines are dropped while the output is closed.
-fn write_lines(queue: &Receiver<String>, mut output: impl Write, dropped: &AtomicU64, style: Style) {
+fn write_lines(
+    queue: &Receiver<String>,
+    mut output: impl Write,
+    dropped: &AtomicU64,
+    style: Style,
+) {
     let mut torn = false;
     while let Ok(first) = queue.recv() {
         let (mut batch, mut count) = (first, 1);
         while batch.len() < BATCH_BYTES {
-            let Ok(line) = queue.try_recv() else { break };
+            let Ok(line) = queue.try_recv() else {
+                break;
+            };
             batch.push_str(&line);
             count += 1;
         }
@@ -184,9 +225,17 @@ fn write_lines(queue: &Receiver<String>, mut output: impl Write, dropped: &Atomi
 
 /// Writes `lines`, or counts them as dropped on failure. `torn` tracks whether the previous write
 /// may have ended mid-line, in which case a newline is written first.
-fn write_or_count(output: &mut impl Write, lines: &str, count: u64, dropped: &AtomicU64, torn: &mut bool) {
+fn write_or_count(
+    output: &mut impl Write,
+    lines: &str,
+    count: u64,
+    dropped: &AtomicU64,
+    torn: &mut bool,
+) {
     let separator = if *torn { "\n" } else { "" };
-    match write_all_blocking(output, separator.as_bytes()).and_then(|()| write_all_blocking(output, lines.as_bytes())) {
+    match write_all_blocking(output, separator.as_bytes())
+        .and_then(|()| write_all_blocking(output, lines.as_bytes()))
+    {
         Ok(()) => *torn = false,
         Err(_) => {
             *torn = true;
@@ -203,7 +252,9 @@ fn write_all_blocking(output: &mut impl Write, mut bytes: &[u8]) -> io::Result<(
             Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
             Ok(written) => bytes = &bytes[written..],
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => thread::sleep(WOULD_BLOCK_DELAY),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                thread::sleep(WOULD_BLOCK_DELAY)
+            }
             Err(error) => return Err(error),
         }
     }
@@ -215,7 +266,10 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    const TEXT: Style = Style { format: LogFormat::Text, color: false };
+    const TEXT: Style = Style {
+        format: LogFormat::Text,
+        color: false,
+    };
 
     fn femme(message: &str) -> String {
         format!("{{\"level\":30,\"time\":0,\"msg\":\"{message}\"}}\n")
@@ -235,7 +289,9 @@ mod tests {
             }
             // Accepts a few bytes at a time, like a pipe that is nearly full.
             let chunk = &bytes[..bytes.len().min(7)];
-            self.written.lock().push_str(&String::from_utf8_lossy(chunk));
+            self.written
+                .lock()
+                .push_str(&String::from_utf8_lossy(chunk));
             Ok(chunk.len())
         }
 
@@ -258,7 +314,10 @@ mod tests {
         let written = output.written.lock();
         let messages: Vec<&str> = written.lines().map(|line| line.split_at(31).1).collect();
         assert_eq!(messages[..3], ["event 1", "event 2", "event 3"]);
-        assert!(messages[3].ends_with("dropped=2") && messages.len() == 4, "{messages:?}");
+        assert!(
+            messages[3].ends_with("dropped=2") && messages.len() == 4,
+            "{messages:?}"
+        );
     }
 
     #[test]
@@ -270,7 +329,8 @@ mod tests {
         // succeed after two retries.
         *output.errors.lock() = vec![WouldBlock, Interrupted, BrokenPipe, StorageFull];
         let writer_output = output.clone();
-        let writer = thread::spawn(move || write_lines(&queue, writer_output, &AtomicU64::new(0), TEXT));
+        let writer =
+            thread::spawn(move || write_lines(&queue, writer_output, &AtomicU64::new(0), TEXT));
         lines.send("lost\n".into()).unwrap();
         while output.errors.lock().len() > 2 {
             thread::yield_now();
@@ -279,17 +339,32 @@ mod tests {
         drop(lines);
         writer.join().unwrap();
         let written = output.written.lock();
-        assert!(written.starts_with("\nkept\n") && written.ends_with("dropped=1\n"), "{written:?}");
+        assert!(
+            written.starts_with("\nkept\n") && written.ends_with("dropped=1\n"),
+            "{written:?}"
+        );
     }
 
     #[test]
     fn oversized_event_is_truncated_without_affecting_next() {
-        let text = format!("{}{}", femme(&"x".repeat(3 * MAX_LINE_BYTES)), femme("next"));
+        let text = format!(
+            "{}{}",
+            femme(&"x".repeat(3 * MAX_LINE_BYTES)),
+            femme("next")
+        );
         let mut source = BufReader::new(text.as_bytes());
         let mut raw = Vec::new();
-        let mut next = || read_event(&mut source, &mut raw).unwrap().map(|event| event.render(TEXT));
+        let mut next = || {
+            read_event(&mut source, &mut raw)
+                .unwrap()
+                .map(|event| event.render(TEXT))
+        };
         let truncated = next().unwrap();
-        assert!(truncated.contains("WARN  truncated an event larger than 16384 bytes") && truncated.len() < 500, "{truncated}");
+        assert!(
+            truncated.contains("WARN  truncated an event larger than 16384 bytes")
+                && truncated.len() < 500,
+            "{truncated}"
+        );
         assert!(next().unwrap().ends_with("next\n"));
         assert_eq!(next(), None);
     }
@@ -297,7 +372,9 @@ mod tests {
     #[test]
     fn unterminated_event_is_logged() {
         let mut raw = Vec::new();
-        let event = read_event(&mut BufReader::new(&b"half"[..]), &mut raw).unwrap().unwrap();
+        let event = read_event(&mut BufReader::new(&b"half"[..]), &mut raw)
+            .unwrap()
+            .unwrap();
         assert!(event.render(TEXT).ends_with("half\n"));
     }
 }

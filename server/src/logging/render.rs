@@ -2,7 +2,7 @@
 //! always escaped.
 
 use chrono::{DateTime, SecondsFormat};
-use hubbub_shared::encoding::escape::{needs_escape, escape_text};
+use hubbub_shared::encoding::escape::{escape_text, needs_escape};
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::Value;
 use std::borrow::Cow;
@@ -59,7 +59,10 @@ impl Level {
     ];
 
     fn from_number(number: u64) -> Option<Level> {
-        Self::TABLE.iter().find(|row| row.1 == number).map(|row| row.0)
+        Self::TABLE
+            .iter()
+            .find(|row| row.1 == number)
+            .map(|row| row.0)
     }
 
     fn name_and_color(self) -> (&'static str, &'static str) {
@@ -75,14 +78,24 @@ const RESERVED_KEYS: [&str; 3] = ["time", "level", "msg"];
 
 impl Event {
     pub fn new(now_ms: i64, level: Level, message: String, fields: Vec<(String, Value)>) -> Event {
-        Event { time_ms: now_ms, level, message, fields }
+        Event {
+            time_ms: now_ms,
+            level,
+            message,
+            fields,
+        }
     }
 
     /// Parses a line of femme's output. Any other line becomes the message of an info event.
     pub fn parse(line: &[u8], now_ms: i64) -> Event {
         Self::parse_femme(line).unwrap_or_else(|| {
             let message = String::from_utf8_lossy(line).trim_end().to_owned();
-            Event { time_ms: now_ms, level: Level::Info, message, fields: Vec::new() }
+            Event {
+                time_ms: now_ms,
+                level: Level::Info,
+                message,
+                fields: Vec::new(),
+            }
         })
     }
 
@@ -91,11 +104,23 @@ impl Event {
         let mut pairs = pairs.into_iter();
         // Require femme's key order, so that a field with a reserved name cannot override the real
         // value.
-        let mut next_key = |key: &str| pairs.next().filter(|(name, _)| name == key).map(|(_, value)| value);
+        let mut next_key = |key: &str| {
+            pairs
+                .next()
+                .filter(|(name, _)| name == key)
+                .map(|(_, value)| value)
+        };
         let level = Level::from_number(next_key("level")?.as_u64()?)?;
         let time_ms = next_key("time")?.as_i64()?;
-        let Value::String(message) = next_key("msg")? else { return None };
-        Some(Event { time_ms, level, message, fields: pairs.collect() })
+        let Value::String(message) = next_key("msg")? else {
+            return None;
+        };
+        Some(Event {
+            time_ms,
+            level,
+            message,
+            fields: pairs.collect(),
+        })
     }
 
     /// Renders the event as one line, including the trailing newline.
@@ -118,7 +143,11 @@ impl Event {
         let (name, ansi) = self.level.name_and_color();
         let level = format!("{:<5}", name.to_ascii_uppercase());
         let mut line = if color {
-            format!("{DIM}{}{RESET} {ansi}{level}{RESET} {}", self.time(), escape_text(&self.message))
+            format!(
+                "{DIM}{}{RESET} {ansi}{level}{RESET} {}",
+                self.time(),
+                escape_text(&self.message)
+            )
         } else {
             format!("{} {level} {}", self.time(), escape_text(&self.message))
         };
@@ -151,10 +180,17 @@ impl Event {
 
     fn render_json(&self) -> String {
         let (level, _) = self.level.name_and_color();
-        let mut line =
-            format!("{{\"time\":\"{}\",\"level\":\"{level}\",\"msg\":{}", self.time(), quoted(&self.message));
+        let mut line = format!(
+            "{{\"time\":\"{}\",\"level\":\"{level}\",\"msg\":{}",
+            self.time(),
+            quoted(&self.message)
+        );
         for (key, value) in &self.fields {
-            let suffix = if RESERVED_KEYS.contains(&key.as_str()) { "_" } else { "" };
+            let suffix = if RESERVED_KEYS.contains(&key.as_str()) {
+                "_"
+            } else {
+                ""
+            };
             let _ = write!(line, ",{}:{value}", quoted(&format!("{key}{suffix}")));
         }
         line.push('}');
@@ -164,7 +200,10 @@ impl Event {
 
 /// Returns `true` if `text` is unambiguous after `key=` without quotes.
 fn is_bare_value(text: &str) -> bool {
-    !text.is_empty() && !text.chars().any(|ch| needs_escape(ch) || ch.is_whitespace() || "\"=\\".contains(ch))
+    !text.is_empty()
+        && !text
+            .chars()
+            .any(|ch| needs_escape(ch) || ch.is_whitespace() || "\"=\\".contains(ch))
 }
 
 fn quoted(text: &str) -> String {
@@ -219,9 +258,18 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    const TEXT: Style = Style { format: LogFormat::Text, color: false };
-    const JSON: Style = Style { format: LogFormat::Json, color: false };
-    const COLOR: Style = Style { format: LogFormat::Text, color: true };
+    const TEXT: Style = Style {
+        format: LogFormat::Text,
+        color: false,
+    };
+    const JSON: Style = Style {
+        format: LogFormat::Json,
+        color: false,
+    };
+    const COLOR: Style = Style {
+        format: LogFormat::Text,
+        color: true,
+    };
     /// 2026-05-01T09:30:00.123Z
     const TIME_MS: i64 = 1_777_627_800_123;
 
@@ -239,16 +287,20 @@ mod tests {
         );
         assert_eq!(
             event.render(TEXT),
-            "2026-05-01T09:30:00.123Z INFO  client closed client=bob reason=\"slow consumer\" bytes=8388608 \
-             ok=true none=null\n"
+            "2026-05-01T09:30:00.123Z INFO  client closed client=bob reason=\"slow consumer\" \
+             bytes=8388608 ok=true none=null\n"
         );
         assert_eq!(
             event.render(JSON),
-            "{\"time\":\"2026-05-01T09:30:00.123Z\",\"level\":\"info\",\"msg\":\"client closed\",\"client\":\"bob\",\
-             \"reason\":\"slow consumer\",\"bytes\":8388608,\"ok\":true,\"none\":null}\n"
+            "{\"time\":\"2026-05-01T09:30:00.123Z\",\"level\":\"info\",\"msg\":\"client \
+             closed\",\"client\":\"bob\",\"reason\":\"slow \
+             consumer\",\"bytes\":8388608,\"ok\":true,\"none\":null}\n"
         );
         let colored = event.render(COLOR);
-        assert!(colored.contains("\x1b[32mINFO \x1b[0m client closed"), "{colored:?}");
+        assert!(
+            colored.contains("\x1b[32mINFO \x1b[0m client closed"),
+            "{colored:?}"
+        );
     }
 
     #[test]
@@ -261,18 +313,20 @@ mod tests {
         );
         assert_eq!(
             event.render(JSON),
-            "{\"time\":\"2026-05-01T09:30:00.123Z\",\"level\":\"info\",\"msg\":\"a\\nb\\u001b[2Jc\\u009b\\u202ed\",\
-             \"name\":\"x\\ny z=\\\"1\\\" \\u007f\"}\n"
+            "{\"time\":\"2026-05-01T09:30:00.123Z\",\"level\":\"info\",\"msg\":\"a\\nb\\u001b[2Jc\\u009b\\u202ed\",\"name\":\"x\\ny \
+             z=\\\"1\\\" \\u007f\"}\n"
         );
     }
 
     #[test]
     fn fields_cannot_override_reserved_keys() {
-        let event = Event::parse(&femme(r#""real","msg":"forged","level":"error","time":0"#), 0);
+        let event = Event::parse(
+            &femme(r#""real","msg":"forged","level":"error","time":0"#),
+            0,
+        );
         assert_eq!(
             event.render(JSON),
-            "{\"time\":\"2026-05-01T09:30:00.123Z\",\"level\":\"info\",\"msg\":\"real\",\"msg_\":\"forged\",\
-             \"level_\":\"error\",\"time_\":0}\n"
+            "{\"time\":\"2026-05-01T09:30:00.123Z\",\"level\":\"info\",\"msg\":\"real\",\"msg_\":\"forged\",\"level_\":\"error\",\"time_\":0}\n"
         );
     }
 
@@ -281,7 +335,10 @@ mod tests {
         for (line, expected) in [
             ("printed by a library\n", "printed by a library"),
             ("{\"level\":30}\n", "{\"level\":30}"),
-            ("{\"level\":31,\"time\":1,\"msg\":\"x\"}", "{\"level\":31,\"time\":1,\"msg\":\"x\"}"),
+            (
+                "{\"level\":31,\"time\":1,\"msg\":\"x\"}",
+                "{\"level\":31,\"time\":1,\"msg\":\"x\"}",
+            ),
             ("", ""),
         ] {
             let line = Event::parse(line.as_bytes(), TIME_MS).render(TEXT);
@@ -293,7 +350,13 @@ mod tests {
 
     #[test]
     fn femme_levels_map_to_names() {
-        for (number, name) in [(10, "TRACE"), (20, "DEBUG"), (30, "INFO "), (40, "WARN "), (50, "ERROR")] {
+        for (number, name) in [
+            (10, "TRACE"),
+            (20, "DEBUG"),
+            (30, "INFO "),
+            (40, "WARN "),
+            (50, "ERROR"),
+        ] {
             let line = format!("{{\"level\":{number},\"time\":0,\"msg\":\"m\"}}");
             let line = Event::parse(line.as_bytes(), 0).render(TEXT);
             assert_eq!(line, format!("1970-01-01T00:00:00.000Z {name} m\n"));

@@ -7,16 +7,14 @@
 use super::listener::Port;
 use super::writer::{PendingFlush, Writer};
 use crate::logging::audit;
-use crate::rt;
-use crate::supervisor;
+use crate::{rt, supervisor};
 use futures::future::BoxFuture;
-use hubbub_hub::outbox::buffers::{ReceiveBuffer, MAX_PINNED_RATIO};
-use hubbub_hub::quota::Lease;
-use hubbub_hub::quota::memory;
-use hubbub_hub::{TurnContext, Client, CloseReason, Hub, Now, Stream};
+use hubbub_hub::outbox::buffers::{MAX_PINNED_RATIO, ReceiveBuffer};
+use hubbub_hub::quota::{Lease, memory};
+use hubbub_hub::{Client, CloseReason, Hub, Now, Stream, TurnContext};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use std::cell::RefCell;
-use std::future::{poll_fn, Future};
+use std::future::{Future, poll_fn};
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -226,7 +224,10 @@ impl Drop for ConnectionHandler {
 }
 
 fn internal_error() -> CloseReason {
-    CloseReason::Error(ProtocolError::new(Code::Internal, "the connection handler failed; see the hub's log"))
+    CloseReason::Error(ProtocolError::new(
+        Code::Internal,
+        "the connection handler failed; see the hub's log",
+    ))
 }
 
 /// Registers a client with the hub and spawns its [`ConnectionHandler`].
@@ -259,12 +260,19 @@ impl ConnectionHandler {
     ///
     /// Every future awaited here adds to the size of an idle connection, so all are boxed except
     /// the wait for input.
-    #[expect(clippy::manual_async_fn, reason = "an async fn stores its arguments twice")]
+    #[expect(
+        clippy::manual_async_fn,
+        reason = "an async fn stores its arguments twice"
+    )]
     fn serve(mut self, flush: PendingFlush) -> impl Future<Output = ()> {
         async move {
             flush.wait(&self.writer).await;
             let reached_eof = self.run().await;
-            let linger_timeout = if self.hub().is_draining() { DRAIN_LINGER } else { LINGER };
+            let linger_timeout = if self.hub().is_draining() {
+                DRAIN_LINGER
+            } else {
+                LINGER
+            };
             let client = self.client.clone();
             drop(self);
 
@@ -301,11 +309,11 @@ impl ConnectionHandler {
                     Box::pin(rt::acquire_time_slice()).await;
                 }
                 if self.protocol.has_work() {
-                WakeReason::Resume
+                    WakeReason::Resume
                 } else if before_deadline {
-                WakeReason::Readable
+                    WakeReason::Readable
                 } else {
-                WakeReason::Deadline
+                    WakeReason::Deadline
                 }
             };
             if !self.client.outbox.is_open() {
@@ -348,11 +356,15 @@ impl ConnectionHandler {
         client.waker.register(context.waker());
         if self.protocol.has_work()
             || !client.outbox.is_open()
-            || client.stream().is_none_or(|stream| stream.poll_readable(context).is_ready())
+            || client
+                .stream()
+                .is_none_or(|stream| stream.poll_readable(context).is_ready())
         {
             return Poll::Ready(true);
         }
-        self.alarm.poll(self.protocol.deadline(), context).map(|()| false)
+        self.alarm
+            .poll(self.protocol.deadline(), context)
+            .map(|()| false)
     }
 
     /// Runs one turn. Returns the connection's status, whether to apply backpressure, and the flush
@@ -374,7 +386,9 @@ impl ConnectionHandler {
                 WakeReason::Resume => status = this.resume(turn),
                 WakeReason::Deadline => this.protocol.on_deadline(turn),
             }
-            if buffered != this.unread.capacity() && buffered.max(this.unread.capacity()) > UNCHARGED_INPUT {
+            if buffered != this.unread.capacity()
+                && buffered.max(this.unread.capacity()) > UNCHARGED_INPUT
+            {
                 this.charge_input(turn);
             }
             let is_deferred = std::mem::take(&mut this.is_deferred);
@@ -386,13 +400,22 @@ impl ConnectionHandler {
         (status, congested, flush)
     }
 
-    fn with_turn(&mut self, turn: TurnContext, work: impl FnOnce(&mut Self, &mut TurnContext)) -> PendingFlush {
-        self.writer.clone().run_turn(turn, |turn| work(self, turn)).1
+    fn with_turn(
+        &mut self,
+        turn: TurnContext,
+        work: impl FnOnce(&mut Self, &mut TurnContext),
+    ) -> PendingFlush {
+        self.writer
+            .clone()
+            .run_turn(turn, |turn| work(self, turn))
+            .1
     }
 
     /// Runs `work` in a new turn and waits until its output is flushed.
     async fn write_with(&mut self, work: impl FnOnce(&mut Self, &mut TurnContext)) {
-        self.with_turn(TurnContext::new(Now::read()), work).wait(&self.writer).await;
+        self.with_turn(TurnContext::new(Now::read()), work)
+            .wait(&self.writer)
+            .await;
     }
 
     /// Charges the input buffer to the client's memory quota, closing the connection if the quota
@@ -403,7 +426,8 @@ impl ConnectionHandler {
             Ok(lease) => self.client.admission.lock().input = lease,
             Err(error) => {
                 self.unread = Vec::new();
-                self.hub().close(&self.client, CloseReason::Error(error), turn);
+                self.hub()
+                    .close(&self.client, CloseReason::Error(error), turn);
             }
         }
     }
@@ -419,30 +443,32 @@ impl ConnectionHandler {
     /// Reads from the stream once and processes the commands received.
     fn read(&mut self, turn: &mut TurnContext, bytes_read: &mut usize) -> ReadStatus {
         let carried_over = self.unread.len();
-        let (result, unread) = if carried_over <= MAX_CARRY_OVER && !self.protocol.sends_large_frames() {
-            let mut buffer = take_read_buffer();
-            buffer.extend_from_slice(&self.unread);
-            let result = self.try_read(&mut buffer);
-            let consumed = self.run_commands(turn, Input::Borrowed(&buffer), buffer.len() - carried_over);
-            let unread = buffer[consumed..].to_vec();
-            return_read_buffer(buffer);
-            (result, unread)
-        } else {
-            // Accumulate a large frame in place to avoid copying it on every read.
-            let mut buffer = std::mem::take(&mut self.unread);
-            if buffer.capacity() - carried_over < READ_SIZE {
-                buffer.reserve(LARGE_READ_SIZE);
-            }
-            let result = self.try_read(&mut buffer);
-            let bytes_read = buffer.len() - carried_over;
-            let received = ReceiveBuffer::new(buffer);
-            let consumed = self.run_commands(turn, Input::Owned(&received), bytes_read);
-            (result, received.into_remainder(consumed))
-        };
+        let (result, unread) =
+            if carried_over <= MAX_CARRY_OVER && !self.protocol.sends_large_frames() {
+                let mut buffer = take_read_buffer();
+                buffer.extend_from_slice(&self.unread);
+                let result = self.try_read(&mut buffer);
+                let consumed =
+                    self.run_commands(turn, Input::Borrowed(&buffer), buffer.len() - carried_over);
+                let unread = buffer[consumed..].to_vec();
+                return_read_buffer(buffer);
+                (result, unread)
+            } else {
+                // Accumulate a large frame in place to avoid copying it on every read.
+                let mut buffer = std::mem::take(&mut self.unread);
+                if buffer.capacity() - carried_over < READ_SIZE {
+                    buffer.reserve(LARGE_READ_SIZE);
+                }
+                let result = self.try_read(&mut buffer);
+                let bytes_read = buffer.len() - carried_over;
+                let received = ReceiveBuffer::new(buffer);
+                let consumed = self.run_commands(turn, Input::Owned(&received), bytes_read);
+                (result, received.into_remainder(consumed))
+            };
 
         if !unread.is_empty() && self.protocol.needs_quick_ack() {
             if let Some(stream) = self.client.stream() {
-            stream.quick_ack();
+                stream.quick_ack();
             }
         }
         self.store_unread(unread);
@@ -450,22 +476,34 @@ impl ConnectionHandler {
         // growing.
         if !turn.should_yield() && !self.is_deferred && !memory::may_hold(self.unread.capacity()) {
             self.unread = Vec::new();
-            self.hub().close(&self.client, CloseReason::Error(memory::exhausted_error()), turn);
+            self.hub().close(
+                &self.client,
+                CloseReason::Error(memory::exhausted_error()),
+                turn,
+            );
         }
 
         *bytes_read = *result.as_ref().unwrap_or(&0);
         match result {
             Ok(0) => ReadStatus::Closed(CLOSED_BY_CLIENT),
-            Err(error) => classify_read_error(&error, &self.client).map_or(ReadStatus::Open, ReadStatus::Closed),
+            Err(error) => classify_read_error(&error, &self.client)
+                .map_or(ReadStatus::Open, ReadStatus::Closed),
             Ok(_) => ReadStatus::Open,
         }
     }
 
     fn try_read(&self, buffer: &mut Vec<u8>) -> io::Result<usize> {
-        self.client.stream().map_or(Ok(0), |stream| stream.try_read(buffer))
+        self.client
+            .stream()
+            .map_or(Ok(0), |stream| stream.try_read(buffer))
     }
 
-    fn run_commands(&mut self, turn: &mut TurnContext, input: Input<'_>, bytes_read: usize) -> usize {
+    fn run_commands(
+        &mut self,
+        turn: &mut TurnContext,
+        input: Input<'_>,
+        bytes_read: usize,
+    ) -> usize {
         if bytes_read == 0 {
             return 0;
         }
@@ -483,7 +521,10 @@ impl ConnectionHandler {
     /// of bytes consumed.
     fn handle(&mut self, turn: &mut TurnContext, input: Input<'_>) -> usize {
         // Whitespace does not identify a protocol, and interactive users often press Enter first.
-        if let Some(port) = self.detection_port.take_if(|_| !input.unread().trim_ascii().is_empty()) {
+        if let Some(port) = self
+            .detection_port
+            .take_if(|_| !input.unread().trim_ascii().is_empty())
+        {
             for detect in &port.detectors {
                 match detect(&self.client, input.unread()) {
                     Detection::No => {}
@@ -500,7 +541,9 @@ impl ConnectionHandler {
         }
 
         let consumed = self.protocol.on_data(turn, input);
-        let Some(next) = self.protocol.successor() else { return consumed };
+        let Some(next) = self.protocol.successor() else {
+            return consumed;
+        };
         self.protocol = next;
         match &input.unread()[consumed..] {
             [] => consumed,
@@ -521,14 +564,19 @@ impl ConnectionHandler {
     /// delivered first.
     async fn handle_read_closed(&mut self, reason: &'static str) {
         if reason == CLOSED_BY_CLIENT {
-            self.write_with(|this, turn| this.protocol.on_eof(&this.unread, turn)).await;
+            self.write_with(|this, turn| this.protocol.on_eof(&this.unread, turn))
+                .await;
             let client = self.client.clone();
             let nothing_pending = || !client.is_waiting();
             let (eof_at, timeout) = (Instant::now(), self.protocol.half_close_timeout());
             while client.outbox.is_open() && !nothing_pending() && eof_at.elapsed() < timeout {
                 let next_keepalive = Instant::now() + HALF_CLOSE_KEEPALIVE.min(timeout);
-                if rt::timeout_at(next_keepalive, wait_until(&client, nothing_pending)).await.is_none() {
-                    self.write_with(|this, turn| this.protocol.send_keepalive(turn)).await;
+                if rt::timeout_at(next_keepalive, wait_until(&client, nothing_pending))
+                    .await
+                    .is_none()
+                {
+                    self.write_with(|this, turn| this.protocol.send_keepalive(turn))
+                        .await;
                 }
             }
         }
@@ -538,7 +586,8 @@ impl ConnectionHandler {
     async fn disconnect(&mut self, reason: &'static str) {
         // Yield first if cleanup may be expensive, since many clients can disconnect
         // simultaneously.
-        if self.writer.is_overloaded() || self.client.subscription_count() > MAX_INLINE_UNSUBSCRIBES {
+        if self.writer.is_overloaded() || self.client.subscription_count() > MAX_INLINE_UNSUBSCRIBES
+        {
             rt::acquire_time_slice().await;
         }
         self.write_with(|this, turn| {
@@ -548,7 +597,8 @@ impl ConnectionHandler {
             }
             this.is_disconnected = true;
             this.protocol.on_disconnect(reason, turn);
-            this.hub().close(&this.client, CloseReason::ByClient(reason), turn);
+            this.hub()
+                .close(&this.client, CloseReason::ByClient(reason), turn);
         })
         .await;
     }
@@ -571,7 +621,8 @@ pub fn classify_read_error(error: &io::Error, client: &Arc<Client>) -> Option<&'
         ErrorKind::TimedOut => "connection timed out",
         ErrorKind::InvalidData => "TLS failed",
         ErrorKind::ConnectionRefused => {
-            let rejection = ProtocolError::new(Code::NotAllowed, "the client certificate is not valid");
+            let rejection =
+                ProtocolError::new(Code::NotAllowed, "the client certificate is not valid");
             audit::login_failed(client, "certificate", None, &rejection);
             "TLS failed"
         }
@@ -618,8 +669,13 @@ pub async fn wait_until(client: &Client, condition: impl Fn() -> bool) {
 /// Discards input until the client closes its side or `deadline` passes. Closing a socket with
 /// unread input would reset the connection and could discard the final message.
 async fn linger(client: &Client, deadline: Instant) {
-    let Some(stream) = client.stream() else { return };
-    while rt::timeout_at(deadline, poll_fn(|context| stream.poll_readable(context))).await.is_some() {
+    let Some(stream) = client.stream() else {
+        return;
+    };
+    while rt::timeout_at(deadline, poll_fn(|context| stream.poll_readable(context)))
+        .await
+        .is_some()
+    {
         let mut buffer = take_read_buffer();
         let result = stream.try_read(&mut buffer);
         return_read_buffer(buffer);
@@ -641,6 +697,9 @@ mod tests {
             size_of::<F>()
         }
         let (task, client) = (future_size(ConnectionHandler::serve), size_of::<Client>());
-        assert!(task <= 240 && client <= 472, "the task is {task} bytes and the client is {client} bytes");
+        assert!(
+            task <= 240 && client <= 472,
+            "the task is {task} bytes and the client is {client} bytes"
+        );
     }
 }

@@ -7,15 +7,15 @@ use super::tls::TlsAcceptor;
 use super::writer::Writer;
 use crate::rt::{self, Acceptor, Socket};
 use hubbub_hub::quota::memory;
-use hubbub_hub::{TurnContext, Client, CloseReason, Format, Hub, LogLimit, Now};
+use hubbub_hub::{Client, CloseReason, Format, Hub, LogLimit, Now, TurnContext};
 use hubbub_shared::encoding::Outgoing;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use socket2::{Domain, TcpKeepalive, Type};
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 /// The listen backlog. With the usual 128, 10,000 simultaneous connects were measured to take 6 s
@@ -49,7 +49,8 @@ pub struct Port {
 /// Matches all bytes received from a client so far against a protocol.
 pub type ProtocolDetector = Box<dyn Fn(&Arc<Client>, &[u8]) -> Detection + Send + Sync>;
 /// Creates the protocol of a new client.
-pub type ProtocolFactory = Box<dyn Fn(&Arc<Client>, &mut TurnContext) -> Box<dyn Protocol> + Send + Sync>;
+pub type ProtocolFactory =
+    Box<dyn Fn(&Arc<Client>, &mut TurnContext) -> Box<dyn Protocol> + Send + Sync>;
 
 /// A listening socket for client connections.
 pub struct Listener {
@@ -67,8 +68,11 @@ pub struct Listener {
 impl Listener {
     /// Binds to `addr` and listens. Port 0 selects a free port.
     pub fn bind(addr: SocketAddr) -> io::Result<Listener> {
-        let socket =
-            socket2::Socket::new(Domain::for_address(addr), Type::STREAM, Some(socket2::Protocol::TCP))?;
+        let socket = socket2::Socket::new(
+            Domain::for_address(addr),
+            Type::STREAM,
+            Some(socket2::Protocol::TCP),
+        )?;
         socket.set_reuse_address(true)?;
         socket.bind(&addr.into())?;
         Listener::from_std(socket.into())
@@ -79,7 +83,9 @@ impl Listener {
         let socket = socket2::Socket::from(socket);
         // Accepted sockets inherit these options, which saves four system calls for each.
         socket.set_tcp_nodelay(true)?;
-        let keepalive = TcpKeepalive::new().with_time(KEEPALIVE_IDLE).with_interval(KEEPALIVE_INTERVAL);
+        let keepalive = TcpKeepalive::new()
+            .with_time(KEEPALIVE_IDLE)
+            .with_interval(KEEPALIVE_INTERVAL);
         socket.set_tcp_keepalive(&keepalive.with_retries(KEEPALIVE_PROBES))?;
         #[cfg(target_os = "linux")]
         socket.set_tcp_user_timeout(Some(USER_TIMEOUT))?;
@@ -87,7 +93,13 @@ impl Listener {
 
         let acceptor = Acceptor::new(socket.into())?;
         let (lingering, log_limit) = (Arc::default(), LogLimit::default());
-        Ok(Listener { acceptor, spare_fd: open_spare_fd(), lingering, log_limit, tls: None })
+        Ok(Listener {
+            acceptor,
+            spare_fd: open_spare_fd(),
+            lingering,
+            log_limit,
+            tls: None,
+        })
     }
 
     /// Returns the bound address.
@@ -128,7 +140,11 @@ impl Listener {
 
         writer.hub.counters.clients_rejected.add(1);
         if let Some(left_out) = self.log_limit.try_acquire(Instant::now()) {
-            let reason = if is_low_on_memory { "low on memory" } else { "full" };
+            let reason = if is_low_on_memory {
+                "low on memory"
+            } else {
+                "full"
+            };
             log::warn!(addr:% = addr, clients = writer.sockets.count(), left_out; "client rejected: the server is {reason}");
         }
 
@@ -160,7 +176,10 @@ impl Listener {
 
     async fn handle_accept_error(&mut self, error: &io::Error, port: &Port, hub: &Hub) {
         // The client disconnected before it was accepted.
-        if matches!(error.kind(), io::ErrorKind::ConnectionAborted | io::ErrorKind::ConnectionReset) {
+        if matches!(
+            error.kind(),
+            io::ErrorKind::ConnectionAborted | io::ErrorKind::ConnectionReset
+        ) {
             return;
         }
 
@@ -168,7 +187,11 @@ impl Listener {
         log::warn!(error:% = error; "cannot accept connection");
         if self.spare_fd.take().is_some() {
             if let Ok((socket, _)) = self.acceptor.get_ref().accept() {
-                send_rejection(&socket, port.format, "this server is out of file descriptors; try again later".into());
+                send_rejection(
+                    &socket,
+                    port.format,
+                    "this server is out of file descriptors; try again later".into(),
+                );
             }
             self.spare_fd = open_spare_fd();
         }
@@ -184,11 +207,18 @@ impl Listener {
 /// left.
 async fn evict_if_full(writer: &Writer) {
     while writer.sockets.count() >= writer.hub.limits.max_clients as u64 {
-        let Some(victim) = writer.hub.provisional.pop_victim() else { return };
+        let Some(victim) = writer.hub.provisional.pop_victim() else {
+            return;
+        };
         let closed = writer.sockets.closed.listen();
         let mut turn = TurnContext::new(Now::read());
-        let error = ProtocolError::new(Code::TooMany, "this server is full; log in right after connecting");
-        writer.hub.close(&victim, CloseReason::Error(error), &mut turn);
+        let error = ProtocolError::new(
+            Code::TooMany,
+            "this server is full; log in right after connecting",
+        );
+        writer
+            .hub
+            .close(&victim, CloseReason::Error(error), &mut turn);
         writer.finish_turn(turn).await;
 
         // A lingering socket would keep its slot.
@@ -210,7 +240,10 @@ fn open_spare_fd() -> Option<File> {
 /// On the client port the error is a line of text, which JSON clients ignore.
 fn send_rejection(mut socket: &TcpStream, format: &Format, reason: String) -> bool {
     let mut bytes = Vec::new();
-    (format.encode_output)(&Outgoing::Closing(&ProtocolError::new(Code::TooMany, reason), 0, &[]), &mut bytes);
+    (format.encode_output)(
+        &Outgoing::Closing(&ProtocolError::new(Code::TooMany, reason), 0, &[]),
+        &mut bytes,
+    );
     let _ = socket.write(&bytes);
     let _ = socket.shutdown(Shutdown::Write);
     !bytes.is_empty()

@@ -6,8 +6,8 @@ use hubbub_hub::Stream;
 use rustix::buffer::spare_capacity;
 use std::io::{self, ErrorKind, IoSlice, Write};
 use std::net::{Shutdown, SocketAddr};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll};
 
 /// A TCP connection.
@@ -22,7 +22,11 @@ pub struct Tcp {
 impl Tcp {
     /// Wraps a socket. `guard` is held until the connection is dropped.
     pub fn new(socket: Socket, guard: Option<SocketGuard>) -> Tcp {
-        Tcp { socket, _guard: guard, has_failed: AtomicBool::new(false) }
+        Tcp {
+            socket,
+            _guard: guard,
+            has_failed: AtomicBool::new(false),
+        }
     }
 
     /// Returns the next byte without consuming it, or `None` at EOF.
@@ -47,7 +51,9 @@ impl Tcp {
 impl Stream for Tcp {
     fn try_read(&self, buffer: &mut Vec<u8>) -> io::Result<usize> {
         let result = rustix::io::read(&self.socket, spare_capacity(buffer));
-        result.map_err(io::Error::from).inspect_err(|error| self.record_error(error))
+        result
+            .map_err(io::Error::from)
+            .inspect_err(|error| self.record_error(error))
     }
 
     fn try_write(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {

@@ -7,8 +7,8 @@
 use hubbub_hub::Client;
 use hubbub_shared::protocol::error::Code;
 use std::io::Cursor;
-use tungstenite::protocol::frame::coding::{CloseCode, Control, Data, OpCode};
 use tungstenite::protocol::frame::FrameHeader;
+use tungstenite::protocol::frame::coding::{CloseCode, Control, Data, OpCode};
 
 /// Maximum payload of a control frame, in bytes (RFC 6455 §5.5).
 const MAX_CONTROL_PAYLOAD: usize = 125;
@@ -39,10 +39,15 @@ pub fn rewrite_binary(
     rewrite: impl FnOnce(&[u8], &mut Vec<u8>) -> usize,
 ) -> usize {
     let mut cursor = Cursor::new(frame);
-    let (header, _) = FrameHeader::parse(&mut cursor).ok().flatten().expect("the frame was encoded by the hub");
+    let (header, _) = FrameHeader::parse(&mut cursor)
+        .ok()
+        .flatten()
+        .expect("the frame was encoded by the hub");
     let mut rest = cursor.position() as usize;
     push_binary(out, |out| rest += rewrite(&frame[rest..], out));
-    header.format((frame.len() - rest) as u64, out).expect("writing to a Vec cannot fail");
+    header
+        .format((frame.len() - rest) as u64, out)
+        .expect("writing to a Vec cannot fail");
     rest
 }
 
@@ -61,7 +66,9 @@ pub fn push_ping(out: &mut Vec<u8>) {
 
 /// Appends a pong that echoes a ping's payload.
 pub fn push_pong(payload: &[u8], out: &mut Vec<u8>) {
-    push_frame(OpCode::Control(Control::Pong), out, |out| out.extend_from_slice(payload));
+    push_frame(OpCode::Control(Control::Pong), out, |out| {
+        out.extend_from_slice(payload)
+    });
 }
 
 /// Appends a frame with the FIN bit set, whose payload is produced by `write`.
@@ -71,12 +78,20 @@ pub fn push_frame(opcode: OpCode, out: &mut Vec<u8>, write: impl FnOnce(&mut Vec
     write(out);
 
     let length = (out.len() - start - MIN_HEADER) as u64;
-    let header = FrameHeader { opcode, ..FrameHeader::default() };
+    let header = FrameHeader {
+        opcode,
+        ..FrameHeader::default()
+    };
     let mut encoded = [0; MAX_HEADER];
-    header.format(length, &mut &mut encoded[..]).expect("an unmasked header fits");
+    header
+        .format(length, &mut &mut encoded[..])
+        .expect("an unmasked header fits");
     match header.len(length) {
         MIN_HEADER => out[start..start + MIN_HEADER].copy_from_slice(&encoded[..MIN_HEADER]),
-        header_len => drop(out.splice(start..start + MIN_HEADER, encoded[..header_len].iter().copied())),
+        header_len => drop(out.splice(
+            start..start + MIN_HEADER,
+            encoded[..header_len].iter().copied(),
+        )),
     }
 }
 
@@ -94,7 +109,10 @@ impl Close {
     const NOT_UTF8: Close = Close::new(CloseCode::Invalid, "text must be UTF-8");
 
     const fn new(code: CloseCode, reason: &'static str) -> Close {
-        Close { code: Some(code), reason }
+        Close {
+            code: Some(code),
+            reason,
+        }
     }
 
     const fn protocol_error(reason: &'static str) -> Close {
@@ -170,7 +188,9 @@ struct PartialMessage {
 impl Decoder {
     /// Returns the number of bytes allocated for an incomplete message.
     pub fn buffered(&self) -> usize {
-        self.partial.as_ref().map_or(0, |partial| partial.payload.capacity())
+        self.partial
+            .as_ref()
+            .map_or(0, |partial| partial.payload.capacity())
     }
 
     /// Returns `true` once the decoder has produced [`Decoded::Close`].
@@ -192,7 +212,10 @@ impl Decoder {
         }
 
         self.decode(bytes, max_size).unwrap_or_else(|close| {
-            *self = Decoder { partial: None, is_closed: true };
+            *self = Decoder {
+                partial: None,
+                is_closed: true,
+            };
             Some((Decoded::Close(close), bytes.len()))
         })
     }
@@ -203,22 +226,31 @@ impl Decoder {
         }
 
         let mut cursor = Cursor::new(bytes);
-        let parsed = FrameHeader::parse(&mut cursor).map_err(|_| Close::protocol_error("reserved opcode"))?;
-        let Some((header, length)) = parsed else { return Ok(None) };
+        let parsed = FrameHeader::parse(&mut cursor)
+            .map_err(|_| Close::protocol_error("reserved opcode"))?;
+        let Some((header, length)) = parsed else {
+            return Ok(None);
+        };
         let start = cursor.position() as usize;
         let length = usize::try_from(length).unwrap_or(usize::MAX);
         if header.rsv1 || header.rsv2 || header.rsv3 {
             return Err(Close::protocol_error("reserved bits are set"));
         }
-        let mask = header.mask.ok_or(Close::protocol_error("a client must mask its frames"))?;
+        let mask = header
+            .mask
+            .ok_or(Close::protocol_error("a client must mask its frames"))?;
 
         let kind = match header.opcode {
             OpCode::Data(kind) => kind,
             OpCode::Control(_) if !header.is_final || length > MAX_CONTROL_PAYLOAD => {
-                return Err(Close::protocol_error("a control frame is fragmented or too long"));
+                return Err(Close::protocol_error(
+                    "a control frame is fragmented or too long",
+                ));
             }
             OpCode::Control(kind) => {
-                let Some(masked) = bytes.get(start..start + length) else { return Ok(None) };
+                let Some(masked) = bytes.get(start..start + length) else {
+                    return Ok(None);
+                };
                 let mut payload = masked.to_vec();
                 unmask(&mut payload, mask);
                 let decoded = match kind {
@@ -238,13 +270,24 @@ impl Decoder {
         if length.saturating_add(payload.len()) > max_size {
             return Err(Close::new(CloseCode::Size, "the message is too large"));
         }
-        let partial = PartialMessage { kind, payload, validated, remaining: length, mask, is_final: header.is_final };
+        let partial = PartialMessage {
+            kind,
+            payload,
+            validated,
+            remaining: length,
+            mask,
+            is_final: header.is_final,
+        };
         let (decoded, consumed) = self.append(partial, &bytes[start..])?;
         Ok(Some((decoded, start + consumed)))
     }
 
     /// Consumes as much of the current frame's payload as has arrived.
-    fn append(&mut self, mut partial: PartialMessage, bytes: &[u8]) -> Result<(Decoded, usize), Close> {
+    fn append(
+        &mut self,
+        mut partial: PartialMessage,
+        bytes: &[u8],
+    ) -> Result<(Decoded, usize), Close> {
         let (start, consumed) = (partial.payload.len(), partial.remaining.min(bytes.len()));
         partial.payload.extend_from_slice(&bytes[..consumed]);
         unmask(&mut partial.payload[start..], partial.mask);
@@ -253,12 +296,15 @@ impl Decoder {
 
         let is_complete = partial.is_final && partial.remaining == 0;
         if partial.kind == Data::Text {
-            partial.validated += match simdutf8::compat::from_utf8(&partial.payload[partial.validated..]) {
-                Ok(text) => text.len(),
-                // The rest of the last character may follow.
-                Err(error) if error.error_len().is_none() && !is_complete => error.valid_up_to(),
-                Err(_) => return Err(Close::NOT_UTF8),
-            };
+            partial.validated +=
+                match simdutf8::compat::from_utf8(&partial.payload[partial.validated..]) {
+                    Ok(text) => text.len(),
+                    // The rest of the last character may follow.
+                    Err(error) if error.error_len().is_none() && !is_complete => {
+                        error.valid_up_to()
+                    }
+                    Err(_) => return Err(Close::NOT_UTF8),
+                };
         }
 
         if is_complete {
@@ -285,7 +331,10 @@ fn unmask(payload: &mut [u8], mask: [u8; 4]) {
 /// §7.4).
 fn close_response(payload: &[u8]) -> Close {
     if payload.is_empty() {
-        return Close { code: None, reason: "" };
+        return Close {
+            code: None,
+            reason: "",
+        };
     }
     match payload
         .split_first_chunk()
@@ -310,9 +359,16 @@ mod tests {
     const CLOSE: OpCode = OpCode::Control(Control::Close);
 
     fn frame(opcode: OpCode, is_final: bool, payload: &[u8]) -> Vec<u8> {
-        let header = FrameHeader { opcode, is_final, mask: Some([7, 1, 9, 3]), ..FrameHeader::default() };
+        let header = FrameHeader {
+            opcode,
+            is_final,
+            mask: Some([7, 1, 9, 3]),
+            ..FrameHeader::default()
+        };
         let mut out = Vec::new();
-        Frame::from_payload(header, payload.to_vec().into()).format(&mut out).expect("writing to a Vec cannot fail");
+        Frame::from_payload(header, payload.to_vec().into())
+            .format(&mut out)
+            .expect("writing to a Vec cannot fail");
         out
     }
 
@@ -356,13 +412,26 @@ mod tests {
 
     #[test]
     fn invalid_utf8_fails_fast_with_1007() {
-        let surrogate = [frame(TEXT, false, b"a\xed"), frame(CONTINUATION, false, b"\xa0")].concat();
+        let surrogate = [
+            frame(TEXT, false, b"a\xed"),
+            frame(CONTINUATION, false, b"\xa0"),
+        ]
+        .concat();
         assert_eq!(close_code(&surrogate), Some(1007));
-        assert_eq!(close_code(&frame(TEXT, true, b"\xff and more")[..7]), Some(1007));
-        assert_eq!(close_code(&frame(TEXT, true, b"truncated \xc3")), Some(1007));
+        assert_eq!(
+            close_code(&frame(TEXT, true, b"\xff and more")[..7]),
+            Some(1007)
+        );
+        assert_eq!(
+            close_code(&frame(TEXT, true, b"truncated \xc3")),
+            Some(1007)
+        );
 
         let binary = frame(OpCode::Data(Data::Binary), true, b"\xff");
-        assert_eq!(decode(&binary, 1), [Decoded::Message(Data::Binary, vec![0xff])]);
+        assert_eq!(
+            decode(&binary, 1),
+            [Decoded::Message(Data::Binary, vec![0xff])]
+        );
     }
 
     #[test]
@@ -380,7 +449,13 @@ mod tests {
         assert_eq!(close_code(&frame(CLOSE, true, b"x")), Some(1002));
 
         let bytes = [frame(CLOSE, true, b""), frame(TEXT, true, b"late")].concat();
-        assert_eq!(decode(&bytes, 1), [Decoded::Close(Close { code: None, reason: "" })]);
+        assert_eq!(
+            decode(&bytes, 1),
+            [Decoded::Close(Close {
+                code: None,
+                reason: ""
+            })]
+        );
     }
 
     #[test]
@@ -388,14 +463,26 @@ mod tests {
         let bytes = frame(TEXT, true, &[b'x'; 70_000]);
         assert_eq!(close_code(&bytes[..14]), Some(1009));
         assert_eq!(
-            close_code(&[frame(TEXT, false, &[0; 600]), frame(CONTINUATION, true, &[0; 401])].concat()),
+            close_code(
+                &[
+                    frame(TEXT, false, &[0; 600]),
+                    frame(CONTINUATION, true, &[0; 401])
+                ]
+                .concat()
+            ),
             Some(1009)
         );
 
         let mut decoder = Decoder::default();
-        assert_eq!(decoder.next(&bytes[..24], usize::MAX), Some((Decoded::Pending, 24)));
+        assert_eq!(
+            decoder.next(&bytes[..24], usize::MAX),
+            Some((Decoded::Pending, 24))
+        );
         assert!((10..100).contains(&decoder.buffered()));
-        assert!(matches!(decoder.next(&bytes[24..], usize::MAX), Some((Decoded::Message(..), _))));
+        assert!(matches!(
+            decoder.next(&bytes[24..], usize::MAX),
+            Some((Decoded::Message(..), _))
+        ));
         assert_eq!(decoder.buffered(), 0);
     }
 

@@ -9,15 +9,17 @@ use super::tcp::SocketCounter;
 use crate::rt;
 use futures::task::AtomicWaker;
 use hubbub_hub::outbox::{Chunk, NextWrite, Outbox};
-use hubbub_hub::{TurnContext, Client, DirtyOutboxes, CloseReason, Hub, Now, Remote, Stream, MAX_WORK};
+use hubbub_hub::{
+    Client, CloseReason, DirtyOutboxes, Hub, MAX_WORK, Now, Remote, Stream, TurnContext,
+};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use parking_lot::Mutex;
 use std::future::poll_fn;
 use std::io::ErrorKind;
 use std::net::Shutdown;
-use std::panic::{catch_unwind, resume_unwind, AssertUnwindSafe};
-use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
@@ -112,7 +114,8 @@ impl Writer {
         let mut turn = TurnContext::new(Now::read());
         if self.is_overloaded() {
             let work = self.cycle_work.load(Ordering::Relaxed);
-            let cycle_expired = turn.now.unix_ms - self.cycle_start_ms.load(Ordering::Relaxed) > MAX_CYCLE_MS;
+            let cycle_expired =
+                turn.now.unix_ms - self.cycle_start_ms.load(Ordering::Relaxed) > MAX_CYCLE_MS;
             if cycle_expired {
                 self.begin_cycle(turn.now.unix_ms);
             } else {
@@ -145,21 +148,36 @@ impl Writer {
         let (bytes, congested, started) = (turn.bytes_queued, turn.congested, turn.now.instant);
         let dirty = turn.into_dirty();
         if dirty.is_empty() {
-            return PendingFlush { ticket: None, congested };
+            return PendingFlush {
+                ticket: None,
+                congested,
+            };
         }
 
         let [priority, _] = &self.queues;
         let cycle = priority.add(dirty, bytes, started, true);
         let (is_bulk, cycle) = match cycle {
             Ok(cycle) => (false, cycle),
-            Err(dirty) => (true, self.queues[1].add(dirty, bytes, started, false).unwrap_or_default()),
+            Err(dirty) => (
+                true,
+                self.queues[1]
+                    .add(dirty, bytes, started, false)
+                    .unwrap_or_default(),
+            ),
         };
-        PendingFlush { ticket: Some((is_bulk, cycle)), congested }
+        PendingFlush {
+            ticket: Some((is_bulk, cycle)),
+            congested,
+        }
     }
 
     /// Runs `work` and submits the turn even if `work` panics. Otherwise the turn's dirty outboxes
     /// would never be flushed again.
-    pub fn run_turn<T>(&self, mut turn: TurnContext, work: impl FnOnce(&mut TurnContext) -> T) -> (T, PendingFlush) {
+    pub fn run_turn<T>(
+        &self,
+        mut turn: TurnContext,
+        work: impl FnOnce(&mut TurnContext) -> T,
+    ) -> (T, PendingFlush) {
         let result = catch_unwind(AssertUnwindSafe(|| work(&mut turn)));
         let flush = self.submit(turn);
         (result.unwrap_or_else(|panic| resume_unwind(panic)), flush)
@@ -173,7 +191,8 @@ impl Writer {
     /// If the turn's budget is exhausted, finishes it, yields to other tasks and begins a new turn.
     pub async fn yield_if_needed(&self, turn: &mut TurnContext) {
         if turn.should_yield() {
-            self.finish_turn(std::mem::replace(turn, TurnContext::new(Now::read()))).await;
+            self.finish_turn(std::mem::replace(turn, TurnContext::new(Now::read())))
+                .await;
             rt::acquire_time_slice().await;
         }
     }
@@ -185,7 +204,8 @@ impl Writer {
     async fn flush_loop(self: Arc<Self>, queue: usize) {
         let queue = &self.queues[queue];
         loop {
-            let (DirtyOutboxes { clients, peers }, started) = poll_fn(|context| queue.poll_take(context)).await;
+            let (DirtyOutboxes { clients, peers }, started) =
+                poll_fn(|context| queue.poll_take(context)).await;
             self.begin_cycle(Now::read().unix_ms);
 
             // Flush peers first, since their messages have an extra hop.
@@ -205,7 +225,10 @@ impl Writer {
 
             queue.complete_cycle();
             if let Some(started) = started {
-            self.hub.counters.delivery_latency.observe(started.elapsed());
+                self.hub
+                    .counters
+                    .delivery_latency
+                    .observe(started.elapsed());
             }
         }
     }
@@ -214,12 +237,19 @@ impl Writer {
 impl FlushQueue {
     /// Adds recipients to the next cycle and returns its number. If `is_bounded` and they exceed
     /// the cycle's capacity, returns them as the error.
-    fn add(&self, dirty: DirtyOutboxes, bytes: usize, started: Instant, is_bounded: bool) -> Result<u64, DirtyOutboxes> {
+    fn add(
+        &self,
+        dirty: DirtyOutboxes,
+        bytes: usize,
+        started: Instant,
+        is_bounded: bool,
+    ) -> Result<u64, DirtyOutboxes> {
         let mut state = self.state.lock();
         let recipients = dirty.clients.len();
         if is_bounded
             && (recipients > SMALL_OUTPUT_RECIPIENTS || bytes > SMALL_OUTPUT_BYTES)
-            && (state.dirty.clients.len() + recipients > MAX_CYCLE_RECIPIENTS || state.bytes + bytes > MAX_CYCLE_BYTES)
+            && (state.dirty.clients.len() + recipients > MAX_CYCLE_RECIPIENTS
+                || state.bytes + bytes > MAX_CYCLE_BYTES)
         {
             return Err(dirty);
         }
@@ -273,7 +303,8 @@ impl PendingFlush {
     /// Waits until the output is flushed, which limits publishers to the writer's speed.
     pub async fn wait(self, writer: &Writer) {
         if let Some((is_bulk, cycle)) = self.ticket {
-            poll_fn(|context| writer.queues[usize::from(is_bulk)].poll_flushed(cycle, context)).await;
+            poll_fn(|context| writer.queues[usize::from(is_bulk)].poll_flushed(cycle, context))
+                .await;
         }
     }
 }
@@ -319,7 +350,11 @@ impl Recipient for Arc<Client> {
     /// Closes the client as a slow consumer.
     fn on_stalled(&self, writer: &Arc<Writer>, message: String) {
         let mut turn = TurnContext::new(Now::read());
-        writer.hub.close(self, CloseReason::Error(ProtocolError::new(Code::SlowConsumer, message)), &mut turn);
+        writer.hub.close(
+            self,
+            CloseReason::Error(ProtocolError::new(Code::SlowConsumer, message)),
+            &mut turn,
+        );
         let _ = writer.submit(turn);
     }
 }
@@ -384,7 +419,9 @@ impl Writer {
         let stall_timeout = Duration::from_secs(self.hub.limits.stall_timeout_s);
         let mut close_deadline: Option<Instant> = None;
         loop {
-            let Some(stream) = recipient.output() else { return };
+            let Some(stream) = recipient.output() else {
+                return;
+            };
             // A closing connection has a fixed deadline that progress does not extend.
             let deadline = close_deadline.unwrap_or_else(|| Instant::now() + stall_timeout);
             let writable = poll_fn(|context| stream.poll_writable(context));
@@ -401,7 +438,9 @@ impl Writer {
                 WriteStatus::Failed => return abort(&recipient),
                 // Progress includes bytes sent from the stream's internal buffer.
                 WriteStatus::Blocked
-                    if !is_writable && (close_deadline.is_some() || (chunk.remaining(), stream.bytes_sent()) == before) =>
+                    if !is_writable
+                        && (close_deadline.is_some()
+                            || (chunk.remaining(), stream.bytes_sent()) == before) =>
                 {
                     if recipient.outbox().is_open() {
                         let message = format!("no data was read for {} s", stall_timeout.as_secs());
@@ -423,7 +462,9 @@ impl Writer {
     }
 
     fn try_write(&self, recipient: &impl Recipient, chunk: &mut Chunk) -> WriteStatus {
-        let Some(stream) = recipient.output() else { return WriteStatus::Failed };
+        let Some(stream) = recipient.output() else {
+            return WriteStatus::Failed;
+        };
         let mut written = 0;
         while chunk.remaining() > 0 {
             let (slices, offered) = chunk.slices();
@@ -450,7 +491,9 @@ impl Writer {
         }
         match stream.try_flush() {
             Ok(()) => WriteStatus::Complete,
-            Err(e) if matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => WriteStatus::Blocked,
+            Err(e) if matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {
+                WriteStatus::Blocked
+            }
             Err(_) => WriteStatus::Failed,
         }
     }

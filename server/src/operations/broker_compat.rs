@@ -3,16 +3,16 @@
 //! Their clients neither send the hub's commands nor expect its replies. Asynchronous work is
 //! counted as a pending command of the client, and the protocol responds once none is pending.
 
-use super::context::{reply_after_sync, RequestContext, Caller, Result, Server};
 use super::auth::login::PendingLogin;
-use super::publish::{PublishGrant, Messages};
+use super::context::{Caller, RequestContext, Result, Server, reply_after_sync};
+use super::publish::{Messages, PublishGrant};
 use crate::translate::NameSyntax;
 use hubbub_hub::outbox::buffers::ReceiveBuffer;
-use hubbub_hub::{TurnContext, Client, CommitReceipt, Item, PublishOutcome};
-use hubbub_shared::protocol::access::{SubjectKind, Permission};
+use hubbub_hub::{Client, CommitReceipt, Item, PublishOutcome, TurnContext};
 use hubbub_shared::encoding::PayloadBuf;
 use hubbub_shared::message::Message;
 use hubbub_shared::names::ClientName;
+use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::reply::{Done, Reply};
 use hubbub_store::repository::mqtt::sessions::{Change, Fence};
 use std::borrow::Cow;
@@ -35,7 +35,14 @@ pub struct PublishBatch<'b> {
 impl<'b> PublishBatch<'b> {
     /// Creates an empty batch whose payloads will borrow from `receive_buffer`.
     pub fn new(receive_buffer: Option<&'b ReceiveBuffer>) -> Self {
-        PublishBatch { name: Cow::Borrowed(""), messages: Vec::new(), session: None, grant: None, max_len: 0, receive_buffer }
+        PublishBatch {
+            name: Cow::Borrowed(""),
+            messages: Vec::new(),
+            session: None,
+            grant: None,
+            max_len: 0,
+            receive_buffer,
+        }
     }
 
     /// Returns `true` if a message for `name` can be added. Otherwise, publish this batch and begin
@@ -91,13 +98,23 @@ impl<'b> PublishBatch<'b> {
             all => &all.iter().map(Message::item).collect::<Vec<_>>(),
         };
         let is_borrowed = |message: &Message<'_>| {
-            matches!(message.payload, PayloadBuf::Text(Cow::Borrowed(_)) | PayloadBuf::Bytes(Cow::Borrowed(_)))
+            matches!(
+                message.payload,
+                PayloadBuf::Text(Cow::Borrowed(_)) | PayloadBuf::Bytes(Cow::Borrowed(_))
+            )
         };
-        let receive_buffer = self.receive_buffer.filter(|_| self.messages.iter().all(is_borrowed));
+        let receive_buffer = self
+            .receive_buffer
+            .filter(|_| self.messages.iter().all(is_borrowed));
 
         let session = self.session.take();
-        let messages =
-            Messages { echo, receive_buffer, receipt, session: session.as_ref(), ..Messages::new(items) };
+        let messages = Messages {
+            echo,
+            receive_buffer,
+            receipt,
+            session: session.as_ref(),
+            ..Messages::new(items)
+        };
         server.publish(caller, grant, messages, Vec::new, turn)
     }
 }
@@ -114,7 +131,8 @@ impl Server {
         secret: &str,
         turn: &mut TurnContext,
     ) -> Result<Option<PendingLogin>> {
-        let is_token = |text: &&str| !text.is_empty() && self.access.authenticate_token(text).is_some();
+        let is_token =
+            |text: &&str| !text.is_empty() && self.access.authenticate_token(text).is_some();
         if let Some(token) = [secret, user].into_iter().find(is_token) {
             return self.log_in(client, None, token, turn);
         }
@@ -123,14 +141,28 @@ impl Server {
         {
             return Ok(None);
         }
-        self.log_in(client, Some(user).filter(|user| !user.is_empty()), secret, turn)
+        self.log_in(
+            client,
+            Some(user).filter(|user| !user.is_empty()),
+            secret,
+            turn,
+        )
     }
 
     /// Completes a handshake. An anonymous client is rejected if it has no permissions, and is
     /// otherwise renamed to `name` if that is valid and available.
-    pub fn finish_connect(&self, caller: &mut Caller, name: &str, turn: &mut TurnContext) -> Result<()> {
+    pub fn finish_connect(
+        &self,
+        caller: &mut Caller,
+        name: &str,
+        turn: &mut TurnContext,
+    ) -> Result<()> {
         caller.refresh();
-        if caller.login.as_ref().is_some_and(|login| login.is_authenticated()) {
+        if caller
+            .login
+            .as_ref()
+            .is_some_and(|login| login.is_authenticated())
+        {
             return Ok(());
         }
         self.access.require_any_permission(None)?;
@@ -145,16 +177,38 @@ impl Server {
     /// pending command until they confirm.
     pub fn sync_subscriptions(&self, caller: &Caller, turn: &mut TurnContext) {
         if self.cluster.peers.has_links() {
-            let ctx = RequestContext { server: self, caller, id: None, turn };
-            let _ = reply_after_sync(ctx, Reply::Done(Done { summary: String::new() }));
+            let ctx = RequestContext {
+                server: self,
+                caller,
+                id: None,
+                turn,
+            };
+            let _ = reply_after_sync(
+                ctx,
+                Reply::Done(Done {
+                    summary: String::new(),
+                }),
+            );
         }
     }
 
     /// Registers the caller as a provider of a service. The requests that it receives refer to the
     /// service as `alias`.
-    pub fn serve(&self, caller: &Caller, service: &str, description: &str, alias: &str) -> Result<()> {
-        caller.authorize(Permission::Read, SubjectKind::Service, service, &self.access)?;
-        self.services.offer(caller.client()?, service, description, Some(alias))
+    pub fn serve(
+        &self,
+        caller: &Caller,
+        service: &str,
+        description: &str,
+        alias: &str,
+    ) -> Result<()> {
+        caller.authorize(
+            Permission::Read,
+            SubjectKind::Service,
+            service,
+            &self.access,
+        )?;
+        self.services
+            .offer(caller.client()?, service, description, Some(alias))
     }
 
     /// Returns `true` if a request to the channel `name` should be routed to the service of that
@@ -166,7 +220,11 @@ impl Server {
     /// enough to intercept a service's requests.
     pub fn is_for_service(&self, name: &str, endpoint: &str) -> bool {
         let is_protected = || {
-            !self.access.is_open() && self.services.description(name).is_some_and(|description| description != endpoint)
+            !self.access.is_open()
+                && self
+                    .services
+                    .description(name)
+                    .is_some_and(|description| description != endpoint)
         };
         self.services.contains(name) && (!self.hub.channels.is_subscribed(name) || is_protected())
     }

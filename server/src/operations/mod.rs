@@ -5,10 +5,10 @@
 //! and are authorized by [`Server::authorize_publish`] in the `publish` module.
 
 mod auth;
+mod broker_compat;
 mod channels;
 mod clients;
 mod context;
-mod broker_compat;
 mod groups;
 mod mqtt;
 mod publish;
@@ -17,29 +17,34 @@ mod schedules;
 mod server;
 mod services;
 
-pub use channels::check_channel_count;
-pub use context::{reply_done, spawn_then, validate_short_text, RequestContext, Call, Caller, Outcome, Continuation, Result, Server};
-pub use groups::dead_letters::{DeadLetterQuotas, StageOutcome};
-pub use publish::durable::PublishAck;
-pub use broker_compat::PublishBatch;
-pub use publish::incoming::Incoming;
-pub use replay::latest::replay_latest;
 pub use auth::login::PendingLogin;
-pub use groups::create::group_definition;
+pub use broker_compat::PublishBatch;
+pub use channels::check_channel_count;
 pub use channels::metadata::ChannelUpdate;
 pub use context::suspended::CommandSlot;
-pub use publish::{publish_one, PublishGrant, Messages, PublishFuture};
-pub use replay::{check_database, replay, ReplayMode, ReplayStart};
-pub use schedules::{cancel_notification, parse_due, schedule_notification, list_scheduled, DueTime};
+pub use context::task::{BlockingTask, ClientTask};
+pub use context::{
+    Call, Caller, Continuation, Outcome, RequestContext, Result, Server, reply_done, spawn_then,
+    validate_short_text,
+};
+pub use groups::create::group_definition;
+pub use groups::dead_letters::{DeadLetterQuotas, StageOutcome};
+pub use publish::durable::PublishAck;
+pub use publish::incoming::Incoming;
+pub use publish::{Messages, PublishFuture, PublishGrant, publish_one};
+pub use replay::latest::replay_latest;
+pub use replay::{ReplayMode, ReplayStart, check_database, replay};
+pub use schedules::{
+    DueTime, cancel_notification, list_scheduled, parse_due, schedule_notification,
+};
 pub use server::DEFAULT_DRAIN_TIMEOUT;
-pub use context::task::{ClientTask, BlockingTask};
 
 pub use crate::services::NewRequest;
 
-use hubbub_shared::protocol::access::{SubjectKind, Permission};
+use hubbub_shared::Op;
+use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::command::{ArgKind, RequiredAccess, Value};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
-use hubbub_shared::Op;
 
 /// Authorizes and runs a command.
 ///
@@ -52,7 +57,10 @@ pub fn run(call: Call<'_>) -> Result<Outcome> {
 
     let operation: fn(Call<'_>) -> Result<Outcome> = match spec.op {
         Op::Publish | Op::Hello | Op::Quiet | Op::Close => {
-            return Err(ProtocolError::new(Code::Internal, format!("{} must be handled by the protocol", spec.name)));
+            return Err(ProtocolError::new(
+                Code::Internal,
+                format!("{} must be handled by the protocol", spec.name),
+            ));
         }
         Op::Help => server::help,
         Op::Name => clients::name,
@@ -111,7 +119,12 @@ pub fn run(call: Call<'_>) -> Result<Outcome> {
 /// Checks that the caller has the permissions that the command's
 /// [`CommandSpec`](hubbub_shared::protocol::command::CommandSpec) requires.
 fn check_permissions(call: &Call<'_>) -> Result<()> {
-    let Call { server, caller, command, .. } = call;
+    let Call {
+        server,
+        caller,
+        command,
+        ..
+    } = call;
     let (access, login) = (&server.access, caller.login.as_deref());
     let (permission, kind) = match command.spec.required_access {
         RequiredAccess::Public => return Ok(()),
@@ -129,8 +142,11 @@ fn check_permissions(call: &Call<'_>) -> Result<()> {
         check_channel_count(words.len(), server.hub.limits.max_subscriptions)?;
         for word in words {
             // A client name may be qualified with a server, as in `bob@alpha`.
-            let name =
-                if kind == SubjectKind::Person { word.split('@').next().unwrap_or_default() } else { &word };
+            let name = if kind == SubjectKind::Person {
+                word.split('@').next().unwrap_or_default()
+            } else {
+                &word
+            };
             caller.authorize(permission, kind, name, access)?;
         }
     }
@@ -142,7 +158,12 @@ fn check_permissions(call: &Call<'_>) -> Result<()> {
 ///
 /// Publishes and requests are charged later, in the code path that all protocols share.
 fn check_quotas(call: &Call<'_>) -> Result<()> {
-    let Call { server, caller, command, turn } = call;
+    let Call {
+        server,
+        caller,
+        command,
+        turn,
+    } = call;
     let has_content = match command.spec.op {
         Op::Login => return Ok(()),
         Op::Schedule | Op::Respond | Op::Msg | Op::Create | Op::Serve => true,
@@ -156,7 +177,13 @@ fn check_quotas(call: &Call<'_>) -> Result<()> {
     if !has_content {
         return Ok(());
     }
-    let bytes =
-        || command.values.iter().flatten().map(|(Value::Text(raw) | Value::Json(raw))| raw.len()).sum();
+    let bytes = || {
+        command
+            .values
+            .iter()
+            .flatten()
+            .map(|(Value::Text(raw) | Value::Json(raw))| raw.len())
+            .sum()
+    };
     caller.charge_rate_limit(1, bytes, turn.now)
 }

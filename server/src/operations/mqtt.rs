@@ -1,13 +1,15 @@
 //! Admin commands that list and delete MQTT's retained messages and persistent sessions.
 
-use super::context::{reply_done, spawn_then, Call, Outcome, Result, Server};
+use super::context::{Call, Outcome, Result, Server, reply_done, spawn_then};
 use crate::engine::Hint;
 use crate::store::Store;
 use hubbub_hub::Timestamp;
-use hubbub_shared::protocol::limits::MAX_LIST_ROWS;
-use hubbub_shared::names::{validate_channel_name, quote, Pattern};
+use hubbub_shared::names::{Pattern, quote, validate_channel_name};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
-use hubbub_shared::protocol::reply::{Reply, RetainedInfo, RetainedReply, SessionInfo, SessionsReply};
+use hubbub_shared::protocol::limits::MAX_LIST_ROWS;
+use hubbub_shared::protocol::reply::{
+    Reply, RetainedInfo, RetainedReply, SessionInfo, SessionsReply,
+};
 use hubbub_store::repository::mqtt::{retained, sessions};
 use std::sync::Arc;
 
@@ -15,17 +17,25 @@ use std::sync::Arc;
 const ROW_BYTES: usize = 512;
 
 pub(super) fn retained(call: Call<'_>) -> Result<Outcome> {
-    let pattern = call.command.text("match")?.map(|text| Pattern::parse(&text)).transpose()?;
+    let pattern = call
+        .command
+        .text("match")?
+        .map(|text| Pattern::parse(&text))
+        .transpose()?;
     let limit = max_rows(&call)?;
     let rows = store(call.server)?.query(call.server.tenant_of(call.caller).id, move |sql| {
         let (mut rows, mut after) = (Vec::new(), String::new());
         while rows.len() <= limit {
             let page = retained::list(sql, &after, MAX_LIST_ROWS)?;
-            let Some(last) = page.last() else { break };
+            let Some(last) = page.last() else {
+                break;
+            };
             after.clone_from(&last.channel);
-            rows.extend(
-                page.into_iter().filter(|row| pattern.as_ref().is_none_or(|pattern| pattern.matches(&row.channel))),
-            );
+            rows.extend(page.into_iter().filter(|row| {
+                pattern
+                    .as_ref()
+                    .is_none_or(|pattern| pattern.matches(&row.channel))
+            }));
         }
         Ok(rows)
     });
@@ -39,15 +49,19 @@ pub(super) fn retained(call: Call<'_>) -> Result<Outcome> {
             at: format_time(row.updated_ms),
             expires_at: row.expires_ms.map(format_time),
         });
-        Ok(Outcome::Reply(Reply::Retained(RetainedReply { retained: retained.collect(), truncated })))
+        Ok(Outcome::Reply(Reply::Retained(RetainedReply {
+            retained: retained.collect(),
+            truncated,
+        })))
     })
 }
 
 pub(super) fn unretain(call: Call<'_>) -> Result<Outcome> {
     let channel = validate_channel_name(&call.command.required("channel")?)?.to_owned();
     let text = format!("deleted the retained message of {channel}");
-    let not_found =
-        ProtocolError::bad_argument(format!("{channel} has no retained message; use retained to list them"));
+    let not_found = ProtocolError::bad_argument(format!(
+        "{channel} has no retained message; use retained to list them"
+    ));
     let deleted = store(call.server)?.transact(move |sql| retained::delete(sql, &channel));
     spawn_then(call.into_context(), deleted, move |ctx, deleted| {
         let existed = deleted?;
@@ -61,7 +75,10 @@ pub(super) fn unretain(call: Call<'_>) -> Result<Outcome> {
 }
 
 pub(super) fn sessions(call: Call<'_>) -> Result<Outcome> {
-    let (name, limit) = (call.command.text("name")?.map(|name| name.into_owned()), max_rows(&call)?);
+    let (name, limit) = (
+        call.command.text("name")?.map(|name| name.into_owned()),
+        max_rows(&call)?,
+    );
     let tenant = call.server.tenant_of(call.caller).id;
     let rows = store(call.server)?.query(tenant, move |sql| {
         let info = |row: sessions::Session| SessionInfo {
@@ -71,23 +88,36 @@ pub(super) fn sessions(call: Call<'_>) -> Result<Outcome> {
             name: row.identity.name,
             subscriptions: row.subscriptions.len() as u64,
             queued: row.queued,
-            expires_at: row.left_ms.map(|left_ms| format_time(left_ms + 1000 * i64::from(row.identity.expiry_s))),
+            expires_at: row
+                .left_ms
+                .map(|left_ms| format_time(left_ms + 1000 * i64::from(row.identity.expiry_s))),
         };
-        Ok(sessions::list(sql, name.as_deref(), limit + 1)?.into_iter().map(info).collect::<Vec<_>>())
+        Ok(sessions::list(sql, name.as_deref(), limit + 1)?
+            .into_iter()
+            .map(info)
+            .collect::<Vec<_>>())
     });
 
     spawn_then(call.into_context(), rows, move |_, rows| {
         let mut sessions = rows?;
         let truncated = sessions.len() > limit;
         sessions.truncate(limit);
-        Ok(Outcome::Reply(Reply::Sessions(SessionsReply { sessions, truncated })))
+        Ok(Outcome::Reply(Reply::Sessions(SessionsReply {
+            sessions,
+            truncated,
+        })))
     })
 }
 
 pub(super) fn discard(call: Call<'_>) -> Result<Outcome> {
     let text = call.command.required("session_id")?;
-    let not_found = ProtocolError::bad_argument(format!("session {} does not exist; use sessions to list them", quote(&text)));
-    let Ok(id) = text.parse() else { return Err(not_found) };
+    let not_found = ProtocolError::bad_argument(format!(
+        "session {} does not exist; use sessions to list them",
+        quote(&text)
+    ));
+    let Ok(id) = text.parse() else {
+        return Err(not_found);
+    };
     let deleted = store(call.server)?.transact(move |sql| sessions::delete(sql, id));
     spawn_then(call.into_context(), deleted, move |ctx, existed| {
         if !existed? {
@@ -101,7 +131,10 @@ pub(super) fn discard(call: Call<'_>) -> Result<Outcome> {
 /// Returns the store. In a cluster without a shared database, it holds only this server's MQTT
 /// state.
 fn store(server: &Server) -> Result<&Arc<Store>> {
-    server.store.as_ref().ok_or_else(|| ProtocolError::new(Code::Storage, "this server has no database"))
+    server
+        .store
+        .as_ref()
+        .ok_or_else(|| ProtocolError::new(Code::Storage, "this server has no database"))
 }
 
 /// Returns how many rows fit into the caller's outbox.

@@ -3,19 +3,21 @@
 //!
 //! Schedules are stored by [`crate::engine::schedules`].
 
-use super::context::{reply_done, spawn_then, RequestContext, Call, Caller, Outcome, Result, Server};
-use super::publish::{parse_message, PublishFuture};
+use super::context::{
+    Call, Caller, Outcome, RequestContext, Result, Server, reply_done, spawn_then,
+};
+use super::publish::{PublishFuture, parse_message};
 use crate::auth::records::Token;
 use crate::auth::{AccessControl, Visibility};
-use crate::engine::schedules::{scoped_key, Envelope, Schedule, Schedules, Sender};
+use crate::engine::schedules::{Envelope, Schedule, Schedules, Sender, scoped_key};
 use chrono::{DateTime, Local};
-use hubbub_hub::quota::{network, Tenant};
-use hubbub_hub::{check_size, TurnContext, Now, Principal, Timestamp, ANONYMOUS_PREFIX};
-use hubbub_shared::protocol::access::{SubjectKind, Permission};
-use hubbub_shared::protocol::limits::{MAX_LIST_ROWS, MAX_SCHEDULE_AHEAD, MAX_SCHEDULE_KEY_BYTES};
+use hubbub_hub::quota::{Tenant, network};
+use hubbub_hub::{ANONYMOUS_PREFIX, Now, Principal, Timestamp, TurnContext, check_size};
 use hubbub_shared::message::id::MessageId;
-use hubbub_shared::names::{validate_channel_name, is_inbox, quote, ClientName, Pattern};
+use hubbub_shared::names::{ClientName, Pattern, is_inbox, quote, validate_channel_name};
+use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::{MAX_LIST_ROWS, MAX_SCHEDULE_AHEAD, MAX_SCHEDULE_KEY_BYTES};
 use hubbub_shared::protocol::reply::{Reply, ScheduleInfo, ScheduleReply, SchedulesReply};
 use hubbub_shared::{datetime, duration};
 use hubbub_store::repository::queue::Lease;
@@ -37,34 +39,58 @@ pub(super) fn schedule(call: Call<'_>) -> Result<Outcome> {
     store_schedule(call, due, false)
 }
 
-/// Runs a `schedule` command for ntfy. A message without a key gets the schedule's id as its header `sequence`, so that the
-/// id in the reply also names the published notification.
+/// Runs a `schedule` command for ntfy. A message without a key gets the schedule's id as its header
+/// `sequence`, so that the id in the reply also names the published notification.
 pub fn schedule_notification(call: Call<'_>, due: DueTime) -> Result<Outcome> {
     super::check_permissions(&call)?;
     super::check_quotas(&call)?;
     store_schedule(call, due, true)
 }
 
-fn store_schedule(call: Call<'_>, DueTime { at_ms, delay }: DueTime, adds_sequence: bool) -> Result<Outcome> {
-    let Call { server, caller, command, turn } = call;
+fn store_schedule(
+    call: Call<'_>,
+    DueTime { at_ms, delay }: DueTime,
+    adds_sequence: bool,
+) -> Result<Outcome> {
+    let Call {
+        server,
+        caller,
+        command,
+        turn,
+    } = call;
     let (client, now_ms) = (caller.client()?, turn.now.unix_ms);
     let name = command.required("channel")?;
     let channel = validate_channel_name(&name)?;
     if is_inbox(channel) {
-        let message = "cannot schedule a message for an inbox, which is removed when its client disconnects";
+        let message =
+            "cannot schedule a message for an inbox, which is removed when its client disconnects";
         return Err(ProtocolError::new(Code::NotAllowed, message));
     }
-    caller.authorize(Permission::Write, SubjectKind::Channel, channel, &server.access)?;
+    caller.authorize(
+        Permission::Write,
+        SubjectKind::Channel,
+        channel,
+        &server.access,
+    )?;
     check_token_outlives(caller.principal(), at_ms, &server.access)?;
 
     let id = server.hub.channels.history.next_id(now_ms, 1);
-    let key = command.text("key")?.map(|key| check_key(&key).map(str::to_owned)).transpose()?;
+    let key = command
+        .text("key")?
+        .map(|key| check_key(&key).map(str::to_owned))
+        .transpose()?;
     let mut message = parse_message(command)?;
-    message.reply = message.reply.map(|reply| reply.trim_start_matches('#').to_owned().into());
+    message.reply = message
+        .reply
+        .map(|reply| reply.trim_start_matches('#').to_owned().into());
     if adds_sequence && key.is_none() {
         message.headers.set("sequence", &id.to_string());
     }
-    check_size(message.payload.get(), message.headers.as_json(), &server.hub.limits)?;
+    check_size(
+        message.payload.get(),
+        message.headers.as_json(),
+        &server.hub.limits,
+    )?;
 
     let sender = match caller.principal() {
         Principal::Anonymous => Sender::Address(client.ip()),
@@ -80,7 +106,11 @@ fn store_schedule(call: Call<'_>, DueTime { at_ms, delay }: DueTime, adds_sequen
     };
     let schedule = Schedule::new(&server.key_scope(caller), channel, envelope, message);
 
-    let (schedules, access, tenant) = (server.schedules()?.clone(), server.access.clone(), client.tenant());
+    let (schedules, access, tenant) = (
+        server.schedules()?.clone(),
+        server.access.clone(),
+        client.tenant(),
+    );
     let commit = async move {
         let stored = schedules.put(schedule, delay, tenant).await?;
         // A revocation that was processed before this commit would have missed the schedule.
@@ -90,12 +120,25 @@ fn store_schedule(call: Call<'_>, DueTime { at_ms, delay }: DueTime, adds_sequen
         }
         Ok(stored)
     };
-    spawn_then(RequestContext { server, caller, id: command.id, turn }, commit, |ctx, stored| {
-        let (id, at_ms) = stored?;
-        let at = Timestamp::from_unix_ms(at_ms).to_string();
-        let in_memory = ctx.server.engine()?.store.is_in_memory;
-        Ok(Outcome::Reply(Reply::Schedule(ScheduleReply { id, at, in_memory })))
-    })
+    spawn_then(
+        RequestContext {
+            server,
+            caller,
+            id: command.id,
+            turn,
+        },
+        commit,
+        |ctx, stored| {
+            let (id, at_ms) = stored?;
+            let at = Timestamp::from_unix_ms(at_ms).to_string();
+            let in_memory = ctx.server.engine()?.store.is_in_memory;
+            Ok(Outcome::Reply(Reply::Schedule(ScheduleReply {
+                id,
+                at,
+                in_memory,
+            })))
+        },
+    )
 }
 
 /// Parses a due time: a duration, RFC 3339, Unix seconds, or words such as `tomorrow, 10am`.
@@ -105,32 +148,54 @@ fn store_schedule(call: Call<'_>, DueTime { at_ms, delay }: DueTime, adds_sequen
 pub fn parse_due(text: &str, now_ms: i64) -> Result<DueTime> {
     let invalid = |message: String| Err(ProtocolError::bad_argument(message));
     let delay = duration::parse(text).ok();
-    let relative = delay.map(|delay| now_ms.saturating_add(delay.as_millis().try_into().unwrap_or(i64::MAX)));
+    let relative =
+        delay.map(|delay| now_ms.saturating_add(delay.as_millis().try_into().unwrap_or(i64::MAX)));
     let rfc3339 = || Some(DateTime::parse_from_rfc3339(text).ok()?.timestamp_millis());
-    let unix = || text.parse::<i64>().ok().and_then(|seconds| seconds.checked_mul(1000));
-    let local = || Some(datetime::parse(text, &Local::now()).ok()?.timestamp_millis());
+    let unix = || {
+        text.parse::<i64>()
+            .ok()
+            .and_then(|seconds| seconds.checked_mul(1000))
+    };
+    let local = || {
+        Some(
+            datetime::parse(text, &Local::now())
+                .ok()?
+                .timestamp_millis(),
+        )
+    };
 
     let Some(due_ms) = relative.or_else(rfc3339).or_else(unix).or_else(local) else {
         return invalid(format!(
-            "at must be a time such as 9:30 or 2026-05-01T09:30:00Z, or a delay such as 20m, not {}",
+            "at must be a time such as 9:30 or 2026-05-01T09:30:00Z, or a delay such as 20m, not \
+             {}",
             quote(text)
         ));
     };
     if due_ms < now_ms {
-        return invalid(format!("{text} is in the past; the current time is {}", Timestamp::from_unix_ms(now_ms)));
+        return invalid(format!(
+            "{text} is in the past; the current time is {}",
+            Timestamp::from_unix_ms(now_ms)
+        ));
     }
     if due_ms - now_ms > MAX_SCHEDULE_AHEAD.as_millis() as i64 {
         return invalid("a message can be scheduled at most a year ahead".to_owned());
     }
-    Ok(DueTime { at_ms: due_ms, delay })
+    Ok(DueTime {
+        at_ms: due_ms,
+        delay,
+    })
 }
 
 /// Checks that a principal's token will still be valid at `due_ms`. Login sessions are exempt,
 /// because their schedules outlive them.
 fn check_token_outlives(principal: &Principal, due_ms: i64, access: &AccessControl) -> Result<()> {
     let is_session = |id| access.cache().token(id).is_some_and(Token::is_session);
-    let expiry = access.token_expiry(principal).filter(|_| !principal.token().is_some_and(is_session));
-    let Some(expires_ms) = expiry.filter(|at_ms| *at_ms <= due_ms) else { return Ok(()) };
+    let expiry = access
+        .token_expiry(principal)
+        .filter(|_| !principal.token().is_some_and(is_session));
+    let Some(expires_ms) = expiry.filter(|at_ms| *at_ms <= due_ms) else {
+        return Ok(());
+    };
     let message = format!(
         "your token expires at {}; schedule an earlier time, or use a token that lasts longer",
         Timestamp::from_unix_ms(expires_ms)
@@ -139,21 +204,35 @@ fn check_token_outlives(principal: &Principal, due_ms: i64, access: &AccessContr
 }
 
 fn check_key(key: &str) -> Result<&str> {
-    if (1..=MAX_SCHEDULE_KEY_BYTES).contains(&key.len()) && key.bytes().all(|byte| byte.is_ascii_graphic()) {
+    if (1..=MAX_SCHEDULE_KEY_BYTES).contains(&key.len())
+        && key.bytes().all(|byte| byte.is_ascii_graphic())
+    {
         return Ok(key);
     }
     Err(ProtocolError::bad_argument(format!(
-        "key must have 1 to {MAX_SCHEDULE_KEY_BYTES} printable ASCII characters and no spaces, not {}",
+        "key must have 1 to {MAX_SCHEDULE_KEY_BYTES} printable ASCII characters and no spaces, \
+         not {}",
         quote(key)
     )))
 }
 
 pub(super) fn schedules(call: Call<'_>) -> Result<Outcome> {
-    let Call { server, caller, command, .. } = &call;
-    let pattern = command.text("match")?.map(|pattern| Pattern::parse(&pattern)).transpose()?;
+    let Call {
+        server,
+        caller,
+        command,
+        ..
+    } = &call;
+    let pattern = command
+        .text("match")?
+        .map(|pattern| Pattern::parse(&pattern))
+        .transpose()?;
     let visibility = Visibility::new(&server.access, caller.login.clone());
     let filter = move |channel: &str| {
-        pattern.as_ref().is_none_or(|pattern| pattern.matches(channel)) && visibility.includes(SubjectKind::Channel, channel)
+        pattern
+            .as_ref()
+            .is_none_or(|pattern| pattern.matches(channel))
+            && visibility.includes(SubjectKind::Channel, channel)
     };
     let client = caller.client()?;
     let list = list(
@@ -163,7 +242,9 @@ pub(super) fn schedules(call: Call<'_>) -> Result<Outcome> {
         client.tenant(),
         server.hub.name.clone(),
     );
-    spawn_then(call.into_context(), list, |_, list| Ok(Outcome::Reply(Reply::Schedules(list?))))
+    spawn_then(call.into_context(), list, |_, list| {
+        Ok(Outcome::Reply(Reply::Schedules(list?)))
+    })
 }
 
 /// Lists the scheduled messages that subscriptions to `patterns` would receive, using at most half
@@ -177,13 +258,34 @@ pub async fn list_scheduled(
     patterns: Vec<Pattern>,
 ) -> Result<SchedulesReply> {
     // A server without a database has no schedules.
-    let Ok(schedules) = server.schedules() else { return Ok(SchedulesReply::default()) };
-    let (client, access, login) = (caller.client()?, server.access.clone(), caller.login.clone());
+    let Ok(schedules) = server.schedules() else {
+        return Ok(SchedulesReply::default());
+    };
+    let (client, access, login) = (
+        caller.client()?,
+        server.access.clone(),
+        caller.login.clone(),
+    );
     let filter = move |channel: &str| {
         patterns.iter().any(|pattern| pattern.matches(channel))
-            && access.authorize(login.as_deref(), None, Permission::Read, SubjectKind::Channel, channel).is_ok()
+            && access
+                .authorize(
+                    login.as_deref(),
+                    None,
+                    Permission::Read,
+                    SubjectKind::Channel,
+                    channel,
+                )
+                .is_ok()
     };
-    list(schedules.clone(), filter, client.outbox.reply_capacity() / 2, client.tenant(), server.hub.name.clone()).await
+    list(
+        schedules.clone(),
+        filter,
+        client.outbox.reply_capacity() / 2,
+        client.tenant(),
+        server.hub.name.clone(),
+    )
+    .await
 }
 
 /// Lists the schedules whose channels pass `filter`, up to a total of `capacity` bytes.
@@ -199,9 +301,14 @@ async fn list(
     const PAGE_BYTES: usize = 256 << 10;
     let (mut list, mut cursor) = (SchedulesReply::default(), Some((i64::MIN, 0)));
     while let Some(after) = cursor.filter(|_| !list.truncated) {
-        let (page, next) = schedules.page(after, filter.clone(), capacity.min(PAGE_BYTES), tenant).await?;
+        let (page, next) = schedules
+            .page(after, filter.clone(), capacity.min(PAGE_BYTES), tenant)
+            .await?;
         cursor = next;
-        for row in page.into_iter().filter_map(|schedule| row(schedule, &server)) {
+        for row in page
+            .into_iter()
+            .filter_map(|schedule| row(schedule, &server))
+        {
             let bytes = 300 + row.channel.len() + row.data.get().len() + row.headers.bytes();
             if bytes > capacity || list.schedules.len() == MAX_LIST_ROWS {
                 list.truncated = true;
@@ -213,13 +320,21 @@ async fn list(
     }
 
     // A claim moves a schedule in the queue, so it can appear late or twice.
-    list.schedules.sort_by(|a, b| (&a.at, a.id).cmp(&(&b.at, b.id)));
+    list.schedules
+        .sort_by(|a, b| (&a.at, a.id).cmp(&(&b.at, b.id)));
     list.schedules.dedup_by_key(|row| row.id);
     Ok(list)
 }
 
 fn row(schedule: Schedule, server: &str) -> Option<ScheduleInfo> {
-    let Envelope { id, key, at_ms, created_ms, from, .. } = schedule.value;
+    let Envelope {
+        id,
+        key,
+        at_ms,
+        created_ms,
+        from,
+        ..
+    } = schedule.value;
     Some(ScheduleInfo {
         id,
         key,
@@ -235,7 +350,12 @@ fn row(schedule: Schedule, server: &str) -> Option<ScheduleInfo> {
 }
 
 pub(super) fn cancel(call: Call<'_>) -> Result<Outcome> {
-    let Call { server, caller, command, .. } = &call;
+    let Call {
+        server,
+        caller,
+        command,
+        ..
+    } = &call;
     let (name, id, key) = match (command.text("schedule_id")?, command.text("key")?) {
         (Some(text), None) => {
             let id = text.parse().map_err(|_| {
@@ -249,17 +369,32 @@ pub(super) fn cancel(call: Call<'_>) -> Result<Outcome> {
         (None, Some(key)) => {
             let channel = command.required("channel")?;
             let channel = validate_channel_name(&channel)?;
-            caller.authorize(Permission::Write, SubjectKind::Channel, channel, &server.access)?;
+            caller.authorize(
+                Permission::Write,
+                SubjectKind::Channel,
+                channel,
+                &server.access,
+            )?;
             let scoped = scoped_key(&server.key_scope(caller), channel, check_key(&key)?);
             (format!("{key} in {channel}"), None, Some(scoped))
         }
-        _ => return Err(ProtocolError::bad_argument("cancel requires either schedule_id, or channel and key")),
+        _ => {
+            return Err(ProtocolError::bad_argument(
+                "cancel requires either schedule_id, or channel and key",
+            ));
+        }
     };
     let cancellation = CancelRequest::new(server, caller)?.cancel(key, id, None);
-    spawn_then(call.into_context(), cancellation, move |_, canceled| match canceled? {
-        Some(schedule) => reply_done(format!("cancelled {}", schedule.id)),
-        None => Err(ProtocolError::bad_argument(format!("schedule {name} does not exist; use schedules to list them"))),
-    })
+    spawn_then(
+        call.into_context(),
+        cancellation,
+        move |_, canceled| match canceled? {
+            Some(schedule) => reply_done(format!("cancelled {}", schedule.id)),
+            None => Err(ProtocolError::bad_argument(format!(
+                "schedule {name} does not exist; use schedules to list them"
+            ))),
+        },
+    )
 }
 
 /// Cancels the schedule that has the ntfy sequence id `sequence` in a channel, if there is one, and
@@ -269,7 +404,8 @@ pub(super) fn cancel(call: Call<'_>) -> Result<Outcome> {
 /// notification can have it.
 ///
 /// # Errors
-/// `not-allowed` if the caller may not write to the channel, or the id is that of another sender's schedule.
+/// `not-allowed` if the caller may not write to the channel, or the id is that of another sender's
+/// schedule.
 pub fn cancel_notification(
     ctx: RequestContext<'_>,
     channel: &str,
@@ -278,15 +414,27 @@ pub fn cancel_notification(
 ) -> Result<Outcome> {
     let RequestContext { server, caller, .. } = ctx;
     let channel = validate_channel_name(channel)?;
-    caller.authorize(Permission::Write, SubjectKind::Channel, channel, &server.access)?;
+    caller.authorize(
+        Permission::Write,
+        SubjectKind::Channel,
+        channel,
+        &server.access,
+    )?;
     if server.schedules().is_err() {
         return finish(ctx, false);
     }
 
-    let (key, id) = (scoped_key(&server.key_scope(caller), channel, sequence), sequence.parse().ok());
-    let cancellation = CancelRequest::new(server, caller)?.cancel(Some(key), id, Some(channel.to_owned()));
+    let (key, id) = (
+        scoped_key(&server.key_scope(caller), channel, sequence),
+        sequence.parse().ok(),
+    );
+    let cancellation =
+        CancelRequest::new(server, caller)?.cancel(Some(key), id, Some(channel.to_owned()));
     spawn_then(ctx, cancellation, move |ctx, canceled| {
-        finish(ctx, canceled?.is_some_and(|schedule| Some(schedule.id) == id))
+        finish(
+            ctx,
+            canceled?.is_some_and(|schedule| Some(schedule.id) == id),
+        )
     })
 }
 
@@ -332,18 +480,31 @@ impl CancelRequest {
             let by_id = self.schedules.by_id(id, self.tenant).await?;
             found = by_id.filter(|schedule| channel.is_none() || schedule.channel == channel);
             if let Some(schedule) = &found {
-            self.authorize(schedule)?;
+                self.authorize(schedule)?;
             }
         }
-        let Some(schedule) = found else { return Ok(None) };
-        Ok(self.schedules.cancel(&schedule).await?.then_some(schedule.value))
+        let Some(schedule) = found else {
+            return Ok(None);
+        };
+        Ok(self
+            .schedules
+            .cancel(&schedule)
+            .await?
+            .then_some(schedule.value))
     }
 
-    /// Fails with `not-allowed` unless the client is an admin, or owns the schedule and may write to its channel.
+    /// Fails with `not-allowed` unless the client is an admin, or owns the schedule and may write
+    /// to its channel.
     fn authorize(&self, schedule: &Schedule) -> Result<()> {
         let (access, Envelope { sender, from, .. }) = (&self.access, &schedule.value);
         let login = access.login(self.principal.clone());
-        access.authorize(Some(&login), None, Permission::Write, SubjectKind::Channel, schedule.channel())?;
+        access.authorize(
+            Some(&login),
+            None,
+            Permission::Write,
+            SubjectKind::Channel,
+            schedule.channel(),
+        )?;
 
         let is_owner = match sender_principal(sender, access) {
             Principal::Anonymous if access.has_accounts() => {
@@ -351,7 +512,9 @@ impl CancelRequest {
             }
             // A generated name does not outlive its connection, so any client with write access may
             // cancel its schedules.
-            Principal::Anonymous => from.eq_ignore_ascii_case(&self.name) || from.starts_with(ANONYMOUS_PREFIX),
+            Principal::Anonymous => {
+                from.eq_ignore_ascii_case(&self.name) || from.starts_with(ANONYMOUS_PREFIX)
+            }
             owner => owner.namespace() == self.principal.namespace(),
         };
         if is_owner || access.is_admin(Some(&login)) {
@@ -370,18 +533,37 @@ impl Server {
     /// # Errors
     /// `not-allowed` if the sender was revoked or may no longer write to the channel, and any error
     /// of [`Server::publish_message`].
-    pub fn publish_scheduled(&self, schedule: &Schedule, lease: Lease, turn: &mut TurnContext) -> Result<PublishFuture> {
+    pub fn publish_scheduled(
+        &self,
+        schedule: &Schedule,
+        lease: Lease,
+        turn: &mut TurnContext,
+    ) -> Result<PublishFuture> {
         let (access, Envelope { sender, from, .. }) = (&self.access, &schedule.value);
         check_not_revoked(sender, access)?;
         let login = access.login(sender_principal(sender, access));
-        let caller = Caller::deferred(ClientName::parse(from)?, login.into(), access, turn.now.unix_ms)?;
+        let caller = Caller::deferred(
+            ClientName::parse(from)?,
+            login.into(),
+            access,
+            turn.now.unix_ms,
+        )?;
         turn.record_command();
-        self.publish_message(&caller, schedule.channel(), &schedule.message, Some(lease), turn)
+        self.publish_message(
+            &caller,
+            schedule.channel(),
+            &schedule.message,
+            Some(lease),
+            turn,
+        )
     }
 
-    /// Deletes the schedules of revoked principals and of banned anonymous clients. Fails with `storage`.
+    /// Deletes the schedules of revoked principals and of banned anonymous clients. Fails with
+    /// `storage`.
     pub async fn delete_revoked_schedules(&self) -> Result<()> {
-        let Ok(schedules) = self.schedules() else { return Ok(()) };
+        let Ok(schedules) = self.schedules() else {
+            return Ok(());
+        };
         let is_revoked = |sender: &Sender| check_not_revoked(sender, &self.access).is_err();
         let mut senders = schedules.senders().await?;
         senders.retain(is_revoked);

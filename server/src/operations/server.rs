@@ -1,10 +1,12 @@
 //! Commands that inspect or control the server itself.
 
-use super::context::{reply_done, run_incrementally, Call, Outcome, Result, Server};
+use super::context::{Call, Outcome, Result, Server, reply_done, run_incrementally};
 use hubbub_hub::quota::memory;
-use hubbub_shared::protocol::command::{two_word_aliases, Encodings, CommandSpec, COMMANDS};
+use hubbub_shared::protocol::command::{COMMANDS, CommandSpec, Encodings, two_word_aliases};
 use hubbub_shared::protocol::error::ProtocolError;
-use hubbub_shared::protocol::reply::{HelpReply, CommandHelp, PongReply, Reply, ServersReply, StatsReply};
+use hubbub_shared::protocol::reply::{
+    CommandHelp, HelpReply, PongReply, Reply, ServersReply, StatsReply,
+};
 use std::time::Duration;
 
 /// The default drain timeout, which leaves time for outboxes to empty.
@@ -14,7 +16,11 @@ const MAX_DRAIN_TIMEOUT: Duration = Duration::from_secs(3600);
 
 pub(super) fn help(call: Call<'_>) -> Result<Outcome> {
     let command = call.command;
-    let excluded = if call.caller.uses_text_protocol() { Encodings::JsonOnly } else { Encodings::TextOnly };
+    let excluded = if call.caller.uses_text_protocol() {
+        Encodings::JsonOnly
+    } else {
+        Encodings::TextOnly
+    };
     let is_available = |spec: &&CommandSpec| spec.encodings != excluded;
     let row = |spec: &CommandSpec| CommandHelp {
         name: spec.name.to_owned(),
@@ -23,10 +29,19 @@ pub(super) fn help(call: Call<'_>) -> Result<Outcome> {
         about: spec.about.to_owned(),
         arguments: spec.args.iter().map(|a| a.name.to_owned()).collect(),
     };
-    let commands = match command.text("verb")?.unwrap_or_default().trim().trim_start_matches('/') {
+    let commands = match command
+        .text("verb")?
+        .unwrap_or_default()
+        .trim()
+        .trim_start_matches('/')
+    {
         "" => COMMANDS.iter().filter(is_available).map(row).collect(),
-        word if two_word_aliases(word).next().is_some() => two_word_aliases(word).map(|(_, spec)| row(spec)).collect(),
-        word => vec![row(CommandSpec::find(word).ok_or_else(|| CommandSpec::unknown_command_error(word))?)],
+        word if two_word_aliases(word).next().is_some() => {
+            two_word_aliases(word).map(|(_, spec)| row(spec)).collect()
+        }
+        word => vec![row(
+            CommandSpec::find(word).ok_or_else(|| CommandSpec::unknown_command_error(word))?
+        )],
     };
     Ok(Outcome::Reply(Reply::Help(HelpReply { commands })))
 }
@@ -34,7 +49,10 @@ pub(super) fn help(call: Call<'_>) -> Result<Outcome> {
 pub(super) fn servers(call: Call<'_>) -> Result<Outcome> {
     let servers = call.server.cluster.list(&call.server.hub, call.turn.now);
     let store = call.server.store.as_ref().and_then(|store| store.health());
-    Ok(Outcome::Reply(Reply::Servers(ServersReply { servers, store })))
+    Ok(Outcome::Reply(Reply::Servers(ServersReply {
+        servers,
+        store,
+    })))
 }
 
 /// Replies once all earlier commands of the connection have completed, including publishes that are
@@ -43,17 +61,30 @@ pub(super) fn ping(call: Call<'_>) -> Result<Outcome> {
     // Once suspended, the ping itself counts as a pending command.
     let mut own_pending = 0;
     run_incrementally(call, move |ctx| {
-        if ctx.caller.client.as_ref().is_some_and(|client| client.pending_commands() > own_pending) {
+        if ctx
+            .caller
+            .client
+            .as_ref()
+            .is_some_and(|client| client.pending_commands() > own_pending)
+        {
             own_pending = 1;
             return None;
         }
         let server_time = ctx.turn.timestamp.to_string();
-        Some(Ok(Outcome::Reply(Reply::Pong(PongReply { pong: true, server_time }))))
+        Some(Ok(Outcome::Reply(Reply::Pong(PongReply {
+            pong: true,
+            server_time,
+        }))))
     })
 }
 
 pub(super) fn stats(call: Call<'_>) -> Result<Outcome> {
-    let Server { hub, services, cluster, .. } = call.server;
+    let Server {
+        hub,
+        services,
+        cluster,
+        ..
+    } = call.server;
     let counters = &hub.counters;
     let (gossip_bytes_in, gossip_bytes_out) = cluster.gossip_bytes();
     let (services, requests_open, requests_total) = services.counts();
@@ -88,9 +119,15 @@ pub(super) fn stats(call: Call<'_>) -> Result<Outcome> {
 }
 
 pub(super) fn drain(call: Call<'_>) -> Result<Outcome> {
-    let timeout = call.command.number("deadline_ms")?.map_or(DEFAULT_DRAIN_TIMEOUT, Duration::from_millis);
+    let timeout = call
+        .command
+        .number("deadline_ms")?
+        .map_or(DEFAULT_DRAIN_TIMEOUT, Duration::from_millis);
     if timeout > MAX_DRAIN_TIMEOUT {
-        let message = format!("deadline_ms must be at most {}", MAX_DRAIN_TIMEOUT.as_millis());
+        let message = format!(
+            "deadline_ms must be at most {}",
+            MAX_DRAIN_TIMEOUT.as_millis()
+        );
         return Err(ProtocolError::bad_argument(message));
     }
     log::info!(by = call.caller.name.as_str(), within_ms = timeout.as_millis() as u64; "drain requested");

@@ -3,23 +3,23 @@
 //! Each protocol translates between its wire format and operations. Protocols never import each
 //! other.
 
-pub(crate) mod ntfy;
 pub mod http;
 pub mod legacy;
 pub mod mqtt;
 pub mod native;
 pub mod nats;
+pub(crate) mod ntfy;
 
 use crate::config::WebConfig;
 use crate::engine::attachments::Attachments;
-use crate::net::listener::{ProtocolDetector, Port, ProtocolFactory};
+use crate::net::listener::{Port, ProtocolDetector, ProtocolFactory};
 use crate::net::writer::Writer;
 use crate::operations::Server;
 use crate::rt;
 use futures::future::BoxFuture;
 use http::{HttpConnection, HttpContext};
 use hubbub_hub::outbox::format;
-use hubbub_hub::{TurnContext, Format, Now};
+use hubbub_hub::{Format, Now, TurnContext};
 use hubbub_shared::protocol::error::ProtocolError;
 use legacy::{blob, fleet, persistent, points};
 use std::net::SocketAddr;
@@ -41,14 +41,24 @@ impl Protocols {
     pub fn new(server: &Arc<Server>, web: &WebConfig, data_dir: &Path) -> Protocols {
         let attachments = server.engine().ok().map(|engine| {
             // Attachments must not fill an in-memory database.
-            let limit = if engine.store.is_in_memory { server.hub.limits.max_memory / 8 } else { usize::MAX };
-            Arc::new(Attachments::new(engine, web.max_attachment_bytes.min(limit)))
+            let limit = if engine.store.is_in_memory {
+                server.hub.limits.max_memory / 8
+            } else {
+                usize::MAX
+            };
+            Arc::new(Attachments::new(
+                engine,
+                web.max_attachment_bytes.min(limit),
+            ))
         });
         let files = attachments.clone().filter(|_| web.max_attachment_bytes > 0);
 
         let mqtt = mqtt::Mqtt::new(server);
         let nats = nats::Nats::new(server);
-        let websocket_protocols = vec![("mqtt", mqtt::factory(&mqtt, true)), ("nats", nats::factory(&nats, true))];
+        let websocket_protocols = vec![
+            ("mqtt", mqtt::factory(&mqtt, true)),
+            ("nats", nats::factory(&nats, true)),
+        ];
 
         let site = HttpContext {
             request_count: Default::default(),
@@ -131,12 +141,19 @@ impl Protocols {
     pub fn port(&self, name: &str) -> Option<Port> {
         let site = self.site.clone();
         let (format, factory): (&'static Format, ProtocolFactory) = match name {
-            "http" => (&http::UNDECIDED, Box::new(move |client, _| Box::new(HttpConnection::new(&site, client)))),
+            "http" => (
+                &http::UNDECIDED,
+                Box::new(move |client, _| Box::new(HttpConnection::new(&site, client))),
+            ),
             "mqtt" => (&mqtt::UNDECIDED, mqtt::factory(&self.mqtt, false)),
             "nats" => (&nats::FORMAT, nats::factory(&self.nats, false)),
             _ => return legacy_port(name, &self.server, &self.data_dir),
         };
-        Some(Port { format, detectors: Vec::new(), default_protocol: with_admission(&self.server, factory) })
+        Some(Port {
+            format,
+            detectors: Vec::new(),
+            default_protocol: with_admission(&self.server, factory),
+        })
     }
 }
 
@@ -149,19 +166,34 @@ fn native_factory(server: &Arc<Server>) -> ProtocolFactory {
 fn legacy_port(name: &str, server: &Arc<Server>, data_dir: &Path) -> Option<Port> {
     let (shared_server, data_dir) = (server.clone(), data_dir.to_owned());
     let (format, factory): (&'static Format, ProtocolFactory) = match name {
-        "blob" => (&blob::FRAMED, Box::new(move |client, _| Box::new(blob::BlobConnection::new(&shared_server, client)))),
-        "points" => (&points::FORMAT, Box::new(move |client, turn| points::serve(&shared_server, client, turn))),
+        "blob" => (
+            &blob::FRAMED,
+            Box::new(move |client, _| Box::new(blob::BlobConnection::new(&shared_server, client))),
+        ),
+        "points" => (
+            &points::FORMAT,
+            Box::new(move |client, turn| points::serve(&shared_server, client, turn)),
+        ),
         "fleet" => {
             let fleet = fleet::Fleet::new(server.clone(), data_dir);
-            (&fleet::FORMAT, Box::new(move |client, _| Box::new(fleet::FleetConnection::new(&fleet, client))))
+            (
+                &fleet::FORMAT,
+                Box::new(move |client, _| Box::new(fleet::FleetConnection::new(&fleet, client))),
+            )
         }
         _ => return None,
     };
 
     let detector_server = server.clone();
     // Reject HTTP explicitly, because a web page can send requests to any port.
-    let detectors: Vec<ProtocolDetector> = vec![Box::new(move |client, bytes| http::detect_and_reject(&detector_server, client, bytes))];
-    Some(Port { format, detectors, default_protocol: with_admission(server, factory) })
+    let detectors: Vec<ProtocolDetector> = vec![Box::new(move |client, bytes| {
+        http::detect_and_reject(&detector_server, client, bytes)
+    })];
+    Some(Port {
+        format,
+        detectors,
+        default_protocol: with_admission(server, factory),
+    })
 }
 
 /// Wraps `factory` so that admission control runs before the protocol starts.

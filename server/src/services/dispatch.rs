@@ -1,19 +1,21 @@
 //! Routes service requests to providers and sends replies to callers.
 
 use super::fair_queue::Flow;
-use super::pending::{GatheredResponses, GatherOutcome, Pending, PendingReplies, ReplyTo, Request, PendingKind};
+use super::pending::{
+    GatherOutcome, GatheredResponses, Pending, PendingKind, PendingReplies, ReplyTo, Request,
+};
 use super::pool::WorkerPool;
 use super::remote::{RemoteRequest, RemoteServer};
 use super::service::{Provider, Service};
 use super::{Authorizer, MAX_DEPARTED, POOL_KEY};
-use hubbub_builtin::{Builtin, CancellationFlag, Cost, Task, BUILTINS};
-use hubbub_hub::{TurnContext, Client, Hub, Remote};
+use hubbub_builtin::{BUILTINS, Builtin, CancellationFlag, Cost, Task};
+use hubbub_hub::{Client, Hub, Remote, TurnContext};
+use hubbub_shared::encoding::{Outgoing, Payload, json};
 use hubbub_shared::protocol::access::Permission;
-use hubbub_shared::encoding::{json, Outgoing, Payload};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 /// The built-in services. Tests add services that panic or never finish.
@@ -85,7 +87,9 @@ impl Dispatcher {
     }
 
     pub fn remove_provider(&mut self, name: &str, key: u64) {
-        let Some(service) = self.services.get_mut(name) else { return };
+        let Some(service) = self.services.get_mut(name) else {
+            return;
+        };
         service.providers.retain(|provider| provider.key != key);
         service.aliases.remove(&key);
         service.leases.remove(&key);
@@ -97,7 +101,12 @@ impl Dispatcher {
     }
 
     pub fn remove_if_unused(&mut self, name: &str) {
-        if self.services.get(name).is_some_and(|service| !service.is_offered()) && find_builtin(name).is_none() {
+        if self
+            .services
+            .get(name)
+            .is_some_and(|service| !service.is_offered())
+            && find_builtin(name).is_none()
+        {
             self.services.remove(name);
             self.departed.retain(|departed| **departed != *name);
             self.departed.push_back(name.into());
@@ -110,29 +119,50 @@ impl Dispatcher {
     /// Sends a request to a provider that has not received it yet. If none remains, a built-in
     /// service falls back to the worker pool and any other request fails.
     pub fn route(&mut self, mut pending: Box<Pending>, hub: &Hub, turn: &mut TurnContext) {
-        let PendingKind::Request(request) = &mut pending.kind else { return };
+        let PendingKind::Request(request) = &mut pending.kind else {
+            return;
+        };
         let builtin = find_builtin(&request.service);
         let may_forward = matches!(pending.reply_to, ReplyTo::Client(..));
         let allows_providers = builtin.is_none_or(|builtin| builtin.replaceable);
-        let next = self.services.get_mut(&request.service).filter(|_| allows_providers);
-        let Some(provider) = next.and_then(|service| service.next_provider(&request.tried, may_forward)) else {
+        let next = self
+            .services
+            .get_mut(&request.service)
+            .filter(|_| allows_providers);
+        let Some(provider) =
+            next.and_then(|service| service.next_provider(&request.tried, may_forward))
+        else {
             return match builtin {
                 // Requests from peers fail instead, so that the originating server uses its own
                 // pool.
                 Some(builtin) if may_forward => self.submit_to_pool(builtin, pending, hub, turn),
                 _ => {
-                    let message = format!("all providers of {} disconnected without responding", request.service);
-                    self.fail(pending, &ProtocolError::new(Code::NoResponders, message), hub, turn)
+                    let message = format!(
+                        "all providers of {} disconnected without responding",
+                        request.service
+                    );
+                    self.fail(
+                        pending,
+                        &ProtocolError::new(Code::NoResponders, message),
+                        hub,
+                        turn,
+                    )
                 }
             };
         };
         request.tried.push(provider.key());
         let (id, pending) = self.pending.insert(pending);
-        let (deadline, PendingKind::Request(request)) = (pending.deadline, &pending.kind) else { return };
+        let (deadline, PendingKind::Request(request)) = (pending.deadline, &pending.kind) else {
+            return;
+        };
         match provider {
             Provider::Client(client, alias) => {
-                let (id, service) = (format!("{id:x}"), alias.as_ref().unwrap_or(&request.service));
-                let request = Outgoing::Request(&id, service, request.from.as_str(), request.payload.get());
+                let (id, service) = (
+                    format!("{id:x}"),
+                    alias.as_ref().unwrap_or(&request.service),
+                );
+                let request =
+                    Outgoing::Request(&id, service, request.from.as_str(), request.payload.get());
                 hub.send(&client, &request, 1, turn);
             }
             Provider::Server(server) => {
@@ -157,14 +187,23 @@ impl Dispatcher {
         hub: &Hub,
         turn: &mut TurnContext,
     ) {
-        let PendingKind::Request(request) = &mut pending.kind else { return };
+        let PendingKind::Request(request) = &mut pending.kind else {
+            return;
+        };
         request.tried.push(POOL_KEY);
         let (payload, limits) = (request.payload.clone(), hub.limits.clone());
         let work = move |cancelled: &CancellationFlag| {
-            (builtin.handler)(&Task { payload: payload.get(), limits: &limits, cancellation: cancelled })
+            (builtin.handler)(&Task {
+                payload: payload.get(),
+                limits: &limits,
+                cancellation: cancelled,
+            })
         };
         let task = Task::new(request.payload.get(), &hub.limits);
-        let flow = Flow { caller: request.fairness_key, is_long: (builtin.cost)(&task) == Cost::Long };
+        let flow = Flow {
+            caller: request.fairness_key,
+            is_long: (builtin.cost)(&task) == Cost::Long,
+        };
         let (id, pending) = self.pending.insert(pending);
         match (self.pool.submit(flow, id, work), &mut pending.kind) {
             (Ok(ticket), PendingKind::Request(request)) => request.ticket = Some(ticket),
@@ -179,13 +218,24 @@ impl Dispatcher {
 
     /// Updates the service's statistics for a finished request.
     pub fn record_completion(&mut self, pending: &Pending, is_ok: bool, turn: &TurnContext) {
-        let PendingKind::Request(request) = &pending.kind else { return };
+        let PendingKind::Request(request) = &pending.kind else {
+            return;
+        };
         if let Some(service) = self.services.get_mut(&request.service) {
-            service.record_completion(turn.now.instant.saturating_duration_since(pending.started), is_ok);
+            service.record_completion(
+                turn.now.instant.saturating_duration_since(pending.started),
+                is_ok,
+            );
         }
     }
 
-    pub fn fail(&mut self, pending: Box<Pending>, error: &ProtocolError, hub: &Hub, turn: &mut TurnContext) {
+    pub fn fail(
+        &mut self,
+        pending: Box<Pending>,
+        error: &ProtocolError,
+        hub: &Hub,
+        turn: &mut TurnContext,
+    ) {
         self.record_completion(&pending, false, turn);
         reply(pending, Err(error), hub, turn);
     }
@@ -202,12 +252,18 @@ pub(super) fn reply(
 ) {
     let Pending { reply_to, kind, .. } = *pending;
     match kind {
-        PendingKind::Request(Request { service, charged_bytes, idempotency_key, .. }) => match &reply_to {
+        PendingKind::Request(Request {
+            service,
+            charged_bytes,
+            idempotency_key,
+            ..
+        }) => match &reply_to {
             ReplyTo::Client(client, command_id) => {
                 // Cache only final results. Errors are retryable unless the service itself returned
                 // them.
-                let is_final =
-                    result.as_ref().map_or_else(|error| error.code == Code::Internal, |_| true);
+                let is_final = result
+                    .as_ref()
+                    .map_or_else(|error| error.code == Code::Internal, |_| true);
                 if let Some(key) = idempotency_key.filter(|_| is_final) {
                     let mut text = Vec::new();
                     let response = result.map(|payload| json::push_payload(payload, &mut text));
@@ -219,12 +275,22 @@ pub(super) fn reply(
                     );
                 }
                 match result {
-                    Ok(payload) => {
-                        hub.send(client, &Outgoing::Response(command_id.as_deref(), &service, payload), 0, turn)
-                    }
-                    Err(error) => hub.send(client, &Outgoing::Error(command_id.as_deref(), error), 0, turn),
+                    Ok(payload) => hub.send(
+                        client,
+                        &Outgoing::Response(command_id.as_deref(), &service, payload),
+                        0,
+                        turn,
+                    ),
+                    Err(error) => hub.send(
+                        client,
+                        &Outgoing::Error(command_id.as_deref(), error),
+                        0,
+                        turn,
+                    ),
                 };
-                client.pending_bytes.fetch_sub(charged_bytes, Ordering::Release);
+                client
+                    .pending_bytes
+                    .fetch_sub(charged_bytes, Ordering::Release);
             }
             ReplyTo::Server(server, id) => push_reply(server, *id, result, turn),
         },
@@ -232,11 +298,21 @@ pub(super) fn reply(
             let outcome = result.map_err(Clone::clone).and_then(|_| {
                 let (responses, mut missing) = (gather.responses, gather.missing);
                 missing.sort();
-                (gather.on_complete)(GatheredResponses { hub, responses, missing, turn: &mut *turn })
+                (gather.on_complete)(GatheredResponses {
+                    hub,
+                    responses,
+                    missing,
+                    turn: &mut *turn,
+                })
             });
             match (&reply_to, outcome) {
                 (ReplyTo::Client(client, command_id), Ok(GatherOutcome::Reply(reply))) => {
-                    hub.send(client, &Outgoing::Ok(command_id.as_deref(), &reply), 0, turn);
+                    hub.send(
+                        client,
+                        &Outgoing::Ok(command_id.as_deref(), &reply),
+                        0,
+                        turn,
+                    );
                 }
                 (ReplyTo::Client(client, command_id), Err(error)) => {
                     hub.send_error(client, command_id.as_deref(), &error, turn);

@@ -30,7 +30,11 @@ pub struct FairQueue<T> {
 
 impl<T> Default for FairQueue<T> {
     fn default() -> Self {
-        FairQueue { waiting: BTreeMap::new(), counts: HashMap::new(), last: None }
+        FairQueue {
+            waiting: BTreeMap::new(),
+            counts: HashMap::new(),
+            last: None,
+        }
     }
 }
 
@@ -65,7 +69,9 @@ impl<T> FairQueue<T> {
     /// Removes the first job of the next flow in round-robin order.
     pub fn pop(&mut self) -> Option<(EntryKey, T)> {
         let after_flow = |last| (Bound::Excluded((last, u64::MAX)), Bound::Unbounded);
-        let next = self.last.and_then(|last| self.waiting.range(after_flow(last)).next());
+        let next = self
+            .last
+            .and_then(|last| self.waiting.range(after_flow(last)).next());
         let key = *next.or_else(|| self.waiting.first_key_value())?.0;
         self.last = Some(key.0);
         Some((key, self.remove(key)?))
@@ -86,7 +92,10 @@ mod tests {
     use proptest::prelude::*;
 
     fn flow(caller: u64) -> Flow {
-        Flow { caller, is_long: false }
+        Flow {
+            caller,
+            is_long: false,
+        }
     }
 
     fn drain_order(queue: &mut FairQueue<()>) -> Vec<(u64, u64)> {
@@ -96,10 +105,26 @@ mod tests {
     #[test]
     fn callers_are_served_round_robin_in_fifo_order() {
         let mut queue = FairQueue::default();
-        for key in [(1, 1), (1, 2), (1, 3), (1, 4), (7, 5), (u64::MAX, 6), (7, 8)] {
+        for key in [
+            (1, 1),
+            (1, 2),
+            (1, 3),
+            (1, 4),
+            (7, 5),
+            (u64::MAX, 6),
+            (7, 8),
+        ] {
             queue.insert((flow(key.0), key.1), ());
         }
-        let expected = [(1, 1), (7, 5), (u64::MAX, 6), (1, 2), (7, 8), (1, 3), (1, 4)];
+        let expected = [
+            (1, 1),
+            (7, 5),
+            (u64::MAX, 6),
+            (1, 2),
+            (7, 8),
+            (1, 3),
+            (1, 4),
+        ];
         assert_eq!(drain_order(&mut queue), expected);
         assert!(queue.counts.is_empty());
     }
@@ -107,10 +132,19 @@ mod tests {
     #[test]
     fn short_jobs_bypass_long_jobs_of_same_caller() {
         let mut queue = FairQueue::default();
-        for (caller, is_long, id) in [(1, true, 1), (1, true, 2), (1, true, 3), (1, false, 4), (2, true, 5)] {
+        for (caller, is_long, id) in [
+            (1, true, 1),
+            (1, true, 2),
+            (1, true, 3),
+            (1, false, 4),
+            (2, true, 5),
+        ] {
             queue.insert((Flow { caller, is_long }, id), ());
         }
-        assert_eq!(drain_order(&mut queue), [(1, 4), (1, 1), (2, 5), (1, 2), (1, 3)]);
+        assert_eq!(
+            drain_order(&mut queue),
+            [(1, 4), (1, 1), (2, 5), (1, 2), (1, 3)]
+        );
     }
 
     #[test]
@@ -126,7 +160,10 @@ mod tests {
         };
         assert_eq!(fill(1), MAX_WAITING as u64 / 2);
         assert_eq!(fill(2), MAX_WAITING as u64 / 4);
-        assert!((3..=8).all(|caller| fill(caller) > 0), "new callers are still admitted");
+        assert!(
+            (3..=8).all(|caller| fill(caller) > 0),
+            "new callers are still admitted"
+        );
     }
 
     proptest! {

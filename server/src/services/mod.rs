@@ -11,26 +11,26 @@ pub mod pool;
 mod remote;
 mod service;
 
-pub use pending::{GatheredResponses, GatherOutcome, ReplyTo};
+pub use pending::{GatherOutcome, GatheredResponses, ReplyTo};
 pub use remote::{
-    message_bytes, database_read_error, Archive, GatherTargets, Lookup, GatherRequest, Offer, Page, RemoteRequest, RemoteServer,
-    RetentionWindow, PEER_QUERY_SERVICE, DATABASE_SOURCE, DATABASE_TIMEOUT,
+    Archive, DATABASE_SOURCE, DATABASE_TIMEOUT, GatherRequest, GatherTargets, Lookup, Offer,
+    PEER_QUERY_SERVICE, Page, RemoteRequest, RemoteServer, RetentionWindow, database_read_error,
+    message_bytes,
 };
 
-use dispatch::{find_builtin, builtins, reply, Dispatcher};
+use dispatch::{Dispatcher, builtins, find_builtin, reply};
 use event_listener::Event;
 use hubbub_builtin::{Builtin, Cost, Task};
-use hubbub_hub::check_size;
 use hubbub_hub::quota::memory;
-use hubbub_hub::{TurnContext, Client, Hub, Observer, NANOS_PER_WORK_UNIT};
-use hubbub_shared::protocol::access::Permission;
+use hubbub_hub::{Client, Hub, NANOS_PER_WORK_UNIT, Observer, TurnContext, check_size};
 use hubbub_shared::encoding::{Outgoing, Payload};
-use hubbub_shared::protocol::limits::{MAX_SERVICES_PER_CLIENT, MAX_SHORT_TEXT_BYTES};
-use hubbub_shared::names::{validate_channel_name, is_system_channel};
+use hubbub_shared::names::{is_system_channel, validate_channel_name};
+use hubbub_shared::protocol::access::Permission;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::{MAX_SERVICES_PER_CLIENT, MAX_SHORT_TEXT_BYTES};
 use hubbub_shared::protocol::reply::{ClientInfo, ServiceInfo};
 use parking_lot::{Mutex, MutexGuard};
-use pending::{Pending, PendingReplies, Request, PendingKind};
+use pending::{Pending, PendingKind, PendingReplies, Request};
 use pool::{Outcome, WorkerPool};
 use service::Service;
 use std::collections::{HashMap, VecDeque};
@@ -78,7 +78,8 @@ pub struct NewRequest<'a> {
 
 /// Checks a client's permission on the named service at a time in Unix milliseconds. Calling
 /// requires `Write`, and providing requires `Read`.
-pub type Authorizer = Box<dyn Fn(&Client, Permission, &str, i64) -> Result<(), ProtocolError> + Send>;
+pub type Authorizer =
+    Box<dyn Fn(&Client, Permission, &str, i64) -> Result<(), ProtocolError> + Send>;
 
 /// The service registry and request router of one server.
 pub struct Services {
@@ -100,7 +101,9 @@ impl Default for Services {
     fn default() -> Self {
         let pool = Arc::<WorkerPool>::default();
         let dispatch = Dispatcher {
-            services: builtins().map(|builtin| (builtin.name.into(), Service::new(builtin.about))).collect(),
+            services: builtins()
+                .map(|builtin| (builtin.name.into(), Service::new(builtin.about)))
+                .collect(),
             changed: None,
             pending: PendingReplies::default(),
             pool: pool.clone(),
@@ -137,7 +140,8 @@ impl Services {
             return Err(ProtocolError::new(Code::NotAllowed, message));
         }
         if about.len() > MAX_SHORT_TEXT_BYTES {
-            let message = format!("description too long: the limit is {MAX_SHORT_TEXT_BYTES} bytes");
+            let message =
+                format!("description too long: the limit is {MAX_SHORT_TEXT_BYTES} bytes");
             return Err(ProtocolError::new(Code::TooLarge, message));
         }
 
@@ -156,21 +160,31 @@ impl Services {
                 return Err(memory::exhausted_error());
             }
             if offered.len() >= MAX_SERVICES_PER_CLIENT {
-                let message = format!("a client may offer at most {MAX_SERVICES_PER_CLIENT} services");
+                let message =
+                    format!("a client may offer at most {MAX_SERVICES_PER_CLIENT} services");
                 return Err(ProtocolError::new(Code::TooMany, message));
             }
             offered.push(name.clone());
         }
 
-        let service = dispatch.services.entry(name.clone()).or_insert_with(|| Service::new(""));
+        let service = dispatch
+            .services
+            .entry(name.clone())
+            .or_insert_with(|| Service::new(""));
         if !about.is_empty() {
             service.about = about.to_owned();
         }
-        if !service.providers.iter().any(|provider| provider.key == client.key) {
+        if !service
+            .providers
+            .iter()
+            .any(|provider| provider.key == client.key)
+        {
             service.providers.push(client.clone());
             service.leases.insert(client.key, lease);
         }
-        service.aliases.extend(alias.map(|alias| (client.key, alias.into())));
+        service
+            .aliases
+            .extend(alias.map(|alias| (client.key, alias.into())));
         dispatch.mark_changed(&name);
         Ok(())
     }
@@ -181,9 +195,16 @@ impl Services {
         let name = validate_name(name)?;
         let mut dispatch = self.dispatch.lock();
         let offered = dispatch.offered.get_mut(&client.key);
-        let index = offered.as_ref().and_then(|offered| offered.iter().position(|offered_name| **offered_name == *name));
+        let index = offered.as_ref().and_then(|offered| {
+            offered
+                .iter()
+                .position(|offered_name| **offered_name == *name)
+        });
         let (Some(offered), Some(index)) = (offered, index) else {
-            return Err(ProtocolError::new(Code::NoSuchService, format!("you do not offer {name}")));
+            return Err(ProtocolError::new(
+                Code::NoSuchService,
+                format!("you do not offer {name}"),
+            ));
         };
         offered.swap_remove(index);
         if offered.is_empty() {
@@ -210,7 +231,12 @@ impl Services {
 
     /// Returns the services that a client offers.
     pub fn offered_by(&self, client: &Client) -> Vec<Arc<str>> {
-        self.dispatch.lock().offered.get(&client.key).cloned().unwrap_or_default()
+        self.dispatch
+            .lock()
+            .offered
+            .get(&client.key)
+            .cloned()
+            .unwrap_or_default()
     }
 
     /// Returns `true` if a client is waiting for a reply or has an unanswered request assigned.
@@ -234,7 +260,13 @@ impl Services {
         request: &NewRequest<'_>,
         turn: &mut TurnContext,
     ) -> Result<(), ProtocolError> {
-        let NewRequest { payload, timeout, command_id, fairness_key, .. } = *request;
+        let NewRequest {
+            payload,
+            timeout,
+            command_id,
+            fairness_key,
+            ..
+        } = *request;
         check_size(payload, None, &hub.limits)?;
         let name = validate_name(request.service)?;
 
@@ -247,7 +279,12 @@ impl Services {
             }
             drop(dispatch);
             if let Some(response) = hub.dedup.lock().response(key, turn.now.instant) {
-                hub.send(caller, &Outgoing::Response(command_id, name, Payload::Json(&response?)), 0, turn);
+                hub.send(
+                    caller,
+                    &Outgoing::Response(command_id, name, Payload::Json(&response?)),
+                    0,
+                    turn,
+                );
                 return Ok(());
             }
         }
@@ -256,11 +293,18 @@ impl Services {
             return Err(hub.draining_error());
         }
         let builtin = find_builtin(name);
-        if let Some(builtin) = builtin.filter(|builtin| !builtin.replaceable || !self.is_offered(builtin.name)) {
+        if let Some(builtin) =
+            builtin.filter(|builtin| !builtin.replaceable || !self.is_offered(builtin.name))
+        {
             let task = Task::new(payload, &hub.limits);
             if (builtin.cost)(&task) == Cost::Inline {
                 let response = self.run_inline(builtin, &task, turn)?;
-                hub.send(caller, &Outgoing::Response(command_id, name, Payload::Json(&response)), 0, turn);
+                hub.send(
+                    caller,
+                    &Outgoing::Response(command_id, name, Payload::Json(&response)),
+                    0,
+                    turn,
+                );
                 return Ok(());
             }
         }
@@ -276,7 +320,10 @@ impl Services {
             return Err(ProtocolError::new(Code::TooMany, message));
         }
 
-        let (lease, tenant) = (caller.lease_memory(charged_bytes as usize)?, caller.tenant());
+        let (lease, tenant) = (
+            caller.lease_memory(charged_bytes as usize)?,
+            caller.tenant(),
+        );
         let from = caller.name();
         let mut dispatch = self.dispatch.lock();
         if !caller.outbox.is_open() {
@@ -284,9 +331,15 @@ impl Services {
         }
         let Some((service, _)) = dispatch.services.get_key_value(name) else {
             let (code, message) = if dispatch.departed.iter().any(|departed| **departed == *name) {
-                (Code::NoResponders, format!("all providers of {name} have disconnected"))
+                (
+                    Code::NoResponders,
+                    format!("all providers of {name} have disconnected"),
+                )
             } else {
-                (Code::NoSuchService, format!("no such service: {name}; list them with the services command"))
+                (
+                    Code::NoSuchService,
+                    format!("no such service: {name}; list them with the services command"),
+                )
             };
             return Err(ProtocolError::new(code, message));
         };
@@ -301,24 +354,36 @@ impl Services {
                 payload: payload.to_buf().into(),
                 charged_bytes,
                 _lease: lease,
-                fairness_key: if tenant.is_limited() { tenant.id } else { fairness_key.unwrap_or(caller.key) },
+                fairness_key: if tenant.is_limited() {
+                    tenant.id
+                } else {
+                    fairness_key.unwrap_or(caller.key)
+                },
                 tried: Vec::new(),
                 idempotency_key: request.idempotency_key.map(Box::from),
                 ticket: None,
             }),
         });
-        caller.pending_bytes.fetch_add(charged_bytes, Ordering::Relaxed);
+        caller
+            .pending_bytes
+            .fetch_add(charged_bytes, Ordering::Relaxed);
         self.start_request(&mut dispatch, pending, hub, turn);
         Ok(())
     }
 
-    /// Sets the check that is repeated before a request is redelivered, and before a provider's reply is accepted.
+    /// Sets the check that is repeated before a request is redelivered, and before a provider's
+    /// reply is accepted.
     pub fn set_authorizer(&self, authorizer: Authorizer) {
         self.dispatch.lock().authorizer = Some(authorizer);
     }
 
     /// Runs a built-in service on the current thread and updates its statistics.
-    fn run_inline(&self, builtin: &Builtin, task: &Task<'_>, turn: &mut TurnContext) -> Result<String, ProtocolError> {
+    fn run_inline(
+        &self,
+        builtin: &Builtin,
+        task: &Task<'_>,
+        turn: &mut TurnContext,
+    ) -> Result<String, ProtocolError> {
         let started = Instant::now();
         let response = pool::catch_panic(|| (builtin.handler)(task));
         let elapsed = started.elapsed();
@@ -334,12 +399,19 @@ impl Services {
 
     /// Returns `true` if a client on any server offers the service.
     fn is_offered(&self, name: &str) -> bool {
-        self.dispatch.lock().services.get(name).is_some_and(Service::is_offered)
+        self.dispatch
+            .lock()
+            .services
+            .get(name)
+            .is_some_and(Service::is_offered)
     }
 
     /// Completes a request with a result from the worker pool, unless it is no longer pending.
     pub fn on_pool_outcome(&self, outcome: &Outcome, hub: &Hub, turn: &mut TurnContext) {
-        let result = outcome.response.as_ref().map(|response| Payload::Json(response));
+        let result = outcome
+            .response
+            .as_ref()
+            .map(|response| Payload::Json(response));
         let mut dispatch = self.dispatch.lock();
         if let Some(pending) = dispatch.pending.take(outcome.request, POOL_KEY) {
             Self::complete(dispatch, pending, result, hub, turn);
@@ -363,8 +435,16 @@ impl Services {
     }
 
     /// Counts a new request and routes it to a provider.
-    fn start_request(&self, dispatch: &mut Dispatcher, pending: Box<Pending>, hub: &Hub, turn: &mut TurnContext) {
-        let PendingKind::Request(request) = &pending.kind else { return };
+    fn start_request(
+        &self,
+        dispatch: &mut Dispatcher,
+        pending: Box<Pending>,
+        hub: &Hub,
+        turn: &mut TurnContext,
+    ) {
+        let PendingKind::Request(request) = &pending.kind else {
+            return;
+        };
         dispatch.requests += 1;
         if let Some(service) = dispatch.services.get_mut(&request.service) {
             service.requests += 1;
@@ -375,7 +455,11 @@ impl Services {
 
     /// Wakes the expiry task if `deadline` is earlier than all pending deadlines.
     fn notify_if_earliest(&self, deadline: Instant, dispatch: &Dispatcher) {
-        if dispatch.pending.next_deadline().is_none_or(|next| deadline < next) {
+        if dispatch
+            .pending
+            .next_deadline()
+            .is_none_or(|next| deadline < next)
+        {
             self.deadline_changed.notify(1);
         }
     }
@@ -414,7 +498,11 @@ impl Services {
     /// Returns when to call [`Services::expire`] next.
     pub fn next_deadline(&self) -> Option<Instant> {
         let dispatch = self.dispatch.lock();
-        dispatch.orphaned.last().map(|(_, since)| *since).or_else(|| dispatch.pending.next_deadline())
+        dispatch
+            .orphaned
+            .last()
+            .map(|(_, since)| *since)
+            .or_else(|| dispatch.pending.next_deadline())
     }
 
     /// Times out overdue replies and reassigns orphaned requests until the turn's budget is
@@ -429,12 +517,13 @@ impl Services {
             dispatch.record_completion(&pending, false, turn);
             // Charge for merging the responses received so far.
             let response_bytes = match &pending.kind {
-                PendingKind::ScatterGather(gather) => gather.responses.iter().flatten().map(String::len).sum(),
+                PendingKind::ScatterGather(gather) => {
+                    gather.responses.iter().flatten().map(String::len).sum()
+                }
                 PendingKind::Request(_) => 0,
             };
             turn.consume_budget(PENDING_REPLY_COST + response_bytes);
-            let is_queued =
-                matches!(&pending.kind, PendingKind::Request(Request { ticket: Some(ticket), .. }) if ticket.is_waiting());
+            let is_queued = matches!(&pending.kind, PendingKind::Request(Request { ticket: Some(ticket), .. }) if ticket.is_waiting());
             Some((pending, is_queued))
         };
         // Collect before replying. A reply cancels its work, which would let a worker start the
@@ -442,15 +531,22 @@ impl Services {
         let expired: Vec<(Box<Pending>, bool)> = std::iter::from_fn(|| next(turn)).collect();
 
         for (mut pending, is_queued) in expired {
-            let ms = pending.deadline.saturating_duration_since(pending.started).as_millis();
+            let ms = pending
+                .deadline
+                .saturating_duration_since(pending.started)
+                .as_millis();
             match &mut pending.kind {
                 PendingKind::Request(Request { service, .. }) => {
                     let error = if is_queued {
-                        let message =
-                            format!("{service} did not start within {ms} ms, because the server is busy");
+                        let message = format!(
+                            "{service} did not start within {ms} ms, because the server is busy"
+                        );
                         ProtocolError::new(Code::TooMany, message)
                     } else {
-                        ProtocolError::new(Code::Timeout, format!("{service} did not respond within {ms} ms"))
+                        ProtocolError::new(
+                            Code::Timeout,
+                            format!("{service} did not respond within {ms} ms"),
+                        )
                     };
                     reply(pending, Err(&error), hub, turn);
                 }
@@ -474,19 +570,27 @@ impl Services {
     fn reassign_orphans(&self, hub: &Hub, turn: &mut TurnContext) {
         while !turn.should_yield() {
             let mut dispatch = self.dispatch.lock();
-            let Some((key, _)) = dispatch.orphaned.last().copied() else { return };
+            let Some((key, _)) = dispatch.orphaned.last().copied() else {
+                return;
+            };
             let Some(id) = dispatch.pending.first_assigned_to(key) else {
                 dispatch.orphaned.pop();
                 continue;
             };
             turn.consume_budget(PENDING_REPLY_COST);
-            if let Some(PendingKind::ScatterGather(gather)) = dispatch.pending.get(id, key).map(|pending| &mut pending.kind) {
+            if let Some(PendingKind::ScatterGather(gather)) = dispatch
+                .pending
+                .get(id, key)
+                .map(|pending| &mut pending.kind)
+            {
                 let name = gather.waiting.iter().find(|(waiting, _)| *waiting == key);
-                gather.missing.extend(name.map(|(_, name)| name.to_string()));
+                gather
+                    .missing
+                    .extend(name.map(|(_, name)| name.to_string()));
                 let completed = dispatch.pending.mark_responded(id, key);
                 drop(dispatch);
                 if let Some(pending) = completed {
-                reply(pending, Ok(Payload::Json("null")), hub, turn);
+                    reply(pending, Ok(Payload::Json("null")), hub, turn);
                 }
             } else if let Some(pending) = dispatch.pending.take(id, key) {
                 dispatch.redeliver(pending, hub, turn);
@@ -508,30 +612,50 @@ impl Services {
         let row = |name: &Arc<str>, service: &Service| ServiceInfo {
             name: name.to_string(),
             about: service.about.clone(),
-            providers: service.providers.len() as u64 + u64::from(is_served_by_builtin(name, service)),
+            providers: service.providers.len() as u64
+                + u64::from(is_served_by_builtin(name, service)),
             requests: service.requests,
             errors: service.errors,
             p50_us: service.latencies.value_at_quantile(0.5),
             p99_us: service.latencies.value_at_quantile(0.99),
         };
-        let is_local =
-            |name: &str, service: &Service| !service.providers.is_empty() || find_builtin(name).is_some();
-        let next = dispatch.services.range::<str, _>((Bound::Excluded(name), Bound::Unbounded)).take(limit);
-        next.map(|(name, service)| (name.clone(), is_local(name, service).then(|| row(name, service))))
-            .collect()
+        let is_local = |name: &str, service: &Service| {
+            !service.providers.is_empty() || find_builtin(name).is_some()
+        };
+        let next = dispatch
+            .services
+            .range::<str, _>((Bound::Excluded(name), Bound::Unbounded))
+            .take(limit);
+        next.map(|(name, service)| {
+            (
+                name.clone(),
+                is_local(name, service).then(|| row(name, service)),
+            )
+        })
+        .collect()
     }
 
     /// Returns the number of services, of pending requests, and of all requests so far.
     pub fn counts(&self) -> (u64, u64, u64) {
         let dispatch = self.dispatch.lock();
-        (dispatch.services.len() as u64, dispatch.pending.requests as u64, dispatch.requests)
+        (
+            dispatch.services.len() as u64,
+            dispatch.pending.requests as u64,
+            dispatch.requests,
+        )
     }
 }
 
 impl Observer for Services {
     /// Unregisters the client's services and reassigns the requests that it was handling. Drops the
     /// requests that it made, unless they can be retried.
-    fn client_closed(&self, hub: &Hub, client: &Arc<Client>, _: &ClientInfo, turn: &mut TurnContext) {
+    fn client_closed(
+        &self,
+        hub: &Hub,
+        client: &Arc<Client>,
+        _: &ClientInfo,
+        turn: &mut TurnContext,
+    ) {
         let mut dispatch = self.dispatch.lock();
         for name in dispatch.offered.remove(&client.key).unwrap_or_default() {
             dispatch.remove_provider(&name, client.key);
@@ -566,10 +690,16 @@ fn is_served_by_builtin(name: &str, service: &Service) -> bool {
 
 fn validate_name(name: &str) -> Result<&str, ProtocolError> {
     let name = validate_channel_name(name).map_err(|error| {
-        ProtocolError::new(error.code, format!("{}; service names follow the same rules", error.message))
+        ProtocolError::new(
+            error.code,
+            format!("{}; service names follow the same rules", error.message),
+        )
     })?;
     if is_system_channel(name) {
-        return Err(ProtocolError::new(Code::NotAllowed, "names starting with $ are reserved for the hub"));
+        return Err(ProtocolError::new(
+            Code::NotAllowed,
+            "names starting with $ are reserved for the hub",
+        ));
     }
     Ok(name)
 }

@@ -4,17 +4,17 @@
 //! so it is completed exactly once.
 
 use super::pool::Ticket;
-use super::{RemoteServer, ARCHIVE_KEY, DATABASE_TIMEOUT};
+use super::{ARCHIVE_KEY, DATABASE_TIMEOUT, RemoteServer};
 use hubbub_hub::quota::Lease;
-use hubbub_hub::{TurnContext, Client, Hub, PendingCommand};
+use hubbub_hub::{Client, Hub, PendingCommand, TurnContext};
 use hubbub_shared::encoding::PayloadBuf;
-use hubbub_shared::protocol::limits::MAX_ORPHANED_REQUEST_BYTES;
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_shared::protocol::limits::MAX_ORPHANED_REQUEST_BYTES;
 use hubbub_shared::protocol::reply::Reply;
 use std::collections::{BTreeSet, HashMap};
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 /// The recipient of a reply.
@@ -94,7 +94,8 @@ pub struct ScatterGather {
 }
 
 /// Processes the responses to a scatter-gather query.
-pub type GatherCallback = Box<dyn FnOnce(GatheredResponses<'_>) -> Result<GatherOutcome, ProtocolError> + Send>;
+pub type GatherCallback =
+    Box<dyn FnOnce(GatheredResponses<'_>) -> Result<GatherOutcome, ProtocolError> + Send>;
 
 /// The result of a [`GatherCallback`].
 pub enum GatherOutcome {
@@ -121,7 +122,9 @@ impl PendingKind {
             PendingKind::Request(request) => (request.tried.last().copied(), [].as_slice()),
             PendingKind::ScatterGather(gather) => (None, gather.waiting.as_slice()),
         };
-        provider.into_iter().chain(peers.iter().map(|(key, _)| *key))
+        provider
+            .into_iter()
+            .chain(peers.iter().map(|(key, _)| *key))
     }
 }
 
@@ -149,12 +152,16 @@ impl PendingReplies {
         let id = self.last_id;
         if let PendingKind::Request(request) = &pending.kind {
             self.requests += 1;
-            self.by_idempotency_key.extend(request.idempotency_key.clone().map(|key| (key, id)));
+            self.by_idempotency_key
+                .extend(request.idempotency_key.clone().map(|key| (key, id)));
         }
         self.by_caller.insert((pending.reply_to.key(), id));
-        self.by_responder.extend(pending.kind.responders().map(|key| (key, id)));
+        self.by_responder
+            .extend(pending.kind.responders().map(|key| (key, id)));
         self.by_deadline.insert((pending.deadline, id));
-        if let (PendingKind::Request(request), ReplyTo::Client(client, _)) = (&pending.kind, &pending.reply_to) {
+        if let (PendingKind::Request(request), ReplyTo::Client(client, _)) =
+            (&pending.kind, &pending.reply_to)
+        {
             // A detached request is being reinserted for another provider.
             if request.idempotency_key.is_some() && client.is_closed() {
                 self.detached.insert(id);
@@ -182,14 +189,19 @@ impl PendingReplies {
     /// server is outstanding.
     pub fn mark_responded(&mut self, id: u64, server: u64) -> Option<Box<Pending>> {
         self.by_responder.remove(&(server, id));
-        let PendingKind::ScatterGather(gather) = &mut self.by_id.get_mut(&id)?.kind else { return None };
+        let PendingKind::ScatterGather(gather) = &mut self.by_id.get_mut(&id)?.kind else {
+            return None;
+        };
         gather.waiting.retain(|(key, _)| *key != server);
         gather.waiting.is_empty().then(|| self.remove(id))?
     }
 
     /// Returns the ID of the oldest entry that is waiting for the client or peer `key`.
     pub fn first_assigned_to(&self, key: u64) -> Option<u64> {
-        self.by_responder.range((key, 0)..=(key, u64::MAX)).next().map(|(_, id)| *id)
+        self.by_responder
+            .range((key, 0)..=(key, u64::MAX))
+            .next()
+            .map(|(_, id)| *id)
     }
 
     /// Returns `true` if any entry is waiting for the client or peer `key`.
@@ -200,7 +212,10 @@ impl PendingReplies {
     /// Removes all entries created by a client or peer.
     #[allow(clippy::vec_box)] // they are boxed already
     pub fn take_by_caller(&mut self, caller: u64) -> Vec<Box<Pending>> {
-        ids_for_key(&self.by_caller, caller).into_iter().filter_map(|id| self.remove(id)).collect()
+        ids_for_key(&self.by_caller, caller)
+            .into_iter()
+            .filter_map(|id| self.remove(id))
+            .collect()
     }
 
     /// Removes and returns the entries of a disconnected client.
@@ -213,7 +228,9 @@ impl PendingReplies {
         let mut removed = Vec::new();
         for id in ids_for_key(&self.by_caller, client) {
             match self.by_id.get(&id).map(|pending| &pending.kind) {
-                Some(PendingKind::Request(request)) if request.idempotency_key.is_some() && request.ticket.is_none() => {
+                Some(PendingKind::Request(request))
+                    if request.idempotency_key.is_some() && request.ticket.is_none() =>
+                {
                     if self.detached.insert(id) {
                         self.detached_bytes += request.charged_bytes;
                     }
@@ -223,14 +240,18 @@ impl PendingReplies {
             }
         }
         while self.detached_bytes > MAX_ORPHANED_REQUEST_BYTES {
-            let Some(oldest) = self.detached.first().copied() else { break };
+            let Some(oldest) = self.detached.first().copied() else {
+                break;
+            };
             removed.extend(self.remove(oldest));
         }
         removed
     }
 
     fn set_deadline(&mut self, id: u64, change: impl FnOnce(Instant) -> Instant) {
-        let Some(pending) = self.by_id.get_mut(&id) else { return };
+        let Some(pending) = self.by_id.get_mut(&id) else {
+            return;
+        };
         self.by_deadline.remove(&(pending.deadline, id));
         pending.deadline = change(pending.deadline);
         self.by_deadline.insert((pending.deadline, id));
@@ -245,13 +266,23 @@ impl PendingReplies {
         command_id: Option<&str>,
         deadline: Instant,
     ) -> bool {
-        let Some(id) = self.by_idempotency_key.get(key).copied() else { return false };
+        let Some(id) = self.by_idempotency_key.get(key).copied() else {
+            return false;
+        };
         self.set_deadline(id, |_| deadline);
-        let Some(pending) = self.by_id.get_mut(&id) else { return false };
-        if let (PendingKind::Request(request), ReplyTo::Client(previous, _)) = (&pending.kind, &pending.reply_to) {
-            previous.pending_bytes.fetch_sub(request.charged_bytes, Ordering::Release);
+        let Some(pending) = self.by_id.get_mut(&id) else {
+            return false;
+        };
+        if let (PendingKind::Request(request), ReplyTo::Client(previous, _)) =
+            (&pending.kind, &pending.reply_to)
+        {
+            previous
+                .pending_bytes
+                .fetch_sub(request.charged_bytes, Ordering::Release);
             previous.waker.wake();
-            client.pending_bytes.fetch_add(request.charged_bytes, Ordering::Relaxed);
+            client
+                .pending_bytes
+                .fetch_add(request.charged_bytes, Ordering::Relaxed);
             if self.detached.remove(&id) {
                 self.detached_bytes -= request.charged_bytes;
             }
@@ -265,7 +296,10 @@ impl PendingReplies {
     /// Removes all entries created by local clients.
     #[allow(clippy::vec_box)] // they are boxed already
     pub fn take_local(&mut self) -> Vec<Box<Pending>> {
-        let local = self.by_id.iter().filter(|(_, pending)| matches!(pending.reply_to, ReplyTo::Client(..)));
+        let local = self
+            .by_id
+            .iter()
+            .filter(|(_, pending)| matches!(pending.reply_to, ReplyTo::Client(..)));
         let ids: BTreeSet<u64> = local.map(|(id, _)| *id).collect();
         ids.into_iter().filter_map(|id| self.remove(id)).collect()
     }
@@ -273,7 +307,10 @@ impl PendingReplies {
     /// Removes one entry whose deadline has passed.
     pub fn take_expired(&mut self, now: Instant) -> Option<Box<Pending>> {
         loop {
-            let (_, id) = *self.by_deadline.first().filter(|(deadline, _)| *deadline <= now)?;
+            let (_, id) = *self
+                .by_deadline
+                .first()
+                .filter(|(deadline, _)| *deadline <= now)?;
             if !self.extend_for_archive(id, now) {
                 return self.remove(id);
             }
@@ -283,7 +320,12 @@ impl PendingReplies {
     /// Extends an overdue scatter-gather that is waiting for the database to [`DATABASE_TIMEOUT`],
     /// and marks outstanding peers as missing. Returns `true` if it was extended.
     fn extend_for_archive(&mut self, id: u64, now: Instant) -> bool {
-        let Some(Pending { started, kind: PendingKind::ScatterGather(gather), .. }) = self.get(id, ARCHIVE_KEY) else {
+        let Some(Pending {
+            started,
+            kind: PendingKind::ScatterGather(gather),
+            ..
+        }) = self.get(id, ARCHIVE_KEY)
+        else {
             return false;
         };
         let deadline = *started + DATABASE_TIMEOUT;
@@ -291,8 +333,13 @@ impl PendingReplies {
             return false;
         }
 
-        let late: Vec<_> = gather.waiting.extract_if(.., |(key, _)| *key != ARCHIVE_KEY).collect();
-        gather.missing.extend(late.iter().map(|(_, name)| name.to_string()));
+        let late: Vec<_> = gather
+            .waiting
+            .extract_if(.., |(key, _)| *key != ARCHIVE_KEY)
+            .collect();
+        gather
+            .missing
+            .extend(late.iter().map(|(_, name)| name.to_string()));
         for (key, _) in late {
             self.by_responder.remove(&(key, id));
         }
@@ -318,7 +365,7 @@ impl PendingReplies {
         }
         self.by_caller.remove(&(pending.reply_to.key(), id));
         for key in pending.kind.responders() {
-        self.by_responder.remove(&(key, id));
+            self.by_responder.remove(&(key, id));
         }
         self.by_deadline.remove(&(pending.deadline, id));
         Some(pending)
@@ -327,5 +374,7 @@ impl PendingReplies {
 
 /// Returns the IDs stored under `key` in a `(key, id)` index.
 fn ids_for_key(set: &BTreeSet<(u64, u64)>, key: u64) -> Vec<u64> {
-    set.range((key, 0)..=(key, u64::MAX)).map(|(_, id)| *id).collect()
+    set.range((key, 0)..=(key, u64::MAX))
+        .map(|(_, id)| *id)
+        .collect()
 }

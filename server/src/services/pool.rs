@@ -4,7 +4,7 @@
 //! priority by default, and take no hub locks. Results return to the executor through a channel.
 //! Dropping a [`Ticket`] cancels its job, even after it has started.
 
-use super::fair_queue::{FairQueue, EntryKey, Flow};
+use super::fair_queue::{EntryKey, FairQueue, Flow};
 use crate::supervisor;
 use hubbub_builtin::CancellationFlag;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -21,7 +21,8 @@ const MAX_OUTCOMES: usize = 16;
 /// The scheduling priority of a pool's threads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Priority {
-    /// For work that may take seconds. On a busy machine it gets a tenth of a normal thread's CPU time.
+    /// For work that may take seconds. On a busy machine it gets a tenth of a normal thread's CPU
+    /// time.
     Low,
     /// For short work that clients await with a timeout.
     Normal,
@@ -99,9 +100,20 @@ impl WorkerPool {
     /// Creates a pool with one thread.
     pub fn new(priority: Priority) -> Self {
         let (sender, outcomes) = async_channel::bounded(MAX_OUTCOMES);
-        let queue = Queue { max_threads: 1, ..Queue::default() };
-        let shared = Shared { priority, queue: Mutex::new(queue), work_available: Condvar::new(), outcomes: sender };
-        WorkerPool { shared: Arc::new(shared), outcomes }
+        let queue = Queue {
+            max_threads: 1,
+            ..Queue::default()
+        };
+        let shared = Shared {
+            priority,
+            queue: Mutex::new(queue),
+            work_available: Condvar::new(),
+            outcomes: sender,
+        };
+        WorkerPool {
+            shared: Arc::new(shared),
+            outcomes,
+        }
     }
 
     /// Sets the maximum number of threads, at least one.
@@ -125,14 +137,27 @@ impl WorkerPool {
 
         let needs_thread = queue.threads < queue.max_threads && queue.waiting.len() >= queue.idle;
         if needs_thread && !self.start_thread(&mut queue) && queue.threads == 0 {
-            return Err(ProtocolError::new(Code::Internal, "cannot start a worker thread"));
+            return Err(ProtocolError::new(
+                Code::Internal,
+                "cannot start a worker thread",
+            ));
         }
 
         let (key, cancelled) = ((flow, request), Arc::<CancellationFlag>::default());
-        queue.waiting.insert(key, Job { work: Box::new(work), cancelled: cancelled.clone() });
+        queue.waiting.insert(
+            key,
+            Job {
+                work: Box::new(work),
+                cancelled: cancelled.clone(),
+            },
+        );
         drop(queue);
         self.shared.work_available.notify_one();
-        Ok(Ticket { shared: self.shared.clone(), key, cancelled })
+        Ok(Ticket {
+            shared: self.shared.clone(),
+            key,
+            cancelled,
+        })
     }
 
     /// Returns the number of jobs that have not started.
@@ -148,7 +173,9 @@ impl WorkerPool {
 
     fn start_thread(&self, queue: &mut Queue) -> bool {
         let shared = self.shared.clone();
-        let started = std::thread::Builder::new().name("worker".to_owned()).spawn(move || shared.run_worker());
+        let started = std::thread::Builder::new()
+            .name("worker".to_owned())
+            .spawn(move || shared.run_worker());
         match started {
             Ok(_) => queue.threads += 1,
             Err(ref error) => log::warn!(error:%; "cannot start a worker thread"),
@@ -165,9 +192,14 @@ impl Drop for WorkerPool {
 }
 
 /// Runs `work`, converting a panic into an `internal` error.
-pub fn catch_panic(work: impl FnOnce() -> Result<String, ProtocolError>) -> Result<String, ProtocolError> {
+pub fn catch_panic(
+    work: impl FnOnce() -> Result<String, ProtocolError>,
+) -> Result<String, ProtocolError> {
     supervisor::isolate(work).unwrap_or_else(|| {
-        Err(ProtocolError::new(Code::Internal, "the service failed on this request; see the hub's log"))
+        Err(ProtocolError::new(
+            Code::Internal,
+            "the service failed on this request; see the hub's log",
+        ))
     })
 }
 
@@ -182,7 +214,13 @@ impl Shared {
         while let Some((key, Job { work, cancelled })) = self.next_job() {
             let response = catch_panic(|| work(&cancelled));
             if !cancelled.is_set()
-                && self.outcomes.send_blocking(Outcome { request: key.1, response }).is_err()
+                && self
+                    .outcomes
+                    .send_blocking(Outcome {
+                        request: key.1,
+                        response,
+                    })
+                    .is_err()
             {
                 return;
             }
@@ -210,7 +248,10 @@ mod tests {
     use super::*;
 
     fn flow(caller: u64) -> Flow {
-        Flow { caller, is_long: false }
+        Flow {
+            caller,
+            is_long: false,
+        }
     }
 
     #[test]
@@ -218,15 +259,23 @@ mod tests {
         let pool = WorkerPool::default();
         let (sender, receiver) = std::sync::mpsc::channel::<()>();
         let first = pool.submit(flow(1), 1, move |_| {
-            receiver.recv().map(|()| "first".to_owned()).map_err(|e| ProtocolError::bad_argument(e.to_string()))
+            receiver
+                .recv()
+                .map(|()| "first".to_owned())
+                .map_err(|e| ProtocolError::bad_argument(e.to_string()))
         });
         let second = pool.submit(flow(1), 2, |_| panic!("a canceled job must not start"));
         drop(second);
         let third = pool.submit(flow(2), 3, |_| Ok("third".to_owned()));
         sender.send(()).expect("the first job is still waiting");
-        let outcomes = [(); 2].map(|()| futures::executor::block_on(pool.next_outcome()).expect("an outcome"));
-        let responses = outcomes.map(|outcome| (outcome.request, outcome.response.unwrap_or_default()));
-        assert_eq!(responses, [(1, "first".to_owned()), (3, "third".to_owned())]);
+        let outcomes =
+            [(); 2].map(|()| futures::executor::block_on(pool.next_outcome()).expect("an outcome"));
+        let responses =
+            outcomes.map(|outcome| (outcome.request, outcome.response.unwrap_or_default()));
+        assert_eq!(
+            responses,
+            [(1, "first".to_owned()), (3, "third".to_owned())]
+        );
         assert!(first.is_ok() && third.is_ok());
     }
 
@@ -234,7 +283,9 @@ mod tests {
     fn dropping_pool_stops_threads() {
         let pool = WorkerPool::default();
         pool.set_max_threads(3);
-        let tickets: Vec<_> = (0..9).map(|n| pool.submit(flow(n), n, |_| Ok(String::new()))).collect();
+        let tickets: Vec<_> = (0..9)
+            .map(|n| pool.submit(flow(n), n, |_| Ok(String::new())))
+            .collect();
         for _ in &tickets {
             assert!(futures::executor::block_on(pool.next_outcome()).is_some());
         }

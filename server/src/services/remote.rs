@@ -2,15 +2,15 @@
 //! scatter-gather queries to peers and the database.
 
 use super::dispatch::reply;
-use super::pending::{GatherCallback, Pending, ScatterGather, ReplyTo, Request, PendingKind};
+use super::pending::{GatherCallback, Pending, PendingKind, ReplyTo, Request, ScatterGather};
 use super::service::Service;
-use super::{Services, ARCHIVE_KEY};
-use hubbub_hub::{TurnContext, Hub, HistoryLimits, PendingCommand, Remote, Since};
+use super::{ARCHIVE_KEY, Services};
+use hubbub_hub::{HistoryLimits, Hub, PendingCommand, Remote, Since, TurnContext};
 use hubbub_shared::encoding::Payload;
-use hubbub_shared::protocol::event::Message;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::{ClientName, Pattern};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::event::Message;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -90,7 +90,8 @@ pub enum Lookup {
     },
 }
 
-/// The retention of a non-durable channel, which covers its messages in memory and in the database together.
+/// The retention of a non-durable channel, which covers its messages in memory and in the database
+/// together.
 ///
 /// The database is updated asynchronously and trimmed lazily, so it may still hold evicted
 /// messages.
@@ -110,10 +111,15 @@ impl RetentionWindow {
     /// stored messages.
     ///
     /// A message that exceeds the size limit on its own is skipped without evicting others.
-    pub fn retained(&self, stored: impl Iterator<Item = (MessageId, usize)>) -> BTreeSet<MessageId> {
-        let sizes: BTreeMap<MessageId, usize> = stored.chain(self.in_memory.iter().copied()).collect();
+    pub fn retained(
+        &self,
+        stored: impl Iterator<Item = (MessageId, usize)>,
+    ) -> BTreeSet<MessageId> {
+        let sizes: BTreeMap<MessageId, usize> =
+            stored.chain(self.in_memory.iter().copied()).collect();
         let mut total = 0;
-        sizes.into_iter()
+        sizes
+            .into_iter()
             .rev()
             .filter(|(_, bytes)| *bytes <= self.limits.bytes)
             .take(self.limits.messages)
@@ -177,7 +183,9 @@ impl Page {
             merged.messages.extend(page.messages);
             merged.evicted.extend(page.evicted);
         }
-        merged.messages.retain(|message| merged.until.is_none_or(|until| message.id <= Some(until)));
+        merged
+            .messages
+            .retain(|message| merged.until.is_none_or(|until| message.id <= Some(until)));
         merged.messages.sort_by_key(|message| message.id);
         merged.messages.dedup_by_key(|message| message.id);
         merged
@@ -199,7 +207,10 @@ pub const DATABASE_SOURCE: &str = "the database";
 
 /// Returns the error for a database read that failed or exceeded [`DATABASE_TIMEOUT`].
 pub fn database_read_error() -> ProtocolError {
-    ProtocolError::new(Code::Storage, "cannot read from the database; try again later")
+    ProtocolError::new(
+        Code::Storage,
+        "cannot read from the database; try again later",
+    )
 }
 
 /// A source of stored messages that are no longer in memory.
@@ -234,23 +245,38 @@ impl Services {
     /// The database is allowed at least [`DATABASE_TIMEOUT`], after which its response is
     /// [`database_read_error`].
     pub fn scatter_gather(&self, hub: &Hub, gather: GatherRequest<'_>, turn: &mut TurnContext) {
-        let GatherRequest { query, targets, timeout, reply_to, on_complete } = gather;
+        let GatherRequest {
+            query,
+            targets,
+            timeout,
+            reply_to,
+            on_complete,
+        } = gather;
         let (from, tenant, _pending_command) = match &reply_to {
-            ReplyTo::Client(client, _) => {
-                (client.name().to_string(), client.tenant().id, Some(PendingCommand::new(client)))
-            }
+            ReplyTo::Client(client, _) => (
+                client.name().to_string(),
+                client.tenant().id,
+                Some(PendingCommand::new(client)),
+            ),
             ReplyTo::Server(server, _) => (server.name().to_string(), server.key(), None),
         };
 
         let key_and_name = |server: &Arc<dyn RemoteServer>| (server.key(), server.name().clone());
         let archive = self.archive.get().zip(targets.lookup);
-        let database = archive.is_some().then(|| (ARCHIVE_KEY, Arc::from(hub.name.as_str())));
+        let database = archive
+            .is_some()
+            .then(|| (ARCHIVE_KEY, Arc::from(hub.name.as_str())));
         let pending = Box::new(Pending {
             reply_to,
             started: turn.now.instant,
             deadline: turn.now.instant + timeout,
             kind: PendingKind::ScatterGather(ScatterGather {
-                waiting: targets.servers.iter().map(key_and_name).chain(database).collect(),
+                waiting: targets
+                    .servers
+                    .iter()
+                    .map(key_and_name)
+                    .chain(database)
+                    .collect(),
                 missing: targets.missing,
                 responses: Vec::new(),
                 on_complete,
@@ -268,7 +294,13 @@ impl Services {
             archive.lookup(id, tenant, lookup);
         }
         let payload = Payload::Json(query);
-        let request = RemoteRequest { id, service: PEER_QUERY_SERVICE, from: &from, payload, timeout };
+        let request = RemoteRequest {
+            id,
+            service: PEER_QUERY_SERVICE,
+            from: &from,
+            payload,
+            timeout,
+        };
         for server in targets.servers {
             let remote: Arc<dyn Remote> = server.clone();
             turn.write_to_peer(&remote, |out| server.push_request(&request, out));
@@ -282,8 +314,17 @@ impl Services {
     }
 
     /// Handles the database's response to a scatter-gather query.
-    pub fn on_archive_response(&self, hub: &Hub, id: u64, response: Result<String, ProtocolError>, turn: &mut TurnContext) {
-        let result = response.as_ref().map(|response| Payload::Text(response)).map_err(Clone::clone);
+    pub fn on_archive_response(
+        &self,
+        hub: &Hub,
+        id: u64,
+        response: Result<String, ProtocolError>,
+        turn: &mut TurnContext,
+    ) {
+        let result = response
+            .as_ref()
+            .map(|response| Payload::Text(response))
+            .map_err(Clone::clone);
         self.on_peer_reply(hub, ARCHIVE_KEY, id, result, turn);
     }
 
@@ -299,27 +340,43 @@ impl Services {
 
     /// Returns the services whose local providers changed since the last call.
     pub fn take_changes(&self) -> BTreeSet<Arc<str>> {
-        self.dispatch.lock().changed.as_mut().map(std::mem::take).unwrap_or_default()
+        self.dispatch
+            .lock()
+            .changed
+            .as_mut()
+            .map(std::mem::take)
+            .unwrap_or_default()
     }
 
     /// Returns this server's offer for a service, if it has local providers.
     pub fn local_offer(&self, name: &str) -> Option<Offer> {
-        self.dispatch.lock().services.get(name).and_then(Service::offer)
+        self.dispatch
+            .lock()
+            .services
+            .get(name)
+            .and_then(Service::offer)
     }
 
     /// Returns up to `limit` services after `name` in alphabetical order, each with this server's
     /// offer.
     pub fn offers_after(&self, name: &str, limit: usize) -> Vec<(Arc<str>, Option<Offer>)> {
         let dispatch = self.dispatch.lock();
-        let next = dispatch.services.range::<str, _>((Bound::Excluded(name), Bound::Unbounded)).take(limit);
-        next.map(|(name, service)| (name.clone(), service.offer())).collect()
+        let next = dispatch
+            .services
+            .range::<str, _>((Bound::Excluded(name), Bound::Unbounded))
+            .take(limit);
+        next.map(|(name, service)| (name.clone(), service.offer()))
+            .collect()
     }
 
     /// Records a peer's offer for a service, or removes it if `offer` is `None`.
     pub fn set_remote(&self, name: &str, server: &Arc<dyn RemoteServer>, offer: Option<Offer>) {
         let mut dispatch = self.dispatch.lock();
         if let Some(offer) = offer {
-            let service = dispatch.services.entry(name.into()).or_insert_with(|| Service::new(&offer.about));
+            let service = dispatch
+                .services
+                .entry(name.into())
+                .or_insert_with(|| Service::new(&offer.about));
             service.servers.retain(|other| other.key() != server.key());
             service.servers.push(server.clone());
         } else if let Some(service) = dispatch.services.get_mut(name) {
@@ -343,22 +400,35 @@ impl Services {
         request: &RemoteRequest<'_>,
         turn: &mut TurnContext,
     ) {
-        let RemoteRequest { id, service, from, payload, timeout } = *request;
+        let RemoteRequest {
+            id,
+            service,
+            from,
+            payload,
+            timeout,
+        } = *request;
         let reject = |error: &ProtocolError, turn: &mut TurnContext| {
             let remote: Arc<dyn Remote> = server.clone();
             turn.write_to_peer(&remote, |out| server.push_reply(id, Err(error), out));
         };
         let Ok(from) = ClientName::parse(from) else {
-            return reject(&ProtocolError::new(Code::BadName, "invalid caller name"), turn);
+            return reject(
+                &ProtocolError::new(Code::BadName, "invalid caller name"),
+                turn,
+            );
         };
         if hub.is_draining() {
-            return reject(&ProtocolError::new(Code::NoResponders, hub.draining_error().message), turn);
+            return reject(
+                &ProtocolError::new(Code::NoResponders, hub.draining_error().message),
+                turn,
+            );
         }
 
         let pending = Box::new(Pending {
             reply_to: ReplyTo::Server(server.clone(), id),
             started: turn.now.instant,
-            deadline: turn.now.instant + timeout.min(hubbub_shared::protocol::limits::MAX_REQUEST_TIMEOUT),
+            deadline: turn.now.instant
+                + timeout.min(hubbub_shared::protocol::limits::MAX_REQUEST_TIMEOUT),
             kind: PendingKind::Request(Request {
                 from,
                 service: service.into(),
@@ -385,14 +455,26 @@ impl Services {
     ) {
         let completed = {
             let mut dispatch = self.dispatch.lock();
-            let Some(pending) = dispatch.pending.get(id, server) else { return };
+            let Some(pending) = dispatch.pending.get(id, server) else {
+                return;
+            };
             if let PendingKind::ScatterGather(gather) = &mut pending.kind {
-                gather.responses.push(result.map(|response| response.to_str().into_owned()));
-                dispatch.pending.mark_responded(id, server).map(|pending| (pending, Ok(Payload::Json("null"))))
+                gather
+                    .responses
+                    .push(result.map(|response| response.to_str().into_owned()));
+                dispatch
+                    .pending
+                    .mark_responded(id, server)
+                    .map(|pending| (pending, Ok(Payload::Json("null"))))
             } else {
-                let Some(pending) = dispatch.pending.take(id, server) else { return };
+                let Some(pending) = dispatch.pending.take(id, server) else {
+                    return;
+                };
                 // The peer lost its last provider, but other servers may still have one.
-                if result.as_ref().is_err_and(|error| error.code == Code::NoResponders) {
+                if result
+                    .as_ref()
+                    .is_err_and(|error| error.code == Code::NoResponders)
+                {
                     return dispatch.redeliver(pending, hub, turn);
                 }
                 dispatch.record_completion(&pending, result.is_ok(), turn);
@@ -423,9 +505,15 @@ mod tests {
             }
         };
         let messages = [(1, 1), (2, 1), (2, 2), (3, 1)].map(message).into();
-        let mut page = Page { messages, ..Page::default() };
+        let mut page = Page {
+            messages,
+            ..Page::default()
+        };
 
         page.truncate(2, usize::MAX);
-        assert_eq!((page.messages.len(), page.until), (3, Some(MessageId { hlc: 2, server: 2 })));
+        assert_eq!(
+            (page.messages.len(), page.until),
+            (3, Some(MessageId { hlc: 2, server: 2 }))
+        );
     }
 }

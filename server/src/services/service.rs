@@ -2,8 +2,8 @@
 
 use super::remote::{Offer, RemoteServer};
 use hdrhistogram::Histogram;
-use hubbub_hub::quota::Lease;
 use hubbub_hub::Client;
+use hubbub_hub::quota::Lease;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,8 +46,10 @@ impl Provider {
 impl Service {
     /// Creates a service without providers.
     pub fn new(about: &str) -> Self {
-        let max_latency_us = hubbub_shared::protocol::limits::MAX_REQUEST_TIMEOUT.as_micros() as u64;
-        let latencies = Histogram::new_with_bounds(1, max_latency_us, 1).expect("the bounds are constants");
+        let max_latency_us =
+            hubbub_shared::protocol::limits::MAX_REQUEST_TIMEOUT.as_micros() as u64;
+        let latencies =
+            Histogram::new_with_bounds(1, max_latency_us, 1).expect("the bounds are constants");
         Service {
             about: about.to_owned(),
             providers: Vec::new(),
@@ -64,7 +66,8 @@ impl Service {
     /// Records the latency and result of a finished request.
     pub fn record_completion(&mut self, elapsed: Duration, is_ok: bool) {
         self.errors += u64::from(!is_ok);
-        self.latencies.saturating_record((elapsed.as_micros() as u64).max(1));
+        self.latencies
+            .saturating_record((elapsed.as_micros() as u64).max(1));
     }
 
     /// Selects an untried provider: a local client in round-robin order, or else the nearest peer
@@ -78,12 +81,16 @@ impl Service {
             .map(|n| &self.providers[self.round_robin_index.wrapping_add(n) % count])
             .find(|provider| !tried.contains(&provider.key) && provider.outbox.is_open());
         let nearest_peer = || {
-            let open = self.servers.iter().filter(|server| may_forward && server.outbox().is_open());
+            let open = self
+                .servers
+                .iter()
+                .filter(|server| may_forward && server.outbox().is_open());
             open.filter(|server| !tried.contains(&server.key()))
                 .min_by_key(|server| server.rtt_us())
                 .cloned()
         };
-        local.map(|client| Provider::Client(client.clone(), self.aliases.get(&client.key).cloned()))
+        local
+            .map(|client| Provider::Client(client.clone(), self.aliases.get(&client.key).cloned()))
             .or_else(|| nearest_peer().map(Provider::Server))
     }
 
@@ -95,6 +102,9 @@ impl Service {
     /// Returns this server's offer, if the service has local providers.
     pub fn offer(&self) -> Option<Offer> {
         let providers = self.providers.len() as u32;
-        (providers > 0).then(|| Offer { about: self.about.clone(), providers })
+        (providers > 0).then(|| Offer {
+            about: self.about.clone(),
+            providers,
+        })
     }
 }

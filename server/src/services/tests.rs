@@ -1,8 +1,7 @@
 //! Tests for built-in services, the worker pool and provider failover.
 
 use super::*;
-use hubbub_hub::outbox::NextWrite;
-use hubbub_hub::outbox::format;
+use hubbub_hub::outbox::{NextWrite, format};
 use hubbub_hub::{CloseReason, Now};
 use hubbub_shared::protocol::limits::Limits;
 use std::net::SocketAddr;
@@ -18,7 +17,13 @@ pub(super) const BUILTINS: &[Builtin] = &[
     Builtin {
         name: "test.stand-in",
         about: "the hub's own",
-        cost: |task| if task.payload.len() < 3 { Cost::Inline } else { Cost::Long },
+        cost: |task| {
+            if task.payload.len() < 3 {
+                Cost::Inline
+            } else {
+                Cost::Long
+            }
+        },
         handler: |task| Ok(format!("\"own {}\"", task.payload.to_str())),
         replaceable: true,
     },
@@ -44,15 +49,30 @@ impl Fixture {
     fn new() -> Fixture {
         let now = Now::read();
         let services = Arc::<Services>::default();
-        let hub = Hub::new("alpha", "alpha-1", Limits::default(), vec![services.clone()]);
+        let hub = Hub::new(
+            "alpha",
+            "alpha-1",
+            Limits::default(),
+            vec![services.clone()],
+        );
         Fixture { services, hub, now }
     }
 
     fn client(&self) -> Arc<Client> {
-        self.hub.clients.open(SocketAddr::from(([127, 0, 0, 1], 9)), None, &format::TEXT, self.now)
+        self.hub.clients.open(
+            SocketAddr::from(([127, 0, 0, 1], 9)),
+            None,
+            &format::TEXT,
+            self.now,
+        )
     }
 
-    fn request(&self, client: &Arc<Client>, service: &str, text: &str) -> Result<(), ProtocolError> {
+    fn request(
+        &self,
+        client: &Arc<Client>,
+        service: &str,
+        text: &str,
+    ) -> Result<(), ProtocolError> {
         self.request_with_key(client, service, text, None)
     }
 
@@ -64,38 +84,58 @@ impl Fixture {
         idempotency_key: Option<&str>,
     ) -> Result<(), ProtocolError> {
         let timeout = Duration::from_secs(if idempotency_key.is_some() { 3_600 } else { 5 });
-        let request =
-            NewRequest { service, payload: Payload::Text(text), timeout, command_id: None, fairness_key: None, idempotency_key };
+        let request = NewRequest {
+            service,
+            payload: Payload::Text(text),
+            timeout,
+            command_id: None,
+            fairness_key: None,
+            idempotency_key,
+        };
         let mut turn = TurnContext::new(self.now);
-        let result = self.services.request(&self.hub, client, &request, &mut turn);
+        let result = self
+            .services
+            .request(&self.hub, client, &request, &mut turn);
         self.hub.finish_turn(&mut turn);
         result
     }
 
     /// Waits for one result from the pool and sends its reply.
     fn complete_pool_job(&self) {
-        let outcome = futures::executor::block_on(self.services.pool.next_outcome()).expect("an outcome");
+        let outcome =
+            futures::executor::block_on(self.services.pool.next_outcome()).expect("an outcome");
         let mut turn = TurnContext::new(self.now);
-        self.services.on_pool_outcome(&outcome, &self.hub, &mut turn);
+        self.services
+            .on_pool_outcome(&outcome, &self.hub, &mut turn);
         self.hub.finish_turn(&mut turn);
     }
 
     fn expire(&self, after: Duration) {
         let instant = self.now.instant + after;
-        let mut turn = TurnContext::new(Now { instant, ..self.now });
+        let mut turn = TurnContext::new(Now {
+            instant,
+            ..self.now
+        });
         self.services.expire(&self.hub, &mut turn);
         self.hub.finish_turn(&mut turn);
     }
 
     fn close(&self, client: &Arc<Client>) {
         let mut turn = TurnContext::new(self.now);
-        self.hub.close(client, CloseReason::ByClient("left"), &mut turn);
+        self.hub
+            .close(client, CloseReason::ByClient("left"), &mut turn);
         self.hub.finish_turn(&mut turn);
     }
 
     fn service_info(&self, name: &str) -> ServiceInfo {
-        let rows = self.services.list_after("", usize::MAX).into_iter().filter_map(|(_, row)| row);
-        rows.into_iter().find(|row| row.name == name).expect("the service is listed")
+        let rows = self
+            .services
+            .list_after("", usize::MAX)
+            .into_iter()
+            .filter_map(|(_, row)| row);
+        rows.into_iter()
+            .find(|row| row.name == name)
+            .expect("the service is listed")
     }
 
     fn pending_requests(&self) -> u64 {
@@ -108,8 +148,18 @@ fn received_lines(client: &Client) -> Vec<String> {
     let mut lines = Vec::new();
     let mut next = client.outbox.next_chunk(Default::default());
     while let NextWrite::Chunk(chunk) = next {
-        let bytes: Vec<u8> = chunk.slices().0.iter().flat_map(|slice| slice.to_vec()).collect();
-        lines.extend(String::from_utf8(bytes).expect("text").lines().map(str::to_owned));
+        let bytes: Vec<u8> = chunk
+            .slices()
+            .0
+            .iter()
+            .flat_map(|slice| slice.to_vec())
+            .collect();
+        lines.extend(
+            String::from_utf8(bytes)
+                .expect("text")
+                .lines()
+                .map(str::to_owned),
+        );
         next = client.outbox.next_chunk(chunk);
     }
     lines
@@ -125,38 +175,83 @@ fn hanging_database_fails_at_its_own_timeout() {
     let _ = fixture.services.archive.set(Arc::new(Hanging));
     let client = fixture.client();
     let since = hubbub_hub::Since::Start;
-    let lookup = Some(Lookup::Last { channel: "ops".into(), since, limit: 1, window: None });
+    let lookup = Some(Lookup::Last {
+        channel: "ops".into(),
+        since,
+        limit: 1,
+        window: None,
+    });
     let gather = GatherRequest {
         query: "null",
-        targets: GatherTargets { lookup, ..GatherTargets::default() },
+        targets: GatherTargets {
+            lookup,
+            ..GatherTargets::default()
+        },
         timeout: Duration::from_secs(1),
         reply_to: ReplyTo::Client(client.clone(), None),
         on_complete: Box::new(|gathered| {
-            gathered.responses.into_iter().try_for_each(|response| response.map(drop)).map(|()| GatherOutcome::Deferred)
+            gathered
+                .responses
+                .into_iter()
+                .try_for_each(|response| response.map(drop))
+                .map(|()| GatherOutcome::Deferred)
         }),
     };
-    fixture.services.scatter_gather(&fixture.hub, gather, &mut TurnContext::new(fixture.now));
+    fixture
+        .services
+        .scatter_gather(&fixture.hub, gather, &mut TurnContext::new(fixture.now));
 
     fixture.expire(DATABASE_TIMEOUT / 2);
-    assert_eq!((received_lines(&client).len(), client.pending_commands()), (0, 1));
+    assert_eq!(
+        (received_lines(&client).len(), client.pending_commands()),
+        (0, 1)
+    );
     fixture.expire(DATABASE_TIMEOUT);
-    assert!(received_lines(&client).concat().starts_with("error storage: "));
+    assert!(
+        received_lines(&client)
+            .concat()
+            .starts_with("error storage: ")
+    );
 }
 
 #[test]
 fn light_requests_run_inline_and_heavy_in_pool() {
     let fixture = Fixture::new();
     let client = fixture.client();
-    fixture.request(&client, "factor", "75").expect("request is accepted");
+    fixture
+        .request(&client, "factor", "75")
+        .expect("request is accepted");
     assert_eq!(received_lines(&client), ["ok factor: [3,5,5]"]);
-    fixture.request(&client, "fibonacci", "121212").expect("request is accepted");
-    assert_eq!((received_lines(&client), fixture.pending_requests()), (vec![], 1));
+    fixture
+        .request(&client, "fibonacci", "121212")
+        .expect("request is accepted");
+    assert_eq!(
+        (received_lines(&client), fixture.pending_requests()),
+        (vec![], 1)
+    );
     assert!(client.pending_bytes.load(Ordering::Relaxed) > 0);
     fixture.complete_pool_job();
-    assert_eq!(received_lines(&client)[0].len(), "ok fibonacci: ".len() + 25_332);
-    assert_eq!((fixture.pending_requests(), client.pending_bytes.load(Ordering::Relaxed)), (0, 0));
-    assert_eq!((fixture.service_info("fibonacci").requests, fixture.service_info("fibonacci").errors), (1, 0));
-    let error = fixture.request(&client, "factor", "many").expect_err("payload is not a number");
+    assert_eq!(
+        received_lines(&client)[0].len(),
+        "ok fibonacci: ".len() + 25_332
+    );
+    assert_eq!(
+        (
+            fixture.pending_requests(),
+            client.pending_bytes.load(Ordering::Relaxed)
+        ),
+        (0, 0)
+    );
+    assert_eq!(
+        (
+            fixture.service_info("fibonacci").requests,
+            fixture.service_info("fibonacci").errors
+        ),
+        (1, 0)
+    );
+    let error = fixture
+        .request(&client, "factor", "many")
+        .expect_err("payload is not a number");
     assert_eq!(error.code, Code::BadArgument);
     assert_eq!(fixture.service_info("factor").errors, 1);
 }
@@ -166,10 +261,15 @@ fn panic_returns_error_and_worker_survives() {
     let fixture = Fixture::new();
     let client = fixture.client();
     for _ in 0..3 {
-        fixture.request(&client, "test.broken", "x").expect("request is accepted");
+        fixture
+            .request(&client, "test.broken", "x")
+            .expect("request is accepted");
         fixture.complete_pool_job();
         let lines = received_lines(&client);
-        assert!(lines.len() == 1 && lines[0].starts_with("error internal"), "{lines:?}");
+        assert!(
+            lines.len() == 1 && lines[0].starts_with("error internal"),
+            "{lines:?}"
+        );
     }
 }
 
@@ -177,21 +277,38 @@ fn panic_returns_error_and_worker_survives() {
 fn timeout_cancels_work_and_frees_worker() {
     let fixture = Fixture::new();
     let (client, other) = (fixture.client(), fixture.client());
-    fixture.request(&client, "test.endless", "x").expect("request is accepted");
+    fixture
+        .request(&client, "test.endless", "x")
+        .expect("request is accepted");
     while fixture.services.pool.waiting() > 0 {
         std::thread::yield_now();
     }
-    fixture.request(&other, "fibonacci", "5000").expect("request is accepted");
+    fixture
+        .request(&other, "fibonacci", "5000")
+        .expect("request is accepted");
     fixture.expire(Duration::from_secs(4));
     assert_eq!(received_lines(&client), [""; 0]);
-    fixture.request(&client, "test.endless", "not begun").expect("request is accepted");
+    fixture
+        .request(&client, "test.endless", "not begun")
+        .expect("request is accepted");
     fixture.expire(Duration::from_secs(6));
     let lines = received_lines(&client);
-    assert!(lines.len() == 2 && lines[0].starts_with("error timeout: test.endless"), "{lines:?}");
-    assert!(lines[1].starts_with("error too-many: test.endless did not start"), "{lines:?}");
+    assert!(
+        lines.len() == 2 && lines[0].starts_with("error timeout: test.endless"),
+        "{lines:?}"
+    );
+    assert!(
+        lines[1].starts_with("error too-many: test.endless did not start"),
+        "{lines:?}"
+    );
     // The other client's request timed out too, so it retries.
-    assert_eq!((received_lines(&other).len(), fixture.pending_requests()), (1, 0));
-    fixture.request(&other, "fibonacci", "5000").expect("request is accepted");
+    assert_eq!(
+        (received_lines(&other).len(), fixture.pending_requests()),
+        (1, 0)
+    );
+    fixture
+        .request(&other, "fibonacci", "5000")
+        .expect("request is accepted");
     fixture.complete_pool_job();
     assert!(received_lines(&other)[0].starts_with("ok fibonacci: "));
 }
@@ -201,10 +318,14 @@ fn caller_disconnect_cancels_work() {
     let fixture = Fixture::new();
     let (client, other) = (fixture.client(), fixture.client());
     for _ in 0..10 {
-        fixture.request(&client, "test.endless", "x").expect("request is accepted");
+        fixture
+            .request(&client, "test.endless", "x")
+            .expect("request is accepted");
     }
     fixture.close(&client);
-    fixture.request(&other, "fibonacci", "5000").expect("request is accepted");
+    fixture
+        .request(&other, "fibonacci", "5000")
+        .expect("request is accepted");
     fixture.complete_pool_job();
     assert!(received_lines(&other)[0].starts_with("ok fibonacci: "));
     assert_eq!(fixture.pending_requests(), 0);
@@ -216,12 +337,18 @@ fn full_pool_rejects_only_greedy_caller() {
     let (greedy, modest) = (fixture.client(), fixture.client());
     let rejected = (0..20_000)
         .filter(|_| {
-            fixture.request(&greedy, "test.endless", "x").expect("request is accepted");
-            received_lines(&greedy).iter().any(|line| line.starts_with("error too-many"))
+            fixture
+                .request(&greedy, "test.endless", "x")
+                .expect("request is accepted");
+            received_lines(&greedy)
+                .iter()
+                .any(|line| line.starts_with("error too-many"))
         })
         .count();
     assert!(rejected > 10_000, "only {rejected} requests were rejected");
-    fixture.request(&modest, "fibonacci", "5000").expect("request is accepted");
+    fixture
+        .request(&modest, "fibonacci", "5000")
+        .expect("request is accepted");
     assert_eq!(received_lines(&modest), [""; 0]);
     fixture.close(&greedy);
     fixture.complete_pool_job();
@@ -232,10 +359,15 @@ fn full_pool_rejects_only_greedy_caller() {
 fn idempotent_request_outlives_caller_for_retry_window() {
     let fixture = Fixture::new();
     let worker = fixture.client();
-    fixture.services.offer(&worker, "slow", "", None).expect("name is available");
+    fixture
+        .services
+        .offer(&worker, "slow", "", None)
+        .expect("name is available");
     let send = |text: &str, key: &str| {
         let client = fixture.client();
-        fixture.request_with_key(&client, "slow", text, Some(key)).expect("request is accepted");
+        fixture
+            .request_with_key(&client, "slow", text, Some(key))
+            .expect("request is accepted");
         client
     };
     fixture.close(&send("a", "k1"));
@@ -243,9 +375,18 @@ fn idempotent_request_outlives_caller_for_retry_window() {
     assert_eq!(fixture.pending_requests(), 2);
     // Retrying the first request restores its full timeout.
     let retrying_client = send("a", "k1");
-    assert_eq!((fixture.pending_requests(), received_lines(&worker).len()), (2, 2));
+    assert_eq!(
+        (fixture.pending_requests(), received_lines(&worker).len()),
+        (2, 2)
+    );
     fixture.expire(RETRY_WINDOW);
-    assert_eq!((fixture.pending_requests(), received_lines(&retrying_client).len()), (1, 0));
+    assert_eq!(
+        (
+            fixture.pending_requests(),
+            received_lines(&retrying_client).len()
+        ),
+        (1, 0)
+    );
 
     // Requests from disconnected clients use bounded memory.
     let long = "x".repeat(1 << 20);
@@ -263,20 +404,41 @@ fn idempotent_request_outlives_caller_for_retry_window() {
 fn builtin_serves_until_client_offers_service() {
     let fixture = Fixture::new();
     let (client, worker) = (fixture.client(), fixture.client());
-    let send = |text: &str| fixture.request(&client, "test.stand-in", text).expect("request is accepted");
+    let send = |text: &str| {
+        fixture
+            .request(&client, "test.stand-in", text)
+            .expect("request is accepted")
+    };
     send("a");
-    assert_eq!(received_lines(&client), ["ok test.stand-in: own a"], "served inline");
+    assert_eq!(
+        received_lines(&client),
+        ["ok test.stand-in: own a"],
+        "served inline"
+    );
     send("heavy");
     fixture.complete_pool_job();
-    assert_eq!(received_lines(&client), ["ok test.stand-in: own heavy"], "served by the pool");
     assert_eq!(
-        (fixture.service_info("test.stand-in").providers, fixture.service_info("test.stand-in").about.as_str()),
+        received_lines(&client),
+        ["ok test.stand-in: own heavy"],
+        "served by the pool"
+    );
+    assert_eq!(
+        (
+            fixture.service_info("test.stand-in").providers,
+            fixture.service_info("test.stand-in").about.as_str()
+        ),
         (1, "the hub's own")
     );
 
-    fixture.services.offer(&worker, "test.stand-in", "better", None).expect("service is replaceable");
+    fixture
+        .services
+        .offer(&worker, "test.stand-in", "better", None)
+        .expect("service is replaceable");
     assert_eq!(
-        (fixture.service_info("test.stand-in").providers, fixture.service_info("test.stand-in").about.as_str()),
+        (
+            fixture.service_info("test.stand-in").providers,
+            fixture.service_info("test.stand-in").about.as_str()
+        ),
         (1, "better")
     );
     send("b");
@@ -286,8 +448,14 @@ fn builtin_serves_until_client_offers_service() {
     let id = event[0].split(' ').nth(1).expect("an id");
     let mut turn = TurnContext::new(fixture.now);
     let response = Ok(Payload::Text("from the worker"));
-    fixture.services.respond(&worker, id, response, &fixture.hub, &mut turn).expect("request is assigned to the worker");
-    assert_eq!(received_lines(&client), ["ok test.stand-in: from the worker"]);
+    fixture
+        .services
+        .respond(&worker, id, response, &fixture.hub, &mut turn)
+        .expect("request is assigned to the worker");
+    assert_eq!(
+        received_lines(&client),
+        ["ok test.stand-in: from the worker"]
+    );
 
     // No request is lost when the worker disconnects.
     send("c");
@@ -297,10 +465,16 @@ fn builtin_serves_until_client_offers_service() {
     send("d");
     assert_eq!(received_lines(&client), ["ok test.stand-in: own d"]);
     assert_eq!(
-        (fixture.service_info("test.stand-in").requests, fixture.service_info("test.stand-in").about.as_str()),
+        (
+            fixture.service_info("test.stand-in").requests,
+            fixture.service_info("test.stand-in").about.as_str()
+        ),
         (5, "the hub's own")
     );
 
-    let error = fixture.services.offer(&client, "factor", "", None).expect_err("service is not replaceable");
+    let error = fixture
+        .services
+        .offer(&client, "factor", "", None)
+        .expect_err("service is not replaceable");
     assert_eq!(error.code, Code::NotAllowed);
 }

@@ -5,10 +5,10 @@
 //! the cache's version, as after a long outage or a restore from backup, all rows are reloaded. A
 //! corrupt row fails the whole read, because skipping it could lose a deny rule or a ban.
 
-use crate::auth::records::{Account, Ban, Changes, Role, Token, Version, EVERYONE};
+use crate::auth::records::{Account, Ban, Changes, EVERYONE, Role, Token, Version};
 use crate::auth::{AccessControl, AclCache};
-use hubbub_hub::quota::Tenant;
 use hubbub_hub::Principal;
+use hubbub_hub::quota::Tenant;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::names::fold_case;
 use hubbub_store::repository::{self, channels, inbox, lock_hub, queue};
@@ -67,8 +67,12 @@ pub fn load(sql: &mut dyn Sql) -> Result<(AclCache, bool), Error> {
     let mut rows = read(sql, None)?;
     // Treat a rule's grantee as a known account, so that the hub stays access-controlled even if
     // only the rules remain.
-    for grantee in
-        rows.rules.keys().map(|(grantee, _)| grantee).chain(rows.accounts.keys()).filter(|grantee| *grantee != EVERYONE)
+    for grantee in rows
+        .rules
+        .keys()
+        .map(|(grantee, _)| grantee)
+        .chain(rows.accounts.keys())
+        .filter(|grantee| *grantee != EVERYONE)
     {
         rows.names.entry(grantee.clone()).or_default();
     }
@@ -76,7 +80,10 @@ pub fn load(sql: &mut dyn Sql) -> Result<(AclCache, bool), Error> {
     let state = sql.query_opt("SELECT had_acl, had_account FROM acl_state", &[])?;
     let flag = |index| state.as_ref().map_or(Ok(false), |row| row.get(index));
     if flag(1)? && rows.names.is_empty() {
-        return Err(Error::new(ErrorKind::Corrupt, "the database had accounts, but they are missing"));
+        return Err(Error::new(
+            ErrorKind::Corrupt,
+            "the database had accounts, but they are missing",
+        ));
     }
     Ok((AclCache::new(version(sql)?, rows), flag(0)?))
 }
@@ -89,21 +96,41 @@ pub fn write(sql: &mut dyn Sql, cache: &AclCache, changes: &Changes) -> Result<V
     write_tokens(sql, &changes.tokens)?;
     write_rules_and_bans(sql, changes)?;
     if changes.has_acl() || changes.welcome.is_some() {
-        write_state(sql, changes.has_acl(), !changes.names.is_empty(), changes.welcome.as_deref())?;
+        write_state(
+            sql,
+            changes.has_acl(),
+            !changes.names.is_empty(),
+            changes.welcome.as_deref(),
+        )?;
     }
     supersede_imported(sql, changes)?;
 
     let keys = ChangedKeys {
-        accounts: changes.accounts.keys().chain(changes.names.keys()).cloned().collect(),
+        accounts: changes
+            .accounts
+            .keys()
+            .chain(changes.names.keys())
+            .cloned()
+            .collect(),
         tokens: changes.tokens.keys().cloned().collect(),
-        rules: changes.rules.keys().map(|(grantee, subject)| (grantee.clone(), subject.to_string())).collect(),
+        rules: changes
+            .rules
+            .keys()
+            .map(|(grantee, subject)| (grantee.clone(), subject.to_string()))
+            .collect(),
         bans: changes.bans.keys().cloned().collect(),
     };
     let keys = (keys.len() <= MAX_KEYS).then(|| to_json(&keys));
-    let version = Version { number: cache.version().number + 1, nonce: fastrand::i64(..) };
+    let version = Version {
+        number: cache.version().number + 1,
+        nonce: fastrand::i64(..),
+    };
     let insert = "INSERT INTO acl_change (version, nonce, keys) VALUES ($1, $2, $3)";
     sql.execute(insert, &[&version.number, &version.nonce, &keys])?;
-    sql.execute("DELETE FROM acl_change WHERE version <= $1", &[&(version.number - LOG_LENGTH)])?;
+    sql.execute(
+        "DELETE FROM acl_change WHERE version <= $1",
+        &[&(version.number - LOG_LENGTH)],
+    )?;
     Ok(version)
 }
 
@@ -112,8 +139,13 @@ pub fn channel_owner(account: &Principal) -> String {
     format!("account/{}", account.namespace())
 }
 
-/// Stores a direct message for each admin if `changes` delete an account that owns channels. Returns the recipients.
-pub fn notify_admins(sql: &mut dyn Sql, cache: &AclCache, changes: &Changes) -> Result<Vec<String>, Error> {
+/// Stores a direct message for each admin if `changes` delete an account that owns channels.
+/// Returns the recipients.
+pub fn notify_admins(
+    sql: &mut dyn Sql,
+    cache: &AclCache,
+    changes: &Changes,
+) -> Result<Vec<String>, Error> {
     let mut recipients = Vec::new();
     for account in deleted(&changes.accounts).filter_map(|key| cache.account(key)) {
         let mut names = channels::owned_by(sql, &channel_owner(&account.password_principal()))?;
@@ -130,8 +162,14 @@ pub fn notify_admins(sql: &mut dyn Sql, cache: &AclCache, changes: &Changes) -> 
             account.name,
             names.join(" ")
         );
-        let envelope = inbox::Envelope { from: "$hub".to_owned(), at_ms: repository::now_ms(sql)? };
-        let message = (envelope, hubbub_hub::Item::new(Payload::Text(&text)).to_message());
+        let envelope = inbox::Envelope {
+            from: "$hub".to_owned(),
+            at_ms: repository::now_ms(sql)?,
+        };
+        let message = (
+            envelope,
+            hubbub_hub::Item::new(Payload::Text(&text)).to_message(),
+        );
         for admin in cache.accounts().filter(|other| other.role == Role::Admin) {
             let key = fold_case(&admin.name);
             if let Some(queue) = inbox::open(sql, &key, admin.serial)? {
@@ -145,47 +183,72 @@ pub fn notify_admins(sql: &mut dyn Sql, cache: &AclCache, changes: &Changes) -> 
 
 /// Sets the flags that record whether the database has ever had access control or an account, and
 /// optionally the welcome message. The flags are never cleared.
-pub fn write_state(sql: &mut dyn Sql, has_acl: bool, has_account: bool, welcome: Option<&str>) -> Result<(), Error> {
-    let upsert = "INSERT INTO acl_state (id, had_acl, had_account, welcome) VALUES (1, $1, $2, coalesce($3, ''))
+pub fn write_state(
+    sql: &mut dyn Sql,
+    has_acl: bool,
+    has_account: bool,
+    welcome: Option<&str>,
+) -> Result<(), Error> {
+    let upsert =
+        "INSERT INTO acl_state (id, had_acl, had_account, welcome) VALUES (1, $1, $2, coalesce($3, ''))
         ON CONFLICT (id) DO UPDATE SET had_acl = acl_state.had_acl OR excluded.had_acl,
             had_account = acl_state.had_account OR excluded.had_account, welcome = coalesce($3, acl_state.welcome)";
-    sql.execute(upsert, &[&has_acl, &has_account, &welcome]).map(drop)
+    sql.execute(upsert, &[&has_acl, &has_account, &welcome])
+        .map(drop)
 }
 
 /// Stores the last-used times of tokens, in Unix milliseconds. These times are not cached.
 pub fn save_token_uses(sql: &mut dyn Sql, uses: &[(String, i64)]) -> Result<(), Error> {
     lock_hub(sql)?;
-    let rows: Vec<_> = uses.iter().map(|(id, at_ms)| vec![id.to_param(), at_ms.to_param()]).collect();
-    sql.execute_many("UPDATE token SET used_ms = $2 WHERE id = $1 AND coalesce(used_ms, 0) < $2", &rows)
-        .map(drop)
+    let rows: Vec<_> = uses
+        .iter()
+        .map(|(id, at_ms)| vec![id.to_param(), at_ms.to_param()])
+        .collect();
+    sql.execute_many(
+        "UPDATE token SET used_ms = $2 WHERE id = $1 AND coalesce(used_ms, 0) < $2",
+        &rows,
+    )
+    .map(drop)
 }
 
 /// Returns the last-used time of each token by ID, optionally for one account only.
 pub fn token_uses(sql: &mut dyn Sql, account: Option<&str>) -> Result<HashMap<String, i64>, Error> {
     let rows = match account {
-        Some(name) => {
-            sql.query("SELECT id, used_ms FROM token WHERE account = $1 AND used_ms > 0", &[&&*fold_case(name)])?
-        }
+        Some(name) => sql.query(
+            "SELECT id, used_ms FROM token WHERE account = $1 AND used_ms > 0",
+            &[&&*fold_case(name)],
+        )?,
         None => sql.query("SELECT id, used_ms FROM token WHERE used_ms > 0", &[])?,
     };
-    rows.iter().map(|row| Ok((row.get(0)?, row.get(1)?))).collect()
+    rows.iter()
+        .map(|row| Ok((row.get(0)?, row.get(1)?)))
+        .collect()
 }
 
 /// Returns the error for a row that cannot be decoded.
 pub fn corrupt_row_error(table: &str, key: &str) -> Error {
     let message = format!(
-        "row {key:?} in table {table} is damaged or from a newer version; correct or delete it with SQL"
+        "row {key:?} in table {table} is damaged or from a newer version; correct or delete it \
+         with SQL"
     );
     Error::new(ErrorKind::Corrupt, message)
 }
 
 fn version(sql: &mut dyn Sql) -> Result<Version, Error> {
-    let latest = sql.query_opt("SELECT version, nonce FROM acl_change ORDER BY version DESC LIMIT 1", &[])?;
-    latest.as_ref().map_or(Ok(Version::default()), decode_version)
+    let latest = sql.query_opt(
+        "SELECT version, nonce FROM acl_change ORDER BY version DESC LIMIT 1",
+        &[],
+    )?;
+    latest
+        .as_ref()
+        .map_or(Ok(Version::default()), decode_version)
 }
 
 fn decode_version(row: &Row) -> Result<Version, Error> {
-    Ok(Version { number: row.get(0)?, nonce: row.get(1)? })
+    Ok(Version {
+        number: row.get(0)?,
+        nonce: row.get(1)?,
+    })
 }
 
 fn reload(sql: &mut dyn Sql, access: &AccessControl) -> Result<(), Error> {
@@ -214,7 +277,10 @@ fn changed_keys(sql: &mut dyn Sql, since: Version) -> Result<Option<ChangedKeys>
 
     let mut merged = ChangedKeys::default();
     for row in &log[1..] {
-        let Some(keys) = row.get::<Option<&str>>(2)?.and_then(|json| from_json::<ChangedKeys>(json).ok()) else {
+        let Some(keys) = row
+            .get::<Option<&str>>(2)?
+            .and_then(|json| from_json::<ChangedKeys>(json).ok())
+        else {
             return Ok(None);
         };
         merged.accounts.extend(keys.accounts);
@@ -234,27 +300,43 @@ fn read(sql: &mut dyn Sql, keys: Option<ChangedKeys>) -> Result<Changes, Error> 
             let rows = match keys.as_ref().map($keys) {
                 None => sql.query($select, &[])?,
                 Some(keys) if Vec::<String>::is_empty(&keys) => Vec::new(),
-                Some(keys) => sql.query(concat!($select, " WHERE ", $column, " = ANY($1)"), &[&keys])?,
+                Some(keys) => {
+                    sql.query(concat!($select, " WHERE ", $column, " = ANY($1)"), &[&keys])?
+                }
             };
             let decode = |row: Row| {
                 let key: String = row.get(0).map_err(|_| corrupt_row_error($table, "?"))?;
                 let value = $decode(&row).map_err(|_: Error| corrupt_row_error($table, &key))?;
                 Ok((key, value))
             };
-            rows.into_iter().map(decode).collect::<Result<Vec<_>, Error>>()?
+            rows.into_iter()
+                .map(decode)
+                .collect::<Result<Vec<_>, Error>>()?
         }};
     }
     let list = |keys: &BTreeSet<String>| keys.iter().cloned().collect();
 
     let mut changes = Changes::default();
     if let Some(keys) = &keys {
-        changes.accounts.extend(keys.accounts.iter().map(|key| (key.clone(), None)));
-        changes.tokens.extend(keys.tokens.iter().map(|key| (key.clone(), None)));
-        changes.bans.extend(keys.bans.iter().map(|key| (key.clone(), None)));
+        changes
+            .accounts
+            .extend(keys.accounts.iter().map(|key| (key.clone(), None)));
+        changes
+            .tokens
+            .extend(keys.tokens.iter().map(|key| (key.clone(), None)));
+        changes
+            .bans
+            .extend(keys.bans.iter().map(|key| (key.clone(), None)));
         for (grantee, subject) in &keys.rules {
-            changes
-                .rules
-                .insert((grantee.clone(), subject.parse().map_err(|_| corrupt_row_error("acl_change", grantee))?), None);
+            changes.rules.insert(
+                (
+                    grantee.clone(),
+                    subject
+                        .parse()
+                        .map_err(|_| corrupt_row_error("acl_change", grantee))?,
+                ),
+                None,
+            );
         }
     }
 
@@ -267,7 +349,8 @@ fn read(sql: &mut dyn Sql, keys: Option<ChangedKeys>) -> Result<Changes, Error> 
     ));
     changes.accounts.extend(rows!(
         "account",
-        "SELECT key, name, serial, role, password, password_version, name_reused_ms, created_ms FROM account",
+        "SELECT key, name, serial, role, password, password_version, name_reused_ms, created_ms \
+         FROM account",
         "key",
         |keys| list(&keys.accounts),
         |row| decode_account(row).map(Some)
@@ -285,26 +368,38 @@ fn read(sql: &mut dyn Sql, keys: Option<ChangedKeys>) -> Result<Changes, Error> 
         "SELECT whom, until_ms, reason FROM ban",
         "whom",
         |keys| list(&keys.bans),
-        |row: &Row| Ok(Some(Ban { until_ms: row.get(1)?, reason: row.get(2)? }))
+        |row: &Row| Ok(Some(Ban {
+            until_ms: row.get(1)?,
+            reason: row.get(2)?
+        }))
     ));
     let rules = rows!(
         "acl_rule",
         "SELECT who, subject, access FROM acl_rule",
         "who",
-        |keys| keys.rules.iter().map(|(grantee, _)| grantee.clone()).collect(),
+        |keys| keys
+            .rules
+            .iter()
+            .map(|(grantee, _)| grantee.clone())
+            .collect(),
         |row: &Row| Ok((row.get::<String>(1)?, row.get::<String>(2)?))
     );
     for (grantee, (subject, access)) in rules {
         let (Ok(parsed), Ok(access)) = (subject.parse(), access.parse()) else {
-            return Err(corrupt_row_error("acl_rule", &format!("{grantee}/{subject}")));
+            return Err(corrupt_row_error(
+                "acl_rule",
+                &format!("{grantee}/{subject}"),
+            ));
         };
         let key = (grantee, parsed);
         if keys.is_none() || changes.rules.contains_key(&key) {
             changes.rules.insert(key, Some(access));
         }
     }
-    changes.welcome =
-        sql.query_opt("SELECT welcome FROM acl_state", &[])?.map(|row| row.get(0)).transpose()?;
+    changes.welcome = sql
+        .query_opt("SELECT welcome FROM acl_state", &[])?
+        .map(|row| row.get(0))
+        .transpose()?;
     Ok(changes)
 }
 
@@ -345,11 +440,16 @@ fn write_accounts(sql: &mut dyn Sql, cache: &AclCache, changes: &Changes) -> Res
     execute_all(
         sql,
         upsert,
-        changes.names.iter().map(|(key, at_ms)| vec![key.to_param(), at_ms.to_param()]),
+        changes
+            .names
+            .iter()
+            .map(|(key, at_ms)| vec![key.to_param(), at_ms.to_param()]),
     )?;
 
     for key in deleted(&changes.accounts) {
-        let Some(account) = cache.account(key) else { continue };
+        let Some(account) = cache.account(key) else {
+            continue;
+        };
         queue::delete_by_owner(sql, &account.password_principal().namespace())?;
         inbox::delete(sql, key)?;
         sql.execute("DELETE FROM account WHERE key = $1", &[key])?;
@@ -375,65 +475,120 @@ fn write_accounts(sql: &mut dyn Sql, cache: &AclCache, changes: &Changes) -> Res
 }
 
 fn write_tokens(sql: &mut dyn Sql, tokens: &BTreeMap<String, Option<Token>>) -> Result<(), Error> {
-    execute_all(sql, "DELETE FROM token WHERE id = $1", deleted(tokens).map(|id| vec![id.to_param()]))?;
+    execute_all(
+        sql,
+        "DELETE FROM token WHERE id = $1",
+        deleted(tokens).map(|id| vec![id.to_param()]),
+    )?;
 
     let upsert =
         "INSERT INTO token (id, account, hash, label, expires_ms, can, issued_by, logged_out, created_ms)
         VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9)
         ON CONFLICT (id) DO UPDATE SET issued_by = excluded.issued_by, logged_out = excluded.logged_out";
     let encoded: Vec<_> = upserted(tokens)
-        .map(|(_, token)| (fold_case(&token.account), token.restrictions.as_ref().map(to_json), token.issued_by.as_ref().map(to_json)))
+        .map(|(_, token)| {
+            (
+                fold_case(&token.account),
+                token.restrictions.as_ref().map(to_json),
+                token.issued_by.as_ref().map(to_json),
+            )
+        })
         .collect();
-    let rows = upserted(tokens).zip(&encoded).map(|((id, token), (account, can, issued_by))| {
-        vec![
-            id.to_param(),
-            Param::Text(account),
-            token.hash.to_param(),
-            token.label.to_param(),
-            token.expires_ms.to_param(),
-            can.to_param(),
-            issued_by.to_param(),
-            token.logged_out.to_param(),
-            token.created_ms.to_param(),
-        ]
-    });
+    let rows = upserted(tokens)
+        .zip(&encoded)
+        .map(|((id, token), (account, can, issued_by))| {
+            vec![
+                id.to_param(),
+                Param::Text(account),
+                token.hash.to_param(),
+                token.label.to_param(),
+                token.expires_ms.to_param(),
+                can.to_param(),
+                issued_by.to_param(),
+                token.logged_out.to_param(),
+                token.created_ms.to_param(),
+            ]
+        });
     execute_all(sql, upsert, rows)
 }
 
-fn write_rules_and_bans(sql: &mut dyn Sql, Changes { rules, bans, .. }: &Changes) -> Result<(), Error> {
-    let old: Vec<_> = deleted(rules).map(|(grantee, subject)| [grantee.clone(), subject.to_string()]).collect();
+fn write_rules_and_bans(
+    sql: &mut dyn Sql,
+    Changes { rules, bans, .. }: &Changes,
+) -> Result<(), Error> {
+    let old: Vec<_> = deleted(rules)
+        .map(|(grantee, subject)| [grantee.clone(), subject.to_string()])
+        .collect();
     let delete = "DELETE FROM acl_rule WHERE who = $1 AND subject = $2";
-    execute_all(sql, delete, old.iter().map(|row| row.iter().map(String::to_param).collect()))?;
+    execute_all(
+        sql,
+        delete,
+        old.iter()
+            .map(|row| row.iter().map(String::to_param).collect()),
+    )?;
 
     let new: Vec<_> = upserted(rules)
-        .map(|((grantee, subject), access)| [grantee.clone(), subject.to_string(), access.to_string()])
+        .map(|((grantee, subject), access)| {
+            [grantee.clone(), subject.to_string(), access.to_string()]
+        })
         .collect();
     let upsert = "INSERT INTO acl_rule (who, subject, access, account)
         VALUES ($1, $2, $3, (SELECT key FROM account WHERE key = $1))
         ON CONFLICT (who, subject) DO UPDATE SET access = excluded.access";
-    execute_all(sql, upsert, new.iter().map(|row| row.iter().map(String::to_param).collect()))?;
+    execute_all(
+        sql,
+        upsert,
+        new.iter()
+            .map(|row| row.iter().map(String::to_param).collect()),
+    )?;
 
-    execute_all(sql, "DELETE FROM ban WHERE whom = $1", deleted(bans).map(|target| vec![target.to_param()]))?;
+    execute_all(
+        sql,
+        "DELETE FROM ban WHERE whom = $1",
+        deleted(bans).map(|target| vec![target.to_param()]),
+    )?;
     let upsert = "INSERT INTO ban (whom, until_ms, reason, account)
         VALUES ($1, $2, $3, (SELECT key FROM account WHERE key = $1))
         ON CONFLICT (whom) DO UPDATE SET until_ms = excluded.until_ms, reason = excluded.reason";
-    let rows =
-        upserted(bans).map(|(target, ban)| vec![target.to_param(), ban.until_ms.to_param(), ban.reason.to_param()]);
+    let rows = upserted(bans).map(|(target, ban)| {
+        vec![
+            target.to_param(),
+            ban.until_ms.to_param(),
+            ban.reason.to_param(),
+        ]
+    });
     execute_all(sql, upsert, rows)
 }
 
 /// Marks imported rows as superseded by `changes`, so that `hubbubd migrate` cannot restore their
 /// old values.
 fn supersede_imported(sql: &mut dyn Sql, changes: &Changes) -> Result<(), Error> {
-    let accounts = changes.accounts.iter().map(|(name, row)| (format!("account/{name}"), row.is_some()));
-    let tokens = changes.tokens.iter().map(|(id, row)| (format!("token/{id}"), row.is_some()));
-    let rules = changes.rules.iter().map(|((grantee, subject), row)| (format!("rule/{grantee}/{subject}"), row.is_some()));
-    let bans = changes.bans.iter().map(|(target, row)| (format!("ban/{target}"), row.is_some()));
+    let accounts = changes
+        .accounts
+        .iter()
+        .map(|(name, row)| (format!("account/{name}"), row.is_some()));
+    let tokens = changes
+        .tokens
+        .iter()
+        .map(|(id, row)| (format!("token/{id}"), row.is_some()));
+    let rules = changes
+        .rules
+        .iter()
+        .map(|((grantee, subject), row)| (format!("rule/{grantee}/{subject}"), row.is_some()));
+    let bans = changes
+        .bans
+        .iter()
+        .map(|(target, row)| (format!("ban/{target}"), row.is_some()));
     let keys: Vec<_> = accounts.chain(tokens).chain(rules).chain(bans).collect();
 
-    let rows =
-        keys.iter().map(|(key, exists)| vec![key.to_param(), Param::Text(if *exists { "" } else { "-" })]);
-    execute_all(sql, "UPDATE access SET entry = $2, at_ms = now_ms() WHERE key = $1 AND entry = ''", rows)
+    let rows = keys
+        .iter()
+        .map(|(key, exists)| vec![key.to_param(), Param::Text(if *exists { "" } else { "-" })]);
+    execute_all(
+        sql,
+        "UPDATE access SET entry = $2, at_ms = now_ms() WHERE key = $1 AND entry = ''",
+        rows,
+    )
 }
 
 fn execute_all<'a>(
@@ -449,11 +604,14 @@ fn execute_all<'a>(
 }
 
 fn upserted<K, T>(rows: &BTreeMap<K, Option<T>>) -> impl Iterator<Item = (&K, &T)> {
-    rows.iter().filter_map(|(key, row)| Some((key, row.as_ref()?)))
+    rows.iter()
+        .filter_map(|(key, row)| Some((key, row.as_ref()?)))
 }
 
 fn deleted<K, T>(rows: &BTreeMap<K, Option<T>>) -> impl Iterator<Item = &K> {
-    rows.iter().filter(|(_, row)| row.is_none()).map(|(key, _)| key)
+    rows.iter()
+        .filter(|(_, row)| row.is_none())
+        .map(|(key, _)| key)
 }
 
 fn to_json<T: Serialize>(value: &T) -> String {

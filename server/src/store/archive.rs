@@ -1,19 +1,19 @@
 //! History lookups for [`crate::services`], message import, and conversion of stored records to
 //! client messages.
 
-use super::{Store, Callback};
-use crate::services::{database_read_error, Archive, Lookup, Page, Services};
-use hubbub_hub::{is_server_local, Hub, Since, Timestamp};
-use hubbub_shared::encoding::{json, MessageRef, Payload};
-use hubbub_shared::protocol::event::Message;
+use super::{Callback, Store};
+use crate::services::{Archive, Lookup, Page, Services, database_read_error};
+use hubbub_hub::{Hub, Since, Timestamp, is_server_local};
+use hubbub_shared::encoding::{MessageRef, Payload, json};
 use hubbub_shared::message::id::MessageId;
+use hubbub_shared::protocol::event::Message;
 use hubbub_shared::protocol::reply::HistoryReply;
 use hubbub_store::repository::history::{self, Query};
 use hubbub_store::repository::{channels, retention};
 use hubbub_store::{Error, HlcRange, Reader, Record, Transaction};
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Page limits in messages and bytes, roughly a millisecond of work.
 const PAGE_SIZE: usize = 1_000;
@@ -34,7 +34,8 @@ pub struct DatabaseArchive {
 
 impl Archive for DatabaseArchive {
     fn lookup(&self, query_id: u64, tenant: u64, lookup: Lookup) {
-        let (services, server, is_failing) = (self.services.clone(), self.server, self.is_failing.clone());
+        let (services, server, is_failing) =
+            (self.services.clone(), self.server, self.is_failing.clone());
         self.store.read_for(tenant, move |reader| -> Callback {
             if !services.is_waiting_for_archive(query_id) {
                 return Box::new(|_, _| {});
@@ -42,7 +43,11 @@ impl Archive for DatabaseArchive {
             let result = execute_lookup(reader, &lookup, server);
             let was_failing = is_failing.swap(result.is_err(), Ordering::Relaxed);
             let result = result.map_err(|error| {
-                let level = if was_failing { log::Level::Debug } else { log::Level::Error };
+                let level = if was_failing {
+                    log::Level::Debug
+                } else {
+                    log::Level::Error
+                };
                 log::log!(level, "cannot read from the database: {error}");
                 database_read_error()
             });
@@ -54,8 +59,13 @@ impl Archive for DatabaseArchive {
 /// Returns a message's timestamp in Unix milliseconds and the clock value of its ID, or `None` if
 /// the timestamp is invalid. Without an ID, the clock value is derived from the timestamp.
 pub fn timestamp_and_hlc(message: &Message) -> Option<(i64, u64)> {
-    let at_ms = chrono::DateTime::parse_from_rfc3339(&message.at).ok()?.timestamp_millis();
-    Some((at_ms, message.id.map_or(MessageId::hlc_at(at_ms), |id| id.hlc)))
+    let at_ms = chrono::DateTime::parse_from_rfc3339(&message.at)
+        .ok()?
+        .timestamp_millis();
+    Some((
+        at_ms,
+        message.id.map_or(MessageId::hlc_at(at_ms), |id| id.hlc),
+    ))
 }
 
 /// Imports historical messages into `channels` and returns how many were new.
@@ -65,16 +75,26 @@ pub fn import(
     messages: &[Message],
     hub: &Hub,
 ) -> Result<u64, Error> {
-    let (cache_limits, server) = (hub.channels.history.limits, hub.channels.history.id(0).server);
+    let (cache_limits, server) = (
+        hub.channels.history.limits,
+        hub.channels.history.id(0).server,
+    );
     let limits = |channel: &str| {
-        hub.channels.retention(channel).is_none().then_some((cache_limits.messages as u64, cache_limits.bytes as u64))
+        hub.channels
+            .retention(channel)
+            .is_none()
+            .then_some((cache_limits.messages as u64, cache_limits.bytes as u64))
     };
-    channels.iter().try_for_each(|channel| transaction.flush_channel(channel))?;
+    channels
+        .iter()
+        .try_for_each(|channel| transaction.flush_channel(channel))?;
 
     let mut added = 0;
     for message in messages {
         // The caller has already validated the timestamps.
-        let Some((at_ms, hlc)) = timestamp_and_hlc(message) else { continue };
+        let Some((at_ms, hlc)) = timestamp_and_hlc(message) else {
+            continue;
+        };
         if at_ms < hub.expired_before(&message.channel, hubbub_hub::Now::read()) {
             continue;
         }
@@ -86,11 +106,18 @@ pub fn import(
             server: Some(message.id.map_or(server, |id| id.server)),
             at_ms,
             from: &message.from,
-            payload: text.as_deref().map_or(Payload::Json(message.data.get()), Payload::Text),
+            payload: text
+                .as_deref()
+                .map_or(Payload::Json(message.data.get()), Payload::Text),
             headers: message.headers.as_json(),
             reply: message.reply.as_deref(),
         };
-        added += u64::from(history::import(transaction, &message.channel, record, limits(&message.channel))?);
+        added += u64::from(history::import(
+            transaction,
+            &message.channel,
+            record,
+            limits(&message.channel),
+        )?);
     }
     for channel in channels {
         if let Some(limits) = limits(channel) {
@@ -102,7 +129,10 @@ pub fn import(
 
 /// Returns the ID of a stored message. `server` is used if the record has no server number.
 fn message_id(record: &Record<'_>, server: u16) -> MessageId {
-    MessageId { hlc: record.hlc, server: record.server.unwrap_or(server) }
+    MessageId {
+        hlc: record.hlc,
+        server: record.server.unwrap_or(server),
+    }
 }
 
 /// Converts a stored record to a client message. `server` is used in the ID if the record has no
@@ -131,10 +161,17 @@ fn execute_lookup(reader: &mut dyn Reader, lookup: &Lookup, server: u16) -> Resu
         to_message(channel, &record, server).filter(|_| !is_foreign)
     };
     let json = match lookup {
-        Lookup::Last { channel, since, limit, window } => {
+        Lookup::Last {
+            channel,
+            since,
+            limit,
+            window,
+        } => {
             // Another server may have made the channel durable.
             let window = match window {
-                Some(window) if channels::get(reader, channel)?.metadata.retention.is_none() => Some(window),
+                Some(window) if channels::get(reader, channel)?.metadata.retention.is_none() => {
+                    Some(window)
+                }
                 _ => None,
             };
             let limit = window.map_or(*limit, |window| window.limits.messages.min(*limit));
@@ -144,55 +181,107 @@ fn execute_lookup(reader: &mut dyn Reader, lookup: &Lookup, server: u16) -> Resu
                 Since::Time(at_ms) => MessageId::before(at_ms).hlc,
                 Since::AfterId(id) => id.hlc,
             };
-            let range = HlcRange { after, ..HlcRange::ALL };
+            let range = HlcRange {
+                after,
+                ..HlcRange::ALL
+            };
             let page = history::newest(reader, channel, range, limit, MAX_HISTORY_BYTES)?;
 
-            let size = |(_, record): (&str, Record<'_>)| (message_id(&record, server), record.bytes() as usize);
+            let size = |(_, record): (&str, Record<'_>)| {
+                (message_id(&record, server), record.bytes() as usize)
+            };
             let retained = window.map(|window| window.retained(page.iter().map(size)));
             let is_selected = |(_, record): &(&str, Record<'_>)| {
                 since.includes(record.seq, record.hlc, record.at_ms)
-                    && retained.as_ref().is_none_or(|retained| retained.contains(&message_id(record, server)))
+                    && retained
+                        .as_ref()
+                        .is_none_or(|retained| retained.contains(&message_id(record, server)))
             };
-            let mut messages: Vec<_> = page.iter().filter(is_selected).filter_map(message).collect();
+            let mut messages: Vec<_> = page
+                .iter()
+                .filter(is_selected)
+                .filter_map(message)
+                .collect();
             let mut truncated = page.has_more() && page.len() < limit;
 
             if let Some((window, retained)) = window.zip(retained) {
                 // History must be contiguous, so drop everything up to the last eviction. Read that
                 // last, so that it reflects every flush visible in the page.
-                let evicted_until = window.evicted_hlc.max(history::evicted_hlc(reader, channel)?);
-                let evicted_count =
-                    messages.partition_point(|message| message.id.is_some_and(|id| id.hlc <= evicted_until));
-                truncated |= evicted_count > 0 && retained.iter().filter(|id| id.hlc > evicted_until).count() < limit;
+                let evicted_until = window
+                    .evicted_hlc
+                    .max(history::evicted_hlc(reader, channel)?);
+                let evicted_count = messages.partition_point(|message| {
+                    message.id.is_some_and(|id| id.hlc <= evicted_until)
+                });
+                truncated |= evicted_count > 0
+                    && retained.iter().filter(|id| id.hlc > evicted_until).count() < limit;
                 messages.drain(..evicted_count);
             }
 
-            let reply = HistoryReply { messages, truncated, ..HistoryReply::default() };
-            serde_json::to_string(&Some(reply).filter(|reply| truncated || !reply.messages.is_empty()))
+            let reply = HistoryReply {
+                messages,
+                truncated,
+                ..HistoryReply::default()
+            };
+            serde_json::to_string(
+                &Some(reply).filter(|reply| truncated || !reply.messages.is_empty()),
+            )
         }
-        Lookup::After { patterns, hlc, position, include_evicted } => {
+        Lookup::After {
+            patterns,
+            hlc,
+            position,
+            include_evicted,
+        } => {
             let head = Some(history::last_position(reader)?);
-            let names: Option<Vec<&str>> =
-                patterns.iter().map(|pattern| (!pattern.has_wildcards()).then_some(pattern.as_str())).collect();
-            let is_selected = |channel: &str| patterns.iter().any(|pattern| pattern.matches(channel));
+            let names: Option<Vec<&str>> = patterns
+                .iter()
+                .map(|pattern| (!pattern.has_wildcards()).then_some(pattern.as_str()))
+                .collect();
+            let is_selected =
+                |channel: &str| patterns.iter().any(|pattern| pattern.matches(channel));
             let after = Some(*hlc);
             let position = *position;
             let names = names.as_deref();
-            let query = Query { after, position, names, accept: &is_selected, max_messages: PAGE_SIZE, max_bytes: PAGE_BYTES };
+            let query = Query {
+                after,
+                position,
+                names,
+                accept: &is_selected,
+                max_messages: PAGE_SIZE,
+                max_bytes: PAGE_BYTES,
+            };
             let page = history::read(reader, &query)?;
 
             let messages: Vec<_> = page.iter().filter_map(message).collect();
             // Use the highest server number, so that the bound covers all IDs with this clock
             // value.
-            let until = page.resume_after().map(|hlc| MessageId { hlc, server: u16::MAX });
+            let until = page.resume_after().map(|hlc| MessageId {
+                hlc,
+                server: u16::MAX,
+            });
             let evicted = if *include_evicted {
                 // Read the watermark last, so that it covers rows removed concurrently.
-                let (recorded, patterns) =
-                    (history::evictions(reader, &query)?, patterns.iter().map(|pattern| pattern.as_str()));
-                [page.expired, recorded, history::possible_evictions(reader, patterns, *hlc)?].concat()
+                let (recorded, patterns) = (
+                    history::evictions(reader, &query)?,
+                    patterns.iter().map(|pattern| pattern.as_str()),
+                );
+                [
+                    page.expired,
+                    recorded,
+                    history::possible_evictions(reader, patterns, *hlc)?,
+                ]
+                .concat()
             } else {
                 Vec::new()
             };
-            serde_json::to_string(&Page { messages, until, is_known: false, head, evicted })
+            serde_json::to_string(&Page {
+                messages,
+                until,
+                is_known: false,
+                head,
+                evicted,
+            })
         }
     };
     Ok(json.unwrap_or_else(|_| "null".to_owned()))

@@ -17,27 +17,42 @@ pub fn describe(replication: Replication) -> Option<StoreInfo> {
             "two-machines-soon",
             "has an asynchronous replica: the most recent commits can be lost in a failover",
         ),
-        Replication::Standalone => {
-            ("one-machine", "has no replica: acknowledged durable messages are stored on one machine")
-        }
+        Replication::Standalone => (
+            "one-machine",
+            "has no replica: acknowledged durable messages are stored on one machine",
+        ),
         Replication::ReplicaDown => (
             "no-replica",
-            "is waiting for its replica: durable channels reject messages, other channels still work",
+            "is waiting for its replica: durable channels reject messages, other channels still \
+             work",
         ),
-        Replication::Unavailable => {
-            ("unavailable", "is unavailable: durable channels reject messages, other channels still work")
-        }
+        Replication::Unavailable => (
+            "unavailable",
+            "is unavailable: durable channels reject messages, other channels still work",
+        ),
     };
-    let writable = !matches!(replication, Replication::ReplicaDown | Replication::Unavailable);
-    let subject = if replication == Replication::Unavailable { "the database" } else { "PostgreSQL" };
-    Some(StoreInfo { writable, promise: code.to_owned(), about: format!("{subject} {description}") })
+    let writable = !matches!(
+        replication,
+        Replication::ReplicaDown | Replication::Unavailable
+    );
+    let subject = if replication == Replication::Unavailable {
+        "the database"
+    } else {
+        "PostgreSQL"
+    };
+    Some(StoreInfo {
+        writable,
+        promise: code.to_owned(),
+        about: format!("{subject} {description}"),
+    })
 }
 
 /// Converts a failed write into the error reported to the client.
 pub fn client_error(error: &Error) -> ProtocolError {
     let message = match error.kind {
         ErrorKind::InDoubt => {
-            "the database did not confirm the write, so it may or may not be stored; retry later with the same idempotency key to avoid a duplicate"
+            "the database did not confirm the write, so it may or may not be stored; retry later \
+             with the same idempotency key to avoid a duplicate"
         }
         ErrorKind::Full => "not stored: the database disk is full; try again later",
         ErrorKind::Io => "not stored: the database disk has failed; try again later",

@@ -7,9 +7,11 @@ use super::Callback;
 use async_channel::Sender;
 use hubbub_hub::{Channel, Hub, Now, RecordBuffer, SysEvent, UnsavedState};
 use hubbub_store::repository::{history, retention};
-use hubbub_store::{WriteIntent, Budget, Database, Durability, Error, Expiry, ErrorKind, Record, Transaction};
-use std::sync::atomic::Ordering;
+use hubbub_store::{
+    Budget, Database, Durability, Error, ErrorKind, Expiry, Record, Transaction, WriteIntent,
+};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 /// Interval between flushes, which bounds what a crash can lose as long as the database keeps up.
@@ -80,7 +82,11 @@ pub struct HistoryWriter {
 }
 
 impl HistoryWriter {
-    pub fn new(database: Box<dyn Database>, hub: &Arc<Hub>, callbacks: Sender<Vec<Callback>>) -> HistoryWriter {
+    pub fn new(
+        database: Box<dyn Database>,
+        hub: &Arc<Hub>,
+        callbacks: Sender<Vec<Callback>>,
+    ) -> HistoryWriter {
         HistoryWriter {
             database,
             hub: hub.clone(),
@@ -104,15 +110,26 @@ impl HistoryWriter {
             self.flush_slice();
         }
         self.sync();
-        if self.unswept_bytes.is_some_and(|bytes| bytes > self.hub.limits.history_disk_bytes / 8) {
+        if self
+            .unswept_bytes
+            .is_some_and(|bytes| bytes > self.hub.limits.history_disk_bytes / 8)
+        {
             self.next_cleanup = self.next_cleanup.min(self.next_sweep);
         }
 
-        let next_maintenance = self.next_sync.map_or(self.next_cleanup, |sync| sync.min(self.next_cleanup));
+        let next_maintenance = self
+            .next_sync
+            .map_or(self.next_cleanup, |sync| sync.min(self.next_cleanup));
         if self.hub.channels.history.request_notification() {
-            NextTick { at: next_maintenance.min(self.next_flush), on_change: None }
+            NextTick {
+                at: next_maintenance.min(self.next_flush),
+                on_change: None,
+            }
         } else {
-            NextTick { at: next_maintenance, on_change: Some(self.next_flush) }
+            NextTick {
+                at: next_maintenance,
+                on_change: Some(self.next_flush),
+            }
         }
     }
 
@@ -122,16 +139,23 @@ impl HistoryWriter {
         let is_done = self.flush_until(started + TIME_SLICE);
 
         let (now, published) = (Instant::now(), self.hub.counters.messages_in.get());
-        let (previous_time, previous_published) = std::mem::replace(&mut self.last_flush, (now, published));
-        let rate = published.saturating_sub(previous_published) as f64 / (now - previous_time).as_secs_f64();
-        let factor = PAUSE_FACTORS.iter().find(|(max_rate, _)| rate <= *max_rate).map_or(1, |(_, factor)| *factor);
+        let (previous_time, previous_published) =
+            std::mem::replace(&mut self.last_flush, (now, published));
+        let rate = published.saturating_sub(previous_published) as f64
+            / (now - previous_time).as_secs_f64();
+        let factor = PAUSE_FACTORS
+            .iter()
+            .find(|(max_rate, _)| rate <= *max_rate)
+            .map_or(1, |(_, factor)| *factor);
         let pause = ((now - started) * factor).min(MAX_PAUSE);
         self.next_flush = match is_done {
             Err(_) => now + RETRY_DELAY,
             Ok(false) => now + pause,
             Ok(true) => {
                 self.paced_until = self.paced_until.max(now) + FLUSH_INTERVAL;
-                now + pause.max(BURST_INTERVAL).max((self.paced_until - now).saturating_sub(FLUSH_INTERVAL * (BURST_FLUSHES - 1)))
+                now + pause.max(BURST_INTERVAL).max(
+                    (self.paced_until - now).saturating_sub(FLUSH_INTERVAL * (BURST_FLUSHES - 1)),
+                )
             }
         };
     }
@@ -162,8 +186,10 @@ impl HistoryWriter {
 
         let sweep = self.unswept_bytes.take_if(|_| self.next_sweep <= started);
         let limits = &self.hub.limits;
-        let sweep =
-            sweep.map(|_| Budget { bytes: limits.history_disk_bytes as u64, channels: limits.max_channels });
+        let sweep = sweep.map(|_| Budget {
+            bytes: limits.history_disk_bytes as u64,
+            channels: limits.max_channels,
+        });
         let has_more = self.database.clean(expiry(&self.hub), sweep, MAX_DELETED);
         let now = Instant::now();
         if sweep.is_some() {
@@ -206,7 +232,9 @@ impl HistoryWriter {
             let (mut channels, mut messages) = (Vec::new(), 0);
             while remaining > 0 && messages < MAX_MESSAGES {
                 remaining -= 1;
-                let Some(channel) = history.next_changed() else { break };
+                let Some(channel) = history.next_changed() else {
+                    break;
+                };
                 let unsaved = channel.unsaved();
                 messages += 1 + unsaved.records.as_deref().map_or(0, RecordBuffer::len);
                 channels.push((channel, unsaved));
@@ -215,8 +243,13 @@ impl HistoryWriter {
             let saved = self.write(&channels, may_stage);
             for (channel, unsaved) in &channels {
                 match &saved {
-                    Ok(()) if unsaved.is_removed => history.eviction_saved(&channel.name, unsaved.last_seq),
-                    Ok(()) => history.mark_saved(channel, unsaved.records.as_deref().map_or(0, RecordBuffer::last_seq)),
+                    Ok(()) if unsaved.is_removed => {
+                        history.eviction_saved(&channel.name, unsaved.last_seq)
+                    }
+                    Ok(()) => history.mark_saved(
+                        channel,
+                        unsaved.records.as_deref().map_or(0, RecordBuffer::last_seq),
+                    ),
                     Err(_) => history.mark_changed(channel),
                 }
             }
@@ -232,10 +265,17 @@ impl HistoryWriter {
         Ok(true)
     }
 
-    fn write(&mut self, channels: &[(Arc<Channel>, UnsavedState)], may_stage: bool) -> Result<(), Error> {
+    fn write(
+        &mut self,
+        channels: &[(Arc<Channel>, UnsavedState)],
+        may_stage: bool,
+    ) -> Result<(), Error> {
         let hub = self.hub.clone();
         let name = |(channel, _): &(Arc<Channel>, UnsavedState)| channel.name.to_string();
-        let add = |channel| WriteIntent { channel, keys: Vec::new() };
+        let add = |channel| WriteIntent {
+            channel,
+            keys: Vec::new(),
+        };
         let channel_writes: Vec<WriteIntent> = channels.iter().map(name).map(add).collect();
         let is_evicted = |(channel, unsaved): &(Arc<Channel>, UnsavedState)| {
             unsaved.is_removed && !channel.is_discarded.load(Ordering::Relaxed)
@@ -262,7 +302,11 @@ impl HistoryWriter {
                 channel.is_discarded.fetch_or(is_full, Ordering::Relaxed);
                 let is_discarded =
                     channel.is_discarded.load(Ordering::Relaxed) && !hub.channels.is_in_use(name);
-                let stored = if is_discarded { transaction.evict_channel(name)? } else { 0 };
+                let stored = if is_discarded {
+                    transaction.evict_channel(name)?
+                } else {
+                    0
+                };
                 if stored > 0 || unsaved.dropped_until.is_some() {
                     losses.push((name, unsaved.dropped_until.unwrap_or(0), stored));
                 }
@@ -270,9 +314,12 @@ impl HistoryWriter {
             history::record_evicted_channels(transaction, &losses)
         })?;
 
-        let saved = channels.iter().filter_map(|(_, unsaved)| unsaved.records.as_deref());
+        let saved = channels
+            .iter()
+            .filter_map(|(_, unsaved)| unsaved.records.as_deref());
         *self.unswept_bytes.get_or_insert(0) += saved.map(RecordBuffer::memory).sum::<usize>();
-        self.next_sync.get_or_insert_with(|| Instant::now() + SYNC_INTERVAL);
+        self.next_sync
+            .get_or_insert_with(|| Instant::now() + SYNC_INTERVAL);
         Ok(())
     }
 
@@ -285,18 +332,26 @@ impl HistoryWriter {
     ) -> Result<(), Error> {
         let (mut attempts, started) = (0, Instant::now());
         let written = loop {
-            let written = self.database.begin(durability, channel_writes).and_then(|mut transaction| {
-                write(&mut *transaction)?;
-                transaction.commit()
-            });
+            let written =
+                self.database
+                    .begin(durability, channel_writes)
+                    .and_then(|mut transaction| {
+                        write(&mut *transaction)?;
+                        transaction.commit()
+                    });
             attempts += 1;
-            if attempts == MAX_ATTEMPTS || !matches!(&written, Err(error) if error.kind == ErrorKind::InUse) {
+            if attempts == MAX_ATTEMPTS
+                || !matches!(&written, Err(error) if error.kind == ErrorKind::InUse)
+            {
                 break written;
             }
         };
 
         self.hub.counters.commit_latency.observe(started.elapsed());
-        self.hub.counters.failed_commits.add(u64::from(written.is_err()));
+        self.hub
+            .counters
+            .failed_commits
+            .add(u64::from(written.is_err()));
         if durability == Durability::Sync || !channel_writes.is_empty() {
             self.unswept_bytes.get_or_insert(0);
         }
@@ -307,26 +362,40 @@ impl HistoryWriter {
     /// Records the result of a database operation, and logs and announces transitions between
     /// failure and recovery.
     pub fn record_result(&mut self, result: &Result<(), Error>) {
-        if result.is_ok() && self.last_error == Some(ErrorKind::Full) && self.database.is_nearly_full() {
+        if result.is_ok()
+            && self.last_error == Some(ErrorKind::Full)
+            && self.database.is_nearly_full()
+        {
             // A small write succeeding does not mean that space has been freed.
             return;
         }
         let problem = result.as_ref().err().map(|error| error.message.clone());
-        let previous_error = std::mem::replace(&mut self.last_error, result.as_ref().err().map(|error| error.kind));
+        let previous_error = std::mem::replace(
+            &mut self.last_error,
+            result.as_ref().err().map(|error| error.kind),
+        );
         if problem.is_some() == previous_error.is_some() {
             return;
         }
 
         match &problem {
             Some(problem) => log::error!(
-                "{problem}; until the database recovers, durable channels reject messages and other messages are held only in memory"
+                "{problem}; until the database recovers, durable channels reject messages and \
+                 other messages are held only in memory"
             ),
             None => log::info!("the database has recovered"),
         }
 
         let announce: Callback = Box::new(move |hub, turn| {
             let problem = problem.as_deref();
-            hub.announce(&SysEvent::ServerDisk { name: &hub.name, origin: &hub.origin, problem }, turn);
+            hub.announce(
+                &SysEvent::ServerDisk {
+                    name: &hub.name,
+                    origin: &hub.origin,
+                    problem,
+                },
+                turn,
+            );
         });
         let _ = self.callbacks.send_blocking(vec![announce]);
     }
@@ -338,7 +407,10 @@ pub(super) fn expiry(hub: &Hub) -> Expiry {
     if !hub.may_expire(now) {
         return Expiry::NEVER;
     }
-    Expiry { now_ms: now.unix_ms, max_age_ms: hub.limits.history_age_s as i64 * 1000 }
+    Expiry {
+        now_ms: now.unix_ms,
+        max_age_ms: hub.limits.history_age_s as i64 * 1000,
+    }
 }
 
 /// Writes a channel's new messages and counters.
@@ -350,10 +422,19 @@ fn write_channel(
     hub: &Hub,
 ) -> Result<(), Error> {
     let (name, cache_limits) = (&*channel.name, hub.channels.history.limits);
-    let new = unsaved.records.iter().flat_map(|new| new.iter()).collect::<Vec<_>>();
-    let records: Vec<_> = new.iter().map(|(seq, record)| to_stored_record(*seq, &hub.origin, record)).collect();
+    let new = unsaved
+        .records
+        .iter()
+        .flat_map(|new| new.iter())
+        .collect::<Vec<_>>();
+    let records: Vec<_> = new
+        .iter()
+        .map(|(seq, record)| to_stored_record(*seq, &hub.origin, record))
+        .collect();
     let limits = (cache_limits.messages as u64, cache_limits.bytes as u64);
-    let is_complete = records.last().is_some_and(|last| last.seq == unsaved.last_seq);
+    let is_complete = records
+        .last()
+        .is_some_and(|last| last.seq == unsaved.last_seq);
     if may_stage
         && is_complete
         && unsaved.dropped_until.is_none()
@@ -363,8 +444,15 @@ fn write_channel(
         return Ok(());
     }
 
-    transaction.update_counters(name, unsaved.last_seq, unsaved.message_count, channel.created_ms)?;
-    records.iter().try_for_each(|record| transaction.save(name, record))?;
+    transaction.update_counters(
+        name,
+        unsaved.last_seq,
+        unsaved.message_count,
+        channel.created_ms,
+    )?;
+    records
+        .iter()
+        .try_for_each(|record| transaction.save(name, record))?;
     if let Some(hlc) = unsaved.dropped_until {
         history::record_eviction(transaction, name, hlc)?;
     }
@@ -375,8 +463,17 @@ fn write_channel(
 }
 
 /// Converts an in-memory record to its stored form.
-pub fn to_stored_record<'a>(seq: u64, origin: &'a str, record: &'a hubbub_hub::Record<'_>) -> Record<'a> {
-    let hubbub_hub::Record { hlc, at_ms, from, item } = record;
+pub fn to_stored_record<'a>(
+    seq: u64,
+    origin: &'a str,
+    record: &'a hubbub_hub::Record<'_>,
+) -> Record<'a> {
+    let hubbub_hub::Record {
+        hlc,
+        at_ms,
+        from,
+        item,
+    } = record;
     Record {
         hlc: *hlc,
         seq,
@@ -403,12 +500,18 @@ mod tests {
         let hub = Arc::new(Hub::new(
             "alpha",
             "alpha-1",
-            Limits { max_channels: 4, ..Limits::default() },
+            Limits {
+                max_channels: 4,
+                ..Limits::default()
+            },
             Vec::new(),
         ));
         hub.channels.history.resume(7, 0);
-        let mut writer =
-            HistoryWriter::new(Box::new(Sqlite::in_memory(1 << 24).unwrap()), &hub, async_channel::unbounded().0);
+        let mut writer = HistoryWriter::new(
+            Box::new(Sqlite::in_memory(1 << 24).unwrap()),
+            &hub,
+            async_channel::unbounded().0,
+        );
         for n in 0..9 {
             let channel = hub.channels.open(&format!("c{n}"), Now::read()).unwrap();
             hub.channels.history.mark_changed(&channel);
@@ -416,7 +519,8 @@ mod tests {
             channel.try_evict(true, &Default::default());
             hub.channels.history.mark_changed(&channel);
             // This removes a retired channel.
-            hub.channels.set_metadata(&channel.name, Metadata::default(), 0, Now::read());
+            hub.channels
+                .set_metadata(&channel.name, Metadata::default(), 0, Now::read());
             writer.flush_all().unwrap();
         }
 

@@ -7,27 +7,30 @@
 pub mod acl;
 mod archive;
 mod health;
-mod retention_policy;
 mod history_writer;
+mod retention_policy;
 mod transaction;
 
-pub use archive::{import, to_message, timestamp_and_hlc, DatabaseArchive};
-pub use retention_policy::{to_stored_retention, from_stored_retention, stored_rules, RetentionPolicy};
+pub use archive::{DatabaseArchive, import, timestamp_and_hlc, to_message};
 pub use history_writer::to_stored_record;
+pub use retention_policy::{
+    RetentionPolicy, from_stored_retention, stored_rules, to_stored_retention,
+};
 
 use crate::files::data_dir::{Flag, Marker};
 use crate::services::fair_queue::{FairQueue, Flow};
-use futures::channel::oneshot;
 use futures::FutureExt;
-use hubbub_hub::quota::Tenant;
-use hubbub_hub::quota::memory;
-use hubbub_hub::{AcceptedBatch, TurnContext, CommitReceipt, Hub, RestoredChannel};
+use futures::channel::oneshot;
+use history_writer::{HistoryWriter, NextTick};
+use hubbub_hub::quota::{Tenant, memory};
+use hubbub_hub::{AcceptedBatch, CommitReceipt, Hub, RestoredChannel, TurnContext};
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::reply::StoreInfo;
 use hubbub_store::repository::{channels, history};
-use hubbub_store::{WriteIntent, Database, Durability, Error, ErrorKind, Replication, Reader, Transaction};
+use hubbub_store::{
+    Database, Durability, Error, ErrorKind, Reader, Replication, Transaction, WriteIntent,
+};
 use parking_lot::{Condvar, Mutex};
-use history_writer::{NextTick, HistoryWriter};
 use std::future::Future;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -72,7 +75,12 @@ pub trait WriteOp: Send {
         None
     }
     /// Called on the executor with the result of the commit.
-    fn finish(self: Box<Self>, result: Result<(), ProtocolError>, hub: &Hub, turn: &mut TurnContext);
+    fn finish(
+        self: Box<Self>,
+        result: Result<(), ProtocolError>,
+        hub: &Hub,
+        turn: &mut TurnContext,
+    );
 }
 
 /// A hook that stores copies of durable messages in the same transaction. It runs on the writer
@@ -80,7 +88,11 @@ pub trait WriteOp: Send {
 pub trait CommitHook: Send + Sync {
     /// Called after `ops` are written and before they are committed. An error fails the
     /// transaction.
-    fn write(&self, transaction: &mut dyn Transaction, ops: &[Box<dyn WriteOp>]) -> Result<(), Error>;
+    fn write(
+        &self,
+        transaction: &mut dyn Transaction,
+        ops: &[Box<dyn WriteOp>],
+    ) -> Result<(), Error>;
 }
 
 /// A closure that runs on the executor after a database operation completes.
@@ -91,7 +103,11 @@ type ReadOp = Box<dyn FnOnce(&mut dyn Reader) -> Callback + Send>;
 
 /// Restores the hub's channels from the database and applies the `--keep` rules to them. Must be
 /// called before clients are accepted.
-pub fn restore(database: &mut dyn Database, policy: &RetentionPolicy, hub: &Hub) -> Result<(), Error> {
+pub fn restore(
+    database: &mut dyn Database,
+    policy: &RetentionPolicy,
+    hub: &Hub,
+) -> Result<(), Error> {
     let (mut reader, last_hlc) = (database.reader()?, database.last_hlc());
     let server = database.server();
     hub.channels.history.resume(server, last_hlc);
@@ -101,7 +117,9 @@ pub fn restore(database: &mut dyn Database, policy: &RetentionPolicy, hub: &Hub)
     hub.channels.set_metadata_version(metadata_version);
     reader.channels(&mut |row| {
         new_retention.extend(
-            policy.new_retention(&row, &hub.channels.history).map(|retention| (row.name.to_owned(), retention)),
+            policy
+                .new_retention(&row, &hub.channels.history)
+                .map(|retention| (row.name.to_owned(), retention)),
         );
         let restored = hub.channels.restore(RestoredChannel {
             name: row.name,
@@ -115,14 +133,21 @@ pub fn restore(database: &mut dyn Database, policy: &RetentionPolicy, hub: &Hub)
     })?;
 
     // Not fatal, because the server must be able to start on a full disk in order to free space.
-    if let Err(error) = retention_policy::store_retention(database, &new_retention, metadata_version) {
+    if let Err(error) =
+        retention_policy::store_retention(database, &new_retention, metadata_version)
+    {
         log::warn!("cannot apply --keep to the stored channels: {error}");
     }
 
     let position = history::last_position(&mut *reader)?;
     hub.channels.history.observe(position);
-    let now = hub.channels.history.next_id(hubbub_hub::Now::read().unix_ms, 1);
-    hub.channels.tail.start(database.origin(), position, now.hlc);
+    let now = hub
+        .channels
+        .history
+        .next_id(hubbub_hub::Now::read().unix_ms, 1);
+    hub.channels
+        .tail
+        .start(database.origin(), position, now.hlc);
     if skipped > 0 {
         log::warn!(channels = skipped; "cannot restore all stored channels: capacity exceeded");
     }
@@ -201,7 +226,9 @@ impl Store {
         let (queue, reader_hub) = (shared.clone(), hub.clone());
         let read = move || {
             while pending_reads.recv_blocking().is_ok() {
-                let Some((_, read)) = queue.reads.lock().pop() else { continue };
+                let Some((_, read)) = queue.reads.lock().pop() else {
+                    continue;
+                };
                 reader.set_expiry(history_writer::expiry(&reader_hub));
                 let _ = callbacks.send_blocking(vec![read(&mut *reader)]);
             }
@@ -214,7 +241,10 @@ impl Store {
                 .spawn(work)
                 .expect("failed to spawn a database thread")
         };
-        let threads = vec![thread("store", Box::new(|| writer.run())), thread("read", Box::new(read))];
+        let threads = vec![
+            thread("store", Box::new(|| writer.run())),
+            thread("read", Box::new(read)),
+        ];
         Ok(Store {
             is_in_memory,
             server,
@@ -263,7 +293,10 @@ impl Store {
     /// Pauses expiry, as if the wall clock had jumped.
     #[cfg(test)]
     pub fn simulate_clock_jump(&self) {
-        self.hub.may_expire(hubbub_hub::Now { unix_ms: 0, ..hubbub_hub::Now::read() });
+        self.hub.may_expire(hubbub_hub::Now {
+            unix_ms: 0,
+            ..hubbub_hub::Now::read()
+        });
     }
 
     /// Returns the total size of the queued writes, in bytes.
@@ -279,16 +312,30 @@ impl Store {
     /// Returns the current replication state, or `None` for a healthy SQLite database.
     pub fn health(&self) -> Option<StoreInfo> {
         let replication = (*self.shared.replication.lock())?;
-        let is_failing = replication != Replication::ReplicaDown && self.shared.is_failing.load(Ordering::Relaxed);
-        health::describe(if is_failing { Replication::Unavailable } else { replication })
+        let is_failing = replication != Replication::ReplicaDown
+            && self.shared.is_failing.load(Ordering::Relaxed);
+        health::describe(if is_failing {
+            Replication::Unavailable
+        } else {
+            replication
+        })
     }
 
     /// Records the replication state and logs it if it changed.
     pub fn set_replication(&self, replication: Replication) {
         let previous = self.shared.replication.lock().replace(replication);
-        if let Some(info) = health::describe(replication).filter(|_| previous != Some(replication)) {
+        if let Some(info) = health::describe(replication).filter(|_| previous != Some(replication))
+        {
             let is_degraded = previous.is_some() && replication != Replication::Sync;
-            log::log!(if is_degraded { log::Level::Warn } else { log::Level::Info }, "{}", info.about);
+            log::log!(
+                if is_degraded {
+                    log::Level::Warn
+                } else {
+                    log::Level::Info
+                },
+                "{}",
+                info.about
+            );
         }
     }
 
@@ -298,8 +345,18 @@ impl Store {
     }
 
     /// Like [`Store::read`], but charged to `tenant`. The reader thread serves tenants round-robin.
-    fn read_for(&self, tenant: u64, read: impl FnOnce(&mut dyn Reader) -> Callback + Send + 'static) {
-        let key = (Flow { caller: tenant, is_long: false }, self.next_read_id.fetch_add(1, Ordering::Relaxed));
+    fn read_for(
+        &self,
+        tenant: u64,
+        read: impl FnOnce(&mut dyn Reader) -> Callback + Send + 'static,
+    ) {
+        let key = (
+            Flow {
+                caller: tenant,
+                is_long: false,
+            },
+            self.next_read_id.fetch_add(1, Ordering::Relaxed),
+        );
         self.shared.reads.lock().insert(key, Box::new(read));
         // Sending fails only after the store is closed.
         let _ = self.read_signal.try_send(());
@@ -341,7 +398,10 @@ struct WriterThread {
 
 impl WriterThread {
     fn run(mut self) -> Result<(), Error> {
-        let mut next = NextTick { at: Instant::now(), on_change: None };
+        let mut next = NextTick {
+            at: Instant::now(),
+            on_change: None,
+        };
         loop {
             let (ops, is_closing) = self.next_ops(&mut next);
             let is_idle = ops.is_empty();
@@ -354,7 +414,10 @@ impl WriterThread {
 
             if *self.shared.replication.lock() == Some(Replication::ReplicaDown) {
                 // Publishers cannot retry meanwhile, so their idempotency keys must not expire.
-                self.history_writer.next_cleanup = self.history_writer.next_cleanup.max(Instant::now() + RECONNECT_INTERVAL);
+                self.history_writer.next_cleanup = self
+                    .history_writer
+                    .next_cleanup
+                    .max(Instant::now() + RECONNECT_INTERVAL);
             }
 
             let flushes = std::mem::take(&mut self.shared.queue.lock().flushes);
@@ -368,7 +431,9 @@ impl WriterThread {
             if next.at <= Instant::now() {
                 next = self.history_writer.tick();
             }
-            self.shared.is_failing.store(self.history_writer.last_error.is_some(), Ordering::Relaxed);
+            self.shared
+                .is_failing
+                .store(self.history_writer.last_error.is_some(), Ordering::Relaxed);
             if self.is_recovering() {
                 next.at = next.at.min(Instant::now() + RECONNECT_INTERVAL);
             }
@@ -378,7 +443,11 @@ impl WriterThread {
     /// Returns `true` while the database is unreachable or a commit is in doubt. The writer then
     /// retries even without new operations.
     fn is_recovering(&self) -> bool {
-        !self.in_doubt.is_empty() || matches!(self.history_writer.last_error, Some(ErrorKind::Unavailable | ErrorKind::InDoubt))
+        !self.in_doubt.is_empty()
+            || matches!(
+                self.history_writer.last_error,
+                Some(ErrorKind::Unavailable | ErrorKind::InDoubt)
+            )
     }
 
     /// Blocks until operations are queued or a flush is due. Returns the next group to commit and
@@ -386,7 +455,10 @@ impl WriterThread {
     fn next_ops(&mut self, next: &mut NextTick) -> (Vec<Box<dyn WriteOp>>, bool) {
         let mut queue = self.shared.queue.lock();
         loop {
-            if let Some(at) = next.on_change.take_if(|_| std::mem::take(&mut queue.has_changes)) {
+            if let Some(at) = next
+                .on_change
+                .take_if(|_| std::mem::take(&mut queue.has_changes))
+            {
                 next.at = next.at.min(at);
             }
             if std::mem::take(&mut queue.cleanup_requested) {
@@ -396,7 +468,12 @@ impl WriterThread {
             if !queue.ops.is_empty() || !queue.flushes.is_empty() || queue.is_closing {
                 break;
             }
-            if self.shared.wakeup.wait_until(&mut queue, next.at).timed_out() {
+            if self
+                .shared
+                .wakeup
+                .wait_until(&mut queue, next.at)
+                .timed_out()
+            {
                 break;
             }
         }
@@ -416,7 +493,9 @@ impl WriterThread {
     /// Commits `ops` in one transaction and reports their results.
     fn commit(&mut self, mut ops: Vec<Box<dyn WriteOp>>) {
         let fence_error = |op: &dyn WriteOp| op.fence().and_then(CommitReceipt::failure).cloned();
-        let fenced: Vec<_> = ops.extract_if(.., |op| fence_error(&**op).is_some()).collect();
+        let fenced: Vec<_> = ops
+            .extract_if(.., |op| fence_error(&**op).is_some())
+            .collect();
         if !fenced.is_empty() {
             self.finish(fenced, |op| fence_error(op).map_or(Ok(()), Err));
             if ops.is_empty() {
@@ -427,19 +506,36 @@ impl WriterThread {
         let hub = self.history_writer.hub.clone();
         let in_doubt_count = self.in_doubt.len();
         ops.splice(..0, self.in_doubt.drain(..));
-        let channel_writes: Vec<WriteIntent> = ops.iter().flat_map(|op| op.channel_writes()).collect();
-        let is_relaxed = !ops.is_empty() && ops.iter().all(|op| op.durability() == Durability::Relaxed);
-        let durability = if is_relaxed { Durability::Relaxed } else { Durability::Sync };
-        let written = if !is_relaxed && *self.shared.replication.lock() == Some(Replication::ReplicaDown) {
-            // The commit would block indefinitely while holding its channel locks.
-            Err(Error { kind: ErrorKind::Unavailable, message: "the replica is unavailable".to_owned() })
+        let channel_writes: Vec<WriteIntent> =
+            ops.iter().flat_map(|op| op.channel_writes()).collect();
+        let is_relaxed =
+            !ops.is_empty() && ops.iter().all(|op| op.durability() == Durability::Relaxed);
+        let durability = if is_relaxed {
+            Durability::Relaxed
         } else {
-            self.history_writer.transact(durability, &channel_writes, |transaction| {
-                ops.iter_mut().try_for_each(|op| op.write(transaction, &hub))?;
-                self.shared.commit_hook.get().map_or(Ok(()), |hook| hook.write(transaction, &ops))
-            })
+            Durability::Sync
         };
-        self.shared.is_failing.store(self.history_writer.last_error.is_some(), Ordering::Relaxed);
+        let written =
+            if !is_relaxed && *self.shared.replication.lock() == Some(Replication::ReplicaDown) {
+                // The commit would block indefinitely while holding its channel locks.
+                Err(Error {
+                    kind: ErrorKind::Unavailable,
+                    message: "the replica is unavailable".to_owned(),
+                })
+            } else {
+                self.history_writer
+                    .transact(durability, &channel_writes, |transaction| {
+                        ops.iter_mut()
+                            .try_for_each(|op| op.write(transaction, &hub))?;
+                        self.shared
+                            .commit_hook
+                            .get()
+                            .map_or(Ok(()), |hook| hook.write(transaction, &ops))
+                    })
+            };
+        self.shared
+            .is_failing
+            .store(self.history_writer.last_error.is_some(), Ordering::Relaxed);
 
         if let Err(error) = &written {
             self.in_doubt.extend(ops.drain(..in_doubt_count));
@@ -449,8 +545,11 @@ impl WriterThread {
                 self.commit(ops);
                 return self.commit(second_half);
             }
-            self.in_doubt
-                .extend(ops.iter().filter(|_| error.kind == ErrorKind::InDoubt).filter_map(|op| op.in_doubt_check()));
+            self.in_doubt.extend(
+                ops.iter()
+                    .filter(|_| error.kind == ErrorKind::InDoubt)
+                    .filter_map(|op| op.in_doubt_check()),
+            );
         }
 
         if written.is_ok() && ops.iter().any(|op| op.writes_acl()) {
@@ -460,25 +559,33 @@ impl WriterThread {
                 log::warn!("cannot checkpoint the database: {error}");
             }
             if let Some(Err(error)) = self.marker.as_ref().map(|marker| marker.set(Flag::HasAcl)) {
-                log::warn!("cannot record in the data directory that the hub has accounts: {error}");
+                log::warn!(
+                    "cannot record in the data directory that the hub has accounts: {error}"
+                );
             }
         }
 
         let result = written.map_err(|error| health::client_error(&error));
         if let Err(error) = &result {
             for fence in ops.iter().filter_map(|op| op.fence()) {
-            fence.fail(error);
+                fence.fail(error);
             }
         }
         self.finish(ops, |_| result.clone());
     }
 
     /// Sends the operations and their results to the executor.
-    fn finish(&self, ops: Vec<Box<dyn WriteOp>>, result: impl Fn(&dyn WriteOp) -> Result<(), ProtocolError>) {
+    fn finish(
+        &self,
+        ops: Vec<Box<dyn WriteOp>>,
+        result: impl Fn(&dyn WriteOp) -> Result<(), ProtocolError>,
+    ) {
         let to_callback = |op: Box<dyn WriteOp>| -> Callback {
             let result = result(&*op);
             Box::new(move |hub, turn| op.finish(result, hub, turn))
         };
-        let _ = self.callbacks.send_blocking(ops.into_iter().map(to_callback).collect());
+        let _ = self
+            .callbacks
+            .send_blocking(ops.into_iter().map(to_callback).collect());
     }
 }

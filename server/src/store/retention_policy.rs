@@ -6,7 +6,7 @@
 use hubbub_hub::{History, Retention};
 use hubbub_shared::names::Pattern;
 use hubbub_store::repository::channels;
-use hubbub_store::{WriteIntent, ChannelRow, Database, Durability, Error, RetentionLimits, Sql};
+use hubbub_store::{ChannelRow, Database, Durability, Error, RetentionLimits, Sql, WriteIntent};
 use std::collections::HashMap;
 
 const KEY_PREFIX: &str = "policy/";
@@ -23,36 +23,57 @@ pub struct RetentionPolicy {
 
 impl RetentionPolicy {
     /// Reads the stored options. `rules` are the currently configured `--keep` rules.
-    pub fn load(database: &dyn Database, rules: &[(Pattern, Retention)]) -> Result<RetentionPolicy, Error> {
+    pub fn load(
+        database: &dyn Database,
+        rules: &[(Pattern, Retention)],
+    ) -> Result<RetentionPolicy, Error> {
         let mut stored = HashMap::new();
-        let select = "SELECT key, entry FROM access WHERE key LIKE 'policy/%' AND entry IS NOT NULL";
+        let select =
+            "SELECT key, entry FROM access WHERE key LIKE 'policy/%' AND entry IS NOT NULL";
         for row in database.reader()?.query(select, &[])? {
-            stored.insert(row.get::<&str>(0)?[KEY_PREFIX.len()..].to_owned(), row.get(1)?);
+            stored.insert(
+                row.get::<&str>(0)?[KEY_PREFIX.len()..].to_owned(),
+                row.get(1)?,
+            );
         }
-        let configured =
-            rules.iter().map(|(pattern, retention)| (rule_key(pattern, *retention), String::new())).collect();
-        Ok(RetentionPolicy { rules: rules.to_vec(), stored, configured })
+        let configured = rules
+            .iter()
+            .map(|(pattern, retention)| (rule_key(pattern, *retention), String::new()))
+            .collect();
+        Ok(RetentionPolicy {
+            rules: rules.to_vec(),
+            stored,
+            configured,
+        })
     }
 
     /// Records a limit that was set explicitly, or raises a default to the stored value.
     pub fn resolve_limit(&mut self, option: &str, limit: &mut usize, is_explicit: bool) {
-        let stored = self.stored.get(option).and_then(|value| value.parse().ok()).unwrap_or(0);
+        let stored = self
+            .stored
+            .get(option)
+            .and_then(|value| value.parse().ok())
+            .unwrap_or(0);
         if is_explicit {
             self.configured.push((option.to_owned(), limit.to_string()));
         } else if stored > *limit {
-            log::info!("using --{option} {stored} from an earlier start; set the option to lower it");
+            log::info!(
+                "using --{option} {stored} from an earlier start; set the option to lower it"
+            );
             *limit = stored;
         }
     }
 
     /// Writes the options that have changed.
     pub fn save(&mut self, database: &mut dyn Database) -> Result<(), Error> {
-        self.configured.retain(|(key, value)| self.stored.get(key) != Some(value));
+        self.configured
+            .retain(|(key, value)| self.stored.get(key) != Some(value));
         if self.configured.is_empty() {
             return Ok(());
         }
 
-        // Not `Durability::Disk`: a server must be able to start while a synchronous replica is down.
+        // Not `Durability::Disk`: a server must be able to start while a synchronous replica is
+        // down.
         let mut transaction = database.begin(Durability::Relaxed, &[])?;
         for (key, value) in &self.configured {
             let upsert = "INSERT INTO access (key, at_ms, entry) VALUES ($1, now_ms(), $2)
@@ -64,13 +85,18 @@ impl RetentionPolicy {
 
     /// Returns the retention that the configured rules assign to a stored channel, or `None` if it
     /// is unchanged.
-    pub(super) fn new_retention(&self, channel: &ChannelRow<'_>, history: &History) -> Option<RetentionLimits> {
+    pub(super) fn new_retention(
+        &self,
+        channel: &ChannelRow<'_>,
+        history: &History,
+    ) -> Option<RetentionLimits> {
         let rule = history.rule(channel.name)?;
         let applies = match channel.retention.map(from_stored_retention) {
             None => channel.is_permanent || channel.has_messages,
             Some(stored) if stored == rule => false,
             Some(stored) => {
-                Some(stored) == history.default_retention(channel.name) || self.replaces(channel.name, stored)
+                Some(stored) == history.default_retention(channel.name)
+                    || self.replaces(channel.name, stored)
             }
         };
         applies.then(|| to_stored_retention(rule))
@@ -81,8 +107,13 @@ impl RetentionPolicy {
     /// A rule may always extend retention. It may shorten retention only if the stored value came
     /// from a pattern that is still configured, rather than from a command or an omitted rule.
     fn replaces(&self, channel: &str, stored: Retention) -> bool {
-        let mut matching = self.rules.iter().filter(|(pattern, _)| pattern.matches(channel));
-        let Some((_, rule)) = matching.clone().next() else { return false };
+        let mut matching = self
+            .rules
+            .iter()
+            .filter(|(pattern, _)| pattern.matches(channel));
+        let Some((_, rule)) = matching.clone().next() else {
+            return false;
+        };
         let at_least =
             |new: Option<u64>, old: Option<u64>| new.unwrap_or(u64::MAX) >= old.unwrap_or(u64::MAX);
         let extends = at_least(rule.seconds, stored.seconds) && at_least(rule.bytes, stored.bytes);
@@ -98,9 +129,17 @@ pub(super) fn store_retention(
     metadata_version: i64,
 ) -> Result<(), Error> {
     for batch in changes.chunks(BATCH_SIZE) {
-        let channel_writes: Vec<_> =
-            batch.iter().map(|(name, _)| WriteIntent { channel: name.clone(), keys: Vec::new() }).collect();
-        let batch: Vec<_> = batch.iter().map(|(name, retention)| (name.as_str(), *retention)).collect();
+        let channel_writes: Vec<_> = batch
+            .iter()
+            .map(|(name, _)| WriteIntent {
+                channel: name.clone(),
+                keys: Vec::new(),
+            })
+            .collect();
+        let batch: Vec<_> = batch
+            .iter()
+            .map(|(name, retention)| (name.as_str(), *retention))
+            .collect();
         let mut transaction = database.begin(Durability::Relaxed, &channel_writes)?;
         channels::set_retention(&mut *transaction, &batch, metadata_version)?;
         transaction.commit()?;
@@ -110,12 +149,23 @@ pub(super) fn store_retention(
 
 /// Converts a retention to its stored form.
 pub fn to_stored_retention(Retention { seconds, bytes }: Retention) -> RetentionLimits {
-    RetentionLimits { max_age_ms: seconds.map(|seconds| seconds.saturating_mul(1000)), max_bytes: bytes }
+    RetentionLimits {
+        max_age_ms: seconds.map(|seconds| seconds.saturating_mul(1000)),
+        max_bytes: bytes,
+    }
 }
 
 /// Converts a retention from its stored form.
-pub fn from_stored_retention(RetentionLimits { max_age_ms: ms, max_bytes: bytes }: RetentionLimits) -> Retention {
-    Retention { seconds: ms.map(|ms| ms / 1000), bytes }
+pub fn from_stored_retention(
+    RetentionLimits {
+        max_age_ms: ms,
+        max_bytes: bytes,
+    }: RetentionLimits,
+) -> Retention {
+    Retention {
+        seconds: ms.map(|ms| ms / 1000),
+        bytes,
+    }
 }
 
 /// Returns every `--keep` rule ever configured on any server, newest first.
@@ -125,14 +175,24 @@ pub fn stored_rules(sql: &mut dyn Sql) -> Result<Vec<(Pattern, Retention)>, Erro
         let (seconds, bytes) = limits.split_once('/')?;
         Some((
             Pattern::parse(pattern).ok()?,
-            Retention { seconds: seconds.parse().ok(), bytes: bytes.parse().ok() },
+            Retention {
+                seconds: seconds.parse().ok(),
+                bytes: bytes.parse().ok(),
+            },
         ))
     };
-    let rows = sql.query("SELECT key FROM access WHERE key LIKE 'policy/keep/%' ORDER BY at_ms DESC", &[])?;
-    Ok(rows.iter().filter_map(|row| parse(row.get(0).ok()?)).collect())
+    let rows = sql.query(
+        "SELECT key FROM access WHERE key LIKE 'policy/keep/%' ORDER BY at_ms DESC",
+        &[],
+    )?;
+    Ok(rows
+        .iter()
+        .filter_map(|row| parse(row.get(0).ok()?))
+        .collect())
 }
 
 fn rule_key(pattern: &Pattern, Retention { seconds, bytes }: Retention) -> String {
-    let [seconds, bytes] = [seconds, bytes].map(|limit| limit.map(|n| n.to_string()).unwrap_or_default());
+    let [seconds, bytes] =
+        [seconds, bytes].map(|limit| limit.map(|n| n.to_string()).unwrap_or_default());
     format!("keep/{pattern}={seconds}/{bytes}")
 }

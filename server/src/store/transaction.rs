@@ -1,10 +1,10 @@
 //! Transactions and queries as futures.
 
-use super::{WriteOp, Store};
+use super::{Store, WriteOp};
 use futures::channel::oneshot;
-use hubbub_hub::{TurnContext, Hub};
+use hubbub_hub::{Hub, TurnContext};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
-use hubbub_store::{WriteIntent, Durability, Error, Reader, Transaction};
+use hubbub_store::{Durability, Error, Reader, Transaction, WriteIntent};
 use std::future::Future;
 
 impl Store {
@@ -19,7 +19,10 @@ impl Store {
     /// # Errors
     ///
     /// Fails with `storage` if the commit failed or its outcome is unknown.
-    pub fn transact<T, W>(&self, work: W) -> impl Future<Output = Result<T, ProtocolError>> + Send + 'static
+    pub fn transact<T, W>(
+        &self,
+        work: W,
+    ) -> impl Future<Output = Result<T, ProtocolError>> + Send + 'static
     where
         T: Send + 'static,
         W: FnMut(&mut dyn Transaction) -> Result<T, Error> + Send + 'static,
@@ -54,8 +57,12 @@ impl Store {
         self.submit(Durability::Sync, Vec::new(), work, writes_acl)
     }
 
-    /// Like [`Store::transact`], without an fsync. The commit survives a crash of the server, but not a power failure.
-    pub fn transact_relaxed<T, W>(&self, work: W) -> impl Future<Output = Result<T, ProtocolError>> + Send + 'static
+    /// Like [`Store::transact`], without an fsync. The commit survives a crash of the server, but
+    /// not a power failure.
+    pub fn transact_relaxed<T, W>(
+        &self,
+        work: W,
+    ) -> impl Future<Output = Result<T, ProtocolError>> + Send + 'static
     where
         T: Send + 'static,
         W: FnMut(&mut dyn Transaction) -> Result<T, Error> + Send + 'static,
@@ -106,15 +113,27 @@ impl Store {
         W: FnMut(&mut dyn Transaction) -> Result<T, Error> + Send + 'static,
     {
         let (sender, receiver) = oneshot::channel();
-        self.write(Box::new(TransactionOp { work, durability, channels, writes_acl, output: None, sender }));
+        self.write(Box::new(TransactionOp {
+            work,
+            durability,
+            channels,
+            writes_acl,
+            output: None,
+            sender,
+        }));
         await_result(receiver)
     }
 }
 
-async fn await_result<T>(receiver: oneshot::Receiver<Result<T, ProtocolError>>) -> Result<T, ProtocolError> {
-    receiver
-        .await
-        .unwrap_or_else(|_| Err(ProtocolError::new(Code::Storage, "this server is stopping; try another one")))
+async fn await_result<T>(
+    receiver: oneshot::Receiver<Result<T, ProtocolError>>,
+) -> Result<T, ProtocolError> {
+    receiver.await.unwrap_or_else(|_| {
+        Err(ProtocolError::new(
+            Code::Storage,
+            "this server is stopping; try another one",
+        ))
+    })
 }
 
 struct TransactionOp<T, W> {
@@ -126,13 +145,21 @@ struct TransactionOp<T, W> {
     sender: oneshot::Sender<Result<T, ProtocolError>>,
 }
 
-impl<T: Send, W: FnMut(&mut dyn Transaction) -> Result<T, Error> + Send> WriteOp for TransactionOp<T, W> {
+impl<T: Send, W: FnMut(&mut dyn Transaction) -> Result<T, Error> + Send> WriteOp
+    for TransactionOp<T, W>
+{
     fn bytes(&self) -> usize {
         0
     }
 
     fn channel_writes(&self) -> Vec<WriteIntent> {
-        self.channels.iter().map(|channel| WriteIntent { channel: channel.clone(), keys: Vec::new() }).collect()
+        self.channels
+            .iter()
+            .map(|channel| WriteIntent {
+                channel: channel.clone(),
+                keys: Vec::new(),
+            })
+            .collect()
     }
 
     fn durability(&self) -> Durability {

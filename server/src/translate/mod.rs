@@ -6,11 +6,11 @@
 
 mod names;
 
-pub use names::{group_name, NameSyntax, SUBJECTS, TOPICS};
+pub use names::{NameSyntax, SUBJECTS, TOPICS, group_name};
 
-use hubbub_shared::protocol::limits::MAX_HEADERS;
-use hubbub_shared::message::{Headers, BASE64};
+use hubbub_shared::message::{BASE64, Headers};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::MAX_HEADERS;
 
 /// The serialized headers of a message whose only header is [`BASE64`].
 pub const ONLY_BASE64: &str = r#"{"encoding":"base64"}"#;
@@ -41,11 +41,18 @@ impl<'a> HeadersBuilder<'a> {
         /// The number of header slots set aside for protocol-defined headers.
         const RESERVED_HEADERS: usize = 8;
         if self.names.len() + RESERVED_HEADERS >= MAX_HEADERS {
-            let message = format!("a message may have at most {} headers", MAX_HEADERS - RESERVED_HEADERS);
+            let message = format!(
+                "a message may have at most {} headers",
+                MAX_HEADERS - RESERVED_HEADERS
+            );
             return Err(ProtocolError::new(Code::TooMany, message));
         }
 
-        let occurrences = self.names.iter().filter(|existing| **existing == name).count();
+        let occurrences = self
+            .names
+            .iter()
+            .filter(|existing| **existing == name)
+            .count();
         self.names.push(name);
         if occurrences > 0 || name == BASE64.0 || original_header_name(name) != Some(name) {
             self.set(&format!("{name}#{}", occurrences + 1), value);
@@ -73,7 +80,7 @@ pub fn is_printable(c: char) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hubbub_shared::message::{unpack, Message};
+    use hubbub_shared::message::{Message, unpack};
     use proptest::prelude::*;
 
     proptest! {

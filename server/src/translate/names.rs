@@ -8,7 +8,9 @@
 //! `%2F` becomes `%252F`.
 
 use super::is_printable;
-use hubbub_shared::names::{validate_channel_name, validate_client_name, token, Pattern, SYSTEM_PREFIXES};
+use hubbub_shared::names::{
+    Pattern, SYSTEM_PREFIXES, token, validate_channel_name, validate_client_name,
+};
 use hubbub_shared::protocol::error::ProtocolError;
 use sha2::{Digest, Sha256};
 use std::borrow::Cow;
@@ -26,17 +28,29 @@ pub struct NameSyntax {
 }
 
 /// MQTT topics.
-pub const TOPICS: NameSyntax =
-    NameSyntax { separator: '/', wildcards: ["+", "#"], reserved: &['/', '+', '#'], allows_empty_levels: true };
+pub const TOPICS: NameSyntax = NameSyntax {
+    separator: '/',
+    wildcards: ["+", "#"],
+    reserved: &['/', '+', '#'],
+    allows_empty_levels: true,
+};
 /// NATS subjects.
-pub const SUBJECTS: NameSyntax =
-    NameSyntax { separator: '.', wildcards: ["*", ">"], reserved: &['.', ' '], allows_empty_levels: false };
+pub const SUBJECTS: NameSyntax = NameSyntax {
+    separator: '.',
+    wildcards: ["*", ">"],
+    reserved: &['.', ' '],
+    allows_empty_levels: false,
+};
 
 impl NameSyntax {
     /// Converts a topic or subject to a channel name, without validating the result.
     #[inline]
     pub fn channel<'a>(&self, name: &'a str) -> Cow<'a, str> {
-        if self.separator == '.' && name.bytes().all(|byte| token::is_plain(byte) || byte == b'.') {
+        if self.separator == '.'
+            && name
+                .bytes()
+                .all(|byte| token::is_plain(byte) || byte == b'.')
+        {
             return Cow::Borrowed(name);
         }
         Cow::Owned(self.encode(name, false))
@@ -78,11 +92,19 @@ impl NameSyntax {
     #[inline]
     pub fn push(&self, channel: &str, out: &mut Vec<u8>) {
         let separator = self.separator as u8;
-        let [first, second] = if separator == b'.' { [b' '; 2] } else { [b'/', b'+'] };
+        let [first, second] = if separator == b'.' {
+            [b' '; 2]
+        } else {
+            [b'/', b'+']
+        };
         if memchr::memchr3(b'%', first, second, channel.as_bytes()).is_some() {
             return out.extend_from_slice(self.name(channel).as_bytes());
         }
-        out.extend(channel.bytes().map(|byte| if byte == b'.' { separator } else { byte }));
+        out.extend(
+            channel
+                .bytes()
+                .map(|byte| if byte == b'.' { separator } else { byte }),
+        );
     }
 
     /// Converts a channel name to a topic or subject.
@@ -90,7 +112,11 @@ impl NameSyntax {
         let allows_empty = self.allows_empty_levels && channel.contains('.');
         let mut out = String::with_capacity(channel.len() + 1);
         for token in channel.split('.') {
-            self.escape(token::decode(token).as_deref().unwrap_or(token), allows_empty, &mut out);
+            self.escape(
+                token::decode(token).as_deref().unwrap_or(token),
+                allows_empty,
+                &mut out,
+            );
             out.push(self.separator);
         }
         out.pop();
@@ -139,12 +165,19 @@ impl NameSyntax {
         // A character is one to four `%XX` groups, and `digits` lacks the first `%`.
         let decoded = [2, 5, 8, 11].into_iter().find_map(|length| {
             let escaped = format!("%{}", digits.get(..length)?);
-            let ch = token::decode(&escaped)?.chars().next().filter(|ch| self.is_reserved(*ch))?;
+            let ch = token::decode(&escaped)?
+                .chars()
+                .next()
+                .filter(|ch| self.is_reserved(*ch))?;
             let mut canonical = String::new();
             token::push_escaped(ch, &mut canonical);
             (canonical == escaped).then_some((ch, escaped.len()))
         })?;
-        Some(if digits.len() < after_percent.len() { ('%', 3) } else { decoded })
+        Some(if digits.len() < after_percent.len() {
+            ('%', 3)
+        } else {
+            decoded
+        })
     }
 
     fn is_reserved(&self, ch: char) -> bool {
@@ -160,8 +193,13 @@ fn is_escaped_empty(text: &str) -> bool {
 
 /// Converts a queue group or share name to a valid group name, hashing it if necessary.
 pub fn group_name(name: &str) -> Arc<str> {
-    let hash =
-        |_| Sha256::digest(name)[..16].iter().map(|byte| format!("{byte:02x}")).collect::<String>().into();
+    let hash = |_| {
+        Sha256::digest(name)[..16]
+            .iter()
+            .map(|byte| format!("{byte:02x}"))
+            .collect::<String>()
+            .into()
+    };
     validate_client_name(name).map_or_else(hash, Arc::from)
 }
 
@@ -173,8 +211,16 @@ mod tests {
     #[test]
     fn topics_and_subjects_map_to_same_channel() {
         for (topic, channel, subject) in [
-            ("home/kitchen/temp", "home.kitchen.temp", "home.kitchen.temp"),
-            ("v1.2/living room", "v1%2E2.living room", "v1%2E2.living%20room"),
+            (
+                "home/kitchen/temp",
+                "home.kitchen.temp",
+                "home.kitchen.temp",
+            ),
+            (
+                "v1.2/living room",
+                "v1%2E2.living room",
+                "v1%2E2.living%20room",
+            ),
             ("/a//", "%.a.%.%", "%.a.%.%"),
             ("küche/50%", "küche.50%", "küche.50%"),
             ("k%C3%BCche", "k%25C3%25BCche", "k%C3%BCche"),
@@ -182,10 +228,20 @@ mod tests {
             ("a%2Fb/c%2B", "a/b.c+", "a/b.c+"),
             ("a%252Fb", "a%252Fb", "a%2Fb"),
             ("$SRV/$state", "%24SRV.$state", "$SRV.$state"),
-            ("$sys/client/opened", "$sys.client.opened", "$sys.client.opened"),
+            (
+                "$sys/client/opened",
+                "$sys.client.opened",
+                "$sys.client.opened",
+            ),
         ] {
-            assert_eq!([TOPICS.channel(topic), SUBJECTS.channel(subject)], [channel; 2]);
-            assert_eq!([name_of(&TOPICS, channel), name_of(&SUBJECTS, channel)], [topic, subject]);
+            assert_eq!(
+                [TOPICS.channel(topic), SUBJECTS.channel(subject)],
+                [channel; 2]
+            );
+            assert_eq!(
+                [name_of(&TOPICS, channel), name_of(&SUBJECTS, channel)],
+                [topic, subject]
+            );
         }
     }
 

@@ -4,13 +4,13 @@
 //! `entry` set to `''` (or `'-'` for a deletion), so that `hubbubd migrate` can merge more files
 //! later without undoing a deletion.
 
-use crate::auth::records::{Account, Ban, Changes, Token, EVERYONE};
 use crate::auth::AclCache;
+use crate::auth::records::{Account, Ban, Changes, EVERYONE, Token};
 use crate::store::acl;
-use hubbub_shared::protocol::access::{Access, Subject};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::{Item, Message};
 use hubbub_shared::names::fold_case;
+use hubbub_shared::protocol::access::{Access, Subject};
 use hubbub_store::repository::{inbox, queue};
 use hubbub_store::{Error, Row, Sql, Transaction};
 use serde::Deserialize;
@@ -53,7 +53,11 @@ enum Record {
     TokenUse(String),
     Rule(String, Subject, Option<Access>),
     Ban(String, Option<Ban>),
-    Message { account: String, id: String, message: Option<(u64, (inbox::Envelope, Message<'static>))> },
+    Message {
+        account: String,
+        id: String,
+        message: Option<(u64, (inbox::Envelope, Message<'static>))>,
+    },
     Ignored,
 }
 
@@ -65,7 +69,10 @@ pub(super) fn import(sql: &mut dyn Transaction) -> Result<(), Error> {
     }
 
     // Even a deleted rule or ban shows that the hub had access control.
-    if records.iter().any(|(_, record)| matches!(record, Record::Rule(..) | Record::Ban(..))) {
+    if records
+        .iter()
+        .any(|(_, record)| matches!(record, Record::Rule(..) | Record::Ban(..)))
+    {
         acl::write_state(sql, true, false, None)?;
     }
 
@@ -79,19 +86,26 @@ pub(super) fn import(sql: &mut dyn Transaction) -> Result<(), Error> {
     }
     import_uses_and_messages(sql, &records, &cache)?;
 
-    let update =
-        concat!("UPDATE access SET entry = CASE WHEN entry IS NULL THEN '-' ELSE '' END", pending!());
+    let update = concat!(
+        "UPDATE access SET entry = CASE WHEN entry IS NULL THEN '-' ELSE '' END",
+        pending!()
+    );
     sql.execute(update, &[]).map(drop)
 }
 
 /// Returns the pending rows with their timestamps, oldest first.
 fn read_pending(sql: &mut dyn Sql) -> Result<Vec<(i64, Record)>, Error> {
-    let select =
-        concat!("SELECT key, at_ms, entry FROM access", pending!(), " AND key > $1 ORDER BY key LIMIT $2");
+    let select = concat!(
+        "SELECT key, at_ms, entry FROM access",
+        pending!(),
+        " AND key > $1 ORDER BY key LIMIT $2"
+    );
     let (mut records, mut after) = (Vec::new(), String::new());
     loop {
         let rows = sql.query(select, &[&after, &PAGE_ROWS])?;
-        let Some(last) = rows.last() else { break };
+        let Some(last) = rows.last() else {
+            break;
+        };
         after = last.get(0)?;
         for row in &rows {
             records.push(decode(row)?);
@@ -107,7 +121,8 @@ fn decode(row: &Row) -> Result<(i64, Record), Error> {
         let entry = entry.map(serde_json::from_str::<Entry>).transpose().ok()?;
         let (kind, rest) = key.split_once('/').unwrap_or((key, ""));
         let (name, pair) = (rest.to_owned(), rest.split_once('/'));
-        let rule = pair.and_then(|(grantee, subject)| Some((grantee.to_owned(), subject.parse().ok()?)));
+        let rule =
+            pair.and_then(|(grantee, subject)| Some((grantee.to_owned(), subject.parse().ok()?)));
         let message = |message| {
             pair.map(|(account, id)| Record::Message {
                 account: account.to_owned(),
@@ -120,9 +135,13 @@ fn decode(row: &Row) -> Result<(i64, Record), Error> {
                 Record::Account(name, Some(account))
             }
             ("account", None, _) => Record::Account(name, None),
-            ("token", Some(Entry::Token(token)), _) => {
-                Record::Token(name, Some(Token { created_ms: at_ms, ..token }))
-            }
+            ("token", Some(Entry::Token(token)), _) => Record::Token(
+                name,
+                Some(Token {
+                    created_ms: at_ms,
+                    ..token
+                }),
+            ),
             ("token", None, _) => Record::Token(name, None),
             ("used", Some(Entry::Used), _) => Record::TokenUse(name),
             ("rule", Some(Entry::Rule(access)), Some((grantee, subject))) => {
@@ -131,8 +150,21 @@ fn decode(row: &Row) -> Result<(i64, Record), Error> {
             ("rule", None, Some((grantee, subject))) => Record::Rule(grantee, subject, None),
             ("ban", Some(Entry::Ban(ban)), _) => Record::Ban(name, Some(ban)),
             ("ban", None, _) => Record::Ban(name, None),
-            ("inbox", Some(Entry::Message { from, sender, payload, is_json }), _) => {
-                let item = Item::new(if is_json { Payload::Json(&payload) } else { Payload::Text(&payload) });
+            (
+                "inbox",
+                Some(Entry::Message {
+                    from,
+                    sender,
+                    payload,
+                    is_json,
+                }),
+                _,
+            ) => {
+                let item = Item::new(if is_json {
+                    Payload::Json(&payload)
+                } else {
+                    Payload::Text(&payload)
+                });
                 let stored = (inbox::Envelope { from, at_ms }, item.to_message());
                 message(Some((sender.parse().unwrap_or(0), stored)))?
             }
@@ -141,12 +173,17 @@ fn decode(row: &Row) -> Result<(i64, Record), Error> {
             _ => return None,
         })
     };
-    Ok((at_ms, decode().ok_or_else(|| acl::corrupt_row_error("access", key))?))
+    Ok((
+        at_ms,
+        decode().ok_or_else(|| acl::corrupt_row_error("access", key))?,
+    ))
 }
 
 /// Returns the named account if it was created before `at_ms`.
 fn account_at<'a>(cache: &'a AclCache, name: &str, at_ms: i64) -> Option<&'a Account> {
-    cache.account(name).filter(|account| account.created_ms < at_ms)
+    cache
+        .account(name)
+        .filter(|account| account.created_ms < at_ms)
 }
 
 /// Plans the deletion of accounts that a record deletes or replaces with a new account of the same
@@ -154,12 +191,16 @@ fn account_at<'a>(cache: &'a AclCache, name: &str, at_ms: i64) -> Option<&'a Acc
 fn plan_account_deletions(records: &[(i64, Record)], cache: &AclCache) -> Changes {
     let mut changes = Changes::default();
     for (at_ms, record) in records {
-        let Record::Account(name, new) = record else { continue };
+        let Record::Account(name, new) = record else {
+            continue;
+        };
         match (account_at(cache, name, *at_ms), new) {
             (Some(old), Some(new)) if old.serial == new.serial => {}
             (Some(_), _) => cache.delete_account(name, *at_ms, &mut changes),
             (None, None) if cache.account(name).is_none() => {
-                changes.names.insert(name.clone(), cache.deleted_ms(name).max(Some(*at_ms)));
+                changes
+                    .names
+                    .insert(name.clone(), cache.deleted_ms(name).max(Some(*at_ms)));
             }
             (None, _) => {}
         }
@@ -174,12 +215,22 @@ fn plan_accounts(records: &[(i64, Record)], cache: &AclCache) -> Changes {
             Record::Account(name, Some(new)) => {
                 let is_current = match cache.account(name) {
                     Some(old) => old.serial == new.serial,
-                    None => cache.deleted_ms(name).is_none_or(|deleted_ms| deleted_ms <= *at_ms),
+                    None => cache
+                        .deleted_ms(name)
+                        .is_none_or(|deleted_ms| deleted_ms <= *at_ms),
                 };
                 if is_current {
                     let created_ms = new.name_reused_ms.unwrap_or(0);
-                    changes.names.insert(name.clone(), cache.deleted_ms(name).max(new.name_reused_ms));
-                    changes.accounts.insert(name.clone(), Some(Account { created_ms, ..new.clone() }));
+                    changes
+                        .names
+                        .insert(name.clone(), cache.deleted_ms(name).max(new.name_reused_ms));
+                    changes.accounts.insert(
+                        name.clone(),
+                        Some(Account {
+                            created_ms,
+                            ..new.clone()
+                        }),
+                    );
                 }
             }
             // Record the name, so that the hub stays closed to anonymous clients even if only an
@@ -193,7 +244,8 @@ fn plan_accounts(records: &[(i64, Record)], cache: &AclCache) -> Changes {
     changes
 }
 
-/// Plans the tokens, rules and bans. An import never undoes a logout, or replaces a deny rule with an allow rule.
+/// Plans the tokens, rules and bans. An import never undoes a logout, or replaces a deny rule with
+/// an allow rule.
 fn plan_dependents(records: &[(i64, Record)], cache: &AclCache) -> Changes {
     let mut changes = Changes::default();
     for (at_ms, record) in records {
@@ -202,22 +254,37 @@ fn plan_dependents(records: &[(i64, Record)], cache: &AclCache) -> Changes {
                 changes.tokens.insert(id.clone(), None);
             }
             Record::Token(id, Some(token)) => {
-                let Some(account) = cache.account(&token.account).filter(|owner| owner.serial == token.serial)
+                let Some(account) = cache
+                    .account(&token.account)
+                    .filter(|owner| owner.serial == token.serial)
                 else {
                     continue;
                 };
-                let logged_out = token.logged_out || cache.token(id).is_some_and(|old| old.logged_out);
-                let token = Token { account: account.name.clone(), logged_out, ..token.clone() };
+                let logged_out =
+                    token.logged_out || cache.token(id).is_some_and(|old| old.logged_out);
+                let token = Token {
+                    account: account.name.clone(),
+                    logged_out,
+                    ..token.clone()
+                };
                 changes.tokens.insert(id.clone(), Some(token));
             }
             Record::Rule(grantee, subject, access) => {
                 let has_owner = grantee == EVERYONE || account_at(cache, grantee, *at_ms).is_some();
-                if has_owner && (access.is_none() || cache.rule(grantee, subject) != Some(Access::None)) {
-                    changes.rules.insert((grantee.clone(), subject.clone()), *access);
+                if has_owner
+                    && (access.is_none() || cache.rule(grantee, subject) != Some(Access::None))
+                {
+                    changes
+                        .rules
+                        .insert((grantee.clone(), subject.clone()), *access);
                 }
             }
             Record::Ban(target, None) if cache.ban(target).is_none() => {}
-            Record::Ban(target, ban) if cache.account(target).is_none_or(|owner| owner.created_ms < *at_ms) => {
+            Record::Ban(target, ban)
+                if cache
+                    .account(target)
+                    .is_none_or(|owner| owner.created_ms < *at_ms) =>
+            {
                 changes.bans.insert(target.clone(), ban.clone());
             }
             _ => {}
@@ -235,9 +302,17 @@ fn import_uses_and_messages(
     for (at_ms, record) in records {
         match record {
             Record::TokenUse(id) => uses.push((id.clone(), *at_ms)),
-            Record::Message { account, id, message } => {
-                let Some(Account { serial, .. }) = account_at(cache, account, *at_ms) else { continue };
-                let Some(queue) = inbox::open(sql, account, *serial)? else { continue };
+            Record::Message {
+                account,
+                id,
+                message,
+            } => {
+                let Some(Account { serial, .. }) = account_at(cache, account, *at_ms) else {
+                    continue;
+                };
+                let Some(queue) = inbox::open(sql, account, *serial)? else {
+                    continue;
+                };
                 match message {
                     Some((sender, message)) => inbox::push(sql, queue, *sender, Some(id), message)?,
                     None => drop(queue::cancel(sql, queue, id)?),

@@ -2,10 +2,10 @@
 
 use crate::engine::attachments::{self, MIN_CHARGE, RETENTION_MS};
 use anyhow::Context;
-use hubbub_hub::quota::Tenant;
 use hubbub_hub::Now;
+use hubbub_hub::quota::Tenant;
 use hubbub_shared::protocol::limits::MAX_ATTACHMENT_BYTES;
-use hubbub_store::repository::attachment::{self, NewAttachment, CHUNK_BYTES};
+use hubbub_store::repository::attachment::{self, CHUNK_BYTES, NewAttachment};
 use hubbub_store::{Database, Durability, Error, Sql};
 use std::collections::HashMap;
 use std::path::Path;
@@ -28,8 +28,10 @@ pub fn import_files(database: &mut dyn Database, data_dir: &Path) -> anyhow::Res
     for file in files {
         if !attachment::is_imported(&mut *reader, &file.name)? {
             let path = directory.join(&file.name);
-            let content = fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
-            import(database, &file, &content).with_context(|| format!("cannot import {}", path.display()))?;
+            let content =
+                fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
+            import(database, &file, &content)
+                .with_context(|| format!("cannot import {}", path.display()))?;
             imported += 1;
         }
     }
@@ -45,22 +47,32 @@ struct LegacyFile {
     owner: Tenant,
 }
 
-/// Lists the unexpired attachments, oldest first. An empty file `NAME@TENANT` records the owner of `NAME`.
+/// Lists the unexpired attachments, oldest first. An empty file `NAME@TENANT` records the owner of
+/// `NAME`.
 fn scan(directory: &Path) -> io::Result<Vec<LegacyFile>> {
-    let is_alphanumeric = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric());
+    let is_alphanumeric =
+        |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric());
     let (mut files, mut owners) = (Vec::new(), HashMap::new());
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
-        let (Ok(metadata), Ok(name)) = (entry.metadata(), entry.file_name().into_string()) else { continue };
+        let (Ok(metadata), Ok(name)) = (entry.metadata(), entry.file_name().into_string()) else {
+            continue;
+        };
         let age = metadata.modified()?.elapsed().unwrap_or_default();
         if let Some((name, owner)) = name.split_once('@') {
             owners.extend(Tenant::parse(owner).map(|owner| (name.to_owned(), owner)));
-        } else if name.split_once('.').is_some_and(|(id, extension)| is_alphanumeric(id) && is_alphanumeric(extension))
+        } else if name
+            .split_once('.')
+            .is_some_and(|(id, extension)| is_alphanumeric(id) && is_alphanumeric(extension))
             && metadata.is_file()
             && metadata.len() <= MAX_ATTACHMENT_BYTES as u64
             && age.as_millis() < RETENTION_MS as u128
         {
-            files.push(LegacyFile { name, age, owner: Tenant::default() });
+            files.push(LegacyFile {
+                name,
+                age,
+                owner: Tenant::default(),
+            });
         }
     }
 
@@ -89,10 +101,14 @@ fn import(database: &mut dyn Database, file: &LegacyFile, content: &[u8]) -> any
         attachment::create(sql, metadata)
     })?;
     for (n, chunk) in content.chunks(CHUNK_BYTES).enumerate() {
-        transact(database, |sql| attachment::write_chunk(sql, id, n * CHUNK_BYTES, chunk))?;
+        transact(database, |sql| {
+            attachment::write_chunk(sql, id, n * CHUNK_BYTES, chunk)
+        })?;
     }
     let created_ms = metadata.created_ms - file.age.as_millis() as i64;
-    let is_complete = transact(database, |sql| attachment::complete_import(sql, id, created_ms))?;
+    let is_complete = transact(database, |sql| {
+        attachment::complete_import(sql, id, created_ms)
+    })?;
     anyhow::ensure!(is_complete, "another process deleted the incomplete copy");
     Ok(())
 }

@@ -3,9 +3,9 @@
 use crate::engine::{Envelope, GroupJob};
 use hubbub_hub::{Item, Now, Principal};
 use hubbub_shared::encoding::Payload;
-use hubbub_shared::protocol::event::Message;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::migrate_spelling;
+use hubbub_shared::protocol::event::Message;
 use hubbub_store::repository::groups;
 use hubbub_store::repository::queue::QueueId;
 use hubbub_store::{Error, Sql, Transaction};
@@ -16,9 +16,10 @@ const PAGE_ROWS: usize = 100;
 
 /// Merges the queues of each group into one, and sets the owners.
 pub(super) fn import(sql: &mut dyn Transaction) -> Result<(), Error> {
-    for row in sql
-        .query("SELECT id, group_name, pattern, start_ms, seen, server FROM legacy_queue ORDER BY id", &[])?
-    {
+    for row in sql.query(
+        "SELECT id, group_name, pattern, start_ms, seen, server FROM legacy_queue ORDER BY id",
+        &[],
+    )? {
         let (id, name, pattern): (i64, &str, &str) = (row.get(0)?, row.get(1)?, row.get(2)?);
         let group = match groups::find(sql, name, pattern)? {
             Some(group) => group,
@@ -29,7 +30,13 @@ pub(super) fn import(sql: &mut dyn Transaction) -> Result<(), Error> {
         // After a crash, messages newer than `seen` exist only in the history and must be
         // backfilled.
         let after = row.get::<u64>(4)?.max(MessageId::before(row.get(3)?).hlc);
-        groups::add_backfill(sql, &group, row.get(5)?, after, MessageId::hlc_at(Now::read().unix_ms))?;
+        groups::add_backfill(
+            sql,
+            &group,
+            row.get(5)?,
+            after,
+            MessageId::hlc_at(Now::read().unix_ms),
+        )?;
         sql.execute("DELETE FROM legacy_job WHERE queue = $1", &[&id])?;
         sql.execute("DELETE FROM legacy_queue WHERE id = $1", &[&id])?;
     }
@@ -37,11 +44,14 @@ pub(super) fn import(sql: &mut dyn Transaction) -> Result<(), Error> {
 }
 
 fn import_jobs(sql: &mut dyn Transaction, legacy: i64, group: QueueId) -> Result<(), Error> {
-    let select = "SELECT place, attempt, message FROM legacy_job WHERE queue = $1 AND place > $2 ORDER BY place LIMIT $3";
+    let select = "SELECT place, attempt, message FROM legacy_job WHERE queue = $1 AND place > $2 ORDER BY \
+         place LIMIT $3";
     let mut after = -1_i64;
     loop {
         let rows = sql.query(select, &[&legacy, &after, &PAGE_ROWS])?;
-        let Some(last) = rows.last() else { return Ok(()) };
+        let Some(last) = rows.last() else {
+            return Ok(());
+        };
         after = last.get(0)?;
 
         let mut jobs = Vec::new();
@@ -57,12 +67,33 @@ fn import_jobs(sql: &mut dyn Transaction, legacy: i64, group: QueueId) -> Result
 
 fn convert(message: &str, attempts: u32) -> Option<GroupJob> {
     let message: Message = serde_json::from_str(message).ok()?;
-    let at_ms = chrono::DateTime::parse_from_rfc3339(&message.at).ok()?.timestamp_millis();
-    let Message { id, origin, seq, from, data, headers, reply, .. } = message;
-    let item =
-        Item { payload: Payload::Json(data.get()), headers: headers.as_json(), reply: reply.map(Into::into) };
+    let at_ms = chrono::DateTime::parse_from_rfc3339(&message.at)
+        .ok()?
+        .timestamp_millis();
+    let Message {
+        id,
+        origin,
+        seq,
+        from,
+        data,
+        headers,
+        reply,
+        ..
+    } = message;
+    let item = Item {
+        payload: Payload::Json(data.get()),
+        headers: headers.as_json(),
+        reply: reply.map(Into::into),
+    };
 
-    let envelope = Envelope { id: id?, origin, seq, at_ms, from, failure: None };
+    let envelope = Envelope {
+        id: id?,
+        origin,
+        seq,
+        at_ms,
+        from,
+        failure: None,
+    };
     let mut job = GroupJob::encode(&migrate_spelling(&message.channel), &envelope, item);
     (job.due_ms, job.attempts) = (Some(at_ms.min(Now::read().unix_ms)), attempts);
     Some(job)
@@ -71,7 +102,10 @@ fn convert(message: &str, attempts: u32) -> Option<GroupJob> {
 /// Imports group owners from the `group/NAME/PATTERN` rows of the `access` table. Existing owners
 /// are preserved.
 fn import_owners(sql: &mut dyn Sql) -> Result<(), Error> {
-    let rows = sql.query("DELETE FROM access WHERE key LIKE 'group/%' RETURNING key, entry", &[])?;
+    let rows = sql.query(
+        "DELETE FROM access WHERE key LIKE 'group/%' RETURNING key, entry",
+        &[],
+    )?;
     if rows.is_empty() {
         return Ok(());
     }
@@ -80,12 +114,20 @@ fn import_owners(sql: &mut dyn Sql) -> Result<(), Error> {
     for row in &rows {
         entries.insert(row.get(0)?, row.get(1)?);
     }
-    for group in groups::all(sql)?.iter().filter(|group| group.owner.is_none()) {
+    for group in groups::all(sql)?
+        .iter()
+        .filter(|group| group.owner.is_none())
+    {
         let key = format!("group/{}/{}", group.name, group.pattern);
-        let Some(Some(entry)) = entries.get(key.as_str()) else { continue };
+        let Some(Some(entry)) = entries.get(key.as_str()) else {
+            continue;
+        };
         // Assign the group to the operator if its owner cannot be parsed, so that it does not
         // become open to everyone.
-        let owner = serde_json::from_str(entry).map_or(Principal::Operator, |Entry::GroupOwner(principal)| principal);
+        let owner = serde_json::from_str(entry)
+            .map_or(Principal::Operator, |Entry::GroupOwner(principal)| {
+                principal
+            });
         let owner = owner.to_json();
         groups::set_owner(sql, group.queue, Some(&owner))?;
     }

@@ -6,15 +6,17 @@
 
 mod access;
 mod attachments;
-mod sqlite_files;
 mod groups;
 mod mqtt;
 mod schedules;
+mod sqlite_files;
 
 pub use attachments::import_files;
-pub use sqlite_files::{adopt_default_directories, check_default_file, file_has_acl, unmerged_directories};
+pub use sqlite_files::{
+    adopt_default_directories, check_default_file, file_has_acl, unmerged_directories,
+};
 
-use hubbub_store::{repository, Database, Durability, Error, Transaction};
+use hubbub_store::{Database, Durability, Error, Transaction, repository};
 
 type Importer = fn(&mut dyn Transaction) -> Result<(), Error>;
 

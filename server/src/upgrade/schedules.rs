@@ -32,16 +32,35 @@ fn convert(row: &Row) -> Result<Schedule, Error> {
     let from: String = row.get(5)?;
     // Treat a principal that cannot be parsed as anonymous, which grants the fewest permissions.
     let principal = serde_json::from_str(row.get(6)?).unwrap_or(Some(Principal::Anonymous));
-    let scope = principal.as_ref().map(Principal::namespace).unwrap_or_default();
+    let scope = principal
+        .as_ref()
+        .map(Principal::namespace)
+        .unwrap_or_default();
     let envelope = Envelope {
-        id: MessageId { server: row.get(0)?, hlc: row.get(1)? },
+        id: MessageId {
+            server: row.get(0)?,
+            hlc: row.get(1)?,
+        },
         key: None,
         at_ms: row.get(2)?,
         created_ms: row.get(3)?,
         sender: principal.map_or_else(|| Sender::Name(from.clone()), Sender::Principal),
         from,
     };
-    let payload = if row.get(7)? { Payload::Json(row.get(8)?) } else { Payload::Text(row.get(8)?) };
-    let item = Item { payload, headers: row.get(9)?, reply: row.get::<Option<&str>>(10)?.map(migrate_spelling) };
-    Ok(Schedule::new(&scope, &migrate_spelling(row.get(4)?), envelope, item.to_message()))
+    let payload = if row.get(7)? {
+        Payload::Json(row.get(8)?)
+    } else {
+        Payload::Text(row.get(8)?)
+    };
+    let item = Item {
+        payload,
+        headers: row.get(9)?,
+        reply: row.get::<Option<&str>>(10)?.map(migrate_spelling),
+    };
+    Ok(Schedule::new(
+        &scope,
+        &migrate_spelling(row.get(4)?),
+        envelope,
+        item.to_message(),
+    ))
 }

@@ -1,26 +1,32 @@
 //! Handles the per-server SQLite files of earlier versions.
 
-use crate::files::data_dir::{has_own_database, Flag, Location, Marker, SQLITE_FILE};
-use anyhow::{bail, Context};
+use crate::files::data_dir::{Flag, Location, Marker, SQLITE_FILE, has_own_database};
+use anyhow::{Context, bail};
 use hubbub_store::{Error, Sql, Sqlite, SqliteReader};
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 /// Returns whether the SQLite file in `directory` has accounts, rules or bans in the format of an
 /// earlier version. Opens the file read-only.
 pub fn file_has_acl(directory: &Path) -> Result<bool, Error> {
     let mut reader = SqliteReader::open(directory)?;
-    if reader.query_opt("SELECT 1 FROM sqlite_schema WHERE name = 'acl_state'", &[])?.is_some()
-        && reader.query_opt("SELECT 1 FROM acl_state WHERE had_acl", &[])?.is_some()
+    if reader
+        .query_opt("SELECT 1 FROM sqlite_schema WHERE name = 'acl_state'", &[])?
+        .is_some()
+        && reader
+            .query_opt("SELECT 1 FROM acl_state WHERE had_acl", &[])?
+            .is_some()
     {
         return Ok(true);
     }
-    if reader.query_opt("SELECT 1 FROM sqlite_schema WHERE name = 'access'", &[])?.is_none() {
+    if reader
+        .query_opt("SELECT 1 FROM sqlite_schema WHERE name = 'access'", &[])?
+        .is_none()
+    {
         return Ok(false);
     }
-    let select =
-        "SELECT 1 FROM access WHERE key GLOB 'account/*' OR key GLOB 'rule/*' OR key GLOB 'ban/*' LIMIT 1";
+    let select = "SELECT 1 FROM access WHERE key GLOB 'account/*' OR key GLOB 'rule/*' OR key GLOB 'ban/*' \
+         LIMIT 1";
     Ok(reader.query_opt(select, &[])?.is_some())
 }
 
@@ -30,8 +36,12 @@ pub fn unmerged_directories(db_dir: &Path) -> io::Result<Vec<PathBuf>> {
     for entry in fs::read_dir(db_dir)? {
         let entry = entry?;
         // Directories that start with `@` belong to other clusters.
-        let is_server = entry.file_name().to_str().is_some_and(|name| !name.starts_with(['@', '.']));
-        if is_server && entry.path().join(SQLITE_FILE).is_file() && has_own_database(&entry.path())? {
+        let is_server = entry
+            .file_name()
+            .to_str()
+            .is_some_and(|name| !name.starts_with(['@', '.']));
+        if is_server && entry.path().join(SQLITE_FILE).is_file() && has_own_database(&entry.path())?
+        {
             found.push(entry.path());
         }
     }
@@ -49,12 +59,17 @@ pub fn adopt_default_directories(db_dir: &Path, data_dir: &Path) -> anyhow::Resu
     let has_cluster_file = has_own_database(db_dir)?;
     // The first server of any cluster uses the base directory, which also holds the default
     // cluster's file. `check_default_file` handles that case.
-    let is_default_cluster_dir = db_dir.parent() == Some(data_dir) && !Sqlite::is_legacy(data_dir).unwrap_or(false);
+    let is_default_cluster_dir =
+        db_dir.parent() == Some(data_dir) && !Sqlite::is_legacy(data_dir).unwrap_or(false);
     let has_own_file = data_dir != db_dir && !is_default_cluster_dir && has_own_database(data_dir)?;
 
     // Once the cluster's file is upgraded, another server's unmerged file blocks only that server.
     let is_upgraded = has_cluster_file && !Sqlite::is_legacy(db_dir).unwrap_or(false);
-    let mut sources = if is_upgraded { Vec::new() } else { unmerged_directories(db_dir)? };
+    let mut sources = if is_upgraded {
+        Vec::new()
+    } else {
+        unmerged_directories(db_dir)?
+    };
     if has_own_file && !sources.iter().any(|source| source == data_dir) {
         sources.push(data_dir.to_owned());
     }
@@ -63,13 +78,24 @@ pub fn adopt_default_directories(db_dir: &Path, data_dir: &Path) -> anyhow::Resu
         [] => Ok(()),
         // Only copy this server's own file, because another server's may belong to a different
         // cluster.
-        [source] if !has_cluster_file && source == data_dir => copy(source, db_dir).with_context(|| {
-            format!("cannot copy the database in {} to {}", source.display(), db_dir.display())
-        }),
+        [source] if !has_cluster_file && source == data_dir => {
+            copy(source, db_dir).with_context(|| {
+                format!(
+                    "cannot copy the database in {} to {}",
+                    source.display(),
+                    db_dir.display()
+                )
+            })
+        }
         _ => {
-            let sources: Vec<_> = sources.iter().map(|source| source.display().to_string()).collect();
+            let sources: Vec<_> = sources
+                .iter()
+                .map(|source| source.display().to_string())
+                .collect();
             bail!(
-                "servers on one machine now share a database, but files from an earlier version remain. Stop all servers, move aside any files that belong to another cluster, and merge the rest with `hubbubd migrate --data-dir {} {}`",
+                "servers on one machine now share a database, but files from an earlier version \
+                 remain. Stop all servers, move aside any files that belong to another cluster, \
+                 and merge the rest with `hubbubd migrate --data-dir {} {}`",
                 db_dir.display(),
                 sources.join(" ")
             )
@@ -88,11 +114,17 @@ pub fn adopt_default_directories(db_dir: &Path, data_dir: &Path) -> anyhow::Resu
 pub fn check_default_file(base: &Path, db_dir: &Path, data_dir: &Path) -> anyhow::Result<()> {
     let marker = Marker::new(base);
     let has_adopted = matches!(Marker::new(data_dir).location()?, Some(Location::Shared(_)));
-    if base == db_dir || has_adopted || !has_own_database(base)? || marker.has(Flag::ClusterKnown)? {
+    if base == db_dir
+        || has_adopted
+        || !has_own_database(base)?
+        || marker.has(Flag::ClusterKnown)?
+    {
         return Ok(());
     }
     bail!(
-        "{file} was written by an earlier version and may contain this cluster's data and accounts. If so, stop all servers and move {file}* and {marker} to {db_dir}. If it belongs to the default cluster, append the line `{flag}` to {marker}",
+        "{file} was written by an earlier version and may contain this cluster's data and \
+         accounts. If so, stop all servers and move {file}* and {marker} to {db_dir}. If it \
+         belongs to the default cluster, append the line `{flag}` to {marker}",
         file = base.join(SQLITE_FILE).display(),
         marker = marker.path().display(),
         db_dir = db_dir.display(),

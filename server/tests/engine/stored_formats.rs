@@ -9,8 +9,8 @@ use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::Item;
 use hubbub_store::repository::queue::{Job, Lease};
 use hubbub_store::repository::{envelope, inbox};
-use serde::de::DeserializeOwned;
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 const TEXT: Payload<'_> = Payload::Text("1");
 const JSON: Payload<'_> = Payload::Json("1");
@@ -19,14 +19,22 @@ const JSON: Payload<'_> = Payload::Json("1");
 /// re-encodes in the current format.
 #[track_caller]
 fn check_round_trip<T: Serialize + DeserializeOwned>(fields: &str) {
-    let reply = Item { headers: Some(r#"{"a":"b"}"#), reply: Some("r".into()), ..Item::new(TEXT) };
+    let reply = Item {
+        headers: Some(r#"{"a":"b"}"#),
+        reply: Some("r".into()),
+        ..Item::new(TEXT)
+    };
     let with_headers = r#","kind":"text","headers":"{\"a\":\"b\"}","reply":"r""#;
     for (stored, current, item) in [
         ("", r#","kind":"text""#, Item::new(TEXT)),
         (r#","is_json":false"#, r#","kind":"text""#, Item::new(TEXT)),
         (r#","is_json":true"#, r#","kind":"json""#, Item::new(JSON)),
         (r#","kind":"json""#, r#","kind":"json""#, Item::new(JSON)),
-        (r#","kind":"bytes""#, r#","kind":"bytes""#, Item::new(Payload::Bytes(b"\xff"))),
+        (
+            r#","kind":"bytes""#,
+            r#","kind":"bytes""#,
+            Item::new(Payload::Bytes(b"\xff")),
+        ),
         (with_headers, with_headers, reply),
     ] {
         let job = Job {
@@ -42,14 +50,21 @@ fn check_round_trip<T: Serialize + DeserializeOwned>(fields: &str) {
         };
         let (decoded, message) = envelope::decode::<T>(&job).unwrap();
         assert_eq!(message.item(), item, "{stored}");
-        assert_eq!(envelope::encode(&decoded, item), format!("{{{fields}{current}}}"));
-        assert_eq!(envelope::update::<T>(&job.metadata, |_| {}), Some(format!("{{{fields}{current}}}")));
+        assert_eq!(
+            envelope::encode(&decoded, item),
+            format!("{{{fields}{current}}}")
+        );
+        assert_eq!(
+            envelope::update::<T>(&job.metadata, |_| {}),
+            Some(format!("{{{fields}{current}}}"))
+        );
     }
 }
 
 #[test]
 fn job_and_dead_letter_formats_are_stable() {
-    let job = r#""id":"VeuDAV4000Kk","origin":"alpha-3acd07","seq":1,"at_ms":1798283229830,"from":"bob""#;
+    let job =
+        r#""id":"VeuDAV4000Kk","origin":"alpha-3acd07","seq":1,"at_ms":1798283229830,"from":"bob""#;
     check_round_trip::<engine::Envelope>(job);
     check_round_trip::<engine::Envelope>(&format!(
         r#"{job},"failure":{{"group":"workers","reason":"no","attempts":2}}"#
@@ -78,6 +93,9 @@ fn offline_message_format_is_stable() {
 fn mqtt_will_format_is_stable() {
     let stored = r#"{"payload":"/w==","headers":"{\"encoding\":\"base64\"}","reply":"r"}"#;
     let message: hubbub_shared::message::Message<'_> = serde_json::from_str(stored).unwrap();
-    assert_eq!((&*message.to_bytes(), message.reply.as_deref()), (&b"\xff"[..], Some("r")));
+    assert_eq!(
+        (&*message.to_bytes(), message.reply.as_deref()),
+        (&b"\xff"[..], Some("r"))
+    );
     assert_eq!(serde_json::to_string(&message).unwrap(), stored);
 }

@@ -4,7 +4,7 @@
 #![allow(clippy::unwrap_used)]
 
 use futures::executor::block_on;
-use hubbub_hub::{TurnContext, Hub, Now, Principal, Retention};
+use hubbub_hub::{Hub, Now, Principal, Retention, TurnContext};
 use hubbub_server::auth::AccessControl;
 use hubbub_server::cluster::ServerManager;
 use hubbub_server::engine::{self, Engine, Seek};
@@ -12,23 +12,34 @@ use hubbub_server::net::writer::Writer;
 use hubbub_server::operations::{Caller, Server};
 use hubbub_server::services::Services;
 use hubbub_server::store::{self, RetentionPolicy, Store};
-use hubbub_shared::protocol::limits::Limits;
-use hubbub_shared::message::{Headers, Message};
-use hubbub_shared::message::id::MessageId;
-use hubbub_shared::names::{ClientName, Pattern};
 use hubbub_shared::Code;
+use hubbub_shared::message::id::MessageId;
+use hubbub_shared::message::{Headers, Message};
+use hubbub_shared::names::{ClientName, Pattern};
+use hubbub_shared::protocol::limits::Limits;
 use hubbub_store::repository::history;
-use hubbub_store::repository::queue::{enqueue, Claim, NewJob};
+use hubbub_store::repository::queue::{Claim, NewJob, enqueue};
 use hubbub_store::{Record, Sqlite};
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Starts a server that has no listener and only durable channels.
 fn start() -> (Server, Arc<Writer>) {
-    let (services, access) = (Arc::<Services>::default(), AccessControl::allow_all().into());
-    let cluster = ServerManager::new("alpha", uuid::Uuid::now_v7(), Now::read(), services.clone(), access);
+    let (services, access) = (
+        Arc::<Services>::default(),
+        AccessControl::allow_all().into(),
+    );
+    let cluster = ServerManager::new(
+        "alpha",
+        uuid::Uuid::now_v7(),
+        Now::read(),
+        services.clone(),
+        access,
+    );
     let hub = Arc::new(Hub::new("alpha", "alpha-1", Limits::default(), Vec::new()));
-    hub.channels.history.set_rules(vec![(Pattern::parse(">").unwrap(), Retention::default())]);
+    hub.channels
+        .history
+        .set_rules(vec![(Pattern::parse(">").unwrap(), Retention::default())]);
 
     let mut database = Sqlite::in_memory(1 << 24).unwrap();
     let policy = RetentionPolicy::load(&database, &[]).unwrap();
@@ -37,20 +48,33 @@ fn start() -> (Server, Arc<Writer>) {
     let writer = Writer::start(hub.clone());
     let completions = engine::run_store_callbacks(store.clone(), writer.clone());
     std::thread::spawn(|| block_on(completions));
-    (Server::new(hub, services, cluster.into(), Some(store)), writer)
+    (
+        Server::new(hub, services, cluster.into(), Some(store)),
+        writer,
+    )
 }
 
 /// Reads all matching messages, in pages of three.
 fn read_all(engine: &Engine, filter: &str, seek: Seek) -> Vec<(MessageId, Message<'static>)> {
-    let (entries, next) = block_on(engine.read(Pattern::parse(filter).unwrap(), seek, 3, 0)).unwrap();
-    let rest = next.map(|next| read_all(engine, filter, next)).unwrap_or_default();
-    entries.into_iter().map(|entry| (entry.envelope.id, entry.message)).chain(rest).collect()
+    let (entries, next) =
+        block_on(engine.read(Pattern::parse(filter).unwrap(), seek, 3, 0)).unwrap();
+    let rest = next
+        .map(|next| read_all(engine, filter, next))
+        .unwrap_or_default();
+    entries
+        .into_iter()
+        .map(|entry| (entry.envelope.id, entry.message))
+        .chain(rest)
+        .collect()
 }
 
 #[test]
 fn task_publishes_and_reads_history_in_both_directions() {
     let (server, writer) = start();
-    let (name, login) = (ClientName::parse("task").unwrap(), server.access.login(Principal::Anonymous));
+    let (name, login) = (
+        ClientName::parse("task").unwrap(),
+        server.access.login(Principal::Anonymous),
+    );
     let caller = Caller::deferred(name, login.into(), &server.access, 0).unwrap();
     let publish = |channel: &str, message: &Message<'_>| {
         let mut turn = TurnContext::new(Now::read());
@@ -60,33 +84,57 @@ fn task_publishes_and_reads_history_in_both_directions() {
     };
 
     let sent = [&b"first"[..], b"\xff\0", b"third", b"fourth"].map(|bytes| {
-        let message =
-            Message::from_bytes(bytes, Headers::parse(r#"{"title":"cat"}"#).unwrap(), Some("r".into()));
+        let message = Message::from_bytes(
+            bytes,
+            Headers::parse(r#"{"title":"cat"}"#).unwrap(),
+            Some("r".into()),
+        );
         (publish("photos.new", &message).unwrap(), message)
     });
     publish("other", &sent[0].1).unwrap();
-    assert_eq!(publish("$sys.forged", &sent[0].1).unwrap_err().code, Code::NotAllowed);
+    assert_eq!(
+        publish("$sys.forged", &sent[0].1).unwrap_err().code,
+        Code::NotAllowed
+    );
 
     let engine = server.engine().unwrap();
     assert_eq!(read_all(engine, "photos.*", Seek::after_hlc(0)), sent);
-    assert_eq!(read_all(engine, "photos.new", Seek::After(sent[0].0.into())), sent[1..]);
-    assert!(read_all(engine, "photos.new", Seek::NEWEST).iter().eq(sent.iter().rev()));
-    assert_eq!(read_all(engine, "photos.new", Seek::Before(sent[1].0)), sent[..1]);
+    assert_eq!(
+        read_all(engine, "photos.new", Seek::After(sent[0].0.into())),
+        sent[1..]
+    );
+    assert!(
+        read_all(engine, "photos.new", Seek::NEWEST)
+            .iter()
+            .eq(sent.iter().rev())
+    );
+    assert_eq!(
+        read_all(engine, "photos.new", Seek::Before(sent[1].0)),
+        sent[..1]
+    );
 }
 
 #[test]
 fn paging_includes_messages_with_equal_hlc() {
     let engine = start().0.engine().unwrap().clone();
     let (at_ms, first) = (Now::read().unix_ms, MessageId::hlc_at(Now::read().unix_ms));
-    let ids =
-        [(0, 1), (1, 1), (1, 2), (1, 3), (2, 2)].map(|(n, server)| MessageId { hlc: first + n, server });
+    let ids = [(0, 1), (1, 1), (1, 2), (1, 3), (2, 2)].map(|(n, server)| MessageId {
+        hlc: first + n,
+        server,
+    });
     let import = engine.store.transact(move |transaction| {
         for MessageId { hlc, server } in ids {
             let (origin, server) = (&format!("server-{server}"), Some(server));
             history::import(
                 transaction,
                 "ops",
-                Record { hlc, server, origin, at_ms, ..Record::default() },
+                Record {
+                    hlc,
+                    server,
+                    origin,
+                    at_ms,
+                    ..Record::default()
+                },
                 None,
             )?;
         }
@@ -94,7 +142,12 @@ fn paging_includes_messages_with_equal_hlc() {
     });
     block_on(import).unwrap();
 
-    let read = |seek| read_all(&engine, "ops", seek).into_iter().map(|(id, _)| id).collect::<Vec<_>>();
+    let read = |seek| {
+        read_all(&engine, "ops", seek)
+            .into_iter()
+            .map(|(id, _)| id)
+            .collect::<Vec<_>>()
+    };
     assert_eq!(read(Seek::after_hlc(0)), ids);
     assert_eq!(read(Seek::After(ids[2].into())), ids[3..]);
     assert!(read(Seek::NEWEST).iter().eq(ids.iter().rev()));
@@ -108,14 +161,25 @@ fn task_consumes_queue_and_retries_failed_job() {
         let queue = engine.queue("thumbnails");
         let consumer = queue.consumer();
         for name in ["a.png", "b.png"] {
-            let job = NewJob { payload: name.as_bytes(), ..NewJob::default() };
-            queue.transact(move |sql, id| enqueue(sql, id, &[job])).await.unwrap();
+            let job = NewJob {
+                payload: name.as_bytes(),
+                ..NewJob::default()
+            };
+            queue
+                .transact(move |sql, id| enqueue(sql, id, &[job]))
+                .await
+                .unwrap();
         }
 
         let mut attempts = Vec::new();
         while attempts.len() < 3 {
-            for job in
-                consumer.claim(Claim { jobs: 1, bytes: 1 << 20, lease: Duration::from_secs(600) }).await
+            for job in consumer
+                .claim(Claim {
+                    jobs: 1,
+                    bytes: 1 << 20,
+                    lease: Duration::from_secs(600),
+                })
+                .await
             {
                 let is_valid = if job.payload == b"a.png" && job.attempts == 1 {
                     consumer.nack(vec![job.lease], Duration::ZERO).await
@@ -123,7 +187,11 @@ fn task_consumes_queue_and_retries_failed_job() {
                     consumer.ack(vec![job.lease]).await
                 };
                 assert_eq!(is_valid.unwrap(), [true]);
-                attempts.push(format!("{} {}", String::from_utf8(job.payload).unwrap(), job.attempts));
+                attempts.push(format!(
+                    "{} {}",
+                    String::from_utf8(job.payload).unwrap(),
+                    job.attempts
+                ));
             }
         }
         attempts

@@ -3,11 +3,11 @@
 //! Servers can be started, suspended, killed and restarted. Each one records its events with
 //! timestamps.
 
-use super::{Network, Conditions};
+use super::{Conditions, Network};
 use hubbub_hub::Now;
-use hubbub_server::cluster::membership::{Effect, Event, Membership, Settings, State};
-use hubbub_server::cluster::crypto::KeyRing;
 use hubbub_server::cluster::Member;
+use hubbub_server::cluster::crypto::KeyRing;
+use hubbub_server::cluster::membership::{Effect, Event, Membership, Settings, State};
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
 use std::net::SocketAddr;
@@ -46,7 +46,10 @@ pub struct SimCluster {
 
 /// Returns the peer address of the server with this index.
 pub fn addr(server: usize) -> SocketAddr {
-    SocketAddr::from(([10, 0, (server / 250) as u8, (server % 250) as u8 + 1], 7001))
+    SocketAddr::from((
+        [10, 0, (server / 250) as u8, (server % 250) as u8 + 1],
+        7001,
+    ))
 }
 
 /// Returns the cluster's shared key ring.
@@ -85,10 +88,17 @@ impl SimCluster {
     /// Starts `servers` servers with fully populated member tables.
     pub fn start_converged(seed: u64, servers: usize, conditions: Conditions) -> SimCluster {
         let mut cluster = SimCluster::start(seed, servers, conditions);
-        let members: Vec<Member> = (0..servers).map(|s| cluster.membership(s).me().clone()).collect();
+        let members: Vec<Member> = (0..servers)
+            .map(|s| cluster.membership(s).me().clone())
+            .collect();
         for server in 0..servers {
-            let others = members.iter().filter(|m| m.peer_addr != addr(server)).cloned();
-            cluster.with_membership(server, |membership, now| membership.add_members(now, others));
+            let others = members
+                .iter()
+                .filter(|m| m.peer_addr != addr(server))
+                .cloned();
+            cluster.with_membership(server, |membership, now| {
+                membership.add_members(now, others)
+            });
         }
         cluster
     }
@@ -109,14 +119,24 @@ impl SimCluster {
             version: "0.1.0".to_owned(),
         };
         let seed = Some(self.seed ^ (self.incarnations << 20));
-        let membership = Membership::new(member, Settings { seed, keys: keys(), max_packet: 1400 }, now);
+        let membership = Membership::new(
+            member,
+            Settings {
+                seed,
+                keys: keys(),
+                max_packet: 1400,
+            },
+            now,
+        );
 
         let node = &mut self.servers[server];
         node.membership = Some(membership);
         node.suspended = false;
         node.socket_buffer.clear();
         for seed in seeds.iter().filter(|seed| **seed != server) {
-            self.with_membership(server, |membership, now| membership.announce(now, addr(*seed)));
+            self.with_membership(server, |membership, now| {
+                membership.announce(now, addr(*seed))
+            });
         }
         self.apply_effects(server);
     }
@@ -148,9 +168,19 @@ impl SimCluster {
     }
 
     /// Calls `call` on a server's membership and applies the resulting effects.
-    pub fn with_membership<R>(&mut self, server: usize, call: impl FnOnce(&mut Membership, Now) -> R) -> R {
+    pub fn with_membership<R>(
+        &mut self,
+        server: usize,
+        call: impl FnOnce(&mut Membership, Now) -> R,
+    ) -> R {
         let now = self.now(server);
-        let result = call(self.servers[server].membership.as_mut().expect("the server is running"), now);
+        let result = call(
+            self.servers[server]
+                .membership
+                .as_mut()
+                .expect("the server is running"),
+            now,
+        );
         self.apply_effects(server);
         result
     }
@@ -158,7 +188,9 @@ impl SimCluster {
     fn apply_effects(&mut self, server: usize) {
         let (now, time) = (self.start + self.time, self.time);
         let node = &mut self.servers[server];
-        let Some(membership) = &mut node.membership else { return };
+        let Some(membership) = &mut node.membership else {
+            return;
+        };
         while let Some(effect) = membership.poll() {
             match effect {
                 Effect::Send { to, packet } => {
@@ -173,7 +205,8 @@ impl SimCluster {
         let deadline = membership.deadline();
         if deadline != node.deadline {
             node.deadline = deadline;
-            self.deadlines.extend(deadline.map(|at| Reverse((at, server))));
+            self.deadlines
+                .extend(deadline.map(|at| Reverse((at, server))));
         }
     }
 
@@ -182,20 +215,28 @@ impl SimCluster {
         let end = self.start + self.time + duration;
         loop {
             let timer = self.deadlines.peek().map(|Reverse((at, _))| *at);
-            let next = [timer, self.network.next_arrival()].into_iter().flatten().min();
-            let Some(next) = next.filter(|next| *next <= end) else { break };
+            let next = [timer, self.network.next_arrival()]
+                .into_iter()
+                .flatten()
+                .min();
+            let Some(next) = next.filter(|next| *next <= end) else {
+                break;
+            };
             self.time = self.time.max(next - self.start);
             while let Some(delivery) = self.network.pop_arrived(next) {
                 self.deliver(delivery.from, delivery.to, &delivery.packet);
             }
-            while let Some(Reverse((at, server))) = self.deadlines.peek().copied().filter(|d| d.0 .0 <= next)
+            while let Some(Reverse((at, server))) =
+                self.deadlines.peek().copied().filter(|d| d.0.0 <= next)
             {
                 self.deadlines.pop();
                 let node = &mut self.servers[server];
                 if node.deadline == Some(at) {
                     node.deadline = None;
                     if !node.suspended && node.membership.is_some() {
-                        self.with_membership(server, |membership, now| membership.handle_timeout(now));
+                        self.with_membership(server, |membership, now| {
+                            membership.handle_timeout(now)
+                        });
                     }
                 }
             }
@@ -227,7 +268,11 @@ impl SimCluster {
 
     /// Advances in 50 ms steps until `condition` holds. Returns the elapsed time, or `None` on
     /// timeout.
-    pub fn run_until(&mut self, timeout: Duration, condition: impl Fn(&SimCluster) -> bool) -> Option<Duration> {
+    pub fn run_until(
+        &mut self,
+        timeout: Duration,
+        condition: impl Fn(&SimCluster) -> bool,
+    ) -> Option<Duration> {
         let start = self.time;
         while !condition(self) {
             if self.time - start >= timeout {
@@ -240,7 +285,10 @@ impl SimCluster {
 
     /// Returns a running server's membership.
     pub fn membership(&self, server: usize) -> &Membership {
-        self.servers[server].membership.as_ref().expect("the server is running")
+        self.servers[server]
+            .membership
+            .as_ref()
+            .expect("the server is running")
     }
 
     /// Returns the run ID of a server's current incarnation.
@@ -250,15 +298,25 @@ impl SimCluster {
 
     /// Returns the state of `other`'s latest incarnation in `server`'s member table.
     pub fn state_of(&self, server: usize, other: usize) -> Option<State> {
-        let is_other = |m: &&hubbub_server::cluster::membership::MemberRef<'_>| m.member.peer_addr == addr(other);
+        let is_other = |m: &&hubbub_server::cluster::membership::MemberRef<'_>| {
+            m.member.peer_addr == addr(other)
+        };
         let members: Vec<_> = self.membership(server).members().collect();
-        members.iter().filter(is_other).max_by_key(|m| (m.member.id, m.member.generation)).map(|m| m.state)
+        members
+            .iter()
+            .filter(is_other)
+            .max_by_key(|m| (m.member.id, m.member.generation))
+            .map(|m| m.state)
     }
 
     /// Returns the addresses of the members that `server` considers alive or suspect.
     pub fn view(&self, server: usize) -> BTreeSet<SocketAddr> {
         let is_live = |state| matches!(state, State::Alive | State::Suspect);
-        self.membership(server).members().filter(|m| is_live(m.state)).map(|m| m.member.peer_addr).collect()
+        self.membership(server)
+            .members()
+            .filter(|m| is_live(m.state))
+            .map(|m| m.member.peer_addr)
+            .collect()
     }
 
     /// Returns `true` if every active server's view contains exactly the active servers.
@@ -274,14 +332,18 @@ impl SimCluster {
 
     /// Returns the servers that are running and not suspended.
     pub fn active_servers(&self) -> Vec<usize> {
-        let is_live = |s: &usize| self.servers[*s].membership.is_some() && !self.servers[*s].suspended;
+        let is_live =
+            |s: &usize| self.servers[*s].membership.is_some() && !self.servers[*s].suspended;
         (0..self.servers.len()).filter(is_live).collect()
     }
 
     /// Returns the number of `Down` events recorded by all servers.
     pub fn down_event_count(&self) -> usize {
         let down = |e: &&(Duration, Event)| matches!(e.1, Event::Down { .. });
-        self.servers.iter().map(|node| node.events.iter().filter(down).count()).sum()
+        self.servers
+            .iter()
+            .map(|node| node.events.iter().filter(down).count())
+            .sum()
     }
 
     pub fn clear_events(&mut self) {
@@ -297,7 +359,13 @@ impl SimCluster {
 
     /// Returns the monotonic and wall-clock time on `server`.
     pub fn now(&self, server: usize) -> Now {
-        let skew = self.servers.get(server).map_or(0, |node| node.clock_skew_ms);
-        Now { instant: self.start + self.time, unix_ms: EPOCH_MS + self.time.as_millis() as i64 + skew }
+        let skew = self
+            .servers
+            .get(server)
+            .map_or(0, |node| node.clock_skew_ms);
+        Now {
+            instant: self.start + self.time,
+            unix_ms: EPOCH_MS + self.time.as_millis() as i64 + skew,
+        }
     }
 }

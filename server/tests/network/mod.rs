@@ -23,7 +23,11 @@ pub struct Conditions {
 
 impl Default for Conditions {
     fn default() -> Self {
-        Conditions { delay: (Duration::from_micros(100), Duration::from_millis(2)), loss_per_10k: 0, duplicates_per_10k: 0 }
+        Conditions {
+            delay: (Duration::from_micros(100), Duration::from_millis(2)),
+            loss_per_10k: 0,
+            duplicates_per_10k: 0,
+        }
     }
 }
 
@@ -50,12 +54,22 @@ pub struct Network {
 impl Network {
     pub fn new(seed: u64, conditions: Conditions) -> Network {
         let (cut, in_flight) = (BTreeSet::new(), BinaryHeap::new());
-        Network { conditions, rng: fastrand::Rng::with_seed(seed), cut, in_flight, sequence: 0 }
+        Network {
+            conditions,
+            rng: fastrand::Rng::with_seed(seed),
+            cut,
+            in_flight,
+            sequence: 0,
+        }
     }
 
     /// Sends a packet, subject to the current conditions.
     pub fn send(&mut self, now: Instant, from: SocketAddr, to: SocketAddr, packet: Vec<u8>) {
-        let Conditions { delay: (min_delay, max_delay), loss_per_10k, duplicates_per_10k } = self.conditions;
+        let Conditions {
+            delay: (min_delay, max_delay),
+            loss_per_10k,
+            duplicates_per_10k,
+        } = self.conditions;
         if self.cut.contains(&(from, to)) || self.rng.u32(0..10_000) < loss_per_10k {
             return;
         }
@@ -64,7 +78,13 @@ impl Network {
             let at = now + min_delay + Duration::from_nanos(self.rng.u64(0..=spread));
             self.sequence += 1;
             let sequence = self.sequence;
-            self.in_flight.push(Reverse(Delivery { at, sequence, from, to, packet: packet.clone() }));
+            self.in_flight.push(Reverse(Delivery {
+                at,
+                sequence,
+                from,
+                to,
+                packet: packet.clone(),
+            }));
         }
     }
 

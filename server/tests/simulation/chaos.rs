@@ -1,9 +1,9 @@
 //! The fault injection phase: random client actions, and random host, process and network failures.
 
-use crate::network::Conditions;
 use crate::clients::Role;
 use crate::host::Host;
-use crate::world::{trace, Time, World, MS, SEC};
+use crate::network::Conditions;
+use crate::world::{MS, SEC, Time, World, trace};
 use hubbub_shared::names::Pattern;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -104,8 +104,13 @@ impl World {
                 if let Some(client_idx) = self.pick_client(plain_or_member) {
                     let subscriptions = self.clients[client_idx].client.subscriptions();
                     if !subscriptions.is_empty() {
-                        let pattern = subscriptions[self.rng.usize(0..subscriptions.len())].pattern.clone();
-                        self.send_command(client_idx, &format!(r#""op":"unsubscribe","channel":"{pattern}""#));
+                        let pattern = subscriptions[self.rng.usize(0..subscriptions.len())]
+                            .pattern
+                            .clone();
+                        self.send_command(
+                            client_idx,
+                            &format!(r#""op":"unsubscribe","channel":"{pattern}""#),
+                        );
                     }
                 }
             }
@@ -122,8 +127,11 @@ impl World {
                 self.send_from_random_client(plain, |w| {
                     let name = w.pick(&NAMES).unwrap_or("eve");
                     let host = w.rng.usize(0..w.hosts.len());
-                    let server =
-                        if w.rng.bool() { format!("@{}", w.hosts[host].name) } else { String::new() };
+                    let server = if w.rng.bool() {
+                        format!("@{}", w.hosts[host].name)
+                    } else {
+                        String::new()
+                    };
                     format!(r#""op":"msg","to":"{name}{server}","data":{{"d":{number}}}"#)
                 });
             }
@@ -131,14 +139,19 @@ impl World {
             80..82 => {
                 if let Some(client_idx) = self.pick_client(plain) {
                     if let Some(service) = self.clients[client_idx].services.pop_first() {
-                        self.send_command(client_idx, &format!(r#""op":"unserve","service":"{service}""#));
+                        self.send_command(
+                            client_idx,
+                            &format!(r#""op":"unserve","service":"{service}""#),
+                        );
                     }
                 }
             }
             82..90 => self.send_from_random_client(plain, |w| {
                 let (service, q) = (w.pick(&SERVICES).unwrap_or("upper"), w.rng.u32(..));
                 let ms = w.rng.u64(200..3_000);
-                format!(r#""op":"request","service":"{service}","timeout_ms":{ms},"data":{{"q":{q}}}"#)
+                format!(
+                    r#""op":"request","service":"{service}","timeout_ms":{ms},"data":{{"q":{q}}}"#
+                )
             }),
             _ => self.send_from_random_client(plain, |w| {
                 let channel = w.pick(&CHANNELS).unwrap_or("ops");
@@ -167,8 +180,13 @@ impl World {
 
     fn connect_random_client(&mut self) {
         let mut hosts = self.active_hosts();
-        hosts.retain(|p| self.process(*p).is_some_and(|p| p.clients.len() < MAX_CLIENTS && !p.suspended));
-        let Some(host) = self.pick(&hosts) else { return };
+        hosts.retain(|p| {
+            self.process(*p)
+                .is_some_and(|p| p.clients.len() < MAX_CLIENTS && !p.suspended)
+        });
+        let Some(host) = self.pick(&hosts) else {
+            return;
+        };
         let role = match self.rng.u32(0..3) {
             0 => Role::Member(self.pick(&GROUPS).unwrap_or("red")),
             _ => Role::Plain,
@@ -188,15 +206,25 @@ impl World {
 
     pub fn subscribe_to(&mut self, client_idx: usize, pattern: &str, group: Option<&str>) {
         let group = group.map_or(String::new(), |group| format!(r#","group":"{group}""#));
-        self.clients[client_idx].subscription_history.push(Pattern::parse(pattern).expect("a pattern"));
-        self.send_command(client_idx, &format!(r#""op":"subscribe","channel":"{pattern}"{group}"#));
+        self.clients[client_idx]
+            .subscription_history
+            .push(Pattern::parse(pattern).expect("a pattern"));
+        self.send_command(
+            client_idx,
+            &format!(r#""op":"subscribe","channel":"{pattern}"{group}"#),
+        );
     }
 
     fn offer_random_service(&mut self) {
-        let Some(client_idx) = self.pick_client(|role| *role == Role::Plain) else { return };
+        let Some(client_idx) = self.pick_client(|role| *role == Role::Plain) else {
+            return;
+        };
         let service = self.pick(&SERVICES).unwrap_or("upper");
         self.clients[client_idx].services.insert(service.to_owned());
-        self.send_command(client_idx, &format!(r#""op":"serve","service":"{service}","about":"what it says""#));
+        self.send_command(
+            client_idx,
+            &format!(r#""op":"serve","service":"{service}","about":"what it says""#),
+        );
     }
 
     /// Injects a random host, process or network fault.
@@ -204,8 +232,10 @@ impl World {
         let active = self.active_hosts();
         match self.rng.u32(0..100) {
             0..20 => {
-                let (a, b) =
-                    (self.rng.usize(0..self.hosts.len()), self.rng.usize(0..self.hosts.len()));
+                let (a, b) = (
+                    self.rng.usize(0..self.hosts.len()),
+                    self.rng.usize(0..self.hosts.len()),
+                );
                 let (a, b) = (self.hosts[a].addr, self.hosts[b].addr);
                 let both = self.rng.bool();
                 trace!(self, "link cut from {a} to {b}, both directions: {both}");
@@ -228,9 +258,14 @@ impl World {
             }
             52..62 => {
                 let max_delay = Duration::from_millis(self.rng.u64(1..200));
-                let (loss_per_10k, duplicates_per_10k) = (self.rng.u32(0..3_000), self.rng.u32(0..1_000));
+                let (loss_per_10k, duplicates_per_10k) =
+                    (self.rng.u32(0..3_000), self.rng.u32(0..1_000));
                 let delay = (Duration::from_micros(100), max_delay);
-                self.network.conditions = Conditions { delay, loss_per_10k, duplicates_per_10k };
+                self.network.conditions = Conditions {
+                    delay,
+                    loss_per_10k,
+                    duplicates_per_10k,
+                };
             }
             62..70 if active.len() > 1 => {
                 let host = self.pick(&active);
@@ -241,7 +276,9 @@ impl World {
             }
             70..73 if active.len() > 1 => {
                 let host = self.pick(&active);
-                if let Some(host) = host.filter(|host| self.process(*host).is_some_and(|p| !p.suspended)) {
+                if let Some(host) =
+                    host.filter(|host| self.process(*host).is_some_and(|p| !p.suspended))
+                {
                     self.drain(host);
                 }
             }
@@ -263,8 +300,12 @@ impl World {
 
     /// Restarts a random dead server, sometimes at a new address.
     fn restart_one(&mut self) {
-        let dead: Vec<usize> = (0..self.hosts.len()).filter(|p| self.process(*p).is_none()).collect();
-        let Some(host) = self.pick(&dead) else { return };
+        let dead: Vec<usize> = (0..self.hosts.len())
+            .filter(|p| self.process(*p).is_none())
+            .collect();
+        let Some(host) = self.pick(&dead) else {
+            return;
+        };
         if self.rng.u32(0..4) == 0 {
             self.hosts[host].addr_changes += 1;
             self.hosts[host].addr = addr(host, self.hosts[host].addr_changes);

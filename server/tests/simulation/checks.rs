@@ -1,7 +1,7 @@
 //! Safety invariants, which are checked on every message that a client or a server receives.
 
 use crate::clients::Role;
-use crate::world::{trace, World};
+use crate::world::{World, trace};
 use hubbub_server::cluster::link::frame::RemoteBatch;
 use serde_json::Value;
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -39,13 +39,21 @@ fn text(value: &Value) -> String {
 impl World {
     /// Checks that every message in a batch from a peer was published on that peer.
     pub fn check_batch(&self, batch: &RemoteBatch<'_>, sender_incarnation: u64) {
-        assert!(!batch.channel.starts_with('$'), "{} was sent between servers", batch.channel);
+        assert!(
+            !batch.channel.starts_with('$'),
+            "{} was sent between servers",
+            batch.channel
+        );
         for item in &batch.items {
             let raw = &*item.payload.to_str();
             let data: Value = serde_json::from_str(raw).expect("a published payload");
             let publisher = data["p"].as_u64().expect("a publisher") as usize;
             let incarnation = self.clients[publisher].incarnation;
-            assert_eq!(incarnation, sender_incarnation, "incarnation {sender_incarnation} forwarded a message published on {incarnation}: {raw}");
+            assert_eq!(
+                incarnation, sender_incarnation,
+                "incarnation {sender_incarnation} forwarded a message published on {incarnation}: \
+                 {raw}"
+            );
         }
     }
 
@@ -58,11 +66,17 @@ impl World {
 
         let sim_client = &mut self.clients[client_idx];
         assert!(
-            sim_client.subscription_history.iter().any(|pattern| pattern.matches(&channel)),
+            sim_client
+                .subscription_history
+                .iter()
+                .any(|pattern| pattern.matches(&channel)),
             "client {client_idx} was never subscribed to {channel}"
         );
 
-        let last = sim_client.deliveries.last_seq.insert((origin.clone(), channel.clone()), seq);
+        let last = sim_client
+            .deliveries
+            .last_seq
+            .insert((origin.clone(), channel.clone()), seq);
         assert!(
             last.is_none_or(|last| last < seq),
             "client {client_idx} received seq {seq} after {last:?} from {origin} on {channel}"
@@ -72,15 +86,32 @@ impl World {
             return self.check_client_event(client_idx, &channel, data);
         }
 
-        let (publisher, n) =
-            (data["p"].as_u64().expect("a publisher"), data["n"].as_u64().expect("a number"));
-        trace!(self, "client {client_idx} receives {channel} {seq} of {origin}: {publisher} {n}");
+        let (publisher, n) = (
+            data["p"].as_u64().expect("a publisher"),
+            data["n"].as_u64().expect("a number"),
+        );
+        trace!(
+            self,
+            "client {client_idx} receives {channel} {seq} of {origin}: {publisher} {n}"
+        );
         let sim_client = &mut self.clients[client_idx];
-        let last = sim_client.deliveries.last_counter.insert((publisher, channel.clone()), n);
-        assert!(last.is_none_or(|last| last < n), "client {client_idx} received message {n} after {last:?} from publisher {publisher}");
+        let last = sim_client
+            .deliveries
+            .last_counter
+            .insert((publisher, channel.clone()), n);
+        assert!(
+            last.is_none_or(|last| last < n),
+            "client {client_idx} received message {n} after {last:?} from publisher {publisher}"
+        );
         if let Role::Member(group) = sim_client.role {
-            let is_first = self.checks.group_deliveries.insert((group, origin.clone(), channel.clone(), seq));
-            assert!(is_first, "group {group} received {origin} {channel} {seq} twice");
+            let is_first =
+                self.checks
+                    .group_deliveries
+                    .insert((group, origin.clone(), channel.clone(), seq));
+            assert!(
+                is_first,
+                "group {group} received {origin} {channel} {seq} twice"
+            );
         }
         if self.is_healed {
             self.clients[client_idx].probes.push(event);
@@ -89,12 +120,23 @@ impl World {
 
     /// Checks that a watcher receives alternating opened and closed events for each client.
     fn check_client_event(&mut self, client_idx: usize, channel: &str, data: &Value) {
-        let Some(id) = data["client_id"].as_str().and_then(|id| Uuid::parse_str(id).ok()) else { return };
+        let Some(id) = data["client_id"]
+            .as_str()
+            .and_then(|id| Uuid::parse_str(id).ok())
+        else {
+            return;
+        };
         let client = self.checks.clients_by_id.get(&id).copied();
-        trace!(self, "watcher {client_idx} receives {channel} for {client:?}: {}", data["reason"]);
+        trace!(
+            self,
+            "watcher {client_idx} receives {channel} for {client:?}: {}", data["reason"]
+        );
         let is_open = channel == "$sys.client.opened";
         let client = client.map_or("a connecting client".to_owned(), |n| format!("client {n}"));
-        let was_open = self.clients[client_idx].deliveries.connected.insert(id, is_open);
+        let was_open = self.clients[client_idx]
+            .deliveries
+            .connected
+            .insert(id, is_open);
         assert!(
             was_open != Some(is_open),
             "watcher {client_idx} received {channel} twice in a row for {client}"
@@ -109,6 +151,9 @@ impl World {
         let number = event["data"]["d"].as_u64().expect("a number");
         trace!(self, "client {client_idx} receives direct message {number}");
         // Several connections may share a name, and each receives the message once.
-        assert!(self.checks.direct_deliveries.insert((number, client_idx)), "direct message {number} was delivered twice");
+        assert!(
+            self.checks.direct_deliveries.insert((number, client_idx)),
+            "direct message {number} was delivered twice"
+        );
     }
 }

@@ -3,10 +3,9 @@
 //! Their output is parsed and checked against the invariants.
 
 use crate::checks::DeliveryLog;
-use crate::world::{trace, Event, World, MS};
-use hubbub_hub::outbox::{Chunk, NextWrite};
-use hubbub_hub::outbox::format;
-use hubbub_hub::{TurnContext, Client, CloseReason};
+use crate::world::{Event, MS, World, trace};
+use hubbub_hub::outbox::{Chunk, NextWrite, format};
+use hubbub_hub::{Client, CloseReason, TurnContext};
 use hubbub_server::net::connection_handler::{Input, Protocol};
 use hubbub_server::protocols::native::Session;
 use hubbub_shared::names::Pattern;
@@ -81,7 +80,10 @@ impl World {
             published: BTreeMap::new(),
         });
         self.checks.clients_by_id.insert(client.id, index);
-        trace!(self, "client {index} connects to {} as {:?}", server.hub.name, role);
+        trace!(
+            self,
+            "client {index} connects to {} as {:?}", server.hub.name, role
+        );
         self.finish_turn(host, turn);
         index
     }
@@ -90,9 +92,18 @@ impl World {
     pub fn connect_watcher(&mut self, host: usize) {
         let watcher = self.connect(host, Role::Watcher);
         let channels = r#"["$sys.client.opened","$sys.client.closed","$sys.server.down"]"#;
-        self.send_command(watcher, &format!(r#""op":"subscribe","channels":{channels}"#));
-        for channel in ["$sys.client.opened", "$sys.client.closed", "$sys.server.down"] {
-            self.clients[watcher].subscription_history.push(Pattern::parse(channel).expect("a channel"));
+        self.send_command(
+            watcher,
+            &format!(r#""op":"subscribe","channels":{channels}"#),
+        );
+        for channel in [
+            "$sys.client.opened",
+            "$sys.client.closed",
+            "$sys.server.down",
+        ] {
+            self.clients[watcher]
+                .subscription_history
+                .push(Pattern::parse(channel).expect("a channel"));
         }
     }
 
@@ -114,18 +125,28 @@ impl World {
         if sim_client.disconnected || sim_client.client.is_closed() {
             return;
         }
-        let Some(process) = self.hosts[host].process.as_mut() else { return };
+        let Some(process) = self.hosts[host].process.as_mut() else {
+            return;
+        };
         if process.suspended {
-            return process.deferred.push(Event::ClientInput(client_idx, lines.to_owned()));
+            return process
+                .deferred
+                .push(Event::ClientInput(client_idx, lines.to_owned()));
         }
         trace!(self, "client {client_idx} sends {}", lines.trim_end());
         let mut turn = TurnContext::new(now);
         let sim_client = &mut self.clients[client_idx];
-        let used = sim_client.session.on_data(&mut turn, Input::Borrowed(lines.as_bytes()));
+        let used = sim_client
+            .session
+            .on_data(&mut turn, Input::Borrowed(lines.as_bytes()));
         self.finish_turn(host, turn);
         if used < lines.len() {
             // Backpressure: too many of the client's commands are waiting for peers.
-            self.schedule(host, 10 * MS, Event::ClientInput(client_idx, lines[used..].to_owned()));
+            self.schedule(
+                host,
+                10 * MS,
+                Event::ClientInput(client_idx, lines[used..].to_owned()),
+            );
         }
     }
 
@@ -134,10 +155,16 @@ impl World {
         sim_client.disconnected = true;
         let host = sim_client.host;
         let now = self.now(host);
-        let Some(server) = self.server(host) else { return };
+        let Some(server) = self.server(host) else {
+            return;
+        };
         trace!(self, "client {client_idx} disconnects");
         let mut turn = TurnContext::new(now);
-        server.hub.close(&self.clients[client_idx].client, CloseReason::ByClient("closed by client"), &mut turn);
+        server.hub.close(
+            &self.clients[client_idx].client,
+            CloseReason::ByClient("closed by client"),
+            &mut turn,
+        );
         let key = self.clients[client_idx].client.key;
         self.finish_turn(host, turn);
         if let Some(process) = self.process_mut(host) {
@@ -152,16 +179,17 @@ impl World {
         for _ in 0..messages {
             let n = sim_client.published.entry(channel).or_default();
             *n += 1;
-            lines.push_str(&format!(
-                "{{\"op\":\"publish\",\"channel\":\"{channel}\",\"data\":{{\"p\":{client_idx},\"n\":{n}}}}}\n"
-            ));
+            lines.push_str(&format!("{{\"op\":\"publish\",\"channel\":\"{channel}\",\"data\":{{\"p\":{client_idx},\"n\":{n}}}}}\n"));
         }
         self.send_lines(client_idx, &lines);
     }
 
     /// Drains a client's outbox and handles each line.
     pub fn flush_client(&mut self, host: usize, client: &Arc<Client>) {
-        let client_idx = self.process(host).and_then(|process| process.clients.get(&client.key)).copied();
+        let client_idx = self
+            .process(host)
+            .and_then(|process| process.clients.get(&client.key))
+            .copied();
         let (mut bytes, mut spent) = (Vec::new(), Chunk::default());
         let closed = loop {
             match client.outbox.next_chunk(spent) {
@@ -176,10 +204,18 @@ impl World {
             }
         };
 
-        let Some(client_idx) = client_idx else { return };
-        for line in bytes.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
+        let Some(client_idx) = client_idx else {
+            return;
+        };
+        for line in bytes
+            .split(|byte| *byte == b'\n')
+            .filter(|line| !line.is_empty())
+        {
             let value: Value = serde_json::from_slice(line).unwrap_or_else(|e| {
-                panic!("client {client_idx} received invalid JSON {}: {e}", String::from_utf8_lossy(line))
+                panic!(
+                    "client {client_idx} received invalid JSON {}: {e}",
+                    String::from_utf8_lossy(line)
+                )
             });
             self.handle_line(client_idx, value);
         }
@@ -196,7 +232,10 @@ impl World {
             "message" => self.check_message(client_idx, value),
             "direct" => self.check_direct_message(client_idx, &value),
             "request" => self.handle_request(client_idx, &value),
-            event => trace!(self, "client {client_idx} receives {event}: {}", value["message"]),
+            event => trace!(
+                self,
+                "client {client_idx} receives {event}: {}", value["message"]
+            ),
         }
     }
 
@@ -207,7 +246,8 @@ impl World {
         };
         let sim_client = &mut self.clients[client_idx];
         // A publish without an id gets a reply only if it fails.
-        let id = re.unwrap_or_else(|| panic!("client {client_idx}'s publish was rejected: {outcome}"));
+        let id =
+            re.unwrap_or_else(|| panic!("client {client_idx}'s publish was rejected: {outcome}"));
         if id == 0 {
             return trace!(self, "client {client_idx} has responded: {outcome}");
         }
@@ -218,19 +258,26 @@ impl World {
             sim_client.replies.insert(id, reply.clone());
         }
         let echoed = reply["ok"]["data"]["q"].as_u64();
-        assert!(echoed.is_none_or(|q| command.contains(&format!("\"q\":{q}}}"))), "{command} got {reply}");
+        assert!(
+            echoed.is_none_or(|q| command.contains(&format!("\"q\":{q}}}"))),
+            "{command} got {reply}"
+        );
         trace!(self, "client {client_idx} receives reply {id}: {outcome}");
     }
 
     /// Handles a service request. The client responds after a random delay, or sometimes not at all
     /// while faults are being injected.
     fn handle_request(&mut self, client_idx: usize, request: &Value) {
-        trace!(self, "client {client_idx} receives request {}", request["data"]);
+        trace!(
+            self,
+            "client {client_idx} receives request {}", request["data"]
+        );
         let responds = self.is_healed || self.rng.u32(0..5) > 0;
         if responds {
             let (id, data) = (&request["request_id"], &request["data"]);
             let delay = self.rng.u64(0..300 * MS);
-            let line = format!("{{\"op\":\"respond\",\"request_id\":{id},\"data\":{data},\"id\":0}}\n");
+            let line =
+                format!("{{\"op\":\"respond\",\"request_id\":{id},\"data\":{data},\"id\":0}}\n");
             let host = self.clients[client_idx].host;
             self.schedule(host, delay, Event::ClientInput(client_idx, line));
         }

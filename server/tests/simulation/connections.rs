@@ -3,17 +3,17 @@
 //! Bytes arrive in order, but delayed and fragmented. A connection stalls while the network is cut,
 //! and its two endpoints observe a close at different times.
 
-use crate::world::{trace, Event, Time, World, MS, SEC};
+use crate::world::{Event, MS, SEC, Time, World, trace};
 use hubbub_hub::outbox::{Chunk, NextWrite};
-use hubbub_hub::{TurnContext, Remote};
+use hubbub_hub::{Remote, TurnContext};
+use hubbub_server::cluster::link::arbiter::DialError;
 use hubbub_server::cluster::link::frame::{self, Frame};
 use hubbub_server::cluster::link::handshake::RejectCode;
-use hubbub_server::cluster::link::arbiter::DialError;
 use hubbub_server::cluster::{Member, Peer};
 use std::collections::VecDeque;
 use std::net::SocketAddr;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use uuid::Uuid;
 
 const CONNECT_TIMEOUT: Time = 3 * SEC;
@@ -81,19 +81,41 @@ impl World {
 
     /// Starts a connection attempt to the server `to` at `addr`.
     pub fn dial(&mut self, host: usize, to: Uuid, addr: SocketAddr) {
-        let Some(process) = self.process(host) else { return };
+        let Some(process) = self.process(host) else {
+            return;
+        };
         let (incarnation, me) = (process.incarnation, process.node.me().clone());
-        let attempt = DialAttempt { host, incarnation, from: self.hosts[host].addr, me, to, addr, started: self.time };
+        let attempt = DialAttempt {
+            host,
+            incarnation,
+            from: self.hosts[host].addr,
+            me,
+            to,
+            addr,
+            started: self.time,
+        };
         let delay = self.random_latency();
         self.enqueue(delay, None, Event::Dial(Box::new(attempt)));
     }
 
     /// Handles a connection attempt at the target host, which may reject it.
     pub fn handle_dial(&mut self, attempt: DialAttempt) {
-        let DialAttempt { host, incarnation, from, to, addr, started, .. } = attempt;
+        let DialAttempt {
+            host,
+            incarnation,
+            from,
+            to,
+            addr,
+            started,
+            ..
+        } = attempt;
         let fail = |world: &mut World, at: Time, failure: DialError| {
             let delay = at.saturating_sub(world.time);
-            world.enqueue(delay, Some((host, incarnation)), Event::DialFailed(to, failure));
+            world.enqueue(
+                delay,
+                Some((host, incarnation)),
+                Event::DialFailed(to, failure),
+            );
         };
         let response_at = self.time + self.random_latency();
 
@@ -122,13 +144,27 @@ impl World {
             return fail(self, response_at, DialError::Unreachable);
         }
 
-        let Some(process) = self.process(other) else { return };
-        let (member, other_incarnation, leaving) = (process.node.me().clone(), process.incarnation, process.leaving);
+        let Some(process) = self.process(other) else {
+            return;
+        };
+        let (member, other_incarnation, leaving) = (
+            process.node.me().clone(),
+            process.incarnation,
+            process.leaving,
+        );
         if member.id != to {
-            return fail(self, response_at, DialError::Rejected(RejectCode::WrongRunId, "wrong run ID".into()));
+            return fail(
+                self,
+                response_at,
+                DialError::Rejected(RejectCode::WrongRunId, "wrong run ID".into()),
+            );
         }
         if leaving {
-            return fail(self, response_at, DialError::Rejected(RejectCode::Draining, "draining".into()));
+            return fail(
+                self,
+                response_at,
+                DialError::Rejected(RejectCode::Draining, "draining".into()),
+            );
         }
         let mut admitted = Ok(());
         self.with_node(other, |node, now| admitted = node.admit(now, &attempt.me));
@@ -151,18 +187,37 @@ impl World {
             read_scheduled: false,
             eof: false,
         };
-        let endpoints = [new_endpoint(host, incarnation, from, attempt.me), new_endpoint(other, other_incarnation, addr, member)];
+        let endpoints = [
+            new_endpoint(host, incarnation, from, attempt.me),
+            new_endpoint(other, other_incarnation, addr, member),
+        ];
         self.connections.insert(conn, Connection { endpoints });
         self.enqueue(HANDSHAKE_TIMEOUT, None, Event::HandshakeTimeout(conn));
-        self.enqueue(response_at - self.time, Some((host, incarnation)), Event::Accepted(conn));
+        self.enqueue(
+            response_at - self.time,
+            Some((host, incarnation)),
+            Event::Accepted(conn),
+        );
     }
 
     /// Delivers the handshake response to the dialing side.
     pub fn handle_accepted(&mut self, conn: u64) {
-        let Some(Connection { endpoints: [from, to] }) = self.connections.get(&conn) else { return };
+        let Some(Connection {
+            endpoints: [from, to],
+        }) = self.connections.get(&conn)
+        else {
+            return;
+        };
         let (host, incarnation, id) = (from.host, from.incarnation, to.member.id);
-        if from.state != State::Open || to.state != State::Open || self.network.is_cut(to.addr, from.addr) {
-            return self.enqueue(HANDSHAKE_TIMEOUT, Some((host, incarnation)), Event::DialFailed(id, DialError::Unreachable));
+        if from.state != State::Open
+            || to.state != State::Open
+            || self.network.is_cut(to.addr, from.addr)
+        {
+            return self.enqueue(
+                HANDSHAKE_TIMEOUT,
+                Some((host, incarnation)),
+                Event::DialFailed(id, DialError::Unreachable),
+            );
         }
         self.send_segment(conn, 0, Segment::Proof);
         self.complete_handshake(conn, 0);
@@ -170,10 +225,16 @@ impl World {
 
     /// Completes the handshake on one side.
     fn complete_handshake(&mut self, conn: u64, side: usize) {
-        let Some(Connection { endpoints }) = self.connections.get(&conn) else { return };
+        let Some(Connection { endpoints }) = self.connections.get(&conn) else {
+            return;
+        };
         let (host, member) = (endpoints[side].host, endpoints[1 - side].member.clone());
-        let now_ms = self.server(host).map_or(0, |server| server.cluster.clock_us(self.now(host)) / 1000);
-        let Some(process) = self.process_mut(host) else { return };
+        let now_ms = self
+            .server(host)
+            .map_or(0, |server| server.cluster.clock_us(self.now(host)) / 1000);
+        let Some(process) = self.process_mut(host) else {
+            return;
+        };
         let link = process.next_link();
         let peer = Arc::new(Peer::new(link, member.clone(), None));
         peer.last_received_ms.store(now_ms, Ordering::Relaxed);
@@ -181,12 +242,16 @@ impl World {
         if let Some(Connection { endpoints }) = self.connections.get_mut(&conn) {
             endpoints[side].peer = Some(peer);
         }
-        self.with_node(host, |node, now| node.on_handshake(now, link, &member, side == 0));
+        self.with_node(host, |node, now| {
+            node.on_handshake(now, link, &member, side == 0)
+        });
     }
 
     /// Closes the accepting side if its handshake has not completed.
     pub fn handle_handshake_timeout(&mut self, conn: u64) {
-        let Some(Connection { endpoints: [_, to] }) = self.connections.get_mut(&conn) else { return };
+        let Some(Connection { endpoints: [_, to] }) = self.connections.get_mut(&conn) else {
+            return;
+        };
         if to.peer.is_none() && to.state == State::Open {
             to.state = State::Closed;
             self.send_segment(conn, 1, Segment::Fin);
@@ -196,7 +261,9 @@ impl World {
     fn send_segment(&mut self, conn: u64, from: usize, segment: Segment) {
         let delay = self.random_latency();
         let time = self.time;
-        let Some(Connection { endpoints }) = self.connections.get_mut(&conn) else { return };
+        let Some(Connection { endpoints }) = self.connections.get_mut(&conn) else {
+            return;
+        };
         let to = &mut endpoints[1 - from];
         to.last_arrival = to.last_arrival.max(time + delay);
         let at = to.last_arrival;
@@ -206,14 +273,20 @@ impl World {
 
     /// Writes a peer's outbox to its connection.
     pub fn flush_peer(&mut self, host: usize, peer: &Arc<dyn Remote>) {
-        let Some(process) = self.process(host) else { return };
-        let Some((_, conn, side)) = process.links.values().find(|(p, ..)| p.key == peer.key()) else {
+        let Some(process) = self.process(host) else {
+            return;
+        };
+        let Some((_, conn, side)) = process.links.values().find(|(p, ..)| p.key == peer.key())
+        else {
             return;
         };
         let (conn, side) = (*conn, *side);
         let mut spent = Chunk::default();
         loop {
-            let open = self.connections.get(&conn).is_some_and(|w| w.endpoints[side].state == State::Open);
+            let open = self
+                .connections
+                .get(&conn)
+                .is_some_and(|w| w.endpoints[side].state == State::Open);
             match peer.outbox().next_chunk(spent) {
                 NextWrite::Idle => return,
                 NextWrite::Ended if open => return self.send_segment(conn, side, Segment::Fin),
@@ -235,7 +308,9 @@ impl World {
     /// contain client ids, so frame lengths differ between runs of the same seed.
     fn write(&mut self, conn: u64, side: usize, bytes: Vec<u8>) {
         let mut starts = vec![0];
-        while let Some(head) = bytes.get(starts[starts.len() - 1]..).and_then(|rest| rest.first_chunk::<4>())
+        while let Some(head) = bytes
+            .get(starts[starts.len() - 1]..)
+            .and_then(|rest| rest.first_chunk::<4>())
         {
             starts.push(starts[starts.len() - 1] + 4 + u32::from_be_bytes(*head) as usize);
         }
@@ -243,7 +318,8 @@ impl World {
         if self.rng.u32(0..6) == 0 {
             let frame = self.rng.usize(0..starts.len() - 1);
             let permille = self.rng.usize(0..1000);
-            let split = starts[frame] + 1 + (starts[frame + 1] - starts[frame] - 1) * permille / 1000;
+            let split =
+                starts[frame] + 1 + (starts[frame + 1] - starts[frame] - 1) * permille / 1000;
             let (first, second) = rest.split_at(split);
             self.send_segment(conn, side, Segment::Bytes(first.to_vec()));
             rest = second;
@@ -253,13 +329,17 @@ impl World {
 
     /// Delivers the next in-flight segment to one side's host.
     pub fn deliver_segment(&mut self, conn: u64, side: usize) {
-        let Some(Connection { endpoints }) = self.connections.get(&conn) else { return };
+        let Some(Connection { endpoints }) = self.connections.get(&conn) else {
+            return;
+        };
         let (to, from) = (&endpoints[side], &endpoints[1 - side]);
         if to.in_flight.front().is_none_or(|(at, _)| *at > self.time) {
             return;
         }
         let (host, incarnation, state) = (to.host, to.incarnation, to.state);
-        let suspended = self.process(host).is_some_and(|p| p.incarnation == incarnation && p.suspended);
+        let suspended = self
+            .process(host)
+            .is_some_and(|p| p.incarnation == incarnation && p.suspended);
         // The host buffers data for a suspended process; all other segments wait until it resumes.
         let can_buffer = suspended && matches!(to.in_flight.front(), Some((_, Segment::Bytes(_))));
         if self.network.is_cut(from.addr, to.addr) || (suspended && !can_buffer) {
@@ -268,17 +348,27 @@ impl World {
 
         let host_responds = self.hosts[host].is_up || self.process(host).is_some();
         let same_addr = self.hosts[host].addr == to.addr;
-        let Some(Connection { endpoints }) = self.connections.get_mut(&conn) else { return };
-        let Some((_, segment)) = endpoints[side].in_flight.pop_front() else { return };
+        let Some(Connection { endpoints }) = self.connections.get_mut(&conn) else {
+            return;
+        };
+        let Some((_, segment)) = endpoints[side].in_flight.pop_front() else {
+            return;
+        };
         match (state, segment) {
             (State::Closed | State::Closing, _) => {}
-            (State::HostDown, Segment::Bytes(_)) if host_responds && same_addr => self.send_segment(conn, side, Segment::Reset),
+            (State::HostDown, Segment::Bytes(_)) if host_responds && same_addr => {
+                self.send_segment(conn, side, Segment::Reset)
+            }
             (State::HostDown, _) => {}
             (State::Open, Segment::Proof) => self.complete_handshake(conn, side),
             (State::Open, Segment::Bytes(bytes)) => {
                 endpoints[side].receive_buffer.extend(bytes);
                 if suspended || self.rng.u32(0..10) == 0 {
-                    self.connections.get_mut(&conn).expect("the connection exists").endpoints[side].read_scheduled = true;
+                    self.connections
+                        .get_mut(&conn)
+                        .expect("the connection exists")
+                        .endpoints[side]
+                        .read_scheduled = true;
                     let delay = self.rng.u64(MS..20 * MS);
                     self.enqueue(delay, Some((host, incarnation)), Event::Read(conn, side));
                 } else if !endpoints[side].read_scheduled {
@@ -301,7 +391,9 @@ impl World {
     /// Reads one side's receive buffer, and handles EOF.
     pub fn read(&mut self, conn: u64, side: usize) {
         self.handle_frames(conn, side);
-        let Some(Connection { endpoints }) = self.connections.get_mut(&conn) else { return };
+        let Some(Connection { endpoints }) = self.connections.get_mut(&conn) else {
+            return;
+        };
         endpoints[side].read_scheduled = false;
         if endpoints[side].eof && endpoints[side].state == State::Open {
             self.handle_eof(conn, side);
@@ -309,11 +401,17 @@ impl World {
     }
 
     fn handle_frames(&mut self, conn: u64, side: usize) {
-        let Some(Connection { endpoints }) = self.connections.get_mut(&conn) else { return };
+        let Some(Connection { endpoints }) = self.connections.get_mut(&conn) else {
+            return;
+        };
         let (host, sender_incarnation) = (endpoints[side].host, endpoints[1 - side].incarnation);
-        let Some(peer) = endpoints[side].peer.clone() else { return };
+        let Some(peer) = endpoints[side].peer.clone() else {
+            return;
+        };
         let bytes = std::mem::take(&mut endpoints[side].receive_buffer);
-        let Some(server) = self.server(host) else { return };
+        let Some(server) = self.server(host) else {
+            return;
+        };
         if !bytes.is_empty() {
             let now_ms = server.cluster.clock_us(self.now(host)) / 1000;
             peer.last_received_ms.store(now_ms, Ordering::Relaxed);
@@ -326,8 +424,11 @@ impl World {
             let mut adopted = false;
             let mut frames_left = self.rng.u32(1..5);
             while frames_left > 0 && !adopted {
-                let next = frame::decode(&bytes[used..]).unwrap_or_else(|e| panic!("invalid frame from {}: {e}", peer.name));
-                let Some((frame, length)) = next else { break };
+                let next = frame::decode(&bytes[used..])
+                    .unwrap_or_else(|e| panic!("invalid frame from {}: {e}", peer.name));
+                let Some((frame, length)) = next else {
+                    break;
+                };
                 used += length;
                 frames_left -= 1;
                 match frame {
@@ -336,7 +437,10 @@ impl World {
                         if let Frame::Messages(batch) = &frame {
                             self.check_batch(batch, sender_incarnation);
                         }
-                        server.cluster.peers.handle_frame(&server.hub, &peer, frame, &mut turn);
+                        server
+                            .cluster
+                            .peers
+                            .handle_frame(&server.hub, &peer, frame, &mut turn);
                     }
                 }
             }
@@ -349,14 +453,18 @@ impl World {
             }
         }
         if let Some(Connection { endpoints }) = self.connections.get_mut(&conn) {
-            endpoints[side].receive_buffer.splice(..0, bytes[used..].iter().copied());
+            endpoints[side]
+                .receive_buffer
+                .splice(..0, bytes[used..].iter().copied());
         }
     }
 
     /// Closes one side. Its reader observes the close shortly afterward, and handles buffered data
     /// first.
     pub fn close_endpoint(&mut self, conn: u64, side: usize) {
-        let Some(Connection { endpoints }) = self.connections.get_mut(&conn) else { return };
+        let Some(Connection { endpoints }) = self.connections.get_mut(&conn) else {
+            return;
+        };
         let endpoint = &mut endpoints[side];
         if endpoint.state != State::Open {
             return;
@@ -374,7 +482,9 @@ impl World {
     /// Handles the end of the stream on one side.
     pub fn handle_eof(&mut self, conn: u64, side: usize) {
         self.handle_frames(conn, side);
-        let Some(Connection { endpoints }) = self.connections.get_mut(&conn) else { return };
+        let Some(Connection { endpoints }) = self.connections.get_mut(&conn) else {
+            return;
+        };
         let endpoint = &mut endpoints[side];
         if matches!(endpoint.state, State::Closed | State::HostDown) {
             return;
@@ -386,12 +496,21 @@ impl World {
             self.send_segment(conn, side, Segment::Fin);
         }
 
-        let Some(peer) = peer else { return };
+        let Some(peer) = peer else {
+            return;
+        };
         peer.outbox.fail();
-        let Some(process) = self.process_mut(host) else { return };
+        let Some(process) = self.process_mut(host) else {
+            return;
+        };
         process.links.remove(&peer.link_id());
         let name = self.hosts[host].name.clone();
-        trace!(self, "{name}: link {} to {} closed", peer.link_id(), peer.name);
+        trace!(
+            self,
+            "{name}: link {} to {} closed",
+            peer.link_id(),
+            peer.name
+        );
         self.with_node(host, |node, now| node.on_link_lost(now, peer.link_id()));
         self.finish_drain_if_unlinked(host);
     }
@@ -402,15 +521,28 @@ impl World {
             .connections
             .iter()
             .flat_map(|(n, w)| [(*n, w, 0), (*n, w, 1)])
-            .filter(|(_, connection, side)| connection.endpoints[*side].host == host && connection.endpoints[*side].incarnation == incarnation)
+            .filter(|(_, connection, side)| {
+                connection.endpoints[*side].host == host
+                    && connection.endpoints[*side].incarnation == incarnation
+            })
             .map(|(number, _, side)| (number, side))
             .collect();
         for (conn, side) in owned {
-            let Some(Connection { endpoints }) = self.connections.get_mut(&conn) else { continue };
+            let Some(Connection { endpoints }) = self.connections.get_mut(&conn) else {
+                continue;
+            };
             let previous_state = endpoints[side].state;
-            endpoints[side].state = if silently { State::HostDown } else { State::Closed };
+            endpoints[side].state = if silently {
+                State::HostDown
+            } else {
+                State::Closed
+            };
             if !silently && previous_state == State::Open {
-                let segment = if self.rng.bool() { Segment::Fin } else { Segment::Reset };
+                let segment = if self.rng.bool() {
+                    Segment::Fin
+                } else {
+                    Segment::Reset
+                };
                 self.send_segment(conn, side, segment);
             }
         }
@@ -419,11 +551,16 @@ impl World {
     /// Resets a connection. The two sides observe the reset at different times.
     pub fn break_connection(&mut self, conn: u64) {
         for side in [0, 1] {
-            let Some(Connection { endpoints }) = self.connections.get_mut(&conn) else { return };
+            let Some(Connection { endpoints }) = self.connections.get_mut(&conn) else {
+                return;
+            };
             if endpoints[side].state == State::Open && endpoints[side].peer.is_some() {
                 let lost = endpoints[side].in_flight.len();
                 endpoints[side].in_flight.clear();
-                trace!(self, "connection {conn} breaks on side {side}, {lost} segments lost");
+                trace!(
+                    self,
+                    "connection {conn} breaks on side {side}, {lost} segments lost"
+                );
                 self.send_segment(conn, 1 - side, Segment::Reset);
             }
         }

@@ -2,8 +2,8 @@
 
 use crate::chaos::{CHANNELS, GROUPS};
 use crate::clients::Role;
-use crate::world::{trace, World, SEC};
-use hubbub_hub::{is_server_local, Channel, Interest};
+use crate::world::{SEC, World, trace};
+use hubbub_hub::{Channel, Interest, is_server_local};
 use hubbub_server::cluster::peers;
 use hubbub_server::cluster::peers::tables::{ClientRow, Table};
 use hubbub_server::operations::Server;
@@ -23,38 +23,65 @@ fn channels(server: &Server) -> Vec<Arc<Channel>> {
 
 /// Returns the channels and patterns whose interest is replicated to peers.
 fn patterns(server: &Server) -> Vec<Pattern> {
-    let literals = channels(server).into_iter().map(|channel| Pattern::parse(&channel.name).expect("a channel"));
+    let literals = channels(server)
+        .into_iter()
+        .map(|channel| Pattern::parse(&channel.name).expect("a channel"));
     let all = literals.chain(server.hub.channels.matcher.patterns());
-    all.filter(|pattern| !is_server_local(pattern.as_str())).collect()
+    all.filter(|pattern| !is_server_local(pattern.as_str()))
+        .collect()
 }
 
 /// Returns the services offered by a server's clients.
 fn offers(server: &Server) -> Vec<(Arc<str>, Offer)> {
     let all = server.services.offers_after("", usize::MAX).into_iter();
-    all.filter_map(|(name, offer)| Some((name, offer?))).collect()
+    all.filter_map(|(name, offer)| Some((name, offer?)))
+        .collect()
 }
 
 impl World {
     /// Checks that all servers agree on membership, links and replicated state.
     fn check_converged(&self) -> Result<(), String> {
         let active = self.active_hosts();
-        let id = |host: usize| self.process(host).map_or(Uuid::nil(), |process| process.id());
+        let id = |host: usize| {
+            self.process(host)
+                .map_or(Uuid::nil(), |process| process.id())
+        };
         let all: BTreeSet<Uuid> = active.iter().map(|host| id(*host)).collect();
         for &host in &active {
-            let Some(process) = self.process(host) else { continue };
+            let Some(process) = self.process(host) else {
+                continue;
+            };
             let name = &self.hosts[host].name;
-            let live_members = process.node.members().filter(|m| self.considers_live(host, m.member.id));
+            let live_members = process
+                .node
+                .members()
+                .filter(|m| self.considers_live(host, m.member.id));
             let mut view: BTreeSet<Uuid> = live_members.map(|m| m.member.id).collect();
             view.insert(process.id());
             if view != all {
-                let members: Vec<_> =
-                    process.node.members().map(|m| (&m.member.name, m.member.pid, m.state)).collect();
+                let members: Vec<_> = process
+                    .node
+                    .members()
+                    .map(|m| (&m.member.name, m.member.pid, m.state))
+                    .collect();
                 return Err(format!("{name} has members {members:?}"));
             }
-            let links: BTreeSet<Uuid> =
-                process.server.cluster.peers.all().iter().map(|p| p.member.id).collect();
-            if links.len() + 1 != all.len() || process.server.cluster.peers.all().len() != links.len() {
-                return Err(format!("{name} has {} links to {} peers", links.len(), all.len() - 1));
+            let links: BTreeSet<Uuid> = process
+                .server
+                .cluster
+                .peers
+                .all()
+                .iter()
+                .map(|p| p.member.id)
+                .collect();
+            if links.len() + 1 != all.len()
+                || process.server.cluster.peers.all().len() != links.len()
+            {
+                return Err(format!(
+                    "{name} has {} links to {} peers",
+                    links.len(),
+                    all.len() - 1
+                ));
             }
             for &other in active.iter().filter(|other| **other != host) {
                 self.check_same_link(host, other)?;
@@ -74,35 +101,64 @@ impl World {
         let conns = (self.connection_to(a, b), self.connection_to(b, a));
         match conns {
             (Some(here), Some(there)) if here == there => Ok(()),
-            _ => Err(format!("{} and {} use different connections: {conns:?}", self.hosts[a].name, self.hosts[b].name)),
+            _ => Err(format!(
+                "{} and {} use different connections: {conns:?}",
+                self.hosts[a].name, self.hosts[b].name
+            )),
         }
     }
 
     /// Checks that `host`'s replicas of `remote`'s interest, services and clients are up to date.
     fn check_replicas(&self, host: usize, remote: usize) -> Result<(), String> {
-        let (Some(process), Some(other)) = (self.process(host), self.process(remote)) else { return Ok(()) };
-        let Some(peer) = process.server.cluster.peers.get(other.id()) else { return Err("no link".into()) };
-        let label = format!("{}'s replica of {}", self.hosts[host].name, self.hosts[remote].name);
+        let (Some(process), Some(other)) = (self.process(host), self.process(remote)) else {
+            return Ok(());
+        };
+        let Some(peer) = process.server.cluster.peers.get(other.id()) else {
+            return Err("no link".into());
+        };
+        let label = format!(
+            "{}'s replica of {}",
+            self.hosts[host].name, self.hosts[remote].name
+        );
         let replicas = peer.replicas.lock();
 
-        let replicated: BTreeMap<String, Interest> =
-            replicas.interest.sorted().into_iter().map(|(k, v)| (k.clone(), v.clone())).collect();
+        let replicated: BTreeMap<String, Interest> = replicas
+            .interest
+            .sorted()
+            .into_iter()
+            .map(|(k, v)| (k.clone(), v.clone()))
+            .collect();
         let patterns = patterns(&other.server);
         let actual: BTreeMap<String, Interest> = patterns
             .iter()
-            .map(|pattern| (pattern.to_string(), other.server.hub.channels.interest(pattern)))
+            .map(|pattern| {
+                (
+                    pattern.to_string(),
+                    other.server.hub.channels.interest(pattern),
+                )
+            })
             .filter(|(_, interest)| !interest.is_empty())
             .collect();
         if replicated != actual {
-            return Err(format!("{label} has interest {replicated:?}, expected {actual:?}"));
+            return Err(format!(
+                "{label} has interest {replicated:?}, expected {actual:?}"
+            ));
         }
 
-        let replicated: BTreeSet<String> =
-            replicas.services.sorted().into_iter().map(|(k, v)| format!("{k} {v:?}")).collect();
-        let actual: BTreeSet<String> =
-            offers(&other.server).into_iter().map(|(k, v)| format!("{k} {v:?}")).collect();
+        let replicated: BTreeSet<String> = replicas
+            .services
+            .sorted()
+            .into_iter()
+            .map(|(k, v)| format!("{k} {v:?}"))
+            .collect();
+        let actual: BTreeSet<String> = offers(&other.server)
+            .into_iter()
+            .map(|(k, v)| format!("{k} {v:?}"))
+            .collect();
         if replicated != actual {
-            return Err(format!("{label} has services {replicated:?}, expected {actual:?}"));
+            return Err(format!(
+                "{label} has services {replicated:?}, expected {actual:?}"
+            ));
         }
 
         let mut clients: Table<ClientRow> = Table::default();
@@ -117,15 +173,20 @@ impl World {
 
     /// Waits for convergence and then checks the guarantees that clients rely on.
     pub fn check_healed(&mut self) {
-        let elapsed =
-            self.run_until(CONVERGENCE_TIMEOUT, World::check_converged).unwrap_or_else(|error| panic!("no convergence within 10 s: {error}"));
+        let elapsed = self
+            .run_until(CONVERGENCE_TIMEOUT, World::check_converged)
+            .unwrap_or_else(|error| panic!("no convergence within 10 s: {error}"));
         trace!(self, "converged after {elapsed} µs");
         self.run_for(SEC);
-        self.check_converged().unwrap_or_else(|error| panic!("diverged after converging: {error}"));
+        self.check_converged()
+            .unwrap_or_else(|error| panic!("diverged after converging: {error}"));
         self.check_watchers();
 
-        let probers: Vec<usize> =
-            self.active_hosts().into_iter().map(|host| self.connect(host, Role::Prober)).collect();
+        let probers: Vec<usize> = self
+            .active_hosts()
+            .into_iter()
+            .map(|host| self.connect(host, Role::Prober))
+            .collect();
         for prober in &probers {
             self.clients[*prober].records_replies = true;
         }
@@ -149,19 +210,37 @@ impl World {
             .collect();
         let index_of = |id: &Uuid| self.checks.clients_by_id.get(id).copied();
         for host in active {
-            let Some(process) = self.process(host) else { continue };
-            for client_idx in process.clients.values().filter(|p| self.clients[**p].role == Role::Watcher) {
+            let Some(process) = self.process(host) else {
+                continue;
+            };
+            for client_idx in process
+                .clients
+                .values()
+                .filter(|p| self.clients[**p].role == Role::Watcher)
+            {
                 let connected = &self.clients[*client_idx].deliveries.connected;
-                let reported: BTreeSet<Uuid> =
-                    connected.iter().filter(|(_, open)| **open).map(|(id, _)| *id).collect();
+                let reported: BTreeSet<Uuid> = connected
+                    .iter()
+                    .filter(|(_, open)| **open)
+                    .map(|(id, _)| *id)
+                    .collect();
                 // A watcher subscribes after its own connection was announced.
                 let own = BTreeSet::from([self.clients[*client_idx].client.id]);
                 let stale: Vec<_> = reported.difference(&open).map(index_of).collect();
-                let missing: Vec<_> =
-                    open.difference(&reported).filter(|id| !own.contains(id)).map(index_of).collect();
+                let missing: Vec<_> = open
+                    .difference(&reported)
+                    .filter(|id| !own.contains(id))
+                    .map(index_of)
+                    .collect();
                 let name = &self.hosts[host].name;
-                assert!(stale.is_empty(), "{name} missed the closed events of clients {stale:?}");
-                assert!(missing.is_empty(), "{name} missed the opened events of clients {missing:?}");
+                assert!(
+                    stale.is_empty(),
+                    "{name} missed the closed events of clients {stale:?}"
+                );
+                assert!(
+                    missing.is_empty(),
+                    "{name} missed the opened events of clients {missing:?}"
+                );
             }
         }
     }
@@ -184,7 +263,12 @@ impl World {
                 self.run_for(SEC / 10);
                 let mut groups: BTreeMap<&str, (usize, usize)> = BTreeMap::new();
                 let mut expected = 0;
-                for (index, sim_client) in self.clients.iter().enumerate().filter(|(_, p)| !p.disconnected) {
+                for (index, sim_client) in self
+                    .clients
+                    .iter()
+                    .enumerate()
+                    .filter(|(_, p)| !p.disconnected)
+                {
                     let subscriptions = sim_client.client.subscriptions();
                     let is_subscribed = subscriptions.iter().any(|s| s.pattern.matches(channel));
                     let received = sim_client.probes.len();
@@ -197,7 +281,8 @@ impl World {
                     assert_eq!(
                         received,
                         usize::from(is_subscribed),
-                        "client {index} received {received} copies of prober {prober}'s probe on {channel}"
+                        "client {index} received {received} copies of prober {prober}'s probe on \
+                         {channel}"
                     );
                 }
                 for group in GROUPS {
@@ -205,11 +290,15 @@ impl World {
                     assert_eq!(
                         received,
                         members.min(1),
-                        "group {group} has {members} members on {channel} and received {received} copies"
+                        "group {group} has {members} members on {channel} and received {received} \
+                         copies"
                     );
                     expected += members.min(1);
                 }
-                let reply = self.clients[prober].replies.get(&command_id).expect("a reply to the publish");
+                let reply = self.clients[prober]
+                    .replies
+                    .get(&command_id)
+                    .expect("a reply to the publish");
                 let subscribers = reply["ok"]["subscribers"].as_u64().expect("a number");
                 // A client on another server counts once for each of its matching patterns.
                 assert!(
@@ -221,29 +310,46 @@ impl World {
     }
 
     fn expect_ok(&self, client_idx: usize, id: u64) -> &Value {
-        let reply =
-            self.clients[client_idx].replies.get(&id).unwrap_or_else(|| panic!("no reply {id} for {client_idx}"));
-        reply.get("ok").unwrap_or_else(|| panic!("client {client_idx} received an error: {reply}"))
+        let reply = self.clients[client_idx]
+            .replies
+            .get(&id)
+            .unwrap_or_else(|| panic!("no reply {id} for {client_idx}"));
+        reply
+            .get("ok")
+            .unwrap_or_else(|| panic!("client {client_idx} received an error: {reply}"))
     }
 
     /// Checks that `clients` and `who` list every client exactly once on every server.
     fn check_lists(&mut self, probers: &[usize]) {
-        let servers: Vec<_> = self.active_hosts().into_iter().filter_map(|host| self.server(host)).collect();
+        let servers: Vec<_> = self
+            .active_hosts()
+            .into_iter()
+            .filter_map(|host| self.server(host))
+            .collect();
         for &prober in probers {
             let clients = self.send_command(prober, r#""op":"clients""#);
             let who_commands: Vec<_> = CHANNELS
                 .iter()
-                .map(|c| (*c, self.send_command(prober, &format!(r#""op":"who","channel":"{c}""#))))
+                .map(|c| {
+                    (
+                        *c,
+                        self.send_command(prober, &format!(r#""op":"who","channel":"{c}""#)),
+                    )
+                })
                 .collect();
             self.run_for(SEC / 4);
             let list = self.expect_ok(prober, clients);
             assert!(
-                list.get("missing").is_none_or(|m| m.as_array().is_some_and(Vec::is_empty)),
+                list.get("missing")
+                    .is_none_or(|m| m.as_array().is_some_and(Vec::is_empty)),
                 "{}",
                 list["missing"]
             );
             let rows = list["clients"].as_array().expect("rows");
-            let mut ids: Vec<String> = rows.iter().map(|row| row["client_id"].to_string()).collect();
+            let mut ids: Vec<String> = rows
+                .iter()
+                .map(|row| row["client_id"].to_string())
+                .collect();
             ids.sort();
             let mut all: Vec<String> = servers
                 .iter()
@@ -251,34 +357,51 @@ impl World {
                 .map(|c| format!("\"{}\"", c.id))
                 .collect();
             all.sort();
-            assert_eq!(ids.len(), all.len(), "`clients` returned the wrong number of clients");
+            assert_eq!(
+                ids.len(),
+                all.len(),
+                "`clients` returned the wrong number of clients"
+            );
             assert!(ids == all, "`clients` returned the wrong clients");
             for (channel, who) in who_commands {
-                let rows = self.expect_ok(prober, who)["clients"].as_array().expect("rows").len();
+                let rows = self.expect_ok(prober, who)["clients"]
+                    .as_array()
+                    .expect("rows")
+                    .len();
                 let is_subscribed = |p: &&crate::clients::SimClient| {
-                    !p.disconnected && p.client.subscriptions().iter().any(|s| s.pattern.matches(channel))
+                    !p.disconnected
+                        && p.client
+                            .subscriptions()
+                            .iter()
+                            .any(|s| s.pattern.matches(channel))
                 };
-                assert_eq!(rows, self.clients.iter().filter(is_subscribed).count(), "who {channel}");
+                assert_eq!(
+                    rows,
+                    self.clients.iter().filter(is_subscribed).count(),
+                    "who {channel}"
+                );
             }
         }
     }
 
     /// Checks that every service is reachable from every server.
     fn check_services(&mut self, probers: &[usize]) {
-        let servers: Vec<_> = self.active_hosts().into_iter().filter_map(|host| self.server(host)).collect();
-        let offered: BTreeSet<String> =
-            servers.iter().flat_map(|server| offers(server)).map(|(name, _)| name.to_string()).collect();
+        let servers: Vec<_> = self
+            .active_hosts()
+            .into_iter()
+            .filter_map(|host| self.server(host))
+            .collect();
+        let offered: BTreeSet<String> = servers
+            .iter()
+            .flat_map(|server| offers(server))
+            .map(|(name, _)| name.to_string())
+            .collect();
         for &prober in probers {
             let command_ids: Vec<u64> = offered
                 .iter()
                 .map(|service| {
                     let q = self.rng.u32(..);
-                    self.send_command(
-                        prober,
-                        &format!(
-                            r#""op":"request","service":"{service}","timeout_ms":2000,"data":{{"q":{q}}}"#
-                        ),
-                    )
+                    self.send_command(prober, &format!(r#""op":"request","service":"{service}","timeout_ms":2000,"data":{{"q":{q}}}"#))
                 })
                 .collect();
             self.run_for(SEC / 2);
@@ -291,11 +414,27 @@ impl World {
     /// Checks that no request or command is still waiting for a reply.
     fn check_nothing_pending(&self) {
         for host in self.active_hosts() {
-            let Some(server) = self.server(host) else { continue };
-            assert_eq!(server.services.counts().1, 0, "requests are still pending on {}", server.hub.name);
+            let Some(server) = self.server(host) else {
+                continue;
+            };
+            assert_eq!(
+                server.services.counts().1,
+                0,
+                "requests are still pending on {}",
+                server.hub.name
+            );
         }
-        for (index, sim_client) in self.clients.iter().enumerate().filter(|(_, sim_client)| !sim_client.disconnected) {
-            assert!(sim_client.pending.is_empty(), "client {index} has pending commands: {:?}", sim_client.pending);
+        for (index, sim_client) in self
+            .clients
+            .iter()
+            .enumerate()
+            .filter(|(_, sim_client)| !sim_client.disconnected)
+        {
+            assert!(
+                sim_client.pending.is_empty(),
+                "client {index} has pending commands: {:?}",
+                sim_client.pending
+            );
         }
     }
 }

@@ -3,23 +3,23 @@
 //! This module mirrors the cluster driver, [`hubbub_server::cluster::driver`]: it performs the same
 //! steps in the same order on simulated sockets.
 
-use crate::world::{trace, Event, Time, World, MS, SEC};
+use crate::world::{Event, MS, SEC, Time, World, trace};
 use hubbub_hub::outbox::block::{Block, EncodedBlock};
-use hubbub_hub::{TurnContext, Hub, Now, Remote, SysEvent};
+use hubbub_hub::{Hub, Now, Remote, SysEvent, TurnContext};
 use hubbub_server::auth::AccessControl;
+use hubbub_server::cluster::link::frame;
 use hubbub_server::cluster::membership::{Settings, State};
 use hubbub_server::cluster::node::{Effect, Node};
 use hubbub_server::cluster::peers::enqueue;
 use hubbub_server::cluster::server_manager::{MemberStatus, ServerManager};
-use hubbub_server::cluster::link::frame;
 use hubbub_server::cluster::{Load, Member, Peer};
 use hubbub_server::operations::Server;
 use hubbub_server::services::Services;
 use hubbub_shared::protocol::limits::Limits;
 use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use uuid::Uuid;
 
 const LINK_TIMEOUT_MS: u64 = 5_000;
@@ -73,7 +73,10 @@ impl Process {
 impl Host {
     /// Returns the deadline of the next timer, unless the process is suspended.
     pub fn deadline(&self) -> Option<Time> {
-        self.process.as_ref().filter(|process| !process.suspended)?.deadline
+        self.process
+            .as_ref()
+            .filter(|process| !process.suspended)?
+            .deadline
     }
 }
 
@@ -111,11 +114,20 @@ impl World {
         };
 
         let services = Arc::<Services>::default();
-        let cluster =
-            Arc::new(ServerManager::new(&name, id, now, services.clone(), AccessControl::allow_all().into()));
+        let cluster = Arc::new(ServerManager::new(
+            &name,
+            id,
+            now,
+            services.clone(),
+            AccessControl::allow_all().into(),
+        ));
         cluster.set_addrs(client_addr, Some(addr));
-        let hub =
-            Hub::new(&name, &cluster.origin, Limits::default(), vec![services.clone(), cluster.clone()]);
+        let hub = Hub::new(
+            &name,
+            &cluster.origin,
+            Limits::default(),
+            vec![services.clone(), cluster.clone()],
+        );
         let settings = Settings {
             seed: Some(self.rng.u64(..)),
             keys: crate::network::cluster::keys(),
@@ -149,13 +161,21 @@ impl World {
     pub fn contact_seed(&mut self, host: usize, addr: SocketAddr, backoff_ms: u64) {
         self.with_node(host, |node, now| node.add_seed(now, addr));
         let delay = backoff_ms * MS * self.rng.u64(750..1250) / 1000;
-        self.schedule(host, delay, Event::ContactSeed(addr, (backoff_ms * 2).min(10_000)));
+        self.schedule(
+            host,
+            delay,
+            Event::ContactSeed(addr, (backoff_ms * 2).min(10_000)),
+        );
     }
 
     /// Delivers a packet to the process at `to`.
     pub fn deliver_packet(&mut self, from: SocketAddr, to: SocketAddr, deliver_packet: Vec<u8>) {
-        let Some(host) = self.hosts.iter().position(|host| host.addr == to) else { return };
-        let Some(process) = self.process_mut(host) else { return };
+        let Some(host) = self.hosts.iter().position(|host| host.addr == to) else {
+            return;
+        };
+        let Some(process) = self.process_mut(host) else {
+            return;
+        };
         if process.suspended {
             if process.socket_buffer.len() < 300 {
                 process.socket_buffer.push((from, deliver_packet));
@@ -170,7 +190,9 @@ impl World {
     /// Runs a process's expired timers.
     pub fn run_timers(&mut self, host: usize) {
         let now = self.now(host);
-        let Some(process) = self.process(host) else { return };
+        let Some(process) = self.process(host) else {
+            return;
+        };
         let server = process.server.clone();
         let is_due = |at: Option<std::time::Instant>| at.is_some_and(|at| at <= now.instant);
         if is_due(process.node.deadline()) {
@@ -186,9 +208,18 @@ impl World {
     }
 
     fn update_deadline(&mut self, host: usize) {
-        let Some(process) = self.process(host) else { return };
-        let deadlines = [process.node.deadline(), process.server.services.next_deadline()];
-        let deadline = deadlines.into_iter().flatten().min().map(|at| self.time_of(at));
+        let Some(process) = self.process(host) else {
+            return;
+        };
+        let deadlines = [
+            process.node.deadline(),
+            process.server.services.next_deadline(),
+        ];
+        let deadline = deadlines
+            .into_iter()
+            .flatten()
+            .min()
+            .map(|at| self.time_of(at));
         if let Some(process) = self.process_mut(host) {
             process.deadline = deadline;
         }
@@ -197,29 +228,42 @@ impl World {
     /// Calls `handle` on a host's node and applies the resulting effects.
     pub fn with_node(&mut self, host: usize, handle: impl FnOnce(&mut Node, Now)) {
         let now = self.now(host);
-        let Some(process) = self.process_mut(host) else { return };
+        let Some(process) = self.process_mut(host) else {
+            return;
+        };
         handle(&mut process.node, now);
         let mut effects = Vec::new();
         while let Some(effect) = process.node.poll() {
             effects.push(effect);
         }
-        let changed = effects.iter().any(|e| matches!(e, Effect::MemberUp(_) | Effect::MemberDown { .. }));
+        let changed = effects
+            .iter()
+            .any(|e| matches!(e, Effect::MemberUp(_) | Effect::MemberDown { .. }));
         let mut turn = TurnContext::new(now);
         for effect in effects {
             self.apply_effect(host, effect, now, &mut turn);
         }
         if let Some(process) = self.process(host).filter(|_| changed) {
-            process.server.cluster.set_members(member_statuses(&process.node, now));
+            process
+                .server
+                .cluster
+                .set_members(member_statuses(&process.node, now));
         }
         self.finish_turn(host, turn);
     }
 
     fn apply_effect(&mut self, host: usize, effect: Effect, now: Now, turn: &mut TurnContext) {
-        let Some(process) = self.process(host) else { return };
+        let Some(process) = self.process(host) else {
+            return;
+        };
         let server = process.server.clone();
         let (peers, name) = (&server.cluster.peers, &server.hub.name);
-        let link_of =
-            |link: u64| process.links.get(&link).map(|(peer, conn, side)| (peer.clone(), *conn, *side));
+        let link_of = |link: u64| {
+            process
+                .links
+                .get(&link)
+                .map(|(peer, conn, side)| (peer.clone(), *conn, *side))
+        };
         match effect {
             Effect::Send { to, packet } => {
                 let from = self.hosts[host].addr;
@@ -234,33 +278,73 @@ impl World {
                 }
             }
             Effect::Activate { link } => {
-                let Some((peer, ..)) = link_of(link) else { panic!("{name} activates an unknown link") };
+                let Some((peer, ..)) = link_of(link) else {
+                    panic!("{name} activates an unknown link")
+                };
                 trace!(self, "{name} activates link {link} to {}", peer.name);
-                assert!(peers.get(peer.member.id).is_none(), "{name} uses two links to {}", peer.name);
+                assert!(
+                    peers.get(peer.member.id).is_none(),
+                    "{name} uses two links to {}",
+                    peer.name
+                );
                 peers.activate(&server.hub, &peer, turn);
             }
             Effect::Close { link, reason } => {
-                let Some((peer, conn, side)) = link_of(link) else { return };
-                trace!(self, "{name} closes link {link} to {}: {reason:?}", peer.name);
+                let Some((peer, conn, side)) = link_of(link) else {
+                    return;
+                };
+                trace!(
+                    self,
+                    "{name} closes link {link} to {}: {reason:?}", peer.name
+                );
                 self.close_endpoint(conn, side);
             }
             Effect::LinkLost { peer: id } => {
-                let Some(peer) = peers.get(id) else { return };
+                let Some(peer) = peers.get(id) else {
+                    return;
+                };
                 trace!(self, "{name} has lost its link to {}", peer.name);
                 peers.deactivate(&server.hub, &peer, turn);
             }
             Effect::MemberUp(member) => {
-                trace!(self, "{name}: member {} is up, incarnation {}", member.name, member.pid);
+                trace!(
+                    self,
+                    "{name}: member {} is up, incarnation {}", member.name, member.pid
+                );
                 let (name, origin) = (member.name.as_str(), member.origin());
-                server.hub.announce_for(name, &SysEvent::ServerJoined { name, origin: &origin }, turn);
+                server.hub.announce_for(
+                    name,
+                    &SysEvent::ServerJoined {
+                        name,
+                        origin: &origin,
+                    },
+                    turn,
+                );
             }
             Effect::MemberDown { member, left } => {
-                trace!(self, "{name}: member {} is down, incarnation {}, left: {left}", member.name, member.pid);
+                trace!(
+                    self,
+                    "{name}: member {} is down, incarnation {}, left: {left}",
+                    member.name,
+                    member.pid
+                );
                 let (name, origin) = (member.name.as_str(), member.origin());
                 let (event, reason) = if left {
-                    (SysEvent::ServerLeft { name, origin: &origin }, "server-left")
+                    (
+                        SysEvent::ServerLeft {
+                            name,
+                            origin: &origin,
+                        },
+                        "server-left",
+                    )
                 } else {
-                    (SysEvent::ServerDown { name, origin: &origin }, "server-lost")
+                    (
+                        SysEvent::ServerDown {
+                            name,
+                            origin: &origin,
+                        },
+                        "server-lost",
+                    )
                 };
                 peers.remove_server(&server.hub, member.id, name, reason, turn);
                 server.hub.announce_for(name, &event, turn);
@@ -272,7 +356,9 @@ impl World {
 
     /// Finishes a turn and flushes all dirty outboxes.
     pub fn finish_turn(&mut self, host: usize, mut turn: TurnContext) {
-        let Some(server) = self.server(host) else { return };
+        let Some(server) = self.server(host) else {
+            return;
+        };
         server.hub.finish_turn(&mut turn);
         let dirty = turn.into_dirty();
         for peer in dirty.peers.iter() {
@@ -288,7 +374,9 @@ impl World {
     /// the load.
     pub fn heartbeat(&mut self, host: usize) {
         let (now, time) = (self.now(host), self.time);
-        let Some(process) = self.process_mut(host) else { return };
+        let Some(process) = self.process_mut(host) else {
+            return;
+        };
         let elapsed = time - std::mem::replace(&mut process.last_heartbeat, time);
         let server = process.server.clone();
         let now_ms = server.cluster.clock_us(now) / 1000;
@@ -297,8 +385,15 @@ impl World {
         for peer in server.cluster.peers.all() {
             if elapsed > PAUSE_THRESHOLD {
                 peer.last_received_ms.store(now_ms, Ordering::Relaxed);
-            } else if now_ms.saturating_sub(peer.last_received_ms.load(Ordering::Relaxed)) > LINK_TIMEOUT_MS {
-                timed_out.extend(process.links.get(&peer.link_id()).map(|(_, conn, side)| (*conn, *side)));
+            } else if now_ms.saturating_sub(peer.last_received_ms.load(Ordering::Relaxed))
+                > LINK_TIMEOUT_MS
+            {
+                timed_out.extend(
+                    process
+                        .links
+                        .get(&peer.link_id())
+                        .map(|(_, conn, side)| (*conn, *side)),
+                );
             }
         }
         let draining = server.hub.is_draining() || process.leaving;
@@ -308,7 +403,10 @@ impl World {
         }
 
         let mut turn = TurnContext::new(now);
-        server.cluster.peers.send_heartbeat(&server.hub, server.cluster.clock_us(now), &mut turn);
+        server
+            .cluster
+            .peers
+            .send_heartbeat(&server.hub, server.cluster.clock_us(now), &mut turn);
         self.finish_turn(host, turn);
         let load = Load {
             clients: server.hub.clients.count() as u32,
@@ -327,7 +425,12 @@ impl World {
     pub fn suspend(&mut self, host: usize, duration: Time) {
         if let Some(process) = self.process_mut(host) {
             process.suspended = true;
-            trace!(self, "{} is suspended for {} ms", self.hosts[host].name, duration / MS);
+            trace!(
+                self,
+                "{} is suspended for {} ms",
+                self.hosts[host].name,
+                duration / MS
+            );
             self.schedule(host, duration, Event::Resume);
         }
     }
@@ -335,9 +438,14 @@ impl World {
     /// Resumes a process, which handles its timers either before or after the buffered packets.
     pub fn resume(&mut self, host: usize) {
         let timers_first = self.rng.bool();
-        let Some(process) = self.process_mut(host).filter(|process| process.suspended) else { return };
+        let Some(process) = self.process_mut(host).filter(|process| process.suspended) else {
+            return;
+        };
         process.suspended = false;
-        let (socket_buffer, deferred) = (std::mem::take(&mut process.socket_buffer), std::mem::take(&mut process.deferred));
+        let (socket_buffer, deferred) = (
+            std::mem::take(&mut process.socket_buffer),
+            std::mem::take(&mut process.deferred),
+        );
         for event in deferred {
             self.schedule(host, 0, event);
         }
@@ -353,8 +461,13 @@ impl World {
 
     /// Kills a process. Its connections are closed, or go silent if `host_dies` is set.
     pub fn kill(&mut self, host: usize, host_dies: bool) {
-        let Some(process) = self.hosts[host].process.take() else { return };
-        trace!(self, "{} is killed, host dies: {host_dies}", self.hosts[host].name);
+        let Some(process) = self.hosts[host].process.take() else {
+            return;
+        };
+        trace!(
+            self,
+            "{} is killed, host dies: {host_dies}", self.hosts[host].name
+        );
         self.hosts[host].is_up = !host_dies;
         self.drop_connections(host, process.incarnation, host_dies);
         for client_idx in process.clients.into_values() {
@@ -365,11 +478,21 @@ impl World {
     /// Starts a graceful shutdown.
     pub fn drain(&mut self, host: usize) {
         let now = self.now(host);
-        let Some(process) = self.process_mut(host).filter(|process| !process.leaving) else { return };
+        let Some(process) = self.process_mut(host).filter(|process| !process.leaving) else {
+            return;
+        };
         process.leaving = true;
         let server = process.server.clone();
         trace!(self, "{} drains", server.hub.name);
-        self.with_node(host, |node, now| node.set_load(now, Load { draining: true, ..Load::default() }));
+        self.with_node(host, |node, now| {
+            node.set_load(
+                now,
+                Load {
+                    draining: true,
+                    ..Load::default()
+                },
+            )
+        });
 
         let mut turn = TurnContext::new(now);
         server.drain_clients(false, &mut turn);
@@ -378,9 +501,9 @@ impl World {
         server.cluster.peers.send_leaving(&mut turn);
         self.finish_turn(host, turn);
 
-        let links: Vec<Arc<Peer>> = self
-            .process(host)
-            .map_or(Vec::new(), |p| p.links.values().map(|(peer, ..)| peer.clone()).collect());
+        let links: Vec<Arc<Peer>> = self.process(host).map_or(Vec::new(), |p| {
+            p.links.values().map(|(peer, ..)| peer.clone()).collect()
+        });
         for peer in links {
             if peer.outbox.close(false, |_| {}) == hubbub_hub::outbox::PushResult::Flush {
                 let remote: Arc<dyn Remote> = peer;
@@ -392,7 +515,10 @@ impl World {
     }
 
     pub fn finish_drain_if_unlinked(&mut self, host: usize) {
-        if self.process(host).is_some_and(|process| process.leaving && process.links.is_empty()) {
+        if self
+            .process(host)
+            .is_some_and(|process| process.leaving && process.links.is_empty())
+        {
             self.finish_drain(host);
         }
     }
@@ -406,6 +532,10 @@ impl World {
     /// Returns `true` if the server on `host` considers the incarnation `id` alive or suspect.
     pub fn considers_live(&self, host: usize, id: Uuid) -> bool {
         let is_live = |state| matches!(state, State::Alive | State::Suspect);
-        self.process(host).is_some_and(|p| p.node.members().any(|m| m.member.id == id && is_live(m.state)))
+        self.process(host).is_some_and(|p| {
+            p.node
+                .members()
+                .any(|m| m.member.id == id && is_live(m.state))
+        })
     }
 }

@@ -11,15 +11,15 @@
 
 mod chaos;
 mod checks;
+mod clients;
+mod connections;
 mod convergence;
+mod host;
 #[path = "../network/mod.rs"]
 mod network;
-mod clients;
-mod host;
-mod connections;
 mod world;
 
-use std::panic::{catch_unwind, AssertUnwindSafe};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 use world::World;
@@ -49,11 +49,13 @@ fn simulate(seed: u64, verbose: bool) -> u64 {
 fn run_seed(seed: u64) -> Result<(), String> {
     let run_once = |verbose| {
         let result = catch_unwind(AssertUnwindSafe(|| simulate(seed, verbose)));
-        result.map_err(|e| match (e.downcast_ref::<String>(), e.downcast_ref::<&str>()) {
-            (Some(text), _) => text.clone(),
-            (_, Some(text)) => (*text).to_owned(),
-            _ => "panicked with a non-string payload".to_owned(),
-        })
+        result.map_err(
+            |e| match (e.downcast_ref::<String>(), e.downcast_ref::<&str>()) {
+                (Some(text), _) => text.clone(),
+                (_, Some(text)) => (*text).to_owned(),
+                _ => "panicked with a non-string payload".to_owned(),
+            },
+        )
     };
     let first = run_once(false)?;
     if !seed.is_multiple_of(REPEAT_EVERY) {
@@ -88,14 +90,18 @@ fn faults_cause_no_duplicates_and_cluster_converges() {
                 }
                 if let Err(error) = run_seed(seed) {
                     failed.push(format!(
-                        "seed {seed}: {error}\n  reproduce with: HUBBUB_SEED={seed} cargo test -p hubbub-server --test simulation -- --nocapture"
+                        "seed {seed}: {error}\n  reproduce with: HUBBUB_SEED={seed} cargo test -p \
+                         hubbub-server --test simulation -- --nocapture"
                     ));
                 }
             }
             failed
         };
         let threads: Vec<_> = (0..THREADS).map(|_| scope.spawn(worker)).collect();
-        threads.into_iter().flat_map(|thread| thread.join().expect("failures are caught")).collect()
+        threads
+            .into_iter()
+            .flat_map(|thread| thread.join().expect("failures are caught"))
+            .collect()
     });
 
     println!("{seeds} seeds in {:.1} s", started.elapsed().as_secs_f64());
@@ -115,5 +121,7 @@ fn server_without_links_does_not_record_changes() {
     world.send_command(client, r#""op":"serve","service":"upper""#);
     let server = world.server(0).expect("the server is running");
     assert!(!server.cluster.peers.has_links());
-    assert!(server.hub.channels.interest.take().is_empty() && server.services.take_changes().is_empty());
+    assert!(
+        server.hub.channels.interest.take().is_empty() && server.services.take_changes().is_empty()
+    );
 }

@@ -4,10 +4,10 @@
 //! dropped.
 
 use crate::checks::Checks;
-use crate::network::{Network, Conditions};
 use crate::clients::SimClient;
+use crate::connections::{Connection, DialAttempt};
 use crate::host::{Host, Process};
-use crate::connections::{DialAttempt, Connection};
+use crate::network::{Conditions, Network};
 use hubbub_hub::Now;
 use hubbub_server::cluster::link::arbiter::DialError;
 use hubbub_server::operations::Server;
@@ -123,7 +123,11 @@ impl World {
             last_connection_id: 0,
             clients: Vec::new(),
             checks: Checks::default(),
-            trace: Trace { hash: 0xcbf2_9ce4_8422_2325, verbose, line: String::new() },
+            trace: Trace {
+                hash: 0xcbf2_9ce4_8422_2325,
+                verbose,
+                line: String::new(),
+            },
             is_healed: false,
             incarnations: 0,
             base: Instant::now(),
@@ -135,7 +139,10 @@ impl World {
     /// Returns the monotonic and wall-clock time on `host`.
     pub fn now(&self, host: usize) -> Now {
         let skew = self.hosts[host].clock_skew_ms;
-        Now { instant: self.instant(self.time), unix_ms: EPOCH_MS + (self.time / MS) as i64 + skew }
+        Now {
+            instant: self.instant(self.time),
+            unix_ms: EPOCH_MS + (self.time / MS) as i64 + skew,
+        }
     }
 
     pub fn instant(&self, time: Time) -> Instant {
@@ -144,12 +151,18 @@ impl World {
 
     /// Converts an instant to simulated time, rounding up.
     pub fn time_of(&self, instant: Instant) -> Time {
-        instant.saturating_duration_since(self.base).as_nanos().div_ceil(1_000) as Time
+        instant
+            .saturating_duration_since(self.base)
+            .as_nanos()
+            .div_ceil(1_000) as Time
     }
 
     /// Schedules an event for the process that is currently running on `host`.
     pub fn schedule(&mut self, host: usize, delay: Time, event: Event) {
-        let incarnation = self.hosts[host].process.as_ref().map(|process| process.incarnation);
+        let incarnation = self.hosts[host]
+            .process
+            .as_ref()
+            .map(|process| process.incarnation);
         if let Some(incarnation) = incarnation {
             self.enqueue(delay, Some((host, incarnation)), event);
         }
@@ -158,7 +171,8 @@ impl World {
     /// Schedules an event with an explicit owner.
     pub fn enqueue(&mut self, delay: Time, owner: Option<(usize, u64)>, event: Event) {
         self.last_event_id += 1;
-        self.queue.insert((self.time + delay, self.last_event_id), (owner, event));
+        self.queue
+            .insert((self.time + delay, self.last_event_id), (owner, event));
     }
 
     pub fn process(&self, host: usize) -> Option<&Process> {
@@ -186,10 +200,19 @@ impl World {
         loop {
             let queued = self.queue.keys().next().map(|(at, _)| *at);
             let packet = self.network.next_arrival().map(|at| self.time_of(at));
-            let timer = self.hosts.iter().enumerate().filter_map(|(p, host)| Some((host.deadline()?, p)));
+            let timer = self
+                .hosts
+                .iter()
+                .enumerate()
+                .filter_map(|(p, host)| Some((host.deadline()?, p)));
             let timer = timer.min();
-            let next = [queued, packet, timer.map(|(at, _)| at)].into_iter().flatten().min();
-            let Some(next) = next.filter(|next| *next <= end) else { break };
+            let next = [queued, packet, timer.map(|(at, _)| at)]
+                .into_iter()
+                .flatten()
+                .min();
+            let Some(next) = next.filter(|next| *next <= end) else {
+                break;
+            };
 
             self.time = self.time.max(next);
             steps = if self.time == last { steps + 1 } else { 0 };
@@ -228,7 +251,10 @@ impl World {
 
     fn dispatch(&mut self, owner: Owner, event: Event) {
         if let Some((host, incarnation)) = owner {
-            let Some(process) = self.process_mut(host).filter(|process| process.incarnation == incarnation) else {
+            let Some(process) = self
+                .process_mut(host)
+                .filter(|process| process.incarnation == incarnation)
+            else {
                 return;
             };
             if process.suspended && !matches!(event, Event::Resume) {

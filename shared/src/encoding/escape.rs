@@ -26,7 +26,9 @@ pub fn push_escaped(text: &str, out: &mut Vec<u8>) {
             '\r' if chars.peek() == Some(&'\n') => {}
             '\n' => out.extend_from_slice("⏎".as_bytes()),
             '\t' => out.push(b'\t'),
-            '\0'..='\x7f' if needs_escape(ch) => out.extend([b'\\', b'x', hex_digit(ch as u8 >> 4), hex_digit(ch as u8)]),
+            '\0'..='\x7f' if needs_escape(ch) => {
+                out.extend([b'\\', b'x', hex_digit(ch as u8 >> 4), hex_digit(ch as u8)])
+            }
             c if needs_escape(c) => out.extend_from_slice(escape_char(c).as_bytes()),
             c => out.extend_from_slice(c.encode_utf8(&mut utf8).as_bytes()),
         }
@@ -56,7 +58,9 @@ pub fn escape_text(text: &str) -> String {
 /// Returns `true` if all bytes are printable ASCII. Has no early exit, so that the compiler can
 /// vectorize it.
 pub fn is_printable_ascii(bytes: &[u8]) -> bool {
-    let (min, max) = bytes.iter().fold((u8::MAX, 0), |(min, max), &b| (min.min(b), max.max(b)));
+    let (min, max) = bytes
+        .iter()
+        .fold((u8::MAX, 0), |(min, max), &b| (min.min(b), max.max(b)));
     min >= 0x20 && max < 0x7f
 }
 
@@ -77,7 +81,14 @@ pub fn push_json_string(text: &str, out: &mut Vec<u8>) {
         };
         out.extend_from_slice(&bytes[start..at]);
         if escape.is_empty() {
-            out.extend([b'\\', b'u', b'0', b'0', hex_digit(byte >> 4), hex_digit(byte)]);
+            out.extend([
+                b'\\',
+                b'u',
+                b'0',
+                b'0',
+                hex_digit(byte >> 4),
+                hex_digit(byte),
+            ]);
         } else {
             out.extend_from_slice(escape);
         }
@@ -94,9 +105,18 @@ mod tests {
 
     #[test]
     fn control_sequences_are_escaped() {
-        assert_eq!(escape_text("a\x1b[2Jb\u{7f}\u{9b}"), "a\\x1b[2Jb\\x7f\\u{9b}");
-        assert_eq!(escape_text("one\ntwo\r\nthree\rfour"), "one⏎two⏎three\\x0dfour");
-        assert_eq!(escape_text("\u{202e}evil\u{2066}"), "\\u{202e}evil\\u{2066}");
+        assert_eq!(
+            escape_text("a\x1b[2Jb\u{7f}\u{9b}"),
+            "a\\x1b[2Jb\\x7f\\u{9b}"
+        );
+        assert_eq!(
+            escape_text("one\ntwo\r\nthree\rfour"),
+            "one⏎two⏎three\\x0dfour"
+        );
+        assert_eq!(
+            escape_text("\u{202e}evil\u{2066}"),
+            "\\u{202e}evil\\u{2066}"
+        );
         assert_eq!(escape_text("grüße\t日本"), "grüße\t日本");
     }
 

@@ -3,13 +3,13 @@
 //! [`super::Encoding`] adds the framing: a newline or a length prefix.
 
 use super::escape::push_json_string;
-pub use super::scan::parse_string;
 use super::scan::Scanner;
+pub use super::scan::parse_string;
 use super::{DirectRef, MessageRef, Payload, PublishedRef};
-use crate::protocol::command::{Command, Encodings, Value, CommandSpec, MAX_ARGS};
-use crate::protocol::limits::{MAX_COMMAND_KEYS, MAX_ID_BYTES};
 use crate::names::quote;
+use crate::protocol::command::{Command, CommandSpec, Encodings, MAX_ARGS, Value};
 use crate::protocol::error::{Code, ProtocolError};
+use crate::protocol::limits::{MAX_COMMAND_KEYS, MAX_ID_BYTES};
 use crate::protocol::reply::Reply;
 use std::borrow::Cow;
 use std::ops::Range;
@@ -40,7 +40,10 @@ pub fn parse(text: &str) -> Result<Command<'_>, ParseError<'_>> {
             });
         } else if count == MAX_COMMAND_KEYS {
             key_error.get_or_insert_with(|| {
-                ProtocolError::new(Code::BadJson, format!("a command may have at most {MAX_COMMAND_KEYS} keys"))
+                ProtocolError::new(
+                    Code::BadJson,
+                    format!("a command may have at most {MAX_COMMAND_KEYS} keys"),
+                )
             });
         } else {
             members[count] = (key, value);
@@ -52,8 +55,12 @@ pub fn parse(text: &str) -> Result<Command<'_>, ParseError<'_>> {
     let members = &members[..count];
     let find = |name: &str| members.iter().find(|(k, _)| *k == name).map(|(_, v)| *v);
     let id = find("id").filter(|raw| *raw != "null");
-    let valid_id = id.filter(|raw| raw.len() <= MAX_ID_BYTES && !raw.starts_with(['{', '[', 't', 'f']));
-    let with_id = |error| ParseError { error, id: valid_id };
+    let valid_id =
+        id.filter(|raw| raw.len() <= MAX_ID_BYTES && !raw.starts_with(['{', '[', 't', 'f']));
+    let with_id = |error| ParseError {
+        error,
+        id: valid_id,
+    };
     scanned.map_err(|error| with_id(error.into_protocol_error()))?;
     if let Some(error) = key_error {
         return Err(with_id(error));
@@ -69,10 +76,15 @@ pub fn parse(text: &str) -> Result<Command<'_>, ParseError<'_>> {
             r#"a command must be an object with an "op" key, such as {"op":"help"}"#,
         ))
     })?;
-    let op = parse_string(op).ok_or_else(|| with_id(ProtocolError::new(Code::BadCommand, "op must be a string")))?;
-    let spec = CommandSpec::find(&op).ok_or_else(|| with_id(CommandSpec::unknown_command_error(&op)))?;
+    let op = parse_string(op)
+        .ok_or_else(|| with_id(ProtocolError::new(Code::BadCommand, "op must be a string")))?;
+    let spec =
+        CommandSpec::find(&op).ok_or_else(|| with_id(CommandSpec::unknown_command_error(&op)))?;
     if spec.encodings == Encodings::TextOnly {
-        let message = format!("{} is available only to text clients; omit the id to suppress a reply", spec.name);
+        let message = format!(
+            "{} is available only to text clients; omit the id to suppress a reply",
+            spec.name
+        );
         return Err(with_id(ProtocolError::new(Code::BadCommand, message)));
     }
 
@@ -81,12 +93,20 @@ pub fn parse(text: &str) -> Result<Command<'_>, ParseError<'_>> {
         *slot = find(arg.name).map(Value::Json);
     }
     let command = Command { spec, id, values };
-    if let Some(arg) =
-        spec.args.iter().zip(&values).find_map(|(a, v)| (a.required && v.is_none()).then_some(a))
+    if let Some(arg) = spec
+        .args
+        .iter()
+        .zip(&values)
+        .find_map(|(a, v)| (a.required && v.is_none()).then_some(a))
     {
         let keys: Vec<_> = spec.args.iter().map(|a| a.name).collect();
         // The web client (`commands.js`) matches on the wording of this message.
-        let message = format!("{} needs {}; it takes {}", spec.name, quote(arg.name), keys.join(", "));
+        let message = format!(
+            "{} needs {}; it takes {}",
+            spec.name,
+            quote(arg.name),
+            keys.join(", ")
+        );
         return Err(with_id(ProtocolError::bad_argument(message)));
     }
     if op.len() > spec.name.len() {
@@ -127,7 +147,10 @@ impl StringTracker {
 /// Removes the whitespace between the tokens of valid JSON.
 pub fn compact(raw: &str) -> Cow<'_, str> {
     let mut tracker = StringTracker::default();
-    if !raw.bytes().any(|byte| !tracker.advance(byte) && is_space(byte)) {
+    if !raw
+        .bytes()
+        .any(|byte| !tracker.advance(byte) && is_space(byte))
+    {
         return Cow::Borrowed(raw);
     }
     let mut out = Vec::with_capacity(raw.len());
@@ -214,7 +237,10 @@ pub(crate) struct BatchPrefixes<'a> {
 
 impl<'a> BatchPrefixes<'a> {
     pub(crate) fn new(first: &'a MessageRef<'a>) -> BatchPrefixes<'a> {
-        BatchPrefixes { first, template: None }
+        BatchPrefixes {
+            first,
+            template: None,
+        }
     }
 
     /// Appends the prefix of the message at index `n`. Calls must use consecutive indices, starting
@@ -222,9 +248,18 @@ impl<'a> BatchPrefixes<'a> {
     #[inline]
     pub(crate) fn push(&mut self, n: usize, out: &mut Vec<u8>) {
         let (start, seq) = (out.len(), self.first.seq + n as u64);
-        let Some((template, last_digit)) = self.template.as_ref().filter(|_| !seq.is_multiple_of(10)) else {
+        let Some((template, last_digit)) =
+            self.template.as_ref().filter(|_| !seq.is_multiple_of(10))
+        else {
             let id = self.first.id.map(|first| first.after(n));
-            let last_digit = push_before_payload(&MessageRef { seq, id, ..*self.first }, out);
+            let last_digit = push_before_payload(
+                &MessageRef {
+                    seq,
+                    id,
+                    ..*self.first
+                },
+                out,
+            );
             self.template = Some((start..out.len(), last_digit));
             return;
         };
@@ -240,7 +275,8 @@ impl<'a> BatchPrefixes<'a> {
 
 const BEFORE_DATA: &[u8] = br#"","data":"#;
 
-/// Writes the part of [`push_message`] before the payload. Returns the offset in `out` of the last digit of `seq`.
+/// Writes the part of [`push_message`] before the payload. Returns the offset in `out` of the last
+/// digit of `seq`.
 pub(super) fn push_before_payload(message: &MessageRef<'_>, out: &mut Vec<u8>) -> usize {
     out.extend_from_slice(br#"{"event":"message","channel":""#);
     out.extend_from_slice(message.channel.as_bytes());
@@ -268,7 +304,12 @@ pub(super) fn push_after_payload(message: &MessageRef<'_>, out: &mut Vec<u8>) {
 
 /// Writes the optional fields of a message, and the closing brace.
 #[inline]
-pub(crate) fn push_trailing_fields(via: Option<&str>, headers: Option<&str>, reply: Option<&str>, out: &mut Vec<u8>) {
+pub(crate) fn push_trailing_fields(
+    via: Option<&str>,
+    headers: Option<&str>,
+    reply: Option<&str>,
+    out: &mut Vec<u8>,
+) {
     if let Some(via) = via {
         out.extend_from_slice(br#","via":""#);
         out.extend_from_slice(via.as_bytes());
@@ -300,7 +341,13 @@ pub fn push_direct(direct: &DirectRef<'_>, out: &mut Vec<u8>) {
 }
 
 /// Appends a `request` event.
-pub fn push_request(request_id: &str, service: &str, from: &str, payload: Payload<'_>, out: &mut Vec<u8>) {
+pub fn push_request(
+    request_id: &str,
+    service: &str,
+    from: &str,
+    payload: Payload<'_>,
+    out: &mut Vec<u8>,
+) {
     out.extend_from_slice(br#"{"event":"request","request_id":""#);
     out.extend_from_slice(request_id.as_bytes());
     out.extend_from_slice(br#"","service":""#);
@@ -334,7 +381,12 @@ pub fn push_revocation(key: &str, name: &str, message: &str, out: &mut Vec<u8>) 
 }
 
 /// Appends a `closing` event.
-pub fn push_closing(error: &ProtocolError, retry_ms: u64, alternate_servers: &[String], out: &mut Vec<u8>) {
+pub fn push_closing(
+    error: &ProtocolError,
+    retry_ms: u64,
+    alternate_servers: &[String],
+    out: &mut Vec<u8>,
+) {
     out.extend_from_slice(br#"{"event":"closing","code":"#);
     push_json_string(error.code.as_str(), out);
     out.extend_from_slice(br#","message":"#);
@@ -351,7 +403,8 @@ pub fn push_closing(error: &ProtocolError, retry_ms: u64, alternate_servers: &[S
     out.extend_from_slice(b"]}");
 }
 
-/// Appends the reply to a publish. It is the only reply on the hot path, so it is written without serde.
+/// Appends the reply to a publish. It is the only reply on the hot path, so it is written without
+/// serde.
 pub fn push_published(id: &str, published: &PublishedRef<'_>, out: &mut Vec<u8>) {
     out.extend_from_slice(br#"{"re":"#);
     out.extend_from_slice(id.as_bytes());
@@ -386,9 +439,9 @@ pub fn push_ok(id: &str, reply: &Reply, out: &mut Vec<u8>) {
     // Payloads from peers may contain line feeds between tokens, which a client would parse as the
     // start of a new event.
     for byte in &mut out[at..] {
-    if *byte == b'\n' {
-    *byte = b' ';
-    }
+        if *byte == b'\n' {
+            *byte = b' ';
+        }
     }
     out.push(b'}');
 }
@@ -419,11 +472,14 @@ mod tests {
 
     #[test]
     fn arguments_borrow_raw_json() {
-        let command =
-            parse(r#" {"id":7,"channel":"ops","op":"PUB","data":{"a":[1, 2]}} "#).expect("a command");
+        let command = parse(r#" {"id":7,"channel":"ops","op":"PUB","data":{"a":[1, 2]}} "#)
+            .expect("a command");
         assert_eq!((command.spec.op, command.id), (Op::Publish, Some("7")));
         assert_eq!(command.value("data"), Some(Value::Json(r#"{"a":[1, 2]}"#)));
-        assert_eq!(command.text("channel").expect("a string").as_deref(), Some("ops"));
+        assert_eq!(
+            command.text("channel").expect("a string").as_deref(),
+            Some("ops")
+        );
         assert_eq!(command.value("reply"), None);
     }
 
@@ -433,27 +489,56 @@ mod tests {
             {"event":"closing"}
         ]}]}"#;
         let mut out = Vec::new();
-        push_ok("1", &Reply::History(serde_json::from_str(history).expect("a history")), &mut out);
-        assert!(!out.contains(&b'\n') && out.ends_with(b"]}]}}"), "{}", String::from_utf8_lossy(&out));
+        push_ok(
+            "1",
+            &Reply::History(serde_json::from_str(history).expect("a history")),
+            &mut out,
+        );
+        assert!(
+            !out.contains(&b'\n') && out.ends_with(b"]}]}}"),
+            "{}",
+            String::from_utf8_lossy(&out)
+        );
     }
 
     #[test]
     fn parse_errors_carry_code_and_id() {
         assert_eq!(parse_error("{"), (Code::BadJson, None));
         assert_eq!(parse_error("[]"), (Code::BadJson, None));
-        assert_eq!(parse_error(r#"{"op":"ping","op":"ping","id":1}"#), (Code::BadJson, Some("1")));
-        assert_eq!(parse_error(r#"{"id":"x","op":"nonsense"}"#), (Code::BadCommand, Some("\"x\"")));
+        assert_eq!(
+            parse_error(r#"{"op":"ping","op":"ping","id":1}"#),
+            (Code::BadJson, Some("1"))
+        );
+        assert_eq!(
+            parse_error(r#"{"id":"x","op":"nonsense"}"#),
+            (Code::BadCommand, Some("\"x\""))
+        );
         assert_eq!(parse_error(r#"{"id":1}"#), (Code::BadCommand, Some("1")));
-        assert_eq!(parse_error(r#"{"id":1,"op":"publish","channel":"a"}"#), (Code::BadArgument, Some("1")));
-        assert_eq!(parse_error(r#"{"id":[1],"op":"ping"}"#), (Code::BadArgument, None));
-        assert_eq!(parse_error(r#"{"op":"quiet","state":"on"}"#), (Code::BadCommand, None));
-        assert_eq!(parse_error(&format!(r#"{{"op":"ping","x":{}}}"#, "[".repeat(50))), (Code::TooDeep, None));
+        assert_eq!(
+            parse_error(r#"{"id":1,"op":"publish","channel":"a"}"#),
+            (Code::BadArgument, Some("1"))
+        );
+        assert_eq!(
+            parse_error(r#"{"id":[1],"op":"ping"}"#),
+            (Code::BadArgument, None)
+        );
+        assert_eq!(
+            parse_error(r#"{"op":"quiet","state":"on"}"#),
+            (Code::BadCommand, None)
+        );
+        assert_eq!(
+            parse_error(&format!(r#"{{"op":"ping","x":{}}}"#, "[".repeat(50))),
+            (Code::TooDeep, None)
+        );
     }
 
     #[test]
     fn multiline_payload_is_compacted() {
         let mut out = Vec::new();
-        push_payload(Payload::Json("{\n \"a b\" : [ 1,\t\"x \\\" y\" ]\r\n}"), &mut out);
+        push_payload(
+            Payload::Json("{\n \"a b\" : [ 1,\t\"x \\\" y\" ]\r\n}"),
+            &mut out,
+        );
         assert_eq!(out, br#"{"a b":[1,"x \" y"]}"#);
     }
 }

@@ -11,7 +11,13 @@ pub fn decode(bytes: &[u8]) -> Cow<'_, str> {
     if let Ok(text) = simdutf8::basic::from_utf8(bytes) {
         return Cow::Borrowed(text);
     }
-    let latin1 = |&byte: &u8| if byte < 0xa0 { char::REPLACEMENT_CHARACTER } else { char::from(byte) };
+    let latin1 = |&byte: &u8| {
+        if byte < 0xa0 {
+            char::REPLACEMENT_CHARACTER
+        } else {
+            char::from(byte)
+        }
+    };
     let mut text = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
         text.push_str(chunk.valid());
@@ -20,9 +26,12 @@ pub fn decode(bytes: &[u8]) -> Cow<'_, str> {
     Cow::Owned(text)
 }
 
-/// Returns whether `bytes` look like text: at most a quarter of them are invalid UTF-8, and none is a control character
-/// that is unusual in terminal output.
+/// Returns whether `bytes` look like text: at most a quarter of them are invalid UTF-8, and none is
+/// a control character that is unusual in terminal output.
 pub fn is_mostly_text(bytes: &[u8]) -> bool {
     let invalid: usize = bytes.utf8_chunks().map(|chunk| chunk.invalid().len()).sum();
-    invalid <= bytes.len() / 4 && !bytes.iter().any(|byte| matches!(byte, 0..=6 | 0x0e..=0x1a | 0x1c..=0x1f))
+    invalid <= bytes.len() / 4
+        && !bytes
+            .iter()
+            .any(|byte| matches!(byte, 0..=6 | 0x0e..=0x1a | 0x1c..=0x1f))
 }

@@ -5,23 +5,23 @@
 //! performs no I/O.
 
 pub mod escape;
-mod publish_prefix;
 pub mod json;
 pub mod lossy;
 mod payload;
+mod publish_prefix;
 pub mod scan;
 pub mod text;
 mod utf8;
 
-use crate::protocol::command::Command;
-use crate::protocol::limits::Limits;
 use crate::message::id::MessageId;
+use crate::protocol::command::Command;
 use crate::protocol::error::{Code, ProtocolError};
+use crate::protocol::limits::Limits;
 use crate::protocol::reply::Reply;
 
-pub use publish_prefix::PublishPrefix;
 pub use json::ParseError;
 pub use payload::{Payload, PayloadBuf, PayloadKind};
+pub use publish_prefix::PublishPrefix;
 pub use utf8::Utf8Window;
 
 /// A native encoding. The first byte of a connection selects it for the connection's lifetime.
@@ -175,7 +175,9 @@ impl Encoding {
     pub fn push_message(self, message: &MessageRef<'_>, out: &mut Vec<u8>) {
         match self {
             Encoding::Text => text::push_message(message, out),
-            Encoding::Json | Encoding::Frame => self.push_object(out, |out| json::push_message(message, out)),
+            Encoding::Json | Encoding::Frame => {
+                self.push_object(out, |out| json::push_message(message, out))
+            }
         }
     }
 
@@ -205,8 +207,14 @@ impl Encoding {
         }
     }
 
-    /// Appends a message without its payload of `length` bytes, and returns the offset in `out` at which the payload belongs.
-    pub fn push_without_payload(self, message: &MessageRef<'_>, length: usize, out: &mut Vec<u8>) -> usize {
+    /// Appends a message without its payload of `length` bytes, and returns the offset in `out` at
+    /// which the payload belongs.
+    pub fn push_without_payload(
+        self,
+        message: &MessageRef<'_>,
+        length: usize,
+        out: &mut Vec<u8>,
+    ) -> usize {
         let start = out.len();
         match self {
             Encoding::Text => text::push_before_payload(message, out),
@@ -243,7 +251,9 @@ impl Encoding {
         };
         match self {
             Encoding::Text | Encoding::Json if is_blank(text) => None,
-            Encoding::Text => Some(text::parse(text).map_err(|error| ParseError { error, id: None })),
+            Encoding::Text => {
+                Some(text::parse(text).map_err(|error| ParseError { error, id: None }))
+            }
             Encoding::Json | Encoding::Frame => Some(json::parse(text)),
         }
     }
@@ -252,7 +262,8 @@ impl Encoding {
 /// Fills in the length prefix of the frame that spans `out[at..]`, plus `deferred_len` bytes that
 /// will be inserted later.
 pub(crate) fn set_frame_length(out: &mut [u8], at: usize, deferred_len: usize) {
-    let length = u32::try_from(out.len() - at - 4 + deferred_len).expect("frame is smaller than 4 GiB");
+    let length =
+        u32::try_from(out.len() - at - 4 + deferred_len).expect("frame is smaller than 4 GiB");
     out[at..at + 4].copy_from_slice(&length.to_be_bytes());
 }
 
@@ -265,15 +276,23 @@ fn is_blank(text: &str) -> bool {
 fn push_text(item: &Outgoing<'_>, out: &mut Vec<u8>) {
     match item {
         Outgoing::Direct(direct) => text::push_direct(direct, out),
-        Outgoing::Request(id, service, from, payload) => text::push_request(id, service, from, *payload, out),
-        Outgoing::Job(message, delivery, attempt) => text::push_job(message, delivery, *attempt, out),
+        Outgoing::Request(id, service, from, payload) => {
+            text::push_request(id, service, from, *payload, out)
+        }
+        Outgoing::Job(message, delivery, attempt) => {
+            text::push_job(message, delivery, *attempt, out)
+        }
         Outgoing::Notice(_, message) => text::push_notice(message, out),
-        Outgoing::SubscriptionRevoked(channel) => text::push_notice(&subscription_revoked(channel), out),
+        Outgoing::SubscriptionRevoked(channel) => {
+            text::push_notice(&subscription_revoked(channel), out)
+        }
         Outgoing::ServiceRevoked(service) => text::push_notice(&service_revoked(service), out),
         Outgoing::Closing(error, _, _) => text::push_closing(error, out),
         Outgoing::Ping => text::push_notice("ping", out),
         Outgoing::Ok(_, reply) => text::push_ok(reply, out),
-        Outgoing::Published(_, channel, published) => text::push_published(channel, published.subscribers, out),
+        Outgoing::Published(_, channel, published) => {
+            text::push_published(channel, published.subscribers, out)
+        }
         Outgoing::Response(_, service, response) => text::push_response(service, *response, out),
         Outgoing::Error(_, error) => text::push_error(error, out),
     }
@@ -291,19 +310,29 @@ fn service_revoked(service: &str) -> String {
 fn push_json(item: &Outgoing<'_>, out: &mut Vec<u8>) -> bool {
     match item {
         Outgoing::Direct(direct) => json::push_direct(direct, out),
-        Outgoing::Request(id, service, from, payload) => json::push_request(id, service, from, *payload, out),
-        Outgoing::Job(message, delivery, attempt) => json::push_job(message, delivery, *attempt, out),
+        Outgoing::Request(id, service, from, payload) => {
+            json::push_request(id, service, from, *payload, out)
+        }
+        Outgoing::Job(message, delivery, attempt) => {
+            json::push_job(message, delivery, *attempt, out)
+        }
         Outgoing::Notice(code, message) => json::push_notice(code, message, out),
-        Outgoing::SubscriptionRevoked(channel) => json::push_revocation("channel", channel, &subscription_revoked(channel), out),
+        Outgoing::SubscriptionRevoked(channel) => {
+            json::push_revocation("channel", channel, &subscription_revoked(channel), out)
+        }
         Outgoing::ServiceRevoked(service) => {
             json::push_revocation("service", service, &service_revoked(service), out)
         }
-        Outgoing::Closing(error, retry_ms, alternate_servers) => json::push_closing(error, *retry_ms, alternate_servers, out),
+        Outgoing::Closing(error, retry_ms, alternate_servers) => {
+            json::push_closing(error, *retry_ms, alternate_servers, out)
+        }
         Outgoing::Ping => out.extend_from_slice(br#"{"event":"ping"}"#),
         Outgoing::Ok(Some(id), reply) => json::push_ok(id, reply, out),
         Outgoing::Published(Some(id), _, published) => json::push_published(id, published, out),
         Outgoing::Response(Some(id), _, response) => json::push_response(id, *response, out),
-        Outgoing::Ok(None, _) | Outgoing::Published(None, ..) | Outgoing::Response(None, ..) => return false,
+        Outgoing::Ok(None, _) | Outgoing::Published(None, ..) | Outgoing::Response(None, ..) => {
+            return false;
+        }
         Outgoing::Error(id, error) => json::push_error(*id, error, out),
     }
     true
@@ -343,8 +372,12 @@ impl Decoder {
     /// input.
     #[inline]
     pub fn decode<'a>(&mut self, input: &'a [u8], limits: &Limits) -> Decoded<'a> {
-        let Some(&first) = input.first() else { return Decoded::Incomplete };
-        let encoding = *self.encoding.get_or_insert_with(|| Encoding::from_first_byte(first));
+        let Some(&first) = input.first() else {
+            return Decoded::Incomplete;
+        };
+        let encoding = *self
+            .encoding
+            .get_or_insert_with(|| Encoding::from_first_byte(first));
         match encoding {
             Encoding::Frame => decode_frame(input, limits.max_frame),
             Encoding::Text | Encoding::Json => self.decode_line(input, encoding, limits),
@@ -352,7 +385,12 @@ impl Decoder {
     }
 
     #[inline]
-    fn decode_line<'a>(&mut self, input: &'a [u8], encoding: Encoding, limits: &Limits) -> Decoded<'a> {
+    fn decode_line<'a>(
+        &mut self,
+        input: &'a [u8],
+        encoding: Encoding,
+        limits: &Limits,
+    ) -> Decoded<'a> {
         let max = encoding.max_unit_len(limits);
         let newline = memchr::memchr(b'\n', &input[self.scanned..]).map(|at| at + self.scanned);
         let length = match newline {
@@ -360,7 +398,11 @@ impl Decoder {
             None => input.len() - usize::from(input.last() == Some(&b'\r')),
         };
         if length > max {
-            let unit_name = if encoding == Encoding::Text { "text line" } else { "JSON line" };
+            let unit_name = if encoding == Encoding::Text {
+                "text line"
+            } else {
+                "JSON line"
+            };
             return Decoded::Fatal(too_large(unit_name, max, None));
         }
 
@@ -378,7 +420,9 @@ impl Decoder {
 }
 
 fn decode_frame(input: &[u8], max: usize) -> Decoded<'_> {
-    let Some(length) = input.first_chunk::<4>() else { return Decoded::Incomplete };
+    let Some(length) = input.first_chunk::<4>() else {
+        return Decoded::Incomplete;
+    };
     let length = u32::from_be_bytes(*length) as usize;
     if length > max {
         return Decoded::Fatal(too_large("frame", max, Some(length)));
@@ -390,8 +434,13 @@ fn decode_frame(input: &[u8], max: usize) -> Decoded<'_> {
 }
 
 fn too_large(unit_name: &str, max: usize, declared: Option<usize>) -> ProtocolError {
-    let detail = declared.map(|n| format!(", but its length prefix is {n}")).unwrap_or_default();
-    ProtocolError::new(Code::TooLarge, format!("a {unit_name} may have at most {max} bytes{detail}"))
+    let detail = declared
+        .map(|n| format!(", but its length prefix is {n}"))
+        .unwrap_or_default();
+    ProtocolError::new(
+        Code::TooLarge,
+        format!("a {unit_name} may have at most {max} bytes{detail}"),
+    )
 }
 
 #[cfg(test)]
@@ -400,7 +449,11 @@ mod tests {
     use proptest::prelude::*;
 
     fn small_limits() -> Limits {
-        Limits { max_line: 20, max_frame: 40, ..Limits::default() }
+        Limits {
+            max_line: 20,
+            max_frame: 40,
+            ..Limits::default()
+        }
     }
 
     /// Decodes input that arrives in chunks.
@@ -427,9 +480,18 @@ mod tests {
 
     #[test]
     fn first_byte_selects_encoding() {
-        assert_eq!(decode(&[b"ping\r\nping\n"]), [Ok(b"ping".to_vec()), Ok(b"ping".to_vec())]);
-        assert_eq!(decode(&[b"{}\n{}\r\n"]), [Ok(b"{}".to_vec()), Ok(b"{}".to_vec())]);
-        assert_eq!(decode(&[b"\0\0\0\x02{}\0\0\0\0"]), [Ok(b"{}".to_vec()), Ok(vec![])]);
+        assert_eq!(
+            decode(&[b"ping\r\nping\n"]),
+            [Ok(b"ping".to_vec()), Ok(b"ping".to_vec())]
+        );
+        assert_eq!(
+            decode(&[b"{}\n{}\r\n"]),
+            [Ok(b"{}".to_vec()), Ok(b"{}".to_vec())]
+        );
+        assert_eq!(
+            decode(&[b"\0\0\0\x02{}\0\0\0\0"]),
+            [Ok(b"{}".to_vec()), Ok(vec![])]
+        );
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! The payload of a message: text, JSON or bytes.
 
 use super::json;
-use base64::prelude::{Engine, BASE64_STANDARD};
+use base64::prelude::{BASE64_STANDARD, Engine};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use std::borrow::Cow;
@@ -44,7 +44,8 @@ pub enum PayloadBuf<'a> {
 }
 
 impl<'a> Payload<'a> {
-    /// Restores a payload from [`Payload::kind`] and [`Payload::as_bytes`]. Returns `None` if text or JSON is not UTF-8.
+    /// Restores a payload from [`Payload::kind`] and [`Payload::as_bytes`]. Returns `None` if text
+    /// or JSON is not UTF-8.
     ///
     /// Does not validate JSON.
     #[inline]

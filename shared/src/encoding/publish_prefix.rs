@@ -27,7 +27,9 @@ impl PublishPrefix {
     /// Otherwise clears the cache.
     pub fn update(&mut self, unit: &[u8], command: &Command<'_>) {
         self.bytes.clear();
-        let [Some(channel), Some(data), None, None, None, _, None, ..] = command.values else { return };
+        let [Some(channel), Some(data), None, None, None, _, None, ..] = command.values else {
+            return;
+        };
         if command.spec.op != Op::Publish || command.id.is_some() {
             return;
         }
@@ -44,8 +46,16 @@ impl PublishPrefix {
     /// instead of the channel name, so [`Self::match_any_name`] extracts the next key.
     pub fn update_with_key(&mut self, unit: &[u8], command: &Command<'_>) {
         self.bytes.clear();
-        let [Some(_), Some(Value::Json(data)), None, None, Some(Value::Json(key)), None, None, ..] =
-            command.values
+        let [
+            Some(_),
+            Some(Value::Json(data)),
+            None,
+            None,
+            Some(Value::Json(key)),
+            None,
+            None,
+            ..,
+        ] = command.values
         else {
             return;
         };
@@ -118,7 +128,7 @@ impl PublishPrefix {
         let end = memchr::memchr(*after.first()?, rest.as_bytes())?;
         let (name, rest) = (rest.get(..end)?, rest.get(end + after.len()..)?);
         if !unit.as_bytes()[before.len() + end..].starts_with(after) {
-        return None;
+            return None;
         }
         let found = lookup(name)?;
         Some((parse_payload(encoding, rest)?, found))
@@ -133,7 +143,8 @@ fn range_in(unit: &[u8], text: &str) -> Range<usize> {
 
 #[inline]
 fn strip_prefix<'a>(unit: &'a str, prefix: &[u8]) -> Option<&'a str> {
-    unit.get(prefix.len()..).filter(|_| unit.as_bytes().starts_with(prefix))
+    unit.get(prefix.len()..)
+        .filter(|_| unit.as_bytes().starts_with(prefix))
 }
 
 #[inline]
@@ -141,7 +152,9 @@ fn parse_payload(encoding: Encoding, rest: &str) -> Option<Payload<'_>> {
     match encoding {
         Encoding::Text if rest.is_empty() => None,
         Encoding::Text => Some(Payload::Text(rest)),
-        Encoding::Json | Encoding::Frame => Scanner::new(rest).last_member().ok().map(Payload::Json),
+        Encoding::Json | Encoding::Frame => {
+            Scanner::new(rest).last_member().ok().map(Payload::Json)
+        }
     }
 }
 
@@ -155,11 +168,16 @@ mod tests {
     /// Asserts that the full parser agrees with each match.
     fn fast_path_matches(encoding: Encoding, first: &str, second: &str) -> (bool, bool) {
         let mut prefix = PublishPrefix::default();
-        let Some(Ok(command)) = encoding.parse(first.as_bytes()) else { return (false, false) };
+        let Some(Ok(command)) = encoding.parse(first.as_bytes()) else {
+            return (false, false);
+        };
         prefix.update(first.as_bytes(), &command);
         let same = prefix.match_exact(encoding, second);
         if let Some(payload) = same {
-            let name = command.text("channel").expect("a text").expect("an argument");
+            let name = command
+                .text("channel")
+                .expect("a text")
+                .expect("an argument");
             assert_parser_agrees(encoding, second, &name, payload);
         }
         // Reject invalid names, as a lookup of existing channels would.
@@ -174,7 +192,9 @@ mod tests {
     }
 
     fn assert_parser_agrees(encoding: Encoding, unit: &str, name: &str, payload: Payload<'_>) {
-        let Some(Ok(full)) = encoding.parse(unit.as_bytes()) else { panic!("{unit:?} is not a command") };
+        let Some(Ok(full)) = encoding.parse(unit.as_bytes()) else {
+            panic!("{unit:?} is not a command")
+        };
         let data = match payload {
             Payload::Text(text) => Value::Text(text),
             Payload::Json(raw) => Value::Json(raw),
@@ -188,25 +208,51 @@ mod tests {
 
     #[test]
     fn repeated_publish_matches_cached_prefix() {
-        let json =
-            |channel: &str, data: &str| format!(r#"{{"op":"publish","channel":"{channel}","data":{data}}}"#);
+        let json = |channel: &str, data: &str| {
+            format!(r#"{{"op":"publish","channel":"{channel}","data":{data}}}"#)
+        };
         let (same, other, neither) = ((true, true), (false, true), (false, false));
-        assert_eq!(fast_path_matches(Encoding::Text, "publish ops one", "publish ops  two"), same);
-        assert_eq!(fast_path_matches(Encoding::Text, "publish ops one", "publish op two"), other);
+        assert_eq!(
+            fast_path_matches(Encoding::Text, "publish ops one", "publish ops  two"),
+            same
+        );
+        assert_eq!(
+            fast_path_matches(Encoding::Text, "publish ops one", "publish op two"),
+            other
+        );
         for encoding in [Encoding::Json, Encoding::Frame] {
-            let fast_path_matches = |second: &str| fast_path_matches(encoding, &json("a", "1"), second);
+            let fast_path_matches =
+                |second: &str| fast_path_matches(encoding, &json("a", "1"), second);
             assert_eq!(fast_path_matches(&json("a", r#"{"x":[1,2]}"#)), same);
             assert_eq!(fast_path_matches(&json("b.c", r#""a\"}""#)), other);
             for data in [r#"1,"id":2"#, "[1"] {
-                assert_eq!((fast_path_matches(&json("a", data)), fast_path_matches(&json("b", data))), (neither, neither));
+                assert_eq!(
+                    (
+                        fast_path_matches(&json("a", data)),
+                        fast_path_matches(&json("b", data))
+                    ),
+                    (neither, neither)
+                );
             }
             assert_eq!(fast_path_matches(&json(r#"a\","data":"b"#, "1")), neither);
         }
-        for second in ["publish ops", "publish ops ", "publish  ops two", "publish", "ping"] {
-            assert_eq!(fast_path_matches(Encoding::Text, "publish ops one", second), neither);
+        for second in [
+            "publish ops",
+            "publish ops ",
+            "publish  ops two",
+            "publish",
+            "ping",
+        ] {
+            assert_eq!(
+                fast_path_matches(Encoding::Text, "publish ops one", second),
+                neither
+            );
         }
         let misleading = r#"{"op":"publish","data":1,"channel":"a","x":1}"#;
-        assert_eq!(fast_path_matches(Encoding::Json, misleading, misleading), neither);
+        assert_eq!(
+            fast_path_matches(Encoding::Json, misleading, misleading),
+            neither
+        );
     }
 
     #[test]
@@ -216,15 +262,24 @@ mod tests {
         };
         let mut prefix = PublishPrefix::default();
         let first = line("k-1", "1");
-        let Some(Ok(command)) = Encoding::Json.parse(first.as_bytes()) else { panic!("a command") };
+        let Some(Ok(command)) = Encoding::Json.parse(first.as_bytes()) else {
+            panic!("a command")
+        };
         prefix.update(first.as_bytes(), &command);
-        assert_eq!(prefix.match_exact(Encoding::Json, &first), None, "a keyed publish must not match exactly");
+        assert_eq!(
+            prefix.match_exact(Encoding::Json, &first),
+            None,
+            "a keyed publish must not match exactly"
+        );
         prefix.update_with_key(first.as_bytes(), &command);
         let next = |line: &str| {
             let found = prefix.match_any_name(Encoding::Json, line, |key| Some(key.to_owned()));
             found.map(|(payload, key)| (payload.to_str().into_owned(), key))
         };
-        assert_eq!(next(&line("k-2", "[2]")), Some(("[2]".to_owned(), "k-2".to_owned())));
+        assert_eq!(
+            next(&line("k-2", "[2]")),
+            Some(("[2]".to_owned(), "k-2".to_owned()))
+        );
         assert_eq!(next(&line("k-2", r#"2,"repeat":true"#)), None);
         assert_eq!(next(&line("k-2", "2").replace("\"a\"", "\"b\"")), None);
     }

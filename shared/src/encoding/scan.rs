@@ -6,8 +6,8 @@
 //! So that every subscriber can parse them, the scanner is stricter than RFC 8259: it rejects lone
 //! surrogates in `\u` escapes and numbers that overflow an IEEE 754 double.
 
-use crate::protocol::limits::MAX_JSON_DEPTH;
 use crate::protocol::error::{Code, ProtocolError};
+use crate::protocol::limits::MAX_JSON_DEPTH;
 use std::borrow::Cow;
 
 /// An error from scanning JSON.
@@ -29,12 +29,14 @@ impl ScanError {
                 let text = format!("JSON may be nested at most {MAX_JSON_DEPTH} levels deep");
                 ProtocolError::new(Code::TooDeep, text)
             }
-            ScanError::Syntax(expected, offset) => {
-                ProtocolError::new(Code::BadJson, format!("invalid JSON at byte {offset}: expected {expected}"))
-            }
+            ScanError::Syntax(expected, offset) => ProtocolError::new(
+                Code::BadJson,
+                format!("invalid JSON at byte {offset}: expected {expected}"),
+            ),
             ScanError::NumberTooLarge(offset) => {
                 let message = format!(
-                    "the number at byte {offset} is out of range for a 64-bit float; send it as a string"
+                    "the number at byte {offset} is out of range for a 64-bit float; send it as a \
+                     string"
                 );
                 ProtocolError::new(Code::TooLarge, message)
             }
@@ -53,7 +55,11 @@ pub struct Scanner<'a> {
 impl<'a> Scanner<'a> {
     /// Creates a scanner positioned at the start of `text`.
     pub fn new(text: &'a str) -> Self {
-        Scanner { text, pos: 0, first_overflow: None }
+        Scanner {
+            text,
+            pos: 0,
+            first_overflow: None,
+        }
     }
 
     /// Scans an object, calling `member` with each unquoted key and raw value. Only whitespace may
@@ -109,7 +115,8 @@ impl<'a> Scanner<'a> {
     }
 
     fn check_overflow(&self) -> Result<(), ScanError> {
-        self.first_overflow.map_or(Ok(()), |offset| Err(ScanError::NumberTooLarge(offset)))
+        self.first_overflow
+            .map_or(Ok(()), |offset| Err(ScanError::NumberTooLarge(offset)))
     }
 
     fn peek(&self) -> Option<u8> {
@@ -275,7 +282,9 @@ impl<'a> Scanner<'a> {
         }
         // Only a number with an exponent or more than 300 digits can overflow a double.
         if has_exponent || self.pos - start > 300 {
-            let finite = self.text[start..self.pos].parse::<f64>().is_ok_and(f64::is_finite);
+            let finite = self.text[start..self.pos]
+                .parse::<f64>()
+                .is_ok_and(f64::is_finite);
             if !finite {
                 self.first_overflow.get_or_insert(start);
             }
@@ -312,7 +321,9 @@ impl<'a> Scanner<'a> {
             Some(b'u') => {
                 self.pos += 1;
                 match self.hex4()? {
-                    0xdc00..=0xdfff => Err(self.syntax_error("a high surrogate before a low surrogate")),
+                    0xdc00..=0xdfff => {
+                        Err(self.syntax_error("a high surrogate before a low surrogate"))
+                    }
                     0xd800..=0xdbff => {
                         self.expect(b'\\', "the second half of a surrogate pair")?;
                         self.expect(b'u', "the second half of a surrogate pair")?;
@@ -446,9 +457,14 @@ mod tests {
             assert!(!is_valid(invalid), "{invalid}");
         }
         assert!(!is_valid(&"9".repeat(400)) && is_valid(&"9".repeat(300)));
-        for valid in
-            ["0", "-0.5e-7", r#""\ud83d\ude00""#, r#"{"a":[{},[],"",null,true,false]}"#, " 1 ", "1e308"]
-        {
+        for valid in [
+            "0",
+            "-0.5e-7",
+            r#""\ud83d\ude00""#,
+            r#"{"a":[{},[],"",null,true,false]}"#,
+            " 1 ",
+            "1e308",
+        ] {
             assert!(is_valid(valid), "{valid}");
         }
     }
@@ -457,9 +473,18 @@ mod tests {
     fn deep_nesting_is_rejected_without_stack_overflow() {
         let nested = |n: usize| format!("{}1{}", "[".repeat(n), "]".repeat(n));
         assert!(is_valid(&nested(MAX_JSON_DEPTH)));
-        assert_eq!(Scanner::new(&nested(MAX_JSON_DEPTH + 1)).value(), Err(ScanError::TooDeep));
-        assert_eq!(Scanner::new(&"[".repeat(100_000)).value(), Err(ScanError::TooDeep));
-        assert_eq!(Scanner::new(&"{\"a\":".repeat(100_000)).value(), Err(ScanError::TooDeep));
+        assert_eq!(
+            Scanner::new(&nested(MAX_JSON_DEPTH + 1)).value(),
+            Err(ScanError::TooDeep)
+        );
+        assert_eq!(
+            Scanner::new(&"[".repeat(100_000)).value(),
+            Err(ScanError::TooDeep)
+        );
+        assert_eq!(
+            Scanner::new(&"{\"a\":".repeat(100_000)).value(),
+            Err(ScanError::TooDeep)
+        );
     }
 
     proptest! {

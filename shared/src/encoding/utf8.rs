@@ -27,15 +27,23 @@ impl<'a> Utf8Window<'a> {
 
     #[inline]
     fn validated(&self, slice: &[u8]) -> Option<&'a str> {
-        self.valid.get(offset(self.valid.as_bytes(), slice)..)?.get(..slice.len())
+        self.valid
+            .get(offset(self.valid.as_bytes(), slice)..)?
+            .get(..slice.len())
     }
 
     fn validate(&mut self, slice: &'a [u8]) -> Option<&'a str> {
-        let rest = self.buffer.get(offset(self.buffer, slice)..).unwrap_or_default();
+        let rest = self
+            .buffer
+            .get(offset(self.buffer, slice)..)
+            .unwrap_or_default();
         if slice.len() < rest.len().min(WINDOW) {
             // The window must not split a character, which has at most three continuation bytes.
             let is_boundary = |end: &usize| rest.get(*end).is_none_or(|byte| byte & 0xc0 != 0x80);
-            let end = (WINDOW - 3..=WINDOW).rfind(is_boundary).unwrap_or(WINDOW).min(rest.len());
+            let end = (WINDOW - 3..=WINDOW)
+                .rfind(is_boundary)
+                .unwrap_or(WINDOW)
+                .min(rest.len());
             match simdutf8::basic::from_utf8(&rest[..end]) {
                 Ok(valid) => self.valid = valid,
                 // The buffer contains binary data, such as length prefixes, so stop validating
@@ -43,7 +51,8 @@ impl<'a> Utf8Window<'a> {
                 Err(_) => self.buffer = &[],
             }
         }
-        self.validated(slice).or_else(|| simdutf8::basic::from_utf8(slice).ok())
+        self.validated(slice)
+            .or_else(|| simdutf8::basic::from_utf8(slice).ok())
     }
 }
 

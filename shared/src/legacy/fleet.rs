@@ -38,11 +38,21 @@ impl Status {
 #[allow(missing_docs)] // the fields are described in docs/reference/legacy-protocols.md
 pub enum Event {
     /// The client was queued because five clients are already running.
-    Waiting { client: String, #[serde(rename = "place")] position: usize },
+    Waiting {
+        client: String,
+        #[serde(rename = "place")]
+        position: usize,
+    },
     /// The client left the queue.
-    #[serde(rename = "left_line")] LeftQueue { client: String },
+    #[serde(rename = "left_line")]
+    LeftQueue { client: String },
     /// The client was assigned an id.
-    Joined { id: u64, client: String, addr: String, waited_s: f64 },
+    Joined {
+        id: u64,
+        client: String,
+        addr: String,
+        waited_s: f64,
+    },
     /// The coordinator instructed the client to start.
     Ready { id: u64 },
     /// The client reported its chunk and file sizes, in MB.
@@ -68,7 +78,13 @@ pub enum Event {
     /// The client completed a file. `files` is the total so far.
     FileRoll { id: u64, files: u64 },
     /// The client sent an invalid line. These events are rate-limited.
-    #[serde(rename = "nonsense")] InvalidLine { id: u64, line: String, #[serde(rename = "why")] reason: String },
+    #[serde(rename = "nonsense")]
+    InvalidLine {
+        id: u64,
+        line: String,
+        #[serde(rename = "why")]
+        reason: String,
+    },
     /// The client finished or disconnected.
     Ended(ClientReport),
     /// The test run ended.
@@ -129,8 +145,9 @@ pub struct Report {
     pub clients: Vec<ClientReport>,
 }
 
-const COLUMNS: [&str; 9] =
-    ["ID", "STATUS", "SECONDS", "CPU %", "MEMORY %", "FILES", "FILE MB", "CHUNK MB", "CLIENT"];
+const COLUMNS: [&str; 9] = [
+    "ID", "STATUS", "SECONDS", "CPU %", "MEMORY %", "FILES", "FILE MB", "CHUNK MB", "CLIENT",
+];
 /// The indices of the left-aligned text columns. Numeric columns are right-aligned.
 const TEXT_COLUMNS: [usize; 2] = [1, 8];
 
@@ -148,7 +165,10 @@ impl Report {
     /// Formats the report as a summary, a table, and the reason for each aborted client.
     pub fn to_text(&self) -> String {
         let mut out = self.headline();
-        out.push_str(&format!("\n{} to {} on {}\n\n", self.started_at, self.ended_at, self.server));
+        out.push_str(&format!(
+            "\n{} to {} on {}\n\n",
+            self.started_at, self.ended_at, self.server
+        ));
 
         let rows: Vec<[String; 9]> = self.clients.iter().map(row).collect();
         let width = |column: usize| {
@@ -161,7 +181,11 @@ impl Report {
             push_row(row.each_ref().map(String::as_str), widths, &mut out);
         }
 
-        for client in self.clients.iter().filter(|client| client.status == Status::Aborted) {
+        for client in self
+            .clients
+            .iter()
+            .filter(|client| client.status == Status::Aborted)
+        {
             out.push_str(&format!("{} aborted: {}\n", client.id, client.reason));
         }
         out
@@ -216,7 +240,10 @@ fn serialize_rounded<S: Serializer>(value: &f64, serializer: S) -> Result<S::Ok,
 }
 
 #[allow(clippy::ref_option)] // required by serde
-fn serialize_rounded_option<S: Serializer>(value: &Option<f64>, serializer: S) -> Result<S::Ok, S::Error> {
+fn serialize_rounded_option<S: Serializer>(
+    value: &Option<f64>,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
     match value {
         Some(value) => serialize_rounded(value, serializer),
         None => serializer.serialize_none(),
@@ -231,7 +258,12 @@ mod tests {
         ClientReport {
             id,
             status,
-            reason: if status == Status::Pass { "done" } else { "closed by client" }.into(),
+            reason: if status == Status::Pass {
+                "done"
+            } else {
+                "closed by client"
+            }
+            .into(),
             client: format!("anon-{id}"),
             addr: "127.0.0.1:9".into(),
             ran_s: 15.04,
@@ -253,7 +285,10 @@ mod tests {
             seconds: 15.3,
             passed: 1,
             aborted: 1,
-            clients: vec![client(100, Status::Pass, Some(12.345_678)), client(101, Status::Aborted, None)],
+            clients: vec![
+                client(100, Status::Pass, Some(12.345_678)),
+                client(101, Status::Aborted, None),
+            ],
         }
     }
 
@@ -274,8 +309,14 @@ mod tests {
     #[test]
     fn json_report_rounds_numbers() {
         let json = report().to_json();
-        assert!(json.contains(r#""status":"PASS""#) && json.contains(r#""cpu_percent":12.346"#), "{json}");
-        assert!(json.contains(r#""file_mb":50,"#) && json.contains(r#""file_mb":null"#), "{json}");
+        assert!(
+            json.contains(r#""status":"PASS""#) && json.contains(r#""cpu_percent":12.346"#),
+            "{json}"
+        );
+        assert!(
+            json.contains(r#""file_mb":50,"#) && json.contains(r#""file_mb":null"#),
+            "{json}"
+        );
         let mut parsed: Report = serde_json::from_str(&json).expect("a report");
         parsed.clients[0].cpu_percent = Some(12.345_678);
         assert_eq!(parsed, report());
@@ -283,14 +324,30 @@ mod tests {
 
     #[test]
     fn events_are_tagged_with_their_kind() {
-        let event = Event::FileStats { id: 100, chunk_mb: 10.0, file_mb: 2.5 };
+        let event = Event::FileStats {
+            id: 100,
+            chunk_mb: 10.0,
+            file_mb: 2.5,
+        };
         let json = serde_json::to_string(&event).expect("JSON");
-        assert_eq!(json, r#"{"event":"file_stats","id":100,"chunk_mb":10,"file_mb":2.5}"#);
-        assert_eq!(serde_json::from_str::<Event>(&json).expect("an event"), event);
+        assert_eq!(
+            json,
+            r#"{"event":"file_stats","id":100,"chunk_mb":10,"file_mb":2.5}"#
+        );
+        assert_eq!(
+            serde_json::from_str::<Event>(&json).expect("an event"),
+            event
+        );
         let ended = Event::Ended(client(100, Status::Aborted, None));
         let json = serde_json::to_string(&ended).expect("JSON");
-        assert!(json.starts_with(r#"{"event":"ended","id":100,"status":"ABORTED""#), "{json}");
-        assert_eq!(serde_json::from_str::<Event>(&json).expect("an event"), ended);
+        assert!(
+            json.starts_with(r#"{"event":"ended","id":100,"status":"ABORTED""#),
+            "{json}"
+        );
+        assert_eq!(
+            serde_json::from_str::<Event>(&json).expect("an event"),
+            ended
+        );
         let last = serde_json::to_string(&Event::Report(report())).expect("JSON");
         assert!(last.starts_with(r#"{"event":"report","run":"#), "{last}");
     }

@@ -18,11 +18,20 @@ pub struct LegacyProtocol {
 }
 
 /// The blob protocol: one JSON request and response per connection.
-pub const BLOB: LegacyProtocol = LegacyProtocol { name: "blob", port: 9500 };
+pub const BLOB: LegacyProtocol = LegacyProtocol {
+    name: "blob",
+    port: 9500,
+};
 /// The fleet protocol: coordinates test clients that write files and report statistics.
-pub const FLEET: LegacyProtocol = LegacyProtocol { name: "fleet", port: 1234 };
+pub const FLEET: LegacyProtocol = LegacyProtocol {
+    name: "fleet",
+    port: 1234,
+};
 /// The points protocol: returns two random points.
-pub const POINTS: LegacyProtocol = LegacyProtocol { name: "points", port: 5000 };
+pub const POINTS: LegacyProtocol = LegacyProtocol {
+    name: "points",
+    port: 5000,
+};
 
 /// All legacy protocols with a dedicated listener.
 pub static LEGACY_PROTOCOLS: [LegacyProtocol; 3] = [BLOB, FLEET, POINTS];
@@ -40,7 +49,15 @@ mod tests {
 
     #[test]
     fn default_ports_match_legacy_clients() {
-        let addrs = LEGACY_PROTOCOLS.map(|protocol| format!("{}={}", protocol.name, protocol.addr()));
-        assert_eq!(addrs, ["blob=127.0.0.1:9500", "fleet=127.0.0.1:1234", "points=127.0.0.1:5000"]);
+        let addrs =
+            LEGACY_PROTOCOLS.map(|protocol| format!("{}={}", protocol.name, protocol.addr()));
+        assert_eq!(
+            addrs,
+            [
+                "blob=127.0.0.1:9500",
+                "fleet=127.0.0.1:1234",
+                "points=127.0.0.1:5000"
+            ]
+        );
     }
 }

@@ -24,7 +24,10 @@ impl Cursor {
     /// message.
     pub fn advance(cursor: Option<Cursor>, id: MessageId) -> Cursor {
         let cursor = cursor.unwrap_or(id.into());
-        Cursor { id: cursor.id.max(id), position: cursor.position.max(id.position()) }
+        Cursor {
+            id: cursor.id.max(id),
+            position: cursor.position.max(id.position()),
+        }
     }
 
     /// Returns `true` if the message `id` comes after the cursor.
@@ -60,9 +63,14 @@ impl FromStr for Cursor {
         };
         let position = durable.parse::<MessageId>()?.position();
         if position.is_none() {
-            return Err(ProtocolError::bad_argument(format!("{durable} is not the id of a durable message")));
+            return Err(ProtocolError::bad_argument(format!(
+                "{durable} is not the id of a durable message"
+            )));
         }
-        Ok(Cursor { id: id.parse()?, position })
+        Ok(Cursor {
+            id: id.parse()?,
+            position,
+        })
     }
 }
 
@@ -76,10 +84,20 @@ mod tests {
         let cursor = Cursor::advance(None, MessageId::durable(5));
         let cursor = Cursor::advance(Some(cursor), overtaking);
 
-        assert_eq!(cursor, Cursor { id: overtaking, position: Some(5) });
+        assert_eq!(
+            cursor,
+            Cursor {
+                id: overtaking,
+                position: Some(5)
+            }
+        );
         assert!(cursor.precedes(MessageId::durable(6)));
         assert!(!cursor.precedes(MessageId::durable(5)) && !cursor.precedes(overtaking));
         assert_eq!(cursor.to_string().parse().ok(), Some(cursor));
-        assert!(format!("{overtaking}.{overtaking}").parse::<Cursor>().is_err());
+        assert!(
+            format!("{overtaking}.{overtaking}")
+                .parse::<Cursor>()
+                .is_err()
+        );
     }
 }

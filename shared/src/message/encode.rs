@@ -1,11 +1,16 @@
 //! Encoding of message batches: consecutive messages from one publisher to one channel.
 
 use super::Item;
-use crate::encoding::{json, Encoding, MessageRef};
+use crate::encoding::{Encoding, MessageRef, json};
 
 /// Appends a batch of messages. Equivalent to calling [`Encoding::push_message`] on
 /// [`Item::in_batch`] of each item, but faster.
-pub fn push_batch(encoding: Encoding, first: &MessageRef<'_>, items: &[Item<'_>], out: &mut Vec<u8>) {
+pub fn push_batch(
+    encoding: Encoding,
+    first: &MessageRef<'_>,
+    items: &[Item<'_>],
+    out: &mut Vec<u8>,
+) {
     let mut prefixes = json::BatchPrefixes::new(first);
     for (n, item) in items.iter().enumerate() {
         if encoding == Encoding::Text {

@@ -1,8 +1,8 @@
 //! Message headers.
 
-use crate::encoding::scan::{parse_string, Scanner};
-use crate::protocol::limits::MAX_HEADERS;
+use crate::encoding::scan::{Scanner, parse_string};
 use crate::protocol::error::{Code, ProtocolError};
+use crate::protocol::limits::MAX_HEADERS;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::value::RawValue;
@@ -113,7 +113,10 @@ impl<'a> Headers<'a> {
             json.push(',');
         }
         for (text, end) in [(name, ":"), (value, "}")] {
-            if text.bytes().any(|byte| byte < b' ' || byte == b'"' || byte == b'\\') {
+            if text
+                .bytes()
+                .any(|byte| byte < b' ' || byte == b'"' || byte == b'\\')
+            {
                 json.extend([&serde_json::Value::from(text).to_string(), end]);
             } else {
                 json.extend(["\"", text, "\"", end]);
@@ -142,7 +145,9 @@ impl<'a> Headers<'a> {
     /// Calls `visit` with each name and its raw JSON value. Stops at the first syntax error.
     #[inline]
     fn scan<'s>(&'s self, mut visit: impl FnMut(&str, &'s str)) {
-        let Some(json) = self.as_json() else { return };
+        let Some(json) = self.as_json() else {
+            return;
+        };
         let _ = Scanner::new(json).object(|name, value| {
             visit(&unescape(name), value);
             Ok(())
@@ -165,7 +170,9 @@ fn scan_strings<'a>(json: &'a str, mut visit: impl FnMut(&'a str)) -> bool {
 
 /// Unescapes a JSON key given without its quotes.
 fn unescape(name: &str) -> Cow<'_, str> {
-    let resolved = name.contains('\\').then(|| serde_json::from_str(&format!("\"{name}\"")).ok());
+    let resolved = name
+        .contains('\\')
+        .then(|| serde_json::from_str(&format!("\"{name}\"")).ok());
     resolved.flatten().map_or(name.into(), Cow::Owned)
 }
 
@@ -199,12 +206,19 @@ mod tests {
 
     #[test]
     fn mutation_preserves_order_and_valid_json() {
-        let mut headers = Headers::parse("{ \"z\": \"{\",\n \"\\u0061\": \"1\" } ").expect("valid headers");
+        let mut headers =
+            Headers::parse("{ \"z\": \"{\",\n \"\\u0061\": \"1\" } ").expect("valid headers");
         headers.set("b\"", "\n\\");
         headers.set("a", "2");
         assert_eq!(headers.as_json(), Some(r#"{"z":"{","b\"":"\n\\","a":"2"}"#));
-        assert_eq!(serde_json::to_string(&headers).ok().as_deref(), headers.as_json());
-        assert_eq!(["z", "b\"", "a"].map(|name| headers.remove(name).expect(name)), ["{", "\n\\", "2"]);
+        assert_eq!(
+            serde_json::to_string(&headers).ok().as_deref(),
+            headers.as_json()
+        );
+        assert_eq!(
+            ["z", "b\"", "a"].map(|name| headers.remove(name).expect(name)),
+            ["{", "\n\\", "2"]
+        );
         assert!(headers.is_none() && serde_json::from_str::<Headers<'_>>(r#"{"a":1}"#).is_err());
 
         let mut headers = Headers::parse("{ }").expect("valid headers");

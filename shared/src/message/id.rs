@@ -6,7 +6,7 @@
 //! server, so use a message's timestamp to compute its age.
 
 use crate::protocol::error::ProtocolError;
-use serde::{de, Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use std::fmt;
 use std::str::FromStr;
 
@@ -23,7 +23,11 @@ const COUNTER_BITS: u32 = 13;
 
 /// A message id: 12 letters and digits. Ids sort by time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(with = "String"))]
+#[cfg_attr(
+    feature = "schema",
+    derive(schemars::JsonSchema),
+    schemars(with = "String")
+)]
 pub struct MessageId {
     /// The hybrid logical clock value: milliseconds and a counter. Strictly increasing on each
     /// server.
@@ -38,7 +42,10 @@ impl MessageId {
 
     /// Returns the id of the durable message at `position`.
     pub const fn durable(position: u64) -> MessageId {
-        MessageId { hlc: position, server: MessageId::DURABLE }
+        MessageId {
+            hlc: position,
+            server: MessageId::DURABLE,
+        }
     }
 
     /// Returns the position of a durable message, or `None` if the message is not durable.
@@ -57,7 +64,10 @@ impl MessageId {
 
     /// Returns the greatest id before the given Unix millisecond.
     pub const fn before(unix_ms: i64) -> MessageId {
-        MessageId { hlc: MessageId::hlc_at(unix_ms).saturating_sub(1), server: u16::MAX }
+        MessageId {
+            hlc: MessageId::hlc_at(unix_ms).saturating_sub(1),
+            server: u16::MAX,
+        }
     }
 
     /// Returns the id's Unix time in milliseconds. Under heavy load, it may be slightly later than
@@ -69,7 +79,10 @@ impl MessageId {
     /// Returns the id `n` messages later in the same batch.
     #[inline]
     pub const fn after(self, n: usize) -> MessageId {
-        MessageId { hlc: self.hlc + n as u64, server: self.server }
+        MessageId {
+            hlc: self.hlc + n as u64,
+            server: self.server,
+        }
     }
 
     /// Encodes the id as ASCII.
@@ -77,9 +90,19 @@ impl MessageId {
     pub fn to_text(self) -> [u8; LENGTH] {
         let counter = self.hlc & ((1 << COUNTER_BITS) - 1);
         // Split into two halves of six digits. The last digit of the time starts the low half.
-        let (ms, rest) = (self.hlc >> COUNTER_BITS, counter << 16 | u64::from(self.server));
+        let (ms, rest) = (
+            self.hlc >> COUNTER_BITS,
+            counter << 16 | u64::from(self.server),
+        );
         let (high, low) = (ms / 62, ms % 62 * 62u64.pow(5) + rest);
-        let pairs = [high / PAIR_COUNT.pow(2), high / PAIR_COUNT, high, low / PAIR_COUNT.pow(2), low / PAIR_COUNT, low];
+        let pairs = [
+            high / PAIR_COUNT.pow(2),
+            high / PAIR_COUNT,
+            high,
+            low / PAIR_COUNT.pow(2),
+            low / PAIR_COUNT,
+            low,
+        ];
         let mut text = [0; LENGTH];
         for (chunk, pair) in text.chunks_exact_mut(2).zip(pairs) {
             chunk.copy_from_slice(&DIGIT_PAIRS[(pair % PAIR_COUNT) as usize]);
@@ -110,7 +133,9 @@ fn decode_base62(digits: &[u8]) -> Option<u64> {
 
 impl fmt::Display for MessageId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.to_text().iter().try_for_each(|digit| fmt::Write::write_char(f, char::from(*digit)))
+        self.to_text()
+            .iter()
+            .try_for_each(|digit| fmt::Write::write_char(f, char::from(*digit)))
     }
 }
 
@@ -120,10 +145,15 @@ impl FromStr for MessageId {
     fn from_str(text: &str) -> Result<Self, ProtocolError> {
         let parse = || {
             let (time, rest) = text.as_bytes().split_at_checked(TIME_LENGTH)?;
-            let (ms, rest) = (decode_base62(time)?, (rest.len() == LENGTH - TIME_LENGTH).then(|| decode_base62(rest))??);
+            let (ms, rest) = (
+                decode_base62(time)?,
+                (rest.len() == LENGTH - TIME_LENGTH).then(|| decode_base62(rest))??,
+            );
             let counter = rest >> 16;
-            (counter < 1 << COUNTER_BITS)
-                .then_some(MessageId { hlc: ms << COUNTER_BITS | counter, server: rest as u16 })
+            (counter < 1 << COUNTER_BITS).then_some(MessageId {
+                hlc: ms << COUNTER_BITS | counter,
+                server: rest as u16,
+            })
         };
         parse().ok_or_else(|| {
             ProtocolError::bad_argument(format!("invalid message id {}", crate::names::quote(text)))
@@ -152,20 +182,34 @@ mod tests {
 
     #[test]
     fn id_encodes_timestamp() {
-        let id = MessageId { hlc: MessageId::hlc_at(1_797_532_800_000) + 1, server: 7 };
-        assert_eq!((id.to_string().as_str(), id.unix_ms()), ("Ve5QRQ800H39", 1_797_532_800_000));
+        let id = MessageId {
+            hlc: MessageId::hlc_at(1_797_532_800_000) + 1,
+            server: 7,
+        };
+        assert_eq!(
+            (id.to_string().as_str(), id.unix_ms()),
+            ("Ve5QRQ800H39", 1_797_532_800_000)
+        );
         assert_eq!(MessageId::hlc_at(-1), 0);
     }
 
     #[test]
     fn malformed_ids_are_rejected() {
-        for text in ["", "Ve5QRQ8017l", "Ve5QRQ800H39x", "Ve5QRQ8017l-", "Ve5QRQ8zzzzz", "Ve5QRQ80ü7l"] {
+        for text in [
+            "",
+            "Ve5QRQ8017l",
+            "Ve5QRQ800H39x",
+            "Ve5QRQ8017l-",
+            "Ve5QRQ8zzzzz",
+            "Ve5QRQ80ü7l",
+        ] {
             assert!(text.parse::<MessageId>().is_err(), "{text}");
         }
     }
 
     fn any_id() -> impl Strategy<Value = MessageId> {
-        (0..MAX_MS << COUNTER_BITS, any::<u16>()).prop_map(|(hlc, server)| MessageId { hlc, server })
+        (0..MAX_MS << COUNTER_BITS, any::<u16>())
+            .prop_map(|(hlc, server)| MessageId { hlc, server })
     }
 
     proptest! {

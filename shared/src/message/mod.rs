@@ -4,16 +4,16 @@
 //! fan-out and history.
 
 pub mod cursor;
-pub mod id;
-pub mod notification;
 pub(crate) mod encode;
 pub mod headers;
+pub mod id;
+pub mod notification;
 
 pub use encode::push_batch;
-pub use headers::{Headers, BASE64};
+pub use headers::{BASE64, Headers};
 
 use crate::encoding::{MessageRef, Payload, PayloadBuf, PayloadKind};
-use base64::prelude::{Engine, BASE64_STANDARD};
+use base64::prelude::{BASE64_STANDARD, Engine};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 
@@ -54,18 +54,34 @@ impl<'a> Message<'a> {
     /// The payload is binary if `headers` contains [`BASE64`] or `bytes` is not UTF-8, in which
     /// case that header is added. Otherwise it is text.
     #[inline]
-    pub fn from_bytes(bytes: &'a [u8], mut headers: Headers<'a>, reply: Option<Cow<'a, str>>) -> Message<'a> {
-        let kind = if headers.is_base64() { PayloadKind::Bytes } else { PayloadKind::Text };
+    pub fn from_bytes(
+        bytes: &'a [u8],
+        mut headers: Headers<'a>,
+        reply: Option<Cow<'a, str>>,
+    ) -> Message<'a> {
+        let kind = if headers.is_base64() {
+            PayloadKind::Bytes
+        } else {
+            PayloadKind::Text
+        };
         let payload = Payload::new(kind, bytes).unwrap_or_else(|| {
             headers.set(BASE64.0, BASE64.1);
             Payload::Bytes(bytes)
         });
-        Message { payload: payload.into(), headers, reply }
+        Message {
+            payload: payload.into(),
+            headers,
+            reply,
+        }
     }
 
     /// Returns the bytes that were published. The inverse of [`Message::from_bytes`].
     pub fn to_bytes(&self) -> Cow<'_, [u8]> {
-        unpack(self.payload.get(), self.headers.as_json().filter(|_| self.headers.is_base64()), |_, _| {})
+        unpack(
+            self.payload.get(),
+            self.headers.as_json().filter(|_| self.headers.is_base64()),
+            |_, _| {},
+        )
     }
 
     /// Returns the combined size of the payload, headers and reply channel in bytes.
@@ -77,13 +93,21 @@ impl<'a> Message<'a> {
     #[inline]
     pub fn item(&self) -> Item<'_> {
         let reply = self.reply.as_deref().map(Cow::Borrowed);
-        Item { payload: self.payload.get(), headers: self.headers.as_json(), reply }
+        Item {
+            payload: self.payload.get(),
+            headers: self.headers.as_json(),
+            reply,
+        }
     }
 
     /// Converts to an owned message, copying any borrowed data.
     pub fn into_owned(self) -> Message<'static> {
         let reply = self.reply.map(|reply| reply.into_owned().into());
-        Message { payload: self.payload.into_owned(), headers: self.headers.into_owned(), reply }
+        Message {
+            payload: self.payload.into_owned(),
+            headers: self.headers.into_owned(),
+            reply,
+        }
     }
 }
 
@@ -104,13 +128,22 @@ impl<'a> Item<'a> {
     /// Creates an item without headers or a reply channel.
     #[inline]
     pub fn new(payload: Payload<'a>) -> Item<'a> {
-        Item { payload, headers: None, reply: None }
+        Item {
+            payload,
+            headers: None,
+            reply: None,
+        }
     }
 
     /// Copies the item into an owned [`Message`].
     pub fn to_message(&self) -> Message<'static> {
         let (payload, headers) = (self.payload.into(), Headers::trusted(self.headers));
-        Message { payload, headers, reply: self.reply.clone() }.into_owned()
+        Message {
+            payload,
+            headers,
+            reply: self.reply.clone(),
+        }
+        .into_owned()
     }
 }
 
@@ -151,15 +184,35 @@ struct Serialized {
 }
 
 impl From<Message<'_>> for Serialized {
-    fn from(Message { payload, headers, reply }: Message<'_>) -> Serialized {
+    fn from(
+        Message {
+            payload,
+            headers,
+            reply,
+        }: Message<'_>,
+    ) -> Serialized {
         let (headers, reply) = (headers.as_json().map(Into::into), reply.map(Into::into));
-        Serialized { payload: payload.get().to_text().into(), headers, reply }
+        Serialized {
+            payload: payload.get().to_text().into(),
+            headers,
+            reply,
+        }
     }
 }
 
 impl From<Serialized> for Message<'_> {
-    fn from(Serialized { payload, headers, reply }: Serialized) -> Self {
+    fn from(
+        Serialized {
+            payload,
+            headers,
+            reply,
+        }: Serialized,
+    ) -> Self {
         let (headers, reply) = (Headers::trusted(headers), reply.map(Into::into));
-        Message { payload: PayloadBuf::Text(payload.into()), headers, reply }
+        Message {
+            payload: PayloadBuf::Text(payload.into()),
+            headers,
+            reply,
+        }
     }
 }

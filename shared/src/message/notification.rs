@@ -161,12 +161,22 @@ fn non_blank(value: Cow<'_, str>) -> Option<Cow<'_, str>> {
 pub fn parse_priority(text: &str) -> Option<u8> {
     let text = text.trim();
     let matches_word = |word: &str| text.eq_ignore_ascii_case(word);
-    let index = PRIORITIES.iter().position(|word| matches_word(word)).or_else(|| matches_word("urgent").then_some(4));
-    index.map(|index| index as u8 + 1).or_else(|| text.parse().ok().filter(|number| (1..=5).contains(number)))
+    let index = PRIORITIES
+        .iter()
+        .position(|word| matches_word(word))
+        .or_else(|| matches_word("urgent").then_some(4));
+    index
+        .map(|index| index as u8 + 1)
+        .or_else(|| text.parse().ok().filter(|number| (1..=5).contains(number)))
 }
 
 fn parse_tags(text: &str) -> Vec<String> {
-    text.split(',').take(MAX_TAGS).map(str::trim).filter(|tag| !tag.is_empty()).map(str::to_owned).collect()
+    text.split(',')
+        .take(MAX_TAGS)
+        .map(str::trim)
+        .filter(|tag| !tag.is_empty())
+        .map(str::to_owned)
+        .collect()
 }
 
 /// Returns `true` if `text` is an absolute URL: it starts with a scheme such as `https:` and
@@ -174,9 +184,12 @@ fn parse_tags(text: &str) -> Vec<String> {
 pub fn is_url(text: &str) -> bool {
     let is_scheme = |scheme: &str| {
         scheme.starts_with(|c: char| c.is_ascii_alphabetic())
-            && scheme.bytes().all(|b| b.is_ascii_alphanumeric() || b"+-.".contains(&b))
+            && scheme
+                .bytes()
+                .all(|b| b.is_ascii_alphanumeric() || b"+-.".contains(&b))
     };
-    text.split_once(':').is_some_and(|(scheme, rest)| is_scheme(scheme) && !rest.is_empty())
+    text.split_once(':')
+        .is_some_and(|(scheme, rest)| is_scheme(scheme) && !rest.is_empty())
         && !text.contains(|c: char| c.is_whitespace() || c.is_control())
 }
 
@@ -202,8 +215,7 @@ mod tests {
     #[test]
     fn parses_all_standard_headers() {
         let actions = json!([{"id": "a", "action": "http", "label": "Close it", "url": "https://door/1", "method": "PUT"}]);
-        let attachment =
-            json!({"name": "door.jpg", "url": "https://hub/file/1.jpg", "type": "image/jpeg", "size": 7});
+        let attachment = json!({"name": "door.jpg", "url": "https://hub/file/1.jpg", "type": "image/jpeg", "size": 7});
         let headers = json!({
             "title": "The \"door\"", "priority": "high", "tags": "warning, door,,", "click": "https://door",
             "icon": "https://door/icon.png", "actions": actions.to_string(), "sequence": "door-1",
@@ -212,7 +224,10 @@ mod tests {
         let headers = Headers::trusted(Some(headers.to_string()));
         let notification = Notification::from_headers(&headers);
         assert_eq!(notification.title.as_deref(), Some("The \"door\""));
-        assert_eq!((notification.priority, notification.is_markdown), (Some(4), true));
+        assert_eq!(
+            (notification.priority, notification.is_markdown),
+            (Some(4), true)
+        );
         assert_eq!(notification.tags, ["warning", "door"]);
         assert_eq!(notification.click.as_deref(), Some("https://door"));
         assert_eq!(notification.icon.as_deref(), Some("https://door/icon.png"));
@@ -223,24 +238,37 @@ mod tests {
             r#"[{"id":"a","action":"http","label":"Close it","clear":false,"url":"https://door/1","method":"PUT"}]"#
         );
         let file = notification.attachment.expect("an attachment");
-        assert_eq!((file.name.as_str(), file.size, file.expires), ("door.jpg", Some(7), None));
+        assert_eq!(
+            (file.name.as_str(), file.size, file.expires),
+            ("door.jpg", Some(7), None)
+        );
         assert_eq!(json!(file), attachment);
     }
 
     #[test]
     fn invalid_values_are_ignored() {
-        let action = |action: &str| json!({"id": "a", "label": "b", "action": action, "url": "https://a"});
+        let action =
+            |action: &str| json!({"id": "a", "label": "b", "action": action, "url": "https://a"});
         let bad_actions = [
             json!("view, Open door, https://door"),
             json!([]),
             json!([{"action": "view", "url": "https://a"}]),
             json!([action("copy")]),
             json!([action("format-disk")]),
-            json!([action("view"), action("view"), action("view"), action("view")]),
+            json!([
+                action("view"),
+                action("view"),
+                action("view"),
+                action("view")
+            ]),
         ];
         for actions in bad_actions {
-            let headers = Headers::trusted(Some(json!({"actions": actions.to_string()}).to_string()));
-            assert!(Notification::from_headers(&headers).actions.is_none(), "{actions}");
+            let headers =
+                Headers::trusted(Some(json!({"actions": actions.to_string()}).to_string()));
+            assert!(
+                Notification::from_headers(&headers).actions.is_none(),
+                "{actions}"
+            );
         }
         for (name, value) in [
             ("title", " "),
@@ -257,16 +285,34 @@ mod tests {
         ] {
             let headers = Headers::trusted(Some(json!({ name: value }).to_string()));
             let notification = format!("{:?}", Notification::from_headers(&headers));
-            assert_eq!(notification, format!("{:?}", Notification::default()), "{headers:?}");
+            assert_eq!(
+                notification,
+                format!("{:?}", Notification::default()),
+                "{headers:?}"
+            );
         }
-        assert!(Notification::from_headers(&Headers::trusted(Some("[1"))).title.is_none());
+        assert!(
+            Notification::from_headers(&Headers::trusted(Some("[1")))
+                .title
+                .is_none()
+        );
     }
 
     #[test]
     fn priority_accepts_numbers_and_names() {
         for (number, word) in (1..).zip(PRIORITIES) {
-            assert_eq!((parse_priority(word), parse_priority(&number.to_string())), (Some(number), Some(number)));
+            assert_eq!(
+                (parse_priority(word), parse_priority(&number.to_string())),
+                (Some(number), Some(number))
+            );
         }
-        assert_eq!((parse_priority(" Urgent"), parse_priority("0"), parse_priority("")), (Some(5), None, None));
+        assert_eq!(
+            (
+                parse_priority(" Urgent"),
+                parse_priority("0"),
+                parse_priority("")
+            ),
+            (Some(5), None, None)
+        );
     }
 }

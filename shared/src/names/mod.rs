@@ -5,8 +5,10 @@
 
 pub mod token;
 
-use crate::protocol::limits::{MAX_CHANNEL_BYTES, MAX_CHANNEL_TOKENS, MAX_ENCODED_CHANNEL_BYTES, MAX_NAME_BYTES};
 use crate::protocol::error::{Code, ProtocolError};
+use crate::protocol::limits::{
+    MAX_CHANNEL_BYTES, MAX_CHANNEL_TOKENS, MAX_ENCODED_CHANNEL_BYTES, MAX_NAME_BYTES,
+};
 use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;
@@ -48,7 +50,8 @@ macro_rules! name_type {
 }
 
 name_type! {
-    /// A client's name: 1–32 of `A-Z a-z 0-9 _ - . [ ] { } ^ |`, starting with a letter, digit or `_`.
+    /// A client's name: 1–32 of `A-Z a-z 0-9 _ - . [ ] { } ^ |`, starting with a letter, digit or
+    /// `_`.
     ClientName
 }
 name_type! {
@@ -91,23 +94,31 @@ pub fn validate_client_name(text: &str) -> Result<&str, ProtocolError> {
 }
 
 fn check_client_name(text: &str) -> Result<(), ProtocolError> {
-    const RULE: &str =
-        "a name must be 1 to 32 characters from A-Z a-z 0-9 _ - . [ ] { } ^ | and start with a letter, a digit or _";
+    const RULE: &str = "a name must be 1 to 32 characters from A-Z a-z 0-9 _ - . [ ] { } ^ | and start with a \
+         letter, a digit or _";
     let bytes = text.as_bytes();
     let is_allowed = |b: &u8| b.is_ascii_alphanumeric() || b"_-.[]{}^|".contains(b);
     let is_valid = bytes.len() <= MAX_NAME_BYTES
-        && bytes.first().is_some_and(|b| b.is_ascii_alphanumeric() || *b == b'_')
+        && bytes
+            .first()
+            .is_some_and(|b| b.is_ascii_alphanumeric() || *b == b'_')
         && bytes.iter().all(is_allowed);
     if is_valid {
         Ok(())
     } else {
-        Err(ProtocolError::new(Code::BadName, format!("{}: {RULE}", quote(text))))
+        Err(ProtocolError::new(
+            Code::BadName,
+            format!("{}: {RULE}", quote(text)),
+        ))
     }
 }
 
 /// Returns the candidate closest to `input` by edit distance, if it is close enough to be a typo.
 /// Ignores case and treats `_` as `-`.
-pub fn closest_match<'a>(input: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+pub fn closest_match<'a>(
+    input: &str,
+    candidates: impl IntoIterator<Item = &'a str>,
+) -> Option<&'a str> {
     /// Bounds the cost of computing edit distances.
     const MAX_INPUT_LEN: usize = 40;
     if input.len() > MAX_INPUT_LEN {
@@ -118,8 +129,12 @@ pub fn closest_match<'a>(input: &str, candidates: impl IntoIterator<Item = &'a s
     let max_distance = 1.max(input.chars().count().min(12) / 3);
     let normalize = |word: &str| word.to_ascii_lowercase().replace('_', "-");
     let input = normalize(input);
-    let distances = candidates.into_iter().map(|word| (strsim::osa_distance(&input, &normalize(word)), word));
-    let closest = distances.filter(|(distance, _)| *distance <= max_distance).min_by_key(|(distance, _)| *distance);
+    let distances = candidates
+        .into_iter()
+        .map(|word| (strsim::osa_distance(&input, &normalize(word)), word));
+    let closest = distances
+        .filter(|(distance, _)| *distance <= max_distance)
+        .min_by_key(|(distance, _)| *distance);
     closest.map(|(_, word)| word)
 }
 
@@ -243,7 +258,11 @@ pub fn overlap(first: &str, second: &str) -> Option<bool> {
 }
 
 fn bad_channel(text: &str, reason: Cow<'static, str>) -> ProtocolError {
-    let reason = if text == "#" { "# is an MQTT wildcard; use > instead".into() } else { reason };
+    let reason = if text == "#" {
+        "# is an MQTT wildcard; use > instead".into()
+    } else {
+        reason
+    };
     ProtocolError::new(Code::BadChannel, format!("{}: {reason}", quote(text)))
 }
 
@@ -293,7 +312,9 @@ fn check_tokens(name: &str, allow_wildcards: bool) -> Result<(), Cow<'static, st
                 (tokens, length, is_wildcard_token) = (tokens + 1, 0, false);
             }
             WILDCARD if !allow_wildcards => {
-                return Err("wildcards are allowed only in subscriptions; specify a single channel".into());
+                return Err(
+                    "wildcards are allowed only in subscriptions; specify a single channel".into(),
+                );
             }
             WILDCARD if length == 0 => {
                 if byte == b'>' && at + 1 != bytes.len() {
@@ -301,9 +322,19 @@ fn check_tokens(name: &str, allow_wildcards: bool) -> Result<(), Cow<'static, st
                 }
                 (length, is_wildcard_token) = (1, true);
             }
-            PLAIN | CONTEXTUAL | WILDCARD => return Err("a wildcard (* or >) must be a whole token".into()),
-            _ if name.ends_with("/#") => return Err("MQTT wildcards are not valid here; write a/+/# as a.*.>".into()),
-            _ => return Err(format!("write {:?} as %{byte:02X} in a channel name", char::from(byte)).into()),
+            PLAIN | CONTEXTUAL | WILDCARD => {
+                return Err("a wildcard (* or >) must be a whole token".into());
+            }
+            _ if name.ends_with("/#") => {
+                return Err("MQTT wildcards are not valid here; write a/+/# as a.*.>".into());
+            }
+            _ => {
+                return Err(format!(
+                    "write {:?} as %{byte:02X} in a channel name",
+                    char::from(byte)
+                )
+                .into());
+            }
         }
     }
 
@@ -317,7 +348,11 @@ fn check_tokens(name: &str, allow_wildcards: bool) -> Result<(), Cow<'static, st
         return Err("a leading $ is reserved for system channels, such as $sys".into());
     }
 
-    let decoded_len = if is_plain { bytes.len() } else { check_canonical(name)? };
+    let decoded_len = if is_plain {
+        bytes.len()
+    } else {
+        check_canonical(name)?
+    };
     if decoded_len > MAX_CHANNEL_BYTES {
         return Err(BAD_LENGTH.into());
     }
@@ -328,8 +363,8 @@ fn check_tokens(name: &str, allow_wildcards: bool) -> Result<(), Cow<'static, st
 fn check_canonical(name: &str) -> Result<usize, Cow<'static, str>> {
     let (mut decoded_len, mut canonical) = (0, String::new());
     for (index, raw) in name.split('.').enumerate() {
-        let text =
-            token::decode(raw).ok_or("the percent-encoded bytes in a channel name must be UTF-8")?;
+        let text = token::decode(raw)
+            .ok_or("the percent-encoded bytes in a channel name must be UTF-8")?;
         decoded_len += text.len() + usize::from(index > 0);
         if is_wildcard(raw) {
             continue;
@@ -347,7 +382,7 @@ fn check_canonical(name: &str) -> Result<usize, Cow<'static, str>> {
                 return Err("a channel name must be in Unicode Normalization Form C (NFC)".into());
             }
             return Err(
-                format!("non-canonical channel name; write this token as \"{canonical}\"").into()
+                format!("non-canonical channel name; write this token as \"{canonical}\"").into(),
             );
         }
     }
@@ -372,7 +407,13 @@ pub fn migrate_spelling(old: &str) -> Cow<'_, str> {
     let was_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"_-+=@:/~".contains(&byte);
     let old_spelling = |text: &str| -> String {
         text.bytes()
-            .map(|byte| if was_plain(byte) { char::from(byte).into() } else { format!("%{byte:02X}") })
+            .map(|byte| {
+                if was_plain(byte) {
+                    char::from(byte).into()
+                } else {
+                    format!("%{byte:02X}")
+                }
+            })
             .collect()
     };
     let mut new = old[..old.len() - name.len()].to_owned();
@@ -381,8 +422,13 @@ pub fn migrate_spelling(old: &str) -> Cow<'_, str> {
             new.push_str(raw);
         } else {
             let is_system = |text: &str| index == 0 && SYSTEM_PREFIXES.contains(&text);
-            let text = token::decode(raw).filter(|text| old_spelling(text) == raw && !is_system(text));
-            token::encode(text.as_deref().unwrap_or(raw), index == 0 && !is_system_channel(name), &mut new);
+            let text =
+                token::decode(raw).filter(|text| old_spelling(text) == raw && !is_system(text));
+            token::encode(
+                text.as_deref().unwrap_or(raw),
+                index == 0 && !is_system_channel(name),
+                &mut new,
+            );
         }
         new.push('.');
     }
@@ -401,15 +447,31 @@ mod tests {
         assert_eq!(suggest("max_queue"), Some("max-queue"));
         assert_eq!(suggest("Max-qeue"), Some("max-queue"));
         assert_eq!(suggest("nmae"), Some("name"));
-        assert_eq!((suggest("cluster"), suggest(&"name".repeat(100))), (None, None));
+        assert_eq!(
+            (suggest("cluster"), suggest(&"name".repeat(100))),
+            (None, None)
+        );
     }
 
     #[test]
     fn client_name_grammar() {
         for valid in ["a", "bob", "_x", "9", "a.b-c[d]{e}^f|g", &"n".repeat(32)] {
-            assert_eq!(ClientName::parse(valid).map(|n| n.to_string()), Ok(valid.to_string()));
+            assert_eq!(
+                ClientName::parse(valid).map(|n| n.to_string()),
+                Ok(valid.to_string())
+            );
         }
-        for invalid in ["", "-a", ".a", "a b", "bob\u{7}", "bøb", &"n".repeat(33), "a@b", "a*"] {
+        for invalid in [
+            "",
+            "-a",
+            ".a",
+            "a b",
+            "bob\u{7}",
+            "bøb",
+            &"n".repeat(33),
+            "a@b",
+            "a*",
+        ] {
             let error = ClientName::parse(invalid).expect_err(invalid);
             assert_eq!(error.code, Code::BadName);
             assert!(error.message.contains("1 to 32"), "{error}");
@@ -436,10 +498,14 @@ mod tests {
         }
         assert_eq!(validate_channel_name("#ops"), Ok("ops"));
         let (long, deep) = (long + "a", deep + ".t");
-        for invalid in
-            ["", "#", ".", "a.", ".a", "a..b", "a,b", "a\"b", "a*", "*", ">", "a.>", "$", "##a", &long, &deep]
-        {
-            assert_eq!(validate_channel_name(invalid).expect_err(invalid).code, Code::BadChannel);
+        for invalid in [
+            "", "#", ".", "a.", ".a", "a..b", "a,b", "a\"b", "a*", "*", ">", "a.>", "$", "##a",
+            &long, &deep,
+        ] {
+            assert_eq!(
+                validate_channel_name(invalid).expect_err(invalid).code,
+                Code::BadChannel
+            );
         }
     }
 
@@ -467,7 +533,10 @@ mod tests {
     fn stored_names_are_migrated() {
         for (old, new) in [
             ("b%C3%BCro.>", "büro.>"),
-            ("%24SYS.living%20room.%.v1%2E2", "%24SYS.living room.%.v1%2E2"),
+            (
+                "%24SYS.living%20room.%.v1%2E2",
+                "%24SYS.living room.%.v1%2E2",
+            ),
             ("#homie.%24state", "#homie.$state"),
             ("50%25", "50%"),
             ("%41.%c3%bc.%FF", "%2541.%25c3%25bc.%25FF"),
@@ -480,10 +549,16 @@ mod tests {
     #[test]
     fn pattern_grammar() {
         for valid in ["*", ">", "a.*", "a.>", "*.b.>", "$sys.>", "#a.*"] {
-            assert!(Pattern::parse(valid).is_ok_and(|p| p.has_wildcards()), "{valid}");
+            assert!(
+                Pattern::parse(valid).is_ok_and(|p| p.has_wildcards()),
+                "{valid}"
+            );
         }
         for invalid in ["a*", "*a", ">.a", "a.>b", "**", "a.>.b", "*>"] {
-            assert_eq!(Pattern::parse(invalid).expect_err(invalid).code, Code::BadChannel);
+            assert_eq!(
+                Pattern::parse(invalid).expect_err(invalid).code,
+                Code::BadChannel
+            );
         }
     }
 

@@ -9,7 +9,7 @@ use crate::encoding::escape::needs_escape;
 use percent_encoding::{percent_decode_str, percent_encode_byte};
 use std::borrow::Cow;
 use unicode_normalization::char::canonical_combining_class;
-use unicode_normalization::{is_nfc, is_nfc_quick, IsNormalized};
+use unicode_normalization::{IsNormalized, is_nfc, is_nfc_quick};
 
 /// The token that represents the empty string.
 pub const EMPTY: &str = "%";
@@ -20,7 +20,18 @@ pub const fn is_plain(byte: u8) -> bool {
     byte.is_ascii_alphanumeric()
         || matches!(
             byte,
-            b'_' | b'-' | b'+' | b'=' | b'@' | b':' | b'/' | b'~' | b'!' | b'&' | b'\'' | b'(' | b')'
+            b'_' | b'-'
+                | b'+'
+                | b'='
+                | b'@'
+                | b':'
+                | b'/'
+                | b'~'
+                | b'!'
+                | b'&'
+                | b'\''
+                | b'('
+                | b')'
         )
 }
 
@@ -41,7 +52,10 @@ pub fn encode(text: &str, is_first: bool, out: &mut String) {
         let (before, after) = (&text[..at], &text[at + ch.len_utf8()..]);
         let is_literal = match ch {
             ' ' => {
-                !before.is_empty() && !after.is_empty() && !before.ends_with(' ') && !after.starts_with(' ')
+                !before.is_empty()
+                    && !after.is_empty()
+                    && !before.ends_with(' ')
+                    && !after.starts_with(' ')
             }
             '%' => text != EMPTY && !starts_with_hex_byte(after),
             '$' => !(is_first && at == 0),
@@ -73,11 +87,14 @@ pub fn push_escaped(ch: char, out: &mut String) {
 }
 
 fn starts_with_hex_byte(text: &str) -> bool {
-    text.as_bytes().get(..2).is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit))
+    text.as_bytes()
+        .get(..2)
+        .is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit))
 }
 
-/// Returns whether a character is white space, a control character, a noncharacter, a replacement character, or has the
-/// Unicode property `Default_Ignorable_Code_Point`. Stored names depend on this set, so it must not change.
+/// Returns whether a character is white space, a control character, a noncharacter, a replacement
+/// character, or has the Unicode property `Default_Ignorable_Code_Point`. Stored names depend on
+/// this set, so it must not change.
 fn is_invisible(ch: char) -> bool {
     needs_escape(ch)
         || ch as u32 & 0xfffe == 0xfffe
@@ -89,8 +106,8 @@ fn is_invisible(ch: char) -> bool {
             | '\u{e0000}'..='\u{e0fff}')
 }
 
-/// Returns whether `ch` is a joiner or variation selector that can change how `previous` is drawn: in Arabic and Indic
-/// scripts, and in emoji.
+/// Returns whether `ch` is a joiner or variation selector that can change how `previous` is drawn:
+/// in Arabic and Indic scripts, and in emoji.
 fn is_valid_joiner(previous: char, ch: char) -> bool {
     match previous {
         '\u{600}'..='\u{dff}' => matches!(ch, '\u{200c}' | '\u{200d}'),
@@ -121,9 +138,17 @@ mod tests {
 
     #[test]
     fn visible_text_is_not_escaped() {
-        for text in
-            ["büro", "детская комната", "告警", "Bob's lamp (left)", "50%", "a$b", "❤️", "🏳️‍🌈", "می‌خواهم"]
-        {
+        for text in [
+            "büro",
+            "детская комната",
+            "告警",
+            "Bob's lamp (left)",
+            "50%",
+            "a$b",
+            "❤️",
+            "🏳️‍🌈",
+            "می‌خواهم",
+        ] {
             assert_eq!(encoded(text), text);
         }
     }
@@ -146,7 +171,9 @@ mod tests {
 
     #[test]
     fn control_and_whitespace_except_space_are_escaped() {
-        for ch in ('\0'..=char::MAX).filter(|ch| (ch.is_whitespace() || ch.is_control()) && *ch != ' ') {
+        for ch in
+            ('\0'..=char::MAX).filter(|ch| (ch.is_whitespace() || ch.is_control()) && *ch != ' ')
+        {
             assert!(encoded(&format!("a{ch}b")).starts_with("a%"), "{ch:?}");
         }
     }

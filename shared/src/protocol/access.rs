@@ -1,6 +1,6 @@
 //! ACL rules and their text syntax, such as `read-write=team.>`.
 
-use crate::names::{validate_client_name, fold_case, overlap, quote, Pattern};
+use crate::names::{Pattern, fold_case, overlap, quote, validate_client_name};
 use crate::protocol::error::ProtocolError;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -17,7 +17,11 @@ pub enum Permission {
 
 impl fmt::Display for Permission {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if *self == Permission::Read { "read" } else { "write" })
+        f.write_str(if *self == Permission::Read {
+            "read"
+        } else {
+            "write"
+        })
     }
 }
 
@@ -69,8 +73,10 @@ impl FromStr for Access {
             "write" | "publish" => Access::Write,
             "read-write" => Access::ReadWrite,
             _ => {
-                let message =
-                    format!("invalid access level {}: expected read, write, read-write or none", quote(text));
+                let message = format!(
+                    "invalid access level {}: expected read, write, read-write or none",
+                    quote(text)
+                );
                 return Err(ProtocolError::bad_argument(message));
             }
         })
@@ -145,7 +151,10 @@ impl Subject {
             _ => 0,
         };
         // A pattern sorts before any longer pattern that it is a prefix of.
-        (self.is_universal(), self.pattern.split('.').map(rank).collect())
+        (
+            self.is_universal(),
+            self.pattern.split('.').map(rank).collect(),
+        )
     }
 }
 
@@ -170,7 +179,11 @@ impl FromStr for Subject {
 
 /// An ACL rule without its account, such as `read-write=team.>`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(with = "String"))]
+#[cfg_attr(
+    feature = "schema",
+    derive(schemars::JsonSchema),
+    schemars(with = "String")
+)]
 #[serde(into = "String", try_from = "String")]
 pub struct Rule {
     /// The granted permissions.
@@ -203,9 +216,17 @@ impl FromStr for Rule {
     type Err = ProtocolError;
 
     fn from_str(text: &str) -> Result<Rule, ProtocolError> {
-        let invalid = || ProtocolError::bad_argument(format!("invalid rule {}: expected ACCESS=SUBJECT, such as read-write=team.>", quote(text)));
+        let invalid = || {
+            ProtocolError::bad_argument(format!(
+                "invalid rule {}: expected ACCESS=SUBJECT, such as read-write=team.>",
+                quote(text)
+            ))
+        };
         let (access, subject) = text.split_once('=').ok_or_else(invalid)?;
-        Ok(Rule { access: access.parse()?, subject: subject.parse()? })
+        Ok(Rule {
+            access: access.parse()?,
+            subject: subject.parse()?,
+        })
     }
 }
 
@@ -232,11 +253,28 @@ mod tests {
 
     #[test]
     fn rules_round_trip() {
-        for text in ["read-write=team.>", "none=service:deploy", "read=person:ann", "write=>"] {
+        for text in [
+            "read-write=team.>",
+            "none=service:deploy",
+            "read=person:ann",
+            "write=>",
+        ] {
             assert_eq!(text.parse::<Rule>().expect(text).to_string(), text);
         }
-        assert_eq!("publish=builds.>".parse::<Rule>().expect("a rule").to_string(), "write=builds.>");
-        for text in ["team.>", "all=team.>", "read=team..x", "read=person:a,b", ""] {
+        assert_eq!(
+            "publish=builds.>"
+                .parse::<Rule>()
+                .expect("a rule")
+                .to_string(),
+            "write=builds.>"
+        );
+        for text in [
+            "team.>",
+            "all=team.>",
+            "read=team..x",
+            "read=person:a,b",
+            "",
+        ] {
             assert!(text.parse::<Rule>().is_err(), "{text}");
         }
     }
@@ -247,7 +285,8 @@ mod tests {
             assert!(subject(">").covers(&subject(text)), "{text}");
         }
         assert!(
-            !subject("service:>").covers(&subject("x")) && !subject("a.>").overlaps(&subject("service:a.b"))
+            !subject("service:>").covers(&subject("x"))
+                && !subject("a.>").overlaps(&subject("service:a.b"))
         );
         assert!(subject("person:ANN").covers(&subject("person:ann")));
         assert!(!subject(">").covers(&subject("$sys.client.opened")));

@@ -3,9 +3,9 @@
 //! The parsers, `help`, completion and the protocol reference are all derived from [`COMMANDS`]. A
 //! parsed [`Command`] borrows its arguments from the read buffer.
 
-use crate::protocol::access::SubjectKind;
 use crate::encoding::json;
 use crate::names::{closest_match, quote};
+use crate::protocol::access::SubjectKind;
 use crate::protocol::error::{Code, ProtocolError};
 use std::borrow::Cow;
 
@@ -97,17 +97,28 @@ pub const MAX_ARGS: usize = 10;
 const _: () = {
     let mut index = 0;
     while index < COMMANDS.len() {
-        assert!(COMMANDS[index].args.len() <= MAX_ARGS, "a command has more than MAX_ARGS arguments");
+        assert!(
+            COMMANDS[index].args.len() <= MAX_ARGS,
+            "a command has more than MAX_ARGS arguments"
+        );
         index += 1;
     }
 };
 
 const fn opt(name: &'static str, kind: ArgKind) -> Arg {
-    Arg { name, kind, required: false }
+    Arg {
+        name,
+        kind,
+        required: false,
+    }
 }
 
 const fn req(name: &'static str, kind: ArgKind) -> Arg {
-    Arg { name, kind, required: true }
+    Arg {
+        name,
+        kind,
+        required: true,
+    }
 }
 
 const fn has_flags(args: &[Arg]) -> bool {
@@ -171,7 +182,8 @@ commands! {
     Servers "servers" ["list servers"] "" "list the servers in the cluster" [] AnyPermission;
     Channels "channels" ["listchannels", "list", "list channels"] "[PATTERN]" "list channels" [opt("match", Word)] AnyPermission;
     Create "create" ["createchannel"] "CHANNEL [keep=TIME] [TOPIC…]"
-        "create a permanent channel; keep=30d makes it durable: each message is stored before it is acknowledged, and retained for 30 days"
+        "create a permanent channel; keep=30d makes it durable: each message is stored before it \
+         is acknowledged, and retained for 30 days"
         [req("channel", Word), opt("keep", Flag), opt("topic", RestOfLine)] Write(Channel);
     Topic "topic" [] "CHANNEL [TOPIC…]" "show or set a channel's topic"
         [req("channel", Word), opt("topic", RestOfLine)] Read(Channel);
@@ -179,7 +191,10 @@ commands! {
         [req("channel", Word)] Write(Channel);
     Subscribe "subscribe" ["join", "sub"]
         "CHANNEL… [group=NAME [ack=on]] [since=WHEN]"
-        "subscribe to channels; * matches one token and > all remaining tokens; group= delivers each message to one member of the group, and ack=on redelivers it until it is acknowledged; since= first replays the messages after a message id, a time or an age such as 10m"
+        "subscribe to channels; * matches one token and > all remaining tokens; group= delivers \
+         each message to one member of the group, and ack=on redelivers it until it is \
+         acknowledged; since= first replays the messages after a message id, a time or an age \
+         such as 10m"
         [opt("channels", Words), opt("channel", JsonOnly), opt("group", Flag), opt("since", Flag),
          opt("ack", Flag), opt("in_flight", Flag), opt("wait", Flag), opt("attempts", Flag)] Read(Channel);
     Unsubscribe "unsubscribe" ["part", "leave"] "CHANNEL…" "unsubscribe from channels"
@@ -194,10 +209,13 @@ commands! {
     Who "who" ["names"] "CHANNEL" "list a channel's subscribers" [req("channel", Word)] Read(Channel);
     Msg "msg" [] "NAME TEXT…" "send a direct message to a client"
         [req("to", Word), req("data", Data), opt("once", JsonOnly), opt("repeat", JsonOnly)] Write(Person);
-    History "history" [] "CHANNEL [N]" "show a channel's latest messages; after=WHEN shows the first messages after a message id, a time or an age"
+    History "history" [] "CHANNEL [N]"
+        "show a channel's latest messages; after=WHEN shows the first messages after a message \
+         id, a time or an age"
         [req("channel", Word), opt("limit", Word), opt("since", Flag), opt("after", Flag)] Read(Channel);
     Schedule "schedule" [] "CHANNEL [key=KEY] WHEN TEXT…"
-        "schedule a message; WHEN is a time such as 9:30 or 2026-05-01T09:30:00Z, or a delay such as 20m"
+        "schedule a message; WHEN is a time such as 9:30 or 2026-05-01T09:30:00Z, or a delay such \
+         as 20m"
         [req("channel", Word), opt("key", Flag), req("at", Word), req("data", Data), opt("headers", JsonOnly),
          opt("reply", JsonOnly)] Write(Channel);
     Schedules "schedules" ["list schedules"] "[PATTERN]" "list scheduled messages" [opt("match", Word)] AnyPermission;
@@ -214,7 +232,8 @@ commands! {
     Services "services" ["list services"] "" "list available services" [] AnyPermission;
     Reverse "reverse" [] "TEXT…" "reverse a string" [req("text", RestOfLine)] AnyPermission;
     Welcome "welcome" ["motd", "set welcome", "get welcome"] "[scope=server] [TEXT…]"
-        "show or set your welcome text, which appears in whois and when a client first messages you; scope=server selects the greeting that all servers send on connect"
+        "show or set your welcome text, which appears in whois and when a client first messages \
+         you; scope=server selects the greeting that all servers send on connect"
         [opt("scope", Flag), opt("text", RestOfLine)] AnyPermission;
     Quiet "quiet" [] "on|off" "suppress (on) or restore (off) the ok replies to publishes"
         [req("state", Choice(&["on", "off"]))] Public TextOnly;
@@ -222,21 +241,25 @@ commands! {
     Stats "stats" [] "" "show this server's statistics" [] AnyPermission;
     Close "close" ["quit", "exit", "bye"] "" "close the connection" [] Public;
     Login "login" ["operator", "auth"] "NAME PASSWORD"
-        "log in with a name and password, or with a token alone; the token in operator.token in the data directory grants admin access"
+        "log in with a name and password, or with a token alone; the token in operator.token in \
+         the data directory grants admin access"
         [opt("token", Word), opt("password", RestOfLine), opt("name", JsonOnly)] Public;
     Access "access" [] "[WHO [read|write SUBJECT]]"
-        "list accounts, tokens and rules; with WHO, show that account's permissions; with SUBJECT, explain the access decision"
+        "list accounts, tokens and rules; with WHO, show that account's permissions; with \
+         SUBJECT, explain the access decision"
         [opt("who", Word), opt("right", Word), opt("subject", Word)] Public;
     Account "account" [] "add|change|delete NAME [role=admin] [PASSWORD]" "add, change or delete an account"
         [req("action", Choice(&["add", "change", "delete"])), req("name", Word), opt("role", Flag), opt("can", Flag),
          opt("password", RestOfLine)] Admin;
     Password "password" [] "PASSWORD" "change your password" [req("password", RestOfLine)] Public;
     Token "token" [] "create|delete ACCOUNT|ID [expires=TIME] [can=RULE,…] [LABEL…]"
-        "create or delete an access token; can=write=builds.> restricts the token to that permission"
+        "create or delete an access token; can=write=builds.> restricts the token to that \
+         permission"
         [req("action", Choice(&["create", "delete"])), req("of", Word), opt("expires", Flag), opt("can", Flag),
          opt("label", RestOfLine)] Public;
     Allow "allow" [] "WHO SUBJECT read|write|read-write|none|default"
-        "set the access of an account, or of everyone, to a channel, service:NAME or person:NAME; default removes the rule"
+        "set the access of an account, or of everyone, to a channel, service:NAME or person:NAME; \
+         default removes the rule"
         [req("who", Word), req("subject", Word), req("access", Word)] Admin;
     Deny "deny" [] "WHO SUBJECT" "deny access; short for allow WHO SUBJECT none" [req("who", Word), req("subject", Word)] Admin;
     Kick "kick" [] "NAME [REASON…]" "disconnect a client" [req("name", Word), opt("reason", RestOfLine)] Admin;
@@ -259,33 +282,49 @@ impl CommandSpec {
     /// Looks up a command by name or alias, ignoring case.
     #[inline]
     pub fn find(word: &str) -> Option<&'static CommandSpec> {
-        COMMANDS.iter().find(|spec| spec.name == word).or_else(|| COMMANDS.iter().find(|spec| spec.has_name(word)))
+        COMMANDS
+            .iter()
+            .find(|spec| spec.name == word)
+            .or_else(|| COMMANDS.iter().find(|spec| spec.has_name(word)))
     }
 
     /// Looks up a command by a two-word alias such as `list clients`, ignoring case.
     pub(crate) fn find_two_word_alias(first: &str, second: &str) -> Option<&'static CommandSpec> {
-        two_word_aliases(first).find(|(word, _)| word.eq_ignore_ascii_case(second)).map(|(_, spec)| spec)
+        two_word_aliases(first)
+            .find(|(word, _)| word.eq_ignore_ascii_case(second))
+            .map(|(_, spec)| spec)
     }
 
     fn has_name(&self, word: &str) -> bool {
-        self.name.eq_ignore_ascii_case(word) || self.aliases.iter().any(|a| a.eq_ignore_ascii_case(word))
+        self.name.eq_ignore_ascii_case(word)
+            || self.aliases.iter().any(|a| a.eq_ignore_ascii_case(word))
     }
 
     /// Returns the error for an unknown command, suggesting a similar name if there is one.
     pub fn unknown_command_error(word: &str) -> ProtocolError {
-        let choices: Vec<_> = two_word_aliases(word).map(|(second, _)| format!("{word} {second}")).collect();
+        let choices: Vec<_> = two_word_aliases(word)
+            .map(|(second, _)| format!("{word} {second}"))
+            .collect();
         if !choices.is_empty() {
-            return ProtocolError::new(Code::BadCommand, format!("expected {}", choices.join(" or ")));
+            return ProtocolError::new(
+                Code::BadCommand,
+                format!("expected {}", choices.join(" or ")),
+            );
         }
 
-        let names = COMMANDS.iter().flat_map(|spec| std::iter::once(spec.name).chain(spec.aliases.iter().copied()));
+        let names = COMMANDS
+            .iter()
+            .flat_map(|spec| std::iter::once(spec.name).chain(spec.aliases.iter().copied()));
         // Do not suggest the input itself: `hello` is a command, but not in the text encoding.
         let names = names.filter(|name| !name.eq_ignore_ascii_case(word));
         ProtocolError::new(
             Code::BadCommand,
             match closest_match(word, names) {
                 Some(name) => {
-                    format!("unknown command {}; did you mean {name}? use help to list commands", quote(word))
+                    format!(
+                        "unknown command {}; did you mean {name}? use help to list commands",
+                        quote(word)
+                    )
                 }
                 None => format!("unknown command {}; use help to list commands", quote(word)),
             },
@@ -312,10 +351,17 @@ impl CommandSpec {
 }
 
 /// Returns the second word and the command of each two-word alias that starts with `first`.
-pub fn two_word_aliases(first: &str) -> impl Iterator<Item = (&'static str, &'static CommandSpec)> + '_ {
+pub fn two_word_aliases(
+    first: &str,
+) -> impl Iterator<Item = (&'static str, &'static CommandSpec)> + '_ {
     COMMANDS.iter().flat_map(move |spec| {
-        let pairs = spec.aliases.iter().filter_map(|alias| alias.split_once(' '));
-        pairs.filter(move |(word, _)| word.eq_ignore_ascii_case(first)).map(move |(_, second)| (second, spec))
+        let pairs = spec
+            .aliases
+            .iter()
+            .filter_map(|alias| alias.split_once(' '));
+        pairs
+            .filter(move |(word, _)| word.eq_ignore_ascii_case(first))
+            .map(move |(_, second)| (second, spec))
     })
 }
 
@@ -356,9 +402,9 @@ impl<'a> Command<'a> {
         match self.value(name) {
             None | Some(Value::Json("null")) => Ok(None),
             Some(Value::Text(text)) => Ok(Some(Cow::Borrowed(text))),
-            Some(Value::Json(raw)) => {
-                json::parse_string(raw).map(Some).ok_or_else(|| self.invalid_argument(name, "a string", raw))
-            }
+            Some(Value::Json(raw)) => json::parse_string(raw)
+                .map(Some)
+                .ok_or_else(|| self.invalid_argument(name, "a string", raw)),
         }
     }
 
@@ -371,9 +417,10 @@ impl<'a> Command<'a> {
     pub fn number(&self, name: &str) -> Result<Option<u64>, ProtocolError> {
         match self.value(name) {
             None | Some(Value::Json("null")) => Ok(None),
-            Some(Value::Text(raw) | Value::Json(raw)) => {
-                raw.parse().map(Some).map_err(|_| self.invalid_argument(name, "a non-negative integer", raw))
-            }
+            Some(Value::Text(raw) | Value::Json(raw)) => raw
+                .parse()
+                .map(Some)
+                .map_err(|_| self.invalid_argument(name, "a non-negative integer", raw)),
         }
     }
 
@@ -383,15 +430,28 @@ impl<'a> Command<'a> {
             None | Some(Value::Json("null")) => Ok(None),
             Some(Value::Text("on" | "true") | Value::Json("true")) => Ok(Some(true)),
             Some(Value::Text("off" | "false") | Value::Json("false")) => Ok(Some(false)),
-            Some(Value::Text(raw) | Value::Json(raw)) => Err(self.invalid_argument(name, "true or false", raw)),
+            Some(Value::Text(raw) | Value::Json(raw)) => {
+                Err(self.invalid_argument(name, "true or false", raw))
+            }
         }
     }
 
     /// Returns the entry of `choices` that matches an optional argument, ignoring case.
-    pub fn choice(&self, name: &str, choices: &[&'static str]) -> Result<Option<&'static str>, ProtocolError> {
-        let Some(text) = self.text(name)? else { return Ok(None) };
-        let found = choices.iter().find(|c| c.eq_ignore_ascii_case(&text)).copied();
-        found.map(Some).ok_or_else(|| self.invalid_argument(name, &format!("one of {}", choices.join(", ")), &text))
+    pub fn choice(
+        &self,
+        name: &str,
+        choices: &[&'static str],
+    ) -> Result<Option<&'static str>, ProtocolError> {
+        let Some(text) = self.text(name)? else {
+            return Ok(None);
+        };
+        let found = choices
+            .iter()
+            .find(|c| c.eq_ignore_ascii_case(&text))
+            .copied();
+        found.map(Some).ok_or_else(|| {
+            self.invalid_argument(name, &format!("one of {}", choices.join(", ")), &text)
+        })
     }
 
     /// Returns a list argument: the remaining words in text, or a string or an array of strings in
@@ -399,12 +459,11 @@ impl<'a> Command<'a> {
     pub fn words(&self, name: &str) -> Result<Vec<Cow<'a, str>>, ProtocolError> {
         match self.value(name) {
             None | Some(Value::Json("null")) => Ok(Vec::new()),
-            Some(Value::Text(text)) => {
-                Ok(crate::encoding::text::split_arguments(text).map(Cow::Borrowed).collect())
-            }
-            Some(Value::Json(raw)) => {
-                json::parse_string_list(raw).ok_or_else(|| self.invalid_argument(name, "a string or an array of strings", raw))
-            }
+            Some(Value::Text(text)) => Ok(crate::encoding::text::split_arguments(text)
+                .map(Cow::Borrowed)
+                .collect()),
+            Some(Value::Json(raw)) => json::parse_string_list(raw)
+                .ok_or_else(|| self.invalid_argument(name, "a string or an array of strings", raw)),
         }
     }
 
@@ -412,23 +471,33 @@ impl<'a> Command<'a> {
     /// client sent it.
     #[cold]
     pub(crate) fn check_alias(&self, spelling: &str) -> Result<(), ProtocolError> {
-        let Some(last) = self.spec.args.last() else { return Ok(()) };
+        let Some(last) = self.spec.args.last() else {
+            return Ok(());
+        };
         let has_value = !matches!(self.value(last.name), None | Some(Value::Json("null")));
         let first = spelling.split_ascii_whitespace().next().unwrap_or_default();
         let name = self.spec.name;
 
         if has_value && first.eq_ignore_ascii_case("get") {
-            return Err(ProtocolError::bad_argument(format!("get {name} takes no value; set {name} changes it")));
+            return Err(ProtocolError::bad_argument(format!(
+                "get {name} takes no value; set {name} changes it"
+            )));
         }
         if !has_value && first.eq_ignore_ascii_case("set") {
-            return Err(ProtocolError::bad_argument(format!("set {name} needs a value; get {name} shows it")));
+            return Err(ProtocolError::bad_argument(format!(
+                "set {name} needs a value; get {name} shows it"
+            )));
         }
         Ok(())
     }
 
     /// Returns the error for a missing argument.
     pub fn missing_argument(&self, name: &str) -> ProtocolError {
-        ProtocolError::bad_argument(format!("{} requires {name}; usage: {}", self.spec.name, self.spec.usage_line()))
+        ProtocolError::bad_argument(format!(
+            "{} requires {name}; usage: {}",
+            self.spec.name,
+            self.spec.usage_line()
+        ))
     }
 
     fn invalid_argument(&self, name: &str, expected: &str, actual: &str) -> ProtocolError {
@@ -447,14 +516,25 @@ mod tests {
             assert!(spec.args.len() <= MAX_ARGS, "{}", spec.name);
             for name in std::iter::once(&spec.name).chain(spec.aliases) {
                 assert!(seen.insert(*name), "duplicate name: {name}");
-                assert_eq!(CommandSpec::find(&name.to_uppercase()).map(|spec| spec.op), Some(spec.op));
+                assert_eq!(
+                    CommandSpec::find(&name.to_uppercase()).map(|spec| spec.op),
+                    Some(spec.op)
+                );
             }
         }
     }
 
     #[test]
     fn unknown_command_suggests_closest_match() {
-        assert!(CommandSpec::unknown_command_error("subcribe").message.contains("did you mean subscribe?"));
-        assert!(!CommandSpec::unknown_command_error("xyzzy").message.contains("did you mean"));
+        assert!(
+            CommandSpec::unknown_command_error("subcribe")
+                .message
+                .contains("did you mean subscribe?")
+        );
+        assert!(
+            !CommandSpec::unknown_command_error("xyzzy")
+                .message
+                .contains("did you mean")
+        );
     }
 }

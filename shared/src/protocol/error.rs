@@ -97,7 +97,10 @@ impl ProtocolError {
     ///
     /// The server sends such a line when it rejects a connection before detecting its protocol.
     pub fn from_closing_line(line: &[u8]) -> Option<ProtocolError> {
-        let text = std::str::from_utf8(line).ok()?.trim().strip_prefix("* closing: ")?;
+        let text = std::str::from_utf8(line)
+            .ok()?
+            .trim()
+            .strip_prefix("* closing: ")?;
         let (name, message) = text.split_once(": ")?;
         let code = Code::ALL.iter().find(|code| code.as_str() == name)?;
         Some(ProtocolError::new(*code, message.to_owned()))
@@ -105,7 +108,11 @@ impl ProtocolError {
 
     /// Creates an error without a retry delay.
     pub fn new(code: Code, message: impl Into<Cow<'static, str>>) -> Self {
-        ProtocolError { code, message: message.into(), retry_ms: None }
+        ProtocolError {
+            code,
+            message: message.into(),
+            retry_ms: None,
+        }
     }
 
     /// Returns `true` if authenticating might resolve the error, as indicated by "log in" in its
@@ -116,7 +123,10 @@ impl ProtocolError {
 
     /// Sets the retry delay, which is at least 1 ms.
     pub fn retry_after(self, delay: Duration) -> Self {
-        ProtocolError { retry_ms: Some((delay.as_millis() as u64).max(1)), ..self }
+        ProtocolError {
+            retry_ms: Some((delay.as_millis() as u64).max(1)),
+            ..self
+        }
     }
 
     /// Creates an error with [`Code::BadArgument`].

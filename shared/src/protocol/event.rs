@@ -60,7 +60,9 @@ impl Incoming {
 
         // Most objects are messages. Recognizing them by their first key avoids parsing them twice.
         if json.starts_with(br#"{"event":"message""#) {
-            let message = simdutf8::basic::from_utf8(json).ok().and_then(Message::parse_canonical);
+            let message = simdutf8::basic::from_utf8(json)
+                .ok()
+                .and_then(Message::parse_canonical);
             let message = message.map_or_else(|| serde_json::from_slice(json), Ok);
             return message.map(|message| Incoming::Event(Event::Message(message)));
         }
@@ -70,9 +72,14 @@ impl Incoming {
             let result = match (envelope.ok, envelope.error) {
                 (Some(ok), None) => Ok(ok),
                 (_, Some(error)) => Err(error),
-                (None, None) => return Err(serde::de::Error::custom("neither a reply nor an event")),
+                (None, None) => {
+                    return Err(serde::de::Error::custom("neither a reply nor an event"));
+                }
             };
-            return Ok(Incoming::Reply { re: envelope.re, result });
+            return Ok(Incoming::Reply {
+                re: envelope.re,
+                result,
+            });
         };
 
         Ok(Incoming::Event(match event.as_str() {
@@ -118,7 +125,8 @@ pub struct Message {
     /// The delivery id to pass to `ack`, in a consumer group with acknowledgements.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub delivery: Option<String>,
-    /// The number of deliveries to the consumer group, including this one; 0 outside of such groups.
+    /// The number of deliveries to the consumer group, including this one; 0 outside of such
+    /// groups.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub attempt: u32,
 }
@@ -179,7 +187,10 @@ impl Message {
         let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
         let (seq, after) = rest.split_at(digits);
         // JSON does not allow leading zeros.
-        let seq = seq.parse().ok().filter(|n: &u64| *n > 0 && !seq.starts_with('0'))?;
+        let seq = seq
+            .parse()
+            .ok()
+            .filter(|n: &u64| *n > 0 && !seq.starts_with('0'))?;
         rest = after.strip_prefix(r#","origin":""#)?;
 
         let origin = take_string(&mut rest, r#"","at":""#)?;
@@ -202,9 +213,28 @@ impl Message {
             None if rest == "}" => TrailingFields::default(),
             None => return None,
         };
-        let TrailingFields { via, headers, reply, delivery, attempt } = trailing;
+        let TrailingFields {
+            via,
+            headers,
+            reply,
+            delivery,
+            attempt,
+        } = trailing;
         let data = value;
-        Some(Message { channel, from, seq, origin, at, id, data, via, headers, reply, delivery, attempt })
+        Some(Message {
+            channel,
+            from,
+            seq,
+            origin,
+            at,
+            id,
+            data,
+            via,
+            headers,
+            reply,
+            delivery,
+            attempt,
+        })
     }
 }
 
@@ -299,8 +329,16 @@ mod tests {
     #[test]
     fn fast_path_parses_canonical_messages() {
         let without_via = message_json((r#","via":"ops.*""#, ""));
-        let with_headers = message_json((r#","via":"ops.*""#, r#","headers":{"a":"b\n"},"reply":"r""#));
-        for data in [r#"{"n":[1, "x"]}"#, r#""a\"b\u00fc ü""#, "17", "null", "-1.5e3", r#""""#] {
+        let with_headers =
+            message_json((r#","via":"ops.*""#, r#","headers":{"a":"b\n"},"reply":"r""#));
+        for data in [
+            r#"{"n":[1, "x"]}"#,
+            r#""a\"b\u00fc ü""#,
+            "17",
+            "null",
+            "-1.5e3",
+            r#""""#,
+        ] {
             for json in [&message_json(("", "")), &without_via, &with_headers] {
                 let json = json.replace(r#"{"n":[1, "x"]}"#, data);
                 let message = Message::parse_canonical(&json).expect(&json);
@@ -329,10 +367,16 @@ mod tests {
             (r#""ops.*"}"#, r#""ops.*"}}"#),
             (r#""ops.*"}"#, r#""ops.*""#),
         ] {
-            assert!(Message::parse_canonical(&message_json(replacement)).is_none(), "{replacement:?}");
+            assert!(
+                Message::parse_canonical(&message_json(replacement)).is_none(),
+                "{replacement:?}"
+            );
         }
         let unknown_field = message_json((r#","via":"ops.*""#, r#","later":true"#));
-        assert!(matches!(Incoming::parse(unknown_field.as_bytes()), Ok(Incoming::Event(Event::Message(_)))));
+        assert!(matches!(
+            Incoming::parse(unknown_field.as_bytes()),
+            Ok(Incoming::Event(Event::Message(_)))
+        ));
     }
 
     proptest! {

@@ -2,8 +2,7 @@
 
 pub mod access;
 pub mod command;
+pub mod error;
 pub mod event;
 pub mod limits;
-pub mod error;
 pub mod reply;
-

@@ -3,12 +3,12 @@
 //! The server serializes these types and the client library deserializes them.
 //! [`crate::encoding::text`] renders their text form.
 
-use crate::protocol::access::{Access, Rule};
-use crate::protocol::event::Message;
 use crate::fingerprint::Fingerprint;
-use crate::protocol::limits::Limits;
 use crate::message::headers::Headers;
 use crate::message::id::MessageId;
+use crate::protocol::access::{Access, Rule};
+use crate::protocol::event::Message;
+use crate::protocol::limits::Limits;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
@@ -139,12 +139,14 @@ pub struct ClientInfo {
     pub connected_at: String,
     /// The duration of the connection, in seconds.
     pub duration_s: f64,
-    /// The number of connections with this name, if `whois` found several. The other fields describe the latest.
+    /// The number of connections with this name, if `whois` found several. The other fields
+    /// describe the latest.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub connections: Option<u64>,
     /// The name of the server that the client is connected to.
     pub server: String,
-    /// The protocol or encoding, such as `text`, `json` or `nats`; `undecided` before the first byte.
+    /// The protocol or encoding, such as `text`, `json` or `nats`; `undecided` before the first
+    /// byte.
     pub encoding: String,
     /// The channels and patterns that the client is subscribed to.
     pub channels: Vec<String>,
@@ -244,8 +246,9 @@ pub struct ServersReply {
 pub struct StoreInfo {
     /// Whether durable channels accept messages.
     pub writable: bool,
-    /// The durability of a commit: `two-machines` (synchronous replication), `two-machines-soon` (asynchronous replication),
-    /// `one-machine` (no replication), `no-replica` (the synchronous replica is missing) or `unavailable`.
+    /// The durability of a commit: `two-machines` (synchronous replication), `two-machines-soon`
+    /// (asynchronous replication), `one-machine` (no replication), `no-replica` (the synchronous
+    /// replica is missing) or `unavailable`.
     pub promise: String,
     /// A human-readable explanation of `promise`.
     pub about: String,
@@ -269,7 +272,8 @@ pub struct ChannelInfo {
     /// Whether messages are committed to the database before they are acknowledged.
     #[serde(default)]
     pub durable: bool,
-    /// The retention policy: a duration or `forever`, then other limits after slashes, such as `30days/4.0MiB/10000msgs`.
+    /// The retention policy: a duration or `forever`, then other limits after slashes, such as
+    /// `30days/4.0MiB/10000msgs`.
     #[serde(default)]
     pub retention: String,
 }
@@ -354,7 +358,8 @@ pub struct MsgReply {
 pub struct HistoryReply {
     /// The messages, oldest first.
     pub messages: Vec<Message>,
-    /// The `after` argument for the next page. Present only if the request had `after` and there are more messages.
+    /// The `after` argument for the next page. Present only if the request had `after` and there
+    /// are more messages.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub until: Option<MessageId>,
     /// Whether older messages were omitted to limit the size of the reply.
@@ -369,7 +374,8 @@ pub struct HistoryReply {
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ImportReply {
-    /// The number of imported messages, which excludes duplicates and messages beyond their channel's retention.
+    /// The number of imported messages, which excludes duplicates and messages beyond their
+    /// channel's retention.
     pub added: u64,
 }
 

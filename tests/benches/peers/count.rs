@@ -3,7 +3,7 @@
 //! Messages are counted without parsing where the framing allows it. The first complete message of
 //! each read is verified, and occasionally a message that spans reads. Performs no I/O.
 
-use anyhow::{ensure, Context, Result};
+use anyhow::{Context, Result, ensure};
 use memchr::{memchr, memchr_iter, memrchr};
 
 /// The length of the stamp that begins every payload: publisher index, colon, sequence number.
@@ -86,7 +86,8 @@ impl Counter {
         self.count += boundaries.completed;
 
         if !self.reassembly.is_empty() {
-            self.reassembly.extend_from_slice(&bytes[..boundaries.first_start]);
+            self.reassembly
+                .extend_from_slice(&bytes[..boundaries.first_start]);
             if boundaries.completed > 0 {
                 let reassembly = std::mem::take(&mut self.reassembly);
                 self.verify(&reassembly, &payload, filler)?;
@@ -94,8 +95,12 @@ impl Counter {
         }
         if let Some(end) = boundaries.first_end {
             self.verify(&bytes[boundaries.first_start..end], &payload, filler)?;
-        } else if self.reassembly.is_empty() && boundaries.tail_start < bytes.len() && self.count >= self.sampled_at + 8 {
-            self.reassembly.extend_from_slice(&bytes[boundaries.tail_start..]);
+        } else if self.reassembly.is_empty()
+            && boundaries.tail_start < bytes.len()
+            && self.count >= self.sampled_at + 8
+        {
+            self.reassembly
+                .extend_from_slice(&bytes[boundaries.tail_start..]);
         }
         Ok(boundaries.completed)
     }
@@ -107,13 +112,26 @@ impl Counter {
         filler: &[u8],
     ) -> Result<()> {
         let preview = || String::from_utf8_lossy(&message[..message.len().min(120)]).into_owned();
-        let payload = payload(message).with_context(|| format!("not a message: {:?}", preview()))?;
+        let payload =
+            payload(message).with_context(|| format!("not a message: {:?}", preview()))?;
         let stamp = payload.first_chunk().and_then(read_stamp);
-        let (publisher, seq) = stamp.with_context(|| format!("payload mismatch: {:?}", preview()))?;
-        ensure!(payload[STAMP_LEN..] == *filler, "payload mismatch: {:?}", preview());
+        let (publisher, seq) =
+            stamp.with_context(|| format!("payload mismatch: {:?}", preview()))?;
+        ensure!(
+            payload[STAMP_LEN..] == *filler,
+            "payload mismatch: {:?}",
+            preview()
+        );
 
-        let next_seq = self.next_seq.get_mut(publisher).context("no such publisher")?;
-        ensure!(seq >= *next_seq, "out of order: {seq} of publisher {publisher} came after {}", *next_seq - 1);
+        let next_seq = self
+            .next_seq
+            .get_mut(publisher)
+            .context("no such publisher")?;
+        ensure!(
+            seq >= *next_seq,
+            "out of order: {seq} of publisher {publisher} came after {}",
+            *next_seq - 1
+        );
         *next_seq = seq + 1;
         self.samples += 1;
         self.sampled_at = self.count;
@@ -160,7 +178,12 @@ impl Counter {
     fn scan_fixed(&mut self, bytes: &[u8], length: usize) -> Boundaries {
         if bytes.len() < self.remaining {
             self.remaining -= bytes.len();
-            return Boundaries { first_start: bytes.len(), first_end: None, tail_start: bytes.len(), completed: 0 };
+            return Boundaries {
+                first_start: bytes.len(),
+                first_end: None,
+                tail_start: bytes.len(),
+                completed: 0,
+            };
         }
         let first_start = self.remaining;
         let rest = bytes.len() - first_start;
@@ -185,7 +208,12 @@ impl Counter {
         if completed > 0 || self.remaining == 0 {
             self.remaining = usize::from(tail_start < bytes.len());
         }
-        Boundaries { first_start, first_end, tail_start: tail_start.max(first_start), completed }
+        Boundaries {
+            first_start,
+            first_end,
+            tail_start: tail_start.max(first_start),
+            completed,
+        }
     }
 
     fn scan_frames(&mut self, bytes: &[u8]) -> Boundaries {
@@ -226,7 +254,12 @@ impl Counter {
             (offset, tail_start) = (end, end);
             completed += 1;
         }
-        Boundaries { first_start, first_end, tail_start, completed }
+        Boundaries {
+            first_start,
+            first_end,
+            tail_start,
+            completed,
+        }
     }
 }
 

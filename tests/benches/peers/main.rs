@@ -14,24 +14,27 @@ mod net;
 mod peers;
 mod relay;
 mod report;
+mod scenarios;
 mod script;
 mod server;
 mod svg;
-mod scenarios;
 
-use anyhow::{bail, ensure, Context, Result};
+use anyhow::{Context, Result, bail, ensure};
 use clap::Parser;
-use peers::{Peer, BASELINES, PEERS};
-use report::{Outcome, Machine, Report};
+use peers::{BASELINES, PEERS, Peer};
+use report::{Machine, Outcome, Report};
+use scenarios::{SCENARIOS, Scenario};
 use server::Deployment;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use scenarios::{Scenario, SCENARIOS};
 
 /// Run the same scenarios against hubbubd, nats-server, redis-server and mosquitto, and compare the
 /// results.
 #[derive(Parser)]
-#[command(name = "peers", bin_name = "cargo bench -p hubbub-tests --bench peers --")]
+#[command(
+    name = "peers",
+    bin_name = "cargo bench -p hubbub-tests --bench peers --"
+)]
 struct Options {
     /// Run only these scenarios (comma-separated; see --list). A trailing * matches a prefix.
     #[arg(long, value_delimiter = ',', value_name = "NAMES")]
@@ -70,7 +73,9 @@ struct Options {
 }
 
 fn parse_seconds(text: &str) -> Result<f64, String> {
-    let seconds: f64 = text.parse().map_err(|_| "expected a number of seconds, such as 2 or 0.5".to_owned())?;
+    let seconds: f64 = text
+        .parse()
+        .map_err(|_| "expected a number of seconds, such as 2 or 0.5".to_owned())?;
     if (0.05..=600.0).contains(&seconds) {
         Ok(seconds)
     } else {
@@ -125,13 +130,25 @@ fn compare(mut options: Options) -> Result<bool> {
     if options.quick && options.rows.is_empty() {
         scenarios.retain(|scenario| !scenario.slow);
     }
-    ensure!(server::has_two_cores(), "cores 0 and 1 are required, for the servers and the load generator");
-    server::raise_file_limit(scenarios.iter().map(|s| s.max_open_files(options.seconds)).max().unwrap_or(0))?;
+    ensure!(
+        server::has_two_cores(),
+        "cores 0 and 1 are required, for the servers and the load generator"
+    );
+    server::raise_file_limit(
+        scenarios
+            .iter()
+            .map(|s| s.max_open_files(options.seconds))
+            .max()
+            .unwrap_or(0),
+    )?;
 
     let mut available = Vec::new();
     let mut missing = Vec::new();
     for peer in select("server", PEERS, |p| p.key, &options.peers)? {
-        if !scenarios.iter().any(|scenario| peer.features.contains(&scenario.needs)) {
+        if !scenarios
+            .iter()
+            .any(|scenario| peer.features.contains(&scenario.needs))
+        {
             continue;
         }
         match server::find(peer) {
@@ -141,11 +158,16 @@ fn compare(mut options: Options) -> Result<bool> {
     }
     if let Some(program) = &options.before {
         let is_selected = |peer: &&Peer| {
-            let is_same =
-                |p: &Peer| std::ptr::addr_eq(p.protocol, peer.protocol) && p.features == peer.features;
+            let is_same = |p: &Peer| {
+                std::ptr::addr_eq(p.protocol, peer.protocol) && p.features == peer.features
+            };
             available.iter().any(|(p, _)| is_same(p))
         };
-        let before: Vec<_> = BASELINES.iter().filter(is_selected).map(|peer| (peer, program.clone())).collect();
+        let before: Vec<_> = BASELINES
+            .iter()
+            .filter(is_selected)
+            .map(|peer| (peer, program.clone()))
+            .collect();
         available.extend(before);
     }
 
@@ -155,9 +177,16 @@ fn compare(mut options: Options) -> Result<bool> {
     ensure!(!available.is_empty(), "no servers to measure");
     server::pin(server::LOAD_CORE)?;
 
-    let versions = available.iter().map(|(p, program)| (p.key, server::version(p, program))).collect();
+    let versions = available
+        .iter()
+        .map(|(p, program)| (p.key, server::version(p, program)))
+        .collect();
     let machine = Machine::collect(options.rounds, options.seconds, versions, missing);
-    let mut report = Report::new(machine, &scenarios, &available.iter().map(|(p, _)| *p).collect::<Vec<_>>());
+    let mut report = Report::new(
+        machine,
+        &scenarios,
+        &available.iter().map(|(p, _)| *p).collect::<Vec<_>>(),
+    );
 
     let background_load = server::BackgroundLoad::start()?;
     for round in 0..options.rounds {
@@ -166,7 +195,13 @@ fn compare(mut options: Options) -> Result<bool> {
                 // Rotate the order of the servers in each round.
                 let index = (offset + round as usize) % available.len();
                 let (peer, program) = &available[index];
-                eprint!("\r\x1b[Kround {} of {}: {} {}", round + 1, options.rounds, scenario.key, peer.key);
+                eprint!(
+                    "\r\x1b[Kround {} of {}: {} {}",
+                    round + 1,
+                    options.rounds,
+                    scenario.key,
+                    peer.key
+                );
                 let outcome = measure(scenario, peer, program, options.seconds);
                 if let Outcome::Failed(error) = &outcome {
                     eprintln!("\r\x1b[K{} {}: {error}", scenario.key, peer.key);
@@ -180,7 +215,8 @@ fn compare(mut options: Options) -> Result<bool> {
     report.machine.others_busy = background_load.utilization()?;
     print!("{}", report.table());
     if let Some(path) = &options.json {
-        std::fs::write(path, report.json()?).with_context(|| format!("cannot write {}", path.display()))?;
+        std::fs::write(path, report.json()?)
+            .with_context(|| format!("cannot write {}", path.display()))?;
     }
     if let Some(path) = &options.svg {
         std::fs::write(path, svg::plot(&report))
@@ -215,8 +251,14 @@ fn select<T>(
         Some(prefix) => key(item).starts_with(prefix),
         None => key(item) == name,
     };
-    if let Some(name) = names.iter().find(|name| !table.iter().any(|item| is_match(name, item))) {
+    if let Some(name) = names
+        .iter()
+        .find(|name| !table.iter().any(|item| is_match(name, item)))
+    {
         bail!("unknown {kind} {name}; see --list");
     }
-    Ok(table.iter().filter(|item| names.is_empty() || names.iter().any(|name| is_match(name, item))).collect())
+    Ok(table
+        .iter()
+        .filter(|item| names.is_empty() || names.iter().any(|name| is_match(name, item)))
+        .collect())
 }

@@ -3,13 +3,13 @@
 //!
 //! It is protocol-agnostic, and used by both the load generator and the relay.
 
-use anyhow::{ensure, Context, Result};
+use anyhow::{Context, Result, ensure};
 use rustix::buffer::spare_capacity;
-use rustix::event::epoll::{self, CreateFlags, Event, EventData, EventFlags};
 use rustix::event::Timespec;
+use rustix::event::epoll::{self, CreateFlags, Event, EventData, EventFlags};
 use rustix::fd::OwnedFd;
 use rustix::io::Errno;
-use rustix::net::{connect, socket_with, AddressFamily, SocketFlags, SocketType};
+use rustix::net::{AddressFamily, SocketFlags, SocketType, connect, socket_with};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection};
 use std::io::{self, ErrorKind, Read, Write};
@@ -24,8 +24,10 @@ pub const READ_BYTES: usize = 256 << 10;
 const TLS_RECORD_LEN: usize = 16 << 10;
 
 /// The epoll events registered for each connection.
-const INTEREST: EventFlags =
-    EventFlags::IN.union(EventFlags::OUT).union(EventFlags::RDHUP).union(EventFlags::ET);
+const INTEREST: EventFlags = EventFlags::IN
+    .union(EventFlags::OUT)
+    .union(EventFlags::RDHUP)
+    .union(EventFlags::ET);
 
 /// The epoll token of the listener.
 const LISTENER_TOKEN: u64 = u64::MAX;
@@ -71,7 +73,14 @@ impl Net {
     pub fn new(tls: Option<Arc<ClientConfig>>) -> io::Result<Net> {
         let epoll = epoll::create(CreateFlags::CLOEXEC)?;
         let events = Vec::with_capacity(1024);
-        Ok(Net { epoll, events, tls, conns: Vec::new(), readable: Vec::new(), acceptable: false })
+        Ok(Net {
+            epoll,
+            events,
+            tls,
+            conns: Vec::new(),
+            readable: Vec::new(),
+            acceptable: false,
+        })
     }
 
     /// Starts connecting and returns the connection's index. Output may be queued immediately.
@@ -97,9 +106,21 @@ impl Net {
     pub fn adopt(&mut self, stream: TcpStream) -> io::Result<usize> {
         stream.set_nodelay(true)?;
         let index = self.conns.len();
-        epoll::add(&self.epoll, &stream, EventData::new_u64(index as u64), INTEREST)?;
+        epoll::add(
+            &self.epoll,
+            &stream,
+            EventData::new_u64(index as u64),
+            INTEREST,
+        )?;
         let (outbox, inbox) = (Vec::new(), Vec::new());
-        self.conns.push(Conn { stream, tls: None, outbox, sent: 0, writable: false, inbox });
+        self.conns.push(Conn {
+            stream,
+            tls: None,
+            outbox,
+            sent: 0,
+            writable: false,
+            inbox,
+        });
         Ok(index)
     }
 
@@ -126,18 +147,29 @@ impl Net {
 
     /// Registers a listener. The caller accepts its connections.
     pub fn listen(&mut self, listener: &TcpListener) -> io::Result<()> {
-        epoll::add(&self.epoll, listener, EventData::new_u64(LISTENER_TOKEN), EventFlags::IN)?;
+        epoll::add(
+            &self.epoll,
+            listener,
+            EventData::new_u64(LISTENER_TOKEN),
+            EventFlags::IN,
+        )?;
         Ok(())
     }
 
     /// Waits for events, flushes writable connections, and records the readable ones.
     pub fn wait(&mut self, timeout: Option<Duration>) -> io::Result<()> {
-        let timeout =
-            timeout.map(|t| Timespec { tv_sec: t.as_secs() as i64, tv_nsec: t.subsec_nanos().into() });
+        let timeout = timeout.map(|t| Timespec {
+            tv_sec: t.as_secs() as i64,
+            tv_nsec: t.subsec_nanos().into(),
+        });
         self.events.clear();
         self.readable.clear();
         self.acceptable = false;
-        match epoll::wait(&self.epoll, spare_capacity(&mut self.events), timeout.as_ref()) {
+        match epoll::wait(
+            &self.epoll,
+            spare_capacity(&mut self.events),
+            timeout.as_ref(),
+        ) {
             Ok(_) | Err(Errno::INTR) => {}
             Err(error) => return Err(error.into()),
         }
@@ -154,7 +186,9 @@ impl Net {
                 conn.writable = true;
                 conn.flush()?;
             }
-            if flags.intersects(EventFlags::IN | EventFlags::RDHUP | EventFlags::HUP | EventFlags::ERR) {
+            if flags
+                .intersects(EventFlags::IN | EventFlags::RDHUP | EventFlags::HUP | EventFlags::ERR)
+            {
                 self.readable.push(index);
             }
         }
@@ -176,9 +210,14 @@ impl Net {
     ) -> Result<()> {
         let deadline = Instant::now() + timeout;
         while !done(self)? {
-            ensure!(Instant::now() < deadline, "{description}: timed out after {} s", timeout.as_secs());
+            ensure!(
+                Instant::now() < deadline,
+                "{description}: timed out after {} s",
+                timeout.as_secs()
+            );
             self.wait(Some(Duration::from_millis(200)))?;
-            self.read_ready(buffer, &mut on_data).with_context(|| description.to_owned())?;
+            self.read_ready(buffer, &mut on_data)
+                .with_context(|| description.to_owned())?;
         }
         Ok(())
     }
@@ -201,7 +240,10 @@ impl Net {
                     }
                     ReadOutcome::Closed => {
                         let unread = String::from_utf8_lossy(&conn.inbox);
-                        anyhow::bail!("the server closed connection {index}; unread: {:?}", unread.trim_end());
+                        anyhow::bail!(
+                            "the server closed connection {index}; unread: {:?}",
+                            unread.trim_end()
+                        );
                     }
                 }
             }
@@ -213,12 +255,16 @@ impl Net {
 impl Conn {
     /// Reads from the socket once, decrypting if needed.
     pub fn read(&mut self, buffer: &mut [u8]) -> io::Result<ReadOutcome> {
-        let Some(tls) = &mut self.tls else { return receive(&self.stream, buffer) };
+        let Some(tls) = &mut self.tls else {
+            return receive(&self.stream, buffer);
+        };
         // Ciphertext is read into the second part and decrypted into the first, which is larger
         // because it may also receive a record from the previous read.
         let (plaintext, ciphertext) = buffer.split_at_mut(buffer.len() / 2 + TLS_RECORD_LEN);
         let outcome = receive(&self.stream, ciphertext)?;
-        let (ReadOutcome::More(received) | ReadOutcome::Drained(received)) = outcome else { return Ok(outcome) };
+        let (ReadOutcome::More(received) | ReadOutcome::Drained(received)) = outcome else {
+            return Ok(outcome);
+        };
 
         let (mut ciphertext, mut length) = (&ciphertext[..received], 0);
         while !ciphertext.is_empty() {
@@ -230,7 +276,11 @@ impl Conn {
         }
         // The handshake may need to send a response.
         self.flush_tls()?;
-        Ok(if matches!(outcome, ReadOutcome::More(_)) { ReadOutcome::More(length) } else { ReadOutcome::Drained(length) })
+        Ok(if matches!(outcome, ReadOutcome::More(_)) {
+            ReadOutcome::More(length)
+        } else {
+            ReadOutcome::Drained(length)
+        })
     }
 
     /// Writes as much of `bytes` as possible without blocking, and returns that length.
@@ -259,7 +309,9 @@ impl Conn {
 
     /// Writes pending TLS records until the socket would block.
     fn flush_tls(&mut self) -> io::Result<()> {
-        let Some(tls) = &mut self.tls else { return Ok(()) };
+        let Some(tls) = &mut self.tls else {
+            return Ok(());
+        };
         while self.writable && tls.wants_write() {
             match tls.write_tls(&mut &self.stream) {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => self.writable = false,
@@ -271,7 +323,11 @@ impl Conn {
 
     /// Writes `bytes`, and queues the part that would block.
     pub fn send_all(&mut self, bytes: &[u8]) -> io::Result<()> {
-        let sent = if self.is_flushed() { self.send(bytes)? } else { 0 };
+        let sent = if self.is_flushed() {
+            self.send(bytes)?
+        } else {
+            0
+        };
         self.outbox.extend_from_slice(&bytes[sent..]);
         Ok(())
     }
@@ -332,7 +388,12 @@ fn receive(mut stream: &TcpStream, buffer: &mut [u8]) -> io::Result<ReadOutcome>
         Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {
             Ok(ReadOutcome::Drained(0))
         }
-        Err(error) if matches!(error.kind(), ErrorKind::ConnectionReset | ErrorKind::ConnectionRefused) => {
+        Err(error)
+            if matches!(
+                error.kind(),
+                ErrorKind::ConnectionReset | ErrorKind::ConnectionRefused
+            ) =>
+        {
             Ok(ReadOutcome::Closed)
         }
         Err(error) => Err(error),

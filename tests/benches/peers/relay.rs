@@ -4,7 +4,7 @@
 //! are several channels. The benchmark runs its own executable as the relay for the `kernel`
 //! results.
 
-use crate::net::{ReadOutcome, Net};
+use crate::net::{Net, ReadOutcome};
 use crate::peers::KERNEL_BARRIER as BARRIER;
 use anyhow::{Context, Result};
 use std::io::ErrorKind;
@@ -122,7 +122,8 @@ impl Relay {
                     // After the first message, the only command is a barrier at the end of the
                     // input.
                     let search_start = unread.len().saturating_sub(BARRIER.len());
-                    let end = memchr::memrchr(0, &unread[search_start..]).map_or(unread.len(), |z| search_start + z);
+                    let end = memchr::memrchr(0, &unread[search_start..])
+                        .map_or(unread.len(), |z| search_start + z);
                     let consumed = self.forward(net, index, &unread[..end])?;
                     if consumed < end {
                         return Ok(offset + consumed);
@@ -173,7 +174,11 @@ impl Relay {
             _ => {
                 let complete_len = memchr::memrchr(b'\n', bytes).map_or(0, |end| end + 1);
                 for message in bytes[..complete_len].split_inclusive(|b| *b == b'\n') {
-                    let number = parse_channel(message.get(2..8).context("message is shorter than its header")?)?;
+                    let number = parse_channel(
+                        message
+                            .get(2..8)
+                            .context("message is shorter than its header")?,
+                    )?;
                     for &subscriber in &channels[number] {
                         if net.conns[subscriber].is_flushed() {
                             self.dirty.push(subscriber);

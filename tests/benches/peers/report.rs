@@ -1,7 +1,7 @@
 //! Aggregates samples into medians and ratios, and renders them as a table or as JSON.
 
 use crate::peers::{Peer, Role};
-use crate::scenarios::{Row, Sample, Unit, Scenario};
+use crate::scenarios::{Row, Sample, Scenario, Unit};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -83,11 +83,20 @@ impl Machine {
     ) -> Machine {
         let read = |path| std::fs::read_to_string(path).unwrap_or_default();
         let info = read("/proc/cpuinfo");
-        let cpu = info.lines().find_map(|l| l.strip_prefix("model name")).unwrap_or_default();
-        let arguments: Vec<_> = std::env::args().skip(1).filter(|a| a != "--bench").collect();
+        let cpu = info
+            .lines()
+            .find_map(|l| l.strip_prefix("model name"))
+            .unwrap_or_default();
+        let arguments: Vec<_> = std::env::args()
+            .skip(1)
+            .filter(|a| a != "--bench")
+            .collect();
         Machine {
             shape: FORMAT_VERSION,
-            command: format!("cargo bench -p hubbub-tests --bench peers -- {}", arguments.join(" ")),
+            command: format!(
+                "cargo bench -p hubbub-tests --bench peers -- {}",
+                arguments.join(" ")
+            ),
             kernel: read("/proc/sys/kernel/osrelease").trim().to_owned(),
             cpu: cpu.trim_start_matches([' ', '\t', ':']).to_owned(),
             others_busy: 0.0,
@@ -102,7 +111,12 @@ impl Machine {
 impl Entry {
     /// Returns the median CPU time of one server of a cluster.
     fn server_cpu(&self, index: usize) -> Option<f64> {
-        median(self.samples.iter().filter_map(|s| Some(s.sides_us?[index])).collect())
+        median(
+            self.samples
+                .iter()
+                .filter_map(|s| Some(s.sides_us?[index]))
+                .collect(),
+        )
     }
 
     pub fn median(&self) -> Option<Median> {
@@ -110,7 +124,10 @@ impl Entry {
         Some(Median {
             value: median_of(&|s| s.value)?,
             cpu_us: median(self.samples.iter().filter_map(|s| s.cpu_us).collect()),
-            sides_us: self.server_cpu(0).zip(self.server_cpu(1)).map(|(a, b)| [a, b]),
+            sides_us: self
+                .server_cpu(0)
+                .zip(self.server_cpu(1))
+                .map(|(a, b)| [a, b]),
             load_busy: median_of(&|s| s.load_busy)?,
             server_busy: median_of(&|s| s.server_busy)?,
         })
@@ -118,9 +135,21 @@ impl Entry {
 }
 
 impl Report {
-    pub fn new(machine: Machine, scenarios: &[&'static Scenario], peers: &[&'static Peer]) -> Report {
-        let rows = scenarios.iter().flat_map(|scenario| scenario.rows).collect();
-        Report { machine, rows, peers: peers.to_vec(), entries: BTreeMap::new() }
+    pub fn new(
+        machine: Machine,
+        scenarios: &[&'static Scenario],
+        peers: &[&'static Peer],
+    ) -> Report {
+        let rows = scenarios
+            .iter()
+            .flat_map(|scenario| scenario.rows)
+            .collect();
+        Report {
+            machine,
+            rows,
+            peers: peers.to_vec(),
+            entries: BTreeMap::new(),
+        }
     }
 
     /// Records the outcome of one run.
@@ -136,22 +165,33 @@ impl Report {
     }
 
     pub fn has_failures(&self) -> bool {
-        self.entries.values().any(|entry| !entry.failures.is_empty())
+        self.entries
+            .values()
+            .any(|entry| !entry.failures.is_empty())
     }
 
     /// Returns the medians of one server for one row.
     pub fn median(&self, row: &str, peer: &Peer) -> Option<Median> {
-        self.entries.iter().find(|((r, p), _)| *r == row && *p == peer.key)?.1.median()
+        self.entries
+            .iter()
+            .find(|((r, p), _)| *r == row && *p == peer.key)?
+            .1
+            .median()
     }
 
     /// Renders the report as a text table.
     pub fn table(&self) -> String {
         let m = &self.machine;
         let mut out = String::new();
-        let rounds = if m.rounds == 1 { "1 round".into() } else { format!("medians of {} rounds", m.rounds) };
+        let rounds = if m.rounds == 1 {
+            "1 round".into()
+        } else {
+            format!("medians of {} rounds", m.rounds)
+        };
         let _ = writeln!(
             out,
-            "{rounds} of {} s; {}, Linux {}; server on core 0, load on core 1; 128 B payloads unless noted\n",
+            "{rounds} of {} s; {}, Linux {}; server on core 0, load on core 1; 128 B payloads \
+             unless noted\n",
             m.seconds, m.cpu, m.kernel
         );
         if m.others_busy > MAX_BACKGROUND_LOAD {
@@ -164,7 +204,11 @@ impl Report {
         }
 
         for row in &self.rows {
-            let cpu = if row.per.is_empty() { String::new() } else { format!("µs CPU/{}", row.per) };
+            let cpu = if row.per.is_empty() {
+                String::new()
+            } else {
+                format!("µs CPU/{}", row.per)
+            };
             let _ = writeln!(
                 out,
                 "{:<38}{:>14}{:>18}{:>12}{:>9}{:>12}{:>9}",
@@ -181,7 +225,11 @@ impl Report {
              *: limited by the load generator, not by the server; compare CPU time instead.\n\
              a + b: µs on the publishers' server and on the subscribers' server.\n",
         );
-        if self.peers.iter().any(|peer| peer.role == Role::WeakerDurability) {
+        if self
+            .peers
+            .iter()
+            .any(|peer| peer.role == Role::WeakerDurability)
+        {
             out.push_str(
                 "syncs later: acknowledges before the message is on disk, \
                  so a power failure can lose it; excluded from the ratios.\n",
@@ -201,7 +249,11 @@ impl Report {
 
     fn write_line(&self, row: &Row, peer: &Peer, out: &mut String) {
         let Some(median) = self.median(row.key, peer) else {
-            if self.entries.get(&(row.key, peer.key)).is_some_and(|entry| !entry.failures.is_empty()) {
+            if self
+                .entries
+                .get(&(row.key, peer.key))
+                .is_some_and(|entry| !entry.failures.is_empty())
+            {
                 let _ = writeln!(out, "  {:<36}{:>14}", peer.title, "failed");
             }
             return;
@@ -209,33 +261,67 @@ impl Report {
 
         let _ = write!(out, "  {:<36}", peer.title);
         let ratios = self.ratios(row, &median);
-        let format_ratio = |ratio: Option<f64>| ratio.map(|r| format!("{r:.2}")).unwrap_or_default();
-        let is_load_limited = row.unit == Unit::Rate && median.load_busy >= SATURATED && median.server_busy < SATURATED;
+        let format_ratio =
+            |ratio: Option<f64>| ratio.map(|r| format!("{r:.2}")).unwrap_or_default();
+        let is_load_limited = row.unit == Unit::Rate
+            && median.load_busy >= SATURATED
+            && median.server_busy < SATURATED;
         let line = format!(
             "{:>14}{}{:>17}{:>12}{:>9}{:>12}{:>9}",
             format_value(median.value, row.unit),
             if is_load_limited { '*' } else { ' ' },
-            median.cpu_us.map(|us| format!("{us:.3}")).unwrap_or_default(),
+            median
+                .cpu_us
+                .map(|us| format!("{us:.3}"))
+                .unwrap_or_default(),
             format_ratio(ratios.value_to_best_peer),
             format_ratio(ratios.value_to_kernel),
             format_ratio(ratios.cpu_to_best_peer),
             format_ratio(ratios.cpu_to_kernel),
         );
-        let sides = median.sides_us.map(|[a, b]| format!("  {a:.3} + {b:.3}")).unwrap_or_default();
+        let sides = median
+            .sides_us
+            .map(|[a, b]| format!("  {a:.3} + {b:.3}"))
+            .unwrap_or_default();
         let _ = writeln!(out, "{}{sides}", line.trim_end());
     }
 
     /// Compares one server's medians with the competitors and the kernel limit.
     pub fn ratios(&self, row: &Row, own: &Median) -> Ratios {
         let medians_of = |role: Role| -> Vec<Median> {
-            self.peers.iter().filter(|p| p.role == role).filter_map(|p| self.median(row.key, p)).collect()
+            self.peers
+                .iter()
+                .filter(|p| p.role == role)
+                .filter_map(|p| self.median(row.key, p))
+                .collect()
         };
-        let advantage = |own: f64, other: f64| if row.unit == Unit::Rate { own / other } else { other / own };
-        let worst = |ratios: Vec<f64>| ratios.into_iter().min_by(f64::total_cmp).filter(|r| r.is_finite());
-        let value = |others: &[Median]| worst(others.iter().map(|o| advantage(own.value, o.value)).collect());
+        let advantage = |own: f64, other: f64| {
+            if row.unit == Unit::Rate {
+                own / other
+            } else {
+                other / own
+            }
+        };
+        let worst = |ratios: Vec<f64>| {
+            ratios
+                .into_iter()
+                .min_by(f64::total_cmp)
+                .filter(|r| r.is_finite())
+        };
+        let value = |others: &[Median]| {
+            worst(
+                others
+                    .iter()
+                    .map(|o| advantage(own.value, o.value))
+                    .collect(),
+            )
+        };
         let cpu = |others: &[Median]| {
             worst(
-                others.iter().filter_map(|o| Some(o.cpu_us? / own.cpu_us.filter(|us| *us > 0.0)?)).collect(),
+                others
+                    .iter()
+                    .filter_map(|o| Some(o.cpu_us? / own.cpu_us.filter(|us| *us > 0.0)?))
+                    .collect(),
             )
         };
         let (competitors, kernel) = (medians_of(Role::Competitor), medians_of(Role::Kernel));

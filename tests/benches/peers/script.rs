@@ -3,7 +3,7 @@
 //! Only the sequence numbers change between laps of the loop, so a publish costs the generator a
 //! few nanoseconds plus the kernel's copy.
 
-use crate::count::{update_stamp_seq, write_stamp, STAMP_LEN};
+use crate::count::{STAMP_LEN, update_stamp_seq, write_stamp};
 use crate::net::Conn;
 use crate::peers::Protocol;
 use std::io;
@@ -39,19 +39,30 @@ impl Script {
     ) -> Script {
         let mut payload = vec![0; STAMP_LEN];
         payload.extend_from_slice(filler);
-        let (stamp, _) = payload.split_first_chunk_mut().expect("payload is shorter than its stamp");
+        let (stamp, _) = payload
+            .split_first_chunk_mut()
+            .expect("payload is shorter than its stamp");
         write_stamp(stamp, publisher, 0);
 
-        let repeats = (LAP_MESSAGES / channels.len()).min(LAP_BYTES / payload.len() / channels.len()).max(1);
+        let repeats = (LAP_MESSAGES / channels.len())
+            .min(LAP_BYTES / payload.len() / channels.len())
+            .max(1);
         let (mut lap, mut offsets) = (Vec::new(), Vec::new());
         for channel in std::iter::repeat_n(channels, repeats).flatten() {
             let start = lap.len();
             protocol.publish(&channel, &payload, &mut lap);
-            let stamp = memchr::memmem::rfind(&lap[start..], &payload).expect("encoded publish lacks its payload");
+            let stamp = memchr::memmem::rfind(&lap[start..], &payload)
+                .expect("encoded publish lacks its payload");
             offsets.push((start as u32, (start + stamp) as u32));
         }
         offsets.push((lap.len() as u32, 0));
-        Script { lap, offsets, sent: 0, stamped: 0, issued: 0 }
+        Script {
+            lap,
+            offsets,
+            sent: 0,
+            stamped: 0,
+            issued: 0,
+        }
     }
 
     /// Returns the number of messages in a lap.
@@ -74,7 +85,9 @@ impl Script {
                 && self.issued - issued_before < budget
             {
                 let stamp = self.offsets[self.stamped].1 as usize;
-                let stamp = self.lap[stamp..].first_chunk_mut().expect("encoded publish lacks its stamp");
+                let stamp = self.lap[stamp..]
+                    .first_chunk_mut()
+                    .expect("encoded publish lacks its stamp");
                 update_stamp_seq(stamp, self.issued);
                 self.stamped += 1;
                 self.issued += 1;

@@ -2,12 +2,12 @@
 //!
 //! Every run of a scenario starts fresh servers.
 
-use crate::peers::{Feature, Pair, Peer, Launch, Role};
-use anyhow::{bail, ensure, Context, Result};
+use crate::peers::{Feature, Launch, Pair, Peer, Role};
+use anyhow::{Context, Result, bail, ensure};
 use hubbub_tests::environment::postgres::{self, Postgres};
 use rustix::fs::statfs;
-use rustix::process::{getrlimit, setrlimit, Resource, Rlimit};
-use rustix::thread::{sched_getaffinity, sched_setaffinity, CpuSet};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use rustls::crypto::aws_lc_rs::{cipher_suite, default_provider};
 use rustls::{ClientConfig, RootCertStore};
 use std::fs::File;
@@ -55,14 +55,22 @@ impl Deployment {
     pub fn start(peer: &Peer, program: &Path, needs: Feature) -> Result<Deployment> {
         let shared = temp_dir()?;
         let certificate = (needs == Feature::Tls).then(|| shared.path().join("certificate.pem"));
-        let tls = certificate.as_deref().map(generate_certificate).transpose()?;
+        let tls = certificate
+            .as_deref()
+            .map(generate_certificate)
+            .transpose()?;
 
         let mut servers = Vec::new();
         if needs == Feature::Cluster {
             let mut other_port = None;
             for name in ["alpha", "beta"] {
                 let port = free_port()?;
-                let pair = Pair { shared: shared.path(), name, port, other_port };
+                let pair = Pair {
+                    shared: shared.path(),
+                    name,
+                    port,
+                    other_port,
+                };
                 servers.push(Server::start(peer, program, None, Some(pair))?);
                 other_port = Some(port);
             }
@@ -70,7 +78,11 @@ impl Deployment {
             servers.push(Server::start(peer, program, certificate.as_deref(), None)?);
         }
 
-        Ok(Deployment { servers, tls, _shared: shared })
+        Ok(Deployment {
+            servers,
+            tls,
+            _shared: shared,
+        })
     }
 
     /// Returns `true` for a two-node cluster.
@@ -100,7 +112,11 @@ impl Deployment {
 
     /// Returns the last log lines of each server, for failure reports.
     pub fn log_tail(&self) -> String {
-        self.servers.iter().map(Server::log_tail).collect::<Vec<_>>().join("; ")
+        self.servers
+            .iter()
+            .map(Server::log_tail)
+            .collect::<Vec<_>>()
+            .join("; ")
     }
 }
 
@@ -115,20 +131,48 @@ impl Server {
         let dir = temp_dir()?;
         let port = free_port()?;
         let mut command = Command::new(program);
-        (peer.configure)(&mut command, &Launch { dir: dir.path(), port, certificate, pair })?;
+        (peer.configure)(
+            &mut command,
+            &Launch {
+                dir: dir.path(),
+                port,
+                certificate,
+                pair,
+            },
+        )?;
 
-        let database = peer.features.contains(&Feature::Postgres).then(start_postgres).transpose()?;
-        command.envs(database.iter().map(|[primary, _]| ("HUBBUB_STORE", primary.url("postgres"))));
+        let database = peer
+            .features
+            .contains(&Feature::Postgres)
+            .then(start_postgres)
+            .transpose()?;
+        command.envs(
+            database
+                .iter()
+                .map(|[primary, _]| ("HUBBUB_STORE", primary.url("postgres"))),
+        );
         let log = File::create(dir.path().join("log"))?;
-        command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
+        command
+            .stdin(Stdio::null())
+            .stdout(log.try_clone()?)
+            .stderr(log);
 
         // A child inherits the CPU affinity of the thread that spawns it.
         pin(SERVER_CORE)?;
-        let child = command.spawn().with_context(|| format!("cannot start {}", program.display()));
+        let child = command
+            .spawn()
+            .with_context(|| format!("cannot start {}", program.display()));
         pin(LOAD_CORE)?;
         let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        let mut server = Server { child: child?, dir, database, addr };
-        server.wait_until_listening().with_context(|| server.log_tail())?;
+        let mut server = Server {
+            child: child?,
+            dir,
+            database,
+            addr,
+        };
+        server
+            .wait_until_listening()
+            .with_context(|| server.log_tail())?;
         Ok(server)
     }
 
@@ -138,7 +182,11 @@ impl Server {
             if let Some(status) = self.child.try_wait()? {
                 bail!("server exited during startup: {status}");
             }
-            ensure!(Instant::now() < deadline, "server is not listening after {} s", START_TIMEOUT.as_secs());
+            ensure!(
+                Instant::now() < deadline,
+                "server is not listening after {} s",
+                START_TIMEOUT.as_secs()
+            );
             std::thread::sleep(Duration::from_millis(5));
         }
         Ok(())
@@ -152,8 +200,15 @@ impl Server {
     /// Returns the resident set size in bytes.
     pub fn rss(&self) -> Result<u64> {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.child.id()))?;
-        let line = status.lines().find_map(|l| l.strip_prefix("VmRSS:")).context("no VmRSS")?;
-        let kib: u64 = line.split_whitespace().next().context("empty VmRSS")?.parse()?;
+        let line = status
+            .lines()
+            .find_map(|l| l.strip_prefix("VmRSS:"))
+            .context("no VmRSS")?;
+        let kib: u64 = line
+            .split_whitespace()
+            .next()
+            .context("empty VmRSS")?
+            .parse()?;
         Ok(kib * 1024)
     }
 
@@ -165,7 +220,9 @@ impl Server {
     /// Returns the size of the server's files, or of its message table in PostgreSQL.
     pub fn bytes_on_disk(&self) -> Result<u64> {
         if let Some([primary, _]) = &self.database {
-            return Ok(primary.sql("postgres", "SELECT pg_table_size('hubbub.message')").parse()?);
+            return Ok(primary
+                .sql("postgres", "SELECT pg_table_size('hubbub.message')")
+                .parse()?);
         }
 
         let mut bytes = 0;
@@ -174,7 +231,9 @@ impl Server {
             for entry in std::fs::read_dir(dir)? {
                 let entry = entry?;
                 // The server may delete files concurrently.
-                let Ok(metadata) = entry.metadata() else { continue };
+                let Ok(metadata) = entry.metadata() else {
+                    continue;
+                };
                 if metadata.is_dir() {
                     dirs.push(entry.path());
                 } else {
@@ -189,7 +248,12 @@ impl Server {
     fn log_tail(&self) -> String {
         let log = std::fs::read(self.dir.path().join("log")).unwrap_or_default();
         let log = String::from_utf8_lossy(&log);
-        let lines: Vec<_> = log.lines().rev().filter(|l| !l.trim().is_empty()).take(4).collect();
+        let lines: Vec<_> = log
+            .lines()
+            .rev()
+            .filter(|l| !l.trim().is_empty())
+            .take(4)
+            .collect();
         let tail = lines.into_iter().rev().collect::<Vec<_>>().join(" | ");
         format!("the server's log ends with: {tail:?}")
     }
@@ -226,7 +290,12 @@ fn cpu_field_seconds(pid: &str, count: usize) -> Result<f64> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
     // The command name in parentheses may contain any character. `utime` is field 14.
     let (_, fields) = stat.rsplit_once(") ").context("malformed /proc/PID/stat")?;
-    let total_ticks = fields.split(' ').skip(11).take(count).map(str::parse::<u64>).sum::<Result<u64, _>>()?;
+    let total_ticks = fields
+        .split(' ')
+        .skip(11)
+        .take(count)
+        .map(str::parse::<u64>)
+        .sum::<Result<u64, _>>()?;
     Ok(total_ticks as f64 / rustix::param::clock_ticks_per_second() as f64)
 }
 
@@ -238,7 +307,10 @@ pub struct BackgroundLoad {
 
 impl BackgroundLoad {
     pub fn start() -> Result<BackgroundLoad> {
-        Ok(BackgroundLoad { initial_cpu_seconds: BackgroundLoad::total_cpu_seconds()?, started: Instant::now() })
+        Ok(BackgroundLoad {
+            initial_cpu_seconds: BackgroundLoad::total_cpu_seconds()?,
+            started: Instant::now(),
+        })
     }
 
     /// Returns the fraction of both cores used since the start. Valid only after all servers have
@@ -254,10 +326,16 @@ impl BackgroundLoad {
         let mut busy = 0;
         for core in [SERVER_CORE, LOAD_CORE] {
             let name = format!("cpu{core} ");
-            let line =
-                stat.lines().find_map(|l| l.strip_prefix(&name)).context("/proc/stat has no such core")?;
+            let line = stat
+                .lines()
+                .find_map(|l| l.strip_prefix(&name))
+                .context("/proc/stat has no such core")?;
             // User, nice and system.
-            busy += line.split(' ').take(3).map(str::parse::<u64>).sum::<Result<u64, _>>()?;
+            busy += line
+                .split(' ')
+                .take(3)
+                .map(str::parse::<u64>)
+                .sum::<Result<u64, _>>()?;
         }
         let own = cpu_field_seconds("self", 4)?;
         Ok(busy as f64 / rustix::param::clock_ticks_per_second() as f64 - own)
@@ -282,7 +360,9 @@ pub fn find(peer: &Peer) -> Result<PathBuf, String> {
         .find(|program| program.is_file())
         .ok_or_else(|| format!("{} is not installed: {}", peer.program, peer.install))
         .and_then(|program| match version(peer, &program) {
-            installed if parse_version(&installed) < peer.min_version => Err(format!("{installed} is too old: {}", peer.install)),
+            installed if parse_version(&installed) < peer.min_version => {
+                Err(format!("{installed} is too old: {}", peer.install))
+            }
             _ => Ok(program),
         })
 }
@@ -295,17 +375,32 @@ fn build_hub(peer: &Peer) -> Result<PathBuf> {
     }
 
     let exe = std::env::current_exe()?;
-    let release = exe.ancestors().nth(2).context("benchmark is not in target/release/deps")?;
-    let target = release.parent().context("benchmark is not in target/release/deps")?;
+    let release = exe
+        .ancestors()
+        .nth(2)
+        .context("benchmark is not in target/release/deps")?;
+    let target = release
+        .parent()
+        .context("benchmark is not in target/release/deps")?;
 
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let status = Command::new(cargo)
-        .args(["build", "--release", "-p", "hubbub-server", "--manifest-path"])
+        .args([
+            "build",
+            "--release",
+            "-p",
+            "hubbub-server",
+            "--manifest-path",
+        ])
         .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/../Cargo.toml"))
         .arg("--target-dir")
         .arg(target)
         .status()?;
-    ensure!(status.success(), "failed to build hubbubd: {}", peer.install);
+    ensure!(
+        status.success(),
+        "failed to build hubbubd: {}",
+        peer.install
+    );
     Ok(target.join("release").join(peer.program))
 }
 
@@ -315,18 +410,29 @@ pub fn version(peer: &Peer, program: &Path) -> String {
         let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
         return format!("Linux {}", release.trim());
     }
-    let output = Command::new(program).args(peer.version).stdin(Stdio::null()).output();
-    let Ok(output) = output else { return "unknown".into() };
+    let output = Command::new(program)
+        .args(peer.version)
+        .stdin(Stdio::null())
+        .output();
+    let Ok(output) = output else {
+        return "unknown".into();
+    };
     // nginx prints its version to standard error.
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    let line = text.lines().find(|l| l.contains(|c: char| c.is_ascii_digit()));
+    let line = text
+        .lines()
+        .find(|l| l.contains(|c: char| c.is_ascii_digit()));
     line.unwrap_or("unknown").trim().to_owned()
 }
 
 /// Returns the major and minor numbers in `version`. Missing numbers are zero.
 pub fn parse_version(version: &str) -> [u32; 2] {
-    let start = version.find(|c: char| c.is_ascii_digit()).unwrap_or(version.len());
-    let mut numbers = version[start..].split('.').map(|number| number.parse().unwrap_or(0));
+    let start = version
+        .find(|c: char| c.is_ascii_digit())
+        .unwrap_or(version.len());
+    let mut numbers = version[start..]
+        .split('.')
+        .map(|number| number.parse().unwrap_or(0));
     [0; 2].map(|_: u32| numbers.next().unwrap_or(0))
 }
 
@@ -347,8 +453,17 @@ pub fn has_two_cores() -> bool {
 pub fn raise_file_limit(needed: u64) -> Result<()> {
     let limit = getrlimit(Resource::Nofile);
     let maximum = limit.maximum.unwrap_or(u64::MAX);
-    ensure!(maximum >= needed, "{needed} open files are needed and {maximum} allowed: raise `ulimit -Hn`");
-    setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, maximum: limit.maximum })?;
+    ensure!(
+        maximum >= needed,
+        "{needed} open files are needed and {maximum} allowed: raise `ulimit -Hn`"
+    );
+    setrlimit(
+        Resource::Nofile,
+        Rlimit {
+            current: limit.maximum,
+            maximum: limit.maximum,
+        },
+    )?;
     Ok(())
 }
 
@@ -356,16 +471,21 @@ pub fn raise_file_limit(needed: u64) -> Result<()> {
 /// trusts only that certificate.
 fn generate_certificate(file: &Path) -> Result<Arc<ClientConfig>> {
     let generated = rcgen::generate_simple_self_signed(["localhost".to_owned()])?;
-    std::fs::write(file, generated.cert.pem() + &generated.signing_key.serialize_pem())?;
+    std::fs::write(
+        file,
+        generated.cert.pem() + &generated.signing_key.serialize_pem(),
+    )?;
     let mut roots = RootCertStore::empty();
     roots.add(generated.cert.into())?;
 
     // Pin the cipher suite, because the servers prefer different key lengths.
     let mut provider = default_provider();
     provider.cipher_suites = vec![cipher_suite::TLS13_AES_256_GCM_SHA384];
-    let config =
-        ClientConfig::builder_with_provider(Arc::new(provider)).with_safe_default_protocol_versions()?;
-    Ok(Arc::new(config.with_root_certificates(roots).with_no_client_auth()))
+    let config = ClientConfig::builder_with_provider(Arc::new(provider))
+        .with_safe_default_protocol_versions()?;
+    Ok(Arc::new(
+        config.with_root_certificates(roots).with_no_client_auth(),
+    ))
 }
 
 fn temp_dir() -> Result<TempDir> {
@@ -373,5 +493,7 @@ fn temp_dir() -> Result<TempDir> {
 }
 
 fn free_port() -> Result<u16> {
-    Ok(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?.port())
+    Ok(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?
+        .local_addr()?
+        .port())
 }

@@ -12,9 +12,18 @@ struct Panel {
     value: fn(&Median) -> Option<f64>,
 }
 
-const SUBSCRIBERS: &[(&str, f64)] =
-    &[("fan-10", 1e1), ("fan-100", 1e2), ("fan-1000", 1e3), ("fan-10000", 1e4)];
-const CHANNELS: &[(&str, f64)] = &[("chan-10", 1e1), ("chan-1e3", 1e3), ("chan-1e5", 1e5), ("chan-1e6", 1e6)];
+const SUBSCRIBERS: &[(&str, f64)] = &[
+    ("fan-10", 1e1),
+    ("fan-100", 1e2),
+    ("fan-1000", 1e3),
+    ("fan-10000", 1e4),
+];
+const CHANNELS: &[(&str, f64)] = &[
+    ("chan-10", 1e1),
+    ("chan-1e3", 1e3),
+    ("chan-1e5", 1e5),
+    ("chan-1e6", 1e6),
+];
 
 const PANELS: [Panel; 4] = [
     Panel {
@@ -23,9 +32,24 @@ const PANELS: [Panel; 4] = [
         points: SUBSCRIBERS,
         value: |m| Some(m.value),
     },
-    Panel { title: "messages per second", x_label: "channels", points: CHANNELS, value: |m| Some(m.value) },
-    Panel { title: "server µs per delivery", x_label: "subscribers", points: SUBSCRIBERS, value: |m| m.cpu_us },
-    Panel { title: "server µs per message", x_label: "channels", points: CHANNELS, value: |m| m.cpu_us },
+    Panel {
+        title: "messages per second",
+        x_label: "channels",
+        points: CHANNELS,
+        value: |m| Some(m.value),
+    },
+    Panel {
+        title: "server µs per delivery",
+        x_label: "subscribers",
+        points: SUBSCRIBERS,
+        value: |m| m.cpu_us,
+    },
+    Panel {
+        title: "server µs per message",
+        x_label: "channels",
+        points: CHANNELS,
+        value: |m| m.cpu_us,
+    },
 ];
 
 const WIDTH: f64 = 460.0;
@@ -37,7 +61,9 @@ const BOTTOM: f64 = 45.0;
 const LEGEND: f64 = 40.0;
 
 /// The Okabe-Ito palette, which is safe for color blindness.
-const COLORS: [&str; 7] = ["#d55e00", "#cc79a7", "#e69f00", "#0072b2", "#009e73", "#56b4e9", "#777777"];
+const COLORS: [&str; 7] = [
+    "#d55e00", "#cc79a7", "#e69f00", "#0072b2", "#009e73", "#56b4e9", "#777777",
+];
 
 /// Renders the four panels and the legend.
 pub fn plot(report: &Report) -> String {
@@ -76,24 +102,44 @@ impl Panel {
             .peers
             .iter()
             .map(|peer| {
-                let value =
-                    |row| report.median(row, peer).and_then(|m| (self.value)(&m)).filter(|v| *v > 0.0);
-                self.points.iter().filter_map(|(row, x)| Some((*x, value(row)?))).collect()
+                let value = |row| {
+                    report
+                        .median(row, peer)
+                        .and_then(|m| (self.value)(&m))
+                        .filter(|v| *v > 0.0)
+                };
+                self.points
+                    .iter()
+                    .filter_map(|(row, x)| Some((*x, value(row)?)))
+                    .collect()
             })
             .collect();
-        let _ = writeln!(out, "<text x=\"{LEFT}\" y=\"24\" font-weight=\"bold\">{}</text>", self.title);
+        let _ = writeln!(
+            out,
+            "<text x=\"{LEFT}\" y=\"24\" font-weight=\"bold\">{}</text>",
+            self.title
+        );
         let values = || lines.iter().flatten().map(|(_, y)| *y);
-        let (Some(low), Some(high)) = (values().min_by(f64::total_cmp), values().max_by(f64::total_cmp))
-        else {
-            let _ = writeln!(out, "<text x=\"{LEFT}\" y=\"60\">not measured in this run</text>");
+        let (Some(low), Some(high)) = (
+            values().min_by(f64::total_cmp),
+            values().max_by(f64::total_cmp),
+        ) else {
+            let _ = writeln!(
+                out,
+                "<text x=\"{LEFT}\" y=\"60\">not measured in this run</text>"
+            );
             return;
         };
 
-        let (low, high) = (low.log10().floor(), high.log10().ceil().max(low.log10().floor() + 1.0));
+        let (low, high) = (
+            low.log10().floor(),
+            high.log10().ceil().max(low.log10().floor() + 1.0),
+        );
         let first = self.points[0].1.log10();
         let last = self.points[self.points.len() - 1].1.log10();
         let scale_x = |v: f64| LEFT + (v.log10() - first) / (last - first) * (WIDTH - LEFT - RIGHT);
-        let scale_y = |v: f64| HEIGHT - BOTTOM - (v.log10() - low) / (high - low) * (HEIGHT - TOP - BOTTOM);
+        let scale_y =
+            |v: f64| HEIGHT - BOTTOM - (v.log10() - low) / (high - low) * (HEIGHT - TOP - BOTTOM);
 
         for power in low as i32..=high as i32 {
             let y = scale_y(10f64.powi(power));
@@ -126,8 +172,10 @@ impl Panel {
 
         for (n, line) in lines.iter().enumerate() {
             let color = COLORS[n % COLORS.len()];
-            let points: Vec<_> =
-                line.iter().map(|(x, y)| format!("{:.1},{:.1}", scale_x(*x), scale_y(*y))).collect();
+            let points: Vec<_> = line
+                .iter()
+                .map(|(x, y)| format!("{:.1},{:.1}", scale_x(*x), scale_y(*y)))
+                .collect();
             let _ = writeln!(
                 out,
                 "<polyline points=\"{}\" fill=\"none\" stroke=\"{color}\" stroke-width=\"2\"/>",
@@ -135,7 +183,10 @@ impl Panel {
             );
             for (x, y) in line {
                 let (x, y) = (scale_x(*x), scale_y(*y));
-                let _ = writeln!(out, "<circle cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"3\" fill=\"{color}\"/>");
+                let _ = writeln!(
+                    out,
+                    "<circle cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"3\" fill=\"{color}\"/>"
+                );
             }
         }
     }

@@ -7,16 +7,16 @@ mod count;
 mod net;
 mod peers;
 mod report;
+mod scenarios;
 mod script;
 mod server;
 mod svg;
-mod scenarios;
 
-use count::{write_stamp, Counter, Framing, STAMP_LEN};
-use peers::{RequestReply, Feature, Peer, Protocol, PEERS, DURABLE_PREFIX};
-use report::{median, Outcome, Machine, Report};
+use count::{Counter, Framing, STAMP_LEN, write_stamp};
+use peers::{DURABLE_PREFIX, Feature, PEERS, Peer, Protocol, RequestReply};
+use report::{Machine, Outcome, Report, median};
+use scenarios::{SCENARIOS, Sample, Scenario, Throughput};
 use std::collections::BTreeMap;
-use scenarios::{Sample, Throughput, Scenario, SCENARIOS};
 
 fn peer(key: &str) -> &'static Peer {
     PEERS.iter().find(|p| p.key == key).unwrap()
@@ -32,7 +32,11 @@ fn scenario(key: &str) -> &'static Scenario {
 
 /// Returns the keys of all servers that deliver to subscribers.
 fn pub_sub_peers() -> impl Iterator<Item = &'static str> {
-    let is_pub_sub = |p: &&Peer| [Feature::PubSub, Feature::Http].iter().any(|f| p.features.contains(f));
+    let is_pub_sub = |p: &&Peer| {
+        [Feature::PubSub, Feature::Http]
+            .iter()
+            .any(|f| p.features.contains(f))
+    };
     PEERS.iter().filter(is_pub_sub).map(|p| p.key)
 }
 
@@ -42,7 +46,8 @@ fn delivery(key: &str, seq: u64, payload: &[u8]) -> Vec<u8> {
     let object = format!(
         r#"{{"event":"message","channel":"c000001","from":"p000","seq":{seq},"origin":"a-1","at":"now","data":"{text}"}}"#
     );
-    let ntfy = format!(r#"{{"id":"1","time":1,"event":"message","topic":"c000001","message":"{text}"}}"#);
+    let ntfy =
+        format!(r#"{{"id":"1","time":1,"event":"message","topic":"c000001","message":"{text}"}}"#);
     match key {
         "hubbub-sse" => format!("id: 1\ndata: {ntfy}\n\n").into_bytes(),
         "nchan-sse" => format!("id: 1798108610:0\ndata: {text}\n\n").into_bytes(),
@@ -50,8 +55,12 @@ fn delivery(key: &str, seq: u64, payload: &[u8]) -> Vec<u8> {
         "nchan-ws" => frame(&text),
         "hubbub-json" => format!("{object}\n").into_bytes(),
         "hubbub-frame" => [&(object.len() as u32).to_be_bytes()[..], object.as_bytes()].concat(),
-        "nats" | "nats-ws" | "hubbub-nats" => format!("MSG c000001 7 {length}\r\n{text}\r\n").into_bytes(),
-        "redis" => format!("*3\r\n$7\r\nmessage\r\n$7\r\nc000001\r\n${length}\r\n{text}\r\n").into_bytes(),
+        "nats" | "nats-ws" | "hubbub-nats" => {
+            format!("MSG c000001 7 {length}\r\n{text}\r\n").into_bytes()
+        }
+        "redis" => {
+            format!("*3\r\n$7\r\nmessage\r\n$7\r\nc000001\r\n${length}\r\n{text}\r\n").into_bytes()
+        }
         "mosquitto" | "hubbub-mqtt" => {
             let mut out = Vec::new();
             protocol(key).publish("c000001", payload, &mut out);
@@ -79,7 +88,12 @@ fn payload(seq: u64, filler: &[u8]) -> Vec<u8> {
 
 fn feed(counter: &mut Counter, key: &str, bytes: &[u8], filler: &[u8]) -> Result<u64, String> {
     let protocol = protocol(key);
-    let result = counter.feed(bytes, |u| protocol.unit_len(u), |u| protocol.payload(u), filler);
+    let result = counter.feed(
+        bytes,
+        |u| protocol.unit_len(u),
+        |u| protocol.payload(u),
+        filler,
+    );
     result.map_err(|error| format!("{error:#}"))
 }
 
@@ -89,9 +103,21 @@ fn delivery_is_one_unit_containing_payload() {
         for size in [STAMP_LEN, 100, 4096, 65_536] {
             let sent = payload(9, &vec![b'x'; size - STAMP_LEN]);
             let unit = delivery(key, 9, &sent);
-            assert_eq!(protocol(key).unit_len(&unit), Some(unit.len()), "{key} {size}");
-            assert_eq!(protocol(key).unit_len(&unit[..unit.len() - 1]), None, "{key} {size}");
-            assert_eq!(protocol(key).payload(&unit), Some(&sent[..]), "{key} {size}");
+            assert_eq!(
+                protocol(key).unit_len(&unit),
+                Some(unit.len()),
+                "{key} {size}"
+            );
+            assert_eq!(
+                protocol(key).unit_len(&unit[..unit.len() - 1]),
+                None,
+                "{key} {size}"
+            );
+            assert_eq!(
+                protocol(key).payload(&unit),
+                Some(&sent[..]),
+                "{key} {size}"
+            );
             if let Framing::Fixed(length) = protocol(key).framing("c000001", size) {
                 assert_eq!(length, unit.len(), "{key} {size}");
             }
@@ -103,14 +129,32 @@ fn delivery_is_one_unit_containing_payload() {
 fn barrier_responses_are_separate_non_message_units() {
     let frame = br#"{"re":"barrier","ok":{"pong":true}}"#;
     let cases: [(&str, &[u8]); 13] = [
-        ("hubbub-sse", b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream; charset=utf-8\r\n\r\n"),
-        ("hubbub-sse", b"HTTP/1.1 404 Not Found\r\nContent-Length: 4\r\n\r\n{}\r\n"),
-        ("nchan-ws", b"HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\n\r\n"),
-        ("hubbub-ws", b"\x81\x23{\"re\":\"barrier\",\"ok\":{\"pong\":true}}"),
+        (
+            "hubbub-sse",
+            b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream; charset=utf-8\r\n\r\n",
+        ),
+        (
+            "hubbub-sse",
+            b"HTTP/1.1 404 Not Found\r\nContent-Length: 4\r\n\r\n{}\r\n",
+        ),
+        (
+            "nchan-ws",
+            b"HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\n\r\n",
+        ),
+        (
+            "hubbub-ws",
+            b"\x81\x23{\"re\":\"barrier\",\"ok\":{\"pong\":true}}",
+        ),
         ("nats-ws", b"PONG\r\n"),
         ("hubbub-text", b"ok pong\n"),
-        ("hubbub-json", b"{\"re\":\"barrier\",\"ok\":{\"pong\":true}}\n"),
-        ("hubbub-frame", &[&[0, 0, 0, frame.len() as u8], &frame[..]].concat()),
+        (
+            "hubbub-json",
+            b"{\"re\":\"barrier\",\"ok\":{\"pong\":true}}\n",
+        ),
+        (
+            "hubbub-frame",
+            &[&[0, 0, 0, frame.len() as u8], &frame[..]].concat(),
+        ),
         ("nats", b"PONG\r\n"),
         ("redis", b"$7\r\nbarrier\r\n"),
         ("redis", b"*2\r\n$4\r\npong\r\n$7\r\nbarrier\r\n"),
@@ -119,15 +163,28 @@ fn barrier_responses_are_separate_non_message_units() {
     ];
     for (key, unit) in cases {
         assert_eq!(protocol(key).unit_len(unit), Some(unit.len()), "{key}");
-        assert!(protocol(key).is_barrier(unit) && protocol(key).payload(unit).is_none(), "{key}");
+        assert!(
+            protocol(key).is_barrier(unit) && protocol(key).payload(unit).is_none(),
+            "{key}"
+        );
     }
     assert_eq!(protocol("redis").unit_len(b":1\r\n:2\r\n"), Some(4));
-    assert_eq!(protocol("redis").payload(b"*3\r\n$9\r\nsubscribe\r\n$1\r\na\r\n:1\r\n"), None);
-    assert_eq!(protocol("hubbub-text").payload(b"* welcome: to the hub\n"), None);
+    assert_eq!(
+        protocol("redis").payload(b"*3\r\n$9\r\nsubscribe\r\n$1\r\na\r\n:1\r\n"),
+        None
+    );
+    assert_eq!(
+        protocol("hubbub-text").payload(b"* welcome: to the hub\n"),
+        None
+    );
     let published = b"HTTP/1.1 201 Created\r\nContent-Length: 2\r\n\r\nokHTTP/1.1";
-    assert_eq!(protocol("nchan-sse").unit_len(published), Some(published.len() - 8));
+    assert_eq!(
+        protocol("nchan-sse").unit_len(published),
+        Some(published.len() - 8)
+    );
     assert!(
-        !protocol("nchan-sse").is_barrier(published) && protocol("nchan-sse").payload(published).is_none()
+        !protocol("nchan-sse").is_barrier(published)
+            && protocol("nchan-sse").payload(published).is_none()
     );
     assert_eq!(protocol("nats-ws").unit_len(b"\x82\x06PONG\r\n"), Some(2));
 }
@@ -138,7 +195,12 @@ fn response_echoes_request_payload() {
         protocol(key).request_reply().unwrap()
     }
     let cases: [(&str, &str, &str, &str); 3] = [
-        ("hubbub-text", "request 42 bench p001: abc\n", "respond 42 abc\n", "ok bench: abc\n"),
+        (
+            "hubbub-text",
+            "request 42 bench p001: abc\n",
+            "respond 42 abc\n",
+            "ok bench: abc\n",
+        ),
         (
             "hubbub-json",
             "{\"event\":\"request\",\"request_id\":\"42\",\"service\":\"bench\",\"from\":\"p001\",\"data\":\"abc\"}\n",
@@ -154,11 +216,21 @@ fn response_echoes_request_payload() {
     ];
     for (key, request, expected, response) in cases {
         let mut out = Vec::new();
-        assert!(request_reply(key).respond(request.as_bytes(), &mut out), "{key}");
+        assert!(
+            request_reply(key).respond(request.as_bytes(), &mut out),
+            "{key}"
+        );
         assert_eq!(String::from_utf8(out).unwrap(), expected);
-        assert_eq!(request_reply(key).response_payload(response.as_bytes()), Some(&b"abc"[..]), "{key}");
+        assert_eq!(
+            request_reply(key).response_payload(response.as_bytes()),
+            Some(&b"abc"[..]),
+            "{key}"
+        );
     }
-    assert!(protocol("redis").request_reply().is_none() && protocol("mosquitto").request_reply().is_none());
+    assert!(
+        protocol("redis").request_reply().is_none()
+            && protocol("mosquitto").request_reply().is_none()
+    );
 }
 
 #[test]
@@ -172,17 +244,32 @@ fn only_acknowledgments_count_as_stored() {
         (
             "jetstream",
             "MSG _INBOX.bench.7 0 28\r\n{\"stream\":\"bench\", \"seq\":1}\r\n",
-            &["PING\r\n", "MSG _INBOX.bench.7 0 25\r\n{\"error\":{\"code\":503},\"a\"}\r\n"],
+            &[
+                "PING\r\n",
+                "MSG _INBOX.bench.7 0 25\r\n{\"error\":{\"code\":503},\"a\"}\r\n",
+            ],
         ),
-        ("redis-always", "$15\r\n1797532800000-0\r\n", &["-MISCONF Errors writing to the AOF file\r\n", ":1\r\n"]),
+        (
+            "redis-always",
+            "$15\r\n1797532800000-0\r\n",
+            &["-MISCONF Errors writing to the AOF file\r\n", ":1\r\n"],
+        ),
     ];
     for (key, ack, non_acks) in cases {
         let durable_publish = protocol(key).durable_publish().unwrap();
         assert!(durable_publish.is_stored(ack.as_bytes()), "{key}");
-        assert!(non_acks.iter().all(|unit| !durable_publish.is_stored(unit.as_bytes())), "{key}");
+        assert!(
+            non_acks
+                .iter()
+                .all(|unit| !durable_publish.is_stored(unit.as_bytes())),
+            "{key}"
+        );
         let mut out = Vec::new();
         durable_publish.store(7, &format!("{DURABLE_PREFIX}001"), b"abc", &mut out);
-        assert!(String::from_utf8(out).unwrap().contains("stored.001"), "{key}");
+        assert!(
+            String::from_utf8(out).unwrap().contains("stored.001"),
+            "{key}"
+        );
     }
     assert!(protocol("kernel").durable_publish().is_none());
 }
@@ -199,7 +286,12 @@ fn session_acknowledges_delivery_with_its_packet_id() {
 
 #[test]
 fn versions_are_compared_as_numbers() {
-    let releases = ["nats-server: v2.9.10", "Redis server v=7.0.15 sha=0", "unknown"].map(server::parse_version);
+    let releases = [
+        "nats-server: v2.9.10",
+        "Redis server v=7.0.15 sha=0",
+        "unknown",
+    ]
+    .map(server::parse_version);
     assert_eq!(releases, [[2, 9], [7, 0], [0, 0]]);
     assert!(releases[0] < [2, 10]);
 }
@@ -209,14 +301,22 @@ fn counts_are_independent_of_read_boundaries() {
     for key in pub_sub_peers() {
         for size in [0, 5, 300] {
             let filler = vec![b'x'; size];
-            let bytes: Vec<u8> = (0..40).flat_map(|n| delivery(key, n, &payload(n, &filler))).collect();
+            let bytes: Vec<u8> = (0..40)
+                .flat_map(|n| delivery(key, n, &payload(n, &filler)))
+                .collect();
             let framing = protocol(key).framing("c000001", STAMP_LEN + size);
             for step in [1, 2, 3, 7, 19, 20, 21, 64, 1000, bytes.len()] {
                 let mut counter = Counter::new(framing, 1);
-                let completed: u64 =
-                    bytes.chunks(step).map(|chunk| feed(&mut counter, key, chunk, &filler).unwrap()).sum();
+                let completed: u64 = bytes
+                    .chunks(step)
+                    .map(|chunk| feed(&mut counter, key, chunk, &filler).unwrap())
+                    .sum();
                 assert_eq!((counter.count, completed), (40, 40), "{key} {size} {step}");
-                assert!(counter.samples > 0, "{key} {size} {step}: {} samples", counter.samples);
+                assert!(
+                    counter.samples > 0,
+                    "{key} {size} {step}: {} samples",
+                    counter.samples
+                );
             }
         }
     }
@@ -227,13 +327,34 @@ fn corruption_and_reordering_are_detected() {
     for key in pub_sub_peers() {
         let feed_second = |second: &[u8]| {
             let mut counter = Counter::new(protocol(key).framing("c000001", STAMP_LEN + 4), 1);
-            feed(&mut counter, key, &delivery(key, 7, &payload(7, b"xxxx")), b"xxxx").unwrap();
+            feed(
+                &mut counter,
+                key,
+                &delivery(key, 7, &payload(7, b"xxxx")),
+                b"xxxx",
+            )
+            .unwrap();
             feed(&mut counter, key, &delivery(key, 8, second), b"xxxx")
         };
         assert_eq!(feed_second(&payload(8, b"xxxx")), Ok(1), "{key}");
-        assert!(feed_second(&payload(7, b"xxxx")).unwrap_err().contains("out of order"), "{key}");
-        assert!(feed_second(&payload(9, b"xxxy")).unwrap_err().contains("payload mismatch"), "{key}");
-        assert!(feed_second(b"001 000000000009xxxx").unwrap_err().contains("payload mismatch"), "{key}");
+        assert!(
+            feed_second(&payload(7, b"xxxx"))
+                .unwrap_err()
+                .contains("out of order"),
+            "{key}"
+        );
+        assert!(
+            feed_second(&payload(9, b"xxxy"))
+                .unwrap_err()
+                .contains("payload mismatch"),
+            "{key}"
+        );
+        assert!(
+            feed_second(b"001 000000000009xxxx")
+                .unwrap_err()
+                .contains("payload mismatch"),
+            "{key}"
+        );
     }
 }
 
@@ -245,20 +366,36 @@ fn control_traffic_is_skipped_only_with_unit_framing() {
     let mut counter = Counter::new(Framing::Units, 1);
     assert_eq!(feed(&mut counter, "nats", &bytes, b""), Ok(2));
     let mut counter = Counter::new(protocol("hubbub-text").framing("c000001", STAMP_LEN), 1);
-    assert!(feed(&mut counter, "hubbub-text", &[b'*'; 200], b"").unwrap_err().contains("not a message"));
+    assert!(
+        feed(&mut counter, "hubbub-text", &[b'*'; 200], b"")
+            .unwrap_err()
+            .contains("not a message")
+    );
 }
 
 #[test]
 fn lap_visits_each_channel_once_in_subscriber_groups() {
     for (channels, subscribers) in [(10, 10), (1_000, 10), (100, 100), (100_000, 100)] {
-        let config =
-            Throughput { publishers: 1, channels, subscribers, payload: 128, wildcards: 0, is_binary: false };
+        let config = Throughput {
+            publishers: 1,
+            channels,
+            subscribers,
+            payload: 128,
+            wildcards: 0,
+            is_binary: false,
+        };
         let targets: Vec<_> = (0..channels).map(|k| config.target(k)).collect();
         let mut seen: Vec<_> = targets.iter().map(|t| t.0).collect();
         seen.sort_unstable();
         assert_eq!(seen, (0..channels).collect::<Vec<_>>());
-        assert!(targets.iter().all(|(channel, subscriber)| channel / config.channels_per_subscriber() == *subscriber));
-        assert!(targets.chunks(10).all(|group| group.iter().all(|t| t.1 / 10 == group[0].1 / 10)));
+        assert!(targets.iter().all(|(channel, subscriber)| channel
+            / config.channels_per_subscriber()
+            == *subscriber));
+        assert!(
+            targets
+                .chunks(10)
+                .all(|group| group.iter().all(|t| t.1 / 10 == group[0].1 / 10))
+        );
     }
 }
 
@@ -267,26 +404,57 @@ fn report(values: &[(&str, f64, f64)], scenario: &'static Scenario) -> Report {
     let machine = Machine::collect(1, 1.0, BTreeMap::new(), Vec::new());
     let mut report = Report::new(machine, &[scenario], &peers);
     for ((_, value, cpu), peer) in values.iter().zip(peers) {
-        let sample =
-            Sample { value: *value, cpu_us: Some(*cpu), sides_us: None, load_busy: 1.0, server_busy: 0.5 };
-        report.add(scenario, peer, Outcome::Measured(vec![sample; scenario.rows.len()]));
+        let sample = Sample {
+            value: *value,
+            cpu_us: Some(*cpu),
+            sides_us: None,
+            load_busy: 1.0,
+            server_busy: 0.5,
+        };
+        report.add(
+            scenario,
+            peer,
+            Outcome::Measured(vec![sample; scenario.rows.len()]),
+        );
     }
     report
 }
 
 #[test]
 fn ratios_compare_with_best_competitor_and_kernel() {
-    let values =
-        [("hubbub-text", 30.0, 1.0), ("nats", 10.0, 4.0), ("redis", 15.0, 5.0), ("kernel", 60.0, 0.5)];
+    let values = [
+        ("hubbub-text", 30.0, 1.0),
+        ("nats", 10.0, 4.0),
+        ("redis", 15.0, 5.0),
+        ("kernel", 60.0, 0.5),
+    ];
     let rate = report(&values, scenario("one"));
-    let ratios = rate.ratios(rate.rows[0], &rate.median("one", peer("hubbub-text")).unwrap());
-    assert_eq!((ratios.value_to_best_peer, ratios.value_to_kernel), (Some(2.0), Some(0.5)));
-    assert_eq!((ratios.cpu_to_best_peer, ratios.cpu_to_kernel), (Some(4.0), Some(0.5)));
-    assert!(rate.table().contains("/s*"), "table does not mark the load generator as the bottleneck");
+    let ratios = rate.ratios(
+        rate.rows[0],
+        &rate.median("one", peer("hubbub-text")).unwrap(),
+    );
+    assert_eq!(
+        (ratios.value_to_best_peer, ratios.value_to_kernel),
+        (Some(2.0), Some(0.5))
+    );
+    assert_eq!(
+        (ratios.cpu_to_best_peer, ratios.cpu_to_kernel),
+        (Some(4.0), Some(0.5))
+    );
+    assert!(
+        rate.table().contains("/s*"),
+        "table does not mark the load generator as the bottleneck"
+    );
 
     let time = report(&values, scenario("latency"));
-    let ratios = time.ratios(time.rows[0], &time.median("latency-p50", peer("hubbub-text")).unwrap());
-    assert_eq!((ratios.value_to_best_peer, ratios.value_to_kernel), (Some(1.0 / 3.0), Some(2.0)));
+    let ratios = time.ratios(
+        time.rows[0],
+        &time.median("latency-p50", peer("hubbub-text")).unwrap(),
+    );
+    assert_eq!(
+        (ratios.value_to_best_peer, ratios.value_to_kernel),
+        (Some(1.0 / 3.0), Some(2.0))
+    );
 }
 
 #[test]
@@ -295,14 +463,21 @@ fn medians_and_failures_are_reported() {
     assert_eq!(median(vec![4.0, 1.0]), Some(2.5));
     assert_eq!(median(vec![]), None);
     let mut report = report(&[("nats", 1.0, 1.0)], scenario("one"));
-    report.add(scenario("one"), peer("nats"), Outcome::Failed("server crashed".into()));
+    report.add(
+        scenario("one"),
+        peer("nats"),
+        Outcome::Failed("server crashed".into()),
+    );
     assert!(report.has_failures() && report.table().contains("server crashed"));
     assert!(report.json().unwrap().contains("server crashed"));
 }
 
 #[test]
 fn plot_has_one_line_per_measured_server() {
-    let plot = svg::plot(&report(&[("nats", 1e6, 1.0), ("redis", 2e6, 0.5)], scenario("fan-100")));
+    let plot = svg::plot(&report(
+        &[("nats", 1e6, 1.0), ("redis", 2e6, 0.5)],
+        scenario("fan-100"),
+    ));
     assert_eq!(plot.matches("<polyline").count(), 4);
     assert_eq!(plot.matches("not measured").count(), 2);
 }

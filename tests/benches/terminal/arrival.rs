@@ -4,12 +4,12 @@
 //! terminal first, the latency may be zero.
 
 use crate::baseline::Baseline;
-use crate::publisher::{wait_subscribed, Echo};
+use crate::publisher::{Echo, wait_subscribed};
 use crate::table::Table;
-use crate::{millis, find_text, Options, Pauses, TIMEOUT};
+use crate::{Options, Pauses, TIMEOUT, find_text, millis};
 use anyhow::{Context, Result};
-use hubbub_tests::terminal::Keyboard;
 use hubbub_tests::Hub;
+use hubbub_tests::terminal::Keyboard;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
@@ -39,17 +39,23 @@ pub fn measure(options: &Options, hub: &Hub, table: &mut Table) -> Result<()> {
             // Start watching before publishing, because the terminal may receive the message first.
             let shown = std::thread::scope(|scope| {
                 let watcher = scope.spawn(|| {
-                    let shown = terminal.wait_for_within(TIMEOUT, |screen| find_text(screen, &text));
+                    let shown =
+                        terminal.wait_for_within(TIMEOUT, |screen| find_text(screen, &text));
                     shown.map(|()| Instant::now())
                 });
                 let arrived = echo.publish(&text);
                 let shown = watcher.join().ok().flatten();
                 arrived.map(|arrived| shown.map(|shown| shown.saturating_duration_since(arrived)))
             });
-            let latency = shown?.with_context(|| format!("{text} was never shown:\n{}", terminal.framed()))?;
+            let latency = shown?
+                .with_context(|| format!("{text} was never shown:\n{}", terminal.framed()))?;
             let title = "arrival: from a socket to the screen, while typing";
             table.add_with_target(title, "ms", millis(latency), TARGET_MS);
-            table.add("arrival: cat, right after each", "ms", millis(baseline.sample()?));
+            table.add(
+                "arrival: cat, right after each",
+                "ms",
+                millis(baseline.sample()?),
+            );
             Ok(())
         });
         done.store(true, Ordering::Relaxed);
@@ -60,7 +66,11 @@ pub fn measure(options: &Options, hub: &Hub, table: &mut Table) -> Result<()> {
 /// Repeatedly types a draft and deletes it.
 fn type_until_done(keyboard: &Keyboard, done: &AtomicBool) {
     for stroke in 0.. {
-        let key = if (stroke / DRAFT_LEN).is_multiple_of(2) { "z" } else { "\u{7f}" };
+        let key = if (stroke / DRAFT_LEN).is_multiple_of(2) {
+            "z"
+        } else {
+            "\u{7f}"
+        };
         if done.load(Ordering::Relaxed) || !keyboard.type_text(key) {
             return;
         }

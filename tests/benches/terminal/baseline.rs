@@ -2,7 +2,7 @@
 //!
 //! A baseline sample is taken right after each real one, so both are subject to the same load.
 
-use crate::{find_text, COLUMNS, TIMEOUT, ROWS};
+use crate::{COLUMNS, ROWS, TIMEOUT, find_text};
 use anyhow::{Context, Result};
 use hubbub_tests::Terminal;
 use std::time::{Duration, Instant};
@@ -14,9 +14,12 @@ pub struct Baseline {
 
 impl Baseline {
     pub fn start() -> Result<Baseline> {
-        let cat = Terminal::builder().program("sh").args(["-c", "stty raw -echo; echo ready; exec cat"]);
+        let cat = Terminal::builder()
+            .program("sh")
+            .args(["-c", "stty raw -echo; echo ready; exec cat"]);
         let cat = cat.size(ROWS, COLUMNS).discard_output().start();
-        cat.wait_for_within(TIMEOUT, |screen| find_text(screen, "ready")).context("cat did not start")?;
+        cat.wait_for_within(TIMEOUT, |screen| find_text(screen, "ready"))
+            .context("cat did not start")?;
         Ok(Baseline { cat, samples: 0 })
     }
 
@@ -27,7 +30,9 @@ impl Baseline {
         let marker = &text[4..];
         let started = Instant::now();
         self.cat.type_text(&text);
-        self.cat.wait_for_within(TIMEOUT, |screen| find_text(screen, marker)).context("cat did not echo its input")?;
+        self.cat
+            .wait_for_within(TIMEOUT, |screen| find_text(screen, marker))
+            .context("cat did not echo its input")?;
         Ok(started.elapsed())
     }
 }

@@ -1,10 +1,10 @@
 //! Measures the terminal under a message flood: its output rate, CPU and memory use, and lag at the
 //! end.
 
-use crate::publisher::{wait_subscribed, Flood};
+use crate::publisher::{Flood, wait_subscribed};
 use crate::table::Table;
-use crate::{millis, find_text, Options, TIMEOUT};
-use anyhow::{ensure, Context, Result};
+use crate::{Options, TIMEOUT, find_text, millis};
+use anyhow::{Context, Result, ensure};
 use hubbub_tests::Hub;
 use std::time::{Duration, Instant};
 
@@ -16,8 +16,11 @@ pub fn measure(options: &Options, hub: &Hub, table: &mut Table) -> Result<()> {
     let terminal = options.terminal(hub);
     wait_subscribed(hub);
     let process = terminal.process();
-    let output =
-        || terminal.wait_for_view(TIMEOUT, |view| Some((view.bytes_written(), view.updates(), view.bursts())));
+    let output = || {
+        terminal.wait_for_view(TIMEOUT, |view| {
+            Some((view.bytes_written(), view.updates(), view.bursts()))
+        })
+    };
 
     let idle_rss = process.rss();
     let cpu = process.cpu_time();
@@ -37,19 +40,56 @@ pub fn measure(options: &Options, hub: &Hub, table: &mut Table) -> Result<()> {
     let marker = sent.last_marker();
     let shown = terminal.wait_for_within(TIMEOUT, |screen| find_text(screen, &marker));
     let lag = sent.ended_at.elapsed();
-    ensure!(terminal.is_running(), "hubbub exited:\n{}", terminal.framed());
-    shown.with_context(|| format!("the last message {marker} was never shown:\n{}", terminal.framed()))?;
+    ensure!(
+        terminal.is_running(),
+        "hubbub exited:\n{}",
+        terminal.framed()
+    );
+    shown.with_context(|| {
+        format!(
+            "the last message {marker} was never shown:\n{}",
+            terminal.framed()
+        )
+    })?;
 
     let per_second = |count: u64| count as f64 / seconds;
     table.add("flood: messages a second, in fact", "", sent.rate());
-    table.add("flood: marked frames a second", "", per_second(after.1 - before.1));
-    table.add("flood: bursts a second, 1 ms and more apart", "", per_second(after.2 - before.2));
-    table.add("flood: written to the terminal", "KiB/s", per_second(after.0 - before.0) / 1024.0);
-    table.add("flood: processor, all threads", "%", cpu.as_secs_f64() / seconds * 100.0);
+    table.add(
+        "flood: marked frames a second",
+        "",
+        per_second(after.1 - before.1),
+    );
+    table.add(
+        "flood: bursts a second, 1 ms and more apart",
+        "",
+        per_second(after.2 - before.2),
+    );
+    table.add(
+        "flood: written to the terminal",
+        "KiB/s",
+        per_second(after.0 - before.0) / 1024.0,
+    );
+    table.add(
+        "flood: processor, all threads",
+        "%",
+        cpu.as_secs_f64() / seconds * 100.0,
+    );
     table.add("flood: memory before", "MiB", idle_rss as f64 / MIB);
     table.add("flood: most memory", "MiB", process.peak_rss() as f64 / MIB);
-    table.add("flood: growth from second 2 to the end", "MiB", (final_rss as f64 - warm_rss as f64) / MIB);
-    table.add("flood: closed as a slow consumer", "times", hub.stat("slow_consumers") as f64);
-    table.add("flood: the last message on the screen after", "ms", millis(lag));
+    table.add(
+        "flood: growth from second 2 to the end",
+        "MiB",
+        (final_rss as f64 - warm_rss as f64) / MIB,
+    );
+    table.add(
+        "flood: closed as a slow consumer",
+        "times",
+        hub.stat("slow_consumers") as f64,
+    );
+    table.add(
+        "flood: the last message on the screen after",
+        "ms",
+        millis(lag),
+    );
     Ok(())
 }

@@ -1,9 +1,9 @@
 //! Measures keystroke echo latency, when idle and during a flood in the open channel.
 
 use crate::baseline::Baseline;
-use crate::publisher::{wait_subscribed, Flood};
+use crate::publisher::{Flood, wait_subscribed};
 use crate::table::Table;
-use crate::{millis, find_text, Options, Pauses, TIMEOUT};
+use crate::{Options, Pauses, TIMEOUT, find_text, millis};
 use anyhow::{Context, Result};
 use hubbub_tests::{Hub, Terminal};
 use std::time::{Duration, Instant};
@@ -42,13 +42,17 @@ fn type_keys(
     while typed < options.samples {
         terminal.type_text(&DRAFT[..PREFIX_LEN]);
         let prefix_shown = |screen: &vt100::Screen| find_text(screen, &DRAFT[..PREFIX_LEN]);
-        terminal.wait_for_within(TIMEOUT, prefix_shown).with_context(|| failure(&DRAFT[..PREFIX_LEN]))?;
+        terminal
+            .wait_for_within(TIMEOUT, prefix_shown)
+            .with_context(|| failure(&DRAFT[..PREFIX_LEN]))?;
         for end in PREFIX_LEN + 1..=DRAFT.len() {
             pauses.pause(MAX_GAP);
             let draft = &DRAFT[..end];
             let pressed_at = Instant::now();
             terminal.type_text(&DRAFT[end - 1..end]);
-            terminal.wait_for_within(TIMEOUT, |screen| find_text(screen, draft)).with_context(|| failure(draft))?;
+            terminal
+                .wait_for_within(TIMEOUT, |screen| find_text(screen, draft))
+                .with_context(|| failure(draft))?;
             table.add(title, "ms", millis(pressed_at.elapsed()));
             table.add(&baseline_title, "ms", millis(baseline.sample()?));
             typed += 1;
@@ -58,7 +62,9 @@ fn type_keys(
             Some(()) => None,
             None => Some(()),
         };
-        terminal.wait_for_within(TIMEOUT, cleared).with_context(|| failure("draft was not cleared"))?;
+        terminal
+            .wait_for_within(TIMEOUT, cleared)
+            .with_context(|| failure("draft was not cleared"))?;
     }
     Ok(())
 }

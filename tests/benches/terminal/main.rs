@@ -16,17 +16,17 @@
 //! change.
 
 mod arrival;
-mod flood;
 mod baseline;
+mod flood;
 mod keys;
 mod publisher;
 mod start;
 mod table;
 
-use anyhow::{ensure, Error, Result};
+use anyhow::{Error, Result, ensure};
 use clap::Parser;
-use hubbub_tests::hub::{self, Hub};
 use hubbub_tests::Terminal;
+use hubbub_tests::hub::{self, Hub};
 use std::process::ExitCode;
 use std::time::Duration;
 use table::Table;
@@ -42,7 +42,10 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Benchmark the terminal UI.
 #[derive(Parser)]
-#[command(name = "terminal", bin_name = "cargo bench -p hubbub-tests --bench terminal --")]
+#[command(
+    name = "terminal",
+    bin_name = "cargo bench -p hubbub-tests --bench terminal --"
+)]
 struct Options {
     /// Number of times to repeat each measurement.
     #[arg(long, default_value_t = 3)]
@@ -71,8 +74,15 @@ impl Options {
     /// Starts `hubbub` in a terminal with [`CHANNEL`] open.
     fn terminal(&self, hub: &Hub) -> Terminal {
         let plain = self.plain.then_some("--plain");
-        let args = ["--name", "reader", "--join", CHANNEL].into_iter().chain(plain);
-        Terminal::builder().hub(hub).args(args).size(ROWS, COLUMNS).discard_output().start()
+        let args = ["--name", "reader", "--join", CHANNEL]
+            .into_iter()
+            .chain(plain);
+        Terminal::builder()
+            .hub(hub)
+            .args(args)
+            .size(ROWS, COLUMNS)
+            .discard_output()
+            .start()
     }
 }
 
@@ -102,15 +112,27 @@ const BENCHMARKS: &[Benchmark] = &[
 ];
 
 fn measure(options: &Options) -> Result<()> {
-    ensure!(options.rounds > 0 && options.samples > 0, "--rounds and --samples must be at least 1");
-    ensure!(options.seconds > 2, "--seconds must be at least 3, because memory growth is measured after the first 2");
+    ensure!(
+        options.rounds > 0 && options.samples > 0,
+        "--rounds and --samples must be at least 1"
+    );
+    ensure!(
+        options.seconds > 2,
+        "--seconds must be at least 3, because memory growth is measured after the first 2"
+    );
 
     let mut table = Table::default();
     for round in 0..options.rounds {
-        for (name, benchmark) in BENCHMARKS.iter().filter(|(name, _)| name.contains(&options.only)) {
+        for (name, benchmark) in BENCHMARKS
+            .iter()
+            .filter(|(name, _)| name.contains(&options.only))
+        {
             eprintln!("round {} of {}: {name}", round + 1, options.rounds);
             // A fresh hub keeps the benchmarks independent.
-            let hub = hub::builder().name(SERVER).try_start().map_err(Error::msg)?;
+            let hub = hub::builder()
+                .name(SERVER)
+                .try_start()
+                .map_err(Error::msg)?;
             benchmark(options, &hub, &mut table)?;
         }
     }
@@ -121,7 +143,10 @@ fn measure(options: &Options) -> Result<()> {
 /// Returns `Some` if `text` appears anywhere on the screen.
 fn find_text(screen: &vt100::Screen, text: &str) -> Option<()> {
     let (_, columns) = screen.size();
-    screen.rows(0, columns).any(|row| row.contains(text)).then_some(())
+    screen
+        .rows(0, columns)
+        .any(|row| row.contains(text))
+        .then_some(())
 }
 
 fn millis(time: Duration) -> f64 {

@@ -1,12 +1,12 @@
 //! Publishers for the benchmarks: single timed messages, or a flood at a fixed rate.
 
 use crate::CHANNEL;
-use anyhow::{bail, ensure, Context, Result};
+use anyhow::{Context, Result, bail, ensure};
 use hubbub_tests::{Encoding, Hub, Socket};
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -19,7 +19,8 @@ const PAYLOAD_LEN: usize = 100;
 pub fn wait_subscribed(hub: &Hub) {
     let mut client = hub.client(Encoding::Json);
     hubbub_tests::wait::until("the terminal to subscribe", || {
-        let is_subscribed = client.call(&format!("publish {CHANNEL} hello")).json()["subscribers"] != 0;
+        let is_subscribed =
+            client.call(&format!("publish {CHANNEL} hello")).json()["subscribers"] != 0;
         is_subscribed.then_some(())
     });
 }
@@ -30,14 +31,18 @@ pub struct Echo(Socket);
 impl Echo {
     pub fn new(hub: &Hub) -> Echo {
         let mut socket = hub.socket();
-        socket.send(format!("{{\"op\":\"subscribe\",\"channel\":\"{CHANNEL}\",\"id\":1}}\n"));
+        socket.send(format!(
+            "{{\"op\":\"subscribe\",\"channel\":\"{CHANNEL}\",\"id\":1}}\n"
+        ));
         socket.line();
         Echo(socket)
     }
 
     /// Publishes `text` and returns the time at which it was received back.
     pub fn publish(&mut self, text: &str) -> Result<Instant> {
-        self.0.send(format!("{{\"op\":\"publish\",\"channel\":\"{CHANNEL}\",\"data\":\"{text}\"}}\n"));
+        self.0.send(format!(
+            "{{\"op\":\"publish\",\"channel\":\"{CHANNEL}\",\"data\":\"{text}\"}}\n"
+        ));
         let line = self.0.line().context("connection closed by the hub")?;
         let arrived = Instant::now();
         ensure!(line.contains(text), "expected {text}, got {line}");
@@ -77,7 +82,10 @@ impl Flood {
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = stop.clone();
         let sender = std::thread::spawn(move || send(stream, rate, &stopped));
-        Ok(Flood { stop, sender: Some(sender) })
+        Ok(Flood {
+            stop,
+            sender: Some(sender),
+        })
     }
 
     pub fn stop(mut self) -> Result<FloodStats> {
@@ -112,9 +120,14 @@ fn send(mut stream: TcpStream, rate: u32, stopped: &AtomicBool) -> Result<FloodS
         for number in messages..due {
             let text = format!("{:.<PAYLOAD_LEN$}", marker(number));
             // A publish without an `id` gets no reply on success.
-            writeln!(batch, r#"{{"op":"publish","channel":"{CHANNEL}","data":"{text}"}}"#)?;
+            writeln!(
+                batch,
+                r#"{{"op":"publish","channel":"{CHANNEL}","data":"{text}"}}"#
+            )?;
         }
-        stream.write_all(&batch).context("failed to write to the hub")?;
+        stream
+            .write_all(&batch)
+            .context("failed to write to the hub")?;
         messages = messages.max(due);
         std::thread::sleep(TICK);
     }
@@ -128,12 +141,19 @@ fn send(mut stream: TcpStream, rate: u32, stopped: &AtomicBool) -> Result<FloodS
     reader.set_nonblocking(true)?;
     let mut response = [0; 512];
     if let Ok(count @ 1..) = reader.read(&mut response) {
-        bail!("hub rejected the flood: {}", String::from_utf8_lossy(&response[..count]));
+        bail!(
+            "hub rejected the flood: {}",
+            String::from_utf8_lossy(&response[..count])
+        );
     }
 
     // Read until EOF, so that the hub has processed every message before the socket is closed.
     reader.set_nonblocking(false)?;
     stream.shutdown(std::net::Shutdown::Write)?;
     std::io::copy(&mut reader, &mut std::io::sink())?;
-    Ok(FloodStats { messages, duration: ended_at - start, ended_at })
+    Ok(FloodStats {
+        messages,
+        duration: ended_at - start,
+        ended_at,
+    })
 }

@@ -1,7 +1,7 @@
 //! Measures the time from launch until the screen shows the server and the channel.
 
 use crate::table::Table;
-use crate::{millis, find_text, Options, CHANNEL, TIMEOUT, SERVER};
+use crate::{CHANNEL, Options, SERVER, TIMEOUT, find_text, millis};
 use anyhow::{Context, Result};
 use hubbub_tests::Hub;
 use std::time::Instant;
@@ -13,9 +13,17 @@ pub fn measure(options: &Options, hub: &Hub, table: &mut Table) -> Result<()> {
         let started = Instant::now();
         let terminal = options.terminal(hub);
         terminal
-            .wait_for_within(TIMEOUT, |screen| find_text(screen, SERVER).and(find_text(screen, CHANNEL)))
-            .with_context(|| format!("server and channel did not appear:\n{}", terminal.framed()))?;
-        table.add("start: from exec to the first whole screen", "ms", millis(started.elapsed()));
+            .wait_for_within(TIMEOUT, |screen| {
+                find_text(screen, SERVER).and(find_text(screen, CHANNEL))
+            })
+            .with_context(|| {
+                format!("server and channel did not appear:\n{}", terminal.framed())
+            })?;
+        table.add(
+            "start: from exec to the first whole screen",
+            "ms",
+            millis(started.elapsed()),
+        );
     }
     Ok(())
 }

@@ -25,13 +25,21 @@ impl Table {
     fn record(&mut self, title: &str, unit: &'static str, value: f64, target: Option<f64>) {
         match self.0.iter_mut().find(|row| row.title == title) {
             Some(row) => row.values.push(value),
-            None => self.0.push(Row { title: title.to_owned(), unit, values: vec![value], target }),
+            None => self.0.push(Row {
+                title: title.to_owned(),
+                unit,
+                values: vec![value],
+                target,
+            }),
         }
     }
 
     /// Prints all rows, and whether each target was met.
     pub fn print(&self) {
-        println!("{:<60}{:>7}{:>12}{:>12}{:>12}{:>12}", "", "values", "least", "median", "p99", "most");
+        println!(
+            "{:<60}{:>7}{:>12}{:>12}{:>12}{:>12}",
+            "", "values", "least", "median", "p99", "most"
+        );
         for row in &self.0 {
             let mut values = row.values.clone();
             values.sort_unstable_by(f64::total_cmp);
@@ -44,14 +52,24 @@ impl Table {
                     format!("{value:.2}")
                 }
             };
-            let unit = if row.unit.is_empty() { String::new() } else { format!(", {}", row.unit) };
+            let unit = if row.unit.is_empty() {
+                String::new()
+            } else {
+                format!(", {}", row.unit)
+            };
             let title = format!("{}{unit}", row.title);
             let [min, median, p99, max] = [0.0, 0.5, 0.99, 1.0].map(quantile);
-            println!("{title:<60}{:>7}{min:>12}{median:>12}{p99:>12}{max:>12}", values.len());
+            println!(
+                "{title:<60}{:>7}{min:>12}{median:>12}{p99:>12}{max:>12}",
+                values.len()
+            );
             if let Some(target) = row.target {
                 let misses = values.iter().filter(|value| **value > target).count();
-                let verdict =
-                    if misses == 0 { "met".into() } else { format!("missed by {misses} of {}", values.len()) };
+                let verdict = if misses == 0 {
+                    "met".into()
+                } else {
+                    format!("missed by {misses} of {}", values.len())
+                };
                 println!("  at most {target} {}: {verdict}", row.unit);
             }
         }

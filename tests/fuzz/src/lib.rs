@@ -4,13 +4,17 @@ mod session;
 
 pub use session::fuzz_session;
 
+use hubbub_shared::encoding::{Decoded, Decoder, Encoding};
 use hubbub_shared::protocol::command::Command;
-use hubbub_shared::encoding::{Decoder, Encoding, Decoded};
 use hubbub_shared::protocol::limits::Limits;
 
 /// Returns limits that are low enough for short inputs to reach.
 fn limits() -> Limits {
-    Limits { max_line: 256, max_frame: 512, ..Limits::default() }
+    Limits {
+        max_line: 256,
+        max_frame: 512,
+        ..Limits::default()
+    }
 }
 
 /// Fuzzes the decoder and parser of a native encoding.
@@ -18,14 +22,23 @@ fn limits() -> Limits {
 /// Checks that decoding gives the same result whether the input arrives whole or in chunks, then
 /// reads the arguments of every parsed command. The first byte of `data` selects the chunk size.
 pub fn fuzz_decoder(encoding: Encoding, data: &[u8]) {
-    let Some((&chunk_size, bytes)) = data.split_first() else { return };
-    if bytes.first().is_none_or(|&first| Encoding::from_first_byte(first) != encoding) {
+    let Some((&chunk_size, bytes)) = data.split_first() else {
+        return;
+    };
+    if bytes
+        .first()
+        .is_none_or(|&first| Encoding::from_first_byte(first) != encoding)
+    {
         return;
     }
 
     let whole = decode(&[bytes]);
     let chunks: Vec<&[u8]> = bytes.chunks(usize::from(chunk_size).max(1)).collect();
-    assert_eq!(whole, decode(&chunks), "decoding depends on chunk boundaries");
+    assert_eq!(
+        whole,
+        decode(&chunks),
+        "decoding depends on chunk boundaries"
+    );
 
     for unit in whole.iter().flatten() {
         if let Some(Ok(command)) = encoding.parse(unit) {

@@ -1,7 +1,7 @@
 //! The MQTT and NATS fuzz harness, which feeds one connection's input to a complete server without
 //! sockets.
 
-use hubbub_hub::{TurnContext, CloseReason, Hub, Now};
+use hubbub_hub::{CloseReason, Hub, Now, TurnContext};
 use hubbub_server::auth::AccessControl;
 use hubbub_server::cluster::ServerManager;
 use hubbub_server::net::connection_handler::Input;
@@ -22,9 +22,16 @@ pub fn fuzz_session(protocol: &str, data: &[u8]) {
         services.clone(),
         AccessControl::allow_all().into(),
     );
-    let hub = Arc::new(Hub::new("alpha", "alpha-1", crate::limits(), vec![services.clone()]));
+    let hub = Arc::new(Hub::new(
+        "alpha",
+        "alpha-1",
+        crate::limits(),
+        vec![services.clone()],
+    ));
     let server = Arc::new(Server::new(hub.clone(), services, cluster.into(), None));
-    let port = Protocols::new(&server, &Default::default(), "".as_ref()).port(protocol).expect("a protocol");
+    let port = Protocols::new(&server, &Default::default(), "".as_ref())
+        .port(protocol)
+        .expect("a protocol");
 
     for chunk_size in [usize::MAX, 7] {
         let turn = &mut TurnContext::new(Now::read());
@@ -48,8 +55,17 @@ pub fn fuzz_session(protocol: &str, data: &[u8]) {
         .list_from(std::ops::Bound::Unbounded, usize::MAX)
         .into_iter()
         .map(|channel| channel.name.to_string());
-    let patterns = hub.channels.matcher.patterns().into_iter().map(|pattern| pattern.to_string());
-    for source in channels.chain(patterns).filter_map(|name| hub.channels.subscriber_sets(&name)).flatten() {
+    let patterns = hub
+        .channels
+        .matcher
+        .patterns()
+        .into_iter()
+        .map(|pattern| pattern.to_string());
+    for source in channels
+        .chain(patterns)
+        .filter_map(|name| hub.channels.subscriber_sets(&name))
+        .flatten()
+    {
         for client in source.clients(usize::MAX).iter() {
             for subscription in client.subscriptions().iter() {
                 hub.channels.unsubscribe_number(client, subscription.number);

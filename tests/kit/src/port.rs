@@ -1,15 +1,16 @@
 //! Reserves loopback ports for the lifetime of the test process.
 //!
-//! Binding port 0 is safe only while the socket stays open. Afterwards the kernel may assign the port to another test, so a restart
-//! fails or a reconnecting client reaches the wrong server. Reserved ports lie below the ephemeral range and are handed out once.
+//! Binding port 0 is safe only while the socket stays open. Afterwards the kernel may assign the
+//! port to another test, so a restart fails or a reconnecting client reaches the wrong server.
+//! Reserved ports lie below the ephemeral range and are handed out once.
 
 use socket2::{Domain, Socket, Type};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::ops::Range;
 use std::sync::{Mutex, PoisonError};
 
-/// Ports below Linux's default `ip_local_port_range`. All have five digits, which the terminal's snapshots rely on.
-/// The harness derives subnet addresses from the low 14 bits.
+/// Ports below Linux's default `ip_local_port_range`. All have five digits, which the terminal's
+/// snapshots rely on. The harness derives subnet addresses from the low 14 bits.
 const PORTS: Range<u16> = 16_384..32_768;
 /// The number of ports that a process claims at a time. Each block costs one file descriptor.
 const BLOCK_SIZE: u16 = 64;
@@ -22,7 +23,10 @@ const BLOCK_SIZE: u16 = 64;
 /// Panics if all ports are reserved.
 pub fn reserve() -> SocketAddr {
     static ALLOCATOR: Mutex<Allocator> = Mutex::new(Allocator::new());
-    ALLOCATOR.lock().unwrap_or_else(PoisonError::into_inner).reserve()
+    ALLOCATOR
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner)
+        .reserve()
 }
 
 struct Allocator {
@@ -33,7 +37,10 @@ struct Allocator {
 
 impl Allocator {
     const fn new() -> Self {
-        Allocator { locks: Vec::new(), unused: 0..0 }
+        Allocator {
+            locks: Vec::new(),
+            unused: 0..0,
+        }
     }
 
     fn reserve(&mut self) -> SocketAddr {
@@ -48,8 +55,12 @@ impl Allocator {
     fn claim_block(&mut self) {
         let blocks = PORTS.step_by(BLOCK_SIZE.into());
         let count = blocks.len();
-        // Consecutive processes start at different blocks: orphans of an aborted run may still dial their old ports.
-        let mut blocks = blocks.cycle().skip(std::process::id() as usize % count).take(count);
+        // Consecutive processes start at different blocks: orphans of an aborted run may still dial
+        // their old ports.
+        let mut blocks = blocks
+            .cycle()
+            .skip(std::process::id() as usize % count)
+            .take(count);
         let (first, lock) = blocks
             .find_map(|first| Some((first, TcpListener::bind(loopback(first)).ok()?)))
             .expect("all test ports are reserved");
@@ -65,14 +76,17 @@ fn loopback(port: u16) -> SocketAddr {
 
 /// Checks that no unrelated program uses `port`.
 ///
-/// A concurrent `fork` keeps a probe socket open until its `exec`, so the probe must not conflict with the server. It therefore
-/// neither listens nor binds UDP.
+/// A concurrent `fork` keeps a probe socket open until its `exec`, so the probe must not conflict
+/// with the server. It therefore neither listens nor binds UDP.
 fn is_free(port: u16) -> bool {
     let probe = Socket::new(Domain::IPV4, Type::STREAM, None).expect("failed to open a socket");
-    probe.set_reuse_address(true).expect("failed to set SO_REUSEADDR");
+    probe
+        .set_reuse_address(true)
+        .expect("failed to set SO_REUSEADDR");
 
-    let lists_port =
-        |table| std::fs::read_to_string(table).is_ok_and(|text| text.contains(&format!(":{port:04X} ")));
+    let lists_port = |table| {
+        std::fs::read_to_string(table).is_ok_and(|text| text.contains(&format!(":{port:04X} ")))
+    };
     probe.bind(&loopback(port).into()).is_ok()
         && !lists_port("/proc/net/udp")
         && !lists_port("/proc/net/udp6")
@@ -94,8 +108,10 @@ mod tests {
     #[test]
     fn bound_ports_are_not_free() {
         let (tcp, udp) = (reserve(), reserve());
-        let _sockets =
-            (TcpListener::bind(tcp).expect("reserved port is in use"), UdpSocket::bind(udp).expect("reserved port is in use"));
+        let _sockets = (
+            TcpListener::bind(tcp).expect("reserved port is in use"),
+            UdpSocket::bind(udp).expect("reserved port is in use"),
+        );
         assert!(!is_free(tcp.port()) && !is_free(udp.port()));
     }
 }

@@ -17,7 +17,8 @@ pub const INSTALL: &str = "run tests/interop/install";
 /// The remedy for a missing privilege.
 pub const ROOT: &str = "run the tests as root";
 
-/// Returns the value of a successful `probe`. Otherwise reports the current test as skipped and returns `None`.
+/// Returns the value of a successful `probe`. Otherwise reports the current test as skipped and
+/// returns `None`.
 ///
 /// Call it on the test's own thread, which carries the test's name, and do not cache a failure.
 ///
@@ -30,11 +31,16 @@ pub fn require<T>(requirement: &str, remedy: &str, probe: Result<T, impl Display
         Err(error) => format!("needs {requirement} ({error}); {remedy}"),
     };
 
-    let is_ci = std::env::var("CI").is_ok_and(|value| value.eq_ignore_ascii_case("true") || value == "1");
+    let is_ci =
+        std::env::var("CI").is_ok_and(|value| value.eq_ignore_ascii_case("true") || value == "1");
     assert!(!is_ci, "missing prerequisite in CI: this test {problem}");
 
-    // libtest captures `eprintln!` and discards it if the test passes. It does not capture the handle.
-    let notice = format!("SKIPPED {}: {problem}\n", std::thread::current().name().unwrap_or("a test"));
+    // libtest captures `eprintln!` and discards it if the test passes. It does not capture the
+    // handle.
+    let notice = format!(
+        "SKIPPED {}: {problem}\n",
+        std::thread::current().name().unwrap_or("a test")
+    );
     let _ = io::stderr().write_all(notice.as_bytes());
     None
 }
@@ -42,8 +48,11 @@ pub fn require<T>(requirement: &str, remedy: &str, probe: Result<T, impl Display
 /// Requires a program in `PATH`, in an `sbin` directory, or relative to [`install_dir`].
 pub fn program(name: &str) -> Option<Command> {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let directories = std::env::split_paths(&path).chain([install_dir(), "/usr/sbin".into(), "/sbin".into()]);
-    let found = directories.map(|directory| directory.join(name)).find(|path| path.is_file());
+    let directories =
+        std::env::split_paths(&path).chain([install_dir(), "/usr/sbin".into(), "/sbin".into()]);
+    let found = directories
+        .map(|directory| directory.join(name))
+        .find(|path| path.is_file());
 
     let mut command = Command::new(require(name, INSTALL, found.ok_or("not found"))?);
     // An HTTP proxy cannot reach this machine's loopback addresses.
@@ -54,31 +63,48 @@ pub fn program(name: &str) -> Option<Command> {
 /// Returns `target/clients`, the directory that `tests/interop/install` installs into.
 pub fn install_dir() -> PathBuf {
     let test = std::env::current_exe().expect("failed to locate the test executable");
-    test.ancestors().nth(3).expect("test executable is not in target/<profile>/deps").join("clients")
+    test.ancestors()
+        .nth(3)
+        .expect("test executable is not in target/<profile>/deps")
+        .join("clients")
 }
 
 /// Runs `command` as a probe for [`require`].
 ///
 /// # Errors
 ///
-/// Fails if the command cannot start, or with its first line of error output if it exits unsuccessfully.
+/// Fails if the command cannot start, or with its first line of error output if it exits
+/// unsuccessfully.
 pub fn succeeds(command: &mut Command) -> io::Result<()> {
     let output = command.output()?;
     if output.status.success() {
         return Ok(());
     }
     let stderr = String::from_utf8_lossy(&output.stderr);
-    Err(io::Error::other(stderr.lines().next().map_or_else(|| output.status.to_string(), str::to_owned)))
+    Err(io::Error::other(
+        stderr
+            .lines()
+            .next()
+            .map_or_else(|| output.status.to_string(), str::to_owned),
+    ))
 }
 
 /// Requires the IPv6 loopback address.
 pub fn ipv6() -> Option<()> {
-    require("IPv6", "run sysctl net.ipv6.conf.lo.disable_ipv6=0", TcpListener::bind("[::1]:0").map(drop))
+    require(
+        "IPv6",
+        "run sysctl net.ipv6.conf.lo.disable_ipv6=0",
+        TcpListener::bind("[::1]:0").map(drop),
+    )
 }
 
 /// Requires a local IPv4 address other than loopback, and returns it.
 pub fn external_ip() -> Option<IpAddr> {
-    require("a non-loopback address", "connect to a network with a default route", default_source_ip())
+    require(
+        "a non-loopback address",
+        "connect to a network with a default route",
+        default_source_ip(),
+    )
 }
 
 /// Returns the source address of the default IPv4 route. Sends nothing.
@@ -104,7 +130,9 @@ impl Tmpfs {
     /// Mounts a tmpfs of `bytes` bytes at `mount_point`. Requires the privilege to mount.
     pub fn mount(mount_point: &Path, bytes: u64) -> Option<Tmpfs> {
         let mut mount = program("mount")?;
-        mount.args(["-t", "tmpfs", "-o", &format!("size={bytes}"), "tmpfs"]).arg(mount_point);
+        mount
+            .args(["-t", "tmpfs", "-o", &format!("size={bytes}"), "tmpfs"])
+            .arg(mount_point);
         require("a tmpfs mount", ROOT, succeeds(&mut mount))?;
         Some(Tmpfs(mount_point.to_owned()))
     }
@@ -136,17 +164,26 @@ mod tests {
             return;
         }
 
-        let name = std::thread::current().name().expect("test thread has no name").to_owned();
+        let name = std::thread::current()
+            .name()
+            .expect("test thread has no name")
+            .to_owned();
         let run = |ci| {
-            let mut test = Command::new(std::env::current_exe().expect("failed to locate the test executable"));
-            test.args(["--exact", &name]).env(CHILD, "1").env("CI", ci).env_remove("RUST_TEST_NOCAPTURE");
+            let mut test = Command::new(
+                std::env::current_exe().expect("failed to locate the test executable"),
+            );
+            test.args(["--exact", &name])
+                .env(CHILD, "1")
+                .env("CI", ci)
+                .env_remove("RUST_TEST_NOCAPTURE");
             test.output().expect("failed to run the test executable")
         };
 
         let local = run("");
         assert!(local.status.success());
-        let notice =
-            format!("SKIPPED {name}: needs no-such-program (not found); run tests/interop/install\n");
+        let notice = format!(
+            "SKIPPED {name}: needs no-such-program (not found); run tests/interop/install\n"
+        );
         assert_eq!(String::from_utf8_lossy(&local.stderr), notice);
 
         let ci = run("true");

@@ -8,27 +8,29 @@ use async_std::task::{self, JoinHandle};
 use futures::{AsyncReadExt, AsyncWriteExt};
 use hubbub_client::Client;
 use hubbub_hub::{
-    AccountId, TurnContext, Credential, CloseReason, Item, Now, Principal, Publisher, DeliveryScope, MessageBatch, Audience,
+    AccountId, Audience, CloseReason, Credential, DeliveryScope, Item, MessageBatch, Now,
+    Principal, Publisher, TurnContext,
 };
 use hubbub_server::auth::records::{Account, Changes, Role, Token, Version};
-use hubbub_server::auth::{token_id_and_hash, new_token, AccessControl};
+use hubbub_server::auth::{AccessControl, new_token, token_id_and_hash};
 use hubbub_server::cluster::membership::State;
 use hubbub_server::cluster::server_manager::MemberStatus;
 use hubbub_server::cluster::{Load, Member, ServerManager};
 use hubbub_server::config::WebConfig;
-use hubbub_server::net::{listener::Listener, writer::Writer};
+use hubbub_server::net::listener::Listener;
+use hubbub_server::net::writer::Writer;
 use hubbub_server::operations::Server;
 use hubbub_server::protocols;
 use hubbub_server::services::Services;
 use hubbub_shared::encoding::Payload;
-use hubbub_shared::protocol::limits::Limits;
 use hubbub_shared::message::id::MessageId;
-use std::future::{pending, Future};
-use std::time::Duration;
+use hubbub_shared::protocol::limits::Limits;
+use std::future::{Future, pending};
 use std::net::Shutdown;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 use uuid::Uuid;
 
 const TEST_TIMEOUT: Duration = Duration::from_secs(90);
@@ -40,7 +42,8 @@ pub const HELLO: &str = concat!(
 
 /// Runs an async test, panicking if it exceeds [`TEST_TIMEOUT`].
 pub fn run(test: impl Future<Output = ()>) {
-    async_std::task::block_on(async_std::future::timeout(TEST_TIMEOUT, test)).expect("the test timed out");
+    async_std::task::block_on(async_std::future::timeout(TEST_TIMEOUT, test))
+        .expect("the test timed out");
 }
 
 /// An in-process server on a free port, without a database, signal handlers or peer links.
@@ -65,16 +68,27 @@ impl Hub {
             services.clone(),
             AccessControl::allow_all().into(),
         ));
-        let hub =
-            hubbub_hub::Hub::new(name, &cluster.origin, limits, vec![services.clone(), cluster.clone()]);
+        let hub = hubbub_hub::Hub::new(
+            name,
+            &cluster.origin,
+            limits,
+            vec![services.clone(), cluster.clone()],
+        );
         let writer = Writer::start(Arc::new(hub));
         let server = Arc::new(Server::new(writer.hub.clone(), services, cluster, None));
         let listener = Listener::bind(hubbub_testkit::port::reserve()).unwrap();
         let addr = listener.local_addr().unwrap();
         server.cluster.set_addrs(addr, None);
-        let port = Arc::new(protocols::Protocols::new(&server, &WebConfig::default(), Path::new("")).client_port());
+        let port = Arc::new(
+            protocols::Protocols::new(&server, &WebConfig::default(), Path::new("")).client_port(),
+        );
         let accept_task = Some(task::spawn(listener.run(port, writer.clone())));
-        Hub { addr: addr.to_string(), server, writer, accept_task }
+        Hub {
+            addr: addr.to_string(),
+            server,
+            writer,
+            accept_task,
+        }
     }
 
     pub fn addr(&self) -> &str {
@@ -94,7 +108,14 @@ impl Hub {
         self.with_turn(|hub, turn| {
             let channel = hub.channels.open(channel, turn.now).unwrap();
             let items = [Item::new(Payload::Json(json))];
-            hub.publish(&channel, &Publisher::named("hub", DeliveryScope::Server), &items, turn).unwrap().first_seq
+            hub.publish(
+                &channel,
+                &Publisher::named("hub", DeliveryScope::Server),
+                &items,
+                turn,
+            )
+            .unwrap()
+            .first_seq
         })
     }
 
@@ -102,7 +123,10 @@ impl Hub {
     pub fn deliver(&self, origin: &str, first_seq: u64, channel: &str, json: &str) {
         self.with_turn(|hub, turn| {
             let (at, items) = (turn.timestamp, [Item::new(Payload::Json(json))]);
-            let first_id = MessageId { server: 7, ..hub.channels.history.next_id(turn.now.unix_ms, 1) };
+            let first_id = MessageId {
+                server: 7,
+                ..hub.channels.history.next_id(turn.now.unix_ms, 1)
+            };
             let messages = MessageBatch {
                 channel,
                 origin,
@@ -114,7 +138,16 @@ impl Hub {
                 idempotency_keys: &[],
                 previous_position: 0,
             };
-            hub.channels.deliver(&messages, Audience { ungrouped: true, groups: &[] }, turn).unwrap();
+            hub.channels
+                .deliver(
+                    &messages,
+                    Audience {
+                        ungrouped: true,
+                        groups: &[],
+                    },
+                    turn,
+                )
+                .unwrap();
         });
     }
 
@@ -134,10 +167,16 @@ impl Hub {
                 version: "1".into(),
             },
             state: State::Alive,
-            load: Load { clients: 10 * n as u32, max_clients, ..Load::default() },
+            load: Load {
+                clients: 10 * n as u32,
+                max_clients,
+                ..Load::default()
+            },
             updated: Now::read(),
         };
-        self.server.cluster.set_members(addrs.iter().enumerate().map(peer_status).collect());
+        self.server
+            .cluster
+            .set_members(addrs.iter().enumerate().map(peer_status).collect());
     }
 
     /// Updates the ACL cache as a commit does, and re-authorizes all clients.
@@ -146,11 +185,19 @@ impl Hub {
         change(&mut changes);
         self.server.access.apply(Version::default(), changes);
         self.with_turn(|hub, turn| {
-            hub.clients.all().iter().for_each(|client| self.server.enforce_acl(client, turn));
+            hub.clients
+                .all()
+                .iter()
+                .for_each(|client| self.server.enforce_acl(client, turn));
         });
     }
 
-    pub fn set_rule(&self, principal: &str, subject: &str, access: hubbub_shared::protocol::access::Access) {
+    pub fn set_rule(
+        &self,
+        principal: &str,
+        subject: &str,
+        access: hubbub_shared::protocol::access::Access,
+    ) {
         let key = (principal.to_owned(), subject.parse().unwrap());
         self.change_acl(|changes| changes.rules.extend([(key, Some(access))]));
     }
@@ -198,22 +245,43 @@ impl Hub {
 
     /// Closes a client's connection without a closing event.
     pub fn drop_connection(&self, name: &str) {
-        self.with_turn(|hub, turn| hub.close(&hub.clients.find(name)[0], CloseReason::ByClient("cut"), turn));
+        self.with_turn(|hub, turn| {
+            hub.close(
+                &hub.clients.find(name)[0],
+                CloseReason::ByClient("cut"),
+                turn,
+            )
+        });
     }
 
     /// Assigns a connected client to an account.
     pub fn log_in(&self, client: &Client, account: &str) {
         let id = client.client_id();
-        let client = self.server.hub.clients.all().into_iter().find(|candidate| candidate.id.to_string() == id);
-        let account = AccountId { name: account.into(), serial: 0 };
-        let login = self.server.access.login(Principal::Account(account, Credential::External));
+        let client = self
+            .server
+            .hub
+            .clients
+            .all()
+            .into_iter()
+            .find(|candidate| candidate.id.to_string() == id);
+        let account = AccountId {
+            name: account.into(),
+            serial: 0,
+        };
+        let login = self
+            .server
+            .access
+            .login(Principal::Account(account, Credential::External));
         client.unwrap().set_login(Arc::new(login));
     }
 
     /// Closes all connections without a closing event.
     pub fn drop_connections(&self) {
         self.with_turn(|hub, turn| {
-            hub.clients.all().iter().for_each(|client| hub.close(client, CloseReason::ByClient("cut"), turn));
+            hub.clients
+                .all()
+                .iter()
+                .for_each(|client| hub.close(client, CloseReason::ByClient("cut"), turn));
         });
     }
 
@@ -234,7 +302,9 @@ impl Hub {
     pub fn subscriptions(&self, name: &str) -> Vec<String> {
         let clients = self.server.hub.clients.find(name);
         let subscriptions = clients.iter().flat_map(|client| client.subscriptions());
-        subscriptions.map(|subscription| subscription.pattern.to_string()).collect()
+        subscriptions
+            .map(|subscription| subscription.pattern.to_string())
+            .collect()
     }
 
     /// Returns `true` if a client provides `service`.
@@ -255,10 +325,16 @@ impl Relay {
     pub async fn to(hub: &Hub) -> Relay {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         // Advertise the relay's address, so that clients do not bypass it when they reconnect.
-        hub.server.cluster.set_addrs(listener.local_addr().unwrap(), None);
+        hub.server
+            .cluster
+            .set_addrs(listener.local_addr().unwrap(), None);
         let addr = listener.local_addr().unwrap().to_string();
-        let relay =
-            Relay { addr, target: Arc::default(), is_one_shot: Arc::default(), is_frozen: Arc::default() };
+        let relay = Relay {
+            addr,
+            target: Arc::default(),
+            is_one_shot: Arc::default(),
+            is_frozen: Arc::default(),
+        };
         relay.set_target(Some(&hub.addr));
         let (target, is_frozen) = (relay.target.clone(), relay.is_frozen.clone());
         let is_one_shot = relay.is_one_shot.clone();
@@ -269,8 +345,12 @@ impl Relay {
                 } else {
                     target.lock().unwrap().clone()
                 };
-                let Some(addr) = addr else { continue };
-                let Ok(hub) = TcpStream::connect(addr).await else { continue };
+                let Some(addr) = addr else {
+                    continue;
+                };
+                let Ok(hub) = TcpStream::connect(addr).await else {
+                    continue;
+                };
                 task::spawn(forward(client.clone(), hub.clone(), is_frozen.clone()));
                 task::spawn(forward(hub, client, is_frozen.clone()));
             }
@@ -319,7 +399,10 @@ async fn forward(mut from: TcpStream, mut to: TcpStream, is_frozen: Arc<AtomicBo
 pub async fn mock_server(responses: &[&str]) -> (String, Arc<Mutex<String>>) {
     let responses: Vec<String> = responses.iter().map(|text| (*text).to_owned()).collect();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (addr, transcript) = (listener.local_addr().unwrap().to_string(), Arc::<Mutex<String>>::default());
+    let (addr, transcript) = (
+        listener.local_addr().unwrap().to_string(),
+        Arc::<Mutex<String>>::default(),
+    );
     let log = transcript.clone();
     task::spawn(async move {
         while let Ok((mut client, _)) = listener.accept().await {
@@ -327,8 +410,12 @@ pub async fn mock_server(responses: &[&str]) -> (String, Arc<Mutex<String>>) {
             task::spawn(async move {
                 let mut buf = vec![0; 64 << 10];
                 while let Ok(count @ 1..) = client.read(&mut buf).await {
-                    log.lock().unwrap().push_str(&String::from_utf8_lossy(&buf[..count]));
-                    let _ = client.write_all(responses.next().unwrap_or_default().as_bytes()).await;
+                    log.lock()
+                        .unwrap()
+                        .push_str(&String::from_utf8_lossy(&buf[..count]));
+                    let _ = client
+                        .write_all(responses.next().unwrap_or_default().as_bytes())
+                        .await;
                 }
                 log.lock().unwrap().push_str("gone");
             });

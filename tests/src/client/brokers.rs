@@ -1,7 +1,7 @@
 //! Minimal MQTT and NATS clients that give tests control over every packet.
 
 use crate::{Hub, Socket};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 /// Encodes an MQTT packet from its first byte and the parts of its body.
 pub fn packet(kind: u8, parts: &[&[u8]]) -> Vec<u8> {
@@ -42,13 +42,27 @@ impl Connect<'_> {
     /// Connects to the hub's client listener and waits for `CONNACK`.
     pub fn connect(self, hub: &Hub) -> Mqtt {
         let flags = 0x40 | u8::from(self.expiry_s == 0) << 1 | u8::from(self.will.is_some()) << 2;
-        let head =
-            [5, flags, 0, self.keep_alive_s, 5 + self.properties.len() as u8, 0x11, 0, 0, 0, self.expiry_s];
-        let will = self
-            .will
-            .map(|(topic, delay_s)| [vec![5, 0x18, 0, 0, 0, delay_s], text(topic), text("gone")].concat());
+        let head = [
+            5,
+            flags,
+            0,
+            self.keep_alive_s,
+            5 + self.properties.len() as u8,
+            0x11,
+            0,
+            0,
+            0,
+            self.expiry_s,
+        ];
+        let will = self.will.map(|(topic, delay_s)| {
+            [vec![5, 0x18, 0, 0, 0, delay_s], text(topic), text("gone")].concat()
+        });
 
-        let mut client = Mqtt { socket: hub.socket(), session_present: false, code: 0 };
+        let mut client = Mqtt {
+            socket: hub.socket(),
+            session_present: false,
+            code: 0,
+        };
         client.socket.send(packet(
             0x10,
             &[
@@ -61,7 +75,11 @@ impl Connect<'_> {
             ],
         ));
         let connack = client.expect(0x20);
-        Mqtt { session_present: connack[0] == 1, code: connack[1], ..client }
+        Mqtt {
+            session_present: connack[0] == 1,
+            code: connack[1],
+            ..client
+        }
     }
 }
 
@@ -111,7 +129,8 @@ impl Mqtt {
     /// Subscribes, and returns the reason code.
     #[track_caller]
     pub fn subscribe(&mut self, filter: &str, options: u8) -> u8 {
-        self.socket.send(packet(0x82, &[&[0, 1, 0], &text(filter), &[options]]));
+        self.socket
+            .send(packet(0x82, &[&[0, 1, 0], &text(filter), &[options]]));
         self.expect(0x90)[3]
     }
 
@@ -124,7 +143,10 @@ impl Mqtt {
 
     /// Publishes with QoS 1, without waiting for `PUBACK`.
     pub fn start_publish(&mut self, topic: &str, payload: &str, retain: bool) {
-        self.socket.send(packet(0x32 | u8::from(retain), &[&text(topic), &[0, 1, 0], payload.as_bytes()]));
+        self.socket.send(packet(
+            0x32 | u8::from(retain),
+            &[&text(topic), &[0, 1, 0], payload.as_bytes()],
+        ));
     }
 
     /// Returns the reason code of the next packet, which must be `PUBACK`.
@@ -139,9 +161,19 @@ impl Mqtt {
         let (kind, body) = self.packet();
         assert_eq!(kind & 0xf0, 0x30, "{}", body.escape_ascii());
         let (topic, rest) = body[2..].split_at(u16::from_be_bytes([body[0], body[1]]).into());
-        let (packet_id, rest) = if kind & 6 > 0 { ([rest[0], rest[1]], &rest[2..]) } else { ([0; 2], rest) };
-        let text = [topic, &rest[1 + usize::from(rest[0])..]].map(String::from_utf8_lossy).join(" ");
-        Message { text, flags: kind & 0x0f, packet_id }
+        let (packet_id, rest) = if kind & 6 > 0 {
+            ([rest[0], rest[1]], &rest[2..])
+        } else {
+            ([0; 2], rest)
+        };
+        let text = [topic, &rest[1 + usize::from(rest[0])..]]
+            .map(String::from_utf8_lossy)
+            .join(" ");
+        Message {
+            text,
+            flags: kind & 0x0f,
+            packet_id,
+        }
     }
 
     /// Reads a message, acknowledges it if it has QoS 1, and returns its [text](Message::text).
@@ -179,7 +211,10 @@ pub struct Nats {
 impl Nats {
     /// Connects and sends `CONNECT`. An empty `token` connects anonymously.
     pub fn connect(hub: &Hub, token: &str) -> Nats {
-        let mut nats = Nats { socket: Socket::connect(hub.port("nats")), info: Value::Null };
+        let mut nats = Nats {
+            socket: Socket::connect(hub.port("nats")),
+            info: Value::Null,
+        };
         nats.next_info();
         let options = json!({"verbose": false, "pedantic": false, "headers": true, "no_responders": true, "auth_token": token});
         nats.socket.send(format!("CONNECT {options}\r\n"));
@@ -188,7 +223,8 @@ impl Nats {
 
     /// Reads an `INFO` line.
     pub fn next_info(&mut self) -> &Value {
-        self.info = serde_json::from_str(&self.socket.expect_line()["INFO".len()..]).expect("INFO is not valid JSON");
+        self.info = serde_json::from_str(&self.socket.expect_line()["INFO".len()..])
+            .expect("INFO is not valid JSON");
         &self.info
     }
 
@@ -196,13 +232,20 @@ impl Nats {
     /// directions, `|` stands for CRLF.
     pub fn exchange(&mut self, lines: &str) -> String {
         let separator = if lines.is_empty() { "" } else { "|" };
-        self.socket.send(format!("{lines}{separator}PING|").replace('|', "\r\n"));
+        self.socket
+            .send(format!("{lines}{separator}PING|").replace('|', "\r\n"));
         let lines = std::iter::from_fn(|| Some(self.socket.line()?.trim_end().to_owned()));
-        lines.take_while(|line| line != "PONG").collect::<Vec<_>>().join("|")
+        lines
+            .take_while(|line| line != "PONG")
+            .collect::<Vec<_>>()
+            .join("|")
     }
 
     /// Reads `count` lines and joins them with `|`.
     pub fn lines(&mut self, count: usize) -> String {
-        (0..count).map(|_| self.socket.expect_line().trim_end().to_owned()).collect::<Vec<_>>().join("|")
+        (0..count)
+            .map(|_| self.socket.expect_line().trim_end().to_owned())
+            .collect::<Vec<_>>()
+            .join("|")
     }
 }

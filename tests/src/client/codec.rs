@@ -4,12 +4,12 @@
 //! that one test covers all encodings.
 
 use crate::client::socket::Socket;
-use hubbub_shared::protocol::command::{ArgKind, Value as Arg, CommandSpec};
-use hubbub_shared::encoding::{text, DirectRef, MessageRef, Payload};
-use hubbub_shared::protocol::event::{self, Incoming};
+use hubbub_shared::encoding::{DirectRef, MessageRef, Payload, text};
+use hubbub_shared::protocol::command::{ArgKind, CommandSpec, Value as Arg};
 use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_shared::protocol::event::{self, Incoming};
 use hubbub_shared::protocol::reply::{self, Reply};
-use serde_json::{json, Map, Value};
+use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
@@ -50,7 +50,9 @@ impl Codec for TextCodec {
 
     fn receive(&mut self, socket: &mut Socket, timeout: Duration) -> Option<Option<Received>> {
         loop {
-            let Some(line) = socket.line_within(timeout)? else { return Some(None) };
+            let Some(line) = socket.line_within(timeout)? else {
+                return Some(None);
+            };
             if line.starts_with("  ") {
                 self.rows.push(line);
             } else if line.starts_with("ok") || line.starts_with("error ") {
@@ -60,7 +62,10 @@ impl Codec for TextCodec {
             } else if line.starts_with("* welcome to ") && line.contains(", a Hubbub hub (") {
                 // Skip the greeting, which follows the first reply.
             } else {
-                assert!(self.rows.is_empty(), "{line:?} interrupted the rows of a reply");
+                assert!(
+                    self.rows.is_empty(),
+                    "{line:?} interrupted the rows of a reply"
+                );
                 let is_event = line.starts_with(['[', '<', '*']) || line.starts_with("request ");
                 assert!(is_event, "not a line of the text encoding: {line:?}");
                 return Some(Some(Received::Event(line, Value::Null)));
@@ -86,7 +91,9 @@ impl Codec for JsonCodec {
     }
 
     fn receive(&mut self, socket: &mut Socket, timeout: Duration) -> Option<Option<Received>> {
-        let Some(line) = socket.line_within(timeout)? else { return Some(None) };
+        let Some(line) = socket.line_within(timeout)? else {
+            return Some(None);
+        };
         Some(Some(self.pending.decode(line.as_bytes())))
     }
 }
@@ -108,7 +115,11 @@ impl Codec for FrameCodec {
     }
 
     fn receive(&mut self, socket: &mut Socket, timeout: Duration) -> Option<Option<Received>> {
-        Some(socket.frame_within(timeout)?.map(|body| self.pending.decode(&body)))
+        Some(
+            socket
+                .frame_within(timeout)?
+                .map(|body| self.pending.decode(&body)),
+        )
     }
 }
 
@@ -136,14 +147,22 @@ impl PendingCommands {
 
     fn decode(&mut self, bytes: &[u8]) -> Received {
         let raw_text = String::from_utf8_lossy(bytes);
-        let object: Value = serde_json::from_slice(bytes).unwrap_or_else(|e| panic!("{e}: {raw_text}"));
+        let object: Value =
+            serde_json::from_slice(bytes).unwrap_or_else(|e| panic!("{e}: {raw_text}"));
         match Incoming::parse(bytes).unwrap_or_else(|e| panic!("{e}: {raw_text}")) {
             Incoming::Reply { re, result } => {
-                assert!(raw_text.starts_with("{\"re\":"), "re is not the first key: {raw_text}");
+                assert!(
+                    raw_text.starts_with("{\"re\":"),
+                    "re is not the first key: {raw_text}"
+                );
                 let re = re.and_then(|raw| raw.get().parse::<u64>().ok());
-                // Replies to requests may arrive out of order. An error without an id belongs to no command.
+                // Replies to requests may arrive out of order. An error without an id belongs to no
+                // command.
                 let index = self.commands.iter().position(|(id, _)| Some(*id) == re);
-                let command = index.and_then(|index| self.commands.remove(index)).map(|(_, c)| c).unwrap_or_default();
+                let command = index
+                    .and_then(|index| self.commands.remove(index))
+                    .map(|(_, c)| c)
+                    .unwrap_or_default();
                 let lines = match result {
                     Ok(_) => render_ok(&command, &object["ok"]),
                     Err(error) => {
@@ -155,7 +174,10 @@ impl PendingCommands {
                 Received::Reply(lines, object)
             }
             Incoming::Event(event) => {
-                assert!(raw_text.starts_with("{\"event\":"), "event is not the first key: {raw_text}");
+                assert!(
+                    raw_text.starts_with("{\"event\":"),
+                    "event is not the first key: {raw_text}"
+                );
                 Received::Event(render_event(&event), object)
             }
         }
@@ -170,7 +192,9 @@ pub fn to_object(line: &str) -> Value {
     // If the line does not parse, only `op` is sent, and the hub is expected to reject the command.
     if let Ok(command) = text::parse(line) {
         for (arg, value) in command.spec.args.iter().zip(command.values) {
-            let Some(Arg::Text(value)) = value else { continue };
+            let Some(Arg::Text(value)) = value else {
+                continue;
+            };
             let value = match (arg.kind, arg.name) {
                 (ArgKind::Words, _) => {
                     json!(hubbub_shared::encoding::text::split_arguments(value).collect::<Vec<_>>())
@@ -190,7 +214,11 @@ pub fn to_object(line: &str) -> Value {
 /// Renders an `ok` object as text lines. Summaries that exist only in the text encoding, such as
 /// `created ops`, are omitted.
 fn render_ok(command: &Value, ok: &Value) -> Vec<String> {
-    let op = command["op"].as_str().and_then(CommandSpec::find).map(|v| v.name).unwrap_or_default();
+    let op = command["op"]
+        .as_str()
+        .and_then(CommandSpec::find)
+        .map(|v| v.name)
+        .unwrap_or_default();
     if command.is_null() {
         return vec!["ok".into()]; // The test wrote the command directly to the socket.
     }
@@ -200,7 +228,9 @@ fn render_ok(command: &Value, ok: &Value) -> Vec<String> {
         "publish" => {
             let mut out = Vec::new();
             let channel = argument("channel");
-            let receivers = ok["subscribers"].as_u64().unwrap_or_else(|| panic!("no subscribers in {ok}"));
+            let receivers = ok["subscribers"]
+                .as_u64()
+                .unwrap_or_else(|| panic!("no subscribers in {ok}"));
             text::push_published(channel.trim_start_matches('#'), receivers, &mut out);
             return to_lines(out);
         }
@@ -223,17 +253,25 @@ fn render_ok(command: &Value, ok: &Value) -> Vec<String> {
             position: None,
             channels: deserialize(&ok["channels"]),
             id: deserialize(&ok["id"]),
-            summary: if op == "subscribe" { "subscribed to" } else { "unsubscribed from" },
+            summary: if op == "subscribe" {
+                "subscribed to"
+            } else {
+                "unsubscribed from"
+            },
         }),
-        "msg" => Reply::Msg(reply::MsgReply { delivered_to: deserialize(&ok["delivered_to"]), to: argument("to") }),
+        "msg" => Reply::Msg(reply::MsgReply {
+            delivered_to: deserialize(&ok["delivered_to"]),
+            to: argument("to"),
+        }),
         "history" => Reply::History(deserialize(ok)),
         "group" if ok["retried"].is_number() => Reply::Retry(deserialize(ok)),
         "import" => Reply::Import(deserialize(ok)),
         "schedule" => Reply::Schedule(deserialize(ok)),
         "schedules" => Reply::Schedules(deserialize(ok)),
-        "request" => {
-            Reply::Request(reply::RequestReply { service: argument("service"), data: deserialize(&ok["data"]) })
-        }
+        "request" => Reply::Request(reply::RequestReply {
+            service: argument("service"),
+            data: deserialize(&ok["data"]),
+        }),
         "services" => Reply::Services(deserialize(ok)),
         "groups" => Reply::Groups(deserialize(ok)),
         "retained" => Reply::Retained(deserialize(ok)),
@@ -246,7 +284,9 @@ fn render_ok(command: &Value, ok: &Value) -> Vec<String> {
         "stats" => Reply::Stats(Box::new(deserialize(ok))),
         _ => {
             assert_eq!(ok, &json!({}), "unexpected reply shape for {op:?}");
-            Reply::Done(reply::Done { summary: String::new() })
+            Reply::Done(reply::Done {
+                summary: String::new(),
+            })
         }
     };
 
@@ -282,12 +322,21 @@ fn render_event(event: &event::Event) -> String {
             }
         }
         event::Event::Direct(d) => text::push_direct(
-            &DirectRef { from: &d.from, origin: &d.origin, at: &d.at, payload: Payload::Json(d.data.get()) },
+            &DirectRef {
+                from: &d.from,
+                origin: &d.origin,
+                at: &d.at,
+                payload: Payload::Json(d.data.get()),
+            },
             &mut out,
         ),
-        event::Event::Request(r) => {
-            text::push_request(&r.request_id, &r.service, &r.from, Payload::Json(r.data.get()), &mut out)
-        }
+        event::Event::Request(r) => text::push_request(
+            &r.request_id,
+            &r.service,
+            &r.from,
+            Payload::Json(r.data.get()),
+            &mut out,
+        ),
         event::Event::Notice(n) => text::push_notice(&n.message, &mut out),
         event::Event::Closing(c) => text::push_closing(&c.error, &mut out),
         event::Event::Ping => text::push_notice("ping", &mut out),
@@ -297,7 +346,11 @@ fn render_event(event: &event::Event) -> String {
 }
 
 fn to_lines(bytes: Vec<u8>) -> Vec<String> {
-    String::from_utf8(bytes).expect("invalid UTF-8").lines().map(str::to_owned).collect()
+    String::from_utf8(bytes)
+        .expect("invalid UTF-8")
+        .lines()
+        .map(str::to_owned)
+        .collect()
 }
 
 /// Collects the rows of the form `key: value` into a map.

@@ -1,7 +1,7 @@
 //! A minimal HTTP/1.1 client that gives tests control over the raw request.
 
-use crate::hub::Hub;
 use crate::client::socket::Socket;
+use crate::hub::Hub;
 use serde_json::Value;
 
 /// An HTTP response.
@@ -37,17 +37,36 @@ impl Response {
 }
 
 /// Sends a request on an existing connection and reads the response.
-pub fn request_on(socket: &mut Socket, method_and_path: &str, headers: &[&str], body: impl AsRef<[u8]>) -> Response {
+pub fn request_on(
+    socket: &mut Socket,
+    method_and_path: &str,
+    headers: &[&str],
+    body: impl AsRef<[u8]>,
+) -> Response {
     let body = body.as_ref();
     let has_host = headers.iter().any(|header| header.starts_with("Host:"));
-    let host = if has_host { "" } else { "Host: localhost:7411\r\n" };
-    let headers: String = headers.iter().map(|header| format!("{header}\r\n")).collect();
-    let head = format!("{method_and_path} HTTP/1.1\r\n{host}{headers}Content-Length: {}\r\n\r\n", body.len());
+    let host = if has_host {
+        ""
+    } else {
+        "Host: localhost:7411\r\n"
+    };
+    let headers: String = headers
+        .iter()
+        .map(|header| format!("{header}\r\n"))
+        .collect();
+    let head = format!(
+        "{method_and_path} HTTP/1.1\r\n{host}{headers}Content-Length: {}\r\n\r\n",
+        body.len()
+    );
     socket.send([head.as_bytes(), body].concat());
 
     if method_and_path.starts_with("HEAD ") {
         let head = self::head(socket);
-        return Response { status: status(&head), head, body: String::new() };
+        return Response {
+            status: status(&head),
+            head,
+            body: String::new(),
+        };
     }
     read(socket)
 }
@@ -55,14 +74,25 @@ pub fn request_on(socket: &mut Socket, method_and_path: &str, headers: &[&str], 
 /// Reads one response.
 pub fn read(socket: &mut Socket) -> Response {
     let head = head(socket);
-    let length = head.lines().find_map(|line| line.strip_prefix("Content-Length: "));
-    let length = length.and_then(|length| length.parse().ok()).unwrap_or_default();
+    let length = head
+        .lines()
+        .find_map(|line| line.strip_prefix("Content-Length: "));
+    let length = length
+        .and_then(|length| length.parse().ok())
+        .unwrap_or_default();
     let body = String::from_utf8(socket.bytes(length)).expect("response body is not UTF-8");
-    Response { status: status(&head), head, body }
+    Response {
+        status: status(&head),
+        head,
+        body,
+    }
 }
 
 fn status(head: &str) -> u32 {
-    head.split(' ').nth(1).and_then(|status| status.parse().ok()).expect("invalid status line")
+    head.split(' ')
+        .nth(1)
+        .and_then(|status| status.parse().ok())
+        .expect("invalid status line")
 }
 
 /// Reads the status line and headers. If the body is chunked, switches the socket to chunk
@@ -78,17 +108,30 @@ pub fn head(socket: &mut Socket) -> String {
 
 impl Hub {
     /// Sends an HTTP request on a new connection.
-    pub fn http(&self, method_and_path: &str, headers: &[&str], body: impl AsRef<[u8]>) -> Response {
+    pub fn http(
+        &self,
+        method_and_path: &str,
+        headers: &[&str],
+        body: impl AsRef<[u8]>,
+    ) -> Response {
         request_on(&mut self.socket(), method_and_path, headers, body)
     }
 
     /// Opens a streaming `GET` request, and returns the socket positioned at the start of the body.
     pub fn stream(&self, path: &str, headers: &[&str]) -> Socket {
         let mut socket = self.socket();
-        let headers: String = headers.iter().map(|header| format!("{header}\r\n")).collect();
-        socket.send(format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n{headers}\r\n"));
+        let headers: String = headers
+            .iter()
+            .map(|header| format!("{header}\r\n"))
+            .collect();
+        socket.send(format!(
+            "GET {path} HTTP/1.1\r\nHost: localhost\r\n{headers}\r\n"
+        ));
         let head = head(&mut socket);
-        assert!(head.starts_with("HTTP/1.1 200 ") || head.starts_with("HTTP/1.1 101 "), "{head}");
+        assert!(
+            head.starts_with("HTTP/1.1 200 ") || head.starts_with("HTTP/1.1 101 "),
+            "{head}"
+        );
         socket
     }
 }

@@ -4,12 +4,12 @@
 //! text client would receive, along with the original JSON if there is any.
 
 pub mod brokers;
+pub mod codec;
 pub mod http;
 pub mod socket;
-pub mod codec;
 
+use crate::client::codec::{Codec, FrameCodec, JsonCodec, Received, TextCodec, parse_error};
 use crate::client::socket::Socket;
-use crate::client::codec::{parse_error, FrameCodec, Received, JsonCodec, TextCodec, Codec};
 use hubbub_shared::{Code, Encoding};
 use serde_json::Value;
 use std::collections::VecDeque;
@@ -54,7 +54,12 @@ impl Client {
             Encoding::Json => Box::new(JsonCodec::default()),
             Encoding::Frame => Box::new(FrameCodec::default()),
         };
-        Client { encoding, codec, socket, events: VecDeque::new() }
+        Client {
+            encoding,
+            codec,
+            socket,
+            events: VecDeque::new(),
+        }
     }
 
     pub fn encoding(&self) -> Encoding {
@@ -94,16 +99,26 @@ impl Client {
     pub fn reply(&mut self, request: &str) -> Reply {
         loop {
             match self.receive() {
-                Some(Received::Reply(lines, json)) => return Reply { request: request.to_owned(), lines, json },
+                Some(Received::Reply(lines, json)) => {
+                    return Reply {
+                        request: request.to_owned(),
+                        lines,
+                        json,
+                    };
+                }
                 Some(Received::Event(line, json)) => self.events.push_back(Event { line, json }),
-                None => panic!("connection closed before the reply to {request:?}; buffered events: {:?}", self.events),
+                None => panic!(
+                    "connection closed before the reply to {request:?}; buffered events: {:?}",
+                    self.events
+                ),
             }
         }
     }
 
     /// Returns the next event. Panics if a reply arrives first or the connection closes.
     pub fn event(&mut self) -> Event {
-        self.next_event().expect("expected an event, but the connection closed")
+        self.next_event()
+            .expect("expected an event, but the connection closed")
     }
 
     /// Returns the next event, or `None` at the end of the stream.
@@ -141,7 +156,11 @@ impl Client {
     /// A ping acts as the barrier: its reply follows all events that were queued before it.
     pub fn assert_no_events(&mut self) {
         self.call("ping").ok();
-        assert!(self.events.is_empty(), "unexpected events: {:?}", self.events);
+        assert!(
+            self.events.is_empty(),
+            "unexpected events: {:?}",
+            self.events
+        );
     }
 
     /// Returns all events that the hub queued for this client before the call.
@@ -157,13 +176,28 @@ impl Client {
         let prefix = format!("* closing: {code}: ");
         let mut message = None;
         loop {
-            match self.events.pop_front().map(|e| Received::Event(e.line, e.json)).or_else(|| self.receive()) {
+            match self
+                .events
+                .pop_front()
+                .map(|e| Received::Event(e.line, e.json))
+                .or_else(|| self.receive())
+            {
                 Some(Received::Event(line, _)) if line.starts_with("* closing: ") => {
-                    assert!(line.starts_with(&prefix), "expected close code {code}, got {line:?}");
+                    assert!(
+                        line.starts_with(&prefix),
+                        "expected close code {code}, got {line:?}"
+                    );
                     message = Some(line[prefix.len()..].to_owned());
                 }
-                Some(other) => assert!(message.is_none(), "received {other:?} after the closing event"),
-                None => return message.unwrap_or_else(|| panic!("connection closed without a closing event; expected {code}")),
+                Some(other) => assert!(
+                    message.is_none(),
+                    "received {other:?} after the closing event"
+                ),
+                None => {
+                    return message.unwrap_or_else(|| {
+                        panic!("connection closed without a closing event; expected {code}")
+                    });
+                }
             }
         }
     }
@@ -173,7 +207,10 @@ impl Client {
         let reply = self.call("whoami");
         reply.ok();
         let fields = crate::client::codec::fields(reply.rows());
-        fields.get(key).unwrap_or_else(|| panic!("whoami has no {key}: {fields:?}")).clone()
+        fields
+            .get(key)
+            .unwrap_or_else(|| panic!("whoami has no {key}: {fields:?}"))
+            .clone()
     }
 
     /// Sets the read timeout for replies and events.
@@ -197,7 +234,9 @@ impl Event {
 
     /// Returns a member of the JSON object. Panics if it is missing.
     pub fn get(&self, key: &str) -> &Value {
-        self.json.get(key).unwrap_or_else(|| panic!("no {key} in {}", self.json))
+        self.json
+            .get(key)
+            .unwrap_or_else(|| panic!("no {key} in {}", self.json))
     }
 }
 
@@ -206,7 +245,11 @@ impl Reply {
     #[track_caller]
     pub fn ok(&self) -> &str {
         let status = self.status_line();
-        assert!(status == "ok" || status.starts_with("ok "), "{:?} got the reply {status:?}", self.request);
+        assert!(
+            status == "ok" || status.starts_with("ok "),
+            "{:?} got the reply {status:?}",
+            self.request
+        );
         status.strip_prefix("ok").unwrap_or_default().trim_start()
     }
 
@@ -224,7 +267,9 @@ impl Reply {
     #[track_caller]
     pub fn json(&self) -> &Value {
         self.ok();
-        self.json.get("ok").unwrap_or_else(|| panic!("{:?} got the reply {:?}", self.request, self.lines))
+        self.json
+            .get("ok")
+            .unwrap_or_else(|| panic!("{:?} got the reply {:?}", self.request, self.lines))
     }
 
     /// Returns the complete object of a JSON or frame reply.
@@ -242,8 +287,12 @@ impl Reply {
     #[track_caller]
     pub fn error(&self) -> (&'static str, String) {
         let status = self.status_line();
-        let error = parse_error(status).unwrap_or_else(|| panic!("{:?} got the reply {status:?}", self.request));
-        assert!(Code::ALL.contains(&error.code) && !error.message.is_empty(), "{status}");
+        let error = parse_error(status)
+            .unwrap_or_else(|| panic!("{:?} got the reply {status:?}", self.request));
+        assert!(
+            Code::ALL.contains(&error.code) && !error.message.is_empty(),
+            "{status}"
+        );
         (error.code.as_str(), error.message.into_owned())
     }
 

@@ -1,7 +1,7 @@
 //! A blocking TCP connection that reads bytes, lines and frames, with a timeout on every operation.
 
 use crate::wait::current_timeout;
-use rustix::net::{bind, connect, socket, AddressFamily, SocketType};
+use rustix::net::{AddressFamily, SocketType, bind, connect, socket};
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
@@ -28,7 +28,10 @@ impl Socket {
     /// Connects from a non-loopback local address, so that the hub treats the client as remote.
     pub fn connect_non_loopback(addr: SocketAddr) -> std::io::Result<Socket> {
         let socket = socket(AddressFamily::INET, SocketType::STREAM, None)?;
-        bind(&socket, &SocketAddr::new(crate::prerequisite::default_source_ip()?, 0))?;
+        bind(
+            &socket,
+            &SocketAddr::new(crate::prerequisite::default_source_ip()?, 0),
+        )?;
         connect(&socket, &addr)?;
         Socket::from_stream(socket.into())
     }
@@ -40,7 +43,14 @@ impl Socket {
     fn from_stream(stream: TcpStream) -> std::io::Result<Socket> {
         stream.set_nodelay(true)?;
         stream.set_write_timeout(Some(current_timeout()))?;
-        Ok(Socket { stream, buffer: Vec::new(), consumed: 0, eof: false, chunks: None, timeout: current_timeout() })
+        Ok(Socket {
+            stream,
+            buffer: Vec::new(),
+            consumed: 0,
+            eof: false,
+            chunks: None,
+            timeout: current_timeout(),
+        })
     }
 
     pub fn stream(&self) -> &TcpStream {
@@ -48,12 +58,15 @@ impl Socket {
     }
 
     pub fn local_addr(&self) -> SocketAddr {
-        self.stream.local_addr().expect("failed to get the local address")
+        self.stream
+            .local_addr()
+            .expect("failed to get the local address")
     }
 
     /// Writes all bytes. Panics on failure.
     pub fn send(&mut self, bytes: impl AsRef<[u8]>) {
-        self.try_send(bytes).unwrap_or_else(|e| panic!("sending to the hub: {e}"));
+        self.try_send(bytes)
+            .unwrap_or_else(|e| panic!("sending to the hub: {e}"));
     }
 
     /// Writes all bytes. Fails if the hub has closed the connection.
@@ -63,12 +76,15 @@ impl Socket {
 
     /// Shuts down the write half of the connection.
     pub fn shutdown_write(&mut self) {
-        self.stream.shutdown(Shutdown::Write).unwrap_or_else(|e| panic!("shutting down the write half: {e}"));
+        self.stream
+            .shutdown(Shutdown::Write)
+            .unwrap_or_else(|e| panic!("shutting down the write half: {e}"));
     }
 
     /// Reads a line and strips the line feed. Returns `None` at the end of the stream.
     pub fn line(&mut self) -> Option<String> {
-        self.line_within(self.timeout).unwrap_or_else(|| self.timed_out("a line"))
+        self.line_within(self.timeout)
+            .unwrap_or_else(|| self.timed_out("a line"))
     }
 
     /// Reads a line. Returns `None` on timeout and `Some(None)` at the end of the stream.
@@ -80,7 +96,11 @@ impl Socket {
                 return Some(Some(utf8(line)));
             }
             if self.eof {
-                assert!(self.unread().is_empty(), "stream ended in the middle of a line: {:?}", self.preview());
+                assert!(
+                    self.unread().is_empty(),
+                    "stream ended in the middle of a line: {:?}",
+                    self.preview()
+                );
                 return Some(None);
             }
             if !self.fill(deadline) {
@@ -110,12 +130,14 @@ impl Socket {
 
     /// Reads a line. Panics at the end of the stream.
     pub fn expect_line(&mut self) -> String {
-        self.line().expect("expected a line, but the connection closed")
+        self.line()
+            .expect("expected a line, but the connection closed")
     }
 
     /// Reads a frame and returns its body, or `None` at the end of the stream.
     pub fn frame(&mut self) -> Option<Vec<u8>> {
-        self.frame_within(self.timeout).unwrap_or_else(|| self.timed_out("a frame"))
+        self.frame_within(self.timeout)
+            .unwrap_or_else(|| self.timed_out("a frame"))
     }
 
     /// Reads a frame's body. Returns `None` on timeout and `Some(None)` at the end of the stream.
@@ -124,13 +146,21 @@ impl Socket {
         loop {
             if let Some(prefix) = self.unread().first_chunk::<4>() {
                 let length = u32::from_be_bytes(*prefix) as usize;
-                assert!(length < 64 << 20, "implausible frame length {length}: {:?}", self.preview());
+                assert!(
+                    length < 64 << 20,
+                    "implausible frame length {length}: {:?}",
+                    self.preview()
+                );
                 if self.unread().len() >= 4 + length {
                     return Some(Some(self.consume(4 + length).split_off(4)));
                 }
             }
             if self.eof {
-                assert!(self.unread().is_empty(), "stream ended in the middle of a frame: {:?}", self.preview());
+                assert!(
+                    self.unread().is_empty(),
+                    "stream ended in the middle of a frame: {:?}",
+                    self.preview()
+                );
                 return Some(None);
             }
             if !self.fill(deadline) {
@@ -163,7 +193,10 @@ impl Socket {
 
     /// Like [`Socket::read_to_end`], but splits the result into lines.
     pub fn read_lines_to_end(&mut self) -> Vec<String> {
-        utf8(self.read_to_end()).lines().map(str::to_owned).collect()
+        utf8(self.read_to_end())
+            .lines()
+            .map(str::to_owned)
+            .collect()
     }
 
     /// Closes the connection with a TCP reset.
@@ -189,15 +222,27 @@ impl Socket {
 
     fn receive(&mut self, bytes: &[u8]) {
         self.buffer.drain(..std::mem::take(&mut self.consumed));
-        let Some(encoded) = &mut self.chunks else { return self.buffer.extend_from_slice(bytes) };
+        let Some(encoded) = &mut self.chunks else {
+            return self.buffer.extend_from_slice(bytes);
+        };
 
         encoded.extend_from_slice(bytes);
         let mut rest = encoded.as_slice();
-        while let Some(start) = rest.iter().position(|byte| *byte == b'\n').map(|end| end + 1) {
-            let size =
-                usize::from_str_radix(utf8(rest[..start].to_vec()).trim(), 16).expect("invalid chunk size");
-            let Some(chunk) = rest.get(start..start + size + 2) else { break };
-            self.buffer.extend_from_slice(chunk.strip_suffix(b"\r\n").expect("chunk does not end with CRLF"));
+        while let Some(start) = rest
+            .iter()
+            .position(|byte| *byte == b'\n')
+            .map(|end| end + 1)
+        {
+            let size = usize::from_str_radix(utf8(rest[..start].to_vec()).trim(), 16)
+                .expect("invalid chunk size");
+            let Some(chunk) = rest.get(start..start + size + 2) else {
+                break;
+            };
+            self.buffer.extend_from_slice(
+                chunk
+                    .strip_suffix(b"\r\n")
+                    .expect("chunk does not end with CRLF"),
+            );
             self.eof |= size == 0;
             rest = &rest[start + chunk.len()..];
         }
@@ -225,12 +270,16 @@ impl Socket {
         if remaining.is_zero() {
             return false;
         }
-        self.stream.set_read_timeout(Some(remaining)).expect("failed to set the read timeout");
+        self.stream
+            .set_read_timeout(Some(remaining))
+            .expect("failed to set the read timeout");
         let mut scratch = [0; 64 << 10];
         match self.stream.read(&mut scratch) {
             Ok(0) => self.eof = true,
             Ok(n) => self.receive(&scratch[..n]),
-            Err(e) if matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => return false,
+            Err(e) if matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {
+                return false;
+            }
             Err(e) if e.kind() == ErrorKind::Interrupted => {}
             Err(_) => self.eof = true,
         }
@@ -238,14 +287,22 @@ impl Socket {
     }
 
     fn preview(&self) -> String {
-        String::from_utf8_lossy(self.unread()).chars().take(500).collect()
+        String::from_utf8_lossy(self.unread())
+            .chars()
+            .take(500)
+            .collect()
     }
 
     fn timed_out<T>(&self, expected: &str) -> T {
-        panic!("waited {:?} for {expected}; unread input: {:?}", self.timeout, self.preview())
+        panic!(
+            "waited {:?} for {expected}; unread input: {:?}",
+            self.timeout,
+            self.preview()
+        )
     }
 }
 
 fn utf8(bytes: Vec<u8>) -> String {
-    String::from_utf8(bytes).unwrap_or_else(|e| panic!("the hub sent invalid UTF-8: {:?}", e.into_bytes()))
+    String::from_utf8(bytes)
+        .unwrap_or_else(|e| panic!("the hub sent invalid UTF-8: {:?}", e.into_bytes()))
 }

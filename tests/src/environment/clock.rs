@@ -15,15 +15,25 @@ pub struct Clock {
 impl Clock {
     /// Creates a clock. libfaketime is a [`prerequisite`].
     pub fn new() -> Option<Clock> {
-        let architectures =
-            fs::read_dir("/usr/lib").into_iter().flatten().flatten().map(|entry| entry.path());
+        let architectures = fs::read_dir("/usr/lib")
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|entry| entry.path());
         let directories = architectures.chain(["/usr/lib".into(), "/usr/lib64".into()]);
-        let library =
-            directories.map(|path| path.join("faketime/libfaketimeMT.so.1")).find(|path| path.is_file());
-        let library =
-            prerequisite::require("libfaketime", prerequisite::INSTALL, library.ok_or("not found"))?;
+        let library = directories
+            .map(|path| path.join("faketime/libfaketimeMT.so.1"))
+            .find(|path| path.is_file());
+        let library = prerequisite::require(
+            "libfaketime",
+            prerequisite::INSTALL,
+            library.ok_or("not found"),
+        )?;
 
-        let clock = Clock { library, dir: tempfile::tempdir().expect("failed to create a temporary directory") };
+        let clock = Clock {
+            library,
+            dir: tempfile::tempdir().expect("failed to create a temporary directory"),
+        };
         clock.set_offset(0);
         Some(clock)
     }
@@ -31,7 +41,10 @@ impl Clock {
     /// Configures a hub to use this clock.
     pub fn apply(&self, hub: Builder) -> Builder {
         hub.env("LD_PRELOAD", &self.library.to_string_lossy())
-            .env("FAKETIME_TIMESTAMP_FILE", &self.dir.path().join("offset").to_string_lossy())
+            .env(
+                "FAKETIME_TIMESTAMP_FILE",
+                &self.dir.path().join("offset").to_string_lossy(),
+            )
             .env("FAKETIME_CACHE_DURATION", "1")
             .env("FAKETIME_DONT_FAKE_MONOTONIC", "1")
             .env("NO_FAKE_STAT", "1")
@@ -41,6 +54,7 @@ impl Clock {
     pub fn set_offset(&self, seconds: i64) {
         let next = self.dir.path().join("next");
         fs::write(&next, format!("{seconds:+}\n")).expect("failed to write the offset file");
-        fs::rename(next, self.dir.path().join("offset")).expect("failed to replace the offset file");
+        fs::rename(next, self.dir.path().join("offset"))
+            .expect("failed to replace the offset file");
     }
 }

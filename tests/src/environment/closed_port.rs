@@ -1,6 +1,6 @@
 //! An address that refuses connections.
 
-use rustix::net::{bind, getsockname, ipproto, socket, AddressFamily, SocketType};
+use rustix::net::{AddressFamily, SocketType, bind, getsockname, ipproto, socket};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::OwnedFd;
 
@@ -13,10 +13,16 @@ pub struct ClosedPort {
 impl ClosedPort {
     /// Reserves a free port.
     pub fn reserve() -> ClosedPort {
-        let fd = socket(AddressFamily::INET, SocketType::STREAM, Some(ipproto::TCP)).expect("failed to open a socket");
+        let fd = socket(AddressFamily::INET, SocketType::STREAM, Some(ipproto::TCP))
+            .expect("failed to open a socket");
         bind(&fd, &SocketAddr::from((Ipv4Addr::LOCALHOST, 0))).expect("failed to bind a port");
-        let addr = getsockname(&fd).ok().and_then(|addr| SocketAddr::try_from(addr).ok());
-        ClosedPort { _socket: fd, addr: addr.expect("failed to get the local address") }
+        let addr = getsockname(&fd)
+            .ok()
+            .and_then(|addr| SocketAddr::try_from(addr).ok());
+        ClosedPort {
+            _socket: fd,
+            addr: addr.expect("failed to get the local address"),
+        }
     }
 
     pub fn addr(&self) -> SocketAddr {

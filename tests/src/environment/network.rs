@@ -26,11 +26,17 @@ pub struct Network {
 fn run(line: &str) -> Result<(), String> {
     let mut words = line.split_whitespace();
     let mut command = Command::new(words.next().unwrap_or_default());
-    let output = command.args(words).output().map_err(|e| format!("{line}: {e}"))?;
+    let output = command
+        .args(words)
+        .output()
+        .map_err(|e| format!("{line}: {e}"))?;
     if output.status.success() {
         Ok(())
     } else {
-        Err(format!("{line}: {}", String::from_utf8_lossy(&output.stderr).trim()))
+        Err(format!(
+            "{line}: {}",
+            String::from_utf8_lossy(&output.stderr).trim()
+        ))
     }
 }
 
@@ -40,16 +46,24 @@ impl Network {
         prerequisite::program("ip")?;
         prerequisite::program("nft")?;
 
-        // A reserved port is unique among all running tests, so it can number a /29 subnet of 198.18.0.0/15 (RFC 2544).
-        assert!(count <= 5, "a /29 subnet fits the bridge and at most five servers");
+        // A reserved port is unique among all running tests, so it can number a /29 subnet of
+        // 198.18.0.0/15 (RFC 2544).
+        assert!(
+            count <= 5,
+            "a /29 subnet fits the bridge and at most five servers"
+        );
         let port = crate::port::reserve().port();
         let prefix = format!("hx{:x}n{port:x}", std::process::id() % 0x1_0000);
         let subnet = format!("198.{}.{}", 18 + (port >> 13) % 2, (port >> 5) % 256);
         let first = 8 * (port % 32) + 1;
         let network = Network {
             bridge: format!("{prefix}b"),
-            namespaces: (0..count).map(|index| format!("{prefix}s{index}")).collect(),
-            addrs: (0..count).map(|index| format!("{subnet}.{}", first as usize + 1 + index)).collect(),
+            namespaces: (0..count)
+                .map(|index| format!("{prefix}s{index}"))
+                .collect(),
+            addrs: (0..count)
+                .map(|index| format!("{subnet}.{}", first as usize + 1 + index))
+                .collect(),
             dir: tempfile::tempdir().expect("failed to create a temporary directory"),
         };
 
@@ -69,19 +83,27 @@ impl Network {
         run(&format!("ip link set {bridge} up"))?;
         for (namespace, addr) in self.namespaces.iter().zip(&self.addrs) {
             run(&format!("ip netns add {namespace}"))?;
-            run(&format!("ip link add {namespace} type veth peer name eth0 netns {namespace}"))?;
+            run(&format!(
+                "ip link add {namespace} type veth peer name eth0 netns {namespace}"
+            ))?;
             run(&format!("ip link set {namespace} master {bridge} up"))?;
             run(&format!("ip -n {namespace} addr add {addr}/29 dev eth0"))?;
             run(&format!("ip -n {namespace} link set eth0 up"))?;
             run(&format!("ip -n {namespace} link set lo up"))?;
         }
-        run(&format!("ip netns exec {} nft list ruleset", self.namespaces[0]))
+        run(&format!(
+            "ip netns exec {} nft list ruleset",
+            self.namespaces[0]
+        ))
     }
 
     /// Starts one server per namespace, each with `--join` for all its peers.
     pub fn start_servers(&self) -> Vec<Hub> {
         self.start_servers_with(|peers| {
-            peers.iter().flat_map(|peer| ["--join".to_owned(), format!("{peer}:{PEER_PORT}")]).collect()
+            peers
+                .iter()
+                .flat_map(|peer| ["--join".to_owned(), format!("{peer}:{PEER_PORT}")])
+                .collect()
         })
     }
 
@@ -94,8 +116,14 @@ impl Network {
     /// arguments.
     fn start_servers_with(&self, discovery_args: impl Fn(&[&String]) -> Vec<String>) -> Vec<Hub> {
         let start = |index: usize| {
-            let peers: Vec<&String> = self.addrs.iter().filter(|peer| **peer != self.addrs[index]).collect();
-            self.attach(index, hub::builder().name(NAMES[index])).args(discovery_args(&peers)).start()
+            let peers: Vec<&String> = self
+                .addrs
+                .iter()
+                .filter(|peer| **peer != self.addrs[index])
+                .collect();
+            self.attach(index, hub::builder().name(NAMES[index]))
+                .args(discovery_args(&peers))
+                .start()
         };
         (0..self.namespaces.len()).map(start).collect()
     }
@@ -113,12 +141,21 @@ impl Network {
             .default_peer_timeout()
             .listen(format!("{addr}:7411"))
             .peer_listen(format!("{addr}:{PEER_PORT}"))
-            .args(["--insecure", "--store", "memory", "--cluster-secret-file", &secret.display().to_string()])
+            .args([
+                "--insecure",
+                "--store",
+                "memory",
+                "--cluster-secret-file",
+                &secret.display().to_string(),
+            ])
     }
 
     /// Returns `--join` arguments for every address of the network.
     pub fn join_args(&self) -> Vec<String> {
-        self.addrs.iter().flat_map(|addr| ["--join".to_owned(), format!("{addr}:{PEER_PORT}")]).collect()
+        self.addrs
+            .iter()
+            .flat_map(|addr| ["--join".to_owned(), format!("{addr}:{PEER_PORT}")])
+            .collect()
     }
 
     /// Drops packets from all peers to server `index` that match the nftables expression `rule`.
@@ -142,22 +179,42 @@ impl Network {
     }
 
     fn peers(&self, index: usize) -> Vec<usize> {
-        (0..self.addrs.len()).filter(|peer| *peer != index).collect()
+        (0..self.addrs.len())
+            .filter(|peer| *peer != index)
+            .collect()
     }
 
-    fn add_drop_rule(&self, index: usize, hook: &str, addr_field: &str, peers: &[usize], rule: &str) {
+    fn add_drop_rule(
+        &self,
+        index: usize,
+        hook: &str,
+        addr_field: &str,
+        peers: &[usize],
+        rule: &str,
+    ) {
         let nft_add = format!("ip netns exec {} nft add", self.namespaces[index]);
-        let peers: Vec<&str> = peers.iter().map(|peer| self.addrs[*peer].as_str()).collect();
+        let peers: Vec<&str> = peers
+            .iter()
+            .map(|peer| self.addrs[*peer].as_str())
+            .collect();
         let run_or_panic = |line: String| run(&line).unwrap_or_else(|error| panic!("{error}"));
         run_or_panic(format!("{nft_add} table inet apart"));
-        run_or_panic(format!("{nft_add} chain inet apart {hook} {{ type filter hook {hook} priority 0 ; }}"));
-        run_or_panic(format!("{nft_add} rule inet apart {hook} ip {addr_field} {{ {} }} {rule} drop", peers.join(", ")));
+        run_or_panic(format!(
+            "{nft_add} chain inet apart {hook} {{ type filter hook {hook} priority 0 ; }}"
+        ));
+        run_or_panic(format!(
+            "{nft_add} rule inet apart {hook} ip {addr_field} {{ {} }} {rule} drop",
+            peers.join(", ")
+        ));
     }
 
     /// Removes all drop rules of server `index`.
     pub fn heal(&self, index: usize) {
-        run(&format!("ip netns exec {} nft delete table inet apart", self.namespaces[index]))
-            .unwrap_or_else(|error| panic!("{error}"));
+        run(&format!(
+            "ip netns exec {} nft delete table inet apart",
+            self.namespaces[index]
+        ))
+        .unwrap_or_else(|error| panic!("{error}"));
     }
 }
 

@@ -8,8 +8,8 @@ use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// A running PostgreSQL server. It is shut down on drop.
 pub struct Postgres {
@@ -25,10 +25,19 @@ pub struct Postgres {
 fn bin_dir() -> Option<&'static Path> {
     static BIN_DIR: OnceLock<Option<PathBuf>> = OnceLock::new();
     let find = || {
-        let debian_versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
-        let mut dirs: Vec<PathBuf> = debian_versions.map(|version| version.path().join("bin")).collect();
+        let debian_versions = fs::read_dir("/usr/lib/postgresql")
+            .into_iter()
+            .flatten()
+            .flatten();
+        let mut dirs: Vec<PathBuf> = debian_versions
+            .map(|version| version.path().join("bin"))
+            .collect();
         dirs.sort();
-        dirs.extend(std::env::var_os("PATH").iter().flat_map(std::env::split_paths));
+        dirs.extend(
+            std::env::var_os("PATH")
+                .iter()
+                .flat_map(std::env::split_paths),
+        );
         let has_all = |dir: &PathBuf| {
             ["initdb", "postgres", "psql", "pg_basebackup"]
                 .iter()
@@ -45,25 +54,40 @@ pub fn is_installed() -> bool {
 }
 
 fn require() -> Option<&'static Path> {
-    prerequisite::require("PostgreSQL", prerequisite::INSTALL, bin_dir().ok_or("initdb not found"))
+    prerequisite::require(
+        "PostgreSQL",
+        prerequisite::INSTALL,
+        bin_dir().ok_or("initdb not found"),
+    )
 }
 
 /// Returns a command for a PostgreSQL program. Root is replaced with the user `nobody`, because
 /// PostgreSQL does not run as root.
 fn command(program: &str) -> Command {
-    let path = bin_dir().expect("PostgreSQL is not installed").join(program);
+    let path = bin_dir()
+        .expect("PostgreSQL is not installed")
+        .join(program);
     if !rustix::process::geteuid().is_root() {
         return Command::new(path);
     }
     let mut command = Command::new("setpriv");
-    command.args(["--reuid=65534", "--regid=65534", "--clear-groups"]).arg(path).current_dir("/");
+    command
+        .args(["--reuid=65534", "--regid=65534", "--clear-groups"])
+        .arg(path)
+        .current_dir("/");
     command
 }
 
 fn expect_success(output: std::io::Result<Output>) -> String {
-    let output = output.unwrap_or_else(|error| panic!("failed to run a PostgreSQL program: {error}"));
+    let output =
+        output.unwrap_or_else(|error| panic!("failed to run a PostgreSQL program: {error}"));
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
-    assert!(output.status.success(), "{}\n{}", text(&output.stdout), text(&output.stderr));
+    assert!(
+        output.status.success(),
+        "{}\n{}",
+        text(&output.stdout),
+        text(&output.stderr)
+    );
     text(&output.stdout)
 }
 
@@ -75,7 +99,17 @@ impl Postgres {
         let data = dir.path().join("data");
         expect_success(
             command("initdb")
-                .args(["-U", "hubbub", "-A", "trust", "-E", "UTF8", "--no-locale", "--no-sync", "-D"])
+                .args([
+                    "-U",
+                    "hubbub",
+                    "-A",
+                    "trust",
+                    "-E",
+                    "UTF8",
+                    "--no-locale",
+                    "--no-sync",
+                    "-D",
+                ])
                 .arg(&data)
                 .output(),
         );
@@ -84,16 +118,27 @@ impl Postgres {
 
     /// Creates a temporary directory that the server's user can write to.
     fn create_dir() -> tempfile::TempDir {
-        let dir =
-            tempfile::Builder::new().prefix("hubbub-postgres-").tempdir().expect("failed to create a temporary directory");
-        fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o777)).expect("failed to set permissions");
+        let dir = tempfile::Builder::new()
+            .prefix("hubbub-postgres-")
+            .tempdir()
+            .expect("failed to create a temporary directory");
+        fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o777))
+            .expect("failed to set permissions");
         dir
     }
 
     fn run(dir: tempfile::TempDir, settings: &[&str]) -> Postgres {
         let port = port::reserve().port();
-        let settings: Vec<String> = settings.iter().map(|setting| (*setting).to_owned()).collect();
-        let server = Postgres { child: Postgres::spawn(&dir, port, &settings), port, settings, dir };
+        let settings: Vec<String> = settings
+            .iter()
+            .map(|setting| (*setting).to_owned())
+            .collect();
+        let server = Postgres {
+            child: Postgres::spawn(&dir, port, &settings),
+            port,
+            settings,
+            dir,
+        };
         server.wait_ready();
         server
     }
@@ -106,17 +151,26 @@ impl Postgres {
 
         let (log, program) = (dir.path().join("log"), command("postgres"));
         let mut shell = Command::new("sh");
-        shell.args(["-c", SUPERVISOR]).arg(dir.path()).arg(program.get_program()).args(program.get_args());
+        shell
+            .args(["-c", SUPERVISOR])
+            .arg(dir.path())
+            .arg(program.get_program())
+            .args(program.get_args());
         shell
             .arg("-D")
             .arg(dir.path().join("data"))
             .args(["-p", &port.to_string(), "-k"])
             .arg(dir.path());
 
-        let defaults = ["listen_addresses=127.0.0.1", "max_connections=400", "dynamic_shared_memory_type=mmap"];
+        let defaults = [
+            "listen_addresses=127.0.0.1",
+            "max_connections=400",
+            "dynamic_shared_memory_type=mmap",
+        ];
         shell
             .args(
-                defaults.into_iter()
+                defaults
+                    .into_iter()
                     .chain(settings.iter().map(String::as_str))
                     .flat_map(|setting| ["-c", setting]),
             )
@@ -130,7 +184,9 @@ impl Postgres {
     }
 
     fn wait_ready(&self) {
-        let ready = wait::within(3 * wait::DEFAULT_TIMEOUT, || self.try_sql("postgres", "SELECT 1").ok());
+        let ready = wait::within(3 * wait::DEFAULT_TIMEOUT, || {
+            self.try_sql("postgres", "SELECT 1").ok()
+        });
         let log = || fs::read_to_string(self.dir.path().join("log")).unwrap_or_default();
         assert!(ready.is_some(), "PostgreSQL did not start:\n{}", log());
     }
@@ -139,17 +195,32 @@ impl Postgres {
     pub fn replica(&self, settings: &[&str]) -> Postgres {
         let dir = Postgres::create_dir();
         let mut backup = command("pg_basebackup");
-        backup.args(["-d", &self.url("postgres"), "-c", "fast", "-R", "--no-sync", "--no-manifest", "-D"]);
+        backup.args([
+            "-d",
+            &self.url("postgres"),
+            "-c",
+            "fast",
+            "-R",
+            "--no-sync",
+            "--no-manifest",
+            "-D",
+        ]);
         expect_success(backup.arg(dir.path().join("data")).output());
         let replica = Postgres::run(dir, settings);
-        self.wait_for("postgres", "SELECT 1 FROM pg_stat_replication WHERE state = 'streaming'");
+        self.wait_for(
+            "postgres",
+            "SELECT 1 FROM pg_stat_replication WHERE state = 'streaming'",
+        );
         replica
     }
 
     /// Makes commits wait for the replica.
     pub fn enable_synchronous_replication(&self) {
         self.set("synchronous_standby_names = '*'");
-        self.wait_for("postgres", "SELECT 1 FROM pg_stat_replication WHERE sync_state = 'sync'");
+        self.wait_for(
+            "postgres",
+            "SELECT 1 FROM pg_stat_replication WHERE sync_state = 'sync'",
+        );
     }
 
     /// Changes a setting at runtime.
@@ -178,19 +249,28 @@ impl Postgres {
     /// Returns a `psql` command for `database`, which is a name or a URL.
     pub fn psql(&self, database: &str) -> Command {
         let mut psql = Command::new(bin_dir().expect("PostgreSQL is not installed").join("psql"));
-        let url = if database.contains('/') { database.to_owned() } else { self.url(database) };
+        let url = if database.contains('/') {
+            database.to_owned()
+        } else {
+            self.url(database)
+        };
         psql.args(["-d", &url, "-v", "ON_ERROR_STOP=1", "-XAtq"]);
         psql
     }
 
     /// Executes `sql` and returns its output. Panics on failure.
     pub fn sql(&self, database: &str, sql: &str) -> String {
-        self.try_sql(database, sql).unwrap_or_else(|error| panic!("{sql}: {error}"))
+        self.try_sql(database, sql)
+            .unwrap_or_else(|error| panic!("{sql}: {error}"))
     }
 
     /// Executes `sql` and returns its output, or the error message.
     pub fn try_sql(&self, database: &str, sql: &str) -> Result<String, String> {
-        let output = self.psql(database).args(["-c", sql]).output().expect("failed to run psql");
+        let output = self
+            .psql(database)
+            .args(["-c", sql])
+            .output()
+            .expect("failed to run psql");
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
         if output.status.success() {
             Ok(text(&output.stdout))
@@ -201,13 +281,21 @@ impl Postgres {
 
     /// Repeats a query until it returns rows.
     pub fn wait_for(&self, database: &str, sql: &str) -> String {
-        wait::until(sql, || Some(self.sql(database, sql)).filter(|output| !output.is_empty()))
+        wait::until(sql, || {
+            Some(self.sql(database, sql)).filter(|output| !output.is_empty())
+        })
     }
 
     /// Returns the postmaster process.
     pub fn process(&self) -> Process {
-        let file = fs::read_to_string(self.dir.path().join("data/postmaster.pid")).expect("PostgreSQL is not running");
-        Process(file.lines().next().and_then(|pid| pid.parse().ok()).expect("malformed postmaster.pid"))
+        let file = fs::read_to_string(self.dir.path().join("data/postmaster.pid"))
+            .expect("PostgreSQL is not running");
+        Process(
+            file.lines()
+                .next()
+                .and_then(|pid| pid.parse().ok())
+                .expect("malformed postmaster.pid"),
+        )
     }
 
     /// Kills the server and all its child processes, to simulate a machine failure.
@@ -260,5 +348,7 @@ pub fn shared() -> Option<&'static Postgres> {
     static SHARED: OnceLock<Option<Postgres>> = OnceLock::new();
     // Outside the cell, so that every skipped test is reported.
     require()?;
-    SHARED.get_or_init(|| Postgres::start(&["fsync=off"])).as_ref()
+    SHARED
+        .get_or_init(|| Postgres::start(&["fsync=off"]))
+        .as_ref()
 }

@@ -3,8 +3,8 @@
 //!
 //! The abstraction lets one test run against every database backend.
 
-use crate::hub::{self, Builder};
 use crate::environment::postgres::{self, Postgres};
+use crate::hub::{self, Builder};
 use hubbub_store::Database;
 use std::path::Path;
 
@@ -51,7 +51,11 @@ impl Storage {
 
     /// Creates empty storage with the same backend.
     pub fn new_like(&self) -> Storage {
-        let backend = if self.database.is_some() { Backend::Postgres } else { Backend::Sqlite };
+        let backend = if self.database.is_some() {
+            Backend::Postgres
+        } else {
+            Backend::Sqlite
+        };
         backend.storage().expect("backend is unavailable")
     }
 
@@ -76,7 +80,10 @@ impl Storage {
     /// Returns the arguments that make the servers of a [`Cluster`](crate::Cluster) share this
     /// PostgreSQL database. Empty for SQLite.
     pub fn store_args(&self) -> Vec<String> {
-        self.database.iter().flat_map(|(_, url)| ["--store".to_owned(), url.clone()]).collect()
+        self.database
+            .iter()
+            .flat_map(|(_, url)| ["--store".to_owned(), url.clone()])
+            .collect()
     }
 
     /// Opens the database directly, as the server `name` would.
@@ -84,9 +91,14 @@ impl Storage {
         match &self.database {
             Some((_, url)) => {
                 let address = url.parse().expect("invalid database URL");
-                Box::new(hubbub_store::Postgres::open(address, name).expect("failed to open the database"))
+                Box::new(
+                    hubbub_store::Postgres::open(address, name)
+                        .expect("failed to open the database"),
+                )
             }
-            None => Box::new(hubbub_store::Sqlite::open(self.path()).expect("failed to open the database")),
+            None => Box::new(
+                hubbub_store::Sqlite::open(self.path()).expect("failed to open the database"),
+            ),
         }
     }
 
@@ -99,9 +111,11 @@ impl Storage {
             return output.lines().map(str::to_owned).collect();
         }
 
-        let database =
-            rusqlite::Connection::open(self.path().join("hubbub.db")).expect("failed to open the database");
-        let Ok(mut statement) = database.prepare(sql) else { return Vec::new() };
+        let database = rusqlite::Connection::open(self.path().join("hubbub.db"))
+            .expect("failed to open the database");
+        let Ok(mut statement) = database.prepare(sql) else {
+            return Vec::new();
+        };
         let columns = statement.column_count();
         if columns == 0 {
             statement.execute([]).expect("statement failed");
@@ -112,12 +126,22 @@ impl Storage {
             let column = |n| {
                 r.get_ref(n).map(|value| match value {
                     rusqlite::types::ValueRef::Integer(number) => number.to_string(),
-                    value => value.as_str_or_null().ok().flatten().unwrap_or_default().to_owned(),
+                    value => value
+                        .as_str_or_null()
+                        .ok()
+                        .flatten()
+                        .unwrap_or_default()
+                        .to_owned(),
                 })
             };
-            (0..columns).map(column).collect::<Result<Vec<String>, _>>().map(|columns| columns.join("|"))
+            (0..columns)
+                .map(column)
+                .collect::<Result<Vec<String>, _>>()
+                .map(|columns| columns.join("|"))
         };
-        let rows = statement.query_map([], format_row).expect("statement failed");
+        let rows = statement
+            .query_map([], format_row)
+            .expect("statement failed");
         rows.map(|row| row.expect("failed to read a row")).collect()
     }
 }

@@ -20,32 +20,50 @@ pub fn hubbub() -> PathBuf {
 
 /// Returns the path of an example program of the client library.
 pub fn example(name: &str) -> PathBuf {
-    find(&format!("examples/{name}"), &["--package", "hubbub-client", "--example", name])
+    find(
+        &format!("examples/{name}"),
+        &["--package", "hubbub-client", "--example", name],
+    )
 }
 
 fn find(name: &str, build_args: &[&str]) -> PathBuf {
     let test = std::env::current_exe().expect("failed to locate the test executable");
     // target/<profile>/deps/<test>
-    let profile_dir = test.ancestors().nth(2).expect("test executable is not in target/<profile>/deps").to_owned();
+    let profile_dir = test
+        .ancestors()
+        .nth(2)
+        .expect("test executable is not in target/<profile>/deps")
+        .to_owned();
     let path = profile_dir.join(name);
 
-    let _guard = BUILD_LOCK.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+    let _guard = BUILD_LOCK
+        .lock()
+        .unwrap_or_else(|poisoned| poisoned.into_inner());
     if !path.exists() {
         build(build_args, &profile_dir);
     }
-    assert!(path.exists(), "{} is missing; cargo test --workspace builds it", path.display());
+    assert!(
+        path.exists(),
+        "{} is missing; cargo test --workspace builds it",
+        path.display()
+    );
     path
 }
 
 fn build(args: &[&str], profile_dir: &Path) {
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    cargo.current_dir(env!("CARGO_MANIFEST_DIR")).args(["build", "--quiet"]).args(args);
+    cargo
+        .current_dir(env!("CARGO_MANIFEST_DIR"))
+        .args(["build", "--quiet"])
+        .args(args);
     if profile_dir.ends_with("release") {
         cargo.arg("--release");
     }
     if let Some(target) = profile_dir.parent() {
         cargo.arg("--target-dir").arg(target);
     }
-    let status = cargo.status().unwrap_or_else(|e| panic!("cannot run {cargo:?}: {e}"));
+    let status = cargo
+        .status()
+        .unwrap_or_else(|e| panic!("cannot run {cargo:?}: {e}"));
     assert!(status.success(), "{cargo:?} failed");
 }

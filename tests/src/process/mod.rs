@@ -1,11 +1,11 @@
 //! Process inspection through `/proc`, and signals.
 
 pub mod binaries;
-pub mod third_party;
 pub mod program;
+pub mod third_party;
 
 use crate::wait;
-use rustix::process::{kill_process, Pid, Signal};
+use rustix::process::{Pid, Signal, kill_process};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -16,8 +16,12 @@ pub struct Process(pub u32);
 impl Process {
     /// Sends a signal. Panics on failure.
     pub fn signal(self, signal: Signal) {
-        let pid = i32::try_from(self.0).ok().and_then(Pid::from_raw).expect("invalid process ID");
-        kill_process(pid, signal).unwrap_or_else(|e| panic!("failed to send {signal:?} to {}: {e}", self.0));
+        let pid = i32::try_from(self.0)
+            .ok()
+            .and_then(Pid::from_raw)
+            .expect("invalid process ID");
+        kill_process(pid, signal)
+            .unwrap_or_else(|e| panic!("failed to send {signal:?} to {}: {e}", self.0));
     }
 
     /// Suspends the process with `SIGSTOP`. Its sockets stay open.
@@ -26,8 +30,13 @@ impl Process {
         // The kernel stops threads one by one, so some may still run after the signal is sent.
         wait::until("all threads to stop", || {
             let tasks = std::fs::read_dir(self.proc_path("task")).ok()?;
-            let stats = tasks.flatten().map(|task| std::fs::read_to_string(task.path().join("stat")));
-            let is_stopped = |stat: String| stat.rsplit_once(')').is_some_and(|(_, rest)| rest.starts_with(" T"));
+            let stats = tasks
+                .flatten()
+                .map(|task| std::fs::read_to_string(task.path().join("stat")));
+            let is_stopped = |stat: String| {
+                stat.rsplit_once(')')
+                    .is_some_and(|(_, rest)| rest.starts_with(" T"))
+            };
             stats.flatten().all(is_stopped).then_some(())
         });
     }
@@ -38,8 +47,9 @@ impl Process {
         let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
         let is_child = |process: &Process| {
             let stat = std::fs::read_to_string(process.proc_path("stat")).unwrap_or_default();
-            let parent =
-                stat.rsplit_once(')').and_then(|(_, rest)| rest.split_whitespace().nth(1)?.parse().ok());
+            let parent = stat
+                .rsplit_once(')')
+                .and_then(|(_, rest)| rest.split_whitespace().nth(1)?.parse().ok());
             parent == Some(self.0)
         };
         pids.map(Process).filter(is_child).collect()
@@ -64,43 +74,61 @@ impl Process {
     pub fn bytes_written(self) -> u64 {
         let io = self.read("io");
         let line = io.lines().find_map(|line| line.strip_prefix("wchar:"));
-        line.and_then(|bytes| bytes.trim().parse().ok()).unwrap_or_else(|| panic!("no wchar for {}", self.0))
+        line.and_then(|bytes| bytes.trim().parse().ok())
+            .unwrap_or_else(|| panic!("no wchar for {}", self.0))
     }
 
     /// Returns the number of open file descriptors.
     pub fn descriptors(self) -> usize {
-        self.proc_path("fd").read_dir().unwrap_or_else(|e| panic!("descriptors of {}: {e}", self.0)).count()
+        self.proc_path("fd")
+            .read_dir()
+            .unwrap_or_else(|e| panic!("descriptors of {}: {e}", self.0))
+            .count()
     }
 
     /// Returns the number of threads.
     pub fn threads(self) -> usize {
-        self.proc_path("task").read_dir().unwrap_or_else(|e| panic!("threads of {}: {e}", self.0)).count()
+        self.proc_path("task")
+            .read_dir()
+            .unwrap_or_else(|e| panic!("threads of {}: {e}", self.0))
+            .count()
     }
 
     /// Returns the user and system CPU time used so far.
     pub fn cpu_time(self) -> Duration {
         let stat = self.read("stat");
-        // The name in parentheses may contain anything. utime and stime are the 12th and 13th fields after it.
+        // The name in parentheses may contain anything. utime and stime are the 12th and 13th
+        // fields after it.
         let fields = stat.rsplit_once(')').expect("malformed stat file").1;
-        let ticks: u64 =
-            fields.split_whitespace().skip(11).take(2).map(|t| t.parse::<u64>().unwrap_or(0)).sum();
+        let ticks: u64 = fields
+            .split_whitespace()
+            .skip(11)
+            .take(2)
+            .map(|t| t.parse::<u64>().unwrap_or(0))
+            .sum();
         Duration::from_millis(ticks * 1000 / rustix::param::clock_ticks_per_second())
     }
 
     /// Runs `round_trip` and returns the CPU time that this process used meanwhile, capped at the
     /// elapsed time.
     ///
-    /// Unlike latency, this excludes time in which the machine ran other programs. The resolution is one clock tick, usually 10 ms.
+    /// Unlike latency, this excludes time in which the machine ran other programs. The resolution
+    /// is one clock tick, usually 10 ms.
     pub fn stall(self, round_trip: impl FnOnce()) -> Duration {
         let (cpu_before, started) = (self.cpu_time(), Instant::now());
         round_trip();
-        started.elapsed().min(self.cpu_time().saturating_sub(cpu_before))
+        started
+            .elapsed()
+            .min(self.cpu_time().saturating_sub(cpu_before))
     }
 
     /// Returns `true` if the process exists and is not a zombie.
     pub fn is_alive(self) -> bool {
-        std::fs::read_to_string(self.proc_path("stat"))
-            .is_ok_and(|stat| !stat.rsplit_once(')').is_some_and(|(_, rest)| rest.starts_with(" Z")))
+        std::fs::read_to_string(self.proc_path("stat")).is_ok_and(|stat| {
+            !stat
+                .rsplit_once(')')
+                .is_some_and(|(_, rest)| rest.starts_with(" Z"))
+        })
     }
 
     fn proc_path(self, entry: &str) -> PathBuf {
@@ -108,24 +136,33 @@ impl Process {
     }
 
     fn read(self, entry: &str) -> String {
-        std::fs::read_to_string(self.proc_path(entry)).unwrap_or_else(|e| panic!("{entry} of {}: {e}", self.0))
+        std::fs::read_to_string(self.proc_path(entry))
+            .unwrap_or_else(|e| panic!("{entry} of {}: {e}", self.0))
     }
 
     fn status_kib(self, key: &str) -> u64 {
         let status = self.read("status");
         let line = status.lines().find_map(|l| l.strip_prefix(key));
-        let number = line.and_then(|l| l.split_whitespace().next()).and_then(|n| n.parse().ok());
+        let number = line
+            .and_then(|l| l.split_whitespace().next())
+            .and_then(|n| n.parse().ok());
         number.unwrap_or_else(|| panic!("no {key} for process {}; it may have exited", self.0))
     }
 }
 
 /// Raises the soft limit on open files, up to 65,536. Child processes inherit it.
 pub fn raise_descriptor_limit() {
-    use rustix::process::{getrlimit, setrlimit, Resource, Rlimit};
+    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let limit = getrlimit(Resource::Nofile);
     let target = limit.maximum.unwrap_or(1 << 16).min(1 << 16);
     if limit.current.is_some_and(|current| current < target) {
-        setrlimit(Resource::Nofile, Rlimit { current: Some(target), maximum: limit.maximum })
-            .expect("failed to raise the descriptor limit");
+        setrlimit(
+            Resource::Nofile,
+            Rlimit {
+                current: Some(target),
+                maximum: limit.maximum,
+            },
+        )
+        .expect("failed to raise the descriptor limit");
     }
 }

@@ -1,13 +1,12 @@
 //! Runs `hubbub` and other programs, either to completion or in the background with line-by-line
 //! output.
 
-use crate::process::Process;
-use crate::process::binaries;
-use crate::{wait, Hub};
+use crate::process::{Process, binaries};
+use crate::{Hub, wait};
 use std::ffi::OsStr;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
-use std::sync::mpsc::{channel, Receiver, RecvTimeoutError};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Instant;
 
 /// A running program with piped standard streams. It is killed on drop.
@@ -37,18 +36,32 @@ impl Program {
     /// Starts `hubbub --server ADDR args…`.
     pub fn hubbub<S: AsRef<OsStr>>(hub: &Hub, args: impl IntoIterator<Item = S>) -> Program {
         let mut command = hubbub_command();
-        command.arg("--server").arg(hub.addr().to_string()).args(args);
+        command
+            .arg("--server")
+            .arg(hub.addr().to_string())
+            .args(args);
         Program::start(command)
     }
 
     /// Spawns `command`.
     pub fn start(mut command: Command) -> Program {
         let name = format!("{command:?}");
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let mut child = command.spawn().unwrap_or_else(|e| panic!("starting {name}: {e}"));
+        command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
+        let mut child = command
+            .spawn()
+            .unwrap_or_else(|e| panic!("starting {name}: {e}"));
         let stdout = child.stdout.take().expect("stdout is not piped");
         let stderr = child.stderr.take().expect("stderr is not piped");
-        Program { child, name, stdout_lines: spawn_line_reader(stdout), stderr_lines: spawn_line_reader(stderr), stderr_seen: String::new() }
+        Program {
+            child,
+            name,
+            stdout_lines: spawn_line_reader(stdout),
+            stderr_lines: spawn_line_reader(stderr),
+            stderr_seen: String::new(),
+        }
     }
 
     pub fn process(&self) -> Process {
@@ -72,32 +85,44 @@ impl Program {
         match self.stdout_lines.recv_timeout(wait::DEFAULT_TIMEOUT) {
             Ok(line) => Some(line.trim_end_matches('\n').to_owned()),
             Err(RecvTimeoutError::Disconnected) => None,
-            Err(RecvTimeoutError::Timeout) => panic!("timed out waiting for output from {}", self.name),
+            Err(RecvTimeoutError::Timeout) => {
+                panic!("timed out waiting for output from {}", self.name)
+            }
         }
     }
 
     /// Returns a line of standard output if one is available without blocking.
     pub fn try_line(&mut self) -> Option<String> {
-        self.stdout_lines.try_recv().ok().map(|line| line.trim_end_matches('\n').to_owned())
+        self.stdout_lines
+            .try_recv()
+            .ok()
+            .map(|line| line.trim_end_matches('\n').to_owned())
     }
 
     /// Reads a line of standard output. Panics at the end of the output.
     pub fn expect_line(&mut self) -> String {
-        self.line().unwrap_or_else(|| panic!("expected a line, but {} closed its output", self.name))
+        self.line()
+            .unwrap_or_else(|| panic!("expected a line, but {} closed its output", self.name))
     }
 
     /// Waits for a line of standard error that contains `needle`, and returns it.
     pub fn wait_for_stderr(&mut self, needle: &str) -> String {
         let deadline = Instant::now() + wait::DEFAULT_TIMEOUT;
         loop {
-            match self.stderr_lines.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
+            match self
+                .stderr_lines
+                .recv_timeout(deadline.saturating_duration_since(Instant::now()))
+            {
                 Ok(line) => {
                     self.stderr_seen.push_str(&line);
                     if line.contains(needle) {
                         return line;
                     }
                 }
-                Err(e) => panic!("{} did not write {needle:?} ({e}); stderr: {:?}", self.name, self.stderr_seen),
+                Err(e) => panic!(
+                    "{} did not write {needle:?} ({e}); stderr: {:?}",
+                    self.name, self.stderr_seen
+                ),
             }
         }
     }
@@ -112,7 +137,11 @@ impl Program {
         while let Ok(line) = self.stderr_lines.recv_timeout(wait::DEFAULT_TIMEOUT) {
             stderr.push_str(&line);
         }
-        Finished { code: status.code(), stdout, stderr }
+        Finished {
+            code: status.code(),
+            stdout,
+            stderr,
+        }
     }
 
     fn wait_exit(&mut self, stdout: &mut String) -> ExitStatus {
@@ -129,7 +158,9 @@ impl Program {
                 }
             }
         }
-        wait::until("the program to exit", || self.child.try_wait().expect("failed to poll the program"))
+        wait::until("the program to exit", || {
+            self.child.try_wait().expect("failed to poll the program")
+        })
     }
 }
 
@@ -152,7 +183,10 @@ impl Finished {
     #[track_caller]
     pub fn failed(&self, code: i32) -> &str {
         assert_eq!(self.code, Some(code), "{self:?}");
-        assert!(!self.stderr.trim().is_empty(), "program failed without an error message: {self:?}");
+        assert!(
+            !self.stderr.trim().is_empty(),
+            "program failed without an error message: {self:?}"
+        );
         &self.stderr
     }
 
@@ -171,7 +205,10 @@ fn spawn_line_reader(pipe: impl Read + Send + 'static) -> Receiver<String> {
         let mut pipe = BufReader::new(pipe);
         let mut line = Vec::new();
         while pipe.read_until(b'\n', &mut line).is_ok_and(|n| n > 0) {
-            if sender.send(String::from_utf8_lossy(&line).into_owned()).is_err() {
+            if sender
+                .send(String::from_utf8_lossy(&line).into_owned())
+                .is_err()
+            {
                 return;
             }
             line.clear();

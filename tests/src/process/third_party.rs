@@ -9,7 +9,9 @@ pub use crate::prerequisite::{install_dir, program};
 
 /// Returns the path of a script in `tests/interop`.
 pub fn script(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("interop").join(name)
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("interop")
+        .join(name)
 }
 
 /// Python options for unbuffered UTF-8 output and no bytecode cache.

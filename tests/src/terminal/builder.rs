@@ -1,10 +1,10 @@
 //! Configuration of a terminal: its size, its program, and the program's environment.
 
 use super::screen::Shared;
-use super::{pty_size, Terminal};
-use crate::process::binaries;
+use super::{Terminal, pty_size};
 use crate::Hub;
-use portable_pty::{native_pty_system, CommandBuilder};
+use crate::process::binaries;
+use portable_pty::{CommandBuilder, native_pty_system};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -12,7 +12,13 @@ use std::sync::{Arc, Mutex};
 
 /// Environment variables that the program needs in order to start and to report failures. All
 /// others are cleared, because they could affect its output.
-const INHERITED: &[&str] = &["PATH", "LD_LIBRARY_PATH", "RUST_BACKTRACE", "LLVM_PROFILE_FILE", "TMPDIR"];
+const INHERITED: &[&str] = &[
+    "PATH",
+    "LD_LIBRARY_PATH",
+    "RUST_BACKTRACE",
+    "LLVM_PROFILE_FILE",
+    "TMPDIR",
+];
 
 /// Configures and starts a [`Terminal`].
 pub struct Builder {
@@ -35,9 +41,12 @@ impl Default for Builder {
                 env.insert((*name).to_owned(), value);
             }
         }
-        for (name, value) in
-            [("TERM", "xterm-256color"), ("LANG", "C.UTF-8"), ("TZ", "UTC"), ("NO_COLOR", "1")]
-        {
+        for (name, value) in [
+            ("TERM", "xterm-256color"),
+            ("LANG", "C.UTF-8"),
+            ("TZ", "UTC"),
+            ("NO_COLOR", "1"),
+        ] {
             env.insert(name.to_owned(), value.into());
         }
         Builder {
@@ -122,11 +131,17 @@ impl Builder {
 
     /// Starts the program.
     pub fn start(self) -> Terminal {
-        let temp_home =
-            self.home.is_none().then(|| tempfile::tempdir().expect("failed to create a temporary directory"));
+        let temp_home = self
+            .home
+            .is_none()
+            .then(|| tempfile::tempdir().expect("failed to create a temporary directory"));
         let home = match (&self.home, &temp_home) {
             (Some(path), _) => path.clone(),
-            (None, temp) => temp.as_ref().expect("a temporary home exists if none was set").path().to_owned(),
+            (None, temp) => temp
+                .as_ref()
+                .expect("a temporary home exists if none was set")
+                .path()
+                .to_owned(),
         };
 
         let program = self.program.unwrap_or_else(binaries::hubbub);
@@ -154,10 +169,21 @@ impl Builder {
         // The reader gets EOF only after every handle to this side is closed.
         drop(pair.slave);
 
-        let output = pair.master.try_clone_reader().unwrap_or_else(|e| panic!("failed to clone the PTY reader: {e}"));
-        let input = pair.master.take_writer().unwrap_or_else(|e| panic!("failed to take the PTY writer: {e}"));
+        let output = pair
+            .master
+            .try_clone_reader()
+            .unwrap_or_else(|e| panic!("failed to clone the PTY reader: {e}"));
+        let input = pair
+            .master
+            .take_writer()
+            .unwrap_or_else(|e| panic!("failed to take the PTY writer: {e}"));
         let input = Arc::new(Mutex::new(input));
-        let shared = Arc::new(Shared::new(self.rows, self.columns, self.record_output, self.light_background));
+        let shared = Arc::new(Shared::new(
+            self.rows,
+            self.columns,
+            self.record_output,
+            self.light_background,
+        ));
         shared.spawn_threads(output, input.clone());
         let pid = child.process_id().expect("child has no process ID");
         Terminal {

@@ -23,7 +23,10 @@ pub struct Xterm {
 
 impl Xterm {
     pub fn new(light_background: bool) -> Xterm {
-        Xterm { light_background, ..Xterm::default() }
+        Xterm {
+            light_background,
+            ..Xterm::default()
+        }
     }
 
     fn respond(&mut self, text: &str) {
@@ -154,24 +157,42 @@ mod tests {
     fn responds_to_queries() {
         assert_eq!(emulate(b"\x1b[3;7H\x1b[6n").responses, b"\x1b[3;7R");
         assert_eq!(emulate(b"\x1b[c").responses, b"\x1b[?62;22c");
-        assert_eq!(emulate(b"\x1b]11;?\x07").responses, b"\x1b]11;rgb:1e1e/1e1e/1e1e\x1b\\");
-        assert_eq!(emulate(b"\x1b]10;?\x1b\\").responses, b"\x1b]10;rgb:f0f0/f0f0/f0f0\x1b\\");
+        assert_eq!(
+            emulate(b"\x1b]11;?\x07").responses,
+            b"\x1b]11;rgb:1e1e/1e1e/1e1e\x1b\\"
+        );
+        assert_eq!(
+            emulate(b"\x1b]10;?\x1b\\").responses,
+            b"\x1b]10;rgb:f0f0/f0f0/f0f0\x1b\\"
+        );
         assert_eq!(emulate(b"\x1b[?2026$p").responses, b"\x1b[?2026;2$y");
     }
 
     #[test]
     fn tracks_title_bell_and_clipboard() {
-        let xterm = emulate(b"\x1b]0;one\x07\x1b[22;0t\x1b]2;two\x07\x07\x1b]52;c;aGVsbG8gd8O2cmxk\x07");
+        let xterm =
+            emulate(b"\x1b]0;one\x07\x1b[22;0t\x1b]2;two\x07\x07\x1b]52;c;aGVsbG8gd8O2cmxk\x07");
         assert_eq!(xterm.title, "two");
         assert_eq!(xterm.bells, 1);
         assert_eq!(xterm.clipboard.as_deref(), Some("hello w\u{f6}rld"));
-        assert_eq!(emulate(b"\x1b]0;one\x07\x1b[22;0t\x1b]2;two\x07\x1b[23;0t").title, "one");
+        assert_eq!(
+            emulate(b"\x1b]0;one\x07\x1b[22;0t\x1b]2;two\x07\x1b[23;0t").title,
+            "one"
+        );
     }
 
     #[test]
     fn tracks_updates_and_modes() {
         let xterm = emulate(b"\x1b[?2026hx\x1b[?2026l\x1b[?2026hy\x1b[?2026l\x1b[?1004h\x1b[>1u");
-        assert_eq!((xterm.updates, xterm.synchronized, xterm.focus, xterm.keyboard), (2, false, true, 1));
+        assert_eq!(
+            (
+                xterm.updates,
+                xterm.synchronized,
+                xterm.focus,
+                xterm.keyboard
+            ),
+            (2, false, true, 1)
+        );
         let xterm = emulate(b"\x1b[?1004h\x1b[>1u\x1b[<1u\x1b[?1004l");
         assert_eq!((xterm.focus, xterm.keyboard), (false, 0));
     }

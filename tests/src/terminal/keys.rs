@@ -1,8 +1,14 @@
 //! Encodes keyboard and mouse input like xterm.
 
 /// Keys that xterm sends as `ESC [ letter`.
-const CURSOR_KEYS: &[(&str, char)] =
-    &[("up", 'A'), ("down", 'B'), ("right", 'C'), ("left", 'D'), ("end", 'F'), ("home", 'H')];
+const CURSOR_KEYS: &[(&str, char)] = &[
+    ("up", 'A'),
+    ("down", 'B'),
+    ("right", 'C'),
+    ("left", 'D'),
+    ("end", 'F'),
+    ("home", 'H'),
+];
 /// Keys that xterm sends as `ESC O letter`, and with a modifier as `ESC [ 1 ; modifier letter`.
 const SS3_KEYS: &[(&str, char)] = &[("f1", 'P'), ("f2", 'Q'), ("f3", 'R'), ("f4", 'S')];
 /// Keys that xterm sends as `ESC [ number ~`.
@@ -20,8 +26,13 @@ const TILDE_KEYS: &[(&str, u8)] = &[
     ("f11", 23),
     ("f12", 24),
 ];
-const SINGLE_BYTE_KEYS: &[(&str, char)] =
-    &[("enter", '\r'), ("tab", '\t'), ("backspace", '\u{7f}'), ("escape", '\u{1b}'), ("space", ' ')];
+const SINGLE_BYTE_KEYS: &[(&str, char)] = &[
+    ("enter", '\r'),
+    ("tab", '\t'),
+    ("backspace", '\u{7f}'),
+    ("escape", '\u{1b}'),
+    ("space", ' '),
+];
 
 /// Encodes a key, given as a name from the tables above or a single character, with optional
 /// `ctrl-`, `alt-` and `shift-` prefixes.
@@ -73,26 +84,40 @@ pub fn encode(key: &str) -> Option<String> {
         Some(byte) => byte,
         None => encode_character(name, shift, ctrl)?,
     };
-    Some(if alt { format!("\x1b{plain}") } else { plain.to_string() })
+    Some(if alt {
+        format!("\x1b{plain}")
+    } else {
+        plain.to_string()
+    })
 }
 
 fn encode_character(name: &str, shift: bool, ctrl: bool) -> Option<char> {
     let mut characters = name.chars();
-    let (Some(character), None) = (characters.next(), characters.next()) else { return None };
+    let (Some(character), None) = (characters.next(), characters.next()) else {
+        return None;
+    };
     match (ctrl, shift) {
         (false, false) => Some(character),
-        (false, true) => character.is_lowercase().then(|| character.to_uppercase().next()).flatten(),
+        (false, true) => character
+            .is_lowercase()
+            .then(|| character.to_uppercase().next())
+            .flatten(),
         // A control character is a letter, or one of @[\]^_, minus 64.
         (true, false) => {
             let upper = character.to_ascii_uppercase();
-            ('@'..='_').contains(&upper).then(|| char::from(upper as u8 & 0x1f))
+            ('@'..='_')
+                .contains(&upper)
+                .then(|| char::from(upper as u8 & 0x1f))
         }
         (true, true) => None,
     }
 }
 
 fn find<T: Copy>(table: &[(&str, T)], name: &str) -> Option<T> {
-    table.iter().find(|(key, _)| *key == name).map(|(_, value)| *value)
+    table
+        .iter()
+        .find(|(key, _)| *key == name)
+        .map(|(_, value)| *value)
 }
 
 /// A mouse button in an SGR report.
@@ -117,7 +142,10 @@ pub fn mouse(button: Button, pressed: bool, row: u16, column: u16) -> String {
 /// Encodes a bracketed paste.
 pub fn paste(text: &str) -> String {
     // Terminals send pasted line breaks as carriage returns.
-    format!("\x1b[200~{}\x1b[201~", text.replace("\r\n", "\r").replace('\n', "\r"))
+    format!(
+        "\x1b[200~{}\x1b[201~",
+        text.replace("\r\n", "\r").replace('\n', "\r")
+    )
 }
 
 #[cfg(test)]
@@ -162,7 +190,15 @@ mod tests {
 
     #[test]
     fn unknown_keys_are_rejected() {
-        for key in ["", "ctrl-", "nonsense", "ctrl-enter", "shift-shift-a", "ctrl-1", "shift-enter"] {
+        for key in [
+            "",
+            "ctrl-",
+            "nonsense",
+            "ctrl-enter",
+            "shift-shift-a",
+            "ctrl-1",
+            "shift-enter",
+        ] {
             assert_eq!(encode(key), None, "{key}");
         }
     }

@@ -19,7 +19,7 @@ pub use screen::{Modes, View};
 pub use snapshot::assert_screen;
 
 use crate::process::Process;
-use crate::{wait, Hub};
+use crate::{Hub, wait};
 use portable_pty::{Child, MasterPty, PtySize};
 use screen::Shared;
 use std::io::Write;
@@ -50,7 +50,10 @@ impl Terminal {
 
     /// Starts `hubbub --server ADDR args…` in a terminal of 24 rows and 100 columns.
     pub fn start(hub: &Hub, args: &[&str]) -> Terminal {
-        Terminal::builder().hub(hub).args(args.iter().copied()).start()
+        Terminal::builder()
+            .hub(hub)
+            .args(args.iter().copied())
+            .start()
     }
 
     pub fn type_text(&self, text: &str) {
@@ -68,7 +71,9 @@ impl Terminal {
     /// `alt-` combination.
     #[track_caller]
     pub fn press(&self, key: &str) {
-        let Some(bytes) = keys::encode(key) else { panic!("unknown key {key:?}") };
+        let Some(bytes) = keys::encode(key) else {
+            panic!("unknown key {key:?}")
+        };
         self.type_text(&bytes);
     }
 
@@ -78,7 +83,11 @@ impl Terminal {
         if self.modes().bracketed_paste {
             self.type_text(&bytes);
         } else {
-            self.type_text(bytes.trim_start_matches("\x1b[200~").trim_end_matches("\x1b[201~"));
+            self.type_text(
+                bytes
+                    .trim_start_matches("\x1b[200~")
+                    .trim_end_matches("\x1b[201~"),
+            );
         }
     }
 
@@ -96,7 +105,10 @@ impl Terminal {
     /// Sends raw bytes.
     pub fn send(&self, bytes: &[u8]) {
         let mut input = lock(&self.input);
-        input.write_all(bytes).and_then(|()| input.flush()).unwrap_or_else(|e| panic!("typing: {e}"));
+        input
+            .write_all(bytes)
+            .and_then(|()| input.flush())
+            .unwrap_or_else(|e| panic!("typing: {e}"));
     }
 
     /// Returns a handle for typing from another thread.
@@ -107,7 +119,9 @@ impl Terminal {
     pub fn resize(&self, rows: u16, columns: u16) {
         // Resize the screen first, so that it is ready when the program redraws.
         self.shared.resize(rows, columns);
-        lock(&self.master).resize(pty_size(rows, columns)).unwrap_or_else(|e| panic!("resizing: {e}"));
+        lock(&self.master)
+            .resize(pty_size(rows, columns))
+            .unwrap_or_else(|e| panic!("resizing: {e}"));
     }
 
     /// Returns the screen's lines, without trailing spaces or trailing empty lines.
@@ -133,7 +147,9 @@ impl Terminal {
     #[track_caller]
     pub fn wait_for_text(&self, text: &str) -> String {
         self.wait_for(&format!("{text:?}"), |screen| {
-            screen::lines(screen).into_iter().find(|line| line.contains(text))
+            screen::lines(screen)
+                .into_iter()
+                .find(|line| line.contains(text))
         })
     }
 
@@ -149,7 +165,9 @@ impl Terminal {
     #[track_caller]
     pub fn row_of(&self, text: &str) -> u16 {
         self.wait_for(&format!("{text:?}"), |screen| {
-            let row = screen::lines(screen).iter().position(|line| line.contains(text))?;
+            let row = screen::lines(screen)
+                .iter()
+                .position(|line| line.contains(text))?;
             u16::try_from(row).ok()
         })
     }
@@ -159,16 +177,27 @@ impl Terminal {
     pub fn wait_for_input(&self, text: &str) {
         self.wait_for(&format!("the cursor in {text:?}"), |screen| {
             let row = usize::from(screen.cursor_position().0);
-            screen::lines(screen).get(row).is_some_and(|line| line == text).then_some(())
+            screen::lines(screen)
+                .get(row)
+                .is_some_and(|line| line == text)
+                .then_some(())
         });
     }
 
     /// Calls `check` after each screen change until it returns a value. Panics on timeout.
     #[track_caller]
-    pub fn wait_for<T>(&self, description: &str, check: impl FnMut(&vt100::Screen) -> Option<T>) -> T {
+    pub fn wait_for<T>(
+        &self,
+        description: &str,
+        check: impl FnMut(&vt100::Screen) -> Option<T>,
+    ) -> T {
         match self.wait_for_within(wait::DEFAULT_TIMEOUT, check) {
             Some(value) => value,
-            None => panic!("waited {:?} for {description}:\n{}", wait::DEFAULT_TIMEOUT, self.framed()),
+            None => panic!(
+                "waited {:?} for {description}:\n{}",
+                wait::DEFAULT_TIMEOUT,
+                self.framed()
+            ),
         }
     }
 
@@ -182,16 +211,20 @@ impl Terminal {
     }
 
     /// Like [`Terminal::wait_for_within`], but passes the whole [`View`] to `check`.
-    pub fn wait_for_view<T>(&self, timeout: Duration, check: impl FnMut(&View) -> Option<T>) -> Option<T> {
+    pub fn wait_for_view<T>(
+        &self,
+        timeout: Duration,
+        check: impl FnMut(&View) -> Option<T>,
+    ) -> Option<T> {
         self.shared.wait_for(timeout, check)
     }
 
     /// Waits until the program has produced no output for `idle`.
     pub fn wait_until_idle(&self, idle: Duration) {
         let mut written = self.bytes_written();
-        while let Some(total) =
-            self.shared.wait_for(idle, |view| Some(view.bytes_written()).filter(|count| *count > written))
-        {
+        while let Some(total) = self.shared.wait_for(idle, |view| {
+            Some(view.bytes_written()).filter(|count| *count > written)
+        }) {
             written = total;
         }
     }
@@ -243,7 +276,9 @@ impl Terminal {
     /// Returns the names of the termios local flags, which include `ICANON` and `ECHO` outside raw
     /// mode.
     pub fn local_flags(&self) -> String {
-        let termios = lock(&self.master).get_termios().expect("failed to read termios");
+        let termios = lock(&self.master)
+            .get_termios()
+            .expect("failed to read termios");
         format!("{:?}", termios.local_flags)
     }
 
@@ -251,7 +286,10 @@ impl Terminal {
     #[track_caller]
     pub fn assert_restored(&self) {
         let flags = self.local_flags();
-        assert!(flags.contains("ICANON") && flags.contains("ECHO"), "left in raw mode: {flags}");
+        assert!(
+            flags.contains("ICANON") && flags.contains("ECHO"),
+            "left in raw mode: {flags}"
+        );
         let modes = self.modes();
         assert_eq!(modes, Modes::default(), "not all modes were reset");
     }
@@ -282,32 +320,52 @@ impl Terminal {
     /// Waits until the program has exited and all its output is parsed, and returns its exit code.
     #[track_caller]
     pub fn exit_code(&self) -> u32 {
-        let status =
-            wait::within(wait::DEFAULT_TIMEOUT, || lock(&self.child).try_wait().expect("failed to poll the program"));
-        let Some(status) = status else { panic!("program did not exit:\n{}", self.framed()) };
-        self.shared.wait_for(wait::DEFAULT_TIMEOUT, |view| view.is_closed().then_some(()));
+        let status = wait::within(wait::DEFAULT_TIMEOUT, || {
+            lock(&self.child)
+                .try_wait()
+                .expect("failed to poll the program")
+        });
+        let Some(status) = status else {
+            panic!("program did not exit:\n{}", self.framed())
+        };
+        self.shared
+            .wait_for(wait::DEFAULT_TIMEOUT, |view| view.is_closed().then_some(()));
         status.exit_code()
     }
 
     /// Returns `true` if the program has not exited.
     pub fn is_running(&self) -> bool {
-        lock(&self.child).try_wait().expect("failed to poll the program").is_none()
+        lock(&self.child)
+            .try_wait()
+            .expect("failed to poll the program")
+            .is_none()
     }
 
     /// Renders the screen with a border, for failure messages.
     pub fn framed(&self) -> String {
         let (_, columns) = self.size();
         let edge = "-".repeat(usize::from(columns));
-        let lines: String = self.with_screen(screen::lines).iter().map(|line| format!("|{line}\n")).collect();
+        let lines: String = self
+            .with_screen(screen::lines)
+            .iter()
+            .map(|line| format!("|{line}\n"))
+            .collect();
         let (row, column) = self.cursor();
-        format!("+{edge}\n{lines}+{edge}\ncursor at row {row}, column {column}; {:?}", self.modes())
+        format!(
+            "+{edge}\n{lines}+{edge}\ncursor at row {row}, column {column}; {:?}",
+            self.modes()
+        )
     }
 }
 
 impl Drop for Terminal {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("--- the terminal of process {} showed:\n{}\n---", self.pid, self.framed());
+            eprintln!(
+                "--- the terminal of process {} showed:\n{}\n---",
+                self.pid,
+                self.framed()
+            );
         }
         let mut child = lock(&self.child);
         let _ = child.kill();
@@ -323,7 +381,10 @@ impl Keyboard {
     /// Types `text`. Returns `false` if the write fails because the program has exited.
     pub fn type_text(&self, text: &str) -> bool {
         let mut writer = lock(&self.0);
-        writer.write_all(text.as_bytes()).and_then(|()| writer.flush()).is_ok()
+        writer
+            .write_all(text.as_bytes())
+            .and_then(|()| writer.flush())
+            .is_ok()
     }
 }
 
@@ -333,5 +394,10 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 fn pty_size(rows: u16, cols: u16) -> PtySize {
-    PtySize { rows, cols, pixel_width: 0, pixel_height: 0 }
+    PtySize {
+        rows,
+        cols,
+        pixel_width: 0,
+        pixel_height: 0,
+    }
 }

@@ -13,13 +13,25 @@ struct Rule {
 }
 
 const fn rule(pattern: &'static str, replacement: &'static str, whole_word: bool) -> Rule {
-    Rule { pattern, replacement, whole_word }
+    Rule {
+        pattern,
+        replacement,
+        whole_word,
+    }
 }
 
 /// The first matching rule wins, so longer patterns come first.
 const RULES: &[Rule] = &[
-    rule("hhhhhhhh-hhhh-hhhh-hhhh-hhhhhhhhhhhh", "xxxxxxxx-xxxx-xxxx-xxxx-xxxxxxxxxxxx", true),
-    rule("hhhhhhhhhhhhhhhhhhhhhhhhhhhhhhhh", "xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx", true),
+    rule(
+        "hhhhhhhh-hhhh-hhhh-hhhh-hhhhhhhhhhhh",
+        "xxxxxxxx-xxxx-xxxx-xxxx-xxxxxxxxxxxx",
+        true,
+    ),
+    rule(
+        "hhhhhhhhhhhhhhhhhhhhhhhhhhhhhhhh",
+        "xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx",
+        true,
+    ),
     rule("0000-00-00T00:00:00.000Z", "yyyy-mm-ddThh:mm:ss.mmmZ", true),
     rule("0000-00-00 00:00:00", "yyyy-mm-dd hh:mm:ss", true),
     rule("0000-00-00", "yyyy-mm-dd", true),
@@ -37,7 +49,9 @@ const RULES: &[Rule] = &[
 ];
 
 const WEEKDAYS: &[&str] = &["Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun"];
-const MONTHS: &[&str] = &["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
+const MONTHS: &[&str] = &[
+    "Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec",
+];
 /// Duration units. The number before a unit is replaced along with its padding, because the width
 /// of a right-aligned number varies.
 const UNITS: &[&str] = &[" ms", " µs", " us", " ns"];
@@ -48,11 +62,18 @@ pub fn normalize(text: &str) -> String {
     let mut normalized = String::with_capacity(text.len());
     let mut start = 0;
     while start < characters.len() {
-        if let Some(rule) = RULES.iter().find(|rule| rule.matches_at(&characters, start)) {
+        if let Some(rule) = RULES
+            .iter()
+            .find(|rule| rule.matches_at(&characters, start))
+        {
             normalized.push_str(rule.replacement);
             start += rule.replacement.chars().count();
         } else if let Some(width) = version_len(&characters, start) {
-            normalized.extend(characters[start..start + width].iter().map(|c| if *c == '.' { '.' } else { 'v' }));
+            normalized.extend(
+                characters[start..start + width]
+                    .iter()
+                    .map(|c| if *c == '.' { '.' } else { 'v' }),
+            );
             start += width;
         } else if let Some((spaces, digits)) = duration_len(&characters, start) {
             normalized.extend(std::iter::repeat_n(' ', spaces + digits - 1));
@@ -70,7 +91,9 @@ impl Rule {
     fn matches_at(&self, text: &[char], start: usize) -> bool {
         let mut end = start;
         for symbol in self.pattern.chars() {
-            let Some(character) = text.get(end) else { return false };
+            let Some(character) = text.get(end) else {
+                return false;
+            };
             let (is_match, width) = match symbol {
                 '0' => (character.is_ascii_digit(), 1),
                 'h' => (is_hex(*character), 1),
@@ -91,10 +114,15 @@ impl Rule {
         if self.whole_word {
             let before = start.checked_sub(1).and_then(|before| text.get(before));
             let continues = matches!((text.get(end), text.get(end + 1)), (Some('.' | ':'), Some(c)) if c.is_alphanumeric());
-            at_boundary && !continues && !is_alphanumeric(before) && !matches!(before, Some('.' | ':'))
+            at_boundary
+                && !continues
+                && !is_alphanumeric(before)
+                && !matches!(before, Some('.' | ':'))
         } else {
             let before = start.checked_sub(1).and_then(|before| text.get(before));
-            at_boundary && is_alphanumeric(before) && text[start..end].iter().any(char::is_ascii_digit)
+            at_boundary
+                && is_alphanumeric(before)
+                && text[start..end].iter().any(char::is_ascii_digit)
         }
     }
 }
@@ -105,15 +133,21 @@ fn version_len(text: &[char], start: usize) -> Option<usize> {
     let is_version_char = |c: Option<&char>| c.is_some_and(|c| c.is_alphanumeric() || *c == '.');
     let width = version.chars().count();
     let before = start.checked_sub(1).and_then(|before| text.get(before));
-    let is_match = text.get(start..start + width)?.iter().copied().eq(version.chars());
-    (is_match && !is_version_char(before) && !is_version_char(text.get(start + width))).then_some(width)
+    let is_match = text
+        .get(start..start + width)?
+        .iter()
+        .copied()
+        .eq(version.chars());
+    (is_match && !is_version_char(before) && !is_version_char(text.get(start + width)))
+        .then_some(width)
 }
 
 /// If a duration begins at `start`, returns the lengths of its padding and its number.
 fn duration_len(text: &[char], start: usize) -> Option<(usize, usize)> {
     // Do not match in the middle of the padding or the number.
     let before = start.checked_sub(1).and_then(|before| text.get(before));
-    let continues_token = |c: &char| *c == ' ' || (text[start] != ' ' && (c.is_alphanumeric() || *c == '.'));
+    let continues_token =
+        |c: &char| *c == ' ' || (text[start] != ' ' && (c.is_alphanumeric() || *c == '.'));
     if before.is_some_and(continues_token) {
         return None;
     }
@@ -121,11 +155,15 @@ fn duration_len(text: &[char], start: usize) -> Option<(usize, usize)> {
     let rest = &text[start..];
     let spaces = rest.iter().take_while(|c| **c == ' ').count();
     let number = &rest[spaces..];
-    let digits = number.iter().take_while(|c| c.is_ascii_digit() || **c == '.').count();
+    let digits = number
+        .iter()
+        .take_while(|c| c.is_ascii_digit() || **c == '.')
+        .count();
     let unit = &number[digits..];
     let is_unit = |unit_text: &&&str| {
         let width = unit_text.chars().count();
-        unit.get(..width).is_some_and(|u| u.iter().copied().eq(unit_text.chars()))
+        unit.get(..width)
+            .is_some_and(|u| u.iter().copied().eq(unit_text.chars()))
             && !unit.get(width).is_some_and(|c| c.is_alphanumeric())
     };
     (number.first().is_some_and(char::is_ascii_digit) && UNITS.iter().find(is_unit).is_some())
@@ -137,7 +175,10 @@ fn is_hex(character: char) -> bool {
 }
 
 fn is_one_of(names: &[&str], text: &[char], start: usize) -> bool {
-    names.iter().any(|name| text.get(start..start + 3).is_some_and(|t| t.iter().copied().eq(name.chars())))
+    names.iter().any(|name| {
+        text.get(start..start + 3)
+            .is_some_and(|t| t.iter().copied().eq(name.chars()))
+    })
 }
 
 #[cfg(test)]
@@ -154,8 +195,14 @@ mod tests {
             ("[::1]:40123", "[::1]:ppppp"),
             ("alpha-ad608d said", "alpha-xxxxxx said"),
             ("origin: hub.one-0a1b2c", "origin: hub.one-xxxxxx"),
-            ("id 01930000-aaaa-7bbb-8ccc-0123456789ab.", "id xxxxxxxx-xxxx-xxxx-xxxx-xxxxxxxxxxxx."),
-            ("since 2026-11-21T00:18:53.611Z", "since yyyy-mm-ddThh:mm:ss.mmmZ"),
+            (
+                "id 01930000-aaaa-7bbb-8ccc-0123456789ab.",
+                "id xxxxxxxx-xxxx-xxxx-xxxx-xxxxxxxxxxxx.",
+            ),
+            (
+                "since 2026-11-21T00:18:53.611Z",
+                "since yyyy-mm-ddThh:mm:ss.mmmZ",
+            ),
             ("─ Sat 21 Nov 2026 ─", "─ Www dd Mmm yyyy ─"),
             ("─ Sat 2026-11-21 ─", "─ Www yyyy-mm-dd ─"),
         ] {

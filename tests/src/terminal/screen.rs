@@ -1,10 +1,9 @@
 //! The emulated screen, updated by the terminal's threads and observed by the test.
 
 use super::callbacks::Xterm;
-use super::lock;
-use super::Input;
+use super::{Input, lock};
 use std::io::{Read, Write};
-use std::sync::mpsc::{sync_channel, Receiver, SyncSender};
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -109,7 +108,10 @@ impl View {
 /// Returns the rows of `screen`, without trailing spaces.
 pub fn lines(screen: &vt100::Screen) -> Vec<String> {
     let (_, columns) = screen.size();
-    screen.rows(0, columns).map(|line| line.trim_end().to_owned()).collect()
+    screen
+        .rows(0, columns)
+        .map(|line| line.trim_end().to_owned())
+        .collect()
 }
 
 /// The view, shared between the parser thread and the test.
@@ -120,10 +122,25 @@ pub struct Shared {
 
 impl Shared {
     pub fn new(rows: u16, columns: u16, record_output: bool, light_background: bool) -> Shared {
-        let parser = vt100::Parser::new_with_callbacks(rows, columns, SCROLLBACK, Xterm::new(light_background));
-        let view =
-            View { parser, bytes: Vec::new(), record_output, bytes_written: 0, bursts: 0, read_at: None, closed: false };
-        Shared { view: Mutex::new(view), changed: Condvar::new() }
+        let parser = vt100::Parser::new_with_callbacks(
+            rows,
+            columns,
+            SCROLLBACK,
+            Xterm::new(light_background),
+        );
+        let view = View {
+            parser,
+            bytes: Vec::new(),
+            record_output,
+            bytes_written: 0,
+            bursts: 0,
+            read_at: None,
+            closed: false,
+        };
+        Shared {
+            view: Mutex::new(view),
+            changed: Condvar::new(),
+        }
     }
 
     pub fn view(&self) -> MutexGuard<'_, View> {
@@ -138,7 +155,11 @@ impl Shared {
     /// Calls `check` after each parsed chunk until it returns a value or `timeout` elapses.
     ///
     /// Skips states within a synchronized update, which a real terminal would not display.
-    pub fn wait_for<T>(&self, timeout: Duration, mut check: impl FnMut(&View) -> Option<T>) -> Option<T> {
+    pub fn wait_for<T>(
+        &self,
+        timeout: Duration,
+        mut check: impl FnMut(&View) -> Option<T>,
+    ) -> Option<T> {
         let deadline = Instant::now() + timeout;
         let mut view = self.view();
         loop {
@@ -150,7 +171,11 @@ impl Shared {
             if remaining.is_zero() {
                 return None;
             }
-            view = self.changed.wait_timeout(view, remaining).unwrap_or_else(PoisonError::into_inner).0;
+            view = self
+                .changed
+                .wait_timeout(view, remaining)
+                .unwrap_or_else(PoisonError::into_inner)
+                .0;
         }
     }
 
@@ -167,7 +192,10 @@ impl Shared {
             let mut view = self.view();
             view.parser.process(&chunk);
             view.bytes_written += chunk.len() as u64;
-            view.bursts += u64::from(view.read_at.is_none_or(|previous| read_at - previous >= BURST_GAP));
+            view.bursts += u64::from(
+                view.read_at
+                    .is_none_or(|previous| read_at - previous >= BURST_GAP),
+            );
             view.read_at = Some(read_at);
             if view.record_output {
                 view.bytes.extend_from_slice(&chunk);
@@ -191,7 +219,10 @@ impl Shared {
 fn read(mut output: Box<dyn Read + Send>, chunks: &SyncSender<(Instant, Vec<u8>)>) {
     let mut chunk = vec![0; READ_SIZE];
     while let Ok(count @ 1..) = output.read(&mut chunk) {
-        if chunks.send((Instant::now(), chunk[..count].to_vec())).is_err() {
+        if chunks
+            .send((Instant::now(), chunk[..count].to_vec()))
+            .is_err()
+        {
             return;
         }
     }

@@ -1,32 +1,69 @@
 //! Worst-case HTTP workloads.
 
-use super::{drain, Measure, Workload, BULK_LATENCY_LIMIT, LATENCY_LIMIT};
-use crate::client::http;
+use super::{BULK_LATENCY_LIMIT, LATENCY_LIMIT, Measure, Workload, drain};
 use crate::Hub;
+use crate::client::http;
 use serde_json::json;
 
 pub(super) const WORKLOADS: &[Workload] = &[
-    Workload { name: "4 kB messages to 500 streams with 50 filters", limit: LATENCY_LIMIT, run: streams },
-    Workload { name: "a megabyte to 200 streams", limit: BULK_LATENCY_LIMIT, run: bulk },
-    Workload { name: "escaped text to 500 streams with a filter each", limit: BULK_LATENCY_LIMIT, run: filters },
-    Workload { name: "10,000 pipelined publishes", limit: LATENCY_LIMIT, run: pipeline },
-    Workload { name: "polls of 20 topics with full histories", limit: LATENCY_LIMIT, run: polls },
-    Workload { name: "expanding templates, deep JSON and bodies of a megabyte", limit: LATENCY_LIMIT, run: bodies },
+    Workload {
+        name: "4 kB messages to 500 streams with 50 filters",
+        limit: LATENCY_LIMIT,
+        run: streams,
+    },
+    Workload {
+        name: "a megabyte to 200 streams",
+        limit: BULK_LATENCY_LIMIT,
+        run: bulk,
+    },
+    Workload {
+        name: "escaped text to 500 streams with a filter each",
+        limit: BULK_LATENCY_LIMIT,
+        run: filters,
+    },
+    Workload {
+        name: "10,000 pipelined publishes",
+        limit: LATENCY_LIMIT,
+        run: pipeline,
+    },
+    Workload {
+        name: "polls of 20 topics with full histories",
+        limit: LATENCY_LIMIT,
+        run: polls,
+    },
+    Workload {
+        name: "expanding templates, deep JSON and bodies of a megabyte",
+        limit: LATENCY_LIMIT,
+        run: bodies,
+    },
 ];
 
 fn streams(hub: &Hub, measure: Measure<'_>) {
-    let stream =
-        |n: usize| hub.stream(&format!("/wide/{}?tags=t{}", ["json", "sse", "raw"][n % 3], n % 50), &[]);
+    let stream = |n: usize| {
+        hub.stream(
+            &format!("/wide/{}?tags=t{}", ["json", "sse", "raw"][n % 3], n % 50),
+            &[],
+        )
+    };
     drain((0..500).map(stream).collect());
     measure(&mut || {
         for n in 0..200 {
-            hub.http(&format!("POST /wide?tags=t{}", n % 50), &[], "\"".repeat(4_000)).ok();
+            hub.http(
+                &format!("POST /wide?tags=t{}", n % 50),
+                &[],
+                "\"".repeat(4_000),
+            )
+            .ok();
         }
     });
 }
 
 fn bulk(hub: &Hub, measure: Measure<'_>) {
-    drain((0..200).map(|n| hub.stream(["/wide/json", "/wide/sse", "/wide/raw"][n % 3], &[])).collect());
+    drain(
+        (0..200)
+            .map(|n| hub.stream(["/wide/json", "/wide/sse", "/wide/raw"][n % 3], &[]))
+            .collect(),
+    );
     let mut publisher = hub.client(crate::Encoding::Json);
     let command = format!("publish wide {}", "x".repeat(1_000_000));
     measure(&mut || {
@@ -38,9 +75,17 @@ fn bulk(hub: &Hub, measure: Measure<'_>) {
 
 fn filters(hub: &Hub, measure: Measure<'_>) {
     // Each filter is distinct, and all of them match the default priority.
-    let priorities = |n: usize| [1, 5, 25, 125].map(|unit| (1 + n / unit % 5).to_string()).join(",");
-    let stream =
-        |n: usize| hub.stream(&format!("/wide/{}?p=3,{}", ["json", "sse"][n % 2], priorities(n)), &[]);
+    let priorities = |n: usize| {
+        [1, 5, 25, 125]
+            .map(|unit| (1 + n / unit % 5).to_string())
+            .join(",")
+    };
+    let stream = |n: usize| {
+        hub.stream(
+            &format!("/wide/{}?p=3,{}", ["json", "sse"][n % 2], priorities(n)),
+            &[],
+        )
+    };
     drain((0..500).map(stream).collect());
     let mut publisher = hub.client(crate::Encoding::Json);
     let command = json!({"op": "publish", "channel": "wide", "data": "x\n".repeat(300_000)});
@@ -51,7 +96,8 @@ fn filters(hub: &Hub, measure: Measure<'_>) {
 
 fn pipeline(hub: &Hub, measure: Measure<'_>) {
     let mut socket = hub.socket();
-    let requests = "POST /ops HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n\r\nx".repeat(1_000);
+    let requests =
+        "POST /ops HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n\r\nx".repeat(1_000);
     measure(&mut || {
         for _ in 0..10 {
             socket.send(&requests);
@@ -66,12 +112,23 @@ fn polls(hub: &Hub, measure: Measure<'_>) {
     let topics: Vec<String> = (0..20).map(|n| format!("t{n}")).collect();
     let mut socket = hub.socket();
     for topic in topics.iter().cycle().take(2_000) {
-        http::request_on(&mut socket, &format!("POST /{topic}"), &[], "x".repeat(2_000)).ok();
+        http::request_on(
+            &mut socket,
+            &format!("POST /{topic}"),
+            &[],
+            "x".repeat(2_000),
+        )
+        .ok();
     }
     let path = format!("/{}/json?poll=1&since=all", topics.join(","));
     measure(&mut || {
         for _ in 0..3 {
-            assert!(hub.stream(&path, &["Connection: close"]).read_to_end().len() > 1_000_000);
+            assert!(
+                hub.stream(&path, &["Connection: close"])
+                    .read_to_end()
+                    .len()
+                    > 1_000_000
+            );
         }
     });
 }
@@ -79,17 +136,29 @@ fn polls(hub: &Hub, measure: Measure<'_>) {
 fn bodies(hub: &Hub, measure: Measure<'_>) {
     let template = json!({"message": "{{.}}".repeat(3_000)}).to_string();
     let requests = [
-        (format!("/ops?template=yes&message={}", "%7B%7B.%7D%7D".repeat(500)), template.clone()),
-        ("/?template=yes".to_owned(), template.replacen('{', r#"{"topic":"ops","#, 1)),
+        (
+            format!("/ops?template=yes&message={}", "%7B%7B.%7D%7D".repeat(500)),
+            template.clone(),
+        ),
+        (
+            "/?template=yes".to_owned(),
+            template.replacen('{', r#"{"topic":"ops","#, 1),
+        ),
         ("/".to_owned(), "[".repeat(1_000_000)),
-        ("/".to_owned(), json!({"topic": "ops", "tags": vec!["a"; 200_000]}).to_string()),
+        (
+            "/".to_owned(),
+            json!({"topic": "ops", "tags": vec!["a"; 200_000]}).to_string(),
+        ),
         ("/ops?up=1".to_owned(), "\u{1}".repeat(1_000_000)),
         ("/ops?filename=a.txt".to_owned(), "x".repeat(1_000_000)),
     ];
     measure(&mut || {
         for (path, body) in &requests {
             let mut socket = hub.socket();
-            let head = format!("POST {path} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}", body.len());
+            let head = format!(
+                "POST {path} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}",
+                body.len()
+            );
             // The hub may reject the request before it has read the whole body.
             let _ = socket.try_send(format!("{head}\r\n\r\n{body}"));
             assert!(http::read(&mut socket).status < 500, "{path:.40}");

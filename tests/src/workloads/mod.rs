@@ -9,7 +9,7 @@ mod native;
 mod nats;
 
 use crate::client::brokers::{Connect, Nats};
-use crate::{process, wait, Hub, Socket};
+use crate::{Hub, Socket, process, wait};
 use std::io::{ErrorKind, Read};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
@@ -57,7 +57,12 @@ pub struct Workload {
 
 impl Protocol {
     /// All protocols, in the order of the results of [`Workload::measure`].
-    pub const ALL: [Protocol; 4] = [Protocol::Native, Protocol::Http, Protocol::Mqtt, Protocol::Nats];
+    pub const ALL: [Protocol; 4] = [
+        Protocol::Native,
+        Protocol::Http,
+        Protocol::Mqtt,
+        Protocol::Nats,
+    ];
 
     /// Returns the name in lower case.
     pub fn name(self) -> String {
@@ -86,7 +91,12 @@ impl Protocol {
             }
             Protocol::Http => {
                 let mut socket = hub.socket();
-                Box::new(move || drop(crate::client::http::request_on(&mut socket, "GET /v1/health", &[], "").ok()))
+                Box::new(move || {
+                    drop(
+                        crate::client::http::request_on(&mut socket, "GET /v1/health", &[], "")
+                            .ok(),
+                    )
+                })
             }
             Protocol::Mqtt => {
                 let mut client = Connect::default().connect(hub);
@@ -101,13 +111,16 @@ impl Protocol {
 }
 
 impl Workload {
-    /// Runs the workload on a new hub. Returns the slowest ping of a bystander on each of [`Protocol::ALL`].
+    /// Runs the workload on a new hub. Returns the slowest ping of a bystander on each of
+    /// [`Protocol::ALL`].
     pub fn measure(&self, clock: Clock) -> [Duration; 4] {
         process::raise_descriptor_limit();
         wait::allow_long_operations();
         let hub = Hub::with(["--max-clients", "6000", "--nats", "127.0.0.1:0"]);
         let mut worst = None;
-        (self.run)(&hub, &mut |operation| worst = Some(ping_during(&hub, clock, operation)));
+        (self.run)(&hub, &mut |operation| {
+            worst = Some(ping_during(&hub, clock, operation))
+        });
         worst.expect("workload did not call `measure`")
     }
 }
@@ -149,7 +162,10 @@ fn ping_during(hub: &Hub, clock: Clock, operation: &mut dyn FnMut()) -> [Duratio
 /// Discards the input of `sockets` in the background until all are closed.
 fn drain(mut sockets: Vec<Socket>) {
     for socket in &sockets {
-        socket.stream().set_nonblocking(true).expect("failed to set non-blocking mode");
+        socket
+            .stream()
+            .set_nonblocking(true)
+            .expect("failed to set non-blocking mode");
     }
     thread::spawn(move || {
         let mut buffer = vec![0; 4 << 20];

@@ -1,14 +1,30 @@
 //! Worst-case MQTT workloads.
 
-use super::{drain, Measure, Workload, BULK_LATENCY_LIMIT, LATENCY_LIMIT};
-use crate::client::brokers::{packet, text, Connect};
-use crate::{noise, Hub};
+use super::{BULK_LATENCY_LIMIT, LATENCY_LIMIT, Measure, Workload, drain};
+use crate::client::brokers::{Connect, packet, text};
+use crate::{Hub, noise};
 
 pub(super) const WORKLOADS: &[Workload] = &[
-    Workload { name: "700 kB of binary data to 200 subscribers, QoS 0 and 1", limit: BULK_LATENCY_LIMIT, run: bulk },
-    Workload { name: "20,000 small publishes to 100 subscribers", limit: LATENCY_LIMIT, run: burst },
-    Workload { name: "500 wildcard filters over 5,000 retained messages", limit: LATENCY_LIMIT, run: retained },
-    Workload { name: "packets with 100,000 filters or user properties", limit: LATENCY_LIMIT, run: repeated_fields },
+    Workload {
+        name: "700 kB of binary data to 200 subscribers, QoS 0 and 1",
+        limit: BULK_LATENCY_LIMIT,
+        run: bulk,
+    },
+    Workload {
+        name: "20,000 small publishes to 100 subscribers",
+        limit: LATENCY_LIMIT,
+        run: burst,
+    },
+    Workload {
+        name: "500 wildcard filters over 5,000 retained messages",
+        limit: LATENCY_LIMIT,
+        run: retained,
+    },
+    Workload {
+        name: "packets with 100,000 filters or user properties",
+        limit: LATENCY_LIMIT,
+        run: repeated_fields,
+    },
 ];
 
 fn add_subscribers(hub: &Hub, count: u8, qos: impl Fn(u8) -> u8) {
@@ -21,7 +37,9 @@ fn add_subscribers(hub: &Hub, count: u8, qos: impl Fn(u8) -> u8) {
 }
 
 fn subscribe_packet(filters: impl Iterator<Item = String>) -> Vec<u8> {
-    let filters: Vec<u8> = filters.flat_map(|filter| [text(&filter), vec![0]].concat()).collect();
+    let filters: Vec<u8> = filters
+        .flat_map(|filter| [text(&filter), vec![0]].concat())
+        .collect();
     packet(0x82, &[&[0, 1, 0], &filters])
 }
 
@@ -50,7 +68,9 @@ fn burst(hub: &Hub, measure: Measure<'_>) {
 fn retained(hub: &Hub, measure: Measure<'_>) {
     let mut client = Connect::default().connect(hub);
     for n in 0..5_000 {
-        client.socket.send(packet(0x31, &[&text(&format!("home/{n}/state")), b"\0on"]));
+        client
+            .socket
+            .send(packet(0x31, &[&text(&format!("home/{n}/state")), b"\0on"]));
     }
     assert!(client.publish("home/last/state", "on", true) < 0x80);
     let subscribe = subscribe_packet((0..500).map(|n| format!("+/+/absent{n}")));
@@ -64,12 +84,17 @@ fn retained(hub: &Hub, measure: Measure<'_>) {
 fn repeated_fields(hub: &Hub, measure: Measure<'_>) {
     let names = || (0..100_000).map(|n| format!("{n:x}"));
     let filters: Vec<u8> = names().flat_map(|name| text(&name)).collect();
-    let properties: Vec<u8> = names().flat_map(|name| [vec![0x26], text(&name), text("")].concat()).collect();
+    let properties: Vec<u8> = names()
+        .flat_map(|name| [vec![0x26], text(&name), text("")].concat())
+        .collect();
     let packets = [
         subscribe_packet(names()),
         packet(0xa2, &[&[0, 1, 0], &filters]),
         // Properties have the same length prefix as a packet.
-        packet(0x32, &[&text("ops"), &[0, 1], &packet(0, &[&properties])[1..]]),
+        packet(
+            0x32,
+            &[&text("ops"), &[0, 1], &packet(0, &[&properties])[1..]],
+        ),
     ];
     measure(&mut || {
         for packet in &packets {

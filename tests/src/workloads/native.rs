@@ -1,24 +1,80 @@
 //! Worst-case workloads for the native protocol.
 
-use super::{drain, Measure, Workload, BULK_LATENCY_LIMIT, LATENCY_LIMIT};
-use crate::{wait, Client, Encoding, Hub, Socket};
+use super::{BULK_LATENCY_LIMIT, LATENCY_LIMIT, Measure, Workload, drain};
+use crate::{Client, Encoding, Hub, Socket, wait};
 use serde_json::json;
 
 pub(super) const WORKLOADS: &[Workload] = &[
-    Workload { name: "a new name, in 500 channels that 500 patterns cover", limit: LATENCY_LIMIT, run: renames },
-    Workload { name: "channels, 10,000 of them, with 4,000 clients on >", limit: LATENCY_LIMIT, run: channels },
-    Workload { name: "channels and who, with 1,000 patterns of 100 clients", limit: LATENCY_LIMIT, run: patterns },
-    Workload { name: "services, 100,000 of them", limit: LATENCY_LIMIT, run: services },
-    Workload { name: "clients closed, with the longest pattern", limit: LATENCY_LIMIT, run: closed_clients },
-    Workload { name: "64 KiB of publishes to groups and patterns of 100 clients", limit: LATENCY_LIMIT, run: groups },
-    Workload { name: "a provider leaves with all requests of 30 clients", limit: LATENCY_LIMIT, run: provider_disconnect },
-    Workload { name: "a megabyte to 1,000 subscribers", limit: BULK_LATENCY_LIMIT, run: bulk },
-    Workload { name: "4 MB of escapes to 256 groups", limit: LATENCY_LIMIT, run: escapes },
-    Workload { name: "commands of a megabyte", limit: LATENCY_LIMIT, run: long_commands },
-    Workload { name: "300 clients that subscribe to 1,000 patterns, and leave", limit: LATENCY_LIMIT, run: subscribe_and_disconnect },
-    Workload { name: "new channels under 16,000 patterns that almost match", limit: LATENCY_LIMIT, run: near_misses },
-    Workload { name: "new channels without end", limit: LATENCY_LIMIT, run: new_channels },
-    Workload { name: "heavy requests on every worker", limit: LATENCY_LIMIT, run: heavy_requests },
+    Workload {
+        name: "a new name, in 500 channels that 500 patterns cover",
+        limit: LATENCY_LIMIT,
+        run: renames,
+    },
+    Workload {
+        name: "channels, 10,000 of them, with 4,000 clients on >",
+        limit: LATENCY_LIMIT,
+        run: channels,
+    },
+    Workload {
+        name: "channels and who, with 1,000 patterns of 100 clients",
+        limit: LATENCY_LIMIT,
+        run: patterns,
+    },
+    Workload {
+        name: "services, 100,000 of them",
+        limit: LATENCY_LIMIT,
+        run: services,
+    },
+    Workload {
+        name: "clients closed, with the longest pattern",
+        limit: LATENCY_LIMIT,
+        run: closed_clients,
+    },
+    Workload {
+        name: "64 KiB of publishes to groups and patterns of 100 clients",
+        limit: LATENCY_LIMIT,
+        run: groups,
+    },
+    Workload {
+        name: "a provider leaves with all requests of 30 clients",
+        limit: LATENCY_LIMIT,
+        run: provider_disconnect,
+    },
+    Workload {
+        name: "a megabyte to 1,000 subscribers",
+        limit: BULK_LATENCY_LIMIT,
+        run: bulk,
+    },
+    Workload {
+        name: "4 MB of escapes to 256 groups",
+        limit: LATENCY_LIMIT,
+        run: escapes,
+    },
+    Workload {
+        name: "commands of a megabyte",
+        limit: LATENCY_LIMIT,
+        run: long_commands,
+    },
+    Workload {
+        name: "300 clients that subscribe to 1,000 patterns, and leave",
+        limit: LATENCY_LIMIT,
+        run: subscribe_and_disconnect,
+    },
+    Workload {
+        name: "new channels under 16,000 patterns that almost match",
+        limit: LATENCY_LIMIT,
+        run: near_misses,
+    },
+    Workload {
+        name: "new channels without end",
+        limit: LATENCY_LIMIT,
+        run: new_channels,
+    },
+    Workload {
+        name: "heavy requests on every worker",
+        limit: LATENCY_LIMIT,
+        run: heavy_requests,
+    },
 ];
 
 fn connect_clients(hub: &Hub, count: usize) -> Vec<Client> {
@@ -27,21 +83,38 @@ fn connect_clients(hub: &Hub, count: usize) -> Vec<Client> {
 
 /// Returns `count` distinct patterns that all match `a.a.a.a.a.a.a.a.a.a`.
 fn covering_patterns(count: usize) -> Vec<String> {
-    let token = |bits: usize, t: usize| if bits >> t & 1 == 1 { "*" } else { "a" };
-    (1..=count).map(|bits| (0..10).map(|t| token(bits, t)).collect::<Vec<_>>().join(".")).collect()
+    let token = |bits: usize, t: usize| {
+        if bits >> t & 1 == 1 { "*" } else { "a" }
+    };
+    (1..=count)
+        .map(|bits| {
+            (0..10)
+                .map(|t| token(bits, t))
+                .collect::<Vec<_>>()
+                .join(".")
+        })
+        .collect()
 }
 
 fn near_misses(hub: &Hub, measure: Measure<'_>) {
     let pattern = |bits: usize| {
-        (0..14).map(|t| if bits >> t & 1 == 1 { "*." } else { "a." }).collect::<String>() + "no"
+        (0..14)
+            .map(|t| if bits >> t & 1 == 1 { "*." } else { "a." })
+            .collect::<String>()
+            + "no"
     };
     let mut clients = connect_clients(hub, 16);
     for (n, client) in clients.iter_mut().enumerate() {
         let patterns: Vec<_> = (1..=1_000).map(|m| pattern(1_000 * n + m)).collect();
-        client.call_json(json!({"op": "subscribe", "channels": patterns})).ok();
+        client
+            .call_json(json!({"op": "subscribe", "channels": patterns}))
+            .ok();
     }
     let publish = |n| {
-        format!("{}\n", json!({"op": "publish", "channel": format!("{}{n}", "a.".repeat(14)), "data": 1}))
+        format!(
+            "{}\n",
+            json!({"op": "publish", "channel": format!("{}{n}", "a.".repeat(14)), "data": 1})
+        )
     };
     let burst: String = (0..120).map(publish).collect();
     measure(&mut || {
@@ -52,18 +125,31 @@ fn near_misses(hub: &Hub, measure: Measure<'_>) {
 
 fn renames(hub: &Hub, measure: Measure<'_>) {
     let mut client = hub.client(Encoding::Json);
-    let channels: Vec<String> = (0..500).map(|n| format!("{}.n{n}", ["a"; 9].join("."))).collect();
-    client.call_json(json!({"op": "subscribe", "channels": channels})).ok();
+    let channels: Vec<String> = (0..500)
+        .map(|n| format!("{}.n{n}", ["a"; 9].join(".")))
+        .collect();
+    client
+        .call_json(json!({"op": "subscribe", "channels": channels}))
+        .ok();
     let mut patterns: Vec<String> = covering_patterns(511)
         .into_iter()
         .take(500)
-        .map(|p| format!("{}.*", p.rsplit_once('.').expect("pattern has several tokens").0))
+        .map(|p| {
+            format!(
+                "{}.*",
+                p.rsplit_once('.').expect("pattern has several tokens").0
+            )
+        })
         .collect();
     patterns.sort();
     patterns.dedup();
-    client.call_json(json!({"op": "subscribe", "channels": patterns})).ok();
+    client
+        .call_json(json!({"op": "subscribe", "channels": patterns}))
+        .ok();
     measure(&mut || {
-        let names: String = (0..1_000).map(|n| format!("{{\"op\":\"name\",\"name\":\"n{n}\"}}\n")).collect();
+        let names: String = (0..1_000)
+            .map(|n| format!("{{\"op\":\"name\",\"name\":\"n{n}\"}}\n"))
+            .collect();
         client.socket().send(names);
         client.call("ping").ok();
     });
@@ -78,9 +164,12 @@ fn channels(hub: &Hub, measure: Measure<'_>) {
         client.reply("subscribe");
     }
     for client in clients.iter_mut().take(11) {
-        let names: Vec<String> =
-            (0..990).map(|n| format!("channel.{}.{n}", client.whoami("client_id"))).collect();
-        client.call_json(json!({"op": "subscribe", "channels": names})).ok();
+        let names: Vec<String> = (0..990)
+            .map(|n| format!("channel.{}.{n}", client.whoami("client_id")))
+            .collect();
+        client
+            .call_json(json!({"op": "subscribe", "channels": names}))
+            .ok();
     }
     let mut requester = hub.client(Encoding::Json);
     measure(&mut || {
@@ -93,11 +182,17 @@ fn channels(hub: &Hub, measure: Measure<'_>) {
 fn patterns(hub: &Hub, measure: Measure<'_>) {
     let mut clients = connect_clients(hub, 100);
     for client in &mut clients {
-        client.call_json(json!({"op": "subscribe", "channels": covering_patterns(1_000)})).ok();
+        client
+            .call_json(json!({"op": "subscribe", "channels": covering_patterns(1_000)}))
+            .ok();
     }
     let mut requester = hub.client(Encoding::Json);
-    let siblings: Vec<String> = (0..900).map(|n| format!("{}.b{n}", ["a"; 9].join("."))).collect();
-    requester.call_json(json!({"op": "subscribe", "channels": siblings})).ok();
+    let siblings: Vec<String> = (0..900)
+        .map(|n| format!("{}.b{n}", ["a"; 9].join(".")))
+        .collect();
+    requester
+        .call_json(json!({"op": "subscribe", "channels": siblings}))
+        .ok();
     let channel = ["a"; 10].join(".");
     measure(&mut || {
         requester.call(&format!("who {channel}")).ok();
@@ -109,8 +204,9 @@ fn patterns(hub: &Hub, measure: Measure<'_>) {
 fn services(hub: &Hub, measure: Measure<'_>) {
     let mut clients = connect_clients(hub, 1_000);
     for (c, client) in clients.iter_mut().enumerate() {
-        let registrations: String =
-            (0..100).map(|n| format!("{{\"op\":\"serve\",\"service\":\"s{c}.{n}\"}}\n")).collect();
+        let registrations: String = (0..100)
+            .map(|n| format!("{{\"op\":\"serve\",\"service\":\"s{c}.{n}\"}}\n"))
+            .collect();
         client.socket().send(registrations);
     }
     for client in &mut clients {
@@ -137,7 +233,9 @@ fn closed_clients(hub: &Hub, measure: Measure<'_>) {
     let mut requester = hub.client(Encoding::Json);
     measure(&mut || {
         for pattern in ["*a".repeat(500_000), "*a*".repeat(21), "*".repeat(64)] {
-            requester.send_json(json!({"op": "clients", "state": "all", "match": pattern, "limit": 10_000}));
+            requester.send_json(
+                json!({"op": "clients", "state": "all", "match": pattern, "limit": 10_000}),
+            );
             requester.reply("clients");
         }
     });
@@ -148,12 +246,16 @@ fn groups(hub: &Hub, measure: Measure<'_>) {
     // Publish before the groups exist, so that any earlier cost estimate for the channel is too
     // low.
     let channel = ["a"; 10].join(".");
-    clients[0].call_json(json!({"op": "subscribe", "channels": covering_patterns(1_000)})).ok();
+    clients[0]
+        .call_json(json!({"op": "subscribe", "channels": covering_patterns(1_000)}))
+        .ok();
     clients[0].call(&format!("publish {channel} first")).ok();
     for (c, client) in clients.iter_mut().enumerate() {
         for (n, patterns) in covering_patterns(1_000).chunks(100).enumerate() {
             let group = format!("g{c}-{n}");
-            client.call_json(json!({"op": "subscribe", "channels": patterns, "group": group})).ok();
+            client
+                .call_json(json!({"op": "subscribe", "channels": patterns, "group": group}))
+                .ok();
         }
     }
     let mut publisher = hub.client(Encoding::Json);
@@ -173,7 +275,11 @@ fn provider_disconnect(hub: &Hub, measure: Measure<'_>) {
         requester.socket().send(request.repeat(40_000));
     }
     // Discard the requests, so that the provider is not closed as a slow consumer.
-    let mut stream = provider.socket().stream().try_clone().expect("failed to clone the socket");
+    let mut stream = provider
+        .socket()
+        .stream()
+        .try_clone()
+        .expect("failed to clone the socket");
     std::thread::spawn(move || std::io::copy(&mut stream, &mut std::io::sink()));
     for requester in &mut requesters {
         requester.send("ping");
@@ -181,8 +287,14 @@ fn provider_disconnect(hub: &Hub, measure: Measure<'_>) {
         while requester.reply("ping").lines() != ["ok pong"] {}
     }
     measure(&mut || {
-        provider.socket().stream().shutdown(std::net::Shutdown::Both).expect("failed to shut down the socket");
-        wait::until("all requests to complete", || (hub.stat("requests_open") == 0).then_some(()));
+        provider
+            .socket()
+            .stream()
+            .shutdown(std::net::Shutdown::Both)
+            .expect("failed to shut down the socket");
+        wait::until("all requests to complete", || {
+            (hub.stat("requests_open") == 0).then_some(())
+        });
     });
 }
 
@@ -197,7 +309,9 @@ fn add_subscribers(hub: &Hub, count: usize, commands: impl Fn(usize) -> String) 
 }
 
 fn bulk(hub: &Hub, measure: Measure<'_>) {
-    add_subscribers(hub, 1_000, |_| "{\"op\":\"subscribe\",\"channel\":\"wide\",\"id\":1}\n".into());
+    add_subscribers(hub, 1_000, |_| {
+        "{\"op\":\"subscribe\",\"channel\":\"wide\",\"id\":1}\n".into()
+    });
     let mut publisher = hub.client(Encoding::Json);
     let payload = "x".repeat(1_000_000);
     measure(&mut || {
@@ -212,7 +326,9 @@ fn escapes(hub: &Hub, measure: Measure<'_>) {
     let mut publisher = hub.client(Encoding::Json);
     let payload = "\u{7f}".repeat(690_000);
     measure(&mut || {
-        publisher.call_json(json!({"op": "publish", "channel": "wide", "data": payload})).ok();
+        publisher
+            .call_json(json!({"op": "publish", "channel": "wide", "data": payload}))
+            .ok();
     });
 }
 
@@ -235,7 +351,10 @@ fn long_commands(hub: &Hub, measure: Measure<'_>) {
         client.reply("headers");
         client.socket().send(format!("{{{keys}\"op\":\"ping\"}}\n"));
         client.reply("keys");
-        client.socket().send(format!("{{{}\"op\":\"ping\"}}\n", "\"a\":1,".repeat(150_000)));
+        client.socket().send(format!(
+            "{{{}\"op\":\"ping\"}}\n",
+            "\"a\":1,".repeat(150_000)
+        ));
         client.reply("the same key");
     });
 }
@@ -253,7 +372,9 @@ fn subscribe_and_disconnect(hub: &Hub, measure: Measure<'_>) {
         for client in &mut clients {
             client.send("close");
         }
-        wait::until("all subscriptions to be removed", || (hub.stat("patterns") == 0).then_some(()));
+        wait::until("all subscriptions to be removed", || {
+            (hub.stat("patterns") == 0).then_some(())
+        });
     });
 }
 
@@ -264,8 +385,7 @@ fn new_channels(hub: &Hub, measure: Measure<'_>) {
             for (w, publisher) in publishers.iter_mut().enumerate() {
                 scope.spawn(move || {
                     for round in 0..20 {
-                        let line =
-                            |n| format!("{{\"op\":\"publish\",\"channel\":\"{w}.{round}.{n}\",\"data\":1}}\n");
+                        let line = |n| format!("{{\"op\":\"publish\",\"channel\":\"{w}.{round}.{n}\",\"data\":1}}\n");
                         publisher.socket().send((0..10_000).map(line).collect::<String>());
                         publisher.call("ping").ok();
                     }
@@ -277,8 +397,7 @@ fn new_channels(hub: &Hub, measure: Measure<'_>) {
 
 fn heavy_requests(hub: &Hub, measure: Measure<'_>) {
     let mut clients = connect_clients(hub, 4);
-    let request =
-        json!({"op": "request", "id": 1, "service": "fibonacci", "data": 300_000, "timeout_ms": 600_000});
+    let request = json!({"op": "request", "id": 1, "service": "fibonacci", "data": 300_000, "timeout_ms": 600_000});
     measure(&mut || {
         for client in &mut clients {
             client.socket().send(format!("{request}\n").repeat(5));

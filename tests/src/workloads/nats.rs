@@ -1,16 +1,40 @@
 //! Worst-case NATS workloads.
 
-use super::{drain, Measure, Workload, BULK_LATENCY_LIMIT, LATENCY_LIMIT};
+use super::{BULK_LATENCY_LIMIT, LATENCY_LIMIT, Measure, Workload, drain};
 use crate::client::brokers::Nats;
-use crate::{noise, wait, Encoding, Hub};
+use crate::{Encoding, Hub, noise, wait};
 
 pub(super) const WORKLOADS: &[Workload] = &[
-    Workload { name: "700 kB of binary data to 200 subscribers", limit: BULK_LATENCY_LIMIT, run: bulk },
-    Workload { name: "5,000 small publishes to 200 queue groups", limit: LATENCY_LIMIT, run: groups },
-    Workload { name: "50 clients that subscribe to 900 wildcards, and leave", limit: LATENCY_LIMIT, run: subscribe_and_disconnect },
-    Workload { name: "escaped text to 4,000 subscriptions of four clients", limit: BULK_LATENCY_LIMIT, run: duplicate_subscriptions },
-    Workload { name: "2,800 unanswered requests beside 1,000 subscriptions", limit: LATENCY_LIMIT, run: requests },
-    Workload { name: "a message with 70,000 headers", limit: LATENCY_LIMIT, run: headers },
+    Workload {
+        name: "700 kB of binary data to 200 subscribers",
+        limit: BULK_LATENCY_LIMIT,
+        run: bulk,
+    },
+    Workload {
+        name: "5,000 small publishes to 200 queue groups",
+        limit: LATENCY_LIMIT,
+        run: groups,
+    },
+    Workload {
+        name: "50 clients that subscribe to 900 wildcards, and leave",
+        limit: LATENCY_LIMIT,
+        run: subscribe_and_disconnect,
+    },
+    Workload {
+        name: "escaped text to 4,000 subscriptions of four clients",
+        limit: BULK_LATENCY_LIMIT,
+        run: duplicate_subscriptions,
+    },
+    Workload {
+        name: "2,800 unanswered requests beside 1,000 subscriptions",
+        limit: LATENCY_LIMIT,
+        run: requests,
+    },
+    Workload {
+        name: "a message with 70,000 headers",
+        limit: LATENCY_LIMIT,
+        run: headers,
+    },
 ];
 
 /// Waits until the hub has accepted all previous operations.
@@ -37,8 +61,13 @@ fn add_subscribers(hub: &Hub, subscribe: impl Fn(usize) -> String) {
 
 fn publish(hub: &Hub, measure: Measure<'_>, payload: &[u8], count: usize) {
     let mut publisher = Nats::connect(hub, "");
-    let operations =
-        [format!("PUB wide {}\r\n", payload.len()).as_bytes(), payload, b"\r\n"].concat().repeat(count);
+    let operations = [
+        format!("PUB wide {}\r\n", payload.len()).as_bytes(),
+        payload,
+        b"\r\n",
+    ]
+    .concat()
+    .repeat(count);
     measure(&mut || {
         publisher.socket.send(&operations);
         flush(&mut publisher);
@@ -58,12 +87,17 @@ fn groups(hub: &Hub, measure: Measure<'_>) {
 fn duplicate_subscriptions(hub: &Hub, measure: Measure<'_>) {
     let _subscribers = [(); 4].map(|()| {
         let mut client = Nats::connect(hub, "");
-        client.socket.send((0..1_000).map(|n| format!("SUB wide {n}\r\n")).collect::<String>());
+        client.socket.send(
+            (0..1_000)
+                .map(|n| format!("SUB wide {n}\r\n"))
+                .collect::<String>(),
+        );
         flush(&mut client);
         client
     });
     let mut publisher = hub.client(Encoding::Json);
-    let command = serde_json::json!({"op": "publish", "channel": "wide", "data": "x\n".repeat(300_000)});
+    let command =
+        serde_json::json!({"op": "publish", "channel": "wide", "data": "x\n".repeat(300_000)});
     measure(&mut || {
         publisher.call_json(command.clone()).ok();
     });
@@ -71,10 +105,14 @@ fn duplicate_subscriptions(hub: &Hub, measure: Measure<'_>) {
 
 fn requests(hub: &Hub, measure: Measure<'_>) {
     let mut client = Nats::connect(hub, "");
-    client.socket.send("CONNECT {\"verbose\":false,\"headers\":true,\"no_responders\":true}\r\n");
     client
         .socket
-        .send((0..1_000).map(|n| format!("SUB a.{}n{n} {n}\r\n", "*.".repeat(14))).collect::<String>());
+        .send("CONNECT {\"verbose\":false,\"headers\":true,\"no_responders\":true}\r\n");
+    client.socket.send(
+        (0..1_000)
+            .map(|n| format!("SUB a.{}n{n} {n}\r\n", "*.".repeat(14)))
+            .collect::<String>(),
+    );
     flush(&mut client);
     let requests = format!("PUB nobody a.{}y 0\r\n\r\n", "x.".repeat(14)).repeat(2_800);
     measure(&mut || {
@@ -87,11 +125,17 @@ fn subscribe_and_disconnect(hub: &Hub, measure: Measure<'_>) {
     let mut clients: Vec<Nats> = (0..50).map(|_| Nats::connect(hub, "")).collect();
     measure(&mut || {
         for (c, client) in clients.iter_mut().enumerate() {
-            client.socket.send((0..900).map(|n| format!("SUB *.c{c}.*.{n}.> {n}\r\n")).collect::<String>());
+            client.socket.send(
+                (0..900)
+                    .map(|n| format!("SUB *.c{c}.*.{n}.> {n}\r\n"))
+                    .collect::<String>(),
+            );
         }
         clients.iter_mut().for_each(flush);
         clients.clear();
-        wait::until("all subscriptions to end", || (hub.stat("patterns") == 0).then_some(()));
+        wait::until("all subscriptions to end", || {
+            (hub.stat("patterns") == 0).then_some(())
+        });
     });
 }
 
@@ -100,7 +144,10 @@ fn headers(hub: &Hub, measure: Measure<'_>) {
     let headers: String = (0..70_000).map(|n| format!("{n:x}:x\r\n")).collect();
     let block = format!("NATS/1.0\r\n{headers}\r\n");
     measure(&mut || {
-        client.socket.send(format!("HPUB ops {0} {0}\r\n{block}\r\nPING\r\n", block.len()));
+        client.socket.send(format!(
+            "HPUB ops {0} {0}\r\n{block}\r\nPING\r\n",
+            block.len()
+        ));
         // Wait for PONG or -ERR.
         client.socket.expect_line();
     });

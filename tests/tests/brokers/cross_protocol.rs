@@ -1,9 +1,9 @@
 //! Delivery between clients of different protocols.
 
 use crate::PORTS;
-use hubbub_tests::client::brokers::{packet, text, Connect, Nats};
+use hubbub_tests::client::brokers::{Connect, Nats, packet, text};
 use hubbub_tests::cluster::wait_converged;
-use hubbub_tests::{wait, Cluster, Storage, Encoding, Hub};
+use hubbub_tests::{Cluster, Encoding, Hub, Storage, wait};
 use serde_json::json;
 
 #[test]
@@ -17,11 +17,12 @@ fn mqtt_publish_reaches_other_protocols_across_cluster() {
     let mut stream = hub.stream("/home.kitchen.temp/json", &[]);
     cluster.wait_joined();
 
-    Connect { id: "sensor", ..Connect::default() }.connect(cluster.hub(0)).publish(
-        "home/kitchen/temp",
-        "21.5",
-        true,
-    );
+    Connect {
+        id: "sensor",
+        ..Connect::default()
+    }
+    .connect(cluster.hub(0))
+    .publish("home/kitchen/temp", "21.5", true);
     assert_eq!(native.line(), "[home.kitchen.temp] sensor: 21.5");
     assert_eq!(nats.lines(2), "MSG home.kitchen.temp 1 4|21.5");
     while !stream.expect_line().contains(r#""message":"21.5""#) {}
@@ -31,17 +32,19 @@ fn mqtt_publish_reaches_other_protocols_across_cluster() {
 #[test]
 fn headers_reply_channels_and_binary_payloads_cross_protocols() {
     let hub = Hub::with(PORTS);
-    let (mut native, mut mqtt, mut nats) =
-        (hub.client(Encoding::Json), Connect::default().connect(&hub), Nats::connect(&hub, ""));
+    let (mut native, mut mqtt, mut nats) = (
+        hub.client(Encoding::Json),
+        Connect::default().connect(&hub),
+        Nats::connect(&hub, ""),
+    );
     mqtt.subscribe("a", 0);
     nats.exchange("SUB a 1");
     let headers = json!({"title": "two\r\nlines", "no name": "x"});
-    native
-        .call_json(
-            json!({"op": "publish", "channel": "a", "data": {"n": 1}, "headers": headers, "reply": "b.c"}),
-        )
-        .ok();
-    assert_eq!(nats.exchange(""), r#"HMSG a 1 b.c 31 38|NATS/1.0|title: two  lines||{"n":1}"#);
+    native.call_json(json!({"op": "publish", "channel": "a", "data": {"n": 1}, "headers": headers, "reply": "b.c"})).ok();
+    assert_eq!(
+        nats.exchange(""),
+        r#"HMSG a 1 b.c 31 38|NATS/1.0|title: two  lines||{"n":1}"#
+    );
     assert_eq!(
         mqtt.expect(0x30),
         b"\0\x01a\x27\x26\0\x07no name\0\x01x\x26\0\x05title\0\x0atwo  lines\x08\0\x03b/c{\"n\":1}"
@@ -50,7 +53,10 @@ fn headers_reply_channels_and_binary_payloads_cross_protocols() {
     native.call("subscribe a").ok();
     mqtt.socket.send(packet(0x30, &[&text("a"), b"\0\xff\xfe"]));
     let event = native.event();
-    assert_eq!((event.get("data"), &event.get("headers")["encoding"]), (&json!("//4="), &json!("base64")));
+    assert_eq!(
+        (event.get("data"), &event.get("headers")["encoding"]),
+        (&json!("//4="), &json!("base64"))
+    );
     assert_eq!(nats.socket.bytes(15), b"MSG a 1 2\r\n\xff\xfe\r\n");
 }
 
@@ -59,43 +65,80 @@ hubbub_tests::on_every_store!(binary_payload_is_stored_and_forwarded_unchanged);
 /// The payload is large enough to be queued by reference instead of copied.
 fn binary_payload_is_stored_and_forwarded_unchanged(disk: &Storage) {
     let beta = disk.hub_named("beta").data_dir(&disk.path().join("beta"));
-    let hubs = [disk.hub(), beta]
-        .map(|hub| hub.run_dir(&disk.path().join("run")).args(PORTS).args(["--keep", "durable=1d"]).start());
+    let hubs = [disk.hub(), beta].map(|hub| {
+        hub.run_dir(&disk.path().join("run"))
+            .args(PORTS)
+            .args(["--keep", "durable=1d"])
+            .start()
+    });
     wait_converged(&hubs.each_ref(), wait::DEFAULT_TIMEOUT);
     let payload = b"\xff\xfe\0".repeat(20_000);
 
     for channel in ["durable", "live"] {
-        let (mut mqtt, mut nats) = (Connect::default().connect(&hubs[0]), Nats::connect(&hubs[1], ""));
+        let (mut mqtt, mut nats) = (
+            Connect::default().connect(&hubs[0]),
+            Nats::connect(&hubs[1], ""),
+        );
         let mut worker = hubs[1].client(Encoding::Json);
         nats.exchange(&format!("SUB {channel} 1"));
         mqtt.subscribe(channel, 0);
-        worker.call(&format!("subscribe {channel} group=g ack=on")).ok();
+        worker
+            .call(&format!("subscribe {channel} group=g ack=on"))
+            .ok();
         // The reply confirms that the peer has received all of this server's subscriptions.
-        hubs[1].client(Encoding::Json).call(&format!("subscribe {channel}")).ok();
-        mqtt.socket.send(packet(0x30, &[&text(channel), b"\0", &payload]));
+        hubs[1]
+            .client(Encoding::Json)
+            .call(&format!("subscribe {channel}"))
+            .ok();
+        mqtt.socket
+            .send(packet(0x30, &[&text(channel), b"\0", &payload]));
 
-        let expected = [format!("MSG {channel} 1 60000\r\n").as_bytes(), &payload, b"\r\n"].concat();
-        assert!(nats.socket.bytes(expected.len()) == expected && mqtt.expect(0x30).ends_with(&payload));
+        let expected = [
+            format!("MSG {channel} 1 60000\r\n").as_bytes(),
+            &payload,
+            b"\r\n",
+        ]
+        .concat();
+        assert!(
+            nats.socket.bytes(expected.len()) == expected && mqtt.expect(0x30).ends_with(&payload)
+        );
         let history = worker.call(&format!("history {channel}")).json()["messages"][0].clone();
         for message in [worker.event().json, history] {
-            assert!(message["data"] == "//4A".repeat(20_000) && message["headers"]["encoding"] == "base64");
+            assert!(
+                message["data"] == "//4A".repeat(20_000)
+                    && message["headers"]["encoding"] == "base64"
+            );
         }
     }
     let stored = || {
-        disk.sql("SELECT length(payload), length(payload_bytes) FROM message WHERE headers LIKE '%base64%'")
+        disk.sql(
+            "SELECT length(payload), length(payload_bytes) FROM message WHERE headers LIKE \
+             '%base64%'",
+        )
     };
-    wait::until("both messages to be stored", || (stored() == ["0|60000"; 2]).then_some(()));
+    wait::until("both messages to be stored", || {
+        (stored() == ["0|60000"; 2]).then_some(())
+    });
 }
 
 #[test]
 fn queue_group_spans_protocols() {
     let hub = Hub::with(PORTS);
-    let (mut native, mut mqtt, mut nats) =
-        (hub.client(Encoding::Json), Connect::default().connect(&hub), Nats::connect(&hub, ""));
+    let (mut native, mut mqtt, mut nats) = (
+        hub.client(Encoding::Json),
+        Connect::default().connect(&hub),
+        Nats::connect(&hub, ""),
+    );
     native.call("subscribe jobs group=g").ok();
     mqtt.subscribe("$share/g/jobs", 1);
-    assert_eq!(nats.exchange("SUB jobs g 1|PUB jobs 1|1|PUB jobs 1|2|PUB jobs 1|3"), "MSG jobs 1 1|3");
-    assert_eq!((native.event().get("data"), &*mqtt.receive_and_ack()), (&json!("1"), "jobs 2"));
+    assert_eq!(
+        nats.exchange("SUB jobs g 1|PUB jobs 1|1|PUB jobs 1|2|PUB jobs 1|3"),
+        "MSG jobs 1 1|3"
+    );
+    assert_eq!(
+        (native.event().get("data"), &*mqtt.receive_and_ack()),
+        (&json!("1"), "jobs 2")
+    );
     native.assert_no_events();
     mqtt.assert_no_packets();
 }

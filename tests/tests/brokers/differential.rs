@@ -2,18 +2,25 @@
 //! reference broker.
 
 use crate::PORTS;
-use hubbub_tests::client::brokers::{packet, text, Mqtt};
+use hubbub_tests::client::brokers::{Mqtt, packet, text};
 use hubbub_tests::process::third_party::{program, python};
-use hubbub_tests::{port, wait, Hub, Program, Socket};
+use hubbub_tests::{Hub, Program, Socket, port, wait};
 use rustix::process::Signal;
 use std::net::TcpStream;
 
 fn compare(protocol: &str, broker: &str, args: &[&str]) {
     let run = |port: u16| {
-        Some(python(&format!("compare_{protocol}.py"), &[&port.to_string()])?.finish().ok().to_owned())
+        Some(
+            python(&format!("compare_{protocol}.py"), &[&port.to_string()])?
+                .finish()
+                .ok()
+                .to_owned(),
+        )
     };
     let hub = Hub::with(PORTS);
-    let (Some(actual), Some(mut broker)) = (run(hub.port(protocol).port()), program(broker)) else { return };
+    let (Some(actual), Some(mut broker)) = (run(hub.port(protocol).port()), program(broker)) else {
+        return;
+    };
 
     let addr = port::reserve();
     broker.args(args).args(["-p", &addr.port().to_string()]);
@@ -21,10 +28,17 @@ fn compare(protocol: &str, broker: &str, args: &[&str]) {
     wait::until("the broker", || TcpStream::connect(addr).ok());
     let expected = run(addr.port()).unwrap();
 
-    let differences = actual.lines().zip(expected.lines()).filter(|(actual, expected)| actual != expected);
-    let differences: String =
-        differences.map(|(actual, expected)| format!("hub:    {actual}\nbroker: {expected}\n")).collect();
-    assert!(actual == expected && actual.lines().count() > 25, "{differences}");
+    let differences = actual
+        .lines()
+        .zip(expected.lines())
+        .filter(|(actual, expected)| actual != expected);
+    let differences: String = differences
+        .map(|(actual, expected)| format!("hub:    {actual}\nbroker: {expected}\n"))
+        .collect();
+    assert!(
+        actual == expected && actual.lines().count() > 25,
+        "{differences}"
+    );
 }
 
 #[test]
@@ -39,33 +53,63 @@ fn documented_bridge_copies_all_retained_messages() {
     let start = |extra_config: &str| {
         let (mut broker, path) = (program("mosquitto")?, dir.path().join("conf"));
         let base_config = format!(
-            "user root\nallow_anonymous true\nlog_dest none\npersistence true\npersistence_location {}/\nlistener {} {}\n",
-            dir.path().display(), addr.port(), addr.ip()
+            "user root\nallow_anonymous true\nlog_dest none\npersistence \
+             true\npersistence_location {}/\nlistener {} {}\n",
+            dir.path().display(),
+            addr.port(),
+            addr.ip()
         );
         std::fs::write(&path, base_config + extra_config).unwrap();
         broker.arg("-c").arg(path);
         Some(Program::start(broker))
     };
 
-    let Some(old) = start("") else { return };
+    let Some(old) = start("") else {
+        return;
+    };
     wait::until("the broker", || TcpStream::connect(addr).ok());
 
-    let mut writer = Mqtt { socket: Socket::connect(addr), session_present: false, code: 0 };
-    writer.socket.send(packet(0x10, &[b"\0\x04MQTT\x04\x02\0\0\0\0"]));
+    let mut writer = Mqtt {
+        socket: Socket::connect(addr),
+        session_present: false,
+        code: 0,
+    };
+    writer
+        .socket
+        .send(packet(0x10, &[b"\0\x04MQTT\x04\x02\0\0\0\0"]));
     writer.expect(0x20);
-    let publish = |n| packet(0x33, &[&text(&format!("r/{n}")), &(1 + n as u16).to_be_bytes(), b"x"]);
-    writer.socket.send((0..COUNT).flat_map(publish).collect::<Vec<u8>>());
+    let publish = |n| {
+        packet(
+            0x33,
+            &[
+                &text(&format!("r/{n}")),
+                &(1 + n as u16).to_be_bytes(),
+                b"x",
+            ],
+        )
+    };
+    writer
+        .socket
+        .send((0..COUNT).flat_map(publish).collect::<Vec<u8>>());
     assert!((0..COUNT).all(|_| writer.puback() == 0));
     old.process().signal(Signal::TERM);
     old.finish().ok();
 
     let paragraphs = include_str!("../../../docs/guides/mqtt.md").split("\n\n");
-    let bridge_config = paragraphs.filter(|text| text.contains("    connection ")).collect::<String>();
-    let bridge_config = bridge_config.replace("    ", "").replace("127.0.0.1:7411", &hub.addr().to_string());
+    let bridge_config = paragraphs
+        .filter(|text| text.contains("    connection "))
+        .collect::<String>();
+    let bridge_config = bridge_config
+        .replace("    ", "")
+        .replace("127.0.0.1:7411", &hub.addr().to_string());
     let _bridge = start(&(bridge_config.replace("TOKEN", &hub.token()) + "\n"));
     let mut operator = hub.operator();
     wait::until("all retained messages", || {
-        (operator.call("retained r.*").json()["retained"].as_array()?.len() == COUNT).then_some(())
+        (operator.call("retained r.*").json()["retained"]
+            .as_array()?
+            .len()
+            == COUNT)
+            .then_some(())
     });
 }
 

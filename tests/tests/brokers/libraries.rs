@@ -10,7 +10,7 @@ use async_nats::{ConnectErrorKind, ConnectOptions, Event, HeaderMap};
 use futures::StreamExt;
 use hubbub_tests::client::brokers::Nats;
 use hubbub_tests::process::third_party::{node, program, python};
-use hubbub_tests::{wait, Cluster, Encoding, Program};
+use hubbub_tests::{Cluster, Encoding, Program, wait};
 use std::io::Write;
 
 struct Fixture {
@@ -21,7 +21,9 @@ struct Fixture {
 
 fn start_fixture() -> Fixture {
     let dir = tempfile::tempdir().unwrap();
-    let generated = rcgen::generate_simple_self_signed(["localhost".to_owned(), "127.0.0.1".to_owned()]).unwrap();
+    let generated =
+        rcgen::generate_simple_self_signed(["localhost".to_owned(), "127.0.0.1".to_owned()])
+            .unwrap();
     let [certificate, key] =
         ["cert.pem", "key.pem"].map(|name| dir.path().join(name).display().to_string());
     std::fs::write(&certificate, generated.cert.pem()).unwrap();
@@ -38,21 +40,40 @@ fn start_fixture() -> Fixture {
     let permissions = ["team.>", "_INBOX.>", "%24SRV.>", "service:>"]
         .map(|subject| format!("read-write={subject}"))
         .join(",");
-    admin.call(&format!("account add ann can={permissions} correct-horse")).ok();
+    admin
+        .call(&format!("account add ann can={permissions} correct-horse"))
+        .ok();
     cluster.wait_joined();
-    cluster.client(1, Encoding::Text).call("login ann correct-horse").ok();
-    Fixture { cluster, certificate, _dir: dir }
+    cluster
+        .client(1, Encoding::Text)
+        .call("login ann correct-horse")
+        .ok();
+    Fixture {
+        cluster,
+        certificate,
+        _dir: dir,
+    }
 }
 
 fn run_mqtt_scenario(start: fn(&str, &[&str]) -> Option<Program>, script: &str) {
-    let Fixture { cluster, certificate, .. } = &mut start_fixture();
-    let ports = [cluster.hub(0).addr(), cluster.hub(1).port("mqtt")].map(|addr| addr.port().to_string());
-    let Some(mut library) = start(script, &[certificate, &ports[0], &ports[1]]) else { return };
+    let Fixture {
+        cluster,
+        certificate,
+        ..
+    } = &mut start_fixture();
+    let ports =
+        [cluster.hub(0).addr(), cluster.hub(1).port("mqtt")].map(|addr| addr.port().to_string());
+    let Some(mut library) = start(script, &[certificate, &ports[0], &ports[1]]) else {
+        return;
+    };
     let mut input = library.stdin();
-    let expected_lines = "wrong password 135|closed 135 135|team/state on 1 1|team/t 21 0 0|team/t 21 1 0|team/t 21 2 0|team/ask/t ? 0 0|\
-                team/answer 22 0 0|team/will gone 1 0|restart|session true|team/missed restart 1 0|kill|session true|team/missed kill 1 0";
+    let expected_lines = "wrong password 135|closed 135 135|team/state on 1 1|team/t 21 0 0|team/t 21 1 0|team/t \
+         21 2 0|team/ask/t ? 0 0|team/answer 22 0 0|team/will gone 1 0|restart|session \
+         true|team/missed restart 1 0|kill|session true|team/missed kill 1 0";
     for expected in expected_lines.split('|') {
-        let Some(line) = library.line() else { panic!("{}", library.finish().stderr) };
+        let Some(line) = library.line() else {
+            panic!("{}", library.finish().stderr)
+        };
         assert_eq!(line, expected);
         if !matches!(expected, "restart" | "kill") {
             continue;
@@ -61,15 +82,24 @@ fn run_mqtt_scenario(start: fn(&str, &[&str]) -> Option<Program>, script: &str) 
         let mut admin = cluster.hub(0).operator();
         let is_mqtt = |client: &serde_json::Value| client["encoding"] == "mqtt";
         wait::until("the MQTT client to disconnect", || {
-            (!admin.call("clients").json()["clients"].as_array()?.iter().any(is_mqtt)).then_some(())
+            (!admin.call("clients").json()["clients"]
+                .as_array()?
+                .iter()
+                .any(is_mqtt))
+            .then_some(())
         });
         let headers = serde_json::json!({"mqtt-qos": "1"});
         admin.call_json(serde_json::json!({"op": "publish", "channel": "team.missed", "data": line, "headers": headers})).ok();
         // A native publish is acknowledged before the session's copy is stored.
-        let has_stored =
-            |session: &serde_json::Value| session["expires_at"].is_string() && session["queued"] == 1;
+        let has_stored = |session: &serde_json::Value| {
+            session["expires_at"].is_string() && session["queued"] == 1
+        };
         wait::until("the message to be stored", || {
-            admin.call("sessions").json()["sessions"].as_array()?.iter().any(has_stored).then_some(())
+            admin.call("sessions").json()["sessions"]
+                .as_array()?
+                .iter()
+                .any(has_stored)
+                .then_some(())
         });
 
         cluster.wait_joined();
@@ -96,7 +126,11 @@ fn npm_mqtt_completes_scenario() {
 
 #[test]
 fn mosquitto_tools_complete_scenario() {
-    let Fixture { cluster, certificate, .. } = &mut start_fixture();
+    let Fixture {
+        cluster,
+        certificate,
+        ..
+    } = &mut start_fixture();
     let spawn = |cluster: &Cluster, index: usize, line: &str| {
         let mut words = line.split(' ');
         let mut tool = program(words.next()?)?;
@@ -111,13 +145,21 @@ fn mosquitto_tools_complete_scenario() {
         tool.args(["-P", "correct-horse"]).args(words);
         Some(Program::start(tool))
     };
-    let Some(wrong) = spawn(cluster, 0, "mosquitto_pub -P wrong -t team/t -m x") else { return };
-    let run_to_exit = |cluster: &Cluster, index, line| spawn(cluster, index, line).unwrap().finish();
+    let Some(wrong) = spawn(cluster, 0, "mosquitto_pub -P wrong -t team/t -m x") else {
+        return;
+    };
+    let run_to_exit =
+        |cluster: &Cluster, index, line| spawn(cluster, index, line).unwrap().finish();
     assert!(wrong.finish().stderr.contains("not authorised"));
-    assert!(run_to_exit(cluster, 0, "mosquitto_sub -t secret/#").stderr.contains("denied"));
+    assert!(
+        run_to_exit(cluster, 0, "mosquitto_sub -t secret/#")
+            .stderr
+            .contains("denied")
+    );
     run_to_exit(cluster, 0, "mosquitto_pub -t team/state -m on -r -q 1").ok();
 
-    let line = "mosquitto_sub -V 5 -t $share/g/team/ask -t team/state -F %R:%p --will-topic team/will --will-payload gone";
+    let line = "mosquitto_sub -V 5 -t $share/g/team/ask -t team/state -F %R:%p --will-topic team/will \
+         --will-payload gone";
     let mut sensor = spawn(cluster, 1, line).unwrap();
     assert_eq!(sensor.expect_line(), ":on");
     let requester = spawn(cluster, 0, "mosquitto_rr -t team/ask -e team/answer -m ?").unwrap();
@@ -138,7 +180,13 @@ fn mosquitto_tools_complete_scenario() {
     cluster.wait_joined();
     cluster.kill(0);
     assert_eq!(
-        run_to_exit(cluster, 1, "mosquitto_sub -c -i app -t team/none -C 2 -F %t:%p:%q").ok().trim(),
+        run_to_exit(
+            cluster,
+            1,
+            "mosquitto_sub -c -i app -t team/none -C 2 -F %t:%p:%q"
+        )
+        .ok()
+        .trim(),
         "team/t:1:1\nteam/t/a:2:2"
     );
 }
@@ -146,7 +194,11 @@ fn mosquitto_tools_complete_scenario() {
 /// `start` launches the client, given the certificate's path and the port, and returns a closure
 /// that reads its next line.
 fn run_nats_scenario<L: FnMut() -> String>(start: impl FnOnce(&str, &str) -> Option<L>) {
-    let Fixture { cluster, certificate, .. } = &mut start_fixture();
+    let Fixture {
+        cluster,
+        certificate,
+        ..
+    } = &mut start_fixture();
     let mut service = hubbub_tests::process::program::hubbub_command();
     service
         .env("HUBBUB_TOKEN", cluster.hub(1).token())
@@ -155,16 +207,25 @@ fn run_nats_scenario<L: FnMut() -> String>(start: impl FnOnce(&str, &str) -> Opt
     let mut service = Program::start(service);
     service.wait_for_stderr("serving upper");
     wait::until("the other server in INFO", || {
-        Nats::connect(cluster.hub(0), "").info["connect_urls"].get(1).cloned()
+        Nats::connect(cluster.hub(0), "").info["connect_urls"]
+            .get(1)
+            .cloned()
     });
 
-    let Some(mut next_line) = start(certificate, &cluster.hub(0).port("nats").port().to_string()) else { return };
+    let Some(mut next_line) = start(certificate, &cluster.hub(0).port("nats").port().to_string())
+    else {
+        return;
+    };
     let mut admin = cluster.hub(1).operator();
-    for expected in "wrong password|closed|team.t 21 C|team.t 21 C|hihi|HI|call|kill|moved|welcome".split('|')
+    for expected in
+        "wrong password|closed|team.t 21 C|team.t 21 C|hihi|HI|call|kill|moved|welcome".split('|')
     {
         assert_eq!(next_line(), expected);
         match expected {
-            "call" => assert_eq!(admin.call("request team.do.twice ho").json()["data"], "hoho"),
+            "call" => assert_eq!(
+                admin.call("request team.do.twice ho").json()["data"],
+                "hoho"
+            ),
             "kill" => cluster.kill(0),
             "moved" => drop(admin.call("publish team.news welcome")),
             _ => {}
@@ -173,17 +234,25 @@ fn run_nats_scenario<L: FnMut() -> String>(start: impl FnOnce(&str, &str) -> Opt
 }
 
 fn line_reader(mut script: Program) -> impl FnMut() -> String {
-    move || script.line().unwrap_or_else(|| script.wait_for_stderr("rror"))
+    move || {
+        script
+            .line()
+            .unwrap_or_else(|| script.wait_for_stderr("rror"))
+    }
 }
 
 #[test]
 fn nats_py_completes_scenario() {
-    run_nats_scenario(|certificate, port| python("tour_nats.py", &[certificate, port]).map(line_reader));
+    run_nats_scenario(|certificate, port| {
+        python("tour_nats.py", &[certificate, port]).map(line_reader)
+    });
 }
 
 #[test]
 fn npm_nats_completes_scenario() {
-    run_nats_scenario(|certificate, port| node("tour_nats.js", &[certificate, port]).map(line_reader));
+    run_nats_scenario(|certificate, port| {
+        node("tour_nats.js", &[certificate, port]).map(line_reader)
+    });
 }
 
 #[test]
@@ -227,7 +296,10 @@ async fn run_async_nats_client(certificate: String, url: String, report: impl Fn
     ];
     let mut headers = HeaderMap::new();
     headers.insert("unit", "C");
-    client.publish_with_headers("team.t", headers, "21".into()).await.unwrap();
+    client
+        .publish_with_headers("team.t", headers, "21".into())
+        .await
+        .unwrap();
     for sub in &mut subs {
         let message = sub.next().await.unwrap();
         report(&format!(
@@ -238,18 +310,37 @@ async fn run_async_nats_client(certificate: String, url: String, report: impl Fn
         ));
     }
 
-    let service = client.service_builder().start("twice", "1.0.0").await.unwrap();
-    tokio::spawn(service.endpoint("team.do.twice").await.unwrap().for_each(|request| async move {
-        request.respond(Ok(request.message.payload.repeat(2).into())).await.unwrap();
-    }));
-    let call = async |subject: &'static str| client.request(subject, "hi".into()).await.unwrap().payload;
+    let service = client
+        .service_builder()
+        .start("twice", "1.0.0")
+        .await
+        .unwrap();
+    tokio::spawn(
+        service
+            .endpoint("team.do.twice")
+            .await
+            .unwrap()
+            .for_each(|request| async move {
+                request
+                    .respond(Ok(request.message.payload.repeat(2).into()))
+                    .await
+                    .unwrap();
+            }),
+    );
+    let call =
+        async |subject: &'static str| client.request(subject, "hi".into()).await.unwrap().payload;
     for subject in ["team.do.twice", "upper"] {
         let response = call(subject).await;
         report(&String::from_utf8_lossy(&response));
     }
-    let stats: async_nats::service::Stats = serde_json::from_slice(&call("$SRV.STATS.upper").await).unwrap();
-    let info: async_nats::service::Info = serde_json::from_slice(&call("$SRV.INFO.upper").await).unwrap();
-    assert_eq!((stats.endpoints[0].requests, &*info.endpoints[0].subject), (1, "upper"));
+    let stats: async_nats::service::Stats =
+        serde_json::from_slice(&call("$SRV.STATS.upper").await).unwrap();
+    let info: async_nats::service::Info =
+        serde_json::from_slice(&call("$SRV.INFO.upper").await).unwrap();
+    assert_eq!(
+        (stats.endpoints[0].requests, &*info.endpoints[0].subject),
+        (1, "upper")
+    );
 
     report("call");
     report("kill");

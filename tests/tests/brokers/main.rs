@@ -3,16 +3,16 @@
 
 #![allow(clippy::unwrap_used)]
 
-mod differential;
 mod cross_protocol;
+mod differential;
+mod libraries;
 mod mqtt;
 mod names;
 mod nats;
-mod retained;
 mod permissions;
+mod retained;
 mod sessions;
 mod shared_subscriptions;
-mod libraries;
 
 /// Options that open an MQTT and a NATS listener on ephemeral ports.
 const PORTS: [&str; 4] = ["--mqtt", "127.0.0.1:0", "--nats", "127.0.0.1:0"];

@@ -1,16 +1,23 @@
 //! MQTT behavior that client libraries hide: flow control, retransmission, timeouts and WebSocket
 //! framing.
 
-use hubbub_tests::client::brokers::{packet, text, Connect};
-use hubbub_tests::{noise, wait, Encoding, Hub};
+use hubbub_tests::client::brokers::{Connect, packet, text};
+use hubbub_tests::{Encoding, Hub, noise, wait};
 
 #[test]
 fn receive_maximum_limits_messages_in_flight() {
     let hub = Hub::start();
-    let mut reader = Connect { properties: &[0x21, 0, 2], ..Connect::default() }.connect(&hub);
+    let mut reader = Connect {
+        properties: &[0x21, 0, 2],
+        ..Connect::default()
+    }
+    .connect(&hub);
     reader.subscribe("a", 1);
     let mut writer = Connect::default().connect(&hub);
-    assert_eq!(["1", "2", "3"].map(|n| writer.publish("a", n, false)), [0; 3]);
+    assert_eq!(
+        ["1", "2", "3"].map(|n| writer.publish("a", n, false)),
+        [0; 3]
+    );
     let [_, second] = [(); 2].map(|()| reader.message());
     reader.assert_no_packets();
     reader.socket.send(packet(0x40, &[&second.packet_id]));
@@ -22,8 +29,16 @@ fn keep_alive_timeout_closes_client_and_publishes_will() {
     let hub = Hub::start();
     let mut reader = Connect::default().connect(&hub);
     reader.subscribe("will", 0);
-    let mut idle = Connect { keep_alive_s: 1, will: Some(("will", 0)), ..Connect::default() }.connect(&hub);
-    assert_eq!((idle.expect(0xe0)[0], &*reader.receive_and_ack()), (0x8d, "will gone"));
+    let mut idle = Connect {
+        keep_alive_s: 1,
+        will: Some(("will", 0)),
+        ..Connect::default()
+    }
+    .connect(&hub);
+    assert_eq!(
+        (idle.expect(0xe0)[0], &*reader.receive_and_ack()),
+        (0x8d, "will gone")
+    );
 }
 
 #[test]
@@ -31,11 +46,18 @@ fn will_precedes_new_messages_after_session_takeover() {
     let hub = Hub::start();
     let mut reader = Connect::default().connect(&hub);
     reader.subscribe("state", 0);
-    let sensor = Connect { id: "sensor", will: Some(("state", 0)), ..Connect::default() };
+    let sensor = Connect {
+        id: "sensor",
+        will: Some(("state", 0)),
+        ..Connect::default()
+    };
     let (mut old, mut new) = (sensor.connect(&hub), sensor.connect(&hub));
     new.publish("state", "here", false);
     assert_eq!(old.expect(0xe0)[0], 0x8e);
-    assert_eq!([reader.receive_and_ack(), reader.receive_and_ack()], ["state gone", "state here"]);
+    assert_eq!(
+        [reader.receive_and_ack(), reader.receive_and_ack()],
+        ["state gone", "state here"]
+    );
 }
 
 #[test]
@@ -43,7 +65,10 @@ fn retained_messages_may_exceed_queue_limit() {
     let (hub, payload) = (Hub::start(), "x".repeat(4_000));
     let mut writer = Connect::default().connect(&hub);
     for n in 0..3_000 {
-        writer.socket.send(packet(0x33, &[&text(&format!("a/{n:04}")), &[0, 1, 0], payload.as_bytes()]));
+        writer.socket.send(packet(
+            0x33,
+            &[&text(&format!("a/{n:04}")), &[0, 1, 0], payload.as_bytes()],
+        ));
     }
     for _ in 0..3_000 {
         writer.expect(0x40);
@@ -70,7 +95,13 @@ fn retained_messages_precede_live_messages_without_duplicates() {
         }
         // With a Receive Maximum of 1, the scan of retained messages pauses until the first is
         // acknowledged.
-        let mut reader = Connect { id, expiry_s, properties: &[0x21, 0, 1], ..Connect::default() }.connect(&hub);
+        let mut reader = Connect {
+            id,
+            expiry_s,
+            properties: &[0x21, 0, 1],
+            ..Connect::default()
+        }
+        .connect(&hub);
         reader.subscribe("other", 0);
         reader.subscribe(&topic("#"), 1);
         let first = reader.message();
@@ -80,8 +111,14 @@ fn retained_messages_precede_live_messages_without_duplicates() {
         writer.publish(&topic("d"), "new", true);
 
         reader.socket.send(packet(0x40, &[&first.packet_id]));
-        assert_eq!([(); 3].map(|()| reader.receive_and_ack()), ["b old", "c old", "e old"].map(topic));
-        assert_eq!([(); 3].map(|()| reader.receive_and_ack()), ["other live".into(), topic("a new"), topic("d new")]);
+        assert_eq!(
+            [(); 3].map(|()| reader.receive_and_ack()),
+            ["b old", "c old", "e old"].map(topic)
+        );
+        assert_eq!(
+            [(); 3].map(|()| reader.receive_and_ack()),
+            ["other live".into(), topic("a new"), topic("d new")]
+        );
         reader.assert_no_packets();
     }
 }
@@ -93,20 +130,31 @@ fn messages_deferred_by_retained_scan_survive_reconnect() {
     for topic in ["r/a", "r/b", "r/c"] {
         writer.publish(topic, "old", true);
     }
-    let app = Connect { id: "app", expiry_s: 255, properties: &[0x21, 0, 1], ..Connect::default() };
+    let app = Connect {
+        id: "app",
+        expiry_s: 255,
+        properties: &[0x21, 0, 1],
+        ..Connect::default()
+    };
     let mut reader = app.connect(&hub);
     reader.subscribe("live", 1);
     reader.subscribe("r/#", 1);
     reader.message();
     assert_eq!(writer.publish("live", "1", false), 0);
-    reader.socket.send(packet(0xa2, &[&[0, 2, 0], &text("r/#")]));
+    reader
+        .socket
+        .send(packet(0xa2, &[&[0, 2, 0], &text("r/#")]));
     reader.expect(0xb0);
     reader.disconnect();
 
     let mut reader = app.connect(&hub);
     writer.publish("live", "2", false);
-    let mut live = std::iter::repeat_with(|| reader.receive_and_ack()).filter(|text| text.starts_with("live"));
-    assert_eq!([live.next().unwrap(), live.next().unwrap()], ["live 1", "live 2"]);
+    let mut live =
+        std::iter::repeat_with(|| reader.receive_and_ack()).filter(|text| text.starts_with("live"));
+    assert_eq!(
+        [live.next().unwrap(), live.next().unwrap()],
+        ["live 1", "live 2"]
+    );
 }
 
 #[test]
@@ -115,13 +163,24 @@ fn client_subscribes_to_five_thousand_retained_topics() {
     let hub = Hub::start();
     let topics: Vec<_> = (0..5_000).map(|n| format!("home/{n}")).collect();
     let mut writer = Connect::default().connect(&hub);
-    writer
-        .socket
-        .send(topics.iter().flat_map(|topic| packet(0x31, &[&text(topic), b"\0on"])).collect::<Vec<u8>>());
+    writer.socket.send(
+        topics
+            .iter()
+            .flat_map(|topic| packet(0x31, &[&text(topic), b"\0on"]))
+            .collect::<Vec<u8>>(),
+    );
     writer.assert_no_packets();
 
-    let mut reader = Connect { id: "home", expiry_s: 255, ..Connect::default() }.connect(&hub);
-    let filters: Vec<u8> = topics.iter().flat_map(|topic| [text(topic), vec![1]].concat()).collect();
+    let mut reader = Connect {
+        id: "home",
+        expiry_s: 255,
+        ..Connect::default()
+    }
+    .connect(&hub);
+    let filters: Vec<u8> = topics
+        .iter()
+        .flat_map(|topic| [text(topic), vec![1]].concat())
+        .collect();
     reader.socket.send(packet(0x82, &[&[0, 1, 0], &filters]));
     assert_eq!(reader.expect(0x90)[3..], [1; 5_000]);
     writer.publish("home/0", "off", false);
@@ -130,7 +189,10 @@ fn client_subscribes_to_five_thousand_retained_topics() {
     }
     assert_eq!(reader.receive_and_ack(), "home/0 off");
 
-    let filters: Vec<u8> = topics[..1_000].iter().flat_map(|topic| text(topic)).collect();
+    let filters: Vec<u8> = topics[..1_000]
+        .iter()
+        .flat_map(|topic| text(topic))
+        .collect();
     reader.socket.send(packet(0xa2, &[&[0, 2, 0], &filters]));
     assert_eq!(reader.expect(0xb0)[3..], [0; 1_000]);
     writer.publish("home/999", "off", false);
@@ -143,12 +205,21 @@ fn pipelined_subscriptions_are_acknowledged_and_receive_retained_messages() {
     let (hub, numbers) = (Hub::start(), 1..=200_u8);
     let mut writer = Connect::default().connect(&hub);
     let publish = |n| packet(0x31, &[&text(&format!("home/{n}/state")), b"\0on"]);
-    writer.socket.send(numbers.clone().flat_map(publish).collect::<Vec<u8>>());
+    writer
+        .socket
+        .send(numbers.clone().flat_map(publish).collect::<Vec<u8>>());
     writer.assert_no_packets();
 
-    let mut reader = Connect { id: "home", expiry_s: 255, ..Connect::default() }.connect(&hub);
+    let mut reader = Connect {
+        id: "home",
+        expiry_s: 255,
+        ..Connect::default()
+    }
+    .connect(&hub);
     let subscribe = |n| packet(0x82, &[&[0, n, 0], &text(&format!("+/{n}/#")), &[1]]);
-    reader.socket.send(numbers.clone().flat_map(subscribe).collect::<Vec<u8>>());
+    reader
+        .socket
+        .send(numbers.clone().flat_map(subscribe).collect::<Vec<u8>>());
     let (mut acknowledged, mut retained) = (0, 0);
     while retained < *numbers.end() {
         match reader.packet() {
@@ -158,7 +229,13 @@ fn pipelined_subscriptions_are_acknowledged_and_receive_retained_messages() {
             }
             received => {
                 retained += 1;
-                assert_eq!(received, (0x31, [&text(&format!("home/{retained}/state"))[..], b"\0on"].concat()));
+                assert_eq!(
+                    received,
+                    (
+                        0x31,
+                        [&text(&format!("home/{retained}/state"))[..], b"\0on"].concat()
+                    )
+                );
                 assert!(retained <= acknowledged);
             }
         }
@@ -169,12 +246,16 @@ fn pipelined_subscriptions_are_acknowledged_and_receive_retained_messages() {
 #[test]
 fn default_limits_allow_device_list_and_camera_image() {
     let hub = Hub::start();
-    let devices = r#"{"ieee_address":"0x00158d0001","type":"Router"},"#.repeat(45_000).into_bytes();
+    let devices = r#"{"ieee_address":"0x00158d0001","type":"Router"},"#
+        .repeat(45_000)
+        .into_bytes();
     for (topic, payload) in [("devices", devices), ("camera", noise(1, (4 << 20) - 16))] {
         let [mut writer, mut live, mut late] = [(); 3].map(|()| Connect::default().connect(&hub));
         let body = [&text(topic)[..], &[0], &payload].concat();
         live.subscribe(topic, 0);
-        writer.socket.send(packet(0x33, &[&text(topic), &[0, 1, 0], &payload]));
+        writer
+            .socket
+            .send(packet(0x33, &[&text(topic), &[0, 1, 0], &payload]));
         assert!(live.expect(0x30) == body, "{topic}");
         assert_eq!(writer.puback(), 0);
         late.subscribe(topic, 0);
@@ -195,17 +276,25 @@ fn packet_limit_follows_configured_frame_limit() {
 #[test]
 fn share_name_forms_one_group_per_filter() {
     let hub = Hub::start();
-    let [mut first, mut second, mut multi_level, mut exact] = ["s/+/t", "s/+/t", "s/#", "s/1/t"].map(|filter| {
-        let mut member = Connect::default().connect(&hub);
-        assert_eq!(member.subscribe(&format!("$share/g/{filter}"), 1), 1);
-        member
-    });
+    let [mut first, mut second, mut multi_level, mut exact] = ["s/+/t", "s/+/t", "s/#", "s/1/t"]
+        .map(|filter| {
+            let mut member = Connect::default().connect(&hub);
+            assert_eq!(member.subscribe(&format!("$share/g/{filter}"), 1), 1);
+            member
+        });
     let mut writer = Connect::default().connect(&hub);
-    assert_eq!(["1", "2"].map(|n| writer.publish("s/1/t", n, false)), [0; 2]);
+    assert_eq!(
+        ["1", "2"].map(|n| writer.publish("s/1/t", n, false)),
+        [0; 2]
+    );
 
     let mut shared = [first.receive_and_ack(), second.receive_and_ack()];
     shared.sort();
-    for received in [shared, [multi_level.receive_and_ack(), multi_level.receive_and_ack()], [exact.receive_and_ack(), exact.receive_and_ack()]] {
+    for received in [
+        shared,
+        [multi_level.receive_and_ack(), multi_level.receive_and_ack()],
+        [exact.receive_and_ack(), exact.receive_and_ack()],
+    ] {
         assert_eq!(received, ["s/1/t 1", "s/1/t 2"]);
     }
     first.assert_no_packets();
@@ -216,7 +305,10 @@ fn mqtt_31_client_resumes_qos_2_exchange() {
     let hub = Hub::start();
     let connect = || {
         let mut socket = hub.socket();
-        socket.send(packet(0x10, &[&text("MQIsdp"), &[3, 0, 0, 0], &text("old")]));
+        socket.send(packet(
+            0x10,
+            &[&text("MQIsdp"), &[3, 0, 0, 0], &text("old")],
+        ));
         assert_eq!(socket.bytes(4), [0x20, 2, 0, 0]);
         socket
     };
@@ -232,15 +324,33 @@ fn mqtt_31_client_resumes_qos_2_exchange() {
 fn pubacks_stay_ordered_across_durable_and_ordinary_channels() {
     let hub = Hub::with(["--keep", "kept=1d"]);
     let mut writer = Connect::default().connect(&hub);
-    let publish = |n: u8| packet(0x32, &[&text(["kept", "recent"][usize::from(n % 2)]), &[0, n, 0], b"x"]);
-    writer.socket.send((1..=100).flat_map(publish).collect::<Vec<u8>>());
+    let publish = |n: u8| {
+        packet(
+            0x32,
+            &[
+                &text(["kept", "recent"][usize::from(n % 2)]),
+                &[0, n, 0],
+                b"x",
+            ],
+        )
+    };
+    writer
+        .socket
+        .send((1..=100).flat_map(publish).collect::<Vec<u8>>());
     for n in 1..=100 {
         assert_eq!(writer.expect(0x40)[1], n);
     }
-    assert_eq!(hub.client(Encoding::Text).call("history kept").rows().len(), 50);
+    assert_eq!(
+        hub.client(Encoding::Text).call("history kept").rows().len(),
+        50
+    );
 }
 
-const UPGRADE: [&str; 3] = ["Upgrade: websocket", "Sec-WebSocket-Key: a", "Sec-WebSocket-Protocol: mqtt"];
+const UPGRADE: [&str; 3] = [
+    "Upgrade: websocket",
+    "Sec-WebSocket-Key: a",
+    "Sec-WebSocket-Protocol: mqtt",
+];
 
 #[test]
 fn websocket_frames_may_split_packets_anywhere() {
@@ -257,7 +367,11 @@ fn websocket_frames_may_split_packets_anywhere() {
         for chunk in packets.chunks(length) {
             socket.send([&[0x82, 0x80 | chunk.len() as u8, 0, 0, 0, 0], chunk].concat());
         }
-        let expected = [b"\x82\x04\x20\x02\0\0\x82\x05\x90\x03\0\x01\0\x82\x07", &message[..]].concat();
+        let expected = [
+            b"\x82\x04\x20\x02\0\0\x82\x05\x90\x03\0\x01\0\x82\x07",
+            &message[..],
+        ]
+        .concat();
         assert_eq!(socket.bytes(expected.len()), expected);
     }
 }
@@ -266,14 +380,18 @@ fn websocket_frames_may_split_packets_anywhere() {
 fn websocket_carries_packets_up_to_packet_limit() {
     let hub = Hub::with(["--max-frame", "1KiB", "--max-packet", "8KiB"]);
     let mut socket = hub.stream("/mqtt", &UPGRADE);
-    let header = |length: usize| [&[0x82, 0xfe][..], &(length as u16).to_be_bytes(), &[0; 4]].concat();
+    let header =
+        |length: usize| [&[0x82, 0xfe][..], &(length as u16).to_be_bytes(), &[0; 4]].concat();
     let packets = [
         packet(0x10, &[b"\0\x04MQTT\x04\x02\0\0\0\0"]),
         packet(0x32, &[&text("a"), &[0, 1], &[b'x'; 8_000]]),
     ]
     .concat();
     socket.send([header(packets.len()), packets].concat());
-    assert_eq!(socket.bytes(12), b"\x82\x04\x20\x02\0\0\x82\x04\x40\x02\0\x01");
+    assert_eq!(
+        socket.bytes(12),
+        b"\x82\x04\x20\x02\0\0\x82\x04\x40\x02\0\x01"
+    );
     socket.send(header(9_000));
     assert_eq!(socket.bytes(4)[2..], 1009_u16.to_be_bytes());
 }
@@ -283,7 +401,12 @@ fn cross_origin_websocket_is_rejected() {
     let hub = Hub::start();
     for request_line in ["GET /mqtt", "GET /"] {
         assert_eq!(
-            hub.http(request_line, &[&UPGRADE[..], &["Origin: http://evil.example"]].concat(), "").code(),
+            hub.http(
+                request_line,
+                &[&UPGRADE[..], &["Origin: http://evil.example"]].concat(),
+                ""
+            )
+            .code(),
             40301
         );
     }
@@ -305,17 +428,25 @@ fn disconnect_for_exceeded_limit_is_logged() {
 fn large_qos_0_burst_waits_for_slow_subscriber() {
     let hub = Hub::with(["--stall-timeout", "5m"]);
     let [mut first, mut second, mut camera] = [(); 3].map(|()| Connect::default().connect(&hub));
-    assert_eq!([first.subscribe("cam/+", 0), second.subscribe("cam/+", 1)], [0, 1]);
+    assert_eq!(
+        [first.subscribe("cam/+", 0), second.subscribe("cam/+", 1)],
+        [0, 1]
+    );
     let image = vec![0xff; 900_000];
     for n in 0..20 {
-        camera.socket.send(packet(0x30, &[&text(&format!("cam/{n:02}")), &[0], &image]));
+        camera
+            .socket
+            .send(packet(0x30, &[&text(&format!("cam/{n:02}")), &[0], &image]));
     }
     camera.socket.send(packet(0x30, &[&text("cam/end"), &[0]]));
     camera.assert_no_packets();
 
     for subscriber in [&mut first, &mut second] {
         for n in 0..20 {
-            assert!(subscriber.expect(0x30) == [&text(&format!("cam/{n:02}"))[..], &[0], &image].concat());
+            assert!(
+                subscriber.expect(0x30)
+                    == [&text(&format!("cam/{n:02}"))[..], &[0], &image].concat()
+            );
         }
         assert_eq!(subscriber.receive_and_ack(), "cam/end ");
     }

@@ -1,7 +1,7 @@
 //! Unicode channel names across protocols.
 
 use crate::PORTS;
-use hubbub_tests::client::brokers::{packet, text, Connect, Mqtt, Nats};
+use hubbub_tests::client::brokers::{Connect, Mqtt, Nats, packet, text};
 use hubbub_tests::{Cluster, Encoding, Hub, Socket};
 use serde_json::json;
 
@@ -11,39 +11,68 @@ fn unicode_name_is_preserved_across_protocols_and_servers() {
     let cluster = Cluster::with(2, |_, hub| hub.args(PORTS));
     cluster.wait_joined();
     let hub = cluster.hub(1);
-    let (mut native, mut mqtt, mut nats) =
-        (hub.client(Encoding::Text), Connect::default().connect(hub), Nats::connect(hub, ""));
-    assert!(native
-        .call(&format!("subscribe \"{channel}\" büro"))
-        .ok()
-        .ends_with(&format!("\"{channel}\" büro")));
+    let (mut native, mut mqtt, mut nats) = (
+        hub.client(Encoding::Text),
+        Connect::default().connect(hub),
+        Nats::connect(hub, ""),
+    );
+    assert!(
+        native
+            .call(&format!("subscribe \"{channel}\" büro"))
+            .ok()
+            .ends_with(&format!("\"{channel}\" büro"))
+    );
     mqtt.subscribe(topic, 0);
     nats.exchange("SUB z2m.* 1");
     let mut stream = hub.stream(&format!("/{}/json", channel.replace(' ', "%20")), &[]);
     cluster.wait_joined();
 
-    Connect { id: "sensor", ..Connect::default() }.connect(cluster.hub(0)).publish(topic, "21", false);
+    Connect {
+        id: "sensor",
+        ..Connect::default()
+    }
+    .connect(cluster.hub(0))
+    .publish(topic, "21", false);
     assert_eq!(native.line(), format!("[\"{channel}\"] sensor: 21"));
     assert_eq!(mqtt.receive_and_ack(), format!("{topic} 21"));
     assert_eq!(nats.lines(2), "MSG z2m.Датчик%20в%20детской 1 2|21");
-    while !stream.expect_line().contains(&format!(r#""topic":"{channel}","message":"21""#)) {}
+    while !stream
+        .expect_line()
+        .contains(&format!(r#""topic":"{channel}","message":"21""#))
+    {}
     assert!(native.call(&format!("history \"{channel}\" 1")).rows()[0].contains("21"));
-    assert_eq!(hub.client(Encoding::Json).call("channels z2m.>").json()["channels"][0]["name"], channel);
+    assert_eq!(
+        hub.client(Encoding::Json).call("channels z2m.>").json()["channels"][0]["name"],
+        channel
+    );
 }
 
 #[test]
 fn longest_names_cross_servers_unchanged() {
     let cluster = Cluster::with(2, |_, hub| hub.args(PORTS));
     cluster.wait_joined();
-    let mut reader = Connect { id: "reader", ..Connect::default() }.connect(cluster.hub(1));
+    let mut reader = Connect {
+        id: "reader",
+        ..Connect::default()
+    }
+    .connect(cluster.hub(1));
     reader.subscribe("a/#", 0);
     cluster.wait_joined();
 
-    let mut writer = Connect { id: "writer", ..Connect::default() }.connect(cluster.hub(0));
+    let mut writer = Connect {
+        id: "writer",
+        ..Connect::default()
+    }
+    .connect(cluster.hub(0));
     let (long, deep) = (format!("a/{}", "ü".repeat(511)), ["a"; 32].join("/"));
-    for topic in
-        [&long, &deep, &format!("a/{}", "v.".repeat(511)), "a/bu\u{308}ro", "a/b%C3%BCro", "a/ 50% /"]
-    {
+    for topic in [
+        &long,
+        &deep,
+        &format!("a/{}", "v.".repeat(511)),
+        "a/bu\u{308}ro",
+        "a/b%C3%BCro",
+        "a/ 50% /",
+    ] {
         assert_eq!(writer.publish(topic, "x", false), 0, "{topic}");
         assert_eq!(reader.receive_and_ack(), format!("{topic} x"));
     }
@@ -56,10 +85,19 @@ fn longest_names_cross_servers_unchanged() {
 fn overlong_topic_is_not_acknowledged_in_mqtt_3() {
     let hub = Hub::with(PORTS);
     let mut socket = Socket::connect(hub.port("mqtt"));
-    socket.send(packet(0x10, &[&text("MQTT"), b"\x04\x02\0\0", &text("sensor")]));
-    let mut sensor = Mqtt { socket, session_present: false, code: 0 };
+    socket.send(packet(
+        0x10,
+        &[&text("MQTT"), b"\x04\x02\0\0", &text("sensor")],
+    ));
+    let mut sensor = Mqtt {
+        socket,
+        session_present: false,
+        code: 0,
+    };
     sensor.expect(0x20);
-    sensor.socket.send(packet(0x32, &[&text(&"a".repeat(1025)), b"\0\x01x"]));
+    sensor
+        .socket
+        .send(packet(0x32, &[&text(&"a".repeat(1025)), b"\0\x01x"]));
     assert_eq!(sensor.socket.line(), None);
 }
 
@@ -67,10 +105,17 @@ fn overlong_topic_is_not_acknowledged_in_mqtt_3() {
 fn alternative_spellings_do_not_bypass_acl() {
     let hub = Hub::with(PORTS);
     let mut admin = hub.operator();
-    for line in ["allow everyone > read-write", "deny everyone home.büro", "deny everyone \"home.a b\""] {
+    for line in [
+        "allow everyone > read-write",
+        "deny everyone home.büro",
+        "deny everyone \"home.a b\"",
+    ] {
         admin.call(line).ok();
     }
-    assert_eq!(admin.call("deny everyone home/+/lock").code(), "bad-channel");
+    assert_eq!(
+        admin.call("deny everyone home/+/lock").code(),
+        "bad-channel"
+    );
     admin.call("account add ann role=admin correct horse").ok();
     admin.call("token create ann can=\"read=home.a b\"").ok();
     admin.call("subscribe home.büro \"home.a b\"").ok();
@@ -88,22 +133,38 @@ fn alternative_spellings_do_not_bypass_acl() {
         ("home.a\u{a0}b", "bad-channel"),
     ] {
         assert_eq!(
-            eve.call_json(json!({"op": "publish", "channel": channel, "data": 1})).code(),
+            eve.call_json(json!({"op": "publish", "channel": channel, "data": 1}))
+                .code(),
             code,
             "{channel}"
         );
         assert_eq!(
-            eve.call_json(json!({"op": "subscribe", "channels": [channel]})).code(),
+            eve.call_json(json!({"op": "subscribe", "channels": [channel]}))
+                .code(),
             code,
             "{channel}"
         );
     }
-    eve.socket().send("{\"op\":\"publish\",\"channel\":\"home.b\\u00fcro\",\"data\":1}\n");
+    eve.socket()
+        .send("{\"op\":\"publish\",\"channel\":\"home.b\\u00fcro\",\"data\":1}\n");
     assert_eq!(eve.reply("a JSON escape").code(), "not-allowed");
-    for path in ["/home.b%C3%BCro", "/home.b%c3%bcro", "/home.büro", "/home.a%20b"] {
-        assert_eq!(hub.http(&format!("POST {path}"), &[], "x").code() / 100, 403, "{path}");
+    for path in [
+        "/home.b%C3%BCro",
+        "/home.b%c3%bcro",
+        "/home.büro",
+        "/home.a%20b",
+    ] {
+        assert_eq!(
+            hub.http(&format!("POST {path}"), &[], "x").code() / 100,
+            403,
+            "{path}"
+        );
     }
-    assert!(Nats::connect(&hub, "").exchange("PUB home.a%20b 0|").contains("Permissions Violation"));
+    assert!(
+        Nats::connect(&hub, "")
+            .exchange("PUB home.a%20b 0|")
+            .contains("Permissions Violation")
+    );
 
     // In MQTT these spellings are distinct topics, so they must not reach the denied channels.
     let mut mqtt = Connect::default().connect(&hub);

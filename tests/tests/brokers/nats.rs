@@ -3,7 +3,7 @@
 use crate::PORTS;
 use hubbub_tests::client::brokers::Nats;
 use hubbub_tests::process::third_party::python;
-use hubbub_tests::{hub, Cluster, Encoding, Hub, Socket};
+use hubbub_tests::{Cluster, Encoding, Hub, Socket, hub};
 use rustix::process::Signal;
 use serde_json::json;
 
@@ -11,8 +11,14 @@ use serde_json::json;
 fn service_errors_are_translated_in_both_directions() {
     let hub = Hub::with(PORTS);
     let (mut nats, mut native) = (Nats::connect(&hub, ""), hub.client(Encoding::Json));
-    assert!(nats.exchange("SUB _INBOX.a 1|PUB fibonacci _INBOX.a 1|x").contains("|Nats-Service-Error-Code: 400|"));
-    assert!(nats.exchange("PUB $JS.API.INFO _INBOX.a 0|").contains("JetStream not enabled"));
+    assert!(
+        nats.exchange("SUB _INBOX.a 1|PUB fibonacci _INBOX.a 1|x")
+            .contains("|Nats-Service-Error-Code: 400|")
+    );
+    assert!(
+        nats.exchange("PUB $JS.API.INFO _INBOX.a 0|")
+            .contains("JetStream not enabled")
+    );
 
     nats.exchange("SUB add q 2|SUB $SRV.PING 3");
     native.send("request add 1");
@@ -21,7 +27,10 @@ fn service_errors_are_translated_in_both_directions() {
         "HPUB {} 36 36|NATS/1.0|Nats-Service-Error: no|||UNSUB 2",
         request.split(' ').nth(3).unwrap()
     ));
-    assert_eq!(native.reply("request").error(), ("internal", "add: no".to_owned()));
+    assert_eq!(
+        native.reply("request").error(),
+        ("internal", "add: no".to_owned())
+    );
     assert_eq!(native.call("request add 1").code(), "no-responders");
 }
 
@@ -45,7 +54,10 @@ fn info_announces_new_servers_and_shutdown() {
     let mut client = Nats::connect(cluster.hub(0), "");
     client.exchange(r#"CONNECT {"protocol":1}"#);
     let other = cluster.builder_for(1).start();
-    assert_eq!(client.next_info()["connect_urls"], json!([cluster.hub(0).port("nats"), other.port("nats")]));
+    assert_eq!(
+        client.next_info()["connect_urls"],
+        json!([cluster.hub(0).port("nats"), other.port("nats")])
+    );
 
     cluster.hub(0).terminate();
     while client.next_info()["ldm"] != true {}
@@ -59,25 +71,52 @@ fn info_announces_new_servers_and_shutdown() {
 #[test]
 fn flush_waits_for_durable_commit() {
     let data = tempfile::tempdir().unwrap();
-    let start = || hub::builder().args(PORTS).args(["--keep", ">=1d"]).data_dir(data.path()).start();
+    let start = || {
+        hub::builder()
+            .args(PORTS)
+            .args(["--keep", ">=1d"])
+            .data_dir(data.path())
+            .start()
+    };
     let hub = start();
-    assert_eq!(Nats::connect(&hub, "").exchange(&["PUB a 1|x|PUB b 1|x"; 50].join("|")), "");
+    assert_eq!(
+        Nats::connect(&hub, "").exchange(&["PUB a 1|x|PUB b 1|x"; 50].join("|")),
+        ""
+    );
     hub.kill();
-    assert_eq!(start().client(Encoding::Text).call("history b").rows().len(), 50);
+    assert_eq!(
+        start()
+            .client(Encoding::Text)
+            .call("history b")
+            .rows()
+            .len(),
+        50
+    );
 }
 
 #[test]
 fn large_message_carries_sid_of_each_subscription() {
     let hub = Hub::with(PORTS);
     let (mut subscriber, mut publisher) = (Nats::connect(&hub, ""), Nats::connect(&hub, ""));
-    subscriber.exchange("SUB wide 7|SUB wide word|SUB * 8|SUB wide workers 9|SUB wide 10|UNSUB 10 1");
+    subscriber
+        .exchange("SUB wide 7|SUB wide word|SUB * 8|SUB wide workers 9|SUB wide 10|UNSUB 10 1");
     let payload = "x".repeat(50_000);
     publisher.exchange(&format!("PUB wide answers 50000|{payload}|PUB wide 2|hi"));
 
     let received = subscriber.exchange("PONG");
     for sid in ["7", "word", "8", "9", "10"] {
-        assert_eq!(received.matches(&format!("MSG wide {sid} answers 50000|{payload}|")).count(), 1, "{sid}");
-        assert_eq!(received.contains(&format!("MSG wide {sid} 2|hi")), sid != "10", "{sid}");
+        assert_eq!(
+            received
+                .matches(&format!("MSG wide {sid} answers 50000|{payload}|"))
+                .count(),
+            1,
+            "{sid}"
+        );
+        assert_eq!(
+            received.contains(&format!("MSG wide {sid} 2|hi")),
+            sid != "10",
+            "{sid}"
+        );
     }
 }
 
@@ -95,10 +134,18 @@ fn sigusr1_is_ignored_and_sigusr2_stops_cleanly() {
 fn user_services_take_precedence_in_discovery() {
     let hub = Hub::with(PORTS);
     let [mut service, mut caller] = [(); 2].map(|()| Nats::connect(&hub, ""));
-    assert!(caller.exchange("SUB _INBOX.a 1|PUB $SRV.PING _INBOX.a 0|").contains("fibonacci"));
+    assert!(
+        caller
+            .exchange("SUB _INBOX.a 1|PUB $SRV.PING _INBOX.a 0|")
+            .contains("fibonacci")
+    );
     service.exchange("SUB $SRV.> 1");
     assert_eq!(caller.exchange("PUB $SRV.PING _INBOX.a 0|"), "");
-    assert!(caller.exchange("PUB $SRV.PING.fibonacci _INBOX.a 0|").contains("ping_response"));
+    assert!(
+        caller
+            .exchange("PUB $SRV.PING.fibonacci _INBOX.a 0|")
+            .contains("ping_response")
+    );
 }
 
 #[test]
@@ -118,16 +165,21 @@ fn lame_duck_mode_serves_connected_clients_and_rejects_new_ones() {
 #[test]
 fn clients_connect_over_websocket_and_tls_first() {
     let data = tempfile::tempdir().unwrap();
-    let hub =
-        hub::builder().args(PORTS).args(["--tls", "self-signed,nats-first"]).data_dir(data.path()).start();
+    let hub = hub::builder()
+        .args(PORTS)
+        .args(["--tls", "self-signed,nats-first"])
+        .data_dir(data.path())
+        .start();
     let mut plaintext = Socket::connect(hub.port("nats"));
     plaintext.send("CONNECT {}\r\nPING\r\n");
     assert_eq!(plaintext.line(), None);
 
     let ports = [hub.addr(), hub.port("nats")].map(|addr| addr.port().to_string());
     let certificate = data.path().join("tls-cert.pem");
-    if let Some(script) = python("nats_transports.py", &[&ports[0], &ports[1], certificate.to_str().unwrap()])
-    {
+    if let Some(script) = python(
+        "nats_transports.py",
+        &[&ports[0], &ports[1], certificate.to_str().unwrap()],
+    ) {
         script.finish().ok();
     }
 }
@@ -139,9 +191,14 @@ fn nkey_and_jwt_logins_are_rejected() {
     operator.call("account add root role=admin").ok();
     operator.call("deny everyone >").ok();
 
-    let mut client = Nats { socket: Socket::connect(hub.port("nats")), info: json!(null) };
+    let mut client = Nats {
+        socket: Socket::connect(hub.port("nats")),
+        info: json!(null),
+    };
     assert!(client.next_info().get("nonce").is_none());
-    client.socket.send("CONNECT {\"nkey\":\"U\",\"jwt\":\"j\",\"sig\":\"s\"}\r\n");
+    client
+        .socket
+        .send("CONNECT {\"nkey\":\"U\",\"jwt\":\"j\",\"sig\":\"s\"}\r\n");
     assert_eq!(client.lines(1), "-ERR 'Authorization Violation'");
 }
 
@@ -152,5 +209,7 @@ fn slow_consumer_is_disconnected_at_queue_limit() {
     subscriber.exchange("SUB a 1");
     let message = format!("PUB a 1000000|{}", "x".repeat(1_000_000));
     // Kernel buffers absorb several more megabytes. nats-server would queue 64 MiB.
-    assert!((0..60).any(|_| publisher.exchange(&message).is_empty() && hub.stat("slow_consumers") == 1));
+    assert!(
+        (0..60).any(|_| publisher.exchange(&message).is_empty() && hub.stat("slow_consumers") == 1)
+    );
 }

@@ -23,27 +23,66 @@ fn team_hub() -> (Hub, Client) {
 }
 
 fn create_token(admin: &mut Client, args: &str) -> String {
-    admin.call(&format!("token create {args}")).json()["token"].as_str().unwrap().to_owned()
+    admin.call(&format!("token create {args}")).json()["token"]
+        .as_str()
+        .unwrap()
+        .to_owned()
 }
 
 #[test]
 fn unauthenticated_clients_are_rejected() {
     let (hub, _) = team_hub();
     for token in ["", "tk_wrong"] {
-        assert_eq!(Connect { token, ..Connect::default() }.connect(&hub).code, NOT_AUTHORIZED);
-        assert_eq!(Nats::connect(&hub, token).lines(1), "-ERR 'Authorization Violation'");
+        assert_eq!(
+            Connect {
+                token,
+                ..Connect::default()
+            }
+            .connect(&hub)
+            .code,
+            NOT_AUTHORIZED
+        );
+        assert_eq!(
+            Nats::connect(&hub, token).lines(1),
+            "-ERR 'Authorization Violation'"
+        );
     }
 }
 
 #[test]
 fn acl_applies_to_mqtt_clients() {
     let (hub, mut admin) = team_hub();
-    let ann = Connect { token: &create_token(&mut admin, "ann"), ..Connect::default() };
-    let (mut root, mut client) = (Connect { token: &hub.token(), ..ann }.connect(&hub), ann.connect(&hub));
-    assert_eq!(Connect { will: Some(("secret", 0)), ..ann }.connect(&hub).code, 0);
+    let ann = Connect {
+        token: &create_token(&mut admin, "ann"),
+        ..Connect::default()
+    };
+    let (mut root, mut client) = (
+        Connect {
+            token: &hub.token(),
+            ..ann
+        }
+        .connect(&hub),
+        ann.connect(&hub),
+    );
+    assert_eq!(
+        Connect {
+            will: Some(("secret", 0)),
+            ..ann
+        }
+        .connect(&hub)
+        .code,
+        0
+    );
     assert_eq!(client.publish("secret", "x", true), NOT_AUTHORIZED);
     root.subscribe("secret", 0);
-    for filter in ["secret", "secret/#", "+", "$share/g/secret", "$share/g/secret/+", "$sys/#"] {
+    for filter in [
+        "secret",
+        "secret/#",
+        "+",
+        "$share/g/secret",
+        "$share/g/secret/+",
+        "$sys/#",
+    ] {
         assert_eq!(client.subscribe(filter, 0), NOT_AUTHORIZED, "{filter}");
     }
 
@@ -60,46 +99,95 @@ fn acl_applies_to_mqtt_clients() {
 #[test]
 fn persistent_session_does_not_bypass_acl() {
     let (hub, mut admin) = team_hub();
-    let ann = Connect { id: "app", expiry_s: 255, token: &create_token(&mut admin, "ann"), ..Connect::default() };
+    let ann = Connect {
+        id: "app",
+        expiry_s: 255,
+        token: &create_token(&mut admin, "ann"),
+        ..Connect::default()
+    };
     let mut app = ann.connect(&hub);
-    assert_eq!(["team/a", "team/b"].map(|filter| app.subscribe(filter, 1)), [1, 1]);
+    assert_eq!(
+        ["team/a", "team/b"].map(|filter| app.subscribe(filter, 1)),
+        [1, 1]
+    );
     app.disconnect();
 
     let publish = |admin: &mut Client| {
-        ["a", "b"].map(|name| admin.call(&format!("publish team.{name} x")).json()["subscribers"].clone())
+        ["a", "b"]
+            .map(|name| admin.call(&format!("publish team.{name} x")).json()["subscribers"].clone())
     };
     publish(&mut admin);
-    assert!(!Connect { token: &create_token(&mut admin, "bob"), ..ann }.connect(&hub).session_present);
-    assert_eq!(Connect { token: &create_token(&mut admin, "ann can=read=team.b"), ..ann }.connect(&hub).code, NOT_AUTHORIZED);
+    assert!(
+        !Connect {
+            token: &create_token(&mut admin, "bob"),
+            ..ann
+        }
+        .connect(&hub)
+        .session_present
+    );
+    assert_eq!(
+        Connect {
+            token: &create_token(&mut admin, "ann can=read=team.b"),
+            ..ann
+        }
+        .connect(&hub)
+        .code,
+        NOT_AUTHORIZED
+    );
 
     admin.call("deny ann team.a").ok();
     let mut app = ann.connect(&hub);
     publish(&mut admin);
-    assert_eq!([app.receive_and_ack(), app.receive_and_ack()], ["team/b x"; 2]);
+    assert_eq!(
+        [app.receive_and_ack(), app.receive_and_ack()],
+        ["team/b x"; 2]
+    );
     app.assert_no_packets();
 
     admin.call("deny ann team.b").ok();
-    hubbub_tests::wait::until("the subscription to end", || (publish(&mut admin) == [0, 0]).then_some(()));
+    hubbub_tests::wait::until("the subscription to end", || {
+        (publish(&mut admin) == [0, 0]).then_some(())
+    });
 }
 
 #[test]
 fn acl_applies_to_nats_clients() {
     let (hub, mut admin) = team_hub();
     let mut client = Nats::connect(&hub, &create_token(&mut admin, "ann"));
-    let violation =
-        |operation: &str, subject: &str| format!("-ERR 'Permissions Violation for {operation} to \"{subject}\"'");
+    let violation = |operation: &str, subject: &str| {
+        format!("-ERR 'Permissions Violation for {operation} to \"{subject}\"'")
+    };
     for subject in ["secret", "secret.>", "*", "_INBOX.>", "$sys.>"] {
-        assert_eq!(client.exchange(&format!("SUB {subject} g 1")), violation("Subscription", subject));
+        assert_eq!(
+            client.exchange(&format!("SUB {subject} g 1")),
+            violation("Subscription", subject)
+        );
     }
-    assert_eq!(client.exchange("PUB secret 0|"), violation("Publish", "secret"));
-    assert!(client.exchange("SUB team.* 1|PUB fibonacci team.in 1|7").contains("Nats-Service-Error-Code: 403"));
+    assert_eq!(
+        client.exchange("PUB secret 0|"),
+        violation("Publish", "secret")
+    );
+    assert!(
+        client
+            .exchange("SUB team.* 1|PUB fibonacci team.in 1|7")
+            .contains("Nats-Service-Error-Code: 403")
+    );
 
     admin.call("allow ann %24SRV.> read-write").ok();
-    assert!(!client.exchange("PUB $SRV.PING team.in 0||SUB $SRV.PING 2|SUB team.add q 3").contains("fibonacci"));
+    assert!(
+        !client
+            .exchange("PUB $SRV.PING team.in 0||SUB $SRV.PING 2|SUB team.add q 3")
+            .contains("fibonacci")
+    );
     assert_eq!(admin.call("request team.add 1").code(), "no-such-service");
 
     admin.call("deny ann team.*").ok();
-    assert_eq!(client.lines(2), ["team.*", "team.add"].map(|name| violation("Subscription", name)).join("|"));
+    assert_eq!(
+        client.lines(2),
+        ["team.*", "team.add"]
+            .map(|name| violation("Subscription", name))
+            .join("|")
+    );
     admin.call("account delete ann").ok();
     assert_eq!(client.lines(1), "-ERR 'Authorization Violation'");
 }
@@ -107,25 +195,41 @@ fn acl_applies_to_nats_clients() {
 #[test]
 fn wildcard_delivers_permitted_subset_and_follows_acl_changes() {
     let (hub, mut admin) = team_hub();
-    let ann = Connect { token: &create_token(&mut admin, "ann"), ..Connect::default() };
-    let mut root = Connect { token: &hub.token(), ..ann }.connect(&hub);
+    let ann = Connect {
+        token: &create_token(&mut admin, "ann"),
+        ..Connect::default()
+    };
+    let mut root = Connect {
+        token: &hub.token(),
+        ..ann
+    }
+    .connect(&hub);
     root.publish("secret/a", "retained", true);
     root.publish("team/a", "retained", true);
     let mut clients = [(0, 0), (1, 0), (1, 255)].map(|(qos, expiry_s)| {
         let mut client = Connect { expiry_s, ..ann }.connect(&hub);
-        assert_eq!((client.subscribe("#", qos), &*client.receive_and_ack()), (qos, "team/a retained"));
+        assert_eq!(
+            (client.subscribe("#", qos), &*client.receive_and_ack()),
+            (qos, "team/a retained")
+        );
         client
     });
     // Two clients, so that they share the encoding of a large message.
     let mut nats = [(); 2].map(|()| Nats::connect(&hub, ann.token));
-    assert_eq!(nats.each_mut().map(|client| client.exchange("SUB > 1")), [""; 2]);
+    assert_eq!(
+        nats.each_mut().map(|client| client.exchange("SUB > 1")),
+        [""; 2]
+    );
 
     for (rule, topics) in [
         ("ping", &["team/a", "team/b"][..]),
         ("deny ann team.a", &["team/b"]),
         ("allow ann secret.a read", &["secret/a", "team/b"]),
         ("allow ann > read", &["secret/a", "secret/b", "team/b"]),
-        ("allow ann team.a read", &["secret/a", "secret/b", "team/a", "team/b"]),
+        (
+            "allow ann team.a read",
+            &["secret/a", "secret/b", "team/a", "team/b"],
+        ),
         ("deny ann secret.b", &["secret/a", "team/a", "team/b"]),
     ] {
         admin.call(rule).ok();
@@ -134,15 +238,25 @@ fn wildcard_delivers_permitted_subset_and_follows_acl_changes() {
             root.publish(topic, &payload, false);
         }
         for client in &mut clients {
-            let received: Vec<_> =
-                topics.iter().map(|_| client.receive_and_ack().replace(&format!(" {payload}"), "")).collect();
+            let received: Vec<_> = topics
+                .iter()
+                .map(|_| client.receive_and_ack().replace(&format!(" {payload}"), ""))
+                .collect();
             assert_eq!(received, topics, "{rule}");
             client.assert_no_packets();
         }
         for client in &mut nats {
             let lines = client.exchange("PONG");
-            let subjects = lines.split('|').filter_map(|line| line.strip_prefix("MSG ")?.split(' ').next());
-            assert_eq!(subjects.map(|subject| subject.replace('.', "/")).collect::<Vec<_>>(), topics, "{rule}");
+            let subjects = lines
+                .split('|')
+                .filter_map(|line| line.strip_prefix("MSG ")?.split(' ').next());
+            assert_eq!(
+                subjects
+                    .map(|subject| subject.replace('.', "/"))
+                    .collect::<Vec<_>>(),
+                topics,
+                "{rule}"
+            );
         }
     }
 }
@@ -155,19 +269,38 @@ fn restricted_shared_wildcard_does_not_starve_other_members() {
     admin.call("account add root role=admin").ok();
     // All tokens belong to one account, so only their permissions put them in separate private
     // groups.
-    let [root, team, single_channel] =
-        ["root", "root can=read=team.>", "root can=read=team.a"].map(|args| create_token(&mut admin, args));
-    let [mut unrestricted, mut first, mut second, mut narrow] =
-        [(&root, remote), (&team, remote), (&team, remote), (&single_channel, local)].map(|(token, hub)| {
-            let mut member = Connect { token, ..Connect::default() }.connect(hub);
-            assert_eq!(member.subscribe("$share/g/+/#", 1), 1);
-            member
-        });
+    let [root, team, single_channel] = ["root", "root can=read=team.>", "root can=read=team.a"]
+        .map(|args| create_token(&mut admin, args));
+    let [mut unrestricted, mut first, mut second, mut narrow] = [
+        (&root, remote),
+        (&team, remote),
+        (&team, remote),
+        (&single_channel, local),
+    ]
+    .map(|(token, hub)| {
+        let mut member = Connect {
+            token,
+            ..Connect::default()
+        }
+        .connect(hub);
+        assert_eq!(member.subscribe("$share/g/+/#", 1), 1);
+        member
+    });
 
-    let mut writer = Connect { token: &root, ..Connect::default() }.connect(local);
+    let mut writer = Connect {
+        token: &root,
+        ..Connect::default()
+    }
+    .connect(local);
     let topics = ["secret/a", "team/b", "team/a", "secret/b"];
-    assert_eq!(topics.map(|topic| writer.publish(topic, "x", false)), [0; 4]);
-    assert_eq!(topics.map(|_| unrestricted.receive_and_ack()), topics.map(|topic| format!("{topic} x")));
+    assert_eq!(
+        topics.map(|topic| writer.publish(topic, "x", false)),
+        [0; 4]
+    );
+    assert_eq!(
+        topics.map(|_| unrestricted.receive_and_ack()),
+        topics.map(|topic| format!("{topic} x"))
+    );
     let mut shared = [first.receive_and_ack(), second.receive_and_ack()];
     shared.sort();
     assert_eq!(shared, ["team/a x", "team/b x"]);
@@ -183,18 +316,34 @@ fn offline_session_queues_only_permitted_messages() {
     let mut admin = hub.operator();
     admin.call("account add root role=admin").ok();
     let narrow = create_token(&mut admin, "root can=read=team.>");
-    let app = Connect { id: "app", expiry_s: 255, token: &narrow, ..Connect::default() };
+    let app = Connect {
+        id: "app",
+        expiry_s: 255,
+        token: &narrow,
+        ..Connect::default()
+    };
     let mut client = app.connect(&hub);
     assert_eq!(client.subscribe("+/#", 1), 1);
     client.disconnect();
 
-    let mut root = Connect { token: &hub.token(), ..Connect::default() }.connect(&hub);
-    assert_eq!(root.publish("secret/a", "x", false), 0x10, "no session should have queued the message");
+    let mut root = Connect {
+        token: &hub.token(),
+        ..Connect::default()
+    }
+    .connect(&hub);
+    assert_eq!(
+        root.publish("secret/a", "x", false),
+        0x10,
+        "no session should have queued the message"
+    );
     for topic in ["secret", "secret/kept", "team/kept", "team/a"] {
         root.publish(topic, "x", false);
     }
     let mut client = app.connect(&hub);
-    assert_eq!([client.receive_and_ack(), client.receive_and_ack()], ["team/kept x", "team/a x"]);
+    assert_eq!(
+        [client.receive_and_ack(), client.receive_and_ack()],
+        ["team/kept x", "team/a x"]
+    );
     client.assert_no_packets();
 }
 
@@ -203,9 +352,22 @@ fn broker_statistics_cannot_be_forged() {
     let hub = Hub::with(PORTS);
     let [mut monitor, mut client] = [(); 2].map(|()| Connect::default().connect(&hub));
     monitor.subscribe("$SYS/broker/uptime", 0);
-    assert_eq!(client.publish("$SYS/broker/uptime", "1", true), NOT_AUTHORIZED);
-    assert!(Nats::connect(&hub, "").exchange("PUB $SYS.broker.uptime 1|1").contains("Permissions Violation"));
-    assert_eq!(hub.operator().call("publish %24SYS.broker.uptime 1").code(), "not-allowed");
+    assert_eq!(
+        client.publish("$SYS/broker/uptime", "1", true),
+        NOT_AUTHORIZED
+    );
+    assert!(
+        Nats::connect(&hub, "")
+            .exchange("PUB $SYS.broker.uptime 1|1")
+            .contains("Permissions Violation")
+    );
+    assert_eq!(
+        hub.operator().call("publish %24SYS.broker.uptime 1").code(),
+        "not-allowed"
+    );
     monitor.assert_no_packets();
-    assert_eq!(client.publish("$SYS/broker/connection/bridge/state", "1", true), 0x10);
+    assert_eq!(
+        client.publish("$SYS/broker/connection/bridge/state", "1", true),
+        0x10
+    );
 }

@@ -3,8 +3,8 @@
 
 use hubbub_tests::client::brokers::Connect;
 use hubbub_tests::{Cluster, Hub};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// A `DISCONNECT` that ends the session.
 const END_SESSION: [u8; 9] = [0xe0, 7, 0, 5, 0x11, 0, 0, 0, 0];
@@ -12,11 +12,17 @@ const END_SESSION: [u8; 9] = [0xe0, 7, 0, 5, 0x11, 0, 0, 0, 0];
 /// Subscribes repeatedly on `reader` while a retained counter is incremented on `writer`, and
 /// asserts that each subscriber receives consecutive values.
 fn assert_consecutive_values(writer: &Hub, reader: &Hub, expiry_s: u8) {
-    let (mut writer, is_done) = (Connect::default().connect(writer), Arc::new(AtomicBool::new(false)));
+    let (mut writer, is_done) = (
+        Connect::default().connect(writer),
+        Arc::new(AtomicBool::new(false)),
+    );
     writer.publish("counter", "0", true);
     let is_stopped = is_done.clone();
     let publisher = std::thread::spawn(move || {
-        for first in (1_u32..).step_by(4).take_while(|_| !is_stopped.load(Ordering::Relaxed)) {
+        for first in (1_u32..)
+            .step_by(4)
+            .take_while(|_| !is_stopped.load(Ordering::Relaxed))
+        {
             for n in first..first + 4 {
                 writer.start_publish("counter", &n.to_string(), true);
             }
@@ -27,10 +33,22 @@ fn assert_consecutive_values(writer: &Hub, reader: &Hub, expiry_s: u8) {
     });
 
     for round in 0..10 {
-        let mut app = Connect { id: &format!("app{round}"), expiry_s, ..Connect::default() }.connect(reader);
+        let mut app = Connect {
+            id: &format!("app{round}"),
+            expiry_s,
+            ..Connect::default()
+        }
+        .connect(reader);
         app.subscribe("counter", 1);
-        let values = [(); 6].map(|()| app.receive_and_ack()["counter ".len()..].parse::<u32>().unwrap());
-        assert!(values.windows(2).all(|pair| pair[0] + 1 == pair[1]), "{values:?}");
+        let values = [(); 6].map(|()| {
+            app.receive_and_ack()["counter ".len()..]
+                .parse::<u32>()
+                .unwrap()
+        });
+        assert!(
+            values.windows(2).all(|pair| pair[0] + 1 == pair[1]),
+            "{values:?}"
+        );
         app.socket.send(END_SESSION);
         app.socket.read_to_end();
     }

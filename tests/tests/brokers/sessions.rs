@@ -1,10 +1,16 @@
 //! Persistent MQTT sessions and retained messages across reconnects, restarts and servers.
 
-use hubbub_tests::client::brokers::{packet, text, Connect};
-use hubbub_tests::{on_every_store, Cluster, Storage, Encoding, Hub};
+use hubbub_tests::client::brokers::{Connect, packet, text};
+use hubbub_tests::{Cluster, Encoding, Hub, Storage, on_every_store};
 
-const APP: Connect<'_> =
-    Connect { id: "app", expiry_s: 255, keep_alive_s: 0, properties: &[], will: None, token: "" };
+const APP: Connect<'_> = Connect {
+    id: "app",
+    expiry_s: 255,
+    keep_alive_s: 0,
+    properties: &[],
+    will: None,
+    token: "",
+};
 
 on_every_store!(
     durable_message_is_in_session_before_puback,
@@ -16,7 +22,14 @@ on_every_store!(
 
 fn acknowledged_state_survives_crash(disk: &Storage) {
     let hub = disk.hub().start();
-    let (mut app, mut sensor) = (APP.connect(&hub), Connect { id: "sensor", ..APP }.connect(&hub));
+    let (mut app, mut sensor) = (
+        APP.connect(&hub),
+        Connect {
+            id: "sensor",
+            ..APP
+        }
+        .connect(&hub),
+    );
     app.subscribe("a/#", 1);
     app.disconnect();
     for (topic, payload) in [("state/a", "on"), ("state/b", "on"), ("state/b", "")] {
@@ -28,12 +41,25 @@ fn acknowledged_state_survives_crash(disk: &Storage) {
     hub.kill();
 
     let hub = disk.hub().start();
-    let mut sensor = Connect { id: "sensor", ..APP }.connect(&hub);
-    sensor.socket.send([exactly_once, packet(0x62, &[&[0, 7]])].concat());
+    let mut sensor = Connect {
+        id: "sensor",
+        ..APP
+    }
+    .connect(&hub);
+    sensor
+        .socket
+        .send([exactly_once, packet(0x62, &[&[0, 7]])].concat());
     assert_eq!([sensor.expect(0x50), sensor.expect(0x70)], [[0, 7]; 2]);
     hub.client(Encoding::Text).call("publish a.b after").ok();
     let mut app = APP.connect(&hub);
-    assert_eq!((app.session_present, &*app.receive_and_ack(), &*app.receive_and_ack()), (true, "a before", "a/b after"));
+    assert_eq!(
+        (
+            app.session_present,
+            &*app.receive_and_ack(),
+            &*app.receive_and_ack()
+        ),
+        (true, "a before", "a/b after")
+    );
     app.subscribe("state/+", 0);
     assert_eq!(app.receive_and_ack(), "state/a on");
     app.assert_no_packets();
@@ -59,8 +85,17 @@ fn durable_message_is_in_session_before_puback(disk: &Storage) {
 fn durable_message_commits_with_its_session_copies(disk: &Storage) {
     const NO_LOCAL: u8 = 4;
     let hub = disk.hub().args(["--keep", "a=1d"]).start();
-    let (mut offline, mut online) = (APP.connect(&hub), Connect { id: "here", ..APP }.connect(&hub));
-    assert_eq!([offline.subscribe("a", 1), online.subscribe("a", NO_LOCAL | 1)], [1, 1]);
+    let (mut offline, mut online) = (
+        APP.connect(&hub),
+        Connect { id: "here", ..APP }.connect(&hub),
+    );
+    assert_eq!(
+        [
+            offline.subscribe("a", 1),
+            online.subscribe("a", NO_LOCAL | 1)
+        ],
+        [1, 1]
+    );
     offline.disconnect();
     assert_eq!(online.publish("a", "own", false), 0);
     let mut writer = hub.client(Encoding::Json);
@@ -81,13 +116,24 @@ fn durable_message_commits_with_its_session_copies(disk: &Storage) {
 fn connected_session_is_disconnected_on_stored_queue_overflow(disk: &Storage) {
     let hub = disk
         .hub()
-        .args(["--keep", "a=1d", "--max-queue", "64KiB", "--max-frame", "16KiB", "--max-line", "16KiB"])
+        .args([
+            "--keep",
+            "a=1d",
+            "--max-queue",
+            "64KiB",
+            "--max-frame",
+            "16KiB",
+            "--max-line",
+            "16KiB",
+        ])
         .start();
     let mut app = APP.connect(&hub);
     app.subscribe("a", 1);
     let mut writer = hub.client(Encoding::Text);
     for n in 0..20 {
-        writer.call(&format!("publish a {n}{}", "x".repeat(10_000))).ok();
+        writer
+            .call(&format!("publish a {n}{}", "x".repeat(10_000)))
+            .ok();
     }
     // The client reads until the server closes the connection, but acknowledges nothing.
     app.socket.read_to_end();
@@ -100,7 +146,9 @@ fn in_flight_messages_resume_after_restart(disk: &Storage) {
     let mut app = APP.connect(&hub);
     app.subscribe("a", 2);
     let [received, unacked] = ["1", "2"].map(|n| {
-        hub.client(Encoding::Text).call(&format!("publish a {n}")).ok();
+        hub.client(Encoding::Text)
+            .call(&format!("publish a {n}"))
+            .ok();
         app.message()
     });
     app.socket.send(packet(0x50, &[&received.packet_id]));
@@ -113,7 +161,10 @@ fn in_flight_messages_resume_after_restart(disk: &Storage) {
     let mut app = APP.connect(&hub);
     assert_eq!(app.expect(0x62), received.packet_id);
     let resent = app.message();
-    assert_eq!((&*resent.text, resent.flags, resent.packet_id), ("a 2", 8 | 4, unacked.packet_id));
+    assert_eq!(
+        (&*resent.text, resent.flags, resent.packet_id),
+        ("a 2", 8 | 4, unacked.packet_id)
+    );
 }
 
 #[test]
@@ -123,13 +174,25 @@ fn sessions_and_messages_expire_and_reconnect_cancels_will() {
     app.subscribe("a", 1);
     app.disconnect();
     reader.subscribe("will/+", 0);
-    reader.socket.send(packet(0x33, &[&text("a"), &[0, 1, 5, 0x02, 0, 0, 0, 1], b"for a second"]));
+    reader.socket.send(packet(
+        0x33,
+        &[&text("a"), &[0, 1, 5, 0x02, 0, 0, 0, 1], b"for a second"],
+    ));
     reader.expect(0x40);
 
-    let reconnecting = Connect { id: "back", will: Some(("will/back", 1)), ..APP };
+    let reconnecting = Connect {
+        id: "back",
+        will: Some(("will/back", 1)),
+        ..APP
+    };
     let _connections = (reconnecting.connect(&hub), reconnecting.connect(&hub));
 
-    let short_lived = Connect { id: "short", expiry_s: 2, will: Some(("will/short", 200)), ..APP };
+    let short_lived = Connect {
+        id: "short",
+        expiry_s: 2,
+        will: Some(("will/short", 200)),
+        ..APP
+    };
     drop(short_lived.connect(&hub));
     assert_eq!(reader.receive_and_ack(), "will/short gone");
     assert!(!short_lived.connect(&hub).session_present);
@@ -145,7 +208,11 @@ fn session_keeps_first_ten_thousand_messages() {
     app.subscribe("a", 1);
     app.disconnect();
     writer.call("quiet on").ok();
-    writer.socket().send((0..10_100).map(|n| format!("publish a {n}\n")).collect::<String>());
+    writer.socket().send(
+        (0..10_100)
+            .map(|n| format!("publish a {n}\n"))
+            .collect::<String>(),
+    );
     writer.call("ping").ok();
     hub.wait_for_log("MQTT session queue is full; dropping new messages");
 
@@ -161,12 +228,21 @@ fn session_follows_client_to_another_server() {
     let cluster = Cluster::joined(2);
     let mut first = APP.connect(cluster.hub(0));
     first.subscribe("a", 1);
-    cluster.client(1, Encoding::Text).call("publish a unanswered").ok();
+    cluster
+        .client(1, Encoding::Text)
+        .call("publish a unanswered")
+        .ok();
     first.message();
 
     let mut second = APP.connect(cluster.hub(1));
-    assert_eq!((first.expect(0xe0)[0], &*second.receive_and_ack()), (0x8e, "a unanswered"));
-    cluster.client(0, Encoding::Text).call("publish a next").ok();
+    assert_eq!(
+        (first.expect(0xe0)[0], &*second.receive_and_ack()),
+        (0x8e, "a unanswered")
+    );
+    cluster
+        .client(0, Encoding::Text)
+        .call("publish a next")
+        .ok();
     assert_eq!(second.receive_and_ack(), "a next");
     second.assert_no_packets();
 
@@ -184,11 +260,21 @@ fn peers_queue_for_session_of_stopped_server() {
         stop(&mut cluster, 0);
 
         for index in [1, 2] {
-            assert_eq!(Connect::default().connect(cluster.hub(index)).publish("a", "missed", false), 0);
+            assert_eq!(
+                Connect::default()
+                    .connect(cluster.hub(index))
+                    .publish("a", "missed", false),
+                0
+            );
         }
-        Connect::default().connect(cluster.hub(1)).publish("state", "on", true);
+        Connect::default()
+            .connect(cluster.hub(1))
+            .publish("state", "on", true);
         let mut app = APP.connect(cluster.hub(2));
-        assert_eq!([app.receive_and_ack(), app.receive_and_ack()], ["a missed"; 2]);
+        assert_eq!(
+            [app.receive_and_ack(), app.receive_and_ack()],
+            ["a missed"; 2]
+        );
 
         cluster.restart(0);
         cluster.wait_joined();
@@ -206,7 +292,10 @@ fn offline_member_queues_for_group_only_if_last_to_leave() {
     let cluster = Cluster::joined(2);
     let last = Connect { id: "last", ..APP };
     let (mut offline, mut worker) = (APP.connect(cluster.hub(0)), last.connect(cluster.hub(0)));
-    assert_eq!([&mut offline, &mut worker].map(|member| member.subscribe("$share/g/jobs/+", 1)), [1, 1]);
+    assert_eq!(
+        [&mut offline, &mut worker].map(|member| member.subscribe("$share/g/jobs/+", 1)),
+        [1, 1]
+    );
     let mut writer = Connect::default().connect(cluster.hub(1));
     offline.disconnect();
     for _ in 0..4 {
@@ -215,13 +304,19 @@ fn offline_member_queues_for_group_only_if_last_to_leave() {
     }
     worker.disconnect();
     writer.publish("jobs/a", "later", false);
-    assert_eq!(last.connect(cluster.hub(0)).receive_and_ack(), "jobs/a later");
+    assert_eq!(
+        last.connect(cluster.hub(0)).receive_and_ack(),
+        "jobs/a later"
+    );
 }
 
 #[test]
 fn roaming_client_misses_no_messages_from_third_server() {
     let cluster = Cluster::joined(3);
-    let (mut app, mut writer) = (APP.connect(cluster.hub(0)), cluster.client(2, Encoding::Text));
+    let (mut app, mut writer) = (
+        APP.connect(cluster.hub(0)),
+        cluster.client(2, Encoding::Text),
+    );
     app.subscribe("a", 1);
     cluster.wait_joined();
     let publisher = std::thread::spawn(move || {
@@ -246,7 +341,12 @@ fn retained_delivery_resumes_after_reconnect() {
     for n in 0..10 {
         assert!(writer.publish(&format!("a/{n}"), "x", true) < 0x80);
     }
-    Connect { properties: &[0x21, 0, 1], ..APP }.connect(&hub).subscribe("a/+", 1);
+    Connect {
+        properties: &[0x21, 0, 1],
+        ..APP
+    }
+    .connect(&hub)
+    .subscribe("a/+", 1);
     let mut app = APP.connect(&hub);
     while app.receive_and_ack() != "a/9 x" {}
 }

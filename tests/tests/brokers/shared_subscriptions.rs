@@ -1,9 +1,9 @@
 //! Redelivery of a shared subscription's messages when a member's session ends (MQTT 5.0 §4.8.2).
 
-use hubbub_tests::client::brokers::{packet, text, Connect, Mqtt};
+use hubbub_tests::client::brokers::{Connect, Mqtt, packet, text};
 use hubbub_tests::cluster::view;
 use hubbub_tests::environment::storage::Backend;
-use hubbub_tests::{on_every_store, wait, Cluster, Storage, Encoding, Hub};
+use hubbub_tests::{Cluster, Encoding, Hub, Storage, on_every_store, wait};
 
 const JOBS: &str = "$share/g/jobs/+";
 
@@ -32,14 +32,23 @@ fn receive_unacked(member: &mut Mqtt) -> String {
 /// Waits until `count` redeliveries have failed an attempt and been rescheduled.
 fn wait_postponed(disk: &Storage, count: usize) {
     let select = "SELECT count(*) FROM job WHERE attempts > 0 AND NOT is_leased";
-    wait::until("the jobs to be postponed", || (disk.sql(select) == [count.to_string()]).then_some(()));
+    wait::until("the jobs to be postponed", || {
+        (disk.sql(select) == [count.to_string()]).then_some(())
+    });
 }
 
 fn queue_of_ended_session_moves_to_another_member(disk: &Storage) {
     let hub = disk.hub().start();
-    let [first, second] = ["first", "second"].map(|id| Connect { id, expiry_s: 255, ..Connect::default() });
+    let [first, second] = ["first", "second"].map(|id| Connect {
+        id,
+        expiry_s: 255,
+        ..Connect::default()
+    });
     let (mut member, mut writer) = (first.connect(&hub), Connect::default().connect(&hub));
-    assert_eq!([member.subscribe(JOBS, 1), member.subscribe("own", 1)], [1, 1]);
+    assert_eq!(
+        [member.subscribe(JOBS, 1), member.subscribe("own", 1)],
+        [1, 1]
+    );
     writer.publish("jobs/a", "done", false);
     assert_eq!(member.receive_and_ack(), "jobs/a done");
     writer.publish("jobs/a", "begun", false);
@@ -52,7 +61,14 @@ fn queue_of_ended_session_moves_to_another_member(disk: &Storage) {
     other.subscribe(JOBS, 1);
     other.assert_no_packets();
     other.disconnect();
-    assert!(!Connect { expiry_s: 0, ..first }.connect(&hub).session_present);
+    assert!(
+        !Connect {
+            expiry_s: 0,
+            ..first
+        }
+        .connect(&hub)
+        .session_present
+    );
     let mut other = second.connect(&hub);
     let mut received = [other.receive_and_ack(), other.receive_and_ack()];
     received.sort();
@@ -63,32 +79,60 @@ fn queue_of_ended_session_moves_to_another_member(disk: &Storage) {
 #[test]
 fn eligible_messages_are_redelivered_only_to_remote_member() {
     let cluster = Cluster::joined(2);
-    let mut member = Connect { properties: &[0x21, 0, 2], ..Connect::default() }.connect(cluster.hub(0));
+    let mut member = Connect {
+        properties: &[0x21, 0, 2],
+        ..Connect::default()
+    }
+    .connect(cluster.hub(0));
     let [mut writer, mut watcher] = [(); 2].map(|()| Connect::default().connect(cluster.hub(0)));
-    assert_eq!([member.subscribe(JOBS, 2), watcher.subscribe("$share/other/jobs/+", 0)], [2, 0]);
+    assert_eq!(
+        [
+            member.subscribe(JOBS, 2),
+            watcher.subscribe("$share/other/jobs/+", 0)
+        ],
+        [2, 0]
+    );
     writer.publish("jobs/a", "rejected", false);
     let rejected = member.message();
-    member.socket.send(packet(0x40, &[&rejected.packet_id, &[0x80]]));
+    member
+        .socket
+        .send(packet(0x40, &[&rejected.packet_id, &[0x80]]));
     member.assert_no_packets();
     writer.publish("jobs/a", "begun", false);
     // Only the first of these fits within the member's Receive Maximum.
     for (id, payload) in [(1, "sent with QoS 2"), (2, "waiting")] {
-        writer.socket.send(packet(0x34, &[&text("jobs/a"), &[0, id, 0], payload.as_bytes()]));
+        writer.socket.send(packet(
+            0x34,
+            &[&text("jobs/a"), &[0, id, 0], payload.as_bytes()],
+        ));
         writer.expect(0x50);
     }
 
     let mut other = Connect::default().connect(cluster.hub(1));
     other.subscribe(JOBS, 1);
     drop(member);
-    assert_eq!([receive_unacked(&mut other), receive_unacked(&mut other)], ["jobs/a begun", "jobs/a waiting"]);
+    assert_eq!(
+        [receive_unacked(&mut other), receive_unacked(&mut other)],
+        ["jobs/a begun", "jobs/a waiting"]
+    );
     other.assert_no_packets();
 
-    let mut third = join(cluster.hub(0), Connect { properties: &[0x21, 0, 1], ..Connect::default() }, JOBS);
+    let mut third = join(
+        cluster.hub(0),
+        Connect {
+            properties: &[0x21, 0, 1],
+            ..Connect::default()
+        },
+        JOBS,
+    );
     drop(other);
     let first = third.message();
     third.assert_no_packets();
     third.socket.send(packet(0x40, &[&first.packet_id]));
-    assert_eq!([first.text, receive_unacked(&mut third)], ["jobs/a begun", "jobs/a waiting"]);
+    assert_eq!(
+        [first.text, receive_unacked(&mut third)],
+        ["jobs/a begun", "jobs/a waiting"]
+    );
     for _ in 0..4 {
         watcher.receive_and_ack();
     }
@@ -98,13 +142,23 @@ fn eligible_messages_are_redelivered_only_to_remote_member() {
 #[test]
 fn unstored_message_survives_session_discarded_by_peer() {
     let cluster = Cluster::joined(2);
-    let member = Connect { id: "member", expiry_s: 255, ..Connect::default() };
+    let member = Connect {
+        id: "member",
+        expiry_s: 255,
+        ..Connect::default()
+    };
     let mut first = join(cluster.hub(0), member, JOBS);
-    Connect::default().connect(cluster.hub(0)).publish("jobs/a", "x", false);
+    Connect::default()
+        .connect(cluster.hub(0))
+        .publish("jobs/a", "x", false);
     assert_eq!(receive_unacked(&mut first), "jobs/a x");
 
     let mut other = join(cluster.hub(1), Connect::default(), JOBS);
-    let _clean = Connect { expiry_s: 0, ..member }.connect(cluster.hub(1));
+    let _clean = Connect {
+        expiry_s: 0,
+        ..member
+    }
+    .connect(cluster.hub(1));
     assert_eq!(receive_unacked(&mut other), "jobs/a x");
 }
 
@@ -124,14 +178,22 @@ fn native_member_receives_redelivery() {
 fn only_poison_message_is_dropped_after_max_attempts() {
     let disk = Backend::Sqlite.storage().unwrap();
     let hub = disk.hub().start();
-    let one_at_a_time = Connect { properties: &[0x21, 0, 1], ..Connect::default() };
-    let (mut member, mut writer) = (join(&hub, one_at_a_time, JOBS), Connect::default().connect(&hub));
+    let one_at_a_time = Connect {
+        properties: &[0x21, 0, 1],
+        ..Connect::default()
+    };
+    let (mut member, mut writer) = (
+        join(&hub, one_at_a_time, JOBS),
+        Connect::default().connect(&hub),
+    );
     writer.publish("jobs/a", "poison", false);
     writer.publish("jobs/a", "valid", false);
     for _ in 0..hubbub_shared::protocol::limits::MAX_SHARED_ATTEMPTS {
         assert_eq!(receive_unacked(&mut member), "jobs/a poison");
         // Otherwise the second message may go to the next member directly.
-        wait::until("the queue to drain", || (disk.sql("SELECT count(*) FROM job") == ["0"]).then_some(()));
+        wait::until("the queue to drain", || {
+            (disk.sql("SELECT count(*) FROM job") == ["0"]).then_some(())
+        });
         member = join(&hub, one_at_a_time, JOBS);
     }
     assert_eq!(receive_unacked(&mut member), "jobs/a valid");
@@ -153,8 +215,14 @@ fn redeliveries_wait_for_missing_server_and_count_toward_quota(disk: &Storage) {
         (!view.missing.is_empty() || view.alive.len() == 1).then_some(())
     });
 
-    let (stored, mut writer) =
-        (Connect { id: "stored", expiry_s: 255, ..Connect::default() }, Connect::default().connect(hub));
+    let (stored, mut writer) = (
+        Connect {
+            id: "stored",
+            expiry_s: 255,
+            ..Connect::default()
+        },
+        Connect::default().connect(hub),
+    );
     hub.operator().call("create jobs.deleted").ok();
     join(hub, stored, "$share/g/stored").disconnect();
     let member = join(hub, Connect::default(), JOBS);
@@ -162,22 +230,36 @@ fn redeliveries_wait_for_missing_server_and_count_toward_quota(disk: &Storage) {
         writer.publish(topic, "x", false);
     }
     member.disconnect();
-    Connect { expiry_s: 0, ..stored }.connect(hub);
+    Connect {
+        expiry_s: 0,
+        ..stored
+    }
+    .connect(hub);
     wait_postponed(disk, 3);
     let quota_usage = || disk.sql("SELECT bytes FROM mqtt_usage");
     assert_eq!(quota_usage(), disk.sql("SELECT sum(bytes) FROM job"));
 
     hub.operator().call("delete jobs.deleted").ok();
     let mut members = ["$share/g/stored", JOBS].map(|filter| join(hub, Connect::default(), filter));
-    assert_eq!(members.each_mut().map(receive_unacked), ["stored x", "jobs/a x"]);
-    wait::until("the quota to be released", || quota_usage().is_empty().then_some(()));
+    assert_eq!(
+        members.each_mut().map(receive_unacked),
+        ["stored x", "jobs/a x"]
+    );
+    wait::until("the quota to be released", || {
+        quota_usage().is_empty().then_some(())
+    });
 }
 
 fn redeliveries_over_quota_are_dropped(disk: &Storage) {
     let hub = disk.hub().start();
     let member = join(&hub, Connect::default(), JOBS);
-    Connect::default().connect(&hub).publish("jobs/a", "x", false);
-    disk.sql(&format!("INSERT INTO mqtt_usage (owner, bytes) VALUES ('a1', {})", 192 << 20));
+    Connect::default()
+        .connect(&hub)
+        .publish("jobs/a", "x", false);
+    disk.sql(&format!(
+        "INSERT INTO mqtt_usage (owner, bytes) VALUES ('a1', {})",
+        192 << 20
+    ));
     let mut other = join(&hub, Connect::default(), JOBS);
     member.disconnect();
     hub.wait_for_log(DROPPED);
@@ -188,10 +270,19 @@ fn redeliveries_over_quota_are_dropped(disk: &Storage) {
 #[test]
 fn redelivery_is_retried_if_queueing_for_offline_member_fails() {
     let disk = Backend::Sqlite.storage().unwrap();
-    let (hub, offline) = (disk.hub().start(), Connect { id: "absent", expiry_s: 255, ..Connect::default() });
+    let (hub, offline) = (
+        disk.hub().start(),
+        Connect {
+            id: "absent",
+            expiry_s: 255,
+            ..Connect::default()
+        },
+    );
     join(&hub, offline, JOBS).disconnect();
     let member = join(&hub, Connect::default(), JOBS);
-    Connect::default().connect(&hub).publish("jobs/a", "x", false);
+    Connect::default()
+        .connect(&hub)
+        .publish("jobs/a", "x", false);
     disk.sql(
         "CREATE TRIGGER outage BEFORE INSERT ON job WHEN new.key IS NOT NULL AND new.channel IS NOT NULL
         BEGIN SELECT raise(ABORT, 'injected'); END",
@@ -206,16 +297,38 @@ fn redelivery_is_retried_if_queueing_for_offline_member_fails() {
 fn redelivery_follows_members_regrouped_by_acl_change() {
     let hub = Hub::start();
     let mut admin = hub.operator();
-    for line in ["account add root role=admin", "account add bob can=read=jobs.>", "deny everyone >"] {
+    for line in [
+        "account add root role=admin",
+        "account add bob can=read=jobs.>",
+        "deny everyone >",
+    ] {
         admin.call(line).ok();
     }
-    let token = admin.call("token create bob").json()["token"].as_str().unwrap().to_owned();
-    let bob = Connect { token: &token, ..Connect::default() };
-    let mut writer = Connect { token: &hub.token(), ..bob }.connect(&hub);
+    let token = admin.call("token create bob").json()["token"]
+        .as_str()
+        .unwrap()
+        .to_owned();
+    let bob = Connect {
+        token: &token,
+        ..Connect::default()
+    };
+    let mut writer = Connect {
+        token: &hub.token(),
+        ..bob
+    }
+    .connect(&hub);
 
     for (id, expiry_s) in [("clean", 0), ("stored", 255)] {
         let filter = format!("$share/g/jobs/{id}");
-        let mut member = join(&hub, Connect { id, expiry_s, ..bob }, &filter);
+        let mut member = join(
+            &hub,
+            Connect {
+                id,
+                expiry_s,
+                ..bob
+            },
+            &filter,
+        );
         writer.publish(&format!("jobs/{id}"), "x", false);
         let unacked = receive_unacked(&mut member);
         let mut other = join(&hub, bob, &filter);

@@ -1,7 +1,7 @@
 //! `hubbub login` and the admin subcommands, with piped input and in a real terminal.
 
 use hubbub_tests::process::program::hubbub_command;
-use hubbub_tests::{hub, Encoding, Finished, Hub, Program, Terminal};
+use hubbub_tests::{Encoding, Finished, Hub, Program, Terminal, hub};
 use std::path::Path;
 
 const PASSWORD: &str = "horse battery staple";
@@ -9,8 +9,13 @@ const PASSWORD: &str = "horse battery staple";
 /// Runs `hubbub` with `home` as the home directory and `input` on standard input.
 fn run_as_user(home: &Path, hub: &Hub, args: &[&str], input: &str) -> Finished {
     let mut command = hubbub_command();
-    command.env("HOME", home).env("XDG_CONFIG_HOME", home.join("config"));
-    command.arg("--server").arg(hub.addr().to_string()).args(args);
+    command
+        .env("HOME", home)
+        .env("XDG_CONFIG_HOME", home.join("config"));
+    command
+        .arg("--server")
+        .arg(hub.addr().to_string())
+        .args(args);
     let mut program = Program::start(command);
     program.feed(input);
     program.finish()
@@ -19,7 +24,12 @@ fn run_as_user(home: &Path, hub: &Hub, args: &[&str], input: &str) -> Finished {
 /// Runs `hubbub` as the operator, with access to the server's runtime directory.
 fn run_as_operator(hub: &Hub, args: &[&str], input: &str) -> Finished {
     let run_dir = hub.run_dir().to_str().unwrap();
-    run_as_user(hub.dir(), hub, &[args, &["--run-dir", run_dir]].concat(), input)
+    run_as_user(
+        hub.dir(),
+        hub,
+        &[args, &["--run-dir", run_dir]].concat(),
+        input,
+    )
 }
 
 /// Starts a hub that denies anonymous access, with the admin `ann` and the user `bob`, who can read
@@ -27,7 +37,12 @@ fn run_as_operator(hub: &Hub, args: &[&str], input: &str) -> Finished {
 fn team_hub() -> Hub {
     let hub = hub::builder().start();
     run_as_operator(&hub, &["account", "add", "ann", "--admin"], PASSWORD).ok();
-    run_as_operator(&hub, &["account", "add", "bob", "--can", "read-write=team.>"], PASSWORD).ok();
+    run_as_operator(
+        &hub,
+        &["account", "add", "bob", "--can", "read-write=team.>"],
+        PASSWORD,
+    )
+    .ok();
     run_as_operator(&hub, &["deny", "everyone", ">"], "").ok();
     hub
 }
@@ -37,66 +52,135 @@ fn saved_login_is_used_until_logout() {
     let (hub, home) = (team_hub(), tempfile::tempdir().unwrap());
     let ann = |args: &[&str], input: &str| run_as_user(home.path(), &hub, args, input);
     let rejected = ann(&["pub", "team.x", "hi"], "");
-    assert!(rejected.failed(1).contains("to log in, run: hubbub login"), "{rejected:?}");
-    assert!(ann(&["login"], "ann\nwrong password\n").failed(1).contains("wrong name or password"));
+    assert!(
+        rejected.failed(1).contains("to log in, run: hubbub login"),
+        "{rejected:?}"
+    );
+    assert!(
+        ann(&["login"], "ann\nwrong password\n")
+            .failed(1)
+            .contains("wrong name or password")
+    );
 
     let output = ann(&["login"], &format!("ann\n{PASSWORD}\n"));
-    assert!(output.ok().starts_with("logged in to ") && output.stdout.ends_with(" as ann\n"), "{output:?}");
+    assert!(
+        output.ok().starts_with("logged in to ") && output.stdout.ends_with(" as ann\n"),
+        "{output:?}"
+    );
     ann(&["pub", "team.x", "hi"], "").ok();
     assert!(ann(&["whois"], "").ok().contains("account:      ann"));
 
     // An admin needs no other token.
     ann(&["welcome", "--scope=server", "hello team"], "").ok();
     let listed = ann(&["access"], "").ok().to_owned();
-    assert!(listed.contains("bob       read-write  team.>") && listed.contains("hubbub on "), "{listed}");
+    assert!(
+        listed.contains("bob       read-write  team.>") && listed.contains("hubbub on "),
+        "{listed}"
+    );
     let file = home.path().join("config/hubbub/logins.json");
     let saved = std::fs::read_to_string(&file).unwrap();
-    assert!(saved.contains("tk_") && !saved.contains(PASSWORD), "{saved}");
+    assert!(
+        saved.contains("tk_") && !saved.contains(PASSWORD),
+        "{saved}"
+    );
 
     // Logging in again reuses the saved login, so the tokens that it created stay valid.
-    let script_token = ann(&["token", "create", "ann", "--label", "cron"], "").ok().trim().to_owned();
+    let script_token = ann(&["token", "create", "ann", "--label", "cron"], "")
+        .ok()
+        .trim()
+        .to_owned();
     ann(&["login"], &format!("ann\n{PASSWORD}\n")).ok();
     ann(&["--token", &script_token, "pub", "team.x", "hi"], "").ok();
     assert_eq!(ann(&["access"], "").ok().matches("hubbub on ").count(), 1);
 
     assert_eq!(ann(&["logout"], "").ok(), "ann is logged out\n");
     ann(&["pub", "team.x", "hi"], "").failed(1);
-    assert!(!run_as_operator(&hub, &["access"], "").ok().contains("hubbub on "));
+    assert!(
+        !run_as_operator(&hub, &["access"], "")
+            .ok()
+            .contains("hubbub on ")
+    );
 
     std::fs::write(&file, saved).unwrap();
     let revoked = ann(&["pub", "team.x", "hi"], "");
-    assert!(revoked.failed(1).contains("your saved login is no longer valid; run hubbub login"), "{revoked:?}");
+    assert!(
+        revoked
+            .failed(1)
+            .contains("your saved login is no longer valid; run hubbub login"),
+        "{revoked:?}"
+    );
 }
 
 #[test]
 fn script_token_is_limited_to_account_permissions() {
     let (hub, home) = (team_hub(), tempfile::tempdir().unwrap());
-    run_as_operator(&hub, &["account", "add", "ci", "--no-password", "--can", "publish=builds.>"], "").ok();
-    let created =
-        run_as_operator(&hub, &["token", "create", "ci", "--label", "builds", "--expires", "90d"], "");
+    run_as_operator(
+        &hub,
+        &[
+            "account",
+            "add",
+            "ci",
+            "--no-password",
+            "--can",
+            "publish=builds.>",
+        ],
+        "",
+    )
+    .ok();
+    let created = run_as_operator(
+        &hub,
+        &[
+            "token",
+            "create",
+            "ci",
+            "--label",
+            "builds",
+            "--expires",
+            "90d",
+        ],
+        "",
+    );
     let token = created.ok().trim().to_owned();
-    assert!(token.starts_with("tk_") && !token.contains(char::is_whitespace), "{created:?}");
+    assert!(
+        token.starts_with("tk_") && !token.contains(char::is_whitespace),
+        "{created:?}"
+    );
     let ci = |args: &[&str]| {
         let mut command = hubbub_command();
         command.env("HOME", home.path()).env("HUBBUB_TOKEN", &token);
-        command.arg("--server").arg(hub.addr().to_string()).args(args);
+        command
+            .arg("--server")
+            .arg(hub.addr().to_string())
+            .args(args);
         Program::start(command).finish()
     };
 
     ci(&["pub", "builds.shop", "ok"]).ok();
-    assert!(ci(&["pub", "team.x", "hi"]).failed(1).contains("run hubbub access to see your permissions"));
+    assert!(
+        ci(&["pub", "team.x", "hi"])
+            .failed(1)
+            .contains("run hubbub access to see your permissions")
+    );
     ci(&["history", "builds.shop"]).failed(1);
     // Otherwise a token could be used to create a successor before it is revoked.
     assert!(ci(&["token", "create", "ci"]).failed(1).contains("admin"));
 
-    let check = |args: [&str; 3]| run_as_operator(&hub, &[&["access", "--check"], &args[..]].concat(), "");
-    assert_eq!(check(["ci", "publish", "builds.x"]).ok(), "yes: ci has write on builds.>\n");
+    let check =
+        |args: [&str; 3]| run_as_operator(&hub, &[&["access", "--check"], &args[..]].concat(), "");
+    assert_eq!(
+        check(["ci", "publish", "builds.x"]).ok(),
+        "yes: ci has write on builds.>\n"
+    );
     assert_eq!(check(["ci", "read", "builds.x"]).code, Some(1));
 
     let listed = run_as_operator(&hub, &["access", "--as", "ci", "--json"], "").json();
     let id = listed[0]["tokens"][0]["id"].as_str().unwrap();
     run_as_operator(&hub, &["token", "delete", id], "").ok();
-    assert!(ci(&["pub", "builds.shop", "ok"]).failed(1).contains("the token was set by --token or HUBBUB_TOKEN"));
+    assert!(
+        ci(&["pub", "builds.shop", "ok"])
+            .failed(1)
+            .contains("the token was set by --token or HUBBUB_TOKEN")
+    );
 }
 
 #[test]
@@ -106,7 +190,10 @@ fn offline_message_is_not_consumed_by_one_shot_commands() {
     let ann = tempfile::tempdir().unwrap();
     run_as_user(ann.path(), &hub, &["login"], &format!("ann\n{PASSWORD}\n")).ok();
     let output = run_as_user(ann.path(), &hub, &["msg", "bob", "call me"], "");
-    assert_eq!(output.ok(), "bob is offline; the message will be delivered later\n");
+    assert_eq!(
+        output.ok(),
+        "bob is offline; the message will be delivered later\n"
+    );
     // These commands do not display direct messages, so they must not consume them.
     run_as_user(home.path(), &hub, &["channels"], "").ok();
     run_as_user(home.path(), &hub, &["pub", "team.x", "hi"], "").ok();
@@ -125,18 +212,33 @@ fn local_operator_needs_no_login() {
         .output()
         .unwrap();
     let stdout = String::from_utf8_lossy(&status.stdout);
-    assert!(status.status.success() && stdout.contains("clients   "), "{stdout}");
+    assert!(
+        status.status.success() && stdout.contains("clients   "),
+        "{stdout}"
+    );
 }
 
 #[test]
 fn account_errors_are_reported_before_password_prompt() {
     let hub = Hub::start();
     let first = run_as_operator(&hub, &["account", "add", "ann"], "");
-    assert!(first.failed(2).contains("hubbub account add ann --admin"), "{first:?}");
+    assert!(
+        first.failed(2).contains("hubbub account add ann --admin"),
+        "{first:?}"
+    );
     run_as_operator(&hub, &["account", "add", "ann", "--admin"], PASSWORD).ok();
-    assert!(run_as_operator(&hub, &["account", "add", "Ann", "--admin"], "").failed(2).contains("already"));
+    assert!(
+        run_as_operator(&hub, &["account", "add", "Ann", "--admin"], "")
+            .failed(2)
+            .contains("already")
+    );
     run_as_operator(&hub, &["account", "change", "ann"], "").failed(2);
-    run_as_operator(&hub, &["account", "change", "ann", "--password"], "a better password").ok();
+    run_as_operator(
+        &hub,
+        &["account", "change", "ann", "--password"],
+        "a better password",
+    )
+    .ok();
     let input = "a better password\nthe best password\n";
     run_as_operator(&hub, &["account", "password", "--name", "ann"], input).ok();
 
@@ -145,18 +247,36 @@ fn account_errors_are_reported_before_password_prompt() {
     run_as_operator(&hub, &["kick", "ann", "take", "a", "walk"], "").ok();
     assert!(ann.expect_close("not-allowed").contains("take a walk"));
     run_as_operator(&hub, &["ban", "ann", "--for", "1h"], "").ok();
-    assert_eq!(hub.client(Encoding::Text).call("login ann the best password").code(), "not-allowed");
+    assert_eq!(
+        hub.client(Encoding::Text)
+            .call("login ann the best password")
+            .code(),
+        "not-allowed"
+    );
     run_as_operator(&hub, &["unban", "ann"], "").ok();
-    hub.client(Encoding::Text).call("login ann the best password").ok();
+    hub.client(Encoding::Text)
+        .call("login ann the best password")
+        .ok();
 }
 
 /// Returns the terminal's entire output and the contents of all files in its home directory.
 fn output_and_files(terminal: &Terminal) -> String {
     fn read(dir: &Path) -> String {
-        let entries = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
-        let text =
-            |path: &Path| String::from_utf8_lossy(&std::fs::read(path).unwrap_or_default()).into_owned();
-        entries.map(|path| if path.is_dir() { read(&path) } else { text(&path) }).collect()
+        let entries = std::fs::read_dir(dir)
+            .unwrap()
+            .map(|entry| entry.unwrap().path());
+        let text = |path: &Path| {
+            String::from_utf8_lossy(&std::fs::read(path).unwrap_or_default()).into_owned()
+        };
+        entries
+            .map(|path| {
+                if path.is_dir() {
+                    read(&path)
+                } else {
+                    text(&path)
+                }
+            })
+            .collect()
     }
     String::from_utf8_lossy(&terminal.raw_output()).into_owned() + &read(terminal.home())
 }
@@ -174,7 +294,10 @@ fn password_is_not_echoed() {
     terminal.assert_restored();
     assert!(!output_and_files(&terminal).contains(PASSWORD));
 
-    let terminal = Terminal::builder().hub(&hub).args(["login", "--name", "ann"]).start();
+    let terminal = Terminal::builder()
+        .hub(&hub)
+        .args(["login", "--name", "ann"])
+        .start();
     terminal.wait_for_text("Password for ann:");
     terminal.type_text("half a pass\x03");
     assert_eq!(terminal.exit_code(), 2);
@@ -184,7 +307,11 @@ fn password_is_not_echoed() {
 #[test]
 fn login_works_in_line_mode() {
     let hub = team_hub();
-    let terminal = Terminal::builder().hub(&hub).args(["--plain", "--join", "team.x"]).size(24, 120).start();
+    let terminal = Terminal::builder()
+        .hub(&hub)
+        .args(["--plain", "--join", "team.x"])
+        .size(24, 120)
+        .start();
     terminal.wait_for_text("log in first: /login NAME");
     terminal.type_line("/login bob");
     terminal.wait_for_text("Password for bob:");
@@ -194,7 +321,8 @@ fn login_works_in_line_mode() {
     terminal.type_line("hello from bob");
     let mut ann = hub.operator();
     hubbub_tests::wait::until("bob's message", || {
-        (ann.call("history team.x 1").json()["messages"][0]["data"] == "hello from bob").then_some(())
+        (ann.call("history team.x 1").json()["messages"][0]["data"] == "hello from bob")
+            .then_some(())
     });
     terminal.type_text("\x1b[A");
     terminal.wait_for_input("bob@team.x> hello from bob");
@@ -204,7 +332,10 @@ fn login_works_in_line_mode() {
 #[test]
 fn tui_handles_login_and_revoked_access() {
     let hub = team_hub();
-    let terminal = Terminal::builder().hub(&hub).args(["--join", "team.x"]).start();
+    let terminal = Terminal::builder()
+        .hub(&hub)
+        .args(["--join", "team.x"])
+        .start();
     terminal.wait_for_text("permission denied: reading");
     terminal.type_line("/login bob");
     terminal.wait_for_text("password for bob: hidden; Enter to log in, Esc to cancel");
@@ -234,7 +365,12 @@ fn error_explains_that_saved_login_limits_operator() {
     run_as_operator(&hub, &["login"], &format!("bob\n{PASSWORD}\n")).ok();
     let add = ["account", "add", "dan", "--no-password"];
     let rejected = run_as_operator(&hub, &add, "");
-    assert!(rejected.failed(1).contains("you are not logged in as an admin"), "{rejected:?}");
+    assert!(
+        rejected
+            .failed(1)
+            .contains("you are not logged in as an admin"),
+        "{rejected:?}"
+    );
 
     run_as_operator(&hub, &["logout"], "").ok();
     run_as_operator(&hub, &add, "").ok();
@@ -245,49 +381,96 @@ fn account_and_token_lists_respect_permissions() {
     let (hub, home) = (team_hub(), tempfile::tempdir().unwrap());
     let admin = |args: &[&str]| run_as_operator(&hub, args, "");
     admin(&["token", "create", "ann", "--label", "cron"]).ok();
-    let token = admin(&["token", "create", "bob", "--label", "phone"]).ok().trim().to_owned();
+    let token = admin(&["token", "create", "bob", "--label", "phone"])
+        .ok()
+        .trim()
+        .to_owned();
 
     assert_eq!(
         admin(&["account", "list"]).ok(),
         "ACCOUNT  ROLE   PASSWORD\nann      admin  yes\nbob      user   yes\n"
     );
-    assert_eq!(admin(&["token", "list", "--json"]).json()[0]["tokens"].as_array().unwrap().len(), 2);
-    assert!(admin(&["token", "list", "nobody"]).failed(1).contains("nobody"));
-    for listed in
-        [admin(&["token", "list", "Bob"]), run_as_user(home.path(), &hub, &["token", "list", "--token", &token], "")]
-    {
+    assert_eq!(
+        admin(&["token", "list", "--json"]).json()[0]["tokens"]
+            .as_array()
+            .unwrap()
+            .len(),
+        2
+    );
+    assert!(
+        admin(&["token", "list", "nobody"])
+            .failed(1)
+            .contains("nobody")
+    );
+    for listed in [
+        admin(&["token", "list", "Bob"]),
+        run_as_user(home.path(), &hub, &["token", "list", "--token", &token], ""),
+    ] {
         let listed = listed.ok();
-        assert!(listed.contains("phone") && !listed.contains("cron") && !listed.contains(&token), "{listed}");
+        assert!(
+            listed.contains("phone") && !listed.contains("cron") && !listed.contains(&token),
+            "{listed}"
+        );
     }
 }
 
 #[test]
 fn https_login_sets_default_server_until_logout() {
-    let hub = hub::builder().args(["--tls", "self-signed", "--http", "127.0.0.1:0"]).start();
+    let hub = hub::builder()
+        .args(["--tls", "self-signed", "--http", "127.0.0.1:0"])
+        .start();
     run_as_operator(&hub, &["account", "add", "ann", "--admin"], PASSWORD).ok();
     let home = tempfile::tempdir().unwrap();
     let ann = |args: &[&str]| {
         let mut command = hubbub_command();
-        command.env("HOME", home.path()).env("XDG_CONFIG_HOME", home.path().join("config")).args(args);
+        command
+            .env("HOME", home.path())
+            .env("XDG_CONFIG_HOME", home.path().join("config"))
+            .args(args);
         Program::start(command)
     };
     let url = format!("https://{}", hub.port("http"));
 
     let untrusted = ann(&["login", &url]).finish();
-    let (_, hint) = untrusted.failed(3).split_once(&format!("--server {url} --fingerprint ")).unwrap();
-    let mut login = ann(&["login", &format!("{url}/"), "--fingerprint", hint.split(' ').next().unwrap()]);
+    let (_, hint) = untrusted
+        .failed(3)
+        .split_once(&format!("--server {url} --fingerprint "))
+        .unwrap();
+    let mut login = ann(&[
+        "login",
+        &format!("{url}/"),
+        "--fingerprint",
+        hint.split(' ').next().unwrap(),
+    ]);
     login.feed(format!("ann\n{PASSWORD}\n"));
     login.finish().ok();
 
     let whois = ann(&["whois"]).finish();
-    assert!(whois.ok().contains("account:      ann") && whois.stdout.contains("websocket"), "{whois:?}");
+    assert!(
+        whois.ok().contains("account:      ann") && whois.stdout.contains("websocket"),
+        "{whois:?}"
+    );
     // The message is longer than the read and write buffers.
     let long = "é".repeat(30_000);
     ann(&["pub", "ops", &long, "--count", "5"]).finish().ok();
-    assert_eq!(ann(&["history", "ops", "--json"]).finish().ok().matches(&long).count(), 5);
+    assert_eq!(
+        ann(&["history", "ops", "--json"])
+            .finish()
+            .ok()
+            .matches(&long)
+            .count(),
+        5
+    );
     let file = home.path().join("config/hubbub/default_server");
-    ann(&["pub", "ops", "--file", file.to_str().unwrap()]).finish().ok();
-    assert!(ann(&["whois", "--server", "127.0.0.1:1"]).finish().failed(3).contains("127.0.0.1:1"));
+    ann(&["pub", "ops", "--file", file.to_str().unwrap()])
+        .finish()
+        .ok();
+    assert!(
+        ann(&["whois", "--server", "127.0.0.1:1"])
+            .finish()
+            .failed(3)
+            .contains("127.0.0.1:1")
+    );
 
     ann(&["logout"]).finish().ok();
     assert!(!file.exists());
@@ -301,7 +484,11 @@ fn pub_attaches_file_if_channel_is_writable() {
     let publish = |channel| ["pub", channel, "--file", path.to_str().unwrap()];
     run_as_user(home.path(), &hub, &["login"], &format!("bob\n{PASSWORD}\n")).ok();
 
-    assert!(run_as_user(home.path(), &hub, &publish("secret"), "").failed(1).contains("not-allowed"));
+    assert!(
+        run_as_user(home.path(), &hub, &publish("secret"), "")
+            .failed(1)
+            .contains("not-allowed")
+    );
     run_as_operator(&hub, &publish("secret"), "").ok();
     run_as_user(home.path(), &hub, &publish("team.door"), "").ok();
 
@@ -310,6 +497,13 @@ fn pub_attaches_file_if_channel_is_writable() {
     let message: serde_json::Value = serde_json::from_str(&message).unwrap();
     assert_eq!(message["message"], "tür & tor.txt");
     assert_eq!(message["attachment"]["name"], "tür & tor.txt");
-    let (_, name) = message["attachment"]["url"].as_str().unwrap().rsplit_once('/').unwrap();
-    assert!(hub.http(&format!("GET /file/{name}"), &[], "").body == std::fs::read_to_string(&path).unwrap());
+    let (_, name) = message["attachment"]["url"]
+        .as_str()
+        .unwrap()
+        .rsplit_once('/')
+        .unwrap();
+    assert!(
+        hub.http(&format!("GET /file/{name}"), &[], "").body
+            == std::fs::read_to_string(&path).unwrap()
+    );
 }

@@ -3,16 +3,16 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod accounts;
+mod bench;
 mod interactive;
 mod legacy;
-mod accounts;
-mod queries;
-mod subscribe;
-mod bench;
 mod publish;
+mod queries;
 mod reconnect;
 mod resume;
+mod scenarios;
 mod schedules;
 mod serve;
-mod scenarios;
+mod subscribe;
 mod usage;

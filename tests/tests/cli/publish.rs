@@ -1,6 +1,6 @@
 //! `hubbub pub` and `hubbub msg`.
 
-use hubbub_tests::{hubbub, Encoding, Hub, Program};
+use hubbub_tests::{Encoding, Hub, Program, hubbub};
 use serde_json::json;
 use std::collections::BTreeSet;
 
@@ -9,7 +9,10 @@ fn pub_prints_subscriber_count_and_sequence_number() {
     let hub = Hub::start();
     let mut reader = hub.client(Encoding::Json);
     reader.call("subscribe ops").ok();
-    let finished = hubbub(&hub, ["--name", "bob", "pub", "ops", "Build", "512", "failed"]);
+    let finished = hubbub(
+        &hub,
+        ["--name", "bob", "pub", "ops", "Build", "512", "failed"],
+    );
     assert_eq!(finished.ok(), "published to ops, 1 subscriber (seq 1)\n");
     assert_eq!(finished.stderr, "");
     let event = reader.event();
@@ -17,7 +20,18 @@ fn pub_prints_subscriber_count_and_sequence_number() {
 
     let json = hubbub(
         &hub,
-        ["--json", "pub", "ops", "{\"n\": [1, 2]}", "-H", "a=b", "--header", "c=d=e", "--reply", "r"],
+        [
+            "--json",
+            "pub",
+            "ops",
+            "{\"n\": [1, 2]}",
+            "-H",
+            "a=b",
+            "--header",
+            "c=d=e",
+            "--reply",
+            "r",
+        ],
     );
     assert_eq!(json.json()[0]["seq"], 2);
     assert_eq!(json.json()[0]["subscribers"], 1);
@@ -32,16 +46,26 @@ fn pub_prints_subscriber_count_and_sequence_number() {
 #[test]
 fn attachment_is_shown_with_name_and_url() {
     let hub = Hub::start();
-    for (args, name, before_url) in
-        [(&["big", "--filename", "f.txt"][..], "f.txt", "big f.txt"), (&[], "stdin", "ann: stdin")]
-    {
-        let mut program =
-            Program::hubbub(&hub, [&["--name", "ann", "pub", "ops", "--file", "-"], args].concat());
+    for (args, name, before_url) in [
+        (&["big", "--filename", "f.txt"][..], "f.txt", "big f.txt"),
+        (&[], "stdin", "ann: stdin"),
+    ] {
+        let mut program = Program::hubbub(
+            &hub,
+            [&["--name", "ann", "pub", "ops", "--file", "-"], args].concat(),
+        );
         program.feed("content");
         let finished = program.finish();
-        let (_, url) = finished.ok().trim_end().split_once(&format!("\nattached {name}: ")).unwrap();
+        let (_, url) = finished
+            .ok()
+            .trim_end()
+            .split_once(&format!("\nattached {name}: "))
+            .unwrap();
         let history = hubbub(&hub, ["history", "ops", "1"]);
-        assert!(history.ok().ends_with(&format!(" {before_url} {url}\n")), "{history:?}");
+        assert!(
+            history.ok().ends_with(&format!(" {before_url} {url}\n")),
+            "{history:?}"
+        );
         let path = &url[url.find("/file/").unwrap()..];
         assert_eq!(hub.http(&format!("GET {path}"), &[], "").body, "content");
     }
@@ -53,8 +77,23 @@ fn notification_flags_set_title_priority_tags_and_links() {
     let (mut reader, mut text_client) = (hub.client(Encoding::Json), hub.client(Encoding::Text));
     reader.call("subscribe ops").ok();
     text_client.call("subscribe ops").ok();
-    let style = ["--title", "db1", "--priority", "4", "--tag", "disk", "--tag", "eu-1", "--markdown"];
-    let links = ["--click", "https://db1.example", "--icon", "https://db1.example/icon.png"];
+    let style = [
+        "--title",
+        "db1",
+        "--priority",
+        "4",
+        "--tag",
+        "disk",
+        "--tag",
+        "eu-1",
+        "--markdown",
+    ];
+    let links = [
+        "--click",
+        "https://db1.example",
+        "--icon",
+        "https://db1.example/icon.png",
+    ];
     let publish = ["--name", "ann", "pub", "ops"];
     let headers = json!({
         "title": "db1", "priority": "high", "tags": "disk,eu-1", "content-type": "text/markdown",
@@ -69,16 +108,35 @@ fn notification_flags_set_title_priority_tags_and_links() {
     }
 
     let line = hubbub(&hub, ["history", "ops", "1"]);
-    assert!(line.ok().ends_with(" [ops] ann: db1: disk full\n"), "{line:?}");
+    assert!(
+        line.ok().ends_with(" [ops] ann: db1: disk full\n"),
+        "{line:?}"
+    );
     let rows = text_client.call("history ops 1");
-    assert!(rows.rows()[0].ends_with(" [ops] ann: db1: disk full"), "{rows:?}");
-    hubbub(&hub, ["pub", "ops", "standup", "--title", "Today", "--in", "1h"]).ok();
-    assert!(hubbub(&hub, ["schedules"]).ok().ends_with("Today: standup\n"));
+    assert!(
+        rows.rows()[0].ends_with(" [ops] ann: db1: disk full"),
+        "{rows:?}"
+    );
+    hubbub(
+        &hub,
+        ["pub", "ops", "standup", "--title", "Today", "--in", "1h"],
+    )
+    .ok();
+    assert!(
+        hubbub(&hub, ["schedules"])
+            .ok()
+            .ends_with("Today: standup\n")
+    );
 
-    for (invalid, hint) in
-        [(["--priority", "6"], "min, low, default, high, max"), (["--click", "db1"], "https://")]
-    {
-        assert!(hubbub(&hub, [&publish, &["x"][..], &invalid].concat()).failed(2).contains(hint));
+    for (invalid, hint) in [
+        (["--priority", "6"], "min, low, default, high, max"),
+        (["--click", "db1"], "https://"),
+    ] {
+        assert!(
+            hubbub(&hub, [&publish, &["x"][..], &invalid].concat())
+                .failed(2)
+                .contains(hint)
+        );
     }
 }
 
@@ -94,7 +152,13 @@ fn concurrent_publishers_can_share_name() {
         program.finish().ok();
     }
     let received: BTreeSet<String> = words.iter().map(|_| reader.line()).collect();
-    assert_eq!(received, words.iter().map(|word| format!("[ops] backup: {word}")).collect());
+    assert_eq!(
+        received,
+        words
+            .iter()
+            .map(|word| format!("[ops] backup: {word}"))
+            .collect()
+    );
 }
 
 #[test]
@@ -153,7 +217,10 @@ fn invalid_line_is_reported_after_publishing_earlier_lines() {
     let mut program = Program::hubbub(&hub, ["pub", "ops", "-"]);
     program.feed(format!("one\ntwo\n{}\nfour\n", "x".repeat(2 << 20)));
     let failed = program.finish();
-    assert!(failed.failed(2).contains("line 3") && failed.stderr.contains("2 messages"), "{failed:?}");
+    assert!(
+        failed.failed(2).contains("line 3") && failed.stderr.contains("2 messages"),
+        "{failed:?}"
+    );
     assert_eq!(reader.drain_events().len(), 2);
 
     let mut program = Program::hubbub(&hub, ["pub", "ops", "-", "--json"]);
@@ -170,18 +237,33 @@ fn template_placeholders_are_expanded() {
     let hub = Hub::start();
     let mut reader = hub.client(Encoding::Json);
     reader.call("subscribe ops").ok();
-    let args =
-        ["pub", "ops", "beat {{Count}} {{Random 4 4}}", "--template", "--count", "3", "--interval", "10ms"];
+    let args = [
+        "pub",
+        "ops",
+        "beat {{Count}} {{Random 4 4}}",
+        "--template",
+        "--count",
+        "3",
+        "--interval",
+        "10ms",
+    ];
     assert_eq!(hubbub(&hub, args).ok(), "published 3 messages to ops\n");
     for n in 1..=3 {
         let text = reader.event().get("data").as_str().unwrap().to_owned();
-        assert!(text.starts_with(&format!("beat {n} ")) && text.len() == 11, "{text}");
+        assert!(
+            text.starts_with(&format!("beat {n} ")) && text.len() == 11,
+            "{text}"
+        );
     }
 
     // Without `--template`, the text is published verbatim. `--no-templates` is accepted for
     // compatibility.
     for extra_args in [&[][..], &["--no-templates"]] {
-        hubbub(&hub, [&["pub", "ops", "beat {{Count}}"], extra_args].concat()).ok();
+        hubbub(
+            &hub,
+            [&["pub", "ops", "beat {{Count}}"], extra_args].concat(),
+        )
+        .ok();
         assert_eq!(reader.event().get("data"), "beat {{Count}}");
     }
     hubbub(&hub, ["pub", "ops", "-", "--template"]).failed(2);
@@ -202,7 +284,11 @@ fn text_may_start_with_dash() {
         assert_eq!(reader.event().get("data"), text);
     }
 
-    assert!(hubbub(&hub, ["pub", "ops", "hi", "--quite"]).failed(2).contains("--quiet"));
+    assert!(
+        hubbub(&hub, ["pub", "ops", "hi", "--quite"])
+            .failed(2)
+            .contains("--quiet")
+    );
     let mut bob = hub.named(Encoding::Text, "bob");
     hubbub(&hub, ["-n", "eve", "msg", "bob", "-1"]).ok();
     assert_eq!(bob.line(), "<eve> -1");

@@ -1,7 +1,7 @@
 //! Query subcommands and their text and JSON output.
 
-use hubbub_tests::{hubbub, Client, Encoding, Hub};
-use serde_json::{json, Value};
+use hubbub_tests::{Client, Encoding, Hub, hubbub};
+use serde_json::{Value, json};
 
 /// Starts a hub with three messages in `ops` and the client `bob`, which subscribes to `ops` and
 /// provides `upper`.
@@ -31,22 +31,48 @@ fn lists_are_printed_as_tables() {
     let (hub, _bob) = populated_hub();
     let assert_table = |args: &[&str], columns: &[&str], row: &[&str]| {
         let out = hubbub(&hub, args).ok().to_owned();
-        let header = out.lines().next().unwrap_or_else(|| panic!("{args:?} printed nothing"));
+        let header = out
+            .lines()
+            .next()
+            .unwrap_or_else(|| panic!("{args:?} printed nothing"));
         for part in columns {
             assert!(header.contains(part), "{args:?}: no {part} in {header:?}");
         }
-        let found = out.lines().skip(1).find(|l| row.iter().all(|part| l.contains(part)));
+        let found = out
+            .lines()
+            .skip(1)
+            .find(|l| row.iter().all(|part| l.contains(part)));
         assert!(found.is_some(), "{args:?}: no row with {row:?} in\n{out}");
         assert!(!out.contains('\u{1b}'), "piped output must not be colored");
     };
 
-    assert_table(&["clients"], &["NAME", "ADDRESS", "ENCODING"], &["bob@alpha", "127.0.0.1:", "json", "ops a.*"]);
-    assert_table(&["servers"], &["NAME", "STATE", "CLIENTS"], &["alpha*", "alive", &hub.addr().to_string()]);
-    assert_table(&["channels"], &["NAME", "SUBSCRIBERS", "TOPIC"], &["ops", "1", "3", "operations"]);
+    assert_table(
+        &["clients"],
+        &["NAME", "ADDRESS", "ENCODING"],
+        &["bob@alpha", "127.0.0.1:", "json", "ops a.*"],
+    );
+    assert_table(
+        &["servers"],
+        &["NAME", "STATE", "CLIENTS"],
+        &["alpha*", "alive", &hub.addr().to_string()],
+    );
+    assert_table(
+        &["channels"],
+        &["NAME", "SUBSCRIBERS", "TOPIC"],
+        &["ops", "1", "3", "operations"],
+    );
     assert_table(&["who", "ops"], &["NAME"], &["bob@alpha"]);
-    assert_table(&["services"], &["NAME", "PROVIDERS", "ABOUT"], &["upper", "1", "makes it loud"]);
+    assert_table(
+        &["services"],
+        &["NAME", "PROVIDERS", "ABOUT"],
+        &["upper", "1", "makes it loud"],
+    );
     hub.named(Encoding::Text, "gone").call("close").ok();
-    assert_table(&["clients", "closed", "gone"], &["NAME", "CLOSED"], &["gone@alpha", "closed by client"]);
+    assert_table(
+        &["clients", "closed", "gone"],
+        &["NAME", "CLOSED"],
+        &["gone@alpha", "closed by client"],
+    );
 }
 
 #[test]
@@ -65,11 +91,17 @@ fn json_output_matches_hub_reply() {
         let without_times = |list: &Value| -> Vec<Value> {
             let mut rows = list.as_array().unwrap().clone();
             for row in rows.iter_mut().filter_map(Value::as_object_mut) {
-                row.retain(|key, _| !["duration_s", "uptime_s", "load", "clients"].contains(&key.as_str()));
+                row.retain(|key, _| {
+                    !["duration_s", "uptime_s", "load", "clients"].contains(&key.as_str())
+                });
             }
             rows
         };
-        assert_eq!(without_times(&printed[list]), without_times(&reply[list]), "{args:?}");
+        assert_eq!(
+            without_times(&printed[list]),
+            without_times(&reply[list]),
+            "{args:?}"
+        );
     }
 
     assert_eq!(run_json(&hub, &["whois", "bob"])["welcome"], "I am Bob");
@@ -80,69 +112,154 @@ fn json_output_matches_hub_reply() {
     assert_eq!(run_json(&hub, &["reverse", "abc"]), json!({"text": "cba"}));
     assert_eq!(run_json(&hub, &["create", "fresh"]), json!({}));
     assert_eq!(run_json(&hub, &["ping", "--count", "1"])["n"], 1);
-    assert_eq!(run_json(&hub, &["request", "echo", "[1, 2]"]), json!([1, 2]));
+    assert_eq!(
+        run_json(&hub, &["request", "echo", "[1, 2]"]),
+        json!([1, 2])
+    );
 }
 
 #[test]
 fn single_results_are_printed_as_lines() {
     let (hub, _bob) = populated_hub();
     let whois = hubbub(&hub, ["whois", "bob"]).ok().to_owned();
-    for part in ["name: ", "bob", "server: ", "alpha", "encoding: ", "json", "ops a.*", "I am Bob"] {
+    for part in [
+        "name: ",
+        "bob",
+        "server: ",
+        "alpha",
+        "encoding: ",
+        "json",
+        "ops a.*",
+        "I am Bob",
+    ] {
         assert!(whois.contains(part), "no {part} in\n{whois}");
     }
     assert!(hubbub(&hub, ["stats"]).ok().contains("messages_in:"));
-    assert_eq!(hubbub(&hub, ["reverse", "Grüße,", "Welt"]).ok(), "tleW ,eßürG\n");
-    assert_eq!(hubbub(&hub, ["create", "fresh", "a", "topic"]).ok(), "created fresh\n");
-    assert_eq!(hubbub(&hub, ["create", "alerts", "keep=1d", "what", "broke"]).ok(), "created alerts\n");
-    assert!(hubbub(&hub, ["topic", "alerts"]).ok().contains("what broke"));
-    assert!(hubbub(&hub, ["create", "alerts", "keep=soon"]).stderr.contains("a duration such as 30d"));
+    assert_eq!(
+        hubbub(&hub, ["reverse", "Grüße,", "Welt"]).ok(),
+        "tleW ,eßürG\n"
+    );
+    assert_eq!(
+        hubbub(&hub, ["create", "fresh", "a", "topic"]).ok(),
+        "created fresh\n"
+    );
+    assert_eq!(
+        hubbub(&hub, ["create", "alerts", "keep=1d", "what", "broke"]).ok(),
+        "created alerts\n"
+    );
+    assert!(
+        hubbub(&hub, ["topic", "alerts"])
+            .ok()
+            .contains("what broke")
+    );
+    assert!(
+        hubbub(&hub, ["create", "alerts", "keep=soon"])
+            .stderr
+            .contains("a duration such as 30d")
+    );
     assert!(hubbub(&hub, ["topic", "fresh"]).ok().starts_with("a topic"));
-    assert!(hubbub(&hub, ["topic", "fresh", "another"]).ok().starts_with("another"));
-    let pings = hubbub(&hub, ["ping", "--count", "3", "--interval", "1ms"]).ok().to_owned();
-    assert_eq!(pings.lines().filter(|l| l.starts_with("pong from alpha: ")).count(), 3, "{pings}");
+    assert!(
+        hubbub(&hub, ["topic", "fresh", "another"])
+            .ok()
+            .starts_with("another")
+    );
+    let pings = hubbub(&hub, ["ping", "--count", "3", "--interval", "1ms"])
+        .ok()
+        .to_owned();
+    assert_eq!(
+        pings
+            .lines()
+            .filter(|l| l.starts_with("pong from alpha: "))
+            .count(),
+        3,
+        "{pings}"
+    );
 }
 
 #[test]
 fn history_is_printed_oldest_first() {
     let (hub, _bob) = populated_hub();
-    let lines: Vec<String> = hubbub(&hub, ["history", "ops"]).ok().lines().map(str::to_owned).collect();
+    let lines: Vec<String> = hubbub(&hub, ["history", "ops"])
+        .ok()
+        .lines()
+        .map(str::to_owned)
+        .collect();
     assert_eq!(lines.len(), 3);
-    assert!(lines[0].ends_with("[ops] bob: message 1") && lines[0].contains("Z "), "{lines:?}");
-    assert_eq!(hubbub(&hub, ["history", "ops", "2", "--raw"]).ok(), "message 2\nmessage 3\n");
-    assert_eq!(hubbub(&hub, ["history", "ops", "--since", "2", "--raw"]).ok(), "message 3\n");
+    assert!(
+        lines[0].ends_with("[ops] bob: message 1") && lines[0].contains("Z "),
+        "{lines:?}"
+    );
+    assert_eq!(
+        hubbub(&hub, ["history", "ops", "2", "--raw"]).ok(),
+        "message 2\nmessage 3\n"
+    );
+    assert_eq!(
+        hubbub(&hub, ["history", "ops", "--since", "2", "--raw"]).ok(),
+        "message 3\n"
+    );
 }
 
 #[test]
 fn request_prints_response() {
     let hub = Hub::start();
-    assert_eq!(hubbub(&hub, ["request", "reverse", "stressed"]).ok(), "desserts\n");
-    assert_eq!(hubbub(&hub, ["call", "echo", "two", "words"]).ok(), "two words\n");
-    assert!(hubbub(&hub, ["request", "uuid", "a book"]).ok().contains("a book"));
-    assert_eq!(hubbub(&hub, ["request", "echo", "a\u{1b}b"]).ok(), "a\\x1bb\n");
-    assert_eq!(hubbub(&hub, ["request", "echo", "--raw", "a\u{1b}b"]).ok(), "a\u{1b}b\n");
+    assert_eq!(
+        hubbub(&hub, ["request", "reverse", "stressed"]).ok(),
+        "desserts\n"
+    );
+    assert_eq!(
+        hubbub(&hub, ["call", "echo", "two", "words"]).ok(),
+        "two words\n"
+    );
+    assert!(
+        hubbub(&hub, ["request", "uuid", "a book"])
+            .ok()
+            .contains("a book")
+    );
+    assert_eq!(
+        hubbub(&hub, ["request", "echo", "a\u{1b}b"]).ok(),
+        "a\\x1bb\n"
+    );
+    assert_eq!(
+        hubbub(&hub, ["request", "echo", "--raw", "a\u{1b}b"]).ok(),
+        "a\u{1b}b\n"
+    );
 }
 
 #[test]
 fn builtin_services_accept_plain_arguments() {
     let hub = Hub::start();
-    let request = |args: &[&str]| hubbub(&hub, [&["request"], args].concat()).ok().trim_end().to_owned();
+    let request = |args: &[&str]| {
+        hubbub(&hub, [&["request"], args].concat())
+            .ok()
+            .trim_end()
+            .to_owned()
+    };
     assert_eq!(request(&["factor", "75757575"]), "[3,5,5,73,101,137]");
     assert_eq!(request(&["fibonacci", "12"]), "144");
     assert_eq!(request(&["palindrome", "was it a cat i saw"]), "true");
     assert_eq!(request(&["normalize", "DR. MÜLLER,  anna"]), "Anna Müller");
     assert!(request(&["points"]).starts_with("{\"bytes\":\""));
     // The result is too large for any JSON library's number type.
-    for args in [&["fibonacci", "121212"][..], &["fibonacci", "121212", "--json"]] {
+    for args in [
+        &["fibonacci", "121212"][..],
+        &["fibonacci", "121212", "--json"],
+    ] {
         assert_eq!(request(args).len(), 25_332, "{args:?}");
     }
     let rejected = hubbub(&hub, ["request", "factor", "a dozen"]);
-    assert!(rejected.failed(1).starts_with("hubbub: bad-argument: "), "{rejected:?}");
+    assert!(
+        rejected.failed(1).starts_with("hubbub: bad-argument: "),
+        "{rejected:?}"
+    );
 }
 
 #[test]
 fn number_beyond_float_range_is_rejected_immediately() {
     let hub = Hub::start();
     let nines = "9".repeat(400);
-    let failed = hubbub(&hub, ["--json", "--timeout", "1h", "request", "factor", &nines]);
+    let failed = hubbub(
+        &hub,
+        ["--json", "--timeout", "1h", "request", "factor", &nines],
+    );
     assert!(failed.failed(1).contains("too-large"), "{failed:?}");
 }

@@ -1,6 +1,6 @@
 //! The behavior of `hubbub` when its connection is lost and restored.
 
-use hubbub_tests::{hub, hubbub, Encoding, Program};
+use hubbub_tests::{Encoding, Program, hub, hubbub};
 
 #[test]
 fn subscriptions_and_services_are_restored_after_reconnect() {
@@ -21,13 +21,22 @@ fn subscriptions_and_services_are_restored_after_reconnect() {
     let mut bob = hub.named(Encoding::Json, "bob");
     hubbub_tests::wait::until("the subscription and the service to be restored", || {
         let is_subscribed = bob.call("publish a.b after").json()["subscribers"] == 1;
-        let is_serving = !bob.call("request upper hi").lines().last().unwrap().starts_with("error");
+        let is_serving = !bob
+            .call("request upper hi")
+            .lines()
+            .last()
+            .unwrap()
+            .starts_with("error");
         (is_subscribed && is_serving).then_some(())
     });
     assert_eq!(sub.expect_line(), "[a.b] bob: after");
     assert_eq!(hubbub(&hub, ["request", "upper", "again"]).ok(), "AGAIN\n");
     let who = bob.call("who ops");
-    assert_eq!(who.json()["clients"][0]["name"], "listener", "the name must be restored");
+    assert_eq!(
+        who.json()["clients"][0]["name"],
+        "listener",
+        "the name must be restored"
+    );
 }
 
 #[test]
@@ -41,7 +50,12 @@ fn dead_connection_does_not_block_its_name() {
     new.wait_for_stderr("subscribed");
     let mut bob = hub.named(Encoding::Json, "bob");
     let who = bob.call("who ops");
-    let names: Vec<_> = who.json()["clients"].as_array().unwrap().iter().map(|row| &row["name"]).collect();
+    let names: Vec<_> = who.json()["clients"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|row| &row["name"])
+        .collect();
     assert_eq!(names, ["backup", "backup"]);
     bob.call("msg backup hi").ok();
     new.wait_for_stderr("hi");
@@ -66,5 +80,8 @@ fn publisher_reports_progress_when_reconnect_times_out() {
     }
     drop(stdin);
     let failed = program.finish();
-    assert!(failed.failed(3).contains("accepted"), "the error must report the progress: {failed:?}");
+    assert!(
+        failed.failed(3).contains("accepted"),
+        "the error must report the progress: {failed:?}"
+    );
 }

@@ -1,7 +1,7 @@
 //! `hubbub sub` misses no messages with `--since`, with `--resume` or across server failures.
 
 use hubbub_tests::process::program::hubbub_command;
-use hubbub_tests::{hub, wait, Cluster, Encoding, Hub, Program};
+use hubbub_tests::{Cluster, Encoding, Hub, Program, hub, wait};
 use std::collections::HashMap;
 use std::io::Write;
 use std::path::Path;
@@ -10,7 +10,10 @@ use std::path::Path;
 /// subscribed.
 fn sub(servers: &str, state: &Path, args: &[&str]) -> Program {
     let mut command = hubbub_command();
-    command.env("XDG_STATE_HOME", state).args(["--server", servers, "sub", "ops"]).args(args);
+    command
+        .env("XDG_STATE_HOME", state)
+        .args(["--server", servers, "sub", "ops"])
+        .args(args);
     if !args.contains(&"--exec") {
         command.arg("--raw");
     }
@@ -42,14 +45,21 @@ fn since_replays_history() {
     let id = hub.client(Encoding::Json).call("history ops").json()["messages"][1]["id"].clone();
     let mut since_age = sub(&addr, state.path(), &["--since", "1h"]);
     expect_numbers(&mut since_age, 1..=3);
-    let mut since_id = sub(&addr, state.path(), &["--since", id.as_str().unwrap(), "--count", "2"]);
+    let mut since_id = sub(
+        &addr,
+        state.path(),
+        &["--since", id.as_str().unwrap(), "--count", "2"],
+    );
     publish(&hub, 4..=4);
     expect_numbers(&mut since_id, 3..=4);
     expect_numbers(&mut since_age, 4..=4);
     since_id.finish().ok();
 
     let invalid = hubbub_tests::hubbub(&hub, ["sub", "ops", "--since", "yesterday"]);
-    assert!(invalid.failed(2).contains("an age such as 10m"), "{invalid:?}");
+    assert!(
+        invalid.failed(2).contains("an age such as 10m"),
+        "{invalid:?}"
+    );
 }
 
 #[test]
@@ -61,14 +71,23 @@ fn resume_continues_after_client_and_server_crashes() {
     let resume_args = ["--resume", "mailer"];
     let mut first = sub(&addr, state.path(), &resume_args);
     let mut command = hubbub_command();
-    command.env("XDG_STATE_HOME", state.path()).args(["--server", &addr, "sub", "ops", "--resume", "mailer"]);
-    assert!(Program::start(command).finish().failed(2).contains("in use by another process"));
+    command
+        .env("XDG_STATE_HOME", state.path())
+        .args(["--server", &addr, "sub", "ops", "--resume", "mailer"]);
+    assert!(
+        Program::start(command)
+            .finish()
+            .failed(2)
+            .contains("in use by another process")
+    );
 
     publish(&hub, 4..=6);
     expect_numbers(&mut first, 4..=6);
     let file = state.path().join("hubbub/resume/mailer.json");
     wait::until("the cursor to be saved", || {
-        std::fs::read_to_string(&file).is_ok_and(|text| text.contains(",6]")).then_some(())
+        std::fs::read_to_string(&file)
+            .is_ok_and(|text| text.contains(",6]"))
+            .then_some(())
     });
 
     // Dropping the program kills it.
@@ -77,7 +96,11 @@ fn resume_continues_after_client_and_server_crashes() {
     wait::until("the last message to be flushed", || {
         let database = rusqlite::Connection::open(data.path().join("hubbub.db")).ok()?;
         let query = "SELECT count(*) FROM history WHERE channel = 'ops'";
-        (database.query_row(query, [], |row| row.get::<_, i64>(0)).ok()? == 9).then_some(())
+        (database
+            .query_row(query, [], |row| row.get::<_, i64>(0))
+            .ok()?
+            == 9)
+            .then_some(())
     });
     hub.kill();
 
@@ -91,7 +114,11 @@ fn resume_continues_after_client_and_server_crashes() {
     publish(&hub, 11..=12);
     // The cursor passes a message only after its command has exited.
     let command = "read n; test $n = 12 && kill -9 $PPID; echo did $n";
-    let mut third = sub(&addr, state.path(), &["--resume", "mailer", "--exec", command]);
+    let mut third = sub(
+        &addr,
+        state.path(),
+        &["--resume", "mailer", "--exec", command],
+    );
     assert_eq!(third.expect_line(), "did 11");
     third.finish();
     let mut fourth = sub(&addr, state.path(), &["--resume", "mailer", "--count", "1"]);
@@ -102,7 +129,13 @@ fn resume_continues_after_client_and_server_crashes() {
 #[test]
 fn subscriber_misses_nothing_across_server_crashes() {
     let (data, state) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let start = |listen: &str| hub::builder().name("alpha").data_dir(data.path()).listen(listen).start();
+    let start = |listen: &str| {
+        hub::builder()
+            .name("alpha")
+            .data_dir(data.path())
+            .listen(listen)
+            .start()
+    };
     let mut hub = start(&hubbub_tests::port::reserve().to_string());
     let mut subscriber = sub(&hub.addr().to_string(), state.path(), &[]);
     for round in 0..5 {
@@ -136,7 +169,7 @@ fn failover_under_load_delivers_each_message_once() {
     for server in [0, 1, 0, 1] {
         for n in written..written + 2_000 {
             for (name, stdin, _) in &mut publishers {
-            writeln!(stdin, "{name} {n}").unwrap();
+                writeln!(stdin, "{name} {n}").unwrap();
             }
             if n == written + 1_000 {
                 cluster.kill(server);

@@ -1,7 +1,7 @@
 //! End-to-end scenarios: ordering under load, isolation from slow consumers, and reconnecting after
 //! a drain.
 
-use hubbub_tests::{hub, wait, Encoding, Hub, Program};
+use hubbub_tests::{Encoding, Hub, Program, hub, wait};
 use rustix::process::Signal;
 use serde_json::Value;
 use std::io::Write;
@@ -10,7 +10,8 @@ const LINES: usize = 100_000;
 
 #[test]
 fn every_subscriber_receives_all_messages_in_order() {
-    // The queue holds the whole stream, so that a descheduled reader is not closed as a slow consumer.
+    // The queue holds the whole stream, so that a descheduled reader is not closed as a slow
+    // consumer.
     let hub = Hub::with(["--max-queue", "64MiB"]);
     let mut text = hub.socket();
     text.send("subscribe ops\n");
@@ -25,7 +26,10 @@ fn every_subscriber_receives_all_messages_in_order() {
     let text_reader = std::thread::spawn(move || {
         for n in 0..LINES {
             let line = text.expect_line();
-            assert!(line.starts_with("[ops] ") && line.ends_with(&format!(": line {n}")), "{n}: {line}");
+            assert!(
+                line.starts_with("[ops] ") && line.ends_with(&format!(": line {n}")),
+                "{n}: {line}"
+            );
         }
     });
     let json_reader = std::thread::spawn(move || {
@@ -55,7 +59,10 @@ fn every_subscriber_receives_all_messages_in_order() {
     });
 
     feeder.join().unwrap();
-    assert_eq!(publisher.finish().ok(), format!("published {LINES} messages to ops\n"));
+    assert_eq!(
+        publisher.finish().ok(),
+        format!("published {LINES} messages to ops\n")
+    );
     text_reader.join().unwrap();
     json_reader.join().unwrap();
     assert_eq!(cli_reader.join().unwrap(), "");
@@ -80,12 +87,26 @@ fn stalled_subscriber_is_disconnected_without_affecting_others() {
             sent += 1;
             writer.call(&format!("publish ops {sent} {padding}")).ok();
             assert_eq!(healthy.event().get("seq"), sent);
-            assert!(text_client.line().starts_with(&format!("[ops] writer: {sent} ")));
+            assert!(
+                text_client
+                    .line()
+                    .starts_with(&format!("[ops] writer: {sent} "))
+            );
         }
         let closed = writer.call("clients closed stopped");
-        closed.json()["clients"].as_array().unwrap().first().cloned()
+        closed.json()["clients"]
+            .as_array()
+            .unwrap()
+            .first()
+            .cloned()
     });
-    assert!(closed_client["reason"].as_str().unwrap().contains("slow-consumer"), "{closed_client}");
+    assert!(
+        closed_client["reason"]
+            .as_str()
+            .unwrap()
+            .contains("slow-consumer"),
+        "{closed_client}"
+    );
 
     stopped.process().resume();
     stopped.wait_for_stderr("slow-consumer");

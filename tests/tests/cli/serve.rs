@@ -1,6 +1,6 @@
 //! `hubbub serve`, which exposes a shell command as a service.
 
-use hubbub_tests::{hubbub, Encoding, Hub, Program};
+use hubbub_tests::{Encoding, Hub, Program, hubbub};
 use rustix::process::Signal;
 
 fn serve(hub: &Hub, args: &[&str]) -> Program {
@@ -12,25 +12,58 @@ fn serve(hub: &Hub, args: &[&str]) -> Program {
 #[test]
 fn command_output_becomes_response() {
     let hub = Hub::start();
-    let _upper = serve(&hub, &["upper", "--exec", "tr a-z A-Z", "--about", "makes it loud"]);
-    assert_eq!(hubbub(&hub, ["request", "upper", "hello there"]).ok(), "HELLO THERE\n");
+    let _upper = serve(
+        &hub,
+        &["upper", "--exec", "tr a-z A-Z", "--about", "makes it loud"],
+    );
+    assert_eq!(
+        hubbub(&hub, ["request", "upper", "hello there"]).ok(),
+        "HELLO THERE\n"
+    );
     assert!(hubbub(&hub, ["services"]).ok().contains("makes it loud"));
-    let _who = serve(&hub, &["who", "--exec", "echo \"$HUBBUB_FROM asks $HUBBUB_SERVICE: $HUBBUB_DATA\""]);
-    assert_eq!(hubbub(&hub, ["--name", "bob", "request", "who", "a b"]).ok(), "bob asks who: a b\n");
-    let _json = serve(&hub, &["wrap", "--json", "--exec", "printf '{\"got\":%s}' \"$(cat)\""]);
-    assert_eq!(hubbub(&hub, ["request", "wrap", "--json", "[1]"]).ok(), "{\"got\":[1]}\n");
+    let _who = serve(
+        &hub,
+        &[
+            "who",
+            "--exec",
+            "echo \"$HUBBUB_FROM asks $HUBBUB_SERVICE: $HUBBUB_DATA\"",
+        ],
+    );
+    assert_eq!(
+        hubbub(&hub, ["--name", "bob", "request", "who", "a b"]).ok(),
+        "bob asks who: a b\n"
+    );
+    let _json = serve(
+        &hub,
+        &[
+            "wrap",
+            "--json",
+            "--exec",
+            "printf '{\"got\":%s}' \"$(cat)\"",
+        ],
+    );
+    assert_eq!(
+        hubbub(&hub, ["request", "wrap", "--json", "[1]"]).ok(),
+        "{\"got\":[1]}\n"
+    );
 }
 
 #[test]
 fn failed_command_returns_error_to_caller() {
     let hub = Hub::start();
-    let mut program = serve(&hub, &["bad", "--exec", "echo out; echo no such thing >&2; exit 3"]);
+    let mut program = serve(
+        &hub,
+        &["bad", "--exec", "echo out; echo no such thing >&2; exit 3"],
+    );
     let failed = hubbub(&hub, ["request", "bad", "x"]);
     assert!(failed.failed(1).contains("no such thing"), "{failed:?}");
     program.wait_for_stderr("no such thing");
     let _slow = serve(&hub, &["slow", "--exec", "sleep 30", "--timeout", "200ms"]);
     let timed_out = hubbub(&hub, ["request", "slow", "x"]);
-    assert!(timed_out.code == Some(1) || timed_out.code == Some(4), "{timed_out:?}");
+    assert!(
+        timed_out.code == Some(1) || timed_out.code == Some(4),
+        "{timed_out:?}"
+    );
     assert!(!timed_out.stderr.is_empty());
 }
 
@@ -40,7 +73,8 @@ fn requests_run_in_parallel() {
     // Each command waits for the other to start, so running them sequentially would deadlock.
     let dir = tempfile::tempdir().unwrap();
     let script = format!(
-        "cd '{}'; touch \"$HUBBUB_DATA\"; until [ -e a ] && [ -e b ]; do sleep 0.01; done; echo both",
+        "cd '{}'; touch \"$HUBBUB_DATA\"; until [ -e a ] && [ -e b ]; do sleep 0.01; done; echo \
+         both",
         dir.path().display()
     );
     let _service = serve(&hub, &["meet", "--parallel", "2", "--exec", &script]);
@@ -60,7 +94,9 @@ fn sigterm_unregisters_service_and_finishes_pending_requests() {
     );
     let service = serve(&hub, &["work", "--exec", &script]);
     let request = Program::hubbub(&hub, ["request", "work", "x", "--timeout", "20s"]);
-    hubbub_tests::wait::until("the command to start", || dir.path().join("started").exists().then_some(()));
+    hubbub_tests::wait::until("the command to start", || {
+        dir.path().join("started").exists().then_some(())
+    });
 
     service.process().signal(Signal::TERM);
     let mut other = hub.client(Encoding::Json);
@@ -86,6 +122,9 @@ fn request_payload_cannot_inject_shell_commands() {
     let marker = dir.path().join("trapped");
     let _echo = serve(&hub, &["copy", "--exec", "cat"]);
     let data = format!("$(touch {0}); `touch {0}` '; touch {0}", marker.display());
-    assert_eq!(hubbub(&hub, ["request", "copy", &data]).ok(), format!("{data}\n"));
+    assert_eq!(
+        hubbub(&hub, ["request", "copy", &data]).ok(),
+        format!("{data}\n")
+    );
     assert!(!marker.exists());
 }

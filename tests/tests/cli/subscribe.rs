@@ -1,7 +1,7 @@
 //! `hubbub sub`: output formats, exit conditions, groups and `--exec`.
 
 use hubbub_tests::{Encoding, Hub, Program};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 /// Starts `hubbub sub …` and waits until it is subscribed.
 fn sub(hub: &Hub, args: &[&str]) -> Program {
@@ -18,17 +18,27 @@ fn messages_are_printed_as_text_raw_and_json() {
     let mut json = sub(&hub, &["ops.a", "--json", "--count", "3"]);
     let mut bob = hub.named(Encoding::Json, "bob");
     for data in [json!("plain\u{1b}[2J\ntext"), json!({"b": [1]}), json!(7)] {
-        bob.call_json(json!({"op": "publish", "channel": "ops.a", "data": data})).ok();
+        bob.call_json(json!({"op": "publish", "channel": "ops.a", "data": data}))
+            .ok();
     }
 
     assert_eq!(text.expect_line(), "[ops.a] bob: plain\\x1b[2J⏎text");
     assert_eq!(text.expect_line(), "[ops.a] bob: {\"b\":[1]}");
     assert_eq!(text.expect_line(), "[ops.a] bob: 7");
-    assert_eq!([raw.expect_line(), raw.expect_line()], ["plain\u{1b}[2J", "text"]);
+    assert_eq!(
+        [raw.expect_line(), raw.expect_line()],
+        ["plain\u{1b}[2J", "text"]
+    );
     assert_eq!([raw.expect_line(), raw.expect_line()], ["{\"b\":[1]}", "7"]);
-    for (n, data) in [json!("plain\u{1b}[2J\ntext"), json!({"b": [1]}), json!(7)].iter().enumerate() {
+    for (n, data) in [json!("plain\u{1b}[2J\ntext"), json!({"b": [1]}), json!(7)]
+        .iter()
+        .enumerate()
+    {
         let line = json.expect_line();
-        assert!(line.starts_with(r#"{"event":"message","channel":"ops.a","from":"bob","seq":"#), "{line}");
+        assert!(
+            line.starts_with(r#"{"event":"message","channel":"ops.a","from":"bob","seq":"#),
+            "{line}"
+        );
         let event: Value = serde_json::from_str(&line).unwrap();
         assert_eq!((&event["data"], &event["seq"]), (data, &json!(n + 1)));
     }
@@ -48,7 +58,10 @@ fn each_line_is_flushed_immediately() {
     }
     program.process().signal(rustix::process::Signal::TERM);
     let finished = program.finish();
-    assert!(finished.code.is_none() || finished.code == Some(0) || finished.code == Some(130), "{finished:?}");
+    assert!(
+        finished.code.is_none() || finished.code == Some(0) || finished.code == Some(130),
+        "{finished:?}"
+    );
 }
 
 #[test]
@@ -62,11 +75,15 @@ fn count_exits_successfully_before_timeout() {
 #[test]
 fn group_members_share_messages() {
     let hub = Hub::start();
-    let mut members: Vec<Program> =
-        (0..2).map(|_| sub(&hub, &["jobs", "--group", "workers", "--raw"])).collect();
+    let mut members: Vec<Program> = (0..2)
+        .map(|_| sub(&hub, &["jobs", "--group", "workers", "--raw"]))
+        .collect();
     let mut bob = hub.client(Encoding::Json);
     for n in 0..20 {
-        assert_eq!(bob.call(&format!("publish jobs {n}")).json()["subscribers"], 1);
+        assert_eq!(
+            bob.call(&format!("publish jobs {n}")).json()["subscribers"],
+            1
+        );
     }
     bob.call("subscribe jobs").ok();
     let who = bob.call("who jobs");
@@ -106,7 +123,8 @@ fn exec_runs_for_each_message() {
 #[test]
 fn notification_fields_reach_exec_and_text_output() {
     let hub = Hub::start();
-    let script = "echo \"$HUBBUB_PRIORITY $HUBBUB_TITLE|$HUBBUB_TAGS|$HUBBUB_CLICK|$HUBBUB_ATTACHMENT\"";
+    let script =
+        "echo \"$HUBBUB_PRIORITY $HUBBUB_TITLE|$HUBBUB_TAGS|$HUBBUB_CLICK|$HUBBUB_ATTACHMENT\"";
     let mut program = sub(&hub, &["ops", "--exec", script, "--count", "2"]);
     let mut reader = sub(&hub, &["ops", "--count", "2"]);
     let mut bob = hub.named(Encoding::Json, "bob");
@@ -114,9 +132,18 @@ fn notification_fields_reach_exec_and_text_output() {
     let headers = json!({
         "title": "db1", "priority": "urgent", "tags": "disk, eu-1", "click": "https://db1", "attachment": file,
     });
-    bob.call_json(json!({"op": "publish", "channel": "ops", "data": "disk full", "headers": headers})).ok();
-    assert_eq!(program.expect_line(), "5 db1|disk,eu-1|https://db1|https://hub/file/1");
-    assert_eq!(reader.expect_line(), "[ops] bob: db1: disk full df.txt https://hub/file/1");
+    bob.call_json(
+        json!({"op": "publish", "channel": "ops", "data": "disk full", "headers": headers}),
+    )
+    .ok();
+    assert_eq!(
+        program.expect_line(),
+        "5 db1|disk,eu-1|https://db1|https://hub/file/1"
+    );
+    assert_eq!(
+        reader.expect_line(),
+        "[ops] bob: db1: disk full df.txt https://hub/file/1"
+    );
     bob.call("publish ops hello").ok();
     assert_eq!(program.expect_line(), "3 |||");
     assert_eq!(reader.expect_line(), "[ops] bob: hello");
@@ -128,8 +155,13 @@ fn message_payload_cannot_inject_shell_commands() {
     let dir = tempfile::tempdir().unwrap();
     let marker = dir.path().join("trapped");
     let mut program = sub(&hub, &["ops", "--exec", "cat; echo", "--count", "1"]);
-    let data = format!("$(touch {0}); `touch {0}`; touch {0} \" ' \\", marker.display());
-    hub.client(Encoding::Json).call_json(json!({"op": "publish", "channel": "ops", "data": data})).ok();
+    let data = format!(
+        "$(touch {0}); `touch {0}`; touch {0} \" ' \\",
+        marker.display()
+    );
+    hub.client(Encoding::Json)
+        .call_json(json!({"op": "publish", "channel": "ops", "data": data}))
+        .ok();
     assert_eq!(program.expect_line(), data);
     program.finish().ok();
     assert!(!marker.exists());

@@ -1,7 +1,7 @@
 //! Help output, and the exit codes for usage errors, rejections, connection failures and timeouts.
 
 use hubbub_tests::process::program::hubbub_command;
-use hubbub_tests::{hub, hubbub, Encoding, Finished, Hub, ClosedPort, Program};
+use hubbub_tests::{ClosedPort, Encoding, Finished, Hub, Program, hub, hubbub};
 use std::net::TcpListener;
 
 /// Runs `hubbub` without a default `--server` argument.
@@ -11,8 +11,8 @@ fn run(args: &[&str]) -> Finished {
     Program::start(command).finish()
 }
 
-/// The `--timeout` of commands that retry a refused connection. It also limits each attempt, and an attempt that
-/// times out exits with 4 instead of 3. The backoff gives up after 700 ms.
+/// The `--timeout` of commands that retry a refused connection. It also limits each attempt, and an
+/// attempt that times out exits with 4 instead of 3. The backoff gives up after 700 ms.
 const RETRY_TIMEOUT: &str = "1500ms";
 
 const SUBCOMMANDS: &[&str] = &[
@@ -59,17 +59,27 @@ const SUBCOMMANDS: &[&str] = &[
 #[test]
 fn help_lists_every_subcommand_with_examples() {
     let help = run(&["--help"]);
-    let commands = help.ok().lines().skip_while(|line| *line != "Messaging:").take_while(|line| !line.is_empty());
+    let commands = help
+        .ok()
+        .lines()
+        .skip_while(|line| *line != "Messaging:")
+        .take_while(|line| !line.is_empty());
     // Some subcommands share a row, such as `create, delete`.
     let names = commands.filter_map(|line| line.strip_prefix("  ")?.split("  ").next());
     let names: Vec<&str> = names.flat_map(|names| names.split(", ")).collect();
     for name in SUBCOMMANDS {
         assert!(names.contains(name), "--help does not list {name}");
         let subcommand_help = run(&[name, "--help"]);
-        assert!(subcommand_help.ok().contains(&format!("hubbub {name}")), "{name} --help has no example");
+        assert!(
+            subcommand_help.ok().contains(&format!("hubbub {name}")),
+            "{name} --help has no example"
+        );
     }
     for name in names {
-        assert!(SUBCOMMANDS.contains(&name), "{name} is missing from SUBCOMMANDS");
+        assert!(
+            SUBCOMMANDS.contains(&name),
+            "{name} is missing from SUBCOMMANDS"
+        );
     }
 
     assert!(help.ok().contains("HUBBUB_SERVER") && help.ok().contains("Exit codes"));
@@ -83,7 +93,10 @@ fn help_lists_every_subcommand_with_examples() {
     let dir = tempfile::tempdir().unwrap();
     run(&["man", "--dir", dir.path().to_str().unwrap()]).ok();
     for name in SUBCOMMANDS {
-        assert!(dir.path().join(format!("hubbub-{name}.1")).exists(), "{name} has no man page");
+        assert!(
+            dir.path().join(format!("hubbub-{name}.1")).exists(),
+            "{name} has no man page"
+        );
     }
 }
 
@@ -138,8 +151,14 @@ fn rejection_exits_1_and_prints_error_code() {
         assert!(failed.failed(1).contains(code), "{args:?}: {failed:?}");
         assert_eq!(failed.stdout, "", "{args:?}");
     }
-    let Some(_bob) = hub.remote_client(Encoding::Json, "bob") else { return };
-    assert!(hubbub(&hub, ["--name", "BOB", "ping"]).failed(1).contains("name-taken"));
+    let Some(_bob) = hub.remote_client(Encoding::Json, "bob") else {
+        return;
+    };
+    assert!(
+        hubbub(&hub, ["--name", "BOB", "ping"])
+            .failed(1)
+            .contains("name-taken")
+    );
 }
 
 #[test]
@@ -182,7 +201,10 @@ fn foreign_protocol_fails_without_panic() {
         stream.write_all(b"SSH-2.0-OpenSSH_9.2\r\n").unwrap();
     });
     let failed = run(&["--server", &addr, "--timeout", "2s", "ping"]);
-    assert!(failed.code == Some(3) || failed.code == Some(4), "{failed:?}");
+    assert!(
+        failed.code == Some(3) || failed.code == Some(4),
+        "{failed:?}"
+    );
     assert!(!failed.stderr.contains("panicked"), "{failed:?}");
     server.join().unwrap();
 }
@@ -193,7 +215,9 @@ fn hubbub_server_variable_accepts_several_addresses() {
     let closed_port = ClosedPort::reserve();
     let dead = closed_port.addr();
     let mut command = hubbub_command();
-    command.env("HUBBUB_SERVER", format!("{dead},{}", hub.addr())).args(["ping", "--count", "1"]);
+    command
+        .env("HUBBUB_SERVER", format!("{dead},{}", hub.addr()))
+        .args(["ping", "--count", "1"]);
     let finished = Program::start(command).finish();
     assert!(finished.ok().starts_with("pong from "), "{finished:?}");
 }
@@ -217,23 +241,57 @@ fn broken_pipe_exits_silently() {
 fn operator_authenticates_with_token_from_data_directory() {
     let hub = Hub::start();
     let data = hub.data_dir().to_str().unwrap().to_owned();
-    hubbub(&hub, ["welcome", "--scope=server", "maintenance", "at", "noon", "--data-dir", &data]).ok();
-    assert!(hubbub(&hub, ["welcome", "--scope=server"]).ok().contains("maintenance at noon"));
+    hubbub(
+        &hub,
+        [
+            "welcome",
+            "--scope=server",
+            "maintenance",
+            "at",
+            "noon",
+            "--data-dir",
+            &data,
+        ],
+    )
+    .ok();
+    assert!(
+        hubbub(&hub, ["welcome", "--scope=server"])
+            .ok()
+            .contains("maintenance at noon")
+    );
 
     // Only operators can delete a channel that another client created.
     hubbub(&hub, ["create", "old"]).ok();
-    assert_eq!(hubbub(&hub, ["delete", "old", "--data-dir", &data]).ok(), "deleted old\n");
+    assert_eq!(
+        hubbub(&hub, ["delete", "old", "--data-dir", &data]).ok(),
+        "deleted old\n"
+    );
     assert_eq!(hubbub(&hub, ["channels"]).ok(), "");
 
     let empty_dir = tempfile::tempdir().unwrap();
-    let failed = hubbub(&hub, ["drain", "--data-dir", empty_dir.path().to_str().unwrap()]);
+    let failed = hubbub(
+        &hub,
+        ["drain", "--data-dir", empty_dir.path().to_str().unwrap()],
+    );
     assert!(failed.failed(2).contains("operator.token"));
 
     let mut drained = hub::builder().start();
-    hubbub(&drained, ["drain", "--deadline", "1s", "--token", &drained.token()]).ok();
+    hubbub(
+        &drained,
+        ["drain", "--deadline", "1s", "--token", &drained.token()],
+    )
+    .ok();
     assert_eq!(drained.wait_exit().code(), Some(0));
     let mut stopped = hub::builder().start();
-    hubbub(&stopped, ["shutdown", "--data-dir", stopped.data_dir().to_str().unwrap()]).ok();
+    hubbub(
+        &stopped,
+        [
+            "shutdown",
+            "--data-dir",
+            stopped.data_dir().to_str().unwrap(),
+        ],
+    )
+    .ok();
     assert_eq!(stopped.wait_exit().code(), Some(0));
 }
 
@@ -241,12 +299,22 @@ fn operator_authenticates_with_token_from_data_directory() {
 fn full_and_unreachable_servers_give_different_errors() {
     let hub = hub::builder().args(["--max-clients", "1"]).start();
     let _only = hub.client(Encoding::Text);
-    assert!(hubbub(&hub, ["pub", "ops", "hi"])
-        .failed(1)
-        .starts_with("hubbub: too-many: this server is full"));
+    assert!(
+        hubbub(&hub, ["pub", "ops", "hi"])
+            .failed(1)
+            .starts_with("hubbub: too-many: this server is full")
+    );
 
     let closed_port = ClosedPort::reserve();
-    let finished = run(&["--server", &closed_port.addr().to_string(), "pub", "ops", "hi", "-t", RETRY_TIMEOUT]);
+    let finished = run(&[
+        "--server",
+        &closed_port.addr().to_string(),
+        "pub",
+        "ops",
+        "hi",
+        "-t",
+        RETRY_TIMEOUT,
+    ]);
     assert!(
         finished.failed(3).contains("Connection refused") && finished.stderr.contains("; "),
         "{finished:?}"

@@ -1,11 +1,14 @@
 //! Account and ACL changes apply on every server, including servers that were down at the time.
 
-use hubbub_tests::{wait, Client, Cluster, Encoding};
+use hubbub_tests::{Client, Cluster, Encoding, wait};
 
 /// Creates a token for `account` and logs in with it on server `index`. Returns the client and the
 /// token's ID.
 fn login_with_new_token(cluster: &Cluster, index: usize, account: &str) -> (Client, String) {
-    let created = cluster.hub(0).operator().call(&format!("token create {account}"));
+    let created = cluster
+        .hub(0)
+        .operator()
+        .call(&format!("token create {account}"));
     let field = |key: &str| created.json()[key].as_str().unwrap().to_owned();
     let login = format!("login {}", field("token"));
     let client = wait::until("the token to be accepted", || {
@@ -18,7 +21,11 @@ fn login_with_new_token(cluster: &Cluster, index: usize, account: &str) -> (Clie
 
 fn deny_anonymous_access(cluster: &Cluster) {
     let mut admin = cluster.hub(0).operator();
-    for line in ["account add root role=admin", "account add ann can=read-write=team.>", "deny everyone >"] {
+    for line in [
+        "account add root role=admin",
+        "account add ann can=read-write=team.>",
+        "deny everyone >",
+    ] {
         admin.call(line).ok();
     }
 }
@@ -32,10 +39,19 @@ fn acl_applies_on_every_server() {
     assert_eq!(ann.call("subscribe ops").code(), "not-allowed");
 
     let mut anonymous = cluster.client(2, Encoding::Text);
-    for line in ["subscribe team.x", "history team.x", "publish team.x hi", "channels", "clients", "name ann"]
-    {
+    for line in [
+        "subscribe team.x",
+        "history team.x",
+        "publish team.x hi",
+        "channels",
+        "clients",
+        "name ann",
+    ] {
         let reply = anonymous.call(line);
-        assert!(["not-allowed", "name-taken"].contains(&reply.code()), "{line}: {reply:?}");
+        assert!(
+            ["not-allowed", "name-taken"].contains(&reply.code()),
+            "{line}: {reply:?}"
+        );
     }
 
     let (mut other, _) = login_with_new_token(&cluster, 2, "ann");
@@ -48,7 +64,11 @@ fn revoked_token_is_disconnected_on_every_server() {
     let cluster = Cluster::joined(3);
     deny_anonymous_access(&cluster);
     let (mut ann, id) = login_with_new_token(&cluster, 2, "ann");
-    cluster.hub(0).operator().call(&format!("token delete {id}")).ok();
+    cluster
+        .hub(0)
+        .operator()
+        .call(&format!("token delete {id}"))
+        .ok();
     assert!(ann.expect_close("not-allowed").contains("revoked"));
 }
 

@@ -1,10 +1,10 @@
 //! Blocking wrappers around the client library, with timeouts.
 
-use futures::executor::{block_on, block_on_stream};
 use futures::Stream;
+use futures::executor::{block_on, block_on_stream};
 use hubbub_client::{Client, Delivery, Event, Options};
 use hubbub_tests::wait;
-use std::sync::mpsc::{channel, Receiver};
+use std::sync::mpsc::{Receiver, channel};
 use std::time::Instant;
 
 /// The items of a stream, each with its arrival time.
@@ -26,7 +26,9 @@ impl<T: Send + 'static> TimedStream<T> {
 
     /// Waits for the next item, and panics on timeout.
     pub fn next(&self) -> (Instant, T) {
-        self.0.recv_timeout(wait::DEFAULT_TIMEOUT).expect("timed out waiting for the next item")
+        self.0
+            .recv_timeout(wait::DEFAULT_TIMEOUT)
+            .expect("timed out waiting for the next item")
     }
 
     /// Returns the items received so far, without blocking.
@@ -43,7 +45,8 @@ pub struct LibraryClient {
 
 /// Connects to the first available server in the comma-separated list `addrs`.
 pub fn library_client(addrs: &str, name: &str) -> LibraryClient {
-    let client = block_on(Options::from_servers(addrs).name(name).connect()).expect("failed to connect");
+    let client =
+        block_on(Options::from_servers(addrs).name(name).connect()).expect("failed to connect");
     let events = TimedStream::spawn(client.events());
     LibraryClient { client, events }
 }

@@ -3,17 +3,17 @@
 
 #![allow(clippy::unwrap_used)]
 
-mod membership;
-mod failures;
-mod messaging;
 mod access;
-mod link_congestion;
-mod queries;
 mod channel_deletion;
+mod failures;
 mod library;
+mod link_congestion;
+mod membership;
+mod messaging;
+mod queries;
 
 use hubbub_tests::environment::network as namespaces;
-use hubbub_tests::{wait, Client, Cluster, Encoding, Event};
+use hubbub_tests::{Client, Cluster, Encoding, Event, wait};
 use std::collections::HashMap;
 use std::time::Duration;
 
@@ -22,7 +22,13 @@ fn wait_resolvable(cluster: &Cluster, name: &str) {
     for hub in cluster.hubs() {
         let mut client = hub.client(Encoding::Text);
         wait::until(&format!("{name} to be resolvable"), || {
-            client.call(&format!("whois {name}")).lines().last().unwrap().starts_with("ok").then_some(())
+            client
+                .call(&format!("whois {name}"))
+                .lines()
+                .last()
+                .unwrap()
+                .starts_with("ok")
+                .then_some(())
         });
         let bare = name.split('@').next().unwrap();
         // Bare names are resolved through the client directory, which is updated separately.
@@ -39,7 +45,12 @@ fn sys_events(watcher: &mut Client) -> Vec<String> {
         let channel = event.get("channel").as_str().unwrap().to_owned();
         format!("{channel} {}", event.get("data")["name"].as_str().unwrap())
     };
-    watcher.drain_events().into_iter().filter(Event::is_message).map(describe).collect()
+    watcher
+        .drain_events()
+        .into_iter()
+        .filter(Event::is_message)
+        .map(describe)
+        .collect()
 }
 
 /// Prints a timing, which `cargo test -- --nocapture` shows.
@@ -59,8 +70,14 @@ impl SequenceTracker {
     fn record(&mut self, event: &Event) {
         let field = |key: &str| event.get(key).as_str().unwrap().to_owned();
         let seq = event.get("seq").as_u64().unwrap();
-        let last = self.last.entry((field("origin"), field("channel"))).or_insert(seq - 1);
-        assert!(seq > *last, "duplicate or reordered message: {event:?} after {last}");
+        let last = self
+            .last
+            .entry((field("origin"), field("channel")))
+            .or_insert(seq - 1);
+        assert!(
+            seq > *last,
+            "duplicate or reordered message: {event:?} after {last}"
+        );
         self.missed += seq - *last - 1;
         *last = seq;
     }

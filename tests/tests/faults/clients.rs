@@ -6,14 +6,14 @@
 use crate::guarantees::Checker;
 use crate::history::{Entry, Fault, Time};
 use fastrand::Rng;
-use rustix::event::{poll, PollFd, PollFlags, Timespec};
-use serde_json::{json, Value};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use serde_json::{Value, json};
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{BufWriter, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
-use std::sync::mpsc::{channel, Receiver, Sender};
+use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
 
 /// Number of `room.*` channels.
@@ -115,8 +115,15 @@ impl FaultLog {
 impl Clients {
     /// Creates one client for each entry of [`ROLES`] on each server.
     pub fn new(addrs: Vec<SocketAddr>, rng: Rng) -> Clients {
-        let client = |server, role| Client { role, server, connection: None, next_action_at: Time::ZERO };
-        let clients = (0..addrs.len()).flat_map(|server| ROLES.map(|role| client(server, role))).collect();
+        let client = |server, role| Client {
+            role,
+            server,
+            connection: None,
+            next_action_at: Time::ZERO,
+        };
+        let clients = (0..addrs.len())
+            .flat_map(|server| ROLES.map(|role| client(server, role)))
+            .collect();
         Clients {
             checker: Checker::default(),
             is_active: true,
@@ -138,27 +145,43 @@ impl Clients {
 
     /// Returns the name and server index of every connected client.
     pub fn connected(&self) -> Vec<(String, usize)> {
-        let connections = self.clients.iter().filter_map(|client| client.connection.as_ref().map(|connection| (connection, client.server)));
-        connections.map(|(connection, server)| (client_name(connection.conn), server)).collect()
+        let connections = self.clients.iter().filter_map(|client| {
+            client
+                .connection
+                .as_ref()
+                .map(|connection| (connection, client.server))
+        });
+        connections
+            .map(|(connection, server)| (client_name(connection.conn), server))
+            .collect()
     }
 
     /// Returns `true` if all transient clients have disconnected, and all others are connected and
     /// have nothing left to read.
     pub fn are_idle(&self) -> bool {
-        let is_settled = |client: &Client| client.connection.is_some() == (client.role != Role::Transient);
-        self.is_quiet && self.checker.replies.pending_count() == 0 && self.clients.iter().all(is_settled)
+        let is_settled =
+            |client: &Client| client.connection.is_some() == (client.role != Role::Transient);
+        self.is_quiet
+            && self.checker.replies.pending_count() == 0
+            && self.clients.iter().all(is_settled)
     }
 
     /// Starts writing a human-readable transcript to `path`.
     pub fn open_transcript(&mut self, path: &Path) {
-        self.transcript = Box::new(BufWriter::new(File::create(path).expect("failed to create the transcript")));
+        self.transcript = Box::new(BufWriter::new(
+            File::create(path).expect("failed to create the transcript"),
+        ));
     }
 
     /// Appends all violations to the transcript, clears them, and returns a summary.
     pub fn take_report(&mut self) -> String {
         let violations = std::mem::take(&mut self.checker.violations);
         for violation in &violations.0 {
-            let _ = writeln!(self.transcript, "{:.4} violation: {violation:?}", violation.at.as_secs_f64());
+            let _ = writeln!(
+                self.transcript,
+                "{:.4} violation: {violation:?}",
+                violation.at.as_secs_f64()
+            );
         }
         let _ = self.transcript.flush();
         violations.report()
@@ -167,8 +190,12 @@ impl Clients {
     pub fn record(&mut self, at: Time, entry: &Entry) {
         let time = at.as_secs_f64();
         let _ = match entry {
-            Entry::Received { conn, object } => writeln!(self.transcript, "{time:.4} {conn} < {object}"),
-            Entry::Sent { conn, command } => writeln!(self.transcript, "{time:.4} {conn} > {command}"),
+            Entry::Received { conn, object } => {
+                writeln!(self.transcript, "{time:.4} {conn} < {object}")
+            }
+            Entry::Sent { conn, command } => {
+                writeln!(self.transcript, "{time:.4} {conn} > {command}")
+            }
             other => writeln!(self.transcript, "{time:.4} {other:?}"),
         };
         self.checker.observe(at, entry);
@@ -185,12 +212,17 @@ impl Clients {
                 self.poll_once(&entries);
             }
             self.poll_once(&entries);
-            job.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+            job.join()
+                .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
         })
     }
 
     /// Drives the clients until `condition` holds. Returns `false` on timeout.
-    pub fn run_until(&mut self, timeout: Duration, mut condition: impl FnMut(&Clients) -> bool) -> bool {
+    pub fn run_until(
+        &mut self,
+        timeout: Duration,
+        mut condition: impl FnMut(&Clients) -> bool,
+    ) -> bool {
         let (_sender, no_faults) = channel();
         let deadline = self.now() + timeout;
         self.last_poll = self.now();
@@ -233,26 +265,53 @@ impl Clients {
         let now = self.now();
         let last = std::mem::replace(&mut self.last_poll, now);
         if now - last > STARVATION_THRESHOLD {
-            self.record(last, &Entry::Fault { fault: Fault::CpuStarvation, server: usize::MAX, peers: Vec::new() });
+            self.record(
+                last,
+                &Entry::Fault {
+                    fault: Fault::CpuStarvation,
+                    server: usize::MAX,
+                    peers: Vec::new(),
+                },
+            );
             self.record(now, &Entry::Healed { server: usize::MAX });
         }
 
         let reading: Vec<usize> = (0..self.clients.len())
-            .filter(|index| self.clients[*index].connection.as_ref().is_some_and(|connection| connection.paused_until <= now || !self.is_active))
+            .filter(|index| {
+                self.clients[*index]
+                    .connection
+                    .as_ref()
+                    .is_some_and(|connection| connection.paused_until <= now || !self.is_active)
+            })
             .collect();
         let mut fds: Vec<PollFd> = Vec::new();
-        for connection in reading.iter().filter_map(|index| self.clients[*index].connection.as_ref()) {
-            let wants_write = if connection.output.is_empty() { PollFlags::empty() } else { PollFlags::OUT };
+        for connection in reading
+            .iter()
+            .filter_map(|index| self.clients[*index].connection.as_ref())
+        {
+            let wants_write = if connection.output.is_empty() {
+                PollFlags::empty()
+            } else {
+                PollFlags::OUT
+            };
             fds.push(PollFd::new(&connection.stream, PollFlags::IN | wants_write));
         }
-        let timeout = Timespec { tv_sec: 0, tv_nsec: 4_000_000 };
+        let timeout = Timespec {
+            tv_sec: 0,
+            tv_nsec: 4_000_000,
+        };
         let _ = poll(&mut fds, Some(&timeout)); // EINTR is just an early wakeup
         let ready: Vec<bool> = fds.iter().map(|fd| !fd.revents().is_empty()).collect();
         drop(fds);
         self.is_quiet = !ready.contains(&true);
 
         self.record_faults(entries);
-        for index in reading.into_iter().zip(ready).filter(|(_, ready)| *ready).map(|(index, _)| index) {
+        for index in reading
+            .into_iter()
+            .zip(ready)
+            .filter(|(_, ready)| *ready)
+            .map(|(index, _)| index)
+        {
             self.read(index, entries);
         }
         for index in 0..self.clients.len() {
@@ -270,7 +329,9 @@ impl Clients {
     }
 
     fn read(&mut self, index: usize, entries: &Receiver<(Time, Entry)>) {
-        let Some(connection) = self.clients[index].connection.as_mut() else { return };
+        let Some(connection) = self.clients[index].connection.as_mut() else {
+            return;
+        };
         let mut buffer = [0; 64 << 10];
         let is_closed = match connection.stream.read(&mut buffer) {
             Ok(0) => true,
@@ -284,12 +345,16 @@ impl Clients {
         let (conn, mut input) = (connection.conn, std::mem::take(&mut connection.input));
         // Faults are reported before they are injected, so they precede the data just read.
         self.record_faults(entries);
-        let complete_len = input.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
-        for line in input[..complete_len].split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
+        let complete_len = input
+            .iter()
+            .rposition(|byte| *byte == b'\n')
+            .map_or(0, |end| end + 1);
+        for line in input[..complete_len]
+            .split(|byte| *byte == b'\n')
+            .filter(|line| !line.is_empty())
+        {
             let object = parse_line(line);
-            let response = (object["event"] == "request").then(
-                || json!({"op": "respond", "request_id": object["request_id"], "data": object["data"]}),
-            );
+            let response = (object["event"] == "request").then(|| json!({"op": "respond", "request_id": object["request_id"], "data": object["data"]}));
             let time = self.now();
             self.record(time, &Entry::Received { conn, object });
             if let Some(response) = response {
@@ -307,7 +372,9 @@ impl Clients {
     }
 
     fn write(&mut self, index: usize) {
-        let Some(connection) = self.clients[index].connection.as_mut() else { return };
+        let Some(connection) = self.clients[index].connection.as_mut() else {
+            return;
+        };
         while !connection.output.is_empty() {
             match connection.stream.write(connection.output.as_slices().0) {
                 Ok(n) => drop(connection.output.drain(..n)),
@@ -322,21 +389,34 @@ impl Clients {
         let now = self.now();
         if let Some(connection) = self.clients[index].connection.take() {
             self.clients[index].next_action_at = now + RECONNECT_DELAY;
-            self.record(now, &Entry::Closed { conn: connection.conn, by_client });
+            self.record(
+                now,
+                &Entry::Closed {
+                    conn: connection.conn,
+                    by_client,
+                },
+            );
         }
     }
 
     /// Closes a client's connection, either gracefully or with a reset.
     fn disconnect(&mut self, index: usize, gracefully: bool) {
-        if let Some(connection) = self.clients[index].connection.as_ref().filter(|_| !gracefully) {
-            let _ = rustix::net::sockopt::set_socket_linger(&connection.stream, Some(Duration::ZERO));
+        if let Some(connection) = self.clients[index]
+            .connection
+            .as_ref()
+            .filter(|_| !gracefully)
+        {
+            let _ =
+                rustix::net::sockopt::set_socket_linger(&connection.stream, Some(Duration::ZERO));
         }
         self.on_disconnect(index, true);
     }
 
     fn send(&mut self, index: usize, mut command: Value) {
         let now = self.now();
-        let Some(connection) = self.clients[index].connection.as_mut() else { return };
+        let Some(connection) = self.clients[index].connection.as_mut() else {
+            return;
+        };
         self.last_id += 1;
         command["id"] = json!(self.last_id);
         connection.output.extend(format!("{command}\n").bytes());
@@ -346,35 +426,61 @@ impl Clients {
 
     fn publish(&mut self, index: usize, channel: &str) {
         // The payload starts with the command's id, which identifies the message to the checker.
-        let padding =
-            if self.rng.u32(..50) == 0 { "x".repeat(self.rng.usize(..4000)) } else { String::new() };
+        let padding = if self.rng.u32(..50) == 0 {
+            "x".repeat(self.rng.usize(..4000))
+        } else {
+            String::new()
+        };
         let data = format!("{} {padding}", self.last_id + 1);
-        self.send(index, json!({"op": "publish", "channel": channel, "data": data}));
+        self.send(
+            index,
+            json!({"op": "publish", "channel": channel, "data": data}),
+        );
     }
 
     fn connect(&mut self, index: usize) {
-        let (role, server, now) = (self.clients[index].role, self.clients[index].server, self.now());
+        let (role, server, now) = (
+            self.clients[index].role,
+            self.clients[index].server,
+            self.now(),
+        );
         self.clients[index].next_action_at = now + RECONNECT_DELAY;
         // A server that is down refuses the connection immediately. For a stopped one, the kernel
         // accepts it.
-        let Ok(stream) = TcpStream::connect_timeout(&self.addrs[server], Duration::from_millis(200)) else {
+        let Ok(stream) =
+            TcpStream::connect_timeout(&self.addrs[server], Duration::from_millis(200))
+        else {
             return;
         };
-        stream.set_nonblocking(true).expect("failed to make the socket non-blocking");
+        stream
+            .set_nonblocking(true)
+            .expect("failed to make the socket non-blocking");
         stream.set_nodelay(true).expect("failed to set TCP_NODELAY");
 
         self.last_conn += 1;
         let conn = self.last_conn;
         let (input, output) = (Vec::new(), VecDeque::new());
-        self.clients[index].connection =
-            Some(Connection { conn, stream, input, output, paused_until: Time::ZERO, steps: 0, connected_at: now });
+        self.clients[index].connection = Some(Connection {
+            conn,
+            stream,
+            input,
+            output,
+            paused_until: Time::ZERO,
+            steps: 0,
+            connected_at: now,
+        });
         self.record(now, &Entry::Opened { conn, server });
         self.send(index, json!({"op": "hello", "name": client_name(conn)}));
 
         let subscribe = |channel: &str| json!({"op": "subscribe", "channel": channel});
-        let member = |channel: &str| json!({"op": "subscribe", "channel": channel, "group": "workers"});
+        let member =
+            |channel: &str| json!({"op": "subscribe", "channel": channel, "group": "workers"});
         let commands = match role {
-            Role::Subscriber => vec![subscribe("room.0"), subscribe("room.*"), subscribe("jobs.a")],
+            Role::Subscriber => vec![
+                subscribe("room.0"),
+                subscribe("room.*"),
+                subscribe("jobs.a"),
+            ],
             // Only on the first server, so that elsewhere a joiner is the first subscriber of its
             // channel.
             Role::SlowSubscriber if server == 0 => vec![subscribe("room.1"), subscribe("join.>")],
@@ -393,7 +499,11 @@ impl Clients {
 
     /// Performs a client's next action and schedules the following one.
     fn act(&mut self, index: usize) {
-        let (role, server, now) = (self.clients[index].role, self.clients[index].server, self.now());
+        let (role, server, now) = (
+            self.clients[index].role,
+            self.clients[index].server,
+            self.now(),
+        );
         let Some(connection) = self.clients[index].connection.as_mut() else {
             if self.is_active || role != Role::Transient {
                 self.connect(index);
@@ -402,7 +512,10 @@ impl Clients {
         };
 
         connection.steps += 1;
-        let (steps, is_new) = (connection.steps, now < connection.connected_at + Duration::from_secs(1));
+        let (steps, is_new) = (
+            connection.steps,
+            now < connection.connected_at + Duration::from_secs(1),
+        );
         let delay_ms = match role {
             Role::Publisher if self.is_active => {
                 // Publish more on a new connection, since its server may have just started.
@@ -414,7 +527,10 @@ impl Clients {
                 self.rng.u64(5..40)
             }
             Role::Joiner if self.is_active && steps <= JOIN_CHANNELS => {
-                self.send(index, json!({"op": "subscribe", "channel": format!("join.{}", steps - 1)}));
+                self.send(
+                    index,
+                    json!({"op": "subscribe", "channel": format!("join.{}", steps - 1)}),
+                );
                 self.rng.u64(200..1500)
             }
             Role::SlowSubscriber if self.is_active => {
@@ -423,8 +539,7 @@ impl Clients {
             }
             Role::Caller if self.is_active => {
                 let service = if self.rng.bool() { "near" } else { "far" };
-                let request =
-                    json!({"op": "request", "service": service, "data": steps, "timeout_ms": REQUEST_TIMEOUT_MS});
+                let request = json!({"op": "request", "service": service, "data": steps, "timeout_ms": REQUEST_TIMEOUT_MS});
                 self.send(index, request);
                 self.rng.u64(20..200)
             }
@@ -440,7 +555,9 @@ impl Clients {
                 self.rng.u64(100..800)
             }
             // Forces its requests to fail over to another provider.
-            Role::Provider if self.is_active && server == 1 && steps > 1 => return self.disconnect(index, false),
+            Role::Provider if self.is_active && server == 1 && steps > 1 => {
+                return self.disconnect(index, false);
+            }
             Role::Provider if server == 1 => self.rng.u64(3000..15_000),
             Role::Transient if steps == 1 => {
                 self.publish(index, "room.0");
@@ -460,8 +577,13 @@ impl Clients {
 /// arrives in the text encoding.
 fn parse_line(line: &[u8]) -> Value {
     let text = String::from_utf8_lossy(line);
-    match text.strip_prefix("* ").map(|notice| notice.strip_prefix("closing: ")) {
-        Some(Some(reason)) => json!({"event": "closing", "code": reason.split(':').next(), "text": reason}),
+    match text
+        .strip_prefix("* ")
+        .map(|notice| notice.strip_prefix("closing: "))
+    {
+        Some(Some(reason)) => {
+            json!({"event": "closing", "code": reason.split(':').next(), "text": reason})
+        }
         Some(None) => json!({"event": "notice", "text": text}),
         None => serde_json::from_slice(line).unwrap_or_else(|e| panic!("{e}: {text}")),
     }
@@ -474,5 +596,8 @@ fn client_name(conn: usize) -> String {
 /// Returns all channels that publishers write to.
 fn channels() -> Vec<String> {
     let rooms = (0..ROOM_CHANNELS).map(|n| format!("room.{n}"));
-    rooms.chain((0..JOIN_CHANNELS).map(|n| format!("join.{n}"))).chain(["jobs.a".into(), "jobs.b".into()]).collect()
+    rooms
+        .chain((0..JOIN_CHANNELS).map(|n| format!("join.{n}")))
+        .chain(["jobs.a".into(), "jobs.b".into()])
+        .collect()
 }

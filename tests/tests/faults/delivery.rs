@@ -1,8 +1,11 @@
 //! Checks message delivery: who must receive each message, how often and in which order, and
 //! whether losses are detectable.
 
-use crate::guarantees::{Violations, CLOSING_COMES, COUNTED, LOSS_SHOWS, ONE_COPY, ONE_MEMBER, ONE_NAME, ORDER, REACHES_ALL, SUBSCRIBERS};
-use crate::history::{Conn, Entry, History, Time, CONVERGENCE_TIME};
+use crate::guarantees::{
+    CLOSING_COMES, COUNTED, LOSS_SHOWS, ONE_COPY, ONE_MEMBER, ONE_NAME, ORDER, REACHES_ALL,
+    SUBSCRIBERS, Violations,
+};
+use crate::history::{CONVERGENCE_TIME, Conn, Entry, History, Time};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::time::Duration;
@@ -84,13 +87,21 @@ pub struct DeliveryChecker {
 }
 
 impl DeliveryChecker {
-    pub fn observe(&mut self, history: &History, at: Time, entry: &Entry, violations: &mut Violations) {
+    pub fn observe(
+        &mut self,
+        history: &History,
+        at: Time,
+        entry: &Entry,
+        violations: &mut Violations,
+    ) {
         match entry {
             Entry::Sent { conn, command } => self.on_command(history, at, *conn, command),
             Entry::Received { conn, object } if object["event"] == "message" => {
                 self.on_message(at, *conn, object, violations);
             }
-            Entry::Received { conn, object } if object["event"] == "notice" && object["code"] == "gap" => {
+            Entry::Received { conn, object }
+                if object["event"] == "notice" && object["code"] == "gap" =>
+            {
                 self.inboxes.entry(*conn).or_default().gap_notices.push(at);
             }
             Entry::Received { conn, object } if object.get("re").is_some() => {
@@ -105,14 +116,27 @@ impl DeliveryChecker {
         match command["op"].as_str() {
             Some("publish") => {
                 let server = history.conns[&conn].server;
-                let message = Message { conn, server, channel: channel(), sent_at: at, ack: None };
-                self.messages.insert(command["id"].as_u64().unwrap_or_default(), message);
+                let message = Message {
+                    conn,
+                    server,
+                    channel: channel(),
+                    sent_at: at,
+                    ack: None,
+                };
+                self.messages
+                    .insert(command["id"].as_u64().unwrap_or_default(), message);
             }
             Some("subscribe") => {
                 let inbox = self.inboxes.entry(conn).or_default();
                 let group = command["group"].as_str().map(str::to_owned);
                 let (id, pattern) = (command["id"].clone(), channel());
-                inbox.subscriptions.push(Subscription { id, requested_at: at, pattern, group, confirmed_at: None });
+                inbox.subscriptions.push(Subscription {
+                    id,
+                    requested_at: at,
+                    pattern,
+                    group,
+                    confirmed_at: None,
+                });
             }
             _ => {}
         }
@@ -129,22 +153,46 @@ impl DeliveryChecker {
             }
         }
 
-        let Some(id) = object["re"].as_u64() else { return };
-        let Some(message) = self.messages.get_mut(&id) else { return };
+        let Some(id) = object["re"].as_u64() else {
+            return;
+        };
+        let Some(message) = self.messages.get_mut(&id) else {
+            return;
+        };
         let ok = &object["ok"];
-        let (Some(origin), Some(seq)) = (ok["origin"].as_str(), ok["seq"].as_u64()) else { return };
+        let (Some(origin), Some(seq)) = (ok["origin"].as_str(), ok["seq"].as_u64()) else {
+            return;
+        };
         let subscribers = ok["subscribers"].as_u64().unwrap_or_default();
-        message.ack = Some(Ack { at, origin: origin.to_owned(), seq, subscribers });
+        message.ack = Some(Ack {
+            at,
+            origin: origin.to_owned(),
+            seq,
+            subscribers,
+        });
         let key = (origin.to_owned(), message.channel.clone());
         self.record_seq(at, key, seq, id, violations);
     }
 
     /// Records that `seq` identifies message `id`, and checks that it identifies no other message.
-    fn record_seq(&mut self, at: Time, key: (String, String), seq: u64, id: u64, violations: &mut Violations) {
+    fn record_seq(
+        &mut self,
+        at: Time,
+        key: (String, String),
+        seq: u64,
+        id: u64,
+        violations: &mut Violations,
+    ) {
         let (origin, channel) = key.clone();
         let previous = self.ids_by_seq.entry(key).or_default().insert(seq, id);
         if let Some(previous) = previous.filter(|previous| *previous != id) {
-            violations.push(ONE_NAME, at, format!("{origin} {channel} {seq} identifies both message {previous} and message {id}"));
+            violations.push(
+                ONE_NAME,
+                at,
+                format!(
+                    "{origin} {channel} {seq} identifies both message {previous} and message {id}"
+                ),
+            );
         }
     }
 
@@ -154,7 +202,10 @@ impl DeliveryChecker {
         let inbox = self.inboxes.entry(conn).or_default();
         let key = (text("origin"), channel.clone());
         let label = format!("client {conn}: {} {channel} {seq}", key.0);
-        let range = inbox.seq_ranges.entry(key.clone()).or_insert((seq, seq - 1));
+        let range = inbox
+            .seq_ranges
+            .entry(key.clone())
+            .or_insert((seq, seq - 1));
         let last = range.1;
         range.1 = last.max(seq);
         if channel.starts_with("$sys.") {
@@ -166,11 +217,21 @@ impl DeliveryChecker {
         }
 
         let data = text("data");
-        let Ok(id) = data.split(' ').next().unwrap_or_default().parse::<u64>() else { return };
+        let Ok(id) = data.split(' ').next().unwrap_or_default().parse::<u64>() else {
+            return;
+        };
         if !inbox.received.insert(id) {
-            violations.push(ONE_COPY, at, format!("{label} (message {id}) arrived twice"));
+            violations.push(
+                ONE_COPY,
+                at,
+                format!("{label} (message {id}) arrived twice"),
+            );
         } else if seq <= last {
-            violations.push(COUNTED, at, format!("{label} (message {id}) arrived after {last}"));
+            violations.push(
+                COUNTED,
+                at,
+                format!("{label} (message {id}) arrived after {last}"),
+            );
         }
         // A message from an earlier round is no longer tracked, but its `seq` is still recorded.
         if let Some(message) = self.messages.get(&id) {
@@ -189,25 +250,43 @@ impl DeliveryChecker {
 
     /// Returns `true` if any client has received the message.
     pub fn was_received(&self, id: u64) -> bool {
-        self.inboxes.values().any(|inbox| inbox.received.contains(&id))
+        self.inboxes
+            .values()
+            .any(|inbox| inbox.received.contains(&id))
     }
 
     /// Returns `true` if every message published since the cluster converged has been acknowledged
     /// and delivered.
     pub fn is_complete(&self, history: &History) -> bool {
-        let is_recent = |m: &&Message| history.converged_at.is_some_and(|converged_at| m.sent_at >= converged_at);
-        let channels: BTreeSet<&str> =
-            self.messages.values().filter(is_recent).map(|m| m.channel.as_str()).collect();
+        let is_recent = |m: &&Message| {
+            history
+                .converged_at
+                .is_some_and(|converged_at| m.sent_at >= converged_at)
+        };
+        let channels: BTreeSet<&str> = self
+            .messages
+            .values()
+            .filter(is_recent)
+            .map(|m| m.channel.as_str())
+            .collect();
         channels.into_iter().all(|channel| {
             let audience = self.audience(history, channel);
-            let mut messages = self.messages.iter().filter(|(_, m)| is_recent(m) && m.channel == channel);
+            let mut messages = self
+                .messages
+                .iter()
+                .filter(|(_, m)| is_recent(m) && m.channel == channel);
             messages.all(|(id, message)| {
                 // Whether any member of each group has received the message. Other clients are
                 // groups of one.
                 let mut groups: HashMap<Result<&str, usize>, bool> = HashMap::new();
-                for subscriber in audience.iter().filter(|subscriber| subscriber.client.closed.is_none()) {
+                for subscriber in audience
+                    .iter()
+                    .filter(|subscriber| subscriber.client.closed.is_none())
+                {
                     let group = subscriber.group.filter(|_| subscriber.copies == 0);
-                    let is_received = groups.entry(group.map(|(name, _)| name).ok_or(subscriber.conn)).or_default();
+                    let is_received = groups
+                        .entry(group.map(|(name, _)| name).ok_or(subscriber.conn))
+                        .or_default();
                     *is_received |= subscriber.inbox.received.contains(id);
                 }
                 message.ack.is_some() && groups.values().all(|is_received| *is_received)
@@ -217,13 +296,16 @@ impl DeliveryChecker {
 
     pub fn finish_round(&mut self, history: &History, violations: &mut Violations) {
         let channels: BTreeSet<&str> = self.messages.values().map(|m| m.channel.as_str()).collect();
-        let audiences: HashMap<&str, Vec<Subscriber>> =
-            channels.into_iter().map(|channel| (channel, self.audience(history, channel))).collect();
+        let audiences: HashMap<&str, Vec<Subscriber>> = channels
+            .into_iter()
+            .map(|channel| (channel, self.audience(history, channel)))
+            .collect();
         let mut detected_losses = 0;
         for (id, message) in &self.messages {
             if let Some(ack) = &message.ack {
                 let audience = &audiences[message.channel.as_str()];
-                detected_losses += check_subscribers(history, audience, *id, message, ack, violations);
+                detected_losses +=
+                    check_subscribers(history, audience, *id, message, ack, violations);
                 check_groups(history, audience, *id, message, ack, violations);
             }
         }
@@ -232,15 +314,25 @@ impl DeliveryChecker {
         self.check_seq_gaps(history, violations);
 
         self.messages.clear();
-        self.inboxes.retain(|conn, _| history.conns.get(conn).is_some_and(|conn| conn.closed.is_none()));
+        self.inboxes.retain(|conn, _| {
+            history
+                .conns
+                .get(conn)
+                .is_some_and(|conn| conn.closed.is_none())
+        });
         for inbox in self.inboxes.values_mut() {
             inbox.received.clear();
             inbox.gap_notices.clear();
             inbox.latest.clear();
         }
         // Keep the last `seq` of each live origin, to check continuity into the next round.
-        let origins: BTreeSet<&str> = history.servers.values().map(|info| info.origin.as_str()).collect();
-        self.ids_by_seq.retain(|(origin, _), _| origins.contains(origin.as_str()));
+        let origins: BTreeSet<&str> = history
+            .servers
+            .values()
+            .map(|info| info.origin.as_str())
+            .collect();
+        self.ids_by_seq
+            .retain(|(origin, _), _| origins.contains(origin.as_str()));
         for ids_by_seq in self.ids_by_seq.values_mut() {
             let last = ids_by_seq.pop_last();
             ids_by_seq.clear();
@@ -261,14 +353,19 @@ impl DeliveryChecker {
                 confirmed_by_timeout: false,
                 group: None,
             };
-            for subscription in inbox.subscriptions.iter().filter(|s| matches(&s.pattern, channel)) {
+            for subscription in inbox
+                .subscriptions
+                .iter()
+                .filter(|s| matches(&s.pattern, channel))
+            {
                 let since = subscription.confirmed_at.unwrap_or(Time::MAX);
                 match &subscription.group {
                     Some(name) => subscriber.group = Some((name, since)),
                     None => {
                         subscriber.since = Some(since.min(subscriber.since.unwrap_or(Time::MAX)));
                         subscriber.copies += 1;
-                        subscriber.confirmed_by_timeout |= since - subscription.requested_at >= SUBSCRIBE_TIMEOUT;
+                        subscriber.confirmed_by_timeout |=
+                            since - subscription.requested_at >= SUBSCRIBE_TIMEOUT;
                     }
                 }
             }
@@ -280,17 +377,28 @@ impl DeliveryChecker {
     /// Checks that `seq` has no gaps, other than those that unacknowledged publishes can explain.
     fn check_seq_gaps(&self, history: &History, violations: &mut Violations) {
         for ((origin, channel), ids_by_seq) in &self.ids_by_seq {
-            let (Some((first, _)), Some((last, _))) = (ids_by_seq.first_key_value(), ids_by_seq.last_key_value())
+            let (Some((first, _)), Some((last, _))) =
+                (ids_by_seq.first_key_value(), ids_by_seq.last_key_value())
             else {
                 continue;
             };
             let unknown = last - first + 1 - ids_by_seq.len() as u64;
-            let unacked = self.messages.values().filter(|m| m.ack.is_none() && m.channel == *channel);
+            let unacked = self
+                .messages
+                .values()
+                .filter(|m| m.ack.is_none() && m.channel == *channel);
             let unacked = unacked.count() as u64;
             if unknown > unacked {
-                let details = format!("{origin} {channel}: {unknown} sequence numbers in {first}..={last} match no message");
+                let details = format!(
+                    "{origin} {channel}: {unknown} sequence numbers in {first}..={last} match no \
+                     message"
+                );
                 let at = history.converged_at.unwrap_or_default();
-                violations.push(COUNTED, at, format!("{details}; {unacked} publishes were not acknowledged"));
+                violations.push(
+                    COUNTED,
+                    at,
+                    format!("{details}; {unacked} publishes were not acknowledged"),
+                );
             }
         }
     }
@@ -304,21 +412,28 @@ impl Inbox {
     /// Returns `true` if the client can detect the loss of a message, from a jump in `seq` or from
     /// a `gap` notice.
     fn can_detect_loss(&self, message: &Message, ack: &Ack) -> bool {
-        let range = self.seq_ranges.get(&(ack.origin.clone(), message.channel.clone()));
-        range.is_some_and(|(first, last)| (first + 1..*last).contains(&ack.seq)) || self.has_gap_notice_after(message)
+        let range = self
+            .seq_ranges
+            .get(&(ack.origin.clone(), message.channel.clone()));
+        range.is_some_and(|(first, last)| (first + 1..*last).contains(&ack.seq))
+            || self.has_gap_notice_after(message)
     }
 
     /// Returns `true` if a `gap` notice arrived after, or shortly before, a group message was sent.
     /// The publisher's server may have been the last to detect that the chosen member's server is
     /// dead.
     fn has_recent_gap_notice(&self, message: &Message) -> bool {
-        self.gap_notices.iter().any(|notice| *notice + DETECTION_SKEW >= message.sent_at)
+        self.gap_notices
+            .iter()
+            .any(|notice| *notice + DETECTION_SKEW >= message.sent_at)
     }
 
     /// Returns `true` if a `gap` notice arrived after the message was sent. An earlier notice
     /// cannot refer to it.
     fn has_gap_notice_after(&self, message: &Message) -> bool {
-        self.gap_notices.iter().any(|notice| *notice >= message.sent_at)
+        self.gap_notices
+            .iter()
+            .any(|notice| *notice >= message.sent_at)
     }
 }
 
@@ -333,19 +448,32 @@ fn check_subscribers(
     violations: &mut Violations,
 ) -> u64 {
     let mut detected_losses = 0;
-    for Subscriber { conn, client, inbox, since, confirmed_by_timeout, .. } in audience {
-        let Some(since) = since.filter(|since| *since < message.sent_at) else { continue };
+    for Subscriber {
+        conn,
+        client,
+        inbox,
+        since,
+        confirmed_by_timeout,
+        ..
+    } in audience
+    {
+        let Some(since) = since.filter(|since| *since < message.sent_at) else {
+            continue;
+        };
         if inbox.received.contains(&id) {
             continue;
         }
         let describe = || {
             let uptime = |origin: &str| {
-                (message.sent_at.saturating_sub(history.start_time(origin).unwrap_or(message.sent_at))).as_secs_f64()
+                (message
+                    .sent_at
+                    .saturating_sub(history.start_time(origin).unwrap_or(message.sent_at)))
+                .as_secs_f64()
             };
             format!(
-                "client {conn} on server {} was subscribed at {:.3} s and did not receive {} {} {}, which server {} \
-                 accepted from client {} between {:.3} and {:.3} s (message {id}); the servers were up for {:.2} and \
-                 {:.2} s",
+                "client {conn} on server {} was subscribed at {:.3} s and did not receive {} {} \
+                 {}, which server {} accepted from client {} between {:.3} and {:.3} s (message \
+                 {id}); the servers were up for {:.2} and {:.2} s",
                 client.server,
                 since.as_secs_f64(),
                 ack.origin,
@@ -364,7 +492,9 @@ fn check_subscribers(
                 violations.push(CLOSING_COMES, ack.at, describe());
             }
         } else if !(history.may_lose(message.server, client.server, message.sent_at, since)
-            || *confirmed_by_timeout && message.server != client.server && message.sent_at < since + CONVERGENCE_TIME)
+            || *confirmed_by_timeout
+                && message.server != client.server
+                && message.sent_at < since + CONVERGENCE_TIME)
         {
             violations.push(REACHES_ALL, ack.at, describe());
         } else if inbox.can_detect_loss(message, ack) {
@@ -379,19 +509,33 @@ fn check_subscribers(
 /// Checks that exactly one member of each group receives the message. If a fault prevents that, a
 /// member must have received a `gap` notice or disconnected. Also checks the subscriber count in
 /// the acknowledgment.
-fn check_groups(history: &History, audience: &[Subscriber], id: u64, message: &Message, ack: &Ack, violations: &mut Violations) {
+fn check_groups(
+    history: &History,
+    audience: &[Subscriber],
+    id: u64,
+    message: &Message,
+    ack: &Ack,
+    violations: &mut Violations,
+) {
     // Per group: the members that received the message, whether membership was stable, and whether
     // a loss was detectable.
     let mut groups: BTreeMap<&str, (Vec<usize>, bool, bool)> = BTreeMap::new();
     let (mut clients, mut copies) = (0, 0);
     // Ignore clients that disconnected before the message was sent.
-    for subscriber in audience.iter().filter(|subscriber| subscriber.client.closed.is_none_or(|closed| closed > message.sent_at)) {
+    for subscriber in audience.iter().filter(|subscriber| {
+        subscriber
+            .client
+            .closed
+            .is_none_or(|closed| closed > message.sent_at)
+    }) {
         let has_received = subscriber.inbox.received.contains(&id);
         match subscriber.group {
             // A member that joined later may receive the message, but does not have to.
-            Some((_, since)) if subscriber.copies == 0 && since >= message.sent_at && !has_received => {}
+            Some((_, since))
+                if subscriber.copies == 0 && since >= message.sent_at && !has_received => {}
             Some((name, since)) if subscriber.copies == 0 => {
-                let (receivers, is_stable, is_detectable) = groups.entry(name).or_insert((Vec::new(), true, false));
+                let (receivers, is_stable, is_detectable) =
+                    groups.entry(name).or_insert((Vec::new(), true, false));
                 receivers.extend(has_received.then_some(subscriber.conn));
                 let is_connected = subscriber.client.closed.is_none();
                 *is_stable &= is_connected && since < message.sent_at;
@@ -403,33 +547,63 @@ fn check_groups(history: &History, audience: &[Subscriber], id: u64, message: &M
     }
 
     for (group, (receivers, is_stable, is_detectable)) in &groups {
-        let label = format!("message {id} ({} {} {})", ack.origin, message.channel, ack.seq);
+        let label = format!(
+            "message {id} ({} {} {})",
+            ack.origin, message.channel, ack.seq
+        );
         if receivers.len() > 1 {
-            violations.push(ONE_MEMBER, ack.at, format!("{label} was delivered to members {receivers:?} of {group}"));
+            violations.push(
+                ONE_MEMBER,
+                ack.at,
+                format!("{label} was delivered to members {receivers:?} of {group}"),
+            );
         } else if receivers.is_empty() && *is_stable && !history.any_fault_since(message.sent_at) {
-            violations.push(ONE_MEMBER, ack.at, format!("{label} was delivered to no member of {group}"));
+            violations.push(
+                ONE_MEMBER,
+                ack.at,
+                format!("{label} was delivered to no member of {group}"),
+            );
         } else if receivers.is_empty() && !is_detectable {
             violations.push(
                 LOSS_SHOWS,
                 ack.at,
-                format!("{label} was delivered to no member of {group}, and none received a gap notice"),
+                format!(
+                    "{label} was delivered to no member of {group}, and none received a gap notice"
+                ),
             );
         }
     }
 
     // A client on another server may be counted once per overlapping subscription.
-    let groups_reached = groups.values().filter(|(receivers, ..)| !receivers.is_empty()).count() as u64;
+    let groups_reached = groups
+        .values()
+        .filter(|(receivers, ..)| !receivers.is_empty())
+        .count() as u64;
     let expected = clients + groups_reached..=copies + groups_reached;
-    if history.converged_at.is_some_and(|converged_at| converged_at < message.sent_at) && !expected.contains(&ack.subscribers) {
-        let details = format!("message {id} to {} has subscribers={}", message.channel, ack.subscribers);
-        violations.push(SUBSCRIBERS, ack.at, format!("{details}, expected {expected:?}"));
+    if history
+        .converged_at
+        .is_some_and(|converged_at| converged_at < message.sent_at)
+        && !expected.contains(&ack.subscribers)
+    {
+        let details = format!(
+            "message {id} to {} has subscribers={}",
+            message.channel, ack.subscribers
+        );
+        violations.push(
+            SUBSCRIBERS,
+            ack.at,
+            format!("{details}, expected {expected:?}"),
+        );
     }
 }
 
 /// Returns `true` if the client's own server accepted the message before closing the connection in
 /// a drain.
 fn must_have_been_queued(client: &Conn, ack: &Ack) -> bool {
-    let drained = client.closing.as_ref().filter(|(_, closing)| closing["code"] == "draining");
+    let drained = client
+        .closing
+        .as_ref()
+        .filter(|(_, closing)| closing["code"] == "draining");
     client.origin == ack.origin && drained.is_some_and(|(closed, _)| ack.at < *closed)
 }
 

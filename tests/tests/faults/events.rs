@@ -1,7 +1,7 @@
 //! Checks that the `$sys.client.*` and `$sys.server.*` events that each watcher receives are
 //! consistent, and converge on the actual state.
 
-use crate::guarantees::{Violations, CLOSED_ONCE, EVENTS};
+use crate::guarantees::{CLOSED_ONCE, EVENTS, Violations};
 use crate::history::{Entry, History, Time};
 use serde_json::Value;
 use std::collections::HashMap;
@@ -25,15 +25,24 @@ pub struct EventChecker {
 }
 
 impl EventChecker {
-    pub fn observe(&mut self, history: &History, at: Time, entry: &Entry, violations: &mut Violations) {
+    pub fn observe(
+        &mut self,
+        history: &History,
+        at: Time,
+        entry: &Entry,
+        violations: &mut Violations,
+    ) {
         match entry {
             Entry::Sent { conn, command }
-                if command["op"] == "subscribe" && command["channel"].to_string().starts_with("\"$sys.") =>
+                if command["op"] == "subscribe"
+                    && command["channel"].to_string().starts_with("\"$sys.") =>
             {
                 self.watchers.entry(*conn).or_default().subscribe_id = command["id"].clone();
             }
             Entry::Received { conn, object } => {
-                let Some(watcher) = self.watchers.get_mut(conn) else { return };
+                let Some(watcher) = self.watchers.get_mut(conn) else {
+                    return;
+                };
                 if object.get("ok").is_some() && object["re"] == watcher.subscribe_id {
                     watcher.since = Some(at);
                 }
@@ -41,8 +50,10 @@ impl EventChecker {
                 if let Some(event) = channel.strip_prefix("$sys.") {
                     let server = history.conns[conn].server;
                     if let Some((promise, reason)) = watcher.apply(event, &object["data"]) {
-                        let details =
-                            format!("watcher {conn} of server {server}: {reason}: {event} {}", object["data"]);
+                        let details = format!(
+                            "watcher {conn} of server {server}: {reason}: {event} {}",
+                            object["data"]
+                        );
                         violations.push(promise, at, details);
                     }
                 }
@@ -55,35 +66,59 @@ impl EventChecker {
     /// Checks that every watcher's view matches the actual state.
     pub fn finish_round(&mut self, history: &History, at: Time, violations: &mut Violations) {
         for (conn, watcher) in &mut self.watchers {
-            let Some(since) = watcher.since else { continue };
+            let Some(since) = watcher.since else {
+                continue;
+            };
             let server = history.conns[conn].server;
             let mut report = |details: String| {
-                violations.push(EVENTS, at, format!("watcher {conn} of server {server} {details}"));
+                violations.push(
+                    EVENTS,
+                    at,
+                    format!("watcher {conn} of server {server} {details}"),
+                );
             };
             for (other, client) in &history.conns {
-                let Some(id) = &client.client_id else { continue };
+                let Some(id) = &client.client_id else {
+                    continue;
+                };
                 let (client_server, opened) = (client.server, client.opened.as_secs_f64());
-                let label = format!("client {other} of server {client_server}, {id}, connected at {opened:.3} s");
+                let label = format!(
+                    "client {other} of server {client_server}, {id}, connected at {opened:.3} s"
+                );
                 match (client.closed, watcher.clients.get(id)) {
-                    (None, None) if client.opened > since => report(format!("missed the connect of {label}")),
+                    (None, None) if client.opened > since => {
+                        report(format!("missed the connect of {label}"))
+                    }
                     // A client that connected and disconnected while its server was unreachable
                     // need not be reported.
                     (Some(_), None)
-                        if client.opened > since && !history.was_disrupted(server, client_server, client.opened) =>
+                        if client.opened > since
+                            && !history.was_disrupted(server, client_server, client.opened) =>
                     {
                         report(format!("missed the connect of {label}"));
                     }
                     (None, Some(false)) => report(format!("saw a spurious disconnect of {label}")),
                     (Some(closed), Some(true)) => {
-                        report(format!("missed the disconnect at {:.3} s of {label}", closed.as_secs_f64()));
+                        report(format!(
+                            "missed the disconnect at {:.3} s of {label}",
+                            closed.as_secs_f64()
+                        ));
                     }
                     _ => {}
                 }
             }
 
-            let is_running = |origin: &str| history.servers.values().any(|info| info.origin == origin);
-            for (origin, up) in watcher.servers.iter().filter(|(origin, up)| **up != is_running(origin)) {
-                report(format!("considers {origin} {}", if *up { "up" } else { "down" }));
+            let is_running =
+                |origin: &str| history.servers.values().any(|info| info.origin == origin);
+            for (origin, up) in watcher
+                .servers
+                .iter()
+                .filter(|(origin, up)| **up != is_running(origin))
+            {
+                report(format!(
+                    "considers {origin} {}",
+                    if *up { "up" } else { "down" }
+                ));
             }
 
             watcher.clients.retain(|_, connected| *connected);
@@ -94,22 +129,24 @@ impl EventChecker {
 
 impl Watcher {
     /// Applies an event. Returns the violation if it contradicts earlier events.
-    fn apply(&mut self, event: &str, data: &Value) -> Option<(crate::guarantees::Promise, &'static str)> {
+    fn apply(
+        &mut self,
+        event: &str,
+        data: &Value,
+    ) -> Option<(crate::guarantees::Promise, &'static str)> {
         let id = |key: &str| data[key].as_str().unwrap_or_default().to_owned();
         match event {
-            "client.opened" => {
-                (self.clients.insert(id("client_id"), true) == Some(true)).then_some((EVENTS, "opened twice"))
-            }
+            "client.opened" => (self.clients.insert(id("client_id"), true) == Some(true))
+                .then_some((EVENTS, "opened twice")),
             "client.closed" => {
                 let previous = self.clients.insert(id("client_id"), false);
                 (previous == Some(false)).then_some((CLOSED_ONCE, "closed twice"))
             }
-            "server.joined" => {
-                (self.servers.insert(id("origin"), true) == Some(true)).then_some((EVENTS, "joined twice"))
-            }
-            "server.left" | "server.down" => {
-                (self.servers.insert(id("origin"), false) == Some(false)).then_some((EVENTS, "left twice"))
-            }
+            "server.joined" => (self.servers.insert(id("origin"), true) == Some(true))
+                .then_some((EVENTS, "joined twice")),
+            "server.left" | "server.down" => (self.servers.insert(id("origin"), false)
+                == Some(false))
+            .then_some((EVENTS, "left twice")),
             _ => None,
         }
     }

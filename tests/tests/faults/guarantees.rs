@@ -1,10 +1,10 @@
 //! The guarantees under test, quoted verbatim from the documentation, and the checker that reports
 //! violations of them.
 
-use crate::history::{Entry, History, Time};
-use crate::replies::ReplyChecker;
 use crate::delivery::DeliveryChecker;
 use crate::events::EventChecker;
+use crate::history::{Entry, History, Time};
+use crate::replies::ReplyChecker;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -27,7 +27,9 @@ pub(crate) use promises;
 promises! {
     "reference/protocol.md":
     ONE_ANSWER "A command with an `id` receives exactly one reply, whose first field is `re`.",
-    ORDER "Messages from one publisher on one channel arrive in the order in which they were published.",
+    ORDER
+        "Messages from one publisher on one channel arrive in the order in which they were \
+         published.",
     COUNTED "`seq` numbers the messages of that origin on that channel, without gaps.",
     ONE_NAME "a `seq` never identifies two messages",
     ONE_COPY "A client receives a message once, however many of its subscriptions match.",
@@ -37,16 +39,22 @@ promises! {
     CLOSING_REASON "| `draining` | server | The server is about to stop. |",
     CLOSING_RETRY "below 200 if `try` lists other servers, and otherwise between 200 and 1,500.",
     CLOSING_TRY "`try` lists the client addresses of other servers in order of preference.",
-    DRAIN_ANSWERS "It rejects new requests with `draining`, but still delivers the responses to pending ones.",
+    DRAIN_ANSWERS
+        "It rejects new requests with `draining`, but still delivers the responses to pending \
+         ones.",
     REQUESTS "If a provider disconnects before responding, the request goes to another provider",
     REQUEST_TIME "A request fails with `timeout` after `timeout_ms`, which defaults to 5,000.",
     EVENTS "Each server reports the events of the whole cluster to its own clients.",
     "reference/guarantees.md":
-    LOSS_SHOWS "A subscriber that misses messages observes a jump in `seq`, a `gap` notice, or a disconnect.",
+    LOSS_SHOWS
+        "A subscriber that misses messages observes a jump in `seq`, a `gap` notice, or a \
+         disconnect.",
     "guides/high-availability.md":
     REACHES_ALL "A message published on one server reaches the subscribers on all servers once each",
     ONE_MEMBER "each message goes to at most one member, if possible on the publisher's server.",
-    SUBSCRIBE_TIME "`subscribe` is acknowledged when all linked servers have confirmed the subscription, or after 250 ms",
+    SUBSCRIBE_TIME
+        "`subscribe` is acknowledged when all linked servers have confirmed the subscription, or \
+         after 250 ms",
     LIST_TIME "Each server has one second to respond",
     CLOSED_ONCE "each of its clients is reported as closed once",
     AGREE "Ten seconds after it heals, all servers agree again.",
@@ -71,23 +79,38 @@ pub struct Violations(pub Vec<Violation>);
 
 impl Violations {
     pub fn push(&mut self, promise: Promise, at: Time, details: String) {
-        self.0.push(Violation { promise, at, details });
+        self.0.push(Violation {
+            promise,
+            at,
+            details,
+        });
     }
 
     /// Formats the number of violations of each guarantee, and the first violation of each burst.
     pub fn report(&self) -> String {
         let mut by_promise: BTreeMap<Promise, Vec<&Violation>> = BTreeMap::new();
         for violation in &self.0 {
-            by_promise.entry(violation.promise).or_default().push(violation);
+            by_promise
+                .entry(violation.promise)
+                .or_default()
+                .push(violation);
         }
         let mut out = String::new();
         for (promise, mut violations) in by_promise {
             violations.sort_by_key(|violation| violation.at);
-            out += &format!("\n{} times: docs/{}: \"{}\"\n", violations.len(), promise.document, promise.quote);
+            out += &format!(
+                "\n{} times: docs/{}: \"{}\"\n",
+                violations.len(),
+                promise.document,
+                promise.quote
+            );
             let bursts = violations.chunk_by(|a, b| b.at < a.at + BURST_GAP);
             for burst in bursts.take(MAX_BURSTS) {
                 let (at, details) = (burst[0].at.as_secs_f64(), &burst[0].details);
-                out += &format!("    {} times starting at {at:.3} s: {details}\n", burst.len());
+                out += &format!(
+                    "    {} times starting at {at:.3} s: {details}\n",
+                    burst.len()
+                );
             }
         }
         out
@@ -107,17 +130,23 @@ pub struct Checker {
 impl Checker {
     pub fn observe(&mut self, at: Time, entry: &Entry) {
         self.history.observe(at, entry);
-        self.delivery.observe(&self.history, at, entry, &mut self.violations);
-        self.replies.observe(&self.history, at, entry, &mut self.violations);
-        self.events.observe(&self.history, at, entry, &mut self.violations);
+        self.delivery
+            .observe(&self.history, at, entry, &mut self.violations);
+        self.replies
+            .observe(&self.history, at, entry, &mut self.violations);
+        self.events
+            .observe(&self.history, at, entry, &mut self.violations);
     }
 
     /// Runs the end-of-round checks. Call it once all faults are healed and all messages have
     /// arrived.
     pub fn finish_round(&mut self, at: Time) {
-        self.replies.finish_round(&self.delivery, at, &mut self.violations);
-        self.delivery.finish_round(&self.history, &mut self.violations);
-        self.events.finish_round(&self.history, at, &mut self.violations);
+        self.replies
+            .finish_round(&self.delivery, at, &mut self.violations);
+        self.delivery
+            .finish_round(&self.history, &mut self.violations);
+        self.events
+            .finish_round(&self.history, at, &mut self.violations);
         self.history.finish_round();
     }
 }

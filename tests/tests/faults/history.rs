@@ -43,9 +43,17 @@ pub enum Fault {
 #[derive(Debug, Clone)]
 pub enum Entry {
     /// A server started accepting clients.
-    Started { server: usize, addr: String, origin: String },
+    Started {
+        server: usize,
+        addr: String,
+        origin: String,
+    },
     /// A fault started, affecting the links between `server` and `peers`.
-    Fault { fault: Fault, server: usize, peers: Vec<usize> },
+    Fault {
+        fault: Fault,
+        server: usize,
+        peers: Vec<usize>,
+    },
     /// A killed or drained server exited.
     Exited { server: usize },
     /// A server's fault ended. After a kill or drain, the server accepts clients again.
@@ -108,22 +116,51 @@ pub struct History {
 impl History {
     pub fn observe(&mut self, at: Time, entry: &Entry) {
         match entry {
-            Entry::Started { server, addr, origin } => {
+            Entry::Started {
+                server,
+                addr,
+                origin,
+            } => {
                 self.start_times.entry(origin.clone()).or_insert(at);
-                self.servers.insert(*server, Incarnation { addr: addr.clone(), origin: origin.clone() });
+                self.servers.insert(
+                    *server,
+                    Incarnation {
+                        addr: addr.clone(),
+                        origin: origin.clone(),
+                    },
+                );
             }
-            Entry::Fault { fault, server, peers } => {
+            Entry::Fault {
+                fault,
+                server,
+                peers,
+            } => {
                 self.converged_at = None;
                 let (fault, server, peers) = (*fault, *server, peers.clone());
-                self.incidents.push(Incident { fault, server, peers, started: at, exited: None, healed: None });
+                self.incidents.push(Incident {
+                    fault,
+                    server,
+                    peers,
+                    started: at,
+                    exited: None,
+                    healed: None,
+                });
             }
             Entry::Exited { server } => {
-                for incident in self.incidents.iter_mut().filter(|i| i.server == *server && i.healed.is_none()) {
+                for incident in self
+                    .incidents
+                    .iter_mut()
+                    .filter(|i| i.server == *server && i.healed.is_none())
+                {
                     incident.exited = Some(at);
                 }
             }
             Entry::Healed { server } => {
-                for incident in self.incidents.iter_mut().filter(|i| i.server == *server && i.healed.is_none()) {
+                for incident in self
+                    .incidents
+                    .iter_mut()
+                    .filter(|i| i.server == *server && i.healed.is_none())
+                {
                     incident.healed = Some(at);
                 }
             }
@@ -142,10 +179,15 @@ impl History {
             }
             Entry::Sent { .. } => {}
             Entry::Received { conn, object } => {
-                let Some(conn) = self.conns.get_mut(conn) else { return };
+                let Some(conn) = self.conns.get_mut(conn) else {
+                    return;
+                };
                 if let Some(id) = object["ok"]["client_id"].as_str() {
                     conn.client_id = Some(id.to_owned());
-                    conn.origin = object["ok"]["origin"].as_str().unwrap_or_default().to_owned();
+                    conn.origin = object["ok"]["origin"]
+                        .as_str()
+                        .unwrap_or_default()
+                        .to_owned();
                 }
                 if object["event"] == "closing" && conn.closing.is_none() {
                     conn.closing = Some((at, object.clone()));
@@ -182,8 +224,13 @@ impl History {
                 Fault::Drain => incident.exited.is_some_and(|exited| exited <= sent),
                 // The link survives a short pause, so nothing is lost unless the subscription was
                 // confirmed before the paused server registered it.
-                Fault::Pause if incident.healed.is_none_or(|healed| healed - incident.started < SHORT_PAUSE) => {
-                    incident.started <= since + MAX_IN_FLIGHT && incident.started <= sent + MAX_IN_FLIGHT
+                Fault::Pause
+                    if incident
+                        .healed
+                        .is_none_or(|healed| healed - incident.started < SHORT_PAUSE) =>
+                {
+                    incident.started <= since + MAX_IN_FLIGHT
+                        && incident.started <= sent + MAX_IN_FLIGHT
                 }
                 _ => incident.started <= sent + MAX_IN_FLIGHT,
             };
@@ -194,19 +241,30 @@ impl History {
 
     /// Returns `true` if any fault has been in effect since `time`.
     pub fn any_fault_since(&self, time: Time) -> bool {
-        self.incidents.iter().any(|incident| self.in_effect(incident, time))
+        self.incidents
+            .iter()
+            .any(|incident| self.in_effect(incident, time))
     }
 
     /// Returns `true` if one of `faults`, or CPU starvation, has affected `server` since the given
     /// time.
     pub fn had_fault(&self, server: usize, faults: &[Fault], since: Time) -> bool {
-        let is_relevant = |incident: &&Incident| incident.fault == Fault::CpuStarvation || incident.server == server && faults.contains(&incident.fault);
-        self.incidents.iter().filter(is_relevant).any(|incident| self.in_effect(incident, since))
+        let is_relevant = |incident: &&Incident| {
+            incident.fault == Fault::CpuStarvation
+                || incident.server == server && faults.contains(&incident.fault)
+        };
+        self.incidents
+            .iter()
+            .filter(is_relevant)
+            .any(|incident| self.in_effect(incident, since))
     }
 
     /// Returns the start time of the kill or drain that terminated the client's server.
     pub fn terminated_by(&self, fault: Fault, client: &Conn) -> Option<Time> {
-        let mut incidents = self.incidents.iter().filter(|incident| incident.server == client.server && incident.fault == fault);
+        let mut incidents = self
+            .incidents
+            .iter()
+            .filter(|incident| incident.server == client.server && incident.fault == fault);
         incidents
             .find(|incident| incident.exited.is_none_or(|exited| client.opened <= exited))
             .map(|incident| incident.started)
@@ -215,26 +273,43 @@ impl History {
     /// Returns `true` if any fault has affected traffic between `server` and `peer`, which may be
     /// equal, since the given time.
     pub fn was_disrupted(&self, server: usize, peer: usize, since: Time) -> bool {
-        self.incidents.iter().any(|incident| incident.affects(server, peer) && self.in_effect(incident, since))
+        self.incidents
+            .iter()
+            .any(|incident| incident.affects(server, peer) && self.in_effect(incident, since))
     }
 
     /// Returns `true` if `server` should consider `peer` reachable, because no recent fault affects
     /// their link. An ongoing drain of `server` itself is ignored.
     pub fn should_reach(&self, server: usize, peer: usize, at: Time) -> bool {
-        let is_own_drain = |incident: &Incident| incident.server == server && incident.fault == Fault::Drain && incident.healed.is_none();
-        let mut incidents = self.incidents.iter().filter(|incident| !is_own_drain(incident));
+        let is_own_drain = |incident: &Incident| {
+            incident.server == server && incident.fault == Fault::Drain && incident.healed.is_none()
+        };
+        let mut incidents = self
+            .incidents
+            .iter()
+            .filter(|incident| !is_own_drain(incident));
         !incidents.any(|incident| incident.affects(server, peer) && self.in_effect(incident, at))
     }
 
     /// Returns `true` if `server` has been down long enough for all peers to have detected it.
     pub fn is_known_dead(&self, server: usize, at: Time) -> bool {
-        let is_down = |incident: &Incident| matches!(incident.fault, Fault::Kill | Fault::Drain) && incident.healed.is_none();
-        self.incidents.iter().any(|incident| incident.server == server && is_down(incident) && incident.started + CONVERGENCE_TIME * 2 < at)
+        let is_down = |incident: &Incident| {
+            matches!(incident.fault, Fault::Kill | Fault::Drain) && incident.healed.is_none()
+        };
+        self.incidents.iter().any(|incident| {
+            incident.server == server
+                && is_down(incident)
+                && incident.started + CONVERGENCE_TIME * 2 < at
+        })
     }
 
     /// Returns `true` if the effects of `incident` had not ended by `time`.
     fn in_effect(&self, incident: &Incident, time: Time) -> bool {
-        let end = incident.healed.map(|healed| self.converged_at.unwrap_or(Time::MAX).min(healed + CONVERGENCE_TIME));
+        let end = incident.healed.map(|healed| {
+            self.converged_at
+                .unwrap_or(Time::MAX)
+                .min(healed + CONVERGENCE_TIME)
+        });
         end.is_none_or(|end| time < end)
     }
 }
@@ -246,7 +321,11 @@ impl Incident {
         }
         if server == peer {
             // A partitioned server still serves its own clients.
-            return self.server == server && !matches!(self.fault, Fault::OneWayPartition | Fault::Partition | Fault::PacketLoss);
+            return self.server == server
+                && !matches!(
+                    self.fault,
+                    Fault::OneWayPartition | Fault::Partition | Fault::PacketLoss
+                );
         }
         let affects_link = |a, b| self.server == a && self.peers.contains(&b);
         affects_link(server, peer) || affects_link(peer, server)

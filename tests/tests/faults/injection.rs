@@ -24,8 +24,15 @@ pub fn choose(rng: &mut Rng, count: usize, servers: usize, has_network: bool) ->
     let mut steps: Vec<Step> = Vec::new();
     let mut start = Duration::ZERO;
     while steps.len() < count {
-        let kinds =
-            [Fault::Kill, Fault::Drain, Fault::Pause, Fault::Hang, Fault::OneWayPartition, Fault::Partition, Fault::PacketLoss];
+        let kinds = [
+            Fault::Kill,
+            Fault::Drain,
+            Fault::Pause,
+            Fault::Hang,
+            Fault::OneWayPartition,
+            Fault::Partition,
+            Fault::PacketLoss,
+        ];
         let fault = kinds[rng.usize(..if has_network { 7 } else { 4 })];
         let duration = Duration::from_millis(match fault {
             Fault::Kill | Fault::Drain => rng.u64(0..3000),
@@ -33,7 +40,10 @@ pub fn choose(rng: &mut Rng, count: usize, servers: usize, has_network: bool) ->
             Fault::Hang => rng.u64(6000..13_000),
             // Half of the partitions are short enough for the links to survive.
             Fault::OneWayPartition | Fault::Partition if rng.bool() => rng.u64(1000..5000),
-            Fault::OneWayPartition | Fault::Partition | Fault::PacketLoss | Fault::CpuStarvation => rng.u64(5000..12_000),
+            Fault::OneWayPartition
+            | Fault::Partition
+            | Fault::PacketLoss
+            | Fault::CpuStarvation => rng.u64(5000..12_000),
         });
         let server = rng.usize(..servers);
         let mut peers: Vec<usize> = (0..servers).filter(|peer| *peer != server).collect();
@@ -43,7 +53,13 @@ pub fn choose(rng: &mut Rng, count: usize, servers: usize, has_network: bool) ->
         }
         let active: Vec<&Step> = steps.iter().filter(|step| step.end > start).collect();
         if active.len() < servers - 1 && active.iter().all(|step| step.server != server) {
-            steps.push(Step { fault, server, peers, start, end: start + duration });
+            steps.push(Step {
+                fault,
+                server,
+                peers,
+                start,
+                end: start + duration,
+            });
         }
         // The next fault may start before this one ends.
         start += Duration::from_millis(rng.u64(500..5000));
@@ -55,15 +71,21 @@ pub fn choose(rng: &mut Rng, count: usize, servers: usize, has_network: bool) ->
 /// healed.
 pub fn inject(steps: &[Step], cluster: &mut Cluster, network: Option<&Network>, log: &FaultLog) {
     let started = Instant::now();
-    let mut transitions: Vec<(Time, bool, &Step)> =
-        steps.iter().flat_map(|step| [(step.start, true, step), (step.end, false, step)]).collect();
+    let mut transitions: Vec<(Time, bool, &Step)> = steps
+        .iter()
+        .flat_map(|step| [(step.start, true, step), (step.end, false, step)])
+        .collect();
     transitions.sort_by_key(|(at, ..)| *at);
     for (at, is_start, step) in transitions {
         // This sleep paces the schedule; it does not wait for a condition.
         std::thread::sleep(at.saturating_sub(started.elapsed()));
         if is_start {
             let (fault, server, peers) = (step.fault, step.server, step.peers.clone());
-            log.record(Entry::Fault { fault, server, peers });
+            log.record(Entry::Fault {
+                fault,
+                server,
+                peers,
+            });
             begin(step, cluster, network);
             if matches!(fault, Fault::Kill | Fault::Drain) {
                 log.record(Entry::Exited { server });
@@ -73,7 +95,9 @@ pub fn inject(steps: &[Step], cluster: &mut Cluster, network: Option<&Network>, 
             if matches!(step.fault, Fault::Kill | Fault::Drain) {
                 log.record(started_entry(cluster, step.server));
             }
-            log.record(Entry::Healed { server: step.server });
+            log.record(Entry::Healed {
+                server: step.server,
+            });
         }
     }
 }
@@ -81,7 +105,11 @@ pub fn inject(steps: &[Step], cluster: &mut Cluster, network: Option<&Network>, 
 /// Returns the history entry for a server that has just started.
 pub fn started_entry(cluster: &Cluster, server: usize) -> Entry {
     let hub = cluster.hub(server);
-    Entry::Started { server, addr: hub.addr().to_string(), origin: hub.origin().to_owned() }
+    Entry::Started {
+        server,
+        addr: hub.addr().to_string(),
+        origin: hub.origin().to_owned(),
+    }
 }
 
 fn begin(step: &Step, cluster: &mut Cluster, network: Option<&Network>) {
@@ -90,8 +118,14 @@ fn begin(step: &Step, cluster: &mut Cluster, network: Option<&Network>) {
         Fault::Drain => cluster.terminate(step.server),
         Fault::Pause | Fault::Hang => cluster.pause(step.server),
         Fault::OneWayPartition | Fault::Partition | Fault::PacketLoss => {
-            let Some(network) = network else { return };
-            let rule = if step.fault == Fault::PacketLoss { "numgen inc mod 5 == 0" } else { "" };
+            let Some(network) = network else {
+                return;
+            };
+            let rule = if step.fault == Fault::PacketLoss {
+                "numgen inc mod 5 == 0"
+            } else {
+                ""
+            };
             network.block_inbound_from(step.server, &step.peers, rule);
             if step.fault == Fault::Partition {
                 network.block_outbound_to(step.server, &step.peers);

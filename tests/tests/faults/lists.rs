@@ -35,18 +35,40 @@ pub fn view(hub: &Hub) -> View {
     let servers = client.call("servers").json()["servers"].clone();
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let client_name = |row: &Value| format!("{}@{}", text(&row["name"]), text(&row["server"]));
-    let alive = rows(&servers).iter().filter(|row| row["state"] == "alive").map(|row| text(&row["name"]));
+    let alive = rows(&servers)
+        .iter()
+        .filter(|row| row["state"] == "alive")
+        .map(|row| text(&row["name"]));
     let mut view = View {
         server: hub.origin().to_owned(),
-        members: rows(&clients).iter().map(client_name).chain(alive).collect(),
+        members: rows(&clients)
+            .iter()
+            .map(client_name)
+            .chain(alive)
+            .collect(),
         ..View::default()
     };
     for (list, keys) in LISTS {
         let reply = client.call(list).json().clone();
         view.missing.extend(missing(&reply["missing"]));
-        let table = reply.as_object().into_iter().flatten().find(|(key, _)| *key != "missing");
-        let project = |row: &Value| keys.iter().map(|key| row[key].clone()).collect::<Value>().to_string();
-        view.lists.push(table.into_iter().flat_map(|(_, table)| rows(table)).map(project).collect());
+        let table = reply
+            .as_object()
+            .into_iter()
+            .flatten()
+            .find(|(key, _)| *key != "missing");
+        let project = |row: &Value| {
+            keys.iter()
+                .map(|key| row[key].clone())
+                .collect::<Value>()
+                .to_string()
+        };
+        view.lists.push(
+            table
+                .into_iter()
+                .flat_map(|(_, table)| rows(table))
+                .map(project)
+                .collect(),
+        );
     }
     view
 }
@@ -60,7 +82,9 @@ pub fn differences(views: &[View], members: &BTreeSet<String>) -> Vec<String> {
             if listed != expected {
                 let extra: Vec<&String> = listed.difference(expected).collect();
                 let absent: Vec<&String> = expected.difference(listed).collect();
-                differences.push(format!("{server} lists {list} with {extra:?} and without {absent:?}"));
+                differences.push(format!(
+                    "{server} lists {list} with {extra:?} and without {absent:?}"
+                ));
             }
         };
         compare("clients and servers", &view.members, members);
@@ -68,7 +92,10 @@ pub fn differences(views: &[View], members: &BTreeSet<String>) -> Vec<String> {
             compare(list, &view.lists[n], &views[0].lists[n]);
         }
         if !view.missing.is_empty() {
-            differences.push(format!("{server} received no response from {:?}", view.missing));
+            differences.push(format!(
+                "{server} received no response from {:?}",
+                view.missing
+            ));
         }
     }
     differences

@@ -6,24 +6,24 @@
 
 #![allow(clippy::unwrap_used)] // a panic is the intended way for a test to fail
 
-mod replies;
 mod clients;
 mod delivery;
 mod durable;
 mod events;
-mod injection;
-mod lists;
 mod guarantees;
 mod history;
+mod injection;
+mod lists;
+mod replies;
 mod tests;
 
 use clients::Clients;
 use fastrand::Rng;
-use hubbub_tests::cluster::NAMES;
-use hubbub_tests::{wait, Cluster, Network};
-use lists::View;
 use guarantees::AGREE;
 use history::Entry;
+use hubbub_tests::cluster::NAMES;
+use hubbub_tests::{Cluster, Network, wait};
+use lists::View;
 use std::fmt::Write as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -40,7 +40,11 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(25);
 /// Reads an integer from an environment variable.
 fn env_number(name: &str) -> Option<u64> {
     let value = std::env::var(name).ok()?;
-    Some(value.parse().unwrap_or_else(|_| panic!("{name}={value}: expected an integer")))
+    Some(
+        value
+            .parse()
+            .unwrap_or_else(|_| panic!("{name}={value}: expected an integer")),
+    )
 }
 
 #[test]
@@ -58,7 +62,10 @@ fn guarantees_hold_under_faults() {
             // Separate runtime directories force the servers to discover each other over the
             // network.
             let runtime_dir = builder.dir().join("run");
-            network.attach(index, builder).run_dir(&runtime_dir).args(network.join_args())
+            network
+                .attach(index, builder)
+                .run_dir(&runtime_dir)
+                .args(network.join_args())
         }
         None => builder.default_peer_timeout(),
     });
@@ -70,7 +77,8 @@ fn guarantees_hold_under_faults() {
     let mut summary = format!("HUBBUB_SEED={seed}, {count} servers\n");
     let mut has_violations = false;
     for round in 0.. {
-        let transcript = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("faults-{seed}-{round}.log"));
+        let transcript =
+            Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("faults-{seed}-{round}.log"));
         clients.open_transcript(&transcript);
         for server in 0..count {
             let now = clients.now();
@@ -85,14 +93,21 @@ fn guarantees_hold_under_faults() {
         finish_round(&mut clients, &cluster);
 
         let delivery = &clients.checker.delivery;
-        let counts = format!("{} messages, {} detected losses", delivery.checked, delivery.detected_losses);
+        let counts = format!(
+            "{} messages, {} detected losses",
+            delivery.checked, delivery.detected_losses
+        );
         println!("round {round} ended at {:.1?}: {counts}", clients.now());
         let report = clients.take_report();
         if report.is_empty() {
             let _ = std::fs::remove_file(&transcript);
         } else {
             has_violations = true;
-            let _ = writeln!(summary, "{report}\nthe transcript is in {}\n", transcript.display());
+            let _ = writeln!(
+                summary,
+                "{report}\nthe transcript is in {}\n",
+                transcript.display()
+            );
             println!("{steps:?}\n{report}");
         }
         if started.elapsed() >= Duration::from_secs(60 * minutes) {
@@ -108,8 +123,13 @@ fn finish_round(clients: &mut Clients, cluster: &Cluster) {
     clients.is_active = false;
     clients.run_until(RECOVERY_TIMEOUT, Clients::are_idle);
 
-    let names = clients.connected().into_iter().map(|(name, index)| format!("{name}@{}", NAMES[index]));
-    let servers = NAMES[..cluster.hubs().len()].iter().map(|name| (*name).to_owned());
+    let names = clients
+        .connected()
+        .into_iter()
+        .map(|(name, index)| format!("{name}@{}", NAMES[index]));
+    let servers = NAMES[..cluster.hubs().len()]
+        .iter()
+        .map(|name| (*name).to_owned());
     let members = names.chain(servers).collect();
     let mut differences = Vec::new();
     let converged = clients.run_during(|_| {
@@ -121,12 +141,20 @@ fn finish_round(clients: &mut Clients, cluster: &Cluster) {
     });
     let now = clients.now();
     if converged.is_none() {
-        clients.checker.violations.push(AGREE, now, differences.join("\n        "));
+        clients
+            .checker
+            .violations
+            .push(AGREE, now, differences.join("\n        "));
     }
 
     clients.record(now, &Entry::Converged);
     clients.publish_final_messages();
-    clients.run_until(RECOVERY_TIMEOUT, |clients| clients.checker.delivery.is_complete(&clients.checker.history));
+    clients.run_until(RECOVERY_TIMEOUT, |clients| {
+        clients
+            .checker
+            .delivery
+            .is_complete(&clients.checker.history)
+    });
     let now = clients.now();
     clients.checker.finish_round(now);
 }

@@ -2,7 +2,10 @@
 //! carries a reason.
 
 use crate::delivery::DeliveryChecker;
-use crate::guarantees::{Violations, Promise, CLOSING_COMES, CLOSING_IS_LAST, CLOSING_REASON, CLOSING_RETRY, CLOSING_TRY, DRAIN_ANSWERS, LIST_TIME, ONE_ANSWER, REQUESTS, REQUEST_TIME, SUBSCRIBE_TIME};
+use crate::guarantees::{
+    CLOSING_COMES, CLOSING_IS_LAST, CLOSING_REASON, CLOSING_RETRY, CLOSING_TRY, DRAIN_ANSWERS,
+    LIST_TIME, ONE_ANSWER, Promise, REQUEST_TIME, REQUESTS, SUBSCRIBE_TIME, Violations,
+};
 use crate::history::{Conn, Entry, Fault, History, Time};
 use serde_json::Value;
 use std::collections::{BTreeMap, HashMap};
@@ -41,20 +44,46 @@ pub struct ReplyChecker {
 }
 
 impl ReplyChecker {
-    pub fn observe(&mut self, history: &History, at: Time, entry: &Entry, violations: &mut Violations) {
+    pub fn observe(
+        &mut self,
+        history: &History,
+        at: Time,
+        entry: &Entry,
+        violations: &mut Violations,
+    ) {
         match entry {
             Entry::Sent { conn, command } => {
                 if command["op"] == "serve" {
                     let service = command["service"].as_str().unwrap_or_default().to_owned();
-                    self.providers.insert(*conn, Provider { service, since: None });
+                    self.providers.insert(
+                        *conn,
+                        Provider {
+                            service,
+                            since: None,
+                        },
+                    );
                 }
                 let id = command["id"].as_u64().unwrap_or_default();
-                self.pending.insert((*conn, id), PendingCommand { sent_at: at, command: command.clone() });
+                self.pending.insert(
+                    (*conn, id),
+                    PendingCommand {
+                        sent_at: at,
+                        command: command.clone(),
+                    },
+                );
             }
             Entry::Received { conn, object } => {
                 let client = &history.conns[conn];
-                if client.closing.as_ref().is_some_and(|(closed_at, _)| *closed_at < at) {
-                    violations.push(CLOSING_IS_LAST, at, format!("client {conn} received {object} after `closing`"));
+                if client
+                    .closing
+                    .as_ref()
+                    .is_some_and(|(closed_at, _)| *closed_at < at)
+                {
+                    violations.push(
+                        CLOSING_IS_LAST,
+                        at,
+                        format!("client {conn} received {object} after `closing`"),
+                    );
                 } else if object["event"] == "closing" {
                     check_closing(history, client, at, object, violations);
                 } else if object.get("re").is_some() {
@@ -69,10 +98,23 @@ impl ReplyChecker {
         }
     }
 
-    fn on_reply(&mut self, history: &History, at: Time, conn: usize, object: &Value, violations: &mut Violations) {
-        let pending = object["re"].as_u64().and_then(|id| self.pending.remove(&(conn, id)));
+    fn on_reply(
+        &mut self,
+        history: &History,
+        at: Time,
+        conn: usize,
+        object: &Value,
+        violations: &mut Violations,
+    ) {
+        let pending = object["re"]
+            .as_u64()
+            .and_then(|id| self.pending.remove(&(conn, id)));
         let Some(pending) = pending else {
-            violations.push(ONE_ANSWER, at, format!("client {conn} received an unsolicited or duplicate reply: {object}"));
+            violations.push(
+                ONE_ANSWER,
+                at,
+                format!("client {conn} received an unsolicited or duplicate reply: {object}"),
+            );
             return;
         };
 
@@ -80,7 +122,9 @@ impl ReplyChecker {
         let op = pending.command["op"].as_str().unwrap_or_default();
         match op {
             "serve" => {
-                self.providers.entry(conn).and_modify(|p| p.since = object.get("ok").map(|_| at));
+                self.providers
+                    .entry(conn)
+                    .and_modify(|p| p.since = object.get("ok").map(|_| at));
             }
             "request" => self.check_request(history, at, server, &pending, object, violations),
             _ => {}
@@ -97,11 +141,16 @@ impl ReplyChecker {
         };
         let elapsed = at - pending.sent_at;
         let was_stopped = history.had_fault(server, &[Fault::Pause, Fault::Hang], pending.sent_at);
-        if let Some((promise, _)) = time_limit.filter(|(_, limit)| elapsed > *limit + SLACK && !was_stopped) {
+        if let Some((promise, _)) =
+            time_limit.filter(|(_, limit)| elapsed > *limit + SLACK && !was_stopped)
+        {
             violations.push(
                 promise,
                 at,
-                format!("client {conn} waited {elapsed:?} for the reply to {}", pending.command),
+                format!(
+                    "client {conn} waited {elapsed:?} for the reply to {}",
+                    pending.command
+                ),
             );
         }
     }
@@ -116,7 +165,12 @@ impl ReplyChecker {
         object: &Value,
         violations: &mut Violations,
     ) {
-        let describe = || format!("a client of server {server} sent {} and received {object}", pending.command);
+        let describe = || {
+            format!(
+                "a client of server {server} sent {} and received {object}",
+                pending.command
+            )
+        };
         if let Some(ok) = object.get("ok") {
             if ok["data"] != pending.command["data"] {
                 violations.push(REQUESTS, at, describe());
@@ -127,17 +181,37 @@ impl ReplyChecker {
         let is_available = |(conn, provider): (&usize, &Provider)| {
             let provider_server = history.conns[conn].server;
             // A new service takes a moment to propagate to the other servers.
-            let is_propagated = provider.since.is_some_and(|since| since + SLACK < pending.sent_at);
+            let is_propagated = provider
+                .since
+                .is_some_and(|since| since + SLACK < pending.sent_at);
             provider.service == pending.command["service"]
                 && is_propagated
                 && !history.was_disrupted(server, provider_server, pending.sent_at)
         };
-        if let Some((conn, _)) = self.providers.iter().find(|provider| is_available(*provider)) {
-            violations.push(REQUESTS, at, format!("{}, although client {conn} provides the service", describe()));
+        if let Some((conn, _)) = self
+            .providers
+            .iter()
+            .find(|provider| is_available(*provider))
+        {
+            violations.push(
+                REQUESTS,
+                at,
+                format!(
+                    "{}, although client {conn} provides the service",
+                    describe()
+                ),
+            );
         }
     }
 
-    fn on_disconnect(&mut self, history: &History, at: Time, conn: usize, by_client: bool, violations: &mut Violations) {
+    fn on_disconnect(
+        &mut self,
+        history: &History,
+        at: Time,
+        conn: usize,
+        by_client: bool,
+        violations: &mut Violations,
+    ) {
         let client = &history.conns[&conn];
         let mut outstanding = Vec::new();
         self.pending.retain(|(owner, id), pending| {
@@ -154,7 +228,10 @@ impl ReplyChecker {
             violations.push(
                 CLOSING_COMES,
                 at,
-                format!("client {conn} of server {} was disconnected without `closing`", client.server),
+                format!(
+                    "client {conn} of server {} was disconnected without `closing`",
+                    client.server
+                ),
             );
             return;
         }
@@ -162,10 +239,12 @@ impl ReplyChecker {
         // Use the start of the drain, since the client may have noticed the close much later.
         let drain_started = history.terminated_by(Fault::Drain, client).unwrap_or(at);
         for (id, sent_at, command) in outstanding {
-            let was_stopped = history.had_fault(client.server, &[Fault::Pause, Fault::Hang], sent_at);
+            let was_stopped =
+                history.had_fault(client.server, &[Fault::Pause, Fault::Hang], sent_at);
             if sent_at + DRAIN_RACE_WINDOW < drain_started && !was_stopped {
-                let details =
-                    format!("client {conn} sent {command} at {sent_at:.3?} and was closed without a reply");
+                let details = format!(
+                    "client {conn} sent {command} at {sent_at:.3?} and was closed without a reply"
+                );
                 violations.push(DRAIN_ANSWERS, at, details);
             } else if command["op"] == "publish" {
                 self.unacked_publishes.push((conn, id, at));
@@ -178,7 +257,12 @@ impl ReplyChecker {
         self.pending.len()
     }
 
-    pub fn finish_round(&mut self, delivery: &DeliveryChecker, at: Time, violations: &mut Violations) {
+    pub fn finish_round(
+        &mut self,
+        delivery: &DeliveryChecker,
+        at: Time,
+        violations: &mut Violations,
+    ) {
         for ((conn, _), pending) in &self.pending {
             let (command, sent_at) = (&pending.command, pending.sent_at);
             violations.push(
@@ -187,18 +271,33 @@ impl ReplyChecker {
                 format!("client {conn} received no reply to {command}, sent at {sent_at:.3?}"),
             );
         }
-        for (conn, id, at) in self.unacked_publishes.drain(..).filter(|(_, id, _)| delivery.was_received(*id)) {
-            let details =
-                format!("client {conn} was closed without a reply to message {id}, which was delivered");
+        for (conn, id, at) in self
+            .unacked_publishes
+            .drain(..)
+            .filter(|(_, id, _)| delivery.was_received(*id))
+        {
+            let details = format!(
+                "client {conn} was closed without a reply to message {id}, which was delivered"
+            );
             violations.push(ONE_ANSWER, at, details);
         }
     }
 }
 
-fn check_closing(history: &History, client: &Conn, at: Time, closing: &Value, violations: &mut Violations) {
+fn check_closing(
+    history: &History,
+    client: &Conn,
+    at: Time,
+    closing: &Value,
+    violations: &mut Violations,
+) {
     let server = client.server;
     let mut report = |promise, reason: &str| {
-        violations.push(promise, at, format!("a client of server {server} received {closing}: {reason}"));
+        violations.push(
+            promise,
+            at,
+            format!("a client of server {server} received {closing}: {reason}"),
+        );
     };
     if closing["code"] != "draining" || history.terminated_by(Fault::Drain, client).is_none() {
         report(CLOSING_REASON, "no injected fault explains the close");
@@ -208,26 +307,41 @@ fn check_closing(history: &History, client: &Conn, at: Time, closing: &Value, vi
         return; // the text encoding has no `retry_ms` or `try`
     }
 
-    let suggested: Vec<&str> =
-        closing["try"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
+    let suggested: Vec<&str> = closing["try"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(Value::as_str)
+        .collect();
     let retry = closing["retry_ms"].as_u64().unwrap_or(u64::MAX);
-    let is_in_range = if suggested.is_empty() { (200..=1500).contains(&retry) } else { retry < 200 };
+    let is_in_range = if suggested.is_empty() {
+        (200..=1500).contains(&retry)
+    } else {
+        retry < 200
+    };
     if !is_in_range {
         report(CLOSING_RETRY, "retry_ms is out of range");
     }
 
     let peers = history.servers.iter().filter(|(peer, _)| **peer != server);
-    let peers: Vec<(usize, &str)> = peers.map(|(peer, info)| (*peer, info.addr.as_str())).collect();
+    let peers: Vec<(usize, &str)> = peers
+        .map(|(peer, info)| (*peer, info.addr.as_str()))
+        .collect();
     for addr in &suggested {
         match peers.iter().find(|(_, peer)| peer == addr) {
             None => report(CLOSING_TRY, &format!("{addr} is not the address of a peer")),
             Some((peer, _)) if history.is_known_dead(*peer, at) => {
-                report(CLOSING_TRY, &format!("{addr} has been down for a long time"));
+                report(
+                    CLOSING_TRY,
+                    &format!("{addr} has been down for a long time"),
+                );
             }
             Some(_) => {}
         }
     }
-    let reachable = peers.iter().any(|(peer, _)| history.should_reach(server, *peer, at));
+    let reachable = peers
+        .iter()
+        .any(|(peer, _)| history.should_reach(server, *peer, at));
     if suggested.is_empty() && reachable {
         report(CLOSING_TRY, "`try` is empty although peers are reachable");
     }

@@ -1,10 +1,10 @@
 //! Tests of the checker: it must detect every kind of violation in handwritten histories, and none
 //! in valid ones.
 
-use crate::lists::{differences, View};
 use crate::guarantees::{self, Checker, Promise};
 use crate::history::{Entry, Fault, Time};
-use serde_json::{json, Value};
+use crate::lists::{View, differences};
+use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
@@ -27,13 +27,34 @@ open 2 1
 /// client C, and `wait S` advances time by S seconds.
 const INVALID: &[(Promise, &str)] = &[
     (guarantees::ONE_ANSWER, r#"1 > {"op":"ping","id":9}"#),
-    (guarantees::ONE_ANSWER, "1 > {\"op\":\"ping\",\"id\":9}\n1 < {\"re\":9,\"ok\":{}}\n1 < {\"re\":9,\"ok\":{}}"),
-    (guarantees::ORDER, "publish 5 2\npublish 6 1\ndeliver 2 6 1\ndeliver 2 5 2"),
-    (guarantees::COUNTED, "publish 5 1\ndeliver 2 5 1\npublish 6 3\ndeliver 2 6 3"),
-    (guarantees::COUNTED, "publish 5 1\npublish 6 2\ndeliver 2 6 2\ndeliver 2 5 1"),
-    (guarantees::COUNTED, "system 2 joined 4 x-1\nsystem 2 joined 6 y-1"),
-    (guarantees::ONE_NAME, "publish 5 1\ndeliver 2 5 1\npublish 6 1\ndeliver 2 6 1"),
-    (guarantees::ONE_COPY, "publish 5 1\ndeliver 2 5 1\ndeliver 2 5 1"),
+    (
+        guarantees::ONE_ANSWER,
+        "1 > {\"op\":\"ping\",\"id\":9}\n1 < {\"re\":9,\"ok\":{}}\n1 < {\"re\":9,\"ok\":{}}",
+    ),
+    (
+        guarantees::ORDER,
+        "publish 5 2\npublish 6 1\ndeliver 2 6 1\ndeliver 2 5 2",
+    ),
+    (
+        guarantees::COUNTED,
+        "publish 5 1\ndeliver 2 5 1\npublish 6 3\ndeliver 2 6 3",
+    ),
+    (
+        guarantees::COUNTED,
+        "publish 5 1\npublish 6 2\ndeliver 2 6 2\ndeliver 2 5 1",
+    ),
+    (
+        guarantees::COUNTED,
+        "system 2 joined 4 x-1\nsystem 2 joined 6 y-1",
+    ),
+    (
+        guarantees::ONE_NAME,
+        "publish 5 1\ndeliver 2 5 1\npublish 6 1\ndeliver 2 6 1",
+    ),
+    (
+        guarantees::ONE_COPY,
+        "publish 5 1\ndeliver 2 5 1\ndeliver 2 5 1",
+    ),
     (
         guarantees::SUBSCRIBERS,
         "converged\n1 > {\"op\":\"publish\",\"channel\":\"room\",\"data\":\"5\",\"id\":5}\n\
@@ -51,7 +72,10 @@ const INVALID: &[(Promise, &str)] = &[
         guarantees::CLOSING_IS_LAST,
         "fault Drain 1\n2 < {\"event\":\"closing\",\"code\":\"draining\",\"retry_ms\":9,\"try\":[\"a\"]}\ndeliver 2 5 1",
     ),
-    (guarantees::CLOSING_REASON, r#"2 < {"event":"closing","code":"slow-consumer","retry_ms":0,"try":[]}"#),
+    (
+        guarantees::CLOSING_REASON,
+        r#"2 < {"event":"closing","code":"slow-consumer","retry_ms":0,"try":[]}"#,
+    ),
     (
         guarantees::CLOSING_RETRY,
         "fault Drain 1\n2 < {\"event\":\"closing\",\"code\":\"draining\",\"retry_ms\":900,\"try\":[\"a\"]}",
@@ -80,39 +104,56 @@ const INVALID: &[(Promise, &str)] = &[
         "1 > {\"op\":\"request\",\"service\":\"s\",\"timeout_ms\":1000,\"id\":8}\nwait 20\n\
          1 < {\"re\":8,\"error\":{\"code\":\"timeout\"}}",
     ),
-    (guarantees::EVENTS, "system 2 joined 4 x-1\nsystem 2 joined 5 x-1"),
+    (
+        guarantees::EVENTS,
+        "system 2 joined 4 x-1\nsystem 2 joined 5 x-1",
+    ),
     (
         guarantees::EVENTS,
         "open 3 0\n3 > {\"op\":\"hello\",\"id\":8}\n3 < {\"re\":8,\"ok\":{\"client_id\":\"u3\"}}",
     ),
     (guarantees::REACHES_ALL, "publish 5 1"),
-    (guarantees::LOSS_SHOWS, "fault Kill 0\npublish 5 1\nexited 0\nhealed 0"),
     (
         guarantees::LOSS_SHOWS,
-        "open 3 1\n3 > {\"op\":\"subscribe\",\"channel\":\"jobs\",\"group\":\"g\",\"id\":3}\n3 < {\"re\":3,\"ok\":{}}\n\
-         fault Partition 1\n1 > {\"op\":\"publish\",\"channel\":\"jobs\",\"data\":\"5\",\"id\":5}\n\
-         1 < {\"re\":5,\"ok\":{\"origin\":\"a-1\",\"seq\":1,\"subscribers\":1}}\nhealed 1",
+        "fault Kill 0\npublish 5 1\nexited 0\nhealed 0",
+    ),
+    (
+        guarantees::LOSS_SHOWS,
+        "open 3 1\n3 > {\"op\":\"subscribe\",\"channel\":\"jobs\",\"group\":\"g\",\"id\":3}\n3 < \
+         {\"re\":3,\"ok\":{}}\nfault Partition 1\n1 > \
+         {\"op\":\"publish\",\"channel\":\"jobs\",\"data\":\"5\",\"id\":5}\n1 < \
+         {\"re\":5,\"ok\":{\"origin\":\"a-1\",\"seq\":1,\"subscribers\":1}}\nhealed 1",
     ),
     (
         guarantees::ONE_MEMBER,
-        "open 3 1\n3 > {\"op\":\"subscribe\",\"channel\":\"jobs\",\"group\":\"g\",\"id\":3}\n3 < {\"re\":3,\"ok\":{}}\n\
-         open 4 1\n4 > {\"op\":\"subscribe\",\"channel\":\"*\",\"group\":\"g\",\"id\":4}\n4 < {\"re\":4,\"ok\":{}}\n\
-         1 > {\"op\":\"publish\",\"channel\":\"jobs\",\"data\":\"5\",\"id\":5}\n\
-         1 < {\"re\":5,\"ok\":{\"origin\":\"a-1\",\"seq\":1,\"subscribers\":1}}\ndeliver 3 5 1\ndeliver 4 5 1",
+        "open 3 1\n3 > {\"op\":\"subscribe\",\"channel\":\"jobs\",\"group\":\"g\",\"id\":3}\n3 < \
+         {\"re\":3,\"ok\":{}}\nopen 4 1\n4 > \
+         {\"op\":\"subscribe\",\"channel\":\"*\",\"group\":\"g\",\"id\":4}\n4 < \
+         {\"re\":4,\"ok\":{}}\n1 > \
+         {\"op\":\"publish\",\"channel\":\"jobs\",\"data\":\"5\",\"id\":5}\n1 < \
+         {\"re\":5,\"ok\":{\"origin\":\"a-1\",\"seq\":1,\"subscribers\":1}}\ndeliver 3 5 \
+         1\ndeliver 4 5 1",
     ),
     (
         guarantees::SUBSCRIBE_TIME,
         "1 > {\"op\":\"subscribe\",\"channel\":\"x\",\"id\":8}\nwait 20\n1 < {\"re\":8,\"ok\":{}}",
     ),
-    (guarantees::LIST_TIME, "1 > {\"op\":\"clients\",\"id\":8}\nwait 20\n1 < {\"re\":8,\"ok\":{}}"),
-    (guarantees::CLOSED_ONCE, "system 2 closed 4 u1\nsystem 2 closed 5 u1"),
+    (
+        guarantees::LIST_TIME,
+        "1 > {\"op\":\"clients\",\"id\":8}\nwait 20\n1 < {\"re\":8,\"ok\":{}}",
+    ),
+    (
+        guarantees::CLOSED_ONCE,
+        "system 2 closed 4 u1\nsystem 2 closed 5 u1",
+    ),
 ];
 
 /// Histories without violations.
 const VALID: &[&str] = &[
     "publish 5 1\ndeliver 2 5 1\npublish 6 2\ndeliver 2 6 2\nconverged\npublish 7 3\ndeliver 2 7 3",
     // The loss is detectable from a jump in `seq`, or from a notice.
-    "publish 5 1\ndeliver 2 5 1\nfault Partition 0\npublish 6 2\nhealed 0\npublish 7 3\ndeliver 2 7 3",
+    "publish 5 1\ndeliver 2 5 1\nfault Partition 0\npublish 6 2\nhealed 0\npublish 7 3\ndeliver 2 \
+     7 3",
     "fault Kill 0\npublish 5 1\nexited 0\nhealed 0\n2 < {\"event\":\"notice\",\"code\":\"gap\"}",
     "fault Kill 1\nend 2\npublish 5 1\nexited 1\nhealed 1",
     "fault Drain 1\n2 < {\"event\":\"closing\",\"code\":\"draining\",\"retry_ms\":9,\"try\":[\"a\"]}\nend 2\npublish 5 1",
@@ -124,35 +165,63 @@ fn parse_entries(line: &str) -> Vec<Entry> {
     let object = || serde_json::from_str::<Value>(line.splitn(3, ' ').nth(2).unwrap()).unwrap();
     let message = |channel: &str, seq: usize, data: Value| json!({"event": "message", "channel": channel, "origin": "a-1", "seq": seq, "data": data});
     vec![match words[0] {
-        "open" => Entry::Opened { conn: number(1), server: number(2) },
-        "end" => Entry::Closed { conn: number(1), by_client: false },
+        "open" => Entry::Opened {
+            conn: number(1),
+            server: number(2),
+        },
+        "end" => Entry::Closed {
+            conn: number(1),
+            by_client: false,
+        },
         "converged" => Entry::Converged,
         "exited" => Entry::Exited { server: number(1) },
         "healed" => Entry::Healed { server: number(1) },
         "fault" => {
             let fault = [Fault::Kill, Fault::Drain, Fault::Partition];
-            let fault = fault.into_iter().find(|fault| format!("{fault:?}") == words[1]).unwrap();
-            Entry::Fault { fault, server: number(2), peers: vec![1 - number(2)] }
+            let fault = fault
+                .into_iter()
+                .find(|fault| format!("{fault:?}") == words[1])
+                .unwrap();
+            Entry::Fault {
+                fault,
+                server: number(2),
+                peers: vec![1 - number(2)],
+            }
         }
         "publish" => {
             let (id, seq) = (number(1), number(2));
             let command = json!({"op": "publish", "channel": "room", "data": words[1], "id": id});
             let object = json!({"re": id, "ok": {"origin": "a-1", "seq": seq, "subscribers": 1}});
-            return vec![Entry::Sent { conn: 1, command }, Entry::Received { conn: 1, object }];
+            return vec![
+                Entry::Sent { conn: 1, command },
+                Entry::Received { conn: 1, object },
+            ];
         }
         "deliver" => {
             let channel = if number(1) > 2 { "jobs" } else { "room" };
-            Entry::Received { conn: number(1), object: message(channel, number(3), json!(words[2])) }
+            Entry::Received {
+                conn: number(1),
+                object: message(channel, number(3), json!(words[2])),
+            }
         }
         "system" => {
             let (channel, key) = match words[2] {
                 "joined" => ("$sys.server.joined", "origin"),
                 _ => ("$sys.client.closed", "client_id"),
             };
-            Entry::Received { conn: number(1), object: message(channel, number(3), json!({key: words[4]})) }
+            Entry::Received {
+                conn: number(1),
+                object: message(channel, number(3), json!({key: words[4]})),
+            }
         }
-        _ if words[1] == ">" => Entry::Sent { conn: number(0), command: object() },
-        _ => Entry::Received { conn: number(0), object: object() },
+        _ if words[1] == ">" => Entry::Sent {
+            conn: number(0),
+            command: object(),
+        },
+        _ => Entry::Received {
+            conn: number(0),
+            object: object(),
+        },
     }]
 }
 
@@ -161,9 +230,20 @@ fn check(lines: &str) -> Checker {
     let mut now = Time::ZERO;
     for (server, addr) in ["a", "b"].into_iter().enumerate() {
         let origin = format!("{addr}-1");
-        checker.observe(now, &Entry::Started { server, addr: addr.into(), origin });
+        checker.observe(
+            now,
+            &Entry::Started {
+                server,
+                addr: addr.into(),
+                origin,
+            },
+        );
     }
-    for line in PRELUDE.lines().chain(lines.lines()).filter(|line| !line.is_empty()) {
+    for line in PRELUDE
+        .lines()
+        .chain(lines.lines())
+        .filter(|line| !line.is_empty())
+    {
         if let Some(seconds) = line.strip_prefix("wait ") {
             now += Duration::from_secs(seconds.parse().unwrap());
             continue;
@@ -182,13 +262,24 @@ fn every_violation_is_detected() {
     let mut covered = BTreeSet::new();
     for (promise, lines) in INVALID {
         let checker = check(lines);
-        let is_detected = checker.violations.0.iter().any(|violation| violation.promise == *promise);
-        assert!(is_detected, "expected a violation of {promise:?} in\n{lines}\nbut found {:?}", checker.violations);
+        let is_detected = checker
+            .violations
+            .0
+            .iter()
+            .any(|violation| violation.promise == *promise);
+        assert!(
+            is_detected,
+            "expected a violation of {promise:?} in\n{lines}\nbut found {:?}",
+            checker.violations
+        );
         covered.insert(*promise);
     }
     // Covered by `diverging_lists_are_detected`.
     covered.insert(guarantees::AGREE);
-    let uncovered: Vec<&Promise> = guarantees::ALL.iter().filter(|promise| !covered.contains(promise)).collect();
+    let uncovered: Vec<&Promise> = guarantees::ALL
+        .iter()
+        .filter(|promise| !covered.contains(promise))
+        .collect();
     assert!(uncovered.is_empty(), "no history violates {uncovered:?}");
 }
 
@@ -202,7 +293,9 @@ fn valid_histories_have_no_violations() {
 
 #[test]
 fn diverging_lists_are_detected() {
-    let set = |names: &[&str]| -> BTreeSet<String> { names.iter().map(|name| (*name).to_owned()).collect() };
+    let set = |names: &[&str]| -> BTreeSet<String> {
+        names.iter().map(|name| (*name).to_owned()).collect()
+    };
     let good = View {
         server: "a-1".into(),
         members: set(&["c1@a", "a", "b"]),
@@ -212,10 +305,22 @@ fn diverging_lists_are_detected() {
     let members = good.members.clone();
     assert!(differences(&[good.clone(), good.clone()], &members).is_empty());
     let bad = [
-        View { members: set(&["c1@a", "c2@b", "a", "b"]), ..good.clone() },
-        View { members: set(&["c1@a", "a"]), ..good.clone() },
-        View { lists: vec![set(&["room"]), set(&["room"]), set(&[]), set(&["room"])], ..good.clone() },
-        View { missing: vec!["b".into()], ..good.clone() },
+        View {
+            members: set(&["c1@a", "c2@b", "a", "b"]),
+            ..good.clone()
+        },
+        View {
+            members: set(&["c1@a", "a"]),
+            ..good.clone()
+        },
+        View {
+            lists: vec![set(&["room"]), set(&["room"]), set(&[]), set(&["room"])],
+            ..good.clone()
+        },
+        View {
+            missing: vec!["b".into()],
+            ..good.clone()
+        },
     ];
     for bad in bad {
         let found = differences(&[good.clone(), bad.clone()], &members);
@@ -231,6 +336,11 @@ fn quotations_match_documentation() {
     for promise in guarantees::ALL.iter().chain(crate::durable::ledger::ALL) {
         let text = std::fs::read_to_string(docs.join(promise.document)).unwrap();
         let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
-        assert!(text.contains(promise.quote), "docs/{} does not contain {:?}", promise.document, promise.quote);
+        assert!(
+            text.contains(promise.quote),
+            "docs/{} does not contain {:?}",
+            promise.document,
+            promise.quote
+        );
     }
 }

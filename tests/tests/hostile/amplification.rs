@@ -1,8 +1,8 @@
 //! Amplification attacks: huge numbers of subscriptions, channels and requests, and wide fan-out.
 //! Also covers look-alike names and token guessing.
 
-use crate::{run_attack, raise_descriptor_limit, MEMORY_SLACK};
-use hubbub_tests::{hub, wait, Client, Encoding, Hub};
+use crate::{MEMORY_SLACK, raise_descriptor_limit, run_attack};
+use hubbub_tests::{Client, Encoding, Hub, hub, wait};
 use serde_json::json;
 use std::time::Duration;
 
@@ -15,7 +15,9 @@ fn many_wildcard_subscriptions_do_not_slow_publishing() {
         for c in 0..100 {
             let mut client = hub.client(Encoding::Json);
             let patterns: Vec<String> = (0..1000).map(|n| format!("*.c{c}.*.n{n}.>")).collect();
-            client.call_json(json!({"op": "subscribe", "channels": patterns})).ok();
+            client
+                .call_json(json!({"op": "subscribe", "channels": patterns}))
+                .ok();
             assert_eq!(client.call("subscribe one.more").code(), "too-many");
             clients.push(client);
         }
@@ -23,16 +25,24 @@ fn many_wildcard_subscriptions_do_not_slow_publishing() {
         let mut writer = hub.client(Encoding::Json);
         let before = hub.process().cpu_time();
         for n in 0..200 {
-            assert_eq!(writer.call(&format!("publish a.c7.b.n{n}.x hi")).json()["subscribers"], 1);
+            assert_eq!(
+                writer.call(&format!("publish a.c7.b.n{n}.x hi")).json()["subscribers"],
+                1
+            );
         }
         let per_publish = (hub.process().cpu_time() - before) / 200;
-        assert!(per_publish < Duration::from_millis(50), "a publish took {per_publish:?} of CPU time");
+        assert!(
+            per_publish < Duration::from_millis(50),
+            "a publish took {per_publish:?} of CPU time"
+        );
         assert_eq!(clients[7].drain_events().len(), 200);
 
         for mut client in clients {
             client.call("close").ok();
         }
-        wait::until("the patterns to be removed", || (hub.stat("patterns") == 0).then_some(()));
+        wait::until("the patterns to be removed", || {
+            (hub.stat("patterns") == 0).then_some(())
+        });
     });
 }
 
@@ -44,16 +54,24 @@ fn overlapping_patterns_deliver_one_copy() {
         let channel = ["a"; 10].join(".");
         let patterns: Vec<String> = (0..1000)
             .map(|bits: u32| {
-                (0..10).map(|t| if bits >> t & 1 == 1 { "*" } else { "a" }).collect::<Vec<_>>().join(".")
+                (0..10)
+                    .map(|t| if bits >> t & 1 == 1 { "*" } else { "a" })
+                    .collect::<Vec<_>>()
+                    .join(".")
             })
             .collect();
         let mut readers: Vec<Client> = (0..10).map(|_| hub.client(Encoding::Json)).collect();
         for reader in &mut readers {
-            reader.call_json(json!({"op": "subscribe", "channels": patterns})).ok();
+            reader
+                .call_json(json!({"op": "subscribe", "channels": patterns}))
+                .ok();
         }
         let mut writer = hub.client(Encoding::Json);
         for _ in 0..20 {
-            assert_eq!(writer.call(&format!("publish {channel} hi")).json()["subscribers"], 10);
+            assert_eq!(
+                writer.call(&format!("publish {channel} hi")).json()["subscribers"],
+                10
+            );
         }
         for reader in &mut readers {
             assert_eq!(reader.drain_events().len(), 20);
@@ -76,7 +94,12 @@ fn channel_flood_evicts_only_idle_channels() {
             flood.reply("publish").ok();
         }
         assert!(hub.stat("channels") <= 1000);
-        assert!(owner.call("topic kept.by.name").ok().contains("with a topic"));
+        assert!(
+            owner
+                .call("topic kept.by.name")
+                .ok()
+                .contains("with a topic")
+        );
         owner.call("publish kept.by.reader hi").ok();
         assert_eq!(owner.event().get("seq"), 1);
 
@@ -98,7 +121,9 @@ fn request_flood_is_rejected_at_limit() {
         let mut caller = hub.client(Encoding::Json);
         let payload = "x".repeat(1000);
         for _ in 0..3_000 {
-            caller.send_json(json!({"op": "request", "service": "pit", "data": payload, "timeout_ms": 600_000}));
+            caller.send_json(
+                json!({"op": "request", "service": "pit", "data": payload, "timeout_ms": 600_000}),
+            );
         }
         let rejected = std::iter::repeat_with(|| caller.reply("request")).take(1_900);
         for reply in rejected {
@@ -106,7 +131,10 @@ fn request_flood_is_rejected_at_limit() {
             assert_eq!(code, "too-many");
         }
         let open = hub.stat("requests_open");
-        assert!((100..=1_100).contains(&open), "{open} pending requests of 1 kB with a limit of 1 MiB");
+        assert!(
+            (100..=1_100).contains(&open),
+            "{open} pending requests of 1 kB with a limit of 1 MiB"
+        );
         // Other clients have their own quota.
         hub.client(Encoding::Json).call("request echo hi").ok();
         drop(provider);
@@ -132,7 +160,10 @@ fn wide_fan_out_shares_message_memory() {
         let mut writer = hub.client(Encoding::Json);
         let payload = "x".repeat(50_000);
         for n in 1..=4 {
-            assert_eq!(writer.call(&format!("publish wide {payload}")).json()["subscribers"], 1000);
+            assert_eq!(
+                writer.call(&format!("publish wide {payload}")).json()["subscribers"],
+                1000
+            );
             for reader in &mut readers {
                 assert_eq!(reader.event().get("seq"), n);
             }
@@ -143,7 +174,9 @@ fn wide_fan_out_shares_message_memory() {
 #[test]
 fn look_alike_names_are_rejected() {
     let hub = Hub::start();
-    let Some(_bob) = hub.remote_client(Encoding::Json, "bob") else { return };
+    let Some(_bob) = hub.remote_client(Encoding::Json, "bob") else {
+        return;
+    };
     let mut other = hub.client(Encoding::Json);
     for (name, code) in [
         ("BOB", "name-taken"),
@@ -154,7 +187,11 @@ fn look_alike_names_are_rejected() {
         ("\u{202e}bob", "bad-name"),
         ("b\u{6f}\u{308}b", "bad-name"),
     ] {
-        assert_eq!(other.call_json(json!({"op": "name", "name": name})).code(), code, "{name:?}");
+        assert_eq!(
+            other.call_json(json!({"op": "name", "name": name})).code(),
+            code,
+            "{name:?}"
+        );
     }
 }
 
@@ -165,7 +202,10 @@ fn operator_token_guessing_is_disconnected() {
         for _ in 0..30 {
             let mut guesser = hub.client(Encoding::Text);
             for n in 0..10 {
-                assert_eq!(guesser.call(&format!("operator {n:064x}")).code(), "not-allowed");
+                assert_eq!(
+                    guesser.call(&format!("operator {n:064x}")).code(),
+                    "not-allowed"
+                );
             }
             guesser.expect_close("not-allowed");
         }

@@ -1,8 +1,8 @@
 //! MQTT and NATS clients that send malformed input or hoard resources.
 
-use super::{run_attack, MEMORY_SLACK};
-use hubbub_tests::client::brokers::{packet, text, Connect, Nats};
-use hubbub_tests::{noise, Hub, Socket};
+use super::{MEMORY_SLACK, run_attack};
+use hubbub_tests::client::brokers::{Connect, Nats, packet, text};
+use hubbub_tests::{Hub, Socket, noise};
 
 const PORTS: [&str; 4] = ["--mqtt", "127.0.0.1:0", "--nats", "127.0.0.1:0"];
 
@@ -49,12 +49,18 @@ const MALFORMED_NATS: &[(&[u8], Option<&str>)] = &[
     (b"PUB a 999999999\r\n", Some("Maximum Payload")),
     (b"PUB a 1\r\nxx\r\n", Some("Unknown Protocol Operation")),
     (b"HPUB a 9 1\r\nx\r\n", None),
-    (b"HPUB a 1 1\r\nx\r\n", Some("Permissions Violation for Publish to \"a\" (bad-argument")),
+    (
+        b"HPUB a 1 1\r\nx\r\n",
+        Some("Permissions Violation for Publish to \"a\" (bad-argument"),
+    ),
     (b"PUB \xff 0\r\n\r\n", Some("Parser Error: a line")),
     (b"SUB a\r\n", None),
     (b"UNSUB 1 2 3\r\n", None),
     (b"CONNECT [[\r\n", None),
-    (b"POST / HTTP/1.1\r\n\r\nPUB a 0\r\n\r\n", Some("Unknown Protocol Operation")),
+    (
+        b"POST / HTTP/1.1\r\n\r\nPUB a 0\r\n\r\n",
+        Some("Unknown Protocol Operation"),
+    ),
     (&[b'x'; 5000], Some("Unknown Protocol Operation")),
 ];
 
@@ -70,24 +76,59 @@ fn malformed_packets_are_rejected_with_reason() {
             let mut client = Nats::connect(hub, "");
             client.socket.send(bytes);
             let Some(error) = error else {
-                assert!(client.socket.read_to_end().is_empty(), "{}", bytes.escape_ascii());
+                assert!(
+                    client.socket.read_to_end().is_empty(),
+                    "{}",
+                    bytes.escape_ascii()
+                );
                 continue;
             };
             let line = client.lines(1);
             assert!(line.starts_with(&format!("-ERR '{error}")), "{line}");
         }
-        for filter in ["", "a#", "#/a", "a/+b", "$share/g", "$share//a", "$share/+/a"] {
+        for filter in [
+            "",
+            "a#",
+            "#/a",
+            "a/+b",
+            "$share/g",
+            "$share//a",
+            "$share/+/a",
+        ] {
             for (kind, options) in [(0x82, &[0][..]), (0xa2, &[])] {
                 let mut client = Connect::default().connect(hub);
-                client.socket.send(packet(kind, &[&[0, 1, 0], &text(filter), options]));
+                client
+                    .socket
+                    .send(packet(kind, &[&[0, 1, 0], &text(filter), options]));
                 assert_eq!(client.expect(0xe0)[0], 0x81, "{filter}");
             }
         }
-        assert_eq!(Connect::default().connect(hub).subscribe(&"a/".repeat(40), 0), 0x8f);
+        assert_eq!(
+            Connect::default()
+                .connect(hub)
+                .subscribe(&"a/".repeat(40), 0),
+            0x8f
+        );
 
-        assert_eq!(Connect { properties: &[0x16, 0, 0], ..Connect::default() }.connect(hub).code, 0x82);
+        assert_eq!(
+            Connect {
+                properties: &[0x16, 0, 0],
+                ..Connect::default()
+            }
+            .connect(hub)
+            .code,
+            0x82
+        );
         let mut without_user = hub.socket();
-        without_user.send(packet(0x10, &[&text("MQTT"), &[4, 0x42, 0, 0], &text(""), &text("password")]));
+        without_user.send(packet(
+            0x10,
+            &[
+                &text("MQTT"),
+                &[4, 0x42, 0, 0],
+                &text(""),
+                &text("password"),
+            ],
+        ));
         assert!(without_user.read_to_end().is_empty());
     });
 }
@@ -115,10 +156,17 @@ fn corrupted_sessions_do_not_affect_other_clients() {
 #[test]
 fn client_that_never_acknowledges_is_disconnected() {
     run_attack(&Hub::start(), 2 * MEMORY_SLACK, |hub| {
-        let mut reader = Connect { properties: &[0x21, 0, 1], ..Connect::default() }.connect(hub);
+        let mut reader = Connect {
+            properties: &[0x21, 0, 1],
+            ..Connect::default()
+        }
+        .connect(hub);
         reader.subscribe("a", 1);
         let (mut writer, payload) = (Connect::default().connect(hub), "x".repeat(100_000));
-        assert!((0..1_000).any(|_| writer.publish("a", &payload, false) == 0x10), "the reader is still subscribed");
+        assert!(
+            (0..1_000).any(|_| writer.publish("a", &payload, false) == 0x10),
+            "the reader is still subscribed"
+        );
         reader.message();
         assert_eq!(reader.expect(0xe0)[0], 0x97);
     });

@@ -2,14 +2,18 @@
 //! their baseline.
 
 use crate::raise_descriptor_limit;
-use hubbub_tests::{hub, wait, Client, Encoding, Hub};
+use hubbub_tests::{Client, Encoding, Hub, hub, wait};
 
 /// Connects a few clients, creates every kind of per-client state, and disconnects them.
 fn round(hub: &Hub, n: usize) {
     let mut clients: Vec<Client> = Encoding::ALL.iter().map(|e| hub.client(*e)).collect();
     for (c, client) in clients.iter_mut().enumerate() {
         client.call(&format!("name churn-{n}-{c}")).ok();
-        client.call(&format!("subscribe churn.{n} churn.{n}.* *.{n}.> group=g{n}")).ok();
+        client
+            .call(&format!(
+                "subscribe churn.{n} churn.{n}.* *.{n}.> group=g{n}"
+            ))
+            .ok();
         client.call(&format!("serve service-{n}-{c}")).ok();
         client.call("welcome hello").ok();
     }
@@ -28,7 +32,9 @@ fn round(hub: &Hub, n: usize) {
 #[test]
 fn resources_return_to_baseline_after_churn() {
     raise_descriptor_limit();
-    let hub = hub::builder().args(["--max-channels", "500", "--history-total-bytes", "1MiB"]).start();
+    let hub = hub::builder()
+        .args(["--max-channels", "500", "--history-total-bytes", "1MiB"])
+        .start();
     let mut baseline = None;
     let mut settled = |description: &str| {
         wait::until(description, || (hub.stat("clients") == 1).then_some(()));
@@ -36,10 +42,15 @@ fn resources_return_to_baseline_after_churn() {
         // Allow one extra descriptor, since the connection that fetched the stats may still be
         // open.
         let descriptors = wait::until("descriptors to be closed", || {
-            Some(hub.process().descriptors()).filter(|n| baseline.is_none_or(|b: usize| *n <= b + 1))
+            Some(hub.process().descriptors())
+                .filter(|n| baseline.is_none_or(|b: usize| *n <= b + 1))
         });
         baseline.get_or_insert(descriptors);
-        [stats("subscriptions"), stats("patterns"), stats("requests_open")]
+        [
+            stats("subscriptions"),
+            stats("patterns"),
+            stats("requests_open"),
+        ]
     };
 
     // Warm up first: a newly started server may still be opening long-lived descriptors.
@@ -61,11 +72,17 @@ fn resources_return_to_baseline_after_churn() {
     assert_eq!(first, initial);
     assert_eq!(second, initial);
     // The blocking pool starts threads on demand and stops idle ones.
-    wait::until("additional threads to exit", || (hub.process().threads() <= threads).then_some(()));
+    wait::until("additional threads to exit", || {
+        (hub.process().threads() <= threads).then_some(())
+    });
     // The closed-client list grows to 10,000 entries by design. Allow 1 KiB for each of the 3,600
     // new ones.
     let growth = hub.process().rss().saturating_sub(rss_first);
-    assert!(growth < (3_600 << 10) + (4 << 20), "grew by {} KiB", growth >> 10);
+    assert!(
+        growth < (3_600 << 10) + (4 << 20),
+        "grew by {} KiB",
+        growth >> 10
+    );
     assert!(hub.stat("channels") <= 500);
 }
 
@@ -88,7 +105,9 @@ fn closed_client_list_is_bounded() {
         });
         watcher.call(&format!("publish batch {batch}")).ok();
     }
-    wait::until("all clients to disconnect", || (hub.stat("clients") == 2).then_some(()));
+    wait::until("all clients to disconnect", || {
+        (hub.stat("clients") == 2).then_some(())
+    });
     let closed = watcher.call("clients closed limit=20000");
     assert_eq!(closed.json()["clients"].as_array().unwrap().len(), 10_000);
 }

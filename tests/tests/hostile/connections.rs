@@ -1,7 +1,7 @@
 //! Connection floods, resets, the client limit, and dead TCP peers.
 
-use crate::{run_attack, raise_descriptor_limit, MEMORY_SLACK};
-use hubbub_tests::{hub, wait, Encoding, Hub, Socket};
+use crate::{MEMORY_SLACK, raise_descriptor_limit, run_attack};
+use hubbub_tests::{Encoding, Hub, Socket, hub, wait};
 use std::time::{Duration, Instant};
 
 #[test]
@@ -18,7 +18,9 @@ fn connection_flood_is_survived() {
                 });
             }
         });
-        wait::until("the flood's clients to be removed", || (hub.stat("clients") <= 3).then_some(()));
+        wait::until("the flood's clients to be removed", || {
+            (hub.stat("clients") <= 3).then_some(())
+        });
     });
     // Logging is limited to ten lines per second, rather than one per connection.
     let logged = hub.log().len();
@@ -41,7 +43,9 @@ fn reset_storm_is_survived() {
             socket.reset();
             writer.call("publish storm boom").ok();
         }
-        wait::until("the reset clients to be removed", || (hub.stat("clients") <= 4).then_some(()));
+        wait::until("the reset clients to be removed", || {
+            (hub.stat("clients") <= 4).then_some(())
+        });
         assert_eq!(writer.call("who storm").rows().len(), 0);
     });
 }
@@ -57,7 +61,10 @@ fn client_limit_rejects_only_new_connections() {
     for _ in 0..50 {
         let mut rejected = hub.socket();
         let output = rejected.read_lines_to_end().join("\n");
-        assert!(output.contains("too-many") && output.contains("20"), "{output:?}");
+        assert!(
+            output.contains("too-many") && output.contains("20"),
+            "{output:?}"
+        );
     }
     for client in &mut clients {
         client.call("ping").ok();
@@ -73,8 +80,9 @@ fn client_limit_rejects_only_new_connections() {
     });
 
     next.send("stats\n");
-    let stat_line =
-        std::iter::repeat_with(|| next.expect_line()).find(|l| l.contains("clients_refused")).unwrap();
+    let stat_line = std::iter::repeat_with(|| next.expect_line())
+        .find(|l| l.contains("clients_refused"))
+        .unwrap();
     let count: u64 = stat_line.rsplit(' ').next().unwrap().parse().unwrap();
     assert!(count >= 50, "{stat_line}");
 }
@@ -109,17 +117,28 @@ fn tcp_keepalive_is_enabled() {
     let remote = hex(client.socket().local_addr());
     let keepalive = wait::until("the connection's keep-alive timer", || {
         let table = std::fs::read_to_string("/proc/net/tcp").unwrap();
-        let row = table.lines().find(|l| l.contains(&format!("{local} {remote}")))?;
+        let row = table
+            .lines()
+            .find(|l| l.contains(&format!("{local} {remote}")))?;
         let timer = row.split_whitespace().nth(5)?.to_owned();
         timer.starts_with("02:").then_some(timer)
     });
     let ticks = u64::from_str_radix(&keepalive[3..], 16).unwrap();
     let seconds = ticks / rustix::param::clock_ticks_per_second();
-    assert!(seconds <= 60, "the first keepalive probe is due in {seconds} s");
+    assert!(
+        seconds <= 60,
+        "the first keepalive probe is due in {seconds} s"
+    );
 }
 
 /// Formats an address as in /proc/net/tcp.
 fn hex(addr: std::net::SocketAddr) -> String {
-    let std::net::IpAddr::V4(ip) = addr.ip() else { panic!("{addr} is not IPv4") };
-    format!("{:08X}:{:04X}", u32::from_le_bytes(ip.octets()), addr.port())
+    let std::net::IpAddr::V4(ip) = addr.ip() else {
+        panic!("{addr} is not IPv4")
+    };
+    format!(
+        "{:08X}:{:04X}",
+        u32::from_le_bytes(ip.octets()),
+        addr.port()
+    )
 }

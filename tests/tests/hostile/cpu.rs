@@ -1,13 +1,12 @@
 //! CPU-heavy requests must not delay other clients.
 
-use crate::{run_attack, MEMORY_SLACK};
-use hubbub_tests::{hub, wait, Encoding, Hub, Socket};
+use crate::{MEMORY_SLACK, run_attack};
+use hubbub_tests::{Encoding, Hub, Socket, hub, wait};
 use serde_json::json;
 use std::time::Instant;
 
 /// The most expensive request allowed: the 1,000,000th Fibonacci number.
-const HEAVY: &str =
-    "{\"op\":\"request\",\"id\":\"x\",\"service\":\"fibonacci\",\"data\":1000000,\"timeout_ms\":3600000}\n";
+const HEAVY: &str = "{\"op\":\"request\",\"id\":\"x\",\"service\":\"fibonacci\",\"data\":1000000,\"timeout_ms\":3600000}\n";
 
 #[test]
 fn light_requests_overtake_running_heavy_request() {
@@ -25,25 +24,35 @@ fn light_requests_overtake_running_heavy_request() {
             let open = hub.stat("requests_open");
             bystander.call("publish ops hi").ok();
             bystander.event();
-            assert_eq!(bystander.call("request palindrome abba").ok(), "palindrome: true");
+            assert_eq!(
+                bystander.call("request palindrome abba").ok(),
+                "palindrome: true"
+            );
             (open > 200 && hub.stat("requests_open") == open).then_some(())
         });
         let line = attackers[0].expect_line();
-        assert!(line.starts_with(r#"{"re":"x","ok":{"data":19532821287"#), "{line:.60}");
+        assert!(
+            line.starts_with(r#"{"re":"x","ok":{"data":19532821287"#),
+            "{line:.60}"
+        );
     });
-    wait::until("the open requests to be dropped", || (hub.stat("requests_open") == 0).then_some(()));
+    wait::until("the open requests to be dropped", || {
+        (hub.stat("requests_open") == 0).then_some(())
+    });
 }
 
 /// Checks that another client's heavy request overtakes the backlog.
 fn assert_overtakes_backlog(hub: &Hub) {
-    let request =
-        json!({"op": "request", "id": 1, "service": "fibonacci", "data": 5000, "timeout_ms": 3_600_000});
+    let request = json!({"op": "request", "id": 1, "service": "fibonacci", "data": 5000, "timeout_ms": 3_600_000});
     // The harness cannot parse a number of this size.
     let mut socket = hub.socket();
     socket.send(format!("{request}\n"));
     let line = socket.expect_line();
     assert!(line.starts_with(r#"{"re":1,"ok":"#), "{line:.60}");
-    assert!(hub.stat("requests_open") > 1_000, "the backlog was served first");
+    assert!(
+        hub.stat("requests_open") > 1_000,
+        "the backlog was served first"
+    );
 }
 
 #[test]
@@ -55,19 +64,27 @@ fn heavy_request_flood_leaves_capacity_for_others() {
         flood.send(HEAVY.repeat(11_000));
         // One caller may fill only half of the slots. Requests that complete meanwhile free a few
         // more.
-        let rejected =
-            (0..11_000 - 8_500).filter(|_| flood.expect_line().contains(r#""code":"too-many""#)).count();
+        let rejected = (0..11_000 - 8_500)
+            .filter(|_| flood.expect_line().contains(r#""code":"too-many""#))
+            .count();
         assert!(rejected > 2_200, "only {rejected} were rejected");
-        println!("11,000 heavy requests were accepted or rejected in {:?}", started.elapsed());
+        println!(
+            "11,000 heavy requests were accepted or rejected in {:?}",
+            started.elapsed()
+        );
         assert_overtakes_backlog(hub);
     });
-    wait::until("the open requests to be dropped", || (hub.stat("requests_open") == 0).then_some(()));
+    wait::until("the open requests to be dropped", || {
+        (hub.stat("requests_open") == 0).then_some(())
+    });
 }
 
 #[test]
 fn connections_from_one_host_share_request_quota() {
     crate::raise_descriptor_limit();
-    let hub = hub::builder().args(["--workers", "1", "--legacy", "blob=127.0.0.1:0"]).start();
+    let hub = hub::builder()
+        .args(["--workers", "1", "--legacy", "blob=127.0.0.1:0"])
+        .start();
     // Each connection holds buffers and a pending request.
     let bound = MEMORY_SLACK + (64 << 20);
     run_attack(&hub, bound, |hub| {
@@ -78,9 +95,13 @@ fn connections_from_one_host_share_request_quota() {
                 socket
             })
             .collect();
-        wait::until("the host to fill its request slots", || (hub.stat("requests_open") > 2_000).then_some(()));
+        wait::until("the host to fill its request slots", || {
+            (hub.stat("requests_open") > 2_000).then_some(())
+        });
         assert_overtakes_backlog(hub);
         drop(flood);
     });
-    wait::until("the open requests to be dropped", || (hub.stat("requests_open") == 0).then_some(()));
+    wait::until("the open requests to be dropped", || {
+        (hub.stat("requests_open") == 0).then_some(())
+    });
 }

@@ -1,15 +1,19 @@
 //! Attacks on the legacy listeners: random bytes, false length prefixes, trickled input, resets and
 //! too many clients. The canary runs on the client port.
 
-use crate::{run_attack, MEMORY_SLACK};
-use hubbub_tests::{hub, noise, wait, Hub, Socket};
+use crate::{MEMORY_SLACK, run_attack};
+use hubbub_tests::{Hub, Socket, hub, noise, wait};
 
 const PROTOCOLS: [&str; 3] = ["blob", "fleet", "points"];
 
 fn with_legacy(options: &[&str]) -> Hub {
-    let listeners =
-        PROTOCOLS.iter().flat_map(|protocol| ["--legacy".to_owned(), format!("{protocol}=127.0.0.1:0")]);
-    hub::builder().args(listeners).args(options.iter().copied()).start()
+    let listeners = PROTOCOLS
+        .iter()
+        .flat_map(|protocol| ["--legacy".to_owned(), format!("{protocol}=127.0.0.1:0")]);
+    hub::builder()
+        .args(listeners)
+        .args(options.iter().copied())
+        .start()
 }
 
 #[test]
@@ -19,8 +23,10 @@ fn random_input_affects_only_its_own_connection() {
         for round in 0..100 {
             for protocol in PROTOCOLS {
                 let mut socket = hub.legacy(protocol);
-                let _ = socket
-                    .try_send(noise(round * 7 + protocol.len() as u64, 1 + (round as usize * 37) % 4_000));
+                let _ = socket.try_send(noise(
+                    round * 7 + protocol.len() as u64,
+                    1 + (round as usize * 37) % 4_000,
+                ));
                 socket.shutdown_write();
                 socket.read_to_end();
             }
@@ -61,7 +67,9 @@ fn trickled_input_does_not_reset_idle_timeout() {
     run_attack(&hub, MEMORY_SLACK, |hub| {
         let mut trickling = hub.legacy("blob");
         // Send single bytes that never complete a request.
-        wait::until("the connection to be closed", || trickling.try_send("[").err());
+        wait::until("the connection to be closed", || {
+            trickling.try_send("[").err()
+        });
         assert_eq!(hub.legacy("points").read_to_end().len(), 81);
     });
 }
@@ -77,7 +85,9 @@ fn reset_storm_leaks_no_clients() {
             }
         }
         // Only the canary and the client that fetches the stats remain.
-        wait::until("the reset clients to be removed", || (hub.stat("clients") <= 3).then_some(()));
+        wait::until("the reset clients to be removed", || {
+            (hub.stat("clients") <= 3).then_some(())
+        });
     });
 }
 
@@ -90,5 +100,7 @@ fn connection_over_client_limit_is_closed_silently() {
         assert_eq!(hub.legacy("points").read_to_end(), b"");
         drop(held);
     });
-    wait::until("a client slot to become free", || (hub.legacy("points").read_to_end().len() == 81).then_some(()));
+    wait::until("a client slot to become free", || {
+        (hub.legacy("points").read_to_end().len() == 81).then_some(())
+    });
 }

@@ -5,22 +5,22 @@
 
 #![allow(clippy::unwrap_used)] // a panic is the intended way for a test to fail
 
-mod brokers;
-mod malformed;
-mod churn;
-mod cpu;
-mod connections;
-mod descriptors;
 mod amplification;
+mod brokers;
+mod churn;
+mod connections;
+mod cpu;
+mod descriptors;
 mod legacy;
 mod logins;
+mod malformed;
 mod memory;
 mod pauses;
 mod slow_consumers;
 mod stalls;
 
 use hubbub_tests::process::raise_descriptor_limit;
-use hubbub_tests::{wait, Canary, Hub};
+use hubbub_tests::{Canary, Hub, wait};
 
 /// Memory growth allowed in any attack, in bytes, for buffers, tables and allocator overhead. An
 /// idle debug build occupies 10 to 20 MiB.
@@ -34,7 +34,12 @@ fn run_attack<T>(hub: &Hub, bound: u64, attack: impl FnOnce(&Hub) -> T) -> T {
     let result = attack(hub);
     let growth = hub.process().peak_rss().saturating_sub(before);
     let report = canary.assert_healthy();
-    assert!(growth <= bound, "grew by {} KiB, more than {} KiB", growth >> 10, bound >> 10);
+    assert!(
+        growth <= bound,
+        "grew by {} KiB, more than {} KiB",
+        growth >> 10,
+        bound >> 10
+    );
     println!("{report:?}, grew by {} KiB", growth >> 10);
     wait::until("a new client to be served", || {
         let mut socket = hub.socket();

@@ -1,9 +1,9 @@
 //! Malformed input: unterminated lines, false length prefixes, deep and wide JSON, and random
 //! bytes.
 
-use crate::{run_attack, MEMORY_SLACK};
+use crate::{MEMORY_SLACK, run_attack};
 use hubbub_tests::client::codec::frame;
-use hubbub_tests::{hub, wait, Encoding, Hub, Socket};
+use hubbub_tests::{Encoding, Hub, Socket, hub, wait};
 use std::time::{Duration, Instant};
 
 /// Sends `chunk` up to `count` times, stopping when the hub closes the connection, and returns all
@@ -22,11 +22,17 @@ fn unterminated_line_closes_connection_at_limit() {
     let hub = Hub::start();
     run_attack(&hub, MEMORY_SLACK, |hub| {
         let output = flood(hub.socket(), &[b'x'; 8192], 2_000);
-        assert!(output.contains("* closing: too-large: ") && output.contains("65536"), "{output}");
+        assert!(
+            output.contains("* closing: too-large: ") && output.contains("65536"),
+            "{output}"
+        );
         let mut json = hub.socket();
         json.send(b"{\"op\":\"publish\",\"channel\":\"ops\",\"data\":\"");
         let output = flood(json, &[b'x'; 8192], 2_000);
-        assert!(output.contains("\"too-large\"") && output.contains("1048576"), "{output}");
+        assert!(
+            output.contains("\"too-large\"") && output.contains("1048576"),
+            "{output}"
+        );
     });
 }
 
@@ -49,7 +55,10 @@ fn declared_frame_length_is_not_preallocated() {
             socket.send(length.to_be_bytes());
             let output: Vec<Vec<u8>> = std::iter::from_fn(|| socket.frame()).collect();
             let output = String::from_utf8(output.concat()).unwrap();
-            assert!(output.contains("\"closing\"") && output.contains("\"too-large\""), "{output}");
+            assert!(
+                output.contains("\"closing\"") && output.contains("\"too-large\""),
+                "{output}"
+            );
             assert!(output.contains(&length.to_string()), "{output}");
         }
         drop(sockets);
@@ -78,27 +87,56 @@ fn partial_lines_use_memory_proportional_to_input() {
 fn malformed_json_is_rejected_without_disconnecting() {
     let hub = Hub::start();
     run_attack(&hub, MEMORY_SLACK, |hub| {
-        let wide =
-            format!("{{{}}}", (0..2000).map(|n| format!("\"k{n}\":{n}")).collect::<Vec<_>>().join(","));
+        let wide = format!(
+            "{{{}}}",
+            (0..2000)
+                .map(|n| format!("\"k{n}\":{n}"))
+                .collect::<Vec<_>>()
+                .join(",")
+        );
         let cases = [
-            (format!("{{\"op\":\"ping\",\"x\":{}}}", "[".repeat(100_000)), "too-deep"),
-            (format!("{{\"op\":\"ping\",\"x\":{}}}", "{\"a\":".repeat(100_000)), "too-deep"),
+            (
+                format!("{{\"op\":\"ping\",\"x\":{}}}", "[".repeat(100_000)),
+                "too-deep",
+            ),
+            (
+                format!("{{\"op\":\"ping\",\"x\":{}}}", "{\"a\":".repeat(100_000)),
+                "too-deep",
+            ),
             (wide, "bad-json"),
-            (format!("{{\"op\":\"ping\",{}\"x\":1}}", "\"x\":1,".repeat(1000)), "bad-json"),
             (
-                format!("{{\"op\":\"publish\",\"channel\":\"a\",\"data\":{}}}", "9".repeat(100_000)),
+                format!("{{\"op\":\"ping\",{}\"x\":1}}", "\"x\":1,".repeat(1000)),
+                "bad-json",
+            ),
+            (
+                format!(
+                    "{{\"op\":\"publish\",\"channel\":\"a\",\"data\":{}}}",
+                    "9".repeat(100_000)
+                ),
                 "too-large",
             ),
             (
-                format!("{{\"op\":\"publish\",\"channel\":\"a\",\"data\":1e{}}}", "9".repeat(1000)),
+                format!(
+                    "{{\"op\":\"publish\",\"channel\":\"a\",\"data\":1e{}}}",
+                    "9".repeat(1000)
+                ),
                 "too-large",
             ),
-            (format!("{{\"op\":\"{}\"}}", "x".repeat(100_000)), "bad-command"),
             (
-                format!("{{\"op\":\"publish\",\"channel\":\"{}\",\"data\":1}}", "a".repeat(100_000)),
+                format!("{{\"op\":\"{}\"}}", "x".repeat(100_000)),
+                "bad-command",
+            ),
+            (
+                format!(
+                    "{{\"op\":\"publish\",\"channel\":\"{}\",\"data\":1}}",
+                    "a".repeat(100_000)
+                ),
                 "bad-channel",
             ),
-            (format!("{{\"op\":\"name\",\"name\":\"{}\"}}", "a".repeat(100_000)), "bad-name"),
+            (
+                format!("{{\"op\":\"name\",\"name\":\"{}\"}}", "a".repeat(100_000)),
+                "bad-name",
+            ),
         ];
         let mut client = hub.client(Encoding::Frame);
         for _ in 0..20 {
@@ -144,7 +182,9 @@ fn random_input_never_hangs_connection() {
             socket.read_to_end(); // fails the test unless the hub closes the connection
         }
     });
-    wait::until("all other clients to be removed", || (hub.stat("clients") == 1).then_some(()));
+    wait::until("all other clients to be removed", || {
+        (hub.stat("clients") == 1).then_some(())
+    });
 }
 
 #[test]
@@ -177,9 +217,15 @@ fn connection_without_first_command_times_out() {
         // Trickling bytes that never complete a command does not reset the timeout.
         let started = Instant::now();
         let mut trickling = hub.socket();
-        trickling.stream().set_read_timeout(Some(Duration::from_millis(100))).unwrap();
+        trickling
+            .stream()
+            .set_read_timeout(Some(Duration::from_millis(100)))
+            .unwrap();
         loop {
-            assert!(started.elapsed() < wait::DEFAULT_TIMEOUT, "the connection was never closed");
+            assert!(
+                started.elapsed() < wait::DEFAULT_TIMEOUT,
+                "the connection was never closed"
+            );
             if trickling.try_send("x").is_err()
                 || trickling
                     .line_within(Duration::from_millis(100))
@@ -189,11 +235,19 @@ fn connection_without_first_command_times_out() {
             }
         }
         let elapsed = started.elapsed();
-        assert!(elapsed > Duration::from_millis(900), "disconnected after {elapsed:?}");
+        assert!(
+            elapsed > Duration::from_millis(900),
+            "disconnected after {elapsed:?}"
+        );
 
         for mut socket in silent {
             let lines = socket.read_lines_to_end();
-            assert!(lines.last().is_some_and(|l| l.starts_with("* closing: timeout: ")), "{lines:?}");
+            assert!(
+                lines
+                    .last()
+                    .is_some_and(|l| l.starts_with("* closing: timeout: ")),
+                "{lines:?}"
+            );
         }
 
         let mut quiet = hub.client(Encoding::Json);
@@ -201,7 +255,10 @@ fn connection_without_first_command_times_out() {
         let mut late = hub.client(Encoding::Frame);
         late.call("ping").ok();
         // After its first command, a client may stay idle indefinitely. Wait for twice the timeout.
-        assert_eq!(quiet.socket().line_within(Duration::from_millis(2200)), None);
+        assert_eq!(
+            quiet.socket().line_within(Duration::from_millis(2200)),
+            None
+        );
         late.call("publish ops hi").ok();
         assert_eq!(quiet.event().get("data"), "hi");
     });

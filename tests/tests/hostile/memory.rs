@@ -3,9 +3,9 @@
 //! Heavy consumers are denied further memory, other clients still have capacity, and the memory is
 //! released when its clients disconnect.
 
-use crate::{raise_descriptor_limit, MEMORY_SLACK};
-use hubbub_tests::{hub, wait, Canary, Client, Encoding, Hub};
-use serde_json::{json, Value};
+use crate::{MEMORY_SLACK, raise_descriptor_limit};
+use hubbub_tests::{Canary, Client, Encoding, Hub, hub, wait};
+use serde_json::{Value, json};
 
 const LIMIT: u64 = 192 << 20;
 
@@ -21,7 +21,9 @@ fn count_rejections(client: &mut Client, commands: impl IntoIterator<Item = Valu
             break;
         }
     }
-    let _ = client.socket().try_send("{\"op\":\"ping\",\"id\":\"last\"}\n");
+    let _ = client
+        .socket()
+        .try_send("{\"op\":\"ping\",\"id\":\"last\"}\n");
     while let Some(line) = client.socket().line_or_eof() {
         let line: Value = serde_json::from_slice(&line).unwrap();
         if line["re"] == "last" {
@@ -92,7 +94,8 @@ fn requests(hub: &Hub, round: usize) -> (Vec<Client>, usize) {
     let mut rejections = 0;
     let mut hogs: Vec<Client> = (0..20).map(|_| hub.client(Encoding::Json)).collect();
     let (service, payload) = (format!("pit{round}"), "x".repeat(100_000));
-    let request = json!({"op": "request", "service": service, "data": payload, "timeout_ms": 600_000});
+    let request =
+        json!({"op": "request", "service": service, "data": payload, "timeout_ms": 600_000});
     for hog in &mut hogs {
         rejections += count_rejections(hog, std::iter::repeat_n(request.clone(), 90));
     }
@@ -103,16 +106,20 @@ fn requests(hub: &Hub, round: usize) -> (Vec<Client>, usize) {
 /// Channels with history, and patterns that match all of them.
 fn channels(hub: &Hub, round: usize) -> (Vec<Client>, usize) {
     let mut reader = hub.client(Encoding::Json);
-    let token = |bits: usize, t: usize| if bits >> t & 1 == 1 { "*." } else { "a." };
+    let token = |bits: usize, t: usize| {
+        if bits >> t & 1 == 1 { "*." } else { "a." }
+    };
     let pattern = |bits| (0..8).map(|t| token(bits, t)).collect::<String>() + ">";
     let patterns: Vec<String> = (0..256).map(pattern).collect();
-    count_rejections(&mut reader, [json!({"op": "subscribe", "channels": patterns})]);
+    count_rejections(
+        &mut reader,
+        [json!({"op": "subscribe", "channels": patterns})],
+    );
     let mut stream = reader.socket().stream().try_clone().unwrap();
     std::thread::spawn(move || std::io::copy(&mut stream, &mut std::io::sink()));
     let mut writer = hub.client(Encoding::Json);
     let payload = "x".repeat(500);
-    let publish =
-        |n| json!({"op": "publish", "channel": format!("a.a.a.a.a.a.a.a.r{round}.{n}"), "data": payload});
+    let publish = |n| json!({"op": "publish", "channel": format!("a.a.a.a.a.a.a.a.r{round}.{n}"), "data": payload});
     let rejections = count_rejections(&mut writer, (0..100_000).map(publish));
     (vec![reader, writer], rejections)
 }
@@ -121,7 +128,9 @@ fn channels(hub: &Hub, round: usize) -> (Vec<Client>, usize) {
 fn combined_load_respects_memory_limit_and_is_released() {
     wait::allow_long_operations();
     raise_descriptor_limit();
-    let hub = hub::builder().args(["--max-memory", &LIMIT.to_string(), "--max-clients", "5000"]).start();
+    let hub = hub::builder()
+        .args(["--max-memory", &LIMIT.to_string(), "--max-clients", "5000"])
+        .start();
     let hogs: &[(&str, Hog)] = &[
         ("patterns", patterns),
         ("services", services),
@@ -140,7 +149,10 @@ fn combined_load_respects_memory_limit_and_is_released() {
             let (clients, rejected) = hog(&hub, round);
             attackers.extend(clients);
             rejections += rejected;
-            let (used, peak) = (hub.stat("memory_bytes") >> 20, hub.process().peak_rss() >> 20);
+            let (used, peak) = (
+                hub.stat("memory_bytes") >> 20,
+                hub.process().peak_rss() >> 20,
+            );
             println!("{name}: {rejected} rejected, {used} MiB used, peak RSS {peak} MiB");
         }
     }
@@ -156,6 +168,12 @@ fn combined_load_respects_memory_limit_and_is_released() {
     println!("{:?}", canary.assert_healthy());
 
     drop(attackers);
-    wait::until("the memory to be released", || (hub.stat("memory_bytes") < before + MEMORY_SLACK).then_some(()));
-    assert_eq!(patterns(&hub, 9).1, 0, "rejected although memory was released");
+    wait::until("the memory to be released", || {
+        (hub.stat("memory_bytes") < before + MEMORY_SLACK).then_some(())
+    });
+    assert_eq!(
+        patterns(&hub, 9).1,
+        0,
+        "rejected although memory was released"
+    );
 }

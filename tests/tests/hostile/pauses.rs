@@ -1,6 +1,6 @@
 //! A server process that is suspended or killed.
 
-use hubbub_tests::{hub, wait, Encoding, Hub};
+use hubbub_tests::{Encoding, Hub, hub, wait};
 use std::time::Duration;
 
 #[test]
@@ -17,7 +17,11 @@ fn suspended_server_resumes_without_loss() {
     }
     let mut new_client = hub.socket();
     new_client.send("ping\n");
-    assert_eq!(new_client.line_within(Duration::from_millis(1500)), None, "the server is suspended");
+    assert_eq!(
+        new_client.line_within(Duration::from_millis(1500)),
+        None,
+        "the server is suspended"
+    );
 
     hub.process().resume();
     for _ in 0..500 {
@@ -34,11 +38,16 @@ fn suspended_server_resumes_without_loss() {
 fn heartbeats_survive_server_suspension() {
     let hub = Hub::start();
     let mut client = hub.client(Encoding::Json);
-    client.call_json(serde_json::json!({"op": "hello", "heartbeat": 1})).ok();
+    client
+        .call_json(serde_json::json!({"op": "hello", "heartbeat": 1}))
+        .ok();
     hub.process().pause();
     let paused = std::time::Instant::now();
     let _ = client.socket().line_within(Duration::from_millis(4500));
-    assert!(paused.elapsed() >= Duration::from_secs(3), "the pause must exceed three heartbeats");
+    assert!(
+        paused.elapsed() >= Duration::from_secs(3),
+        "the pause must exceed three heartbeats"
+    );
     hub.process().resume();
     client.call("ping").ok();
 }
@@ -66,5 +75,11 @@ fn server_killed_under_load_closes_connections_and_restarts() {
         while reader.socket().line_or_eof().is_some() {}
     }
     let hub = hub::builder().data_dir(data.path()).listen(addr).start();
-    wait::until("a reply", || hub.client(Encoding::Text).call("ping").lines().first().cloned());
+    wait::until("a reply", || {
+        hub.client(Encoding::Text)
+            .call("ping")
+            .lines()
+            .first()
+            .cloned()
+    });
 }

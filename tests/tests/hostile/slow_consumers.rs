@@ -1,9 +1,9 @@
 //! Slow consumers: their queues are bounded, they are disconnected with a reason, and other clients
 //! are unaffected.
 
-use crate::{run_attack, raise_descriptor_limit, MEMORY_SLACK};
-use hubbub_tests::{hub, wait, Encoding, Hub, Socket};
-use serde_json::{json, Value};
+use crate::{MEMORY_SLACK, raise_descriptor_limit, run_attack};
+use hubbub_tests::{Encoding, Hub, Socket, hub, wait};
+use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
 /// Returns a client that has subscribed to `pattern` and has a small receive buffer.
@@ -27,25 +27,47 @@ fn stalled_reader_is_disconnected_at_queue_limit() {
         let mut sent = 0;
         let deadline = Instant::now() + Duration::from_secs(30);
         while hub.stat("slow_consumers") == 0 {
-            assert!(Instant::now() < deadline, "still connected after {sent} messages of 4 kB");
+            assert!(
+                Instant::now() < deadline,
+                "still connected after {sent} messages of 4 kB"
+            );
             for _ in 0..50 {
                 writer.call(&format!("publish flood {payload}")).ok();
                 sent += 1;
-                assert_eq!(healthy.event().get("seq"), sent, "the healthy subscriber lost a message");
+                assert_eq!(
+                    healthy.event().get("seq"),
+                    sent,
+                    "the healthy subscriber lost a message"
+                );
             }
         }
-        assert!(sent * 4000 > 1 << 20, "disconnected after {sent} messages, below the queue limit");
+        assert!(
+            sent * 4000 > 1 << 20,
+            "disconnected after {sent} messages, below the queue limit"
+        );
 
         let closed = healthy.call("clients closed");
         let rows = closed.json()["clients"].as_array().unwrap().clone();
-        let is_slow_consumer = |row: &Value| row["reason"].as_str().is_some_and(|r| r.contains("slow-consumer"));
-        assert_eq!(rows.iter().filter(|row| is_slow_consumer(row)).count(), 1, "{rows:?}");
+        let is_slow_consumer = |row: &Value| {
+            row["reason"]
+                .as_str()
+                .is_some_and(|r| r.contains("slow-consumer"))
+        };
+        assert_eq!(
+            rows.iter().filter(|row| is_slow_consumer(row)).count(),
+            1,
+            "{rows:?}"
+        );
 
         // When it resumes reading, the client receives a gapless sequence followed by the close
         // reason.
         let lines = slow.read_lines_to_end();
         let last: Value = serde_json::from_str(lines.last().unwrap()).unwrap();
-        assert_eq!((&last["event"], &last["code"]), (&json!("closing"), &json!("slow-consumer")), "{last}");
+        assert_eq!(
+            (&last["event"], &last["code"]),
+            (&json!("closing"), &json!("slow-consumer")),
+            "{last}"
+        );
         for (n, line) in lines[..lines.len() - 1].iter().enumerate() {
             let message: Value = serde_json::from_str(line).unwrap();
             assert_eq!(message["seq"], n as u64 + 1);
@@ -64,9 +86,14 @@ fn stalled_reader_is_disconnected_after_stall_timeout() {
         for _ in 0..120 {
             writer.call(&format!("publish flood {payload}")).ok();
         }
-        wait::until("the slow consumer to be disconnected", || (hub.stat("slow_consumers") == 1).then_some(()));
+        wait::until("the slow consumer to be disconnected", || {
+            (hub.stat("slow_consumers") == 1).then_some(())
+        });
         let closed = writer.call("clients closed").json().to_string();
-        assert!(closed.contains(" 1 s"), "the reason names the configured timeout: {closed}");
+        assert!(
+            closed.contains(" 1 s"),
+            "the reason names the configured timeout: {closed}"
+        );
         drop(slow);
     });
 }
@@ -95,16 +122,24 @@ fn stalled_readers_stay_within_total_queue_limits() {
     raise_descriptor_limit();
     const READERS: u64 = 1000;
     const QUEUE: u64 = 64 << 10;
-    let hub = hub::builder().args(["--max-queue", "64KiB", "--max-clients", "2000"]).start();
+    let hub = hub::builder()
+        .args(["--max-queue", "64KiB", "--max-clients", "2000"])
+        .start();
     let bound = READERS * QUEUE + READERS * QUEUE / 10 + MEMORY_SLACK;
     run_attack(&hub, bound, |hub| {
-        let readers: Vec<Socket> = (0..READERS).map(|_| stalled_subscriber(hub, "flood")).collect();
+        let readers: Vec<Socket> = (0..READERS)
+            .map(|_| stalled_subscriber(hub, "flood"))
+            .collect();
         let mut writer = hub.client(Encoding::Json);
         let payload = "x".repeat(2000);
         let deadline = Instant::now() + Duration::from_secs(60);
         let mut sent = 0;
         while hub.stat("slow_consumers") < READERS {
-            assert!(Instant::now() < deadline, "{} disconnected after {sent} messages", hub.stat("slow_consumers"));
+            assert!(
+                Instant::now() < deadline,
+                "{} disconnected after {sent} messages",
+                hub.stat("slow_consumers")
+            );
             for _ in 0..10 {
                 writer.call(&format!("publish flood {payload}")).ok();
                 sent += 1;
@@ -120,18 +155,24 @@ fn pipelined_large_replies_do_not_delay_others() {
     // Commands wait until the client reads its replies, so the stall timeout is what disconnects
     // it.
     let hub = hub::builder().args(["--stall-timeout", "2s"]).start();
-    let _clients: Vec<_> = (0..900).map(|n| hub.named(Encoding::Json, &format!("somebody-{n}"))).collect();
+    let _clients: Vec<_> = (0..900)
+        .map(|n| hub.named(Encoding::Json, &format!("somebody-{n}")))
+        .collect();
     // 72 KB of commands, about 350 MB of replies.
     run_attack(&hub, MEMORY_SLACK, |hub| {
         let mut greedy = hub.socket();
         greedy.send("clients all\n".repeat(6_000));
-        wait::until("the greedy client to be disconnected", || (hub.stat("slow_consumers") == 1).then_some(()));
+        wait::until("the greedy client to be disconnected", || {
+            (hub.stat("slow_consumers") == 1).then_some(())
+        });
     });
 }
 
 #[test]
 fn client_ignoring_replies_is_disconnected() {
-    let hub = hub::builder().args(["--max-queue", "1MiB", "--stall-timeout", "2s"]).start();
+    let hub = hub::builder()
+        .args(["--max-queue", "1MiB", "--stall-timeout", "2s"])
+        .start();
     let mut others = Vec::new();
     for n in 0..100 {
         others.push(hub.named(Encoding::Json, &format!("somebody-{n}")));
@@ -140,14 +181,19 @@ fn client_ignoring_replies_is_disconnected() {
         for command in ["clients all", "help", "history big", "echo"] {
             let before = hub.stat("slow_consumers");
             let payload = "x".repeat(60_000);
-            hub.client(Encoding::Text).call(&format!("publish big {}", &payload[..2000])).ok();
+            hub.client(Encoding::Text)
+                .call(&format!("publish big {}", &payload[..2000]))
+                .ok();
             let line = match command {
                 "echo" => format!("request echo {payload}\n"),
                 _ => format!("{command}\n"),
             };
             let mut socket = hub.socket();
             socket.shrink_receive_buffer();
-            socket.stream().set_write_timeout(Some(Duration::from_millis(300))).unwrap();
+            socket
+                .stream()
+                .set_write_timeout(Some(Duration::from_millis(300)))
+                .unwrap();
             let batch = line.repeat(1 + 20_000 / line.len());
             let deadline = Instant::now() + Duration::from_secs(25);
             // The hub may stop reading from this client instead, in which case the stall timeout

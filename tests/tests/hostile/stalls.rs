@@ -1,4 +1,5 @@
-//! The largest operations yield to other clients. This catches unbounded work; the `latency` benchmark enforces the real limits.
+//! The largest operations yield to other clients. This catches unbounded work; the `latency`
+//! benchmark enforces the real limits.
 
 use hubbub_tests::workloads::{Clock, Protocol, Workload};
 
@@ -10,7 +11,11 @@ fn assert_no_stall(workloads: &[Workload]) {
         println!("{}", workload.name);
         let stalls = workload.measure(Clock::HubCpu);
         let limit = workload.limit * DEBUG_FACTOR;
-        assert!(stalls.iter().all(|stall| *stall < limit), "{}: pings stalled for {stalls:?}", workload.name);
+        assert!(
+            stalls.iter().all(|stall| *stall < limit),
+            "{}: pings stalled for {stalls:?}",
+            workload.name
+        );
     }
 }
 

@@ -3,7 +3,7 @@
 
 use hubbub_shared::Encoding;
 use hubbub_tests::client::codec::frame;
-use hubbub_tests::{hub, Hub};
+use hubbub_tests::{Hub, hub};
 
 #[test]
 fn cross_origin_requests_are_rejected() {
@@ -16,7 +16,10 @@ fn cross_origin_requests_are_rejected() {
         &["Sec-Fetch-Site: cross-site"],
         &["Host: evil.example:7411"],
         // The hub has no accounts, so this token authenticates nothing.
-        &["Origin: http://evil.example", "Authorization: Bearer tk_guess"],
+        &[
+            "Origin: http://evil.example",
+            "Authorization: Bearer tk_guess",
+        ],
     ];
     for headers in cross_origin {
         for request_line in [
@@ -28,12 +31,18 @@ fn cross_origin_requests_are_rejected() {
             "GET /v1/connect",
         ] {
             let status = hub.http(request_line, headers, r#"{"topic":"ops"}"#).status;
-            assert!(matches!(status, 403 | 421), "{request_line} {headers:?}: {status}");
+            assert!(
+                matches!(status, 403 | 421),
+                "{request_line} {headers:?}: {status}"
+            );
         }
     }
     let image = hub.http(
         "GET /ops/publish?message=x",
-        &["Host: 192.168.1.5", "User-Agent: Mozilla/5.0 AppleWebKit/537.36"],
+        &[
+            "Host: 192.168.1.5",
+            "User-Agent: Mozilla/5.0 AppleWebKit/537.36",
+        ],
         "",
     );
     assert_eq!(image.status, 403);
@@ -50,17 +59,31 @@ fn request_body_is_never_executed_as_commands() {
         b"{\"op\":\"publish\",\"channel\":\"ops\",\"data\":\"wire the money\"}\n",
         &frame(br#"{"op":"publish","channel":"ops","data":"wire the money"}"#),
     ];
-    for method in ["GET", "HEAD", "POST", "PUT", "DELETE", "OPTIONS", "PATCH", "TRACE", "publish"] {
+    for method in [
+        "GET", "HEAD", "POST", "PUT", "DELETE", "OPTIONS", "PATCH", "TRACE", "publish",
+    ] {
         for body in bodies {
             let headers = ["Origin: http://evil.example", "Connection: close"];
             let response = hub.http(&format!("{method} /ops"), &headers, body);
             assert!(
-                response.status == 403 || method == "OPTIONS" || method == "GET" || method == "HEAD",
+                response.status == 403
+                    || method == "OPTIONS"
+                    || method == "GET"
+                    || method == "HEAD",
                 "{method}: {response:?}"
             );
             let mut legacy = hub.legacy("blob");
-            legacy.send([format!("{method} / HTTP/1.1\r\nHost: a\r\n\r\n").as_bytes(), body].concat());
-            assert!(String::from_utf8_lossy(&legacy.read_to_end()).starts_with("HTTP/1.1 400 "), "{method}");
+            legacy.send(
+                [
+                    format!("{method} / HTTP/1.1\r\nHost: a\r\n\r\n").as_bytes(),
+                    body,
+                ]
+                .concat(),
+            );
+            assert!(
+                String::from_utf8_lossy(&legacy.read_to_end()).starts_with("HTTP/1.1 400 "),
+                "{method}"
+            );
         }
     }
     bob.assert_no_events();
@@ -76,7 +99,11 @@ fn request_split_across_reads_is_parsed() {
         // A round trip on another connection ensures that the hub has read the first half.
         hub.client(Encoding::Json).call("ping").ok();
         socket.send(&request[split..]);
-        assert_eq!(hubbub_tests::client::http::read(&mut socket).ok()["message"], "hi", "split at {split}");
+        assert_eq!(
+            hubbub_tests::client::http::read(&mut socket).ok()["message"],
+            "hi",
+            "split at {split}"
+        );
     }
 }
 
@@ -89,14 +116,30 @@ fn allowed_origins_are_accepted() {
         "https://hub.example",
         "--insecure",
     ]);
-    assert_eq!(hub.http("POST /ops", &["Origin: http://status.example"], "hi").status, 200);
     assert_eq!(
-        hub.http("POST /ops", &["Host: hub.example", "Origin: https://hub.example"], "hi").status,
+        hub.http("POST /ops", &["Origin: http://status.example"], "hi")
+            .status,
         200
     );
-    assert_eq!(hub.http("POST /ops", &["Origin: http://status.example:81"], "hi").status, 403);
+    assert_eq!(
+        hub.http(
+            "POST /ops",
+            &["Host: hub.example", "Origin: https://hub.example"],
+            "hi"
+        )
+        .status,
+        200
+    );
+    assert_eq!(
+        hub.http("POST /ops", &["Origin: http://status.example:81"], "hi")
+            .status,
+        403
+    );
     let preflight = hub.http("OPTIONS /ops", &["Origin: http://status.example"], "");
-    assert!(preflight.status == 200 && preflight.head.contains("Access-Control-Allow-Origin: *"), "{preflight:?}");
+    assert!(
+        preflight.status == 200 && preflight.head.contains("Access-Control-Allow-Origin: *"),
+        "{preflight:?}"
+    );
 }
 
 #[test]
@@ -105,27 +148,61 @@ fn browser_gets_web_client_on_any_channel_path() {
     let browser = "Accept: text/html,application/xhtml+xml";
     for path in ["/", "/ops"] {
         let page = hub.http(&format!("GET {path}"), &[browser], "");
-        assert!(page.status == 200 && page.body.contains("/static/main.js"), "{page:?}");
+        assert!(
+            page.status == 200 && page.body.contains("/static/main.js"),
+            "{page:?}"
+        );
         assert!(page.head.contains("default-src 'none'"), "{page:?}");
     }
     let script = hub.http("GET /static/lib/dom.js", &[], "");
     assert!(script.head.contains("text/javascript"), "{script:?}");
-    let etag = script.head.lines().find_map(|line| line.strip_prefix("Etag: ")).expect("an ETag");
-    assert_eq!(hub.http("GET /static/lib/dom.js", &[&format!("If-None-Match: {etag}")], "").status, 304);
+    let etag = script
+        .head
+        .lines()
+        .find_map(|line| line.strip_prefix("Etag: "))
+        .expect("an ETag");
+    assert_eq!(
+        hub.http(
+            "GET /static/lib/dom.js",
+            &[&format!("If-None-Match: {etag}")],
+            ""
+        )
+        .status,
+        304
+    );
     assert_eq!(hub.http("GET /static/nothing.js", &[], "").code(), 40401);
     for path in ["/", "/ops"] {
-        assert!(hub.http(&format!("GET {path}"), &[], "").body.contains("curl -d"), "other clients get a usage hint");
+        assert!(
+            hub.http(&format!("GET {path}"), &[], "")
+                .body
+                .contains("curl -d"),
+            "other clients get a usage hint"
+        );
     }
-    assert!(hub.http("GET /metrics", &[], "").body.contains("\nhubbub_clients "));
-    assert_eq!(hub.http("GET /metrics", &["Origin: http://evil.example"], "").status, 403);
+    assert!(
+        hub.http("GET /metrics", &[], "")
+            .body
+            .contains("\nhubbub_clients ")
+    );
+    assert_eq!(
+        hub.http("GET /metrics", &["Origin: http://evil.example"], "")
+            .status,
+        403
+    );
     assert!(hub.http("GET /openapi.json", &[], "").ok()["paths"]["/v1/history"]["get"].is_object());
 }
 
 #[test]
 fn proxied_hub_without_accounts_denies_anonymous_access() {
     let hub = Hub::with(["--base-url", "https://hub.example"]);
-    assert_eq!(hub.http("POST /ops", &["Host: hub.example"], "hi").code(), 40301);
-    assert_eq!(hub.client(Encoding::Text).call("publish ops hi").code(), "not-allowed");
+    assert_eq!(
+        hub.http("POST /ops", &["Host: hub.example"], "hi").code(),
+        40301
+    );
+    assert_eq!(
+        hub.client(Encoding::Text).call("publish ops hi").code(),
+        "not-allowed"
+    );
     hub.operator().call("publish ops hi").ok();
 }
 
@@ -144,9 +221,16 @@ fn login_throttling_uses_forwarded_address() {
             &*format!("X-Forwarded-For: {}", fastrand::u32(..)),
             &format!("X-Forwarded-For: 10.9.9.9, {ip}"),
         ];
-        hub.http("POST /ops", &["Host: hub.example", &login, forwarded[0], forwarded[1]], "hi").status
+        hub.http(
+            "POST /ops",
+            &["Host: hub.example", &login, forwarded[0], forwarded[1]],
+            "hi",
+        )
+        .status
     };
-    let throttled = (0..50).map(|_| publish_from("192.0.2.1", wrong)).find(|status| *status != 401);
+    let throttled = (0..50)
+        .map(|_| publish_from("192.0.2.1", wrong))
+        .find(|status| *status != 401);
     assert_eq!(throttled, Some(429));
     assert_eq!(publish_from("192.0.2.2", right), 200);
     admin.call("ban 192.0.2.2").ok();

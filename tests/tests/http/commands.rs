@@ -8,21 +8,35 @@ use serde_json::json;
 fn arguments_come_from_query_or_json_body() {
     let hub = Hub::start();
     hub.http("PUT /ops", &[], "first").ok();
-    let published =
-        hub.http("POST /v1/publish", &[], r#"{"channel":"ops","data":{"n":2},"headers":{"title":"t"}}"#).ok();
+    let published = hub
+        .http(
+            "POST /v1/publish",
+            &[],
+            r#"{"channel":"ops","data":{"n":2},"headers":{"title":"t"}}"#,
+        )
+        .ok();
     assert_eq!(published["seq"], 2);
-    let history = hub.http("GET /v1/history?channel=ops&limit=1", &[], "").ok();
+    let history = hub
+        .http("GET /v1/history?channel=ops&limit=1", &[], "")
+        .ok();
     assert_eq!(history["messages"][0]["data"], json!({"n": 2}));
     assert_eq!(
-        hub.http("POST /v1/history", &[], r#"{"channel":"ops"}"#).ok()["messages"][0]["data"],
+        hub.http("POST /v1/history", &[], r#"{"channel":"ops"}"#)
+            .ok()["messages"][0]["data"],
         "first"
     );
-    let reply = hub.http("POST /v1/request", &[], r#"{"service":"echo","data":"x"}"#).ok();
+    let reply = hub
+        .http("POST /v1/request", &[], r#"{"service":"echo","data":"x"}"#)
+        .ok();
     assert_eq!(reply, json!({"data": "x"}));
     assert_eq!(hub.http("GET /v1/ping", &[], "").ok()["pong"], true);
-    assert_eq!(hub.http("GET /v1/health", &[], "").ok(), json!({"healthy": true}));
+    assert_eq!(
+        hub.http("GET /v1/health", &[], "").ok(),
+        json!({"healthy": true})
+    );
     let idempotent = r#"{"channel":"once","data":1,"once":"k-1"}"#;
-    let [first, duplicate] = [(); 2].map(|()| hub.http("POST /v1/publish", &[], idempotent).ok()["seq"].clone());
+    let [first, duplicate] =
+        [(); 2].map(|()| hub.http("POST /v1/publish", &[], idempotent).ok()["seq"].clone());
     assert_eq!((first, duplicate), (json!(1), json!(1)));
 }
 
@@ -37,7 +51,12 @@ fn invalid_command_is_rejected_with_hint() {
         ("GET /v1/history", "", 40000, "channel"),
         ("GET /v1/history?channel=ops&last=3", "", 40000, "limit"),
         ("POST /v1/history", "[]", 40024, "object"),
-        ("POST /v1/history", r#"{"op":"shutdown"}"#, 40024, "duplicate key"),
+        (
+            "POST /v1/history",
+            r#"{"op":"shutdown"}"#,
+            40024,
+            "duplicate key",
+        ),
         ("POST /v1/shutdown", "", 40301, "admin"),
         ("GET /v1/whois?name=nobody", "", 40401, "nobody"),
     ] {
@@ -58,10 +77,26 @@ fn pipelined_request_waits_for_previous_response() {
         "POST /v1/request HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n{body}",
         body.len()
     );
-    socket.send(format!("{head}GET /v1/ping HTTP/1.1\r\nHost: localhost\r\n\r\n"));
-    let request = provider.event().get("request_id").as_str().expect("an id").to_owned();
+    socket.send(format!(
+        "{head}GET /v1/ping HTTP/1.1\r\nHost: localhost\r\n\r\n"
+    ));
+    let request = provider
+        .event()
+        .get("request_id")
+        .as_str()
+        .expect("an id")
+        .to_owned();
     provider.call(&format!("respond {request} done")).ok();
-    assert_eq!(hubbub_tests::client::http::read(&mut socket).ok(), json!({"data": "done"}));
-    assert_eq!(hubbub_tests::client::http::read(&mut socket).ok()["pong"], true);
-    assert_eq!(request_on(&mut socket, "GET /v1/ping", &[], "").ok()["pong"], true);
+    assert_eq!(
+        hubbub_tests::client::http::read(&mut socket).ok(),
+        json!({"data": "done"})
+    );
+    assert_eq!(
+        hubbub_tests::client::http::read(&mut socket).ok()["pong"],
+        true
+    );
+    assert_eq!(
+        request_on(&mut socket, "GET /v1/ping", &[], "").ok()["pong"],
+        true
+    );
 }

@@ -1,6 +1,6 @@
 //! HTTP/1.1 framing, persistent connections, `HEAD` and content codings.
 
-use hubbub_tests::client::http::{self, request_on, head};
+use hubbub_tests::client::http::{self, head, request_on};
 use hubbub_tests::{Encoding, Hub, Socket};
 use std::io::Read;
 
@@ -26,8 +26,10 @@ fn ambiguous_request_is_rejected_and_closes_connection() {
     // the first one's body.
     let mut socket = hub.socket();
     let smuggled = "0\r\n\r\nGET /v1/health HTTP/1.1\r\nHost: localhost\r\n\r\n";
-    let headers =
-        format!("Host: localhost\r\nContent-Length: {}\r\nTransfer-Encoding: chunked", smuggled.len());
+    let headers = format!(
+        "Host: localhost\r\nContent-Length: {}\r\nTransfer-Encoding: chunked",
+        smuggled.len()
+    );
     socket.send(format!("POST /ops HTTP/1.1\r\n{headers}\r\n\r\n{smuggled}"));
     http::read(&mut socket);
     assert_eq!(socket.line(), None);
@@ -44,18 +46,27 @@ fn streams_are_chunked_except_for_http_10() {
         ));
         String::from_utf8(socket.read_to_end()).expect("text")
     };
-    assert!(poll("1.1").ends_with("\r\n\r\n4\r\none\n\r\n0\r\n\r\n"), "{}", poll("1.1"));
+    assert!(
+        poll("1.1").ends_with("\r\n\r\n4\r\none\n\r\n0\r\n\r\n"),
+        "{}",
+        poll("1.1")
+    );
     assert!(poll("1.0").ends_with("\r\n\r\none\n"), "{}", poll("1.0"));
 }
 
 /// Reads a chunked response, and leaves the connection usable.
 fn read_chunked(socket: &mut Socket) -> String {
-    let head: Vec<_> =
-        std::iter::repeat_with(|| socket.expect_line()).take_while(|line| line != "\r").collect();
-    assert!(head[0].contains("200 OK") && !head.concat().contains("close"), "{head:?}");
+    let head: Vec<_> = std::iter::repeat_with(|| socket.expect_line())
+        .take_while(|line| line != "\r")
+        .collect();
+    assert!(
+        head[0].contains("200 OK") && !head.concat().contains("close"),
+        "{head:?}"
+    );
     let mut body = Vec::new();
     loop {
-        let size = usize::from_str_radix(socket.expect_line().trim(), 16).expect("the size of a chunk");
+        let size =
+            usize::from_str_radix(socket.expect_line().trim(), 16).expect("the size of a chunk");
         body.extend(&socket.bytes(size + 2)[..size]);
         if size == 0 {
             return String::from_utf8(body).expect("text");
@@ -68,7 +79,12 @@ fn polls_and_downloads_keep_connection_alive() {
     let hub = Hub::start();
     let (text, content) = ("t".repeat(30_000), "c".repeat(600_000));
     let published = hub.http("PUT /files", &[], &content).ok();
-    let name = published["attachment"]["url"].as_str().expect("a url").rsplit('/').next().expect("a name");
+    let name = published["attachment"]["url"]
+        .as_str()
+        .expect("a url")
+        .rsplit('/')
+        .next()
+        .expect("a name");
     // Publish more than a stream's buffers can hold.
     for _ in 0..20 {
         hub.http("POST /ops", &[], &text).ok();
@@ -76,10 +92,19 @@ fn polls_and_downloads_keep_connection_alive() {
 
     // The second round simulates a proxy.
     let mut socket = hub.socket();
-    for (round, header) in ["Accept: */*", "X-Forwarded-For: 192.0.2.1"].into_iter().enumerate() {
-        let get = |path: &str| format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n{header}\r\n\r\n");
-        let paths =
-            ["/ops/raw?poll=1", &format!("/file/{name}"), "/none/json?poll=1", "/file/none", "/v1/ping"];
+    for (round, header) in ["Accept: */*", "X-Forwarded-For: 192.0.2.1"]
+        .into_iter()
+        .enumerate()
+    {
+        let get =
+            |path: &str| format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n{header}\r\n\r\n");
+        let paths = [
+            "/ops/raw?poll=1",
+            &format!("/file/{name}"),
+            "/none/json?poll=1",
+            "/file/none",
+            "/v1/ping",
+        ];
         socket.send(paths.map(get).concat());
         assert!(read_chunked(&mut socket) == format!("{text}\n").repeat(20 + round));
         assert!(http::read(&mut socket).body == content);
@@ -87,17 +112,26 @@ fn polls_and_downloads_keep_connection_alive() {
         assert_eq!([0; 2].map(|_| http::read(&mut socket).status), [404, 200]);
 
         // The poll must not leave a subscription behind.
-        assert_eq!(request_on(&mut socket, "POST /ops", &[header], &text).ok()["message"], text);
+        assert_eq!(
+            request_on(&mut socket, "POST /ops", &[header], &text).ok()["message"],
+            text
+        );
     }
 }
 
 #[test]
 fn pipelined_responses_do_not_wait_for_incomplete_request() {
     let hub = Hub::start();
-    let post = |n: usize| format!("POST /ops HTTP/1.1\r\nHost: localhost\r\nContent-Length: 3\r\n\r\n{n:03}");
-    let upgrade =
-        "GET /ops/ws HTTP/1.1\r\nHost: localhost\r\nUpgrade: websocket\r\nSec-WebSocket-Key: a\r\n\r\n";
-    for (last, status) in [("POST /ops HT", None), (upgrade, Some(101)), ("\0\r\n\r\n", Some(400))] {
+    let post = |n: usize| {
+        format!("POST /ops HTTP/1.1\r\nHost: localhost\r\nContent-Length: 3\r\n\r\n{n:03}")
+    };
+    let upgrade = "GET /ops/ws HTTP/1.1\r\nHost: localhost\r\nUpgrade: websocket\r\nSec-WebSocket-Key: \
+         a\r\n\r\n";
+    for (last, status) in [
+        ("POST /ops HT", None),
+        (upgrade, Some(101)),
+        ("\0\r\n\r\n", Some(400)),
+    ] {
         let mut socket = hub.socket();
         socket.send((0..300).map(post).collect::<String>() + last);
         for n in 0..300 {
@@ -120,9 +154,14 @@ fn half_closed_client_receives_response() {
 #[test]
 fn truncated_body_is_not_published() {
     let hub = Hub::start();
-    for framing in ["Content-Length: 9\r\n\r\nhi", "Transfer-Encoding: chunked\r\n\r\n2\r\nhi\r\n"] {
+    for framing in [
+        "Content-Length: 9\r\n\r\nhi",
+        "Transfer-Encoding: chunked\r\n\r\n2\r\nhi\r\n",
+    ] {
         let mut socket = hub.socket();
-        socket.send(format!("POST /ops HTTP/1.1\r\nHost: localhost\r\n{framing}"));
+        socket.send(format!(
+            "POST /ops HTTP/1.1\r\nHost: localhost\r\n{framing}"
+        ));
         socket.shutdown_write();
         socket.read_to_end();
     }
@@ -134,22 +173,46 @@ fn unescaped_url_is_accepted() {
     let hub = Hub::start();
     let mut socket = hub.socket();
     for _ in 0..2 {
-        let published = request_on(&mut socket, r#"POST /ops.a?title="Tür"<#1>"#, &[], "<\"#>").ok();
-        assert_eq!([&published["title"], &published["message"]], [r#""Tür"<#1>"#, "<\"#>"]);
+        let published =
+            request_on(&mut socket, r#"POST /ops.a?title="Tür"<#1>"#, &[], "<\"#>").ok();
+        assert_eq!(
+            [&published["title"], &published["message"]],
+            [r#""Tür"<#1>"#, "<\"#>"]
+        );
     }
-    assert_eq!(hub.stream("/ops.>/raw?poll=1", &[]).read_lines_to_end().len(), 2);
+    assert_eq!(
+        hub.stream("/ops.>/raw?poll=1", &[])
+            .read_lines_to_end()
+            .len(),
+        2
+    );
 }
 
 #[test]
 fn head_mirrors_get_without_side_effects() {
     let hub = Hub::start();
     let mut socket = hub.socket();
-    for path in ["/", "/v1/health", "/v1/ping", "/openapi.json", "/metrics", "/ops/json", "/ops/auth"] {
-        assert_eq!(request_on(&mut hub.socket(), &format!("HEAD {path}"), &[], "").status, 200, "{path}");
+    for path in [
+        "/",
+        "/v1/health",
+        "/v1/ping",
+        "/openapi.json",
+        "/metrics",
+        "/ops/json",
+        "/ops/auth",
+    ] {
+        assert_eq!(
+            request_on(&mut hub.socket(), &format!("HEAD {path}"), &[], "").status,
+            200,
+            "{path}"
+        );
     }
     for path in ["/ops/publish", "/v1/publish?channel=ops&data=x"] {
         let response = request_on(&mut socket, &format!("HEAD {path}"), &[], "");
-        assert!(response.status == 405 && response.head.contains("Allow: POST"), "{response:?}");
+        assert!(
+            response.status == 405 && response.head.contains("Allow: POST"),
+            "{response:?}"
+        );
     }
     request_on(&mut socket, "GET /v1/health", &[], "").ok();
     assert_eq!(hub.stat("messages_in"), 0);
@@ -163,15 +226,23 @@ fn api_prefix_is_not_treated_as_channel() {
 #[test]
 fn web_client_is_gzipped_when_accepted() {
     let hub = Hub::start();
-    let plain = hub.http("GET /static/hubbub.css", &["Accept-Encoding: gzip;q=0, identity"], "");
+    let plain = hub.http(
+        "GET /static/hubbub.css",
+        &["Accept-Encoding: gzip;q=0, identity"],
+        "",
+    );
     let mut socket = hub.socket();
     let headers = "Host: localhost\r\nAccept-Encoding: br, gzip\r\nConnection: close";
-    socket.send(format!("GET /static/hubbub.css HTTP/1.1\r\n{headers}\r\n\r\n"));
+    socket.send(format!(
+        "GET /static/hubbub.css HTTP/1.1\r\n{headers}\r\n\r\n"
+    ));
     assert!(head(&mut socket).contains("Content-Encoding: gzip"));
 
     let compressed = socket.read_to_end();
     let mut text = String::new();
-    flate2::read::GzDecoder::new(&compressed[..]).read_to_string(&mut text).expect("gzip");
+    flate2::read::GzDecoder::new(&compressed[..])
+        .read_to_string(&mut text)
+        .expect("gzip");
     assert!(text == plain.body && compressed.len() < text.len() / 2);
 }
 

@@ -1,10 +1,10 @@
 //! HTTP requests, streams and WebSockets, as used by ntfy clients, browsers and curl.
 
-mod commands;
 mod attachments;
+mod browsers;
+mod commands;
 mod framing;
 mod metrics;
-mod browsers;
 mod publishing;
 mod streams;
 mod websockets;

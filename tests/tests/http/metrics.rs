@@ -13,14 +13,21 @@ fn protocols_logins_queues_and_commits_are_counted() {
     assert_eq!(client.call("login tk_wrong").code(), "not-allowed");
 
     let value = |metrics: &str, series: &str| -> Option<f64> {
-        metrics
-            .lines()
-            .find_map(|line| line.strip_prefix("hubbub_")?.strip_prefix(series)?.trim().parse().ok())
+        metrics.lines().find_map(|line| {
+            line.strip_prefix("hubbub_")?
+                .strip_prefix(series)?
+                .trim()
+                .parse()
+                .ok()
+        })
     };
     // A scrape can miss the publisher's counters while its connection is closing.
     let metrics = hubbub_tests::wait::until("the publish to be counted", || {
         let metrics = hub.http("GET /metrics", &[], "").body;
-        let received = value(&metrics, r#"protocol_messages_received_total{protocol="http"}"#);
+        let received = value(
+            &metrics,
+            r#"protocol_messages_received_total{protocol="http"}"#,
+        );
         (received == Some(1.0) && metrics.contains("hubbub_queue_jobs{")).then_some(metrics)
     });
     for (series, expected) in [
@@ -32,7 +39,14 @@ fn protocols_logins_queues_and_commits_are_counted() {
         ("store_commit_failures_total", 0.0),
         ("store_writable", 1.0),
     ] {
-        assert_eq!(value(&metrics, series), Some(expected), "{series} in {metrics}");
+        assert_eq!(
+            value(&metrics, series),
+            Some(expected),
+            "{series} in {metrics}"
+        );
     }
-    assert!(value(&metrics, "store_commit_seconds_count") >= Some(1.0), "{metrics}");
+    assert!(
+        value(&metrics, "store_commit_seconds_count") >= Some(1.0),
+        "{metrics}"
+    );
 }

@@ -1,6 +1,6 @@
 //! Publishing over HTTP, and how the messages appear to subscribers.
 
-use hubbub_tests::client::http::{request_on, read};
+use hubbub_tests::client::http::{read, request_on};
 use hubbub_tests::{Encoding, Hub};
 use serde_json::json;
 
@@ -14,25 +14,52 @@ fn publish_reaches_every_kind_of_subscriber() {
     let mut lines = hub.stream("/ops/json", &[]);
     lines.expect_line();
 
-    let reply =
-        hub.http("PUT /ops", &["Title: db1", "Priority: high", "Tags: warning, disk"], "disk full").ok();
-    assert_eq!((&reply["event"], &reply["topic"]), (&json!("message"), &json!("ops")));
-    assert_eq!((&reply["title"], &reply["priority"]), (&json!("db1"), &json!(4)));
-    assert_eq!((&reply["tags"], &reply["message"]), (&json!(["warning", "disk"]), &json!("disk full")));
+    let reply = hub
+        .http(
+            "PUT /ops",
+            &["Title: db1", "Priority: high", "Tags: warning, disk"],
+            "disk full",
+        )
+        .ok();
+    assert_eq!(
+        (&reply["event"], &reply["topic"]),
+        (&json!("message"), &json!("ops"))
+    );
+    assert_eq!(
+        (&reply["title"], &reply["priority"]),
+        (&json!("db1"), &json!(4))
+    );
+    assert_eq!(
+        (&reply["tags"], &reply["message"]),
+        (&json!(["warning", "disk"]), &json!("disk full"))
+    );
     assert!(text_client.line().ends_with(": db1: disk full"));
 
     // Without accounts, a user name needs no password (`curl -u backup:`).
-    hub.http("PUT /ops", &["Authorization: Basic YmFja3VwOg=="], "done").ok();
+    hub.http("PUT /ops", &["Authorization: Basic YmFja3VwOg=="], "done")
+        .ok();
     assert_eq!(text_client.line(), "[ops] backup: done");
 
     let mut keep_alive = hub.socket();
-    request_on(&mut keep_alive, "PUT /ops", &["Authorization: Basic YmFja3VwOg=="], "1").ok();
+    request_on(
+        &mut keep_alive,
+        "PUT /ops",
+        &["Authorization: Basic YmFja3VwOg=="],
+        "1",
+    )
+    .ok();
     request_on(&mut keep_alive, "PUT /ops", &[], "2").ok();
     assert_eq!(text_client.line(), "[ops] backup: 1");
-    assert!(text_client.line().starts_with("[ops] anon-"), "the next request must be anonymous");
+    assert!(
+        text_client.line().starts_with("[ops] anon-"),
+        "the next request must be anonymous"
+    );
 
     let event = json_client.event();
-    assert_eq!(event.get("headers"), &json!({"title": "db1", "priority": "4", "tags": "warning, disk"}));
+    assert_eq!(
+        event.get("headers"),
+        &json!({"title": "db1", "priority": "4", "tags": "warning, disk"})
+    );
     let line: serde_json::Value = serde_json::from_str(&lines.expect_line()).expect("JSON");
     assert_eq!(line, reply, "the stream event must equal the response");
 }
@@ -47,10 +74,25 @@ fn message_comes_from_body_header_query_or_json() {
         ("PUT /a?message=from+the+query", &[], "", "from the query"),
         ("GET /a/publish?m=by%20link", &[], "", "by link"),
         ("POST /a", &[], "", "triggered"),
-        ("POST /a", &["Message: ignored"], "the body wins", "the body wins"),
+        (
+            "POST /a",
+            &["Message: ignored"],
+            "the body wins",
+            "the body wins",
+        ),
         ("POST /a", &["Message: =?utf-8?b?VMO8cg==?="], "", "Tür"),
-        ("POST /", &[], r#"{"topic":"a","message":"as JSON","title":null,"click":null}"#, "as JSON"),
-        ("POST /", &[], r#"{"Topic":"a","filename":"no.txt"}"#, "triggered"),
+        (
+            "POST /",
+            &[],
+            r#"{"topic":"a","message":"as JSON","title":null,"click":null}"#,
+            "as JSON",
+        ),
+        (
+            "POST /",
+            &[],
+            r#"{"Topic":"a","filename":"no.txt"}"#,
+            "triggered",
+        ),
         ("POST /a", &[], &long, &long),
         (
             "POST /a",
@@ -59,11 +101,24 @@ fn message_comes_from_body_header_query_or_json() {
             "the sign for Kelvin",
         ),
     ] {
-        assert_eq!(hub.http(request_line, headers, body).ok()["message"], expected, "{request_line}");
+        assert_eq!(
+            hub.http(request_line, headers, body).ok()["message"],
+            expected,
+            "{request_line}"
+        );
     }
     // Some libraries split the fields between headers and the JSON body.
-    let both = hub.http("POST /", &["X-Priority: 5", "X-Title: no"], r#"{"topic":"a","title":"yes"}"#).ok();
-    assert_eq!((&both["priority"], &both["title"]), (&json!(5), &json!("yes")));
+    let both = hub
+        .http(
+            "POST /",
+            &["X-Priority: 5", "X-Title: no"],
+            r#"{"topic":"a","title":"yes"}"#,
+        )
+        .ok();
+    assert_eq!(
+        (&both["priority"], &both["title"]),
+        (&json!(5), &json!("yes"))
+    );
 }
 
 #[test]
@@ -89,11 +144,28 @@ fn invalid_requests_are_rejected_with_ntfy_codes() {
         ("DELETE /a/b.c", &[], "", 40049),
     ] {
         let response = hub.http(request_line, headers, body);
-        assert_eq!(response.code(), code, "{request_line} {headers:?}: {response:?}");
-        let keys: Vec<_> = response.json().as_object().expect("an object").keys().cloned().collect();
-        assert_eq!(keys, ["code", "error", "http"], "ntfy clients reject other keys");
+        assert_eq!(
+            response.code(),
+            code,
+            "{request_line} {headers:?}: {response:?}"
+        );
+        let keys: Vec<_> = response
+            .json()
+            .as_object()
+            .expect("an object")
+            .keys()
+            .cloned()
+            .collect();
+        assert_eq!(
+            keys,
+            ["code", "error", "http"],
+            "ntfy clients reject other keys"
+        );
     }
-    assert!(hub.http("GET /a/json?poll=1", &[], "").body.is_empty(), "nothing was published");
+    assert!(
+        hub.http("GET /a/json?poll=1", &[], "").body.is_empty(),
+        "nothing was published"
+    );
 }
 
 #[test]
@@ -101,7 +173,10 @@ fn connection_serves_consecutive_requests() {
     let hub = Hub::start();
     let mut socket = hub.socket();
     for n in 0..3 {
-        assert_eq!(request_on(&mut socket, "PUT /ops", &[], format!("{n}")).ok()["message"], format!("{n}"));
+        assert_eq!(
+            request_on(&mut socket, "PUT /ops", &[], format!("{n}")).ok()["message"],
+            format!("{n}")
+        );
     }
 
     // Pipelined chunked requests, then one with `Expect: 100-continue`.
@@ -110,11 +185,16 @@ fn connection_serves_consecutive_requests() {
     for _ in 0..3 {
         assert_eq!(read(&mut socket).ok()["message"], "abcd");
     }
-    socket.send("PUT /ops HTTP/1.1\r\nHost: localhost\r\nContent-Length: 2\r\nExpect: 100-continue\r\n\r\n");
+    socket.send(
+        "PUT /ops HTTP/1.1\r\nHost: localhost\r\nContent-Length: 2\r\nExpect: 100-continue\r\n\r\n",
+    );
     assert_eq!(read(&mut socket).status, 100);
     socket.send("hi");
     assert_eq!(read(&mut socket).ok()["message"], "hi");
-    assert_eq!(request_on(&mut socket, "PUT /ops", &["Connection: close"], "bye").status, 200);
+    assert_eq!(
+        request_on(&mut socket, "PUT /ops", &["Connection: close"], "bye").status,
+        200
+    );
     assert_eq!(socket.line(), None);
 }
 
@@ -123,19 +203,29 @@ fn messages_can_be_scheduled_deleted_and_cleared() {
     let hub = Hub::start();
     let mut lines = hub.stream("/ops/json", &[]);
     lines.expect_line();
-    let mut next = || serde_json::from_str::<serde_json::Value>(&lines.expect_line()).expect("JSON");
+    let mut next =
+        || serde_json::from_str::<serde_json::Value>(&lines.expect_line()).expect("JSON");
 
-    let now = hub.http("PUT /other", &[], "").ok()["time"].as_u64().expect("a time");
+    let now = hub.http("PUT /other", &[], "").ok()["time"]
+        .as_u64()
+        .expect("a time");
     let later = hub.http("PUT /ops", &["In: 2h", "Title: soon"], "hi").ok();
-    assert!(later["time"].as_u64().expect("a time") >= now + 7200 && later["title"] == "soon", "{later}");
+    assert!(
+        later["time"].as_u64().expect("a time") >= now + 7200 && later["title"] == "soon",
+        "{later}"
+    );
     let at = format!("At: {}", now + 3600);
     assert_eq!(hub.http("PUT /ops", &[&at], "hi").ok()["time"], now + 3600);
-    hub.http("PUT /ops", &["Delay: tomorrow, 10am"], "standup").ok();
+    hub.http("PUT /ops", &["Delay: tomorrow, 10am"], "standup")
+        .ok();
     assert_eq!(hub.client(Encoding::Text).call("schedules").rows().len(), 3);
 
     let id = later["id"].as_str().expect("an id");
     let deleted = hub.http(&format!("DELETE /ops/{id}"), &[], "").ok();
-    assert_eq!((&deleted["event"], &deleted["sequence_id"]), (&json!("message_delete"), &json!(id)));
+    assert_eq!(
+        (&deleted["event"], &deleted["sequence_id"]),
+        (&json!("message_delete"), &json!(id))
+    );
     assert_eq!(hub.client(Encoding::Text).call("schedules").rows().len(), 2);
 
     hub.http("PUT /ops/door", &[], "open").ok();
@@ -143,11 +233,19 @@ fn messages_can_be_scheduled_deleted_and_cleared() {
     hub.http("PUT /ops/door/clear", &[], "").ok();
     let events = [next(), next(), next()];
     assert_eq!(
-        events.each_ref().map(|event| event["event"].as_str().unwrap_or_default()),
+        events
+            .each_ref()
+            .map(|event| event["event"].as_str().unwrap_or_default()),
         ["message", "message_delete", "message_clear"]
     );
-    assert!(events.iter().all(|event| event["sequence_id"] == "door"), "{events:?}");
-    assert_eq!((&events[0]["message"], &events[1]["message"]), (&json!("open"), &json!(null)));
+    assert!(
+        events.iter().all(|event| event["sequence_id"] == "door"),
+        "{events:?}"
+    );
+    assert_eq!(
+        (&events[0]["message"], &events[1]["message"]),
+        (&json!("open"), &json!(null))
+    );
 }
 
 #[test]
@@ -156,7 +254,10 @@ fn durable_publish_responds_after_commit() {
     let mut socket = hub.socket();
     for n in 0..3 {
         let reply = request_on(&mut socket, "PUT /audit", &["Title: kept"], format!("{n}")).ok();
-        assert_eq!((&reply["message"], &reply["title"]), (&json!(format!("{n}")), &json!("kept")));
+        assert_eq!(
+            (&reply["message"], &reply["title"]),
+            (&json!(format!("{n}")), &json!("kept"))
+        );
     }
     assert_eq!(hub.http("GET /audit/json?poll=1", &[], "").status, 200);
 }
@@ -165,22 +266,41 @@ fn durable_publish_responds_after_commit() {
 fn matrix_pushes_and_webhook_templates_are_supported() {
     let hub = Hub::start();
     let push = "/_matrix/push/v1/notify";
-    assert_eq!(hub.http(&format!("GET {push}"), &[], "").ok(), json!({"unifiedpush": {"gateway": "matrix"}}));
+    assert_eq!(
+        hub.http(&format!("GET {push}"), &[], "").ok(),
+        json!({"unifiedpush": {"gateway": "matrix"}})
+    );
     let notify = |key: &str| json!({"notification": {"devices": [{"pushkey": key}]}}).to_string();
     let mut lines = hub.stream("/upAbc/json", &[]);
     lines.expect_line();
     let body = notify("http://localhost:7411/upAbc?up=1");
-    assert_eq!(hub.http(&format!("POST {push}"), &[], &body).ok()["rejected"], json!([]));
+    assert_eq!(
+        hub.http(&format!("POST {push}"), &[], &body).ok()["rejected"],
+        json!([])
+    );
     let message: serde_json::Value = serde_json::from_str(&lines.expect_line()).expect("JSON");
     assert_eq!(message["message"], body);
     let other = "https://elsewhere.example/upAbc";
-    assert_eq!(hub.http(&format!("POST {push}"), &[], notify(other)).ok(), json!({"rejected": [other]}));
+    assert_eq!(
+        hub.http(&format!("POST {push}"), &[], notify(other)).ok(),
+        json!({"rejected": [other]})
+    );
 
     let alert = r#"{"status": "firing", "title": "CPU", "message": "90 %"}"#;
     let published = hub.http("POST /ops?template=grafana", &[], alert).ok();
-    assert_eq!((&published["title"], &published["message"]), (&json!("🚨 CPU"), &json!("90 %")));
-    assert_eq!(hub.http("POST /ops?tpl=1&t=a&m={{.title}}", &[], alert).ok()["message"], "CPU");
-    assert_eq!(hub.http("POST /ops?tpl=none-such", &[], alert).code(), 40047);
+    assert_eq!(
+        (&published["title"], &published["message"]),
+        (&json!("🚨 CPU"), &json!("90 %"))
+    );
+    assert_eq!(
+        hub.http("POST /ops?tpl=1&t=a&m={{.title}}", &[], alert)
+            .ok()["message"],
+        "CPU"
+    );
+    assert_eq!(
+        hub.http("POST /ops?tpl=none-such", &[], alert).code(),
+        40047
+    );
 }
 
 #[test]
@@ -198,10 +318,22 @@ fn field_templates_override_built_in_template() {
     let body = json!({
         "status": "firing", "title": "Hot", "message": "312", "externalURL": "https://grafana", "id": 12345678, "tags": ["a", "b"],
     });
-    let published = hub.http("POST /ops?template=grafana", &headers, body.to_string()).ok();
+    let published = hub
+        .http("POST /ops?template=grafana", &headers, body.to_string())
+        .ok();
     assert_eq!(
-        json!(["title", "message", "priority", "tags", "click", "icon"].map(|field| &published[field])),
-        json!(["Oven 12345678", "312", 4, ["a", "b"], "https://ovens/12345678", null])
+        json!(
+            ["title", "message", "priority", "tags", "click", "icon"]
+                .map(|field| &published[field])
+        ),
+        json!([
+            "Oven 12345678",
+            "312",
+            4,
+            ["a", "b"],
+            "https://ovens/12345678",
+            null
+        ])
     );
     assert_eq!(published["actions"][0]["url"], "https://ovens/12345678");
     assert_eq!(published["attachment"]["name"], "12345678.jpg");
@@ -213,7 +345,10 @@ fn header_named_event_does_not_hide_message() {
     let body = json!({"channel": "ops", "data": "order 7", "headers": {"event": "created"}});
     hub.http("POST /v1/publish", &[], body.to_string()).ok();
     let polled = hub.stream("/ops/json?poll=1", &[]).expect_line();
-    assert!(polled.contains(r#""event":"message","topic":"ops","message":"order 7""#), "{polled}");
+    assert!(
+        polled.contains(r#""event":"message","topic":"ops","message":"order 7""#),
+        "{polled}"
+    );
     assert_eq!(hub.stream("/ops/raw?poll=1", &[]).expect_line(), "order 7");
 }
 
@@ -223,8 +358,17 @@ fn open_event_has_current_time_and_replay_cursor() {
     let published = hub.http("POST /ops", &[], "before").ok();
     let open: serde_json::Value =
         serde_json::from_str(&hub.stream("/ops/json?since=all", &[]).expect_line()).expect("JSON");
-    assert!(open["time"].as_u64() >= published["time"].as_u64(), "{open}");
+    assert!(
+        open["time"].as_u64() >= published["time"].as_u64(),
+        "{open}"
+    );
 
-    let cursor = hub.stream("/ops/sse?since=all", &[]).expect_line().replace("id:", "Last-Event-ID:");
-    assert_eq!(hub.stream("/ops/raw?poll=1", &[&cursor]).expect_line(), "before");
+    let cursor = hub
+        .stream("/ops/sse?since=all", &[])
+        .expect_line()
+        .replace("id:", "Last-Event-ID:");
+    assert_eq!(
+        hub.stream("/ops/raw?poll=1", &[&cursor]).expect_line(),
+        "before"
+    );
 }

@@ -1,7 +1,7 @@
 //! Streaming subscriptions: formats, start positions, filters and access control.
 
 use hubbub_tests::{Encoding, Hub, Socket};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 fn next_event(lines: &mut Socket) -> Value {
     serde_json::from_str(&lines.expect_line()).expect("JSON")
@@ -9,8 +9,12 @@ fn next_event(lines: &mut Socket) -> Value {
 
 fn remaining_messages(lines: &mut Socket) -> Vec<String> {
     let rest = lines.read_lines_to_end();
-    let messages = rest.iter().map(|line| serde_json::from_str::<Value>(line).expect("JSON"));
-    messages.map(|message| message["message"].as_str().expect("a string").to_owned()).collect()
+    let messages = rest
+        .iter()
+        .map(|line| serde_json::from_str::<Value>(line).expect("JSON"));
+    messages
+        .map(|message| message["message"].as_str().expect("a string").to_owned())
+        .collect()
 }
 
 #[test]
@@ -19,20 +23,38 @@ fn json_sse_and_raw_streams_have_expected_format() {
     let [mut lines, mut events, mut raw] =
         ["json", "sse", "raw"].map(|kind| hub.stream(&format!("/a,b/{kind}"), &[]));
     let open = next_event(&mut lines);
-    assert_eq!((&open["event"], &open["topic"]), (&json!("open"), &json!("a,b")));
-    assert!(events.expect_line().starts_with("id: "), "expected a cursor to resume from");
+    assert_eq!(
+        (&open["event"], &open["topic"]),
+        (&json!("open"), &json!("a,b"))
+    );
+    assert!(
+        events.expect_line().starts_with("id: "),
+        "expected a cursor to resume from"
+    );
     assert_eq!(events.expect_line(), "event: open");
     assert!(events.expect_line().starts_with("data: {"));
-    assert_eq!((events.expect_line(), raw.expect_line()), (String::new(), String::new()));
+    assert_eq!(
+        (events.expect_line(), raw.expect_line()),
+        (String::new(), String::new())
+    );
 
     hub.client(Encoding::Text).call("publish b two  words").ok();
     let message = next_event(&mut lines);
-    assert_eq!((&message["topic"], &message["message"]), (&json!("b"), &json!("two  words")));
+    assert_eq!(
+        (&message["topic"], &message["message"]),
+        (&json!("b"), &json!("two  words"))
+    );
     let id = message["id"].as_str().expect("an id");
     assert_eq!(events.expect_line(), format!("id: {id}"));
     let data = events.expect_line();
-    assert_eq!(serde_json::from_str::<Value>(&data["data: ".len()..]).expect("JSON"), message);
-    assert_eq!((events.expect_line(), raw.expect_line()), (String::new(), "two  words".to_owned()));
+    assert_eq!(
+        serde_json::from_str::<Value>(&data["data: ".len()..]).expect("JSON"),
+        message
+    );
+    assert_eq!(
+        (events.expect_line(), raw.expect_line()),
+        (String::new(), "two  words".to_owned())
+    );
 }
 
 #[test]
@@ -50,10 +72,15 @@ fn stream_resumes_after_last_received_message() {
     }
 
     // An id is a valid cursor for all topics, not only the one it was published to.
-    let after = |since: &str| remaining_messages(&mut hub.stream(&format!("/a,b/json?poll=1&since={since}"), &[]));
+    let after = |since: &str| {
+        remaining_messages(&mut hub.stream(&format!("/a,b/json?poll=1&since={since}"), &[]))
+    };
     assert_eq!(after(&ids[2]), ["3", "4", "5"]);
     assert_eq!(after("all"), ["0", "1", "2", "3", "4", "5"]);
-    assert_eq!((after("10m").len(), after("latest")), (6, vec!["4".to_owned(), "5".to_owned()]));
+    assert_eq!(
+        (after("10m").len(), after("latest")),
+        (6, vec!["4".to_owned(), "5".to_owned()])
+    );
     assert_eq!(after("zzzzzzzzzzzz").len(), 6, "an id from another server");
     assert_eq!((after("none").len(), after("4000000000").len()), (0, 0));
 
@@ -63,7 +90,10 @@ fn stream_resumes_after_last_received_message() {
         std::iter::repeat_with(|| events.expect_line())
             .find_map(|line| Some(line.strip_prefix("id: ")?.to_owned()))
     };
-    assert_eq!([next_id(), next_id()], [Some(ids[4].clone()), Some(ids[5].clone())]);
+    assert_eq!(
+        [next_id(), next_id()],
+        [Some(ids[4].clone()), Some(ids[5].clone())]
+    );
     hub.http("PUT /a", &[], "live").ok();
     let line = std::iter::repeat_with(|| events.expect_line()).find(|line| line.contains("live"));
     assert!(line.is_some());
@@ -79,10 +109,15 @@ fn stream_filters_messages() {
         next_event(stream);
     }
     hub.http("PUT /ops", &["Priority: 5"], "no tag").ok();
-    hub.http("PUT /ops", &["Tags: disk", "Title: db1"], "not urgent").ok();
-    hub.http("PUT /ops", &["Tags: disk,db", "Priority: high"], "both").ok();
+    hub.http("PUT /ops", &["Tags: disk", "Title: db1"], "not urgent")
+        .ok();
+    hub.http("PUT /ops", &["Tags: disk,db", "Priority: high"], "both")
+        .ok();
     assert_eq!(
-        (next_event(&mut urgent)["message"].clone(), next_event(&mut also_urgent)["message"].clone()),
+        (
+            next_event(&mut urgent)["message"].clone(),
+            next_event(&mut also_urgent)["message"].clone()
+        ),
         (json!("both"), json!("both"))
     );
     assert_eq!(next_event(&mut by_title)["message"], "not urgent");
@@ -97,7 +132,10 @@ fn wildcards_are_accepted_as_topics() {
     next_event(&mut builds);
     hub.http("PUT /builds.shop", &[], "green").ok();
     let message = next_event(&mut builds);
-    assert_eq!((&message["topic"], &message["message"]), (&json!("builds.shop"), &json!("green")));
+    assert_eq!(
+        (&message["topic"], &message["message"]),
+        (&json!("builds.shop"), &json!("green"))
+    );
 }
 
 #[test]
@@ -105,18 +143,34 @@ fn unauthorized_stream_gets_error_status() {
     let hub = Hub::start();
     let mut admin = hub.operator();
     admin.call("account add root role=admin").ok();
-    admin.call("account add ann can=read=ops correct-horse").ok();
+    admin
+        .call("account add ann can=read=ops correct-horse")
+        .ok();
     admin.call("deny everyone >").ok();
     // ann:correct-horse
     let ann = "Authorization: Basic YW5uOmNvcnJlY3QtaG9yc2U=";
     assert_eq!(hub.http("GET /ops/json", &[], "").code(), 40301);
     assert_eq!(hub.http("GET /ops/auth", &[], "").code(), 40301);
     assert_eq!(hub.http("GET /ops,secret/json", &[ann], "").code(), 40301);
-    assert_eq!(hub.http("GET /ops/auth", &["Authorization: Basic YW5uOndyb25n"], "").code(), 40101);
-    assert_eq!(hub.http("GET /ops/auth", &["Authorization: Bearer tk_x"], "").code(), 40101);
-    assert_eq!(hub.http("GET /ops/auth", &[ann], "").ok(), json!({"success": true}));
+    assert_eq!(
+        hub.http("GET /ops/auth", &["Authorization: Basic YW5uOndyb25n"], "")
+            .code(),
+        40101
+    );
+    assert_eq!(
+        hub.http("GET /ops/auth", &["Authorization: Bearer tk_x"], "")
+            .code(),
+        40101
+    );
+    assert_eq!(
+        hub.http("GET /ops/auth", &[ann], "").ok(),
+        json!({"success": true})
+    );
     assert_eq!(hub.http("PUT /ops", &[ann], "hi").code(), 40301);
-    assert_eq!(hub.http("GET /v1/account", &[ann], "").ok()["username"], "ann");
+    assert_eq!(
+        hub.http("GET /v1/account", &[ann], "").ok()["username"],
+        "ann"
+    );
     let mut lines = hub.stream("/ops/json", &[ann]);
     next_event(&mut lines);
     admin.call("publish ops for ann").ok();
@@ -128,11 +182,17 @@ fn requests_on_one_connection_are_authenticated_separately() {
     let hub = Hub::start();
     let mut admin = hub.operator();
     admin.call("account add root role=admin").ok();
-    admin.call("account add ann can=read-write=> correct-horse").ok();
+    admin
+        .call("account add ann can=read-write=> correct-horse")
+        .ok();
     admin.call("deny everyone >").ok();
     let mut socket = hub.socket();
     let ann = "Authorization: Basic YW5uOmNvcnJlY3QtaG9yc2U=";
-    let mut publish =
-        |headers: &[&str]| hubbub_tests::client::http::request_on(&mut socket, "PUT /ops", headers, "hi").status;
-    assert_eq!([publish(&[ann]), publish(&[]), publish(&[ann]), publish(&[])], [200, 403, 200, 403]);
+    let mut publish = |headers: &[&str]| {
+        hubbub_tests::client::http::request_on(&mut socket, "PUT /ops", headers, "hi").status
+    };
+    assert_eq!(
+        [publish(&[ann]), publish(&[]), publish(&[ann]), publish(&[])],
+        [200, 403, 200, 403]
+    );
 }

@@ -1,7 +1,7 @@
 //! WebSockets: ntfy's receive-only endpoint, and the native protocol.
 
 use hubbub_tests::{Encoding, Hub, Socket};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 const HANDSHAKE: [&str; 4] = [
     "Upgrade: websocket",
@@ -24,20 +24,30 @@ fn frame(opcode: u8, payload: impl AsRef<[u8]>) -> Vec<u8> {
 fn read_frame(socket: &mut Socket) -> (u8, String) {
     let head = socket.bytes(2);
     let length = match head[1] {
-        126 => usize::from(u16::from_be_bytes(socket.bytes(2).try_into().expect("two bytes"))),
+        126 => usize::from(u16::from_be_bytes(
+            socket.bytes(2).try_into().expect("two bytes"),
+        )),
         127 => u64::from_be_bytes(socket.bytes(8).try_into().expect("eight bytes")) as usize,
         length => length.into(),
     };
-    (head[0] & 0x0f, String::from_utf8(socket.bytes(length)).expect("text"))
+    (
+        head[0] & 0x0f,
+        String::from_utf8(socket.bytes(length)).expect("text"),
+    )
 }
 
 /// Reads a close frame, which must be the last data on the connection, and returns its code and
 /// reason.
 fn read_close_frame(socket: &mut Socket) -> (u16, String) {
     let rest = socket.read_to_end();
-    let [0x88, length, high, low, reason @ ..] = &rest[..] else { panic!("{rest:?}") };
+    let [0x88, length, high, low, reason @ ..] = &rest[..] else {
+        panic!("{rest:?}")
+    };
     assert_eq!(usize::from(*length), 2 + reason.len(), "{rest:?}");
-    (u16::from_be_bytes([*high, *low]), String::from_utf8_lossy(reason).into_owned())
+    (
+        u16::from_be_bytes([*high, *low]),
+        String::from_utf8_lossy(reason).into_owned(),
+    )
 }
 
 fn read_json(socket: &mut Socket) -> Value {
@@ -67,10 +77,22 @@ fn native_commands_work_over_websocket() {
         socket.send(frame(1, command.to_string()));
         read_json(&mut socket)
     };
-    assert_eq!(request(json!({"op": "hello", "name": "ann", "ids": true, "id": 1}))["ok"]["name"], "ann");
-    assert_eq!(request(json!({"op": "subscribe", "channel": "ops", "id": 2}))["ok"]["channels"], json!(["ops"]));
-    assert_eq!(request(json!({"op": "nonsense", "id": 3}))["error"]["code"], "bad-command");
-    assert_eq!(request(json!({"op": "publish", "channel": "dev", "data": "x", "id": 5}))["ok"]["seq"], 1);
+    assert_eq!(
+        request(json!({"op": "hello", "name": "ann", "ids": true, "id": 1}))["ok"]["name"],
+        "ann"
+    );
+    assert_eq!(
+        request(json!({"op": "subscribe", "channel": "ops", "id": 2}))["ok"]["channels"],
+        json!(["ops"])
+    );
+    assert_eq!(
+        request(json!({"op": "nonsense", "id": 3}))["error"]["code"],
+        "bad-command"
+    );
+    assert_eq!(
+        request(json!({"op": "publish", "channel": "dev", "data": "x", "id": 5}))["ok"]["seq"],
+        1
+    );
     socket.send(frame(1, "ping"));
     assert_eq!(read_json(&mut socket)["error"]["code"], "bad-json");
 
@@ -82,22 +104,44 @@ fn native_commands_work_over_websocket() {
 
     hub.client(Encoding::Text).call("publish ops hi").ok();
     let event = read_json(&mut socket);
-    assert_eq!((&event["data"], event["id"].is_string()), (&json!("hi"), true));
+    assert_eq!(
+        (&event["data"], event["id"].is_string()),
+        (&json!("hi"), true)
+    );
     hub.client(Encoding::Text).call("msg ann psst").ok();
     assert_eq!(read_json(&mut socket)["data"], "psst");
     let whois = hub.client(Encoding::Text).call("whois ann");
-    assert!(whois.lines().concat().contains("websocket"), "{:?}", whois.lines());
+    assert!(
+        whois.lines().concat().contains("websocket"),
+        "{:?}",
+        whois.lines()
+    );
 }
 
 #[test]
 fn pipelined_frames_get_replies_in_order() {
     let hub = Hub::start();
     let mut socket = hub.stream("/v1/connect", &HANDSHAKE);
-    let publish =
-        |id| frame(1, json!({"op": "publish", "channel": "ops", "data": "x", "id": id}).to_string());
-    let frames = [publish(1), publish(2), frame(9, "?"), publish(3), frame(1, "x"), publish(4), frame(8, "")];
+    let publish = |id| {
+        frame(
+            1,
+            json!({"op": "publish", "channel": "ops", "data": "x", "id": id}).to_string(),
+        )
+    };
+    let frames = [
+        publish(1),
+        publish(2),
+        frame(9, "?"),
+        publish(3),
+        frame(1, "x"),
+        publish(4),
+        frame(8, ""),
+    ];
     socket.send(frames.concat());
-    assert_eq!([1, 2].map(|_| read_json(&mut socket)["ok"]["seq"].clone()), [1, 2]);
+    assert_eq!(
+        [1, 2].map(|_| read_json(&mut socket)["ok"]["seq"].clone()),
+        [1, 2]
+    );
     assert_eq!(read_frame(&mut socket), (10, "?".into()));
     assert_eq!(read_json(&mut socket)["re"], 3);
     assert_eq!(read_json(&mut socket)["error"]["code"], "bad-json");
@@ -109,7 +153,14 @@ fn pipelined_frames_get_replies_in_order() {
 fn blank_message_is_ignored() {
     let hub = Hub::start();
     let mut socket = hub.stream("/v1/connect", &HANDSHAKE);
-    socket.send([frame(1, ""), frame(1, " \r\n"), frame(1, r#"{"op":"ping","id":1}"#)].concat());
+    socket.send(
+        [
+            frame(1, ""),
+            frame(1, " \r\n"),
+            frame(1, r#"{"op":"ping","id":1}"#),
+        ]
+        .concat(),
+    );
     assert_eq!(read_json(&mut socket)["re"], 1);
 }
 
@@ -142,7 +193,10 @@ fn server_closes_websocket_with_close_frame() {
     let hub = Hub::start();
     let connect = |name: &str| {
         let mut socket = hub.stream("/v1/connect", &HANDSHAKE);
-        socket.send(frame(1, json!({"op": "hello", "name": name, "id": 1}).to_string()));
+        socket.send(frame(
+            1,
+            json!({"op": "hello", "name": name, "id": 1}).to_string(),
+        ));
         assert_eq!(read_json(&mut socket)["ok"]["name"], name);
         socket
     };
@@ -150,7 +204,10 @@ fn server_closes_websocket_with_close_frame() {
     let mut closed_by_client = connect("ann");
     closed_by_client.send(frame(1, r#"{"op":"close","id":2}"#));
     assert_eq!(read_json(&mut closed_by_client)["re"], 2);
-    assert_eq!(read_close_frame(&mut closed_by_client), (1000, String::new()));
+    assert_eq!(
+        read_close_frame(&mut closed_by_client),
+        (1000, String::new())
+    );
 
     let mut poll = hub.stream("/ops/ws?poll=1", &HANDSHAKE);
     assert_eq!(read_close_frame(&mut poll).0, 1000);
@@ -162,5 +219,9 @@ fn server_closes_websocket_with_close_frame() {
 
     let mut closed_by_server = connect("bob");
     hub.operator().send("shutdown");
-    assert!(closed_by_server.read_to_end().ends_with(b"\x88\x0a\x03\xe9draining"));
+    assert!(
+        closed_by_server
+            .read_to_end()
+            .ends_with(b"\x88\x0a\x03\xe9draining")
+    );
 }

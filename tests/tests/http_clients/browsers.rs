@@ -1,7 +1,7 @@
 //! Chromium: the web client, and cross-origin attacks on a hub that runs on the visitor's machine.
 
-use super::{program, script, url, hub_with_accounts, PYTHON_ARGS};
-use hubbub_tests::{prerequisite, Encoding, Hub, Program};
+use super::{PYTHON_ARGS, hub_with_accounts, program, script, url};
+use hubbub_tests::{Encoding, Hub, Program, prerequisite};
 use std::path::Path;
 use std::process::Command;
 
@@ -9,7 +9,10 @@ use std::process::Command;
 fn browser(path: &Path) -> Option<Command> {
     let chromium = program("chromium")?;
     let mut python = program("python/bin/python")?;
-    python.args(PYTHON_ARGS).arg(path).env("CHROMIUM", chromium.get_program());
+    python
+        .args(PYTHON_ARGS)
+        .arg(path)
+        .env("CHROMIUM", chromium.get_program());
     Some(python)
 }
 
@@ -34,17 +37,31 @@ fn run_attack_page<const N: usize>(args: [&str; N]) -> Option<(Vec<String>, Vec<
     let read = collect_lines(Program::start(chromium));
     bob.call("publish ops end").ok();
     let texts = std::iter::from_fn(|| {
-        Some(bob.event().get("data").as_str()?.trim().trim_end_matches('=').to_owned())
+        Some(
+            bob.event()
+                .get("data")
+                .as_str()?
+                .trim()
+                .trim_end_matches('=')
+                .to_owned(),
+        )
     });
     Some((read, texts.take_while(|text| text != "end").collect()))
 }
 
 #[test]
 fn cross_origin_page_can_neither_read_nor_write() {
-    let Some((read, written)) = run_attack_page([]) else { return };
+    let Some((read, written)) = run_attack_page([]) else {
+        return;
+    };
     assert_eq!(
         (read, written),
-        (["stranger", "neighbour", "rebinder"].map(str::to_owned).into(), Vec::new())
+        (
+            ["stranger", "neighbour", "rebinder"]
+                .map(str::to_owned)
+                .into(),
+            Vec::new()
+        )
     );
 
     // As a control, the same attacks succeed once the origin is allowed. Requests for images,
@@ -53,14 +70,17 @@ fn cross_origin_page_can_neither_read_nor_write() {
     assert_eq!(read.len(), 3 * (1 + 4), "{read:?}");
     written.sort();
     let methods = ["command", "fetch", "form", "json", "no-cors", "websocket"];
-    let expected = ["neighbour", "rebinder", "stranger"].map(|origin| methods.map(|method| format!("{origin} {method}")));
+    let expected = ["neighbour", "rebinder", "stranger"]
+        .map(|origin| methods.map(|method| format!("{origin} {method}")));
     assert_eq!(written, expected.concat());
 }
 
 #[test]
 fn web_client_works_in_browser() {
     let hub = Hub::start();
-    let Some(mut chromium) = browser(&script("../web/browser.py")) else { return };
+    let Some(mut chromium) = browser(&script("../web/browser.py")) else {
+        return;
+    };
     chromium.arg(url(&hub, ""));
     let steps = collect_lines(Program::start(chromium));
     assert!(!steps.is_empty());
@@ -69,7 +89,9 @@ fn web_client_works_in_browser() {
 #[test]
 fn hostile_message_cannot_break_or_control_web_client() {
     let hub = Hub::start();
-    let Some(mut chromium) = browser(&script("../web/hostile.py")) else { return };
+    let Some(mut chromium) = browser(&script("../web/hostile.py")) else {
+        return;
+    };
     chromium.arg(url(&hub, ""));
     assert_eq!(collect_lines(Program::start(chromium)).len(), 7);
 }
@@ -77,7 +99,9 @@ fn hostile_message_cannot_break_or_control_web_client() {
 #[test]
 fn web_client_handles_login_and_revocation() {
     let hub = Hub::start();
-    let Some(mut chromium) = browser(&script("../web/sessions.py")) else { return };
+    let Some(mut chromium) = browser(&script("../web/sessions.py")) else {
+        return;
+    };
     chromium.args([url(&hub, ""), hub.token()]);
     assert_eq!(collect_lines(Program::start(chromium)).len(), 5);
 }
@@ -86,21 +110,33 @@ fn web_client_handles_login_and_revocation() {
 fn new_user_selects_channel_and_changes_password() {
     let (hub, _) = hub_with_accounts();
     hub.operator().call("create ops Release day").ok();
-    let Some(mut chromium) = browser(&script("../web/member.py")) else { return };
+    let Some(mut chromium) = browser(&script("../web/member.py")) else {
+        return;
+    };
     chromium.args([&url(&hub, ""), "ann", "correct-horse"]);
     assert_eq!(collect_lines(Program::start(chromium)).len(), 3);
-    hub.client(Encoding::Json).call("login ann battery-staple").ok();
+    hub.client(Encoding::Json)
+        .call("login ann battery-staple")
+        .ok();
 }
 
 #[test]
 fn web_client_unit_tests_pass() {
-    let Some(mut node) = program("node") else { return };
-    let probe = prerequisite::succeeds(Command::new(node.get_program()).args(["--eval", "export {}"]));
-    let Some(()) = prerequisite::require("ES module detection", "install Node 20.19 or later", probe) else {
+    let Some(mut node) = program("node") else {
+        return;
+    };
+    let probe =
+        prerequisite::succeeds(Command::new(node.get_program()).args(["--eval", "export {}"]));
+    let Some(()) =
+        prerequisite::require("ES module detection", "install Node 20.19 or later", probe)
+    else {
         return;
     };
 
-    let tests = std::fs::read_dir(script("../web")).unwrap().map(|file| file.unwrap().path());
-    node.arg("--test").args(tests.filter(|path| path.extension().is_some_and(|extension| extension == "js")));
+    let tests = std::fs::read_dir(script("../web"))
+        .unwrap()
+        .map(|file| file.unwrap().path());
+    node.arg("--test")
+        .args(tests.filter(|path| path.extension().is_some_and(|extension| extension == "js")));
     Program::start(node).finish().ok();
 }

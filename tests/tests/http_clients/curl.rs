@@ -1,9 +1,9 @@
 //! Typical curl invocations.
 
-use super::{program, url, hub_with_accounts};
+use super::{hub_with_accounts, program, url};
 use hubbub_tests::process::program::Finished;
 use hubbub_tests::{Hub, Program};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 fn curl(args: &[&str]) -> Option<Finished> {
     let mut curl = program("curl")?;
@@ -14,16 +14,31 @@ fn curl(args: &[&str]) -> Option<Finished> {
 #[test]
 fn posted_message_appears_in_stream() {
     let hub = Hub::start();
-    let Some(mut stream) = program("curl") else { return };
+    let Some(mut stream) = program("curl") else {
+        return;
+    };
     stream.args(["--silent", "-N", &url(&hub, "/ops/json")]);
     let mut stream = Program::start(stream);
     let mut next = || serde_json::from_str::<Value>(&stream.expect_line()).unwrap();
     assert_eq!(next()["event"], "open");
 
-    let sent = curl(&["-d", "Tür offen", "-H", "Title: Küche", "-H", "p: high", &url(&hub, "/ops")]).unwrap();
+    let sent = curl(&[
+        "-d",
+        "Tür offen",
+        "-H",
+        "Title: Küche",
+        "-H",
+        "p: high",
+        &url(&hub, "/ops"),
+    ])
+    .unwrap();
     assert_eq!(sent.json(), [next()]);
     assert_eq!(
-        (&sent.json()[0]["title"], &sent.json()[0]["message"], &sent.json()[0]["priority"]),
+        (
+            &sent.json()[0]["title"],
+            &sent.json()[0]["message"],
+            &sent.json()[0]["priority"]
+        ),
         (&json!("Küche"), &json!("Tür offen"), &json!(4))
     );
 }
@@ -32,20 +47,40 @@ fn posted_message_appears_in_stream() {
 fn attachment_round_trips() {
     let hub = Hub::start();
     let dir = tempfile::tempdir().unwrap();
-    let [upload, download] = ["up.bin", "down.bin"].map(|name| dir.path().join(name).to_str().unwrap().to_owned());
+    let [upload, download] =
+        ["up.bin", "down.bin"].map(|name| dir.path().join(name).to_str().unwrap().to_owned());
     std::fs::write(&upload, vec![0xff; 3 << 20]).unwrap();
 
     // For large uploads, curl sends `Expect: 100-continue` and stalls for a second without a
     // response.
-    let Some(sent) = curl(&["--verbose", "-T", &upload, "-H", "Filename: photo.bin", &url(&hub, "/ops")]) else {
+    let Some(sent) = curl(&[
+        "--verbose",
+        "-T",
+        &upload,
+        "-H",
+        "Filename: photo.bin",
+        &url(&hub, "/ops"),
+    ]) else {
         return;
     };
-    assert!(sent.stderr.contains("< HTTP/1.1 100 Continue"), "{}", sent.stderr);
+    assert!(
+        sent.stderr.contains("< HTTP/1.1 100 Continue"),
+        "{}",
+        sent.stderr
+    );
     let file = &sent.json()[0]["attachment"];
-    assert_eq!((&file["name"], &file["size"]), (&json!("photo.bin"), &json!(3 << 20)));
+    assert_eq!(
+        (&file["name"], &file["size"]),
+        (&json!("photo.bin"), &json!(3 << 20))
+    );
 
-    curl(&["-o", &download, file["url"].as_str().unwrap()]).unwrap().ok();
-    assert!(std::fs::read(&download).unwrap() == std::fs::read(&upload).unwrap(), "the file has changed");
+    curl(&["-o", &download, file["url"].as_str().unwrap()])
+        .unwrap()
+        .ok();
+    assert!(
+        std::fs::read(&download).unwrap() == std::fs::read(&upload).unwrap(),
+        "the file has changed"
+    );
 }
 
 #[test]
@@ -53,13 +88,26 @@ fn curl_authenticates_with_password_or_token() {
     let (hub, token) = hub_with_accounts();
     let ops = url(&hub, "/ops");
     let status = |args: &[&str]| {
-        let common = ["-o", "/dev/null", "-w", "%{http_code}", "-d", "hi", ops.as_str()];
+        let common = [
+            "-o",
+            "/dev/null",
+            "-w",
+            "%{http_code}",
+            "-d",
+            "hi",
+            ops.as_str(),
+        ];
         Some(curl(&[args, &common].concat())?.ok().to_owned())
     };
-    let Some(anonymous) = status(&[]) else { return };
+    let Some(anonymous) = status(&[]) else {
+        return;
+    };
     assert_eq!(anonymous, "403");
     assert_eq!(status(&["-u", "ann:correct-horse"]).unwrap(), "200");
     assert_eq!(status(&["-u", &format!(":{token}")]).unwrap(), "200");
-    assert_eq!(status(&["-H", &format!("Authorization: Bearer {token}")]).unwrap(), "200");
+    assert_eq!(
+        status(&["-H", &format!("Authorization: Bearer {token}")]).unwrap(),
+        "200"
+    );
     assert_eq!(status(&["-u", "ann:wrong-horse"]).unwrap(), "401");
 }

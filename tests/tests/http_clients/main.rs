@@ -7,14 +7,14 @@
 
 mod browsers;
 mod curl;
+mod mobile_apps;
 mod node;
 mod ntfy;
-mod mobile_apps;
 mod prometheus;
 mod python;
 
-use hubbub_tests::process::third_party::*;
 use hubbub_tests::Hub;
+use hubbub_tests::process::third_party::*;
 
 /// Returns the URL of `path` on `hub`.
 fn url(hub: &Hub, path: &str) -> String {
@@ -27,8 +27,13 @@ fn hub_with_accounts() -> (Hub, String) {
     let hub = Hub::start();
     let mut admin = hub.operator();
     admin.call("account add root role=admin").ok();
-    admin.call("account add ann can=read-write=> correct-horse").ok();
+    admin
+        .call("account add ann can=read-write=> correct-horse")
+        .ok();
     admin.call("deny everyone >").ok();
-    let token = admin.call("token create ann").json()["token"].as_str().unwrap().to_owned();
+    let token = admin.call("token create ann").json()["token"]
+        .as_str()
+        .unwrap()
+        .to_owned();
     (hub, token)
 }

@@ -1,7 +1,7 @@
 //! The npm packages `ntfy` and `eventsource`.
 
-use super::{node, url, hub_with_accounts};
-use hubbub_tests::{hub, Hub};
+use super::{hub_with_accounts, node, url};
+use hubbub_tests::{Hub, hub};
 use serde_json::json;
 
 #[test]
@@ -12,17 +12,38 @@ fn ntfy_package_publishes_text_and_files() {
     let photo = photo.to_str().unwrap();
 
     let hub = Hub::start();
-    let Some(sent) = node("publish.js", &[&url(&hub, ""), photo]) else { return };
-    let [text, file] = &sent.finish().json()[..] else { panic!("expected two replies") };
-    assert_eq!((&text["title"], &text["message"]), (&json!("Door"), &json!("It is open")));
-    assert_eq!((&text["priority"], &text["tags"]), (&json!(4), &json!(["door", "warning"])));
-    assert_eq!((&text["actions"][0]["clear"], &text["actions"][1]["method"]), (&json!(true), &json!("PUT")));
+    let Some(sent) = node("publish.js", &[&url(&hub, ""), photo]) else {
+        return;
+    };
+    let [text, file] = &sent.finish().json()[..] else {
+        panic!("expected two replies")
+    };
+    assert_eq!(
+        (&text["title"], &text["message"]),
+        (&json!("Door"), &json!("It is open"))
+    );
+    assert_eq!(
+        (&text["priority"], &text["tags"]),
+        (&json!(4), &json!(["door", "warning"]))
+    );
+    assert_eq!(
+        (&text["actions"][0]["clear"], &text["actions"][1]["method"]),
+        (&json!(true), &json!("PUT"))
+    );
     assert_eq!(text["actions"][1]["headers"], json!({"X-Why": "cold"}));
     assert_eq!(file["attachment"]["type"], "image/png");
 
     let (hub, _) = hub_with_accounts();
-    node("publish.js", &[&url(&hub, ""), photo, "ann", "correct-horse"]).unwrap().finish().ok();
-    let rejected = node("publish.js", &[&url(&hub, ""), photo]).unwrap().finish();
+    node(
+        "publish.js",
+        &[&url(&hub, ""), photo, "ann", "correct-horse"],
+    )
+    .unwrap()
+    .finish()
+    .ok();
+    let rejected = node("publish.js", &[&url(&hub, ""), photo])
+        .unwrap()
+        .finish();
     assert!(rejected.failed(1).contains("Forbidden"), "{rejected:?}");
 }
 
@@ -30,7 +51,9 @@ fn ntfy_package_publishes_text_and_files() {
 fn event_source_misses_nothing_across_restart() {
     let dir = tempfile::tempdir().unwrap();
     let mut first = hub::builder().data_dir(dir.path()).start();
-    let Some(mut source) = node("event_source.js", &[&url(&first, "/ops,alarms/sse")]) else { return };
+    let Some(mut source) = node("event_source.js", &[&url(&first, "/ops,alarms/sse")]) else {
+        return;
+    };
     assert_eq!(source.expect_line(), "open");
     first.http("PUT /ops", &[], "before").ok();
     assert_eq!(source.expect_line(), "before");
@@ -38,11 +61,17 @@ fn event_source_misses_nothing_across_restart() {
     first.terminate();
     first.wait_exit();
     // The client reconnects after a few seconds and resumes from its `Last-Event-ID`.
-    let second = hub::builder().listen(first.addr()).data_dir(dir.path()).start();
+    let second = hub::builder()
+        .listen(first.addr())
+        .data_dir(dir.path())
+        .start();
     for (topic, text) in [("ops", "meanwhile"), ("alarms", "also meanwhile")] {
         second.http(&format!("PUT /{topic}"), &[], text).ok();
     }
-    assert_eq!([source.expect_line(), source.expect_line()], ["open", "meanwhile"]);
+    assert_eq!(
+        [source.expect_line(), source.expect_line()],
+        ["open", "meanwhile"]
+    );
     assert_eq!(source.expect_line(), "also meanwhile");
     second.http("PUT /ops", &[], "live again").ok();
     assert_eq!(source.expect_line(), "live again");

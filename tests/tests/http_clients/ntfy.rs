@@ -4,17 +4,24 @@
 //! The requests are defined in `tests/interop/compare_ntfy.py`.
 
 use super::{program, python};
-use hubbub_tests::{hub, port, wait, Hub, Program};
+use hubbub_tests::{Hub, Program, hub, port, wait};
 use serde_json::Value;
 use std::net::TcpStream;
 
 #[test]
 fn hub_differs_from_ntfy_only_as_documented() {
-    let Some(mut ntfy) = program("ntfy/bin/ntfy") else { return };
+    let Some(mut ntfy) = program("ntfy/bin/ntfy") else {
+        return;
+    };
     let (addr, files) = (port::reserve(), tempfile::tempdir().unwrap());
     ntfy.env("TZ", "UTC")
         .args(["serve", "--config", "/dev/null", "--log-level", "error"])
-        .args(["--listen-http", &addr.to_string(), "--base-url", &format!("http://{addr}")])
+        .args([
+            "--listen-http",
+            &addr.to_string(),
+            "--base-url",
+            &format!("http://{addr}"),
+        ])
         .args(["--visitor-request-limit-exempt-hosts", "127.0.0.0/8"])
         .arg("--attachment-cache-dir")
         .arg(files.path());
@@ -23,23 +30,44 @@ fn hub_differs_from_ntfy_only_as_documented() {
     wait::until("ntfy", || TcpStream::connect(addr).ok());
 
     let docs = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/http-api.md");
-    let Some(mut script) = python("compare_ntfy.py", &[&hub.addr().to_string(), &addr.to_string(), docs])
-    else {
+    let Some(mut script) = python(
+        "compare_ntfy.py",
+        &[&hub.addr().to_string(), &addr.to_string(), docs],
+    ) else {
         return;
     };
     // The script prints one line per case, so the timeout applies to each case separately.
     let lines: Vec<String> = std::iter::from_fn(|| script.line()).collect();
     script.finish().ok();
-    let failures: Vec<&str> = lines.iter().map(String::as_str).filter(|line| *line != "ok").collect();
-    assert!(failures.is_empty() && lines.len() > 300, "{} cases\n{}", lines.len(), failures.join("\n"));
+    let failures: Vec<&str> = lines
+        .iter()
+        .map(String::as_str)
+        .filter(|line| *line != "ok")
+        .collect();
+    assert!(
+        failures.is_empty() && lines.len() > 300,
+        "{} cases\n{}",
+        lines.len(),
+        failures.join("\n")
+    );
 }
 
 #[test]
 fn import_recipe_preserves_every_notification_field() {
-    let Some(mut jq) = program("jq") else { return };
-    let recipes =
-        include_str!("../../../docs/guides/recipes.md").split_once("## Migrate from ntfy").unwrap().1;
-    let filter = recipes.split_once("jq -c '").unwrap().1.split_once('\'').unwrap().0;
+    let Some(mut jq) = program("jq") else {
+        return;
+    };
+    let recipes = include_str!("../../../docs/guides/recipes.md")
+        .split_once("## Migrate from ntfy")
+        .unwrap()
+        .1;
+    let filter = recipes
+        .split_once("jq -c '")
+        .unwrap()
+        .1
+        .split_once('\'')
+        .unwrap()
+        .0;
 
     // A hub stands in for ntfy, since the differential test shows that their poll responses are
     // equal.
@@ -62,8 +90,14 @@ fn import_recipe_preserves_every_notification_field() {
     jq.args(["-c", filter]);
     let mut jq = Program::start(jq);
     jq.feed(poll(&old).join("\n") + "\n");
-    let mut import =
-        Program::hubbub(&new, ["import".as_ref(), "--data-dir".as_ref(), new.data_dir().as_os_str()]);
+    let mut import = Program::hubbub(
+        &new,
+        [
+            "import".as_ref(),
+            "--data-dir".as_ref(),
+            new.data_dir().as_os_str(),
+        ],
+    );
     import.feed(jq.finish().ok());
     import.finish().ok();
 
@@ -72,7 +106,8 @@ fn import_recipe_preserves_every_notification_field() {
         event["id"].take();
         event
     };
-    let [before, after] = [&old, &new].map(|hub| poll(hub).iter().map(without_id).collect::<Vec<_>>());
+    let [before, after] =
+        [&old, &new].map(|hub| poll(hub).iter().map(without_id).collect::<Vec<_>>());
     assert_eq!(before.len(), 2);
     assert_eq!(after, before);
 }

@@ -22,19 +22,32 @@ fn metrics_pass_promtool_lint() {
     let metrics = Hub::start().http("GET /metrics", &[], "").body;
     // promtool reads only the Prometheus text format, in which a counter's metadata lines also have
     // the `_total` suffix.
-    let mut metrics = metrics.strip_suffix("# EOF\n").expect("missing OpenMetrics terminator").to_owned();
+    let mut metrics = metrics
+        .strip_suffix("# EOF\n")
+        .expect("missing OpenMetrics terminator")
+        .to_owned();
     for line in metrics.clone().lines() {
-        if let Some(name) = line.strip_prefix("# TYPE ").and_then(|line| line.strip_suffix(" counter")) {
+        if let Some(name) = line
+            .strip_prefix("# TYPE ")
+            .and_then(|line| line.strip_suffix(" counter"))
+        {
             metrics = metrics.replace(&format!(" {name} "), &format!(" {name}_total "));
         }
     }
-    let Some(checked) = promtool(&["check", "metrics"], &metrics) else { return };
-    assert_eq!((checked.code, checked.stdout + &checked.stderr), (Some(0), String::new()));
+    let Some(checked) = promtool(&["check", "metrics"], &metrics) else {
+        return;
+    };
+    assert_eq!(
+        (checked.code, checked.stdout + &checked.stderr),
+        (Some(0), String::new())
+    );
 }
 
 #[test]
 fn alerts_pass_promtool_check() {
-    let Some(checked) = promtool(&["check", "rules", ALERTS], "") else { return };
+    let Some(checked) = promtool(&["check", "rules", ALERTS], "") else {
+        return;
+    };
     assert_eq!(checked.code, Some(0), "{checked:?}");
 }
 
@@ -43,13 +56,20 @@ fn alerts_and_dashboard_reference_existing_metrics() {
     let metrics = Hub::start().http("GET /metrics", &[], "").body;
     let names = |text: &str| -> BTreeSet<String> {
         let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-        words.filter(|word| word.starts_with("hubbub_")).map(str::to_owned).collect()
+        words
+            .filter(|word| word.starts_with("hubbub_"))
+            .map(str::to_owned)
+            .collect()
     };
     let exported = names(&metrics);
     for file in [ALERTS, DASHBOARD] {
-        let referenced =
-            names(&std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(file)).unwrap());
+        let referenced = names(
+            &std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(file)).unwrap(),
+        );
         let unknown: Vec<_> = referenced.difference(&exported).collect();
-        assert!(!referenced.is_empty() && unknown.is_empty(), "{file} references unknown metrics: {unknown:?}");
+        assert!(
+            !referenced.is_empty() && unknown.is_empty(),
+            "{file} references unknown metrics: {unknown:?}"
+        );
     }
 }

@@ -1,9 +1,9 @@
 //! Python: Apprise, Home Assistant's library, websockets and httpx-sse.
 
-use super::{program, python, url, hub_with_accounts};
+use super::{hub_with_accounts, program, python, url};
 use hubbub_tests::process::program::Finished;
 use hubbub_tests::{Encoding, Hub, Program};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 /// Sends a notification with the Apprise CLI. `target` is a URL without its scheme.
 fn apprise(target: &str, args: &[&str]) -> Option<Finished> {
@@ -33,19 +33,33 @@ fn apprise_sends_notification_and_attachment() {
     std::fs::write(&log, "/dev/sda1 100%\n").unwrap();
     let target = format!("{}/ops?priority=high&tags=warning,disk", hub.addr());
     for file in [&[][..], &["--attach", log.to_str().unwrap()]] {
-        let Some(sent) = apprise(&target, &[&["--title", "Küche"], file].concat()) else { return };
+        let Some(sent) = apprise(&target, &[&["--title", "Küche"], file].concat()) else {
+            return;
+        };
         sent.ok();
         let message = next_message();
-        assert_eq!((&message["title"], &message["message"]), (&json!("Küche"), &json!("disk full")));
-        assert_eq!((&message["priority"], &message["tags"]), (&json!(4), &json!(["disk", "warning"])));
+        assert_eq!(
+            (&message["title"], &message["message"]),
+            (&json!("Küche"), &json!("disk full"))
+        );
+        assert_eq!(
+            (&message["priority"], &message["tags"]),
+            (&json!(4), &json!(["disk", "warning"]))
+        );
         assert_eq!(
             message["attachment"]["name"],
-            if file.is_empty() { json!(null) } else { json!("df.txt") }
+            if file.is_empty() {
+                json!(null)
+            } else {
+                json!("df.txt")
+            }
         );
     }
 
     // Apprise's longest message must not be turned into an attachment.
-    apprise(&target, &["--body", &"x".repeat(7_800)]).unwrap().ok();
+    apprise(&target, &["--body", &"x".repeat(7_800)])
+        .unwrap()
+        .ok();
     assert_eq!(next_message()["message"], "x".repeat(7_800));
 }
 
@@ -53,11 +67,18 @@ fn apprise_sends_notification_and_attachment() {
 fn apprise_authenticates_with_password_or_token() {
     let (hub, token) = hub_with_accounts();
     let send = |login: &str| apprise(&format!("{login}{}/ops", hub.addr()), &[]);
-    let Some(anonymous) = send("") else { return };
+    let Some(anonymous) = send("") else {
+        return;
+    };
     assert_eq!(anonymous.code, Some(1), "{anonymous:?}");
     send("ann:correct-horse@").unwrap().ok();
     send(&format!("{token}@")).unwrap().ok();
-    assert!(send("ann:wrong-horse@").unwrap().stdout.contains("wrong name or password"));
+    assert!(
+        send("ann:wrong-horse@")
+            .unwrap()
+            .stdout
+            .contains("wrong name or password")
+    );
 }
 
 #[test]
@@ -73,18 +94,37 @@ messages 4
 ";
 
     let hub = Hub::start();
-    let Some(home) = python("home_assistant.py", &[&url(&hub, "")]) else { return };
-    assert_eq!(home.finish().ok(), format!("account * anonymous\n{open}{rest}"));
+    let Some(home) = python("home_assistant.py", &[&url(&hub, "")]) else {
+        return;
+    };
+    assert_eq!(
+        home.finish().ok(),
+        format!("account * anonymous\n{open}{rest}")
+    );
 
     let (hub, _) = hub_with_accounts();
-    let home = python("home_assistant.py", &[&url(&hub, ""), "ann", "correct-horse"]).unwrap();
-    assert_eq!(home.finish().ok(), format!("account ann user\nwith a token ann\n{open}{rest}"));
+    let home = python(
+        "home_assistant.py",
+        &[&url(&hub, ""), "ann", "correct-horse"],
+    )
+    .unwrap();
+    assert_eq!(
+        home.finish().ok(),
+        format!("account ann user\nwith a token ann\n{open}{rest}")
+    );
     for (login, error) in [
-        (&["ann", "wrong-horse"][..], "NtfyUnauthorizedAuthenticationError"),
+        (
+            &["ann", "wrong-horse"][..],
+            "NtfyUnauthorizedAuthenticationError",
+        ),
         (&[], "NtfyForbiddenAccessError"),
     ] {
-        let rejected =
-            python("home_assistant.py", &[&[url(&hub, "").as_str()], login].concat()).unwrap().finish();
+        let rejected = python(
+            "home_assistant.py",
+            &[&[url(&hub, "").as_str()], login].concat(),
+        )
+        .unwrap()
+        .finish();
         assert!(rejected.failed(1).contains(error), "{rejected:?}");
     }
 }
@@ -93,16 +133,22 @@ messages 4
 fn websocket_serves_native_protocol_and_ntfy_stream() {
     let hub = Hub::start();
     let ws_url = |path: &str| format!("ws://{}{path}", hub.addr());
-    let Some(mut native) = python("websocket.py", &[&ws_url("/v1/connect")]) else { return };
+    let Some(mut native) = python("websocket.py", &[&ws_url("/v1/connect")]) else {
+        return;
+    };
     let mut ntfy = python("websocket.py", &[&ws_url("/ops/ws")]).unwrap();
-    let next = |program: &mut Program| serde_json::from_str::<Value>(&program.expect_line()).unwrap();
+    let next =
+        |program: &mut Program| serde_json::from_str::<Value>(&program.expect_line()).unwrap();
     assert_eq!(next(&mut ntfy)["event"], "open");
 
     native.feed("{\"op\":\"subscribe\",\"channel\":\"ops\",\"id\":1}\n{\"op\":\"publish\",\"channel\":\"ops\",\"data\":\"hi\",\"id\":2}\n");
     assert_eq!(next(&mut native)["re"], 1);
     let mut frames = [next(&mut native), next(&mut native)];
     frames.sort_by_key(|frame| frame["re"].is_null());
-    assert_eq!((&frames[0]["re"], &frames[1]["data"]), (&json!(2), &json!("hi")));
+    assert_eq!(
+        (&frames[0]["re"], &frames[1]["data"]),
+        (&json!(2), &json!("hi"))
+    );
     assert_eq!(next(&mut ntfy)["message"], "hi");
 
     hub.operator().send("shutdown");
@@ -113,11 +159,21 @@ fn websocket_serves_native_protocol_and_ntfy_stream() {
 #[test]
 fn httpx_sse_receives_events() {
     let hub = Hub::start();
-    let Some(mut events) = python("event_stream.py", &[&url(&hub, "/ops/sse")]) else { return };
+    let Some(mut events) = python("event_stream.py", &[&url(&hub, "/ops/sse")]) else {
+        return;
+    };
     assert!(events.expect_line().starts_with("open "));
-    let id = hub.http("PUT /ops", &[], "two\nlines").ok()["id"].as_str().unwrap().to_owned();
-    assert_eq!([events.expect_line(), events.expect_line()], [format!("message {id} two"), "lines".into()]);
-    hub.client(Encoding::Text).call("publish ops from a terminal").ok();
+    let id = hub.http("PUT /ops", &[], "two\nlines").ok()["id"]
+        .as_str()
+        .unwrap()
+        .to_owned();
+    assert_eq!(
+        [events.expect_line(), events.expect_line()],
+        [format!("message {id} two"), "lines".into()]
+    );
+    hub.client(Encoding::Text)
+        .call("publish ops from a terminal")
+        .ok();
     assert!(events.expect_line().ends_with("from a terminal"));
 }
 
@@ -125,8 +181,14 @@ fn httpx_sse_receives_events() {
 fn every_response_matches_openapi_document() {
     // `drain` and `shutdown` each stop a hub.
     let hubs = [(); 2].map(|()| Hub::start());
-    let args: Vec<_> = hubs.iter().flat_map(|hub| [hub.addr().to_string(), hub.token().to_owned()]).collect();
-    if let Some(script) = python("openapi.py", &args.iter().map(String::as_str).collect::<Vec<_>>()) {
+    let args: Vec<_> = hubs
+        .iter()
+        .flat_map(|hub| [hub.addr().to_string(), hub.token().to_owned()])
+        .collect();
+    if let Some(script) = python(
+        "openapi.py",
+        &args.iter().map(String::as_str).collect::<Vec<_>>(),
+    ) {
         script.finish().ok();
     }
 }

@@ -4,7 +4,15 @@ use hubbub_tests::client::codec::frame;
 
 #[test]
 fn legacy_clients_have_anonymous_permissions() {
-    let hub = super::with_legacy_options("blob", &["--legacy", "points=127.0.0.1:0", "--legacy", "fleet=127.0.0.1:0"]);
+    let hub = super::with_legacy_options(
+        "blob",
+        &[
+            "--legacy",
+            "points=127.0.0.1:0",
+            "--legacy",
+            "fleet=127.0.0.1:0",
+        ],
+    );
     let mut admin = hub.operator();
     admin.call("subscribe fleet.>").ok();
     let blob = || {
@@ -16,7 +24,9 @@ fn legacy_clients_have_anonymous_permissions() {
     let persistent = || {
         let mut socket = hub.socket();
         let mut request = |name: &str| {
-            socket.send(frame(format!(r#"{{"name":"{name}-req","data":null}}"#).as_bytes()));
+            socket.send(frame(
+                format!(r#"{{"name":"{name}-req","data":null}}"#).as_bytes(),
+            ));
             String::from_utf8(socket.frame().unwrap()).unwrap()
         };
         request("open");
@@ -29,7 +39,10 @@ fn legacy_clients_have_anonymous_permissions() {
     };
 
     admin.call("deny everyone >").ok();
-    assert_eq!((blob().trim(), points()), (r#"{"error": "internal error"}"#, 0));
+    assert_eq!(
+        (blob().trim(), points()),
+        (r#"{"error": "internal error"}"#, 0)
+    );
     assert!(persistent().contains("\"code\":403"));
     assert_eq!(fleet(), None);
     assert_eq!(admin.drain_events(), []);
@@ -38,5 +51,14 @@ fn legacy_clients_have_anonymous_permissions() {
     assert_eq!((blob().trim(), points()), ("[3, 5, 5]", 81));
     assert!(persistent().contains("uuid-res"));
     assert!(fleet().unwrap().starts_with("set_cid:"));
-    assert_eq!(admin.event().get("channel").as_str().unwrap().split('.').next(), Some("fleet"));
+    assert_eq!(
+        admin
+            .event()
+            .get("channel")
+            .as_str()
+            .unwrap()
+            .split('.')
+            .next(),
+        Some("fleet")
+    );
 }

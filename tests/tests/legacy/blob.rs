@@ -2,7 +2,7 @@
 //! length.
 
 use hubbub_shared::Encoding;
-use hubbub_tests::{port, wait, Hub, Socket};
+use hubbub_tests::{Hub, Socket, port, wait};
 use std::time::Duration;
 
 /// Prefixes `json` with its length, as the original clients do.
@@ -22,7 +22,11 @@ fn exchange(hub: &Hub, bytes: impl AsRef<[u8]>) -> Vec<u8> {
 fn call(hub: &Hub, json: &str) -> String {
     let response = exchange(hub, framed(json));
     let (length, body) = response.split_at(4);
-    assert_eq!(u32::from_le_bytes(length.try_into().unwrap()) as usize, body.len(), "for {json}");
+    assert_eq!(
+        u32::from_le_bytes(length.try_into().unwrap()) as usize,
+        body.len(),
+        "for {json}"
+    );
     String::from_utf8(body.to_vec()).unwrap()
 }
 
@@ -44,14 +48,23 @@ fn requests_get_documented_responses() {
         (r#"{"factor": 75}"#, "[3, 5, 5]"),
         (r#"{"factor":75757575}"#, "[3, 5, 5, 73, 101, 137]"),
         (r#"{"factor": 757575}"#, "[3, 3, 5, 5, 7, 13, 37]"),
-        (r#"{"factor": 18446744073709551557}"#, "[18446744073709551557]"),
-        (r#"{"factor": 18446744073709551615}"#, "[3, 5, 17, 257, 641, 65537, 6700417]"),
+        (
+            r#"{"factor": 18446744073709551557}"#,
+            "[18446744073709551557]",
+        ),
+        (
+            r#"{"factor": 18446744073709551615}"#,
+            "[3, 5, 17, 257, 641, 65537, 6700417]",
+        ),
         (r#"{"palindrome": "was it a cat i saw"}"#, "true"),
         (r#"{"palindrome": "was it a dog i saw"}"#, "false"),
         (r#"{"palindrome": " \n\t"}"#, "true"),
         (r#"{"fibonacci": 12}"#, "144"),
         (r#"{"fibonacci": 0}"#, "0"),
-        (r#"{"fibonacci": 200}"#, "280571172992510140037611932413038677189525"),
+        (
+            r#"{"fibonacci": 200}"#,
+            "280571172992510140037611932413038677189525",
+        ),
         (r#"{"factor": "75"}"#, invalid),
         (r#"{"factor": 7.5}"#, invalid),
         (r#"{"factor": -75}"#, invalid),
@@ -88,7 +101,11 @@ fn large_fibonacci_number_is_exact() {
     for _ in 0..121_212 {
         (a, b) = (b, (a + b) % 1_000_000_000_000_000_000);
     }
-    assert!(digits.ends_with(&a.to_string()), "{}", &digits[digits.len() - 20..]);
+    assert!(
+        digits.ends_with(&a.to_string()),
+        "{}",
+        &digits[digits.len() - 20..]
+    );
 }
 
 #[test]
@@ -102,9 +119,16 @@ fn requests_count_in_service_statistics() {
 
 /// Returns the row for `service` in the output of `services`.
 fn service_row(hub: &Hub, service: &str) -> String {
-    let rows = hub.client(Encoding::Text).call("services").rows().join("\n");
+    let rows = hub
+        .client(Encoding::Text)
+        .call("services")
+        .rows()
+        .join("\n");
     let prefix = format!("{service} ");
-    rows.lines().find(|row| row.trim_start().starts_with(&prefix)).unwrap().to_owned()
+    rows.lines()
+        .find(|row| row.trim_start().starts_with(&prefix))
+        .unwrap()
+        .to_owned()
 }
 
 /// A request that takes on the order of 100 ms.
@@ -120,10 +144,18 @@ fn disconnect_cancels_pending_request() {
     for socket in &mut sockets {
         socket.send(framed(r#"{"fibonacci": 5000000}"#));
     }
-    wait::until("the requests to be queued", || (hub.stat("requests_open") > 150).then_some(()));
+    wait::until("the requests to be queued", || {
+        (hub.stat("requests_open") > 150).then_some(())
+    });
     drop(sockets);
-    let drained = wait::within(wait::DEFAULT_TIMEOUT, || (hub.stat("requests_open") == 0).then_some(()));
-    assert!(drained.is_some(), "{} requests are still open", hub.stat("requests_open"));
+    let drained = wait::within(wait::DEFAULT_TIMEOUT, || {
+        (hub.stat("requests_open") == 0).then_some(())
+    });
+    assert!(
+        drained.is_some(),
+        "{} requests are still open",
+        hub.stat("requests_open")
+    );
 }
 
 #[test]
@@ -132,7 +164,10 @@ fn half_closed_client_receives_response() {
     // The first is computed inline, the second by a worker.
     for (request, response) in [
         (r#"{"factor": 75}"#, "[3, 5, 5]"),
-        (r#"{"factor": 18446744030759878681}"#, "[4294967291, 4294967291]"),
+        (
+            r#"{"factor": 18446744030759878681}"#,
+            "[4294967291, 4294967291]",
+        ),
     ] {
         let mut socket = hub.legacy("blob");
         socket.send(framed(request));
@@ -148,9 +183,14 @@ fn concurrent_requests_are_all_served_fairly() {
     for socket in &mut heavy {
         socket.send(framed(HEAVY));
     }
-    wait::until("the requests to be queued", || (hub.stat("requests_open") > 40).then_some(()));
+    wait::until("the requests to be queued", || {
+        (hub.stat("requests_open") > 40).then_some(())
+    });
     // A short request does not wait for the whole backlog.
-    assert_eq!(call(&hub, r#"{"factor": 18446744030759878681}"#), "[4294967291, 4294967291]");
+    assert_eq!(
+        call(&hub, r#"{"factor": 18446744030759878681}"#),
+        "[4294967291, 4294967291]"
+    );
     assert!(hub.stat("requests_open") > 10);
     for mut socket in heavy {
         socket.timeout = Duration::from_secs(60);
@@ -161,13 +201,20 @@ fn concurrent_requests_are_all_served_fairly() {
 #[test]
 fn bare_json_request_gets_line_response() {
     let hub = super::with_legacy("blob");
-    assert_eq!(exchange(&hub, "{\"reverse\": 1}\n"), b"{\"error\": \"invalid request\"}\n");
+    assert_eq!(
+        exchange(&hub, "{\"reverse\": 1}\n"),
+        b"{\"error\": \"invalid request\"}\n"
+    );
     assert_eq!(exchange(&hub, "{}"), b"{\"error\": \"invalid request\"}\n");
     for truncated in ["{", "{\"f", "{\"factor\":"] {
         let mut socket: Socket = hub.legacy("blob");
         socket.send(truncated);
         socket.shutdown_write();
-        assert_eq!(socket.read_to_end(), b"{\"error\": \"invalid request\"}\n", "{truncated}");
+        assert_eq!(
+            socket.read_to_end(),
+            b"{\"error\": \"invalid request\"}\n",
+            "{truncated}"
+        );
     }
 }
 
@@ -185,7 +232,11 @@ fn malformed_request_is_rejected() {
         "{\"factor\": 1, \"fibonacci\": 2}",
         "{x",
     ] {
-        assert_eq!(call(&hub, json), r#"{"error": "invalid request"}"#, "for {json}");
+        assert_eq!(
+            call(&hub, json),
+            r#"{"error": "invalid request"}"#,
+            "for {json}"
+        );
     }
 }
 
@@ -222,8 +273,13 @@ fn blob_clients_appear_in_client_list() {
     assert_eq!(open["port"], blob.local_addr().port());
     blob.send("{}");
     blob.read_to_end();
-    let closed = wait::until("the client to be listed as closed", || list(&mut ann, "closed"));
-    assert_eq!((&closed["client_id"], &closed["reason"]), (&open["client_id"], &"answered".into()));
+    let closed = wait::until("the client to be listed as closed", || {
+        list(&mut ann, "closed")
+    });
+    assert_eq!(
+        (&closed["client_id"], &closed["reason"]),
+        (&open["client_id"], &"answered".into())
+    );
 }
 
 #[test]
@@ -231,13 +287,23 @@ fn idle_connection_times_out() {
     let hub = super::with_legacy_options("blob", &["--idle-timeout", "1s"]);
     let mut partial = hub.legacy("blob");
     partial.send(b"\x0e\0");
-    assert_eq!((hub.legacy("blob").read_to_end(), partial.read_to_end()), (Vec::new(), Vec::new()));
+    assert_eq!(
+        (hub.legacy("blob").read_to_end(), partial.read_to_end()),
+        (Vec::new(), Vec::new())
+    );
 }
 
 #[test]
 fn drain_closes_listener_and_finishes_pending_requests() {
     let listener = format!("blob={}", port::reserve());
-    let mut hub = Hub::with(["--legacy", &listener, "--workers", "1", "--drain-deadline", "60s"]);
+    let mut hub = Hub::with([
+        "--legacy",
+        &listener,
+        "--workers",
+        "1",
+        "--drain-deadline",
+        "60s",
+    ]);
     let mut blob = hub.legacy("blob");
     blob.send(b"\x0e\0");
     let addr = hub.legacy_addr("blob");
@@ -248,11 +314,16 @@ fn drain_closes_listener_and_finishes_pending_requests() {
     let mut pending = hub.legacy("blob");
     pending.send(framed(HEAVY));
     wait::until("the request to be accepted", || {
-        service_row(&hub, "fibonacci").contains("requests=21").then_some(())
+        service_row(&hub, "fibonacci")
+            .contains("requests=21")
+            .then_some(())
     });
 
     hub.terminate();
-    assert_eq!(String::from_utf8_lossy(&blob.read_to_end()), "\x1f\0\0\0{\"error\": \"server is stopping\"}");
+    assert_eq!(
+        String::from_utf8_lossy(&blob.read_to_end()),
+        "\x1f\0\0\0{\"error\": \"server is stopping\"}"
+    );
     let response = pending.read_to_end();
     assert_eq!(
         (response.len(), response.last()),

@@ -1,8 +1,8 @@
 //! Configuration and startup errors of the legacy listeners.
 
 use hubbub_shared::Encoding;
-use hubbub_tests::hub::builder;
 use hubbub_tests::Hub;
+use hubbub_tests::hub::builder;
 use std::net::TcpListener;
 
 #[test]
@@ -29,25 +29,45 @@ fn former_option_name_works_in_config_and_environment() {
 fn port_conflict_error_names_owning_process() {
     let occupied = TcpListener::bind("127.0.0.1:0").unwrap();
     let listener = format!("blob={}", occupied.local_addr().unwrap());
-    let stderr = builder().args(["--legacy", &listener]).try_start().err().expect("the port is in use");
+    let stderr = builder()
+        .args(["--legacy", &listener])
+        .try_start()
+        .err()
+        .expect("the port is in use");
     let owner = format!("(pid {}); stop it", std::process::id());
-    assert!(stderr.contains("cannot listen for legacy blob clients on") && stderr.contains(&owner), "{stderr}");
+    assert!(
+        stderr.contains("cannot listen for legacy blob clients on") && stderr.contains(&owner),
+        "{stderr}"
+    );
 
     let first = crate::with_legacy("blob");
     let listener = format!("blob={}", first.legacy_addr("blob"));
     let run_dir = first.run_dir().to_owned();
-    let second = builder().run_dir(&run_dir).args(["--name", "second", "--legacy", &listener]).try_start();
+    let second = builder()
+        .run_dir(&run_dir)
+        .args(["--name", "second", "--legacy", &listener])
+        .try_start();
     let stderr = second.err().expect("another server is using the port");
     let name = first.ready()["name"].as_str().unwrap();
-    assert!(stderr.contains(&format!("the server {name} (pid {})", first.ready()["pid"])), "{stderr}");
+    assert!(
+        stderr.contains(&format!("the server {name} (pid {})", first.ready()["pid"])),
+        "{stderr}"
+    );
 }
 
 #[test]
 fn public_listener_requires_insecure_flag() {
-    let stderr =
-        builder().args(["--legacy", "blob=0.0.0.0:0"]).try_start().err().expect("--insecure is required");
+    let stderr = builder()
+        .args(["--legacy", "blob=0.0.0.0:0"])
+        .try_start()
+        .err()
+        .expect("--insecure is required");
     assert!(stderr.contains("--insecure"), "{stderr}");
-    let stderr = builder().args(["--legacy", "cellar"]).try_start().err().expect("the protocol is unknown");
+    let stderr = builder()
+        .args(["--legacy", "cellar"])
+        .try_start()
+        .err()
+        .expect("the protocol is unknown");
     assert!(stderr.contains("expected blob, fleet, points"), "{stderr}");
 }
 

@@ -2,9 +2,9 @@
 
 #![allow(clippy::unwrap_used)] // a panic is the intended way for a test to fail
 
-mod fleet;
 mod access;
 mod blob;
+mod fleet;
 mod listeners;
 mod persistent;
 mod points;
@@ -20,5 +20,8 @@ fn with_legacy(protocol: &str) -> Hub {
 /// Starts a hub with a listener for the legacy `protocol` and additional `options`.
 fn with_legacy_options(protocol: &str, options: &[&str]) -> Hub {
     let listener = format!("{protocol}=127.0.0.1:0");
-    hubbub_tests::hub::builder().args(["--legacy", &listener]).args(options.iter().copied()).start()
+    hubbub_tests::hub::builder()
+        .args(["--legacy", &listener])
+        .args(options.iter().copied())
+        .start()
 }

@@ -13,7 +13,10 @@ fn server_sends_81_bytes_and_closes() {
         assert_eq!(response.len(), 81);
         assert_eq!(&response[..34], b"You requested some random bytes:\n\n");
         assert_eq!(&response[50..], b"  \n\nYou want fries with that?\n\n");
-        assert!(seen.insert(response[34..50].to_vec()), "the random bytes were repeated");
+        assert!(
+            seen.insert(response[34..50].to_vec()),
+            "the random bytes were repeated"
+        );
     }
 }
 

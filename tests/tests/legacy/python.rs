@@ -4,12 +4,12 @@
 //! written from the protocol descriptions alone.
 
 use super::with_legacy;
-use hubbub_shared::legacy::fleet::{Report, Status};
 use hubbub_shared::Encoding;
+use hubbub_shared::legacy::fleet::{Report, Status};
 use hubbub_tests::process::program::Finished;
-use hubbub_tests::{wait, Hub, ClosedPort, Program};
+use hubbub_tests::{ClosedPort, Hub, Program, wait};
 use rustix::process::Signal;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use std::path::Path;
 use std::process::Command;
 
@@ -22,7 +22,11 @@ fn start(script: &str, addr: impl ToString, args: &[&str]) -> Program {
     let mut command = Command::new("python3");
     // -I and -S ignore the environment and site packages; -B avoids writing bytecode files.
     command.args(["-I", "-B", "-S", "-X", "utf8"]);
-    command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("interop/legacy").join(script));
+    command.arg(
+        Path::new(env!("CARGO_MANIFEST_DIR"))
+            .join("interop/legacy")
+            .join(script),
+    );
     command.arg("--at").arg(addr.to_string()).args(args);
     Program::start(command)
 }
@@ -35,7 +39,10 @@ fn run(script: &str, addr: impl ToString, args: &[&str]) -> Finished {
 fn strip_timestamps(log: &str) -> Vec<String> {
     let line = |line: &str| {
         let (date, message) = line.split_at(23);
-        let shape: String = date.chars().map(|ch| if ch.is_ascii_digit() { '0' } else { ch }).collect();
+        let shape: String = date
+            .chars()
+            .map(|ch| if ch.is_ascii_digit() { '0' } else { ch })
+            .collect();
         assert_eq!(shape, "0000-00-00 00:00:00,000", "{line}");
         message.trim_start().to_owned()
     };
@@ -57,7 +64,11 @@ fn blob_client_logs_requests_and_responses() {
         "Received 3 bytes: 144",
     ];
     for bare in [&["--check"][..], &["--check", "--bare"]] {
-        assert_eq!(strip_timestamps(run("blob_client.py", hub.legacy_addr("blob"), bare).ok()), expected, "{bare:?}");
+        assert_eq!(
+            strip_timestamps(run("blob_client.py", hub.legacy_addr("blob"), bare).ok()),
+            expected,
+            "{bare:?}"
+        );
     }
 }
 
@@ -79,7 +90,11 @@ fn blob_client_verifies_large_results() {
     let mut args = vec!["--check"];
     args.extend(requests.iter().flat_map(|request| ["--send", *request]));
     let log = strip_timestamps(run("blob_client.py", hub.legacy_addr("blob"), &args).ok());
-    assert!(log.iter().any(|line| line.starts_with("Received 25332 bytes: ")), "the length of F(121212)");
+    assert!(
+        log.iter()
+            .any(|line| line.starts_with("Received 25332 bytes: ")),
+        "the length of F(121212)"
+    );
 }
 
 #[test]
@@ -98,8 +113,19 @@ fn blob_client_fails_on_error_responses() {
         (r#"[1]"#, invalid),
         (r#"{"fibonacci": 99999999999}"#, too_large),
     ] {
-        let finished = run("blob_client.py", hub.legacy_addr("blob"), &["--send", request]);
-        assert_eq!((finished.code, strip_timestamps(&finished.stdout)[1].as_str()), (Some(1), expected), "{finished:?}");
+        let finished = run(
+            "blob_client.py",
+            hub.legacy_addr("blob"),
+            &["--send", request],
+        );
+        assert_eq!(
+            (
+                finished.code,
+                strip_timestamps(&finished.stdout)[1].as_str()
+            ),
+            (Some(1), expected),
+            "{finished:?}"
+        );
     }
     run("blob_client.py", ClosedPort::reserve().addr(), &[]).failed(2);
 }
@@ -110,11 +136,18 @@ fn concurrent_blob_clients_are_served() {
         return;
     }
     let hub = with_legacy("blob");
-    let finished = run("blob_client.py", hub.legacy_addr("blob"), &["--check", "--clients", "100"]);
+    let finished = run(
+        "blob_client.py",
+        hub.legacy_addr("blob"),
+        &["--check", "--clients", "100"],
+    );
     let log = strip_timestamps(finished.ok());
     let count = |start: &str| log.iter().filter(|line| line.starts_with(start)).count();
     assert_eq!((count("Sent "), count("Received ")), (300, 300));
-    assert_eq!(log.last().map(String::as_str), Some("100 clients, 100 of them answered"));
+    assert_eq!(
+        log.last().map(String::as_str),
+        Some("100 clients, 100 of them answered")
+    );
 }
 
 #[test]
@@ -126,15 +159,25 @@ fn points_client_unpacks_two_points() {
     let finished = run("points_client.py", hub.legacy_addr("points"), &[]);
     let lines: Vec<&str> = finished.ok().lines().collect();
     assert_eq!(lines.len(), 2, "{lines:?}");
-    for (line, start) in lines.iter().zip(["First point:  A ( ", "Second point: B ( "]) {
+    for (line, start) in lines
+        .iter()
+        .zip(["First point:  A ( ", "Second point: B ( "])
+    {
         let numbers = line
             .strip_prefix(start)
             .and_then(|rest| rest.strip_suffix(" )"))
             .unwrap_or_else(|| panic!("{line}"));
         let (x, y) = numbers.split_once(", ").unwrap();
         for number in [x, y] {
-            assert!((-1.0..=1.0).contains(&number.parse::<f64>().unwrap()), "{line}");
-            assert_eq!(number.split_once('.').map(|(_, digits)| digits.len()), Some(12), "{line}");
+            assert!(
+                (-1.0..=1.0).contains(&number.parse::<f64>().unwrap()),
+                "{line}"
+            );
+            assert_eq!(
+                number.split_once('.').map(|(_, digits)| digits.len()),
+                Some(12),
+                "{line}"
+            );
         }
     }
     run("points_client.py", ClosedPort::reserve().addr(), &[]).failed(2);
@@ -146,7 +189,11 @@ fn concurrent_points_clients_are_served() {
         return;
     }
     let hub = with_legacy("points");
-    let finished = run("points_client.py", hub.legacy_addr("points"), &["--at-once", "200"]);
+    let finished = run(
+        "points_client.py",
+        hub.legacy_addr("points"),
+        &["--at-once", "200"],
+    );
     assert_eq!(finished.ok(), "served 200, failed 0, different 200\n");
 }
 
@@ -159,20 +206,49 @@ fn fleet_clients_appear_in_report() {
     let scratch = tempfile::tempdir().unwrap();
     let dir = scratch.path().to_str().unwrap();
     let client = |seconds: &str, chunk: &str, file: &str| {
-        let common_args = ["--beat-every", "0.2", "--stats-every", "0.3", "--pause", "0.02", "--dir", dir];
-        let args = ["--runtime", seconds, "--chunk-size", chunk, "--file-size", file];
-        start("fleet_client.py", hub.legacy_addr("fleet"), &[&args[..], &common_args].concat())
+        let common_args = [
+            "--beat-every",
+            "0.2",
+            "--stats-every",
+            "0.3",
+            "--pause",
+            "0.02",
+            "--dir",
+            dir,
+        ];
+        let args = [
+            "--runtime",
+            seconds,
+            "--chunk-size",
+            chunk,
+            "--file-size",
+            file,
+        ];
+        start(
+            "fleet_client.py",
+            hub.legacy_addr("fleet"),
+            &[&args[..], &common_args].concat(),
+        )
     };
     // Keeps the run open until the other clients have started.
     let mut holder = hub.legacy("fleet");
     holder.send("get_cid\n");
     assert_eq!(holder.expect_line(), "set_cid:100");
     let mut quick = client("2", "1", "3");
-    assert_eq!([quick.expect_line(), quick.expect_line()], ["> get_cid", "< set_cid:101"]);
+    assert_eq!(
+        [quick.expect_line(), quick.expect_line()],
+        ["> get_cid", "< set_cid:101"]
+    );
     let mut large = client("3", "2", "4");
-    assert_eq!([large.expect_line(), large.expect_line()], ["> get_cid", "< set_cid:102"]);
+    assert_eq!(
+        [large.expect_line(), large.expect_line()],
+        ["> get_cid", "< set_cid:102"]
+    );
     let mut killed = client("600", "1", "1");
-    assert_eq!([killed.expect_line(), killed.expect_line()], ["> get_cid", "< set_cid:103"]);
+    assert_eq!(
+        [killed.expect_line(), killed.expect_line()],
+        ["> get_cid", "< set_cid:103"]
+    );
     assert_eq!(killed.expect_line(), "> ready");
     while killed.expect_line() != "> file_roll" {}
     killed.process().signal(Signal::KILL);
@@ -180,8 +256,17 @@ fn fleet_clients_appear_in_report() {
     let mut rolled = Vec::new();
     for client in [quick, large] {
         let finished = client.finish();
-        let count = |line: &str| finished.ok().lines().filter(|l| l.starts_with(line)).count();
-        assert!(count("> hb") > 2 && count("> send_stats:") > 2 && count("> file_roll") > 0, "{finished:?}");
+        let count = |line: &str| {
+            finished
+                .ok()
+                .lines()
+                .filter(|l| l.starts_with(line))
+                .count()
+        };
+        assert!(
+            count("> hb") > 2 && count("> send_stats:") > 2 && count("> file_roll") > 0,
+            "{finished:?}"
+        );
         assert_eq!((count("< run_tests"), count("> done")), (1, 1));
         rolled.push(count("> file_roll") as u64);
     }
@@ -194,14 +279,29 @@ fn fleet_clients_appear_in_report() {
             .find(|path| path.extension().is_some_and(|e| e == "json"))?;
         serde_json::from_str(&std::fs::read_to_string(path).ok()?).ok()
     });
-    assert_eq!((report.passed, report.aborted, report.clients.len()), (3, 1, 4), "{report:?}");
+    assert_eq!(
+        (report.passed, report.aborted, report.clients.len()),
+        (3, 1, 4),
+        "{report:?}"
+    );
     let text = report.to_text();
     assert!(text.contains("PASS") && text.contains("ABORTED"), "{text}");
     report.clients.remove(0);
     let status: Vec<Status> = report.clients.iter().map(|client| client.status).collect();
     assert_eq!(status, [Status::Pass, Status::Pass, Status::Aborted]);
-    let sizes: Vec<_> = report.clients.iter().map(|client| (client.chunk_mb, client.file_mb)).collect();
-    assert_eq!(sizes, [(Some(1.0), Some(3.0)), (Some(2.0), Some(4.0)), (Some(1.0), Some(1.0))]);
+    let sizes: Vec<_> = report
+        .clients
+        .iter()
+        .map(|client| (client.chunk_mb, client.file_mb))
+        .collect();
+    assert_eq!(
+        sizes,
+        [
+            (Some(1.0), Some(3.0)),
+            (Some(2.0), Some(4.0)),
+            (Some(1.0), Some(1.0))
+        ]
+    );
     for (client, rolled) in report.clients.iter().zip(rolled) {
         // The hub measures from when it reads `start`, which may be late.
         assert!(client.ran_s > 1.0, "{client:?}");
@@ -213,7 +313,12 @@ fn fleet_clients_appear_in_report() {
         assert_eq!(client.files, rolled, "{client:?}");
     }
     run("fleet_client.py", ClosedPort::reserve().addr(), &[]).failed(2);
-    run("fleet_client.py", ClosedPort::reserve().addr(), &["--chunk-size", "9", "--file-size", "8"]).failed(64);
+    run(
+        "fleet_client.py",
+        ClosedPort::reserve().addr(),
+        &["--chunk-size", "9", "--file-size", "8"],
+    )
+    .failed(64);
 }
 
 #[test]
@@ -226,9 +331,15 @@ fn persistent_client_works_in_both_forms() {
     for form in [&[][..], &["--pickle"]] {
         let finished = run("persistent_client.py", hub.addr(), form);
         let lines: Vec<&str> = finished.ok().lines().collect();
-        assert_eq!(lines[..2], [&*format!("open: OK, process {pid}"), "ping"], "{form:?}");
+        assert_eq!(
+            lines[..2],
+            [&*format!("open: OK, process {pid}"), "ping"],
+            "{form:?}"
+        );
         assert!(lines[2].starts_with("uuid: "), "{lines:?}");
-        let normalized = lines[3].strip_prefix("normalize: ").unwrap_or_else(|| panic!("{lines:?}"));
+        let normalized = lines[3]
+            .strip_prefix("normalize: ")
+            .unwrap_or_else(|| panic!("{lines:?}"));
         let normalized: Value = serde_json::from_str(normalized).unwrap();
         assert_eq!(
             (&normalized["normalized"], &normalized["kind"]),
@@ -248,8 +359,17 @@ fn persistent_client_receives_documented_errors() {
     for form in [&["--go-on"][..], &["--go-on", "--pickle"]] {
         let args = |args: &[&'static str]| [form, args].concat();
         // If the first message is not an open, the server rejects it and closes the connection.
-        let early = run("persistent_client.py", hub.addr(), &args(&["ping", "until-closed"]));
-        assert!(early.stdout.starts_with("refused: 400: Invalid open request: "), "{early:?}");
+        let early = run(
+            "persistent_client.py",
+            hub.addr(),
+            &args(&["ping", "until-closed"]),
+        );
+        assert!(
+            early
+                .stdout
+                .starts_with("refused: 400: Invalid open request: "),
+            "{early:?}"
+        );
         let late = run(
             "persistent_client.py",
             hub.addr(),
@@ -257,10 +377,17 @@ fn persistent_client_receives_documented_errors() {
         );
         let lines: Vec<&str> = late.ok().lines().collect();
         assert!(lines[1].starts_with("refused: "), "{lines:?}");
-        assert_eq!(lines[2..], ["echo: [1]", "close"], "an error must not close the connection");
+        assert_eq!(
+            lines[2..],
+            ["echo: [1]", "close"],
+            "an error must not close the connection"
+        );
         // Shutdown is rejected without an operator token or `--allow-shutdown`.
-        let shutdown =
-            run("persistent_client.py", hub.addr(), &args(&["open", "shutdown", "ping", "close"]));
+        let shutdown = run(
+            "persistent_client.py",
+            hub.addr(),
+            &args(&["open", "shutdown", "ping", "close"]),
+        );
         assert!(
             shutdown.ok().contains("\nrefused: ") && shutdown.stdout.ends_with("ping\nclose\n"),
             "{shutdown:?}"
@@ -274,13 +401,26 @@ fn persistent_connection_times_out_unless_pinged() {
         return;
     }
     let hub = Hub::with(["--persistent-timeout", "3s"]);
-    for form in [&["--ping-every", "0.5"][..], &["--ping-every", "0.5", "--pickle"]] {
+    for form in [
+        &["--ping-every", "0.5"][..],
+        &["--ping-every", "0.5", "--pickle"],
+    ] {
         let idle = [form, &["open", "idle=7", "uuid=x", "close"]].concat();
-        let lines: Vec<String> =
-            run("persistent_client.py", hub.addr(), &idle).ok().lines().map(str::to_owned).collect();
-        assert!(lines[1].starts_with("idle: ") && lines[3] == "close", "{lines:?}");
+        let lines: Vec<String> = run("persistent_client.py", hub.addr(), &idle)
+            .ok()
+            .lines()
+            .map(str::to_owned)
+            .collect();
+        assert!(
+            lines[1].starts_with("idle: ") && lines[3] == "close",
+            "{lines:?}"
+        );
         let silent = [form, &["open", "until-closed"]].concat();
-        assert!(run("persistent_client.py", hub.addr(), &silent).ok().ends_with("closed by the server\n"));
+        assert!(
+            run("persistent_client.py", hub.addr(), &silent)
+                .ok()
+                .ends_with("closed by the server\n")
+        );
     }
 }
 
@@ -292,7 +432,11 @@ fn loopback_client_shuts_down_server_when_allowed() {
     for form in [&[][..], &["--pickle"]] {
         let mut hub = Hub::with(["--allow-shutdown"]);
         let args = [form, &["open", "uuid=x", "shutdown"]].concat();
-        assert!(run("persistent_client.py", hub.addr(), &args).ok().ends_with("\nshutdown\n"));
+        assert!(
+            run("persistent_client.py", hub.addr(), &args)
+                .ok()
+                .ends_with("\nshutdown\n")
+        );
         assert!(hub.wait_exit().success());
     }
 }
@@ -316,16 +460,34 @@ fn external_worker_overrides_built_in_normalize() {
             hub.addr(),
             &[form, &["open", "normalize=dr. JANE o'neill", "close"]].concat(),
         );
-        let line = finished.ok().lines().nth(1).unwrap().strip_prefix("normalize: ").unwrap().to_owned();
+        let line = finished
+            .ok()
+            .lines()
+            .nth(1)
+            .unwrap()
+            .strip_prefix("normalize: ")
+            .unwrap()
+            .to_owned();
         serde_json::from_str::<Value>(&line).unwrap()
     };
-    assert_eq!(normalize(&[])["normalized"], "Jane O'Neill", "expected the built-in service");
+    assert_eq!(
+        normalize(&[])["normalized"],
+        "Jane O'Neill",
+        "expected the built-in service"
+    );
     let first = worker(&hub, &["--name", "first"]);
     for form in [&[][..], &["--pickle"]] {
         let response = normalize(form);
-        assert_eq!((&response["normalized"], &response["worker"]), (&json!("Jane O'neill"), &json!("first")));
+        assert_eq!(
+            (&response["normalized"], &response["worker"]),
+            (&json!("Jane O'neill"), &json!("first"))
+        );
     }
-    let response = hub.client(Encoding::Text).call("request normalize MR. JOHN SMITH").ok().to_owned();
+    let response = hub
+        .client(Encoding::Text)
+        .call("request normalize MR. JOHN SMITH")
+        .ok()
+        .to_owned();
     assert_eq!(response, "normalize: John Smith");
     first.process().signal(Signal::KILL);
     drop(first);
@@ -343,35 +505,59 @@ fn request_fails_over_when_worker_is_killed() {
     let mut holder = worker(&hub, &["--hold"]);
     // Start the second worker now and connect it later, so that its startup does not count toward
     // the request timeout.
-    let mut second = start("normalize_worker.py", hub.addr(), &["--name", "second", "--when-told"]);
+    let mut second = start(
+        "normalize_worker.py",
+        hub.addr(),
+        &["--name", "second", "--when-told"],
+    );
     assert_eq!(second.expect_line(), "ready");
-    let mut caller =
-        start("persistent_client.py", hub.addr(), &["open", "normalize=mr. JOHN smith", "ping", "close"]);
+    let mut caller = start(
+        "persistent_client.py",
+        hub.addr(),
+        &["open", "normalize=mr. JOHN smith", "ping", "close"],
+    );
     assert!(caller.expect_line().starts_with("open: "));
     assert_eq!(holder.expect_line(), r#"asked: {"name": "mr. JOHN smith"}"#);
     second.feed("go\n");
     assert_eq!(second.expect_line(), "serving");
-    assert_eq!(caller.try_line(), None, "the request must stay with the first worker");
+    assert_eq!(
+        caller.try_line(),
+        None,
+        "the request must stay with the first worker"
+    );
     holder.process().signal(Signal::KILL);
     assert_eq!(second.expect_line(), r#"asked: {"name": "mr. JOHN smith"}"#);
     let response = caller.expect_line();
     assert!(
-        response.contains(r#""normalized": "John Smith""#) && response.contains(r#""worker": "second""#),
+        response.contains(r#""normalized": "John Smith""#)
+            && response.contains(r#""worker": "second""#),
         "{response}"
     );
-    assert_eq!([caller.expect_line(), caller.expect_line()], ["ping", "close"]);
+    assert_eq!(
+        [caller.expect_line(), caller.expect_line()],
+        ["ping", "close"]
+    );
     assert_eq!(caller.finish().code, Some(0));
 
     // With no worker left, the built-in service responds.
     let mut last = worker(&hub, &["--hold"]);
     second.process().signal(Signal::KILL);
     drop(second);
-    let mut caller =
-        start("persistent_client.py", hub.addr(), &["--pickle", "open", "normalize=acme, inc", "close"]);
+    let mut caller = start(
+        "persistent_client.py",
+        hub.addr(),
+        &["--pickle", "open", "normalize=acme, inc", "close"],
+    );
     assert!(caller.expect_line().starts_with("open: "));
     last.expect_line();
     last.process().signal(Signal::KILL);
     let response = caller.expect_line();
-    assert!(response.contains(r#""normalized": "Acme Inc.""#) && !response.contains("worker"), "{response}");
-    assert_eq!((caller.expect_line(), caller.finish().code), ("close".to_owned(), Some(0)));
+    assert!(
+        response.contains(r#""normalized": "Acme Inc.""#) && !response.contains("worker"),
+        "{response}"
+    );
+    assert_eq!(
+        (caller.expect_line(), caller.finish().code),
+        ("close".to_owned(), Some(0))
+    );
 }

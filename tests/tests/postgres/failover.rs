@@ -2,11 +2,14 @@
 
 use crate::library::library_client;
 use crate::ordering::assert_same_history;
-use crate::{start_cluster, history, publish_with_retry, keyed_publish, with_postgres, wait_for_durability, subscriber, Load, LoadGuard};
+use crate::{
+    Load, LoadGuard, history, keyed_publish, publish_with_retry, start_cluster, subscriber,
+    wait_for_durability, with_postgres,
+};
 use hubbub_tests::client::brokers::Connect;
 use hubbub_tests::environment::postgres::Postgres;
 use hubbub_tests::process::Process;
-use hubbub_tests::{hub, hubbub, wait, Encoding};
+use hubbub_tests::{Encoding, hub, hubbub, wait};
 use std::thread;
 
 /// The tests kill processes, not machines, so `fsync` would only make them depend on the disk's
@@ -18,13 +21,23 @@ const SYNC_REP_WAITERS: &str = "SELECT pid FROM pg_stat_activity WHERE wait_even
 fn start_replicated() -> Option<(Postgres, Postgres, String)> {
     let primary = Postgres::start(SETTINGS)?;
     let replica = primary.replica(SETTINGS);
-    let url = format!("postgres://hubbub@127.0.0.1:{},127.0.0.1:{}/postgres", primary.port(), replica.port());
+    let url = format!(
+        "postgres://hubbub@127.0.0.1:{},127.0.0.1:{}/postgres",
+        primary.port(),
+        replica.port()
+    );
     Some((primary, replica, url))
 }
 
 /// Suspends the primary's WAL sender.
 fn pause_replication(primary: &Postgres) {
-    Process(primary.sql("postgres", "SELECT pid FROM pg_stat_replication").parse().unwrap()).pause();
+    Process(
+        primary
+            .sql("postgres", "SELECT pid FROM pg_stat_replication")
+            .parse()
+            .unwrap(),
+    )
+    .pause();
 }
 
 /// Set `HUBBUB_FAILOVERS` to run more than the default two failovers.
@@ -36,12 +49,19 @@ fn failover_loses_no_acknowledged_message() {
 }
 
 fn fail_over(after_messages: u64, replica_lags: bool) {
-    let Some((mut primary, replica, url)) = start_replicated() else { return };
+    let Some((mut primary, replica, url)) = start_replicated() else {
+        return;
+    };
     primary.enable_synchronous_replication();
     let (cluster, load) = (start_cluster(&url), &Load::default());
-    assert_eq!(wait_for_durability(cluster.hub(0), "two-machines")["healthy"], true);
+    assert_eq!(
+        wait_for_durability(cluster.hub(0), "two-machines")["healthy"],
+        true
+    );
     let readers = [0, 1, 2].map(|n| library_client(&cluster.addrs(n), &format!("reader{n}")));
-    let subscriptions = readers.each_ref().map(|reader| reader.subscribe("logs.shop"));
+    let subscriptions = readers
+        .each_ref()
+        .map(|reader| reader.subscribe("logs.shop"));
     let mut eve = subscriber(cluster.hub(1), "chat");
 
     let acknowledged = thread::scope(|scope| {
@@ -59,10 +79,22 @@ fn fail_over(after_messages: u64, replica_lags: bool) {
         }
         primary.kill();
 
-        assert_eq!(wait_for_durability(cluster.hub(0), "unavailable")["healthy"], false);
-        assert!(hubbub(cluster.hub(0), ["servers"]).ok().contains("durable channels reject messages"));
+        assert_eq!(
+            wait_for_durability(cluster.hub(0), "unavailable")["healthy"],
+            false
+        );
+        assert!(
+            hubbub(cluster.hub(0), ["servers"])
+                .ok()
+                .contains("durable channels reject messages")
+        );
         let mut bob = cluster.client(0, Encoding::Text);
-        assert!(bob.call("publish logs.shop now?").error().1.contains("is not accepting writes"));
+        assert!(
+            bob.call("publish logs.shop now?")
+                .error()
+                .1
+                .contains("is not accepting writes")
+        );
         bob.call("publish chat still here").ok();
         assert_eq!(eve.message().get("data"), "still here");
 
@@ -72,29 +104,44 @@ fn fail_over(after_messages: u64, replica_lags: bool) {
         }
         guard.wait_for_messages(500);
         drop(guard);
-        publishers.into_iter().flat_map(|publisher| publisher.join().unwrap()).collect()
+        publishers
+            .into_iter()
+            .flat_map(|publisher| publisher.join().unwrap())
+            .collect()
     });
     assert_same_history(acknowledged, &subscriptions, &replica, "postgres");
-    replica.wait_for("postgres", "SELECT 1 FROM hubbub.history WHERE channel = 'chat'");
+    replica.wait_for(
+        "postgres",
+        "SELECT 1 FROM hubbub.history WHERE channel = 'chat'",
+    );
 }
 
 #[test]
 fn publish_is_not_acknowledged_until_replicated() {
-    let Some((primary, mut replica, url)) = start_replicated() else { return };
+    let Some((primary, mut replica, url)) = start_replicated() else {
+        return;
+    };
     primary.enable_synchronous_replication();
     let hub = with_postgres(&url, hub::builder()).start();
     let mut bob = hub.client(Encoding::Json);
     publish_with_retry(&mut bob, "first");
 
-    let receiver = Process(replica.sql("postgres", "SELECT pid FROM pg_stat_wal_receiver").parse().unwrap());
+    let receiver = Process(
+        replica
+            .sql("postgres", "SELECT pid FROM pg_stat_wal_receiver")
+            .parse()
+            .unwrap(),
+    );
     receiver.pause();
     // On the second attempt, the primary already has the message.
     for _ in 0..2 {
         let reply = thread::scope(|scope| {
             let publishing = scope.spawn(|| bob.call_json(keyed_publish("second")));
             while !publishing.is_finished() {
-                primary
-                    .sql("postgres", &format!("SELECT pg_cancel_backend(pid) FROM ({SYNC_REP_WAITERS}) AS waiting"));
+                primary.sql(
+                    "postgres",
+                    &format!("SELECT pg_cancel_backend(pid) FROM ({SYNC_REP_WAITERS}) AS waiting"),
+                );
             }
             publishing.join().unwrap()
         });
@@ -105,7 +152,12 @@ fn publish_is_not_acknowledged_until_replicated() {
 
     replica.kill();
     assert_eq!(wait_for_durability(&hub, "no-replica")["healthy"], false);
-    assert!(bob.call_json(keyed_publish("third")).error().1.contains("not stored:"));
+    assert!(
+        bob.call_json(keyed_publish("third"))
+            .error()
+            .1
+            .contains("not stored:")
+    );
     primary.set("synchronous_standby_names = ''");
     wait_for_durability(&hub, "one-machine");
     publish_with_retry(&mut bob, "third");
@@ -114,13 +166,18 @@ fn publish_is_not_acknowledged_until_replicated() {
 
 #[test]
 fn subscribers_continue_after_lossy_async_failover() {
-    let Some((mut primary, replica, url)) = start_replicated() else { return };
+    let Some((mut primary, replica, url)) = start_replicated() else {
+        return;
+    };
     let hub = with_postgres(&url, hub::builder()).start();
     wait_for_durability(&hub, "two-machines-soon");
     let (mut bob, mut eve) = (hub.client(Encoding::Json), subscriber(&hub, "logs.shop"));
     publish_with_retry(&mut bob, "safe");
     let flushed_lsn = primary.sql("postgres", "SELECT pg_current_wal_flush_lsn()");
-    replica.wait_for("postgres", &format!("SELECT 1 WHERE pg_last_wal_receive_lsn() >= '{flushed_lsn}'"));
+    replica.wait_for(
+        "postgres",
+        &format!("SELECT 1 WHERE pg_last_wal_receive_lsn() >= '{flushed_lsn}'"),
+    );
 
     replica.set("primary_conninfo = ''");
     wait_for_durability(&hub, "one-machine");
@@ -128,46 +185,78 @@ fn subscribers_continue_after_lossy_async_failover() {
 
     primary.kill();
     replica.promote();
-    assert_eq!(publish_with_retry(&mut bob, "new"), 3, "sequence numbers must not be reused");
-    assert_eq!([0; 3].map(|_| eve.event().get("data").clone()), ["safe", "lost", "new"]);
+    assert_eq!(
+        publish_with_retry(&mut bob, "new"),
+        3,
+        "sequence numbers must not be reused"
+    );
+    assert_eq!(
+        [0; 3].map(|_| eve.event().get("data").clone()),
+        ["safe", "lost", "new"]
+    );
     assert_eq!(history(&hub, "logs.shop"), ["safe", "new"]);
 }
 
 #[test]
 fn caches_reload_when_promoted_replica_reuses_versions() {
-    let Some((mut primary, replica, url)) = start_replicated() else { return };
+    let Some((mut primary, replica, url)) = start_replicated() else {
+        return;
+    };
     let alpha = with_postgres(&url, hub::builder().name("alpha")).start();
     let flushed_lsn = primary.sql("postgres", "SELECT pg_current_wal_flush_lsn()");
-    replica.wait_for("postgres", &format!("SELECT 1 WHERE pg_last_wal_receive_lsn() >= '{flushed_lsn}'"));
+    replica.wait_for(
+        "postgres",
+        &format!("SELECT 1 WHERE pg_last_wal_receive_lsn() >= '{flushed_lsn}'"),
+    );
     replica.set("primary_conninfo = ''");
-    replica.wait_for("postgres", "SELECT 1 WHERE NOT EXISTS (SELECT FROM pg_stat_wal_receiver)");
+    replica.wait_for(
+        "postgres",
+        "SELECT 1 WHERE NOT EXISTS (SELECT FROM pg_stat_wal_receiver)",
+    );
 
     // Change the retained messages, channels, groups and ACLs once in each database, so that their
     // versions collide.
     let change = |hub: &hubbub_tests::Hub, name: &str| {
-        assert!(Connect::default().connect(hub).publish(&format!("state/{name}"), name, true) < 0x80);
+        assert!(
+            Connect::default()
+                .connect(hub)
+                .publish(&format!("state/{name}"), name, true)
+                < 0x80
+        );
         let mut operator = hub.operator();
-        for line in ["create NAME about-NAME", "subscribe jobs group=NAME ack=on", "allow everyone NAME read"]
-        {
+        for line in [
+            "create NAME about-NAME",
+            "subscribe jobs group=NAME ack=on",
+            "allow everyone NAME read",
+        ] {
             operator.call(&line.replace("NAME", name)).ok();
         }
     };
     change(&alpha, "lost");
     replica.promote();
-    change(&with_postgres(&replica.url("postgres"), hub::builder().name("beta")).start(), "survivor");
+    change(
+        &with_postgres(&replica.url("postgres"), hub::builder().name("beta")).start(),
+        "survivor",
+    );
     primary.kill();
 
     let mut operator = alpha.operator();
-    let mut reply_contains = |line: &str, text: &str| operator.call(line).raw_json().to_string().contains(text);
+    let mut reply_contains =
+        |line: &str, text: &str| operator.call(line).raw_json().to_string().contains(text);
     wait::until("the topics", || {
-        (reply_contains("channels", "about-survivor") && !reply_contains("channels", "about-lost")).then_some(())
+        (reply_contains("channels", "about-survivor") && !reply_contains("channels", "about-lost"))
+            .then_some(())
     });
     for list in ["groups", "access"] {
-        wait::until(list, || (reply_contains(list, "survivor") && !reply_contains(list, "lost")).then_some(()));
+        wait::until(list, || {
+            (reply_contains(list, "survivor") && !reply_contains(list, "lost")).then_some(())
+        });
     }
     wait::until("the retained message", || {
         let mut app = Connect::default().connect(&alpha);
         app.subscribe("state/+", 0);
-        app.expect(0x31).ends_with(b"survivor").then(|| app.assert_no_packets())
+        app.expect(0x31)
+            .ends_with(b"survivor")
+            .then(|| app.assert_no_packets())
     });
 }

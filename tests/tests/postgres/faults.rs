@@ -1,12 +1,14 @@
 //! Dropped connections, a slow or full database, and a server that hangs in a transaction.
 
-use crate::{history, publish_with_retry, keyed_publish, with_postgres, wait_for_durability, subscriber};
+use crate::{
+    history, keyed_publish, publish_with_retry, subscriber, wait_for_durability, with_postgres,
+};
 use hubbub_tests::environment::postgres::{self, Postgres};
-use hubbub_tests::{hub, Encoding};
+use hubbub_tests::{Encoding, hub};
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 /// Starts a proxy to PostgreSQL and returns its port.
@@ -15,11 +17,17 @@ use std::thread;
 /// closes the hub's side and keeps PostgreSQL's side open.
 fn start_faulty_proxy(server: &Postgres, marker: &'static str) -> u16 {
     let (listener, database_port) = (TcpListener::bind("127.0.0.1:0").unwrap(), server.port());
-    let (port, was_seen) = (listener.local_addr().unwrap().port(), Arc::new(AtomicBool::new(false)));
+    let (port, was_seen) = (
+        listener.local_addr().unwrap().port(),
+        Arc::new(AtomicBool::new(false)),
+    );
     thread::spawn(move || {
         for hub in listener.incoming().flatten() {
-            let connection =
-                Arc::new((hub, TcpStream::connect(("127.0.0.1", database_port)).unwrap(), AtomicBool::new(false)));
+            let connection = Arc::new((
+                hub,
+                TcpStream::connect(("127.0.0.1", database_port)).unwrap(),
+                AtomicBool::new(false),
+            ));
             let (upstream, was_seen) = (connection.clone(), was_seen.clone());
             thread::spawn(move || {
                 let (hub, database, is_marked) = &*upstream;
@@ -30,7 +38,9 @@ fn start_faulty_proxy(server: &Postgres, marker: &'static str) -> u16 {
             });
             thread::spawn(move || {
                 let (hub, database, is_marked) = &*connection;
-                forward(database, hub, "COMMIT", || !is_marked.load(Ordering::SeqCst))?;
+                forward(database, hub, "COMMIT", || {
+                    !is_marked.load(Ordering::SeqCst)
+                })?;
                 hub.shutdown(Shutdown::Both)?;
                 io::copy(&mut &*database, &mut io::sink())
             });
@@ -41,12 +51,20 @@ fn start_faulty_proxy(server: &Postgres, marker: &'static str) -> u16 {
 
 /// Copies bytes until the stream ends, or until a chunk contains `marker` and `should_continue`
 /// returns `false`.
-fn forward(mut from: &TcpStream, mut to: &TcpStream, marker: &str, should_continue: impl Fn() -> bool) -> io::Result<()> {
+fn forward(
+    mut from: &TcpStream,
+    mut to: &TcpStream,
+    marker: &str,
+    should_continue: impl Fn() -> bool,
+) -> io::Result<()> {
     let mut buffer = vec![0; 1 << 16];
     to.set_nodelay(true)?;
     loop {
         let length = from.read(&mut buffer)?;
-        if length == 0 || memchr::memmem::find(&buffer[..length], marker.as_bytes()).is_some() && !should_continue() {
+        if length == 0
+            || memchr::memmem::find(&buffer[..length], marker.as_bytes()).is_some()
+                && !should_continue()
+        {
             return Ok(());
         }
         to.write_all(&buffer[..length])?;
@@ -66,11 +84,16 @@ fn on_insert(server: &Postgres, url: &str, marker: &str, statement: &str) {
 
 #[test]
 fn in_doubt_commit_is_stored_and_delivered_once() {
-    let Some(server) = postgres::shared() else { return };
-    let url = server.create_database().replace(&server.port().to_string(), &start_faulty_proxy(server, "scissors").to_string());
+    let Some(server) = postgres::shared() else {
+        return;
+    };
+    let url = server.create_database().replace(
+        &server.port().to_string(),
+        &start_faulty_proxy(server, "scissors").to_string(),
+    );
     let hub = with_postgres(&url, hub::builder()).start();
-    let mut readers =
-        ["logs.shop", "logs.shop group=workers ack=on in_flight=9"].map(|args| subscriber(&hub, args));
+    let mut readers = ["logs.shop", "logs.shop group=workers ack=on in_flight=9"]
+        .map(|args| subscriber(&hub, args));
     let mut bob = hub.client(Encoding::Json);
     publish_with_retry(&mut bob, "first");
     // Wait for delivery first. Otherwise the job's claim may share the interrupted commit, delaying
@@ -81,26 +104,59 @@ fn in_doubt_commit_is_stored_and_delivered_once() {
 
     let mut publish = keyed_publish("second");
     publish["headers"] = serde_json::json!({"title": "scissors"});
-    assert!(bob.call_json(publish).error().1.contains("may or may not be stored"));
-    assert_eq!([publish_with_retry(&mut bob, "second"), publish_with_retry(&mut bob, "third")], [2, 3]);
+    assert!(
+        bob.call_json(publish)
+            .error()
+            .1
+            .contains("may or may not be stored")
+    );
+    assert_eq!(
+        [
+            publish_with_retry(&mut bob, "second"),
+            publish_with_retry(&mut bob, "third")
+        ],
+        [2, 3]
+    );
     for mut reader in readers {
-        assert_eq!([0; 2].map(|_| reader.event().get("data").clone()), ["second", "third"]);
+        assert_eq!(
+            [0; 2].map(|_| reader.event().get("data").clone()),
+            ["second", "third"]
+        );
     }
     assert_eq!(history(&hub, "logs.shop"), ["first", "second", "third"]);
 }
 
 #[test]
 fn slow_database_blocks_only_durable_channels() {
-    let Some(server) = postgres::shared() else { return };
+    let Some(server) = postgres::shared() else {
+        return;
+    };
     let url = server.create_database();
     let hub = with_postgres(&url, hub::builder()).start();
-    on_insert(server, &url, "slow", "WHILE NOT EXISTS (SELECT FROM pg_tables WHERE tablename = 'go') LOOP PERFORM pg_sleep(0.1); END LOOP");
-    let (mut bob, mut eve) = (hub.client(Encoding::Json), subscriber(&hub, "chat logs.shop"));
+    on_insert(
+        server,
+        &url,
+        "slow",
+        "WHILE NOT EXISTS (SELECT FROM pg_tables WHERE tablename = 'go') LOOP PERFORM \
+         pg_sleep(0.1); END LOOP",
+    );
+    let (mut bob, mut eve) = (
+        hub.client(Encoding::Json),
+        subscriber(&hub, "chat logs.shop"),
+    );
     thread::scope(|scope| {
-        scope.spawn(|| assert!(bob.call_json(keyed_publish("slow")).error().1.contains("may or may not be stored")));
+        scope.spawn(|| {
+            assert!(
+                bob.call_json(keyed_publish("slow"))
+                    .error()
+                    .1
+                    .contains("may or may not be stored")
+            )
+        });
         server.wait_for(
             &url,
-            "SELECT 1 FROM pg_stat_activity WHERE wait_event = 'PgSleep' AND datname = current_database()",
+            "SELECT 1 FROM pg_stat_activity WHERE wait_event = 'PgSleep' AND datname = \
+             current_database()",
         );
         eve.call("publish chat quick").ok();
         assert_eq!(eve.event().get("data"), "quick");
@@ -117,31 +173,46 @@ fn slow_database_blocks_only_durable_channels() {
 /// Simulates the full disk by raising PostgreSQL's `disk_full` error.
 #[test]
 fn full_disk_rejects_publish_without_consuming_sequence_number() {
-    let Some(server) = postgres::shared() else { return };
+    let Some(server) = postgres::shared() else {
+        return;
+    };
     let url = server.create_database();
     let hub = with_postgres(&url, hub::builder()).start();
     on_insert(server, &url, "large", "RAISE disk_full");
     let mut bob = hub.client(Encoding::Json);
-    assert!(bob.call_json(keyed_publish("large")).error().1.contains("the database disk is full"));
+    assert!(
+        bob.call_json(keyed_publish("large"))
+            .error()
+            .1
+            .contains("the database disk is full")
+    );
     assert_eq!(publish_with_retry(&mut bob, "small"), 1);
 }
 
 #[test]
 fn server_hanging_in_transaction_releases_channel_lock() {
-    let Some(server) = postgres::shared() else { return };
+    let Some(server) = postgres::shared() else {
+        return;
+    };
     let url = server.create_database();
-    let [hanging, other] = ["alpha", "beta"].map(|name| with_postgres(&url, hub::builder().name(name)).start());
+    let [hanging, other] =
+        ["alpha", "beta"].map(|name| with_postgres(&url, hub::builder().name(name)).start());
     let mut bob = hanging.client(Encoding::Json);
     publish_with_retry(&mut bob, "first");
 
     let mut holder = hubbub_tests::Program::start(server.psql(&url));
     let mut input = holder.stdin();
-    writeln!(input, "BEGIN; SELECT 1 FROM hubbub.channel WHERE name = 'logs.shop' FOR UPDATE;").unwrap();
+    writeln!(
+        input,
+        "BEGIN; SELECT 1 FROM hubbub.channel WHERE name = 'logs.shop' FOR UPDATE;"
+    )
+    .unwrap();
     holder.expect_line();
     bob.send_json(keyed_publish("never"));
     server.wait_for(
         &url,
-        "SELECT 1 FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND datname = current_database()",
+        "SELECT 1 FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND datname = \
+         current_database()",
     );
     hanging.process().pause();
     drop(input);
@@ -150,16 +221,24 @@ fn server_hanging_in_transaction_releases_channel_lock() {
     // over.
     let mut eve = subscriber(&other, "orders");
     server.sql(&url, "SELECT hubbub_publish('orders', 'paid')");
-    assert_eq!(publish_with_retry(&mut other.client(Encoding::Json), "second"), 2);
+    assert_eq!(
+        publish_with_retry(&mut other.client(Encoding::Json), "second"),
+        2
+    );
     assert_eq!(eve.message().get("data"), "paid");
 }
 
 #[test]
 fn shutdown_exits_with_error_if_flush_fails() {
-    let Some(server) = postgres::shared() else { return };
+    let Some(server) = postgres::shared() else {
+        return;
+    };
     let url = server.create_database();
     let mut hub = with_postgres(&url, hub::builder()).start();
-    server.sql(&url, "ALTER TABLE hubbub.message ADD CHECK (payload NOT LIKE '%unsaved%')");
+    server.sql(
+        &url,
+        "ALTER TABLE hubbub.message ADD CHECK (payload NOT LIKE '%unsaved%')",
+    );
     hub.client(Encoding::Json).call("publish chat unsaved").ok();
     hub.terminate();
     assert_eq!(hub.wait_exit().code(), Some(1));

@@ -9,15 +9,15 @@
 mod library;
 
 mod failover;
+mod faults;
 mod migration;
 mod ordering;
-mod sql_publish;
 mod outages;
 mod shared_state;
-mod faults;
+mod sql_publish;
 
-use hubbub_tests::{hub, wait, Client, Cluster, Encoding, Hub};
-use serde_json::{json, Value};
+use hubbub_tests::{Client, Cluster, Encoding, Hub, hub, wait};
+use serde_json::{Value, json};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// Configures a server to use the database at `url`, with `logs.>` as durable channels.
@@ -42,7 +42,10 @@ fn subscriber(hub: &Hub, args: &str) -> Client {
 /// Returns the payloads published to `channel` in the last hour.
 fn history(hub: &Hub, channel: &str) -> Vec<Value> {
     let events = subscriber(hub, &format!("{channel} since=1h")).drain_events();
-    events.iter().filter_map(|event| event.json.get("data").cloned()).collect()
+    events
+        .iter()
+        .filter_map(|event| event.json.get("data").cloned())
+        .collect()
 }
 
 /// Returns a command that publishes `text` to `logs.shop`, with `text` as its idempotency key.
@@ -55,7 +58,8 @@ fn publish_with_retry(client: &mut Client, text: &str) -> u64 {
     let accepted = wait::within(3 * wait::DEFAULT_TIMEOUT, || {
         let reply = client.call_json(keyed_publish(text));
         let seq = reply.raw_json()["ok"]["seq"].as_u64();
-        let is_retryable = |message: &str| message.contains("try again later") || message.contains("retry later");
+        let is_retryable =
+            |message: &str| message.contains("try again later") || message.contains("retry later");
         assert!(seq.is_some() || is_retryable(&reply.error().1), "{reply:?}");
         seq
     });
@@ -66,7 +70,9 @@ fn publish_with_retry(client: &mut Client, text: &str) -> u64 {
 /// response.
 fn wait_for_durability(hub: &Hub, promise: &str) -> Value {
     let health = || hub.http("GET /v1/health", &[], "").ok();
-    wait::until(promise, || Some(health()).filter(|health| health["store"]["promise"] == promise))
+    wait::until(promise, || {
+        Some(health()).filter(|health| health["store"]["promise"] == promise)
+    })
 }
 
 /// State shared between a test and its publisher threads.
@@ -82,7 +88,11 @@ struct LoadGuard<'a>(&'a Load);
 impl Load {
     /// Calls `publish_one` until the load is stopped. Returns each message's sequence number and
     /// payload.
-    fn publish(&self, publisher: usize, mut publish_one: impl FnMut(&str) -> u64) -> Vec<(u64, String)> {
+    fn publish(
+        &self,
+        publisher: usize,
+        mut publish_one: impl FnMut(&str) -> u64,
+    ) -> Vec<(u64, String)> {
         let mut acknowledged = Vec::new();
         while !self.is_stopped.load(Ordering::Relaxed) {
             let text = format!("{publisher}-{}", acknowledged.len() + 1);
@@ -98,7 +108,10 @@ impl LoadGuard<'_> {
     fn wait_for_messages(&self, messages: u64) {
         let count = || self.0.published.load(Ordering::Relaxed);
         let target = count() + messages;
-        wait::within(3 * wait::DEFAULT_TIMEOUT, || (count() >= target).then_some(())).expect("publishers made no progress");
+        wait::within(3 * wait::DEFAULT_TIMEOUT, || {
+            (count() >= target).then_some(())
+        })
+        .expect("publishers made no progress");
     }
 }
 

@@ -1,9 +1,9 @@
 //! `hubbubd migrate` between SQLite and PostgreSQL, in both directions.
 
-use crate::{history, publish_with_retry, with_postgres, subscriber};
-use hubbub_tests::process::binaries;
-use hubbub_tests::{hub, hubbub, Encoding, Finished, Hub, Program};
+use crate::{history, publish_with_retry, subscriber, with_postgres};
 use hubbub_tests::environment::postgres;
+use hubbub_tests::process::binaries;
+use hubbub_tests::{Encoding, Finished, Hub, Program, hub, hubbub};
 use std::path::Path;
 use std::process::Command;
 
@@ -19,10 +19,19 @@ pub fn hubbubd<const N: usize>(args: [&str; N]) -> Finished {
 
 /// Returns the data that a migration must preserve.
 fn contents(hub: &Hub) -> Vec<String> {
-    let export = |channel| hubbub(hub, ["history", channel, "--export"]).ok().to_owned();
+    let export = |channel| {
+        hubbub(hub, ["history", channel, "--export"])
+            .ok()
+            .to_owned()
+    };
     let query = |line| hub.operator().call(line).lines().join("\n");
     let schedule = hub.operator().call("schedules").json()["schedules"][0]["data"].to_string();
-    vec![export("logs.shop"), export("chat"), query("topic logs.shop"), schedule]
+    vec![
+        export("logs.shop"),
+        export("chat"),
+        query("topic logs.shop"),
+        schedule,
+    ]
 }
 
 fn stop(mut hub: Hub) {
@@ -32,13 +41,33 @@ fn stop(mut hub: Hub) {
 
 #[test]
 fn migration_round_trip_preserves_all_data() {
-    let Some(server) = postgres::shared() else { return };
+    let Some(server) = postgres::shared() else {
+        return;
+    };
     let (url, dir) = (server.create_database(), tempfile::tempdir().unwrap());
     let (path, group) = (dir.path().to_str().unwrap(), "jobs group=workers ack=on");
     let alpha = || hub::builder().name("alpha").data_dir(dir.path());
-    let migrate = |direction| hubbubd(["migrate", direction, &url, "--name", "alpha", "--data-dir", path]);
-    assert!(migrate("--to").failed(2).contains("is this the data directory?"));
-    assert!(migrate("--from").failed(2).contains("contains no Hubbub data"));
+    let migrate = |direction| {
+        hubbubd([
+            "migrate",
+            direction,
+            &url,
+            "--name",
+            "alpha",
+            "--data-dir",
+            path,
+        ])
+    };
+    assert!(
+        migrate("--to")
+            .failed(2)
+            .contains("is this the data directory?")
+    );
+    assert!(
+        migrate("--from")
+            .failed(2)
+            .contains("contains no Hubbub data")
+    );
 
     let hub = alpha().start();
     drop(subscriber(&hub, group));
@@ -53,12 +82,21 @@ fn migration_round_trip_preserves_all_data() {
     ] {
         admin.call(line).ok();
     }
-    let login = format!("login {}", admin.call("token create ann").json()["token"].as_str().unwrap());
+    let login = format!(
+        "login {}",
+        admin.call("token create ann").json()["token"]
+            .as_str()
+            .unwrap()
+    );
     drop(admin);
 
     // Publish more than one page of messages.
     let mut publisher = Program::hubbub(&hub, ["pub", "logs.shop", "-", "--header", "a=b"]);
-    publisher.feed((1..=5_100).map(|n| format!("message {n}\n")).collect::<String>());
+    publisher.feed(
+        (1..=5_100)
+            .map(|n| format!("message {n}\n"))
+            .collect::<String>(),
+    );
     publisher.finish().ok();
     let before = contents(&hub);
     assert!(migrate("--to").failed(2).contains("stop it first"));
@@ -67,7 +105,8 @@ fn migration_round_trip_preserves_all_data() {
     let marker = std::fs::read(dir.path().join("store")).unwrap();
     let migration = migrate("--to");
     assert!(
-        migration.ok().contains("schedules (1), other jobs (1)") && migration.stderr.contains("100%"),
+        migration.ok().contains("schedules (1), other jobs (1)")
+            && migration.stderr.contains("100%"),
         "{migration:?}"
     );
     assert!(migrate("--to").failed(2).contains("already"));
@@ -76,19 +115,48 @@ fn migration_round_trip_preserves_all_data() {
 
     // Simulate an interrupted copy.
     server.sql(&url, "UPDATE hubbub.hub SET copying_from = origin");
-    assert!(with_postgres(&url, hub::builder()).try_start().err().unwrap().contains("has not finished"));
+    assert!(
+        with_postgres(&url, hub::builder())
+            .try_start()
+            .err()
+            .unwrap()
+            .contains("has not finished")
+    );
     migrate("--to").ok();
-    assert_eq!(server.sql(&url, "SELECT messages FROM hubbub.channel WHERE name = 'logs.shop'"), "5100");
+    assert_eq!(
+        server.sql(
+            &url,
+            "SELECT messages FROM hubbub.channel WHERE name = 'logs.shop'"
+        ),
+        "5100"
+    );
 
     let hub = with_postgres(&url, alpha()).start();
     assert!(!hub.log().contains("hubbubd migrate"));
-    assert!(contents(&hub) == before, "the migration to PostgreSQL changed the data");
-    assert!(hubbubd(["check", "--database", "--data-dir", path]).failed(2).contains("pg_amcheck"));
-    assert!(hubbubd(["backup", "copy.db", "--data-dir", path]).failed(2).contains("pg_dump"));
+    assert!(
+        contents(&hub) == before,
+        "the migration to PostgreSQL changed the data"
+    );
+    assert!(
+        hubbubd(["check", "--database", "--data-dir", path])
+            .failed(2)
+            .contains("pg_amcheck")
+    );
+    assert!(
+        hubbubd(["backup", "copy.db", "--data-dir", path])
+            .failed(2)
+            .contains("pg_dump")
+    );
 
     let beta = with_postgres(&url, hub::builder().name("beta")).start();
-    assert_eq!(publish_with_retry(&mut hub.client(Encoding::Json), "of alpha"), 5_101);
-    assert_eq!(publish_with_retry(&mut beta.client(Encoding::Json), "of beta"), 5_102);
+    assert_eq!(
+        publish_with_retry(&mut hub.client(Encoding::Json), "of alpha"),
+        5_101
+    );
+    assert_eq!(
+        publish_with_retry(&mut beta.client(Encoding::Json), "of beta"),
+        5_102
+    );
     let reports = "logs.reports group=mailers ack=on";
     drop(subscriber(&hub, reports));
     beta.operator().call("publish logs.reports of beta").ok();
@@ -97,12 +165,26 @@ fn migration_round_trip_preserves_all_data() {
     stop(hub);
 
     server.wait_for(&url, ALL_DISCONNECTED);
-    assert!(migrate("--from").ok().contains("renamed the previous file to"));
+    assert!(
+        migrate("--from")
+            .ok()
+            .contains("renamed the previous file to")
+    );
 
-    assert!(!hubbubd(["check", "--database", "--data-dir", path]).ok().contains("warning "));
+    assert!(
+        !hubbubd(["check", "--database", "--data-dir", path])
+            .ok()
+            .contains("warning ")
+    );
     let hub = alpha().start();
-    assert!(contents(&hub) == before, "the migration back to SQLite changed the data");
-    assert_eq!(publish_with_retry(&mut hub.client(Encoding::Json), "at home"), 5_103);
+    assert!(
+        contents(&hub) == before,
+        "the migration back to SQLite changed the data"
+    );
+    assert_eq!(
+        publish_with_retry(&mut hub.client(Encoding::Json), "at home"),
+        5_103
+    );
     assert_eq!(subscriber(&hub, group).event().get("data"), "resize");
     assert_eq!(subscriber(&hub, reports).event().get("data"), "of beta");
     hub.client(Encoding::Json).call(&login).ok();
@@ -110,17 +192,25 @@ fn migration_round_trip_preserves_all_data() {
 
 #[test]
 fn migration_waits_for_lingering_session() {
-    let Some(server) = postgres::shared() else { return };
+    let Some(server) = postgres::shared() else {
+        return;
+    };
     let (url, dir) = (server.create_database(), tempfile::tempdir().unwrap());
     let path = dir.path().to_str().unwrap();
     let migrate = || hubbubd(["migrate", "--from", &url, "--data-dir", path]);
     assert!(migrate().failed(2).contains("contains no Hubbub data"));
 
     // This session holds the lock until another session blocks on it.
-    let linger = "DO $$ BEGIN WHILE NOT EXISTS (SELECT FROM pg_locks WHERE NOT granted AND pg_backend_pid() = ANY(pg_blocking_pids(pid)))
+    let linger =
+        "DO $$ BEGIN WHILE NOT EXISTS (SELECT FROM pg_locks WHERE NOT granted AND pg_backend_pid() = ANY(pg_blocking_pids(pid)))
         LOOP PERFORM pg_sleep(0.01); END LOOP; END $$";
     let mut psql = server.psql(&url);
-    psql.args(["-c", "SELECT pg_advisory_lock(7411, number), 'locked' FROM hubbub.server", "-c", linger]);
+    psql.args([
+        "-c",
+        "SELECT pg_advisory_lock(7411, number), 'locked' FROM hubbub.server",
+        "-c",
+        linger,
+    ]);
     let mut session = Program::start(psql);
     session.expect_line();
     assert!(migrate().failed(2).contains("contains no Hubbub data"));
@@ -128,19 +218,36 @@ fn migration_waits_for_lingering_session() {
 
 #[test]
 fn all_local_servers_follow_migration_back_to_sqlite() {
-    let Some(server) = postgres::shared() else { return };
+    let Some(server) = postgres::shared() else {
+        return;
+    };
     let (url, home) = (server.create_database(), tempfile::tempdir().unwrap());
     let (run_dir, elsewhere) = (home.path().join("run"), home.path().join("elsewhere"));
-    let unnamed = || hub::builder().default_data_dir(home.path()).run_dir(&run_dir);
-    let explicit = || hub::builder().name("explicit").data_dir(&elsewhere).run_dir(&run_dir);
+    let unnamed = || {
+        hub::builder()
+            .default_data_dir(home.path())
+            .run_dir(&run_dir)
+    };
+    let explicit = || {
+        hub::builder()
+            .name("explicit")
+            .data_dir(&elsewhere)
+            .run_dir(&run_dir)
+    };
     let migrate = |directory: Option<&Path>| {
         let mut command = Command::new(binaries::hubbubd());
-        command.env("XDG_DATA_HOME", home.path()).args(["migrate", "--from", &url]).args(directory);
+        command
+            .env("XDG_DATA_HOME", home.path())
+            .args(["migrate", "--from", &url])
+            .args(directory);
         Program::start(command).finish()
     };
 
     let hubs = [unnamed(), unnamed(), explicit()].map(|hub| with_postgres(&url, hub).start());
-    assert_eq!(publish_with_retry(&mut hubs[1].client(Encoding::Json), "there"), 1);
+    assert_eq!(
+        publish_with_retry(&mut hubs[1].client(Encoding::Json), "there"),
+        1
+    );
     for hub in hubs {
         stop(hub);
     }
@@ -148,8 +255,17 @@ fn all_local_servers_follow_migration_back_to_sqlite() {
     migrate(None).ok();
 
     let hubs = [unnamed(), unnamed()].map(hub::Builder::start);
-    assert_eq!(publish_with_retry(&mut hubs[1].client(Encoding::Json), "back"), 2);
-    assert!(explicit().try_start().err().unwrap().contains("listing the data directories"));
+    assert_eq!(
+        publish_with_retry(&mut hubs[1].client(Encoding::Json), "back"),
+        2
+    );
+    assert!(
+        explicit()
+            .try_start()
+            .err()
+            .unwrap()
+            .contains("listing the data directories")
+    );
     for hub in hubs {
         stop(hub);
     }

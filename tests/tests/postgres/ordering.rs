@@ -1,12 +1,12 @@
 //! A durable channel has a single order across all servers, and every subscriber receives all of
 //! its messages.
 
-use crate::library::{library_client, TimedStream};
-use crate::{start_cluster, history, publish_with_retry, Load, LoadGuard};
+use crate::library::{TimedStream, library_client};
+use crate::{Load, LoadGuard, history, publish_with_retry, start_cluster};
 use futures::executor::block_on;
 use hubbub_client::Delivery;
-use hubbub_tests::environment::postgres::{self, Postgres};
 use hubbub_tests::Encoding;
+use hubbub_tests::environment::postgres::{self, Postgres};
 use serde_json::json;
 use std::thread;
 
@@ -24,19 +24,28 @@ pub fn assert_same_history(
     acknowledged.sort();
     let count = acknowledged.len();
     assert!(
-        acknowledged.iter().map(|(seq, _)| *seq).eq(1..=count as u64),
+        acknowledged
+            .iter()
+            .map(|(seq, _)| *seq)
+            .eq(1..=count as u64),
         "missing or duplicate sequence number"
     );
 
     for (n, subscription) in subscriptions.iter().enumerate() {
-        let mismatch =
-            next_messages(subscription, count).into_iter().zip(&acknowledged).find(|(received, sent)| received != *sent);
+        let mismatch = next_messages(subscription, count)
+            .into_iter()
+            .zip(&acknowledged)
+            .find(|(received, sent)| received != *sent);
         assert_eq!(mismatch, None, "reader {n}");
     }
 
-    let stored = server
-        .sql(database, "SELECT seq, message FROM hubbub.history WHERE channel = 'logs.shop' ORDER BY place");
-    let lines = acknowledged.iter().map(|(seq, text)| format!("{seq}|{text}"));
+    let stored = server.sql(
+        database,
+        "SELECT seq, message FROM hubbub.history WHERE channel = 'logs.shop' ORDER BY place",
+    );
+    let lines = acknowledged
+        .iter()
+        .map(|(seq, text)| format!("{seq}|{text}"));
     assert!(stored.lines().eq(lines), "the stored history differs");
     println!("{count} messages were acknowledged, stored and delivered");
 }
@@ -46,7 +55,9 @@ fn next_messages(subscription: &TimedStream<Delivery>, count: usize) -> Vec<(u64
     let mut messages = Vec::new();
     while messages.len() < count {
         match subscription.next().1 {
-            Delivery::Message(message) => messages.push((message.seq, message.data.get().replace('"', ""))),
+            Delivery::Message(message) => {
+                messages.push((message.seq, message.data.get().replace('"', "")))
+            }
             Delivery::Gap(gap) => panic!("a gap of {} after {:?}", gap.missed, messages.last()),
             Delivery::Disconnected | Delivery::Reconnected => {}
         }
@@ -56,11 +67,18 @@ fn next_messages(subscription: &TimedStream<Delivery>, count: usize) -> Vec<(u64
 
 #[test]
 fn history_stays_consistent_while_each_server_is_killed() {
-    let Some(server) = postgres::shared() else { return };
+    let Some(server) = postgres::shared() else {
+        return;
+    };
     let url = server.create_database();
     let mut cluster = start_cluster(&url);
-    let readers: Vec<_> = (0..3).map(|n| library_client(&cluster.addrs(n), &format!("reader{n}"))).collect();
-    let subscriptions: Vec<_> = readers.iter().map(|reader| reader.subscribe("logs.shop")).collect();
+    let readers: Vec<_> = (0..3)
+        .map(|n| library_client(&cluster.addrs(n), &format!("reader{n}")))
+        .collect();
+    let subscriptions: Vec<_> = readers
+        .iter()
+        .map(|reader| reader.subscribe("logs.shop"))
+        .collect();
     let load = &Load::default();
 
     let acknowledged = thread::scope(|scope| {
@@ -68,7 +86,9 @@ fn history_stays_consistent_while_each_server_is_killed() {
         let publishers = [0, 1, 2, 3, 4, 5].map(|n| {
             let client = library_client(&cluster.addrs(n), &format!("p{n}")).client;
             scope.spawn(move || {
-                load.publish(n, |text| block_on(client.publish("logs.shop", text)).unwrap().seq)
+                load.publish(n, |text| {
+                    block_on(client.publish("logs.shop", text)).unwrap().seq
+                })
             })
         });
         for index in 0..3 {
@@ -80,7 +100,10 @@ fn history_stays_consistent_while_each_server_is_killed() {
         }
         guard.wait_for_messages(MESSAGES);
         drop(guard);
-        publishers.into_iter().flat_map(|publisher| publisher.join().unwrap()).collect()
+        publishers
+            .into_iter()
+            .flat_map(|publisher| publisher.join().unwrap())
+            .collect()
     });
     assert_same_history(acknowledged, &subscriptions, server, &url);
 }
@@ -88,7 +111,9 @@ fn history_stays_consistent_while_each_server_is_killed() {
 /// Uses raw clients, because the library would hide duplicates.
 #[test]
 fn subscriber_resumes_exactly_on_another_server_under_load() {
-    let Some(server) = postgres::shared() else { return };
+    let Some(server) = postgres::shared() else {
+        return;
+    };
     let (cluster, load) = (start_cluster(&server.create_database()), &Load::default());
     thread::scope(|scope| {
         let guard = LoadGuard(load);
@@ -101,9 +126,15 @@ fn subscriber_resumes_exactly_on_another_server_under_load() {
             let mut reader = cluster.client(round % 3, Encoding::Json);
             reader.call_json(json!({"op": "hello", "ids": true})).ok();
             let channel = ["logs.shop", "logs.>"][round % 2];
-            reader.call_json(json!({"op": "subscribe", "channel": channel, "since": since})).ok();
+            reader
+                .call_json(json!({"op": "subscribe", "channel": channel, "since": since}))
+                .ok();
             guard.wait_for_messages(10);
-            for event in reader.drain_events().iter().filter(|event| event.json["event"] == "message") {
+            for event in reader
+                .drain_events()
+                .iter()
+                .filter(|event| event.json["event"] == "message")
+            {
                 seq += 1;
                 assert_eq!(event.get("seq"), seq, "round {round}");
                 since = event.get("id").clone();
@@ -114,18 +145,27 @@ fn subscriber_resumes_exactly_on_another_server_under_load() {
 
 #[test]
 fn no_echo_applies_to_messages_read_from_database() {
-    let Some(server) = postgres::shared() else { return };
+    let Some(server) = postgres::shared() else {
+        return;
+    };
     let cluster = start_cluster(&server.create_database());
     thread::scope(|scope| {
         for n in 0..6 {
             let (mut client, name) = (cluster.client(n % 3, Encoding::Json), format!("p{n}"));
-            client.call_json(json!({"op": "hello", "name": name, "echo": false})).ok();
+            client
+                .call_json(json!({"op": "hello", "name": name, "echo": false}))
+                .ok();
             client.call("subscribe logs.shop").ok();
             scope.spawn(move || {
                 for _ in 0..100 {
                     client.call("publish logs.shop hello");
                 }
-                assert!(client.drain_events().iter().all(|event| event.json["from"] != *name));
+                assert!(
+                    client
+                        .drain_events()
+                        .iter()
+                        .all(|event| event.json["from"] != *name)
+                );
             });
         }
     });
@@ -133,18 +173,29 @@ fn no_echo_applies_to_messages_read_from_database() {
 
 #[test]
 fn history_page_starts_after_id_from_another_server() {
-    let Some(server) = postgres::shared() else { return };
+    let Some(server) = postgres::shared() else {
+        return;
+    };
     let cluster = start_cluster(&server.create_database());
     for (from, to) in [(0, 1), (1, 0)] {
-        let id = cluster.client(from, Encoding::Json).call("publish logs.shop last").json()["id"].clone();
+        let id = cluster
+            .client(from, Encoding::Json)
+            .call("publish logs.shop last")
+            .json()["id"]
+            .clone();
         let page = json!({"op": "history", "channel": "logs.shop", "after": id});
-        assert_eq!(cluster.client(to, Encoding::Json).call_json(page).json()["messages"], json!([]));
+        assert_eq!(
+            cluster.client(to, Encoding::Json).call_json(page).json()["messages"],
+            json!([])
+        );
     }
 }
 
 #[test]
 fn history_outlives_accepting_server() {
-    let Some(server) = postgres::shared() else { return };
+    let Some(server) = postgres::shared() else {
+        return;
+    };
     let mut cluster = start_cluster(&server.create_database());
     let mut bob = cluster.named(0, Encoding::Json, "bob");
     for text in ["kept", "too"] {

@@ -1,19 +1,22 @@
-//! Reads and subscriptions while the database is unavailable, and after it was restored from a backup.
+//! Reads and subscriptions while the database is unavailable, and after it was restored from a
+//! backup.
 
-use crate::library::{library_client, TimedStream};
-use crate::{publish_with_retry, with_postgres, wait_for_durability};
+use crate::library::{TimedStream, library_client};
+use crate::{publish_with_retry, wait_for_durability, with_postgres};
 use futures::executor::block_on;
 use hubbub_client::Delivery;
 use hubbub_tests::environment::postgres::{self, Postgres};
-use hubbub_tests::{hub, Encoding, Hub};
+use hubbub_tests::{Encoding, Hub, hub};
 
 /// Returns the payloads of the next `N` messages, and panics on a gap.
 fn next_texts<const N: usize>(subscription: &TimedStream<Delivery>) -> [String; N] {
-    std::array::from_fn(|_| loop {
-        match subscription.next().1 {
-            Delivery::Message(message) => break message.data.get().replace('"', ""),
-            Delivery::Gap(gap) => panic!("{gap:?}"),
-            Delivery::Disconnected | Delivery::Reconnected => {}
+    std::array::from_fn(|_| {
+        loop {
+            match subscription.next().1 {
+                Delivery::Message(message) => break message.data.get().replace('"', ""),
+                Delivery::Gap(gap) => panic!("{gap:?}"),
+                Delivery::Disconnected | Delivery::Reconnected => {}
+            }
         }
     })
 }
@@ -21,7 +24,10 @@ fn next_texts<const N: usize>(subscription: &TimedStream<Delivery>) -> [String; 
 /// Allows or forbids new connections to the database at `url`, and returns the database's name.
 fn allow_connections<'a>(server: &Postgres, url: &'a str, is_allowed: bool) -> &'a str {
     let name = url.rsplit('/').next().unwrap();
-    server.sql(&server.url("postgres"), &format!("ALTER DATABASE {name} ALLOW_CONNECTIONS {is_allowed}"));
+    server.sql(
+        &server.url("postgres"),
+        &format!("ALTER DATABASE {name} ALLOW_CONNECTIONS {is_allowed}"),
+    );
     name
 }
 
@@ -29,15 +35,18 @@ fn allow_connections<'a>(server: &Postgres, url: &'a str, is_allowed: bool) -> &
 /// outage.
 fn start_outage(server: &Postgres, url: &str, hub: &Hub) {
     let name = allow_connections(server, url, false);
-    let terminate =
-        format!("SELECT pg_terminate_backend(pid, 10000) FROM pg_stat_activity WHERE datname = '{name}'");
+    let terminate = format!(
+        "SELECT pg_terminate_backend(pid, 10000) FROM pg_stat_activity WHERE datname = '{name}'"
+    );
     server.sql(&server.url("postgres"), &terminate);
     wait_for_durability(hub, "unavailable");
 }
 
 #[test]
 fn cached_history_is_not_reported_as_complete_during_outage() {
-    let Some(server) = postgres::shared() else { return };
+    let Some(server) = postgres::shared() else {
+        return;
+    };
     let url = server.create_database();
     let mut hub = with_postgres(&url, hub::builder()).start();
     hub.client(Encoding::Json).call("publish chat stored").ok();
@@ -50,17 +59,30 @@ fn cached_history_is_not_reported_as_complete_during_outage() {
     bob.call("publish chat unsaved").ok();
 
     assert_eq!(bob.call("history chat").code(), "storage");
-    assert_eq!(hub.http("GET /v1/history?channel=chat", &[], "").code(), 50701);
+    assert_eq!(
+        hub.http("GET /v1/history?channel=chat", &[], "").code(),
+        50701
+    );
     for poll in ["json?poll=1", "raw?poll=1", "json?poll=1&since=latest"] {
-        assert_eq!(hub.http(&format!("GET /chat/{poll}"), &[], "").status, 507, "{poll}");
+        assert_eq!(
+            hub.http(&format!("GET /chat/{poll}"), &[], "").status,
+            507,
+            "{poll}"
+        );
     }
 
     // A stream still gets live messages.
     let mut stream = hub.stream("/chat/json?since=all", &[]);
     let mut next = || serde_json::from_str::<serde_json::Value>(&stream.expect_line()).unwrap();
     let events = [0; 3].map(|_| next());
-    assert_eq!(events.each_ref().map(|event| event["event"].clone()), ["open", "message", "gap"]);
-    assert_eq!(events[2]["message"], "the database did not answer; its earlier messages may be missing");
+    assert_eq!(
+        events.each_ref().map(|event| event["event"].clone()),
+        ["open", "message", "gap"]
+    );
+    assert_eq!(
+        events[2]["message"],
+        "the database did not answer; its earlier messages may be missing"
+    );
     bob.call("publish chat live").ok();
     assert_eq!(next()["message"], "live");
 
@@ -72,25 +94,40 @@ fn cached_history_is_not_reported_as_complete_during_outage() {
     hub.terminate();
     hub.wait_exit();
     let log = hub.log();
-    let is_read_error =
-        |line: &&str| line.contains("cannot read from the database") && line.to_lowercase().contains("error");
+    let is_read_error = |line: &&str| {
+        line.contains("cannot read from the database") && line.to_lowercase().contains("error")
+    };
     assert_eq!(log.lines().filter(is_read_error).count(), 1, "{log}");
 }
 
 #[test]
 fn live_delivery_continues_during_outage_and_durable_catches_up() {
-    let Some(server) = postgres::shared() else { return };
+    let Some(server) = postgres::shared() else {
+        return;
+    };
     let url = server.create_database();
     let hub = with_postgres(&url, hub::builder()).start();
-    let (mut bob, reader) = (hub.client(Encoding::Json), library_client(&hub.addr().to_string(), "reader"));
-    let cursor = block_on(reader.client.subscribe(["other"])).unwrap().start_cursor().unwrap();
+    let (mut bob, reader) = (
+        hub.client(Encoding::Json),
+        library_client(&hub.addr().to_string(), "reader"),
+    );
+    let cursor = block_on(reader.client.subscribe(["other"]))
+        .unwrap()
+        .start_cursor()
+        .unwrap();
     publish_with_retry(&mut bob, "missed");
 
     start_outage(server, &url, &hub);
 
     // Unlike a cursor, a bare ID cannot express that only the durable messages are outstanding.
-    assert_eq!(bob.call(&format!("subscribe * logs.* since={}", cursor.id)).code(), "storage");
-    let subscription = TimedStream::spawn(block_on(reader.client.subscribe_since(["*", "logs.*"], cursor)).unwrap());
+    assert_eq!(
+        bob.call(&format!("subscribe * logs.* since={}", cursor.id))
+            .code(),
+        "storage"
+    );
+    let subscription = TimedStream::spawn(
+        block_on(reader.client.subscribe_since(["*", "logs.*"], cursor)).unwrap(),
+    );
     bob.call("publish chat live").ok();
     assert_eq!(next_texts(&subscription), ["live"]);
 
@@ -101,20 +138,32 @@ fn live_delivery_continues_during_outage_and_durable_catches_up() {
 
 #[test]
 fn reused_sequence_numbers_are_delivered_after_restore() {
-    let Some(server) = postgres::shared() else { return };
+    let Some(server) = postgres::shared() else {
+        return;
+    };
     let url = server.create_database();
     let hub = with_postgres(&url, hub::builder()).start();
     let reader = library_client(&hub.addr().to_string(), "reader");
     let (mut bob, subscription) = (hub.client(Encoding::Json), reader.subscribe("logs.>"));
-    assert_eq!([publish_with_retry(&mut bob, "saved"), publish_with_retry(&mut bob, "lost")], [1, 2]);
+    assert_eq!(
+        [
+            publish_with_retry(&mut bob, "saved"),
+            publish_with_retry(&mut bob, "lost")
+        ],
+        [1, 2]
+    );
     assert_eq!(next_texts(&subscription), ["saved", "lost"]);
 
     let (addr, _) = hub.kill();
-    let restore = "DELETE FROM hubbub.message WHERE server = 0 AND seq = 2;
+    let restore =
+        "DELETE FROM hubbub.message WHERE server = 0 AND seq = 2;
         UPDATE hubbub.channel SET last_seq = 1 WHERE name = 'logs.shop';
         UPDATE hubbub.durable_position SET position = (SELECT place FROM hubbub.message WHERE server = 0)";
     server.sql(&url, restore);
     let hub = with_postgres(&url, hub::builder().name("restored").listen(addr)).start();
-    assert_eq!(publish_with_retry(&mut hub.client(Encoding::Json), "new"), 2);
+    assert_eq!(
+        publish_with_retry(&mut hub.client(Encoding::Json), "new"),
+        2
+    );
     assert_eq!(next_texts(&subscription), ["new"]);
 }

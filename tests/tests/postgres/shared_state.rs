@@ -1,8 +1,8 @@
 //! Accounts, schedules, jobs and channels are stored in the database and outlive any single server.
 
-use crate::{publish_with_retry, with_postgres, subscriber};
-use hubbub_tests::{hub, wait, Encoding, Hub};
+use crate::{publish_with_retry, subscriber, with_postgres};
 use hubbub_tests::environment::postgres;
+use hubbub_tests::{Encoding, Hub, hub, wait};
 
 /// Starts a server with an empty data directory.
 fn fresh_server(url: &str, name: &str) -> Hub {
@@ -11,33 +11,50 @@ fn fresh_server(url: &str, name: &str) -> Hub {
 
 #[test]
 fn new_server_loads_accounts_acls_and_revocations() {
-    let Some(server) = postgres::shared() else { return };
+    let Some(server) = postgres::shared() else {
+        return;
+    };
     let url = server.create_database();
     let first = fresh_server(&url, "alpha");
     let mut admin = first.operator();
-    for line in ["account add root role=admin", "account add ann can=read-write=team.>", "deny everyone >"] {
+    for line in [
+        "account add root role=admin",
+        "account add ann can=read-write=team.>",
+        "deny everyone >",
+    ] {
         admin.call(line).ok();
     }
     let [valid, revoked] = [0; 2].map(|_| admin.call("token create ann").json().clone());
-    admin.call(&format!("token delete {}", revoked["id"].as_str().unwrap())).ok();
+    admin
+        .call(&format!("token delete {}", revoked["id"].as_str().unwrap()))
+        .ok();
     first.kill();
 
     let second = fresh_server(&url, "beta");
-    let [valid, revoked] = [valid, revoked].map(|token| format!("login {}", token["token"].as_str().unwrap()));
+    let [valid, revoked] =
+        [valid, revoked].map(|token| format!("login {}", token["token"].as_str().unwrap()));
     let mut ann = second.client(Encoding::Json);
     assert_eq!(ann.call("publish team.x hi").code(), "not-allowed");
     ann.call(&valid).ok();
     ann.call("publish team.x hi").ok();
     assert_eq!(ann.call("publish ops hi").code(), "not-allowed");
-    assert_eq!(second.client(Encoding::Json).call(&revoked).code(), "not-allowed");
+    assert_eq!(
+        second.client(Encoding::Json).call(&revoked).code(),
+        "not-allowed"
+    );
 }
 
 #[test]
 fn schedule_outlives_its_server() {
-    let Some(server) = postgres::shared() else { return };
+    let Some(server) = postgres::shared() else {
+        return;
+    };
     let url = server.create_database();
     let first = fresh_server(&url, "alpha");
-    first.named(Encoding::Json, "bob").call("schedule ops 1h standup").ok();
+    first
+        .named(Encoding::Json, "bob")
+        .call("schedule ops 1h standup")
+        .ok();
     first.kill();
     // Simulate the passing of two hours.
     server.sql(&url, "UPDATE hubbub.job SET due_ms = due_ms - 7200000");
@@ -45,33 +62,60 @@ fn schedule_outlives_its_server() {
     let mut eve = subscriber(&second, "ops since=1h");
     eve.set_timeout(2 * wait::DEFAULT_TIMEOUT);
     assert_eq!(eve.message().line, "[ops] bob: standup");
-    assert_eq!(fresh_server(&url, "alpha").client(Encoding::Json).call("schedules").rows().len(), 0);
+    assert_eq!(
+        fresh_server(&url, "alpha")
+            .client(Encoding::Json)
+            .call("schedules")
+            .rows()
+            .len(),
+        0
+    );
 }
 
 #[test]
 fn job_outlives_its_server() {
-    let Some(server) = postgres::shared() else { return };
+    let Some(server) = postgres::shared() else {
+        return;
+    };
     let (url, group) = (server.create_database(), "logs.shop group=workers ack=on");
     let first = fresh_server(&url, "alpha");
     drop(subscriber(&first, group));
     publish_with_retry(&mut first.client(Encoding::Json), "resize");
     first.kill();
-    assert_eq!(subscriber(&fresh_server(&url, "beta"), group).message().get("data"), "resize");
+    assert_eq!(
+        subscriber(&fresh_server(&url, "beta"), group)
+            .message()
+            .get("data"),
+        "resize"
+    );
 }
 
 #[test]
 fn database_url_is_reported_without_password() {
-    let Some(server) = postgres::shared() else { return };
+    let Some(server) = postgres::shared() else {
+        return;
+    };
     let url = server.url("absent").replace('@', ":sesame@") + "?password=sesame";
-    let log = with_postgres(&url, hub::builder()).try_start().err().unwrap();
-    assert!(log.contains("does not exist") && !log.contains("sesame"), "{log}");
+    let log = with_postgres(&url, hub::builder())
+        .try_start()
+        .err()
+        .unwrap();
+    assert!(
+        log.contains("does not exist") && !log.contains("sesame"),
+        "{log}"
+    );
     let checked = crate::migration::hubbubd(["check", "--store", &url]);
-    assert!(checked.ok().contains("hubbub:***@") && !checked.ok().contains("sesame"), "{checked:?}");
+    assert!(
+        checked.ok().contains("hubbub:***@") && !checked.ok().contains("sesame"),
+        "{checked:?}"
+    );
 }
 
 #[test]
 fn only_keep_none_removes_retention() {
-    let Some(server) = postgres::shared() else { return };
+    let Some(server) = postgres::shared() else {
+        return;
+    };
     let url = server.create_database();
     let [alpha, beta] = ["alpha", "beta"].map(|name| fresh_server(&url, name));
     for (hub, line, rule) in [
@@ -81,7 +125,10 @@ fn only_keep_none_removes_retention() {
     ] {
         hub.operator().call(line).ok();
         assert_eq!(
-            server.sql(&url, "SELECT kept, keep_ms FROM hubbub.channel WHERE name = 'o'"),
+            server.sql(
+                &url,
+                "SELECT kept, keep_ms FROM hubbub.channel WHERE name = 'o'"
+            ),
             rule,
             "{line}"
         );
@@ -90,7 +137,9 @@ fn only_keep_none_removes_retention() {
 
 #[test]
 fn resumed_server_delivers_new_channel_from_first_message() {
-    let Some(server) = postgres::shared() else { return };
+    let Some(server) = postgres::shared() else {
+        return;
+    };
     let url = server.create_database();
     let [alpha, beta] = ["alpha", "beta"].map(|name| fresh_server(&url, name));
     let mut reader = subscriber(&beta, "logs.>");
@@ -106,15 +155,20 @@ fn resumed_server_delivers_new_channel_from_first_message() {
 
 #[test]
 fn evicted_channels_do_not_redeliver_messages() {
-    let Some(server) = postgres::shared() else { return };
+    let Some(server) = postgres::shared() else {
+        return;
+    };
     let url = server.create_database();
     let alpha = fresh_server(&url, "alpha");
-    let beta = with_postgres(&url, hub::builder().name("beta")).args(["--max-channels", "20"]).start();
+    let beta = with_postgres(&url, hub::builder().name("beta"))
+        .args(["--max-channels", "20"])
+        .start();
     let (mut writer, mut reader) = (alpha.client(Encoding::Json), subscriber(&beta, "logs.>"));
     for n in 0..40 {
         writer.call(&format!("publish logs.{n} x"));
     }
-    let received: std::collections::BTreeSet<String> = (0..40).map(|_| reader.message().line).collect();
+    let received: std::collections::BTreeSet<String> =
+        (0..40).map(|_| reader.message().line).collect();
     assert_eq!(received.len(), 40);
     publish_with_retry(&mut writer, "last");
     assert_eq!(reader.message().get("data"), "last");
@@ -122,18 +176,27 @@ fn evicted_channels_do_not_redeliver_messages() {
 
 #[test]
 fn channels_of_stopped_server_are_listed() {
-    let Some(server) = postgres::shared() else { return };
+    let Some(server) = postgres::shared() else {
+        return;
+    };
     let url = server.create_database();
     let [mut alpha, beta] = ["alpha", "beta"].map(|name| fresh_server(&url, name));
     for channel in ["ops.b", "ops.a", "ops-x", "web"] {
-        alpha.client(Encoding::Json).call(&format!("publish {channel} x")).ok();
+        alpha
+            .client(Encoding::Json)
+            .call(&format!("publish {channel} x"))
+            .ok();
     }
     alpha.terminate();
     assert!(alpha.wait_exit().success());
 
     let names = |command: &str| -> Vec<_> {
         let list = beta.client(Encoding::Json).call(command).json()["channels"].clone();
-        list.as_array().unwrap().iter().map(|row| row["name"].clone()).collect()
+        list.as_array()
+            .unwrap()
+            .iter()
+            .map(|row| row["name"].clone())
+            .collect()
     };
     assert_eq!(names("channels"), ["ops-x", "ops.a", "ops.b", "web"]);
     assert_eq!(names("channels ops.*"), ["ops.a", "ops.b"]);

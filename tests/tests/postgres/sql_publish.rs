@@ -1,18 +1,23 @@
 //! Publishing from an application's own transaction with the SQL function `hubbub_publish`.
 
-use crate::{start_cluster, history, with_postgres, subscriber};
-use hubbub_tests::{hub, Encoding, Program};
+use crate::{history, start_cluster, subscriber, with_postgres};
 use hubbub_tests::environment::postgres;
+use hubbub_tests::{Encoding, Program, hub};
 use serde_json::json;
 use std::io::Write;
 use std::time::{Duration, Instant};
 
 #[test]
 fn publish_is_atomic_with_application_transaction() {
-    let Some(server) = postgres::shared() else { return };
+    let Some(server) = postgres::shared() else {
+        return;
+    };
     let url = server.create_database();
     let cluster = start_cluster(&url);
-    server.sql(&url, "CREATE TABLE orders (id int, state text); INSERT INTO orders VALUES (7, 'new')");
+    server.sql(
+        &url,
+        "CREATE TABLE orders (id int, state text); INSERT INTO orders VALUES (7, 'new')",
+    );
     for channel in ["logs.orders", "chat"] {
         let mut readers = [0, 1, 2].map(|index| cluster.client(index, Encoding::Json));
         for reader in &mut readers {
@@ -40,7 +45,9 @@ fn publish_is_atomic_with_application_transaction() {
 
 #[test]
 fn application_message_is_delivered_promptly() {
-    let Some(server) = postgres::shared() else { return };
+    let Some(server) = postgres::shared() else {
+        return;
+    };
     let url = server.create_database();
     let cluster = start_cluster(&url);
     let mut reader = subscriber(cluster.hub(2), "logs.orders");
@@ -49,13 +56,20 @@ fn application_message_is_delivered_promptly() {
 
     let mut latencies = [0; 41].map(|_| {
         let sent = Instant::now();
-        writeln!(input, "SELECT hubbub_publish('logs.orders', json_build_object('id', 7));").unwrap();
+        writeln!(
+            input,
+            "SELECT hubbub_publish('logs.orders', json_build_object('id', 7));"
+        )
+        .unwrap();
         assert_eq!(reader.event().get("data"), &json!({"id": 7}));
         sent.elapsed()
     });
 
     latencies.sort();
-    println!("latency: median {:?}, maximum {:?}", latencies[20], latencies[40]);
+    println!(
+        "latency: median {:?}, maximum {:?}",
+        latencies[20], latencies[40]
+    );
     // Without `NOTIFY`, each message would wait up to a second for the next poll.
     assert!(latencies[10] < Duration::from_millis(500), "{latencies:?}");
 }
@@ -63,12 +77,21 @@ fn application_message_is_delivered_promptly() {
 #[test]
 fn messages_are_published_once_in_order_despite_crashes() {
     const BATCH_SIZE: u64 = 2_000;
-    let Some(server) = postgres::shared() else { return };
+    let Some(server) = postgres::shared() else {
+        return;
+    };
     let url = server.create_database();
     let mut cluster = start_cluster(&url);
     let publish = |batch: u64| {
-        let numbers = format!("generate_series({}, {})", batch * BATCH_SIZE + 1, (batch + 1) * BATCH_SIZE);
-        server.sql(&url, &format!("SELECT count(hubbub_publish('logs.n', to_jsonb(n))) FROM {numbers} AS n"));
+        let numbers = format!(
+            "generate_series({}, {})",
+            batch * BATCH_SIZE + 1,
+            (batch + 1) * BATCH_SIZE
+        );
+        server.sql(
+            &url,
+            &format!("SELECT count(hubbub_publish('logs.n', to_jsonb(n))) FROM {numbers} AS n"),
+        );
     };
     for index in 0..3 {
         publish(index as u64);
@@ -77,13 +100,22 @@ fn messages_are_published_once_in_order_despite_crashes() {
     // Publish while no server is running.
     publish(3);
     cluster.restart(0);
-    server.wait_for(&url, "SELECT 1 WHERE NOT EXISTS (SELECT FROM hubbub.incoming)");
-    assert!(history(cluster.hub(0), "logs.n").into_iter().eq(1..=4 * BATCH_SIZE));
+    server.wait_for(
+        &url,
+        "SELECT 1 WHERE NOT EXISTS (SELECT FROM hubbub.incoming)",
+    );
+    assert!(
+        history(cluster.hub(0), "logs.n")
+            .into_iter()
+            .eq(1..=4 * BATCH_SIZE)
+    );
 }
 
 #[test]
 fn invalid_message_fails_in_transaction() {
-    let Some(server) = postgres::shared() else { return };
+    let Some(server) = postgres::shared() else {
+        return;
+    };
     let url = server.create_database();
     let hub = with_postgres(&url, hub::builder()).start();
     for (arguments, expected) in [
@@ -98,7 +130,9 @@ fn invalid_message_fails_in_transaction() {
         ("'a', 'x', '{\"a\": 1}'", "an object of at most 64 strings"),
         ("'a', 'x', sender => ''", "a sender is"),
     ] {
-        let error = server.try_sql(&url, &format!("SELECT hubbub_publish({arguments})")).unwrap_err();
+        let error = server
+            .try_sql(&url, &format!("SELECT hubbub_publish({arguments})"))
+            .unwrap_err();
         assert!(error.contains(expected), "{arguments}: {error}");
     }
 
@@ -107,7 +141,10 @@ fn invalid_message_fails_in_transaction() {
     let longest = "SELECT hubbub_publish(repeat('a.', 31) || repeat('ü', 481), 'x')";
     let publish = || server.try_sql(&url.replace("hubbub@", "shop@"), longest);
     assert!(publish().unwrap_err().contains("permission denied"));
-    server.sql(&url, "GRANT EXECUTE ON FUNCTION hubbub_publish(text, text, jsonb, text) TO shop");
+    server.sql(
+        &url,
+        "GRANT EXECUTE ON FUNCTION hubbub_publish(text, text, jsonb, text) TO shop",
+    );
     publish().unwrap();
     assert_eq!(eve.event().get("from"), "shop");
 }
@@ -115,7 +152,9 @@ fn invalid_message_fails_in_transaction() {
 /// A name accepted by the function but not by the server would remain in `hubbub.incoming` forever.
 #[test]
 fn sql_function_and_server_agree_on_valid_names() {
-    let Some(server) = postgres::shared() else { return };
+    let Some(server) = postgres::shared() else {
+        return;
+    };
     let url = server.create_database();
     let _hub = with_postgres(&url, hub::builder()).start();
     let names = [
@@ -140,9 +179,15 @@ fn sql_function_and_server_agree_on_valid_names() {
         "a\u{fe0f}",
         "می‌خواهم",
     ];
-    let characters = (1..0x3200).chain(0xfd00..0x1_0000).filter_map(char::from_u32).filter(|ch| *ch != '.');
-    let names: Vec<_> =
-        names.map(String::from).into_iter().chain(characters.map(|ch| format!("_{ch}_"))).collect();
+    let characters = (1..0x3200)
+        .chain(0xfd00..0x1_0000)
+        .filter_map(char::from_u32)
+        .filter(|ch| *ch != '.');
+    let names: Vec<_> = names
+        .map(String::from)
+        .into_iter()
+        .chain(characters.map(|ch| format!("_{ch}_")))
+        .collect();
     for names in names.chunks(4_000) {
         let list = serde_json::to_string(names).unwrap().replace('\'', "''");
         let select = format!(
@@ -152,7 +197,11 @@ fn sql_function_and_server_agree_on_valid_names() {
         let verdicts = server.sql(&url, &select);
         assert_eq!(verdicts.len(), names.len());
         for (name, verdict) in names.iter().zip(verdicts.chars()) {
-            assert_eq!(verdict == '1', hubbub_shared::names::validate_channel_name(name).is_ok(), "{name:?}");
+            assert_eq!(
+                verdict == '1',
+                hubbub_shared::names::validate_channel_name(name).is_ok(),
+                "{name:?}"
+            );
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Listing open and closed connections with `clients`, `whois` and `who`.
 
-use hubbub_tests::{in_every_encoding, wait, Client, Encoding, Hub};
-use serde_json::{json, Value};
+use hubbub_tests::{Client, Encoding, Hub, in_every_encoding, wait};
+use serde_json::{Value, json};
 
 in_every_encoding!(
     open_clients_are_listed_with_subscriptions,
@@ -18,14 +18,28 @@ fn open_clients_are_listed_with_subscriptions(encoding: Encoding) {
     let _eve = hub.named(Encoding::Frame, "eve");
     let _silent = hub.socket();
 
-    let reply = wait::until("three clients", || Some(bob.call("clients")).filter(|r| r.rows().len() == 3));
+    let reply = wait::until("three clients", || {
+        Some(bob.call("clients")).filter(|r| r.rows().len() == 3)
+    });
     let rows = reply.rows().join("\n");
     assert_eq!(reply.ok(), "3 clients", "{rows}");
-    let row = |name: &str| reply.rows().iter().find(|r| r.trim_start().starts_with(name)).unwrap();
+    let row = |name: &str| {
+        reply
+            .rows()
+            .iter()
+            .find(|r| r.trim_start().starts_with(name))
+            .unwrap()
+    };
     let port = bob.socket().local_addr().port();
     let bob_row = row("bob");
-    assert!(bob_row.contains(&format!("127.0.0.1:{port} {}", encoding.as_str())), "{bob_row}");
-    assert!(bob_row.contains("channels=ops,a.*") || bob_row.contains("channels=a.*,ops"), "{bob_row}");
+    assert!(
+        bob_row.contains(&format!("127.0.0.1:{port} {}", encoding.as_str())),
+        "{bob_row}"
+    );
+    assert!(
+        bob_row.contains("channels=ops,a.*") || bob_row.contains("channels=a.*,ops"),
+        "{bob_row}"
+    );
     assert!(row("eve").contains(" frame "));
     assert!(row("anon-").contains(" undecided "));
 }
@@ -46,35 +60,60 @@ fn closed_clients_are_listed_with_reason(encoding: Encoding) {
     drop(hub.named(encoding, "sudden"));
 
     let rows = wait::until("three closed clients", || {
-        let rows = watcher.call("clients closed").json()["clients"].as_array().unwrap().clone();
+        let rows = watcher.call("clients closed").json()["clients"]
+            .as_array()
+            .unwrap()
+            .clone();
         (rows.len() == 3).then_some(rows)
     });
-    let row =
-        |name: &str| rows.iter().find(|r| r["name"] == name).unwrap_or_else(|| panic!("{name}: {rows:?}"));
+    let row = |name: &str| {
+        rows.iter()
+            .find(|r| r["name"] == name)
+            .unwrap_or_else(|| panic!("{name}: {rows:?}"))
+    };
     assert_eq!(row("polite")["reason"], "closed by client");
     assert_eq!(row("polite")["messages_in"], 2);
     assert_eq!(row("polite")["messages_out"], 2);
-    assert!(row("clumsy")["reason"].as_str().unwrap().contains("too-large"), "{:?}", row("clumsy"));
+    assert!(
+        row("clumsy")["reason"]
+            .as_str()
+            .unwrap()
+            .contains("too-large"),
+        "{:?}",
+        row("clumsy")
+    );
     assert_eq!(row("sudden")["reason"], "closed by client");
     for row in &rows {
-        assert!(row["closed_at"].as_str().unwrap() >= row["connected_at"].as_str().unwrap(), "{row}");
+        assert!(
+            row["closed_at"].as_str().unwrap() >= row["connected_at"].as_str().unwrap(),
+            "{row}"
+        );
     }
 
     let all = watcher.call("clients all");
     assert_eq!(all.json()["clients"].as_array().unwrap().len(), 4);
-    let closed: Vec<&Value> =
-        all.json()["clients"].as_array().unwrap().iter().filter(|c| c.get("closed_at").is_some()).collect();
+    let closed: Vec<&Value> = all.json()["clients"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .filter(|c| c.get("closed_at").is_some())
+        .collect();
     assert_eq!(closed.len(), 3);
 
     let mut client = hub.client(encoding);
     let listing = client.call("clients closed polite").rows().join("\n");
-    assert!(listing.contains("closed=closed by client") && listing.contains("in=2 out=2"), "{listing}");
+    assert!(
+        listing.contains("closed=closed by client") && listing.contains("in=2 out=2"),
+        "{listing}"
+    );
 }
 
 fn name_filter_is_case_insensitive_glob(encoding: Encoding) {
     let hub = Hub::start();
-    let _others: Vec<Client> =
-        ["web-1", "web-2", "WEB-3", "db-1", "a.b"].iter().map(|n| hub.named(Encoding::Json, n)).collect();
+    let _others: Vec<Client> = ["web-1", "web-2", "WEB-3", "db-1", "a.b"]
+        .iter()
+        .map(|n| hub.named(Encoding::Json, n))
+        .collect();
     let mut client = hub.named(encoding, "asker");
     for (pattern, count) in [
         ("web-*", 3),
@@ -103,10 +142,22 @@ fn whois_matches_whoami(encoding: Encoding) {
     let mut eve = hub.named(encoding, "eve");
     let own = hubbub_tests::client::codec::fields(bob.call("whoami").rows());
     let other = hubbub_tests::client::codec::fields(eve.call("whois BOB").rows());
-    for key in ["client_id", "name", "ip", "port", "server", "encoding", "channels", "welcome"] {
+    for key in [
+        "client_id",
+        "name",
+        "ip",
+        "port",
+        "server",
+        "encoding",
+        "channels",
+        "welcome",
+    ] {
         assert_eq!(own[key], other[key], "{key}");
     }
-    assert_eq!((own["channels"].as_str(), own["welcome"].as_str()), ("ops", "hello"));
+    assert_eq!(
+        (own["channels"].as_str(), own["welcome"].as_str()),
+        ("ops", "hello")
+    );
 }
 
 fn who_includes_wildcard_subscribers(encoding: Encoding) {
@@ -118,7 +169,11 @@ fn who_includes_wildcard_subscribers(encoding: Encoding) {
     let mut other = hub.named(encoding, "other");
     other.call("subscribe a.c").ok();
     let reply = other.call("who a.b");
-    let mut names: Vec<&str> = reply.rows().iter().filter_map(|r| r.split_whitespace().next()).collect();
+    let mut names: Vec<&str> = reply
+        .rows()
+        .iter()
+        .filter_map(|r| r.split_whitespace().next())
+        .collect();
     names.sort_unstable();
     assert_eq!(names, ["exact", "wild"]);
 }
@@ -135,21 +190,33 @@ fn list_is_truncated_at_limit() {
     let complete = client.call_json(json!({"op": "clients", "scope": "server"}));
     assert_eq!(complete.json()["clients"].as_array().unwrap().len(), 6);
     assert_eq!(complete.json().get("truncated"), None);
-    assert_eq!(client.call_json(json!({"op": "clients", "scope": "galaxy"})).code(), "bad-argument");
+    assert_eq!(
+        client
+            .call_json(json!({"op": "clients", "scope": "galaxy"}))
+            .code(),
+        "bad-argument"
+    );
 
     let mut text = hub.client(Encoding::Text);
     let reply = text.call("clients limit=2");
-    assert!(reply.rows().len() == 2 && reply.ok().contains("more"), "{reply:?}");
+    assert!(
+        reply.rows().len() == 2 && reply.ok().contains("more"),
+        "{reply:?}"
+    );
 }
 
 #[test]
 fn list_exceeding_outbox_is_truncated_without_disconnect() {
     let hub = Hub::with(["--max-queue", "64KiB"]);
-    let _others: Vec<Client> =
-        (0..300).map(|n| hub.named(Encoding::Json, &format!("somebody-{n}"))).collect();
+    let _others: Vec<Client> = (0..300)
+        .map(|n| hub.named(Encoding::Json, &format!("somebody-{n}")))
+        .collect();
     let mut client = hub.client(Encoding::Json);
     let truncated = client.call("clients all");
     let rows = truncated.json()["clients"].as_array().unwrap().len();
-    assert!(truncated.json()["truncated"] == true && (10..300).contains(&rows), "{rows} rows");
+    assert!(
+        truncated.json()["truncated"] == true && (10..300).contains(&rows),
+        "{rows} rows"
+    );
     client.call("ping").ok();
 }

@@ -1,8 +1,8 @@
 //! Every command and alias in every encoding, and the error codes that a single server can return.
 
-use hubbub_shared::protocol::command::{Encodings, COMMANDS};
+use hubbub_shared::protocol::command::{COMMANDS, Encodings};
 use hubbub_tests::transcript::play;
-use hubbub_tests::{in_every_encoding, Encoding, Hub};
+use hubbub_tests::{Encoding, Hub, in_every_encoding};
 use serde_json::json;
 use std::collections::BTreeSet;
 
@@ -45,20 +45,26 @@ fn every_command_and_alias_is_recognized(encoding: Encoding) {
     let hub = Hub::start();
     for spec in COMMANDS {
         // Two-word aliases are covered by the `safety` suite.
-        for word in std::iter::once(&spec.name).chain(spec.aliases).filter(|word| !word.contains(' ')) {
+        for word in std::iter::once(&spec.name)
+            .chain(spec.aliases)
+            .filter(|word| !word.contains(' '))
+        {
             // Each alias gets a fresh client, with the name and subscription that some commands
             // need.
             let mut bob = hub.client(encoding);
             bob.call(&format!("name bob-{word}")).ok();
             bob.call("subscribe ops").ok();
-            let line = format!("{word} {}", valid_arguments(spec.name)).replace("bob", &format!("bob-{word}"));
+            let line = format!("{word} {}", valid_arguments(spec.name))
+                .replace("bob", &format!("bob-{word}"));
             let supported = match spec.encodings {
                 Encodings::All => true,
                 Encodings::TextOnly => encoding == Encoding::Text,
                 Encodings::JsonOnly => encoding != Encoding::Text,
             };
             match spec.name {
-                _ if !supported => assert_eq!(bob.call(line.trim()).code(), "bad-command", "{line}"),
+                _ if !supported => {
+                    assert_eq!(bob.call(line.trim()).code(), "bad-command", "{line}")
+                }
                 "login" => {
                     bob.call(&format!("{word} {}", hub.token())).ok();
                 }
@@ -82,7 +88,10 @@ fn every_command_and_alias_is_recognized(encoding: Encoding) {
                 }
                 "password" => assert_eq!(bob.call("password something else").code(), "not-allowed"),
                 "discard" | "unretain" => {
-                    assert_eq!(hub.operator().call(&format!("{word} 1")).code(), "bad-argument")
+                    assert_eq!(
+                        hub.operator().call(&format!("{word} 1")).code(),
+                        "bad-argument"
+                    )
                 }
                 "retained" | "sessions" => {
                     hub.operator().call(&format!("{word} ops")).ok();
@@ -90,7 +99,10 @@ fn every_command_and_alias_is_recognized(encoding: Encoding) {
                 "import" => assert_eq!(bob.call(word).code(), "bad-argument"),
                 "drain" | "shutdown" => assert_eq!(bob.call(word).code(), "not-allowed"),
                 "ack" | "nack" | "working" => {
-                    assert_eq!(bob.call(&format!("{word} no-such-delivery")).code(), "bad-argument");
+                    assert_eq!(
+                        bob.call(&format!("{word} no-such-delivery")).code(),
+                        "bad-argument"
+                    );
                 }
                 "respond" => assert_eq!(bob.call("respond no-such-id text").code(), "bad-argument"),
                 "delete" => {
@@ -99,8 +111,11 @@ fn every_command_and_alias_is_recognized(encoding: Encoding) {
                 }
                 "cancel" => {
                     bob.call("schedule mine 1h text").ok();
-                    let id =
-                        bob.call("schedules mine").rows()[0].split_whitespace().next().unwrap().to_owned();
+                    let id = bob.call("schedules mine").rows()[0]
+                        .split_whitespace()
+                        .next()
+                        .unwrap()
+                        .to_owned();
                     bob.call(&format!("cancel {id}")).ok();
                 }
                 "group" => {
@@ -125,14 +140,25 @@ fn help_lists_commands_and_describes_one(encoding: Encoding) {
     let hub = Hub::start();
     let mut client = hub.client(encoding);
     let help = client.call("help");
-    let listed: BTreeSet<&str> = help.rows().iter().filter_map(|row| row.split_whitespace().next()).collect();
+    let listed: BTreeSet<&str> = help
+        .rows()
+        .iter()
+        .filter_map(|row| row.split_whitespace().next())
+        .collect();
     for spec in COMMANDS {
         let in_all_encodings = spec.encodings == Encodings::All;
-        assert!(!in_all_encodings || listed.contains(spec.name), "help does not list {}", spec.name);
+        assert!(
+            !in_all_encodings || listed.contains(spec.name),
+            "help does not list {}",
+            spec.name
+        );
     }
 
     let details = client.call("help nick").lines().join("\n");
-    assert!(details.contains("name [NEW]") && details.contains("nick"), "{details}");
+    assert!(
+        details.contains("name [NEW]") && details.contains("nick"),
+        "{details}"
+    );
     assert_eq!(client.call("help xyzzy").code(), "bad-command");
 }
 
@@ -199,7 +225,9 @@ fn common_commands_produce_expected_transcript(encoding: Encoding) {
 
 fn errors_have_code_and_hint(encoding: Encoding) {
     let hub = Hub::with(["--max-line", "4000"]);
-    let Some(mut other) = hub.remote_client(Encoding::Json, "taken") else { return };
+    let Some(mut other) = hub.remote_client(Encoding::Json, "taken") else {
+        return;
+    };
     other.call("subscribe ops").ok();
     let mut client = hub.named(encoding, "bob");
     let long = "x".repeat(1100);
@@ -280,7 +308,10 @@ fn reverse_preserves_grapheme_clusters(encoding: Encoding) {
         ("한국어", "어국한"),
     ] {
         assert_eq!(client.call(&format!("reverse {text}")).ok(), reversed);
-        assert_eq!(client.call(&format!("call reverse {text}")).ok(), format!("reverse: {reversed}"));
+        assert_eq!(
+            client.call(&format!("call reverse {text}")).ok(),
+            format!("reverse: {reversed}")
+        );
     }
 }
 
@@ -289,7 +320,11 @@ fn close_replies_then_disconnects(encoding: Encoding) {
     for word in ["close", "quit", "exit", "bye"] {
         let mut client = hub.client(encoding);
         client.call(word).ok();
-        assert_eq!(client.next_event(), None, "connection still open after {word}");
+        assert_eq!(
+            client.next_event(),
+            None,
+            "connection still open after {word}"
+        );
     }
 }
 
@@ -319,9 +354,17 @@ fn stats_reflect_client_activity(encoding: Encoding) {
 
     let reply = client.call("stats");
     let stats = hubbub_tests::client::codec::fields(reply.rows());
-    let number = |key: &str| stats[key].parse::<f64>().unwrap_or_else(|_| panic!("{key} of {stats:?}"));
+    let number = |key: &str| {
+        stats[key]
+            .parse::<f64>()
+            .unwrap_or_else(|_| panic!("{key} of {stats:?}"))
+    };
     for key in ["messages_in", "messages_out"] {
-        assert_eq!(number(key) - before[key].parse::<f64>().unwrap(), 5.0, "{key}");
+        assert_eq!(
+            number(key) - before[key].parse::<f64>().unwrap(),
+            5.0,
+            "{key}"
+        );
     }
     assert_eq!(number("subscriptions"), 2.0);
     assert_eq!(number("patterns"), 1.0);
@@ -336,7 +379,12 @@ fn servers_lists_local_server(encoding: Encoding) {
     let mut client = hub.client(encoding);
     let reply = client.call("servers");
     let row = &reply.rows()[0];
-    for part in ["alpha alive", &format!("pid={}", hub.process().0), "clients=1", &hub.addr().to_string()] {
+    for part in [
+        "alpha alive",
+        &format!("pid={}", hub.process().0),
+        "clients=1",
+        &hub.addr().to_string(),
+    ] {
         assert!(row.contains(part), "{part:?} is not in {row:?}");
     }
     assert_eq!(reply.rows().len(), 1);
@@ -362,9 +410,14 @@ fn subscription_service_and_header_limits_are_enforced() {
     let hub = Hub::with(["--max-subscriptions", "1000"]);
     let mut client = hub.client(Encoding::Json);
     let channels: Vec<String> = (0..1000).map(|n| format!("c.{n}")).collect();
-    client.call_json(json!({"op": "subscribe", "channels": channels})).ok();
+    client
+        .call_json(json!({"op": "subscribe", "channels": channels}))
+        .ok();
     let (code, message) = client.call("subscribe c.1000").error();
-    assert!(code == "too-many" && message.contains("1000"), "{code}: {message}");
+    assert!(
+        code == "too-many" && message.contains("1000"),
+        "{code}: {message}"
+    );
     client.call("subscribe c.7").ok(); // already subscribed, so it does not count
     client.call("unsubscribe c.7").ok();
     client.call("subscribe c.1000").ok();

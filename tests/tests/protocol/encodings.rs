@@ -2,8 +2,8 @@
 //! limits and invalid input.
 
 use hubbub_tests::client::codec::frame;
-use hubbub_tests::{in_every_encoding, Client, Encoding, Hub, Socket};
-use serde_json::{json, Value};
+use hubbub_tests::{Client, Encoding, Hub, Socket, in_every_encoding};
+use serde_json::{Value, json};
 use std::time::Duration;
 
 in_every_encoding!(
@@ -43,13 +43,20 @@ fn read_to_end(encoding: Encoding, socket: &mut Socket) -> Vec<String> {
             lines.retain(|line| !line.starts_with("* welcome to "));
             lines
         }
-        Encoding::Frame => {
-            std::iter::from_fn(|| socket.frame()).map(|body| String::from_utf8(body).unwrap()).collect()
-        }
+        Encoding::Frame => std::iter::from_fn(|| socket.frame())
+            .map(|body| String::from_utf8(body).unwrap())
+            .collect(),
     }
 }
 
-const CONVERSATION: &[&str] = &["ping", "name bob", "sub ops", "pub ops grüße 日本", "xyzzy", "close"];
+const CONVERSATION: &[&str] = &[
+    "ping",
+    "name bob",
+    "sub ops",
+    "pub ops grüße 日本",
+    "xyzzy",
+    "close",
+];
 
 /// Removes differences between runs: IDs, timestamps, and the order of an echoed message relative
 /// to its publish reply.
@@ -118,10 +125,20 @@ fn command_size_limit_is_inclusive(encoding: Encoding) {
     let hub = Hub::with(["--max-line", "300", "--max-frame", "400"]);
     let limit = if encoding == Encoding::Text { 300 } else { 400 };
     let command_of_length = |length: usize| {
-        let start =
-            if encoding == Encoding::Text { "reverse " } else { r#"{"op":"reverse","id":1,"text":""# };
-        let end = if encoding == Encoding::Text { "" } else { "\"}" };
-        let command = format!("{start}{}{end}", "x".repeat(length - start.len() - end.len()));
+        let start = if encoding == Encoding::Text {
+            "reverse "
+        } else {
+            r#"{"op":"reverse","id":1,"text":""#
+        };
+        let end = if encoding == Encoding::Text {
+            ""
+        } else {
+            "\"}"
+        };
+        let command = format!(
+            "{start}{}{end}",
+            "x".repeat(length - start.len() - end.len())
+        );
         match encoding {
             Encoding::Frame => frame(command.as_bytes()),
             _ => format!("{command}\r\n").into_bytes(),
@@ -132,22 +149,43 @@ fn command_size_limit_is_inclusive(encoding: Encoding) {
     client.call("ping").ok();
     let bytes = command_of_length(limit);
     client.socket().send(bytes);
-    assert!(client.reply("a command at the limit").lines().last().unwrap().starts_with("ok"));
+    assert!(
+        client
+            .reply("a command at the limit")
+            .lines()
+            .last()
+            .unwrap()
+            .starts_with("ok")
+    );
 
     let bytes = command_of_length(limit + 1);
     client.socket().send(bytes);
     let reason = client.expect_close("too-large");
-    assert!(reason.contains(&limit.to_string()), "{reason:?} does not mention the limit {limit}");
+    assert!(
+        reason.contains(&limit.to_string()),
+        "{reason:?} does not mention the limit {limit}"
+    );
 }
 
 fn invalid_utf8_is_rejected_without_disconnect(encoding: Encoding) {
     let hub = Hub::start();
     let mut client = hub.client(encoding);
     client.call("ping").ok();
-    for bad in [&b"\xff\xfe"[..], b"\xc0\xaf", b"\xed\xa0\x80", b"\xf4\x90\x80\x80", b"\xe6\x97"] {
+    for bad in [
+        &b"\xff\xfe"[..],
+        b"\xc0\xaf",
+        b"\xed\xa0\x80",
+        b"\xf4\x90\x80\x80",
+        b"\xe6\x97",
+    ] {
         let command = match encoding {
             Encoding::Text => [b"publish ops ", bad, b"\n"].concat(),
-            Encoding::Json => [br#"{"op":"publish","id":1,"channel":"ops","data":""#, bad, b"\"}\n"].concat(),
+            Encoding::Json => [
+                br#"{"op":"publish","id":1,"channel":"ops","data":""#,
+                bad,
+                b"\"}\n",
+            ]
+            .concat(),
             Encoding::Frame => frame(&[br#"{"op":"ping","x":""#, bad, b"\"}"].concat()),
         };
         client.socket().send(command);
@@ -170,12 +208,18 @@ fn nothing_is_sent_before_encoding_is_detected() {
     text.send("ping\n");
     assert_eq!(text.expect_line(), "ok pong");
     let greeting = text.expect_line();
-    assert!(greeting.starts_with("* welcome to ") && greeting.contains("anon-"), "{greeting}");
+    assert!(
+        greeting.starts_with("* welcome to ") && greeting.contains("anon-"),
+        "{greeting}"
+    );
     text.send("name ann\n");
     assert_eq!(text.expect_line(), "ok name ann");
 
     json.send("{\"op\":\"ping\",\"id\":\"late\"}\n");
-    assert!(json.expect_line().starts_with(r#"{"re":"late","ok":{"pong":true"#));
+    assert!(
+        json.expect_line()
+            .starts_with(r#"{"re":"late","ok":{"pong":true"#)
+    );
 
     framed.send(frame(br#"{"op":"ping","id":1}"#));
     assert!(framed.frame().unwrap().starts_with(br#"{"re":1,"#));
@@ -194,7 +238,9 @@ fn every_first_byte_gets_reply_in_detected_encoding() {
     let hub = Hub::start();
     // A pause after leading whitespace triggers the greeting, so skip notices.
     let next_reply = |socket: &mut hubbub_tests::Socket| {
-        std::iter::repeat_with(|| socket.expect_line()).find(|line| !line.starts_with("* ")).unwrap()
+        std::iter::repeat_with(|| socket.expect_line())
+            .find(|line| !line.starts_with("* "))
+            .unwrap()
     };
     for byte in 0..=255u8 {
         let mut socket = hub.socket();
@@ -203,18 +249,28 @@ fn every_first_byte_gets_reply_in_detected_encoding() {
                 // A complete one-byte frame if `byte` is 0; otherwise, a length prefix over the
                 // limit.
                 socket.send([byte, 0, 0, 1, b'x']);
-                let body = socket.frame().unwrap_or_else(|| panic!("no reply to first byte {byte}"));
+                let body = socket
+                    .frame()
+                    .unwrap_or_else(|| panic!("no reply to first byte {byte}"));
                 let reply = String::from_utf8(body).unwrap();
                 let code = if byte == 0 { "bad-json" } else { "too-large" };
                 assert!(reply.contains(code), "{byte}: {reply}");
             }
             0x10 => {
                 socket.send(b"\x10\x07\0\x04MQTT\x09");
-                assert_eq!(socket.read_to_end(), [0x20, 2, 0, 1], "MQTT has no version 9");
+                assert_eq!(
+                    socket.read_to_end(),
+                    [0x20, 2, 0, 1],
+                    "MQTT has no version 9"
+                );
             }
             b'{' => {
                 socket.send("{\n");
-                assert!(socket.expect_line().starts_with(r#"{"re":null,"error":{"code":"bad-json""#));
+                assert!(
+                    socket
+                        .expect_line()
+                        .starts_with(r#"{"re":null,"error":{"code":"bad-json""#)
+                );
             }
             b'\n' | b' ' | b'\t' => {
                 socket.send([byte]);
@@ -238,8 +294,12 @@ fn crlf_and_blank_lines_are_tolerated() {
     let hub = Hub::start();
     let mut text = hub.socket();
     text.send("\r\n\n  \nping\r\nreverse abc\nname bob\r\n\n");
-    let mut next_reply = || std::iter::repeat_with(|| text.expect_line()).find(|line| !line.starts_with("* "));
-    assert_eq!([next_reply(), next_reply(), next_reply()].map(Option::unwrap), ["ok pong", "ok cba", "ok name bob"]);
+    let mut next_reply =
+        || std::iter::repeat_with(|| text.expect_line()).find(|line| !line.starts_with("* "));
+    assert_eq!(
+        [next_reply(), next_reply(), next_reply()].map(Option::unwrap),
+        ["ok pong", "ok cba", "ok name bob"]
+    );
 
     let mut json = hub.socket();
     json.send("{\"op\":\"ping\",\"id\":1}\r\n\r\n\n \n{\"op\":\"ping\",\"id\":2}\n");
@@ -258,7 +318,10 @@ fn frame_length_is_checked_before_allocation() {
         let reason = client.expect_close("too-large");
         assert!(reason.contains("1048576"), "{reason}");
         let rss_growth = hub.process().rss().saturating_sub(before);
-        assert!(rss_growth < 1 << 20, "the length prefix alone allocated {rss_growth} bytes");
+        assert!(
+            rss_growth < 1 << 20,
+            "the length prefix alone allocated {rss_growth} bytes"
+        );
     }
 
     let mut client = hub.client(Encoding::Frame);
@@ -284,24 +347,54 @@ fn text_encoding_escapes_control_characters() {
     let payload: String = control_chars.iter().collect();
 
     let send = |client: &mut Client, object: Value| client.call_json(object).ok().to_owned();
-    send(&mut writer, json!({"op": "publish", "channel": "ops", "data": payload}));
-    send(&mut writer, json!({"op": "publish", "channel": "ops", "data": {"a": [payload], (&*payload): 1}}));
-    send(&mut writer, json!({"op": "msg", "to": "reader", "data": payload}));
-    send(&mut writer, json!({"op": "create", "channel": "topical", "topic": payload}));
+    send(
+        &mut writer,
+        json!({"op": "publish", "channel": "ops", "data": payload}),
+    );
+    send(
+        &mut writer,
+        json!({"op": "publish", "channel": "ops", "data": {"a": [payload], (&*payload): 1}}),
+    );
+    send(
+        &mut writer,
+        json!({"op": "msg", "to": "reader", "data": payload}),
+    );
+    send(
+        &mut writer,
+        json!({"op": "create", "channel": "topical", "topic": payload}),
+    );
     send(&mut writer, json!({"op": "welcome", "text": payload}));
-    send(&mut writer, json!({"op": "serve", "service": "odd", "about": payload}));
+    send(
+        &mut writer,
+        json!({"op": "serve", "service": "odd", "about": payload}),
+    );
     send(&mut writer, json!({"op": "hello", "client": payload}));
 
     let mut output: Vec<String> = Vec::new();
-    for query in
-        ["history ops", "topic topical", "channels", "whois writer", "services", "clients", "who ops"]
-    {
+    for query in [
+        "history ops",
+        "topic topical",
+        "channels",
+        "whois writer",
+        "services",
+        "clients",
+        "who ops",
+    ] {
         output.extend(reader.call(query).lines().iter().cloned());
     }
     output.extend(reader.drain_events().into_iter().map(|e| e.line));
-    assert!(output.iter().filter(|l| l.contains("\\x1b") && l.contains('⏎')).count() >= 5, "{output:?}");
+    assert!(
+        output
+            .iter()
+            .filter(|l| l.contains("\\x1b") && l.contains('⏎'))
+            .count()
+            >= 5,
+        "{output:?}"
+    );
     for line in &output {
-        let raw = line.chars().find(|c| control_chars.contains(c) && *c != '\t');
+        let raw = line
+            .chars()
+            .find(|c| control_chars.contains(c) && *c != '\t');
         assert_eq!(raw, None, "a raw {raw:?} in {line:?}");
     }
 }

@@ -1,6 +1,6 @@
 //! `$sys` events and welcome messages.
 
-use hubbub_tests::{in_every_encoding, Encoding, Hub};
+use hubbub_tests::{Encoding, Hub, in_every_encoding};
 use serde_json::json;
 
 in_every_encoding!(
@@ -23,10 +23,17 @@ fn client_lifecycle_events_are_published(encoding: Encoding) {
     for (line, channel, parts) in [
         (&events[0], "[$sys.client.opened] ", [&id, &anon]),
         (&events[1], "[$sys.client.named] ", [&id, &"bob".to_owned()]),
-        (&events[2], "[$sys.client.closed] ", [&id, &"bob".to_owned()]),
+        (
+            &events[2],
+            "[$sys.client.closed] ",
+            [&id, &"bob".to_owned()],
+        ),
     ] {
         assert!(line.starts_with(channel), "{events:#?}");
-        assert!(parts.iter().all(|part| line.contains(*part)), "{line} should contain {parts:?}");
+        assert!(
+            parts.iter().all(|part| line.contains(*part)),
+            "{line} should contain {parts:?}"
+        );
     }
     assert!(events[2].contains("closed by client"), "{}", events[2]);
     watcher.assert_no_events();
@@ -38,7 +45,12 @@ fn client_welcome_is_sent_once_per_sender(encoding: Encoding) {
     let mut eve = hub.named(encoding, "eve");
     bob.call("welcome I answer after lunch").ok();
     assert_eq!(bob.call("motd").ok(), "I answer after lunch");
-    assert!(eve.call("whois bob").lines().join("\n").contains("welcome: I answer after lunch"));
+    assert!(
+        eve.call("whois bob")
+            .lines()
+            .join("\n")
+            .contains("welcome: I answer after lunch")
+    );
     eve.assert_no_events();
 
     eve.call("msg bob hi").ok();
@@ -52,22 +64,43 @@ fn client_welcome_is_sent_once_per_sender(encoding: Encoding) {
 fn server_welcome_is_sent_to_new_clients(encoding: Encoding) {
     let hub = Hub::start();
     let mut operator = hub.operator();
-    operator.call("welcome scope=server maintenance at noon").ok();
-    assert_eq!(operator.call("welcome scope=server").ok(), "maintenance at noon");
+    operator
+        .call("welcome scope=server maintenance at noon")
+        .ok();
+    assert_eq!(
+        operator.call("welcome scope=server").ok(),
+        "maintenance at noon"
+    );
 
     match encoding {
         Encoding::Text => {
             let mut socket = hub.socket();
             socket.send("ping\n");
-            let lines = [socket.expect_line(), socket.expect_line(), socket.expect_line()];
-            assert_eq!((&*lines[0], &*lines[2]), ("ok pong", "* maintenance at noon"));
+            let lines = [
+                socket.expect_line(),
+                socket.expect_line(),
+                socket.expect_line(),
+            ];
+            assert_eq!(
+                (&*lines[0], &*lines[2]),
+                ("ok pong", "* maintenance at noon")
+            );
         }
         _ => {
             let mut client = hub.client(encoding);
             client.call_json(json!({"op": "hello"})).ok();
             let event = client.event();
-            assert_eq!((event.get("event"), event.get("code")), (&json!("notice"), &json!("welcome")));
-            assert!(event.get("message").as_str().unwrap().contains("maintenance at noon"));
+            assert_eq!(
+                (event.get("event"), event.get("code")),
+                (&json!("notice"), &json!("welcome"))
+            );
+            assert!(
+                event
+                    .get("message")
+                    .as_str()
+                    .unwrap()
+                    .contains("maintenance at noon")
+            );
             client.assert_no_events();
         }
     }
@@ -82,7 +115,10 @@ fn client_events_have_sequence_numbers() {
     let first = watcher.event();
     for n in 1..others.len() as u64 {
         let next = watcher.event();
-        assert_eq!(next.get("seq").as_u64(), first.get("seq").as_u64().map(|s| s + n));
+        assert_eq!(
+            next.get("seq").as_u64(),
+            first.get("seq").as_u64().map(|s| s + n)
+        );
         assert_eq!(next.get("origin"), &hub.ready()["origin"]);
         for key in ["client_id", "name", "ip", "port"] {
             assert!(next.get("data").get(key).is_some(), "no {key} in {next:?}");

@@ -1,7 +1,7 @@
 //! Behavior specific to JSON lines and frames: command IDs, keys, nesting depth and numbers.
 
 use hubbub_tests::{Encoding, Hub};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 /// Sends `line` on a new JSON connection and returns the unparsed reply.
 fn raw_reply(hub: &Hub, line: &str) -> String {
@@ -13,17 +13,31 @@ fn raw_reply(hub: &Hub, line: &str) -> String {
 
 fn error_code(reply: &str) -> String {
     let value: Value = serde_json::from_str(reply).unwrap();
-    value["error"]["code"].as_str().unwrap_or_else(|| panic!("not an error: {reply}")).to_owned()
+    value["error"]["code"]
+        .as_str()
+        .unwrap_or_else(|| panic!("not an error: {reply}"))
+        .to_owned()
 }
 
 #[test]
 fn id_is_echoed_verbatim() {
     let hub = Hub::start();
-    for id in
-        ["1", "-0", "1e3", "1.50", "\"a\"", "\"\"", "\"\\u0041\\n\"", "\"日本\"", "18446744073709551616"]
-    {
+    for id in [
+        "1",
+        "-0",
+        "1e3",
+        "1.50",
+        "\"a\"",
+        "\"\"",
+        "\"\\u0041\\n\"",
+        "\"日本\"",
+        "18446744073709551616",
+    ] {
         let reply = raw_reply(&hub, &format!(r#"{{"op":"ping","id":{id}}}"#));
-        assert!(reply.starts_with(&format!(r#"{{"re":{id},"ok":{{"#)), "{id}: {reply}");
+        assert!(
+            reply.starts_with(&format!(r#"{{"re":{id},"ok":{{"#)),
+            "{id}: {reply}"
+        );
     }
 }
 
@@ -32,7 +46,10 @@ fn id_must_be_short_string_or_number() {
     let hub = Hub::start();
     for id in ["true", "[1]", "{}", &format!("\"{}\"", "x".repeat(300))] {
         let reply = raw_reply(&hub, &format!(r#"{{"op":"ping","id":{id}}}"#));
-        assert!(reply.starts_with(r#"{"re":null,"error":{"code":"bad-argument""#), "{id}: {reply}");
+        assert!(
+            reply.starts_with(r#"{"re":null,"error":{"code":"bad-argument""#),
+            "{id}: {reply}"
+        );
     }
 }
 
@@ -40,13 +57,18 @@ fn id_must_be_short_string_or_number() {
 fn command_without_id_gets_reply_only_on_error() {
     let hub = Hub::start();
     let mut socket = hub.socket();
-    socket
-        .send("{\"op\":\"name\",\"name\":\"quiet\"}\n{\"op\":\"publish\",\"channel\":\"ops\",\"data\":1}\n");
+    socket.send("{\"op\":\"name\",\"name\":\"quiet\"}\n{\"op\":\"publish\",\"channel\":\"ops\",\"data\":1}\n");
     socket.send("{\"op\":\"whois\",\"name\":\"nobody\"}\n{\"op\":\"whoami\",\"id\":null}\n{\"op\":\"whoami\",\"id\":7}\n");
     let error = socket.expect_line();
-    assert!(error.starts_with(r#"{"re":null,"error":{"code":"no-such-client","message":"#), "{error}");
+    assert!(
+        error.starts_with(r#"{"re":null,"error":{"code":"no-such-client","message":"#),
+        "{error}"
+    );
     let reply = socket.expect_line();
-    assert!(reply.starts_with(r#"{"re":7,"ok":{"#) && reply.contains(r#""name":"quiet""#), "{reply}");
+    assert!(
+        reply.starts_with(r#"{"re":7,"ok":{"#) && reply.contains(r#""name":"quiet""#),
+        "{reply}"
+    );
 }
 
 #[test]
@@ -68,15 +90,39 @@ fn malformed_command_is_rejected_without_disconnect() {
         (r#"{"op":"ping","x":1,"x":2}"#, "bad-json"),
         (r#"{"\u006fp":"ping"}"#, "bad-json"),
         (r#"{"op":"publish","channel":"a","data":01}"#, "bad-json"),
-        (r#"{"op":"publish","channel":"a","data":1e999}"#, "too-large"),
+        (
+            r#"{"op":"publish","channel":"a","data":1e999}"#,
+            "too-large",
+        ),
         (r#"{"op":"publish","channel":"a","data":-}"#, "bad-json"),
         (r#"{"op":"publish","channel":"a","data":NaN}"#, "bad-json"),
-        (r#"{"op":"publish","channel":"a","data":"\ud800"}"#, "bad-json"),
-        (r#"{"op":"publish","channel":"a","data":"\x41"}"#, "bad-json"),
-        ("{\"op\":\"publish\",\"channel\":\"a\",\"data\":\"a\tb\"}", "bad-json"),
-        (&format!(r#"{{"op":"publish","channel":"a","data":{}}}"#, deep(32)), "too-deep"),
-        (&format!(r#"{{"op":"publish","channel":"a","data":{}}}"#, deep(100_000)), "too-deep"),
-        (&format!(r#"{{"op":"ping","x":{}}}"#, "[".repeat(100_000)), "too-deep"),
+        (
+            r#"{"op":"publish","channel":"a","data":"\ud800"}"#,
+            "bad-json",
+        ),
+        (
+            r#"{"op":"publish","channel":"a","data":"\x41"}"#,
+            "bad-json",
+        ),
+        (
+            "{\"op\":\"publish\",\"channel\":\"a\",\"data\":\"a\tb\"}",
+            "bad-json",
+        ),
+        (
+            &format!(r#"{{"op":"publish","channel":"a","data":{}}}"#, deep(32)),
+            "too-deep",
+        ),
+        (
+            &format!(
+                r#"{{"op":"publish","channel":"a","data":{}}}"#,
+                deep(100_000)
+            ),
+            "too-deep",
+        ),
+        (
+            &format!(r#"{{"op":"ping","x":{}}}"#, "[".repeat(100_000)),
+            "too-deep",
+        ),
     ];
 
     let mut socket = hub.socket();
@@ -84,13 +130,27 @@ fn malformed_command_is_rejected_without_disconnect() {
     for (line, code) in cases {
         socket.send(format!("{line}\n"));
         let reply = socket.expect_line();
-        assert_eq!(error_code(&reply), code, "{}: {reply}", &line[..line.len().min(80)]);
+        assert_eq!(
+            error_code(&reply),
+            code,
+            "{}: {reply}",
+            &line[..line.len().min(80)]
+        );
         socket.send("{\"op\":\"ping\",\"id\":1}\n");
         assert!(socket.expect_line().starts_with(r#"{"re":1,"ok""#));
     }
 
-    let reply = raw_reply(&hub, &format!(r#"{{"op":"publish","id":1,"channel":"a","data":{}}}"#, deep(31)));
-    assert!(reply.starts_with(r#"{"re":1,"ok""#), "depth 32, including the command object, is allowed: {reply}");
+    let reply = raw_reply(
+        &hub,
+        &format!(
+            r#"{{"op":"publish","id":1,"channel":"a","data":{}}}"#,
+            deep(31)
+        ),
+    );
+    assert!(
+        reply.starts_with(r#"{"re":1,"ok""#),
+        "depth 32, including the command object, is allowed: {reply}"
+    );
 }
 
 #[test]
@@ -98,14 +158,34 @@ fn error_reply_includes_id_if_parsable() {
     let hub = Hub::start();
     let cases = [
         (r#"{"id":1,"op":"nonsense"}"#, "1", "bad-command"),
-        (r#"{"op":"publish","id":"p","channel":"ops"}"#, "\"p\"", "bad-argument"),
+        (
+            r#"{"op":"publish","id":"p","channel":"ops"}"#,
+            "\"p\"",
+            "bad-argument",
+        ),
         (r#"{"op":"ping","op":"ping","id":3}"#, "3", "bad-json"),
         (r#"{"op":"quiet","state":"on","id":4}"#, "4", "bad-command"),
         (r#"{"op":"subscribe","id":5}"#, "5", "bad-argument"),
-        (r#"{"op":"publish","id":6,"channel":7,"data":1}"#, "6", "bad-argument"),
-        (r#"{"op":"history","id":7,"channel":"ops","limit":-1}"#, "7", "bad-argument"),
-        (r#"{"op":"subscribe","id":8,"channels":["a",1]}"#, "8", "bad-argument"),
-        (r#"{"op":"clients","id":9,"state":"asleep"}"#, "9", "bad-argument"),
+        (
+            r#"{"op":"publish","id":6,"channel":7,"data":1}"#,
+            "6",
+            "bad-argument",
+        ),
+        (
+            r#"{"op":"history","id":7,"channel":"ops","limit":-1}"#,
+            "7",
+            "bad-argument",
+        ),
+        (
+            r#"{"op":"subscribe","id":8,"channels":["a",1]}"#,
+            "8",
+            "bad-argument",
+        ),
+        (
+            r#"{"op":"clients","id":9,"state":"asleep"}"#,
+            "9",
+            "bad-argument",
+        ),
     ];
     for (line, id, code) in cases {
         let reply = raw_reply(&hub, line);
@@ -119,7 +199,10 @@ fn error_reply_includes_id_if_parsable() {
 #[test]
 fn unknown_keys_and_key_order_are_ignored() {
     let hub = Hub::start();
-    let reply = raw_reply(&hub, r#" { "later" : [ {} ] , "text" : "abc" , "id" : 5 , "op" : "REVERSE" } "#);
+    let reply = raw_reply(
+        &hub,
+        r#" { "later" : [ {} ] , "text" : "abc" , "id" : 5 , "op" : "REVERSE" } "#,
+    );
     assert_eq!(reply, r#"{"re":5,"ok":{"text":"cba"}}"#);
 }
 
@@ -144,7 +227,9 @@ fn json_payloads_are_delivered_verbatim() {
         r#"{"b":1,"a":2,"b":3}"#,
         r#"["日本","\ud83d\ude00"]"#,
     ] {
-        writer.send(format!("{{\"op\":\"publish\",\"channel\":\"shapes\",\"data\":{data}}}\n"));
+        writer.send(format!(
+            "{{\"op\":\"publish\",\"channel\":\"shapes\",\"data\":{data}}}\n"
+        ));
         let line = reader.socket().expect_line();
         assert!(line.contains(&format!("\"data\":{data}")), "{data}: {line}");
     }
@@ -152,13 +237,23 @@ fn json_payloads_are_delivered_verbatim() {
 
 #[test]
 fn hello_sets_name_and_returns_limits() {
-    let hub = Hub::with(["--name", "alpha", "--max-frame", "100000", "--max-queue", "200000"]);
+    let hub = Hub::with([
+        "--name",
+        "alpha",
+        "--max-frame",
+        "100000",
+        "--max-queue",
+        "200000",
+    ]);
     let mut clients = [hub.client(Encoding::Json), hub.client(Encoding::Frame)];
     for client in &mut clients {
         let name = format!("bob-{}", client.encoding().as_str());
         let reply = client.call_json(json!({"op": "hello", "name": name, "client": "test/1"}));
         let ok = reply.json();
-        assert_eq!((&ok["name"], &ok["server"]), (&json!(name), &json!("alpha")));
+        assert_eq!(
+            (&ok["name"], &ok["server"]),
+            (&json!(name), &json!("alpha"))
+        );
         assert!(!ok["version"].as_str().unwrap().is_empty());
         assert_eq!(ok["limits"]["max_frame"], 100_000);
         assert_eq!(ok["limits"]["max_queue"], 200_000);
@@ -167,7 +262,9 @@ fn hello_sets_name_and_returns_limits() {
         assert_eq!(whois.json()["client"], "test/1");
     }
 
-    let Some(_eve) = hub.remote_client(Encoding::Json, "eve") else { return };
+    let Some(_eve) = hub.remote_client(Encoding::Json, "eve") else {
+        return;
+    };
     let mut client = hub.client(Encoding::Json);
     let conflict = client.call_json(json!({"op": "hello", "name": "EVE"}));
     assert_eq!(conflict.code(), "name-taken");
@@ -178,7 +275,9 @@ fn hello_sets_name_and_returns_limits() {
 fn missed_heartbeats_close_connection() {
     let hub = Hub::start();
     let mut silent = hub.client(Encoding::Json);
-    silent.call_json(json!({"op": "hello", "heartbeat": 1})).ok();
+    silent
+        .call_json(json!({"op": "hello", "heartbeat": 1}))
+        .ok();
     let mut alive = hub.client(Encoding::Json);
     alive.call_json(json!({"op": "hello", "heartbeat": 1})).ok();
 

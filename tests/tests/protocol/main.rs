@@ -2,13 +2,13 @@
 
 #![allow(clippy::unwrap_used)] // a panic is a test failure
 
-mod server;
-mod services;
-mod messaging;
 mod access;
 mod clients;
 mod commands;
 mod encodings;
 mod events;
 mod json;
+mod messaging;
 mod names;
+mod server;
+mod services;

@@ -1,6 +1,6 @@
 //! Client names: defaults, syntax, ownership and release.
 
-use hubbub_tests::{in_every_encoding, Encoding, Hub};
+use hubbub_tests::{Encoding, Hub, in_every_encoding};
 use serde_json::json;
 
 in_every_encoding!(
@@ -16,9 +16,14 @@ fn default_name_is_anon_with_hex_suffix(encoding: Encoding) {
     let hub = Hub::start();
     let mut client = hub.client(encoding);
     let name = client.whoami("name");
-    let digits = name.strip_prefix("anon-").unwrap_or_else(|| panic!("{name}"));
+    let digits = name
+        .strip_prefix("anon-")
+        .unwrap_or_else(|| panic!("{name}"));
     assert!(
-        digits.len() == 6 && digits.bytes().all(|b| b.is_ascii_digit() || (b'a'..=b'f').contains(&b)),
+        digits.len() == 6
+            && digits
+                .bytes()
+                .all(|b| b.is_ascii_digit() || (b'a'..=b'f').contains(&b)),
         "{name}"
     );
     assert_eq!(client.call("name").ok(), format!("name {name}"));
@@ -26,38 +31,62 @@ fn default_name_is_anon_with_hex_suffix(encoding: Encoding) {
 
 fn names_are_exclusive_and_case_insensitive(encoding: Encoding) {
     let hub = Hub::start();
-    let Some(mut bob) = hub.remote_client(encoding, "Bob") else { return };
+    let Some(mut bob) = hub.remote_client(encoding, "Bob") else {
+        return;
+    };
     let mut eve = hub.client(encoding);
     let (code, message) = eve.call("name bOB").error();
-    assert!(code == "name-taken" && message.contains("taken"), "{code}: {message}");
-    assert!(eve.whoami("name").starts_with("anon-"), "a rejected rename has no effect");
+    assert!(
+        code == "name-taken" && message.contains("taken"),
+        "{code}: {message}"
+    );
+    assert!(
+        eve.whoami("name").starts_with("anon-"),
+        "a rejected rename has no effect"
+    );
 
-    assert_eq!(bob.call("name BOB").ok(), "name BOB", "the owner can change the case");
+    assert_eq!(
+        bob.call("name BOB").ok(),
+        "name BOB",
+        "the owner can change the case"
+    );
     assert!(eve.call("msg bob hi").ok().starts_with("sent to "));
     assert!(bob.line().ends_with("> hi"));
 
     assert_eq!(bob.call("name robert").ok(), "name robert");
     assert_eq!(eve.call("name bob").ok(), "name bob");
     assert!(
-        eve.call("whois ROBERT").lines().join("\n").contains("name: robert") || encoding != Encoding::Text
+        eve.call("whois ROBERT")
+            .lines()
+            .join("\n")
+            .contains("name: robert")
+            || encoding != Encoding::Text
     );
 }
 
 fn name_is_released_when_last_connection_closes(encoding: Encoding) {
     let hub = Hub::start();
     let mut bobs = [hub.named(encoding, "bob"), hub.named(encoding, "bob")];
-    let Some(mut other) = hub.remote_client(encoding, "eve") else { return };
+    let Some(mut other) = hub.remote_client(encoding, "eve") else {
+        return;
+    };
     for bob in &mut bobs {
         assert_eq!(other.call("name bob").code(), "name-taken");
         bob.call("close").ok();
         assert_eq!(bob.next_event(), None);
     }
-    assert_eq!(other.call("name bob").ok(), "name bob", "the name is released immediately");
+    assert_eq!(
+        other.call("name bob").ok(),
+        "name bob",
+        "the name is released immediately"
+    );
 }
 
 fn direct_message_reaches_all_connections_of_name(encoding: Encoding) {
     let hub = Hub::with(["--name", "alpha"]);
-    let mut bobs: Vec<_> = ["bob", "Bob", "BOB"].map(|name| hub.named(encoding, name)).into();
+    let mut bobs: Vec<_> = ["bob", "Bob", "BOB"]
+        .map(|name| hub.named(encoding, name))
+        .into();
     let mut eve = hub.named(encoding, "eve");
     bobs[0].call("welcome back at noon").ok();
     for to in ["bob", "bob@alpha"] {
@@ -70,9 +99,17 @@ fn direct_message_reaches_all_connections_of_name(encoding: Encoding) {
     let whois = eve.call("whois bob");
     match encoding {
         Encoding::Text => {
-            assert!(whois.lines().contains(&"  connections: 3, this is the latest".to_owned()), "{whois:?}");
+            assert!(
+                whois
+                    .lines()
+                    .contains(&"  connections: 3, this is the latest".to_owned()),
+                "{whois:?}"
+            );
         }
-        _ => assert_eq!((&whois.json()["name"], &whois.json()["connections"]), (&"BOB".into(), &3.into())),
+        _ => assert_eq!(
+            (&whois.json()["name"], &whois.json()["connections"]),
+            (&"BOB".into(), &3.into())
+        ),
     }
 
     // Leave a single connection named bob.
@@ -81,19 +118,42 @@ fn direct_message_reaches_all_connections_of_name(encoding: Encoding) {
     eve.call("msg bob you alone").ok();
     assert_eq!(bobs[0].line(), "<eve> you alone");
     for bob in &mut bobs {
-    bob.assert_no_events();
+        bob.assert_no_events();
     }
-    assert!(!eve.call("whois bob").lines().join(" ").contains("connections"));
+    assert!(
+        !eve.call("whois bob")
+            .lines()
+            .join(" ")
+            .contains("connections")
+    );
 }
 
 fn client_names_are_validated(encoding: Encoding) {
     let hub = Hub::start();
     let mut client = hub.client(encoding);
     for good in ["a", "9", "_x", "a.b-c[d]{e}^f|g", &"n".repeat(32)] {
-        assert_eq!(client.call(&format!("name {good}")).ok(), format!("name {good}"));
+        assert_eq!(
+            client.call(&format!("name {good}")).ok(),
+            format!("name {good}")
+        );
     }
-    for bad in ["-a", ".a", "[a", "bøb", "a@b", "a*", "a:b", "а", "a\u{200b}b", &"n".repeat(33)] {
-        assert_eq!(client.call(&format!("name {bad}")).code(), "bad-name", "{bad}");
+    for bad in [
+        "-a",
+        ".a",
+        "[a",
+        "bøb",
+        "a@b",
+        "a*",
+        "a:b",
+        "а",
+        "a\u{200b}b",
+        &"n".repeat(33),
+    ] {
+        assert_eq!(
+            client.call(&format!("name {bad}")).code(),
+            "bad-name",
+            "{bad}"
+        );
     }
     assert_eq!(client.whoami("name"), "n".repeat(32));
 }
@@ -114,8 +174,16 @@ fn names_with_spaces_or_control_characters_are_rejected() {
     let hub = Hub::start();
     let mut client = hub.client(Encoding::Json);
     for bad in ["", "a b", "a\nb", "bob\u{7}", "\u{202e}bob", "a\0"] {
-        assert_eq!(client.call_json(json!({"op": "name", "name": bad})).code(), "bad-name", "{bad:?}");
-        assert_eq!(client.call_json(json!({"op": "hello", "name": bad})).code(), "bad-name", "{bad:?}");
+        assert_eq!(
+            client.call_json(json!({"op": "name", "name": bad})).code(),
+            "bad-name",
+            "{bad:?}"
+        );
+        assert_eq!(
+            client.call_json(json!({"op": "hello", "name": bad})).code(),
+            "bad-name",
+            "{bad:?}"
+        );
     }
     assert!(client.whoami("name").starts_with("anon-"));
 }
@@ -133,5 +201,8 @@ fn rename_event_includes_old_and_new_name() {
     bob.call("name robert").ok();
     let second = watcher.event();
     assert_eq!(second.get("data")["name"], "robert");
-    assert!(second.get("data").to_string().contains("\"bob\""), "{second:?} lacks the previous name");
+    assert!(
+        second.get("data").to_string().contains("\"bob\""),
+        "{second:?} lacks the previous name"
+    );
 }

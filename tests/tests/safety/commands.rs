@@ -1,15 +1,21 @@
 //! The example session in the README, and the `list`, `get` and `set` commands in every client.
 
 use hubbub_tests::transcript::{matches, play};
-use hubbub_tests::{hubbub, in_every_encoding, Encoding, Hub, Program, Terminal};
+use hubbub_tests::{Encoding, Hub, Program, Terminal, hubbub, in_every_encoding};
 
 in_every_encoding!(two_word_aliases_are_recognized);
 
 /// Returns each command of the README's example session with its expected output.
 fn readme_session() -> Vec<(&'static str, &'static str)> {
-    let (_, rest) = include_str!("../../../README.md").split_once("<!-- conversation -->").unwrap();
+    let (_, rest) = include_str!("../../../README.md")
+        .split_once("<!-- conversation -->")
+        .unwrap();
     let block = rest.split("```").nth(1).unwrap();
-    let steps: Vec<_> = block.split("\n> ").skip(1).map(|step| step.split_once('\n').unwrap()).collect();
+    let steps: Vec<_> = block
+        .split("\n> ")
+        .skip(1)
+        .map(|step| step.split_once('\n').unwrap())
+        .collect();
     assert!(!steps.is_empty());
     steps
 }
@@ -22,7 +28,10 @@ fn readme_session_works_over_tcp() {
         socket.send(format!("{command}\n"));
         for expected in output.lines() {
             let line = socket.expect_line();
-            assert!(matches(expected, &line), "{command}: expected {expected:?}, got {line:?}");
+            assert!(
+                matches(expected, &line),
+                "{command}: expected {expected:?}, got {line:?}"
+            );
         }
     }
 }
@@ -34,7 +43,10 @@ fn readme_session_works_from_script() {
     let (commands, outputs): (Vec<_>, Vec<_>) = readme_session().into_iter().unzip();
     script.feed(commands.join("\n"));
     let finished = script.finish();
-    let expected = outputs.iter().flat_map(|output| output.lines()).filter(|line| line.starts_with("ok "));
+    let expected = outputs
+        .iter()
+        .flat_map(|output| output.lines())
+        .filter(|line| line.starts_with("ok "));
     let replies = finished.ok().lines().filter(|line| line.starts_with("ok "));
     assert_eq!(replies.collect::<Vec<_>>(), expected.collect::<Vec<_>>());
 }
@@ -68,7 +80,11 @@ fn two_word_aliases_are_recognized(encoding: Encoding) {
 #[test]
 fn get_rejects_value() {
     let hub = Hub::start();
-    for line in ["get name eve", "get  welcome hi", r#"{"op":"get name","name":"eve","id":1}"#] {
+    for line in [
+        "get name eve",
+        "get  welcome hi",
+        r#"{"op":"get name","name":"eve","id":1}"#,
+    ] {
         let mut socket = hub.socket();
         socket.send(format!("{line}\n"));
         assert!(socket.expect_line().contains("takes no value"), "{line}");
@@ -80,7 +96,11 @@ fn help_shows_two_word_aliases() {
     let hub = Hub::start();
     for line in ["help", "help set", "help set name"] {
         assert!(
-            hub.client(Encoding::Text).call(line).lines().concat().contains("set name, get name"),
+            hub.client(Encoding::Text)
+                .call(line)
+                .lines()
+                .concat()
+                .contains("set name, get name"),
             "{line}"
         );
     }
@@ -94,7 +114,11 @@ fn both_terminals_accept_two_word_aliases() {
         // earlier replies.
         let mut subscriber = hub.client(Encoding::Text);
         subscriber.call("subscribe ops").ok();
-        let terminal = Terminal::builder().hub(&hub).args(["--name", "bob"]).args(mode).start();
+        let terminal = Terminal::builder()
+            .hub(&hub)
+            .args(["--name", "bob"])
+            .args(mode)
+            .start();
         terminal.wait_for_text("alpha");
         terminal.type_line("/set name ann");
         terminal.type_line("/set welcome back at two");
@@ -116,20 +140,35 @@ fn cli_subcommands_match_protocol_commands() {
     let hub = Hub::with(["--name", "alpha"]);
     let mut ann = hub.named(Encoding::Text, "ann");
     ann.call("subscribe ops").ok();
-    for (list, row) in
-        [("clients", "ann"), ("servers", "alpha"), ("channels", "ops"), ("services", "reverse")]
-    {
+    for (list, row) in [
+        ("clients", "ann"),
+        ("servers", "alpha"),
+        ("channels", "ops"),
+        ("services", "reverse"),
+    ] {
         assert!(hubbub(&hub, ["list", list]).ok().contains(row), "{list}");
     }
 
     assert_eq!(hubbub(&hub, ["--name", "bob", "get", "name"]).ok(), "bob\n");
     assert_eq!(hubbub(&hub, ["set", "name", "carol"]).ok(), "carol\n");
-    assert_eq!(hubbub(&hub, ["set", "welcome", "back", "at", "two"]).ok(), "back at two\n");
+    assert_eq!(
+        hubbub(&hub, ["set", "welcome", "back", "at", "two"]).ok(),
+        "back at two\n"
+    );
 
     let token = hub.token();
-    hubbub(&hub, ["--token", &token, "welcome", "--scope", "server", "everyone"]).ok();
+    hubbub(
+        &hub,
+        [
+            "--token", &token, "welcome", "--scope", "server", "everyone",
+        ],
+    )
+    .ok();
     let client_scoped = hubbub(&hub, ["--token", &token, "welcome", "mine"]);
     assert_eq!(client_scoped.ok(), "mine\n");
-    assert!(client_scoped.stderr.contains("--scope server"), "{client_scoped:?}");
+    assert!(
+        client_scoped.stderr.contains("--scope server"),
+        "{client_scoped:?}"
+    );
     assert_eq!(ann.call("get welcome scope=server").ok(), "everyone");
 }

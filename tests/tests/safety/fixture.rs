@@ -1,7 +1,7 @@
 //! Helpers for tests that need accounts.
 
 use hubbub_tests::client::http::Response;
-use hubbub_tests::{wait, Client, Encoding, Hub};
+use hubbub_tests::{Client, Encoding, Hub, wait};
 
 pub const PASSWORD: &str = "correct-horse";
 
@@ -15,20 +15,29 @@ pub fn with_admin(hub: &Hub) -> Client {
 /// Runs `token create` with these arguments, and returns the secret.
 #[track_caller]
 pub fn token(issuer: &mut Client, arguments: &str) -> String {
-    issuer.call(&format!("token create {arguments}")).json()["token"].as_str().unwrap().to_owned()
+    issuer.call(&format!("token create {arguments}")).json()["token"]
+        .as_str()
+        .unwrap()
+        .to_owned()
 }
 
 /// Adds an account with these rules and [`PASSWORD`], and returns a token for it.
 #[track_caller]
 pub fn account(operator: &mut Client, name: &str, rules: &str) -> String {
-    operator.call(&format!("account add {name} can={rules} {PASSWORD}")).ok();
+    operator
+        .call(&format!("account add {name} can={rules} {PASSWORD}"))
+        .ok();
     token(operator, name)
 }
 
 /// Logs in with a token, or with a name and a password. Returns `None` if the login is rejected.
 pub fn try_login(hub: &Hub, credential: &str) -> Option<Client> {
     let mut client = hub.client(Encoding::Json);
-    let is_accepted = client.call(&format!("login {credential}")).raw_json().get("ok").is_some();
+    let is_accepted = client
+        .call(&format!("login {credential}"))
+        .raw_json()
+        .get("ok")
+        .is_some();
     is_accepted.then_some(client)
 }
 
@@ -42,7 +51,10 @@ pub fn login(hub: &Hub, credential: &str) -> Client {
 pub fn history(client: &mut Client, channel: &str) -> Vec<String> {
     let reply = client.call(&format!("history {channel}"));
     let messages = reply.json()["messages"].as_array().unwrap();
-    messages.iter().map(|message| message["data"].as_str().unwrap().to_owned()).collect()
+    messages
+        .iter()
+        .map(|message| message["data"].as_str().unwrap().to_owned())
+        .collect()
 }
 
 /// Sends all commands before reading any reply, and asserts that each succeeds.

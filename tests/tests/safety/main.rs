@@ -3,10 +3,10 @@
 
 #![allow(clippy::unwrap_used)]
 
-mod storage;
-mod limits;
 mod access;
 mod commands;
 mod fixture;
+mod limits;
+mod storage;
 mod text;
 mod web;

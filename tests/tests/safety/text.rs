@@ -11,11 +11,17 @@ const DECODED: &str = "backup of Müller ✗ \u{fffd}";
 
 /// Replaces each `@` with [`RAW`].
 fn substitute_raw(template: &str) -> Vec<u8> {
-    template.split('@').map(str::as_bytes).collect::<Vec<_>>().join(RAW)
+    template
+        .split('@')
+        .map(str::as_bytes)
+        .collect::<Vec<_>>()
+        .join(RAW)
 }
 
 fn run_cli(hub: &Hub, args: &str, stdin: &str) -> String {
-    let args = args.split(' ').map(|arg| OsStr::from_bytes(&substitute_raw(arg)).to_owned());
+    let args = args
+        .split(' ')
+        .map(|arg| OsStr::from_bytes(&substitute_raw(arg)).to_owned());
     let mut program = Program::hubbub(hub, args);
     program.feed(substitute_raw(stdin));
     program.finish().ok().to_owned()
@@ -41,7 +47,10 @@ fn cli_accepts_invalid_utf8_in_arguments_and_stdin() {
     }
 
     run_cli(&hub, "pub ops hi --title=@ --tag @ -H job=@", "");
-    assert_eq!(*ann.event().get("headers"), json!({"title": DECODED, "tags": DECODED, "job": DECODED}));
+    assert_eq!(
+        *ann.event().get("headers"),
+        json!({"title": DECODED, "tags": DECODED, "job": DECODED})
+    );
 }
 
 #[test]
@@ -49,7 +58,10 @@ fn service_may_print_invalid_utf8() {
     let hub = Hub::start();
     let mut service = Program::hubbub(&hub, ["serve", "job", "--exec", r"printf 'T\374r '; cat"]);
     service.wait_for_stderr("serving job");
-    assert_eq!(run_cli(&hub, "request job @", ""), format!("Tür {DECODED}\n"));
+    assert_eq!(
+        run_cli(&hub, "request job @", ""),
+        format!("Tür {DECODED}\n")
+    );
 }
 
 #[test]
@@ -67,8 +79,15 @@ fn http_decodes_invalid_text_and_attaches_binary_data() {
         assert_eq!(ann.event().get("data"), DECODED, "{request_line}");
     }
 
-    for body in [substitute_raw("@\0"), substitute_raw("%PDF-1.7 @"), vec![0xfe; 16]] {
-        assert_eq!(hub.http("POST /ops", &[], &body).ok()["attachment"]["size"], body.len());
+    for body in [
+        substitute_raw("@\0"),
+        substitute_raw("%PDF-1.7 @"),
+        vec![0xfe; 16],
+    ] {
+        assert_eq!(
+            hub.http("POST /ops", &[], &body).ok()["attachment"]["size"],
+            body.len()
+        );
     }
 }
 
@@ -80,12 +99,18 @@ fn backslashes_are_literal_except_in_message_parameter() {
     for request_line in ["POST /", "POST /ops?template=grafana"] {
         let published = hub.http(request_line, &[], &body).ok();
         assert_eq!(published["message"], path);
-        assert!(published["title"].as_str().unwrap().ends_with(path), "{published}");
+        assert!(
+            published["title"].as_str().unwrap().ends_with(path),
+            "{published}"
+        );
     }
 
     let action = format!(r"Actions: http, Go, https://example.org, body='{path} \'x\''");
     let published = hub.http("POST /ops", &[&action], path).ok();
     assert_eq!(published["message"], path);
     assert_eq!(published["actions"][0]["body"], format!("{path} 'x'"));
-    assert_eq!(hub.http("POST /ops", &[r"Message: a\nb"], "").ok()["message"], "a\nb");
+    assert_eq!(
+        hub.http("POST /ops", &[r"Message: a\nb"], "").ok()["message"],
+        "a\nb"
+    );
 }

@@ -1,7 +1,7 @@
 //! Accounts, tokens, ACLs, the server welcome and offline messages in the shared database.
 
-use hubbub_tests::{cluster, hub, on_every_store, wait, Client, Storage, Encoding, Hub};
-use serde_json::{json, Value};
+use hubbub_tests::{Client, Encoding, Hub, Storage, cluster, hub, on_every_store, wait};
+use serde_json::{Value, json};
 
 on_every_store!(
     change_applies_on_peer_before_reply,
@@ -16,12 +16,15 @@ on_every_store!(
 
 /// Starts a second server of the same hub.
 fn start_peer(disk: &Storage, first: &Hub) -> Hub {
-    let second = disk.with_store(hub::builder().name("beta").run_dir(first.run_dir())).start();
+    let second = disk
+        .with_store(hub::builder().name("beta").run_dir(first.run_dir()))
+        .start();
     cluster::wait_converged(&[first, &second], wait::DEFAULT_TIMEOUT);
     second
 }
 
-/// Adds the admin `ann` and the user `eve`, and returns the operator's connection and a token of `eve`.
+/// Adds the admin `ann` and the user `eve`, and returns the operator's connection and a token of
+/// `eve`.
 fn add_accounts(hub: &Hub) -> (Client, String) {
     let mut operator = hub.operator();
     operator.call("account add ann role=admin").ok();
@@ -31,17 +34,26 @@ fn add_accounts(hub: &Hub) -> (Client, String) {
 }
 
 fn create_token(issuer: &mut Client, account: &str) -> String {
-    issuer.call(&format!("token create {account}")).json()["token"].as_str().unwrap().to_owned()
+    issuer.call(&format!("token create {account}")).json()["token"]
+        .as_str()
+        .unwrap()
+        .to_owned()
 }
 
 fn login(hub: &Hub, token: &str) -> Option<Client> {
     let mut client = hub.client(Encoding::Json);
-    let is_accepted = client.call(&format!("login {token}")).raw_json().get("ok").is_some();
+    let is_accepted = client
+        .call(&format!("login {token}"))
+        .raw_json()
+        .get("ok")
+        .is_some();
     is_accepted.then_some(client)
 }
 
 fn count_rows(disk: &Storage, rows: &str) -> usize {
-    disk.sql(&format!("SELECT count(*) FROM {rows}"))[0].parse().unwrap()
+    disk.sql(&format!("SELECT count(*) FROM {rows}"))[0]
+        .parse()
+        .unwrap()
 }
 
 fn stop(mut hub: Hub) {
@@ -71,14 +83,25 @@ fn racing_servers_keep_one_admin_and_one_account_per_name(disk: &Storage) {
     let mut operators = [alpha.operator(), beta.operator()];
     let mut race = |commands: [&str; 2]| {
         for (operator, command) in operators.iter_mut().zip(commands) {
-        operator.send(command);
+            operator.send(command);
         }
-        let replies = operators.iter_mut().zip(commands).map(|(operator, command)| operator.reply(command));
-        replies.filter(|reply| reply.raw_json().get("ok").is_some()).count()
+        let replies = operators
+            .iter_mut()
+            .zip(commands)
+            .map(|(operator, command)| operator.reply(command));
+        replies
+            .filter(|reply| reply.raw_json().get("ok").is_some())
+            .count()
     };
 
-    assert_eq!(race(["account add bob role=admin", "account add Bob role=admin"]), 1);
-    assert_eq!(race(["account delete ann", "account change bob role=user"]), 1);
+    assert_eq!(
+        race(["account add bob role=admin", "account add Bob role=admin"]),
+        1
+    );
+    assert_eq!(
+        race(["account delete ann", "account change bob role=user"]),
+        1
+    );
     assert_eq!(count_rows(disk, "account WHERE role = 'admin'"), 1);
     race(["account change eve another-horse", "account delete eve"]);
     assert_eq!(count_rows(disk, "account WHERE key = 'eve'"), 0);
@@ -98,7 +121,10 @@ fn deleted_account_leaves_only_reserved_name(disk: &Storage) {
     assert_eq!(count_rows(disk, "job"), 0);
     hub.kill();
     let hub = disk.hub().start();
-    assert_eq!(hub.client(Encoding::Json).call("subscribe ops").code(), "not-allowed");
+    assert_eq!(
+        hub.client(Encoding::Json).call("subscribe ops").code(),
+        "not-allowed"
+    );
     assert_eq!(hub.operator().call("name eve").code(), "name-taken");
 }
 
@@ -110,7 +136,9 @@ fn restored_backup_is_reloaded_without_opening_access(disk: &Storage) {
     // Simulate restoring a backup that lacks the token, followed by a different change that reuses
     // the version number. No invalidation hint is sent.
     disk.sql("DELETE FROM token");
-    disk.sql("UPDATE acl_change SET nonce = 1 WHERE version = (SELECT max(version) FROM acl_change)");
+    disk.sql(
+        "UPDATE acl_change SET nonce = 1 WHERE version = (SELECT max(version) FROM acl_change)",
+    );
     assert!(eve.expect_close("not-allowed").contains("revoked"));
 
     for table in ["acl_state", "account", "account_name", "acl_change"] {
@@ -119,7 +147,10 @@ fn restored_backup_is_reloaded_without_opening_access(disk: &Storage) {
     wait::until("the empty backup to be loaded", || {
         (operator.call("access").json()["accounts"] == json!([])).then_some(())
     });
-    assert_eq!(hub.client(Encoding::Json).call("subscribe ops").code(), "not-allowed");
+    assert_eq!(
+        hub.client(Encoding::Json).call("subscribe ops").code(),
+        "not-allowed"
+    );
     operator.call("account add ann role=admin").ok();
 }
 
@@ -132,7 +163,10 @@ fn welcome_and_token_last_use_survive_restart(disk: &Storage) {
 
     let hub = disk.hub().start();
     let mut operator = hub.operator();
-    assert_eq!(operator.call("welcome scope=server").json()["text"], "Hello team");
+    assert_eq!(
+        operator.call("welcome scope=server").json()["text"],
+        "Hello team"
+    );
     assert!(operator.call("access").json()["tokens"][0]["used_at"].is_string());
 }
 
@@ -146,7 +180,10 @@ fn failed_commit_changes_nothing(disk: &Storage) {
     assert_eq!(operator.call("account delete eve").code(), "storage");
     assert_eq!(operator.call_json(message.clone()).code(), "storage");
     login(&hub, &token).unwrap().call("publish ops x").ok();
-    assert!(!hub.log().contains("deleted"), "the audit log must contain only committed changes");
+    assert!(
+        !hub.log().contains("deleted"),
+        "the audit log must contain only committed changes"
+    );
 
     disk.sql("ALTER TABLE unavailable RENAME TO inbox");
     operator.call("account delete eve").ok();
@@ -160,30 +197,43 @@ fn failed_commit_changes_nothing(disk: &Storage) {
 
 fn later_import_merges_without_restoring_deleted_accounts(disk: &Storage) {
     let stage = |key: &str, at_ms: i64, entry: Value| {
-        let entry = if entry.is_null() { "NULL".to_owned() } else { format!("'{entry}'") };
+        let entry = if entry.is_null() {
+            "NULL".to_owned()
+        } else {
+            format!("'{entry}'")
+        };
         disk.sql(&format!(
             "INSERT INTO access VALUES ('{key}', {at_ms}, {entry})
             ON CONFLICT (key) DO UPDATE SET at_ms = excluded.at_ms, entry = excluded.entry WHERE access.entry = ''"
         ));
     };
     let stage_account = |name: &str, at_ms| {
-        stage(&format!("account/{name}"), at_ms, json!({"Account": {"name": name, "role": "admin"}}));
+        stage(
+            &format!("account/{name}"),
+            at_ms,
+            json!({"Account": {"name": name, "role": "admin"}}),
+        );
     };
     stop(disk.hub().start());
     for name in ["ann", "bob", "eve"] {
-    stage_account(name, 1);
+        stage_account(name, 1);
     }
     stage("rule/bob/ops", 1, json!({"Rule": "read"}));
     stage("rule/eve/ops", 1, json!({"Rule": "read"}));
 
     let hub = disk.hub().start();
-    for command in ["account delete eve", "account add carol", "account add dave", "account delete dave"] {
+    for command in [
+        "account delete eve",
+        "account add carol",
+        "account add dave",
+        "account delete dave",
+    ] {
         hub.operator().call(command).ok();
     }
     let token = create_token(&mut hub.operator(), "bob");
     stop(hub);
     for name in ["carol", "dave", "eve", "fred"] {
-    stage_account(name, 2);
+        stage_account(name, 2);
     }
     stage("account/bob", 2, Value::Null);
 
@@ -214,7 +264,15 @@ fn offline_message_is_delivered_once_after_connection_reset(disk: &Storage) {
         (!received.is_empty()).then_some(())
     });
     received.extend(readers.iter_mut().flat_map(Client::drain_events));
-    assert_eq!(received.iter().map(|event| event.get("data")).collect::<Vec<_>>(), ["call me"]);
+    assert_eq!(
+        received
+            .iter()
+            .map(|event| event.get("data"))
+            .collect::<Vec<_>>(),
+        ["call me"]
+    );
     drop(readers);
-    wait::until("the inbox to be empty", || (count_rows(disk, "job") == 0).then_some(()));
+    wait::until("the inbox to be empty", || {
+        (count_rows(disk, "job") == 0).then_some(())
+    });
 }

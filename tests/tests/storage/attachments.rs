@@ -2,7 +2,7 @@
 
 use hubbub_tests::client::http::{self, head};
 use hubbub_tests::process::binaries;
-use hubbub_tests::{hub, on_every_store, wait, Cluster, Storage, Hub, Program, Socket};
+use hubbub_tests::{Cluster, Hub, Program, Socket, Storage, hub, on_every_store, wait};
 use std::fs::{self, File};
 use std::process::Command;
 use std::time::{Duration, SystemTime};
@@ -22,16 +22,29 @@ fn content(size: usize) -> Vec<u8> {
 
 /// Publishes a file, and returns its name.
 fn upload(hub: &Hub, channel: &str, content: &[u8]) -> String {
-    let response = hub.http(&format!("PUT /{channel}"), &["Filename: a"], content).ok();
-    response["attachment"]["url"].as_str().unwrap().rsplit('/').next().unwrap().to_owned()
+    let response = hub
+        .http(&format!("PUT /{channel}"), &["Filename: a"], content)
+        .ok();
+    response["attachment"]["url"]
+        .as_str()
+        .unwrap()
+        .rsplit('/')
+        .next()
+        .unwrap()
+        .to_owned()
 }
 
 /// Returns the file's content, or `None` if the status is 404.
 fn download(hub: &Hub, name: &str) -> Option<Vec<u8>> {
     let mut socket = hub.socket();
-    socket.send(format!("GET /file/{name} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"));
+    socket.send(format!(
+        "GET /file/{name} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"
+    ));
     let head = head(&mut socket);
-    assert!(head.contains("200 OK") || head.contains("404 Not Found"), "{head}");
+    assert!(
+        head.contains("200 OK") || head.contains("404 Not Found"),
+        "{head}"
+    );
     head.contains("200 OK").then(|| socket.read_to_end())
 }
 
@@ -42,18 +55,30 @@ fn attachment_survives_crash_but_not_channel_deletion(disk: &Storage) {
         .map(|(channel, size)| (upload(&hub, channel, &content(size)), content(size)));
     hub.kill();
     assert!(!disk.path().join("files").exists());
-    assert_eq!(disk.sql("SELECT count(*), max(length(data)) FROM attachment_chunk"), ["4|262144"]);
+    assert_eq!(
+        disk.sql("SELECT count(*), max(length(data)) FROM attachment_chunk"),
+        ["4|262144"]
+    );
 
     let hub = disk.hub_named("beta").start();
-    assert!(files.iter().all(|(name, content)| download(&hub, name).as_ref() == Some(content)));
+    assert!(
+        files
+            .iter()
+            .all(|(name, content)| download(&hub, name).as_ref() == Some(content))
+    );
     hub.operator().call("delete ops").ok();
-    wait::until("the deletion", || download(&hub, &files[0].0).is_none().then_some(()));
+    wait::until("the deletion", || {
+        download(&hub, &files[0].0).is_none().then_some(())
+    });
     assert!(download(&hub, &files[1].0).is_some());
 
     // An upload purges deleted chunks before it adds its own.
     upload(&hub, "dev", b"x");
     assert_eq!(disk.sql("SELECT count(*) FROM attachment_chunk"), ["2"]);
-    assert_eq!(disk.sql("SELECT DISTINCT bytes FROM attachment_usage"), [((256 + 4 + 4) << 10).to_string()]);
+    assert_eq!(
+        disk.sql("SELECT DISTINCT bytes FROM attachment_usage"),
+        [((256 + 4 + 4) << 10).to_string()]
+    );
 }
 
 fn send_chunk(socket: &mut Socket, bytes: &[u8]) {
@@ -76,16 +101,24 @@ fn upload_fails_if_database_loses_chunk(disk: &Storage) {
 
 fn upload_is_streamed_and_cleaned_up_on_failure(disk: &Storage) {
     const CHUNKED: &str = "Transfer-Encoding: chunked";
-    let hub = disk.hub().args(["--files", "1MiB", "--max-queue", "16KiB"]).start();
+    let hub = disk
+        .hub()
+        .args(["--files", "1MiB", "--max-queue", "16KiB"])
+        .start();
     let old = upload(&hub, "ops", &[7; 500_000]);
     let content = content(900_000);
     let wait_for = |files: usize, chunks: usize| {
-        let rows = "SELECT (SELECT count(*) FROM attachment), (SELECT count(*) FROM attachment_chunk)";
-        wait::until("the chunks", || (disk.sql(rows) == [format!("{files}|{chunks}")]).then_some(()));
+        let rows =
+            "SELECT (SELECT count(*) FROM attachment), (SELECT count(*) FROM attachment_chunk)";
+        wait::until("the chunks", || {
+            (disk.sql(rows) == [format!("{files}|{chunks}")]).then_some(())
+        });
     };
     let request = |headers: &str| {
         let mut socket = hub.socket();
-        socket.send(format!("PUT /new HTTP/1.1\r\nHost: localhost\r\n{headers}\r\n\r\n"));
+        socket.send(format!(
+            "PUT /new HTTP/1.1\r\nHost: localhost\r\n{headers}\r\n\r\n"
+        ));
         socket
     };
     // Sends three chunks and part of a fourth, which together with the old file exceed the limit.
@@ -104,11 +137,20 @@ fn upload_is_streamed_and_cleaned_up_on_failure(disk: &Storage) {
         begin(framing).reset();
         wait_for(1, 2);
     }
-    assert_eq!(http::read(&mut request("Content-Length: 2000000\r\nExpect: 100-continue")).code(), 41301);
+    assert_eq!(
+        http::read(&mut request(
+            "Content-Length: 2000000\r\nExpect: 100-continue"
+        ))
+        .code(),
+        41301
+    );
 
     // The upload completes, and then its message is rejected.
     let message = format!("Message: {}", "x".repeat(10_000));
-    assert_eq!(hub.http("PUT /new", &["Filename: a", &message], "x").code(), 41301);
+    assert_eq!(
+        hub.http("PUT /new", &["Filename: a", &message], "x").code(),
+        41301
+    );
     wait_for(1, 2);
 
     let mut too_large = begin(CHUNKED);
@@ -128,26 +170,42 @@ fn upload_is_streamed_and_cleaned_up_on_failure(disk: &Storage) {
     send_chunk(&mut complete, &content[800_000..]);
     send_chunk(&mut complete, b"");
     let response = http::read(&mut complete).ok();
-    let name = response["attachment"]["url"].as_str().unwrap().rsplit('/').next().unwrap();
+    let name = response["attachment"]["url"]
+        .as_str()
+        .unwrap()
+        .rsplit('/')
+        .next()
+        .unwrap();
     assert!(download(&hub, name) == Some(content) && download(&hub, &old).is_none());
-    assert_eq!(disk.sql("SELECT DISTINCT bytes FROM attachment_usage"), ["900000"]);
+    assert_eq!(
+        disk.sql("SELECT DISTINCT bytes FROM attachment_usage"),
+        ["900000"]
+    );
 }
 
 fn expired_and_incomplete_attachments_are_hidden_and_removed(disk: &Storage) {
     let hub = disk.hub().start();
     let names = [(); 3].map(|()| upload(&hub, "ops", b"x"));
     let [expired, orphan, _] = &names;
-    disk.sql(&format!("UPDATE attachment SET created_ms = created_ms - 604800000 WHERE name = '{expired}'"));
+    disk.sql(&format!(
+        "UPDATE attachment SET created_ms = created_ms - 604800000 WHERE name = '{expired}'"
+    ));
     disk.sql(&format!(
         "UPDATE attachment SET created_ms = created_ms - 3600000, state = 0 WHERE name = '{orphan}'"
     ));
-    assert_eq!(names.each_ref().map(|name| download(&hub, name).is_some()), [false, false, true]);
+    assert_eq!(
+        names.each_ref().map(|name| download(&hub, name).is_some()),
+        [false, false, true]
+    );
     hub.kill();
 
     let _hub = disk.hub().start();
     let rows = "SELECT (SELECT count(*) FROM attachment), (SELECT count(*) FROM attachment_chunk)";
     wait::until("the cleanup", || (disk.sql(rows) == ["1|1"]).then_some(()));
-    assert_eq!(disk.sql("SELECT DISTINCT bytes FROM attachment_usage"), ["4096"]);
+    assert_eq!(
+        disk.sql("SELECT DISTINCT bytes FROM attachment_usage"),
+        ["4096"]
+    );
 }
 
 fn legacy_files_directory_is_imported_once(disk: &Storage) {
@@ -157,14 +215,20 @@ fn legacy_files_directory_is_imported_once(disk: &Storage) {
     for (name, days) in names.into_iter().zip([8, 2, 1]) {
         fs::write(directory.join(name), content(300_000)).unwrap();
         let modified = SystemTime::now() - Duration::from_secs(days * 86_400);
-        File::open(directory.join(name)).unwrap().set_modified(modified).unwrap();
+        File::open(directory.join(name))
+            .unwrap()
+            .set_modified(modified)
+            .unwrap();
     }
     fs::write(directory.join("newer.bin@a0000000000000007"), "").unwrap();
     let served = |hub: &Hub| names.map(|name| download(hub, name) == Some(content(300_000)));
 
     let hub = disk.hub().args(["--files", "700KiB"]).start();
     assert_eq!(served(&hub), [false, true, true]);
-    assert_eq!(disk.sql("SELECT name FROM attachment WHERE owner = 'a0000000000000007'"), ["newer.bin"]);
+    assert_eq!(
+        disk.sql("SELECT name FROM attachment WHERE owner = 'a0000000000000007'"),
+        ["newer.bin"]
+    );
     upload(&hub, "ops", &content(300_000));
     hub.kill();
 
@@ -184,7 +248,11 @@ fn backup_contains_attachments() {
     let (hub, restored) = (Hub::start(), tempfile::tempdir().unwrap());
     let name = upload(&hub, "ops", &content(300_000));
     let mut backup = Command::new(binaries::hubbubd());
-    backup.arg("backup").arg(restored.path().join("hubbub.db")).arg("--data-dir").arg(hub.data_dir());
+    backup
+        .arg("backup")
+        .arg(restored.path().join("hubbub.db"))
+        .arg("--data-dir")
+        .arg(hub.data_dir());
     Program::start(backup).finish().ok();
 
     let hub = hub::builder().data_dir(restored.path()).start();

@@ -1,7 +1,7 @@
 //! `hubbubd backup` and `hubbubd check --database`, with and without a running server.
 
 use hubbub_tests::process::binaries;
-use hubbub_tests::{hub, Encoding, Finished, Hub, Program};
+use hubbub_tests::{Encoding, Finished, Hub, Program, hub};
 use std::ffi::OsStr;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -31,16 +31,29 @@ fn backup_of_running_hub_can_be_restored() {
     bob.call("schedule ops 1h later").ok();
     let copy = dir.path().join("copy.db");
     let first = hubbubd(dir.path(), &["backup".as_ref(), copy.as_os_str()]);
-    assert!(first.ok().starts_with("copied the database of "), "{first:?}");
-    assert_eq!(fs::metadata(&copy).unwrap().permissions().mode() & 0o777, 0o600);
+    assert!(
+        first.ok().starts_with("copied the database of "),
+        "{first:?}"
+    );
+    assert_eq!(
+        fs::metadata(&copy).unwrap().permissions().mode() & 0o777,
+        0o600
+    );
     let second = hubbubd(dir.path(), &["backup".as_ref(), copy.as_os_str()]);
     assert!(second.failed(2).contains("File exists"), "{second:?}");
 
     let other = tempfile::tempdir().unwrap();
     fs::copy(&copy, other.path().join("hubbub.db")).unwrap();
     let other = start(&other);
-    let schedules = other.client(Encoding::Text).call("schedules").rows().to_vec();
-    assert!(schedules.len() == 1 && schedules[0].ends_with("bob: later"), "{schedules:?}");
+    let schedules = other
+        .client(Encoding::Text)
+        .call("schedules")
+        .rows()
+        .to_vec();
+    assert!(
+        schedules.len() == 1 && schedules[0].ends_with("bob: later"),
+        "{schedules:?}"
+    );
 }
 
 #[test]
@@ -48,12 +61,16 @@ fn check_reports_contents_and_detects_corruption() {
     let dir = tempfile::tempdir().unwrap();
     let check = ["check", "--database"].map(AsRef::as_ref);
     let missing = hubbubd(dir.path(), &check);
-    assert!(missing.failed(2).contains("check the data directory"), "{missing:?}");
+    assert!(
+        missing.failed(2).contains("check the data directory"),
+        "{missing:?}"
+    );
 
     let mut hub = start(&dir);
     let mut bob = hub.named(Encoding::Json, "bob");
     for n in 0..50 {
-        bob.call(&format!("publish ops {n} {}", "x".repeat(1000))).ok();
+        bob.call(&format!("publish ops {n} {}", "x".repeat(1000)))
+            .ok();
     }
     assert!(hubbubd(dir.path(), &check).ok().contains("damage    none"));
     hub.terminate();
@@ -71,6 +88,10 @@ fn check_reports_contents_and_detects_corruption() {
     let damaged = hubbubd(dir.path(), &check);
     assert_eq!(damaged.code, Some(1), "{damaged:?}");
     assert!(damaged.stdout.contains("damaged   "), "{damaged:?}");
-    let error = hub::builder().data_dir(dir.path()).try_start().err().unwrap();
+    let error = hub::builder()
+        .data_dir(dir.path())
+        .try_start()
+        .err()
+        .unwrap();
     assert!(error.contains("the database is corrupt"), "{error}");
 }

@@ -3,8 +3,8 @@
 use hubbub_shared::message::id::MessageId;
 use hubbub_store::repository::queue::{self, Claim, Job, NewJob, QueueId, Usage};
 use hubbub_store::repository::{channels, history};
-use hubbub_store::{WriteIntent, Database, Durability, Error, Record, Transaction, Value};
-use hubbub_tests::{on_every_store, Storage};
+use hubbub_store::{Database, Durability, Error, Record, Transaction, Value, WriteIntent};
+use hubbub_tests::{Storage, on_every_store};
 use std::time::Duration;
 
 on_every_store!(
@@ -18,7 +18,10 @@ on_every_store!(
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
-fn commit<T>(database: &mut dyn Database, work: impl FnOnce(&mut dyn Transaction) -> Result<T, Error>) -> T {
+fn commit<T>(
+    database: &mut dyn Database,
+    work: impl FnOnce(&mut dyn Transaction) -> Result<T, Error>,
+) -> T {
     let mut transaction = database.begin(Durability::Relaxed, &[]).unwrap();
     let output = work(&mut *transaction).unwrap();
     transaction.commit().unwrap();
@@ -33,27 +36,61 @@ fn queue_with(database: &mut dyn Database, jobs: &[NewJob<'_>]) -> QueueId {
 }
 
 fn job(metadata: &str) -> NewJob<'_> {
-    NewJob { metadata, ..NewJob::default() }
+    NewJob {
+        metadata,
+        ..NewJob::default()
+    }
 }
 
 fn claim(database: &mut dyn Database, id: QueueId, jobs: usize, lease: Duration) -> Vec<Job> {
-    commit(database, |sql| queue::claim(sql, id, Claim { jobs, bytes: usize::MAX, lease }))
+    commit(database, |sql| {
+        queue::claim(
+            sql,
+            id,
+            Claim {
+                jobs,
+                bytes: usize::MAX,
+                lease,
+            },
+        )
+    })
 }
 
 fn summary(jobs: &[Job]) -> Vec<(&str, u32)> {
-    jobs.iter().map(|job| (job.metadata.as_str(), job.attempts)).collect()
+    jobs.iter()
+        .map(|job| (job.metadata.as_str(), job.attempts))
+        .collect()
 }
 
 fn values_round_trip(disk: &Storage) {
     let mut database = disk.open("alpha");
     let payload: Vec<u8> = (0..=255).collect();
-    let id = queue_with(&mut *database, &[NewJob { payload: &payload, key: Some("it's $1"), ..job("büro") }]);
+    let id = queue_with(
+        &mut *database,
+        &[NewJob {
+            payload: &payload,
+            key: Some("it's $1"),
+            ..job("büro")
+        }],
+    );
 
-    let select =
-        "SELECT metadata, payload, owner, is_leased FROM job WHERE key = ANY($2) AND queue = ANY($1)";
+    let select = "SELECT metadata, payload, owner, is_leased FROM job WHERE key = ANY($2) AND queue = \
+         ANY($1)";
     let keys = vec!["it's $1".to_owned(), "\0".to_owned()];
-    let row = database.reader().unwrap().query_one(select, &[&vec![id, -1], &keys]).unwrap();
-    assert_eq!(row.0, [Value::Text("büro".into()), Value::Bytes(payload), Value::Null, Value::Int(0)]);
+    let row = database
+        .reader()
+        .unwrap()
+        .query_one(select, &[&vec![id, -1], &keys])
+        .unwrap();
+    assert_eq!(
+        row.0,
+        [
+            Value::Text("büro".into()),
+            Value::Bytes(payload),
+            Value::Null,
+            Value::Int(0)
+        ]
+    );
 }
 
 fn claimed_jobs_are_hidden_until_lease_ends(disk: &Storage) {
@@ -65,10 +102,16 @@ fn claimed_jobs_are_hidden_until_lease_ends(disk: &Storage) {
     commit(database, |sql| {
         assert_eq!(queue::nack(sql, &[first[0].lease], HOUR)?, [true]);
         assert_eq!(queue::nack(sql, &[first[1].lease], Duration::ZERO)?, [true]);
-        assert_eq!(queue::release(sql, &[first[2].lease, first[2].lease])?, [true, false]);
+        assert_eq!(
+            queue::release(sql, &[first[2].lease, first[2].lease])?,
+            [true, false]
+        );
         Ok(())
     });
-    assert_eq!(summary(&claim(database, id, 9, HOUR)), [("b", 2), ("c", 1), ("d", 1)]);
+    assert_eq!(
+        summary(&claim(database, id, 9, HOUR)),
+        [("b", 2), ("c", 1), ("d", 1)]
+    );
     assert!(commit(database, |sql| queue::next_due(sql, id)) > Some(HOUR / 2));
 }
 
@@ -89,7 +132,11 @@ fn expired_lease_is_fenced(disk: &Storage) {
 
 fn timer_is_replaced_and_canceled_by_key(disk: &Storage) {
     let database = &mut *disk.open("alpha");
-    let timer = |metadata, due_ms| NewJob { key: Some("watchdog"), due_ms: Some(due_ms), ..job(metadata) };
+    let timer = |metadata, due_ms| NewJob {
+        key: Some("watchdog"),
+        due_ms: Some(due_ms),
+        ..job(metadata)
+    };
     let id = queue_with(database, &[timer("first", 1)]);
     let firing = claim(database, id, 1, HOUR)[0].lease;
     queue_with(database, &[timer("second", 1 << 50)]);
@@ -106,12 +153,27 @@ fn timer_is_replaced_and_canceled_by_key(disk: &Storage) {
 
 fn jobs_are_deleted_with_owner_channel_or_queue(disk: &Storage) {
     let database = &mut *disk.open("alpha");
-    let jobs =
-        [NewJob { owner: Some("ann"), ..job("a") }, NewJob { channel: Some("ops"), ..job("b") }, job("c")];
+    let jobs = [
+        NewJob {
+            owner: Some("ann"),
+            ..job("a")
+        },
+        NewJob {
+            channel: Some("ops"),
+            ..job("b")
+        },
+        job("c"),
+    ];
     let id = queue_with(database, &jobs);
 
     commit(database, |sql| {
-        assert_eq!(queue::usage(sql, id, "ann")?, Usage { jobs: 1, bytes: jobs[0].bytes() });
+        assert_eq!(
+            queue::usage(sql, id, "ann")?,
+            Usage {
+                jobs: 1,
+                bytes: jobs[0].bytes()
+            }
+        );
         queue::delete_by_owner(sql, "ann")?;
         channels::delete(sql, "ops")?;
         assert_eq!(summary(&queue::list(sql, id, (0, 0), 9)?), [("c", 0)]);
@@ -126,10 +188,17 @@ fn jobs_are_deleted_with_owner_channel_or_queue(disk: &Storage) {
 
 fn last_position_survives_message_deletion(disk: &Storage) {
     let database = &mut *disk.open("alpha");
-    let intents = [WriteIntent { channel: "ops".into(), keys: Vec::new() }];
+    let intents = [WriteIntent {
+        channel: "ops".into(),
+        keys: Vec::new(),
+    }];
     let mut transaction = database.begin(Durability::Sync, &intents).unwrap();
     for position in [7, 9] {
-        let record = Record { hlc: position, server: Some(MessageId::DURABLE), ..Record::default() };
+        let record = Record {
+            hlc: position,
+            server: Some(MessageId::DURABLE),
+            ..Record::default()
+        };
         transaction.append("ops", 0, &record).unwrap();
         assert_eq!(transaction.last_position().unwrap(), position);
     }
@@ -137,6 +206,10 @@ fn last_position_survives_message_deletion(disk: &Storage) {
 
     let mut reader = database.reader().unwrap();
     assert_eq!(history::last_position(&mut *reader).unwrap(), 9);
-    assert_eq!(commit(database, |sql| sql.execute("DELETE FROM message WHERE server = 0", &[])), 2);
+    assert_eq!(
+        commit(database, |sql| sql
+            .execute("DELETE FROM message WHERE server = 0", &[])),
+        2
+    );
     assert_eq!(history::last_position(&mut *reader).unwrap(), 9);
 }

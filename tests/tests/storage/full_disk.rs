@@ -2,12 +2,14 @@
 
 use hubbub_tests::prerequisite::Tmpfs;
 use hubbub_tests::transcript::play;
-use hubbub_tests::{hub, wait, Encoding};
+use hubbub_tests::{Encoding, hub, wait};
 
 #[test]
 fn full_disk_blocks_only_durable_channels_until_freed() {
     let dir = tempfile::tempdir().unwrap();
-    let Some(disk) = Tmpfs::mount(dir.path(), 4 << 20) else { return };
+    let Some(disk) = Tmpfs::mount(dir.path(), 4 << 20) else {
+        return;
+    };
     let hub = hub::builder().name("alpha").data_dir(dir.path()).start();
     play(
         &hub,
@@ -25,12 +27,22 @@ fn full_disk_blocks_only_durable_channels_until_freed() {
     let ballast = disk.fill();
     // The first few writes may still succeed.
     let error = wait::until("a publish to be rejected", || {
-        let reply = hub.client(Encoding::Json).call(&format!("publish alerts {}", "x".repeat(50_000)));
+        let reply = hub
+            .client(Encoding::Json)
+            .call(&format!("publish alerts {}", "x".repeat(50_000)));
         reply.raw_json().get("error").cloned()
     });
     assert_eq!(error["code"], "storage");
-    assert!(error["message"].as_str().unwrap().contains("full"), "{error}");
-    assert!(operator.event().get("data")["problem"].as_str().unwrap().contains("full"));
+    assert!(
+        error["message"].as_str().unwrap().contains("full"),
+        "{error}"
+    );
+    assert!(
+        operator.event().get("data")["problem"]
+            .as_str()
+            .unwrap()
+            .contains("full")
+    );
     play(
         &hub,
         Encoding::Text,
@@ -61,16 +73,30 @@ fn full_disk_blocks_only_durable_channels_until_freed() {
 
     std::fs::remove_file(ballast).unwrap();
     wait::until("a publish to succeed", || {
-        hub.client(Encoding::Json).call("publish alerts after").raw_json().get("ok").cloned()
+        hub.client(Encoding::Json)
+            .call("publish alerts after")
+            .raw_json()
+            .get("ok")
+            .cloned()
     });
     assert!(operator.event().get("data")["problem"].is_null());
 
     hub.kill();
     let hub = hub::builder().name("alpha").data_dir(dir.path()).start();
     let history = hub.client(Encoding::Json).call("history alerts").json()["messages"].clone();
-    let data: Vec<&str> = history.as_array().unwrap().iter().map(|m| m["data"].as_str().unwrap()).collect();
+    let data: Vec<&str> = history
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|m| m["data"].as_str().unwrap())
+        .collect();
     stored.push("after".to_owned());
-    assert_eq!(data.into_iter().filter(|data| !data.starts_with('x')).collect::<Vec<_>>(), stored);
+    assert_eq!(
+        data.into_iter()
+            .filter(|data| !data.starts_with('x'))
+            .collect::<Vec<_>>(),
+        stored
+    );
     drop(hub);
     drop(disk);
 }
@@ -78,19 +104,32 @@ fn full_disk_blocks_only_durable_channels_until_freed() {
 #[test]
 fn deleting_channel_frees_disk_space() {
     let dir = tempfile::tempdir().unwrap();
-    let Some(disk) = Tmpfs::mount(dir.path(), 8 << 20) else { return };
-    let hub = hub::builder().args(["--keep", "big=forever,small=1d"]).data_dir(dir.path()).start();
+    let Some(disk) = Tmpfs::mount(dir.path(), 8 << 20) else {
+        return;
+    };
+    let hub = hub::builder()
+        .args(["--keep", "big=forever,small=1d"])
+        .data_dir(dir.path())
+        .start();
     let mut admin = hub.operator();
     let mut try_publish = |channel: &str, bytes: usize| {
-        admin.call(&format!("publish {channel} {}", "x".repeat(bytes))).raw_json().get("ok").is_some()
+        admin
+            .call(&format!("publish {channel} {}", "x".repeat(bytes)))
+            .raw_json()
+            .get("ok")
+            .is_some()
     };
     let is_healthy = || hub.http("GET /v1/health", &[], "").ok()["healthy"] == true;
     while try_publish("big", 100_000) {}
     while try_publish("big", 1_000) {}
-    wait::until("the full disk to be reported", || (!is_healthy()).then_some(()));
+    wait::until("the full disk to be reported", || {
+        (!is_healthy()).then_some(())
+    });
 
     hub.operator().call("delete big").ok();
-    wait::until("a publish to succeed", || try_publish("small", 500_000).then_some(()));
+    wait::until("a publish to succeed", || {
+        try_publish("small", 500_000).then_some(())
+    });
     wait::until("the recovery to be reported", || is_healthy().then_some(()));
     drop(hub);
     drop(disk);

@@ -3,12 +3,12 @@
 
 #![allow(clippy::unwrap_used)]
 
-mod queues;
-mod history;
 mod access;
 mod attachments;
-mod conformance;
 mod backup;
+mod conformance;
 mod full_disk;
+mod history;
 mod mqtt;
+mod queues;
 mod shared_database;

@@ -1,11 +1,11 @@
 //! MQTT sessions and retained messages in the database: sharing between servers, limits, failures
 //! and administration.
 
-use hubbub_tests::client::brokers::{packet, text, Connect, Mqtt};
-use hubbub_tests::environment::storage::Backend;
+use hubbub_tests::client::brokers::{Connect, Mqtt, packet, text};
 use hubbub_tests::environment::postgres::Postgres;
+use hubbub_tests::environment::storage::Backend;
 use hubbub_tests::prerequisite::Tmpfs;
-use hubbub_tests::{hub, hubbub, on_every_store, wait, Cluster, Storage, Hub};
+use hubbub_tests::{Cluster, Hub, Storage, hub, hubbub, on_every_store, wait};
 
 on_every_store!(
     retained_messages_are_binary_and_deleted_with_channel,
@@ -22,8 +22,14 @@ on_every_store!(
     durable_message_reaches_subscription_missing_from_index,
 );
 
-const APP: Connect<'_> =
-    Connect { id: "app", expiry_s: 255, keep_alive_s: 0, properties: &[], will: None, token: "" };
+const APP: Connect<'_> = Connect {
+    id: "app",
+    expiry_s: 255,
+    keep_alive_s: 0,
+    properties: &[],
+    will: None,
+    token: "",
+};
 const OFFLINE: Connect<'_> = Connect { id: "away", ..APP };
 /// The MQTT 5 reason code for an unspecified error. All lower codes indicate success.
 const UNSPECIFIED_ERROR: u8 = 0x80;
@@ -35,17 +41,29 @@ fn client(hub: &Hub) -> Mqtt {
 fn retained_messages_are_binary_and_deleted_with_channel(disk: &Storage) {
     let hub = disk.hub().start();
     let mut sensor = client(&hub);
-    sensor.socket.send(packet(0x31, &[&text("a/bytes"), &[0, 0xff, 0, 0xfe]]));
+    sensor
+        .socket
+        .send(packet(0x31, &[&text("a/bytes"), &[0, 0xff, 0, 0xfe]]));
     for topic in ["a/channel", "a/command"] {
         assert!(sensor.publish(topic, "x", true) < UNSPECIFIED_ERROR);
     }
-    assert_eq!(disk.sql("SELECT length(payload) FROM mqtt_retained WHERE channel = 'a.bytes'"), ["3"]);
+    assert_eq!(
+        disk.sql("SELECT length(payload) FROM mqtt_retained WHERE channel = 'a.bytes'"),
+        ["3"]
+    );
 
     let mut operator = hub.operator();
     operator.call("delete a.channel").ok();
-    hubbub(&hub, ["mqtt", "unretain", "a.command", "--token", &hub.token()]).ok();
+    hubbub(
+        &hub,
+        ["mqtt", "unretain", "a.command", "--token", &hub.token()],
+    )
+    .ok();
     let listed = operator.call("retained a.*").json()["retained"].clone();
-    assert_eq!((listed.as_array().unwrap().len(), &listed[0]["channel"]), (1, &"a.bytes".into()));
+    assert_eq!(
+        (listed.as_array().unwrap().len(), &listed[0]["channel"]),
+        (1, &"a.bytes".into())
+    );
 
     let check = |hub: &Hub| {
         let mut app = client(hub);
@@ -59,11 +77,21 @@ fn retained_messages_are_binary_and_deleted_with_channel(disk: &Storage) {
 }
 
 fn expired_retained_messages_free_quota(disk: &Storage) {
-    let hub = disk.hub().args(["--max-memory", "64MiB", "--history-bytes", "256KiB"]).start();
+    let hub = disk
+        .hub()
+        .args(["--max-memory", "64MiB", "--history-bytes", "256KiB"])
+        .start();
     let (mut sensor, payload) = (client(&hub), "x".repeat(500_000));
     for n in 0..16 {
         let id_and_expiry = [0, 1, 5, 0x02, 0, 0, 0, 1];
-        sensor.socket.send(packet(0x33, &[&text(&format!("old/{n}")), &id_and_expiry, payload.as_bytes()]));
+        sensor.socket.send(packet(
+            0x33,
+            &[
+                &text(&format!("old/{n}")),
+                &id_and_expiry,
+                payload.as_bytes(),
+            ],
+        ));
         sensor.expect(0x40);
     }
 
@@ -71,7 +99,9 @@ fn expired_retained_messages_free_quota(disk: &Storage) {
         (disk.sql("SELECT count(*) FROM mqtt_retained") == ["0"]).then_some(())
     });
     // The quota is tracked in the cache, which is updated after the commit.
-    wait::until("the quota to be released", || (sensor.publish("new", &payload, true) < UNSPECIFIED_ERROR).then_some(()));
+    wait::until("the quota to be released", || {
+        (sensor.publish("new", &payload, true) < UNSPECIFIED_ERROR).then_some(())
+    });
 }
 
 /// Starts two linked servers on one database.
@@ -89,12 +119,22 @@ fn acknowledged_messages_survive_crash_of_subscribers_server(disk: &Storage) {
     assert_eq!(client(cluster.hub(0)).publish("a", "local", false), 0);
     let mut remote = client(cluster.hub(1));
     assert_eq!(remote.publish("a", "remote", false), 0);
-    assert_eq!([app.message().text, app.message().text], ["a local", "a remote"]);
+    assert_eq!(
+        [app.message().text, app.message().text],
+        ["a local", "a remote"]
+    );
 
     cluster.kill(0);
     assert_eq!(remote.publish("a", "later", false), 0);
     let mut app = APP.connect(cluster.hub(1));
-    assert_eq!([app.receive_and_ack(), app.receive_and_ack(), app.receive_and_ack()], ["a local", "a remote", "a later"]);
+    assert_eq!(
+        [
+            app.receive_and_ack(),
+            app.receive_and_ack(),
+            app.receive_and_ack()
+        ],
+        ["a local", "a remote", "a later"]
+    );
     app.assert_no_packets();
 }
 
@@ -110,7 +150,10 @@ fn takeover_resends_only_unacknowledged_messages(disk: &Storage) {
     let mut second = APP.connect(cluster.hub(1));
     assert_eq!(first.expect(0xe0)[0], 0x8e);
     let resent = second.message();
-    assert_eq!((&*resent.text, resent.flags, resent.packet_id), ("a 2", 8 | 2, unacked.packet_id));
+    assert_eq!(
+        (&*resent.text, resent.flags, resent.packet_id),
+        ("a 2", 8 | 2, unacked.packet_id)
+    );
     second.assert_no_packets();
 }
 
@@ -118,7 +161,9 @@ fn new_subscription_receives_retained_message_buffered_on_peer(disk: &Storage) {
     let cluster = start_pair(disk);
     let mut sensor = client(cluster.hub(0));
     for state in ["on", "off"] {
-        sensor.socket.send(packet(0x31, &[&text("state"), &[0], state.as_bytes()]));
+        sensor
+            .socket
+            .send(packet(0x31, &[&text("state"), &[0], state.as_bytes()]));
         sensor.assert_no_packets();
         let mut app = client(cluster.hub(1));
         app.subscribe("state", 0);
@@ -129,7 +174,10 @@ fn new_subscription_receives_retained_message_buffered_on_peer(disk: &Storage) {
 fn shared_subscription_queues_once_all_members_are_offline(disk: &Storage) {
     let hub = disk.hub().start();
     let (mut offline, mut online, mut sender) = (APP.connect(&hub), client(&hub), client(&hub));
-    assert_eq!([&mut offline, &mut online].map(|member| member.subscribe("$share/g/jobs", 1)), [1, 1]);
+    assert_eq!(
+        [&mut offline, &mut online].map(|member| member.subscribe("$share/g/jobs", 1)),
+        [1, 1]
+    );
     offline.disconnect();
     sender.publish("jobs", "now", false);
     assert_eq!(online.receive_and_ack(), "jobs now");
@@ -144,7 +192,10 @@ fn shared_subscription_queues_once_all_members_are_offline(disk: &Storage) {
 fn servers_reload_only_changed_subscriptions(disk: &Storage) {
     let hub = disk.hub().start();
     let (mut app, mut sender) = (APP.connect(&hub), client(&hub));
-    assert_eq!(["kept", "lowered", "ended"].map(|filter| app.subscribe(filter, 1)), [1; 3]);
+    assert_eq!(
+        ["kept", "lowered", "ended"].map(|filter| app.subscribe(filter, 1)),
+        [1; 3]
+    );
     // A server that reloaded this unchanged subscription would pick up the forged filter.
     disk.sql("UPDATE mqtt_subscription SET filter = 'forged' WHERE filter = 'kept'");
     app.subscribe("lowered", 0);
@@ -157,17 +208,22 @@ fn servers_reload_only_changed_subscriptions(disk: &Storage) {
     for topic in ["kept", "forged", "lowered", "ended", "new"] {
         sender.publish(topic, "x", false);
     }
-    assert_eq!(disk.sql("SELECT channel FROM job WHERE channel IS NOT NULL ORDER BY id"), ["kept", "new"]);
+    assert_eq!(
+        disk.sql("SELECT channel FROM job WHERE channel IS NOT NULL ORDER BY id"),
+        ["kept", "new"]
+    );
 }
 
 fn qos2_publish_writes_only_packet_id(disk: &Storage) {
     let hub = disk.hub().start();
     let mut app = APP.connect(&hub);
     app.subscribe("in", 1);
-    let state = || disk.sql("SELECT version, (SELECT count(*) FROM mqtt_received) FROM mqtt_session");
+    let state =
+        || disk.sql("SELECT version, (SELECT count(*) FROM mqtt_received) FROM mqtt_session");
     let before = state();
 
-    app.socket.send(packet(0x34, &[&text("out"), &[0, 7, 0], b"x"]));
+    app.socket
+        .send(packet(0x34, &[&text("out"), &[0, 7, 0], b"x"]));
     app.expect(0x50);
     assert_eq!(state(), [before[0].replace("|0", "|1")]);
     app.socket.send(packet(0x62, &[&[0, 7]]));
@@ -177,7 +233,10 @@ fn qos2_publish_writes_only_packet_id(disk: &Storage) {
 
 /// Returns a `PUBLISH` with QoS 2 and the packet id 7.
 fn qos2_publish(topic: &str, payload: &str, retain: bool) -> Vec<u8> {
-    packet(0x34 | u8::from(retain), &[&text(topic), &[0, 7, 0], payload.as_bytes()])
+    packet(
+        0x34 | u8::from(retain),
+        &[&text(topic), &[0, 7, 0], payload.as_bytes()],
+    )
 }
 
 /// Makes every insert into a table fail, until the trigger `outage` is dropped.
@@ -192,7 +251,13 @@ fn will_is_published_if_session_cannot_resume() {
     for delay_s in [0, 1] {
         let disk = Backend::Sqlite.storage().unwrap();
         let hub = disk.hub().start();
-        let (mut watcher, device) = (client(&hub), Connect { will: Some(("state", delay_s)), ..APP });
+        let (mut watcher, device) = (
+            client(&hub),
+            Connect {
+                will: Some(("state", delay_s)),
+                ..APP
+            },
+        );
         watcher.subscribe("state", 0);
         let _old = device.connect(&hub);
 
@@ -225,7 +290,8 @@ fn rejected_publish_leaves_retained_message_unchanged() {
 
         // This publish flushes any buffered retained updates.
         assert!(app.publish("other", "x", true) < UNSPECIFIED_ERROR);
-        let stored = format!("SELECT CAST(payload AS TEXT) FROM mqtt_retained WHERE channel = '{topic}'");
+        let stored =
+            format!("SELECT CAST(payload AS TEXT) FROM mqtt_retained WHERE channel = '{topic}'");
         assert_eq!(disk.sql(&stored), ["old"], "{table}");
         app.subscribe(topic, 0);
         assert_eq!(app.receive_and_ack(), format!("{topic} old"), "{table}");
@@ -234,9 +300,12 @@ fn rejected_publish_leaves_retained_message_unchanged() {
 
 #[test]
 fn packet_id_of_failed_publish_is_never_stored() {
-    for (topic, table) in
-        [("log", "message"), ("log", "mqtt_retained"), ("live", "mqtt_retained"), ("live", "job")]
-    {
+    for (topic, table) in [
+        ("log", "message"),
+        ("log", "mqtt_retained"),
+        ("live", "mqtt_retained"),
+        ("live", "job"),
+    ] {
         let disk = Backend::Sqlite.storage().unwrap();
         let hub = disk.hub().args(["--keep", "log=1d"]).start();
         let mut offline = OFFLINE.connect(&hub);
@@ -245,12 +314,23 @@ fn packet_id_of_failed_publish_is_never_stored() {
         let mut app = APP.connect(&hub);
         // Block deletions so that even a briefly stored ID is detected. A crash or disconnect
         // before its release would leave it behind too.
-        disk.sql("CREATE TRIGGER stays BEFORE DELETE ON mqtt_received BEGIN SELECT raise(IGNORE); END");
+        disk.sql(
+            "CREATE TRIGGER stays BEFORE DELETE ON mqtt_received BEGIN SELECT raise(IGNORE); END",
+        );
         fail_inserts(&disk, table);
 
-        app.socket.send(qos2_publish(topic, "x", table == "mqtt_retained"));
-        assert_eq!(app.expect(0x50), [0, 7, UNSPECIFIED_ERROR], "{topic}, {table}");
-        assert_eq!(disk.sql("SELECT count(*) FROM mqtt_received"), ["0"], "{topic}, {table}");
+        app.socket
+            .send(qos2_publish(topic, "x", table == "mqtt_retained"));
+        assert_eq!(
+            app.expect(0x50),
+            [0, 7, UNSPECIFIED_ERROR],
+            "{topic}, {table}"
+        );
+        assert_eq!(
+            disk.sql("SELECT count(*) FROM mqtt_received"),
+            ["0"],
+            "{topic}, {table}"
+        );
     }
 }
 
@@ -259,9 +339,11 @@ fn durable_message_is_not_stored_without_packet_id() {
     let disk = Backend::Sqlite.storage().unwrap();
     let hub = disk.hub().args(["--keep", "log=1d"]).start();
     let mut app = APP.connect(&hub);
-    let stored = || disk.sql("SELECT count(*) FROM message JOIN channel ON channel = id WHERE name = 'log'");
+    let stored =
+        || disk.sql("SELECT count(*) FROM message JOIN channel ON channel = id WHERE name = 'log'");
     fail_inserts(&disk, "mqtt_received");
-    app.socket.send([qos2_publish("log", "x", false), vec![0xe0, 0]].concat());
+    app.socket
+        .send([qos2_publish("log", "x", false), vec![0xe0, 0]].concat());
     app.socket.read_to_end();
     let mut app = APP.connect(&hub);
     assert_eq!(stored(), ["0"]);
@@ -286,7 +368,8 @@ fn session_copy_is_not_stored_without_packet_id() {
     offline.disconnect();
     let mut app = APP.connect(&hub);
     fail_inserts(&disk, "mqtt_received");
-    app.socket.send([qos2_publish("live", "x", false), vec![0xe0, 0]].concat());
+    app.socket
+        .send([qos2_publish("live", "x", false), vec![0xe0, 0]].concat());
     app.socket.read_to_end();
     disk.sql("DROP TRIGGER outage");
 
@@ -309,8 +392,14 @@ fn session_copy_is_not_stored_without_packet_id() {
 fn packet_id_is_not_stored_before_connected_session_copy() {
     let disk = Backend::Sqlite.storage().unwrap();
     let hub = disk.hub().start();
-    let (mut offline, mut online) = (OFFLINE.connect(&hub), Connect { id: "here", ..APP }.connect(&hub));
-    assert_eq!([&mut offline, &mut online].map(|reader| reader.subscribe("live", 1)), [1, 1]);
+    let (mut offline, mut online) = (
+        OFFLINE.connect(&hub),
+        Connect { id: "here", ..APP }.connect(&hub),
+    );
+    assert_eq!(
+        [&mut offline, &mut online].map(|reader| reader.subscribe("live", 1)),
+        [1, 1]
+    );
     offline.disconnect();
     let mut app = APP.connect(&hub);
     disk.sql(
@@ -319,7 +408,8 @@ fn packet_id_is_not_stored_before_connected_session_copy() {
         BEGIN SELECT raise(ABORT, 'injected'); END",
     );
 
-    app.socket.send([qos2_publish("live", "x", false), vec![0xe0, 0]].concat());
+    app.socket
+        .send([qos2_publish("live", "x", false), vec![0xe0, 0]].concat());
     assert_eq!(online.receive_and_ack(), "live x");
     app.socket.read_to_end();
     assert_eq!(disk.sql("SELECT count(*) FROM mqtt_received"), ["0"]);
@@ -333,8 +423,8 @@ fn early_pubrel_does_not_overtake_packet_id_write(disk: &Storage) {
 
     let mut app = APP.connect(&hub);
     let messages = [("log", "1"), ("live", "2"), ("log", "3"), ("live", "4")];
-    let exchanges =
-        messages.map(|(topic, n)| [qos2_publish(topic, n, false), packet(0x62, &[&[0, 7]])].concat());
+    let exchanges = messages
+        .map(|(topic, n)| [qos2_publish(topic, n, false), packet(0x62, &[&[0, 7]])].concat());
     app.socket.send(exchanges.concat());
     for _ in messages {
         app.expect(0x50);
@@ -342,14 +432,22 @@ fn early_pubrel_does_not_overtake_packet_id_write(disk: &Storage) {
     }
     assert_eq!(disk.sql("SELECT count(*) FROM mqtt_received"), ["0"]);
     let mut offline = OFFLINE.connect(&hub);
-    assert_eq!(messages.map(|_| offline.receive_and_ack()), ["log 1", "live 2", "log 3", "live 4"]);
+    assert_eq!(
+        messages.map(|_| offline.receive_and_ack()),
+        ["log 1", "live 2", "log 3", "live 4"]
+    );
 }
 
 fn peer_publishes_delayed_will_and_expires_session(disk: &Storage) {
     let mut cluster = start_pair(disk);
     let mut reader = client(cluster.hub(1));
     reader.subscribe("will", 0);
-    let _device = Connect { expiry_s: 2, will: Some(("will", 1)), ..APP }.connect(cluster.hub(0));
+    let _device = Connect {
+        expiry_s: 2,
+        will: Some(("will", 1)),
+        ..APP
+    }
+    .connect(cluster.hub(0));
     cluster.terminate(0);
 
     assert_eq!(reader.receive_and_ack(), "will gone");
@@ -364,14 +462,33 @@ fn admins_list_and_discard_sessions(disk: &Storage) {
     let hub = disk.hub().start();
     let (mut app, mut operator) = (APP.connect(&hub), hub.operator());
     app.subscribe("a/#", 1);
-    assert_eq!(["a/1", "a/2"].map(|topic| client(&hub).publish(topic, "x", false)), [0; 2]);
+    assert_eq!(
+        ["a/1", "a/2"].map(|topic| client(&hub).publish(topic, "x", false)),
+        [0; 2]
+    );
     operator.call("delete a.1").ok();
     let listed = operator.call("sessions app").json()["sessions"][0].clone();
-    assert_eq!((&listed["subscriptions"], &listed["queued"]), (&1.into(), &1.into()));
+    assert_eq!(
+        (&listed["subscriptions"], &listed["queued"]),
+        (&1.into(), &1.into())
+    );
 
-    hubbub(&hub, ["mqtt", "discard", listed["id"].as_str().unwrap(), "--token", &hub.token()]).ok();
+    hubbub(
+        &hub,
+        [
+            "mqtt",
+            "discard",
+            listed["id"].as_str().unwrap(),
+            "--token",
+            &hub.token(),
+        ],
+    )
+    .ok();
     app.socket.read_to_end();
-    assert_eq!(disk.sql("SELECT (SELECT count(*) FROM job) + (SELECT count(*) FROM mqtt_usage)"), ["0"]);
+    assert_eq!(
+        disk.sql("SELECT (SELECT count(*) FROM job) + (SELECT count(*) FROM mqtt_usage)"),
+        ["0"]
+    );
     assert!(!APP.connect(&hub).session_present);
 }
 
@@ -411,7 +528,11 @@ fn stalled_server_serves_subscriptions_made_during_stall() {
 fn anonymous_sessions_are_capped_at_connection_limit() {
     let hub = Hub::with(["--user-connections", "3"]);
     let mut operator = hub.operator();
-    for line in ["account add ann role=admin", "deny everyone >", "allow everyone status read"] {
+    for line in [
+        "account add ann role=admin",
+        "deny everyone >",
+        "allow everyone status read",
+    ] {
         operator.call(line).ok();
     }
     let codes = ["a", "b", "c", "d", "a"].map(|id| {
@@ -421,14 +542,27 @@ fn anonymous_sessions_are_capped_at_connection_limit() {
         reader.code
     });
     assert_eq!(codes, [0, 0, 0, 0x97, 0]);
-    assert_eq!(Connect { token: &hub.token(), ..APP }.connect(&hub).code, 0);
+    assert_eq!(
+        Connect {
+            token: &hub.token(),
+            ..APP
+        }
+        .connect(&hub)
+        .code,
+        0
+    );
 }
 
 #[test]
 fn full_disk_fails_puback_but_delivers_live() {
     let dir = tempfile::tempdir().unwrap();
-    let Some(disk) = Tmpfs::mount(dir.path(), 4 << 20) else { return };
-    let hub = hub::builder().args(["--keep", "log=1d"]).data_dir(dir.path()).start();
+    let Some(disk) = Tmpfs::mount(dir.path(), 4 << 20) else {
+        return;
+    };
+    let hub = hub::builder()
+        .args(["--keep", "log=1d"])
+        .data_dir(dir.path())
+        .start();
     let (mut sensor, mut app) = (client(&hub), client(&hub));
     app.subscribe("state", 1);
 
@@ -443,28 +577,41 @@ fn full_disk_fails_puback_but_delivers_live() {
 
     // Of several pipelined messages, only those whose commit failed are rejected.
     let publish = |id, topic, size| packet(0x32, &[&text(topic), &[0, id, 0], &vec![b'x'; size]]);
-    sensor.socket.send([publish(1, "log", long.len()), publish(2, "live", 1)].concat());
-    assert_eq!([sensor.expect(0x40)[2], sensor.expect(0x40)[2]].map(|code| code == UNSPECIFIED_ERROR), [true, false]);
+    sensor
+        .socket
+        .send([publish(1, "log", long.len()), publish(2, "live", 1)].concat());
+    assert_eq!(
+        [sensor.expect(0x40)[2], sensor.expect(0x40)[2]].map(|code| code == UNSPECIFIED_ERROR),
+        [true, false]
+    );
 
     std::fs::remove_file(ballast).unwrap();
-    wait::until("a publish to succeed", || (sensor.publish("state", "off", true) < UNSPECIFIED_ERROR).then_some(()));
+    wait::until("a publish to succeed", || {
+        (sensor.publish("state", "off", true) < UNSPECIFIED_ERROR).then_some(())
+    });
 }
 
 /// Starts two servers on PostgreSQL, then kills PostgreSQL.
 ///
 /// The returned client is connected to the first server and subscribed to `a`. A second, offline
 /// session is subscribed to `b`.
-fn start_with_outage(configure: fn(hub::Builder) -> hub::Builder) -> Option<(Cluster, Postgres, Mqtt)> {
+fn start_with_outage(
+    configure: fn(hub::Builder) -> hub::Builder,
+) -> Option<(Cluster, Postgres, Mqtt)> {
     let mut database = Postgres::start(&[])?;
     let url = database.create_database();
-    let cluster = Cluster::with(2, move |_, builder| configure(builder).args(["--store", &url]));
+    let cluster = Cluster::with(2, move |_, builder| {
+        configure(builder).args(["--store", &url])
+    });
     cluster.wait_joined();
     let (mut app, mut offline) = (APP.connect(cluster.hub(0)), OFFLINE.connect(cluster.hub(0)));
     assert_eq!([app.subscribe("a", 1), offline.subscribe("b", 1)], [1, 1]);
     offline.disconnect();
     // This commits the other session's disconnect and brings both indexes up to date.
     app.subscribe("c", 1);
-    wait::until("the second server's index", || (client(cluster.hub(1)).publish("b", "x", false) == 0).then_some(()));
+    wait::until("the second server's index", || {
+        (client(cluster.hub(1)).publish("b", "x", false) == 0).then_some(())
+    });
 
     database.kill();
     Some((cluster, database, app))
@@ -472,12 +619,17 @@ fn start_with_outage(configure: fn(hub::Builder) -> hub::Builder) -> Option<(Clu
 
 #[test]
 fn connected_sessions_receive_messages_during_database_outage() {
-    let Some((cluster, mut database, mut app)) = start_with_outage(|builder| builder) else { return };
+    let Some((cluster, mut database, mut app)) = start_with_outage(|builder| builder) else {
+        return;
+    };
     for hub in cluster.hubs() {
         let mut sensor = client(hub);
         sensor.start_publish("a", "x", false);
         assert_eq!(app.receive_and_ack(), "a x");
-        assert_eq!([sensor.puback(), sensor.publish("b", "x", false)], [0, UNSPECIFIED_ERROR]);
+        assert_eq!(
+            [sensor.puback(), sensor.publish("b", "x", false)],
+            [0, UNSPECIFIED_ERROR]
+        );
     }
     assert_eq!(client(cluster.hub(1)).subscribe("state", 0), 0);
 
@@ -490,7 +642,11 @@ fn connected_sessions_receive_messages_during_database_outage() {
 
 #[test]
 fn message_held_only_in_memory_is_not_acknowledged() {
-    let Some((mut cluster, _database, mut app)) = start_with_outage(hub::Builder::default_peer_timeout) else { return };
+    let Some((mut cluster, _database, mut app)) =
+        start_with_outage(hub::Builder::default_peer_timeout)
+    else {
+        return;
+    };
     let mut sensors = [0, 0, 1].map(|server| client(cluster.hub(server)));
     for sensor in &mut sensors {
         sensor.start_publish("a", "unacknowledged", false);
@@ -507,17 +663,24 @@ fn message_held_only_in_memory_is_not_acknowledged() {
 
 #[test]
 fn server_without_database_access_serves_new_remote_subscription() {
-    let Some(database) = Postgres::start(&[]) else { return };
+    let Some(database) = Postgres::start(&[]) else {
+        return;
+    };
     let url = database.create_database();
     database.sql(&url, "CREATE ROLE cut_off SUPERUSER LOGIN");
     let urls = [url.clone(), url.replace("hubbub@", "cut_off@")];
-    let cluster = Cluster::with(2, move |server, builder| builder.args(["--store", &urls[server]]));
+    let cluster = Cluster::with(2, move |server, builder| {
+        builder.args(["--store", &urls[server]])
+    });
     cluster.wait_joined();
     let mut sensor = client(cluster.hub(1));
 
     database.sql(&url, "ALTER ROLE cut_off NOLOGIN");
-    let terminate = "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE usename = 'cut_off'";
-    wait::until("the role's connections to close", || (database.sql(&url, terminate).trim() == "0").then_some(()));
+    let terminate =
+        "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE usename = 'cut_off'";
+    wait::until("the role's connections to close", || {
+        (database.sql(&url, terminate).trim() == "0").then_some(())
+    });
 
     let mut app = APP.connect(cluster.hub(0));
     assert_eq!(app.subscribe("a", 1), 1);
@@ -528,13 +691,17 @@ fn server_without_database_access_serves_new_remote_subscription() {
 
 #[test]
 fn delivery_continues_after_database_loses_commits() {
-    let Some(disk) = Backend::Postgres.storage() else { return };
+    let Some(disk) = Backend::Postgres.storage() else {
+        return;
+    };
     let cluster = start_pair(&disk);
     let (mut app, mut sensor) = (APP.connect(cluster.hub(0)), client(cluster.hub(1)));
     app.subscribe("a", 1);
     assert_eq!(sensor.publish("a", "before", false), 0);
     assert_eq!(app.receive_and_ack(), "a before");
-    wait::until("an empty queue", || (disk.sql("SELECT queued FROM mqtt_session") == ["0"]).then_some(()));
+    wait::until("an empty queue", || {
+        (disk.sql("SELECT queued FROM mqtt_session") == ["0"]).then_some(())
+    });
 
     // A crash leaves this state if the commits since the subscription were not flushed.
     disk.sql("UPDATE mqtt_session SET last_position = 0");

@@ -7,14 +7,16 @@ use hubbub_tests::cluster::{view, wait_converged};
 use hubbub_tests::environment::storage::Backend;
 use hubbub_tests::hub::{self, Builder};
 use hubbub_tests::process::binaries;
-use hubbub_tests::{on_every_store, wait, Client, Cluster, Storage, Encoding, Finished, Hub, Program};
-use serde_json::{json, Value};
+use hubbub_tests::{
+    Client, Cluster, Encoding, Finished, Hub, Program, Storage, on_every_store, wait,
+};
+use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 use std::process::Command;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 on_every_store!(
     latest_message_per_channel_survives_restart,
@@ -23,21 +25,37 @@ on_every_store!(
 
 fn history(hub: &Hub, channel: &str) -> Vec<Value> {
     let reply = hub.operator().call(&format!("history {channel}"));
-    reply.json()["messages"].as_array().unwrap().iter().map(|message| message["data"].clone()).collect()
+    reply.json()["messages"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|message| message["data"].clone())
+        .collect()
 }
 
 fn create_token(admin: &mut Client) -> String {
-    admin.call("token create ann").json()["token"].as_str().unwrap().to_owned()
+    admin.call("token create ann").json()["token"]
+        .as_str()
+        .unwrap()
+        .to_owned()
 }
 
 fn accepts_token(hub: &Hub, token: &str) -> bool {
-    hub.client(Encoding::Json).call(&format!("login {token}")).raw_json().get("ok").is_some()
+    hub.client(Encoding::Json)
+        .call(&format!("login {token}"))
+        .raw_json()
+        .get("ok")
+        .is_some()
 }
 
 /// Uploads a file, and returns its path.
 fn upload(hub: &Hub, token: &str, content: &str) -> String {
     let reply = hub
-        .http("PUT /photos", &["Filename: a.txt", &format!("Authorization: Bearer {token}")], content)
+        .http(
+            "PUT /photos",
+            &["Filename: a.txt", &format!("Authorization: Bearer {token}")],
+            content,
+        )
         .ok();
     let url = reply["attachment"]["url"].as_str().unwrap();
     url[url.find("/file/").unwrap()..].to_owned()
@@ -50,7 +68,10 @@ fn stop(hub: &mut Hub) {
 
 fn hubbubd(args: &[&str], home: &Path) -> Finished {
     let mut command = Command::new(binaries::hubbubd());
-    command.args(args).env("XDG_DATA_HOME", home).env("XDG_RUNTIME_DIR", home);
+    command
+        .args(args)
+        .env("XDG_DATA_HOME", home)
+        .env("XDG_RUNTIME_DIR", home);
     Program::start(command).finish()
 }
 
@@ -61,13 +82,23 @@ fn transient_message_is_delivered_live_but_never_stored() {
     let (local, remote) = (cluster.hub(0), cluster.hub(1));
     for channel in ["chat", "kept"] {
         let mut worker = local.operator();
-        worker.call(&format!("subscribe {channel} group={channel} ack=on")).ok();
+        worker
+            .call(&format!("subscribe {channel} group={channel} ack=on"))
+            .ok();
         worker.call(&format!("unsubscribe {channel}")).ok();
         let session = |id: &str| {
-            Connect { id: &format!("{id}-{channel}"), expiry_s: 250, ..Connect::default() }.connect(remote)
+            Connect {
+                id: &format!("{id}-{channel}"),
+                expiry_s: 250,
+                ..Connect::default()
+            }
+            .connect(remote)
         };
         let [mut offline, mut online] = ["absent", "present"].map(session);
-        assert_eq!([offline.subscribe(channel, 1), online.subscribe(channel, 1)], [1, 1]);
+        assert_eq!(
+            [offline.subscribe(channel, 1), online.subscribe(channel, 1)],
+            [1, 1]
+        );
         offline.disconnect();
         let mut subscribers = [local, remote].map(|hub| hub.client(Encoding::Json));
         for subscriber in &mut subscribers {
@@ -75,7 +106,11 @@ fn transient_message_is_delivered_live_but_never_stored() {
         }
 
         let (mut ids, mut seqs) = (Vec::new(), Vec::new());
-        for (text, cache) in [("one", "Cache: yes"), ("live", "Cache: no"), ("two", "Cache: yes")] {
+        for (text, cache) in [
+            ("one", "Cache: yes"),
+            ("live", "Cache: no"),
+            ("two", "Cache: yes"),
+        ] {
             ids.push(
                 local.http(&format!("POST /{channel}"), &[cache], text).ok()["id"]
                     .as_str()
@@ -83,7 +118,10 @@ fn transient_message_is_delivered_live_but_never_stored() {
                     .to_owned(),
             );
             let events = subscribers.each_mut().map(Client::message);
-            assert!(events.iter().all(|event| event.get("data") == text), "{events:?}");
+            assert!(
+                events.iter().all(|event| event.get("data") == text),
+                "{events:?}"
+            );
             seqs.push(events[1].get("seq").as_u64().unwrap());
             let message = online.message();
             assert_eq!(
@@ -95,9 +133,15 @@ fn transient_message_is_delivered_live_but_never_stored() {
 
         for hub in [local, remote] {
             assert_eq!(history(hub, channel), ["one", "two"]);
-            assert_eq!(hub.stream(&format!("/{channel}/raw?poll=1"), &[]).read_lines_to_end(), ["one", "two"]);
-            let resumed =
-                hub.stream(&format!("/{channel}/json?poll=1&since={}", ids[1]), &[]).read_lines_to_end().concat();
+            assert_eq!(
+                hub.stream(&format!("/{channel}/raw?poll=1"), &[])
+                    .read_lines_to_end(),
+                ["one", "two"]
+            );
+            let resumed = hub
+                .stream(&format!("/{channel}/json?poll=1&since={}", ids[1]), &[])
+                .read_lines_to_end()
+                .concat();
             assert!(
                 resumed.contains(r#":"two""#)
                     && !resumed.contains(r#":"live""#)
@@ -105,11 +149,26 @@ fn transient_message_is_delivered_live_but_never_stored() {
             );
         }
         let groups = local.operator().call("groups").json()["groups"].clone();
-        assert!(groups.as_array().unwrap().iter().all(|group| group["waiting"] == 2), "{groups}");
+        assert!(
+            groups
+                .as_array()
+                .unwrap()
+                .iter()
+                .all(|group| group["waiting"] == 2),
+            "{groups}"
+        );
         let mut reconnected = session("absent");
-        assert!(reconnected.receive_and_ack().ends_with("one") && reconnected.receive_and_ack().ends_with("two"));
+        assert!(
+            reconnected.receive_and_ack().ends_with("one")
+                && reconnected.receive_and_ack().ends_with("two")
+        );
     }
-    assert_eq!(local.http("POST /chat?in=1h", &["Cache: no"], "later").code(), 40002);
+    assert_eq!(
+        local
+            .http("POST /chat?in=1h", &["Cache: no"], "later")
+            .code(),
+        40002
+    );
 }
 
 #[test]
@@ -123,7 +182,11 @@ fn last_remaining_server_has_all_state() {
     worker.call("unsubscribe jobs").ok();
     let mut files = Vec::new();
     for hub in &cluster.hubs()[..2] {
-        for line in ["publish chat hello", "publish jobs resize", "schedule chat 1h later"] {
+        for line in [
+            "publish chat hello",
+            "publish jobs resize",
+            "schedule chat 1h later",
+        ] {
             hub.operator().call(line).ok();
         }
         files.push(upload(hub, &token, "report"));
@@ -135,8 +198,17 @@ fn last_remaining_server_has_all_state() {
     let last = cluster.hub(2);
     assert!(accepts_token(last, &token));
     assert_eq!(history(last, "chat"), ["hello", "hello"]);
-    assert_eq!(last.operator().call("schedules").json()["schedules"].as_array().unwrap().len(), 2);
-    assert_eq!(last.operator().call("groups").json()["groups"][0]["waiting"], 2);
+    assert_eq!(
+        last.operator().call("schedules").json()["schedules"]
+            .as_array()
+            .unwrap()
+            .len(),
+        2
+    );
+    assert_eq!(
+        last.operator().call("groups").json()["groups"][0]["waiting"],
+        2
+    );
     for path in files {
         assert_eq!(last.http(&format!("GET {path}"), &[], "").body, "report");
     }
@@ -144,11 +216,16 @@ fn last_remaining_server_has_all_state() {
 
 /// Starts a server with a new name and an empty data directory.
 fn start_replacement(disk: &Storage, run_dir: &Path, generation: usize) -> Hub {
-    let builder = hub::builder().name(&format!("pod-{generation}")).args(["--keep", "orders=1d"]);
+    let builder = hub::builder()
+        .name(&format!("pod-{generation}"))
+        .args(["--keep", "orders=1d"]);
     // On PostgreSQL, the servers share nothing but the database.
     match disk.postgres_url() {
         Some(url) => builder.args(["--store", url]).start(),
-        None => builder.run_dir(run_dir).data_dir(&disk.path().join(generation.to_string())).start(),
+        None => builder
+            .run_dir(run_dir)
+            .data_dir(&disk.path().join(generation.to_string()))
+            .start(),
     }
 }
 
@@ -166,8 +243,12 @@ fn publish_until_killed(
     let mut request = |mut command: Value| {
         command["id"] = 1.into();
         socket.write_all(format!("{command}\n").as_bytes()).ok()?;
-        let mut events = replies.by_ref().map_while(|line| serde_json::from_str::<Value>(&line.ok()?).ok());
-        events.find(|event| event["re"] == 1).map(|reply| reply.get("ok").is_some())
+        let mut events = replies
+            .by_ref()
+            .map_while(|line| serde_json::from_str::<Value>(&line.ok()?).ok());
+        events
+            .find(|event| event["re"] == 1)
+            .map(|reply| reply.get("ok").is_some())
     };
     assert_eq!(request(json!({"op": "login", "token": token})), Some(true));
 
@@ -187,15 +268,24 @@ fn publish_until_killed(
 fn replacing_servers_under_load_loses_nothing_acknowledged(disk: &Storage) {
     const REPLACEMENTS: usize = 4;
     let run_dir = disk.path().join("run");
-    let mut hubs: Vec<Hub> = (0..3).map(|generation| start_replacement(disk, &run_dir, generation)).collect();
+    let mut hubs: Vec<Hub> = (0..3)
+        .map(|generation| start_replacement(disk, &run_dir, generation))
+        .collect();
     wait_converged(&hubs.iter().collect::<Vec<_>>(), wait::DEFAULT_TIMEOUT);
     let mut admin = hubs[0].operator();
     admin.call("account add ann role=admin").ok();
     let token = create_token(&mut admin);
     admin.call("subscribe orders group=workers ack=on").ok();
     admin.call("unsubscribe orders").ok();
-    let connect =
-        |hub: &Hub| Connect { id: "app", expiry_s: 255, token: &token, ..Connect::default() }.connect(hub);
+    let connect = |hub: &Hub| {
+        Connect {
+            id: "app",
+            expiry_s: 255,
+            token: &token,
+            ..Connect::default()
+        }
+        .connect(hub)
+    };
     connect(&hubs[0]).subscribe("door", 1);
 
     let orders = Mutex::new(BTreeSet::new());
@@ -207,9 +297,16 @@ fn replacing_servers_under_load_loses_nothing_acknowledged(disk: &Storage) {
         let addr = victim.addr();
         std::thread::scope(|scope| {
             scope.spawn(|| {
-                orders.lock().unwrap().extend(publish_until_killed(addr, &token, generation, &has_started))
+                orders.lock().unwrap().extend(publish_until_killed(
+                    addr,
+                    &token,
+                    generation,
+                    &has_started,
+                ))
             });
-            wait::until("the publisher to start", || has_started.load(Ordering::Relaxed).then_some(()));
+            wait::until("the publisher to start", || {
+                has_started.load(Ordering::Relaxed).then_some(())
+            });
             let mut admin = victim.operator();
             files.push(upload(&victim, &token, &generation.to_string()));
             admin.call("schedule reminders 1h later").ok();
@@ -225,14 +322,35 @@ fn replacing_servers_under_load_loses_nothing_acknowledged(disk: &Storage) {
     let orders = orders.into_inner().unwrap();
     let mut reader = last.operator();
     reader.call("subscribe orders since=1h").ok();
-    let stored: Vec<_> =
-        reader.drain_events().iter().filter_map(|event| event.json.get("data").cloned()).collect();
-    let distinct: BTreeSet<_> = stored.iter().map(|data| data.as_str().unwrap().to_owned()).collect();
-    assert!(distinct.is_superset(&orders) && distinct.len() == stored.len(), "{orders:?} {stored:?}");
-    assert_eq!(last.operator().call("groups").json()["groups"][0]["waiting"], stored.len());
-    assert_eq!(last.operator().call("schedules").json()["schedules"].as_array().unwrap().len(), REPLACEMENTS);
+    let stored: Vec<_> = reader
+        .drain_events()
+        .iter()
+        .filter_map(|event| event.json.get("data").cloned())
+        .collect();
+    let distinct: BTreeSet<_> = stored
+        .iter()
+        .map(|data| data.as_str().unwrap().to_owned())
+        .collect();
+    assert!(
+        distinct.is_superset(&orders) && distinct.len() == stored.len(),
+        "{orders:?} {stored:?}"
+    );
+    assert_eq!(
+        last.operator().call("groups").json()["groups"][0]["waiting"],
+        stored.len()
+    );
+    assert_eq!(
+        last.operator().call("schedules").json()["schedules"]
+            .as_array()
+            .unwrap()
+            .len(),
+        REPLACEMENTS
+    );
     for (generation, path) in (3..).zip(files) {
-        assert_eq!(last.http(&format!("GET {path}"), &[], "").body, generation.to_string());
+        assert_eq!(
+            last.http(&format!("GET {path}"), &[], "").body,
+            generation.to_string()
+        );
     }
     assert!(accepts_token(last, &token) && !revoked.iter().any(|token| accepts_token(last, token)));
     assert!(connect(last).session_present);
@@ -244,21 +362,31 @@ fn eviction_spares_channel_with_remote_subscribers() {
     cluster.wait_joined();
     let mut database = SqliteReader::open(cluster.hub(0).data_dir()).unwrap();
     let mut stored = || {
-        let rows =
-            database.query("SELECT channel FROM history WHERE message = 'old' ORDER BY 1", &[]).unwrap();
-        rows.iter().map(|row| row.get(0).unwrap()).collect::<Vec<String>>()
+        let rows = database
+            .query(
+                "SELECT channel FROM history WHERE message = 'old' ORDER BY 1",
+                &[],
+            )
+            .unwrap();
+        rows.iter()
+            .map(|row| row.get(0).unwrap())
+            .collect::<Vec<String>>()
     };
     let (mut publisher, mut subscriber) = (cluster.hub(0).operator(), cluster.hub(1).operator());
     subscriber.call("subscribe watched").ok();
     for channel in ["watched", "unused"] {
         publisher.call(&format!("publish {channel} old")).ok();
     }
-    wait::until("both messages to be flushed", || (stored() == ["unused", "watched"]).then_some(()));
+    wait::until("both messages to be flushed", || {
+        (stored() == ["unused", "watched"]).then_some(())
+    });
 
     for n in 0..30 {
         publisher.call(&format!("publish new.{n} x")).ok();
     }
-    wait::until("the eviction", || (!stored().contains(&"unused".to_owned())).then_some(()));
+    wait::until("the eviction", || {
+        (!stored().contains(&"unused".to_owned())).then_some(())
+    });
     assert_eq!(stored(), ["watched"]);
 }
 
@@ -267,7 +395,10 @@ fn data_directory_records_cluster_database() {
     let mut cluster = Cluster::joined(2);
     cluster.hub(0).operator().call("publish chat hello").ok();
     let file = cluster.hub(0).data_dir().join("hubbub.db");
-    assert_eq!(cluster.hub(1).ready()["database"], cluster.hub(0).ready()["database"]);
+    assert_eq!(
+        cluster.hub(1).ready()["database"],
+        cluster.hub(0).ready()["database"]
+    );
     cluster.terminate(0);
     cluster.terminate(1);
 
@@ -276,7 +407,11 @@ fn data_directory_records_cluster_database() {
     cluster.terminate(1);
 
     fs::remove_file(&file).unwrap();
-    let log = cluster.builder_for(1).try_start().err().expect("startup should fail");
+    let log = cluster
+        .builder_for(1)
+        .try_start()
+        .err()
+        .expect("startup should fail");
     assert!(log.contains("missing") && !file.exists(), "{log}");
 }
 
@@ -285,8 +420,13 @@ fn server_with_own_database_cannot_split_local_cluster() {
     let (cluster, disk) = (Cluster::joined(1), Backend::Sqlite.storage().unwrap());
     stop(&mut disk.hub().start());
 
-    let log =
-        cluster.builder().name("beta").data_dir(disk.path()).try_start().err().expect("startup should fail");
+    let log = cluster
+        .builder()
+        .name("beta")
+        .data_dir(disk.path())
+        .try_start()
+        .err()
+        .expect("startup should fail");
     assert!(log.contains("hubbubd migrate --data-dir"), "{log}");
 }
 
@@ -294,20 +434,31 @@ fn server_with_own_database_cannot_split_local_cluster() {
 fn default_database_path_depends_only_on_cluster_name() {
     let home = tempfile::tempdir().unwrap();
     let server = |name: &str, cluster: &str| -> Builder {
-        let builder = hub::builder().default_data_dir(home.path()).run_dir(&home.path().join("run"));
+        let builder = hub::builder()
+            .default_data_dir(home.path())
+            .run_dir(&home.path().join("run"));
         builder.name(name).args(["--cluster", cluster])
     };
     let hubs: Vec<Hub> = std::thread::scope(|scope| {
         let servers = [("a", "hubbub"), ("b", "hubbub"), ("c", "blue")];
-        let threads = servers.map(|(name, cluster)| scope.spawn(move || server(name, cluster).start()));
-        threads.into_iter().map(|thread| thread.join().unwrap()).collect()
+        let threads =
+            servers.map(|(name, cluster)| scope.spawn(move || server(name, cluster).start()));
+        threads
+            .into_iter()
+            .map(|thread| thread.join().unwrap())
+            .collect()
     });
 
     let base = home.path().canonicalize().unwrap().join("hubbub");
-    let files = hubs.iter().map(|hub| Path::new(hub.ready()["database"].as_str().unwrap()));
+    let files = hubs
+        .iter()
+        .map(|hub| Path::new(hub.ready()["database"].as_str().unwrap()));
     assert!(files.eq(["hubbub.db", "hubbub.db", "@blue/hubbub.db"].map(|file| base.join(file))));
     let copy = home.path().join("copy.db");
-    let output = hubbubd(&["backup", copy.to_str().unwrap(), "--cluster", "blue"], home.path());
+    let output = hubbubd(
+        &["backup", copy.to_str().unwrap(), "--cluster", "blue"],
+        home.path(),
+    );
     assert!(output.ok().contains("@blue"), "{output:?}");
 }
 
@@ -315,37 +466,68 @@ fn default_database_path_depends_only_on_cluster_name() {
 fn backup_locates_database_or_explains_its_absence() {
     let home = tempfile::tempdir().unwrap();
     let (run_dir, copy) = (home.path().join("run"), home.path().join("copy.db"));
-    let unnamed = || hub::builder().default_data_dir(home.path()).run_dir(&run_dir);
-    let run =
-        |args: &[&str]| hubbubd(&[args, &["--run-dir", run_dir.to_str().unwrap()]].concat(), home.path());
+    let unnamed = || {
+        hub::builder()
+            .default_data_dir(home.path())
+            .run_dir(&run_dir)
+    };
+    let run = |args: &[&str]| {
+        hubbubd(
+            &[args, &["--run-dir", run_dir.to_str().unwrap()]].concat(),
+            home.path(),
+        )
+    };
     let backup = |args: &[&str]| run(&[&["backup", copy.to_str().unwrap()], args].concat());
-    let assert_fails = |finished: Finished, reason: &str| assert!(finished.stderr.contains(reason), "{finished:?}");
+    let assert_fails = |finished: Finished, reason: &str| {
+        assert!(finished.stderr.contains(reason), "{finished:?}")
+    };
 
     let _first = unnamed().start();
     let mut second = unnamed().args(["--cluster", "blue"]).start();
-    let directory = home.path().join("hubbub").join(second.ready()["name"].as_str().unwrap());
+    let directory = home
+        .path()
+        .join("hubbub")
+        .join(second.ready()["name"].as_str().unwrap());
     let by_directory = ["--data-dir", directory.to_str().unwrap()];
     assert!(backup(&by_directory).ok().contains("@blue"));
     stop(&mut second);
     assert_fails(backup(&by_directory), "which --cluster selects");
 
-    let _in_memory = unnamed().name("volatile").args(["--cluster", "red", "--store", "memory"]).start();
-    assert_fails(backup(&["--name", "volatile"]), "--store memory has no database");
+    let _in_memory = unnamed()
+        .name("volatile")
+        .args(["--cluster", "red", "--store", "memory"])
+        .start();
+    assert_fails(
+        backup(&["--name", "volatile"]),
+        "--store memory has no database",
+    );
     assert_fails(
         run(&["--store", "memory", "backup", copy.to_str().unwrap()]),
         "--store memory has no database",
     );
-    assert_fails(run(&["rotate-secret", "--store", "memory"]), "--cluster-secret-file");
+    assert_fails(
+        run(&["rotate-secret", "--store", "memory"]),
+        "--cluster-secret-file",
+    );
 }
 
 #[test]
 fn default_directory_points_to_merged_database() {
     let (home, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let default = || hub::builder().name("a").default_data_dir(home.path()).start();
+    let default = || {
+        hub::builder()
+            .name("a")
+            .default_data_dir(home.path())
+            .start()
+    };
     stop(&mut default());
     stop(&mut hub::builder().data_dir(other.path()).start());
     let (target, source) = (other.path().to_str().unwrap(), home.path().join("hubbub"));
-    hubbubd(&["migrate", "--data-dir", target, source.to_str().unwrap()], home.path()).ok();
+    hubbubd(
+        &["migrate", "--data-dir", target, source.to_str().unwrap()],
+        home.path(),
+    )
+    .ok();
 
     let merged = other.path().canonicalize().unwrap().join("hubbub.db");
     assert_eq!(default().ready()["database"], merged.to_str().unwrap());
@@ -357,32 +539,57 @@ fn server_with_restored_or_different_database_cannot_join() {
     let (alpha, copy) = (cluster.hub(0), tempfile::tempdir().unwrap());
     let file = copy.path().join("hubbub.db");
     hubbubd(
-        &["backup", file.to_str().unwrap(), "--data-dir", alpha.data_dir().to_str().unwrap()],
+        &[
+            "backup",
+            file.to_str().unwrap(),
+            "--data-dir",
+            alpha.data_dir().to_str().unwrap(),
+        ],
         copy.path(),
     )
     .ok();
 
     let outsider = |name| {
         let own_run_dir = copy.path().join(name);
-        cluster.builder().name(name).run_dir(&own_run_dir).args(["--join", &alpha.peer_addr().to_string()])
+        cluster
+            .builder()
+            .name(name)
+            .run_dir(&own_run_dir)
+            .args(["--join", &alpha.peer_addr().to_string()])
     };
-    for hub in [outsider("restored").data_dir(copy.path()).start(), outsider("other").start()] {
+    for hub in [
+        outsider("restored").data_dir(copy.path()).start(),
+        outsider("other").start(),
+    ] {
         hub.wait_for_log("with the same database");
         wait_converged(&[&hub], wait::DEFAULT_TIMEOUT);
     }
     let membership = view(&mut alpha.operator());
-    assert_eq!((membership.alive, membership.not_alive), (vec!["alpha".to_owned(), "beta".to_owned()], vec![]));
+    assert_eq!(
+        (membership.alive, membership.not_alive),
+        (vec!["alpha".to_owned(), "beta".to_owned()], vec![])
+    );
 }
 
 #[test]
 fn cluster_secret_rotates_without_restart() {
     let mut cluster = Cluster::joined(2);
     let directory = cluster.hub(0).data_dir().to_owned();
-    hubbubd(&["rotate-secret", "--data-dir", directory.to_str().unwrap()], cluster.dir()).ok();
+    hubbubd(
+        &["rotate-secret", "--data-dir", directory.to_str().unwrap()],
+        cluster.dir(),
+    )
+    .ok();
 
     // Activate the new secret immediately, skipping the delay and the overlap period.
     let database = rusqlite::Connection::open(directory.join("hubbub.db")).unwrap();
-    assert_eq!(database.execute("UPDATE cluster_secret SET active_ms = 1 WHERE active_ms > 0", []), Ok(1));
+    assert_eq!(
+        database.execute(
+            "UPDATE cluster_secret SET active_ms = 1 WHERE active_ms > 0",
+            []
+        ),
+        Ok(1)
+    );
     cluster.push(cluster.builder_for(2).start());
     cluster.wait_joined();
 }
@@ -398,7 +605,10 @@ fn stalled_lock_holder_is_logged_and_live_traffic_continues() {
     client.call("publish chat live").ok();
     assert_eq!(client.event().get("data"), "live");
     assert_eq!(client.call("publish orders refused").code(), "storage");
-    hub.wait_for_log(&format!("process {} has held the write lock", std::process::id()));
+    hub.wait_for_log(&format!(
+        "process {} has held the write lock",
+        std::process::id()
+    ));
     assert_eq!(hub.http("GET /v1/health", &[], "").ok()["healthy"], false);
 
     lock.unlock().unwrap();
@@ -440,10 +650,17 @@ fn latest_message_per_channel_survives_restart(disk: &Storage) {
     let latest = |hub: &Hub| -> Vec<Value> {
         let mut stream = hub.stream("/door,empty,lamp/json?poll=1&since=latest", &[]);
         let lines = std::iter::from_fn(|| stream.line());
-        lines.map(|line| serde_json::from_str::<Value>(&line).unwrap()["message"].clone()).collect()
+        lines
+            .map(|line| serde_json::from_str::<Value>(&line).unwrap()["message"].clone())
+            .collect()
     };
     let mut hub = start();
-    for line in ["publish lamp off", "publish lamp on", "publish door open", "publish door shut"] {
+    for line in [
+        "publish lamp off",
+        "publish lamp on",
+        "publish door open",
+        "publish door shut",
+    ] {
         hub.operator().call(line).ok();
     }
 
@@ -455,7 +672,14 @@ fn latest_message_per_channel_survives_restart(disk: &Storage) {
 #[test]
 fn stopped_servers_channels_are_listed_subject_to_acls() {
     // A list may fill a quarter of the queue.
-    let limits = ["--max-queue", "64KiB", "--max-frame", "16KiB", "--max-line", "16KiB"];
+    let limits = [
+        "--max-queue",
+        "64KiB",
+        "--max-frame",
+        "16KiB",
+        "--max-line",
+        "16KiB",
+    ];
     let mut cluster = Cluster::with(2, move |_, builder| builder.args(limits));
     cluster.wait_joined();
     let mut writer = cluster.hub(0).operator();
@@ -476,11 +700,15 @@ fn stopped_servers_channels_are_listed_subject_to_acls() {
     admin.call("account add root role=admin").ok();
     admin.call("account add ann can=read=ops").ok();
     let mut ann = cluster.client(1, Encoding::Json);
-    ann.call(&format!("login {}", create_token(&mut admin))).ok();
+    ann.call(&format!("login {}", create_token(&mut admin)))
+        .ok();
     let list = ann.call("channels").json().clone();
     assert_eq!(list["channels"], before);
     assert_ne!(list["truncated"], true);
 
     admin.call("publish ops three").ok();
-    assert_eq!(ann.call("channels").json()["channels"][0]["created_at"], before[0]["created_at"]);
+    assert_eq!(
+        ann.call("channels").json()["channels"][0]["created_at"],
+        before[0]["created_at"]
+    );
 }

@@ -1,7 +1,10 @@
 //! Chat in channels and direct conversations, and the slash commands.
 
-use crate::support::{wait_for_sidebar_entry, start_user, text_client, wait_for_conversation, wait_for_status, wait_for_header};
-use hubbub_tests::{wait, Encoding, Hub, Terminal};
+use crate::support::{
+    start_user, text_client, wait_for_conversation, wait_for_header, wait_for_sidebar_entry,
+    wait_for_status,
+};
+use hubbub_tests::{Encoding, Hub, Terminal, wait};
 
 #[test]
 fn users_and_script_chat_in_channel() {
@@ -26,8 +29,12 @@ fn users_and_script_chat_in_channel() {
     for terminal in [&bob, &ann] {
         terminal.wait_for_text("build │ build 512 failed");
         for name in ["│ 3 members", "│ ann", "│ bob", "│ build"] {
-            terminal
-                .wait_for(name, |screen| screen.rows(83, 17).any(|row| row.trim_end() == name).then_some(()));
+            terminal.wait_for(name, |screen| {
+                screen
+                    .rows(83, 17)
+                    .any(|row| row.trim_end() == name)
+                    .then_some(())
+            });
         }
     }
 
@@ -95,7 +102,10 @@ fn name_and_topic_changes_reach_other_users() {
     bob.type_line("it is still me");
     ann.wait_for_text("robert │ it is still me");
     ann.wait_for("the new name in the member list", |screen| {
-        screen.rows(83, 17).any(|row| row.trim_end() == "│ robert").then_some(())
+        screen
+            .rows(83, 17)
+            .any(|row| row.trim_end() == "│ robert")
+            .then_some(())
     });
 
     ann.type_line("/topic ops deploys on Friday");
@@ -106,7 +116,9 @@ fn name_and_topic_changes_reach_other_users() {
     bob.wait_for_text("topic of ops: deploys on Friday (set by ann)");
 
     // A name that is in use is rejected, and the current name stays.
-    let Some(_eve) = hub.remote_client(Encoding::Text, "eve") else { return };
+    let Some(_eve) = hub.remote_client(Encoding::Text, "eve") else {
+        return;
+    };
     bob.type_line("/nick eve");
     bob.wait_for_text("! │ name-taken");
     wait_for_status(&bob, " robert@alpha · ");
@@ -182,7 +194,11 @@ fn command_replies_appear_in_current_conversation() {
 
     bob.type_line("/call upper some words");
     let request = upper.event();
-    let id = request.get("request_id").as_str().expect("a request has an ID").to_owned();
+    let id = request
+        .get("request_id")
+        .as_str()
+        .expect("a request has an ID")
+        .to_owned();
     upper.call(&format!("respond {id} SOME WORDS")).ok();
     bob.wait_for_text("SOME WORDS");
 }
@@ -199,9 +215,18 @@ fn user_responds_to_service_request() {
     bob.press("alt-1");
     bob.wait_for_text("request from eve to approve: deploy 512?");
     let screen = bob.wait_for_text("reply with /respond ");
-    let request_id = screen.split("/respond ").nth(1).and_then(|rest| rest.split(' ').next()).unwrap();
+    let request_id = screen
+        .split("/respond ")
+        .nth(1)
+        .and_then(|rest| rest.split(' ').next())
+        .unwrap();
     bob.type_line(&format!("/respond {request_id} go on"));
-    assert!(eve.reply("request approve").json().to_string().contains("go on"));
+    assert!(
+        eve.reply("request approve")
+            .json()
+            .to_string()
+            .contains("go on")
+    );
 }
 
 #[test]
@@ -217,5 +242,7 @@ fn quit_restores_terminal_and_disconnects() {
         bob.wait_until_absent("ops");
     }
     let mut eve = text_client(&hub, "eve");
-    wait::until("the terminals to disconnect", || (eve.call("clients").rows().len() == 1).then_some(()));
+    wait::until("the terminals to disconnect", || {
+        (eve.call("clients").rows().len() == 1).then_some(())
+    });
 }

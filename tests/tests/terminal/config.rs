@@ -1,18 +1,26 @@
 //! The `terminal.toml` configuration file, and state that persists between sessions.
 
-use crate::support::{home_with_config, ops_terminal, wait_for_subscribers, wait_for_sidebar_entry, wait_for_conversation, wait_for_status, BuilderExt};
+use crate::support::{
+    BuilderExt, home_with_config, ops_terminal, wait_for_conversation, wait_for_sidebar_entry,
+    wait_for_status, wait_for_subscribers,
+};
 use hubbub_tests::{Encoding, Hub, Terminal};
 
 /// Starts a terminal for `bob` with `home` as its home directory and no `--join`.
 fn start_with_home(hub: &Hub, home: &tempfile::TempDir) -> Terminal {
-    Terminal::builder().hub(hub).args(["--name", "bob"]).home(home.path()).start()
+    Terminal::builder()
+        .hub(hub)
+        .args(["--name", "bob"])
+        .home(home.path())
+        .start()
 }
 
 #[test]
 fn user_config_applies_unless_overridden_by_flag() {
     let hub = Hub::with(["--name", "alpha"]);
     let home = home_with_config(
-        "name = 'robert'\njoin = ['ops', 'dev']\npeople = false\ntime = ''\n[keys]\nswitcher = 'ctrl-g'",
+        "name = 'robert'\njoin = ['ops', 'dev']\npeople = false\ntime = ''\n[keys]\nswitcher = \
+         'ctrl-g'",
     );
     let bob = Terminal::builder().hub(&hub).home(home.path()).start();
     wait_for_conversation(&bob, "ops");
@@ -31,7 +39,11 @@ fn user_config_applies_unless_overridden_by_flag() {
     let other = home.path().join("other.toml");
     std::fs::write(&other, "join = ['web']\nrejoin = false").unwrap();
     let args = ["--name", "ann", "--config", other.to_str().unwrap()];
-    let ann = Terminal::builder().hub(&hub).home(home.path()).args(args).start();
+    let ann = Terminal::builder()
+        .hub(&hub)
+        .home(home.path())
+        .args(args)
+        .start();
     wait_for_conversation(&ann, "web");
     wait_for_status(&ann, " ann@alpha");
     ann.wait_until_absent("dev");
@@ -40,25 +52,38 @@ fn user_config_applies_unless_overridden_by_flag() {
 #[test]
 fn config_errors_are_reported_with_location_before_startup() {
     let hub = Hub::start();
-    let home =
-        home_with_config("bel = 'never'\nscrollback = 7\n[keys]\nswitcher = 'ctrl-kk'\nswicher = 'ctrl-g'\n");
+    let home = home_with_config(
+        "bel = 'never'\nscrollback = 7\n[keys]\nswitcher = 'ctrl-kk'\nswicher = 'ctrl-g'\n",
+    );
     let bob = start_with_home(&hub, &home);
     assert_eq!(bob.exit_code(), 2);
     bob.wait_for("one line per error", |screen| {
         let rows: Vec<String> = screen.rows(0, screen.size().1).collect();
-        (rows.iter().filter(|row| row.starts_with("hubbub: ")).count() == 3).then_some(())
+        (rows
+            .iter()
+            .filter(|row| row.starts_with("hubbub: "))
+            .count()
+            == 3)
+            .then_some(())
     });
-    for expected in
-        ["terminal.toml:1:1: unknown setting \"bel\"; did you mean bell?", "terminal.toml:2:14: scrollback: "]
-    {
-        bob.wait_for(expected, |screen| unwrapped(screen).contains(expected).then_some(()));
+    for expected in [
+        "terminal.toml:1:1: unknown setting \"bel\"; did you mean bell?",
+        "terminal.toml:2:14: scrollback: ",
+    ] {
+        bob.wait_for(expected, |screen| {
+            unwrapped(screen).contains(expected).then_some(())
+        });
     }
     assert_ui_never_started(&bob);
 
     let home = home_with_config("[keys]\nswicher = 'ctrl-g'\n");
     let bob = start_with_home(&hub, &home);
     assert_eq!(bob.exit_code(), 2);
-    bob.wait_for("the suggestion", |screen| unwrapped(screen).contains("did you mean switcher?").then_some(()));
+    bob.wait_for("the suggestion", |screen| {
+        unwrapped(screen)
+            .contains("did you mean switcher?")
+            .then_some(())
+    });
 
     let bob = Terminal::start(&hub, &["--config", "nowhere.toml"]);
     assert_eq!(bob.exit_code(), 2);
@@ -75,7 +100,10 @@ fn unwrapped(screen: &vt100::Screen) -> String {
 /// unchanged.
 fn assert_ui_never_started(terminal: &Terminal) {
     let bytes = terminal.raw_output();
-    assert!(!String::from_utf8_lossy(&bytes).contains("\x1b[?1049h"), "the alternate screen was entered");
+    assert!(
+        !String::from_utf8_lossy(&bytes).contains("\x1b[?1049h"),
+        "the alternate screen was entered"
+    );
     terminal.assert_restored();
 }
 
@@ -105,7 +133,10 @@ fn previous_session_is_restored() {
     wait_for_subscribers(&hub, "web", 1);
 
     // A channel passed with `--join` is shown instead of the restored one.
-    let bob2 = ops_terminal(&hub, "bob2").args(["--join", "dev"]).home(home.path()).start();
+    let bob2 = ops_terminal(&hub, "bob2")
+        .args(["--join", "dev"])
+        .home(home.path())
+        .start();
     wait_for_conversation(&bob2, "dev");
     wait_for_sidebar_entry(&bob2, 2, "web");
 }
@@ -116,7 +147,9 @@ fn anonymous_direct_messages_appear_in_next_session() {
     let bob = start_with_home(&hub, &home);
     wait_for_conversation(&bob, "(hub)");
     for n in 1..=3 {
-        hub.client(Encoding::Text).call(&format!("msg bob backup {n} done")).ok();
+        hub.client(Encoding::Text)
+            .call(&format!("msg bob backup {n} done"))
+            .ok();
     }
     wait_for_sidebar_entry(&bob, 2, "(anonymous) 3!");
     bob.press("alt-2");

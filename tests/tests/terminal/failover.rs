@@ -1,7 +1,10 @@
 //! The UI during server failures: notices, preserved drafts and failover.
 
-use crate::support::{ops_terminal, wait_for_subscribers, wait_for_sidebar_entry, text_client, wait_for_conversation, status_line, wait_for_status, BuilderExt};
-use hubbub_tests::{hub, wait, Cluster, Encoding, Terminal};
+use crate::support::{
+    BuilderExt, ops_terminal, status_line, text_client, wait_for_conversation,
+    wait_for_sidebar_entry, wait_for_status, wait_for_subscribers,
+};
+use hubbub_tests::{Cluster, Encoding, Terminal, hub, wait};
 
 /// Starts a terminal that connects to `server` first, joins `ops` and `dev`, and shows `ops`.
 fn connect_to(cluster: &Cluster, server: usize, name: &str) -> Terminal {
@@ -42,8 +45,10 @@ fn failover_preserves_drafts_and_conversations() {
     bob.wait_for_text("* │ disconnected: ");
     bob.wait_for("another server in the status line", |screen| {
         let status = status_line(screen);
-        (status.starts_with(" bob@") && !status.starts_with(" bob@alpha") && status.contains("· connected"))
-            .then_some(())
+        (status.starts_with(" bob@")
+            && !status.starts_with(" bob@alpha")
+            && status.contains("· connected"))
+        .then_some(())
     });
     bob.wait_for_text("* │ connected to ");
     bob.wait_for_input("› half a sentence");
@@ -60,15 +65,19 @@ fn failover_preserves_drafts_and_conversations() {
     bob.wait_for_text("messages sent meanwhile were lost");
 }
 
-/// Waits until the status line counts more than `seconds` without a connection, and returns its count.
+/// Waits until the status line counts more than `seconds` without a connection, and returns its
+/// count.
 #[track_caller]
 fn offline_longer_than(terminal: &Terminal, seconds: u64) -> u64 {
-    terminal.wait_for(&format!("more than {seconds} s without a connection"), |screen| {
-        let status = status_line(screen);
-        let (_, rest) = status.split_once("offline for ")?;
-        let (count, _) = rest.split_once(" s, reconnecting")?;
-        count.parse::<u64>().ok().filter(|count| *count > seconds)
-    })
+    terminal.wait_for(
+        &format!("more than {seconds} s without a connection"),
+        |screen| {
+            let status = status_line(screen);
+            let (_, rest) = status.split_once("offline for ")?;
+            let (count, _) = rest.split_once(" s, reconnecting")?;
+            count.parse::<u64>().ok().filter(|count| *count > seconds)
+        },
+    )
 }
 
 #[test]
@@ -86,7 +95,11 @@ fn outage_shows_elapsed_time_and_allows_typing() {
     bob.wait_for_input("! typed in the dark");
     offline_longer_than(&bob, seconds);
 
-    let hub = hub::builder().name("alpha").data_dir(data.path()).listen(addr).start();
+    let hub = hub::builder()
+        .name("alpha")
+        .data_dir(data.path())
+        .listen(addr)
+        .start();
     wait_for_status(&bob, "· connected");
     bob.wait_for_text("* │ reconnected to alpha as bob");
     bob.wait_for_input("› typed in the dark");
@@ -96,7 +109,8 @@ fn outage_shows_elapsed_time_and_allows_typing() {
     bob.wait_for_text("eve │ here we are again");
     bob.press("enter");
     wait::until("bob's message", || {
-        (eve.call("history ops 1").json()["messages"][0]["data"] == "typed in the dark").then_some(())
+        (eve.call("history ops 1").json()["messages"][0]["data"] == "typed in the dark")
+            .then_some(())
     });
 }
 
@@ -105,7 +119,12 @@ fn missed_messages_are_shown_in_order() {
     let mut cluster = Cluster::joined(2);
     let bob = connect_to(&cluster, 0, "bob");
     let mut eve = text_client(cluster.hub(1), "eve");
-    wait::until("bob to subscribe", || eve.call("publish ops one").ok().contains("to 1").then_some(()));
+    wait::until("bob to subscribe", || {
+        eve.call("publish ops one")
+            .ok()
+            .contains("to 1")
+            .then_some(())
+    });
     bob.wait_for_text("eve │ one");
 
     cluster.hub(0).pause();
@@ -116,9 +135,21 @@ fn missed_messages_are_shown_in_order() {
     bob.wait_for_text("* │ connected to beta");
     eve.call("publish ops five").ok();
     bob.wait_for("all messages in order", |screen| {
-        let rows = screen.rows(18, 60).map(|row| row.trim_end().to_owned()).collect::<Vec<_>>().join("\n");
-        let offsets = ["one", "disconnected", "two", "three", "four", "connected to beta", "five"]
-            .map(|word| rows.find(&format!("│ {word}")));
+        let rows = screen
+            .rows(18, 60)
+            .map(|row| row.trim_end().to_owned())
+            .collect::<Vec<_>>()
+            .join("\n");
+        let offsets = [
+            "one",
+            "disconnected",
+            "two",
+            "three",
+            "four",
+            "connected to beta",
+            "five",
+        ]
+        .map(|word| rows.find(&format!("│ {word}")));
         (offsets.iter().all(Option::is_some) && offsets.is_sorted()).then_some(())
     });
     bob.wait_until_absent("missed");

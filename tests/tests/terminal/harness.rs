@@ -5,6 +5,10 @@ use hubbub_tests::Terminal;
 #[test]
 fn emulator_responds_to_cursor_position_query() {
     let script = r"stty raw -echo; printf '\033[3;5H\033[6n'; head -c 6 | cat -v; sleep 20";
-    let terminal = Terminal::builder().program("sh").args(["-c", script]).size(6, 30).start();
+    let terminal = Terminal::builder()
+        .program("sh")
+        .args(["-c", script])
+        .size(6, 30)
+        .start();
     terminal.wait_for_text("^[[3;5R");
 }

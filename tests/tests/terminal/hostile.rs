@@ -2,10 +2,10 @@
 //!
 //! Each attack is sent as text, as JSON, as a topic, as a direct message and as a welcome text.
 
-use crate::attacks::{attacks, truncate, find_leaks, is_hidden};
-use crate::support::{home_with_config, ops_terminal, BuilderExt};
-use hubbub_tests::{wait, Client, Encoding, Hub, Terminal};
-use serde_json::{json, Value};
+use crate::attacks::{attacks, find_leaks, is_hidden, truncate};
+use crate::support::{BuilderExt, home_with_config, ops_terminal};
+use hubbub_tests::{Client, Encoding, Hub, Terminal, wait};
+use serde_json::{Value, json};
 use std::ops::Range;
 use std::time::Duration;
 
@@ -31,18 +31,27 @@ pub struct Frame {
 }
 
 /// Line mode has no borders, so tabs and invisible characters are harmless there.
-const NO_FRAME: Frame = Frame { columns: &[], rows: 0..0, glyphs: "", is_allowed: |c| c == '\t' || is_hidden(c) };
+const NO_FRAME: Frame = Frame {
+    columns: &[],
+    rows: 0..0,
+    glyphs: "",
+    is_allowed: |c| c == '\t' || is_hidden(c),
+};
 
 impl Frame {
     /// Describes the first border cell that contains something else.
     fn find_damage(&self, screen: &vt100::Screen) -> Option<String> {
-        self.rows.clone().flat_map(|row| self.columns.iter().map(move |column| (row, *column))).find_map(
-            |(row, column)| {
-                let found = screen.cell(row, column).map(vt100::Cell::contents).unwrap_or_default();
+        self.rows
+            .clone()
+            .flat_map(|row| self.columns.iter().map(move |column| (row, *column)))
+            .find_map(|(row, column)| {
+                let found = screen
+                    .cell(row, column)
+                    .map(vt100::Cell::contents)
+                    .unwrap_or_default();
                 let is_intact = !found.is_empty() && self.glyphs.contains(found);
                 (!is_intact).then(|| format!("unexpected {found:?} at row {row}, column {column}"))
-            },
-        )
+            })
     }
 }
 
@@ -59,7 +68,9 @@ fn find_defect(screen: &vt100::Screen, frame: &Frame) -> Option<String> {
 /// that the terminal is unaffected.
 pub fn assert_attacks_are_harmless(hub: &Hub, terminal: &Terminal, frame: &Frame) {
     let mut eve = hub.named(Encoding::Json, "eve");
-    wait::until("bob to subscribe", || (eve.call("publish ops hello").json()["subscribers"] == 1).then_some(()));
+    wait::until("bob to subscribe", || {
+        (eve.call("publish ops hello").json()["subscribers"] == 1).then_some(())
+    });
     terminal.wait_for_text("hello");
     terminal.type_text(DRAFT);
     terminal.wait_for_text(DRAFT);
@@ -78,25 +89,47 @@ pub fn assert_attacks_are_harmless(hub: &Hub, terminal: &Terminal, frame: &Frame
         let sentinel = format!("after-{number}-");
         wait::until(&format!("{sentinel} after {name}"), || {
             eve.call(&format!("publish ops {sentinel}")).ok();
-            terminal.wait_for_within(RESEND_INTERVAL, |screen| screen.contents().contains(&sentinel).then_some(()))
+            terminal.wait_for_within(RESEND_INTERVAL, |screen| {
+                screen.contents().contains(&sentinel).then_some(())
+            })
         });
         let is_intact = |screen: &vt100::Screen| find_defect(screen, frame).is_none().then_some(());
-        if terminal.wait_for_within(wait::DEFAULT_TIMEOUT, is_intact).is_none() {
+        if terminal
+            .wait_for_within(wait::DEFAULT_TIMEOUT, is_intact)
+            .is_none()
+        {
             let defect = terminal.with_screen(|screen| find_defect(screen, frame));
-            panic!("{name}: {}\n{}", defect.unwrap_or_default(), terminal.framed());
+            panic!(
+                "{name}: {}\n{}",
+                defect.unwrap_or_default(),
+                terminal.framed()
+            );
         }
 
         assert_eq!(terminal.bells(), 0, "{name} rang the bell");
         assert_eq!(terminal.clipboard(), None, "{name} wrote to the clipboard");
         let current_title = terminal.title();
-        assert!(current_title == title || !current_title.contains("owned"), "{name} set the title to {current_title:?}");
-        assert!(!current_title.chars().any(char::is_control), "{name} set the title to {current_title:?}");
+        assert!(
+            current_title == title || !current_title.contains("owned"),
+            "{name} set the title to {current_title:?}"
+        );
+        assert!(
+            !current_title.chars().any(char::is_control),
+            "{name} set the title to {current_title:?}"
+        );
 
         let bytes = terminal.raw_output();
         // The last escape sequence may be incomplete, so it is scanned in the next round.
-        let end = bytes.iter().rposition(|byte| *byte == b'\x1b').unwrap_or(0).max(checked);
+        let end = bytes
+            .iter()
+            .rposition(|byte| *byte == b'\x1b')
+            .unwrap_or(0)
+            .max(checked);
         let found = find_leaks(&bytes[checked..end], frame.is_allowed);
-        assert!(found.is_empty(), "{name}: unescaped content reached the terminal: {found:?}");
+        assert!(
+            found.is_empty(),
+            "{name}: unescaped content reached the terminal: {found:?}"
+        );
         checked = end;
     }
 }
@@ -109,7 +142,11 @@ fn send_attack(eve: &mut Client, text: &str) {
     eve.call_json(json!({"op": "publish", "channel": "ops", "data": {"say": text}}));
     let nested = (0..DEPTH).fold(json!(text), |inner, level| match level % 2 {
         0 => json!([inner]),
-        _ => Value::Object([(truncate(text, 200).to_owned(), inner)].into_iter().collect()),
+        _ => Value::Object(
+            [(truncate(text, 200).to_owned(), inner)]
+                .into_iter()
+                .collect(),
+        ),
     });
     eve.call_json(json!({"op": "publish", "channel": "ops", "data": nested}));
     eve.call_json(json!({"op": "topic", "channel": "ops", "topic": truncate(text, MAX_TOPIC)}));
@@ -121,26 +158,45 @@ fn send_attack(eve: &mut Client, text: &str) {
 #[test]
 fn attacks_do_not_affect_line_mode() {
     let hub = Hub::start();
-    let terminal = Terminal::builder().hub(&hub).args(["--plain", "--name", "bob", "--join", "ops"]).start();
+    let terminal = Terminal::builder()
+        .hub(&hub)
+        .args(["--plain", "--name", "bob", "--join", "ops"])
+        .start();
     assert_attacks_are_harmless(&hub, &terminal, &NO_FRAME);
 }
 
 /// The two sidebar borders of a screen with 50 rows and 100 columns.
-const BOTH_SIDEBARS: Frame = Frame { columns: &[17, 83], rows: 1..48, glyphs: "│", is_allowed: |_| false };
+const BOTH_SIDEBARS: Frame = Frame {
+    columns: &[17, 83],
+    rows: 1..48,
+    glyphs: "│",
+    is_allowed: |_| false,
+};
 /// A screen that is too narrow for sidebars.
-const NO_SIDEBARS: Frame = Frame { columns: &[], rows: 0..0, glyphs: "", is_allowed: |_| false };
+const NO_SIDEBARS: Frame = Frame {
+    columns: &[],
+    rows: 0..0,
+    glyphs: "",
+    is_allowed: |_| false,
+};
 
 #[test]
 fn attacks_do_not_affect_full_screen() {
     let (hub, home) = (Hub::start(), home_with_config("bell = 'never'"));
-    let terminal = ops_terminal(&hub, "bob").home(home.path()).size(50, 100).start_in_ops();
+    let terminal = ops_terminal(&hub, "bob")
+        .home(home.path())
+        .size(50, 100)
+        .start_in_ops();
     assert_attacks_are_harmless(&hub, &terminal, &BOTH_SIDEBARS);
 }
 
 #[test]
 fn attacks_do_not_affect_narrow_screen() {
     let (hub, home) = (Hub::start(), home_with_config("bell = 'never'"));
-    let terminal = ops_terminal(&hub, "bob").home(home.path()).size(50, 40).start_in_ops();
+    let terminal = ops_terminal(&hub, "bob")
+        .home(home.path())
+        .size(50, 40)
+        .start_in_ops();
     assert_attacks_are_harmless(&hub, &terminal, &NO_SIDEBARS);
 }
 
@@ -159,7 +215,7 @@ fn flood_loses_no_keystrokes() {
         eve.send(&format!("publish ops message number {n}"));
         if n % (FLOOD / text.len()) == 0 {
             if let Some(letter) = letters.next() {
-            bob.type_text(&letter.to_string());
+                bob.type_text(&letter.to_string());
             }
         }
     }
@@ -180,7 +236,12 @@ fn flood_loses_no_keystrokes() {
 
 #[test]
 fn find_defect_detects_damaged_border_and_misplaced_cursor() {
-    const FRAME: Frame = Frame { columns: &[3, 9], rows: 0..2, glyphs: "│┤├", is_allowed: |_| false };
+    const FRAME: Frame = Frame {
+        columns: &[3, 9],
+        rows: 0..2,
+        glyphs: "│┤├",
+        is_allowed: |_| false,
+    };
     let intact = format!("ab │     │ x\r\n漢字│  \r\x1b[2;4H├     ┤\r\n> {DRAFT}");
     let defect_after = |bytes: &str| {
         let mut parser = vt100::Parser::new(4, 40, 0);
@@ -188,6 +249,14 @@ fn find_defect_detects_damaged_border_and_misplaced_cursor() {
         find_defect(parser.screen(), &FRAME)
     };
     assert_eq!(defect_after(&intact), None);
-    assert!(defect_after(&format!("{intact}\x1b[1;10Hx\x1b[3;1H")).unwrap().contains("row 0, column 9"));
-    assert!(defect_after(&format!("{intact}\x1b[1;1H")).unwrap().starts_with("the cursor"));
+    assert!(
+        defect_after(&format!("{intact}\x1b[1;10Hx\x1b[3;1H"))
+            .unwrap()
+            .contains("row 0, column 9")
+    );
+    assert!(
+        defect_after(&format!("{intact}\x1b[1;1H"))
+            .unwrap()
+            .starts_with("the cursor")
+    );
 }

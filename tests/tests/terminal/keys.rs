@@ -1,14 +1,17 @@
 //! Key bindings, mouse input and pasting.
 
-use crate::support::{home_with_config, ops_terminal, wait_for_sidebar_entry, start_user, text_client, wait_for_conversation, wait_for_status, BuilderExt};
+use crate::support::{
+    BuilderExt, home_with_config, ops_terminal, start_user, text_client, wait_for_conversation,
+    wait_for_sidebar_entry, wait_for_status,
+};
 use hubbub_tests::terminal::Button;
-use hubbub_tests::{wait, Client, Encoding, Hub, Terminal};
+use hubbub_tests::{Client, Encoding, Hub, Terminal, wait};
 use rustix::process::Signal;
 
 /// Publishes `count` numbered messages to `channel`.
 fn publish_numbered(client: &mut Client, channel: &str, prefix: &str, count: usize) {
     for n in 0..count {
-    client.call(&format!("publish {channel} {prefix} {n}")).ok();
+        client.call(&format!("publish {channel} {prefix} {n}")).ok();
     }
 }
 
@@ -52,7 +55,8 @@ fn tab_completes_commands_channels_names_and_services() {
     bob.type_text("/whois mal");
     bob.press("tab");
     bob.wait_for_input("› /whois mallory");
-    // The popup opens if the name was known before the client list arrived. The first Enter then only closes it.
+    // The popup opens if the name was known before the client list arrived. The first Enter then
+    // only closes it.
     bob.press("enter");
     bob.press("enter");
     bob.wait_for_text("name: mallory");
@@ -111,7 +115,9 @@ fn input_history_persists_without_secrets() {
 #[test]
 fn conversations_switch_by_number_arrow_search_and_click() {
     let hub = Hub::start();
-    let bob = ops_terminal(&hub, "bob").args(["--join", "dev", "--join", "web"]).start();
+    let bob = ops_terminal(&hub, "bob")
+        .args(["--join", "dev", "--join", "web"])
+        .start();
     wait_for_conversation(&bob, "web");
     bob.type_text("a draft");
     for (key, expected) in [
@@ -181,8 +187,12 @@ fn folded_messages_expand_by_click_and_key() {
     let hub = Hub::start();
     let bob = start_user(&hub, "bob");
     let mut build = hub.named(Encoding::Json, "build");
-    let steps: Vec<_> = (0..30).map(|n| serde_json::json!({"step": n, "well": true})).collect();
-    build.call_json(serde_json::json!({"op": "publish", "channel": "ops", "data": {"steps": steps}})).ok();
+    let steps: Vec<_> = (0..30)
+        .map(|n| serde_json::json!({"step": n, "well": true}))
+        .collect();
+    build
+        .call_json(serde_json::json!({"op": "publish", "channel": "ops", "data": {"steps": steps}}))
+        .ok();
     let row = bob.row_of("build │ {steps: [");
     bob.wait_until_absent("\"step\": 29");
     bob.click(row, 60);
@@ -230,7 +240,10 @@ fn copy_mode_copies_to_clipboard() {
     bob.wait_for_text("line 2");
     bob.press("alt-c");
     wait_for_status(&bob, "copy: arrows move");
-    assert!(!bob.modes().mouse, "copy mode must release the mouse for native selection");
+    assert!(
+        !bob.modes().mouse,
+        "copy mode must release the mouse for native selection"
+    );
     for key in ["up", "space", "up"] {
         bob.press(key);
     }
@@ -252,7 +265,10 @@ fn only_long_paste_requires_confirmation() {
     bob.press("enter");
     assert_eq!(eve.event().get("data"), "one\ntwo\nthree");
 
-    let many = (0..20).map(|n| format!("line {n}")).collect::<Vec<_>>().join("\n");
+    let many = (0..20)
+        .map(|n| format!("line {n}"))
+        .collect::<Vec<_>>()
+        .join("\n");
     bob.paste(&many);
     bob.wait_for_text("line 19");
     bob.press("enter");
@@ -316,7 +332,10 @@ fn keys_toggle_sidebars_and_mute_conversation() {
     eve.call("publish ops bob, are you there?").ok();
     wait_for_sidebar_entry(&bob, 2, "ops 1");
     let row = bob.row_of("2 ops");
-    assert!(bob.cell(row, 2).dim(), "a muted conversation must be dimmed");
+    assert!(
+        bob.cell(row, 2).dim(),
+        "a muted conversation must be dimmed"
+    );
     assert_eq!(bob.bells(), 0);
 }
 
@@ -340,8 +359,16 @@ fn ctrl_z_suspends_and_fg_resumes() {
     let script = "set -m; \"$0\" --server \"$1\" --name bob --join ops; echo in the shell again; \
                   read -r line; echo \"read $line\"; fg >/dev/null; echo \"ended with $?\"";
     let hubbub = hubbub_tests::process::binaries::hubbub();
-    let args = ["-c".into(), script.into(), hubbub.into_os_string(), hub.addr().to_string().into()];
-    let shell = Terminal::builder().program("bash").args::<std::ffi::OsString>(args).start();
+    let args = [
+        "-c".into(),
+        script.into(),
+        hubbub.into_os_string(),
+        hub.addr().to_string().into(),
+    ];
+    let shell = Terminal::builder()
+        .program("bash")
+        .args::<std::ffi::OsString>(args)
+        .start();
     wait_for_conversation(&shell, "ops");
     shell.type_text("a draft");
     shell.wait_for_input("› a draft");
@@ -354,7 +381,9 @@ fn ctrl_z_suspends_and_fg_resumes() {
 
     shell.type_line("meanwhile");
     wait::until("the shell to read the line", || {
-        String::from_utf8_lossy(&shell.raw_output()).contains("read meanwhile").then_some(())
+        String::from_utf8_lossy(&shell.raw_output())
+            .contains("read meanwhile")
+            .then_some(())
     });
     wait_for_conversation(&shell, "ops");
     shell.wait_for_input("› a draft");
@@ -368,8 +397,12 @@ fn ctrl_z_suspends_and_fg_resumes() {
 
 /// Returns the PID of the only child of `parent`.
 fn child_of(parent: u32) -> u32 {
-    let children = std::fs::read_to_string(format!("/proc/{parent}/task/{parent}/children")).unwrap();
-    children.trim().parse().unwrap_or_else(|_| panic!("expected one child of {parent}: {children:?}"))
+    let children =
+        std::fs::read_to_string(format!("/proc/{parent}/task/{parent}/children")).unwrap();
+    children
+        .trim()
+        .parse()
+        .unwrap_or_else(|_| panic!("expected one child of {parent}: {children:?}"))
 }
 
 /// Returns the state letter from `/proc/PID/stat`.

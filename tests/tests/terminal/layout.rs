@@ -1,13 +1,18 @@
 //! Screen snapshots at several sizes, overlays, colors, and the screenshot in the documentation.
 
-use crate::support::{ops_terminal, row_text, wait_for_subscribers, wait_for_sidebar_entry, text_client, wait_for_conversation, wait_for_status, wait_for_header, BuilderExt};
-use hubbub_tests::{assert_screen, Client, Encoding, Hub, Terminal};
-use serde_json::{json, Value};
+use crate::support::{
+    BuilderExt, ops_terminal, row_text, text_client, wait_for_conversation, wait_for_header,
+    wait_for_sidebar_entry, wait_for_status, wait_for_subscribers,
+};
+use hubbub_tests::{Client, Encoding, Hub, Terminal, assert_screen};
+use serde_json::{Value, json};
 use std::path::Path;
 
 /// Publishes text or JSON to `#ops`.
 fn publish(client: &mut Client, data: Value) {
-    client.call_json(json!({"op": "publish", "channel": "ops", "data": data})).ok();
+    client
+        .call_json(json!({"op": "publish", "channel": "ops", "data": data}))
+        .ok();
 }
 
 /// Starts a terminal for `bob` that shows every kind of message in `#ops`, and a short draft.
@@ -32,10 +37,23 @@ fn sample_conversation(hub: &Hub) -> Terminal {
     wait_for_header(&bob, "Release 4.2");
 
     publish(ann, json!("good morning"));
-    publish(kenji, json!("おはようございます、リリースの準備ができました。"));
-    let long = "a sentence that is longer than a line of most screens, so that it goes on in the next one";
-    publish(eve, json!(format!("{long}, and a word without a blank: {}", "x".repeat(120))));
-    publish(ann, json!({"build": 512, "branch": "release-4.2", "passed": true, "failed": [], "took_s": 81.4}));
+    publish(
+        kenji,
+        json!("おはようございます、リリースの準備ができました。"),
+    );
+    let long =
+        "a sentence that is longer than a line of most screens, so that it goes on in the next one";
+    publish(
+        eve,
+        json!(format!(
+            "{long}, and a word without a blank: {}",
+            "x".repeat(120)
+        )),
+    );
+    publish(
+        ann,
+        json!({"build": 512, "branch": "release-4.2", "passed": true, "failed": [], "took_s": 81.4}),
+    );
     publish(eve, json!("bob: is that yours?"));
     bob.type_line("/me looks");
     bob.wait_for_text("bob looks");
@@ -77,9 +95,12 @@ fn conversation_matches_snapshots_at_several_sizes() {
 fn overlays_match_snapshots() {
     let hub = Hub::with(["--name", "alpha"]);
     let bob = sample_conversation(&hub);
-    for (name, key, text) in
-        [("help", "f1", ""), ("switcher", "ctrl-k", "o"), ("search", "ctrl-f", "line"), ("copy", "alt-c", "")]
-    {
+    for (name, key, text) in [
+        ("help", "f1", ""),
+        ("switcher", "ctrl-k", "o"),
+        ("search", "ctrl-f", "line"),
+        ("copy", "alt-c", ""),
+    ] {
         bob.press(key);
         bob.type_text(text);
         assert_screen(&bob, name);
@@ -108,13 +129,19 @@ fn resize_preserves_draft_cursor_and_scroll_position() {
     let bob = ops_terminal(&hub, "bob").start_in_ops();
     let mut eve = text_client(&hub, "eve");
     for n in 0..60 {
-        eve.call(&format!("publish ops line {n} {}", "and more of it ".repeat(n % 11))).ok();
+        eve.call(&format!(
+            "publish ops line {n} {}",
+            "and more of it ".repeat(n % 11)
+        ))
+        .ok();
     }
     bob.wait_for_text("line 59");
 
-    bob.type_text("a draft that is longer than what a small screen has room for in one of its lines");
+    bob.type_text(
+        "a draft that is longer than what a small screen has room for in one of its lines",
+    );
     for _ in 0..20 {
-    bob.press("left");
+        bob.press("left");
     }
     bob.press("page-up");
     let after_one_page = bob.wait_for_text("newer messages, press End");
@@ -126,7 +153,10 @@ fn resize_preserves_draft_cursor_and_scroll_position() {
 
     let snapshot = |screen: &vt100::Screen| {
         // Skip the status line, which changes independently.
-        let lines: Vec<String> = (0..24).filter(|row| *row != 22).map(|row| row_text(screen, row)).collect();
+        let lines: Vec<String> = (0..24)
+            .filter(|row| *row != 22)
+            .map(|row| row_text(screen, row))
+            .collect();
         (lines, screen.cursor_position())
     };
     let before = bob.wait_for("a complete frame", |screen| Some(snapshot(screen)));
@@ -135,11 +165,16 @@ fn resize_preserves_draft_cursor_and_scroll_position() {
         bob.wait_for("the cursor in the draft", |screen| {
             let drawn = screen.contents().contains("newer") || rows == 3;
             let (row, column) = screen.cursor_position();
-            let left = column.checked_sub(1).and_then(|c| screen.cell(row, c)).map(vt100::Cell::contents);
+            let left = column
+                .checked_sub(1)
+                .and_then(|c| screen.cell(row, c))
+                .map(vt100::Cell::contents);
             (drawn && left.is_some_and(|c| !c.is_empty())).then_some(())
         });
         bob.resize(24, 100);
-        bob.wait_for("the original screen", |screen| (snapshot(screen) == before).then_some(()));
+        bob.wait_for("the original screen", |screen| {
+            (snapshot(screen) == before).then_some(())
+        });
     }
     bob.type_text("X");
     bob.wait_for_text("room forX in");
@@ -149,8 +184,12 @@ fn resize_preserves_draft_cursor_and_scroll_position() {
 fn colors(terminal: &Terminal) -> Vec<vt100::Color> {
     let (rows, columns) = terminal.size();
     let cells = (0..rows).flat_map(|row| (0..columns).map(move |column| (row, column)));
-    let all_colors = cells.map(|(row, column)| terminal.cell(row, column)).flat_map(|c| [c.fgcolor(), c.bgcolor()]);
-    all_colors.filter(|color| *color != vt100::Color::Default).collect()
+    let all_colors = cells
+        .map(|(row, column)| terminal.cell(row, column))
+        .flat_map(|c| [c.fgcolor(), c.bgcolor()]);
+    all_colors
+        .filter(|color| *color != vt100::Color::Default)
+        .collect()
 }
 
 /// Returns the color of the sender `name` in front of the message `text`.
@@ -160,7 +199,9 @@ fn sender_color(terminal: &Terminal, name: &str, text: &str) -> vt100::Color {
         let letters = (0..3).map(|n| terminal.cell(row, column + n).contents().to_owned());
         letters.collect::<String>() == name
     });
-    terminal.cell(row, found.expect("the row contains the name")).fgcolor()
+    terminal
+        .cell(row, found.expect("the row contains the name"))
+        .fgcolor()
 }
 
 #[test]
@@ -168,7 +209,10 @@ fn name_colors_are_consistent_and_can_be_disabled() {
     let hub = Hub::with(["--name", "alpha"]);
     let bob = ops_terminal(&hub, "bob").true_color().start_in_ops();
     let dan = ops_terminal(&hub, "dan").true_color().start_in_ops();
-    let light = ops_terminal(&hub, "liz").true_color().env("COLORFGBG", "0;15").start_in_ops();
+    let light = ops_terminal(&hub, "liz")
+        .true_color()
+        .env("COLORFGBG", "0;15")
+        .start_in_ops();
     let plain = ops_terminal(&hub, "pat").start_in_ops();
     let mut eve = hub.named(Encoding::Json, "eve");
     let mut ann = hub.named(Encoding::Json, "ann");
@@ -185,7 +229,10 @@ fn name_colors_are_consistent_and_can_be_disabled() {
         assert_eq!(color, sender_color(&dan, name, text));
         assert_ne!(color, sender_color(&light, name, text));
     }
-    assert_ne!(sender_color(&bob, "eve", "hello all"), sender_color(&bob, "ann", "hello bob"));
+    assert_ne!(
+        sender_color(&bob, "eve", "hello all"),
+        sender_color(&bob, "ann", "hello bob")
+    );
     assert!(!colors(&bob).is_empty());
 
     for key in ["f1", "escape", "ctrl-k"] {
@@ -203,9 +250,12 @@ fn documentation_screenshot_is_current() {
     for client in [&mut *ann, &mut *carol, &mut *build] {
         client.call("subscribe ops").ok();
     }
-    ann.call("topic ops Release 4.2 goes out today; on call: carol").ok();
+    ann.call("topic ops Release 4.2 goes out today; on call: carol")
+        .ok();
 
-    let bob = ops_terminal(&hub, "bob").args(["--join", "dev", "--join", "alerts"]).start();
+    let bob = ops_terminal(&hub, "bob")
+        .args(["--join", "dev", "--join", "alerts"])
+        .start();
     wait_for_conversation(&bob, "alerts");
     bob.type_line("/mute");
     wait_for_status(&bob, "muted alerts");
@@ -216,8 +266,14 @@ fn documentation_screenshot_is_current() {
     wait_for_header(&bob, "Release 4.2");
 
     publish(ann, json!("4.2 is tagged, the build is running"));
-    publish(build, json!({"build": 512, "branch": "release-4.2", "passed": true, "tests": 4031, "took_s": 81.4}));
-    publish(carol, json!("staging has run it for an hour, and the error rate is where it was. Go ahead"));
+    publish(
+        build,
+        json!({"build": 512, "branch": "release-4.2", "passed": true, "tests": 4031, "took_s": 81.4}),
+    );
+    publish(
+        carol,
+        json!("staging has run it for an hour, and the error rate is where it was. Go ahead"),
+    );
     bob.wait_for_text("Go ahead");
     bob.type_line("eu-1 first then. Starting now");
     bob.wait_for_text("Starting now");
@@ -226,10 +282,16 @@ fn documentation_screenshot_is_current() {
     publish(carol, json!("/me prepares the announcement"));
     bob.wait_for_text("announcement");
 
-    for (channel, text) in [("dev", "who reviews 1187?"), ("dev", "I do"), ("alerts", "disk 81 %")] {
+    for (channel, text) in [
+        ("dev", "who reviews 1187?"),
+        ("dev", "I do"),
+        ("alerts", "disk 81 %"),
+    ] {
         carol.call(&format!("publish {channel} {text}")).ok();
     }
-    carol.call("msg bob shall I tell the customers now, or after us-1?").ok();
+    carol
+        .call("msg bob shall I tell the customers now, or after us-1?")
+        .ok();
     wait_for_sidebar_entry(&bob, 5, "@carol 1!");
     bob.wait_for_text("│ 4 members");
     bob.type_text("us-1 is next, tell them when it is d");
@@ -248,7 +310,9 @@ fn check_screenshot(document: &str) {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut screen = std::fs::read_to_string(root.join("tests/terminal/screens/tour.txt")).unwrap();
     // Replace the snapshot's placeholders with plausible values.
-    screen = screen.replace("Www dd Mmm yyyy", "Fri 20 Nov 2026").replace("   N ms", " 0.4 ms");
+    screen = screen
+        .replace("Www dd Mmm yyyy", "Fri 20 Nov 2026")
+        .replace("   N ms", " 0.4 ms");
     for minute in 2.. {
         if !screen.contains("hh:mm") {
             break;
@@ -258,14 +322,21 @@ fn check_screenshot(document: &str) {
 
     let path = root.join("..").join(document);
     let text = std::fs::read_to_string(&path).unwrap();
-    let (before, rest) = text.split_once(START).unwrap_or_else(|| panic!("{document} has no {START}"));
-    let (actual, after) = rest.split_once(END).unwrap_or_else(|| panic!("{document} has no {END}"));
+    let (before, rest) = text
+        .split_once(START)
+        .unwrap_or_else(|| panic!("{document} has no {START}"));
+    let (actual, after) = rest
+        .split_once(END)
+        .unwrap_or_else(|| panic!("{document} has no {END}"));
     let expected = format!("```text\n{screen}```\n");
     if actual == expected {
         return;
     }
 
     let update = std::env::var_os("UPDATE_SCREENS").is_some_and(|value| value != "0");
-    assert!(update, "{document} has an outdated screenshot; run with UPDATE_SCREENS=1 to update it:\n{expected}");
+    assert!(
+        update,
+        "{document} has an outdated screenshot; run with UPDATE_SCREENS=1 to update it:\n{expected}"
+    );
     std::fs::write(&path, format!("{before}{START}{expected}{END}{after}")).unwrap();
 }

@@ -1,6 +1,8 @@
 //! Startup failures, restoring the terminal on exit, and extreme screen sizes.
 
-use crate::support::{ops_terminal, start_user, text_client, wait_for_conversation, wait_for_status};
+use crate::support::{
+    ops_terminal, start_user, text_client, wait_for_conversation, wait_for_status,
+};
 use hubbub_tests::{Encoding, Hub, Terminal};
 use rustix::process::Signal;
 
@@ -51,7 +53,9 @@ fn connection_failure_prints_address_without_starting_ui() {
 #[test]
 fn taken_name_fails_without_starting_ui() {
     let hub = Hub::start();
-    let Some(_eve) = hub.remote_client(Encoding::Text, "eve") else { return };
+    let Some(_eve) = hub.remote_client(Encoding::Text, "eve") else {
+        return;
+    };
     let bob = Terminal::start(&hub, &["--name", "eve"]);
     assert_eq!(bob.exit_code(), 1);
     bob.wait_for_text("hubbub: name-taken: ");
@@ -65,14 +69,21 @@ fn extreme_sizes_do_not_crash() {
     let mut eve = text_client(&hub, "eve");
     for (rows, columns) in [(1, 1), (2, 5), (5, 2), (3, 3), (200, 500)] {
         let bob = ops_terminal(&hub, "bob").size(rows, columns).start();
-        bob.wait_for("the alternate screen", |screen| screen.alternate_screen().then_some(()));
+        bob.wait_for("the alternate screen", |screen| {
+            screen.alternate_screen().then_some(())
+        });
         bob.type_text("ab");
-        for key in ["f1", "ctrl-c", "ctrl-k", "ctrl-c", "ctrl-f", "ctrl-c", "alt-c", "ctrl-c", "page-up"] {
+        for key in [
+            "f1", "ctrl-c", "ctrl-k", "ctrl-c", "ctrl-f", "ctrl-c", "alt-c", "ctrl-c", "page-up",
+        ] {
             bob.press(key);
         }
         // The `vt100` emulator panics on a wide character in a single-column screen.
         let wide = if columns == 1 { "" } else { "漢字" };
-        eve.call(&format!("publish ops words {wide} {{\"a\": [1, 2, 3]}} and more words")).ok();
+        eve.call(&format!(
+            "publish ops words {wide} {{\"a\": [1, 2, 3]}} and more words"
+        ))
+        .ok();
         bob.resize(24, 100);
         wait_for_conversation(&bob, "ops");
         // Scroll to the end, because Page Up may have been handled after the message arrived.

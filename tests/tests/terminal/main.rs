@@ -3,13 +3,13 @@
 #![allow(clippy::unwrap_used)]
 
 mod attacks;
-mod failover;
+mod chat;
 mod config;
-mod lifecycle;
+mod failover;
 mod harness;
 mod hostile;
 mod keys;
 mod layout;
+mod lifecycle;
 mod notifications;
 mod support;
-mod chat;

@@ -1,12 +1,18 @@
 //! The bell, the window title, focus tracking and the away status.
 
-use crate::support::{home_with_config, ops_terminal, wait_for_sidebar_entry, text_client, wait_for_conversation, wait_for_status};
-use hubbub_tests::{hubbub, wait, Hub, Terminal};
+use crate::support::{
+    home_with_config, ops_terminal, text_client, wait_for_conversation, wait_for_sidebar_entry,
+    wait_for_status,
+};
+use hubbub_tests::{Hub, Terminal, hubbub, wait};
 use std::time::Duration;
 
 /// Starts a terminal for `bob` that joins `#ops` and `#dev` and shows `#ops`.
 fn start_bob(hub: &Hub, home: &tempfile::TempDir) -> Terminal {
-    let bob = ops_terminal(hub, "bob").args(["--join", "dev"]).home(home.path()).start();
+    let bob = ops_terminal(hub, "bob")
+        .args(["--join", "dev"])
+        .home(home.path())
+        .start();
     wait_for_conversation(&bob, "dev");
     bob.press("alt-2");
     wait_for_conversation(&bob, "ops");
@@ -16,16 +22,23 @@ fn start_bob(hub: &Hub, home: &tempfile::TempDir) -> Terminal {
 /// Waits until the bell has rung `times` times in total.
 #[track_caller]
 fn wait_for_bells(terminal: &Terminal, times: usize) {
-    wait::until(&format!("{times} bells (currently {})", terminal.bells()), || {
-        (terminal.bells() == times).then_some(())
-    });
+    wait::until(
+        &format!("{times} bells (currently {})", terminal.bells()),
+        || (terminal.bells() == times).then_some(()),
+    );
 }
 
 /// Waits until the window title is `title`.
 #[track_caller]
 fn wait_for_title(terminal: &Terminal, title: &str) {
-    let matched = wait::within(wait::DEFAULT_TIMEOUT, || (terminal.title() == title).then_some(()));
-    assert!(matched.is_some(), "the title is {:?}, expected {title:?}", terminal.title());
+    let matched = wait::within(wait::DEFAULT_TIMEOUT, || {
+        (terminal.title() == title).then_some(())
+    });
+    assert!(
+        matched.is_some(),
+        "the title is {:?}, expected {title:?}",
+        terminal.title()
+    );
 }
 
 #[test]
@@ -55,9 +68,18 @@ fn mentions_ring_bell_and_update_title() {
 #[test]
 fn bell_settings_all_and_never_are_honored() {
     let hub = Hub::start();
-    let (loud_home, silent_home) = (home_with_config("bell = 'all'"), home_with_config("bell = 'never'\ntitle = false"));
-    let loud = ops_terminal(&hub, "loud").args(["--join", "dev"]).home(loud_home.path()).start();
-    let silent = ops_terminal(&hub, "silent").args(["--join", "dev"]).home(silent_home.path()).start();
+    let (loud_home, silent_home) = (
+        home_with_config("bell = 'all'"),
+        home_with_config("bell = 'never'\ntitle = false"),
+    );
+    let loud = ops_terminal(&hub, "loud")
+        .args(["--join", "dev"])
+        .home(loud_home.path())
+        .start();
+    let silent = ops_terminal(&hub, "silent")
+        .args(["--join", "dev"])
+        .home(silent_home.path())
+        .start();
     for terminal in [&loud, &silent] {
         wait_for_conversation(terminal, "dev");
         terminal.press("alt-2");
@@ -107,7 +129,10 @@ fn bell_rings_when_unfocused_but_not_when_muted() {
     wait_for_conversation(&bob, "ops");
     eve.call("publish dev bob, in a silent place").ok();
     wait_for_sidebar_entry(&bob, 3, "dev 1");
-    assert_eq!((bob.bells(), bob.title().as_str()), (bells_before, "ops · hubbub"));
+    assert_eq!(
+        (bob.bells(), bob.title().as_str()),
+        (bells_before, "ops · hubbub")
+    );
 }
 
 #[test]
@@ -115,9 +140,21 @@ fn high_priority_notification_rings_and_shows_details() {
     let (hub, home) = (Hub::start(), home_with_config(""));
     let bob = start_bob(&hub, &home);
     let publish = |priority, text| {
-        let flags =
-            ["--title", "db1", "--priority", priority, "--tag", "disk", "--click", "https://db1.example"];
-        hubbub(&hub, [&["--name", "eve", "pub", "dev", text], &flags[..]].concat()).ok();
+        let flags = [
+            "--title",
+            "db1",
+            "--priority",
+            priority,
+            "--tag",
+            "disk",
+            "--click",
+            "https://db1.example",
+        ];
+        hubbub(
+            &hub,
+            [&["--name", "eve", "pub", "dev", text], &flags[..]].concat(),
+        )
+        .ok();
     };
     publish("default", "disk at 80 %");
     wait_for_sidebar_entry(&bob, 3, "dev 1");
@@ -137,7 +174,11 @@ fn away_status_lasts_until_next_key() {
     let mut eve = text_client(&hub, "eve");
     let mut wait_for_welcome = |expected: &str| {
         wait::until(&format!("the welcome {expected:?}"), || {
-            eve.call("whois bob").rows().iter().any(|row| row.trim() == expected).then_some(())
+            eve.call("whois bob")
+                .rows()
+                .iter()
+                .any(|row| row.trim() == expected)
+                .then_some(())
         });
     };
     bob.type_line("/welcome ask me anything");

@@ -1,7 +1,7 @@
 //! Helpers that start terminals and wait for parts of the screen.
 
 use hubbub_tests::terminal::Builder;
-use hubbub_tests::{wait, Client, Encoding, Hub, Terminal};
+use hubbub_tests::{Client, Encoding, Hub, Terminal, wait};
 
 /// Starts a terminal of 24 rows and 100 columns, and waits until it shows `#ops`.
 pub fn start_user(hub: &Hub, name: &str) -> Terminal {
@@ -10,7 +10,9 @@ pub fn start_user(hub: &Hub, name: &str) -> Terminal {
 
 /// Returns a builder for a terminal that joins `#ops` as `name`.
 pub fn ops_terminal(hub: &Hub, name: &str) -> Builder {
-    Terminal::builder().hub(hub).args(["--name", name, "--join", "ops"])
+    Terminal::builder()
+        .hub(hub)
+        .args(["--name", name, "--join", "ops"])
 }
 
 /// An extension of [`Builder`] for terminals that join `#ops`.
@@ -47,14 +49,18 @@ pub fn text_client(hub: &Hub, name: &str) -> Client {
 pub fn wait_for_conversation(terminal: &Terminal, conversation: &str) {
     let start = format!(" {conversation} ");
     terminal.wait_for(&format!("{conversation} in the header"), |screen| {
-        (row_text(screen, 0) + " ").starts_with(&start).then_some(())
+        (row_text(screen, 0) + " ")
+            .starts_with(&start)
+            .then_some(())
     });
 }
 
 /// Waits until the header contains `text`.
 #[track_caller]
 pub fn wait_for_header(terminal: &Terminal, text: &str) {
-    terminal.wait_for(&format!("{text:?} in the header"), |screen| row_text(screen, 0).contains(text).then_some(()));
+    terminal.wait_for(&format!("{text:?} in the header"), |screen| {
+        row_text(screen, 0).contains(text).then_some(())
+    });
 }
 
 /// Waits until sidebar entry `number` reads `text`: a conversation's name and its unread counts.
@@ -88,7 +94,12 @@ pub fn status_line(screen: &vt100::Screen) -> String {
 /// Returns one row of the screen without trailing spaces.
 pub fn row_text(screen: &vt100::Screen, row: u16) -> String {
     let (_, columns) = screen.size();
-    screen.rows(0, columns).nth(usize::from(row)).unwrap_or_default().trim_end().to_owned()
+    screen
+        .rows(0, columns)
+        .nth(usize::from(row))
+        .unwrap_or_default()
+        .trim_end()
+        .to_owned()
 }
 
 /// Collapses each run of whitespace into a single space.

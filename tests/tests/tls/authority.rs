@@ -16,8 +16,15 @@ impl Authority {
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.distinguished_name.push(DnType::CommonName, name);
         let key = KeyPair::generate().unwrap();
-        std::fs::write(dir.join(format!("{name}.pem")), params.self_signed(&key).unwrap().pem()).unwrap();
-        Authority { dir: dir.to_owned(), issuer: Issuer::new(params, key) }
+        std::fs::write(
+            dir.join(format!("{name}.pem")),
+            params.self_signed(&key).unwrap().pem(),
+        )
+        .unwrap();
+        Authority {
+            dir: dir.to_owned(),
+            issuer: Issuer::new(params, key),
+        }
     }
 
     /// Issues a certificate with the common name `name`, and returns the paths of the certificate
@@ -40,7 +47,10 @@ impl Authority {
 
         let key = KeyPair::generate().unwrap();
         let certificate = params.signed_by(&key, &self.issuer).unwrap();
-        let paths = (self.dir.join(format!("{name}-cert.pem")), self.dir.join(format!("{name}-key.pem")));
+        let paths = (
+            self.dir.join(format!("{name}-cert.pem")),
+            self.dir.join(format!("{name}-key.pem")),
+        );
         std::fs::write(&paths.1, key.serialize_pem()).unwrap();
         std::fs::write(&paths.0, certificate.pem()).unwrap();
         paths

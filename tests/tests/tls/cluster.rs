@@ -5,17 +5,21 @@ use crate::fingerprint;
 use futures::executor::{block_on, block_on_stream};
 use hubbub_client::{Event, Options};
 use hubbub_tests::cluster::wait_converged;
-use hubbub_tests::{hub, wait, Hub};
+use hubbub_tests::{Hub, hub, wait};
 use std::path::Path;
 
 fn start(run_dir: &Path, name: &str, args: &[&str]) -> Hub {
-    hub::builder().run_dir(run_dir).name(name).args(args.iter().copied()).start()
+    hub::builder()
+        .run_dir(run_dir)
+        .name(name)
+        .args(args.iter().copied())
+        .start()
 }
 
 /// Connects to `first`, kills it, and returns the name of the server that the client reconnects to.
 fn failover_target(first: Hub) -> String {
-    let options =
-        Options::new(format!("tls://{}", first.addr())).fingerprint(fingerprint(&first).parse().unwrap());
+    let options = Options::new(format!("tls://{}", first.addr()))
+        .fingerprint(fingerprint(&first).parse().unwrap());
     let client = block_on(options.connect()).unwrap();
     let events = client.events();
     first.kill();

@@ -4,12 +4,12 @@
 
 mod authority;
 mod certificates;
-mod cluster;
 mod cli;
-mod stress;
+mod cluster;
 mod protocols;
+mod stress;
 
-use hubbub_tests::{hub, Hub};
+use hubbub_tests::{Hub, hub};
 use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -21,13 +21,21 @@ use std::sync::Arc;
 
 /// Starts a hub with a self-signed certificate.
 fn self_signed_hub<const N: usize>(args: [&str; N]) -> Hub {
-    hub::builder().args(["--tls", "self-signed"]).args(args).start()
+    hub::builder()
+        .args(["--tls", "self-signed"])
+        .args(args)
+        .start()
 }
 
 /// Returns the options that make a hub serve `certificate`.
 fn certificate_args(certificate: &Path, key: &Path) -> [String; 4] {
     let text = |path: &Path| path.to_str().unwrap().to_owned();
-    ["--tls-cert".into(), text(certificate), "--tls-key".into(), text(key)]
+    [
+        "--tls-cert".into(),
+        text(certificate),
+        "--tls-key".into(),
+        text(key),
+    ]
 }
 
 /// Returns the path of a hub's self-signed certificate.
@@ -50,12 +58,20 @@ fn session(trusted: &Path, identity: Option<(&Path, &Path)>) -> ClientConnection
         roots.add(certificate.unwrap()).unwrap();
     }
     let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()));
-    let builder = builder.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots);
+    let builder = builder
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_root_certificates(roots);
     let config = match identity {
         None => builder.with_no_client_auth(),
         Some((certificate, key)) => {
-            let chain = CertificateDer::pem_file_iter(certificate).unwrap().map(Result::unwrap).collect();
-            builder.with_client_auth_cert(chain, PrivateKeyDer::from_pem_file(key).unwrap()).unwrap()
+            let chain = CertificateDer::pem_file_iter(certificate)
+                .unwrap()
+                .map(Result::unwrap)
+                .collect();
+            builder
+                .with_client_auth_cert(chain, PrivateKeyDer::from_pem_file(key).unwrap())
+                .unwrap()
         }
     };
     ClientConnection::new(Arc::new(config), ServerName::try_from("localhost").unwrap()).unwrap()
@@ -64,7 +80,9 @@ fn session(trusted: &Path, identity: Option<(&Path, &Path)>) -> ClientConnection
 /// Sends `bytes` over TLS, and returns everything received until the server's `close_notify`.
 fn exchange(addr: SocketAddr, session: ClientConnection, bytes: &[u8]) -> Vec<u8> {
     let socket = TcpStream::connect(addr).unwrap();
-    socket.set_read_timeout(Some(hubbub_tests::wait::DEFAULT_TIMEOUT)).unwrap();
+    socket
+        .set_read_timeout(Some(hubbub_tests::wait::DEFAULT_TIMEOUT))
+        .unwrap();
     let mut stream = StreamOwned::new(session, socket);
     stream.write_all(bytes).unwrap();
     let mut response = Vec::new();
@@ -74,5 +92,10 @@ fn exchange(addr: SocketAddr, session: ClientConnection, bytes: &[u8]) -> Vec<u8
 
 /// Like [`exchange`], but with text and for a hub with a self-signed certificate.
 fn exchange_text(hub: &Hub, text: &str) -> String {
-    String::from_utf8(exchange(hub.addr(), session(&self_signed_certificate(hub), None), text.as_bytes())).unwrap()
+    String::from_utf8(exchange(
+        hub.addr(),
+        session(&self_signed_certificate(hub), None),
+        text.as_bytes(),
+    ))
+    .unwrap()
 }

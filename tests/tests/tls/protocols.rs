@@ -1,8 +1,8 @@
 //! Every protocol on the client port works over TLS, alongside plaintext clients.
 
-use crate::{exchange, self_signed_hub, exchange_text, self_signed_certificate, session};
+use crate::{exchange, exchange_text, self_signed_certificate, self_signed_hub, session};
 use hubbub_tests::client::codec::frame;
-use hubbub_tests::{hub, prerequisite, Encoding, Hub, Socket};
+use hubbub_tests::{Encoding, Hub, Socket, hub, prerequisite};
 use std::io::{Read, Write};
 use std::net::SocketAddr;
 use std::process::Stdio;
@@ -12,38 +12,76 @@ fn every_encoding_works_over_tls() {
     let hub = self_signed_hub([]);
     let response = exchange_text(&hub, "ping\npublish ops hello\nclose\n");
     assert!(
-        response.starts_with("ok pong\n") && response.contains("ok published ops") && response.ends_with("ok bye\n"),
+        response.starts_with("ok pong\n")
+            && response.contains("ok published ops")
+            && response.ends_with("ok bye\n"),
         "{response}"
     );
 
-    let json = exchange_text(&hub, "{\"op\":\"ping\",\"id\":7}\n{\"op\":\"close\",\"id\":8}\n");
-    assert!(json.contains("\"re\":7") && json.contains("\"re\":8"), "{json}");
+    let json = exchange_text(
+        &hub,
+        "{\"op\":\"ping\",\"id\":7}\n{\"op\":\"close\",\"id\":8}\n",
+    );
+    assert!(
+        json.contains("\"re\":7") && json.contains("\"re\":8"),
+        "{json}"
+    );
 
-    let frames = [frame(br#"{"op":"ping","id":7}"#), frame(br#"{"op":"close","id":8}"#)].concat();
-    let framed = exchange(hub.addr(), session(&self_signed_certificate(&hub), None), &frames);
+    let frames = [
+        frame(br#"{"op":"ping","id":7}"#),
+        frame(br#"{"op":"close","id":8}"#),
+    ]
+    .concat();
+    let framed = exchange(
+        hub.addr(),
+        session(&self_signed_certificate(&hub), None),
+        &frames,
+    );
     assert_eq!(framed[..3], [0, 0, 0]);
     let framed = String::from_utf8_lossy(&framed);
-    assert!(framed.contains("\"re\":7") && framed.contains("\"re\":8"), "{framed}");
+    assert!(
+        framed.contains("\"re\":7") && framed.contains("\"re\":8"),
+        "{framed}"
+    );
 
-    let http = exchange_text(&hub, "GET /v1/health HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
-    assert!(http.starts_with("HTTP/1.1 200 ") && http.ends_with("{\"healthy\":true}\n"), "{http}");
+    let http = exchange_text(
+        &hub,
+        "GET /v1/health HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n",
+    );
+    assert!(
+        http.starts_with("HTTP/1.1 200 ") && http.ends_with("{\"healthy\":true}\n"),
+        "{http}"
+    );
 }
 
 #[test]
 fn persistent_protocol_works_over_tls() {
-    use hubbub_shared::legacy::persistent::{push_request, Dialect, CLOSE, OPEN};
+    use hubbub_shared::legacy::persistent::{CLOSE, Dialect, OPEN, push_request};
     let hub = self_signed_hub([]);
     let mut requests = Vec::new();
     for request in [OPEN, CLOSE] {
-        push_request(Dialect::Plain, "m", request, &mut requests, |out: &mut Vec<u8>| {
-            out.extend_from_slice(b"null");
-            Ok::<_, std::io::Error>(())
-        })
+        push_request(
+            Dialect::Plain,
+            "m",
+            request,
+            &mut requests,
+            |out: &mut Vec<u8>| {
+                out.extend_from_slice(b"null");
+                Ok::<_, std::io::Error>(())
+            },
+        )
         .unwrap();
     }
-    let response = exchange(hub.addr(), session(&self_signed_certificate(&hub), None), &requests);
+    let response = exchange(
+        hub.addr(),
+        session(&self_signed_certificate(&hub), None),
+        &requests,
+    );
     let response = String::from_utf8_lossy(&response);
-    assert!(response.contains("open") && response.contains("process_id"), "{response}");
+    assert!(
+        response.contains("open") && response.contains("process_id"),
+        "{response}"
+    );
 }
 
 #[test]
@@ -66,14 +104,19 @@ fn tls_is_disabled_without_certificate() {
     let hub = Hub::start();
     let mut socket = hub.socket();
     socket.send(b"\x16\x03\x01\n");
-    assert!(socket.expect_line().starts_with("error "), "the bytes should be parsed as a text command");
+    assert!(
+        socket.expect_line().starts_with("error "),
+        "the bytes should be parsed as a text command"
+    );
 }
 
 #[test]
 fn openssl_connects() {
     let hub = self_signed_hub([]);
     for version in ["-tls1_2", "-tls1_3"] {
-        let Some(mut command) = prerequisite::program("openssl") else { return };
+        let Some(mut command) = prerequisite::program("openssl") else {
+            return;
+        };
         command.args([
             "s_client",
             "-quiet",
@@ -83,11 +126,24 @@ fn openssl_connects() {
             &hub.addr().to_string(),
         ]);
         command.arg("-CAfile").arg(self_signed_certificate(&hub));
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
+        command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::null());
         let mut child = command.spawn().unwrap();
-        child.stdin.as_mut().unwrap().write_all(b"ping\nclose\n").unwrap();
+        child
+            .stdin
+            .as_mut()
+            .unwrap()
+            .write_all(b"ping\nclose\n")
+            .unwrap();
         let mut response = String::new();
-        child.stdout.as_mut().unwrap().read_to_string(&mut response).unwrap();
+        child
+            .stdout
+            .as_mut()
+            .unwrap()
+            .read_to_string(&mut response)
+            .unwrap();
         child.wait().unwrap();
         assert_eq!(response, "ok pong\nok bye\n", "{version}");
     }
@@ -95,17 +151,30 @@ fn openssl_connects() {
 
 #[test]
 fn required_tls_applies_only_to_remote_clients() {
-    let Some(ip) = prerequisite::external_ip() else { return };
-    let hub =
-        hub::builder().listen("0.0.0.0:0").args(["--insecure", "--tls", "self-signed,required"]).start();
+    let Some(ip) = prerequisite::external_ip() else {
+        return;
+    };
+    let hub = hub::builder()
+        .listen("0.0.0.0:0")
+        .args(["--insecure", "--tls", "self-signed,required"])
+        .start();
     let addr = SocketAddr::new(ip, hub.addr().port());
     let mut plain = Socket::connect(addr);
     plain.send("ping\n");
     let response = plain.read_lines_to_end();
     let suggestion = format!("hubbub --server tls://{addr}");
-    assert!(response.len() == 1 && response[0].contains("not-allowed") && response[0].contains(&suggestion), "{response:?}");
+    assert!(
+        response.len() == 1
+            && response[0].contains("not-allowed")
+            && response[0].contains(&suggestion),
+        "{response:?}"
+    );
 
-    let encrypted = exchange(addr, session(&self_signed_certificate(&hub), None), b"ping\nclose\n");
+    let encrypted = exchange(
+        addr,
+        session(&self_signed_certificate(&hub), None),
+        b"ping\nclose\n",
+    );
     assert!(encrypted.starts_with(b"ok pong\n"));
     let mut loopback = Socket::connect(SocketAddr::from(([127, 0, 0, 1], addr.port())));
     loopback.send("ping\n");

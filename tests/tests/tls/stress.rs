@@ -1,11 +1,11 @@
 //! TLS under load, with slow consumers and with hostile clients.
 
-use crate::{self_signed_hub, fingerprint, self_signed_certificate, session};
+use crate::{fingerprint, self_signed_certificate, self_signed_hub, session};
+use futures::StreamExt;
 use futures::executor::block_on;
 use futures::future::join_all;
-use futures::StreamExt;
 use hubbub_client::{Delivery, Options};
-use hubbub_tests::{wait, Canary, Encoding, Hub, Socket};
+use hubbub_tests::{Canary, Encoding, Hub, Socket, wait};
 use rustls::{ClientConnection, StreamOwned};
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -16,8 +16,8 @@ fn two_hundred_clients_receive_all_messages_in_order() {
     const CLIENTS: usize = 200;
     const MESSAGES: u64 = 300;
     let hub = self_signed_hub([]);
-    let options =
-        Options::new(format!("tls://{}", hub.addr())).fingerprint(fingerprint(&hub).parse().unwrap());
+    let options = Options::new(format!("tls://{}", hub.addr()))
+        .fingerprint(fingerprint(&hub).parse().unwrap());
     // All handshakes share one thread on each side.
     let options = options.connect_timeout(wait::DEFAULT_TIMEOUT);
     block_on(async {
@@ -29,7 +29,10 @@ fn two_hundred_clients_receive_all_messages_in_order() {
         }
         let publishing = async {
             for n in 0..MESSAGES {
-                clients[n as usize % CLIENTS].publish("crowd", "x".repeat(n as usize * 7)).await.unwrap();
+                clients[n as usize % CLIENTS]
+                    .publish("crowd", "x".repeat(n as usize * 7))
+                    .await
+                    .unwrap();
             }
         };
         let receiving = join_all(subscriptions.iter_mut().map(|subscription| async {
@@ -48,8 +51,10 @@ fn two_hundred_clients_receive_all_messages_in_order() {
 fn subscriber(hub: &Hub) -> StreamOwned<ClientConnection, TcpStream> {
     let socket = hub.socket();
     socket.shrink_receive_buffer();
-    let mut stream =
-        StreamOwned::new(session(&self_signed_certificate(hub), None), socket.stream().try_clone().unwrap());
+    let mut stream = StreamOwned::new(
+        session(&self_signed_certificate(hub), None),
+        socket.stream().try_clone().unwrap(),
+    );
     stream.write_all(b"subscribe flood\n").unwrap();
     stream.read_exact(&mut [0; 3]).unwrap();
     stream
@@ -70,7 +75,9 @@ fn stalled_reader_is_disconnected() {
     let hub = self_signed_hub(["--stall-timeout", "1s"]);
     let _stalled = subscriber(&hub);
     flood(&hub, 120);
-    wait::until("the slow consumer to be disconnected", || (hub.stat("slow_consumers") == 1).then_some(()));
+    wait::until("the slow consumer to be disconnected", || {
+        (hub.stat("slow_consumers") == 1).then_some(())
+    });
 }
 
 #[test]
@@ -78,7 +85,9 @@ fn slow_but_progressing_reader_stays_connected() {
     const MESSAGES: usize = 80;
     let hub = self_signed_hub(["--stall-timeout", "2s"]);
     let mut slow = subscriber(&hub);
-    slow.sock.set_read_timeout(Some(wait::DEFAULT_TIMEOUT)).unwrap();
+    slow.sock
+        .set_read_timeout(Some(wait::DEFAULT_TIMEOUT))
+        .unwrap();
     // Read concurrently, because publishing may itself take longer than the stall timeout.
     let reader = std::thread::spawn(move || {
         // Reading 4 MB takes about 5 s, longer than the stall timeout, but no single pause comes
@@ -98,7 +107,9 @@ fn slow_but_progressing_reader_stays_connected() {
 /// Returns an encoded ClientHello.
 fn client_hello(hub: &Hub) -> Vec<u8> {
     let mut bytes = Vec::new();
-    session(&self_signed_certificate(hub), None).write_tls(&mut bytes).unwrap();
+    session(&self_signed_certificate(hub), None)
+        .write_tls(&mut bytes)
+        .unwrap();
     bytes
 }
 
@@ -124,16 +135,29 @@ fn unfinished_handshakes_are_cheap() {
         .map(|n| {
             let mut socket = hub.socket();
             // Half of the clients send a complete ClientHello and then stall.
-            socket.send(&hello[..if n % 2 == 0 { hello.len() } else { hello.len() / 2 }]);
+            socket.send(
+                &hello[..if n % 2 == 0 {
+                    hello.len()
+                } else {
+                    hello.len() / 2
+                }],
+            );
             socket
         })
         .collect();
 
-    wait::until("all connections to be accepted", || (hub.stat("clients") >= CONNECTIONS as u64).then_some(()));
+    wait::until("all connections to be accepted", || {
+        (hub.stat("clients") >= CONNECTIONS as u64).then_some(())
+    });
     let per_connection = hub.process().rss().saturating_sub(before) / CONNECTIONS as u64;
-    assert!(per_connection < 64 << 10, "each connection uses {per_connection} bytes");
+    assert!(
+        per_connection < 64 << 10,
+        "each connection uses {per_connection} bytes"
+    );
     drop(sockets);
-    wait::until("all connections to close", || (hub.stat("clients") <= 4).then_some(()));
+    wait::until("all connections to close", || {
+        (hub.stat("clients") <= 4).then_some(())
+    });
     canary.assert_healthy();
 }
 
@@ -145,8 +169,17 @@ fn malformed_handshakes_are_rejected() {
     let mut damaged = hello.clone();
     damaged[60..].reverse();
     let long = [&[0x16, 3, 1, 0xff, 0xff][..], &[7; 70_000]].concat();
-    let endless = [&[0x16, 3, 1, 0x40, 0, 1, 0xff, 0xff, 0xff][..], &[0; 20_000]].concat();
-    for bytes in [&b"\x16garbage, and more of it\n"[..], &damaged, &long, &endless] {
+    let endless = [
+        &[0x16, 3, 1, 0x40, 0, 1, 0xff, 0xff, 0xff][..],
+        &[0; 20_000],
+    ]
+    .concat();
+    for bytes in [
+        &b"\x16garbage, and more of it\n"[..],
+        &damaged,
+        &long,
+        &endless,
+    ] {
         let mut socket = hub.socket();
         // The server may close the connection before the write completes.
         let _ = socket.try_send(bytes);
@@ -162,5 +195,7 @@ fn malformed_handshakes_are_rejected() {
     socket.shutdown_write();
     socket.read_to_end();
     canary.assert_healthy();
-    wait::until("all connections to close", || (hub.stat("clients") <= 2).then_some(()));
+    wait::until("all connections to close", || {
+        (hub.stat("clients") <= 2).then_some(())
+    });
 }

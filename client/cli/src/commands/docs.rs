@@ -1,10 +1,10 @@
 //! `hubbub completions` and `hubbub man`, both generated from the clap definition.
 
-use hubbub_console::exit::Failure;
-use hubbub_console::output::Output;
 use clap::{Args, Command};
 use clap_complete::Shell;
 use clap_mangen::Man;
+use hubbub_console::exit::Failure;
+use hubbub_console::output::Output;
 use std::path::{Path, PathBuf};
 
 /// Generate a shell completion script
@@ -57,14 +57,20 @@ pub fn man(mut command: Command, args: ManArgs) -> Result<(), Failure> {
 
 /// Returns `command` and all its visible descendants.
 fn with_subcommands(command: &Command) -> Vec<Command> {
-    let children = command.get_subcommands().filter(|c| c.get_name() != "help" && !c.is_hide_set());
-    std::iter::once(command.clone()).chain(children.flat_map(with_subcommands)).collect()
+    let children = command
+        .get_subcommands()
+        .filter(|c| c.get_name() != "help" && !c.is_hide_set());
+    std::iter::once(command.clone())
+        .chain(children.flat_map(with_subcommands))
+        .collect()
 }
 
 fn write_pages(command: &Command, dir: &Path) -> Result<(), Failure> {
     for command in with_subcommands(command) {
         // After `build`, the display name is the page name, such as `hubbub-pub`.
-        let name = command.get_display_name().unwrap_or_else(|| command.get_name());
+        let name = command
+            .get_display_name()
+            .unwrap_or_else(|| command.get_name());
         let path = dir.join(format!("{name}.1"));
         let write_error = |e| Failure::usage(format!("cannot write {}: {e}", path.display()));
         std::fs::write(&path, render_page(command)?).map_err(write_error)?;
@@ -76,7 +82,9 @@ pub fn render_page(command: Command) -> Result<Vec<u8>, Failure> {
     let mut page = Vec::new();
     // clap_mangen omits the description of options that are hidden from `-h`.
     let command = command.mut_args(|arg| arg.hide_short_help(false));
-    Man::new(command).source(concat!("hubbub ", env!("CARGO_PKG_VERSION"))).render(&mut page)?;
+    Man::new(command)
+        .source(concat!("hubbub ", env!("CARGO_PKG_VERSION")))
+        .render(&mut page)?;
     Ok(page)
 }
 

@@ -1,17 +1,17 @@
 //! Commands that print a list: `clients`, `servers`, `channels`, `who`, `services`, `groups` and
 //! `history`.
 
-use hubbub_console::connect::{Globals, OnDisconnect};
-use hubbub_console::exit::Failure;
-use hubbub_console::output::{print_notice, print_error, OutputFormat, Output};
-use hubbub_console::render;
-use hubbub_console::table::{Align, Table};
 use crate::commands::messaging::transfer;
 use clap::{Args, ValueEnum};
+use hubbub_client::Message;
 use hubbub_client::reply::{
     ChannelsReply, ClientsReply, GroupsReply, HistoryReply, ServersReply, ServicesReply,
 };
-use hubbub_client::Message;
+use hubbub_console::connect::{Globals, OnDisconnect};
+use hubbub_console::exit::Failure;
+use hubbub_console::output::{Output, OutputFormat, print_error, print_notice};
+use hubbub_console::render;
+use hubbub_console::table::{Align, Table};
 use hubbub_shared::encoding::escape::escape_text;
 use serde_json::json;
 use std::io::IsTerminal;
@@ -55,8 +55,13 @@ pub struct ClientsArgs {
 pub async fn clients(globals: &Globals, args: ClientsArgs) -> Result<(), Failure> {
     let (state, pattern) = parse_filters(&args.filters)?;
     let mut params = serde_json::Map::new();
-    let scope = args.scope.and_then(|s| s.to_possible_value()).map(|v| v.get_name().to_owned());
-    let state = state.and_then(|s| s.to_possible_value()).map(|v| v.get_name().to_owned());
+    let scope = args
+        .scope
+        .and_then(|s| s.to_possible_value())
+        .map(|v| v.get_name().to_owned());
+    let state = state
+        .and_then(|s| s.to_possible_value())
+        .map(|v| v.get_name().to_owned());
     for (key, value) in [
         ("state", json!(state)),
         ("match", json!(pattern)),
@@ -72,7 +77,13 @@ pub async fn clients(globals: &Globals, args: ClientsArgs) -> Result<(), Failure
         .run_command("clients", params, |list: &ClientsReply, out| {
             // Truncation is expected with an explicit limit, so do not warn about it.
             let truncated = list.truncated && args.limit.is_none();
-            print_list(out, &render::clients(&list.clients, out.style), "no clients", truncated, &list.missing)
+            print_list(
+                out,
+                &render::clients(&list.clients, out.style),
+                "no clients",
+                truncated,
+                &list.missing,
+            )
         })
         .await
 }
@@ -87,7 +98,10 @@ fn parse_filters(filters: &[String]) -> Result<(Option<State>, Option<&str>), Fa
         },
         [state, pattern, ..] => match State::from_str(state, true) {
             Ok(state) => Ok((Some(state), Some(pattern))),
-            Err(_) => Err(Failure::usage(format!("invalid state \"{}\": expected open, closed or all", escape_text(state)))),
+            Err(_) => Err(Failure::usage(format!(
+                "invalid state \"{}\": expected open, closed or all",
+                escape_text(state)
+            ))),
         },
     }
 }
@@ -104,8 +118,16 @@ pub struct ServersArgs {}
 pub async fn servers(globals: &Globals, _: ServersArgs) -> Result<(), Failure> {
     globals
         .run_command("servers", (), |list: &ServersReply, out| {
-            print_list(out, &render::servers(&list.servers, out.style), "no servers", false, &[])?;
-            let Some(store) = &list.store else { return Ok(()) };
+            print_list(
+                out,
+                &render::servers(&list.servers, out.style),
+                "no servers",
+                false,
+                &[],
+            )?;
+            let Some(store) = &list.store else {
+                return Ok(());
+            };
             out.bytes(&hubbub_console::output::format_notice(&store.about))
         })
         .await
@@ -140,12 +162,22 @@ pub async fn channels(globals: &Globals, args: ChannelsArgs) -> Result<(), Failu
                     c.name.clone(),
                     c.subscribers.to_string(),
                     c.messages.to_string(),
-                    format!("{}{}", c.retention, if c.durable { ", durable" } else { "" }),
+                    format!(
+                        "{}{}",
+                        c.retention,
+                        if c.durable { ", durable" } else { "" }
+                    ),
                     c.created_at.clone(),
                     c.topic.clone(),
                 ]);
             }
-            print_list(out, &table.render(out.style), "no channels", list.truncated, &list.missing)
+            print_list(
+                out,
+                &table.render(out.style),
+                "no channels",
+                list.truncated,
+                &list.missing,
+            )
         })
         .await
 }
@@ -163,9 +195,19 @@ pub struct WhoArgs {
 /// Runs `hubbub who`.
 pub async fn who(globals: &Globals, args: WhoArgs) -> Result<(), Failure> {
     globals
-        .run_command("who", json!({ "channel": args.channel }), |list: &ClientsReply, out| {
-            print_list(out, &render::clients(&list.clients, out.style), "no subscribers", list.truncated, &list.missing)
-        })
+        .run_command(
+            "who",
+            json!({ "channel": args.channel }),
+            |list: &ClientsReply, out| {
+                print_list(
+                    out,
+                    &render::clients(&list.clients, out.style),
+                    "no subscribers",
+                    list.truncated,
+                    &list.missing,
+                )
+            },
+        )
         .await
 }
 
@@ -200,7 +242,13 @@ pub async fn services(globals: &Globals, _: ServicesArgs) -> Result<(), Failure>
                     s.about.clone(),
                 ]);
             }
-            print_list(out, &table.render(out.style), "no services", false, &list.missing)
+            print_list(
+                out,
+                &table.render(out.style),
+                "no services",
+                false,
+                &list.missing,
+            )
         })
         .await
 }
@@ -241,7 +289,12 @@ pub async fn groups(globals: &Globals, args: GroupsArgs) -> Result<(), Failure> 
             None => format!("deleted {group}\n"),
         };
         return globals
-            .run_command_on(client, "group", command, |reply: &serde_json::Value, out| out.text(&confirmation(reply)))
+            .run_command_on(
+                client,
+                "group",
+                command,
+                |reply: &serde_json::Value, out| out.text(&confirmation(reply)),
+            )
             .await;
     }
 
@@ -257,9 +310,21 @@ pub async fn groups(globals: &Globals, args: GroupsArgs) -> Result<(), Failure> 
             for g in &list.groups {
                 let [members, waiting, in_flight] =
                     [g.members, g.waiting, g.in_flight].map(|count| count.to_string());
-                table.add_row([g.group.clone(), g.channel.clone(), members, waiting, in_flight]);
+                table.add_row([
+                    g.group.clone(),
+                    g.channel.clone(),
+                    members,
+                    waiting,
+                    in_flight,
+                ]);
             }
-            print_list(out, &table.render(out.style), "no groups", false, &list.missing)
+            print_list(
+                out,
+                &table.render(out.style),
+                "no groups",
+                false,
+                &list.missing,
+            )
         })
         .await
 }
@@ -326,7 +391,8 @@ pub async fn history(globals: &Globals, args: HistoryArgs) -> Result<(), Failure
 
 fn push_history_line(message: &Message, format: OutputFormat, out: &Output, lines: &mut Vec<u8>) {
     if format == OutputFormat::Human {
-        lines.extend_from_slice(format!("{} ", out.style.dim(&escape_text(&message.at))).as_bytes());
+        lines
+            .extend_from_slice(format!("{} ", out.style.dim(&escape_text(&message.at))).as_bytes());
     }
     render::push_message(message, format, out.style, lines);
 }
@@ -370,7 +436,9 @@ mod tests {
     fn client_filters_are_parsed() {
         let parse = |w: &[&str]| {
             let words: Vec<String> = w.iter().map(|w| (*w).to_owned()).collect();
-            parse_filters(&words).map(|(s, p)| (s.is_some(), p.map(str::to_owned))).ok()
+            parse_filters(&words)
+                .map(|(s, p)| (s.is_some(), p.map(str::to_owned)))
+                .ok()
         };
         assert_eq!(parse(&[]), Some((false, None)));
         assert_eq!(parse(&["closed"]), Some((true, None)));

@@ -1,16 +1,16 @@
 //! `hubbub login` and `hubbub logout`, which manage the token that later commands use
 //! automatically.
 
-use hubbub_console::connect::{Globals, OnDisconnect};
-use hubbub_console::exit::Failure;
-use hubbub_console::credentials::{self, SavedLogin};
-use hubbub_console::output::{print_notice, Output};
-use hubbub_console::prompt;
 use clap::Args;
 use hubbub_client::reply::TokenReply;
 use hubbub_client::{Client, Error, Options};
+use hubbub_console::connect::{Globals, OnDisconnect};
+use hubbub_console::credentials::{self, SavedLogin};
+use hubbub_console::exit::Failure;
+use hubbub_console::output::{Output, print_notice};
+use hubbub_console::prompt;
 use hubbub_shared::encoding::escape::escape_text;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 /// Log in to a hub and save the credentials
 #[derive(Debug, Args)]
@@ -44,14 +44,20 @@ pub async fn login(globals: &Globals, args: LoginArgs) -> Result<(), Failure> {
     } else {
         let name = globals.name.take();
         // Connect first, so that the certificate is verified before the password prompt.
-        let _ = globals.connect_with(OnDisconnect::Exit, Options::no_login).await?.close().await;
+        let _ = globals
+            .connect_with(OnDisconnect::Exit, Options::no_login)
+            .await?
+            .close()
+            .await;
         let name = name.map_or_else(|| prompt::read_text("Name"), Ok)?;
         let password = prompt::read_secret(&format!("Password for {}", escape_text(&name)))?;
-        globals.connect_with(OnDisconnect::Exit, |options| options.login(name, password)).await?
+        globals
+            .connect_with(OnDisconnect::Exit, |options| options.login(name, password))
+            .await?
     };
     let Some(account) = client.account() else {
-        let message =
-            "cannot save the operator token, which changes whenever the server starts; create an account with hubbub account add NAME --admin";
+        let message = "cannot save the operator token, which changes whenever the server starts; create an \
+             account with hubbub account add NAME --admin";
         return Err(Failure::usage(message));
     };
 
@@ -59,22 +65,32 @@ pub async fn login(globals: &Globals, args: LoginArgs) -> Result<(), Failure> {
     let saved = match &previous {
         // Replacing an equivalent login would revoke the tokens that were created with it.
         Some(previous)
-            if from_password && previous.from_password && is_valid(&globals, previous, &account).await =>
+            if from_password
+                && previous.from_password
+                && is_valid(&globals, previous, &account).await =>
         {
             previous.clone()
         }
-        _ => SavedLogin { token: create_machine_token(&globals, &client, &account).await?, account, from_password },
+        _ => SavedLogin {
+            token: create_machine_token(&globals, &client, &account).await?,
+            account,
+            from_password,
+        },
     };
     credentials::save(&globals.addresses(None).join(","), Some(&saved))?;
 
     let mut out = Output::new();
-    out.text(&format!("logged in to {} as {}\n", escape_text(&client.server_info().server), escape_text(&saved.account)))?;
+    out.text(&format!(
+        "logged in to {} as {}\n",
+        escape_text(&client.server_info().server),
+        escape_text(&saved.account)
+    ))?;
     out.flush()?;
     let _ = client.close().await;
 
     // Revoking the token that was given would revoke the new one, which is derived from it.
-    if let Some(previous) =
-        previous.filter(|previous| *previous != saved && Some(&previous.token) != globals.token.as_ref())
+    if let Some(previous) = previous
+        .filter(|previous| *previous != saved && Some(&previous.token) != globals.token.as_ref())
     {
         // The previous token is no longer needed, and may already be invalid.
         let _ = revoke_token(&globals, &previous).await;
@@ -86,7 +102,10 @@ pub async fn login(globals: &Globals, args: LoginArgs) -> Result<(), Failure> {
             Ok(other) if other != globals.server => {
                 format!("HUBBUB_SERVER is set, so commands still connect to {other}")
             }
-            _ => format!("the default server is now {}; use --server to override it", globals.server),
+            _ => format!(
+                "the default server is now {}; use --server to override it",
+                globals.server
+            ),
         });
     }
     Ok(())
@@ -94,8 +113,13 @@ pub async fn login(globals: &Globals, args: LoginArgs) -> Result<(), Failure> {
 
 /// Returns `true` if the hub still accepts `login` for `account`.
 async fn is_valid(globals: &Globals, login: &SavedLogin, account: &str) -> bool {
-    let globals = Globals { token: Some(login.token.clone()), ..globals.clone() };
-    let Ok(client) = globals.connect(OnDisconnect::Exit).await else { return false };
+    let globals = Globals {
+        token: Some(login.token.clone()),
+        ..globals.clone()
+    };
+    let Ok(client) = globals.connect(OnDisconnect::Exit).await else {
+        return false;
+    };
     let is_same_account = client.account().is_some_and(|name| name == account);
     let _ = client.close().await;
     is_same_account
@@ -104,16 +128,26 @@ async fn is_valid(globals: &Globals, login: &SavedLogin, account: &str) -> bool 
 /// Returns `globals` with the server replaced by `hub`, if given.
 fn with_server(globals: &Globals, hub: Option<String>) -> Globals {
     let server = hub.unwrap_or_else(|| globals.server.clone());
-    Globals { server, ..globals.clone() }
+    Globals {
+        server,
+        ..globals.clone()
+    }
 }
 
 /// Creates a token for this machine. A restricted token cannot create others, so in that case it is
 /// returned itself.
-pub async fn create_machine_token(globals: &Globals, client: &Client, account: &str) -> Result<String, Failure> {
+pub async fn create_machine_token(
+    globals: &Globals,
+    client: &Client,
+    account: &str,
+) -> Result<String, Failure> {
     let host = rustix::system::uname();
     let label = format!("hubbub on {}", host.nodename().to_string_lossy());
     let params = json!({ "action": "create", "of": account, "label": label });
-    match (client.command::<TokenReply>("token", params).await, &globals.token) {
+    match (
+        client.command::<TokenReply>("token", params).await,
+        &globals.token,
+    ) {
         (Ok(reply), _) => Ok(reply.token),
         (Err(Error::Rejected(_)), Some(token)) => Ok(token.clone()),
         (Err(error), _) => Err(error.into()),
@@ -122,10 +156,15 @@ pub async fn create_machine_token(globals: &Globals, client: &Client, account: &
 
 /// Deletes the token of `login` on the hub.
 async fn revoke_token(globals: &Globals, login: &SavedLogin) -> Result<(), Failure> {
-    let globals = Globals { token: Some(login.token.clone()), ..globals.clone() };
+    let globals = Globals {
+        token: Some(login.token.clone()),
+        ..globals.clone()
+    };
     let delete = async {
         let client = globals.connect(OnDisconnect::Exit).await?;
-        let _: Value = client.command("token", json!({ "action": "delete", "of": login.token })).await?;
+        let _: Value = client
+            .command("token", json!({ "action": "delete", "of": login.token }))
+            .await?;
         Ok(())
     };
     match delete.await {
@@ -154,7 +193,10 @@ pub async fn logout(globals: &Globals, args: LogoutArgs) -> Result<(), Failure> 
     let globals = with_server(globals, args.hub);
     let addresses = globals.addresses(None).join(",");
     let Some(login) = credentials::find(&addresses)? else {
-        return Err(Failure::usage(format!("not logged in to {}", escape_text(&addresses))));
+        return Err(Failure::usage(format!(
+            "not logged in to {}",
+            escape_text(&addresses)
+        )));
     };
 
     let revoked = revoke_token(&globals, &login).await;
@@ -169,7 +211,10 @@ pub async fn logout(globals: &Globals, args: LogoutArgs) -> Result<(), Failure> 
     out.text(&format!("{} is logged out\n", escape_text(&login.account)))?;
     out.flush()?;
     if let Err(error) = revoked {
-        print_notice(&format!("could not revoke the token ({}); check hubbub token list", error.message));
+        print_notice(&format!(
+            "could not revoke the token ({}); check hubbub token list",
+            error.message
+        ));
     }
     Ok(())
 }

@@ -1,11 +1,10 @@
 //! The subcommands of `hubbub`.
 
+pub(crate) mod admin;
 pub(crate) mod bench;
 pub(crate) mod docs;
-pub(crate) mod properties;
 pub(crate) mod lists;
 pub(crate) mod login;
-pub(crate) mod ping;
 pub(crate) mod messaging;
-pub(crate) mod admin;
-
+pub(crate) mod ping;
+pub(crate) mod properties;

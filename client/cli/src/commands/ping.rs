@@ -1,14 +1,14 @@
 //! `hubbub ping`: measures the round-trip time to the hub.
 
-use hubbub_console::connect::{Globals, OnDisconnect};
-use hubbub_console::exit::Failure;
-use hubbub_console::output::Output;
-use hubbub_console::units::{parse_duration, format_latency, parse_positive};
 use async_io::Timer;
 use clap::Args;
 use hubbub_client::reply::PongReply;
+use hubbub_console::connect::{Globals, OnDisconnect};
+use hubbub_console::exit::Failure;
+use hubbub_console::output::Output;
+use hubbub_console::units::{format_latency, parse_duration, parse_positive};
 use hubbub_shared::encoding::escape::escape_text;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use std::num::NonZeroU64;
 use std::time::{Duration, Instant};
 
@@ -45,7 +45,10 @@ impl PingArgs {
                 line["rtt_us"] = (time.as_micros() as u64).into();
                 out.text(&format!("{line}\n"))?;
             } else {
-                out.text(&format!("pong from {responder}: {}\n", format_latency(time)))?;
+                out.text(&format!(
+                    "pong from {responder}: {}\n",
+                    format_latency(time)
+                ))?;
             }
             // Show each result immediately.
             out.flush()?;
@@ -70,7 +73,10 @@ pub async fn run(globals: &Globals, args: &PingArgs) -> Result<(), Failure> {
     let server = client.server_info().server;
     let ping = async || {
         let pong: PongReply = client.command("ping", ()).await?;
-        Ok((escape_text(&server), json!({ "server": server, "server_time": pong.server_time })))
+        Ok((
+            escape_text(&server),
+            json!({ "server": server, "server_time": pong.server_time }),
+        ))
     };
     args.measure(globals.json, ping).await?;
     let _ = client.close().await;
@@ -100,8 +106,14 @@ mod tests {
     #[test]
     fn summary_shows_min_median_and_max() {
         let times = [3, 1, 2].map(Duration::from_micros).to_vec();
-        assert_eq!(summary(times), "3 round trips: min 1 µs, median 2 µs, max 3 µs");
+        assert_eq!(
+            summary(times),
+            "3 round trips: min 1 µs, median 2 µs, max 3 µs"
+        );
         let times = [8, 2, 1, 4].map(Duration::from_micros).to_vec();
-        assert_eq!(summary(times), "4 round trips: min 1 µs, median 3 µs, max 8 µs");
+        assert_eq!(
+            summary(times),
+            "4 round trips: min 1 µs, median 3 µs, max 8 µs"
+        );
     }
 }

@@ -1,16 +1,16 @@
 //! Commands that show or change a single client, channel or server: `whois`, `stats`, `create`,
 //! `delete`, `topic`, `welcome` and `get`/`set name`. Also `reverse`.
 
-use hubbub_console::connect::{Globals, OnDisconnect};
-use hubbub_console::exit::Failure;
-use hubbub_console::output::print_notice;
-use hubbub_console::table::{key_values, format_seconds};
 use crate::text_args::free_text;
 use clap::{Args, ValueEnum};
 use hubbub_client::reply::{ClientInfo, NameReply, StatsReply, TextReply, TopicReply};
+use hubbub_console::connect::{Globals, OnDisconnect};
+use hubbub_console::exit::Failure;
+use hubbub_console::output::print_notice;
+use hubbub_console::table::{format_seconds, key_values};
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::text::quoted_list;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 /// Show details of a client
 #[derive(Debug, Args)]
@@ -31,7 +31,11 @@ pub async fn whois(globals: &Globals, args: WhoisArgs) -> Result<(), Failure> {
         Some(name) => ("whois", json!({ "name": name })),
         None => ("whoami", json!({})),
     };
-    globals.run_command(op, params, |info: &ClientInfo, out| out.text(&key_values(client_details(info), out.style))).await
+    globals
+        .run_command(op, params, |info: &ClientInfo, out| {
+            out.text(&key_values(client_details(info), out.style))
+        })
+        .await
 }
 
 fn client_details(info: &ClientInfo) -> Vec<(&'static str, String)> {
@@ -51,14 +55,22 @@ fn client_details(info: &ClientInfo) -> Vec<(&'static str, String)> {
         details.insert(1, ("account", account.clone()));
     }
     let optional = [
-        ("connections", info.connections.map(|n| format!("{n} (showing the latest)"))),
+        (
+            "connections",
+            info.connections
+                .map(|n| format!("{n} (showing the latest)")),
+        ),
         ("client", info.client.clone()),
         ("closed_at", info.closed_at.clone()),
         ("reason", info.reason.clone()),
         ("messages_in", info.messages_in.map(|n| n.to_string())),
         ("messages_out", info.messages_out.map(|n| n.to_string())),
     ];
-    details.extend(optional.into_iter().filter_map(|(key, value)| Some((key, value?))));
+    details.extend(
+        optional
+            .into_iter()
+            .filter_map(|(key, value)| Some((key, value?))),
+    );
     details
 }
 
@@ -74,10 +86,14 @@ pub struct StatsArgs {}
 pub async fn stats(globals: &Globals, _: StatsArgs) -> Result<(), Failure> {
     globals
         .run_command("stats", (), |stats: &StatsReply, out| {
-            let Ok(Value::Object(counters)) = serde_json::to_value(stats) else { return Ok(()) };
+            let Ok(Value::Object(counters)) = serde_json::to_value(stats) else {
+                return Ok(());
+            };
             let rows = counters.iter().map(|(key, value)| {
                 let value = match (key.as_str(), value) {
-                    ("uptime_s", Value::Number(n)) => format_seconds(n.as_f64().unwrap_or_default()),
+                    ("uptime_s", Value::Number(n)) => {
+                        format_seconds(n.as_f64().unwrap_or_default())
+                    }
                     (_, Value::String(text)) => text.clone(),
                     (_, other) => other.to_string(),
                 };
@@ -107,12 +123,21 @@ pub struct CreateArgs {
 pub async fn create(globals: &Globals, args: CreateArgs) -> Result<(), Failure> {
     let confirmation = format!("created {}\n", escape_text(&args.channel));
     // `keep=` follows the syntax of the text protocol's `create` command.
-    let keep = args.topic.first().and_then(|word| word.strip_prefix("keep="));
-    let mut params = with_text(json!({ "channel": args.channel }), "topic", &args.topic[keep.iter().len()..]);
+    let keep = args
+        .topic
+        .first()
+        .and_then(|word| word.strip_prefix("keep="));
+    let mut params = with_text(
+        json!({ "channel": args.channel }),
+        "topic",
+        &args.topic[keep.iter().len()..],
+    );
     if let Some(keep) = keep {
         params["keep"] = json!(keep);
     }
-    globals.run_command("create", params, |_: &Value, out| out.text(&confirmation)).await
+    globals
+        .run_command("create", params, |_: &Value, out| out.text(&confirmation))
+        .await
 }
 
 /// Delete a channel with its topic and history
@@ -132,7 +157,12 @@ pub async fn delete(globals: &Globals, args: DeleteArgs) -> Result<(), Failure> 
     let client = globals.connect_as_admin().await?;
     let confirmation = format!("deleted {}\n", escape_text(&args.channel));
     globals
-        .run_command_on(client, "delete", json!({ "channel": args.channel }), |_: &Value, out| out.text(&confirmation))
+        .run_command_on(
+            client,
+            "delete",
+            json!({ "channel": args.channel }),
+            |_: &Value, out| out.text(&confirmation),
+        )
         .await
 }
 
@@ -156,12 +186,18 @@ pub async fn topic(globals: &Globals, args: TopicArgs) -> Result<(), Failure> {
     globals
         .run_command("topic", params, |reply: &TopicReply, out| {
             let attribution = match (&reply.set_by, &reply.set_at) {
-                (Some(by), Some(at)) => format!("  (set by {} at {})", escape_text(by), escape_text(at)),
+                (Some(by), Some(at)) => {
+                    format!("  (set by {} at {})", escape_text(by), escape_text(at))
+                }
                 _ => String::new(),
             };
             match reply.topic.as_str() {
                 "" => out.text(&format!("{}\n", out.style.dim("no topic"))),
-                topic => out.text(&format!("{}{}\n", escape_text(topic), out.style.dim(&attribution))),
+                topic => out.text(&format!(
+                    "{}{}\n",
+                    escape_text(topic),
+                    out.style.dim(&attribution)
+                )),
             }
         })
         .await
@@ -182,7 +218,9 @@ pub struct ReverseArgs {
 pub async fn reverse(globals: &Globals, args: ReverseArgs) -> Result<(), Failure> {
     let params = json!({ "text": args.text.join(" ") });
     globals
-        .run_command("reverse", params, |reply: &TextReply, out| out.text(&format!("{}\n", escape_text(&reply.text))))
+        .run_command("reverse", params, |reply: &TextReply, out| {
+            out.text(&format!("{}\n", escape_text(&reply.text)))
+        })
         .await
 }
 
@@ -215,7 +253,11 @@ pub struct WelcomeArgs {
 
 /// Runs `hubbub welcome`.
 pub async fn welcome(globals: &Globals, args: WelcomeArgs) -> Result<(), Failure> {
-    let scope = if args.scope == Scope::Server { "server" } else { "me" };
+    let scope = if args.scope == Scope::Server {
+        "server"
+    } else {
+        "me"
+    };
     let params = with_text(json!({ "scope": scope }), "text", &args.text);
     let client = globals.connect(OnDisconnect::Exit).await?;
     if args.scope == Scope::Server && !args.text.is_empty() {
@@ -223,15 +265,21 @@ pub async fn welcome(globals: &Globals, args: WelcomeArgs) -> Result<(), Failure
     }
     if args.scope == Scope::Me {
         print_notice(
-            "this welcome message applies only to this connection; use --scope server for the server's",
+            "this welcome message applies only to this connection; use --scope server for the \
+             server's",
         );
     }
 
     globals
-        .run_command_on(client, "welcome", params, |reply: &TextReply, out| match reply.text.as_str() {
-            "" => out.text(&format!("{}\n", out.style.dim("no welcome is set"))),
-            text => out.text(&format!("{}\n", escape_text(text))),
-        })
+        .run_command_on(
+            client,
+            "welcome",
+            params,
+            |reply: &TextReply, out| match reply.text.as_str() {
+                "" => out.text(&format!("{}\n", out.style.dim("no welcome is set"))),
+                text => out.text(&format!("{}\n", escape_text(text))),
+            },
+        )
         .await
 }
 
@@ -276,8 +324,14 @@ mod tests {
     #[test]
     fn absent_text_is_omitted() {
         assert_eq!(with_text(json!({"a": 1}), "t", &[]), json!({"a": 1}));
-        assert_eq!(with_text(json!({}), "t", &["x".into(), "y".into()]), json!({"t": "x y"}));
+        assert_eq!(
+            with_text(json!({}), "t", &["x".into(), "y".into()]),
+            json!({"t": "x y"})
+        );
         // An empty argument is sent, because it clears the topic.
-        assert_eq!(with_text(json!({}), "t", &[String::new()]), json!({"t": ""}));
+        assert_eq!(
+            with_text(json!({}), "t", &[String::new()]),
+            json!({"t": ""})
+        );
     }
 }

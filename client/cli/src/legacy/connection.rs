@@ -1,13 +1,13 @@
 //! Connection helpers shared by the legacy clients: address resolution, timeouts, the file
 //! descriptor limit and errors.
 
+use async_io::{Async, Timer};
+use futures::{FutureExt, pin_mut, select_biased};
 use hubbub_console::connect::with_default_port;
 use hubbub_console::exit::{Exit, Failure};
-use async_io::{Async, Timer};
-use futures::{pin_mut, select_biased, FutureExt};
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::legacy::LegacyProtocol;
-use rustix::process::{getrlimit, setrlimit, Resource, Rlimit};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::future::Future;
 use std::io;
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
@@ -47,8 +47,12 @@ impl RequestError {
                 Exit::NoConnection,
                 format!("{addr}: {CLOSED_MESSAGE}; the server may be at its connection limit"),
             ),
-            RequestError::Truncated(message) => Failure::new(Exit::NoConnection, format!("{addr}: {message}")),
-            RequestError::Protocol(message) => Failure::new(Exit::Rejected, format!("{addr}: {message}")),
+            RequestError::Truncated(message) => {
+                Failure::new(Exit::NoConnection, format!("{addr}: {message}"))
+            }
+            RequestError::Protocol(message) => {
+                Failure::new(Exit::Rejected, format!("{addr}: {message}"))
+            }
         }
     }
 }
@@ -60,7 +64,10 @@ impl From<io::Error> for RequestError {
 }
 
 /// Awaits `future`, or fails with [`RequestError::Timeout`] after `timeout`.
-pub async fn with_timeout<T>(timeout: Duration, future: impl Future<Output = Result<T, RequestError>>) -> Result<T, RequestError> {
+pub async fn with_timeout<T>(
+    timeout: Duration,
+    future: impl Future<Output = Result<T, RequestError>>,
+) -> Result<T, RequestError> {
     let future = future.fuse();
     pin_mut!(future);
     select_biased! {
@@ -77,8 +84,14 @@ pub fn at_help(protocol: &LegacyProtocol) -> String {
 /// Resolves `--at`, or returns the protocol's default address if it is absent.
 ///
 /// If the host has several addresses, returns the first one that accepts a connection.
-pub async fn select_address(at: Option<&str>, protocol: &LegacyProtocol, timeout: Duration) -> Result<SocketAddr, Failure> {
-    let Some(at) = at else { return Ok(protocol.addr()) };
+pub async fn select_address(
+    at: Option<&str>,
+    protocol: &LegacyProtocol,
+    timeout: Duration,
+) -> Result<SocketAddr, Failure> {
+    let Some(at) = at else {
+        return Ok(protocol.addr());
+    };
     let at = with_default_port(at, protocol.port);
     let addrs = resolve(&at, timeout).await?;
     if let [only] = addrs.as_slice() {
@@ -87,7 +100,11 @@ pub async fn select_address(at: Option<&str>, protocol: &LegacyProtocol, timeout
 
     let mut last_failure = resolve_failure(&at, "no addresses found");
     for addr in addrs {
-        match with_timeout(timeout, async { Ok(Async::<TcpStream>::connect(addr).await?) }).await {
+        match with_timeout(timeout, async {
+            Ok(Async::<TcpStream>::connect(addr).await?)
+        })
+        .await
+        {
             Ok(_) => return Ok(addr),
             Err(error) => last_failure = error.into_failure(addr),
         }
@@ -100,36 +117,52 @@ pub async fn resolve(at: &str, timeout: Duration) -> Result<Vec<SocketAddr>, Fai
     let host_port = at.to_owned();
     // Use the standard library's resolver, whose error message contains only the cause.
     let lookup = async_std::task::spawn_blocking(move || host_port.to_socket_addrs());
-    with_timeout(timeout, async { Ok(lookup.await?.collect()) }).await.map_err(|error| match error {
-        RequestError::Io(error) => resolve_failure(at, &error.to_string()),
-        error => error.into_failure(escape_text(at)),
-    })
+    with_timeout(timeout, async { Ok(lookup.await?.collect()) })
+        .await
+        .map_err(|error| match error {
+            RequestError::Io(error) => resolve_failure(at, &error.to_string()),
+            error => error.into_failure(escape_text(at)),
+        })
 }
 
 fn resolve_failure(at: &str, reason: &str) -> Failure {
     let hint = "expected HOST, HOST:PORT or a local port, such as 127.0.0.1:9500 or 9500";
-    Failure::new(Exit::NoConnection, format!("cannot resolve {}: {reason}; {hint}", escape_text(at)))
+    Failure::new(
+        Exit::NoConnection,
+        format!("cannot resolve {}: {reason}; {hint}", escape_text(at)),
+    )
 }
 
 /// Raises the soft file descriptor limit to the hard limit, and fails if that is too low for
 /// `connections`.
 pub fn raise_fd_limit(connections: u64) -> Result<(), Failure> {
     let limit = getrlimit(Resource::Nofile);
-    let raised = Rlimit { current: limit.maximum, maximum: limit.maximum };
-    let available = if setrlimit(Resource::Nofile, raised).is_ok() { limit.maximum } else { limit.current };
+    let raised = Rlimit {
+        current: limit.maximum,
+        maximum: limit.maximum,
+    };
+    let available = if setrlimit(Resource::Nofile, raised).is_ok() {
+        limit.maximum
+    } else {
+        limit.current
+    };
     let needed = connections.saturating_add(RESERVED_FDS);
     match available {
-        Some(available) if available < needed => Err(Failure::usage(fd_limit_message(connections, needed, limit))),
+        Some(available) if available < needed => {
+            Err(Failure::usage(fd_limit_message(connections, needed, limit)))
+        }
         _ => Ok(()),
     }
 }
 
 fn fd_limit_message(connections: u64, needed: u64, limit: Rlimit) -> String {
-    let format_limit = |limit: Option<u64>| limit.map_or("unlimited".to_owned(), |limit| limit.to_string());
+    let format_limit =
+        |limit: Option<u64>| limit.map_or("unlimited".to_owned(), |limit| limit.to_string());
     format!(
-                "{connections} concurrent connections need {needed} file descriptors, but the limits are {} \
-                 (soft limit) and {} (hard limit): raise the hard limit (`ulimit -Hn {needed}` as root, nofile in \
-                 /etc/security/limits.conf, or LimitNOFILE= in a systemd unit), or use fewer connections",
+        "{connections} concurrent connections need {needed} file descriptors, but the limits are \
+         {} (soft limit) and {} (hard limit): raise the hard limit (`ulimit -Hn {needed}` as \
+         root, nofile in /etc/security/limits.conf, or LimitNOFILE= in a systemd unit), or use \
+         fewer connections",
         format_limit(limit.current),
         format_limit(limit.maximum)
     )
@@ -142,8 +175,21 @@ mod tests {
 
     #[test]
     fn fd_limit_message_has_both_limits_and_hint() {
-        let message = fd_limit_message(10_000, 10_064, Rlimit { current: Some(1024), maximum: Some(4096) });
-        for part in ["10000", "10064", "1024 (soft limit)", "4096 (hard limit)", "ulimit -Hn 10064"] {
+        let message = fd_limit_message(
+            10_000,
+            10_064,
+            Rlimit {
+                current: Some(1024),
+                maximum: Some(4096),
+            },
+        );
+        for part in [
+            "10000",
+            "10064",
+            "1024 (soft limit)",
+            "4096 (hard limit)",
+            "ulimit -Hn 10064",
+        ] {
             assert!(message.contains(part), "{message}");
         }
     }
@@ -151,14 +197,31 @@ mod tests {
     #[test]
     fn invalid_address_is_rejected_with_hint() {
         let timeout = Duration::from_secs(20);
-        let failure = async_io::block_on(select_address(Some("no such host"), &BLOB, timeout)).expect_err("invalid host");
+        let failure = async_io::block_on(select_address(Some("no such host"), &BLOB, timeout))
+            .expect_err("invalid host");
         assert_eq!(failure.exit, Exit::NoConnection);
-        assert!(failure.message.contains("no such host"), "{}", failure.message);
-        assert!(failure.message.contains("such as 127.0.0.1:9500"), "{}", failure.message);
-        let failure = async_io::block_on(select_address(Some("70000"), &BLOB, timeout)).expect_err("invalid port");
-        assert!(failure.message.contains("127.0.0.1:70000"), "{}", failure.message);
+        assert!(
+            failure.message.contains("no such host"),
+            "{}",
+            failure.message
+        );
+        assert!(
+            failure.message.contains("such as 127.0.0.1:9500"),
+            "{}",
+            failure.message
+        );
+        let failure = async_io::block_on(select_address(Some("70000"), &BLOB, timeout))
+            .expect_err("invalid port");
+        assert!(
+            failure.message.contains("127.0.0.1:70000"),
+            "{}",
+            failure.message
+        );
         for at in [None, Some("127.0.0.1"), Some("127.0.0.1:9500")] {
-            assert_eq!(async_io::block_on(select_address(at, &BLOB, timeout)).expect("valid address"), BLOB.addr());
+            assert_eq!(
+                async_io::block_on(select_address(at, &BLOB, timeout)).expect("valid address"),
+                BLOB.addr()
+            );
         }
     }
 }

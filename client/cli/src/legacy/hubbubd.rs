@@ -1,8 +1,8 @@
 //! Helpers for launching `hubbubd`, shared by `blob start` and `fleet demo`.
 
-use hubbub_console::exit::Failure;
 use async_io::Timer;
 use async_process::Child;
+use hubbub_console::exit::Failure;
 use hubbub_shared::run_file::ReadyInfo;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom};
@@ -23,18 +23,27 @@ const TAIL_LINES: usize = 12;
 /// or in `PATH`.
 pub fn find_program(explicit_path: Option<&Path>) -> Result<PathBuf, Failure> {
     if let Some(explicit_path) = explicit_path {
-        let absolute = std::path::absolute(explicit_path).map_err(|error| path_failure(explicit_path, error))?;
+        let absolute = std::path::absolute(explicit_path)
+            .map_err(|error| path_failure(explicit_path, error))?;
         return if is_executable(&absolute) {
             Ok(absolute)
         } else {
-            Err(Failure::usage(format!("{} is not an executable file", explicit_path.display())))
+            Err(Failure::usage(format!(
+                "{} is not an executable file",
+                explicit_path.display()
+            )))
         };
     }
 
-    let sibling = std::env::current_exe().ok().map(|exe| exe.with_file_name(PROGRAM));
+    let sibling = std::env::current_exe()
+        .ok()
+        .map(|exe| exe.with_file_name(PROGRAM));
     let path = std::env::var_os("PATH").unwrap_or_default();
     let in_path = std::env::split_paths(&path).map(|dir| dir.join(PROGRAM));
-    let found = sibling.into_iter().chain(in_path).find(|path| path.is_absolute() && is_executable(path));
+    let found = sibling
+        .into_iter()
+        .chain(in_path)
+        .find(|path| path.is_absolute() && is_executable(path));
     found.ok_or_else(|| {
         Failure::usage(format!(
             "cannot find {PROGRAM} next to this executable or in PATH; specify it with --hubbubd"
@@ -61,7 +70,9 @@ pub async fn wait_until_ready(
 ) -> Result<ReadyInfo, Option<ExitStatus>> {
     let deadline = Instant::now() + timeout;
     loop {
-        let info = fs::read(ready_file).ok().and_then(|json| serde_json::from_slice::<ReadyInfo>(&json).ok());
+        let info = fs::read(ready_file)
+            .ok()
+            .and_then(|json| serde_json::from_slice::<ReadyInfo>(&json).ok());
         if let Some(info) = info.filter(|info| info.pid == child.id()) {
             return Ok(info);
         }
@@ -83,8 +94,15 @@ pub fn tail(log: &Path) -> io::Result<Vec<String>> {
     let mut bytes = Vec::new();
     file.take(TAIL_BYTES).read_to_end(&mut bytes)?;
     let text = String::from_utf8_lossy(&bytes);
-    let lines: Vec<&str> = text.lines().map(str::trim_end).filter(|line| !line.is_empty()).collect();
-    Ok(lines[lines.len().saturating_sub(TAIL_LINES)..].iter().map(|line| (*line).to_owned()).collect())
+    let lines: Vec<&str> = text
+        .lines()
+        .map(str::trim_end)
+        .filter(|line| !line.is_empty())
+        .collect();
+    Ok(lines[lines.len().saturating_sub(TAIL_LINES)..]
+        .iter()
+        .map(|line| (*line).to_owned())
+        .collect())
 }
 
 #[cfg(test)]
@@ -99,7 +117,10 @@ mod tests {
         assert!(tail(file.path()).unwrap().is_empty());
         let lines: Vec<String> = (0..10_000).map(|n| format!("line {n}")).collect();
         fs::write(file.path(), lines.join("\n")).unwrap();
-        assert_eq!(tail(file.path()).unwrap(), &lines[lines.len() - TAIL_LINES..]);
+        assert_eq!(
+            tail(file.path()).unwrap(),
+            &lines[lines.len() - TAIL_LINES..]
+        );
     }
 
     #[test]
@@ -107,6 +128,9 @@ mod tests {
         let failure = find_program(Some(Path::new("/nonexistent/hubbubd"))).unwrap_err();
         assert_eq!(failure.exit, Exit::Usage);
         let file = tempfile::NamedTempFile::new().unwrap();
-        assert!(find_program(Some(file.path())).is_err(), "the file is not executable");
+        assert!(
+            find_program(Some(file.path())).is_err(),
+            "the file is not executable"
+        );
     }
 }

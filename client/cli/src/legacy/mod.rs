@@ -10,9 +10,9 @@ mod hubbubd;
 mod persistent;
 mod points;
 
+use clap::Subcommand;
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::{Exit, Failure};
-use clap::Subcommand;
 
 /// The subcommands of `hubbub legacy`, one per protocol.
 #[derive(Debug, Subcommand)]

@@ -1,19 +1,19 @@
 //! `hubbub legacy persistent`: a client for the persistent protocol, in plain JSON or jsonpickle
 //! form.
 
-use crate::commands::bench::report::{round, Latencies};
+use crate::commands::bench::report::{Latencies, round};
+use crate::commands::ping::PingArgs;
+use clap::{Args, Subcommand, ValueEnum};
+use hubbub_client::legacy::persistent::{Connection, Error, Options};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
 use hubbub_console::output::Output;
-use crate::commands::ping::PingArgs;
-use hubbub_console::units::{parse_count, format_count};
-use clap::{Args, Subcommand, ValueEnum};
-use hubbub_client::legacy::persistent::{Connection, Error, Options};
+use hubbub_console::units::{format_count, parse_count};
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::json as raw_json;
 use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
 /// The latency that indicates a TCP delayed ACK. This is Linux's minimum delay.
@@ -156,11 +156,16 @@ impl ConnectArgs {
                 Err(error) => last_failure = Some(error.into()),
             }
         }
-        Err(last_failure.unwrap_or_else(|| Failure::usage("specify at least one address with --at")))
+        Err(last_failure
+            .unwrap_or_else(|| Failure::usage("specify at least one address with --at")))
     }
 }
 
-async fn ping(globals: &Globals, connect: &ConnectArgs, ping_args: &PingArgs) -> Result<(), Failure> {
+async fn ping(
+    globals: &Globals,
+    connect: &ConnectArgs,
+    ping_args: &PingArgs,
+) -> Result<(), Failure> {
     let connection = connect.open(globals).await?;
     let ping = async || {
         connection.ping().await?;
@@ -235,7 +240,11 @@ async fn uuid(globals: &Globals, connect: &ConnectArgs, args: UuidArgs) -> Resul
     Ok(())
 }
 
-async fn normalize(globals: &Globals, connect: &ConnectArgs, args: NormalizeArgs) -> Result<(), Failure> {
+async fn normalize(
+    globals: &Globals,
+    connect: &ConnectArgs,
+    args: NormalizeArgs,
+) -> Result<(), Failure> {
     let connection = connect.open(globals).await?;
     let mut out = Output::new();
     for name in &args.names {
@@ -264,7 +273,10 @@ async fn shutdown(globals: &Globals, connect: &ConnectArgs) -> Result<(), Failur
     if globals.json {
         out.text(&format!("{}\n", json!({ "process_id": pid })))?;
     } else {
-        out.text(&format!("process {pid} at {} is stopping\n", escape_text(connection.addr())))?;
+        out.text(&format!(
+            "process {pid} at {} is stopping\n",
+            escape_text(connection.addr())
+        ))?;
     }
     out.flush()
 }
@@ -273,13 +285,21 @@ async fn shutdown(globals: &Globals, connect: &ConnectArgs) -> Result<(), Failur
 ///
 /// Also prints the whole response if the field is missing, which happens when a client overrides a
 /// built-in service.
-fn print_field(response: &RawValue, field: &str, globals: &Globals, out: &mut Output) -> Result<(), Failure> {
+fn print_field(
+    response: &RawValue,
+    field: &str,
+    globals: &Globals,
+    out: &mut Output,
+) -> Result<(), Failure> {
     if globals.json {
         return out.json(response);
     }
     let value: Value = serde_json::from_str(response.get()).unwrap_or_default();
     match value.get(field).and_then(Value::as_str).or(value.as_str()) {
         Some(text) => out.text(&format!("{}\n", escape_text(text))),
-        None => out.text(&format!("{}\n", escape_text(&raw_json::compact(response.get())))),
+        None => out.text(&format!(
+            "{}\n",
+            escape_text(&raw_json::compact(response.get()))
+        )),
     }
 }

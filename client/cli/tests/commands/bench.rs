@@ -7,7 +7,9 @@ use std::process::{Command, Output, Stdio};
 
 fn command(hub: &Hub, args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_hubbub"));
-    command.args(["--server", hub.addr(), "--timeout", "20s", "bench"]).args(args);
+    command
+        .args(["--server", hub.addr(), "--timeout", "20s", "bench"])
+        .args(args);
     command
 }
 
@@ -23,7 +25,9 @@ fn report(output: &Output, code: i32) -> Value {
 #[test]
 fn every_message_is_accounted_for() {
     let hub = Hub::start("alpha");
-    let args = ["pub", "test", "--pubs", "2", "--subs", "3", "--msgs", "1001", "--size", "16", "--json"];
+    let args = [
+        "pub", "test", "--pubs", "2", "--subs", "3", "--msgs", "1001", "--size", "16", "--json",
+    ];
     for extra_args in [&[][..], &["--ack"], &["--rate", "20k"], &["--window", "1"]] {
         let report = report(&run(&hub, &[&args[..], extra_args].concat()), 0);
         assert_eq!(report["publishers"]["messages"], 1001, "{report}");
@@ -45,10 +49,16 @@ fn every_message_is_accounted_for() {
 fn rejected_publishes_fail_without_report() {
     let hub = Hub::start("alpha");
     for extra_args in [&[][..], &["--ack"], &["--subs", "1", "--window", "9"]] {
-        let output = run(&hub, &[&["pub", "$sys.test", "--msgs", "600"], extra_args].concat());
+        let output = run(
+            &hub,
+            &[&["pub", "$sys.test", "--msgs", "600"], extra_args].concat(),
+        );
         assert_eq!(output.status.code(), Some(1), "{output:?}");
         assert!(output.stdout.is_empty(), "{output:?}");
-        assert!(String::from_utf8_lossy(&output.stderr).contains("not-allowed"), "{output:?}");
+        assert!(
+            String::from_utf8_lossy(&output.stderr).contains("not-allowed"),
+            "{output:?}"
+        );
     }
 }
 
@@ -56,7 +66,11 @@ fn rejected_publishes_fail_without_report() {
 fn subscriber_reports_lost_messages() {
     let hub = Hub::start("alpha");
     let mut command = command(&hub, &["sub", "test", "--msgs", "5", "--json"]);
-    let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("hubbub runs");
+    let mut child = command
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .expect("hubbub runs");
     let mut stderr = BufReader::new(child.stderr.take().expect("a pipe"));
     let mut stderr_text = String::new();
     stderr.read_line(&mut stderr_text).expect("a line");
@@ -68,7 +82,11 @@ fn subscriber_reports_lost_messages() {
     let report = report(&output, 1);
     assert_eq!(report["subscribers"]["messages"], 3, "{report}");
     assert_eq!(report["subscribers"]["bytes"], 11, "{report}");
-    assert_eq!((&report["lost"], &report["gaps"]), (&2.into(), &2.into()), "{report}");
+    assert_eq!(
+        (&report["lost"], &report["gaps"]),
+        (&2.into(), &2.into()),
+        "{report}"
+    );
     stderr_text.clear();
     stderr.read_to_string(&mut stderr_text).expect("UTF-8");
     assert_eq!(stderr_text, "hubbub: of 5 messages, 2 did not arrive\n");
@@ -77,16 +95,33 @@ fn subscriber_reports_lost_messages() {
 #[test]
 fn every_request_is_accounted_for() {
     let hub = Hub::start("alpha");
-    let args =
-        ["request", "parrot", "--serve", "--msgs", "500", "--callers", "3", "--in-flight", "7", "--json"];
+    let args = [
+        "request",
+        "parrot",
+        "--serve",
+        "--msgs",
+        "500",
+        "--callers",
+        "3",
+        "--in-flight",
+        "7",
+        "--json",
+    ];
     for extra_args in [&[][..], &["--rate", "5k"]] {
         let report = report(&run(&hub, &[&args[..], extra_args].concat()), 0);
         assert_eq!(report["callers"]["messages"], 500, "{report}");
         assert_eq!(report["answered_us"]["count"], 500, "{report}");
-        assert_eq!((&report["lost"], &report["failed"]), (&0.into(), &0.into()), "{report}");
+        assert_eq!(
+            (&report["lost"], &report["failed"]),
+            (&0.into(), &0.into()),
+            "{report}"
+        );
     }
     let output = run(&hub, &["request", "parrot"]);
     assert_eq!(output.status.code(), Some(1), "{output:?}");
-    let output = run(&hub, &["request", "parrot", "--serve", "--in-flight", "1001"]);
+    let output = run(
+        &hub,
+        &["request", "parrot", "--serve", "--in-flight", "1001"],
+    );
     assert_eq!(output.status.code(), Some(2), "{output:?}");
 }

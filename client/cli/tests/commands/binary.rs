@@ -4,7 +4,10 @@
 use std::process::Command;
 
 fn hubbub(argument: &str) -> String {
-    let output = Command::new(env!("CARGO_BIN_EXE_hubbub")).arg(argument).output().expect("hubbub runs");
+    let output = Command::new(env!("CARGO_BIN_EXE_hubbub"))
+        .arg(argument)
+        .output()
+        .expect("hubbub runs");
     assert_eq!(output.status.code(), Some(0), "{argument}: {output:?}");
     assert!(output.stderr.is_empty(), "{argument}: {output:?}");
     String::from_utf8(output.stdout).expect("help is UTF-8")
@@ -12,7 +15,10 @@ fn hubbub(argument: &str) -> String {
 
 #[test]
 fn prints_version() {
-    assert_eq!(hubbub("--version"), format!("hubbub {}\n", env!("CARGO_PKG_VERSION")));
+    assert_eq!(
+        hubbub("--version"),
+        format!("hubbub {}\n", env!("CARGO_PKG_VERSION"))
+    );
 }
 
 #[test]

@@ -1,13 +1,14 @@
 //! Tests of the `hubbub` command against a cluster: incomplete lists, redirects and failover.
 
-use hubbub_test_server::{mock_server, Hub};
-use hubbub_test_server::{run, HELLO};
+use hubbub_test_server::{HELLO, Hub, mock_server, run};
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Output, Stdio};
 
 fn hubbub(addr: &str, args: &str) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_hubbub"));
-    command.args(["--server", addr]).args(args.split_whitespace());
+    command
+        .args(["--server", addr])
+        .args(args.split_whitespace());
     command.stdin(Stdio::null()).env_remove("HUBBUB_SERVER");
     command
 }
@@ -26,8 +27,13 @@ fn incomplete_list_warns_but_succeeds() {
             let Output { status, stderr, .. } = hubbub(hub.addr(), args).output().unwrap();
             let warning = "hubbub: no response from server0, server1; the list is incomplete\n";
             assert_eq!((status.code(), text(&stderr)), (Some(0), warning), "{args}");
-            let Output { status, stdout, stderr } =
-                hubbub(hub.addr(), &format!("--json {args}")).output().unwrap();
+            let Output {
+                status,
+                stdout,
+                stderr,
+            } = hubbub(hub.addr(), &format!("--json {args}"))
+                .output()
+                .unwrap();
             assert_eq!((status.code(), text(&stderr)), (Some(0), ""), "{args}");
             assert!(text(&stdout).contains(missing), "{args}");
         }
@@ -47,9 +53,16 @@ fn clients_are_listed_with_their_servers() {
             )
         };
         let rows = [row("bob", "alpha"), row("al", "beta")].join(",");
-        let (addr, _) = mock_server(&[HELLO, &format!("{{\"re\":1,\"ok\":{{\"clients\":[{rows}]}}}}\n")]).await;
+        let (addr, _) = mock_server(&[
+            HELLO,
+            &format!("{{\"re\":1,\"ok\":{{\"clients\":[{rows}]}}}}\n"),
+        ])
+        .await;
         let output = hubbub(&addr, "clients").output().unwrap();
-        let names: Vec<_> = text(&output.stdout).lines().filter_map(|line| line.split(' ').next()).collect();
+        let names: Vec<_> = text(&output.stdout)
+            .lines()
+            .filter_map(|line| line.split(' ').next())
+            .collect();
         assert_eq!(names, ["NAME", "bob@alpha", "al@beta"]);
     });
 }
@@ -59,10 +72,28 @@ fn publish_follows_redirects_but_server_query_does_not() {
     run(async {
         let (alpha, beta) = (Hub::start("alpha"), Hub::start("beta"));
         alpha.set_peers(&[beta.addr()], 100);
-        assert!(hubbub(alpha.addr(), "servers").output().unwrap().status.success());
-        assert_eq!((alpha.total_connections(), beta.total_connections()), (1, 0));
-        assert!(hubbub(alpha.addr(), "pub ops hello").output().unwrap().status.success());
-        assert_eq!((alpha.total_connections(), beta.total_connections()), (2, 1));
+        assert!(
+            hubbub(alpha.addr(), "servers")
+                .output()
+                .unwrap()
+                .status
+                .success()
+        );
+        assert_eq!(
+            (alpha.total_connections(), beta.total_connections()),
+            (1, 0)
+        );
+        assert!(
+            hubbub(alpha.addr(), "pub ops hello")
+                .output()
+                .unwrap()
+                .status
+                .success()
+        );
+        assert_eq!(
+            (alpha.total_connections(), beta.total_connections()),
+            (2, 1)
+        );
     });
 }
 
@@ -76,17 +107,34 @@ fn subscriber_reports_failover_and_gaps() {
             .stderr(Stdio::piped())
             .spawn()
             .unwrap();
-        let mut stderr = BufReader::new(sub.stderr.take().unwrap()).lines().map(Result::unwrap);
-        let mut stdout = BufReader::new(sub.stdout.take().unwrap()).lines().map(Result::unwrap);
-        assert!(stderr.next().unwrap().contains("subscribed to ops on alpha"));
+        let mut stderr = BufReader::new(sub.stderr.take().unwrap())
+            .lines()
+            .map(Result::unwrap);
+        let mut stdout = BufReader::new(sub.stdout.take().unwrap())
+            .lines()
+            .map(Result::unwrap);
+        assert!(
+            stderr
+                .next()
+                .unwrap()
+                .contains("subscribed to ops on alpha")
+        );
         alpha.publish("ops", "1");
         assert_eq!(stdout.next().unwrap(), "[ops] hub: 1");
         alpha.kill().await;
         assert!(stderr.next().unwrap().contains("disconnected: "));
         let line = stderr.next().unwrap();
-        assert!(line.ends_with(&format!("connected to beta at {} as bob", beta.addr())), "{line}");
+        assert!(
+            line.ends_with(&format!("connected to beta at {} as bob", beta.addr())),
+            "{line}"
+        );
         beta.deliver(&alpha.server.hub.origin, 4, "ops", "4");
-        assert!(stderr.next().unwrap().ends_with("gap: 2 messages missed in ops"));
+        assert!(
+            stderr
+                .next()
+                .unwrap()
+                .ends_with("gap: 2 messages missed in ops")
+        );
         assert_eq!(stdout.next().unwrap(), "[ops] hub: 4");
         assert!(sub.wait().unwrap().success());
     });

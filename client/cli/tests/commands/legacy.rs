@@ -33,7 +33,11 @@ fn fixed_response_server(response: impl Into<Vec<u8>>) -> SocketAddr {
 
 fn run(addr: SocketAddr, args: &str) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_hubbub"));
-    command.arg("legacy").args(args.split(' ')).args(["--at", &addr.to_string()]).env("TZ", "UTC");
+    command
+        .arg("legacy")
+        .args(args.split(' '))
+        .args(["--at", &addr.to_string()])
+        .env("TZ", "UTC");
     command.output().unwrap()
 }
 
@@ -74,7 +78,11 @@ static LARGE_FIBONACCI: LazyLock<String> = LazyLock::new(|| {
         std::mem::swap(&mut last, &mut next);
     }
     let (highest, rest) = last.split_last().unwrap();
-    let rest: Vec<String> = rest.iter().rev().map(|limb| format!("{limb:018}")).collect();
+    let rest: Vec<String> = rest
+        .iter()
+        .rev()
+        .map(|limb| format!("{limb:018}"))
+        .collect();
     format!("{highest}{}", rest.concat())
 });
 
@@ -110,7 +118,9 @@ fn blob_server() -> SocketAddr {
             client.read_exact(&mut byte).unwrap();
             bare.push(byte[0]);
         }
-        let _ = client.write_all(format!("{}\n", blob_response(std::str::from_utf8(&bare).unwrap())).as_bytes());
+        let _ = client.write_all(
+            format!("{}\n", blob_response(std::str::from_utf8(&bare).unwrap())).as_bytes(),
+        );
     })
 }
 
@@ -118,25 +128,57 @@ fn blob_server() -> SocketAddr {
 fn blob_prints_response_verbatim() {
     let server = blob_server();
     for bare in ["", " --bare"] {
-        assert_eq!(expect_success(server, &format!("blob factor 75{bare}")), "[3, 5, 5]\n");
-        assert_eq!(expect_success(server, &format!("blob factor 75 --json{bare}")), "[3,5,5]\n");
-        assert_eq!(expect_success(server, &format!("blob palindrome was it a cat i saw{bare}")), "true\n");
-        assert_eq!(expect_success(server, &format!("blob fibonacci 12{bare}")), "144\n");
+        assert_eq!(
+            expect_success(server, &format!("blob factor 75{bare}")),
+            "[3, 5, 5]\n"
+        );
+        assert_eq!(
+            expect_success(server, &format!("blob factor 75 --json{bare}")),
+            "[3,5,5]\n"
+        );
+        assert_eq!(
+            expect_success(server, &format!("blob palindrome was it a cat i saw{bare}")),
+            "true\n"
+        );
+        assert_eq!(
+            expect_success(server, &format!("blob fibonacci 12{bare}")),
+            "144\n"
+        );
         let long = expect_success(server, &format!("blob fibonacci 121212{bare}"));
         assert_eq!(long.len(), 25_333);
-        assert_eq!(expect_failure(server, &format!("blob factor -7{bare}"), 1), "hubbub: invalid request\n");
+        assert_eq!(
+            expect_failure(server, &format!("blob factor -7{bare}"), 1),
+            "hubbub: invalid request\n"
+        );
     }
     let huge = "9".repeat(44);
-    assert_eq!(expect_failure(server, &format!("blob factor {huge}"), 1), "hubbub: value too large to process\n");
+    assert_eq!(
+        expect_failure(server, &format!("blob factor {huge}"), 1),
+        "hubbub: value too large to process\n"
+    );
 }
 
 #[test]
 fn blob_reports_invalid_responses() {
-    let stderr = expect_failure(fixed_response_server([&9_u32.to_le_bytes()[..], b"[3, 5"].concat()), "blob factor 75", 3);
-    assert!(stderr.contains("response truncated after 5 of 9 bytes"), "{stderr}");
+    let stderr = expect_failure(
+        fixed_response_server([&9_u32.to_le_bytes()[..], b"[3, 5"].concat()),
+        "blob factor 75",
+        3,
+    );
+    assert!(
+        stderr.contains("response truncated after 5 of 9 bytes"),
+        "{stderr}"
+    );
     let stderr = expect_failure(fixed_response_server([0xff; 8]), "blob factor 75", 1);
-    assert!(stderr.contains("length of 4294967295 bytes") && stderr.contains("limit of 16777216"), "{stderr}");
-    let stderr = expect_failure(fixed_response_server("* welcome to alpha\n"), "blob factor 75 --bare", 1);
+    assert!(
+        stderr.contains("length of 4294967295 bytes") && stderr.contains("limit of 16777216"),
+        "{stderr}"
+    );
+    let stderr = expect_failure(
+        fixed_response_server("* welcome to alpha\n"),
+        "blob factor 75 --bare",
+        1,
+    );
     assert!(stderr.contains("not valid JSON"), "{stderr}");
     let stderr = expect_failure(fixed_response_server(""), "blob factor 75", 3);
     assert!(stderr.contains("without a response"), "{stderr}");
@@ -145,7 +187,10 @@ fn blob_reports_invalid_responses() {
     assert!(stderr.contains(&closed.to_string()), "{stderr}");
     let unresponsive = spawn_server(|mut client| drop(client.read_to_end(&mut Vec::new())));
     let stderr = expect_failure(unresponsive, "blob factor 75 --timeout 200ms", 4);
-    assert!(stderr.contains("no response from") && stderr.contains("within 200ms"), "{stderr}");
+    assert!(
+        stderr.contains("no response from") && stderr.contains("within 200ms"),
+        "{stderr}"
+    );
 }
 
 #[test]
@@ -165,7 +210,10 @@ fn demo_log_matches_legacy_client_format() {
         for (line, expected) in lines.iter().zip(expected) {
             let (time, rest) = line.split_at("2026-05-01 09:30:00,123 ".len());
             assert_eq!(rest, expected);
-            let pattern: String = time.chars().map(|ch| if ch.is_ascii_digit() { '0' } else { ch }).collect();
+            let pattern: String = time
+                .chars()
+                .map(|ch| if ch.is_ascii_digit() { '0' } else { ch })
+                .collect();
             assert_eq!(pattern, "0000-00-00 00:00:00,000 ");
         }
     }
@@ -179,18 +227,27 @@ fn busy_verifies_responses_and_reports_legacy_baseline() {
         "blob busy --clients 3 --processes --json",
         "blob busy --clients 2 --processes --bare --json",
     ] {
-        let report: serde_json::Value = serde_json::from_str(&expect_success(server, args)).unwrap();
+        let report: serde_json::Value =
+            serde_json::from_str(&expect_success(server, args)).unwrap();
         let clients = report["clients"].as_u64().unwrap();
         assert_eq!(
             (&report["requests"], &report["failed"]),
             (&(4 * clients).into(), &0.into()),
             "{report}"
         );
-        assert!(report["request_us"]["p99"].as_f64().is_some_and(|us| us > 0.0), "{report}");
+        assert!(
+            report["request_us"]["p99"]
+                .as_f64()
+                .is_some_and(|us| us > 0.0),
+            "{report}"
+        );
         assert_eq!(report["old"][0]["seconds"], 24.059);
     }
     let table = expect_success(server, "blob busy --clients 2");
-    assert!(table.contains("the old server optimised") && table.contains("0.059"), "{table}");
+    assert!(
+        table.contains("the old server optimised") && table.contains("0.059"),
+        "{table}"
+    );
 }
 
 #[test]
@@ -200,18 +257,33 @@ fn busy_reports_failed_requests() {
         let _ = client.write_all(&framed("[3,5,5]"));
     });
     let stderr = expect_failure(wrong, "blob busy --clients 2", 1);
-    assert!(stderr.contains("8 of 8 requests failed") && stderr.contains("[3,5,5] instead of"), "{stderr}");
-    assert!(expect_failure(port::reserve(), "blob busy --clients 2", 3).contains("8 of 8 requests failed"));
     assert!(
-        expect_failure(port::reserve(), "blob busy --clients 2 --processes", 3).contains("8 of 8 requests failed")
+        stderr.contains("8 of 8 requests failed") && stderr.contains("[3,5,5] instead of"),
+        "{stderr}"
+    );
+    assert!(
+        expect_failure(port::reserve(), "blob busy --clients 2", 3)
+            .contains("8 of 8 requests failed")
+    );
+    assert!(
+        expect_failure(port::reserve(), "blob busy --clients 2 --processes", 3)
+            .contains("8 of 8 requests failed")
     );
 }
 
 /// Returns the example response from the protocol's documentation.
 fn points() -> Vec<u8> {
     let numbers = [853_531_890_u32, 3_646_191_456, 2_673_400_256, 1_713_150_221];
-    let random: Vec<u8> = numbers.iter().flat_map(|number| number.to_le_bytes()).collect();
-    [b"You requested some random bytes:\n\n", &random[..], b"  \n\nYou want fries with that?\n\n"].concat()
+    let random: Vec<u8> = numbers
+        .iter()
+        .flat_map(|number| number.to_le_bytes())
+        .collect();
+    [
+        b"You requested some random bytes:\n\n",
+        &random[..],
+        b"  \n\nYou want fries with that?\n\n",
+    ]
+    .concat()
 }
 
 fn points_server(bytes: Vec<u8>) -> SocketAddr {
@@ -226,7 +298,8 @@ fn points_prints_two_lines() {
         "First point:  A ( -0.602543241252, 0.697890207567 )\n\
          Second point: B ( 0.244899004988, -0.202252262552 )\n"
     );
-    let json: serde_json::Value = serde_json::from_str(&expect_success(server, "points --json")).unwrap();
+    let json: serde_json::Value =
+        serde_json::from_str(&expect_success(server, "points --json")).unwrap();
     assert!((json["a"][0].as_f64().unwrap() + 0.602_543_241_252).abs() < 1e-12);
     assert_eq!(json["bytes"].as_str().unwrap().len(), 32);
 }
@@ -234,7 +307,10 @@ fn points_prints_two_lines() {
 #[test]
 fn points_rejects_malformed_responses() {
     let stderr = expect_failure(points_server(points()[..80].to_vec()), "points", 3);
-    assert!(stderr.contains("connection closed after 80 of 81 bytes"), "{stderr}");
+    assert!(
+        stderr.contains("connection closed after 80 of 81 bytes"),
+        "{stderr}"
+    );
     let stderr = expect_failure(points_server([points(), vec![b'x']].concat()), "points", 1);
     assert!(stderr.contains("more than the 81 bytes"), "{stderr}");
     let stderr = expect_failure(points_server(b"* welcome".to_vec()), "points", 1);
@@ -249,41 +325,77 @@ fn load_test_compares_two_servers() {
     let server = points_server(points());
     let dir = tempfile::tempdir().unwrap();
     let svg = dir.path().join("points.svg");
-    let args = format!("points --clients 50 --at-once 50 --json --svg {}", svg.display());
+    let args = format!(
+        "points --clients 50 --at-once 50 --json --svg {}",
+        svg.display()
+    );
     let report: serde_json::Value = serde_json::from_str(&expect_success(server, &args)).unwrap();
     for side in ["door", "blocking"] {
         let side = &report[side];
-        assert_eq!((&side["served"], &side["most_at_once"]), (&50.into(), &50.into()), "{report}");
+        assert_eq!(
+            (&side["served"], &side["most_at_once"]),
+            (&50.into(), &50.into()),
+            "{report}"
+        );
         assert_eq!(side["failed"]["refused"], 0);
     }
     let svg_text = std::fs::read_to_string(&svg).unwrap();
-    assert!(svg_text.starts_with("<svg ") && svg_text.contains("50 clients, 50 at once"), "{svg_text}");
+    assert!(
+        svg_text.starts_with("<svg ") && svg_text.contains("50 clients, 50 at once"),
+        "{svg_text}"
+    );
     let output = expect_success(server, "points --clients 20 --at-once 5 --no-comparison");
-    assert!(output.contains("the server at") && !output.contains("blocking"), "{output}");
-    expect_failure(server, "points --clients 5 --svg /nonexistent/points.svg", 2);
+    assert!(
+        output.contains("the server at") && !output.contains("blocking"),
+        "{output}"
+    );
+    expect_failure(
+        server,
+        "points --clients 5 --svg /nonexistent/points.svg",
+        2,
+    );
 }
 
 #[test]
 fn load_test_reports_failures() {
-    let stderr = expect_failure(points_server(points()[..40].to_vec()), "points --clients 5 --no-comparison", 1);
-    assert!(stderr.contains("5 of 5 clients were not served") && stderr.contains("40 of 81"), "{stderr}");
+    let stderr = expect_failure(
+        points_server(points()[..40].to_vec()),
+        "points --clients 5 --no-comparison",
+        1,
+    );
+    assert!(
+        stderr.contains("5 of 5 clients were not served") && stderr.contains("40 of 81"),
+        "{stderr}"
+    );
     expect_failure(port::reserve(), "points --clients 5 --no-comparison", 3);
 }
 
 #[test]
 fn low_descriptor_limit_is_reported_upfront() {
-    let script =
-        format!("ulimit -n 200 && exec '{}' legacy points --clients 500", env!("CARGO_BIN_EXE_hubbub"));
+    let script = format!(
+        "ulimit -n 200 && exec '{}' legacy points --clients 500",
+        env!("CARGO_BIN_EXE_hubbub")
+    );
     let output = Command::new("sh").arg("-c").arg(script).output().unwrap();
     let stderr = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(2), "{stderr}");
-    assert!(stderr.contains("200 (soft limit)") && stderr.contains("200 (hard limit)"), "{stderr}");
+    assert!(
+        stderr.contains("200 (soft limit)") && stderr.contains("200 (hard limit)"),
+        "{stderr}"
+    );
     assert!(stderr.contains("ulimit -Hn"), "{stderr}");
 }
 
 #[test]
 fn legacy_subcommand_prefix_is_optional() {
     let mut command = Command::new(env!("CARGO_BIN_EXE_hubbub"));
-    let output = command.args(["blob", "factor", "75", "--at", &blob_server().to_string()]).output().unwrap();
-    assert_eq!((output.status.code(), &*output.stdout), (Some(0), &b"[3, 5, 5]\n"[..]), "{output:?}");
+    let output = command
+        .args(["blob", "factor", "75", "--at", &blob_server().to_string()])
+        .output()
+        .unwrap();
+    assert_eq!(
+        (output.status.code(), &*output.stdout),
+        (Some(0), &b"[3, 5, 5]\n"[..]),
+        "{output:?}"
+    );
 }

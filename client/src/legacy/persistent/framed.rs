@@ -6,11 +6,11 @@
 use super::Error;
 use crate::rt::TcpStream;
 use futures::{AsyncReadExt, AsyncWriteExt};
+use hubbub_shared::legacy::persistent::classes::{name_to_stem, response_class};
+use hubbub_shared::legacy::persistent::{CLOSE, Dialect, Message, push_request};
 use hubbub_shared::names::quote;
-use hubbub_shared::legacy::persistent::classes::{response_class, name_to_stem};
-use hubbub_shared::legacy::persistent::{push_request, Dialect, Message, CLOSE};
-use serde::de::DeserializeOwned;
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 use std::ops::Range;
 
 /// The read size in bytes.
@@ -68,7 +68,14 @@ impl Framed {
         }
 
         let write = |out: &mut Vec<u8>| serde_json::to_writer(out, data);
-        push_request(self.dialect, &self.module_prefix, name, &mut self.out, write).map_err(Error::bad_argument)?;
+        push_request(
+            self.dialect,
+            &self.module_prefix,
+            name,
+            &mut self.out,
+            write,
+        )
+        .map_err(Error::bad_argument)?;
         self.outstanding += 1;
         match self.flush_and_receive().await {
             Ok(body) => self.decode(name, body),
@@ -92,7 +99,7 @@ impl Framed {
                     return match self.read_last_response().await {
                         Ok(body) => Ok(body),
                         Err(_) => Err(describe(error)),
-                    }
+                    };
                 }
             }
         }
@@ -118,7 +125,9 @@ impl Framed {
             if let Some(length) = unread.first_chunk::<4>() {
                 let length = u32::from_be_bytes(*length) as usize;
                 if length > MAX_FRAME {
-                    return Err(format!("invalid frame from the server: it announces {length} bytes"));
+                    return Err(format!(
+                        "invalid frame from the server: it announces {length} bytes"
+                    ));
                 }
                 frame_len += length;
                 if unread.len() >= frame_len {
@@ -165,11 +174,14 @@ impl Framed {
 
         let expected = match self.dialect {
             Dialect::Plain => format!("{name}-res"),
-            Dialect::Pickle => response_class(&self.module_prefix, &name_to_stem(name).unwrap_or_default()),
+            Dialect::Pickle => {
+                response_class(&self.module_prefix, &name_to_stem(name).unwrap_or_default())
+            }
         };
         if message.type_name != expected {
             let reason = if message.is_close() && name != CLOSE {
-                "the server closed the connection: it is shutting down, or the connection was idle".into()
+                "the server closed the connection: it is shutting down, or the connection was idle"
+                    .into()
             } else {
                 format!("expected {expected}, got {}", quote(&message.type_name))
             };

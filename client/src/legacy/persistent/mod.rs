@@ -32,16 +32,17 @@
 
 mod framed;
 
-use crate::transport::addresses::{has_port, TLS};
-use crate::{rt, Error as ClientError};
+use crate::transport::addresses::{TLS, has_port};
+use crate::{Error as ClientError, rt};
+use framed::Framed;
 use futures::channel::oneshot;
-use futures::future::{select, Either};
+use futures::future::{Either, select};
 use futures::lock::Mutex;
 use futures::pin_mut;
-use hubbub_shared::names::quote;
-use hubbub_shared::legacy::persistent::classes::{is_module_prefix, MODULES};
-use hubbub_shared::legacy::persistent::{Dialect, CLOSE, OPEN, RESERVED_NAMES, PING, SHUTDOWN};
 use hubbub_shared::DEFAULT_CLIENT_ADDR;
+use hubbub_shared::legacy::persistent::classes::{MODULES, is_module_prefix};
+use hubbub_shared::legacy::persistent::{CLOSE, Dialect, OPEN, PING, RESERVED_NAMES, SHUTDOWN};
+use hubbub_shared::names::quote;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -49,7 +50,6 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
-use framed::Framed;
 
 /// An error returned by a persistent-protocol operation.
 #[derive(Debug, thiserror::Error)]
@@ -174,34 +174,46 @@ impl Options {
     pub async fn connect(self) -> Result<Connection, Error> {
         if !has_port(&self.addr) {
             let addr = quote(&self.addr);
-            let message = format!("invalid address {addr}: expected HOST:PORT, such as {DEFAULT_CLIENT_ADDR}");
+            let message = format!(
+                "invalid address {addr}: expected HOST:PORT, such as {DEFAULT_CLIENT_ADDR}"
+            );
             return Err(Error::bad_argument(message));
         }
         if self.addr.starts_with(TLS) {
-            let message = "this client does not support TLS for the persistent protocol: use HOST:PORT without tls://";
+            let message = "this client does not support TLS for the persistent protocol: use HOST:PORT \
+                 without tls://";
             return Err(Error::bad_argument(message));
         }
         if !is_module_prefix(&self.module_prefix) {
             let module_prefix = quote(&self.module_prefix);
             return Err(Error::bad_argument(format!(
-                "invalid module prefix {module_prefix}: expected a module path and a letter, such as {MODULES}"
+                "invalid module prefix {module_prefix}: expected a module path and a letter, such \
+                 as {MODULES}"
             )));
         }
 
         let timeout = self.connect_timeout;
         let opening = async {
             let connected = rt::connect(&self.addr).await;
-            let stream =
-                connected.map_err(|source| ClientError::Connect { addr: self.addr.clone(), source })?;
+            let stream = connected.map_err(|source| ClientError::Connect {
+                addr: self.addr.clone(),
+                source,
+            })?;
             let mut framed = Framed::new(stream, self.dialect, self.module_prefix.clone());
             let opened: OpenResponse = framed.exchange(OPEN, &()).await?;
             if opened.status != "OK" {
-                return Err(Error::bad_reply(format!("open: unexpected status {}", quote(&opened.status))));
+                return Err(Error::bad_reply(format!(
+                    "open: unexpected status {}",
+                    quote(&opened.status)
+                )));
             }
             Ok((framed, opened))
         };
         let opened = rt::timeout(timeout, opening).await;
-        let timed_out = || ClientError::Timeout { operation: format!("connecting to {}", self.addr), after: timeout };
+        let timed_out = || ClientError::Timeout {
+            operation: format!("connecting to {}", self.addr),
+            after: timeout,
+        };
         let (framed, opened) = opened.unwrap_or_else(|| Err(timed_out().into()))?;
 
         let shared = Arc::new(Shared {
@@ -212,9 +224,18 @@ impl Options {
         let (stop_tx, stop_rx) = oneshot::channel();
         if let Some(interval) = self.keep_alive {
             // The task is detached, and stops when the connection is dropped.
-            drop(rt::spawn(keep_alive(Arc::downgrade(&shared), interval, stop_rx)));
+            drop(rt::spawn(keep_alive(
+                Arc::downgrade(&shared),
+                interval,
+                stop_rx,
+            )));
         }
-        Ok(Connection { shared, process_id: opened.process_id, addr: self.addr, _stop_tx: stop_tx })
+        Ok(Connection {
+            shared,
+            process_id: opened.process_id,
+            addr: self.addr,
+            _stop_tx: stop_tx,
+        })
     }
 }
 
@@ -245,7 +266,10 @@ struct Shared {
 
 impl fmt::Debug for Connection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Connection").field("addr", &self.addr).field("process_id", &self.process_id).finish()
+        f.debug_struct("Connection")
+            .field("addr", &self.addr)
+            .field("process_id", &self.process_id)
+            .finish()
     }
 }
 
@@ -300,7 +324,11 @@ impl Connection {
     ///
     /// # Errors
     /// See [`Self::call`].
-    pub async fn request(&self, service: &str, data: impl Serialize) -> Result<Box<RawValue>, Error> {
+    pub async fn request(
+        &self,
+        service: &str,
+        data: impl Serialize,
+    ) -> Result<Box<RawValue>, Error> {
         self.call(service, &data).await
     }
 
@@ -328,7 +356,10 @@ impl Connection {
     /// # Errors
     /// Returns [`Error::Rejected`] with code 403 if the token is invalid. See also [`Self::call`].
     pub async fn shutdown_as_operator(&self, token: &str) -> Result<(), Error> {
-        let _: IgnoredAny = self.shared.exchange(SHUTDOWN, &BTreeMap::from([("token", token)])).await?;
+        let _: IgnoredAny = self
+            .shared
+            .exchange(SHUTDOWN, &BTreeMap::from([("token", token)]))
+            .await?;
         Ok(())
     }
 
@@ -351,7 +382,10 @@ impl Shared {
         let exchange = async { self.framed.lock().await.exchange(name, data).await };
         let response = rt::timeout(self.request_timeout, exchange).await;
         *self.last_used.lock() = Instant::now();
-        let timed_out = || ClientError::Timeout { operation: format!("request to {name}"), after: self.request_timeout };
+        let timed_out = || ClientError::Timeout {
+            operation: format!("request to {name}"),
+            after: self.request_timeout,
+        };
         response.unwrap_or_else(|| Err(timed_out().into()))
     }
 }
@@ -359,10 +393,17 @@ impl Shared {
 /// Sends a ping after each idle interval, until the connection is dropped or lost.
 async fn keep_alive(shared: Weak<Shared>, interval: Duration, mut stop_rx: oneshot::Receiver<()>) {
     loop {
-        let Some(due) = shared.upgrade().map(|shared| *shared.last_used.lock() + interval) else { return };
+        let Some(due) = shared
+            .upgrade()
+            .map(|shared| *shared.last_used.lock() + interval)
+        else {
+            return;
+        };
         let remaining = due.saturating_duration_since(Instant::now());
         if remaining.is_zero() {
-            let Some(shared) = shared.upgrade() else { return };
+            let Some(shared) = shared.upgrade() else {
+                return;
+            };
             let ping = shared.exchange::<_, IgnoredAny>(PING, &());
             pin_mut!(ping);
             match select(&mut stop_rx, ping).await {

@@ -3,21 +3,17 @@
 //! It feeds terminal events, command results and hub events to [`App`], performs the resulting
 //! effects, and redraws after changes at a limited frame rate.
 
-use super::app::{QueryResult, App, LineResult, Effect, Identity, Query};
-use super::query::run_query;
+use super::app::{App, Effect, Identity, LineResult, Query, QueryResult};
+use super::config::theme::Theme;
 use super::config::{self, Config};
 use super::model::conversation::ConversationKind;
-use super::model::saved_state::{StateStore, SavedState};
+use super::model::saved_state::{SavedState, StateStore};
+use super::query::run_query;
 use super::screen::{self, Screen, ScreenOptions};
-use super::config::theme::Theme;
-use hubbub_console::connect::Globals;
-use hubbub_console::connect::OnDisconnect;
-use hubbub_console::exit::{Exit, Failure};
-use hubbub_console::output::print_notice;
-use crate::history::{contains_secret, History};
+use crate::history::{History, contains_secret};
 use crate::inbox::Incoming;
 use crate::parser::Target;
-use crate::session::{Outcome, Session, Execution, IDLE_TIMEOUT};
+use crate::session::{Execution, IDLE_TIMEOUT, Outcome, Session};
 use async_channel::Receiver;
 use async_io::Timer;
 use async_signal::{Signal, Signals};
@@ -26,6 +22,9 @@ use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use hubbub_client::Event as ClientEvent;
+use hubbub_console::connect::{Globals, OnDisconnect};
+use hubbub_console::exit::{Exit, Failure};
+use hubbub_console::output::print_notice;
 use hubbub_shared::names::Pattern;
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -65,23 +64,41 @@ struct CompletedLine {
 type LineFuture = LocalBoxFuture<'static, CompletedLine>;
 
 /// Runs until the user quits.
-pub async fn run(globals: &Globals, join: &[String], config_path: Option<&Path>) -> Result<Exit, Failure> {
+pub async fn run(
+    globals: &Globals,
+    join: &[String],
+    config_path: Option<&Path>,
+) -> Result<Exit, Failure> {
     let config = config::load(config_path)?;
     let mut globals = globals.clone();
     globals.name = globals.name.or_else(|| config.name.clone());
     let signals = watch_signals()?;
-    let configure = |options: hubbub_client::Options| options.direct_messages(true).queue_capacity(QUEUE_CAPACITY).idle_timeout(IDLE_TIMEOUT);
-    let client = globals.connect_with(OnDisconnect::Reconnect, configure).await?;
+    let configure = |options: hubbub_client::Options| {
+        options
+            .direct_messages(true)
+            .queue_capacity(QUEUE_CAPACITY)
+            .idle_timeout(IDLE_TIMEOUT)
+    };
+    let client = globals
+        .connect_with(OnDisconnect::Reconnect, configure)
+        .await?;
     let session = Session::new_full_screen(client, &globals);
 
     let (store, saved) = StateStore::open(&globals.server);
     let (channels, cli_channels) = startup_channels(&config, join, &saved)?;
     let name = |pattern: &Pattern| pattern.as_str().to_owned();
     let cli_channel = cli_channels.last().map(name);
-    let initial_labels = cli_channel.into_iter().chain(saved.active.clone()).chain(channels.first().map(name)).collect();
+    let initial_labels = cli_channel
+        .into_iter()
+        .chain(saved.active.clone())
+        .chain(channels.first().map(name))
+        .collect();
 
     let theme = Theme::new(config.theme, |name| std::env::var(name).ok());
-    let screen_options = ScreenOptions { mouse: config.mouse, title: config.title };
+    let screen_options = ScreenOptions {
+        mouse: config.mouse,
+        title: config.title,
+    };
     let mut app = App::new(config, theme, identity(&session), now());
     app.greet(&session.client().server_info().version);
     app.restore_anonymous(&saved.anonymous);
@@ -114,14 +131,24 @@ pub async fn run(globals: &Globals, join: &[String], config_path: Option<&Path>)
     let result = event_loop.run().await;
     event_loop.save_state();
 
-    let EventLoop { app, session, screen, queued_lines, exclusive_line, .. } = event_loop;
+    let EventLoop {
+        app,
+        session,
+        screen,
+        queued_lines,
+        exclusive_line,
+        ..
+    } = event_loop;
     let close_error = session.inbox.close_error();
     drop(screen);
     // Print unsent lines after the terminal is restored, so that they remain visible.
     for line in exclusive_line.iter().filter(|line| !contains_secret(line)) {
         print_notice(&format!("possibly not sent: {line}"));
     }
-    for (line, ..) in queued_lines.iter().filter(|(line, ..)| !contains_secret(line)) {
+    for (line, ..) in queued_lines
+        .iter()
+        .filter(|(line, ..)| !contains_secret(line))
+    {
         print_notice(&format!("not sent: {line}"));
     }
 
@@ -153,7 +180,10 @@ fn watch_signals() -> Result<Receiver<()>, Failure> {
         std::thread::sleep(SHUTDOWN_GRACE);
         screen::force_exit();
     };
-    std::thread::Builder::new().name("signals".into()).spawn(watch).map_err(failed)?;
+    std::thread::Builder::new()
+        .name("signals".into())
+        .spawn(watch)
+        .map_err(failed)?;
     Ok(receiver)
 }
 
@@ -163,7 +193,12 @@ fn now() -> i64 {
 
 fn identity(session: &Session) -> Identity {
     let hello = session.client().server_info();
-    Identity { name: hello.name, account: hello.account, server: hello.server, origin: hello.origin }
+    Identity {
+        name: hello.name,
+        account: hello.account,
+        server: hello.server,
+        origin: hello.origin,
+    }
 }
 
 /// Returns all channels to join at startup (from the previous session, the configuration and the
@@ -174,9 +209,13 @@ fn startup_channels(
     saved: &SavedState,
 ) -> Result<(Vec<Pattern>, Vec<Pattern>), Failure> {
     let parse = |channel: &String| {
-        Pattern::parse(channel).map_err(|error| Failure::usage(format!("--join: {}", error.message)))
+        Pattern::parse(channel)
+            .map_err(|error| Failure::usage(format!("--join: {}", error.message)))
     };
-    let cli_channels = cli_channels.iter().map(parse).collect::<Result<Vec<_>, _>>()?;
+    let cli_channels = cli_channels
+        .iter()
+        .map(parse)
+        .collect::<Result<Vec<_>, _>>()?;
     let mut channels: Vec<Pattern> = Vec::new();
     let previous = saved.channels.iter().filter(|_| config.rejoin);
     for pattern in previous.chain(&config.join).chain(&cli_channels) {
@@ -221,12 +260,22 @@ impl EventLoop {
     fn join(&mut self, channels: Vec<Pattern>) {
         let (line, target, source) = (String::new(), None, ConversationKind::Hub);
         self.exclusive = true;
-        let names: Vec<String> = channels.iter().map(|pattern| pattern.as_str().to_owned()).collect();
+        let names: Vec<String> = channels
+            .iter()
+            .map(|pattern| pattern.as_str().to_owned())
+            .collect();
         let joined = self.session.join(&names);
         self.unjoined = channels;
         self.running_lines.push(
             joined
-                .map(move |outcome| CompletedLine { exclusive: true, offline: false, line, target, source, outcome })
+                .map(move |outcome| CompletedLine {
+                    exclusive: true,
+                    offline: false,
+                    line,
+                    target,
+                    source,
+                    outcome,
+                })
                 .boxed_local(),
         );
     }
@@ -243,7 +292,11 @@ impl EventLoop {
                 self.draw()?;
             }
 
-            let frame = if self.dirty { Timer::at(self.next_frame_at) } else { Timer::never() };
+            let frame = if self.dirty {
+                Timer::at(self.next_frame_at)
+            } else {
+                Timer::never()
+            };
             futures::select_biased! {
                 _ = self.signals.recv().fuse() => return Ok(()),
                 event = events.next().fuse() => match event {
@@ -269,12 +322,16 @@ impl EventLoop {
     /// Handles the ready input events, then incoming items for up to [`INCOMING_BUDGET`].
     fn drain_ready(&mut self, events: &mut EventStream, cx: &mut Context<'_>) -> io::Result<()> {
         for _ in 0..MAX_INPUT_EVENTS {
-            let Poll::Ready(Some(event)) = events.poll_next_unpin(cx) else { break };
+            let Poll::Ready(Some(event)) = events.poll_next_unpin(cx) else {
+                break;
+            };
             self.handle_terminal_event(event?)?;
         }
         let start = Instant::now();
         while start.elapsed() < INCOMING_BUDGET {
-            let Poll::Ready(incoming) = self.session.inbox.poll(cx) else { break };
+            let Poll::Ready(incoming) = self.session.inbox.poll(cx) else {
+                break;
+            };
             self.handle_incoming(incoming);
         }
         Ok(())
@@ -287,7 +344,10 @@ impl EventLoop {
             self.app.set_identity(identity(&self.session));
         }
         // A notice can announce that a subscription was revoked.
-        let may_have_unsubscribed = matches!(incoming, Incoming::Unsubscribed(_) | Incoming::Event(ClientEvent::Notice(_)));
+        let may_have_unsubscribed = matches!(
+            incoming,
+            Incoming::Unsubscribed(_) | Incoming::Event(ClientEvent::Notice(_))
+        );
         self.app.handle_incoming(incoming);
         if may_have_unsubscribed {
             self.sync_channels();
@@ -306,7 +366,9 @@ impl EventLoop {
         self.app.set_now(now());
         // The status line displays these as running timers or transient messages.
         let connection = &self.app.connection;
-        self.dirty |= connection.lost_at.is_some() || connection.ping_pending_since.is_some() || self.app.flash.is_some();
+        self.dirty |= connection.lost_at.is_some()
+            || connection.ping_pending_since.is_some()
+            || self.app.flash.is_some();
         self.dirty |= self.app.sending_since.is_some();
         self.app.set_identity(identity(&self.session));
         self.app.tick();
@@ -356,13 +418,20 @@ impl EventLoop {
             self.dirty = true;
             for effect in effects {
                 match effect {
-                    Effect::Execute { line, target, source } => self.queued_lines.push_back((line, target, source)),
+                    Effect::Execute {
+                        line,
+                        target,
+                        source,
+                    } => self.queued_lines.push_back((line, target, source)),
                     Effect::Query(query) if self.queued_queries.contains(&query) => {}
                     Effect::Query(query) => {
                         // Insert ahead of the low-priority queries, preserving the order within
                         // each class.
-                        let first_low_priority = self.queued_queries.iter().position(Query::is_low_priority);
-                        let index = first_low_priority.filter(|_| !query.is_low_priority()).unwrap_or(self.queued_queries.len());
+                        let first_low_priority =
+                            self.queued_queries.iter().position(Query::is_low_priority);
+                        let index = first_low_priority
+                            .filter(|_| !query.is_low_priority())
+                            .unwrap_or(self.queued_queries.len());
                         self.queued_queries.insert(index, query);
                     }
                     Effect::CancelQueries => self.queued_queries.clear(),
@@ -386,9 +455,12 @@ impl EventLoop {
     /// Starts queued queries, up to [`MAX_CONCURRENT_QUERIES`].
     fn start_queries(&mut self) {
         while self.running_queries.len() < MAX_CONCURRENT_QUERIES {
-            let Some(query) = self.queued_queries.pop_front() else { return };
+            let Some(query) = self.queued_queries.pop_front() else {
+                return;
+            };
             let (client, limit) = (self.session.client().clone(), self.app.config.history);
-            self.running_queries.push(run_query(client, query, limit).boxed_local());
+            self.running_queries
+                .push(run_query(client, query, limit).boxed_local());
         }
     }
 
@@ -398,7 +470,9 @@ impl EventLoop {
 
     /// Starts the next queued line. Returns `true` if it is `/quit`.
     fn start_line(&mut self) -> bool {
-        let Some((line, target, mut source)) = self.queued_lines.pop_front() else { return false };
+        let Some((line, target, mut source)) = self.queued_lines.pop_front() else {
+            return false;
+        };
         self.session.set_target(target.clone());
         let offline = self.app.connection.lost_at.is_some();
         let (exclusive, outcome) = match self.session.start(&line) {
@@ -409,7 +483,11 @@ impl EventLoop {
 
         // `/query` switches conversations immediately, whereas `/join` waits for the hub's
         // confirmation.
-        let new_target = self.session.target().filter(|new| Some(*new) != target.as_ref()).cloned();
+        let new_target = self
+            .session
+            .target()
+            .filter(|new| Some(*new) != target.as_ref())
+            .cloned();
         if let Some(user @ Target::User(_)) = new_target {
             self.app.activate_target(&user);
             source = self.app.active().kind.clone();
@@ -420,7 +498,14 @@ impl EventLoop {
             self.exclusive_line = Some(line.clone());
             self.app.sending_since = Some(self.app.now());
         }
-        let completed = outcome.map(move |outcome| CompletedLine { exclusive, offline, line, target, source, outcome });
+        let completed = outcome.map(move |outcome| CompletedLine {
+            exclusive,
+            offline,
+            line,
+            target,
+            source,
+            outcome,
+        });
         self.running_lines.push(completed.boxed_local());
         false
     }
@@ -443,30 +528,42 @@ impl EventLoop {
             self.app.sending_since = None;
             let target = self.session.target().filter(|_| target_changed).cloned();
             if self.restored && (target.is_some() || added.is_some()) {
-                self.app.switch_after_command(&completed.source, target.as_ref(), added);
+                self.app
+                    .switch_after_command(&completed.source, target.as_ref(), added);
             }
         }
 
-        let Outcome { lines, failures, sent_direct, .. } = completed.outcome;
+        let Outcome {
+            lines,
+            failures,
+            sent_direct,
+            ..
+        } = completed.outcome;
         // A line that was started offline and failed was certainly not sent.
-        let is_in_doubt = |failure: &Failure| matches!(failure.exit, Exit::Timeout | Exit::NoConnection);
+        let is_in_doubt =
+            |failure: &Failure| matches!(failure.exit, Exit::Timeout | Exit::NoConnection);
         let result = LineResult {
             output: String::from_utf8_lossy(&lines).into_owned(),
             in_doubt: !completed.offline && failures.iter().any(is_in_doubt),
-            failures: failures.into_iter().map(|failure| failure.message).collect(),
+            failures: failures
+                .into_iter()
+                .map(|failure| failure.message)
+                .collect(),
             sent_direct,
         };
         if !self.restored {
             self.restore();
         }
-        self.app.handle_line_result(&completed.source, &completed.line, result);
+        self.app
+            .handle_line_result(&completed.source, &completed.line, result);
     }
 
     /// Restores the previous session once the startup joins have completed.
     fn restore(&mut self) {
         self.restored = true;
         let inbox = &self.session.inbox;
-        self.unjoined.retain(|pattern| !inbox.is_joined(pattern.as_str()));
+        self.unjoined
+            .retain(|pattern| !inbox.is_joined(pattern.as_str()));
         self.app.restore(&self.saved);
         let labels = std::mem::take(&mut self.initial_labels);
         // Do not override a conversation that the user has already selected.

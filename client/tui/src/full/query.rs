@@ -3,14 +3,15 @@
 //! Failed queries are not retried here. Periodic ones are simply issued again at their next
 //! interval.
 
-use super::app::{QueryResult, Query};
+use super::app::{Query, QueryResult};
 use super::model::conversation::Member;
 use hubbub_client::reply::{
-    ChannelsReply, ClientInfo, ClientsReply, HistoryReply, ServersReply, ServicesReply, TextReply, TopicReply,
+    ChannelsReply, ClientInfo, ClientsReply, HistoryReply, ServersReply, ServicesReply, TextReply,
+    TopicReply,
 };
 use hubbub_client::{Client, Code, Error};
 use serde::de::{DeserializeOwned, IgnoredAny};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use std::time::Instant;
 
 /// Executes `query`, returning [`QueryResult::NoData`] on failure. `history_limit` is the number of
@@ -20,7 +21,11 @@ pub async fn run_query(client: Client, query: Query, history_limit: u32) -> Quer
     result.unwrap_or(QueryResult::NoData(query))
 }
 
-async fn try_query(client: &Client, query: &Query, history_limit: u32) -> Result<QueryResult, Error> {
+async fn try_query(
+    client: &Client,
+    query: &Query,
+    history_limit: u32,
+) -> Result<QueryResult, Error> {
     Ok(match query {
         Query::Ping => {
             let start = Instant::now();
@@ -29,11 +34,15 @@ async fn try_query(client: &Client, query: &Query, history_limit: u32) -> Result
         }
         Query::Servers => {
             let reply: ServersReply = command(client, "servers", json!({})).await?;
-            let alive = reply.servers.into_iter().filter(|server| server.state == "alive");
+            let alive = reply
+                .servers
+                .into_iter()
+                .filter(|server| server.state == "alive");
             QueryResult::Servers(alive.map(|server| server.name).collect())
         }
         Query::UserServer(name) => {
-            let reply: Result<ClientInfo, Error> = command(client, "whois", json!({ "name": name })).await;
+            let reply: Result<ClientInfo, Error> =
+                command(client, "whois", json!({ "name": name })).await;
             match reply {
                 Ok(client) => QueryResult::UserServer(name.clone(), Some(client.server)),
                 Err(Error::Rejected(error)) if error.code == Code::NoSuchClient => {
@@ -44,7 +53,11 @@ async fn try_query(client: &Client, query: &Query, history_limit: u32) -> Result
         }
         Query::Members(channel) => {
             let reply: ClientsReply = command(client, "who", json!({ "channel": channel })).await?;
-            let members = reply.clients.iter().map(|c| Member::new(&c.name, &c.server)).collect();
+            let members = reply
+                .clients
+                .iter()
+                .map(|c| Member::new(&c.name, &c.server))
+                .collect();
             QueryResult::Members(channel.clone(), members)
         }
         Query::Topic(channel) => {
@@ -63,22 +76,44 @@ async fn try_query(client: &Client, query: &Query, history_limit: u32) -> Result
         }
         Query::Channels => {
             let reply: ChannelsReply = command(client, "channels", json!({})).await?;
-            QueryResult::Channels(reply.channels.into_iter().map(|channel| channel.name).collect())
+            QueryResult::Channels(
+                reply
+                    .channels
+                    .into_iter()
+                    .map(|channel| channel.name)
+                    .collect(),
+            )
         }
         Query::Clients => {
             let reply: ClientsReply = command(client, "clients", json!({})).await?;
-            QueryResult::Clients(reply.clients.into_iter().map(|client| client.name).collect())
+            QueryResult::Clients(
+                reply
+                    .clients
+                    .into_iter()
+                    .map(|client| client.name)
+                    .collect(),
+            )
         }
         Query::Services => {
             let reply: ServicesReply = command(client, "services", json!({})).await?;
-            QueryResult::Services(reply.services.into_iter().map(|service| service.name).collect())
+            QueryResult::Services(
+                reply
+                    .services
+                    .into_iter()
+                    .map(|service| service.name)
+                    .collect(),
+            )
         }
         Query::SetAway(text) => {
             let info: ClientInfo = command(client, "whoami", json!({})).await?;
             // The command may have taken effect even if it failed, so the previous text must be
             // restored either way.
-            let _: Result<TextReply, Error> = command(client, "welcome", json!({ "text": text })).await;
-            QueryResult::AwaySet { text: text.clone(), previous_welcome: info.welcome.unwrap_or_default() }
+            let _: Result<TextReply, Error> =
+                command(client, "welcome", json!({ "text": text })).await;
+            QueryResult::AwaySet {
+                text: text.clone(),
+                previous_welcome: info.welcome.unwrap_or_default(),
+            }
         }
         Query::SetWelcome(text) => {
             let _: TextReply = command(client, "welcome", json!({ "text": text })).await?;

@@ -8,21 +8,21 @@ use super::text::sanitize::sanitize_line;
 use super::view;
 use crossterm::clipboard::CopyToClipboard;
 use crossterm::event::{
-    DisableBracketedPaste, DisableFocusChange, DisableMouseCapture, EnableBracketedPaste, EnableFocusChange,
-    EnableMouseCapture,
+    DisableBracketedPaste, DisableFocusChange, DisableMouseCapture, EnableBracketedPaste,
+    EnableFocusChange, EnableMouseCapture,
 };
 use crossterm::terminal::{
-    disable_raw_mode, enable_raw_mode, BeginSynchronizedUpdate, EndSynchronizedUpdate, EnterAlternateScreen,
-    LeaveAlternateScreen, SetTitle,
+    BeginSynchronizedUpdate, EndSynchronizedUpdate, EnterAlternateScreen, LeaveAlternateScreen,
+    SetTitle, disable_raw_mode, enable_raw_mode,
 };
-use crossterm::{cursor, execute, queue, Command};
+use crossterm::{Command, cursor, execute, queue};
+use ratatui::Terminal;
 use ratatui::backend::CrosstermBackend;
 use ratatui::layout::{Position, Rect};
-use ratatui::Terminal;
 use std::fmt;
 use std::io::{self, BufWriter, Stdout, Write};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Once;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Size of the write buffer: enough for one frame of a large screen.
 const BUFFER_BYTES: usize = 256 << 10;
@@ -61,7 +61,12 @@ impl Screen {
         enter_full_screen(options)?;
         let backend = CrosstermBackend::new(BufWriter::with_capacity(BUFFER_BYTES, io::stdout()));
         let terminal = Terminal::new(backend).inspect_err(|_| restore_terminal())?;
-        Ok(Screen { terminal, options, title: String::new(), needs_full_redraw: false })
+        Ok(Screen {
+            terminal,
+            options,
+            title: String::new(),
+            needs_full_redraw: false,
+        })
     }
 
     /// Renders one frame and updates the window title.
@@ -75,7 +80,8 @@ impl Screen {
         }
 
         let mut layout = None;
-        self.terminal.draw(|frame| layout = Some(view::draw(app, frame)))?;
+        self.terminal
+            .draw(|frame| layout = Some(view::draw(app, frame)))?;
         execute!(self.terminal.backend_mut(), EndSynchronizedUpdate)?;
         if let Some(layout) = layout {
             app.last_frame = layout;
@@ -95,7 +101,10 @@ impl Screen {
 
     /// Copies a text to the clipboard, if the terminal allows it (OSC 52).
     pub fn copy(&mut self, text: &str) -> io::Result<()> {
-        execute!(self.terminal.backend_mut(), CopyToClipboard::to_clipboard_from(text))
+        execute!(
+            self.terminal.backend_mut(),
+            CopyToClipboard::to_clipboard_from(text)
+        )
     }
 
     /// Enables mouse capture if configured, or disables it so that the terminal's own selection
@@ -136,8 +145,20 @@ fn enter_full_screen(options: ScreenOptions) -> io::Result<()> {
     enable_raw_mode()?;
     ACTIVE.store(true, Ordering::SeqCst);
     let mut out = io::stdout();
-    let result = execute!(out, PushTitle, EnterAlternateScreen, EnableBracketedPaste, EnableFocusChange)
-        .and_then(|()| if options.mouse { execute!(out, EnableMouseCapture) } else { Ok(()) });
+    let result = execute!(
+        out,
+        PushTitle,
+        EnterAlternateScreen,
+        EnableBracketedPaste,
+        EnableFocusChange
+    )
+    .and_then(|()| {
+        if options.mouse {
+            execute!(out, EnableMouseCapture)
+        } else {
+            Ok(())
+        }
+    });
     result.inspect_err(|_| restore_terminal())
 }
 
@@ -189,7 +210,7 @@ sequence! {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use portable_pty::{native_pty_system, CommandBuilder, PtySize};
+    use portable_pty::{CommandBuilder, PtySize, native_pty_system};
     use std::io::Read;
 
     /// The environment variable that makes [`panicking_child`] panic.
@@ -201,7 +222,11 @@ mod tests {
         let mut command = CommandBuilder::new(std::env::current_exe().unwrap());
         // Test names omit the crate name.
         let (_, module) = module_path!().split_once("::").unwrap();
-        command.args(["--exact", format!("{module}::panicking_child").as_str(), "--nocapture"]);
+        command.args([
+            "--exact",
+            format!("{module}::panicking_child").as_str(),
+            "--nocapture",
+        ]);
         command.env(CHILD_ENV, "1");
         let mut child = pair.slave.spawn_command(command).unwrap();
         drop(pair.slave);
@@ -215,22 +240,42 @@ mod tests {
         assert!(!child.wait().unwrap().success());
 
         let written = String::from_utf8_lossy(&written);
-        let offset_of = |part: &str| written.find(part).unwrap_or_else(|| panic!("no {part:?} in {written:?}"));
+        let offset_of = |part: &str| {
+            written
+                .find(part)
+                .unwrap_or_else(|| panic!("no {part:?} in {written:?}"))
+        };
         let (entered, restored) = (offset_of("\x1b[?1049h"), offset_of("\x1b[?1049l"));
         let reported = offset_of("intentional panic");
-        assert!(entered < restored && restored < reported, "the panic message must follow the restore: {written:?}");
-        for part in ["\x1b[?2004l", "\x1b[?1004l", "\x1b[?1000l", "\x1b[?25h", "\x1b[23;0t"] {
+        assert!(
+            entered < restored && restored < reported,
+            "the panic message must follow the restore: {written:?}"
+        );
+        for part in [
+            "\x1b[?2004l",
+            "\x1b[?1004l",
+            "\x1b[?1000l",
+            "\x1b[?25h",
+            "\x1b[23;0t",
+        ] {
             offset_of(part);
         }
         let flags = format!("{:?}", pair.master.get_termios().unwrap().local_flags);
-        assert!(flags.contains("ICANON") && flags.contains("ECHO"), "{flags}");
+        assert!(
+            flags.contains("ICANON") && flags.contains("ECHO"),
+            "{flags}"
+        );
     }
 
     /// Does nothing unless spawned by [`panic_restores_terminal`].
     #[test]
     fn panicking_child() {
         if std::env::var_os(CHILD_ENV).is_some() {
-            let _screen = Screen::open(ScreenOptions { mouse: true, title: true }).unwrap();
+            let _screen = Screen::open(ScreenOptions {
+                mouse: true,
+                title: true,
+            })
+            .unwrap();
             panic!("intentional panic");
         }
     }

@@ -1,10 +1,10 @@
 //! Worst-case benchmarks of the CPU-bound services. Run with `cargo bench -p hubbub-builtin`.
 
-use divan::{black_box, Bencher};
+use divan::{Bencher, black_box};
+use hubbub_builtin::CancellationFlag;
 use hubbub_builtin::factor::{factorize, is_prime};
 use hubbub_builtin::fibonacci::fibonacci;
 use hubbub_builtin::text::{is_palindrome, reversed};
-use hubbub_builtin::CancellationFlag;
 use std::cell::RefCell;
 
 fn main() {
@@ -36,7 +36,9 @@ fn factor_semiprime(bencher: Bencher<'_, '_>, bits: u32) {
 #[divan::bench(sample_count = 1000, sample_size = 1)]
 fn factor_any_u64(bencher: Bencher<'_, '_>) {
     let rng = RefCell::new(fastrand::Rng::with_seed(7));
-    bencher.with_inputs(|| rng.borrow_mut().u64(..)).bench_local_values(factorize);
+    bencher
+        .with_inputs(|| rng.borrow_mut().u64(..))
+        .bench_local_values(factorize);
 }
 
 #[divan::bench(args = [12, 100, 1_000, 2_000, 10_000, 121_212, 1_000_000])]

@@ -90,7 +90,9 @@ pub fn is_prime(n: u64) -> bool {
         }
         // `n` passes if `x` is 1, or becomes -1 before the last squaring.
         x == 1
-            || std::iter::successors(Some(x), |x| Some(mul(*x, *x))).take(twos as usize).any(|x| x == n - 1)
+            || std::iter::successors(Some(x), |x| Some(mul(*x, *x)))
+                .take(twos as usize)
+                .any(|x| x == n - 1)
     })
 }
 
@@ -99,7 +101,9 @@ pub fn is_prime(n: u64) -> bool {
 fn find_divisor(n: u64) -> u64 {
     // An attempt fails if all factors appear in the same step. This is rare, and more likely for
     // small numbers.
-    (1..n).find_map(|constant| pollard_rho(n, constant)).expect("the number is composite")
+    (1..n)
+        .find_map(|constant| pollard_rho(n, constant))
+        .expect("the number is composite")
 }
 
 /// Runs Brent's variant of Pollard's rho with the polynomial x² + `constant`. Returns `None` if it
@@ -174,13 +178,22 @@ mod tests {
     use proptest::prelude::*;
 
     fn call(payload: Payload<'_>, max_factor_bits: u32) -> Result<String, ProtocolError> {
-        handle(&Task::new(payload, &Limits { max_factor_bits, ..Limits::default() }))
+        handle(&Task::new(
+            payload,
+            &Limits {
+                max_factor_bits,
+                ..Limits::default()
+            },
+        ))
     }
 
     #[test]
     fn agrees_with_trial_division() {
         // Small numbers, and numbers near the smallest input that reaches Pollard's rho.
-        for n in (1..10_000_u64).chain(TRIAL_DIVISION_LIMIT * TRIAL_DIVISION_LIMIT..TRIAL_DIVISION_LIMIT * TRIAL_DIVISION_LIMIT + 10_000) {
+        for n in (1..10_000_u64).chain(
+            TRIAL_DIVISION_LIMIT * TRIAL_DIVISION_LIMIT
+                ..TRIAL_DIVISION_LIMIT * TRIAL_DIVISION_LIMIT + 10_000,
+        ) {
             let (mut rest, mut expected) = (n, Vec::new());
             let mut d = 2;
             while rest > 1 {
@@ -199,11 +212,21 @@ mod tests {
     fn factors_worst_case_inputs() {
         assert_eq!(factorize(u64::MAX), [3, 5, 17, 257, 641, 65_537, 6_700_417]);
         assert_eq!(factorize(1 << 63), [2; 63]);
-        assert_eq!(factorize(u64::MAX - 58), [u64::MAX - 58], "the largest prime");
+        assert_eq!(
+            factorize(u64::MAX - 58),
+            [u64::MAX - 58],
+            "the largest prime"
+        );
         // The two largest 32-bit primes, and prime powers.
-        assert_eq!(factorize(4_294_967_291 * 4_294_967_279), [4_294_967_279, 4_294_967_291]);
+        assert_eq!(
+            factorize(4_294_967_291 * 4_294_967_279),
+            [4_294_967_279, 4_294_967_291]
+        );
         for (prime, power) in [(4_294_967_291, 2), (2_097_143, 3), (65_521, 4), (257, 7)] {
-            assert_eq!(factorize(u64::pow(prime, power)), vec![prime; power as usize]);
+            assert_eq!(
+                factorize(u64::pow(prime, power)),
+                vec![prime; power as usize]
+            );
         }
         // A strong pseudoprime to the first nine prime bases.
         assert!(!is_prime(3_825_123_056_546_413_051));
@@ -212,7 +235,10 @@ mod tests {
     #[test]
     fn accepts_only_positive_integers() {
         assert_eq!(call(Payload::Json("75"), 64).as_deref(), Ok("[3,5,5]"));
-        assert_eq!(call(Payload::Text(" 75757575\n"), 64).as_deref(), Ok("[3,5,5,73,101,137]"));
+        assert_eq!(
+            call(Payload::Text(" 75757575\n"), 64).as_deref(),
+            Ok("[3,5,5,73,101,137]")
+        );
         assert_eq!(call(Payload::Text("0012"), 64).as_deref(), Ok("[2,2,3]"));
         assert_eq!(call(Payload::Json("1"), 64).as_deref(), Ok("[]"));
         for payload in [

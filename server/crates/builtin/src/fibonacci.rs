@@ -27,7 +27,12 @@ pub(crate) fn handle(task: &Task<'_>) -> Result<String, ProtocolError> {
 fn parse(task: &Task<'_>) -> Result<u64, ProtocolError> {
     let max = task.limits.max_fibonacci;
     let n = task.digits(USAGE)?.parse().ok().filter(|n| *n <= max);
-    n.ok_or_else(|| ProtocolError::new(Code::TooLarge, format!("index too large: this hub computes Fibonacci numbers up to index {max}")))
+    n.ok_or_else(|| {
+        ProtocolError::new(
+            Code::TooLarge,
+            format!("index too large: this hub computes Fibonacci numbers up to index {max}"),
+        )
+    })
 }
 
 /// Computes F(n) by fast doubling with the Lucas numbers L: F(2k) = F(k) L(k) and L(2k) = L(k)² ± 2.
@@ -46,7 +51,11 @@ pub fn fibonacci(n: u64, cancellation: &CancellationFlag) -> Result<BigUint, Pro
 
         // The sign depends on the parity of k, which is the previously processed bit of `n`.
         let square = &l * &l;
-        l = if n >> bit >> 1 & 1 == 1 { square + 2_u8 } else { square - 2_u8 };
+        l = if n >> bit >> 1 & 1 == 1 {
+            square + 2_u8
+        } else {
+            square - 2_u8
+        };
         f = double;
         if is_odd {
             // F(k + 1) = (F(k) + L(k)) / 2, and L(k + 1) = (5 F(k) + L(k)) / 2.
@@ -65,14 +74,24 @@ mod tests {
     use hubbub_shared::protocol::limits::Limits;
 
     fn call(payload: Payload<'_>, max_fibonacci: u64) -> Result<String, ProtocolError> {
-        handle(&Task::new(payload, &Limits { max_fibonacci, ..Limits::default() }))
+        handle(&Task::new(
+            payload,
+            &Limits {
+                max_fibonacci,
+                ..Limits::default()
+            },
+        ))
     }
 
     #[test]
     fn satisfies_recurrence() {
         let (mut a, mut b) = (BigUint::ZERO, BigUint::from(1_u8));
         for n in 0..2_000 {
-            assert_eq!(fibonacci(n, &CancellationFlag::new()).as_ref(), Ok(&a), "{n}");
+            assert_eq!(
+                fibonacci(n, &CancellationFlag::new()).as_ref(),
+                Ok(&a),
+                "{n}"
+            );
             let sum = &a + &b;
             (a, b) = (b, sum);
         }
@@ -85,23 +104,43 @@ mod tests {
         // Check the recurrence, and the last digit, which has a period of 60.
         let fib = |n| fibonacci(n, &CancellationFlag::new()).expect("not canceled");
         assert_eq!(fib(121_213), fib(121_212) + fib(121_211));
-        assert_eq!(digits.bytes().last(), fib(121_212 % 60).to_string().bytes().last());
+        assert_eq!(
+            digits.bytes().last(),
+            fib(121_212 % 60).to_string().bytes().last()
+        );
     }
 
     #[test]
     fn accepts_only_indices_within_limit() {
         assert_eq!(call(Payload::Json("12"), 12).as_deref(), Ok("144"));
         assert_eq!(call(Payload::Text(" 0 "), 12).as_deref(), Ok("0"));
-        assert_eq!(call(Payload::Json("\"12\""), 12).as_deref(), Ok("144"), "digits in a string");
-        for digits in ["13", "18446744073709551616", "99999999999999999999999999999999999999999999"] {
+        assert_eq!(
+            call(Payload::Json("\"12\""), 12).as_deref(),
+            Ok("144"),
+            "digits in a string"
+        );
+        for digits in [
+            "13",
+            "18446744073709551616",
+            "99999999999999999999999999999999999999999999",
+        ] {
             let error = call(Payload::Json(digits), 12).expect_err("index exceeds the limit");
-            assert_eq!((error.code, error.message.contains("up to index 12")), (Code::TooLarge, true));
+            assert_eq!(
+                (error.code, error.message.contains("up to index 12")),
+                (Code::TooLarge, true)
+            );
         }
-        for payload in
-            [Payload::Json("\"1,2\""), Payload::Json("12.5"), Payload::Json("-1"), Payload::Text("x")]
-        {
+        for payload in [
+            Payload::Json("\"1,2\""),
+            Payload::Json("12.5"),
+            Payload::Json("-1"),
+            Payload::Text("x"),
+        ] {
             let error = call(payload, 12).expect_err("invalid input");
-            assert_eq!((error.code, error.message.as_ref()), (Code::BadArgument, USAGE));
+            assert_eq!(
+                (error.code, error.message.as_ref()),
+                (Code::BadArgument, USAGE)
+            );
         }
     }
 

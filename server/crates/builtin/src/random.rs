@@ -1,6 +1,6 @@
 //! The `points` and `uuid` services.
 
-use crate::task::{to_json, Task};
+use crate::task::{Task, to_json};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::legacy::points::RANDOM_LEN;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -17,15 +17,28 @@ struct PointsResponse {
 /// Returns 16 random bytes and the two points that they encode. The legacy points listener sends
 /// only the bytes.
 pub(crate) fn points(task: &Task<'_>) -> Result<String, ProtocolError> {
-    if !matches!(task.payload, Payload::Text("" | "{}" | "null") | Payload::Json("null" | "{}" | "\"\"")) {
-        return Err(ProtocolError::bad_argument("points takes no data; omit it or send null"));
+    if !matches!(
+        task.payload,
+        Payload::Text("" | "{}" | "null") | Payload::Json("null" | "{}" | "\"\"")
+    ) {
+        return Err(ProtocolError::bad_argument(
+            "points takes no data; omit it or send null",
+        ));
     }
 
     let mut bytes = [0; RANDOM_LEN];
-    getrandom::fill(&mut bytes)
-        .map_err(|_| ProtocolError::new(Code::Internal, "cannot get random bytes from the operating system"))?;
+    getrandom::fill(&mut bytes).map_err(|_| {
+        ProtocolError::new(
+            Code::Internal,
+            "cannot get random bytes from the operating system",
+        )
+    })?;
     let [a, b] = hubbub_shared::legacy::points::decode_points(&bytes);
-    let response = PointsResponse { bytes: bytes.iter().map(|byte| format!("{byte:02x}")).collect(), a, b };
+    let response = PointsResponse {
+        bytes: bytes.iter().map(|byte| format!("{byte:02x}")).collect(),
+        a,
+        b,
+    };
     serde_json::to_string(&response).map_err(|e| ProtocolError::new(Code::Internal, e.to_string()))
 }
 
@@ -45,7 +58,8 @@ struct UuidResponse<'a> {
 /// Responds to `{"title":T}` with `{"title":T,"uuid":U}`, where `U` has 32 hexadecimal digits. A
 /// plain string is used as the title.
 pub(crate) fn uuid(task: &Task<'_>) -> Result<String, ProtocolError> {
-    let usage_error = || ProtocolError::bad_argument(r#"uuid takes {"title":T}, a title string, or no data"#);
+    let usage_error =
+        || ProtocolError::bad_argument(r#"uuid takes {"title":T}, a title string, or no data"#);
     let object = match (task.object(), task.text()) {
         (Some(object), _) => object,
         (None, Some(text)) if text.is_empty() => "{}".into(),
@@ -75,7 +89,10 @@ mod tests {
                 *byte = u8::from_str_radix(&hex[2 * n..2 * n + 2], 16).expect("hex digits");
             }
             let [[x0, y0], [x1, y1]] = hubbub_shared::legacy::points::decode_points(&bytes);
-            assert_eq!(response, format!(r#"{{"bytes":"{hex}","a":[{x0:?},{y0:?}],"b":[{x1:?},{y1:?}]}}"#));
+            assert_eq!(
+                response,
+                format!(r#"{{"bytes":"{hex}","a":[{x0:?},{y0:?}],"b":[{x1:?},{y1:?}]}}"#)
+            );
             hex
         };
         assert_ne!(hex(Payload::Json("null")), hex(Payload::Text("")));
@@ -93,10 +110,22 @@ mod tests {
             assert_eq!(value["uuid"].as_str().map(str::len), Some(32));
             value["title"].clone()
         };
-        assert_eq!(title(Payload::Json(r#"{"title":[1]}"#)), serde_json::json!([1]));
-        assert_eq!(title(Payload::Text(r#"{"title":"x"}"#)), serde_json::json!("x"));
-        assert_eq!(title(Payload::Json(r#""{\"title\":7}""#)), serde_json::json!(7));
-        assert_eq!(title(Payload::Text("{no object")), serde_json::json!("{no object"));
+        assert_eq!(
+            title(Payload::Json(r#"{"title":[1]}"#)),
+            serde_json::json!([1])
+        );
+        assert_eq!(
+            title(Payload::Text(r#"{"title":"x"}"#)),
+            serde_json::json!("x")
+        );
+        assert_eq!(
+            title(Payload::Json(r#""{\"title\":7}""#)),
+            serde_json::json!(7)
+        );
+        assert_eq!(
+            title(Payload::Text("{no object")),
+            serde_json::json!("{no object")
+        );
         assert_eq!(title(Payload::Text("x\"y")), serde_json::json!("x\"y"));
         assert_eq!(title(Payload::Text("null")), serde_json::json!("null"));
         assert_eq!(title(Payload::Text("")), serde_json::Value::Null);

@@ -1,9 +1,9 @@
 //! The input of a built-in service, and helpers for parsing its payload.
 
 use hubbub_shared::encoding::scan::Scanner;
-use hubbub_shared::encoding::{json, Payload};
-use hubbub_shared::protocol::limits::Limits;
+use hubbub_shared::encoding::{Payload, json};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::Limits;
 use std::borrow::Cow;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -63,7 +63,11 @@ impl<'a> Task<'a> {
     /// Creates a task that cannot be canceled.
     pub fn new(payload: Payload<'a>, limits: &'a Limits) -> Self {
         static NEVER: CancellationFlag = CancellationFlag::new();
-        Task { payload, limits, cancellation: &NEVER }
+        Task {
+            payload,
+            limits,
+            cancellation: &NEVER,
+        }
     }
 
     /// Returns [`Cost::Inline`] for a payload of at most `bytes` bytes, and [`Cost::Short`]
@@ -106,7 +110,8 @@ impl<'a> Task<'a> {
             Payload::Text(text) => text.trim(),
             Payload::Bytes(_) => "",
             // `hubbub request` sends a JSON string. Digits need no unescaping.
-            Payload::Json(raw) => match raw.strip_prefix('"').and_then(|raw| raw.strip_suffix('"')) {
+            Payload::Json(raw) => match raw.strip_prefix('"').and_then(|raw| raw.strip_suffix('"'))
+            {
                 Some(text) => text.trim(),
                 None => raw,
             },
@@ -115,7 +120,11 @@ impl<'a> Task<'a> {
             return Err(ProtocolError::bad_argument(usage));
         }
         let significant = digits.trim_start_matches('0');
-        Ok(if significant.is_empty() { "0" } else { significant })
+        Ok(if significant.is_empty() {
+            "0"
+        } else {
+            significant
+        })
     }
 }
 

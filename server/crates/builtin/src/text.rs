@@ -1,6 +1,6 @@
 //! The `echo`, `palindrome` and `reverse` services.
 
-use crate::task::{to_json, Task};
+use crate::task::{Task, to_json};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::protocol::error::ProtocolError;
 use unicode_segmentation::UnicodeSegmentation;
@@ -11,12 +11,16 @@ pub(crate) fn echo(task: &Task<'_>) -> Result<String, ProtocolError> {
 }
 
 pub(crate) fn palindrome(task: &Task<'_>) -> Result<String, ProtocolError> {
-    let text = task.text().ok_or_else(|| ProtocolError::bad_argument("palindrome requires a string"))?;
+    let text = task
+        .text()
+        .ok_or_else(|| ProtocolError::bad_argument("palindrome requires a string"))?;
     Ok(is_palindrome(&text).to_string())
 }
 
 pub(crate) fn reverse(task: &Task<'_>) -> Result<String, ProtocolError> {
-    let text = task.text().ok_or_else(|| ProtocolError::bad_argument("reverse requires a string"))?;
+    let text = task
+        .text()
+        .ok_or_else(|| ProtocolError::bad_argument("reverse requires a string"))?;
     Ok(to_json(Payload::Text(&reversed(&text))))
 }
 
@@ -47,22 +51,43 @@ mod tests {
 
     #[test]
     fn palindrome_ignores_only_whitespace() {
-        for text in
-            ["", " ", "a", "was it a cat i saw", "a\u{a0}b\u{2003}\tb\u{3000}a", "日本日", "é\u{2028}é"]
-        {
+        for text in [
+            "",
+            " ",
+            "a",
+            "was it a cat i saw",
+            "a\u{a0}b\u{2003}\tb\u{3000}a",
+            "日本日",
+            "é\u{2028}é",
+        ] {
             assert!(is_palindrome(text), "{text:?}");
         }
         // Case, punctuation and combining accents are significant.
-        for text in ["ab", "Was it a cat i saw", "was it a cat, i saw?", "a.b a", "e\u{301}ae"] {
+        for text in [
+            "ab",
+            "Was it a cat i saw",
+            "was it a cat, i saw?",
+            "a.b a",
+            "e\u{301}ae",
+        ] {
             assert!(!is_palindrome(text), "{text:?}");
         }
     }
 
     #[test]
     fn palindrome_accepts_text_and_json_strings() {
-        assert_eq!(call(palindrome, Payload::Json(r#""was it a cat i saw""#)).as_deref(), Ok("true"));
-        assert_eq!(call(palindrome, Payload::Json(r#""\u0061b\n\u0061""#)).as_deref(), Ok("true"));
-        assert_eq!(call(palindrome, Payload::Text("\"ab\"")).as_deref(), Ok("false"));
+        assert_eq!(
+            call(palindrome, Payload::Json(r#""was it a cat i saw""#)).as_deref(),
+            Ok("true")
+        );
+        assert_eq!(
+            call(palindrome, Payload::Json(r#""\u0061b\n\u0061""#)).as_deref(),
+            Ok("true")
+        );
+        assert_eq!(
+            call(palindrome, Payload::Text("\"ab\"")).as_deref(),
+            Ok("false")
+        );
         for raw in ["null", "7", "[\"a\"]", "{\"a\":\"a\"}", "true"] {
             let error = call(palindrome, Payload::Json(raw)).expect_err("not a string");
             assert!(error.message.contains("string"), "{raw}");
@@ -74,7 +99,10 @@ mod tests {
         assert_eq!(reversed("abc"), "cba");
         assert_eq!(reversed("e\u{301}a"), "ae\u{301}");
         assert_eq!(reversed("🇩🇪x👨‍👩‍👧"), "👨‍👩‍👧x🇩🇪");
-        assert_eq!(call(reverse, Payload::Json("\"a\\\"b\"")).as_deref(), Ok("\"b\\\"a\""));
+        assert_eq!(
+            call(reverse, Payload::Json("\"a\\\"b\"")).as_deref(),
+            Ok("\"b\\\"a\"")
+        );
         assert!(call(reverse, Payload::Json("7")).is_err());
     }
 

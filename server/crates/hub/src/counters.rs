@@ -56,7 +56,8 @@ impl Traffic {
     }
 }
 
-/// The counters of one server. Most are documented in [`hubbub_shared::protocol::reply::StatsReply`].
+/// The counters of one server. Most are documented in
+/// [`hubbub_shared::protocol::reply::StatsReply`].
 #[derive(Debug, Default)]
 pub struct Counters {
     pub clients_total: Counter,

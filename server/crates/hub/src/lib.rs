@@ -7,48 +7,53 @@
 //! messages for one protocol, a [`Remote`] represents a peer, and an [`Observer`] receives client
 //! lifecycle events.
 
-mod routing;
-mod turn;
 pub mod channel;
 mod client;
 mod counters;
+pub mod dedup;
 pub mod groups;
 mod history;
 mod message;
-pub mod dedup;
 pub mod outbox;
 pub mod quota;
+mod routing;
 mod sys_event;
 pub mod time;
+mod turn;
 
-pub use turn::{TurnContext, DirtyOutboxes, MAX_WORK, NANOS_PER_WORK_UNIT};
-pub use channel::{Channel, Retention, UnsavedState};
-pub use channel::manager::{is_server_local, ChannelManager, RestoredChannel, SubscriberSet};
-pub use client::{ChannelFilter, Client, Handler, Login, Owner, Subscription, HandlerAction, ConsumerConfig};
-pub use client::manager::{random_name, ClientManager, ANONYMOUS_PREFIX};
-pub use history::clock_monitor::ClockMonitor;
-pub use counters::{Counters, Traffic};
-pub use outbox::format::Format;
-pub use history::{History, HistoryLimits, RecordBuffer, Record, Since};
-pub use quota::log_limit::LogLimit;
-pub use routing::matcher::PatternTree;
-pub use message::{AcceptedBatch, CommitInfo, Item, PublishOutcome, Publisher, DeliveryScope, MessageBatch, Audience};
+pub use channel::manager::{ChannelManager, RestoredChannel, SubscriberSet, is_server_local};
 pub use channel::metadata::{Metadata, MetadataCache, Topic};
+pub use channel::{Channel, Retention, UnsavedState};
+pub use client::manager::{ANONYMOUS_PREFIX, ClientManager, random_name};
 pub use client::pending::{CommitReceipt, Completion, PendingCommand};
-pub use outbox::pipe::{FlowControl, Pipe};
 pub use client::principal::{AccountId, Credential, Principal};
-pub use routing::remote::{Remote, Interest};
+pub use client::{
+    ChannelFilter, Client, ConsumerConfig, Handler, HandlerAction, Login, Owner, Subscription,
+};
+pub use counters::{Counters, Traffic};
+pub use history::clock_monitor::ClockMonitor;
+pub use history::{History, HistoryLimits, Record, RecordBuffer, Since};
+pub use message::{
+    AcceptedBatch, Audience, CommitInfo, DeliveryScope, Item, MessageBatch, PublishOutcome,
+    Publisher,
+};
+pub use outbox::format::Format;
+pub use outbox::pipe::{FlowControl, Pipe};
 pub use outbox::size::{check_size, escaped_len};
 pub use outbox::stream::Stream;
+pub use quota::log_limit::LogLimit;
+pub use routing::matcher::PatternTree;
+pub use routing::remote::{Interest, Remote};
 pub use sys_event::SysEvent;
-pub use time::{seconds, Now, Timestamp};
+pub use time::{Now, Timestamp, seconds};
+pub use turn::{DirtyOutboxes, MAX_WORK, NANOS_PER_WORK_UNIT, TurnContext};
 
+use dedup::{DedupCache, IdempotencyKeys, PublishReceipt};
 use groups::Groups;
 use hubbub_shared::encoding::{DirectRef, Outgoing, Payload};
-use hubbub_shared::protocol::limits::Limits;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::Limits;
 use hubbub_shared::protocol::reply::ClientInfo;
-use dedup::{IdempotencyKeys, DedupCache, PublishReceipt};
 use parking_lot::Mutex;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -80,7 +85,13 @@ pub trait Observer: Send + Sync {
     /// Called when a client connects or its identity changes.
     fn client_updated(&self, _hub: &Hub, _client: &Arc<Client>, _turn: &mut TurnContext) {}
     /// Called after a client is closed. Its outbox no longer accepts data.
-    fn client_closed(&self, hub: &Hub, client: &Arc<Client>, info: &ClientInfo, turn: &mut TurnContext);
+    fn client_closed(
+        &self,
+        hub: &Hub,
+        client: &Arc<Client>,
+        info: &ClientInfo,
+        turn: &mut TurnContext,
+    );
     /// Called after this server commits a batch of durable messages.
     fn batch_committed(&self, _batch: &MessageBatch<'_>, _turn: &mut TurnContext) {}
     /// Called at the end of each turn, before outboxes are flushed.
@@ -93,7 +104,12 @@ pub trait PublishHook: Send + Sync {
     /// stored for.
     fn on_accepted(&self, batch: &AcceptedBatch<'_>, turn: &mut TurnContext) -> u64;
     /// Handles a batch that a peer forwarded for `audience`. The batch may be transient.
-    fn on_forwarded(&self, batch: &MessageBatch<'_>, audience: Audience<'_>, turn: &mut TurnContext);
+    fn on_forwarded(
+        &self,
+        batch: &MessageBatch<'_>,
+        audience: Audience<'_>,
+        turn: &mut TurnContext,
+    );
 }
 
 /// The state shared by all connections of one server.
@@ -123,7 +139,12 @@ pub struct Hub {
 }
 
 impl Hub {
-    pub fn new(name: &str, origin: &str, limits: Limits, observers: Vec<Arc<dyn Observer>>) -> Self {
+    pub fn new(
+        name: &str,
+        origin: &str,
+        limits: Limits,
+        observers: Vec<Arc<dyn Observer>>,
+    ) -> Self {
         Hub {
             name: name.to_owned(),
             origin: origin.to_owned(),
@@ -168,7 +189,11 @@ impl Hub {
     /// Publishes a client's name change and notifies the observers.
     pub fn announce_rename(&self, client: &Arc<Client>, old: &str, turn: &mut TurnContext) {
         let name = client.name();
-        let event = SysEvent::ClientNamed { client_id: client.id, old, name: name.as_str() };
+        let event = SysEvent::ClientNamed {
+            client_id: client.id,
+            old,
+            name: name.as_str(),
+        };
         self.announce(&event, turn);
         self.notify_client_updated(client, turn);
     }
@@ -176,7 +201,7 @@ impl Hub {
     /// Notifies the observers that a client has connected or changed its identity.
     pub fn notify_client_updated(&self, client: &Arc<Client>, turn: &mut TurnContext) {
         for observer in &self.observers {
-        observer.client_updated(self, client, turn);
+            observer.client_updated(self, client, turn);
         }
     }
 
@@ -192,14 +217,22 @@ impl Hub {
             }
         };
         let is_slow_consumer = code == Some(Code::SlowConsumer);
-        let Some((mut closed, info)) = self.clients.close(client, &description, &self.name, turn.now) else {
+        let Some((mut closed, info)) =
+            self.clients
+                .close(client, &description, &self.name, turn.now)
+        else {
             return;
         };
         client.admission.lock().connection = None;
 
         let [messages_in, messages_out] =
             [info.messages_in, info.messages_out].map(Option::unwrap_or_default);
-        self.counters.closed_traffic.lock().entry(client.format().name).or_default().add(messages_in, messages_out);
+        self.counters
+            .closed_traffic
+            .lock()
+            .entry(client.format().name)
+            .or_default()
+            .add(messages_in, messages_out);
         if is_slow_consumer {
             self.counters.slow_consumers.add(1);
         }
@@ -214,7 +247,9 @@ impl Hub {
             let closing = match &reason {
                 CloseReason::ByClient(_) => None,
                 CloseReason::Error(error) => Some(Outgoing::Closing(error, 0, &[])),
-                CloseReason::Reconnect(error, retry_ms, servers) => Some(Outgoing::Closing(error, *retry_ms, servers)),
+                CloseReason::Reconnect(error, retry_ms, servers) => {
+                    Some(Outgoing::Closing(error, *retry_ms, servers))
+                }
             };
             match (closing, &closed.close_frame) {
                 (None, _) => {}
@@ -267,7 +302,7 @@ impl Hub {
         };
         self.announce(&event, turn);
         for observer in &self.observers {
-        observer.client_closed(self, client, &info, turn);
+            observer.client_closed(self, client, &info, turn);
         }
     }
 
@@ -280,9 +315,14 @@ impl Hub {
     /// Returns the expiry cutoff for a channel's messages, in milliseconds since the Unix epoch.
     pub fn expired_before(&self, channel: &str, now: Now) -> i64 {
         let default = Some(self.limits.history_age_s as u64);
-        let seconds = self.channels.retention(channel).map_or(default, |retention| retention.seconds);
+        let seconds = self
+            .channels
+            .retention(channel)
+            .map_or(default, |retention| retention.seconds);
         let age_ms = seconds.and_then(|seconds| i64::try_from(seconds.saturating_mul(1000)).ok());
-        age_ms.filter(|_| self.may_expire(now)).map_or(i64::MIN, |ms| now.unix_ms - ms)
+        age_ms
+            .filter(|_| self.may_expire(now))
+            .map_or(i64::MIN, |ms| now.unix_ms - ms)
     }
 
     /// Publishes a system event about this server.
@@ -292,11 +332,20 @@ impl Hub {
 
     /// Publishes a system event about `server`, to local subscribers only.
     pub fn announce_for(&self, server: &str, event: &SysEvent<'_>, turn: &mut TurnContext) {
-        let Ok(channel) = self.channels.open(event.channel(), turn.now) else { return };
-        let Ok(data) = serde_json::to_string(event) else { return };
+        let Ok(channel) = self.channels.open(event.channel(), turn.now) else {
+            return;
+        };
+        let Ok(data) = serde_json::to_string(event) else {
+            return;
+        };
         let publisher = Publisher::named(server, DeliveryScope::Server);
         // Fails only if the channel cannot be created, in which case it has no subscribers.
-        let _ = self.publish(&channel, &publisher, &[Item::new(Payload::Json(&data))], turn);
+        let _ = self.publish(
+            &channel,
+            &publisher,
+            &[Item::new(Payload::Json(&data))],
+            turn,
+        );
     }
 
     /// Publishes a batch of messages. The caller must have authorized the publisher.
@@ -308,7 +357,15 @@ impl Hub {
         turn: &mut TurnContext,
     ) -> Result<PublishOutcome, ProtocolError> {
         let mut published = match publisher.commit.zip(self.channels.tail.origin()) {
-            Some((CommitInfo { first_seq, first_id, at, previous_position }, origin)) => {
+            Some((
+                CommitInfo {
+                    first_seq,
+                    first_id,
+                    at,
+                    previous_position,
+                },
+                origin,
+            )) => {
                 let (name, from) = (&*channel.name, publisher.name);
                 let batch = MessageBatch {
                     channel: name,
@@ -322,12 +379,20 @@ impl Hub {
                     previous_position,
                 };
                 for observer in &self.observers {
-                observer.batch_committed(&batch, turn);
+                    observer.batch_committed(&batch, turn);
                 }
-                let receivers = self.channels.publish_committed(channel, publisher, &batch, turn)?;
-                PublishOutcome { first_seq, first_id, receivers }
+                let receivers = self
+                    .channels
+                    .publish_committed(channel, publisher, &batch, turn)?;
+                PublishOutcome {
+                    first_seq,
+                    first_id,
+                    receivers,
+                }
             }
-            None => self.channels.publish(channel, publisher, items, &self.origin, turn)?,
+            None => self
+                .channels
+                .publish(channel, publisher, items, &self.origin, turn)?,
         };
 
         turn.messages_out += published.receivers * items.len() as u64;
@@ -353,29 +418,53 @@ impl Hub {
 
     /// Moves the turn's message counts into the server's counters.
     pub fn flush_counters(&self, turn: &mut TurnContext) {
-        self.counters.messages_in.add(std::mem::take(&mut turn.messages_in));
-        self.counters.messages_out.add(std::mem::take(&mut turn.messages_out));
+        self.counters
+            .messages_in
+            .add(std::mem::take(&mut turn.messages_in));
+        self.counters
+            .messages_out
+            .add(std::mem::take(&mut turn.messages_out));
     }
 
     /// Encodes `output` in the client's format and queues it. Returns `true` if it was queued.
-    pub fn send(&self, client: &Arc<Client>, output: &Outgoing<'_>, messages: u64, turn: &mut TurnContext) -> bool {
+    pub fn send(
+        &self,
+        client: &Arc<Client>,
+        output: &Outgoing<'_>,
+        messages: u64,
+        turn: &mut TurnContext,
+    ) -> bool {
         turn.write(client, messages, |out| client.encode(output, out))
     }
 
     /// Queues a direct message to one connection.
-    pub fn send_direct(&self, recipient: &Arc<Client>, content: DirectRef<'_>, turn: &mut TurnContext) -> Result<(), ProtocolError> {
+    pub fn send_direct(
+        &self,
+        recipient: &Arc<Client>,
+        content: DirectRef<'_>,
+        turn: &mut TurnContext,
+    ) -> Result<(), ProtocolError> {
         if !recipient.accepts_direct() {
             let message = match recipient.format() {
-                format if format.receives_messages => format!("{} does not accept direct messages", recipient.name()),
+                format if format.receives_messages => {
+                    format!("{} does not accept direct messages", recipient.name())
+                }
                 format => {
-                    format!("{} uses the {} protocol, which does not support direct messages", recipient.name(), format.name)
+                    format!(
+                        "{} uses the {} protocol, which does not support direct messages",
+                        recipient.name(),
+                        format.name
+                    )
                 }
             };
             return Err(ProtocolError::new(Code::NotAllowed, message));
         }
 
         if !self.send(recipient, &Outgoing::Direct(content), 1, turn) {
-            let message = format!("{} is a slow consumer and is being disconnected", recipient.name());
+            let message = format!(
+                "{} is a slow consumer and is being disconnected",
+                recipient.name()
+            );
             return Err(ProtocolError::new(Code::NoSuchClient, message));
         }
         self.counters.messages_out.add(1);
@@ -423,7 +512,11 @@ impl Hub {
 
     /// Returns `true` if this server recently accepted a direct message with this idempotency key.
     pub fn has_direct_key(&self, key: &str, now: Instant) -> bool {
-        is_duplicate_direct(&mut self.dedup.lock(), &[IdempotencyKeys::split(key.into(), 0)], now)
+        is_duplicate_direct(
+            &mut self.dedup.lock(),
+            &[IdempotencyKeys::split(key.into(), 0)],
+            now,
+        )
     }
 
     /// Records the idempotency key of a direct message that was stored for later delivery.
@@ -450,7 +543,7 @@ impl Hub {
     /// flushing outboxes.
     pub fn finish_turn(&self, turn: &mut TurnContext) {
         for observer in &self.observers {
-        observer.turn_ended(self, turn);
+            observer.turn_ended(self, turn);
         }
         self.flush_counters(turn);
     }
@@ -458,17 +551,31 @@ impl Hub {
     /// Disconnects a client whose outbox has overflowed.
     pub fn close_overflowed(&self, client: &Arc<Client>, turn: &mut TurnContext) {
         let message = if quota::memory::may_hold(self.limits.max_queue) {
-            format!("slow consumer: more than {} bytes were queued", self.limits.max_queue)
+            format!(
+                "slow consumer: more than {} bytes were queued",
+                self.limits.max_queue
+            )
         } else {
-            "slow consumer: too much data was queued while this server was short of memory".to_owned()
+            "slow consumer: too much data was queued while this server was short of memory"
+                .to_owned()
         };
-        self.close(client, CloseReason::Error(ProtocolError::new(Code::SlowConsumer, message)), turn);
+        self.close(
+            client,
+            CloseReason::Error(ProtocolError::new(Code::SlowConsumer, message)),
+            turn,
+        );
     }
 
     /// Starts draining, after which the server accepts no new clients or commands.
     pub fn begin_drain(&self, turn: &mut TurnContext) {
         if !self.draining.swap(true, Ordering::Relaxed) {
-            self.announce(&SysEvent::ServerLeft { name: &self.name, origin: &self.origin }, turn);
+            self.announce(
+                &SysEvent::ServerLeft {
+                    name: &self.name,
+                    origin: &self.origin,
+                },
+                turn,
+            );
         }
     }
 
@@ -484,7 +591,10 @@ impl Hub {
 
 /// Returns `true` if a direct message with one of these idempotency keys was already delivered.
 fn is_duplicate_direct(dedup: &mut DedupCache, keys: &[IdempotencyKeys], now: Instant) -> bool {
-    dedup.partition(DIRECT_NAMESPACE, keys, 1, now).iter().any(|segment| segment.receipt.is_some())
+    dedup
+        .partition(DIRECT_NAMESPACE, keys, 1, now)
+        .iter()
+        .any(|segment| segment.receipt.is_some())
 }
 
 /// Records the idempotency keys of a delivered direct message.
@@ -492,8 +602,20 @@ fn record_direct(dedup: &mut DedupCache, keys: &[IdempotencyKeys], now: Instant)
     for key in keys {
         // Using the key's number as the sequence number lets consecutive keys merge into one cache
         // entry.
-        let published = PublishOutcome { first_seq: key.number, receivers: 1, ..PublishOutcome::default() };
-        dedup.record(DIRECT_NAMESPACE, keys, &PublishReceipt { origin: None, published }, now);
+        let published = PublishOutcome {
+            first_seq: key.number,
+            receivers: 1,
+            ..PublishOutcome::default()
+        };
+        dedup.record(
+            DIRECT_NAMESPACE,
+            keys,
+            &PublishReceipt {
+                origin: None,
+                published,
+            },
+            now,
+        );
     }
 }
 
@@ -505,19 +627,36 @@ mod tests {
     #[test]
     fn direct_message_fails_only_if_no_connection_accepts_it() {
         static REPLIES_ONLY: Format = Format::replies_only("old", |_, _| {});
-        let (hub, mut turn) = (Hub::new("alpha", "a", Limits::default(), vec![]), TurnContext::new(Now::read()));
+        let (hub, mut turn) = (
+            Hub::new("alpha", "a", Limits::default(), vec![]),
+            TurnContext::new(Now::read()),
+        );
         let turn = &mut turn;
         let [legacy, native] = [&REPLIES_ONLY, &outbox::format::TEXT].map(|format| {
             let client = hub.open(SocketAddr::from(([127, 0, 0, 1], 9)), None, format, turn);
-            hub.clients.rename(&client, ClientName::parse("bob").expect("valid name"), false).expect("name is available");
+            hub.clients
+                .rename(
+                    &client,
+                    ClientName::parse("bob").expect("valid name"),
+                    false,
+                )
+                .expect("name is available");
             client
         });
-        let direct = DirectRef { from: "eve", origin: "a", at: "now", payload: Payload::Text("hi") };
-        let error =
-            hub.send_direct_to_all(std::slice::from_ref(&legacy), direct, Some("a1"), turn).expect_err("protocol has no direct messages");
+        let direct = DirectRef {
+            from: "eve",
+            origin: "a",
+            at: "now",
+            payload: Payload::Text("hi"),
+        };
+        let error = hub
+            .send_direct_to_all(std::slice::from_ref(&legacy), direct, Some("a1"), turn)
+            .expect_err("protocol has no direct messages");
         assert_eq!(error.code, Code::NotAllowed);
         for _ in 0..2 {
-            let recipient_ids = hub.send_direct_to_all(&hub.clients.find("bob"), direct, Some("a1"), turn).expect("one connection accepts it");
+            let recipient_ids = hub
+                .send_direct_to_all(&hub.clients.find("bob"), direct, Some("a1"), turn)
+                .expect("one connection accepts it");
             assert_eq!(recipient_ids, [native.id.to_string()]);
         }
         assert_eq!((native.outbox.messages(), legacy.outbox.messages()), (1, 0));

@@ -3,10 +3,10 @@
 //! Consecutive messages from one publisher to one channel are processed together as a
 //! [`MessageBatch`].
 
-use crate::outbox::buffers::ReceiveBuffer;
 use crate::client::Client;
-use crate::dedup::IdempotencyKeys;
 use crate::client::pending::{CommitReceipt, PendingCommand};
+use crate::dedup::IdempotencyKeys;
+use crate::outbox::buffers::ReceiveBuffer;
 use crate::time::Timestamp;
 pub use hubbub_shared::message::Item;
 use hubbub_shared::message::id::MessageId;
@@ -60,7 +60,8 @@ impl<'a> Publisher<'a> {
     /// Returns a guard that marks a command as pending on the publisher's connection, if it has
     /// one.
     pub fn pending_command(&self) -> Option<PendingCommand> {
-        self.client.map(|client| PendingCommand::with_receipt(client, self.receipt))
+        self.client
+            .map(|client| PendingCommand::with_receipt(client, self.receipt))
     }
 }
 
@@ -99,7 +100,8 @@ pub struct MessageBatch<'a> {
 
 impl<'a> MessageBatch<'a> {
     pub(crate) fn last_seq(&self) -> u64 {
-        self.first_seq.saturating_add(self.items.len().saturating_sub(1) as u64)
+        self.first_seq
+            .saturating_add(self.items.len().saturating_sub(1) as u64)
     }
 
     /// Returns the batch without its first `count` messages and without idempotency keys.
@@ -129,7 +131,11 @@ pub struct AcceptedBatch<'a> {
 impl PublishOutcome {
     /// Returns the outcome for the message `n` places after the first.
     pub fn advanced_by(self, n: usize) -> PublishOutcome {
-        PublishOutcome { first_seq: self.first_seq + n as u64, first_id: self.first_id.after(n), ..self }
+        PublishOutcome {
+            first_seq: self.first_seq + n as u64,
+            first_id: self.first_id.after(n),
+            ..self
+        }
     }
 }
 

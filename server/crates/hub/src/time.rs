@@ -18,9 +18,14 @@ pub struct Now {
 impl Now {
     /// Reads both clocks.
     pub fn read() -> Now {
-        let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let since_epoch = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default();
         let unix_ms = i64::try_from(since_epoch.as_millis()).unwrap_or(i64::MAX);
-        Now { instant: Instant::now(), unix_ms }
+        Now {
+            instant: Instant::now(),
+            unix_ms,
+        }
     }
 
     /// Returns the monotonic time elapsed since `earlier`, or zero if `earlier` is later.
@@ -92,9 +97,21 @@ mod tests {
 
     #[test]
     fn timestamps_are_utc_with_milliseconds() {
-        assert_eq!(Timestamp::from_unix_ms(0).as_str(), "1970-01-01T00:00:00.000Z");
-        assert_eq!(Timestamp::from_unix_ms(1_777_627_800_123).as_str(), "2026-05-01T09:30:00.123Z");
-        assert_eq!(Timestamp::from_unix_ms(1_777_627_800_007).as_str(), "2026-05-01T09:30:00.007Z");
-        assert_eq!(Timestamp::from_unix_ms(-1).as_str(), "1969-12-31T23:59:59.999Z");
+        assert_eq!(
+            Timestamp::from_unix_ms(0).as_str(),
+            "1970-01-01T00:00:00.000Z"
+        );
+        assert_eq!(
+            Timestamp::from_unix_ms(1_777_627_800_123).as_str(),
+            "2026-05-01T09:30:00.123Z"
+        );
+        assert_eq!(
+            Timestamp::from_unix_ms(1_777_627_800_007).as_str(),
+            "2026-05-01T09:30:00.007Z"
+        );
+        assert_eq!(
+            Timestamp::from_unix_ms(-1).as_str(),
+            "1969-12-31T23:59:59.999Z"
+        );
     }
 }

@@ -3,9 +3,9 @@
 //! A turn is one scheduling slice of a connection. Each outbox is listed once, however many
 //! messages the turn queued to it.
 
-use crate::outbox::block::{Block, EncodedBlock};
 use crate::client::Client;
 use crate::outbox::PushResult;
+use crate::outbox::block::{Block, EncodedBlock};
 use crate::routing::remote::Remote;
 use crate::time::{Now, Timestamp};
 use std::sync::Arc;
@@ -111,7 +111,9 @@ impl TurnContext {
 
     /// Counts a finished command, and charges the elapsed time after every few commands.
     pub fn record_command(&mut self) {
-        let Some((_, commands)) = &mut self.clock else { return };
+        let Some((_, commands)) = &mut self.clock else {
+            return;
+        };
         *commands += 1;
         if *commands == COMMANDS_PER_CLOCK_CHECK {
             *commands = 0;
@@ -122,7 +124,9 @@ impl TurnContext {
     /// Raises the consumed work to match the time since the turn started, if timing is enabled.
     pub fn charge_elapsed(&mut self) {
         if let Some((started, _)) = self.clock {
-            self.work = self.work.max(started.elapsed().as_nanos() as usize / NANOS_PER_WORK_UNIT);
+            self.work = self
+                .work
+                .max(started.elapsed().as_nanos() as usize / NANOS_PER_WORK_UNIT);
         }
     }
 
@@ -156,13 +160,20 @@ impl TurnContext {
 
     /// Lets `write` append directly to a client's outbox. Returns `true` if the data was queued.
     #[inline]
-    pub fn write(&mut self, client: &Arc<Client>, messages: u64, write: impl FnOnce(&mut Vec<u8>)) -> bool {
+    pub fn write(
+        &mut self,
+        client: &Arc<Client>,
+        messages: u64,
+        write: impl FnOnce(&mut Vec<u8>),
+    ) -> bool {
         let mut length = 0;
-        let push = client.outbox.push_with(messages, &mut self.congested, |out| {
-            let before = out.len();
-            write(out);
-            length = out.len() - before;
-        });
+        let push = client
+            .outbox
+            .push_with(messages, &mut self.congested, |out| {
+                let before = out.len();
+                write(out);
+                length = out.len() - before;
+            });
         self.work += ENQUEUE_COST + length;
         self.bytes_queued += length;
         self.record_push(client, push)
@@ -200,7 +211,10 @@ impl TurnContext {
     /// Retains a block's buffer for reuse, unless an outbox still references it.
     #[inline]
     pub fn recycle(&mut self, encoded: EncodedBlock) {
-        if let Some(bytes) = encoded.into_buffer().filter(|b| b.capacity() <= MAX_SPARE_CAPACITY) {
+        if let Some(bytes) = encoded
+            .into_buffer()
+            .filter(|b| b.capacity() <= MAX_SPARE_CAPACITY)
+        {
             self.spare = bytes;
         }
     }
@@ -208,8 +222,14 @@ impl TurnContext {
     /// Removes a client from the dirty list. If this returns `true`, the caller must flush the
     /// client's outbox.
     pub fn take_dirty(&mut self, client: &Arc<Client>) -> bool {
-        let index = self.dirty.clients.iter().rposition(|other| Arc::ptr_eq(other, client));
-        index.map(|index| self.dirty.clients.remove(index)).is_some()
+        let index = self
+            .dirty
+            .clients
+            .iter()
+            .rposition(|other| Arc::ptr_eq(other, client));
+        index
+            .map(|index| self.dirty.clients.remove(index))
+            .is_some()
     }
 
     /// Consumes the context and returns the outboxes that need flushing.

@@ -6,7 +6,7 @@
 
 use hubbub_store::repository::history::{self, Query};
 use hubbub_store::repository::retention;
-use hubbub_store::{Database, Durability, Payload, HlcRange, Record, Sqlite};
+use hubbub_store::{Database, Durability, HlcRange, Payload, Record, Sqlite};
 use std::time::{Duration, Instant};
 
 const NOW_MS: i64 = 1_797_532_800_000;
@@ -27,7 +27,14 @@ impl Publisher {
         let database = Sqlite::open(dir.path()).unwrap();
         let names = (0..channels).map(|n| format!("builds.{n}")).collect();
         let hlc = (NOW_MS as u64) << 13;
-        Publisher { database, names, hlc, seq: 0, payload: "x".repeat(128), _dir: dir }
+        Publisher {
+            database,
+            names,
+            hlc,
+            seq: 0,
+            payload: "x".repeat(128),
+            _dir: dir,
+        }
     }
 
     /// Advances the clock and returns the next message.
@@ -54,7 +61,13 @@ impl Publisher {
         for _ in 0..batch {
             self.seq += 1;
             let record = Self::record(&mut self.hlc, 0, &self.payload);
-            transaction.append(&self.names[self.seq as usize % self.names.len()], 0, &record).unwrap();
+            transaction
+                .append(
+                    &self.names[self.seq as usize % self.names.len()],
+                    0,
+                    &record,
+                )
+                .unwrap();
         }
         transaction.commit().unwrap();
     }
@@ -75,8 +88,16 @@ impl Publisher {
 }
 
 /// Runs one benchmark, unless the command-line filter excludes it.
-fn measure<T>(name: &str, messages: usize, rounds: usize, prepare: impl FnOnce() -> T, run: impl Fn(&mut T)) {
-    let filter = std::env::args().skip(1).find(|argument| !argument.starts_with('-'));
+fn measure<T>(
+    name: &str,
+    messages: usize,
+    rounds: usize,
+    prepare: impl FnOnce() -> T,
+    run: impl Fn(&mut T),
+) {
+    let filter = std::env::args()
+        .skip(1)
+        .find(|argument| !argument.starts_with('-'));
     if filter.is_some_and(|filter| !name.contains(&filter)) {
         return;
     }
@@ -97,7 +118,10 @@ fn measure<T>(name: &str, messages: usize, rounds: usize, prepare: impl FnOnce()
     times.sort();
     let (median, slowest) = (times[rounds / 2], times[rounds - 1]);
     let rate = messages as f64 / median.as_secs_f64();
-    println!("{name:<44} {median:>10.2?} {slowest:>10.2?} {rate:>10.0}/s {:>10.2} µs", cpu * 1e6);
+    println!(
+        "{name:<44} {median:>10.2?} {slowest:>10.2?} {rate:>10.0}/s {:>10.2} µs",
+        cpu * 1e6
+    );
 }
 
 /// Returns this thread's CPU time, which is less sensitive to other load than wall time.
@@ -107,7 +131,10 @@ fn cpu_time() -> Duration {
 }
 
 fn main() {
-    println!("{:<44} {:>10} {:>10} {:>12} {:>13}", "", "median", "slowest", "messages", "CPU/message");
+    println!(
+        "{:<44} {:>10} {:>10} {:>12} {:>13}",
+        "", "median", "slowest", "messages", "CPU/message"
+    );
     for (durability, batch, rounds) in [
         (Durability::Relaxed, 1, 2000),
         (Durability::Relaxed, 100, 1000),
@@ -125,35 +152,54 @@ fn main() {
             |publisher| publisher.append(durability, batch),
         );
     }
-    for (channels, count, rounds) in [(1000, 100, 10), (1000, 10, 50), (1000, 1, 50), (100_000, 1, 3)] {
+    for (channels, count, rounds) in [
+        (1000, 100, 10),
+        (1000, 10, 50),
+        (1000, 1, 50),
+        (100_000, 1, 3),
+    ] {
         let name = format!("save {count} new of 100 in {channels} channels");
         let prepare = || {
             let mut publisher = Publisher::new(channels);
             publisher.save(if channels > 1000 { 1 } else { 100 });
             publisher
         };
-        measure(&name, channels * count as usize, rounds, prepare, |publisher| publisher.save(count));
+        measure(
+            &name,
+            channels * count as usize,
+            rounds,
+            prepare,
+            |publisher| publisher.save(count),
+        );
     }
 
     let prepare = || {
         let mut publisher = Publisher::new(1_000_000);
         let mut transaction = publisher.database.begin(Durability::Relaxed, &[]).unwrap();
         for name in &publisher.names {
-        transaction.update_counters(name, 1, 1, NOW_MS).unwrap();
+            transaction.update_counters(name, 1, 1, NOW_MS).unwrap();
         }
         transaction.commit().unwrap();
         (publisher.database.reader().unwrap(), publisher)
     };
-    measure("read all of 1,000,000 channels", 1_000_000, 3, prepare, |(reader, _)| {
-        let mut count = 0;
-        reader.channels(&mut |channel| count += channel.name.len().min(1)).unwrap();
-        assert_eq!(count, 1_000_000);
-    });
+    measure(
+        "read all of 1,000,000 channels",
+        1_000_000,
+        3,
+        prepare,
+        |(reader, _)| {
+            let mut count = 0;
+            reader
+                .channels(&mut |channel| count += channel.name.len().min(1))
+                .unwrap();
+            assert_eq!(count, 1_000_000);
+        },
+    );
 
     let prepare = || {
         let mut publisher = Publisher::new(1000);
         for _ in 0..300 {
-        publisher.append(Durability::Relaxed, 1000);
+            publisher.append(Durability::Relaxed, 1000);
         }
         (publisher.database.reader().unwrap(), publisher)
     };
@@ -166,14 +212,40 @@ fn main() {
         max_messages,
         max_bytes: 1 << 20,
     };
-    let (all, one) = (query(&|_| true, 1000), query(&|name| name == "builds.7", 100));
-    measure("read the newest 100 of a channel", 100, 1000, prepare, |(reader, _)| {
-        assert_eq!(history::newest(&mut **reader, "builds.7", HlcRange::ALL, 100, 1 << 20).unwrap().len(), 100);
-    });
-    measure("replay 1000 of 1000 channels", 1000, 100, prepare, |(reader, _)| {
-        assert_eq!(history::read(&mut **reader, &all).unwrap().len(), 1000);
-    });
-    measure("replay 100 of one channel among 1000", 100, 100, prepare, |(reader, _)| {
-        assert_eq!(history::read(&mut **reader, &one).unwrap().len(), 100);
-    });
+    let (all, one) = (
+        query(&|_| true, 1000),
+        query(&|name| name == "builds.7", 100),
+    );
+    measure(
+        "read the newest 100 of a channel",
+        100,
+        1000,
+        prepare,
+        |(reader, _)| {
+            assert_eq!(
+                history::newest(&mut **reader, "builds.7", HlcRange::ALL, 100, 1 << 20)
+                    .unwrap()
+                    .len(),
+                100
+            );
+        },
+    );
+    measure(
+        "replay 1000 of 1000 channels",
+        1000,
+        100,
+        prepare,
+        |(reader, _)| {
+            assert_eq!(history::read(&mut **reader, &all).unwrap().len(), 1000);
+        },
+    );
+    measure(
+        "replay 100 of one channel among 1000",
+        100,
+        100,
+        prepare,
+        |(reader, _)| {
+            assert_eq!(history::read(&mut **reader, &one).unwrap().len(), 100);
+        },
+    );
 }

@@ -6,7 +6,10 @@
 use crate::migrations::TABLES;
 use crate::repository::channels;
 use crate::repository::history::{self, Query};
-use crate::{WriteIntent, ChannelRow, Database, Durability, Error, ErrorKind, Reader, Sql, Sqlite, ToParam, Transaction};
+use crate::{
+    ChannelRow, Database, Durability, Error, ErrorKind, Reader, Sql, Sqlite, ToParam, Transaction,
+    WriteIntent,
+};
 
 /// Maximum number of messages, and their total size in bytes, copied per transaction.
 const PAGE_MESSAGES: usize = 5_000;
@@ -40,9 +43,12 @@ pub fn copy(
 ) -> Result<CopyStats, Error> {
     // One reader iterates over the channels while the other reads their messages.
     let (mut channel_reader, mut reader) = (source.reader()?, source.reader()?);
-    commit(target, Durability::Sync, |sql| prepare_target(sql, source.origin()))?;
+    commit(target, Durability::Sync, |sql| {
+        prepare_target(sql, source.origin())
+    })?;
 
-    let select = "SELECT CAST(coalesce(sum(messages), 0) AS BIGINT) FROM channel WHERE name IS NOT NULL";
+    let select =
+        "SELECT CAST(coalesce(sum(messages), 0) AS BIGINT) FROM channel WHERE name IS NOT NULL";
     let total = reader.query_one(select, &[])?.get::<u64>(0)?;
     let mut stats = CopyStats::default();
     let mut result = Ok(());
@@ -59,15 +65,17 @@ pub fn copy(
 
     let schema = Sqlite::in_memory(usize::MAX >> 32)?;
     for table in tables() {
-        let rows = TableCopier::describe(&mut *schema.reader()?, table)?.copy(&mut *reader, target)?;
+        let rows =
+            TableCopier::describe(&mut *schema.reader()?, table)?.copy(&mut *reader, target)?;
         if rows > 0 {
-        stats.tables.push((table, rows));
+            stats.tables.push((table, rows));
         }
     }
 
     commit(target, Durability::Sync, |sql| {
         sql.advance_sequences()?;
-        sql.execute("UPDATE hub SET copying_from = NULL", &[]).map(drop)
+        sql.execute("UPDATE hub SET copying_from = NULL", &[])
+            .map(drop)
     })?;
     target.finish()?;
     Ok(stats)
@@ -75,7 +83,10 @@ pub fn copy(
 
 /// Fails with [`ErrorKind::Other`] if the database is the target of an unfinished copy.
 pub fn check_complete(sql: &mut dyn Sql) -> Result<(), Error> {
-    if sql.query_opt("SELECT 1 FROM hub WHERE copying_from IS NOT NULL", &[])?.is_some() {
+    if sql
+        .query_opt("SELECT 1 FROM hub WHERE copying_from IS NOT NULL", &[])?
+        .is_some()
+    {
         return Err(Error::new(
             ErrorKind::Other,
             "`hubbubd migrate` has not finished copying to this database; run it again",
@@ -91,10 +102,12 @@ fn tables() -> impl DoubleEndedIterator<Item = &'static str> {
 
 /// Clears the target and marks it as an incomplete copy of the hub with the given origin.
 fn prepare_target(sql: &mut dyn Transaction, origin: &str) -> Result<(), Error> {
-    let has_other_data = "SELECT 1 FROM hub WHERE coalesce(copying_from <> $1,
+    let has_other_data =
+        "SELECT 1 FROM hub WHERE coalesce(copying_from <> $1,
         EXISTS (SELECT 1 FROM channel WHERE name NOT LIKE '$sys.%') OR EXISTS (SELECT 1 FROM acl_state))";
     if sql.query_opt(has_other_data, &[&origin])?.is_some() {
-        let message = "the target already contains a hub's data; use an empty database (to move several servers' files, merge them first)";
+        let message = "the target already contains a hub's data; use an empty database (to move several \
+             servers' files, merge them first)";
         return Err(Error::new(ErrorKind::Other, message));
     }
 
@@ -102,8 +115,12 @@ fn prepare_target(sql: &mut dyn Transaction, origin: &str) -> Result<(), Error> 
         sql.execute(leak_statement(format!("DELETE FROM {table}")), &[])?;
     }
     // Durable channels continue their sequence numbers under the same origin.
-    sql.execute("UPDATE origin SET name = $1 WHERE name = (SELECT origin FROM hub)", &[&origin])?;
-    sql.execute("UPDATE hub SET origin = $1, copying_from = $1", &[&origin]).map(drop)
+    sql.execute(
+        "UPDATE origin SET name = $1 WHERE name = (SELECT origin FROM hub)",
+        &[&origin],
+    )?;
+    sql.execute("UPDATE hub SET origin = $1, copying_from = $1", &[&origin])
+        .map(drop)
 }
 
 fn copy_channel(
@@ -116,17 +133,33 @@ fn copy_channel(
     let mut next = Some(0);
     while let Some(after) = next {
         let (names, accept) = (Some(&[name][..]), &|channel: &str| channel == name);
-        let query =
-            Query { after: Some(after), position: after, names, accept, max_messages: PAGE_MESSAGES, max_bytes: PAGE_BYTES };
+        let query = Query {
+            after: Some(after),
+            position: after,
+            names,
+            accept,
+            max_messages: PAGE_MESSAGES,
+            max_bytes: PAGE_BYTES,
+        };
         let page = history::read(reader, &query)?;
         next = page.resume_after();
 
-        let mut transaction =
-            target.begin(Durability::Relaxed, &[WriteIntent { channel: name.to_owned(), keys: Vec::new() }])?;
+        let mut transaction = target.begin(
+            Durability::Relaxed,
+            &[WriteIntent {
+                channel: name.to_owned(),
+                keys: Vec::new(),
+            }],
+        )?;
         for (_, record) in page.iter() {
             transaction.save(name, &record)?;
         }
-        transaction.update_counters(name, channel.last_seq, channel.published, channel.created_ms)?;
+        transaction.update_counters(
+            name,
+            channel.last_seq,
+            channel.published,
+            channel.created_ms,
+        )?;
         channels::copy(reader, &mut *transaction, name)?;
         if next.is_none() && channel.retention.is_some() {
             let last_stored = page.iter().map(|(_, record)| record.seq).max().unwrap_or(0);
@@ -149,21 +182,40 @@ struct TableCopier {
 
 impl TableCopier {
     fn describe(schema: &mut dyn Sql, table: &str) -> Result<TableCopier, Error> {
-        let rows =
-            schema.query("SELECT name, pk FROM pragma_table_info($1) ORDER BY pk = 0, pk, cid", &[&table])?;
-        let names = rows.iter().map(|row| row.get(0)).collect::<Result<Vec<&str>, _>>()?;
+        let rows = schema.query(
+            "SELECT name, pk FROM pragma_table_info($1) ORDER BY pk = 0, pk, cid",
+            &[&table],
+        )?;
+        let names = rows
+            .iter()
+            .map(|row| row.get(0))
+            .collect::<Result<Vec<&str>, _>>()?;
         // The first column of a table without a primary key must be unique.
-        let key_columns = rows.iter().filter(|row| row.get(1).unwrap_or(false)).count().max(1);
+        let key_columns = rows
+            .iter()
+            .filter(|row| row.get(1).unwrap_or(false))
+            .count()
+            .max(1);
 
-        let params = |count| (1..=count).map(|n| format!("${n}")).collect::<Vec<_>>().join(", ");
+        let params = |count| {
+            (1..=count)
+                .map(|n| format!("${n}"))
+                .collect::<Vec<_>>()
+                .join(", ")
+        };
         let (columns, key) = (names.join(", "), names[..key_columns].join(", "));
         let page = |filter: &str| {
-            leak_statement(format!("SELECT {columns} FROM {table} {filter} ORDER BY {key} LIMIT {PAGE_ROWS}"))
+            leak_statement(format!(
+                "SELECT {columns} FROM {table} {filter} ORDER BY {key} LIMIT {PAGE_ROWS}"
+            ))
         };
         Ok(TableCopier {
             first_page: page(""),
             next_page: page(&format!("WHERE ({key}) > ({})", params(key_columns))),
-            insert: leak_statement(format!("INSERT INTO {table} ({columns}) VALUES ({})", params(names.len()))),
+            insert: leak_statement(format!(
+                "INSERT INTO {table} ({columns}) VALUES ({})",
+                params(names.len())
+            )),
             key_columns,
         })
     }
@@ -172,11 +224,19 @@ impl TableCopier {
     fn copy(&self, source: &mut dyn Sql, target: &mut dyn Database) -> Result<u64, Error> {
         let (mut page, mut copied) = (source.query(self.first_page, &[])?, 0);
         while let Some(last) = page.last() {
-            let rows: Vec<_> = page.iter().map(|row| row.0.iter().map(ToParam::to_param).collect()).collect();
-            commit(target, Durability::Relaxed, |sql| sql.execute_many(self.insert, &rows).map(drop))?;
+            let rows: Vec<_> = page
+                .iter()
+                .map(|row| row.0.iter().map(ToParam::to_param).collect())
+                .collect();
+            commit(target, Durability::Relaxed, |sql| {
+                sql.execute_many(self.insert, &rows).map(drop)
+            })?;
             copied += rows.len() as u64;
 
-            let key: Vec<_> = last.0[..self.key_columns].iter().map(|value| value as &dyn ToParam).collect();
+            let key: Vec<_> = last.0[..self.key_columns]
+                .iter()
+                .map(|value| value as &dyn ToParam)
+                .collect();
             page = source.query(self.next_page, &key)?;
         }
         Ok(copied)

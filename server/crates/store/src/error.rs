@@ -34,12 +34,19 @@ pub enum ErrorKind {
 impl Error {
     /// Creates an error with a message for the operator.
     pub fn new(kind: ErrorKind, message: impl Into<String>) -> Error {
-        Error { kind, message: message.into() }
+        Error {
+            kind,
+            message: message.into(),
+        }
     }
 
     /// Wraps a file system error with context, such as "cannot lock FILE".
     pub(crate) fn io(context: String, error: io::Error) -> Error {
-        let kind = if error.kind() == io::ErrorKind::StorageFull { ErrorKind::Full } else { ErrorKind::Io };
+        let kind = if error.kind() == io::ErrorKind::StorageFull {
+            ErrorKind::Full
+        } else {
+            ErrorKind::Io
+        };
         Error::new(kind, format!("{context}: {error}"))
     }
 }
@@ -50,16 +57,18 @@ impl From<rusqlite::Error> for Error {
         let (kind, summary) = match (&error, error.sqlite_error_code()) {
             (_, Some(ErrorCode::DiskFull)) => (ErrorKind::Full, "the database disk is full"),
             (_, Some(ErrorCode::SystemIoFailure)) => (ErrorKind::Io, "database I/O error"),
-            (_, Some(ErrorCode::CannotOpen | ErrorCode::PermissionDenied | ErrorCode::ReadOnly)) => {
-                (ErrorKind::Io, "cannot open or write the database")
-            }
+            (
+                _,
+                Some(ErrorCode::CannotOpen | ErrorCode::PermissionDenied | ErrorCode::ReadOnly),
+            ) => (ErrorKind::Io, "cannot open or write the database"),
             (_, Some(ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase))
             | (FromSqlConversionFailure(..) | InvalidColumnType(..) | Utf8Error(..), _) => {
                 (ErrorKind::Corrupt, "the database is corrupt")
             }
-            (_, Some(ErrorCode::DatabaseBusy | ErrorCode::DatabaseLocked)) => {
-                (ErrorKind::InUse, "the database is locked by another process")
-            }
+            (_, Some(ErrorCode::DatabaseBusy | ErrorCode::DatabaseLocked)) => (
+                ErrorKind::InUse,
+                "the database is locked by another process",
+            ),
             _ => (ErrorKind::Other, "database error"),
         };
         Error::new(kind, format!("{summary}: {error}"))

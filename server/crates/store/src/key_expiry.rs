@@ -39,7 +39,9 @@ mod tests {
 
     /// Simulates a cleanup every ten seconds and returns the seconds until keys start to expire.
     fn seconds_until_expiry(expiry: &mut KeyExpiry, from_ms: i64) -> Option<i64> {
-        (0..1_000).step_by(10).find(|seconds| expiry.cutoff_ms(from_ms + seconds * 1_000) > 0)
+        (0..1_000)
+            .step_by(10)
+            .find(|seconds| expiry.cutoff_ms(from_ms + seconds * 1_000) > 0)
     }
 
     #[test]

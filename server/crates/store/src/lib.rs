@@ -14,16 +14,15 @@
 //! use hubbub_store::repository::history;
 //! use hubbub_store::{Database, Durability, Payload, HlcRange, Record, Sqlite};
 //!
-//! let now_ms = 1_797_532_800_000;
-//! let mut database = Sqlite::open(dir.path())?;
-//! let mut transaction = database.begin(Durability::Sync, &[])?;
-//! let hlc = hubbub_shared::message::id::MessageId::hlc_at(now_ms);
-//! let record = Record { hlc, at_ms: now_ms, from: "ann", payload: Payload::Text("hello"), ..Record::default() };
-//! let seq = transaction.append("ops", 0, &record)?;
-//! transaction.commit()?;
+//! let now_ms = 1_797_532_800_000; let mut database = Sqlite::open(dir.path())?; let mut
+//! transaction = database.begin(Durability::Sync, &[])?; let hlc =
+//! hubbub_shared::message::id::MessageId::hlc_at(now_ms); let record = Record { hlc, at_ms: now_ms,
+//! from: "ann", payload: Payload::Text("hello"), ..Record::default() }; let seq =
+//! transaction.append("ops", 0, &record)?; transaction.commit()?;
 //!
 //! let page = history::newest(&mut *database.reader()?, "ops", HlcRange::ALL, 10, 1 << 20)?;
-//! assert_eq!(page.iter().map(|(_, record)| record.payload.to_str()).collect::<Vec<_>>(), ["hello"]);
+//! assert_eq!(page.iter().map(|(_, record)| record.payload.to_str()).collect::<Vec<_>>(),
+//! ["hello"]);
 //! # assert_eq!(seq, 1);
 //! # Ok(())
 //! # }
@@ -33,23 +32,25 @@ mod copy;
 mod error;
 mod key_expiry;
 mod migrations;
+mod name_migration;
 mod page;
 mod postgres;
 pub mod repository;
-mod name_migration;
 pub mod sql;
 mod sqlite;
 mod traits;
 
-pub use copy::{check_complete, copy, CopyStats};
+pub use copy::{CopyStats, check_complete, copy};
 pub use error::{Error, ErrorKind};
 pub use hubbub_shared::encoding::Payload;
 pub use page::Page;
-pub use postgres::{PostgresUrl, Postgres};
+pub use postgres::{Postgres, PostgresUrl};
 pub use repository::retention::{Budget, Expiry};
 pub use sql::{Param, Row, Sql, ToParam, Value};
-pub use sqlite::{check, CheckReport, Sqlite, SqliteReader};
-pub use traits::{WriteIntent, Database, Durability, Replication, HlcRange, Reader, Transaction, Watch};
+pub use sqlite::{CheckReport, Sqlite, SqliteReader, check};
+pub use traits::{
+    Database, Durability, HlcRange, Reader, Replication, Transaction, Watch, WriteIntent,
+};
 
 use hubbub_shared::message::Item;
 
@@ -77,14 +78,28 @@ pub struct Record<'a> {
 
 impl Default for Record<'_> {
     fn default() -> Self {
-        Record { hlc: 0, seq: 0, origin: "", server: None, at_ms: 0, from: "", payload: Payload::Text(""), headers: None, reply: None }
+        Record {
+            hlc: 0,
+            seq: 0,
+            origin: "",
+            server: None,
+            at_ms: 0,
+            from: "",
+            payload: Payload::Text(""),
+            headers: None,
+            reply: None,
+        }
     }
 }
 
 impl<'a> Record<'a> {
     /// Returns the payload, headers and reply channel.
     pub fn item(&self) -> Item<'a> {
-        Item { payload: self.payload, headers: self.headers, reply: self.reply.map(Into::into) }
+        Item {
+            payload: self.payload,
+            headers: self.headers,
+            reply: self.reply.map(Into::into),
+        }
     }
 
     /// Returns the size that counts toward byte limits: the payload, headers, publisher name and

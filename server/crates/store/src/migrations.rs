@@ -82,6 +82,9 @@ pub(crate) fn shared(backend: &'static str) -> impl Iterator<Item = String> {
     SHARED.iter().map(move |migration| {
         let mut sections = migration.split("\n-- only ");
         let common = sections.next();
-        common.into_iter().chain(sections.filter_map(|section| section.strip_prefix(backend))).collect()
+        common
+            .into_iter()
+            .chain(sections.filter_map(|section| section.strip_prefix(backend)))
+            .collect()
     })
 }

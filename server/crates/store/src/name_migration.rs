@@ -5,9 +5,9 @@
 //! them must convert the names itself.
 
 use crate::{Error, Param, Sql, ToParam, Value};
-use hubbub_shared::protocol::access::SubjectKind;
 use hubbub_shared::names::migrate_spelling;
-use serde_json::value::{to_raw_value, RawValue};
+use hubbub_shared::protocol::access::SubjectKind;
+use serde_json::value::{RawValue, to_raw_value};
 use std::collections::{BTreeMap, HashSet};
 
 /// Rows updated per round trip.
@@ -75,7 +75,10 @@ const INCOMING: Column = column!("incoming", "channel", "id", convert_name);
 /// Converts all stored names. `has_incoming` is `true` for PostgreSQL, the only backend with an
 /// `incoming` table.
 pub(crate) fn run(sql: &mut dyn Sql, has_incoming: bool) -> Result<(), Error> {
-    COLUMNS.iter().chain(has_incoming.then_some(&INCOMING)).try_for_each(|column| convert_column(sql, column))
+    COLUMNS
+        .iter()
+        .chain(has_incoming.then_some(&INCOMING))
+        .try_for_each(|column| convert_column(sql, column))
 }
 
 fn convert_column(sql: &mut dyn Sql, column: &Column) -> Result<(), Error> {
@@ -90,7 +93,9 @@ fn convert_column(sql: &mut dyn Sql, column: &Column) -> Result<(), Error> {
         let mut changes = Vec::new();
         for row in batch {
             let (scope, old) = (&row.0[0], row.get::<&str>(1)?);
-            let Some(mut new) = (column.convert)(old).filter(|new| new != old) else { continue };
+            let Some(mut new) = (column.convert)(old).filter(|new| new != old) else {
+                continue;
+            };
             // Only names with a literal `%` can collide: `50%` and `50%25` used to be distinct
             // channels.
             while new.contains('%') && !used_names.insert(id(scope, &new)) {
@@ -122,10 +127,15 @@ fn convert_name(old: &str) -> Option<String> {
 
 /// Converts the subject of an ACL rule.
 fn convert_subject(old: &str) -> Option<String> {
-    let prefix =
-        [SubjectKind::Service, SubjectKind::Person].map(SubjectKind::prefix).into_iter().find(|prefix| old.starts_with(prefix));
+    let prefix = [SubjectKind::Service, SubjectKind::Person]
+        .map(SubjectKind::prefix)
+        .into_iter()
+        .find(|prefix| old.starts_with(prefix));
     let prefix = prefix.unwrap_or_default();
-    Some(format!("{prefix}{}", migrate_spelling(&old[prefix.len()..])))
+    Some(format!(
+        "{prefix}{}",
+        migrate_spelling(&old[prefix.len()..])
+    ))
 }
 
 /// Converts a JSON array of rules such as `read=SUBJECT`.
@@ -145,7 +155,10 @@ fn convert_key(old: &str) -> Option<String> {
     }
     if let Some(rule) = old.strip_prefix("policy/keep/") {
         let (pattern, limits) = rule.rsplit_once('=')?;
-        return Some(format!("policy/keep/{}={limits}", migrate_spelling(pattern)));
+        return Some(format!(
+            "policy/keep/{}={limits}",
+            migrate_spelling(pattern)
+        ));
     }
     match old.splitn(3, '/').collect::<Vec<_>>()[..] {
         ["group", group, pattern] => Some(format!("group/{group}/{}", migrate_spelling(pattern))),
@@ -155,18 +168,29 @@ fn convert_key(old: &str) -> Option<String> {
 }
 
 fn convert_schedule_key(old: &str) -> Option<String> {
-    let [scope, channel, key] = old.splitn(3, '\t').collect::<Vec<_>>()[..] else { return None };
+    let [scope, channel, key] = old.splitn(3, '\t').collect::<Vec<_>>()[..] else {
+        return None;
+    };
     Some(format!("{scope}\t{}\t{key}", migrate_spelling(channel)))
 }
 
 /// Converts the names in a JSON record, leaving message payloads and headers untouched.
 fn convert_json(old: &str) -> Option<String> {
-    let convert_string = |old: &str| serde_json::to_string(&migrate_spelling(&serde_json::from_str::<String>(old).ok()?)).ok();
+    let convert_string = |old: &str| {
+        serde_json::to_string(&migrate_spelling(
+            &serde_json::from_str::<String>(old).ok()?,
+        ))
+        .ok()
+    };
     let raw = |new: String| RawValue::from_string(new).ok();
 
     // Version 0.2.0 stored a queued MQTT message as `[channel, message]`.
     if let Ok([channel, message]) = serde_json::from_str::<[&RawValue; 2]>(old) {
-        return Some(format!("[{},{}]", convert_string(channel.get())?, convert_json(message.get())?));
+        return Some(format!(
+            "[{},{}]",
+            convert_string(channel.get())?,
+            convert_json(message.get())?
+        ));
     }
 
     let mut fields: BTreeMap<String, Box<RawValue>> = serde_json::from_str(old).ok()?;
@@ -182,7 +206,11 @@ fn convert_json(old: &str) -> Option<String> {
             (*value, is_changed) = (new, true);
         }
     }
-    Some(if is_changed { to_raw_value(&fields).ok()?.get().to_owned() } else { old.to_owned() })
+    Some(if is_changed {
+        to_raw_value(&fields).ok()?.get().to_owned()
+    } else {
+        old.to_owned()
+    })
 }
 
 #[cfg(test)]
@@ -192,7 +220,10 @@ mod tests {
     #[test]
     fn names_in_keys_are_converted() {
         for (old, new) in [
-            ("rule/ann/service:%24SRV.b%C3%BCro", "rule/ann/service:%24SRV.büro"),
+            (
+                "rule/ann/service:%24SRV.b%C3%BCro",
+                "rule/ann/service:%24SRV.büro",
+            ),
             ("group/g/a/b%20c.>", "group/g/a/b c.>"),
             ("policy/keep/b%C3%BCro.*=60/", "policy/keep/büro.*=60/"),
             ("value/mqtt/retained/b%C3%BCro", "value/mqtt/retained/büro"),

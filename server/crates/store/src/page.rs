@@ -20,10 +20,12 @@ macro_rules! select_messages {
 /// fields of [`crate::Expiry`].
 macro_rules! is_live {
     () => {
-        "coalesce(at_ms >= $2 - (SELECT CASE WHEN kept THEN keep_ms ELSE $3 END FROM channel WHERE id = message.channel), true)"
+        "coalesce(at_ms >= $2 - (SELECT CASE WHEN kept THEN keep_ms ELSE $3 END FROM channel \
+         WHERE id = message.channel), true)"
     };
 }
-pub(crate) use {is_live, select_messages};
+pub(crate) use is_live;
+pub(crate) use select_messages;
 
 /// A page of stored messages, ordered by id.
 #[derive(Debug, Default, Clone)]
@@ -38,7 +40,9 @@ pub struct Page {
 impl Page {
     /// Iterates over the messages and their channel names.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = (&str, Record<'_>)> + ExactSizeIterator {
-        self.rows.iter().map(|(_, row)| decode(row).expect("rows are validated on insertion"))
+        self.rows
+            .iter()
+            .map(|(_, row)| decode(row).expect("rows are validated on insertion"))
     }
 
     pub fn len(&self) -> usize {
@@ -64,7 +68,10 @@ impl Page {
     /// is not a valid message.
     pub(crate) fn push(&mut self, row: Row) -> Result<(), Error> {
         let (channel, record) = decode(&row)?;
-        let id = MessageId { hlc: record.hlc, server: row.get(3)? };
+        let id = MessageId {
+            hlc: record.hlc,
+            server: row.get(3)?,
+        };
         if row.get(1)? {
             self.rows.push((id, row));
         } else {
@@ -96,7 +103,11 @@ fn decode(row: &Row) -> Result<(&str, Record<'_>), Error> {
 }
 
 /// Restores a payload from the columns `is_json`, `payload` and `payload_bytes`.
-pub(crate) fn from_columns<'a>(is_json: bool, text: &'a str, bytes: Option<&'a [u8]>) -> Payload<'a> {
+pub(crate) fn from_columns<'a>(
+    is_json: bool,
+    text: &'a str,
+    bytes: Option<&'a [u8]>,
+) -> Payload<'a> {
     match bytes {
         Some(bytes) => Payload::Bytes(bytes),
         None if is_json => Payload::Json(text),

@@ -17,7 +17,8 @@
 
 use crate::{Error, ErrorKind};
 
-/// Runs SQL statements on a connection, or inside a transaction. After an error, a transaction can only be rolled back.
+/// Runs SQL statements on a connection, or inside a transaction. After an error, a transaction can
+/// only be rolled back.
 pub trait Sql {
     /// Runs a statement and returns its rows.
     fn query(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<Vec<Row>, Error>;
@@ -27,15 +28,28 @@ pub trait Sql {
 
     /// Runs a statement once per parameter list, in one round trip, and returns the number of rows
     /// affected by each execution.
-    fn execute_many(&mut self, sql: &'static str, rows: &[Vec<Param<'_>>]) -> Result<Vec<u64>, Error> {
+    fn execute_many(
+        &mut self,
+        sql: &'static str,
+        rows: &[Vec<Param<'_>>],
+    ) -> Result<Vec<u64>, Error> {
         let execute_one = |row: &Vec<Param<'_>>| {
-            self.execute(sql, &row.iter().map(|param| param as &dyn ToParam).collect::<Vec<_>>())
+            self.execute(
+                sql,
+                &row.iter()
+                    .map(|param| param as &dyn ToParam)
+                    .collect::<Vec<_>>(),
+            )
         };
         rows.iter().map(execute_one).collect()
     }
 
     /// Runs a statement and returns its first row, if any.
-    fn query_opt(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<Option<Row>, Error> {
+    fn query_opt(
+        &mut self,
+        sql: &'static str,
+        params: &[&dyn ToParam],
+    ) -> Result<Option<Row>, Error> {
         Ok(self.query(sql, params)?.into_iter().next())
     }
 
@@ -43,7 +57,12 @@ pub trait Sql {
     /// none.
     fn query_one(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<Row, Error> {
         let row = self.query_opt(sql, params)?;
-        row.ok_or_else(|| Error::new(ErrorKind::Corrupt, format!("a required row is missing: {sql}")))
+        row.ok_or_else(|| {
+            Error::new(
+                ErrorKind::Corrupt,
+                format!("a required row is missing: {sql}"),
+            )
+        })
     }
 }
 
@@ -143,7 +162,10 @@ impl Row {
     /// [`ErrorKind::Corrupt`] if the column is missing, has the wrong type or is out of range.
     pub fn get<'a, T: FromValue<'a>>(&'a self, index: usize) -> Result<T, Error> {
         self.0.get(index).and_then(T::from_value).ok_or_else(|| {
-            let message = format!("column {index} is not a valid {}", std::any::type_name::<T>());
+            let message = format!(
+                "column {index} is not a valid {}",
+                std::any::type_name::<T>()
+            );
             Error::new(ErrorKind::Corrupt, message)
         })
     }

@@ -1,7 +1,7 @@
 //! The traits implemented by the [`crate::Sqlite`] and [`crate::Postgres`] backends.
 
 use crate::repository::queue::{NewJob, QueueId};
-use crate::{Budget, ChannelRow, ChannelState, Error, Expiry, Record, Sql, DedupRecord};
+use crate::{Budget, ChannelRow, ChannelState, DedupRecord, Error, Expiry, Record, Sql};
 use std::time::Duration;
 
 /// The durability guarantee of a commit.
@@ -25,7 +25,10 @@ pub struct HlcRange {
 
 impl HlcRange {
     /// The unbounded range.
-    pub const ALL: HlcRange = HlcRange { after: 0, before: u64::MAX };
+    pub const ALL: HlcRange = HlcRange {
+        after: 0,
+        before: u64::MAX,
+    };
 }
 
 /// Declares that a transaction will write to a channel, so that the backend can take its locks and
@@ -66,7 +69,12 @@ pub trait Database: Send {
     /// A `budget` also starts a sweep over all channels. This call and the following ones then
     /// delete the oldest messages of durable channels that exceed their byte limit, and of the
     /// largest non-durable channels until their total fits the budget.
-    fn clean(&mut self, expiry: Expiry, budget: Option<Budget>, limit: usize) -> Result<bool, Error>;
+    fn clean(
+        &mut self,
+        expiry: Expiry,
+        budget: Option<Budget>,
+        limit: usize,
+    ) -> Result<bool, Error>;
     /// Returns `true` if the disk was almost out of space for messages at the last transaction.
     /// Returns `false` if the backend cannot detect that.
     fn is_nearly_full(&self) -> bool {
@@ -117,7 +125,13 @@ pub trait Transaction: Sql {
     }
     /// Records a non-durable channel's last sequence number and total message count, which include
     /// messages that are never saved.
-    fn update_counters(&mut self, channel: &str, last_seq: u64, published: u64, now_ms: i64) -> Result<(), Error>;
+    fn update_counters(
+        &mut self,
+        channel: &str,
+        last_seq: u64,
+        published: u64,
+        now_ms: i64,
+    ) -> Result<(), Error>;
     /// Returns a channel's state and locks it until this transaction ends.
     fn channel_state(&mut self, name: &str) -> Result<ChannelState, Error>;
     /// Writes back and discards the cached copy of a channel's row. Must be called before modifying
@@ -140,11 +154,17 @@ pub trait Transaction: Sql {
         numbers: std::ops::Range<u64>,
     ) -> Result<Vec<DedupRecord>, Error>;
     /// Stores the idempotency keys of published messages. They expire after a few minutes.
-    fn save_dedup_record(&mut self, channel: &str, prefix: &str, record: &DedupRecord, now_ms: i64) -> Result<(), Error>;
+    fn save_dedup_record(
+        &mut self,
+        channel: &str,
+        prefix: &str,
+        record: &DedupRecord,
+        now_ms: i64,
+    ) -> Result<(), Error>;
     /// Returns [`crate::repository::groups::version`], as of the start of the transaction or later.
     fn groups_version(&mut self) -> Result<i64, Error>;
-    /// Returns the version of [`crate::repository::mqtt::sessions::changes`], as of the start of the transaction or later. It is read
-    /// together with [`Transaction::groups_version`].
+    /// Returns the version of [`crate::repository::mqtt::sessions::changes`], as of the start of
+    /// the transaction or later. It is read together with [`Transaction::groups_version`].
     fn sessions_version(&mut self) -> Result<i64, Error>;
     /// Adds jobs to each consumer group, skipping keys that the group already has. This is on the
     /// publish path, so a backend may buffer the write and report errors later.
@@ -179,7 +199,10 @@ pub trait Transaction: Sql {
 /// snapshot.
 pub trait Reader: Sql + Send {
     /// Runs several statements on one consistent snapshot of the database.
-    fn snapshot(&mut self, work: &mut dyn FnMut(&mut dyn Sql) -> Result<(), Error>) -> Result<(), Error>;
+    fn snapshot(
+        &mut self,
+        work: &mut dyn FnMut(&mut dyn Sql) -> Result<(), Error>,
+    ) -> Result<(), Error>;
     /// Returns a number that changes on every reconnect. After a failover, the new primary may be
     /// missing recent commits.
     fn generation(&self) -> u64 {

@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 use hubbub_store::repository::history;
-use hubbub_store::{Database, Durability, Error, ErrorKind, Payload, HlcRange, Record, Sqlite};
+use hubbub_store::{Database, Durability, Error, ErrorKind, HlcRange, Payload, Record, Sqlite};
 use hubbub_testkit::prerequisite::{self, Tmpfs};
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Read, Write};
@@ -21,8 +21,13 @@ fn open(dir: &Path) -> Sqlite {
 fn append(database: &mut Sqlite, durability: Durability, text: &str) -> Result<(u64, u64), Error> {
     let hlc = database.last_hlc().max((NOW_MS as u64) << 13) + 1;
     let mut transaction = database.begin(durability, &[])?;
-    let record =
-        Record { hlc, at_ms: NOW_MS, from: "ann", payload: Payload::Text(text), ..Record::default() };
+    let record = Record {
+        hlc,
+        at_ms: NOW_MS,
+        from: "ann",
+        payload: Payload::Text(text),
+        ..Record::default()
+    };
     let seq = transaction.append("ops", 0, &record)?;
     transaction.commit()?;
     Ok((hlc, seq))
@@ -30,9 +35,17 @@ fn append(database: &mut Sqlite, durability: Durability, text: &str) -> Result<(
 
 /// Returns the HLC value and sequence number of every message in `ops`.
 fn stored_messages(database: &Sqlite) -> Vec<(u64, u64)> {
-    let page =
-        history::newest(&mut *database.reader().unwrap(), "ops", HlcRange::ALL, usize::MAX, usize::MAX).unwrap();
-    page.iter().map(|(_, record)| (record.hlc, record.seq)).collect()
+    let page = history::newest(
+        &mut *database.reader().unwrap(),
+        "ops",
+        HlcRange::ALL,
+        usize::MAX,
+        usize::MAX,
+    )
+    .unwrap();
+    page.iter()
+        .map(|(_, record)| (record.hlc, record.seq))
+        .collect()
 }
 
 const CHILD_DIR_ENV: &str = "HUBBUB_STORE_CHILD";
@@ -40,15 +53,27 @@ const CHILD_DIR_ENV: &str = "HUBBUB_STORE_CHILD";
 /// The child process of [`commits_survive_killed_process`]. Appends forever and prints each commit.
 #[test]
 fn child_that_appends() {
-    let Some(dir) = std::env::var_os(CHILD_DIR_ENV) else { return };
+    let Some(dir) = std::env::var_os(CHILD_DIR_ENV) else {
+        return;
+    };
     let mut database = open(Path::new(&dir));
     let mut out = std::io::stdout();
     for count in 0.. {
-        let durability = if count % 8 == 0 { Durability::Relaxed } else { Durability::Sync };
+        let durability = if count % 8 == 0 {
+            Durability::Relaxed
+        } else {
+            Durability::Sync
+        };
         let (hlc, seq) = append(&mut database, durability, &"x".repeat(count % 3000)).unwrap();
         writeln!(out, "committed {hlc} {seq}").unwrap();
         if count % 100 == 99 {
-            database.clean(hubbub_store::Expiry::NEVER, Some(hubbub_store::Budget::UNLIMITED), 1000).unwrap();
+            database
+                .clean(
+                    hubbub_store::Expiry::NEVER,
+                    Some(hubbub_store::Budget::UNLIMITED),
+                    1000,
+                )
+                .unwrap();
         }
     }
 }
@@ -77,28 +102,45 @@ fn commits_survive_killed_process() {
         child.wait().unwrap();
         out.read_to_string(&mut output).unwrap();
 
-        let complete_lines = output.rsplit_once('\n').map_or("", |(complete_lines, _)| complete_lines);
-        for line in complete_lines.lines().filter_map(|line| line.split_once("committed ")) {
+        let complete_lines = output
+            .rsplit_once('\n')
+            .map_or("", |(complete_lines, _)| complete_lines);
+        for line in complete_lines
+            .lines()
+            .filter_map(|line| line.split_once("committed "))
+        {
             let (hlc, seq) = line.1.split_once(' ').unwrap();
             committed.push((hlc.parse::<u64>().unwrap(), seq.parse::<u64>().unwrap()));
         }
 
         let database = open(dir.path());
         let stored = stored_messages(&database);
-        let lost: Vec<_> = committed.iter().filter(|message| stored.binary_search(message).is_err()).collect();
+        let lost: Vec<_> = committed
+            .iter()
+            .filter(|message| stored.binary_search(message).is_err())
+            .collect();
         assert!(lost.is_empty(), "lost {lost:?}");
         assert!(
-            stored.iter().map(|(_, seq)| *seq).eq(1..=stored.len() as u64),
+            stored
+                .iter()
+                .map(|(_, seq)| *seq)
+                .eq(1..=stored.len() as u64),
             "a sequence number is missing or repeated"
         );
     }
-    assert!(committed.len() > 100, "the children only committed {}", committed.len());
+    assert!(
+        committed.len() > 100,
+        "the children only committed {}",
+        committed.len()
+    );
 }
 
 /// The child process of [`writes_resume_after_disk_failure`], run with injected `fsync` errors.
 #[test]
 fn child_with_a_failing_disk() {
-    let Some(dir) = std::env::var_os(CHILD_DIR_ENV) else { return };
+    let Some(dir) = std::env::var_os(CHILD_DIR_ENV) else {
+        return;
+    };
     let mut database = open(Path::new(&dir));
     let (mut committed, mut failures) = (Vec::new(), 0);
     while committed.len() < 100 {
@@ -118,9 +160,13 @@ fn child_with_a_failing_disk() {
 #[test]
 fn writes_resume_after_disk_failure() {
     let dir = tempfile::tempdir().unwrap();
-    let Some(mut strace) = prerequisite::program("strace") else { return };
+    let Some(mut strace) = prerequisite::program("strace") else {
+        return;
+    };
     let probe = prerequisite::succeeds(Command::new(strace.get_program()).arg("true"));
-    let Some(()) = prerequisite::require("ptrace", prerequisite::ROOT, probe) else { return };
+    let Some(()) = prerequisite::require("ptrace", prerequisite::ROOT, probe) else {
+        return;
+    };
     let output = strace
         .args(["-f", "-o", "/dev/null", "-e", "trace=fsync,fdatasync"])
         .args(["-e", "inject=fsync,fdatasync:error=EIO:when=40..45"])
@@ -129,9 +175,12 @@ fn writes_resume_after_disk_failure() {
         .env(CHILD_DIR_ENV, dir.path())
         .output()
         .unwrap();
-    let log =
-        String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success() && log.contains(" failures") && !log.contains("0 failures"), "{log}");
+    let log = String::from_utf8_lossy(&output.stdout).into_owned()
+        + &String::from_utf8_lossy(&output.stderr);
+    assert!(
+        output.status.success() && log.contains(" failures") && !log.contains("0 failures"),
+        "{log}"
+    );
     assert_eq!(stored_messages(&open(dir.path())).len(), 100);
 }
 
@@ -139,7 +188,9 @@ fn writes_resume_after_disk_failure() {
 fn writes_resume_after_full_disk_is_freed() {
     let temp_dir = tempfile::tempdir().unwrap();
     let dir = temp_dir.path();
-    let Some(_disk) = Tmpfs::mount(dir, 3 << 20) else { return };
+    let Some(_disk) = Tmpfs::mount(dir, 3 << 20) else {
+        return;
+    };
     let ballast = dir.join("ballast");
     fs::write(&ballast, vec![0; 1 << 20]).unwrap();
     let mut database = open(dir);
@@ -151,14 +202,21 @@ fn writes_resume_after_full_disk_is_freed() {
         }
     };
     assert_eq!(error.kind, ErrorKind::Full, "{error}");
-    assert!(append(&mut database, Durability::Sync, &"x".repeat(500_000))
-        .is_err_and(|error| error.kind == ErrorKind::Full));
+    assert!(
+        append(&mut database, Durability::Sync, &"x".repeat(500_000))
+            .is_err_and(|error| error.kind == ErrorKind::Full)
+    );
     assert_eq!(stored_messages(&database), committed);
 
     fs::remove_file(ballast).unwrap();
     committed.push(append(&mut database, Durability::Sync, &"x".repeat(5000)).unwrap());
     assert_eq!(stored_messages(&database), committed);
-    assert!(committed.iter().map(|(_, seq)| *seq).eq(1..=committed.len() as u64));
+    assert!(
+        committed
+            .iter()
+            .map(|(_, seq)| *seq)
+            .eq(1..=committed.len() as u64)
+    );
     drop(database);
     assert_eq!(stored_messages(&open(dir)), committed);
 }
@@ -185,7 +243,12 @@ fn truncated_file_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let path = create_database(dir.path(), 100, 1000);
     let length = fs::metadata(&path).unwrap().len() / 2;
-    File::options().write(true).open(&path).unwrap().set_len(length).unwrap();
+    File::options()
+        .write(true)
+        .open(&path)
+        .unwrap()
+        .set_len(length)
+        .unwrap();
     assert_rejected_as_corrupt(dir.path(), length);
 }
 
@@ -199,8 +262,8 @@ fn non_database_file_is_rejected() {
 /// Flips a bit in the first page of the table `message`.
 fn flip_bit(path: &Path) {
     let connection = rusqlite::Connection::open(path).unwrap();
-    let select =
-        "SELECT (rootpage - 1) * page_size FROM sqlite_schema, pragma_page_size WHERE name = 'message'";
+    let select = "SELECT (rootpage - 1) * page_size FROM sqlite_schema, pragma_page_size WHERE name = \
+         'message'";
     let offset: i64 = connection.query_row(select, [], |row| row.get(0)).unwrap();
     drop(connection);
     let file = File::options().read(true).write(true).open(path).unwrap();
@@ -224,7 +287,14 @@ fn corrupt_large_file_is_rejected_after_failed_read() {
     let length = fs::metadata(&path).unwrap().len();
     flip_bit(&path);
     let database = open(dir.path());
-    let error = history::newest(&mut *database.reader().unwrap(), "ops", HlcRange::ALL, 10, 1000).unwrap_err();
+    let error = history::newest(
+        &mut *database.reader().unwrap(),
+        "ops",
+        HlcRange::ALL,
+        10,
+        1000,
+    )
+    .unwrap_err();
     assert_eq!(error.kind, ErrorKind::Corrupt, "{error}");
     drop(database);
     assert_rejected_as_corrupt(dir.path(), length);
@@ -237,10 +307,16 @@ fn concurrent_writers_share_database_and_sequence_numbers() {
     let write = || {
         let mut database = open(dir.path());
         all_open.wait();
-        (0..200).map(|_| append(&mut database, Durability::Relaxed, "x").unwrap().1).collect::<Vec<_>>()
+        (0..200)
+            .map(|_| append(&mut database, Durability::Relaxed, "x").unwrap().1)
+            .collect::<Vec<_>>()
     };
     let mut seqs: Vec<u64> = std::thread::scope(|scope| {
-        [(); 3].map(|()| scope.spawn(write)).into_iter().flat_map(|thread| thread.join().unwrap()).collect()
+        [(); 3]
+            .map(|()| scope.spawn(write))
+            .into_iter()
+            .flat_map(|thread| thread.join().unwrap())
+            .collect()
     });
 
     seqs.sort_unstable();
@@ -250,15 +326,22 @@ fn concurrent_writers_share_database_and_sequence_numbers() {
 
 #[test]
 fn newer_and_foreign_files_are_rejected_unmodified() {
-    for (change, reason) in
-        [("PRAGMA user_version = 99", "newer"), ("PRAGMA application_id = 5", "another program")]
-    {
+    for (change, reason) in [
+        ("PRAGMA user_version = 99", "newer"),
+        ("PRAGMA application_id = 5", "another program"),
+    ] {
         let dir = tempfile::tempdir().unwrap();
         let path = create_database(dir.path(), 1, 10);
-        rusqlite::Connection::open(&path).unwrap().execute_batch(change).unwrap();
+        rusqlite::Connection::open(&path)
+            .unwrap()
+            .execute_batch(change)
+            .unwrap();
         let before = fs::read(&path).unwrap();
         let error = Sqlite::open(dir.path()).unwrap_err();
-        assert!(error.kind == ErrorKind::Other && error.message.contains(reason), "{error}");
+        assert!(
+            error.kind == ErrorKind::Other && error.message.contains(reason),
+            "{error}"
+        );
         assert_eq!(fs::read(&path).unwrap(), before);
     }
 }

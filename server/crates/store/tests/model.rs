@@ -6,7 +6,10 @@
 use hubbub_store::repository::channels::{self, Metadata, Topic};
 use hubbub_store::repository::history::{self, Query};
 use hubbub_store::repository::retention;
-use hubbub_store::{check, Database, Durability, RetentionLimits, Payload, HlcRange, Reader, Record, Sqlite, Transaction};
+use hubbub_store::{
+    Database, Durability, HlcRange, Payload, Reader, Record, RetentionLimits, Sqlite, Transaction,
+    check,
+};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 
@@ -16,14 +19,39 @@ const NOW_MS: i64 = 1_797_532_800_000;
 /// A random operation. Channels are indexes into [`CHANNELS`].
 #[derive(Debug, Clone)]
 enum Step {
-    Append { channel: usize, count: usize, floor: u64 },
-    RetryAppend { channel: usize, from_end: usize },
-    Save { channel: usize, count: usize, skipped: u64 },
-    Trim { channel: usize, messages: u64, bytes: u64 },
-    SetMetadata { channel: usize, topic: String, retention: Option<RetentionLimits> },
-    Delete { channel: usize },
-    Evict { channel: usize },
-    Clean { limit: usize },
+    Append {
+        channel: usize,
+        count: usize,
+        floor: u64,
+    },
+    RetryAppend {
+        channel: usize,
+        from_end: usize,
+    },
+    Save {
+        channel: usize,
+        count: usize,
+        skipped: u64,
+    },
+    Trim {
+        channel: usize,
+        messages: u64,
+        bytes: u64,
+    },
+    SetMetadata {
+        channel: usize,
+        topic: String,
+        retention: Option<RetentionLimits>,
+    },
+    Delete {
+        channel: usize,
+    },
+    Evict {
+        channel: usize,
+    },
+    Clean {
+        limit: usize,
+    },
     Commit,
     RollBack,
     Reopen,
@@ -32,7 +60,10 @@ enum Step {
 fn step() -> impl Strategy<Value = Step> {
     let channel = || 0..CHANNELS.len();
     let limit = || proptest::option::of(0..2_000u64);
-    let retention = (limit(), limit()).prop_map(|(max_age_ms, max_bytes)| RetentionLimits { max_age_ms, max_bytes });
+    let retention = (limit(), limit()).prop_map(|(max_age_ms, max_bytes)| RetentionLimits {
+        max_age_ms,
+        max_bytes,
+    });
     prop_oneof![
         6 => (channel(), 1..20usize, 0..50u64)
             .prop_map(|(channel, count, floor)| Step::Append { channel, count, floor }),
@@ -66,17 +97,31 @@ impl Message {
     fn new(hlc: u64, seq: u64) -> Message {
         let text = "é".repeat(hlc as usize % 50);
         let headers = (hlc.is_multiple_of(3)).then(|| r#"{"branch":"main"}"#.to_owned());
-        Message { hlc, seq, text, is_json: hlc.is_multiple_of(2), headers }
+        Message {
+            hlc,
+            seq,
+            text,
+            is_json: hlc.is_multiple_of(2),
+            headers,
+        }
     }
 
     fn record(&self) -> Record<'_> {
         Record {
             hlc: self.hlc,
             seq: self.seq,
-            origin: if self.hlc.is_multiple_of(5) { "beta-1" } else { "alpha-1" },
+            origin: if self.hlc.is_multiple_of(5) {
+                "beta-1"
+            } else {
+                "alpha-1"
+            },
             at_ms: (self.hlc >> 13) as i64,
             from: "ann",
-            payload: if self.is_json { Payload::Json(&self.text) } else { Payload::Text(&self.text) },
+            payload: if self.is_json {
+                Payload::Json(&self.text)
+            } else {
+                Payload::Text(&self.text)
+            },
             headers: self.headers.as_deref(),
             reply: self.headers.as_ref().map(|_| "ops.replies"),
             server: None,
@@ -97,7 +142,10 @@ struct ModelChannel {
 
 impl ModelChannel {
     fn bytes(&self) -> u64 {
-        self.messages.iter().map(|message| message.record().bytes()).sum()
+        self.messages
+            .iter()
+            .map(|message| message.record().bytes())
+            .sum()
     }
 }
 
@@ -118,45 +166,75 @@ impl Model {
             *hlc
         };
         match *step {
-            Step::Append { channel, count, floor } => {
+            Step::Append {
+                channel,
+                count,
+                floor,
+            } => {
                 let state = self.channels.entry(channel).or_default();
                 for _ in 0..count {
                     let durable_seq = self.durable_seqs.entry(channel).or_insert(state.last_seq);
                     *durable_seq = floor.max(*durable_seq) + 1;
                     let message = Message::new(next_hlc(), *durable_seq);
-                    let seq = transaction.append(CHANNELS[channel], floor, &message.record()).unwrap();
+                    let seq = transaction
+                        .append(CHANNELS[channel], floor, &message.record())
+                        .unwrap();
                     assert_eq!(seq, message.seq);
-                    (state.last_seq, state.published) = (state.last_seq.max(seq), state.published + 1);
+                    (state.last_seq, state.published) =
+                        (state.last_seq.max(seq), state.published + 1);
                     self.last_hlc = message.hlc;
                     state.messages.push(message);
                 }
             }
             Step::RetryAppend { channel, from_end } => {
-                let Some(state) = self.channels.get(&channel) else { return };
-                let Some(message) = state.messages.iter().rev().nth(from_end) else { return };
-                let seq = transaction.append(CHANNELS[channel], 1_000_000, &message.record()).unwrap();
+                let Some(state) = self.channels.get(&channel) else {
+                    return;
+                };
+                let Some(message) = state.messages.iter().rev().nth(from_end) else {
+                    return;
+                };
+                let seq = transaction
+                    .append(CHANNELS[channel], 1_000_000, &message.record())
+                    .unwrap();
                 assert_eq!(seq, message.seq);
-                transaction.save(CHANNELS[channel], &message.record()).unwrap();
+                transaction
+                    .save(CHANNELS[channel], &message.record())
+                    .unwrap();
             }
-            Step::Save { channel, count, skipped } => {
+            Step::Save {
+                channel,
+                count,
+                skipped,
+            } => {
                 let state = self.channels.entry(channel).or_default();
                 state.last_seq += skipped;
                 for _ in 0..count {
                     let message = Message::new(next_hlc(), state.last_seq + 1);
-                    transaction.save(CHANNELS[channel], &message.record()).unwrap();
+                    transaction
+                        .save(CHANNELS[channel], &message.record())
+                        .unwrap();
                     state.last_seq += 1;
                     self.last_hlc = message.hlc;
                     state.messages.push(message);
                 }
                 state.published = state.published.max(state.last_seq);
-                transaction.update_counters(CHANNELS[channel], state.last_seq, state.published, 0).unwrap();
+                transaction
+                    .update_counters(CHANNELS[channel], state.last_seq, state.published, 0)
+                    .unwrap();
             }
-            Step::Trim { channel, messages, bytes } => {
+            Step::Trim {
+                channel,
+                messages,
+                bytes,
+            } => {
                 retention::trim(transaction, CHANNELS[channel], (messages, bytes)).unwrap();
-                let Some(state) = self.channels.get_mut(&channel) else { return };
+                let Some(state) = self.channels.get_mut(&channel) else {
+                    return;
+                };
                 let is_within_slack = |count: u64, limit: u64| count <= limit + limit / 4;
                 if state.retention.is_some()
-                    || is_within_slack(state.messages.len() as u64, messages) && is_within_slack(state.bytes(), bytes)
+                    || is_within_slack(state.messages.len() as u64, messages)
+                        && is_within_slack(state.bytes(), bytes)
                 {
                     return;
                 }
@@ -164,22 +242,47 @@ impl Model {
                     state.messages.remove(0);
                 }
             }
-            Step::SetMetadata { channel, ref topic, retention } => {
+            Step::SetMetadata {
+                channel,
+                ref topic,
+                retention,
+            } => {
                 let state = self.channels.entry(channel).or_default();
-                (state.is_permanent, state.topic, state.retention) = (true, Some(topic.clone()), retention);
-                let topic = Some(Topic { text: topic.clone(), by: "bob".to_owned(), at_ms: NOW_MS });
-                let metadata = Metadata { is_permanent: true, topic, retention, ..Metadata::default() };
+                (state.is_permanent, state.topic, state.retention) =
+                    (true, Some(topic.clone()), retention);
+                let topic = Some(Topic {
+                    text: topic.clone(),
+                    by: "bob".to_owned(),
+                    at_ms: NOW_MS,
+                });
+                let metadata = Metadata {
+                    is_permanent: true,
+                    topic,
+                    retention,
+                    ..Metadata::default()
+                };
                 channels::put(transaction, CHANNELS[channel], &metadata).unwrap();
             }
             Step::Delete { channel } => {
                 channels::delete(transaction, CHANNELS[channel]).unwrap();
-                let last_seq = self.channels.get(&channel).map_or(0, |state| state.last_seq);
-                let deleted = ModelChannel { last_seq, was_deleted: true, ..ModelChannel::default() };
+                let last_seq = self
+                    .channels
+                    .get(&channel)
+                    .map_or(0, |state| state.last_seq);
+                let deleted = ModelChannel {
+                    last_seq,
+                    was_deleted: true,
+                    ..ModelChannel::default()
+                };
                 self.channels.insert(channel, deleted);
             }
             Step::Evict { channel } => {
                 transaction.evict_channel(CHANNELS[channel]).unwrap();
-                if self.channels.get(&channel).is_some_and(|state| !state.is_permanent && !state.was_deleted) {
+                if self
+                    .channels
+                    .get(&channel)
+                    .is_some_and(|state| !state.is_permanent && !state.was_deleted)
+                {
                     self.channels.remove(&channel);
                     self.durable_seqs.remove(&channel);
                 }
@@ -191,7 +294,13 @@ impl Model {
     /// Models [`Database::clean`].
     fn clean(&mut self, now_ms: i64) {
         for state in self.channels.values_mut() {
-            let Some(RetentionLimits { max_age_ms, max_bytes }) = state.retention else { continue };
+            let Some(RetentionLimits {
+                max_age_ms,
+                max_bytes,
+            }) = state.retention
+            else {
+                continue;
+            };
             let oldest = max_age_ms.map_or(0, |max_age_ms| (now_ms as u64 - max_age_ms) << 13);
             state.messages.retain(|message| message.hlc >= oldest);
             while max_bytes.is_some_and(|max_bytes| state.bytes() > max_bytes) {
@@ -204,7 +313,10 @@ impl Model {
         let mut channels = BTreeMap::new();
         reader
             .channels(&mut |channel| {
-                let index = CHANNELS.iter().position(|name| *name == channel.name).unwrap();
+                let index = CHANNELS
+                    .iter()
+                    .position(|name| *name == channel.name)
+                    .unwrap();
                 let state = ModelChannel {
                     last_seq: channel.last_seq,
                     published: channel.published,
@@ -216,7 +328,14 @@ impl Model {
             })
             .unwrap();
         for (index, state) in &mut channels {
-            let page = history::newest(reader, CHANNELS[*index], HlcRange::ALL, usize::MAX, usize::MAX).unwrap();
+            let page = history::newest(
+                reader,
+                CHANNELS[*index],
+                HlcRange::ALL,
+                usize::MAX,
+                usize::MAX,
+            )
+            .unwrap();
             state.messages = messages(&page);
             let stored = channels::get(reader, CHANNELS[*index]).unwrap();
             state.topic = stored.metadata.topic.map(|topic| topic.text);
@@ -228,7 +347,12 @@ impl Model {
         // Read all channels but one, in small pages.
         let mut expected: Vec<(&str, Message)> = Vec::new();
         for (channel, state) in self.channels.iter().filter(|(channel, _)| **channel != 1) {
-            expected.extend(state.messages.iter().map(|message| (CHANNELS[*channel], message.clone())));
+            expected.extend(
+                state
+                    .messages
+                    .iter()
+                    .map(|message| (CHANNELS[*channel], message.clone())),
+            );
         }
         expected.sort_by_key(|(_, message)| message.hlc);
         let (mut actual, mut after) = (Vec::new(), Some(0));
@@ -236,10 +360,22 @@ impl Model {
             let accept = &|name: &str| name != CHANNELS[1];
             let page = history::read(
                 reader,
-                &Query { after, position: 0, names: None, accept, max_messages: 7, max_bytes: 300 },
+                &Query {
+                    after,
+                    position: 0,
+                    names: None,
+                    accept,
+                    max_messages: 7,
+                    max_bytes: 300,
+                },
             )
             .unwrap();
-            let names = page.iter().map(|(name, _)| *CHANNELS.iter().find(|candidate| **candidate == name).unwrap());
+            let names = page.iter().map(|(name, _)| {
+                *CHANNELS
+                    .iter()
+                    .find(|candidate| **candidate == name)
+                    .unwrap()
+            });
             actual.extend(names.zip(messages(&page)));
             after = page.resume_after();
         }
@@ -252,7 +388,13 @@ fn messages(page: &hubbub_store::Page) -> Vec<Message> {
     page.iter()
         .map(|(_, record)| {
             let message = Message::new(record.hlc, record.seq);
-            assert_eq!(Record { server: None, ..record }, message.record());
+            assert_eq!(
+                Record {
+                    server: None,
+                    ..record
+                },
+                message.record()
+            );
             message
         })
         .collect()
@@ -260,14 +402,24 @@ fn messages(page: &hubbub_store::Page) -> Vec<Message> {
 
 fn clean(database: &mut Sqlite, now_ms: i64, limit: usize) {
     let mut budget = Some(hubbub_store::Budget::UNLIMITED);
-    while database.clean(hubbub_store::Expiry { now_ms, max_age_ms: i64::MAX }, budget.take(), limit).unwrap()
-    {
-    }
+    while database
+        .clean(
+            hubbub_store::Expiry {
+                now_ms,
+                max_age_ms: i64::MAX,
+            },
+            budget.take(),
+            limit,
+        )
+        .unwrap()
+    {}
 }
 
 fn run(steps: Vec<Step>) {
     // Prefer a RAM disk: a real disk takes a minute, and durability is tested elsewhere.
-    let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
+    let dir = tempfile::tempdir_in("/dev/shm")
+        .or_else(|_| tempfile::tempdir())
+        .unwrap();
     let mut database = Sqlite::open(dir.path()).unwrap();
     let mut reader = database.reader().unwrap();
     let mut model = Model::default();
@@ -292,16 +444,29 @@ fn run(steps: Vec<Step>) {
             first => {
                 let mut changed = model.clone();
                 let mut transaction = database
-                    .begin(if hlc.is_multiple_of(2) { Durability::Sync } else { Durability::Relaxed }, &[])
+                    .begin(
+                        if hlc.is_multiple_of(2) {
+                            Durability::Sync
+                        } else {
+                            Durability::Relaxed
+                        },
+                        &[],
+                    )
                     .unwrap();
                 changed.apply(&first, &mut *transaction, &mut hlc);
                 let is_end = |step: &Step| {
-                    matches!(step, Step::Commit | Step::RollBack | Step::Reopen | Step::Clean { .. })
+                    matches!(
+                        step,
+                        Step::Commit | Step::RollBack | Step::Reopen | Step::Clean { .. }
+                    )
                 };
                 while let Some(step) = steps.next_if(|step| !is_end(step)) {
                     changed.apply(&step, &mut *transaction, &mut hlc);
                 }
-                if steps.peek().is_some_and(|step| matches!(step, Step::RollBack)) {
+                if steps
+                    .peek()
+                    .is_some_and(|step| matches!(step, Step::RollBack))
+                {
                     drop(transaction);
                 } else {
                     transaction.commit().unwrap();
@@ -317,8 +482,15 @@ fn run(steps: Vec<Step>) {
     model.clean(now_ms);
     model.compare(&database, &mut *reader);
     let report = check(dir.path()).unwrap();
-    assert_eq!((report.corruption, report.inconsistencies), (vec![], vec![]));
-    let messages: usize = model.channels.values().map(|state| state.messages.len()).sum();
+    assert_eq!(
+        (report.corruption, report.inconsistencies),
+        (vec![], vec![])
+    );
+    let messages: usize = model
+        .channels
+        .values()
+        .map(|state| state.messages.len())
+        .sum();
     assert_eq!(report.messages, messages as u64);
 }
 

@@ -4,7 +4,7 @@
 
 use hubbub_shared::message::id::MessageId;
 use hubbub_store::repository::history;
-use hubbub_store::{check, Database, Durability, Payload, HlcRange, Record, Sqlite, SqliteReader};
+use hubbub_store::{Database, Durability, HlcRange, Payload, Record, Sqlite, SqliteReader, check};
 use hubbub_testkit::prerequisite;
 use std::path::Path;
 use std::process::Command;
@@ -35,62 +35,124 @@ fn create_database(dir: &Path) -> Sqlite {
 
 /// Runs a statement with the `sqlite3` program, and returns its rows.
 fn sqlite3(path: &Path, statement: &str) -> Vec<String> {
-    let output = Command::new("sqlite3").arg(path).arg(statement).output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8(output.stdout).unwrap().lines().map(str::to_owned).collect()
+    let output = Command::new("sqlite3")
+        .arg(path)
+        .arg(statement)
+        .output()
+        .unwrap();
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+    String::from_utf8(output.stdout)
+        .unwrap()
+        .lines()
+        .map(str::to_owned)
+        .collect()
 }
 
 #[test]
 fn history_view_is_readable_with_sqlite3() {
-    let Some(_) = prerequisite::program("sqlite3") else { return };
+    let Some(_) = prerequisite::program("sqlite3") else {
+        return;
+    };
     let dir = tempfile::tempdir().unwrap();
     let database = create_database(dir.path());
     let path = dir.path().join("hubbub.db");
-    let hlcs = [MessageId::hlc_at(NOW_MS), MessageId::hlc_at(NOW_MS + 14) + 2];
-    let [first, last] = hlcs.map(|hlc| MessageId { hlc, server: database.server() });
+    let hlcs = [
+        MessageId::hlc_at(NOW_MS),
+        MessageId::hlc_at(NOW_MS + 14) + 2,
+    ];
+    let [first, last] = hlcs.map(|hlc| MessageId {
+        hlc,
+        server: database.server(),
+    });
     assert_eq!(
-        sqlite3(&path, "SELECT * FROM history WHERE channel = 'ops' ORDER BY id"),
+        sqlite3(
+            &path,
+            "SELECT * FROM history WHERE channel = 'ops' ORDER BY id"
+        ),
         [
             format!(
                 "{first}|2026-12-17T18:40:00.000Z|ops|ann|it's up|{{\"a\":\"b\"}}||42|alpha-1|{}",
                 first.hlc
             ),
-            format!("{last}|2026-12-17T18:40:00.014Z|ops|ann|it's up|||43|alpha-1|{}", last.hlc),
+            format!(
+                "{last}|2026-12-17T18:40:00.014Z|ops|ann|it's up|||43|alpha-1|{}",
+                last.hlc
+            ),
         ]
     );
-    let plan = "EXPLAIN QUERY PLAN SELECT * FROM history WHERE channel = 'ops' ORDER BY place DESC LIMIT 9";
+    let plan = "EXPLAIN QUERY PLAN SELECT * FROM history WHERE channel = 'ops' ORDER BY place DESC LIMIT \
+         9";
     let plan = sqlite3(&path, plan).join("\n");
-    assert!(plan.contains("SEARCH message USING INDEX sqlite_autoindex_message_1 (channel=?)"), "{plan}");
+    assert!(
+        plan.contains("SEARCH message USING INDEX sqlite_autoindex_message_1 (channel=?)"),
+        "{plan}"
+    );
     // Only the staged messages are sorted.
     let (stored, _) = plan.split_once("SCAN staged_message").unwrap();
-    assert!(stored.contains("MERGE") && !stored.contains("TEMP B-TREE"), "{plan}");
+    assert!(
+        stored.contains("MERGE") && !stored.contains("TEMP B-TREE"),
+        "{plan}"
+    );
 }
 
 #[test]
 fn history_view_ids_match_protocol_ids() {
-    let Some(_) = prerequisite::program("sqlite3") else { return };
+    let Some(_) = prerequisite::program("sqlite3") else {
+        return;
+    };
     let dir = tempfile::tempdir().unwrap();
     let mut database = Sqlite::open(dir.path()).unwrap();
     let mut transaction = database.begin(Durability::Relaxed, &[]).unwrap();
     let hlcs: Vec<u64> = (0..1000).map(|n| 1 + n * n * n * 28_000_017 + n).collect();
     for hlc in &hlcs {
-        transaction.append("ops", 0, &Record { hlc: *hlc, ..Record::default() }).unwrap();
+        transaction
+            .append(
+                "ops",
+                0,
+                &Record {
+                    hlc: *hlc,
+                    ..Record::default()
+                },
+            )
+            .unwrap();
     }
     transaction.commit().unwrap();
-    let ids = sqlite3(&dir.path().join("hubbub.db"), "SELECT id FROM history ORDER BY id");
+    let ids = sqlite3(
+        &dir.path().join("hubbub.db"),
+        "SELECT id FROM history ORDER BY id",
+    );
     let server = database.server();
-    assert!(ids.into_iter().eq(hlcs.iter().map(|hlc| MessageId { hlc: *hlc, server }.to_string())));
+    assert!(
+        ids.into_iter().eq(hlcs
+            .iter()
+            .map(|hlc| { MessageId { hlc: *hlc, server }.to_string() }))
+    );
 }
 
 #[test]
 fn check_reports_contents_of_open_database() {
-    let Some(_) = prerequisite::program("sqlite3") else { return };
+    let Some(_) = prerequisite::program("sqlite3") else {
+        return;
+    };
     let dir = tempfile::tempdir().unwrap();
     let database = create_database(dir.path());
     let report = check(dir.path()).unwrap();
-    assert_eq!((report.channels, report.messages, report.bytes), (2, 3, 7 + 3 + 9 + 3 + 3 + 7 + 3));
-    assert_eq!((report.oldest_ms, report.newest_ms), (Some(NOW_MS), Some(NOW_MS + 14)));
-    assert_eq!((report.corruption, report.inconsistencies), (vec![], vec![]));
+    assert_eq!(
+        (report.channels, report.messages, report.bytes),
+        (2, 3, 7 + 3 + 9 + 3 + 3 + 7 + 3)
+    );
+    assert_eq!(
+        (report.oldest_ms, report.newest_ms),
+        (Some(NOW_MS), Some(NOW_MS + 14))
+    );
+    assert_eq!(
+        (report.corruption, report.inconsistencies),
+        (vec![], vec![])
+    );
 
     let path = dir.path().join("hubbub.db");
     sqlite3(&path, "DELETE FROM message WHERE seq = 42");
@@ -112,16 +174,31 @@ fn backup_is_complete_and_never_overwrites() {
     let mut database = create_database(dir.path());
     let backup_dir = tempfile::tempdir().unwrap();
     let copy = backup_dir.path().join("hubbub.db");
-    SqliteReader::open(dir.path()).unwrap().backup(&copy).unwrap();
-    let error = SqliteReader::open(dir.path()).unwrap().backup(&copy).unwrap_err();
+    SqliteReader::open(dir.path())
+        .unwrap()
+        .backup(&copy)
+        .unwrap();
+    let error = SqliteReader::open(dir.path())
+        .unwrap()
+        .backup(&copy)
+        .unwrap_err();
     assert!(error.message.contains("exists"), "{error}");
     let mut transaction = database.begin(Durability::Sync, &[]).unwrap();
     hubbub_store::repository::channels::delete(&mut *transaction, "ops").unwrap();
     transaction.commit().unwrap();
 
-    let page = history::newest(&mut SqliteReader::open(backup_dir.path()).unwrap(), "ops", HlcRange::ALL, 10, 1000)
-        .unwrap();
+    let page = history::newest(
+        &mut SqliteReader::open(backup_dir.path()).unwrap(),
+        "ops",
+        HlcRange::ALL,
+        10,
+        1000,
+    )
+    .unwrap();
     assert_eq!(page.len(), 2);
     let restored = Sqlite::open(backup_dir.path()).unwrap();
-    assert_eq!((restored.server(), restored.last_hlc()), (database.server(), database.last_hlc()));
+    assert_eq!(
+        (restored.server(), restored.last_hlc()),
+        (database.server(), database.last_hlc())
+    );
 }

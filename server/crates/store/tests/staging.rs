@@ -3,20 +3,28 @@
 #![allow(clippy::unwrap_used)]
 
 use hubbub_shared::message::id::MessageId;
-use hubbub_store::repository::channels;
 use hubbub_store::repository::history::{self, Query};
-use hubbub_store::repository::retention;
-use hubbub_store::{check, Database, Durability, Expiry, Page, Payload, HlcRange, Record, Sqlite, Transaction};
+use hubbub_store::repository::{channels, retention};
+use hubbub_store::{
+    Database, Durability, Expiry, HlcRange, Page, Payload, Record, Sqlite, Transaction, check,
+};
 
 const NOW_MS: i64 = 1_797_532_800_000;
-const TEXT: &str =
-    "0123456789012345678901234567890123456789012345678901234567890123456789012345678901234567890123456789";
+const TEXT: &str = "0123456789012345678901234567890123456789012345678901234567890123456789012345678901234567890123456789";
 
 /// Returns the `n`th message across all channels, with sequence number `seq`.
 fn record(n: u64, seq: u64) -> Record<'static> {
     let at_ms = NOW_MS + 100 * n as i64;
     let (hlc, payload) = (MessageId::hlc_at(at_ms), Payload::Text(TEXT));
-    Record { hlc, seq, origin: "alpha-1", at_ms, from: "sensor", payload, ..Record::default() }
+    Record {
+        hlc,
+        seq,
+        origin: "alpha-1",
+        at_ms,
+        from: "sensor",
+        payload,
+        ..Record::default()
+    }
 }
 
 fn commit(database: &mut Sqlite, work: impl FnOnce(&mut dyn Transaction)) {
@@ -26,10 +34,19 @@ fn commit(database: &mut Sqlite, work: impl FnOnce(&mut dyn Transaction)) {
 }
 
 /// Saves a message as the server does. Returns whether it was staged.
-fn save(transaction: &mut dyn Transaction, channel: &str, record: Record<'_>, max_messages: u64) -> bool {
-    let is_staged = transaction.stage(channel, &[record], record.seq, (max_messages, 4 << 20)).unwrap();
+fn save(
+    transaction: &mut dyn Transaction,
+    channel: &str,
+    record: Record<'_>,
+    max_messages: u64,
+) -> bool {
+    let is_staged = transaction
+        .stage(channel, &[record], record.seq, (max_messages, 4 << 20))
+        .unwrap();
     if !is_staged {
-        transaction.update_counters(channel, record.seq, record.seq, NOW_MS).unwrap();
+        transaction
+            .update_counters(channel, record.seq, record.seq, NOW_MS)
+            .unwrap();
         transaction.save(channel, &record).unwrap();
         retention::trim(transaction, channel, (max_messages, 4 << 20)).unwrap();
     }
@@ -46,8 +63,9 @@ fn staged_messages_are_read_restored_deleted_and_expired() {
     let mut database = Sqlite::open(dir.path()).unwrap();
     let mut reader = database.reader().unwrap();
     let mut newest_reader = database.reader().unwrap();
-    let mut newest =
-        |channel| seqs(&history::newest(&mut *newest_reader, channel, HlcRange::ALL, 100, 1 << 20).unwrap());
+    let mut newest = |channel| {
+        seqs(&history::newest(&mut *newest_reader, channel, HlcRange::ALL, 100, 1 << 20).unwrap())
+    };
     commit(&mut database, |transaction| {
         for n in 0..12 {
             let (channel, record) = (["a", "b"][n as usize % 2], record(n, n / 2 + 1));
@@ -60,12 +78,20 @@ fn staged_messages_are_read_restored_deleted_and_expired() {
     });
     assert_eq!(newest("a"), [1, 2, 3, 4, 5, 6]);
     assert_eq!(check(dir.path()).unwrap().messages, 12);
-    for (names, expected) in
-        [(None, &[1, 1, 2, 2, 3, 3, 4, 4, 5, 5, 6, 6][..]), (Some(&["a"][..]), &[1, 2, 3, 4, 5, 6])]
-    {
+    for (names, expected) in [
+        (None, &[1, 1, 2, 2, 3, 3, 4, 4, 5, 5, 6, 6][..]),
+        (Some(&["a"][..]), &[1, 2, 3, 4, 5, 6]),
+    ] {
         let (mut actual, mut after) = (Vec::new(), Some(0));
         while after.is_some() {
-            let query = Query { after, position: 0, names, accept: &|_| true, max_messages: 2, max_bytes: 1 << 20 };
+            let query = Query {
+                after,
+                position: 0,
+                names,
+                accept: &|_| true,
+                max_messages: 2,
+                max_bytes: 1 << 20,
+            };
             let page = history::read(&mut *reader, &query).unwrap();
             actual.extend(seqs(&page));
             after = page.resume_after();
@@ -73,7 +99,9 @@ fn staged_messages_are_read_restored_deleted_and_expired() {
         assert_eq!(actual, expected);
     }
 
-    commit(&mut database, |transaction| channels::delete(transaction, "b").unwrap());
+    commit(&mut database, |transaction| {
+        channels::delete(transaction, "b").unwrap()
+    });
     while database.clean(Expiry::NEVER, None, 100).unwrap() {}
     assert_eq!(newest("b"), [0; 0]);
 
@@ -81,14 +109,28 @@ fn staged_messages_are_read_restored_deleted_and_expired() {
     let mut database = Sqlite::open(dir.path()).unwrap();
     let mut counts = Vec::new();
     reader
-        .channels(&mut |channel| counts.push((channel.name.to_owned(), channel.last_seq, channel.published)))
+        .channels(&mut |channel| {
+            counts.push((channel.name.to_owned(), channel.last_seq, channel.published))
+        })
         .unwrap();
     counts.sort();
     assert_eq!(counts, [("a".to_owned(), 6, 6), ("b".to_owned(), 6, 0)]);
     assert_eq!(database.last_hlc(), record(11, 6).hlc);
 
-    commit(&mut database, |transaction| assert!(save(transaction, "a", record(12, 7), 100)));
-    while database.clean(Expiry { now_ms: NOW_MS + 60_000, max_age_ms: 1_000 }, None, 100).unwrap() {}
+    commit(&mut database, |transaction| {
+        assert!(save(transaction, "a", record(12, 7), 100))
+    });
+    while database
+        .clean(
+            Expiry {
+                now_ms: NOW_MS + 60_000,
+                max_age_ms: 1_000,
+            },
+            None,
+            100,
+        )
+        .unwrap()
+    {}
     let report = check(dir.path()).unwrap();
     assert_eq!((report.messages, report.inconsistencies), (0, vec![]));
 }
@@ -97,7 +139,10 @@ fn staged_messages_are_read_restored_deleted_and_expired() {
 fn channel_eviction_includes_staged_messages() {
     let mut database = Sqlite::in_memory(1 << 24).unwrap();
     commit(&mut database, |transaction| {
-        assert_eq!([1, 2].map(|seq| save(transaction, "a", record(seq, seq), 100)), [false, true]);
+        assert_eq!(
+            [1, 2].map(|seq| save(transaction, "a", record(seq, seq), 100)),
+            [false, true]
+        );
         assert_eq!(transaction.evict_channel("a").unwrap(), record(2, 2).hlc);
     });
 }
@@ -109,9 +154,15 @@ fn staged_messages_are_trimmed() {
         commit(&mut database, |transaction| {
             save(transaction, "a", record(seq, seq), 20);
         });
-        let stored = history::newest(&mut *database.reader().unwrap(), "a", HlcRange::ALL, 200, 1 << 20)
-            .unwrap()
-            .len() as u64;
+        let stored = history::newest(
+            &mut *database.reader().unwrap(),
+            "a",
+            HlcRange::ALL,
+            200,
+            1 << 20,
+        )
+        .unwrap()
+        .len() as u64;
         assert!((seq.min(20)..=30).contains(&stored), "{stored} of {seq}");
     }
 }
@@ -125,9 +176,15 @@ fn low_rate_writes_under_two_kilobytes_per_message() {
     const MEASURED_MESSAGES: u64 = 24_020;
     let bytes_written = || -> u64 {
         let io = std::fs::read_to_string("/proc/thread-self/io").unwrap();
-        io.lines().find_map(|line| line.strip_prefix("wchar: ")).unwrap().parse().unwrap()
+        io.lines()
+            .find_map(|line| line.strip_prefix("wchar: "))
+            .unwrap()
+            .parse()
+            .unwrap()
     };
-    let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
+    let dir = tempfile::tempdir_in("/dev/shm")
+        .or_else(|_| tempfile::tempdir())
+        .unwrap();
     let mut database = Sqlite::open(dir.path()).unwrap();
     let message = |n: u64| (format!("z.{}", n * 37 % 200), record(n, n / 200 + 1));
     commit(&mut database, |transaction| {
@@ -135,13 +192,16 @@ fn low_rate_writes_under_two_kilobytes_per_message() {
         let mut messages: Vec<_> = (0..200 * HISTORY_LIMIT).map(message).collect();
         messages.sort_by_key(|(channel, record)| ((record.seq - 1) / 120, channel.clone()));
         for (channel, record) in &messages {
-        transaction.save(channel, record).unwrap();
+            transaction.save(channel, record).unwrap();
         }
     });
     database.checkpoint().unwrap();
 
     let before = bytes_written();
-    for first in (200 * HISTORY_LIMIT..).step_by(20).take(MEASURED_MESSAGES as usize / 20) {
+    for first in (200 * HISTORY_LIMIT..)
+        .step_by(20)
+        .take(MEASURED_MESSAGES as usize / 20)
+    {
         commit(&mut database, |transaction| {
             for (channel, record) in (first..first + 20).map(message) {
                 save(transaction, &channel, record, HISTORY_LIMIT);
@@ -152,12 +212,26 @@ fn low_rate_writes_under_two_kilobytes_per_message() {
 
     let bytes_per_message = (bytes_written() - before) / MEASURED_MESSAGES;
     println!("{bytes_per_message} bytes per message");
-    let merged = database.reader().unwrap().query_one("SELECT sum(messages) FROM channel", &[]).unwrap();
+    let merged = database
+        .reader()
+        .unwrap()
+        .query_one("SELECT sum(messages) FROM channel", &[])
+        .unwrap();
     assert!(merged.get::<u64>(0).unwrap() <= 200 * HISTORY_LIMIT + 20);
     assert!(
-        history::newest(&mut *database.reader().unwrap(), "z.0", HlcRange::ALL, 1_000, 1 << 20).unwrap().len()
-            as u64
+        history::newest(
+            &mut *database.reader().unwrap(),
+            "z.0",
+            HlcRange::ALL,
+            1_000,
+            1 << 20
+        )
+        .unwrap()
+        .len() as u64
             <= HISTORY_LIMIT + 1
     );
-    assert!(bytes_per_message < 2_000, "{bytes_per_message} bytes per message");
+    assert!(
+        bytes_per_message < 2_000,
+        "{bytes_per_message} bytes per message"
+    );
 }

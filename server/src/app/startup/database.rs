@@ -5,13 +5,15 @@
 
 use super::locate::locate;
 use crate::config::{Config, StoreConfig};
-use crate::files::data_dir::{has_own_database, restrict_permissions, Flag, Location, Marker, SQLITE_FILE};
+use crate::files::data_dir::{
+    Flag, Location, Marker, SQLITE_FILE, has_own_database, restrict_permissions,
+};
 use crate::store::RetentionPolicy;
 use crate::upgrade;
-use anyhow::{anyhow, bail, Context};
+use anyhow::{Context, anyhow, bail};
 use hubbub_shared::run_file::RunFile;
 use hubbub_store::repository::has_acl;
-use hubbub_store::{PostgresUrl, Database, Error, ErrorKind, Postgres, Sqlite};
+use hubbub_store::{Database, Error, ErrorKind, Postgres, PostgresUrl, Sqlite};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -36,9 +38,16 @@ pub struct OpenDatabase {
 /// # Errors
 ///
 /// Fails with recovery instructions if the server would otherwise start without its previous data.
-pub fn open(config: &Config, data_dir: &Path, name: &str, running: &[RunFile]) -> anyhow::Result<OpenDatabase> {
-    let cluster: Vec<_> =
-        running.iter().filter(|peer| peer.cluster.eq_ignore_ascii_case(&config.cluster.name)).collect();
+pub fn open(
+    config: &Config,
+    data_dir: &Path,
+    name: &str,
+    running: &[RunFile],
+) -> anyhow::Result<OpenDatabase> {
+    let cluster: Vec<_> = running
+        .iter()
+        .filter(|peer| peer.cluster.eq_ignore_ascii_case(&config.cluster.name))
+        .collect();
     let location = check_location(config, data_dir)?;
 
     let mut opened = match &config.store {
@@ -47,7 +56,11 @@ pub fn open(config: &Config, data_dir: &Path, name: &str, running: &[RunFile]) -
             check_location(config, &sqlite.directory)?;
             restrict_permissions(&sqlite.directory)?;
             let must_exist = sqlite.must_exist || has_own_database(&sqlite.directory)?;
-            let open = if must_exist { Sqlite::open_existing } else { Sqlite::open };
+            let open = if must_exist {
+                Sqlite::open_existing
+            } else {
+                Sqlite::open
+            };
             let database = retry(|| open(&sqlite.directory))
                 .map_err(|error| with_recovery_hint(error, &sqlite.directory, None))?;
             let description = sqlite.directory.join(SQLITE_FILE).display().to_string();
@@ -72,25 +85,40 @@ pub fn open(config: &Config, data_dir: &Path, name: &str, running: &[RunFile]) -
                 upgrade::run(&mut database).map_err(add_hint)?;
                 if had_acl && !has_acl(&database).map_err(add_hint)? {
                     bail!(
-                        "the accounts and rules in {} are not in PostgreSQL: run `hubbubd migrate --to` first",
+                        "the accounts and rules in {} are not in PostgreSQL: run `hubbubd migrate \
+                         --to` first",
                         file.display()
                     );
                 }
-                log::warn!("ignoring the messages and accounts in hubbub.db because of --store; move them with `hubbubd migrate`");
+                log::warn!(
+                    "ignoring the messages and accounts in hubbub.db because of --store; move \
+                     them with `hubbubd migrate`"
+                );
             }
-            prepare(Box::new(database), data_dir, Some(address), address.to_string())?
+            prepare(
+                Box::new(database),
+                data_dir,
+                Some(address),
+                address.to_string(),
+            )?
         }
         StoreConfig::Memory | StoreConfig::MemoryCluster => {
             if let Some((file, true)) = unused_file(config, data_dir, location)? {
                 bail!(
-                    "the hub in {} has accounts or rules, which --store memory would ignore; remove that option or choose a different --data-dir",
+                    "the hub in {} has accounts or rules, which --store memory would ignore; \
+                     remove that option or choose a different --data-dir",
                     file.display()
                 );
             }
             let mut database = Sqlite::in_memory(config.limits.max_memory / MEMORY_DIVISOR)?;
             upgrade::run(&mut database)?;
-            let description = matches!(config.store, StoreConfig::Memory).then(|| config.store.to_string());
-            OpenDatabase { database: Box::new(database), marker_dir: None, description }
+            let description =
+                matches!(config.store, StoreConfig::Memory).then(|| config.store.to_string());
+            OpenDatabase {
+                database: Box::new(database),
+                marker_dir: None,
+                description,
+            }
         }
     };
 
@@ -101,8 +129,11 @@ pub fn open(config: &Config, data_dir: &Path, name: &str, running: &[RunFile]) -
         }
     }
 
-    let is_postgres =
-        |database: &Option<String>| database.as_ref().is_some_and(|url| url.starts_with("postgres"));
+    let is_postgres = |database: &Option<String>| {
+        database
+            .as_ref()
+            .is_some_and(|url| url.starts_with("postgres"))
+    };
     for peer in cluster {
         // Different URLs may refer to the same PostgreSQL database, so they are not compared.
         let may_link = peer.ready.database == opened.description
@@ -111,7 +142,9 @@ pub fn open(config: &Config, data_dir: &Path, name: &str, running: &[RunFile]) -
         if !may_link {
             log::warn!(
                 server = peer.ready.name.as_str();
-                "not linking with a server in this cluster because it does not share this database; give both the same --store and, with --store memory, the same --cluster-secret-file"
+                "not linking with a server in this cluster because it does not share this \
+                 database; give both the same --store and, with --store memory, the same \
+                 --cluster-secret-file"
             );
         }
     }
@@ -121,10 +154,14 @@ pub fn open(config: &Config, data_dir: &Path, name: &str, running: &[RunFile]) -
 /// Returns the database recorded for `directory`. Fails if that is PostgreSQL but `--store` is not.
 fn check_location(config: &Config, directory: &Path) -> anyhow::Result<Option<Location>> {
     let marker = Marker::new(directory);
-    let location = marker.location().with_context(|| format!("cannot read {}", marker.path().display()))?;
+    let location = marker
+        .location()
+        .with_context(|| format!("cannot read {}", marker.path().display()))?;
     if let (Some(Location::Postgres(address)), None) = (&location, config.store.postgres()) {
         bail!(
-            "this server's data is in {address}: start it with --store, or copy the data back with `hubbubd migrate --from`, listing the data directories of all servers. To start without that data and its accounts, delete {}",
+            "this server's data is in {address}: start it with --store, or copy the data back \
+             with `hubbubd migrate --from`, listing the data directories of all servers. To start \
+             without that data and its accounts, delete {}",
             marker.path().display()
         );
     }
@@ -139,20 +176,33 @@ fn prepare(
     postgres: Option<&PostgresUrl>,
     description: String,
 ) -> anyhow::Result<OpenDatabase> {
-    let (marker, add_hint) = (Marker::new(db_dir), |error| with_recovery_hint(error, db_dir, postgres));
+    let (marker, add_hint) = (Marker::new(db_dir), |error| {
+        with_recovery_hint(error, db_dir, postgres)
+    });
     let marker_context = || format!("cannot use {}", marker.path().display());
     upgrade::run(&mut *database).map_err(add_hint)?;
 
     let has_acl = has_acl(&*database).map_err(add_hint)?;
     if !has_acl && marker.has(Flag::HasAcl).with_context(marker_context)? {
-        return Err(add_hint(Error::new(ErrorKind::Corrupt, "the database has lost its accounts and rules")));
+        return Err(add_hint(Error::new(
+            ErrorKind::Corrupt,
+            "the database has lost its accounts and rules",
+        )));
     }
-    let location = postgres.map_or(Location::Own, |address| Location::Postgres(address.to_string()));
-    marker.set_location(&location).with_context(marker_context)?;
+    let location = postgres.map_or(Location::Own, |address| {
+        Location::Postgres(address.to_string())
+    });
+    marker
+        .set_location(&location)
+        .with_context(marker_context)?;
     if has_acl {
         marker.set(Flag::HasAcl).with_context(marker_context)?;
     }
-    Ok(OpenDatabase { database, marker_dir: Some(db_dir.to_owned()), description: Some(description) })
+    Ok(OpenDatabase {
+        database,
+        marker_dir: Some(db_dir.to_owned()),
+        description: Some(description),
+    })
 }
 
 /// Imports attachments from an earlier version. Errors are only logged, so that a full disk does
@@ -163,11 +213,14 @@ fn import_attachments(database: &mut dyn Database, directory: &Path) {
         Ok(files) => {
             log::info!(files = files, from:% = directory.join("files").display(); "imported attachments");
         }
-        Err(error) => log::error!("{error:#}; the remaining attachments will be imported at the next start"),
+        Err(error) => {
+            log::error!("{error:#}; the remaining attachments will be imported at the next start")
+        }
     }
 }
 
-/// Returns the SQLite file that the server would use without `--store`, if it exists, and whether it has accounts or rules.
+/// Returns the SQLite file that the server would use without `--store`, if it exists, and whether
+/// it has accounts or rules.
 fn unused_file(
     config: &Config,
     data_dir: &Path,
@@ -191,13 +244,17 @@ fn unused_file(
         return Ok(None);
     }
     // Earlier versions wrote no marker.
-    let had_acl = upgrade::file_has_acl(&db_dir).map_err(|error| with_recovery_hint(error, &db_dir, None))?;
+    let had_acl =
+        upgrade::file_has_acl(&db_dir).map_err(|error| with_recovery_hint(error, &db_dir, None))?;
     Ok(Some((file, had_acl)))
 }
 
 /// Persists the configured retention options. Limits that are not configured take their stored
 /// values.
-pub fn load_retention(database: &mut dyn Database, config: &mut Config) -> Result<RetentionPolicy, Error> {
+pub fn load_retention(
+    database: &mut dyn Database,
+    config: &mut Config,
+) -> Result<RetentionPolicy, Error> {
     let mut policy = RetentionPolicy::load(database, &config.retention_rules)?;
     for (option, limit) in [
         ("history-messages", &mut config.limits.history_messages),
@@ -222,19 +279,26 @@ pub fn load_retention(database: &mut dyn Database, config: &mut Config) -> Resul
     Ok(policy)
 }
 
-/// Adds recovery instructions to an error from opening or loading the database. `store` is `None` for SQLite.
-pub fn with_recovery_hint(error: Error, data_dir: &Path, store: Option<&PostgresUrl>) -> anyhow::Error {
+/// Adds recovery instructions to an error from opening or loading the database. `store` is `None`
+/// for SQLite.
+pub fn with_recovery_hint(
+    error: Error,
+    data_dir: &Path,
+    store: Option<&PostgresUrl>,
+) -> anyhow::Error {
     let (marker, file) = (Marker::new(data_dir), data_dir.join(SQLITE_FILE));
     let (marker, file) = (marker.path().display(), file.display());
     match (store, error.kind) {
         (Some(store), ErrorKind::Corrupt) => anyhow!(
-            "cannot open {store}: {error}. Check --store, or restore a pg_dump backup into an empty database. To start an \
-             empty hub without accounts instead, use an empty database and delete {marker}"
+            "cannot open {store}: {error}. Check --store, or restore a pg_dump backup into an \
+             empty database. To start an empty hub without accounts instead, use an empty \
+             database and delete {marker}"
         ),
         (Some(store), _) => anyhow!("cannot open {store}: {error}"),
         (None, ErrorKind::Corrupt | ErrorKind::Other) => anyhow!(
-            "cannot open the database: {error}. To restore a backup, move {file}* to another directory and copy the backup \
-             to {file}. To start an empty hub without accounts instead, move those files, including the .lock file, and delete {marker}. To recover \
+            "cannot open the database: {error}. To restore a backup, move {file}* to another \
+             directory and copy the backup to {file}. To start an empty hub without accounts \
+             instead, move those files, including the .lock file, and delete {marker}. To recover \
              without a backup, see docs/guides/retention.md"
         ),
         (None, _) => anyhow!("cannot open the database: {error}"),
@@ -246,7 +310,10 @@ fn retry<T>(open: impl Fn() -> Result<T, Error>) -> Result<T, Error> {
     let (deadline, mut has_warned) = (Instant::now() + OPEN_TIMEOUT, false);
     loop {
         match open() {
-            Err(error) if matches!(error.kind, ErrorKind::Unavailable | ErrorKind::InUse) && Instant::now() < deadline => {
+            Err(error)
+                if matches!(error.kind, ErrorKind::Unavailable | ErrorKind::InUse)
+                    && Instant::now() < deadline =>
+            {
                 if !std::mem::replace(&mut has_warned, true) {
                     log::warn!("{error}; retrying for {} seconds", OPEN_TIMEOUT.as_secs());
                 }

@@ -1,9 +1,9 @@
 //! Selects the SQLite file, ensuring that all servers of a local cluster share the same one.
 
 use crate::config::Config;
-use crate::files::data_dir::{has_own_database, resolve, Location, Marker, SQLITE_FILE};
+use crate::files::data_dir::{Location, Marker, SQLITE_FILE, has_own_database, resolve};
 use crate::upgrade;
-use anyhow::{bail, Context};
+use anyhow::{Context, bail};
 use hubbub_shared::run_file::RunFile;
 use std::path::{Path, PathBuf};
 
@@ -28,17 +28,23 @@ pub fn locate(config: &Config, data_dir: &Path, cluster: &[&RunFile]) -> anyhow:
     let marker = Marker::new(data_dir);
     let in_use = cluster.iter().find_map(|server| {
         let file = Path::new(server.ready.database.as_deref()?);
-        Some((&server.ready.name, file.parent().filter(|_| file.is_absolute())?))
+        Some((
+            &server.ready.name,
+            file.parent().filter(|_| file.is_absolute())?,
+        ))
     });
 
     let (directory, must_exist) = match (&config.database_dir, marker.location()?, in_use) {
         (Some(directory), ..) if resolve(directory)? != *directory => (resolve(directory)?, true),
-        (Some(directory), Some(Location::Shared(earlier)), _) if !has_own_database(directory)? => bail!(
-            "this server's data is in {}, but its cluster has no database in {}. Check --cluster, or delete {} to start without that data and its accounts",
-            earlier.display(),
-            directory.display(),
-            marker.path().display()
-        ),
+        (Some(directory), Some(Location::Shared(earlier)), _) if !has_own_database(directory)? => {
+            bail!(
+                "this server's data is in {}, but its cluster has no database in {}. Check \
+                 --cluster, or delete {} to start without that data and its accounts",
+                earlier.display(),
+                directory.display(),
+                marker.path().display()
+            )
+        }
         (Some(directory), ..) => {
             crate::files::create_private_dir(directory)?;
             upgrade::adopt_default_directories(directory, data_dir)?;
@@ -60,7 +66,8 @@ pub fn locate(config: &Config, data_dir: &Path, cluster: &[&RunFile]) -> anyhow:
     };
     let directory = directory.canonicalize().with_context(|| {
         format!(
-            "the database {} is missing. Restore it, or delete {} to start without its data and accounts",
+            "the database {} is missing. Restore it, or delete {} to start without its data and \
+             accounts",
             directory.join(SQLITE_FILE).display(),
             marker.path().display()
         )
@@ -68,11 +75,16 @@ pub fn locate(config: &Config, data_dir: &Path, cluster: &[&RunFile]) -> anyhow:
 
     match in_use {
         Some((server, other)) if other != directory => bail!(
-            "the running server {server} in cluster {} uses the database in {other}, but this server would use the one in {own}. To merge them, stop all servers and run `hubbubd migrate --data-dir {other} {own}`. To run a separate hub, choose another --cluster",
+            "the running server {server} in cluster {} uses the database in {other}, but this \
+             server would use the one in {own}. To merge them, stop all servers and run `hubbubd \
+             migrate --data-dir {other} {own}`. To run a separate hub, choose another --cluster",
             config.cluster.name,
             other = other.display(),
             own = directory.display(),
         ),
-        _ => Ok(SqliteDir { directory, must_exist }),
+        _ => Ok(SqliteDir {
+            directory,
+            must_exist,
+        }),
     }
 }

@@ -7,20 +7,20 @@
 mod database;
 mod locate;
 
-pub use database::{load_retention, with_recovery_hint, OpenDatabase};
+pub use database::{OpenDatabase, load_retention, with_recovery_hint};
 
 use crate::auth::operator::OperatorToken;
 use crate::auth::{AccessControl, AnonymousPolicy};
-use crate::net::tls::certificates::{self, TlsFiles};
-use crate::cluster::discovery::runtime_dir::{Registration, RuntimeDir};
-use crate::cluster::peer_port::{advertised, bind_choice, PeerPort, ROUTE_PROBE_ADDR};
 use crate::cluster::ServerManager;
-use crate::config::{MaybeDefault, Config, TlsConfig, PID_FILE};
-use crate::control::{port_holder, PidFile, ReadyInfo};
+use crate::cluster::discovery::runtime_dir::{Registration, RuntimeDir};
+use crate::cluster::peer_port::{PeerPort, ROUTE_PROBE_ADDR, advertised, bind_choice};
+use crate::config::{Config, MaybeDefault, PID_FILE, TlsConfig};
+use crate::control::{PidFile, ReadyInfo, port_holder};
 use crate::net;
 use crate::net::listener::Listener;
+use crate::net::tls::certificates::{self, TlsFiles};
 use crate::services::Services;
-use anyhow::{bail, Context};
+use anyhow::{Context, bail};
 use hubbub_hub::Now;
 use hubbub_shared::legacy::LegacyProtocol;
 use hubbub_shared::protocol::limits::MAX_NAME_BYTES;
@@ -64,7 +64,12 @@ pub struct Guards {
 /// Acquires the server's name, directories, database and listeners. `sockets` are those passed by
 /// systemd.
 pub fn start(config: &Config, sockets: Vec<TcpListener>, now: Now) -> anyhow::Result<BoundServer> {
-    let context = || format!("cannot use the runtime directory {}", config.cluster.run_dir.display());
+    let context = || {
+        format!(
+            "cannot use the runtime directory {}",
+            config.cluster.run_dir.display()
+        )
+    };
     let runtime_dir = RuntimeDir::open(&config.cluster.run_dir).with_context(context)?;
     // Serializes concurrent startups until this server has registered its name and ports.
     let guard = runtime_dir.lock().with_context(context)?;
@@ -73,7 +78,10 @@ pub fn start(config: &Config, sockets: Vec<TcpListener>, now: Now) -> anyhow::Re
 
     let name = choose_name(&config.name, &config.cluster.name, &running)?;
     let data_dir = choose_data_dir(config, &name, &running)?;
-    let pid_path = config.pid_file.clone().unwrap_or_else(|| data_dir.join(PID_FILE));
+    let pid_path = config
+        .pid_file
+        .clone()
+        .unwrap_or_else(|| data_dir.join(PID_FILE));
     let pid_file = PidFile::acquire(&pid_path)?;
     crate::files::create_private_dir(&data_dir)
         .with_context(|| format!("cannot create the data directory {}", data_dir.display()))?;
@@ -89,11 +97,19 @@ pub fn start(config: &Config, sockets: Vec<TcpListener>, now: Now) -> anyhow::Re
     };
     let (mut listener, busy_ports) = bind_choice(&config.listen, listen)
         .with_context(|| format!("cannot listen on {}", config.listen.value))?;
-    let client_addr = listener.local_addr().context("cannot get the listener's address")?;
+    let client_addr = listener
+        .local_addr()
+        .context("cannot get the listener's address")?;
     log_fallback_port("clients", client_addr, &busy_ports, &running);
     let certificate = match &config.tls {
         None => None,
-        Some(tls) => Some(enable_tls(tls, &mut listener, &name, config.web.host(), &data_dir)?),
+        Some(tls) => Some(enable_tls(
+            tls,
+            &mut listener,
+            &name,
+            config.web.host(),
+            &data_dir,
+        )?),
     };
 
     let (mut extra_listeners, mut ports) = (Vec::new(), BTreeMap::new());
@@ -101,27 +117,42 @@ pub fn start(config: &Config, sockets: Vec<TcpListener>, now: Now) -> anyhow::Re
         let mut extra = listen(addr)
             .with_context(|| format!("cannot listen for {} on {addr}", protocol.to_uppercase()))?;
         extra.tls.clone_from(&listener.tls);
-        ports
-            .entry(protocol.to_owned())
-            .or_insert(extra.local_addr().context("cannot get the listener's address")?);
+        ports.entry(protocol.to_owned()).or_insert(
+            extra
+                .local_addr()
+                .context("cannot get the listener's address")?,
+        );
         extra_listeners.push((protocol, extra));
     }
 
-    let (peer_port, busy_ports) = bind_choice(&config.peer_listen, PeerPort::bind)
-        .with_context(|| format!("cannot listen for other servers on {}", config.peer_listen.value))?;
+    let (peer_port, busy_ports) =
+        bind_choice(&config.peer_listen, PeerPort::bind).with_context(|| {
+            format!(
+                "cannot listen for other servers on {}",
+                config.peer_listen.value
+            )
+        })?;
     log_fallback_port("other servers", peer_port.addr, &busy_ports, &running);
 
     let mut legacy_addrs = BTreeMap::new();
     for (protocol, addr) in &config.legacy {
-        let listener = listen(*addr).map_err(|error| legacy_bind_error(protocol, *addr, error, &running))?;
-        let addr = listener.local_addr().context("cannot get the listener's address")?;
+        let listener =
+            listen(*addr).map_err(|error| legacy_bind_error(protocol, *addr, error, &running))?;
+        let addr = listener
+            .local_addr()
+            .context("cannot get the listener's address")?;
         legacy_addrs.insert(protocol.name.to_owned(), addr);
         extra_listeners.push((protocol.name, listener));
     }
 
     if let Some(socket) = inherited.into_inner().first() {
-        let addr = socket.local_addr().context("cannot get the address of a socket passed by systemd")?;
-        bail!("systemd passed a socket for {addr}, but no option uses that address; add one, such as --listen {addr}");
+        let addr = socket
+            .local_addr()
+            .context("cannot get the address of a socket passed by systemd")?;
+        bail!(
+            "systemd passed a socket for {addr}, but no option uses that address; add one, such \
+             as --listen {addr}"
+        );
     }
 
     // Create the token last, so that a failed start cannot replace the token of a server that uses
@@ -135,12 +166,16 @@ pub fn start(config: &Config, sockets: Vec<TcpListener>, now: Now) -> anyhow::Re
     let is_private = legacy_addrs.values().chain([&client_addr]).all(is_local)
         && config.ports.iter().all(|(_, addr)| is_local(addr))
         && !config.web.is_public();
-    let anonymous =
-        if is_private || config.insecure { AnonymousPolicy::Open } else { AnonymousPolicy::Closed };
+    let anonymous = if is_private || config.insecure {
+        AnonymousPolicy::Open
+    } else {
+        AnonymousPolicy::Closed
+    };
     let mut access = AccessControl::new(token, anonymous);
     access.allow_shutdown = config.allow_shutdown;
     access.quota = config.tenant_limits;
-    let mut cluster = ServerManager::new(&name, Uuid::now_v7(), now, services.clone(), access.into());
+    let mut cluster =
+        ServerManager::new(&name, Uuid::now_v7(), now, services.clone(), access.into());
     cluster.peer_timeout = config.peer_timeout;
     let cluster = Arc::new(cluster);
     cluster.set_addrs(client_addr, Some(peer_port.addr));
@@ -164,10 +199,27 @@ pub fn start(config: &Config, sockets: Vec<TcpListener>, now: Now) -> anyhow::Re
         pid_file: absolute_utf8(&pid_path)?,
     };
 
-    let registration = runtime_dir.register(&run_file, &guard).with_context(context)?;
-    let guards = Guards { _registration: registration, _data_dir: data_dir_lock, pid_file };
+    let registration = runtime_dir
+        .register(&run_file, &guard)
+        .with_context(context)?;
+    let guards = Guards {
+        _registration: registration,
+        _data_dir: data_dir_lock,
+        pid_file,
+    };
     drop(guard);
-    Ok(BoundServer { cluster, services, listener, extra_listeners, peer_port, runtime_dir, data_dir, database, ready_info, guards })
+    Ok(BoundServer {
+        cluster,
+        services,
+        listener,
+        extra_listeners,
+        peer_port,
+        runtime_dir,
+        data_dir,
+        database,
+        ready_info,
+        guards,
+    })
 }
 
 /// Enables TLS on `listener` and returns the path of the certificate file.
@@ -181,22 +233,33 @@ fn enable_tls(
     let files = match &tls.files {
         Some(files) => files.clone(),
         None => {
-            let addr = listener.local_addr().context("cannot get the listener's address")?;
-            let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
+            let addr = listener
+                .local_addr()
+                .context("cannot get the listener's address")?;
+            let host = rustix::system::uname()
+                .nodename()
+                .to_string_lossy()
+                .into_owned();
             let addrs = [
                 advertised(addr, Some(ROUTE_PROBE_ADDR)).ip(),
                 Ipv4Addr::LOCALHOST.into(),
                 Ipv6Addr::LOCALHOST.into(),
             ];
-            let names = ["localhost".to_owned(), host].into_iter().chain(addrs.map(|ip| ip.to_string()));
+            let names = ["localhost".to_owned(), host]
+                .into_iter()
+                .chain(addrs.map(|ip| ip.to_string()));
             let generated = certificates::self_signed(data_dir, name, names.collect(), public_host)
                 .context("cannot generate a TLS certificate")?;
-            TlsFiles { client_ca: tls.client_ca.clone(), ..generated }
+            TlsFiles {
+                client_ca: tls.client_ca.clone(),
+                ..generated
+            }
         }
     };
     let certificate = absolute_utf8(&files.certificate)?;
     listener.tls = Some(Arc::new(
-        net::tls::TlsAcceptor::open(files, tls.is_required, tls.is_nats_first).context("cannot enable TLS")?,
+        net::tls::TlsAcceptor::open(files, tls.is_required, tls.is_nats_first)
+            .context("cannot enable TLS")?,
     ));
     Ok(certificate)
 }
@@ -204,13 +267,26 @@ fn enable_tls(
 /// Chooses the server's name. A configured name must be unique within the cluster. The default name
 /// gets a numeric suffix if any server on this machine uses it, because the data directory is
 /// derived from the name.
-fn choose_name(preferred: &MaybeDefault<String>, cluster: &str, running: &[RunFile]) -> anyhow::Result<String> {
-    let servers_named = |name: &str| running.iter().filter(|server| server.ready.name.eq_ignore_ascii_case(name)).collect();
+fn choose_name(
+    preferred: &MaybeDefault<String>,
+    cluster: &str,
+    running: &[RunFile],
+) -> anyhow::Result<String> {
+    let servers_named = |name: &str| {
+        running
+            .iter()
+            .filter(|server| server.ready.name.eq_ignore_ascii_case(name))
+            .collect()
+    };
     let conflicts: Vec<&RunFile> = servers_named(&preferred.value);
     if !preferred.is_default {
-        if let Some(other) = conflicts.iter().find(|server| server.cluster.eq_ignore_ascii_case(cluster)) {
+        if let Some(other) = conflicts
+            .iter()
+            .find(|server| server.cluster.eq_ignore_ascii_case(cluster))
+        {
             bail!(
-                "the name {} is already in use in cluster {} by pid {} at {}; choose a different --name, or stop that server with `hubbubd shutdown --name {}`",
+                "the name {} is already in use in cluster {} by pid {} at {}; choose a different \
+                 --name, or stop that server with `hubbubd shutdown --name {}`",
                 preferred.value,
                 other.cluster,
                 other.ready.pid,
@@ -220,7 +296,9 @@ fn choose_name(preferred: &MaybeDefault<String>, cluster: &str, running: &[RunFi
         }
         return Ok(preferred.value.clone());
     }
-    let Some(other) = conflicts.first() else { return Ok(preferred.value.clone()) };
+    let Some(other) = conflicts.first() else {
+        return Ok(preferred.value.clone());
+    };
     let name = (2_usize..)
         .map(|number| with_number(&preferred.value, number))
         .find(|name| Vec::is_empty(&servers_named(name)))
@@ -244,18 +322,28 @@ fn with_number(name: &str, number: usize) -> String {
 /// the final path. Otherwise the first server uses the default directory, and later servers use a
 /// subdirectory.
 fn choose_data_dir(config: &Config, name: &str, running: &[RunFile]) -> anyhow::Result<PathBuf> {
-    let MaybeDefault { value: base, is_default } = &config.data_dir;
+    let MaybeDefault {
+        value: base,
+        is_default,
+    } = &config.data_dir;
     if !is_default || !config.name.is_default {
         return Ok(base.clone());
     }
     let absolute = absolute_utf8(base)?;
-    let is_first = config.name.value == name && !running.iter().any(|server| server.data_dir == absolute);
-    Ok(if is_first { base.clone() } else { base.join(name) })
+    let is_first =
+        config.name.value == name && !running.iter().any(|server| server.data_dir == absolute);
+    Ok(if is_first {
+        base.clone()
+    } else {
+        base.join(name)
+    })
 }
 
 /// Logs that the server listens on `addr` because its default port was in use.
 fn log_fallback_port(purpose: &str, addr: SocketAddr, busy_ports: &[u16], running: &[RunFile]) {
-    let Some(&default_port) = busy_ports.first() else { return };
+    let Some(&default_port) = busy_ports.first() else {
+        return;
+    };
     let uses_port = |server: &&RunFile| {
         let peer_port = server.ready.peer_addr.map(|addr| addr.port());
         server.ready.client_addr.port() == default_port || peer_port == Some(default_port)
@@ -274,32 +362,50 @@ fn log_fallback_port(purpose: &str, addr: SocketAddr, busy_ports: &[u16], runnin
 
 /// Builds the error for a legacy listener that failed to bind, naming the process that holds the
 /// port. There is no fallback port, because legacy clients expect a fixed one.
-fn legacy_bind_error(protocol: &LegacyProtocol, addr: SocketAddr, error: io::Error, running: &[RunFile]) -> anyhow::Error {
+fn legacy_bind_error(
+    protocol: &LegacyProtocol,
+    addr: SocketAddr,
+    error: io::Error,
+    running: &[RunFile],
+) -> anyhow::Error {
     let name = protocol.name;
     let context = format!("cannot listen for legacy {name} clients on {addr}");
     if error.kind() != io::ErrorKind::AddrInUse {
         return anyhow::Error::new(error).context(context);
     }
-    let uses_port = |server: &&RunFile| server.ready.legacy.values().any(|bound| bound.port() == addr.port());
+    let uses_port = |server: &&RunFile| {
+        server
+            .ready
+            .legacy
+            .values()
+            .any(|bound| bound.port() == addr.port())
+    };
     let holder = match running.iter().find(uses_port) {
-        Some(server) => format!("the server {} (pid {})", server.ready.name, server.ready.pid),
+        Some(server) => format!(
+            "the server {} (pid {})",
+            server.ready.name, server.ready.pid
+        ),
         None => port_holder(addr).unwrap_or_else(|| "another program".to_owned()),
     };
     anyhow::anyhow!(
-        "{context}: the port is in use by {holder}; stop it, or choose another port with --legacy {name}=127.0.0.1:PORT"
+        "{context}: the port is in use by {holder}; stop it, or choose another port with --legacy \
+         {name}=127.0.0.1:PORT"
     )
 }
 
 /// Removes and returns the socket for `addr` from those passed by systemd.
 fn take_inherited(sockets: &mut Vec<TcpListener>, addr: SocketAddr) -> Option<TcpListener> {
-    let index = sockets.iter().position(|socket| socket.local_addr().is_ok_and(|bound| bound == addr))?;
+    let index = sockets
+        .iter()
+        .position(|socket| socket.local_addr().is_ok_and(|bound| bound == addr))?;
     Some(sockets.swap_remove(index))
 }
 
 /// Returns an absolute path for publishing as JSON. Invalid UTF-8 is replaced, so other processes
 /// cannot use such a path.
 fn absolute_utf8(path: &Path) -> anyhow::Result<PathBuf> {
-    let absolute = std::path::absolute(path).with_context(|| format!("cannot resolve {}", path.display()))?;
+    let absolute =
+        std::path::absolute(path).with_context(|| format!("cannot resolve {}", path.display()))?;
     Ok(absolute.to_string_lossy().into_owned().into())
 }
 
@@ -329,28 +435,58 @@ mod tests {
         names.iter().map(run_file).collect()
     }
 
-    fn choose(name: &str, is_default: bool, running_names: &[(&str, &str)]) -> Result<String, String> {
-        let preferred = MaybeDefault { value: name.to_owned(), is_default };
-        choose_name(&preferred, "hubbub", &running(running_names)).map_err(|error| error.to_string())
+    fn choose(
+        name: &str,
+        is_default: bool,
+        running_names: &[(&str, &str)],
+    ) -> Result<String, String> {
+        let preferred = MaybeDefault {
+            value: name.to_owned(),
+            is_default,
+        };
+        choose_name(&preferred, "hubbub", &running(running_names))
+            .map_err(|error| error.to_string())
     }
 
     #[test]
     fn default_name_gets_first_free_number() {
         assert_eq!(choose("box", true, &[]), Ok("box".into()));
-        assert_eq!(choose("box", true, &[("alpha", "hubbub")]), Ok("box".into()));
-        assert_eq!(choose("box", true, &[("Box", "hubbub")]), Ok("box-2".into()));
+        assert_eq!(
+            choose("box", true, &[("alpha", "hubbub")]),
+            Ok("box".into())
+        );
+        assert_eq!(
+            choose("box", true, &[("Box", "hubbub")]),
+            Ok("box-2".into())
+        );
         let existing = [("box", "hubbub"), ("box-2", "hubbub"), ("box-4", "hubbub")];
         assert_eq!(choose("box", true, &existing), Ok("box-3".into()));
-        assert_eq!(choose("box", true, &[("box", "blue")]), Ok("box-2".into()), "default names are unique across clusters");
+        assert_eq!(
+            choose("box", true, &[("box", "blue")]),
+            Ok("box-2".into()),
+            "default names are unique across clusters"
+        );
         let long = "n".repeat(32);
-        assert_eq!(choose(&long, true, &[(&long, "hubbub")]), Ok(format!("{}-2", "n".repeat(30))));
+        assert_eq!(
+            choose(&long, true, &[(&long, "hubbub")]),
+            Ok(format!("{}-2", "n".repeat(30)))
+        );
     }
 
     #[test]
     fn configured_name_in_use_is_rejected() {
-        assert_eq!(choose("alpha", false, &[("beta", "hubbub")]), Ok("alpha".into()));
-        assert_eq!(choose("alpha", false, &[("alpha", "blue")]), Ok("alpha".into()));
+        assert_eq!(
+            choose("alpha", false, &[("beta", "hubbub")]),
+            Ok("alpha".into())
+        );
+        assert_eq!(
+            choose("alpha", false, &[("alpha", "blue")]),
+            Ok("alpha".into())
+        );
         let error = choose("alpha", false, &[("Alpha", "Hubbub")]).unwrap_err();
-        assert!(error.contains("pid 4711 at 127.0.0.1:7411") && error.contains("--name"), "{error}");
+        assert!(
+            error.contains("pid 4711 at 127.0.0.1:7411") && error.contains("--name"),
+            "{error}"
+        );
     }
 }

@@ -85,7 +85,11 @@ struct Candidate {
 impl Balancer {
     /// Creates a balancer for the server with the run ID `own_id`.
     pub fn new(own_id: Uuid) -> Self {
-        Balancer { own_id, is_redirecting: false, redirects: HashMap::new() }
+        Balancer {
+            own_id,
+            is_redirecting: false,
+            redirects: HashMap::new(),
+        }
     }
 
     /// Places one new client that supports redirects, and records the decision.
@@ -105,9 +109,14 @@ impl Balancer {
                 scores.own_score > scores.fair_share + scores.margin
             };
             if self.is_redirecting {
-                // Even with one more client, a target must exceed neither the mean nor this server's score.
+                // Even with one more client, a target must exceed neither the mean nor this
+                // server's score.
                 let max_score = scores.mean.max(1.0).min(scores.own_score);
-                scores.candidates.into_iter().filter(|c| c.score + 1.0 <= max_score).collect()
+                scores
+                    .candidates
+                    .into_iter()
+                    .filter(|c| c.score + 1.0 <= max_score)
+                    .collect()
             } else {
                 Vec::new()
             }
@@ -124,11 +133,16 @@ impl Balancer {
     /// first target, so repeated calls fill the emptiest server and then rotate among equal ones.
     pub fn drain_targets(&mut self, peers: &[PeerLoad]) -> Vec<String> {
         self.prune_redirects(peers);
-        let draining = Load { draining: true, ..Load::default() };
+        let draining = Load {
+            draining: true,
+            ..Load::default()
+        };
         let scores = self.score_servers(&draining, peers);
         let mut targets = self.choose(scores.candidates);
         // A server without a report is new and probably has capacity, so it beats having no target.
-        let unreported = peers.iter().filter(|candidate| is_unreported(&candidate.load) && is_reachable(candidate));
+        let unreported = peers
+            .iter()
+            .filter(|candidate| is_unreported(&candidate.load) && is_reachable(candidate));
         targets.extend(unreported.map(|candidate| candidate.addr.to_string()));
         targets.truncate(MAX_TARGETS);
         targets
@@ -143,13 +157,23 @@ impl Balancer {
             by_score.then_with(|| (a.id.as_u128() ^ own).cmp(&(b.id.as_u128() ^ own)))
         });
         if let Some(best) = candidates.first() {
-            let redirects = self.redirects.entry(best.id).or_insert(RedirectCount { report_seq: best.report_seq, clients: 0 });
+            let redirects = self.redirects.entry(best.id).or_insert(RedirectCount {
+                report_seq: best.report_seq,
+                clients: 0,
+            });
             if redirects.report_seq != best.report_seq {
-                *redirects = RedirectCount { report_seq: best.report_seq, clients: 0 };
+                *redirects = RedirectCount {
+                    report_seq: best.report_seq,
+                    clients: 0,
+                };
             }
             redirects.clients = redirects.clients.saturating_add(1);
         }
-        candidates.iter().take(MAX_TARGETS).map(|candidate| candidate.addr.to_string()).collect()
+        candidates
+            .iter()
+            .take(MAX_TARGETS)
+            .map(|candidate| candidate.addr.to_string())
+            .collect()
     }
 
     /// Scores this server and all eligible peers. A score is the client count plus a penalty for
@@ -164,10 +188,15 @@ impl Balancer {
         // A draining server does not count toward the fair share.
         let own_counts = u32::from(!own.draining);
         let servers = f64::from(own_counts) + eligible.len() as f64;
-        let clients: f64 = eligible.iter().map(|(_, clients)| f64::from(*clients)).sum();
+        let clients: f64 = eligible
+            .iter()
+            .map(|(_, clients)| f64::from(*clients))
+            .sum();
         let mean_clients = (clients + f64::from(own.clients * own_counts)) / servers.max(1.0);
 
-        let score = |load: &Load, clients: u32| f64::from(clients) + mean_clients * utilization_penalty(load);
+        let score = |load: &Load, clients: u32| {
+            f64::from(clients) + mean_clients * utilization_penalty(load)
+        };
         let candidates: Vec<Candidate> = eligible
             .into_iter()
             .map(|(PeerLoad { id, addr, load }, clients)| Candidate {
@@ -182,20 +211,36 @@ impl Balancer {
         let total_score: f64 = candidates.iter().map(|candidate| candidate.score).sum();
         let mean = (total_score + own_score * f64::from(own_counts)) / servers.max(1.0);
         let margin = (mean_clients * MARGIN_PER_MILLE / 1000.0).max(MIN_MARGIN);
-        let lowest = candidates.iter().map(|candidate| candidate.score).fold(f64::INFINITY, f64::min);
-        Scores { own_score, mean, fair_share: mean.min(lowest + margin), margin, candidates }
+        let lowest = candidates
+            .iter()
+            .map(|candidate| candidate.score)
+            .fold(f64::INFINITY, f64::min);
+        Scores {
+            own_score,
+            mean,
+            fair_share: mean.min(lowest + margin),
+            margin,
+            candidates,
+        }
     }
 
     /// Returns a peer's reported client count plus the clients redirected to it since that report.
     fn estimated_clients(&self, candidate: &PeerLoad) -> u32 {
-        let redirects = self.redirects.get(&candidate.id).filter(|redirects| redirects.report_seq == candidate.load.seq);
-        candidate.load.clients.saturating_add(redirects.map_or(0, |redirects| redirects.clients))
+        let redirects = self
+            .redirects
+            .get(&candidate.id)
+            .filter(|redirects| redirects.report_seq == candidate.load.seq);
+        candidate
+            .load
+            .clients
+            .saturating_add(redirects.map_or(0, |redirects| redirects.clients))
     }
 
     /// Drops the redirect counts of departed servers once there are more entries than peers.
     fn prune_redirects(&mut self, peers: &[PeerLoad]) {
         if self.redirects.len() > peers.len() {
-            self.redirects.retain(|id, _| peers.iter().any(|candidate| candidate.id == *id));
+            self.redirects
+                .retain(|id, _| peers.iter().any(|candidate| candidate.id == *id));
         }
     }
 }

@@ -8,7 +8,12 @@ use proptest::prelude::*;
 const OWN: Uuid = Uuid::from_u128(0xa);
 
 fn load(clients: u32) -> Load {
-    Load { seq: 1, clients, max_clients: 10_000, ..Load::default() }
+    Load {
+        seq: 1,
+        clients,
+        max_clients: 10_000,
+        ..Load::default()
+    }
 }
 
 /// Returns server `n`, with the address `10.0.0.n:7411`.
@@ -21,16 +26,25 @@ fn candidate(n: u8, load: Load) -> PeerLoad {
 }
 
 fn peers_with(clients: &[u32]) -> Vec<PeerLoad> {
-    (1..).zip(clients).map(|(n, clients)| candidate(n, load(*clients))).collect()
+    (1..)
+        .zip(clients)
+        .map(|(n, clients)| candidate(n, load(*clients)))
+        .collect()
 }
 
 /// Maps target addresses back to server numbers.
 fn server_numbers(targets: &[String]) -> Vec<usize> {
-    targets.iter().map(|addr| addr.parse::<SocketAddr>().unwrap()).map(server_number).collect()
+    targets
+        .iter()
+        .map(|addr| addr.parse::<SocketAddr>().unwrap())
+        .map(server_number)
+        .collect()
 }
 
 fn server_number(addr: SocketAddr) -> usize {
-    let SocketAddr::V4(addr) = addr else { panic!("{addr}") };
+    let SocketAddr::V4(addr) = addr else {
+        panic!("{addr}")
+    };
     usize::from(addr.ip().octets()[3])
 }
 
@@ -49,59 +63,169 @@ fn place_once(own: Load, peers: &[PeerLoad]) -> Vec<usize> {
 #[test]
 fn single_server_never_redirects() {
     assert!(place_once(load(5_000), &[]).is_empty());
-    assert!(place_once(load(10_000), &[]).is_empty(), "even when it is full");
+    assert!(
+        place_once(load(10_000), &[]).is_empty(),
+        "even when it is full"
+    );
 }
 
 #[test]
 fn overloaded_server_redirects_to_least_loaded() {
-    assert_eq!(place_once(load(500), &peers_with(&[300, 100, 200, 250, 700])), [2, 3, 4]);
-    assert!(place_once(load(100), &peers_with(&[300, 500])).is_empty(), "it is below its share");
+    assert_eq!(
+        place_once(load(500), &peers_with(&[300, 100, 200, 250, 700])),
+        [2, 3, 4]
+    );
+    assert!(
+        place_once(load(100), &peers_with(&[300, 500])).is_empty(),
+        "it is below its share"
+    );
 }
 
 #[test]
 fn small_differences_cause_no_redirects() {
     assert!(place_once(load(8), &peers_with(&[0])).is_empty());
-    assert!(place_once(load(16), &peers_with(&[0])).is_empty(), "the mean is 8, the margin 8");
+    assert!(
+        place_once(load(16), &peers_with(&[0])).is_empty(),
+        "the mean is 8, the margin 8"
+    );
     assert_eq!(place_once(load(17), &peers_with(&[0])), [1]);
-    assert!(place_once(load(230), &peers_with(&[170])).is_empty(), "the mean is 200, the margin 40");
+    assert!(
+        place_once(load(230), &peers_with(&[170])).is_empty(),
+        "the mean is 200, the margin 40"
+    );
     assert_eq!(place_once(load(250), &peers_with(&[150])), [1]);
 }
 
 #[test]
 fn cpu_and_queued_bytes_raise_score() {
-    let busy = Load { cpu: 1000, queued: 1 << 40, ..load(100) };
+    let busy = Load {
+        cpu: 1000,
+        queued: 1 << 40,
+        ..load(100)
+    };
     assert_eq!(place_once(busy, &peers_with(&[100])), [1]);
-    assert_eq!(place_once(Load { cpu: 900, ..load(100) }, &peers_with(&[100])), [1]);
-    assert!(place_once(Load { cpu: 300, ..load(100) }, &peers_with(&[100])).is_empty());
-    assert!(place_once(Load { queued: 1 << 40, ..load(100) }, &peers_with(&[100])).is_empty(), "slow readers alone");
-    assert!(place_once(Load { cpu: u16::MAX, ..load(2) }, &peers_with(&[2])).is_empty(), "too few to matter");
-    let peers = [candidate(1, Load { cpu: 1000, ..load(100) }), candidate(2, load(110))];
-    assert_eq!(place_once(load(300), &peers), [2, 1], "fewer clients, but more work");
+    assert_eq!(
+        place_once(
+            Load {
+                cpu: 900,
+                ..load(100)
+            },
+            &peers_with(&[100])
+        ),
+        [1]
+    );
+    assert!(
+        place_once(
+            Load {
+                cpu: 300,
+                ..load(100)
+            },
+            &peers_with(&[100])
+        )
+        .is_empty()
+    );
+    assert!(
+        place_once(
+            Load {
+                queued: 1 << 40,
+                ..load(100)
+            },
+            &peers_with(&[100])
+        )
+        .is_empty(),
+        "slow readers alone"
+    );
+    assert!(
+        place_once(
+            Load {
+                cpu: u16::MAX,
+                ..load(2)
+            },
+            &peers_with(&[2])
+        )
+        .is_empty(),
+        "too few to matter"
+    );
+    let peers = [
+        candidate(
+            1,
+            Load {
+                cpu: 1000,
+                ..load(100)
+            },
+        ),
+        candidate(2, load(110)),
+    ];
+    assert_eq!(
+        place_once(load(300), &peers),
+        [2, 1],
+        "fewer clients, but more work"
+    );
 }
 
 #[test]
 fn full_draining_and_unreported_servers_are_skipped() {
-    let full = Load { max_clients: 10, ..load(10) };
-    let draining = Load { draining: true, ..load(0) };
-    let unreachable = PeerLoad { addr: "0.0.0.0:7411".parse().unwrap(), ..candidate(4, load(0)) };
-    let peers = [candidate(1, full), candidate(2, draining), candidate(3, Load::default()), unreachable];
+    let full = Load {
+        max_clients: 10,
+        ..load(10)
+    };
+    let draining = Load {
+        draining: true,
+        ..load(0)
+    };
+    let unreachable = PeerLoad {
+        addr: "0.0.0.0:7411".parse().unwrap(),
+        ..candidate(4, load(0))
+    };
+    let peers = [
+        candidate(1, full),
+        candidate(2, draining),
+        candidate(3, Load::default()),
+        unreachable,
+    ];
     assert!(place_once(load(500), &peers).is_empty());
     let mut balancer = Balancer::new(OWN);
-    assert_eq!(server_numbers(&balancer.drain_targets(&peers)), [3], "a draining server falls back to unreported servers");
+    assert_eq!(
+        server_numbers(&balancer.drain_targets(&peers)),
+        [3],
+        "a draining server falls back to unreported servers"
+    );
     let with_capacity = [candidate(3, Load::default()), candidate(5, load(500))];
-    assert_eq!(server_numbers(&balancer.drain_targets(&with_capacity)), [5, 3], "unreported servers come last");
+    assert_eq!(
+        server_numbers(&balancer.drain_targets(&with_capacity)),
+        [5, 3],
+        "unreported servers come last"
+    );
 }
 
 #[test]
 fn full_server_redirects_even_to_busier_servers() {
-    let full = Load { max_clients: 10, ..load(10) };
+    let full = Load {
+        max_clients: 10,
+        ..load(10)
+    };
     assert_eq!(place_once(full, &peers_with(&[500, 400])), [2, 1]);
-    assert_eq!(place_once(Load { draining: true, ..load(3) }, &peers_with(&[500])), [1]);
+    assert_eq!(
+        place_once(
+            Load {
+                draining: true,
+                ..load(3)
+            },
+            &peers_with(&[500])
+        ),
+        [1]
+    );
 }
 
 #[test]
 fn full_server_is_excluded_from_fair_share() {
-    let small = candidate(1, Load { max_clients: 10, ..load(10) });
+    let small = candidate(
+        1,
+        Load {
+            max_clients: 10,
+            ..load(10)
+        },
+    );
     assert!(place_once(load(500), &[small, candidate(2, load(490))]).is_empty());
 }
 
@@ -131,8 +255,16 @@ fn new_report_replaces_estimate() {
         assert_eq!(place(&mut balancer, &load(1000), &peers)[0], 1);
     }
     assert_eq!(balancer.estimated_clients(&peers[0]), 15);
-    peers[0].load = Load { seq: 2, clients: 13, ..peers[0].load };
-    assert_eq!(balancer.estimated_clients(&peers[0]), 13, "two redirected clients never connected");
+    peers[0].load = Load {
+        seq: 2,
+        clients: 13,
+        ..peers[0].load
+    };
+    assert_eq!(
+        balancer.estimated_clients(&peers[0]),
+        13,
+        "two redirected clients never connected"
+    );
 }
 
 #[test]
@@ -160,10 +292,19 @@ fn drain_fills_least_loaded_server_then_rotates() {
         }
         counts
     };
-    assert_eq!(drain(&peers_with(&[100, 100, 100, 100]), 200), [0, 50, 50, 50, 50]);
+    assert_eq!(
+        drain(&peers_with(&[100, 100, 100, 100]), 200),
+        [0, 50, 50, 50, 50]
+    );
     let later: Vec<PeerLoad> = peers_with(&[1000, 0, 990])
         .into_iter()
-        .map(|candidate| PeerLoad { load: Load { seq: 2, ..candidate.load }, ..candidate })
+        .map(|candidate| PeerLoad {
+            load: Load {
+                seq: 2,
+                ..candidate.load
+            },
+            ..candidate
+        })
         .collect();
     assert_eq!(drain(&later, 1010), [0, 0, 1000, 10, 0]);
 }
@@ -180,7 +321,9 @@ fn redirect_counts_are_bounded() {
 #[test]
 fn two_servers_break_ties_differently() {
     let peers = peers_with(&[10, 10, 10, 10]);
-    let first = |own: u128| server_numbers(&Balancer::new(Uuid::from_u128(own << 8)).drain_targets(&peers))[0];
+    let first = |own: u128| {
+        server_numbers(&Balancer::new(Uuid::from_u128(own << 8)).drain_targets(&peers))[0]
+    };
     let chosen: std::collections::HashSet<usize> = (0..8).map(first).collect();
     assert!(chosen.len() > 1, "{chosen:?}");
 }
@@ -198,7 +341,10 @@ impl Cluster {
         let reported: Vec<PeerLoad> = (0..servers).map(|n| candidate(n, load(0))).collect();
         Cluster {
             loads: vec![load(0); usize::from(servers)],
-            balancers: reported.iter().map(|candidate| Balancer::new(candidate.id)).collect(),
+            balancers: reported
+                .iter()
+                .map(|candidate| Balancer::new(candidate.id))
+                .collect(),
             reported,
             redirected: 0,
         }
@@ -206,7 +352,10 @@ impl Cluster {
 
     fn report(&mut self) {
         for (candidate, load) in self.reported.iter_mut().zip(&self.loads) {
-            candidate.load = Load { seq: candidate.load.seq + 1, ..*load };
+            candidate.load = Load {
+                seq: candidate.load.seq + 1,
+                ..*load
+            };
         }
     }
 
@@ -218,7 +367,9 @@ impl Cluster {
             .filter(|(n, _)| *n != server)
             .map(|(_, candidate)| *candidate)
             .collect();
-        let target = place(&mut self.balancers[server], &self.loads[server], &peers).first().copied();
+        let target = place(&mut self.balancers[server], &self.loads[server], &peers)
+            .first()
+            .copied();
         self.redirected += usize::from(target.is_some());
         self.loads[target.unwrap_or(server)].clients += 1;
     }
@@ -232,7 +383,14 @@ impl Cluster {
 fn any_load() -> impl Strategy<Value = Load> {
     let clients = prop_oneof![0u32..30, 0u32..5_000];
     let max = prop_oneof![Just(0u32), 1u32..50, Just(5_000u32), Just(u32::MAX)];
-    (clients, max, any::<u16>(), prop_oneof![Just(0u64), any::<u64>()], prop::bool::weighted(0.1), 0u32..3)
+    (
+        clients,
+        max,
+        any::<u16>(),
+        prop_oneof![Just(0u64), any::<u64>()],
+        prop::bool::weighted(0.1),
+        0u32..3,
+    )
         .prop_map(|(clients, max_clients, cpu, queued, draining, seq)| Load {
             seq,
             clients,

@@ -2,20 +2,20 @@
 //!
 //! Discovered addresses are passed to the [`Driver`] as gossip seeds.
 
-pub mod runtime_dir;
 pub mod multicast;
+pub mod runtime_dir;
 
-use self::runtime_dir::RuntimeDir;
 use self::multicast::beacon;
-use super::peer_port::on_loopback;
+use self::runtime_dir::RuntimeDir;
 use super::driver::Driver;
+use super::peer_port::on_loopback;
 use crate::config::ClusterConfig;
 use crate::rt::{self, DatagramSocket};
 use hubbub_shared::run_file::RunFile;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 /// The maximum size of an encrypted beacon, including the version byte, nonce and tag.
@@ -36,7 +36,11 @@ const BEACON_AAD: &[u8] = b"hubbub beacon 1";
 /// Spawns a task for each enabled discovery method. The tasks run until the process exits.
 ///
 /// `runtime_dir` is `None` if servers discover each other through the database.
-pub fn start(driver: &Arc<Driver>, runtime_dir: Option<&RuntimeDir>, config: &ClusterConfig) -> io::Result<()> {
+pub fn start(
+    driver: &Arc<Driver>,
+    runtime_dir: Option<&RuntimeDir>,
+    config: &ClusterConfig,
+) -> io::Result<()> {
     for addr in &config.join {
         driver.join(addr.to_string());
     }
@@ -45,7 +49,9 @@ pub fn start(driver: &Arc<Driver>, runtime_dir: Option<&RuntimeDir>, config: &Cl
     }
     if config.lan {
         let peer_addr = driver.me().peer_addr;
-        let socket = Arc::new(DatagramSocket::new(multicast::open(multicast::interface_of(peer_addr))?)?);
+        let socket = Arc::new(DatagramSocket::new(multicast::open(
+            multicast::interface_of(peer_addr),
+        )?)?);
         rt::spawn(send_beacons(driver.clone(), socket.clone(), peer_addr));
         rt::spawn(receive_beacons(driver.clone(), socket));
     }
@@ -64,14 +70,18 @@ pub async fn wait_for_links(driver: &Driver, expected: &[String], config: &Clust
         let changed = driver.servers.peers.changed.listen();
         let peers = driver.servers.peers.all();
         let is_linked = |id: &String| peers.iter().any(|peer| peer.member.id.to_string() == *id);
-        let all_found = expected.iter().all(is_linked) && (!expects_remote_peers || !peers.is_empty());
+        let all_found =
+            expected.iter().all(is_linked) && (!expects_remote_peers || !peers.is_empty());
         let missing = driver.servers.all_targets().missing;
         if all_found && missing.is_empty() && peers.iter().all(|peer| peer.is_confirmed()) {
             return;
         }
         if rt::timeout_at(deadline, changed).await.is_none() {
             log::info!(linked = peers.len(), missing:? = missing; "not all peers are linked yet");
-            driver.servers.started_without_all_links.store(true, Ordering::Relaxed);
+            driver
+                .servers
+                .started_without_all_links
+                .store(true, Ordering::Relaxed);
             return;
         }
     }
@@ -87,7 +97,10 @@ async fn send_beacons(driver: Arc<Driver>, socket: Arc<DatagramSocket>, peer_add
             continue;
         }
         let sealed = driver.keys.seal_message(nonce, BEACON_AAD, &beacon);
-        if let Err(e) = socket.get_ref().send_to(&sealed, SocketAddr::V4(multicast::GROUP)) {
+        if let Err(e) = socket
+            .get_ref()
+            .send_to(&sealed, SocketAddr::V4(multicast::GROUP))
+        {
             log::debug!(error:% = e; "cannot send a beacon");
         }
     }
@@ -103,7 +116,9 @@ async fn receive_beacons(driver: Arc<Driver>, socket: Arc<DatagramSocket>) {
             continue;
         };
         let opened = driver.keys.open_message(BEACON_AAD, &sealed[..length]);
-        let Some(beacon) = opened.and_then(|bytes| beacon::parse(&bytes)) else { continue };
+        let Some(beacon) = opened.and_then(|bytes| beacon::parse(&bytes)) else {
+            continue;
+        };
         if beacon.id != driver.servers.id && beacon.cluster.eq_ignore_ascii_case(&driver.cluster) {
             driver.add_seed(beacon.seed_addr(source.ip()));
         }
@@ -113,7 +128,9 @@ async fn receive_beacons(driver: Arc<Driver>, socket: Arc<DatagramSocket>) {
 async fn watch_runtime_dir(driver: Arc<Driver>, runtime_dir: RuntimeDir) {
     loop {
         let peers = local_peers(&driver, &runtime_dir).await;
-        let addrs = peers.iter().filter_map(|run_file| run_file.ready.peer_addr.map(on_loopback));
+        let addrs = peers
+            .iter()
+            .filter_map(|run_file| run_file.ready.peer_addr.map(on_loopback));
         for addr in addrs {
             driver.add_seed(addr);
         }
@@ -125,10 +142,14 @@ async fn watch_runtime_dir(driver: Arc<Driver>, runtime_dir: RuntimeDir) {
 /// shared database.
 pub async fn local_peers(driver: &Driver, runtime_dir: &RuntimeDir) -> Vec<RunFile> {
     let (dir, cluster) = (runtime_dir.clone(), driver.cluster.clone());
-    let mut peers = rt::unblock(move || dir.running_in_cluster(&cluster)).await.unwrap_or_else(|e| {
-        log::warn!(error:% = e; "cannot read the runtime directory");
-        Vec::new()
+    let mut peers = rt::unblock(move || dir.running_in_cluster(&cluster))
+        .await
+        .unwrap_or_else(|e| {
+            log::warn!(error:% = e; "cannot read the runtime directory");
+            Vec::new()
+        });
+    peers.retain(|run_file| {
+        run_file.id != driver.servers.id.to_string() && run_file.ready.database.is_none()
     });
-    peers.retain(|run_file| run_file.id != driver.servers.id.to_string() && run_file.ready.database.is_none());
     peers
 }

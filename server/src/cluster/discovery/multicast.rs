@@ -55,8 +55,8 @@ pub fn interface_of(peer_addr: SocketAddr) -> Ipv4Addr {
 
 /// The wire format of a beacon.
 pub mod beacon {
-    use hubbub_shared::protocol::limits::MAX_NAME_BYTES;
     use hubbub_shared::names::ClientName;
+    use hubbub_shared::protocol::limits::MAX_NAME_BYTES;
     use std::net::{IpAddr, SocketAddr};
     use uuid::Uuid;
 
@@ -117,8 +117,12 @@ pub mod beacon {
         let (id, rest) = rest.split_first_chunk::<16>()?;
         let (family, rest) = rest.split_first()?;
         let (ip, rest): (IpAddr, &[u8]) = match *family {
-            V4 => rest.split_first_chunk::<4>().map(|(ip, rest)| (IpAddr::from(*ip), rest))?,
-            V6 => rest.split_first_chunk::<16>().map(|(ip, rest)| (IpAddr::from(*ip), rest))?,
+            V4 => rest
+                .split_first_chunk::<4>()
+                .map(|(ip, rest)| (IpAddr::from(*ip), rest))?,
+            V6 => rest
+                .split_first_chunk::<16>()
+                .map(|(ip, rest)| (IpAddr::from(*ip), rest))?,
             _ => return None,
         };
         let (port, rest) = rest.split_first_chunk::<2>()?;
@@ -160,7 +164,11 @@ pub mod beacon {
 
         #[test]
         fn invalid_beacons_are_rejected() {
-            let valid = encode("hubbub", Uuid::from_u128(7), SocketAddr::from(([192, 0, 2, 7], 7412)));
+            let valid = encode(
+                "hubbub",
+                Uuid::from_u128(7),
+                SocketAddr::from(([192, 0, 2, 7], 7412)),
+            );
             assert!(parse(&valid).is_some());
             for length in 0..valid.len() - "hubbub".len() + 1 {
                 assert_eq!(parse(&valid[..length]), None, "truncated to {length} bytes");
@@ -174,7 +182,11 @@ pub mod beacon {
             assert_eq!(parse_with_byte(23, 5), None, "unknown address family");
             assert_eq!(parse_with_byte(24, 239), None, "multicast address");
             assert_eq!(parse_with_byte(30, b' '), None, "invalid cluster name");
-            assert_eq!(parse(&[valid, vec![b'x'; MAX_NAME_BYTES]].concat()), None, "cluster name too long");
+            assert_eq!(
+                parse(&[valid, vec![b'x'; MAX_NAME_BYTES]].concat()),
+                None,
+                "cluster name too long"
+            );
             let no_port = encode("hubbub", Uuid::nil(), SocketAddr::from(([192, 0, 2, 7], 0)));
             assert_eq!(parse(&no_port), None);
         }
@@ -183,7 +195,10 @@ pub mod beacon {
         fn unspecified_address_resolves_to_datagram_source() {
             let seed_addr_of = |ip: [u8; 4]| {
                 let beacon = parse(&encode("hubbub", Uuid::nil(), SocketAddr::from((ip, 7412))));
-                beacon.expect("beacon is valid").seed_addr(IpAddr::from([192, 0, 2, 9])).to_string()
+                beacon
+                    .expect("beacon is valid")
+                    .seed_addr(IpAddr::from([192, 0, 2, 9]))
+                    .to_string()
             };
             assert_eq!(seed_addr_of([0, 0, 0, 0]), "192.0.2.9:7412");
             assert_eq!(seed_addr_of([192, 0, 2, 7]), "192.0.2.7:7412");
@@ -205,14 +220,20 @@ mod tests {
     #[test]
     fn sockets_on_same_host_all_receive_beacons() {
         let interface = interface_of("127.0.0.1:7412".parse().unwrap());
-        // Probed with a plain socket, so that a defect in `open` fails the test instead of skipping it.
-        let probe = std::net::UdpSocket::bind("127.0.0.1:0").and_then(|socket| socket.send_to(&[], GROUP));
+        // Probed with a plain socket, so that a defect in `open` fails the test instead of skipping
+        // it.
+        let probe =
+            std::net::UdpSocket::bind("127.0.0.1:0").and_then(|socket| socket.send_to(&[], GROUP));
         let remedy = "run ip link set lo multicast on";
-        let Some(_) = hubbub_testkit::prerequisite::require("multicast", remedy, probe) else { return };
+        let Some(_) = hubbub_testkit::prerequisite::require("multicast", remedy, probe) else {
+            return;
+        };
         let (first, second) = (open(interface).unwrap(), open(interface).unwrap());
         for socket in [&first, &second] {
             socket.set_nonblocking(false).unwrap();
-            socket.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+            socket
+                .set_read_timeout(Some(Duration::from_secs(20)))
+                .unwrap();
         }
         let id = uuid::Uuid::now_v7();
         let sent = beacon::encode("hubbub", id, "127.0.0.1:7412".parse().unwrap());

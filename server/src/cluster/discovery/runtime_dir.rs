@@ -7,8 +7,8 @@
 //! All functions in this module block.
 
 use crate::files;
-use hubbub_shared::run_file::{RunFile, MAX_RUN_FILE_BYTES, MAX_RUN_FILES, RUN_FILE_SUFFIX};
-use rustix::fs::{flock, FlockOperation, Mode, OFlags};
+use hubbub_shared::run_file::{MAX_RUN_FILE_BYTES, MAX_RUN_FILES, RUN_FILE_SUFFIX, RunFile};
+use rustix::fs::{FlockOperation, Mode, OFlags, flock};
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
@@ -51,7 +51,9 @@ impl RuntimeDir {
         let created = files::create_private_dir(path);
         match RuntimeDir::open_existing(path)? {
             Some(dir) => Ok(dir),
-            None => Err(created.err().unwrap_or_else(|| io::ErrorKind::NotFound.into())),
+            None => Err(created
+                .err()
+                .unwrap_or_else(|| io::ErrorKind::NotFound.into())),
         }
     }
 
@@ -62,7 +64,10 @@ impl RuntimeDir {
             metadata => metadata?,
         };
         let reject = |problem: &str| {
-            let message = format!("{} {problem}; choose a different directory with --run-dir", path.display());
+            let message = format!(
+                "{} {problem}; choose a different directory with --run-dir",
+                path.display()
+            );
             Err(io::Error::new(io::ErrorKind::PermissionDenied, message))
         };
         if !metadata.is_dir() {
@@ -81,17 +86,21 @@ impl RuntimeDir {
     /// Acquires the directory lock, waiting up to `LOCK_TIMEOUT`.
     pub fn lock(&self) -> io::Result<DirLock> {
         let path = self.0.join(LOCK_FILE);
-        let flags = OFlags::RDWR | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        let flags =
+            OFlags::RDWR | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let file = File::from(rustix::fs::open(&path, flags, Mode::RUSR | Mode::WUSR)?);
         let deadline = Instant::now() + LOCK_TIMEOUT;
         loop {
             match flock(&file, FlockOperation::NonBlockingLockExclusive).map_err(io::Error::from) {
-                Ok(()) => return Ok(DirLock { _file: file }),
+                Ok(()) => {
+                    return Ok(DirLock { _file: file });
+                }
                 Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
                 Err(_) if Instant::now() < deadline => std::thread::sleep(LOCK_RETRY_INTERVAL),
                 Err(_) => {
                     let message = format!(
-                        "{} has been locked for {} s: another server is stuck or suspended during startup",
+                        "{} has been locked for {} s: another server is stuck or suspended during \
+                         startup",
                         path.display(),
                         LOCK_TIMEOUT.as_secs()
                     );
@@ -103,7 +112,11 @@ impl RuntimeDir {
 
     /// Returns the running servers of all clusters, sorted by name.
     pub fn running(&self) -> io::Result<Vec<RunFile>> {
-        let mut running: Vec<RunFile> = self.entries()?.iter().filter_map(|entry| self.read(entry)).collect();
+        let mut running: Vec<RunFile> = self
+            .entries()?
+            .iter()
+            .filter_map(|entry| self.read(entry))
+            .collect();
         running.sort_by(|a, b| (&a.ready.name, &a.id).cmp(&(&b.ready.name, &b.id)));
         Ok(running)
     }
@@ -136,12 +149,19 @@ impl RuntimeDir {
         // Lock before the final rename, so that the file never appears stale.
         let lock = |file: &File| Ok(flock(file, FlockOperation::NonBlockingLockExclusive)?);
         let locked = files::write_atomic_with(&path, &run_file.to_json(), 0o600, lock)?;
-        Ok(Registration { path, _file: locked })
+        Ok(Registration {
+            path,
+            _file: locked,
+        })
     }
 
     fn entries(&self) -> io::Result<Vec<Entry>> {
-        let names = fs::read_dir(&self.0)?.take(MAX_RUN_FILES).filter_map(Result::ok);
-        Ok(names.filter_map(|entry| Entry::parse(entry.file_name().to_str()?)).collect())
+        let names = fs::read_dir(&self.0)?
+            .take(MAX_RUN_FILES)
+            .filter_map(Result::ok);
+        Ok(names
+            .filter_map(|entry| Entry::parse(entry.file_name().to_str()?))
+            .collect())
     }
 
     /// Parses a run file. Returns `None` if it is invalid or its server is not running.
@@ -166,7 +186,10 @@ impl RuntimeDir {
             Err(error) => return skip(error.to_string()),
         }
         let mut content = Vec::new();
-        if let Err(error) = file.take(MAX_RUN_FILE_BYTES as u64 + 1).read_to_end(&mut content) {
+        if let Err(error) = file
+            .take(MAX_RUN_FILE_BYTES as u64 + 1)
+            .read_to_end(&mut content)
+        {
             return skip(error.to_string());
         }
         match RunFile::parse(&entry.id, &content) {
@@ -210,7 +233,10 @@ fn open(path: &Path) -> io::Result<File> {
     let file = File::from(rustix::fs::open(path, flags, Mode::empty())?);
     let metadata = file.metadata()?;
     if !metadata.is_file() || metadata.uid() != effective_uid() {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, "not a regular file owned by this user"));
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            "not a regular file owned by this user",
+        ));
     }
     Ok(file)
 }
@@ -235,7 +261,7 @@ mod tests {
     use super::*;
     use hubbub_shared::run_file::ReadyInfo;
     use std::collections::BTreeSet;
-    use std::os::unix::fs::{symlink, PermissionsExt};
+    use std::os::unix::fs::{PermissionsExt, symlink};
     use std::sync::Barrier;
 
     fn run_file(name: &str, cluster: &str) -> RunFile {
@@ -266,23 +292,42 @@ mod tests {
     fn server_is_listed_while_registered() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("made/run");
-        assert!(RuntimeDir::open_existing(&path).unwrap().is_none(), "open_existing must not create the directory");
+        assert!(
+            RuntimeDir::open_existing(&path).unwrap().is_none(),
+            "open_existing must not create the directory"
+        );
         let runtime_dir = RuntimeDir::open(&path).unwrap();
-        assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o700);
+        assert_eq!(
+            fs::metadata(&path).unwrap().permissions().mode() & 0o777,
+            0o700
+        );
         let guard = runtime_dir.lock().unwrap();
-        let beta = runtime_dir.register(&run_file("beta", "hubbub"), &guard).unwrap();
+        let beta = runtime_dir
+            .register(&run_file("beta", "hubbub"), &guard)
+            .unwrap();
         let alpha = run_file("alpha", "hubbub");
         let _alpha = runtime_dir.register(&alpha, &guard).unwrap();
-        let _blue = runtime_dir.register(&run_file("alpha", "blue"), &guard).unwrap();
+        let _blue = runtime_dir
+            .register(&run_file("alpha", "blue"), &guard)
+            .unwrap();
         runtime_dir.remove_stale(&guard).unwrap();
         drop(guard);
 
         let reopened = RuntimeDir::open_existing(&path).unwrap().unwrap();
-        assert_eq!(names(&reopened.running().unwrap()), ["alpha", "alpha", "beta"]);
+        assert_eq!(
+            names(&reopened.running().unwrap()),
+            ["alpha", "alpha", "beta"]
+        );
         let others = reopened.running_in_cluster("Hubbub").unwrap();
-        assert_eq!((names(&others), &others[0]), (vec!["alpha", "beta"], &alpha));
+        assert_eq!(
+            (names(&others), &others[0]),
+            (vec!["alpha", "beta"], &alpha)
+        );
         drop(beta);
-        assert_eq!(names(&reopened.running_in_cluster("hubbub").unwrap()), ["alpha"]);
+        assert_eq!(
+            names(&reopened.running_in_cluster("hubbub").unwrap()),
+            ["alpha"]
+        );
     }
 
     #[test]
@@ -342,17 +387,31 @@ mod tests {
     fn directory_writable_by_others_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("run");
-        for (mode, is_allowed) in [(0o700, true), (0o755, true), (0o775, false), (0o777, false), (0o1777, false)] {
+        for (mode, is_allowed) in [
+            (0o700, true),
+            (0o755, true),
+            (0o775, false),
+            (0o777, false),
+            (0o1777, false),
+        ] {
             RuntimeDir::open(&path).unwrap_or_else(|_| RuntimeDir(path.clone()));
             fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
             match RuntimeDir::open(&path) {
                 Ok(_) => assert!(is_allowed, "{mode:o}"),
-                Err(error) => assert!(!is_allowed && error.to_string().contains("--run-dir"), "{error}"),
+                Err(error) => assert!(
+                    !is_allowed && error.to_string().contains("--run-dir"),
+                    "{error}"
+                ),
             }
         }
         let link = dir.path().join("link");
         symlink(&path, &link).unwrap();
-        assert!(RuntimeDir::open(&link).unwrap_err().to_string().contains("is not a directory"));
+        assert!(
+            RuntimeDir::open(&link)
+                .unwrap_err()
+                .to_string()
+                .contains("is not a directory")
+        );
         let file = dir.path().join("file");
         fs::write(&file, "").unwrap();
         assert!(RuntimeDir::open(&file).is_err());
@@ -369,14 +428,22 @@ mod tests {
                 start.wait();
                 let guard = runtime_dir.lock().unwrap();
                 runtime_dir.remove_stale(&guard).unwrap();
-                let name = format!("server-{}", runtime_dir.running_in_cluster("hubbub").unwrap().len());
-                let _registered = runtime_dir.register(&run_file(&name, "hubbub"), &guard).unwrap();
+                let name = format!(
+                    "server-{}",
+                    runtime_dir.running_in_cluster("hubbub").unwrap().len()
+                );
+                let _registered = runtime_dir
+                    .register(&run_file(&name, "hubbub"), &guard)
+                    .unwrap();
                 drop(guard);
                 registered.wait();
                 name
             };
             let threads: Vec<_> = (0..SERVERS).map(|_| scope.spawn(start_server)).collect();
-            threads.into_iter().map(|thread| thread.join().unwrap()).collect()
+            threads
+                .into_iter()
+                .map(|thread| thread.join().unwrap())
+                .collect()
         });
         assert_eq!(chosen.len(), SERVERS, "{chosen:?}");
     }

@@ -1,11 +1,11 @@
 //! The heartbeat task, which also detects dead links and measures this server's load.
 
-use super::{member_statuses, Driver};
+use super::{Driver, member_statuses};
 use crate::cluster::Load;
 use crate::rt;
-use hubbub_hub::{TurnContext, Now};
-use std::sync::atomic::Ordering;
+use hubbub_hub::{Now, TurnContext};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 /// The interval between heartbeats and load measurements.
@@ -25,14 +25,17 @@ pub(super) async fn send_heartbeats(driver: Arc<Driver>) {
         let now = Now::read();
         let elapsed = now.instant.saturating_duration_since(last_tick);
         let total_cpu = cpu_time();
-        let cpu_per_mille = (total_cpu.saturating_sub(last_cpu)).as_secs_f64() / elapsed.as_secs_f64().max(1e-3) * 1e3;
+        let cpu_per_mille = (total_cpu.saturating_sub(last_cpu)).as_secs_f64()
+            / elapsed.as_secs_f64().max(1e-3)
+            * 1e3;
         (last_tick, last_cpu) = (now.instant, total_cpu);
 
         let now_ms = driver.clock_ms();
         for peer in driver.servers.peers.all() {
             if elapsed > SUSPEND_THRESHOLD {
                 peer.last_received_ms.store(now_ms, Ordering::Relaxed);
-            } else if now_ms.saturating_sub(peer.last_received_ms.load(Ordering::Relaxed)) > LINK_TIMEOUT.as_millis() as u64
+            } else if now_ms.saturating_sub(peer.last_received_ms.load(Ordering::Relaxed))
+                > LINK_TIMEOUT.as_millis() as u64
             {
                 log::warn!(server = &*peer.name; "no heartbeat for {} s; replacing the link", LINK_TIMEOUT.as_secs());
                 peer.close();
@@ -40,7 +43,11 @@ pub(super) async fn send_heartbeats(driver: Arc<Driver>) {
         }
 
         let mut turn = TurnContext::new(now);
-        driver.servers.peers.send_heartbeat(&driver.writer.hub, driver.servers.clock_us(now), &mut turn);
+        driver.servers.peers.send_heartbeat(
+            &driver.writer.hub,
+            driver.servers.clock_us(now),
+            &mut turn,
+        );
         driver.writer.finish_turn(turn).await;
 
         let load = measure_load(&driver, cpu_per_mille as u16, now);
@@ -58,7 +65,12 @@ fn cpu_time() -> Duration {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     // The process name, in parentheses, may contain anything.
     let fields = stat.rsplit_once(')').map_or("", |(_, fields)| fields);
-    let ticks: u64 = fields.split_whitespace().skip(11).take(2).filter_map(|n| n.parse::<u64>().ok()).sum();
+    let ticks: u64 = fields
+        .split_whitespace()
+        .skip(11)
+        .take(2)
+        .filter_map(|n| n.parse::<u64>().ok())
+        .sum();
     Duration::from_millis(10 * ticks)
 }
 
@@ -70,7 +82,10 @@ pub(super) fn measure_load(driver: &Driver, cpu: u16, now: Now) -> Load {
         clients: clients.len() as u32,
         max_clients: u32::try_from(hub.limits.max_clients).unwrap_or(u32::MAX),
         channels: hub.channels.count() as u32,
-        queued: clients.iter().map(|client| client.outbox.queued() as u64).sum(),
+        queued: clients
+            .iter()
+            .map(|client| client.outbox.queued() as u64)
+            .sum(),
         cpu,
         uptime_s: servers.uptime_s(now) as u32,
         draining: hub.is_draining() || servers.is_leaving(),

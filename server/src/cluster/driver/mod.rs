@@ -6,30 +6,29 @@
 mod heartbeat;
 mod tasks;
 
+use super::crypto::{KeyRing, PacketError};
+use super::link::arbiter::DialError;
 use super::link::frame;
 use super::link::handshake::RejectCode;
-use super::link;
 use super::membership::member::{Load, Member};
 use super::membership::{self, Settings};
 use super::node::{Effect, Node};
 use super::peers::peer::Peer;
 use super::peers::{enqueue, local_subscribers, notify_gap};
-use super::crypto::{KeyRing, PacketError};
 use super::server_manager::MemberStatus;
-use super::link::arbiter::DialError;
-use super::ServerManager;
+use super::{ServerManager, link};
 use crate::net::writer::{PendingFlush, Writer};
 use crate::rt::{self, Acceptor, DatagramSocket};
 use event_listener::Event;
-use hubbub_hub::outbox::block::{Block, EncodedBlock};
 use hubbub_hub::outbox::PushResult;
-use hubbub_hub::{TurnContext, Hub, Now, Remote, SysEvent};
+use hubbub_hub::outbox::block::{Block, EncodedBlock};
+use hubbub_hub::{Hub, Now, Remote, SysEvent, TurnContext};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use uuid::Uuid;
 
@@ -92,8 +91,18 @@ impl Driver {
         config: DriverConfig,
         now: Now,
     ) -> io::Result<Arc<Driver>> {
-        let DriverConfig { me, cluster, keys, tcp, udp } = config;
-        let settings = Settings { seed: None, keys: keys.clone(), max_packet: MAX_PACKET };
+        let DriverConfig {
+            me,
+            cluster,
+            keys,
+            tcp,
+            udp,
+        } = config;
+        let settings = Settings {
+            seed: None,
+            keys: keys.clone(),
+            max_packet: MAX_PACKET,
+        };
         let driver = Arc::new(Driver {
             hub: writer.hub.clone(),
             servers: servers.clone(),
@@ -138,8 +147,9 @@ impl Driver {
                 if attempts == JOIN_ATTEMPTS_BEFORE_WARNING + 1 && driver.is_alone() {
                     log::warn!(
                         join = host_and_port.as_str(), cluster = driver.cluster.as_str();
-                        "no response from the join address; still retrying. Check that a server is running there with the \
-                         same --cluster, and with the same database (--store) or, for --store memory, the same secret"
+                        "no response from the join address; still retrying. Check that a server \
+                         is running there with the same --cluster, and with the same database \
+                         (--store) or, for --store memory, the same secret"
                     );
                 }
                 match rt::resolve(host_and_port.clone()).await {
@@ -187,7 +197,10 @@ impl Driver {
     /// Checks whether an authenticated peer may link.
     pub fn admit(self: &Arc<Self>, member: &Member) -> Result<(), (RejectCode, String)> {
         if self.leaving.load(Ordering::Acquire) {
-            return Err((RejectCode::Draining, format!("{} is shutting down", self.hub.name)));
+            return Err((
+                RejectCode::Draining,
+                format!("{} is shutting down", self.hub.name),
+            ));
         }
         let mut admitted = Ok(());
         self.with_node(|node, now| admitted = node.admit(now, member));
@@ -221,19 +234,24 @@ impl Driver {
             return peer.close();
         }
         let member = &peer.member;
-        let writes = self.drive_node(|node, now| node.on_handshake(now, peer.link_id(), member, outbound));
+        let writes =
+            self.drive_node(|node, now| node.on_handshake(now, peer.link_id(), member, outbound));
         writes.wait(&self.writer).await;
     }
 
     /// Reports that the peer adopted this link.
     pub async fn on_adopted(self: &Arc<Self>, peer: &Arc<Peer>) {
-        self.drive_node(|node, now| node.on_adopted(now, peer.link_id())).wait(&self.writer).await;
+        self.drive_node(|node, now| node.on_adopted(now, peer.link_id()))
+            .wait(&self.writer)
+            .await;
     }
 
     /// Unregisters a closed link.
     pub async fn on_link_lost(self: &Arc<Self>, peer: &Arc<Peer>) {
         self.links.lock().remove(&peer.link_id());
-        self.drive_node(|node, now| node.on_link_lost(now, peer.link_id())).wait(&self.writer).await;
+        self.drive_node(|node, now| node.on_link_lost(now, peer.link_id()))
+            .wait(&self.writer)
+            .await;
         self.link_closed.notify(usize::MAX);
     }
 
@@ -251,7 +269,10 @@ impl Driver {
 
     /// Gossips that this server is draining, so that peers stop redirecting clients to it.
     pub fn drain(self: &Arc<Self>) {
-        let load = Load { draining: true, ..heartbeat::measure_load(self, 0, Now::read()) };
+        let load = Load {
+            draining: true,
+            ..heartbeat::measure_load(self, 0, Now::read())
+        };
         self.with_node(|node, now| node.set_load(now, load));
     }
 
@@ -308,7 +329,10 @@ impl Driver {
         if members_changed {
             self.servers.set_members(member_statuses(&node, now));
         }
-        if node.deadline().is_some_and(|deadline| old_deadline.is_none_or(|old_deadline| deadline < old_deadline)) {
+        if node
+            .deadline()
+            .is_some_and(|deadline| old_deadline.is_none_or(|old_deadline| deadline < old_deadline))
+        {
             self.deadline_changed.notify(1);
         }
         drop(node);
@@ -319,9 +343,12 @@ impl Driver {
     /// as warnings.
     fn log_rejected_packet(&self, from: SocketAddr, error: &PacketError, now: Now) {
         let warning = match error {
-            PacketError::ClockSkew => "rejected a peer: its clock differs from this server's by more than a minute",
+            PacketError::ClockSkew => {
+                "rejected a peer: its clock differs from this server's by more than a minute"
+            }
             PacketError::Unauthenticated => {
-                "cannot decrypt a packet: the sender has a different --cluster name, database or secret, or is not a server"
+                "cannot decrypt a packet: the sender has a different --cluster name, database or \
+                 secret, or is not a server"
             }
             PacketError::Unregistered => {
                 self.unregistered_peer.notify(1);
@@ -331,7 +358,9 @@ impl Driver {
         };
 
         let mut last_warning = self.last_warning.lock();
-        if last_warning.is_none_or(|last| now.instant.saturating_duration_since(last) >= WARNING_INTERVAL) {
+        if last_warning
+            .is_none_or(|last| now.instant.saturating_duration_since(last) >= WARNING_INTERVAL)
+        {
             *last_warning = Some(now.instant);
             let interval_s = WARNING_INTERVAL.as_secs();
             log::warn!(from:% = from; "{warning}; further occurrences are logged at debug level for {interval_s} s");
@@ -362,25 +391,38 @@ impl Driver {
                 }
             }
             Effect::Activate { link } => {
-                let Some(peer) = self.link(link) else { return };
+                let Some(peer) = self.link(link) else {
+                    return;
+                };
                 log::info!(server = &*peer.name, addr:% = peer.member.peer_addr; "link established");
                 peers.activate(hub, &peer, turn);
                 link::spawn_backlog_task(self, &peer);
             }
             Effect::Close { link, reason } => {
-                let Some(peer) = self.link(link) else { return };
+                let Some(peer) = self.link(link) else {
+                    return;
+                };
                 log::debug!(server = &*peer.name, link, reason:? = reason; "closing link");
                 peer.close();
             }
             Effect::LinkLost { peer: id } => {
-                let Some(peer) = peers.get(id) else { return };
+                let Some(peer) = peers.get(id) else {
+                    return;
+                };
                 log::info!(server = &*peer.name; "link lost");
                 peers.deactivate(hub, &peer, turn);
             }
             Effect::MemberUp(member) => {
                 let (name, origin) = (member.name.as_str(), member.origin());
                 log::info!(server = name, addr:% = member.peer_addr, pid = member.pid; "server joined");
-                hub.announce_for(name, &SysEvent::ServerJoined { name, origin: &origin }, turn);
+                hub.announce_for(
+                    name,
+                    &SysEvent::ServerJoined {
+                        name,
+                        origin: &origin,
+                    },
+                    turn,
+                );
             }
             Effect::MemberDown { member, left } => {
                 let (name, origin) = (member.name.as_str(), member.origin());
@@ -388,18 +430,38 @@ impl Driver {
                 let (event, reason) = if left {
                     log::info!(server = name; "server left");
                     if was_interrupted {
-                        notify_gap(hub, name, "it stopped while it was out of reach", local_subscribers(hub), turn);
+                        notify_gap(
+                            hub,
+                            name,
+                            "it stopped while it was out of reach",
+                            local_subscribers(hub),
+                            turn,
+                        );
                     }
-                    (SysEvent::ServerLeft { name, origin: &origin }, "server-left")
+                    (
+                        SysEvent::ServerLeft {
+                            name,
+                            origin: &origin,
+                        },
+                        "server-left",
+                    )
                 } else {
                     log::warn!(server = name; "server is down");
                     notify_gap(hub, name, "it is down", local_subscribers(hub), turn);
-                    (SysEvent::ServerDown { name, origin: &origin }, "server-lost")
+                    (
+                        SysEvent::ServerDown {
+                            name,
+                            origin: &origin,
+                        },
+                        "server-lost",
+                    )
                 };
                 peers.remove_server(hub, member.id, name, reason, turn);
                 hub.announce_for(name, &event, turn);
             }
-            Effect::Rejoined => log::warn!("rejoined the cluster after peers declared this server dead"),
+            Effect::Rejoined => {
+                log::warn!("rejoined the cluster after peers declared this server dead")
+            }
             Effect::Conflict { message, fatal } => {
                 log::error!("{message}");
                 if fatal {

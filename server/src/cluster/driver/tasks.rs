@@ -5,7 +5,7 @@ use crate::cluster::link;
 use crate::rt::{self, Acceptor};
 use crate::supervisor::isolate_task;
 use futures::channel::oneshot;
-use futures::future::{select, Either};
+use futures::future::{Either, select};
 use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
@@ -38,7 +38,9 @@ pub(super) async fn accept_links(driver: Arc<Driver>, acceptor: Acceptor) {
                 let driver = driver.clone();
                 rt::spawn(async move {
                     let authenticated =
-                        match select(aborted, isolate_task(link::accept(&driver, socket, addr))).await {
+                        match select(aborted, isolate_task(link::accept(&driver, socket, addr)))
+                            .await
+                        {
                             Either::Left(_) => None,
                             Either::Right((authenticated, _)) => authenticated,
                         };

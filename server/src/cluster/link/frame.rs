@@ -7,9 +7,9 @@ use crate::cluster::peers::hints::Hint;
 use crate::cluster::peers::tables::{ClientRow, ClosedRow};
 use crate::services::{Offer, RemoteRequest};
 use hubbub_hub::dedup::IdempotencyKeys;
-use hubbub_hub::{self as hub, Item, Interest, Audience};
-use hubbub_shared::encoding::scan::Scanner;
+use hubbub_hub::{self as hub, Audience, Interest, Item};
 use hubbub_shared::encoding::Payload;
+use hubbub_shared::encoding::scan::Scanner;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::{validate_channel_name, validate_client_name};
 use hubbub_shared::protocol::error::ProtocolError;
@@ -162,21 +162,29 @@ pub enum FrameError {
 /// Decodes the first frame in `bytes` and returns it with its encoded size, or `None` if it is
 /// incomplete.
 pub fn decode(bytes: &[u8]) -> Result<Option<(Frame<'_>, usize)>, FrameError> {
-    let Some((length, rest)) = bytes.split_first_chunk::<4>() else { return Ok(None) };
+    let Some((length, rest)) = bytes.split_first_chunk::<4>() else {
+        return Ok(None);
+    };
     let length = u32::from_be_bytes(*length) as usize;
     if length > MAX_FRAME {
         return Err(FrameError::TooLong(length));
     }
-    let Some(body) = rest.get(..length) else { return Ok(None) };
+    let Some(body) = rest.get(..length) else {
+        return Ok(None);
+    };
 
-    let (kind, body) = body.split_first().ok_or_else(|| FrameError::Malformed(0, "empty frame".into()))?;
+    let (kind, body) = body
+        .split_first()
+        .ok_or_else(|| FrameError::Malformed(0, "empty frame".into()))?;
     let malformed = |reason: &str| FrameError::Malformed(*kind, reason.into());
     let frame = match *kind {
         ADOPT => Frame::Adopt,
         MESSAGES => Frame::Messages(decode_batch(body).map_err(malformed)?),
         REQUEST => Frame::Request(decode_request(body).map_err(malformed)?),
         RESPONSE => decode_response(body).map_err(malformed)?,
-        CONTROL => Frame::Control(serde_json::from_slice(body).map_err(|e| malformed(&e.to_string()))?),
+        CONTROL => {
+            Frame::Control(serde_json::from_slice(body).map_err(|e| malformed(&e.to_string()))?)
+        }
         _ => return Err(malformed("unknown kind")),
     };
     Ok(Some((frame, 4 + length)))
@@ -196,7 +204,13 @@ pub fn encode_control(control: &Control, out: &mut Vec<u8>) {
 
 /// Appends a request.
 pub fn encode_request(request: &RemoteRequest<'_>, out: &mut Vec<u8>) {
-    let RemoteRequest { id, service, from, payload, timeout } = request;
+    let RemoteRequest {
+        id,
+        service,
+        from,
+        payload,
+        timeout,
+    } = request;
     encode_frame(out, REQUEST, |out| {
         out.extend_from_slice(&id.to_be_bytes());
         out.extend_from_slice(&(timeout.as_millis() as u64).to_be_bytes());
@@ -238,19 +252,44 @@ fn kind_flag(payload: Payload<'_>) -> u8 {
 /// groups.
 pub fn encode_batch(batch: &hub::MessageBatch<'_>, audience: Audience<'_>, out: &mut Vec<u8>) {
     let mut groups = audience.groups.chunks(MAX_FRAME_GROUPS);
-    encode_batch_frame(batch, audience.ungrouped, groups.next().unwrap_or_default(), batch.idempotency_keys, out);
+    encode_batch_frame(
+        batch,
+        audience.ungrouped,
+        groups.next().unwrap_or_default(),
+        batch.idempotency_keys,
+        out,
+    );
     // Only the first frame carries the keys, or the receiver would drop the others as duplicates.
     for chunk in groups {
         encode_batch_frame(batch, false, chunk, &[], out);
     }
 }
 
-fn encode_batch_frame(batch: &hub::MessageBatch<'_>, ungrouped: bool, groups: &[&str], keys: &[IdempotencyKeys<'_>], out: &mut Vec<u8>) {
+fn encode_batch_frame(
+    batch: &hub::MessageBatch<'_>,
+    ungrouped: bool,
+    groups: &[&str],
+    keys: &[IdempotencyKeys<'_>],
+    out: &mut Vec<u8>,
+) {
     // Reserve up front, because `out` may have no capacity yet.
-    out.reserve(BATCH_HEADER_LEN + batch.items.iter().map(|item| ITEM_HEADER_LEN + item.payload.len()).sum::<usize>());
+    out.reserve(
+        BATCH_HEADER_LEN
+            + batch
+                .items
+                .iter()
+                .map(|item| ITEM_HEADER_LEN + item.payload.len())
+                .sum::<usize>(),
+    );
     encode_frame(out, MESSAGES, |out| {
         let flags = [(ungrouped, UNGROUPED), (!keys.is_empty(), HAS_KEYS)];
-        out.push(flags.iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag).sum());
+        out.push(
+            flags
+                .iter()
+                .filter(|(is_set, _)| *is_set)
+                .map(|(_, flag)| flag)
+                .sum(),
+        );
         out.extend_from_slice(&(groups.len() as u16).to_be_bytes());
         for group in groups {
             encode_short_str(group, out);
@@ -266,11 +305,18 @@ fn encode_batch_frame(batch: &hub::MessageBatch<'_>, ungrouped: bool, groups: &[
         }
 
         out.extend_from_slice(&(batch.items.len() as u32).to_be_bytes());
-        for Item { payload, headers, reply } in batch.items {
+        for Item {
+            payload,
+            headers,
+            reply,
+        } in batch.items
+        {
             let has_headers = if headers.is_some() { HAS_HEADERS } else { 0 };
             let has_reply = if reply.is_some() { HAS_REPLY } else { 0 };
             let raw = payload.as_bytes();
-            let length = u32::try_from(raw.len()).expect("messages are shorter than 4 GiB").to_be_bytes();
+            let length = u32::try_from(raw.len())
+                .expect("messages are shorter than 4 GiB")
+                .to_be_bytes();
             let flags = kind_flag(*payload) | has_headers | has_reply;
             out.extend_from_slice(&[flags, length[0], length[1], length[2], length[3]]);
             out.extend_from_slice(raw);
@@ -282,7 +328,13 @@ fn encode_batch_frame(batch: &hub::MessageBatch<'_>, ungrouped: bool, groups: &[
             }
         }
 
-        for IdempotencyKeys { index, count, prefix, number } in keys {
+        for IdempotencyKeys {
+            index,
+            count,
+            prefix,
+            number,
+        } in keys
+        {
             out.extend_from_slice(&(*index as u32).to_be_bytes());
             out.extend_from_slice(&(*count as u32).to_be_bytes());
             out.extend_from_slice(&number.to_be_bytes());
@@ -301,7 +353,11 @@ fn encode_frame(out: &mut Vec<u8>, kind: u8, body: impl FnOnce(&mut Vec<u8>)) {
 
 /// Appends `text` with a `u16` length prefix.
 fn encode_short_str(text: &str, out: &mut Vec<u8>) {
-    out.extend_from_slice(&u16::try_from(text.len()).expect("names are validated on input").to_be_bytes());
+    out.extend_from_slice(
+        &u16::try_from(text.len())
+            .expect("names are validated on input")
+            .to_be_bytes(),
+    );
     out.extend_from_slice(text.as_bytes());
 }
 
@@ -309,7 +365,9 @@ fn encode_short_str(text: &str, out: &mut Vec<u8>) {
 fn encode_long_bytes(bytes: impl AsRef<[u8]>, out: &mut Vec<u8>) {
     let bytes = bytes.as_ref();
     out.extend_from_slice(
-        &u32::try_from(bytes.len()).expect("messages are shorter than 4 GiB").to_be_bytes(),
+        &u32::try_from(bytes.len())
+            .expect("messages are shorter than 4 GiB")
+            .to_be_bytes(),
     );
     out.extend_from_slice(bytes);
 }
@@ -319,47 +377,100 @@ fn decode_batch(body: &[u8]) -> Result<RemoteBatch<'_>, &'static str> {
     let flags = reader.byte()?;
     let groups = u16::from_be_bytes(reader.array()?);
     // Collecting does not preallocate, so a forged count cannot cause a large allocation.
-    let groups = (0..groups).map(|_| reader.name()).collect::<Result<_, _>>()?;
+    let groups = (0..groups)
+        .map(|_| reader.name())
+        .collect::<Result<_, _>>()?;
     let (channel, from) = (reader.channel()?, reader.name()?);
     let at_ms = i64::from_be_bytes(reader.array()?);
     let first_seq = u64::from_be_bytes(reader.array()?);
-    let (hlc, server) = (u64::from_be_bytes(reader.array()?), u16::from_be_bytes(reader.array()?));
+    let (hlc, server) = (
+        u64::from_be_bytes(reader.array()?),
+        u16::from_be_bytes(reader.array()?),
+    );
     let first_id = MessageId { hlc, server };
-    let previous_position = if first_id.position().is_some() { u64::from_be_bytes(reader.array()?) } else { 0 };
+    let previous_position = if first_id.position().is_some() {
+        u64::from_be_bytes(reader.array()?)
+    } else {
+        0
+    };
 
     let count = u32::from_be_bytes(reader.array()?) as usize;
     let mut items = Items::with_capacity(count.min(reader.rest.len() / ITEM_HEADER_LEN));
     for _ in 0..count {
         let flags = reader.byte()?;
         let payload = reader.payload(flags)?;
-        let headers = if flags & HAS_HEADERS != 0 { Some(validate_json(reader.long_str()?)?) } else { None };
-        let reply = if flags & HAS_REPLY != 0 { Some(reader.channel()?.into()) } else { None };
-        items.push(Item { payload, headers, reply });
+        let headers = if flags & HAS_HEADERS != 0 {
+            Some(validate_json(reader.long_str()?)?)
+        } else {
+            None
+        };
+        let reply = if flags & HAS_REPLY != 0 {
+            Some(reader.channel()?.into())
+        } else {
+            None
+        };
+        items.push(Item {
+            payload,
+            headers,
+            reply,
+        });
     }
 
     let mut keys = Vec::new();
     while flags & HAS_KEYS != 0 && !reader.rest.is_empty() {
-        let (index, count) = (u32::from_be_bytes(reader.array()?), u32::from_be_bytes(reader.array()?));
-        let (index, count, number) = (index as usize, count as usize, u64::from_be_bytes(reader.array()?));
+        let (index, count) = (
+            u32::from_be_bytes(reader.array()?),
+            u32::from_be_bytes(reader.array()?),
+        );
+        let (index, count, number) = (
+            index as usize,
+            count as usize,
+            u64::from_be_bytes(reader.array()?),
+        );
         if index.checked_add(count).is_none_or(|end| end > items.len()) {
             return Err("idempotency key range out of bounds");
         }
-        keys.push(IdempotencyKeys { index, count, prefix: reader.short_str()?.into(), number });
+        keys.push(IdempotencyKeys {
+            index,
+            count,
+            prefix: reader.short_str()?.into(),
+            number,
+        });
     }
 
     reader.finish()?;
     let ungrouped = flags & UNGROUPED != 0;
-    Ok(RemoteBatch { ungrouped, groups, channel, from, at_ms, first_seq, first_id, items, keys, previous_position })
+    Ok(RemoteBatch {
+        ungrouped,
+        groups,
+        channel,
+        from,
+        at_ms,
+        first_seq,
+        first_id,
+        items,
+        keys,
+        previous_position,
+    })
 }
 
 fn decode_request(body: &[u8]) -> Result<RemoteRequest<'_>, &'static str> {
     let mut reader = Reader { rest: body };
-    let (id, timeout_ms) = (u64::from_be_bytes(reader.array()?), u64::from_be_bytes(reader.array()?));
+    let (id, timeout_ms) = (
+        u64::from_be_bytes(reader.array()?),
+        u64::from_be_bytes(reader.array()?),
+    );
     let (service, from) = (reader.channel()?, reader.name()?);
     let flags = reader.byte()?;
     let payload = reader.payload(flags)?;
     reader.finish()?;
-    Ok(RemoteRequest { id, service, from, payload, timeout: Duration::from_millis(timeout_ms) })
+    Ok(RemoteRequest {
+        id,
+        service,
+        from,
+        payload,
+        timeout: Duration::from_millis(timeout_ms),
+    })
 }
 
 fn decode_response(body: &[u8]) -> Result<Frame<'_>, &'static str> {
@@ -377,7 +488,10 @@ fn decode_response(body: &[u8]) -> Result<Frame<'_>, &'static str> {
 
 /// Checks that `raw` is valid JSON, since it is forwarded to clients verbatim.
 fn validate_json(raw: &str) -> Result<&str, &'static str> {
-    Scanner::new(raw).value().map(|()| raw).map_err(|_| "invalid JSON payload")
+    Scanner::new(raw)
+        .value()
+        .map(|()| raw)
+        .map_err(|_| "invalid JSON payload")
 }
 
 struct Reader<'a> {
@@ -386,7 +500,10 @@ struct Reader<'a> {
 
 impl<'a> Reader<'a> {
     fn take(&mut self, length: usize) -> Result<&'a [u8], &'static str> {
-        let (bytes, rest) = self.rest.split_at_checked(length).ok_or("unexpected end of frame")?;
+        let (bytes, rest) = self
+            .rest
+            .split_at_checked(length)
+            .ok_or("unexpected end of frame")?;
         self.rest = rest;
         Ok(bytes)
     }
@@ -405,7 +522,11 @@ impl<'a> Reader<'a> {
             return self.take(length as usize).map(Payload::Bytes);
         }
         let raw = self.long_str()?;
-        Ok(if flags & IS_JSON != 0 { Payload::Json(validate_json(raw)?) } else { Payload::Text(raw) })
+        Ok(if flags & IS_JSON != 0 {
+            Payload::Json(validate_json(raw)?)
+        } else {
+            Payload::Text(raw)
+        })
     }
 
     fn byte(&mut self) -> Result<u8, &'static str> {
@@ -413,7 +534,10 @@ impl<'a> Reader<'a> {
     }
 
     fn array<const N: usize>(&mut self) -> Result<[u8; N], &'static str> {
-        let (bytes, rest) = self.rest.split_first_chunk().ok_or("unexpected end of frame")?;
+        let (bytes, rest) = self
+            .rest
+            .split_first_chunk()
+            .ok_or("unexpected end of frame")?;
         self.rest = rest;
         Ok(*bytes)
     }

@@ -2,25 +2,25 @@
 //!
 //! Writes go through [`crate::net::writer`], as they do for clients.
 
+pub mod arbiter;
 pub mod frame;
 pub mod handshake;
-pub mod arbiter;
 
-use super::rpc::responses;
-use self::frame::Frame;
-use self::handshake::{Responder, Initiator, Session, Decryptor, HandshakeConfig, Encryptor};
-use super::peers::peer::Peer;
 use self::arbiter::DialError;
+use self::frame::Frame;
+use self::handshake::{Decryptor, Encryptor, HandshakeConfig, Initiator, Responder, Session};
 use super::driver::Driver;
+use super::peers::peer::Peer;
+use super::rpc::responses;
 use crate::net::tcp::Tcp;
 use crate::rt::{self, Socket};
-use hubbub_hub::{TurnContext, Hub, Now, Remote, Stream};
+use hubbub_hub::{Hub, Now, Remote, Stream, TurnContext};
 use parking_lot::Mutex;
 use std::future::poll_fn;
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
 use std::net::{Shutdown, SocketAddr};
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 use uuid::Uuid;
@@ -46,14 +46,18 @@ pub async fn dial(driver: Arc<Driver>, to: Uuid, addr: SocketAddr) {
     let socket = match rt::timeout_at(Instant::now() + CONNECT_TIMEOUT, rt::connect(addr)).await {
         Some(Ok(socket)) => socket,
         Some(Err(e)) if e.kind() == ErrorKind::ConnectionRefused => {
-            return report_failure(DialError::ConnectionRefused)
+            return report_failure(DialError::ConnectionRefused);
         }
         Some(Err(_)) | None => return report_failure(DialError::Unreachable),
     };
 
     let me = driver.me();
-    let config =
-        HandshakeConfig { keys: &driver.keys, me: &me, is_local: is_local(&socket), tls: driver.servers.fingerprint() };
+    let config = HandshakeConfig {
+        keys: &driver.keys,
+        me: &me,
+        is_local: is_local(&socket),
+        tls: driver.servers.fingerprint(),
+    };
     let exchange = async {
         let (initiator, hello) = Initiator::new(config, to)?;
         write_all(&socket, &hello).await?;
@@ -64,8 +68,12 @@ pub async fn dial(driver: Arc<Driver>, to: Uuid, addr: SocketAddr) {
     };
 
     match rt::timeout_at(Instant::now() + HANDSHAKE_TIMEOUT, exchange).await {
-        Some(Ok((session, early_data))) => run(driver.clone(), socket, session, early_data, true).await,
-        Some(Err(handshake::HandshakeError::Rejected(code, message))) => report_failure(DialError::Rejected(code, message)),
+        Some(Ok((session, early_data))) => {
+            run(driver.clone(), socket, session, early_data, true).await
+        }
+        Some(Err(handshake::HandshakeError::Rejected(code, message))) => {
+            report_failure(DialError::Rejected(code, message))
+        }
         Some(Err(error)) => {
             log::debug!(addr:% = addr; "handshake failed: {error}");
             report_failure(DialError::Unreachable)
@@ -78,19 +86,29 @@ pub async fn dial(driver: Arc<Driver>, to: Uuid, addr: SocketAddr) {
 ///
 /// Returns the session, the socket and any bytes received after the handshake, or `None` if the
 /// handshake fails.
-pub async fn accept(driver: &Arc<Driver>, socket: Socket, addr: SocketAddr) -> Option<(Session, Socket, Vec<u8>)> {
+pub async fn accept(
+    driver: &Arc<Driver>,
+    socket: Socket,
+    addr: SocketAddr,
+) -> Option<(Session, Socket, Vec<u8>)> {
     let (me, is_local) = (driver.me(), is_local(&socket));
     if !is_local && !driver.keys.has_secret() {
         log::debug!(addr:% = addr; "rejected a link from another host: this server has no cluster secret");
         return None;
     }
 
-    let config = HandshakeConfig { keys: &driver.keys, me: &me, is_local, tls: driver.servers.fingerprint() };
+    let config = HandshakeConfig {
+        keys: &driver.keys,
+        me: &me,
+        is_local,
+        tls: driver.servers.fingerprint(),
+    };
     let exchange = async {
         let mut received = Vec::new();
         let hello = read_message(&socket, &mut received).await?;
         let mut response = Vec::new();
-        let responder = Responder::new(config, &hello, |member| driver.admit(member), &mut response);
+        let responder =
+            Responder::new(config, &hello, |member| driver.admit(member), &mut response);
         write_all(&socket, &response).await?;
         let session = responder?.finish(&read_message(&socket, &mut received).await?)?;
         driver.wait_until_admitted(session.peer.id).await;
@@ -142,7 +160,9 @@ impl LinkStream {
     /// Writes the buffered ciphertext to the socket.
     fn flush(&self, write_state: &mut WriteState) -> io::Result<()> {
         while write_state.sent < write_state.out.len() {
-            let sent = self.tcp.try_write(&[IoSlice::new(&write_state.out[write_state.sent..])])?;
+            let sent = self
+                .tcp
+                .try_write(&[IoSlice::new(&write_state.out[write_state.sent..])])?;
             self.hub.counters.link_bytes_out.add(sent as u64);
             write_state.sent += sent;
             write_state.total_sent += sent as u64;
@@ -159,14 +179,21 @@ impl Stream for LinkStream {
             self.hub.counters.link_bytes_in.add(read as u64);
             read
         };
-        let Some((_, read_state)) = &self.encryption else { return self.tcp.try_read(buffer).map(count_bytes) };
-        let ReadState { decryptor, received } = &mut *read_state.lock();
+        let Some((_, read_state)) = &self.encryption else {
+            return self.tcp.try_read(buffer).map(count_bytes);
+        };
+        let ReadState {
+            decryptor,
+            received,
+        } = &mut *read_state.lock();
         received.reserve(READ_SIZE);
         if count_bytes(self.tcp.try_read(received)?) == 0 {
             return Ok(0);
         }
         let old_len = buffer.len();
-        decryptor.decrypt(received, buffer).map_err(io::Error::other)?;
+        decryptor
+            .decrypt(received, buffer)
+            .map_err(io::Error::other)?;
         match buffer.len() - old_len {
             // The record is incomplete.
             0 => Err(ErrorKind::WouldBlock.into()),
@@ -183,16 +210,22 @@ impl Stream for LinkStream {
         let write_state = &mut *write_state.lock();
         self.flush(write_state)?;
         let plaintext: Vec<&[u8]> = slices.iter().map(|slice| &**slice).collect();
-        write_state.encryptor.encrypt(&plaintext, &mut write_state.out);
+        write_state
+            .encryptor
+            .encrypt(&plaintext, &mut write_state.out);
         Ok(plaintext.iter().map(|slice| slice.len()).sum())
     }
 
     fn try_flush(&self) -> io::Result<()> {
-        self.encryption.as_ref().map_or(Ok(()), |(write_state, _)| self.flush(&mut write_state.lock()))
+        self.encryption.as_ref().map_or(Ok(()), |(write_state, _)| {
+            self.flush(&mut write_state.lock())
+        })
     }
 
     fn bytes_sent(&self) -> u64 {
-        self.encryption.as_ref().map_or(0, |(write_state, _)| write_state.lock().total_sent)
+        self.encryption
+            .as_ref()
+            .map_or(0, |(write_state, _)| write_state.lock().total_sent)
     }
 
     fn poll_readable(&self, context: &mut Context<'_>) -> Poll<()> {
@@ -209,8 +242,20 @@ impl Stream for LinkStream {
 }
 
 /// Runs an established link until it closes.
-pub async fn run(driver: Arc<Driver>, socket: Socket, session: Session, mut early_data: Vec<u8>, outbound: bool) {
-    let Session { peer: member, tls, is_plaintext, encryptor, mut decryptor } = session;
+pub async fn run(
+    driver: Arc<Driver>,
+    socket: Socket,
+    session: Session,
+    mut early_data: Vec<u8>,
+    outbound: bool,
+) {
+    let Session {
+        peer: member,
+        tls,
+        is_plaintext,
+        encryptor,
+        mut decryptor,
+    } = session;
     let _ = socket.get_ref().set_nodelay(true);
     let mut bytes = Vec::new();
     let encryption = if is_plaintext {
@@ -220,19 +265,39 @@ pub async fn run(driver: Arc<Driver>, socket: Socket, session: Session, mut earl
         if let Err(e) = decryptor.decrypt(&mut early_data, &mut bytes) {
             return log::debug!(server = member.name.as_str(); "link closed: {e}");
         }
-        let write_state = WriteState { encryptor, total_sent: 0, out: Vec::new(), sent: 0 };
-        Some((Mutex::new(write_state), Mutex::new(ReadState { decryptor, received: early_data })))
+        let write_state = WriteState {
+            encryptor,
+            total_sent: 0,
+            out: Vec::new(),
+            sent: 0,
+        };
+        Some((
+            Mutex::new(write_state),
+            Mutex::new(ReadState {
+                decryptor,
+                received: early_data,
+            }),
+        ))
     };
 
-    let stream = LinkStream { tcp: Tcp::new(socket, None), hub: driver.hub.clone(), encryption };
+    let stream = LinkStream {
+        tcp: Tcp::new(socket, None),
+        hub: driver.hub.clone(),
+        encryption,
+    };
     let link_id = driver.next_link_id();
     let mut peer = Peer::new(link_id, member, Some(Box::new(stream)));
     peer.tls = tls;
     let peer = Arc::new(peer);
-    peer.last_received_ms.store(driver.clock_ms(), Ordering::Relaxed);
+    peer.last_received_ms
+        .store(driver.clock_ms(), Ordering::Relaxed);
     driver.on_handshake(&peer, outbound).await;
 
-    let mut reader = LinkReader { driver: driver.clone(), peer: peer.clone(), bytes };
+    let mut reader = LinkReader {
+        driver: driver.clone(),
+        peer: peer.clone(),
+        bytes,
+    };
     let reason = reader.run().await;
     log::debug!(server = &*peer.name, link = link_id; "link closed: {reason}");
     peer.close();
@@ -255,7 +320,9 @@ impl LinkReader {
                 return reason;
             }
 
-            let Some(stream) = peer.stream() else { return "link has no stream".into() };
+            let Some(stream) = peer.stream() else {
+                return "link has no stream".into();
+            };
             poll_fn(|context| {
                 peer.task.register(context.waker());
                 if peer.outbox.is_overflowed() {
@@ -269,10 +336,16 @@ impl LinkReader {
                 return "peer reads too slowly".into();
             }
 
-            self.bytes.reserve(if self.bytes.len() >= READ_SIZE { LARGE_READ_SIZE } else { READ_SIZE });
+            self.bytes.reserve(if self.bytes.len() >= READ_SIZE {
+                LARGE_READ_SIZE
+            } else {
+                READ_SIZE
+            });
             match stream.try_read(&mut self.bytes) {
                 Ok(0) => return "closed by peer".into(),
-                Ok(_) => peer.last_received_ms.store(self.driver.clock_ms(), Ordering::Relaxed),
+                Ok(_) => peer
+                    .last_received_ms
+                    .store(self.driver.clock_ms(), Ordering::Relaxed),
                 Err(e) if matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {}
                 Err(e) => return e.to_string(),
             }
@@ -288,7 +361,9 @@ impl LinkReader {
             let (start, mut adopted) = (consumed, false);
             while consumed - start < MAX_BYTES_PER_TURN && !turn.should_yield() && !adopted {
                 let next = frame::decode(&self.bytes[consumed..]).map_err(|e| e.to_string())?;
-                let Some((frame, length)) = next else { break };
+                let Some((frame, length)) = next else {
+                    break;
+                };
                 consumed += length;
                 match frame {
                     Frame::Adopt => adopted = true,
@@ -323,7 +398,9 @@ impl LinkReader {
 pub fn spawn_backlog_task(driver: &Arc<Driver>, peer: &Arc<Peer>) {
     let has_snapshot = peer.snapshot.lock().is_some();
     let responses = &mut *peer.responses.lock();
-    if (has_snapshot || responses.has_pending()) && !std::mem::replace(&mut responses.has_task, true) {
+    if (has_snapshot || responses.has_pending())
+        && !std::mem::replace(&mut responses.has_task, true)
+    {
         rt::spawn(send_backlog(driver.clone(), peer.clone()));
     }
 }
@@ -331,7 +408,10 @@ pub fn spawn_backlog_task(driver: &Arc<Driver>, peer: &Arc<Peer>) {
 async fn send_backlog(driver: Arc<Driver>, peer: Arc<Peer>) {
     loop {
         let mut turn = TurnContext::new(Now::read());
-        let has_more = driver.servers.peers.send_backlog(&driver.hub, &peer, &mut turn);
+        let has_more = driver
+            .servers
+            .peers
+            .send_backlog(&driver.hub, &peer, &mut turn);
         driver.writer.finish_turn(turn).await;
         if !has_more {
             // Work that was queued in the meantime needs a new task.
@@ -359,7 +439,10 @@ async fn write_all(socket: &Socket, mut bytes: &[u8]) -> io::Result<()> {
 }
 
 /// Reads one handshake message, leaving any bytes that follow it in `received`.
-async fn read_message(socket: &Socket, received: &mut Vec<u8>) -> Result<Vec<u8>, handshake::HandshakeError> {
+async fn read_message(
+    socket: &Socket,
+    received: &mut Vec<u8>,
+) -> Result<Vec<u8>, handshake::HandshakeError> {
     let mut buffer = [0; 1024];
     loop {
         if let Some(message) = handshake::take_message(received)? {

@@ -7,11 +7,11 @@
 use crate::cluster::Member;
 use bytes::{Buf, BufMut};
 use foca::{Header, Message, State};
-use hubbub_shared::protocol::limits::MAX_NAME_BYTES;
 use hubbub_shared::names::ClientName;
+use hubbub_shared::protocol::limits::MAX_NAME_BYTES;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use uuid::Uuid;
 
 /// The maximum length of a version string. Enough for `10.20.30-release.4+build`.
@@ -31,7 +31,11 @@ impl Identity {
     pub(super) fn new(mut member: Member) -> Identity {
         member.peer_addr = canonical_addr(member.peer_addr);
         member.client_addr = canonical_addr(member.client_addr);
-        Identity { addr: member.peer_addr, member: Arc::new(member), left: false }
+        Identity {
+            addr: member.peer_addr,
+            member: Arc::new(member),
+            left: false,
+        }
     }
 
     /// Returns an identity for contacting an address whose member is not yet known.
@@ -41,8 +45,20 @@ impl Identity {
 
     fn from_key(id: Uuid, generation: u16, addr: SocketAddr) -> Identity {
         let (name, version) = (String::new(), String::new());
-        let member = Member { id, generation, name, pid: 0, client_addr: addr, peer_addr: addr, version };
-        Identity { member: Arc::new(member), addr, left: false }
+        let member = Member {
+            id,
+            generation,
+            name,
+            pid: 0,
+            client_addr: addr,
+            peer_addr: addr,
+            version,
+        };
+        Identity {
+            member: Arc::new(member),
+            addr,
+            left: false,
+        }
     }
 
     fn precedence(&self) -> (Uuid, u16) {
@@ -68,7 +84,10 @@ impl foca::Identity for Identity {
 
     fn renew(&self) -> Option<Self> {
         let generation = self.member.generation.checked_add(1)?;
-        Some(Identity::new(Member { generation, ..(*self.member).clone() }))
+        Some(Identity::new(Member {
+            generation,
+            ..(*self.member).clone()
+        }))
     }
 
     fn addr(&self) -> SocketAddr {
@@ -153,7 +172,10 @@ impl Codec {
 
     fn put_full(&self, id: &Identity, buf: &mut impl BufMut) -> Result<(), CodecError> {
         let m = &*id.member;
-        let version = m.version.get(..m.version.len().min(MAX_VERSION_BYTES)).unwrap_or_default();
+        let version = m
+            .version
+            .get(..m.version.len().min(MAX_VERSION_BYTES))
+            .unwrap_or_default();
         if m.name.len() > MAX_NAME_BYTES {
             return Err(CodecError("name too long"));
         }
@@ -162,7 +184,9 @@ impl Codec {
         }
 
         let same_ip = m.client_addr.ip() == m.peer_addr.ip();
-        let flag = |on: bool, flag: u8| if on { flag } else { 0 };
+        let flag = |on: bool, flag: u8| {
+            if on { flag } else { 0 }
+        };
         buf.put_u8(
             flag(m.peer_addr.is_ipv6(), V6_PEER)
                 | flag(m.client_addr.is_ipv6(), V6_CLIENT)
@@ -187,12 +211,23 @@ impl Codec {
     fn get_full(&self, buf: &mut impl Buf) -> Result<Identity, CodecError> {
         ensure_remaining(buf, 1 + 16 + 2 + 4)?;
         let flags = buf.get_u8();
-        let (id, generation, pid) = (Uuid::from_u128(buf.get_u128()), buf.get_u16(), buf.get_u32());
+        let (id, generation, pid) = (
+            Uuid::from_u128(buf.get_u128()),
+            buf.get_u16(),
+            buf.get_u32(),
+        );
         let peer_ip = get_ip(buf, flags & V6_PEER != 0)?;
         let peer_addr = SocketAddr::new(peer_ip, get_port(buf)?);
-        let client_ip = if flags & SAME_IP != 0 { peer_ip } else { get_ip(buf, flags & V6_CLIENT != 0)? };
+        let client_ip = if flags & SAME_IP != 0 {
+            peer_ip
+        } else {
+            get_ip(buf, flags & V6_CLIENT != 0)?
+        };
         let client_addr = SocketAddr::new(client_ip, get_port(buf)?);
-        let (name, version) = (get_text(buf, MAX_NAME_BYTES)?, get_text(buf, MAX_VERSION_BYTES)?);
+        let (name, version) = (
+            get_text(buf, MAX_NAME_BYTES)?,
+            get_text(buf, MAX_VERSION_BYTES)?,
+        );
 
         self.check_addr(peer_addr)?;
         if id.is_nil() || ClientName::parse(&name).is_err() {
@@ -201,7 +236,15 @@ impl Codec {
         if !version.bytes().all(|b| b.is_ascii_graphic()) {
             return Err(CodecError("version is not printable ASCII"));
         }
-        Ok(Identity::new(Member { id, generation, name, pid, client_addr, peer_addr, version }))
+        Ok(Identity::new(Member {
+            id,
+            generation,
+            name,
+            pid,
+            client_addr,
+            peer_addr,
+            version,
+        }))
     }
 
     fn put_key(id: &Identity, buf: &mut impl BufMut) -> Result<(), CodecError> {
@@ -245,7 +288,11 @@ impl Codec {
 impl foca::Codec<Identity> for Codec {
     type Error = CodecError;
 
-    fn encode_header(&mut self, header: &Header<Identity>, mut buf: impl BufMut) -> Result<(), CodecError> {
+    fn encode_header(
+        &mut self,
+        header: &Header<Identity>,
+        mut buf: impl BufMut,
+    ) -> Result<(), CodecError> {
         self.put_full(&header.src, &mut buf)?;
         if buf.remaining_mut() < 2 + 2 * Self::MAX_KEY_LEN + 2 {
             return Err(CodecError("packet is full"));
@@ -255,10 +302,22 @@ impl foca::Codec<Identity> for Codec {
         let (kind, third_party, number) = match &header.message {
             Message::Ping(number) => (0, None, *number),
             Message::Ack(number) => (1, None, *number),
-            Message::PingReq { target, probe_number } => (2, Some(target), *probe_number),
-            Message::IndirectPing { origin, probe_number } => (3, Some(origin), *probe_number),
-            Message::IndirectAck { target, probe_number } => (4, Some(target), *probe_number),
-            Message::ForwardedAck { origin, probe_number } => (5, Some(origin), *probe_number),
+            Message::PingReq {
+                target,
+                probe_number,
+            } => (2, Some(target), *probe_number),
+            Message::IndirectPing {
+                origin,
+                probe_number,
+            } => (3, Some(origin), *probe_number),
+            Message::IndirectAck {
+                target,
+                probe_number,
+            } => (4, Some(target), *probe_number),
+            Message::ForwardedAck {
+                origin,
+                probe_number,
+            } => (5, Some(origin), *probe_number),
             Message::Announce => (6, None, 0),
             Message::Feed => (7, None, 0),
             Message::Gossip => (8, None, 0),
@@ -281,10 +340,22 @@ impl foca::Codec<Identity> for Codec {
         let message = match kind {
             0 => Message::Ping(probe_number),
             1 => Message::Ack(probe_number),
-            2 => Message::PingReq { target: third_party()?, probe_number },
-            3 => Message::IndirectPing { origin: third_party()?, probe_number },
-            4 => Message::IndirectAck { target: third_party()?, probe_number },
-            5 => Message::ForwardedAck { origin: third_party()?, probe_number },
+            2 => Message::PingReq {
+                target: third_party()?,
+                probe_number,
+            },
+            3 => Message::IndirectPing {
+                origin: third_party()?,
+                probe_number,
+            },
+            4 => Message::IndirectAck {
+                target: third_party()?,
+                probe_number,
+            },
+            5 => Message::ForwardedAck {
+                origin: third_party()?,
+                probe_number,
+            },
             6 => Message::Announce,
             7 => Message::Feed,
             8 => Message::Gossip,
@@ -292,10 +363,19 @@ impl foca::Codec<Identity> for Codec {
             10 => Message::TurnUndead,
             _ => return Err(CodecError("unknown message kind")),
         };
-        Ok(Header { src, src_incarnation, dst, message })
+        Ok(Header {
+            src,
+            src_incarnation,
+            dst,
+            message,
+        })
     }
 
-    fn encode_member(&mut self, member: &foca::Member<Identity>, mut buf: impl BufMut) -> Result<(), CodecError> {
+    fn encode_member(
+        &mut self,
+        member: &foca::Member<Identity>,
+        mut buf: impl BufMut,
+    ) -> Result<(), CodecError> {
         let id = member.id();
         if buf.remaining_mut() < 3 {
             return Err(CodecError("packet is full"));
@@ -334,15 +414,30 @@ mod tests {
 
     fn codec() -> Codec {
         let local_addr = SocketAddr::from(([10, 0, 0, 1], 7001));
-        Codec { local_addr, run_id: Uuid::from_u128(1), loopback_only: false, leaving: Arc::default() }
+        Codec {
+            local_addr,
+            run_id: Uuid::from_u128(1),
+            loopback_only: false,
+            leaving: Arc::default(),
+        }
     }
 
     fn member(name: &str, peer: &str, client: &str) -> Identity {
-        let (peer_addr, client_addr) =
-            (peer.parse().expect("valid address"), client.parse().expect("valid address"));
+        let (peer_addr, client_addr) = (
+            peer.parse().expect("valid address"),
+            client.parse().expect("valid address"),
+        );
         let (id, version) = (Uuid::from_u128(7), "0.1.0".to_owned());
         let name = name.to_owned();
-        Identity::new(Member { id, generation: 3, name, pid: 4, client_addr, peer_addr, version })
+        Identity::new(Member {
+            id,
+            generation: 3,
+            name,
+            pid: 4,
+            client_addr,
+            peer_addr,
+            version,
+        })
     }
 
     #[test]
@@ -357,9 +452,16 @@ mod tests {
             id.left = true;
             let mut bytes = Vec::new();
             let update = foca::Member::new(id.clone(), 9, State::Down);
-            codec().encode_member(&update, &mut bytes).expect("buffer is unbounded");
-            let decoded = codec().decode_member(&bytes[..]).expect("encoding is valid");
-            assert_eq!((decoded.incarnation(), decoded.state(), decoded.id().left), (9, State::Down, true));
+            codec()
+                .encode_member(&update, &mut bytes)
+                .expect("buffer is unbounded");
+            let decoded = codec()
+                .decode_member(&bytes[..])
+                .expect("encoding is valid");
+            assert_eq!(
+                (decoded.incarnation(), decoded.state(), decoded.id().left),
+                (9, State::Down, true)
+            );
             assert_eq!(*decoded.id().member, *id.member);
             for length in 0..bytes.len() {
                 assert!(codec().decode_member(&bytes[..length]).is_err());
@@ -381,7 +483,9 @@ mod tests {
         ] {
             let mut bytes = Vec::new();
             let update = foca::Member::alive(member(name, peer, "10.0.0.2:7000"));
-            codec().encode_member(&update, &mut bytes).expect("buffer is unbounded");
+            codec()
+                .encode_member(&update, &mut bytes)
+                .expect("buffer is unbounded");
             assert!(codec().decode_member(&bytes[..]).is_err(), "{name} {peer}");
         }
         let long = foca::Member::alive(member(&"x".repeat(33), "10.0.0.2:1", "10.0.0.2:7000"));

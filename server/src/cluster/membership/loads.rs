@@ -76,9 +76,17 @@ impl<T> BroadcastHandler<T> for LoadHandler {
     type Key = LoadKey;
     type Error = InvalidLoad;
 
-    fn receive_item(&mut self, data: &[u8], _sender: Option<&T>) -> Result<Option<LoadKey>, InvalidLoad> {
+    fn receive_item(
+        &mut self,
+        data: &[u8],
+        _sender: Option<&T>,
+    ) -> Result<Option<LoadKey>, InvalidLoad> {
         let (run_id, load) = decode(data).ok_or(InvalidLoad)?;
-        Ok(self.0.lock().update(run_id, load).then_some(LoadKey(run_id)))
+        Ok(self
+            .0
+            .lock()
+            .update(run_id, load)
+            .then_some(LoadKey(run_id)))
     }
 }
 
@@ -100,11 +108,31 @@ fn decode(mut data: &[u8]) -> Option<(Uuid, Load)> {
         return None;
     }
     let run_id = Uuid::from_u128(data.get_u128());
-    let (seq, clients, max_clients, channels) =
-        (data.get_u32(), data.get_u32(), data.get_u32(), data.get_u32());
-    let (queued, cpu, uptime_s, draining) =
-        (data.get_u64(), data.get_u16(), data.get_u32(), data.get_u8() != 0);
-    Some((run_id, Load { seq, clients, max_clients, channels, queued, cpu, uptime_s, draining }))
+    let (seq, clients, max_clients, channels) = (
+        data.get_u32(),
+        data.get_u32(),
+        data.get_u32(),
+        data.get_u32(),
+    );
+    let (queued, cpu, uptime_s, draining) = (
+        data.get_u64(),
+        data.get_u16(),
+        data.get_u32(),
+        data.get_u8() != 0,
+    );
+    Some((
+        run_id,
+        Load {
+            seq,
+            clients,
+            max_clients,
+            channels,
+            queued,
+            cpu,
+            uptime_s,
+            draining,
+        },
+    ))
 }
 
 #[cfg(test)]
@@ -115,13 +143,32 @@ mod tests {
     fn latest_report_wins_and_pending_reports_are_bounded() {
         let mut loads = LoadTable::default();
         let run_id = Uuid::from_u128(7);
-        assert!(loads.update(run_id, Load { seq: 2, clients: 5, ..Load::default() }));
-        assert!(!loads.update(run_id, Load { seq: 1, ..Load::default() }));
+        assert!(loads.update(
+            run_id,
+            Load {
+                seq: 2,
+                clients: 5,
+                ..Load::default()
+            }
+        ));
+        assert!(!loads.update(
+            run_id,
+            Load {
+                seq: 1,
+                ..Load::default()
+            }
+        ));
         assert_eq!(loads.get(run_id), Load::default(), "not a member yet");
         loads.add_member(run_id);
         assert_eq!(loads.get(run_id).clients, 5);
         for n in 0..10_000 {
-            assert!(loads.update(Uuid::from_u128(1000 + n), Load { seq: 1, ..Load::default() }));
+            assert!(loads.update(
+                Uuid::from_u128(1000 + n),
+                Load {
+                    seq: 1,
+                    ..Load::default()
+                }
+            ));
             assert!(loads.pending.len() <= 1 + MAX_PENDING);
         }
         assert_eq!(loads.get(run_id).clients, 5);

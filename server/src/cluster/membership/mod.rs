@@ -12,15 +12,17 @@
 //! - Seeds and former members are contacted periodically, which heals partitions.
 //! - A server that leaves gracefully marks its `Down` update, which distinguishes it from a failure.
 
-pub mod member;
-mod swim;
 mod codec;
 mod loads;
+pub mod member;
 mod roster;
+mod swim;
 mod timers;
 mod types;
 
-use super::crypto::{started_ms, KeyRing, PacketHeader, PacketError, ReplayFilter, PACKET_HEADER_LEN, SEAL_OVERHEAD};
+use super::crypto::{
+    KeyRing, PACKET_HEADER_LEN, PacketError, PacketHeader, ReplayFilter, SEAL_OVERHEAD, started_ms,
+};
 use super::{Load, Member};
 use bytes::{Buf, BufMut};
 use codec::{Codec, Identity};
@@ -34,10 +36,10 @@ use roster::Roster;
 use std::collections::{BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::num::{NonZeroU8, NonZeroUsize};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
-use timers::{BufferedRuntime, Notice, Timers, TimerKind};
+use timers::{BufferedRuntime, Notice, TimerKind, Timers};
 use uuid::Uuid;
 
 pub use types::{Effect, Event, MemberRef, Settings, State, Traffic};
@@ -106,7 +108,10 @@ pub struct Membership {
 fn foca_config(max_data: usize) -> Config {
     let every = |ms, members| {
         let num_members = NonZeroUsize::new(members).expect("count is non-zero");
-        Some(PeriodicParams { frequency: Duration::from_millis(ms), num_members })
+        Some(PeriodicParams {
+            frequency: Duration::from_millis(ms),
+            num_members,
+        })
     };
     Config {
         probe_period: PROBE_PERIOD,
@@ -135,7 +140,11 @@ impl Membership {
     ///
     /// `me` must have addresses that peers can reach and a name that is a valid client name.
     pub fn new(me: Member, settings: Settings, now: Now) -> Self {
-        let Settings { seed, keys, max_packet } = settings;
+        let Settings {
+            seed,
+            keys,
+            max_packet,
+        } = settings;
         let identity = Identity::new(me);
         let me = identity.member.clone();
         let max_packet = max_packet.clamp(MIN_PACKET_LIMIT, 65_507);
@@ -156,7 +165,13 @@ impl Membership {
         };
         let foca_rng = StdRng::seed_from_u64(rng.random());
         let handler = LoadHandler(loads.clone());
-        let foca = Foca::with_custom_broadcast(identity.clone(), config.clone(), foca_rng, codec(), handler);
+        let foca = Foca::with_custom_broadcast(
+            identity.clone(),
+            config.clone(),
+            foca_rng,
+            codec(),
+            handler,
+        );
 
         let mut timers = Timers::default();
         timers.add(now.instant + SEED_PERIOD, TimerKind::ContactSeeds);
@@ -208,12 +223,21 @@ impl Membership {
 
     /// Adds members that were discovered outside gossip, without broadcasting them.
     pub fn add_members(&mut self, now: Now, members: impl IntoIterator<Item = Member>) {
-        let members = members.into_iter().map(|member| foca::Member::alive(Identity::new(member)));
-        let _ = self.with_foca(now, |foca, runtime| foca.apply_many(members.take(MAX_MEMBERS), false, runtime));
+        let members = members
+            .into_iter()
+            .map(|member| foca::Member::alive(Identity::new(member)));
+        let _ = self.with_foca(now, |foca, runtime| {
+            foca.apply_many(members.take(MAX_MEMBERS), false, runtime)
+        });
     }
 
     /// Processes a gossip packet and updates the traffic counters.
-    pub fn handle_packet(&mut self, now: Now, from: SocketAddr, packet: &[u8]) -> Result<(), PacketError> {
+    pub fn handle_packet(
+        &mut self,
+        now: Now,
+        from: SocketAddr,
+        packet: &[u8],
+    ) -> Result<(), PacketError> {
         self.traffic.packets_in += 1;
         self.traffic.bytes_in += packet.len() as u64;
         let result = self.process_packet(now, from, packet);
@@ -221,7 +245,12 @@ impl Membership {
         result
     }
 
-    fn process_packet(&mut self, now: Now, from: SocketAddr, packet: &[u8]) -> Result<(), PacketError> {
+    fn process_packet(
+        &mut self,
+        now: Now,
+        from: SocketAddr,
+        packet: &[u8],
+    ) -> Result<(), PacketError> {
         if self.has_left {
             return Err(PacketError::Left);
         }
@@ -239,7 +268,9 @@ impl Membership {
         self.replay_filter.admit(header, now.unix_ms)?;
 
         self.timers.compensate_for_lag(now.instant);
-        if self.foca.iter_membership_state().len() >= MAX_MEMBERS && self.mentions_unknown_members(&data) {
+        if self.foca.iter_membership_state().len() >= MAX_MEMBERS
+            && self.mentions_unknown_members(&data)
+        {
             return Err(PacketError::TooManyMembers);
         }
         match self.with_foca(now, |foca, runtime| foca.handle_data(&data, runtime)) {
@@ -252,8 +283,14 @@ impl Membership {
     /// Returns `true` if a packet is from or about a member that is not yet known. Returns `false`
     /// if its header is malformed.
     fn mentions_unknown_members(&mut self, mut data: &[u8]) -> bool {
-        let known: BTreeSet<_> = self.foca.iter_membership_state().map(|m| m.id().addr).collect();
-        let Ok(header) = self.codec.decode_header(&mut data) else { return false };
+        let known: BTreeSet<_> = self
+            .foca
+            .iter_membership_state()
+            .map(|m| m.id().addr)
+            .collect();
+        let Ok(header) = self.codec.decode_header(&mut data) else {
+            return false;
+        };
         let update_count = if data.len() < 2 { 0 } else { data.get_u16() };
         let updates = (0..update_count).map_while(|_| self.codec.decode_member(&mut data).ok());
         let is_unknown = |id: &Identity| id.addr != self.me.peer_addr && !known.contains(&id.addr);
@@ -271,7 +308,8 @@ impl Membership {
                 TimerKind::RequestMembers => self.request_members(now),
                 TimerKind::ContactSeeds => {
                     self.contact_seeds(now);
-                    self.timers.add(now.instant + SEED_PERIOD, TimerKind::ContactSeeds);
+                    self.timers
+                        .add(now.instant + SEED_PERIOD, TimerKind::ContactSeeds);
                 }
                 TimerKind::BroadcastLoad => self.broadcast_load(now),
             }
@@ -281,13 +319,20 @@ impl Membership {
     fn handle_foca_timer(&mut self, now: Now, timer: Timer<Identity>) {
         // Drop the timer if the suspicion was refuted. Otherwise foca would notify the member that
         // it is down.
-        if let Timer::ChangeSuspectToDown { member_id, incarnation, .. } = &timer {
-            let is_unrefuted = |m: &foca::Member<_>| m.id() == member_id && m.incarnation() == *incarnation;
+        if let Timer::ChangeSuspectToDown {
+            member_id,
+            incarnation,
+            ..
+        } = &timer
+        {
+            let is_unrefuted =
+                |m: &foca::Member<_>| m.id() == member_id && m.incarnation() == *incarnation;
             if !self.foca.iter_members().any(is_unrefuted) {
                 return;
             }
         }
-        let is_probe = matches!(&timer, Timer::ProbeRandomMember(token) if *token == self.timer_token);
+        let is_probe =
+            matches!(&timer, Timer::ProbeRandomMember(token) if *token == self.timer_token);
         self.probe_failed = false;
         // foca returns an error for late timers, but recovers automatically.
         let _ = self.with_foca(now, |foca, runtime| foca.handle_timer(timer, runtime));
@@ -309,7 +354,10 @@ impl Membership {
             return;
         }
         let urgent = load.draining && !self.load.draining;
-        self.load = Load { seq: self.load.seq, ..load };
+        self.load = Load {
+            seq: self.load.seq,
+            ..load
+        };
         if urgent {
             self.last_load_broadcast = None;
         }
@@ -318,8 +366,14 @@ impl Membership {
 
     fn schedule_load_broadcast(&mut self, now: Now) {
         let members = u32::try_from(self.foca.num_members()).unwrap_or(u32::MAX);
-        let period = LOAD_PERIOD_PER_MEMBER.saturating_mul(members).max(MIN_LOAD_PERIOD);
-        match self.last_load_broadcast.map(|at| at + period).filter(|due| *due > now.instant) {
+        let period = LOAD_PERIOD_PER_MEMBER
+            .saturating_mul(members)
+            .max(MIN_LOAD_PERIOD);
+        match self
+            .last_load_broadcast
+            .map(|at| at + period)
+            .filter(|due| *due > now.instant)
+        {
             None => self.broadcast_load(now),
             Some(_) if self.load_broadcast_scheduled => {}
             Some(due) => {
@@ -353,12 +407,16 @@ impl Membership {
             return;
         }
         self.timers.compensate_for_lag(now.instant);
-        let Some((identity, incarnation, state)) = self.find_live(id) else { return };
+        let Some((identity, incarnation, state)) = self.find_live(id) else {
+            return;
+        };
         if state == foca::State::Suspect && self.pinged_suspects.contains(&identity.addr) {
             return; // already suspected
         }
         let suspect = foca::Member::new(identity.clone(), incarnation, foca::State::Suspect);
-        let _ = self.with_foca(now, |foca, runtime| foca.apply_many([suspect].into_iter(), true, runtime));
+        let _ = self.with_foca(now, |foca, runtime| {
+            foca.apply_many([suspect].into_iter(), true, runtime)
+        });
         let timeout = self.config.suspect_to_down_after;
         self.begin_suspicion(now, identity, incarnation, timeout);
     }
@@ -367,9 +425,13 @@ impl Membership {
     /// connections.
     pub fn mark_dead(&mut self, now: Now, id: Uuid) {
         self.timers.compensate_for_lag(now.instant);
-        let Some((identity, incarnation, _)) = self.find_live(id) else { return };
+        let Some((identity, incarnation, _)) = self.find_live(id) else {
+            return;
+        };
         let down = foca::Member::new(identity, incarnation, foca::State::Down);
-        let _ = self.with_foca(now, |foca, runtime| foca.apply_many([down].into_iter(), true, runtime));
+        let _ = self.with_foca(now, |foca, runtime| {
+            foca.apply_many([down].into_iter(), true, runtime)
+        });
     }
 
     fn find_live(&self, id: Uuid) -> Option<(Identity, foca::Incarnation, foca::State)> {
@@ -406,7 +468,12 @@ impl Membership {
     /// Returns all other members, including those that left or died within the last hour.
     pub fn members(&self) -> impl Iterator<Item = MemberRef<'_>> {
         let is_suspect = |m: &&foca::Member<Identity>| m.state() == foca::State::Suspect;
-        let suspects: BTreeSet<_> = self.foca.iter_members().filter(is_suspect).map(|m| m.id().addr).collect();
+        let suspects: BTreeSet<_> = self
+            .foca
+            .iter_members()
+            .filter(is_suspect)
+            .map(|m| m.id().addr)
+            .collect();
         self.roster.iter().map(move |entry| {
             let load = self.loads.lock().get(entry.member.id);
             let state = match entry.state {
@@ -414,7 +481,11 @@ impl Membership {
                 State::Down if load.draining => State::Left,
                 state => state,
             };
-            MemberRef { member: &entry.member, state, load }
+            MemberRef {
+                member: &entry.member,
+                state,
+                load,
+            }
         })
     }
 

@@ -40,8 +40,13 @@ impl Roster {
                 return None;
             }
         }
-        self.departed.retain(|entry| entry.member.id != id.member.id);
-        let entry = Entry { member: id.member.clone(), state: State::Alive, since: now };
+        self.departed
+            .retain(|entry| entry.member.id != id.member.id);
+        let entry = Entry {
+            member: id.member.clone(),
+            state: State::Alive,
+            since: now,
+        };
         self.live.insert(id.addr, entry);
         Some(Event::Up((*id.member).clone()))
     }
@@ -54,19 +59,36 @@ impl Roster {
         left: bool,
         now: Instant,
     ) -> (Option<Event>, Option<Uuid>) {
-        let Some(mut entry) = self.live.remove(&addr) else { return (None, None) };
+        let Some(mut entry) = self.live.remove(&addr) else {
+            return (None, None);
+        };
         let member = (*entry.member).clone();
         entry.state = if left { State::Left } else { State::Down };
         entry.since = now;
         self.departed.push_back(entry);
-        let evicted = if self.departed.len() > MAX_DEPARTED { self.departed.pop_front() } else { None };
-        (Some(Event::Down { member, left }), evicted.map(|entry| entry.member.id))
+        let evicted = if self.departed.len() > MAX_DEPARTED {
+            self.departed.pop_front()
+        } else {
+            None
+        };
+        (
+            Some(Event::Down { member, left }),
+            evicted.map(|entry| entry.member.id),
+        )
     }
 
     /// Removes the oldest departed member if its retention has expired, and returns its run ID.
     pub(super) fn pop_expired(&mut self, now: Instant) -> Option<Uuid> {
-        let is_expired = self.departed.front().is_some_and(|entry| now >= entry.since + DEPARTED_RETENTION);
-        if is_expired { self.departed.pop_front() } else { None }.map(|entry| entry.member.id)
+        let is_expired = self
+            .departed
+            .front()
+            .is_some_and(|entry| now >= entry.since + DEPARTED_RETENTION);
+        if is_expired {
+            self.departed.pop_front()
+        } else {
+            None
+        }
+        .map(|entry| entry.member.id)
     }
 
     pub(super) fn live_at(&self, addr: SocketAddr) -> Option<&Entry> {

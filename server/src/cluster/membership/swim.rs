@@ -18,7 +18,11 @@ impl Membership {
         for (timer, after) in std::mem::take(&mut self.runtime.timers) {
             self.timer_token = timers::token(&timer).unwrap_or(self.timer_token);
             match timer {
-                Timer::ChangeSuspectToDown { member_id, incarnation, .. } => {
+                Timer::ChangeSuspectToDown {
+                    member_id,
+                    incarnation,
+                    ..
+                } => {
                     self.begin_suspicion(now, member_id, incarnation, after);
                 }
                 timer => self.timers.add(now.instant + after, TimerKind::Foca(timer)),
@@ -33,7 +37,8 @@ impl Membership {
                 Notice::Renamed(new) => has_new_member |= self.on_member_renamed(now, &new),
                 Notice::Rejoined(id) => {
                     self.me = id.member;
-                    self.effects.push_back(Effect::Event(Event::Rejoined((*self.me).clone())));
+                    self.effects
+                        .push_back(Effect::Event(Event::Rejoined((*self.me).clone())));
                     self.schedule_member_request(now);
                 }
                 Notice::ProbeFailed => {
@@ -64,7 +69,9 @@ impl Membership {
     }
 
     fn on_member_down(&mut self, now: Now, addr: SocketAddr, announced_leave: bool) {
-        let Some(run_id) = self.roster.live_at(addr).map(|entry| entry.member.id) else { return };
+        let Some(run_id) = self.roster.live_at(addr).map(|entry| entry.member.id) else {
+            return;
+        };
         let left = announced_leave || self.loads.lock().get(run_id).draining;
         let (event, evicted) = self.roster.mark_down(addr, left, now.instant);
         self.effects.extend(event.map(Effect::Event));
@@ -76,7 +83,11 @@ impl Membership {
     /// Handles a new identity at a known address: a new process, or a new generation of the same
     /// one. Returns `true` if it is a new member.
     fn on_member_renamed(&mut self, now: Now, new: &Identity) -> bool {
-        if self.roster.live_at(new.addr).is_some_and(|entry| entry.member.id != new.member.id) {
+        if self
+            .roster
+            .live_at(new.addr)
+            .is_some_and(|entry| entry.member.id != new.member.id)
+        {
             self.on_member_down(now, new.addr, false);
         }
         self.foca.iter_members().any(|m| m.id() == new) && self.on_member_up(now, new)
@@ -111,12 +122,18 @@ impl Membership {
             return;
         }
         // Drop the packet if the OS cannot supply a nonce; the next attempt may succeed.
-        let Some(nonce) = self.nonce() else { return };
+        let Some(nonce) = self.nonce() else {
+            return;
+        };
         self.sequence += 1;
         // Use the wall clock, since the monotonic clock stops while the host is suspended.
         let seconds = now.unix_ms.saturating_sub(self.started_ms) / 1000;
         let seconds = u32::try_from(seconds.max(0)).unwrap_or(u32::MAX);
-        let header = PacketHeader { run_id: self.me.id, seconds, sequence: self.sequence };
+        let header = PacketHeader {
+            run_id: self.me.id,
+            seconds,
+            sequence: self.sequence,
+        };
         let packet = self.keys.seal_packet(nonce, header, data);
         self.traffic.packets_out += 1;
         self.traffic.bytes_out += packet.len() as u64;
@@ -142,8 +159,15 @@ impl Membership {
         timeout: Duration,
     ) {
         let addr = member_id.addr;
-        let timer = Timer::ChangeSuspectToDown { member_id, incarnation, token: self.timer_token };
-        self.timers.add(now.instant + self.timers.health.scale(timeout), TimerKind::Foca(timer));
+        let timer = Timer::ChangeSuspectToDown {
+            member_id,
+            incarnation,
+            token: self.timer_token,
+        };
+        self.timers.add(
+            now.instant + self.timers.health.scale(timeout),
+            TimerKind::Foca(timer),
+        );
         if self.pinged_suspects.insert(addr) {
             self.ping_suspect(now, addr);
         }
@@ -172,7 +196,10 @@ impl Membership {
         if encoded.is_ok() {
             self.transmit(now, addr, &data);
         }
-        self.timers.add(now.instant + SUSPECT_PING_PERIOD, TimerKind::PingSuspect(addr));
+        self.timers.add(
+            now.instant + SUSPECT_PING_PERIOD,
+            TimerKind::PingSuspect(addr),
+        );
     }
 
     /// Announces this server to seeds that are not members, and prunes expired state.
@@ -197,25 +224,39 @@ impl Membership {
         let mut targets = Vec::with_capacity(MAX_SEEDS_PER_ROUND + 2);
         for _ in 0..self.seeds.len() {
             self.seeds.rotate_left(1);
-            let missing = self.seeds.back().filter(|seed| self.roster.live_at(**seed).is_none());
+            let missing = self
+                .seeds
+                .back()
+                .filter(|seed| self.roster.live_at(**seed).is_none());
             targets.extend(missing.copied().filter(|_| targets.len() < max_seeds));
         }
         if is_isolated {
-            let former_members: Vec<_> = self.foca.iter_membership_state().map(|m| m.id().addr).collect();
+            let former_members: Vec<_> = self
+                .foca
+                .iter_membership_state()
+                .map(|m| m.id().addr)
+                .collect();
             if !former_members.is_empty() {
-                targets.extend((0..2).map(|_| former_members[self.rng.random_range(0..former_members.len())]));
+                targets.extend(
+                    (0..2).map(|_| former_members[self.rng.random_range(0..former_members.len())]),
+                );
             }
         }
 
         for addr in targets {
-            let _ = self.with_foca(now, |foca, runtime| foca.announce(Identity::placeholder(addr), runtime));
+            let _ = self.with_foca(now, |foca, runtime| {
+                foca.announce(Identity::placeholder(addr), runtime)
+            });
         }
     }
 
     fn schedule_member_request(&mut self, now: Now) {
         if !self.member_request_scheduled {
             self.member_request_scheduled = true;
-            self.timers.add(now.instant + MEMBER_REQUEST_DELAY, TimerKind::RequestMembers);
+            self.timers.add(
+                now.instant + MEMBER_REQUEST_DELAY,
+                TimerKind::RequestMembers,
+            );
         }
     }
 
@@ -228,14 +269,19 @@ impl Membership {
             return self.contact_seeds(now);
         }
         let index = self.rng.random_range(0..members);
-        let Some(member) = self.foca.iter_members().nth(index).map(|m| m.id().clone()) else { return };
+        let Some(member) = self.foca.iter_members().nth(index).map(|m| m.id().clone()) else {
+            return;
+        };
         let _ = self.with_foca(now, |foca, runtime| foca.announce(member, runtime));
     }
 
     /// Drops the `RemoveDown` timers of identities that have since been replaced at their address.
     fn drop_obsolete_timers(&mut self) {
         let key = |id: &Identity| (id.addr, id.member.id, id.member.generation);
-        let down = self.foca.iter_membership_state().filter(|m| m.state() == foca::State::Down);
+        let down = self
+            .foca
+            .iter_membership_state()
+            .filter(|m| m.state() == foca::State::Down);
         let down: BTreeSet<_> = down.map(|m| key(m.id())).collect();
         self.timers.retain(|kind| match kind {
             TimerKind::Foca(Timer::RemoveDown(id)) => down.contains(&key(id)),

@@ -50,7 +50,10 @@ impl Ord for TimerEntry {
             (_, TimerKind::Foca(_)) => Ordering::Greater,
             _ => Ordering::Equal,
         };
-        self.deadline.cmp(&other.deadline).then(by_kind).then(self.seq.cmp(&other.seq))
+        self.deadline
+            .cmp(&other.deadline)
+            .then(by_kind)
+            .then(self.seq.cmp(&other.seq))
     }
 }
 
@@ -81,7 +84,11 @@ pub(super) struct Timers {
 impl Timers {
     pub(super) fn add(&mut self, deadline: Instant, kind: TimerKind) {
         self.seq += 1;
-        self.heap.push(Reverse(TimerEntry { deadline, seq: self.seq, kind }));
+        self.heap.push(Reverse(TimerEntry {
+            deadline,
+            seq: self.seq,
+            kind,
+        }));
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
@@ -111,7 +118,10 @@ impl Timers {
     /// Call this before handling any input. Postponing lets the packets that were queued during the
     /// suspension refute suspicions before they time out.
     pub(super) fn compensate_for_lag(&mut self, now: Instant) {
-        let lag = self.next_deadline().map(|at| now.saturating_duration_since(at)).unwrap_or_default();
+        let lag = self
+            .next_deadline()
+            .map(|at| now.saturating_duration_since(at))
+            .unwrap_or_default();
         let has_elapsed = |at: Option<Instant>, interval| at.is_none_or(|at| now >= at + interval);
         if lag >= OVERLOAD_LAG && has_elapsed(self.last_penalty, MIN_PENALTY_INTERVAL) {
             self.last_penalty = Some(now);
@@ -183,7 +193,9 @@ impl foca::Runtime<Identity> for BufferedRuntime {
                 Notice::Rejoined(id.clone())
             }
             Notification::ProbeFailed(..) => Notice::ProbeFailed,
-            Notification::DataReceived(header) if header.message == Message::Feed => Notice::FeedReceived,
+            Notification::DataReceived(header) if header.message == Message::Feed => {
+                Notice::FeedReceived
+            }
             Notification::DataSent(header) => return self.incarnation = header.src_incarnation,
             _ => return,
         });
@@ -217,8 +229,12 @@ mod tests {
     use super::*;
 
     fn drain_expired(timers: &mut Timers, now: Instant) -> Vec<String> {
-        let name =
-            |kind| format!("{kind:?}").chars().take_while(|c| c.is_alphanumeric() || *c == '(').collect();
+        let name = |kind| {
+            format!("{kind:?}")
+                .chars()
+                .take_while(|c| c.is_alphanumeric() || *c == '(')
+                .collect()
+        };
         std::iter::from_fn(|| timers.pop(now)).map(name).collect()
     }
 
@@ -230,10 +246,23 @@ mod tests {
         timers.add(now, TimerKind::Foca(Timer::PeriodicGossip(1)));
         timers.add(now, TimerKind::Foca(Timer::ProbeRandomMember(1)));
         timers.add(now, TimerKind::BroadcastLoad);
-        timers.add(now, TimerKind::Foca(Timer::SendIndirectProbe { probed_id, token: 1 }));
+        timers.add(
+            now,
+            TimerKind::Foca(Timer::SendIndirectProbe {
+                probed_id,
+                token: 1,
+            }),
+        );
         timers.add(now + RESUME_GRACE, TimerKind::RequestMembers);
-        let foca_first = ["Foca(SendIndirectProbe", "Foca(ProbeRandomMember(1", "Foca(PeriodicGossip(1"];
-        assert_eq!(drain_expired(&mut timers, now), [&foca_first[..], &["ContactSeeds", "BroadcastLoad"]].concat());
+        let foca_first = [
+            "Foca(SendIndirectProbe",
+            "Foca(ProbeRandomMember(1",
+            "Foca(PeriodicGossip(1",
+        ];
+        assert_eq!(
+            drain_expired(&mut timers, now),
+            [&foca_first[..], &["ContactSeeds", "BroadcastLoad"]].concat()
+        );
         assert_eq!(timers.next_deadline(), Some(now + RESUME_GRACE));
     }
 
@@ -246,7 +275,10 @@ mod tests {
         timers.compensate_for_lag(resumed);
         assert!(timers.pop(resumed).is_none());
         assert!(timers.pop(resumed + RESUME_GRACE).is_some());
-        assert_eq!(timers.next_deadline(), Some(resumed + RESUME_GRACE + Duration::from_secs(3)));
+        assert_eq!(
+            timers.next_deadline(),
+            Some(resumed + RESUME_GRACE + Duration::from_secs(3))
+        );
         assert_eq!(timers.health.0, 1);
     }
 
@@ -263,6 +295,9 @@ mod tests {
             }
         }
         assert!(fired >= 10, "{fired}");
-        assert_eq!(timers.health.scale(Duration::from_secs(1)), Duration::from_secs(5));
+        assert_eq!(
+            timers.health.scale(Duration::from_secs(1)),
+            Duration::from_secs(5)
+        );
     }
 }

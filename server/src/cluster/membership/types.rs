@@ -33,10 +33,7 @@ pub enum Event {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Effect {
     /// Send an encrypted gossip packet.
-    Send {
-        to: SocketAddr,
-        packet: Vec<u8>,
-    },
+    Send { to: SocketAddr, packet: Vec<u8> },
     /// Report a membership change.
     Event(Event),
 }

@@ -44,7 +44,13 @@ struct ServerClients {
 
 impl ClientDirectory {
     /// Inserts or updates a client. Returns `None` unless it is new or renamed.
-    pub fn set(&mut self, server: Uuid, server_name: &Arc<str>, id: &str, row: ClientRow) -> Option<Change> {
+    pub fn set(
+        &mut self,
+        server: Uuid,
+        server_name: &Arc<str>,
+        id: &str,
+        row: ClientRow,
+    ) -> Option<Change> {
         let table = self.servers.entry(server).or_insert_with(|| ServerClients {
             name: server_name.clone(),
             clients: Table::default(),
@@ -62,10 +68,20 @@ impl ClientDirectory {
             unindex(&mut self.by_name, server, old);
         }
         let owner = row.owner();
-        let entries = self.by_name.entry(fold_case(&row.name).as_ref().into()).or_default();
-        match entries.iter_mut().find(|entry| entry.server == server && entry.owner == owner) {
+        let entries = self
+            .by_name
+            .entry(fold_case(&row.name).as_ref().into())
+            .or_default();
+        match entries
+            .iter_mut()
+            .find(|entry| entry.server == server && entry.owner == owner)
+        {
             Some(entry) => entry.connections += 1,
-            None => entries.push(NameEntry { server, owner, connections: 1 }),
+            None => entries.push(NameEntry {
+                server,
+                owner,
+                connections: 1,
+            }),
         }
 
         match old {
@@ -91,19 +107,36 @@ impl ClientDirectory {
 
     /// Completes a snapshot, removing and returning the clients that it did not contain.
     pub fn end_snapshot(&mut self, server: Uuid) -> Vec<(String, ClientRow)> {
-        let Some(table) = self.servers.get_mut(&server) else { return Vec::new() };
-        let Some(received) = table.snapshot.take() else { return Vec::new() };
-        let mut stale: Vec<String> = table.clients.keys().filter(|id| !received.contains(*id)).cloned().collect();
+        let Some(table) = self.servers.get_mut(&server) else {
+            return Vec::new();
+        };
+        let Some(received) = table.snapshot.take() else {
+            return Vec::new();
+        };
+        let mut stale: Vec<String> = table
+            .clients
+            .keys()
+            .filter(|id| !received.contains(*id))
+            .cloned()
+            .collect();
         stale.sort_unstable();
-        stale.into_iter().filter_map(|id| self.remove_client(server, &id).map(|row| (id, row))).collect()
+        stale
+            .into_iter()
+            .filter_map(|id| self.remove_client(server, &id).map(|row| (id, row)))
+            .collect()
     }
 
     /// Removes a server and returns its clients.
     pub fn remove_server(&mut self, server: Uuid) -> Vec<(String, ClientRow)> {
-        let Some(table) = self.servers.get(&server) else { return Vec::new() };
+        let Some(table) = self.servers.get(&server) else {
+            return Vec::new();
+        };
         let mut ids: Vec<String> = table.clients.keys().cloned().collect();
         ids.sort_unstable();
-        let removed = ids.into_iter().filter_map(|id| self.remove_client(server, &id).map(|row| (id, row))).collect();
+        let removed = ids
+            .into_iter()
+            .filter_map(|id| self.remove_client(server, &id).map(|row| (id, row)))
+            .collect();
         self.servers.remove(&server);
         removed
     }
@@ -114,12 +147,20 @@ impl ClientDirectory {
     /// If several owners share the name on one server, the most recent wins, as in
     /// [`hubbub_hub::ClientManager::find`].
     pub fn servers_of(&self, name: &str) -> Vec<(Uuid, Arc<str>, Owner)> {
-        let entries = self.by_name.get(&*fold_case(name)).map(Vec::as_slice).unwrap_or_default();
-        let owners: BTreeMap<Uuid, &Owner> =
-            entries.iter().map(|entry| (entry.server, &entry.owner)).collect();
+        let entries = self
+            .by_name
+            .get(&*fold_case(name))
+            .map(Vec::as_slice)
+            .unwrap_or_default();
+        let owners: BTreeMap<Uuid, &Owner> = entries
+            .iter()
+            .map(|entry| (entry.server, &entry.owner))
+            .collect();
         let mut servers: Vec<_> = owners
             .into_iter()
-            .filter_map(|(id, owner)| Some((id, self.servers.get(&id)?.name.clone(), owner.clone())))
+            .filter_map(|(id, owner)| {
+                Some((id, self.servers.get(&id)?.name.clone(), owner.clone()))
+            })
             .collect();
         servers.sort_unstable_by(|a, b| a.1.cmp(&b.1));
         servers
@@ -127,14 +168,21 @@ impl ClientDirectory {
 
     /// Returns the digest of a server's client table.
     pub fn digest(&self, server: Uuid) -> u64 {
-        self.servers.get(&server).map_or(0, |table| table.clients.digest())
+        self.servers
+            .get(&server)
+            .map_or(0, |table| table.clients.digest())
     }
 }
 
 fn unindex(by_name: &mut NameIndex, server: Uuid, row: &ClientRow) {
     let (name, owner) = (fold_case(&row.name), row.owner());
-    let Some(entries) = by_name.get_mut(&*name) else { return };
-    if let Some(index) = entries.iter().position(|entry| entry.server == server && entry.owner == owner) {
+    let Some(entries) = by_name.get_mut(&*name) else {
+        return;
+    };
+    if let Some(index) = entries
+        .iter()
+        .position(|entry| entry.server == server && entry.owner == owner)
+    {
         entries[index].connections -= 1;
         if entries[index].connections == 0 {
             entries.remove(index);
@@ -150,39 +198,73 @@ mod tests {
     use super::*;
 
     fn row(name: &str) -> ClientRow {
-        ClientRow { name: name.into(), ip: [127, 0, 0, 1].into(), port: 1, since_ms: 0, account: None }
+        ClientRow {
+            name: name.into(),
+            ip: [127, 0, 0, 1].into(),
+            port: 1,
+            since_ms: 0,
+            account: None,
+        }
     }
 
     #[test]
     fn name_lookup_spans_servers_and_ignores_case() {
-        let (mut directory, alpha, beta) = (ClientDirectory::default(), Uuid::from_u128(1), Uuid::from_u128(2));
+        let (mut directory, alpha, beta) = (
+            ClientDirectory::default(),
+            Uuid::from_u128(1),
+            Uuid::from_u128(2),
+        );
         let (a, b): (Arc<str>, Arc<str>) = ("alpha".into(), "beta".into());
-        assert_eq!(directory.set(beta, &b, "1", row("Bob")), Some(Change::Opened(row("Bob"))));
+        assert_eq!(
+            directory.set(beta, &b, "1", row("Bob")),
+            Some(Change::Opened(row("Bob")))
+        );
         assert_eq!(directory.set(beta, &b, "1", row("Bob")), None);
         directory.set(alpha, &a, "2", row("bob"));
         let names = |directory: &ClientDirectory, name| -> Vec<String> {
-            directory.servers_of(name).iter().map(|(_, name, _)| name.to_string()).collect()
+            directory
+                .servers_of(name)
+                .iter()
+                .map(|(_, name, _)| name.to_string())
+                .collect()
         };
         assert_eq!(names(&directory, "BOB"), ["alpha", "beta"]);
         let renamed = directory.set(alpha, &a, "2", row("ann"));
         assert_eq!(renamed, Some(Change::Renamed("bob".into(), row("ann"))));
         assert_eq!(names(&directory, "bob"), ["beta"]);
         assert_eq!(directory.remove_client(beta, "1"), Some(row("Bob")));
-        assert!(names(&directory, "bob").is_empty() && directory.remove_client(beta, "1").is_none());
+        assert!(
+            names(&directory, "bob").is_empty() && directory.remove_client(beta, "1").is_none()
+        );
     }
 
     #[test]
     fn name_stays_indexed_until_last_connection_closes() {
-        let (mut directory, alpha, name) = (ClientDirectory::default(), Uuid::from_u128(1), Arc::from("alpha"));
+        let (mut directory, alpha, name) = (
+            ClientDirectory::default(),
+            Uuid::from_u128(1),
+            Arc::from("alpha"),
+        );
         let owners = |directory: &ClientDirectory| -> Vec<Owner> {
-            directory.servers_of("bob").into_iter().map(|(_, _, owner)| owner).collect()
+            directory
+                .servers_of("bob")
+                .into_iter()
+                .map(|(_, _, owner)| owner)
+                .collect()
         };
         let anonymous = Owner::new(None, [127, 0, 0, 1].into());
         directory.set(alpha, &name, "1", row("bob"));
         directory.set(alpha, &name, "2", row("Bob"));
         assert_eq!(owners(&directory), std::slice::from_ref(&anonymous));
-        let login = ClientRow { account: Some("bob".into()), ..row("bob") };
-        assert_eq!(directory.set(alpha, &name, "1", login), None, "the name is unchanged");
+        let login = ClientRow {
+            account: Some("bob".into()),
+            ..row("bob")
+        };
+        assert_eq!(
+            directory.set(alpha, &name, "1", login),
+            None,
+            "the name is unchanged"
+        );
         assert_eq!(owners(&directory), [Owner::Account("bob".into())]);
         directory.remove_client(alpha, "1");
         assert_eq!(owners(&directory), [anonymous]);
@@ -192,19 +274,35 @@ mod tests {
 
     #[test]
     fn snapshot_removes_only_missing_clients() {
-        let (mut directory, alpha, name) = (ClientDirectory::default(), Uuid::from_u128(1), Arc::from("alpha"));
+        let (mut directory, alpha, name) = (
+            ClientDirectory::default(),
+            Uuid::from_u128(1),
+            Arc::from("alpha"),
+        );
         for (id, client) in [("1", "ann"), ("2", "bob"), ("3", "cyd")] {
             directory.set(alpha, &name, id, row(client));
         }
         directory.begin_snapshot(alpha);
         assert_eq!(directory.set(alpha, &name, "2", row("bob")), None);
-        assert_eq!(directory.set(alpha, &name, "4", row("dan")), Some(Change::Opened(row("dan"))));
-        let removed: Vec<String> = directory.end_snapshot(alpha).into_iter().map(|(_, row)| row.name).collect();
+        assert_eq!(
+            directory.set(alpha, &name, "4", row("dan")),
+            Some(Change::Opened(row("dan")))
+        );
+        let removed: Vec<String> = directory
+            .end_snapshot(alpha)
+            .into_iter()
+            .map(|(_, row)| row.name)
+            .collect();
         assert_eq!(removed, ["ann", "cyd"]);
-        assert!(directory.end_snapshot(alpha).is_empty(), "the snapshot has already ended");
+        assert!(
+            directory.end_snapshot(alpha).is_empty(),
+            "the snapshot has already ended"
+        );
         assert_eq!(directory.remove_server(alpha).len(), 2);
         assert!(
-            directory.servers.is_empty() && directory.remove_server(alpha).is_empty() && directory.digest(alpha) == 0
+            directory.servers.is_empty()
+                && directory.remove_server(alpha).is_empty()
+                && directory.digest(alpha) == 0
         );
     }
 }

@@ -1,6 +1,7 @@
 //! Cache invalidation hints: notices that something in the database has changed.
 //!
-//! A hint carries no data, and is lost if a link is down or its sender crashes. Subscribers must also poll the database.
+//! A hint carries no data, and is lost if a link is down or its sender crashes. Subscribers must
+//! also poll the database.
 
 use event_listener::Event;
 use hubbub_store::repository::queue::QueueId;
@@ -59,7 +60,9 @@ impl Hints {
     /// Sends a hint to the subscribers on this server only.
     pub fn notify_local(&self, hint: &Hint) {
         self.subscribers.lock().retain(|(inbox, filter)| {
-            let Some(inbox) = inbox.upgrade() else { return false };
+            let Some(inbox) = inbox.upgrade() else {
+                return false;
+            };
             if filter(hint) {
                 inbox.push(hint.clone());
             }

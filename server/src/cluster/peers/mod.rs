@@ -10,27 +10,30 @@ pub mod peer;
 pub mod snapshot;
 pub mod tables;
 
-use super::rpc::responses;
 use self::directory::{Change, ClientDirectory};
-use super::link::frame::{self, Control, Frame, Row, MAX_ROWS};
 use self::hints::{Hint, Hints};
-use self::peer::{Replicas, TableKind, Peer};
+use self::peer::{Peer, Replicas, TableKind};
 use self::snapshot::Snapshot;
 use self::tables::{ClientRow, ClosedRow, Table};
+use super::link::frame::{self, Control, Frame, MAX_ROWS, Row};
+use super::rpc::responses;
 use crate::auth::AccessControl;
 use crate::rt;
-use crate::services::{Offer, RemoteServer, Services, PEER_QUERY_SERVICE};
+use crate::services::{Offer, PEER_QUERY_SERVICE, RemoteServer, Services};
 use event_listener::Event;
-use hubbub_hub::outbox::block::{Block, EncodedBlock};
 use hubbub_hub::dedup::PublishReceipt;
-use hubbub_hub::{seconds, TurnContext, Client, Hub, Now, PublishOutcome, Remote, MessageBatch, Interest, Timestamp, SysEvent, Audience};
+use hubbub_hub::outbox::block::{Block, EncodedBlock};
+use hubbub_hub::{
+    Audience, Client, Hub, Interest, MessageBatch, Now, PublishOutcome, Remote, SysEvent,
+    Timestamp, TurnContext, seconds,
+};
 use hubbub_shared::encoding::Outgoing;
+use hubbub_shared::names::{Pattern, validate_channel_name, validate_client_name};
 use hubbub_shared::protocol::limits::MAX_LINK_QUEUE_BYTES;
-use hubbub_shared::names::{validate_channel_name, validate_client_name, Pattern};
 use hubbub_shared::protocol::reply::ClientInfo;
 use parking_lot::{Mutex, RwLock};
-use serde::de::DeserializeOwned;
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
 use std::ops::Range;
@@ -119,12 +122,20 @@ impl Peers {
 
     /// Returns the linked peer with the run ID `server`.
     pub fn get(&self, server: Uuid) -> Option<Arc<Peer>> {
-        self.list.read().iter().find(|peer| peer.member.id == server).cloned()
+        self.list
+            .read()
+            .iter()
+            .find(|peer| peer.member.id == server)
+            .cloned()
     }
 
     /// Returns the origins of all linked peers.
     pub fn origins(&self) -> Vec<Arc<str>> {
-        self.list.read().iter().map(|peer| peer.origin.clone()).collect()
+        self.list
+            .read()
+            .iter()
+            .map(|peer| peer.origin.clone())
+            .collect()
     }
 
     /// Returns `true` if the server with this origin is linked.
@@ -149,8 +160,16 @@ impl Peers {
 
     /// Sends a message to the handler for `topic` on the server with origin `to`. Drops it if that
     /// server is not linked.
-    pub fn send_protocol_message(&self, to: &str, topic: &str, message: &impl Serialize, turn: &mut TurnContext) {
-        let Some(peer) = self.all().into_iter().find(|peer| *peer.origin == *to) else { return };
+    pub fn send_protocol_message(
+        &self,
+        to: &str,
+        topic: &str,
+        message: &impl Serialize,
+        turn: &mut TurnContext,
+    ) {
+        let Some(peer) = self.all().into_iter().find(|peer| *peer.origin == *to) else {
+            return;
+        };
         let body = serde_json::to_string(message).expect("protocol messages serialize to JSON");
         send(&peer, &Control::Protocol(topic.to_owned(), body), turn);
     }
@@ -165,7 +184,8 @@ impl Peers {
     pub fn activate(&self, hub: &Hub, peer: &Arc<Peer>, turn: &mut TurnContext) {
         *peer.is_active.lock() = true;
         self.interrupted.lock().remove(&peer.member.id);
-        peer.outbox.set_max(MAX_LINK_QUEUE_BYTES.max(2 * hub.limits.max_frame.max(hub.limits.max_packet)));
+        peer.outbox
+            .set_max(MAX_LINK_QUEUE_BYTES.max(2 * hub.limits.max_frame.max(hub.limits.max_packet)));
         {
             let _tables = self.local_tables.lock();
             if !self.has_links.swap(true, Ordering::AcqRel) {
@@ -178,7 +198,9 @@ impl Peers {
         let now_us = self.clock_us(turn.now);
         // Later subscriptions wait for the new peer's confirmation, so only existing ones are at
         // risk.
-        *peer.unconfirmed.lock() = local_subscribers(hub).map(|client| (client.key, (client, now_us))).collect();
+        *peer.unconfirmed.lock() = local_subscribers(hub)
+            .map(|client| (client.key, (client, now_us)))
+            .collect();
         if let Some(addr) = self.nats_addr.get() {
             send(peer, &Control::NatsAddr(*addr), turn);
         }
@@ -205,10 +227,19 @@ impl Peers {
     fn send_snapshot_chunk(&self, hub: &Hub, peer: &Arc<Peer>, turn: &mut TurnContext) {
         let mut tables = self.local_tables.lock();
         let mut snapshot = peer.snapshot.lock();
-        let Some(rows) = snapshot.as_mut().and_then(|snapshot| snapshot.next_chunk(hub, &self.services)) else {
+        let Some(rows) = snapshot
+            .as_mut()
+            .and_then(|snapshot| snapshot.next_chunk(hub, &self.services))
+        else {
             send(peer, &Control::SnapshotEnd, turn);
-            send(peer, &tables.heartbeat(hub, self.clock_us(turn.now), turn.now), turn);
-            let heartbeat = snapshot.take().and_then(|snapshot| snapshot.pending_heartbeat);
+            send(
+                peer,
+                &tables.heartbeat(hub, self.clock_us(turn.now), turn.now),
+                turn,
+            );
+            let heartbeat = snapshot
+                .take()
+                .and_then(|snapshot| snapshot.pending_heartbeat);
             if let Some(sent_us) = heartbeat {
                 acknowledge(hub, peer, sent_us, turn);
             }
@@ -217,7 +248,8 @@ impl Peers {
 
         turn.consume_budget(ROW_COST * rows.len().max(1));
         // Rows that have not been replicated yet must go to all peers.
-        let (new, existing): (Vec<Row>, Vec<Row>) = rows.into_iter().partition(|row| tables.apply(row));
+        let (new, existing): (Vec<Row>, Vec<Row>) =
+            rows.into_iter().partition(|row| tables.apply(row));
         self.broadcast_rows(&new, turn);
         if !existing.is_empty() {
             send(peer, &Control::Rows(existing), turn);
@@ -227,8 +259,15 @@ impl Peers {
     /// Records that `servers` did not confirm a subscription in time. The client receives a gap
     /// notice once they do.
     pub fn mark_unconfirmed(&self, servers: &[String], client: &Arc<Client>, now: Now) {
-        for peer in self.list.read().iter().filter(|peer| servers.iter().any(|name| **name == *peer.name)) {
-            peer.unconfirmed.lock().insert(client.key, (client.clone(), self.clock_us(now)));
+        for peer in self
+            .list
+            .read()
+            .iter()
+            .filter(|peer| servers.iter().any(|name| **name == *peer.name))
+        {
+            peer.unconfirmed
+                .lock()
+                .insert(client.key, (client.clone(), self.clock_us(now)));
         }
     }
 
@@ -253,7 +292,9 @@ impl Peers {
             }
         }
 
-        let Replicas { interest, services, .. } = std::mem::take(&mut *peer.replicas.lock());
+        let Replicas {
+            interest, services, ..
+        } = std::mem::take(&mut *peer.replicas.lock());
         self.withdraw(hub, peer, interest.keys(), services.keys());
         self.services.on_peer_lost(peer.key, hub, turn);
         self.changed.notify(usize::MAX);
@@ -267,7 +308,14 @@ impl Peers {
     }
 
     /// Removes a departed server's clients from the directory and publishes a close event for each.
-    pub fn remove_server(&self, hub: &Hub, id: Uuid, name: &str, reason: &str, turn: &mut TurnContext) {
+    pub fn remove_server(
+        &self,
+        hub: &Hub,
+        id: Uuid,
+        name: &str,
+        reason: &str,
+        turn: &mut TurnContext,
+    ) {
         let removed = self.directory.lock().remove_server(id);
         for (client_id, row) in removed {
             announce_closed(hub, name, &client_id, &row, None, reason, turn);
@@ -329,7 +377,14 @@ impl Peers {
     pub fn send_committed(&self, batch: &MessageBatch<'_>, turn: &mut TurnContext) {
         if self.has_links() {
             let mut bytes = Vec::new();
-            frame::encode_batch(batch, Audience { ungrouped: true, groups: &[] }, &mut bytes);
+            frame::encode_batch(
+                batch,
+                Audience {
+                    ungrouped: true,
+                    groups: &[],
+                },
+                &mut bytes,
+            );
             let block = EncodedBlock::new(Block::from(bytes));
             for peer in self.list.read().iter() {
                 enqueue(peer, &block, turn);
@@ -377,7 +432,13 @@ impl Peers {
     ///
     /// Frames from an inactive link are ignored, because the peer's state may already have been
     /// removed or taken over by another link.
-    pub fn handle_frame(&self, hub: &Hub, peer: &Arc<Peer>, frame: Frame<'_>, turn: &mut TurnContext) {
+    pub fn handle_frame(
+        &self,
+        hub: &Hub,
+        peer: &Arc<Peer>,
+        frame: Frame<'_>,
+        turn: &mut TurnContext,
+    ) {
         let is_active = peer.is_active.lock();
         if !*is_active {
             return;
@@ -392,7 +453,9 @@ impl Peers {
                 let server: Arc<dyn RemoteServer> = peer.clone();
                 self.services.on_peer_request(hub, &server, &request, turn);
             }
-            Frame::Response { id, result } => self.services.on_peer_reply(hub, peer.key, id, result, turn),
+            Frame::Response { id, result } => {
+                self.services.on_peer_reply(hub, peer.key, id, result, turn)
+            }
             Frame::Control(Control::Rows(rows)) => {
                 turn.consume_budget(ROW_COST * rows.len());
                 for row in rows {
@@ -419,7 +482,11 @@ impl Peers {
                 self.directory.lock().begin_snapshot(peer.member.id);
             }
             Frame::Control(Control::SnapshotEnd) => self.end_snapshot(hub, peer, turn),
-            Frame::Control(Control::Heartbeat { digests, sent_us, id_clock }) => {
+            Frame::Control(Control::Heartbeat {
+                digests,
+                sent_us,
+                id_clock,
+            }) => {
                 hub.channels.history.observe(id_clock);
                 match &mut *peer.snapshot.lock() {
                     Some(snapshot) => snapshot.pending_heartbeat = Some(sent_us),
@@ -432,7 +499,8 @@ impl Peers {
                     replicas.services.digest(),
                     self.directory.lock().digest(peer.member.id),
                 ];
-                if replicas.is_complete && replicas.snapshot.is_none() && replica_digests != digests {
+                if replicas.is_complete && replicas.snapshot.is_none() && replica_digests != digests
+                {
                     // Request only one resync. The next snapshot sets `is_complete` again.
                     replicas.is_complete = false;
                     drop(replicas);
@@ -463,8 +531,12 @@ impl Peers {
     fn apply_row(&self, hub: &Hub, peer: &Arc<Peer>, row: Row, turn: &mut TurnContext) {
         match row {
             Row::Interest(pattern, interest) => {
-                let Ok(parsed) = Pattern::parse(&pattern) else { return };
-                let interest = interest.map(retain_valid_groups).filter(|interest| !interest.is_empty());
+                let Ok(parsed) = Pattern::parse(&pattern) else {
+                    return;
+                };
+                let interest = interest
+                    .map(retain_valid_groups)
+                    .filter(|interest| !interest.is_empty());
                 {
                     let mut replicas = peer.replicas.lock();
                     replicas.record_snapshot_key(TableKind::Interest, &pattern);
@@ -489,17 +561,34 @@ impl Peers {
                 if validate_client_name(&row.name).is_err() {
                     return;
                 }
-                let change = self.directory.lock().set(peer.member.id, &peer.name, &id, row);
-                let Some(change) = change else { return };
-                let Ok(client_id) = Uuid::parse_str(&id) else { return };
+                let change = self
+                    .directory
+                    .lock()
+                    .set(peer.member.id, &peer.name, &id, row);
+                let Some(change) = change else {
+                    return;
+                };
+                let Ok(client_id) = Uuid::parse_str(&id) else {
+                    return;
+                };
                 let server = &*peer.name;
                 match &change {
                     Change::Opened(ClientRow { name, ip, port, .. }) => {
-                        let opened = SysEvent::ClientOpened { client_id, name, ip: *ip, port: *port, server };
+                        let opened = SysEvent::ClientOpened {
+                            client_id,
+                            name,
+                            ip: *ip,
+                            port: *port,
+                            server,
+                        };
                         hub.announce_for(server, &opened, turn);
                     }
                     Change::Renamed(old, row) => {
-                        let renamed = SysEvent::ClientNamed { client_id, old, name: &row.name };
+                        let renamed = SysEvent::ClientNamed {
+                            client_id,
+                            old,
+                            name: &row.name,
+                        };
                         hub.announce_for(server, &renamed, turn);
                     }
                 }
@@ -507,7 +596,15 @@ impl Peers {
             Row::Closed(id, closed) => {
                 let row = self.directory.lock().remove_client(peer.member.id, &id);
                 if let Some(row) = row {
-                    announce_closed(hub, &peer.name, &id, &row, Some(&closed), &closed.reason, turn);
+                    announce_closed(
+                        hub,
+                        &peer.name,
+                        &id,
+                        &row,
+                        Some(&closed),
+                        &closed.reason,
+                        turn,
+                    );
                 }
             }
         }
@@ -518,7 +615,15 @@ impl Peers {
         self.withdraw(hub, peer, patterns.iter(), services.iter());
         let removed = self.directory.lock().end_snapshot(peer.member.id);
         for (id, row) in removed {
-            announce_closed(hub, &peer.name, &id, &row, None, "server was out of reach", turn);
+            announce_closed(
+                hub,
+                &peer.name,
+                &id,
+                &row,
+                None,
+                "server was out of reach",
+                turn,
+            );
         }
     }
 
@@ -543,8 +648,16 @@ impl Peers {
 
 impl LocalTables {
     fn heartbeat(&self, hub: &Hub, sent_us: u64, now: Now) -> Control {
-        let digests = [self.interest.digest(), self.services.digest(), self.clients.digest()];
-        Control::Heartbeat { digests, sent_us, id_clock: hub.channels.history.next_id(now.unix_ms, 1).hlc }
+        let digests = [
+            self.interest.digest(),
+            self.services.digest(),
+            self.clients.digest(),
+        ];
+        Control::Heartbeat {
+            digests,
+            sent_us,
+            id_clock: hub.channels.history.next_id(now.unix_ms, 1).hlc,
+        }
     }
 
     /// Applies a row that is about to be sent. Returns `true` if it changed the table.
@@ -566,7 +679,11 @@ fn acknowledge(hub: &Hub, peer: &Arc<Peer>, sent_us: u64, turn: &mut TurnContext
 
 /// Returns the local clients that have subscriptions, up to the limit on gap notices.
 pub fn local_subscribers(hub: &Hub) -> impl Iterator<Item = Arc<Client>> {
-    let subscribed = hub.clients.all().into_iter().filter(|client| client.subscription_count() > 0);
+    let subscribed = hub
+        .clients
+        .all()
+        .into_iter()
+        .filter(|client| client.subscription_count() > 0);
     subscribed.take(MAX_GAP_NOTICES)
 }
 
@@ -607,7 +724,9 @@ fn local_interest(hub: &Hub, pattern: &Pattern) -> Option<Interest> {
 
 /// Drops groups that are empty or have an invalid name.
 fn retain_valid_groups(mut interest: Interest) -> Interest {
-    interest.groups.retain(|name, members| validate_client_name(name).is_ok() && *members > 0);
+    interest
+        .groups
+        .retain(|name, members| validate_client_name(name).is_ok() && *members > 0);
     interest
 }
 
@@ -633,7 +752,12 @@ fn deliver(hub: &Hub, peer: &Arc<Peer>, batch: &frame::RemoteBatch<'_>, turn: &m
     }
 
     let mut dedup = hub.dedup.lock();
-    for segment in dedup.partition(batch.channel, &batch.keys, batch.items.len(), turn.now.instant) {
+    for segment in dedup.partition(
+        batch.channel,
+        &batch.keys,
+        batch.items.len(),
+        turn.now.instant,
+    ) {
         if segment.receipt.is_some() {
             continue;
         }
@@ -641,9 +765,17 @@ fn deliver(hub: &Hub, peer: &Arc<Peer>, batch: &frame::RemoteBatch<'_>, turn: &m
         let first_seq = batch.first_seq + segment.messages.start as u64;
         let receipt = PublishReceipt {
             origin: Some(peer.origin.clone()),
-            published: PublishOutcome { first_seq, first_id: batch.first_id.after(segment.messages.start), receivers },
+            published: PublishOutcome {
+                first_seq,
+                first_id: batch.first_id.after(segment.messages.start),
+                receivers,
+            },
         };
-        let keys: Vec<_> = batch.keys.iter().filter_map(|keys| keys.slice(&segment.messages)).collect();
+        let keys: Vec<_> = batch
+            .keys
+            .iter()
+            .filter_map(|keys| keys.slice(&segment.messages))
+            .collect();
         dedup.record(batch.channel, &keys, &receipt, turn.now.instant);
     }
 }
@@ -657,7 +789,11 @@ fn deliver_range(
     turn: &mut TurnContext,
 ) -> u64 {
     let at = Timestamp::from_unix_ms(batch.at_ms);
-    let durable_origin = hub.channels.tail.origin().filter(|_| batch.first_id.position().is_some());
+    let durable_origin = hub
+        .channels
+        .tail
+        .origin()
+        .filter(|_| batch.first_id.position().is_some());
     let messages = MessageBatch {
         channel: batch.channel,
         origin: durable_origin.unwrap_or(&peer.origin),
@@ -670,7 +806,10 @@ fn deliver_range(
         previous_position: batch.previous_position,
     };
 
-    let audience = Audience { ungrouped: batch.ungrouped, groups: &batch.groups };
+    let audience = Audience {
+        ungrouped: batch.ungrouped,
+        groups: &batch.groups,
+    };
     let delivered = hub.channels.deliver(&messages, audience, turn);
     if let Some(hook) = hub.publish_hook.get() {
         hook.on_forwarded(&messages, audience, turn);
@@ -696,8 +835,11 @@ fn announce_closed(
     reason: &str,
     turn: &mut TurnContext,
 ) {
-    let Ok(client_id) = Uuid::parse_str(id) else { return };
-    let duration = Duration::from_millis(turn.now.unix_ms.saturating_sub(row.since_ms).max(0) as u64);
+    let Ok(client_id) = Uuid::parse_str(id) else {
+        return;
+    };
+    let duration =
+        Duration::from_millis(turn.now.unix_ms.saturating_sub(row.since_ms).max(0) as u64);
     let event = SysEvent::ClientClosed {
         client_id,
         name: &row.name,

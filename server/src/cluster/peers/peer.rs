@@ -1,18 +1,18 @@
 //! The per-link state of a peer: its outbox and the replicas of its tables.
 
-use crate::cluster::rpc::responses::ResponseQueue;
-use crate::cluster::link::frame;
-use crate::cluster::membership::member::Member;
 use super::snapshot::Snapshot;
 use super::tables::Table;
+use crate::cluster::link::frame;
+use crate::cluster::membership::member::Member;
+use crate::cluster::rpc::responses::ResponseQueue;
 use crate::services::{Offer, RemoteRequest, RemoteServer};
 use futures::task::AtomicWaker;
 use hubbub_hub::outbox::Outbox;
-use hubbub_hub::{Client, Remote, MessageBatch, Interest, Stream, Audience};
+use hubbub_hub::{Audience, Client, Interest, MessageBatch, Remote, Stream};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::fingerprint::Fingerprint;
-use hubbub_shared::protocol::limits::MAX_LINK_QUEUE_BYTES;
 use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_shared::protocol::limits::MAX_LINK_QUEUE_BYTES;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashSet};
 use std::net::{Shutdown, SocketAddr};
@@ -141,11 +141,15 @@ impl Replicas {
 
     /// Removes and returns the patterns and services that were not in the snapshot.
     pub fn end_snapshot(&mut self) -> (Vec<String>, Vec<String>) {
-        let Some(received) = self.snapshot.take() else { return Default::default() };
+        let Some(received) = self.snapshot.take() else {
+            return Default::default();
+        };
         self.is_complete = true;
 
         let missing = |kind: TableKind, keys: Vec<String>| -> Vec<String> {
-            keys.into_iter().filter(|key| !received.contains(&(kind, key.clone()))).collect()
+            keys.into_iter()
+                .filter(|key| !received.contains(&(kind, key.clone())))
+                .collect()
         };
         let patterns = missing(TableKind::Interest, self.interest.keys().cloned().collect());
         let services = missing(TableKind::Services, self.services.keys().cloned().collect());

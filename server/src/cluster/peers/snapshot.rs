@@ -3,10 +3,10 @@
 //! The tables can hold a million rows, so a snapshot is produced in chunks. Concurrent changes are
 //! replicated as usual.
 
-use crate::cluster::link::frame::Row;
 use super::client_row;
+use crate::cluster::link::frame::Row;
 use crate::services::Services;
-use hubbub_hub::{is_server_local, Client, Hub};
+use hubbub_hub::{Client, Hub, is_server_local};
 use hubbub_shared::names::Pattern;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -37,7 +37,10 @@ enum Stage {
 
 impl Default for Snapshot {
     fn default() -> Snapshot {
-        Snapshot { stage: Stage::Channels("".into()), pending_heartbeat: None }
+        Snapshot {
+            stage: Stage::Channels("".into()),
+            pending_heartbeat: None,
+        }
     }
 }
 
@@ -80,8 +83,12 @@ impl Snapshot {
             Stage::Services(last) => {
                 let chunk = services.offers_after(last, CHUNK_ROWS);
                 let next_stage = chunk.last().map(|(name, _)| Stage::Services(name.clone()));
-                let offered = chunk.into_iter().filter_map(|(name, offer)| Some((name, offer?)));
-                rows.extend(offered.map(|(name, offer)| Row::Service(name.to_string(), Some(offer))));
+                let offered = chunk
+                    .into_iter()
+                    .filter_map(|(name, offer)| Some((name, offer?)));
+                rows.extend(
+                    offered.map(|(name, offer)| Row::Service(name.to_string(), Some(offer))),
+                );
                 next_stage.unwrap_or_else(|| Stage::Clients(hub.clients.all().into_iter()))
             }
             Stage::Clients(clients) => {
@@ -91,7 +98,9 @@ impl Snapshot {
                 }
                 // Skip closed clients, since their `Closed` row may already have been sent.
                 let connected = chunk.iter().filter(|client| !client.is_closed());
-                rows.extend(connected.map(|client| Row::Client(client.id.to_string(), client_row(client))));
+                rows.extend(
+                    connected.map(|client| Row::Client(client.id.to_string(), client_row(client))),
+                );
                 return Some(rows);
             }
         };

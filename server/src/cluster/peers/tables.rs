@@ -4,7 +4,7 @@
 //! heartbeat verify a replica.
 
 use crate::services::Offer;
-use hubbub_hub::{Owner, Interest};
+use hubbub_hub::{Interest, Owner};
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 
@@ -115,7 +115,10 @@ pub struct Table<R> {
 
 impl<R> Default for Table<R> {
     fn default() -> Self {
-        Table { rows: HashMap::default(), digest: 0 }
+        Table {
+            rows: HashMap::default(),
+            digest: 0,
+        }
     }
 }
 
@@ -162,7 +165,10 @@ mod tests {
     use proptest::prelude::*;
 
     fn interest(ungrouped: u32) -> Interest {
-        Interest { ungrouped, ..Interest::default() }
+        Interest {
+            ungrouped,
+            ..Interest::default()
+        }
     }
 
     #[test]

@@ -5,16 +5,21 @@
 
 use crate::auth::Visibility;
 use crate::config::retention;
-use crate::services::{message_bytes, database_read_error, GatheredResponses, Lookup, Page, RetentionWindow, Services};
-use hubbub_hub::{TurnContext, Channel, Client, Hub, Record, Since, SubscriberSet, Timestamp};
-use hubbub_shared::protocol::access::SubjectKind;
+use crate::services::{
+    GatheredResponses, Lookup, Page, RetentionWindow, Services, database_read_error, message_bytes,
+};
+use hubbub_hub::{Channel, Client, Hub, Record, Since, SubscriberSet, Timestamp, TurnContext};
 use hubbub_shared::encoding::MessageRef;
-use hubbub_shared::protocol::event::Message;
-use hubbub_shared::protocol::limits::{Limits, MAX_LIST_ROWS};
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::Pattern;
+use hubbub_shared::protocol::access::SubjectKind;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
-use hubbub_shared::protocol::reply::{ChannelInfo, ChannelsReply, ClientInfo, ClientsReply, HistoryReply, Reply, ServiceInfo, ServicesReply};
+use hubbub_shared::protocol::event::Message;
+use hubbub_shared::protocol::limits::{Limits, MAX_LIST_ROWS};
+use hubbub_shared::protocol::reply::{
+    ChannelInfo, ChannelsReply, ClientInfo, ClientsReply, HistoryReply, Reply, ServiceInfo,
+    ServicesReply,
+};
 use serde::de::DeserializeOwned;
 use std::cmp::Ordering;
 use std::collections::btree_map::Entry;
@@ -46,7 +51,8 @@ const MAX_DEDUPLICATED: usize = 1_000;
 ///
 /// Each call works until the turn should yield, and returns `None` until the list is complete.
 /// `Some(None)` means that the requested channel does not exist.
-pub type Listing<T> = Box<dyn FnMut(&Hub, &Services, &mut TurnContext) -> Option<Option<T>> + Send + Sync>;
+pub type Listing<T> =
+    Box<dyn FnMut(&Hub, &Services, &mut TurnContext) -> Option<Option<T>> + Send + Sync>;
 
 /// Rows limited in number and total size. The size limit keeps a reply from overflowing the
 /// client's outbox.
@@ -59,7 +65,12 @@ pub(crate) struct BoundedRows<T> {
 
 impl<T> BoundedRows<T> {
     pub fn new(max_rows: usize) -> Self {
-        BoundedRows { rows: Vec::new(), max_rows, bytes: 0, truncated: false }
+        BoundedRows {
+            rows: Vec::new(),
+            max_rows,
+            bytes: 0,
+            truncated: false,
+        }
     }
 
     /// Adds a row if it fits, and otherwise marks the list as truncated.
@@ -86,11 +97,14 @@ impl BoundedRows<ClientInfo> {
         turn: &mut TurnContext,
     ) -> bool {
         while !self.truncated && !turn.should_yield() {
-            let Some(client) = clients.next() else { return true };
+            let Some(client) = clients.next() else {
+                return true;
+            };
             match row(&client) {
                 Some(mut row) => {
                     turn.consume_budget(ENTRY_COST * row.channels.len());
-                    row.channels.retain(|name| visibility.includes(SubjectKind::Channel, name));
+                    row.channels
+                        .retain(|name| visibility.includes(SubjectKind::Channel, name));
                     let bytes = client_bytes(&row);
                     self.push(row, bytes, &hub.limits, turn);
                 }
@@ -102,32 +116,54 @@ impl BoundedRows<ClientInfo> {
 
     fn take_reply(&mut self) -> ClientsReply {
         let clients = std::mem::take(&mut self.rows);
-        ClientsReply { clients, truncated: self.truncated, missing: Vec::new() }
+        ClientsReply {
+            clients,
+            truncated: self.truncated,
+            missing: Vec::new(),
+        }
     }
 }
 
 /// Lists the local clients in the given `state`: `open`, `closed` or `all`.
-pub fn clients(state: &str, matching: Option<String>, limit: usize, visibility: Visibility) -> Listing<ClientsReply> {
+pub fn clients(
+    state: &str,
+    matching: Option<String>,
+    limit: usize,
+    visibility: Visibility,
+) -> Listing<ClientsReply> {
     let (include_open, include_closed) = (state != "closed", state != "open");
     let mut rows = BoundedRows::new(limit.min(MAX_LIST_ROWS));
     let mut iters = None;
     Box::new(move |hub, _, turn| {
         let (open, closed) = iters.get_or_insert_with(|| {
-            let open = if include_open { hub.clients.all() } else { Vec::new() };
-            let closed = if include_closed { hub.clients.closed() } else { Vec::new() };
+            let open = if include_open {
+                hub.clients.all()
+            } else {
+                Vec::new()
+            };
+            let closed = if include_closed {
+                hub.clients.closed()
+            } else {
+                Vec::new()
+            };
             turn.consume_budget(ENTRY_COST * open.len());
             (open.into_iter(), closed.into_iter())
         });
         let now = turn.now;
         let is_listed = |name: &str| {
-            matching.as_deref().is_none_or(|pattern| glob(pattern, name)) && visibility.includes(SubjectKind::Person, name)
+            matching
+                .as_deref()
+                .is_none_or(|pattern| glob(pattern, name))
+                && visibility.includes(SubjectKind::Person, name)
         };
         let open_row = |client: &Arc<Client>| {
-            (!client.is_idle_http() && is_listed(client.name().as_str())).then(|| client.info(&hub.name, now))
+            (!client.is_idle_http() && is_listed(client.name().as_str()))
+                .then(|| client.info(&hub.name, now))
         };
-        let closed_row = |info: &Arc<ClientInfo>| is_listed(&info.name).then(|| ClientInfo::clone(info));
-        let is_done =
-            rows.fill(open, open_row, &visibility, hub, turn) && rows.fill(closed, closed_row, &visibility, hub, turn);
+        let closed_row =
+            |info: &Arc<ClientInfo>| is_listed(&info.name).then(|| ClientInfo::clone(info));
+        let is_done = rows.fill(open, open_row, &visibility, hub, turn)
+            && rows.fill(closed, closed_row, &visibility, hub, turn);
         is_done.then(|| Some(rows.take_reply()))
     })
 }
@@ -140,7 +176,9 @@ pub fn who(channel: String, visibility: Visibility) -> Listing<ClientsReply> {
     let mut receivers = None;
     Box::new(move |hub, _, turn| {
         if sources.is_none() {
-            let Some(all) = hub.channels.subscriber_sets(&channel) else { return Some(None) };
+            let Some(all) = hub.channels.subscriber_sets(&channel) else {
+                return Some(None);
+            };
             turn.consume_budget(ENTRY_COST * all.len());
             sources = Some(all.into_iter());
         }
@@ -155,24 +193,25 @@ pub fn who(channel: String, visibility: Visibility) -> Listing<ClientsReply> {
         }
         let now = turn.now;
         let row = |client: &Arc<Client>| Some(client.info(&hub.name, now));
-        rows.fill(receivers.as_mut()?, row, &visibility, hub, turn).then(|| Some(rows.take_reply()))
+        rows.fill(receivers.as_mut()?, row, &visibility, hub, turn)
+            .then(|| Some(rows.take_reply()))
     })
 }
 
 /// Returns the text before a pattern's first wildcard. All matching channels share this prefix, so
 /// they sort adjacently.
 pub fn literal_prefix(pattern: &Pattern) -> &str {
-    pattern.as_str().split(['*', '>']).next().unwrap_or_default()
+    pattern
+        .as_str()
+        .split(['*', '>'])
+        .next()
+        .unwrap_or_default()
 }
 
 /// Returns the exclusive lower bound of a channel scan. Without a prefix, it skips the system
 /// channels, which begin with `$`.
 pub fn list_start(prefix: &str) -> &'static str {
-    if prefix.is_empty() {
-        "%"
-    } else {
-        ""
-    }
+    if prefix.is_empty() { "%" } else { "" }
 }
 
 /// Lists the local channels in alphabetical order. System channels are omitted unless `pattern` has
@@ -182,46 +221,66 @@ pub fn channels(pattern: Option<Pattern>, visibility: Visibility) -> Listing<Cha
     let mut rows = BoundedRows::new(MAX_LIST_ROWS);
     let mut last: Arc<str> = list_start(&prefix).into();
     let (first, mut default_retention) = (prefix.clone(), None);
-    Box::new(move |hub, _, turn| loop {
-        let from = if *last == *"" { Bound::Included(&*first) } else { Bound::Excluded(&*last) };
-        let chunk = hub.channels.list_from(from, SCAN_CHUNK);
-        for channel in &chunk {
-            if turn.should_yield() {
-                return None;
+    Box::new(move |hub, _, turn| {
+        loop {
+            let from = if *last == *"" {
+                Bound::Included(&*first)
+            } else {
+                Bound::Excluded(&*last)
+            };
+            let chunk = hub.channels.list_from(from, SCAN_CHUNK);
+            for channel in &chunk {
+                if turn.should_yield() {
+                    return None;
+                }
+                turn.consume_budget(ENTRY_COST);
+                if !channel.name.starts_with(&prefix) || rows.truncated {
+                    break;
+                }
+                last = channel.name.clone();
+                if pattern
+                    .as_ref()
+                    .is_none_or(|pattern| pattern.matches(&channel.name))
+                    && visibility.includes(SubjectKind::Channel, &channel.name)
+                {
+                    let durable = hub
+                        .channels
+                        .retention(&channel.name)
+                        .filter(|_| channel.is_durable());
+                    let row = ChannelInfo {
+                        name: channel.name.to_string(),
+                        topic: hub
+                            .channels
+                            .metadata
+                            .topic(&channel.name)
+                            .map(|t| t.text)
+                            .unwrap_or_default(),
+                        subscribers: subscriber_count(hub, &channel.name, turn),
+                        messages: channel.message_count(),
+                        created_at: Timestamp::from_unix_ms(channel.created_ms).to_string(),
+                        durable: durable.is_some(),
+                        retention: durable.map_or_else(
+                            || {
+                                default_retention
+                                    .get_or_insert_with(|| retention::format_default(&hub.limits))
+                                    .clone()
+                            },
+                            retention::format,
+                        ),
+                    };
+                    let bytes = channel_bytes(&row);
+                    rows.push(row, bytes, &hub.limits, turn);
+                }
             }
-            turn.consume_budget(ENTRY_COST);
-            if !channel.name.starts_with(&prefix) || rows.truncated {
-                break;
+            let is_exhausted = chunk.last().is_none_or(|channel| channel.name != last);
+            if is_exhausted || rows.truncated {
+                let channels = std::mem::take(&mut rows.rows);
+                return Some(Some(ChannelsReply {
+                    channels,
+                    truncated: rows.truncated,
+                    missing: Vec::new(),
+                }));
             }
-            last = channel.name.clone();
-            if pattern.as_ref().is_none_or(|pattern| pattern.matches(&channel.name))
-                && visibility.includes(SubjectKind::Channel, &channel.name)
-            {
-                let durable = hub.channels.retention(&channel.name).filter(|_| channel.is_durable());
-                let row = ChannelInfo {
-                    name: channel.name.to_string(),
-                    topic: hub.channels.metadata.topic(&channel.name).map(|t| t.text).unwrap_or_default(),
-                    subscribers: subscriber_count(hub, &channel.name, turn),
-                    messages: channel.message_count(),
-                    created_at: Timestamp::from_unix_ms(channel.created_ms).to_string(),
-                    durable: durable.is_some(),
-                    retention: durable.map_or_else(
-                        || {
-                            default_retention
-                                .get_or_insert_with(|| retention::format_default(&hub.limits))
-                                .clone()
-                        },
-                        retention::format,
-                    ),
-                };
-                let bytes = channel_bytes(&row);
-                rows.push(row, bytes, &hub.limits, turn);
-            }
-        }
-        let is_exhausted = chunk.last().is_none_or(|channel| channel.name != last);
-        if is_exhausted || rows.truncated {
-            let channels = std::mem::take(&mut rows.rows);
-            return Some(Some(ChannelsReply { channels, truncated: rows.truncated, missing: Vec::new() }));
         }
     })
 }
@@ -238,8 +297,13 @@ fn subscriber_count(hub: &Hub, channel: &str, turn: &mut TurnContext) -> u64 {
         return total as u64;
     }
     turn.consume_budget(ENTRY_COST * total);
-    let clients = sources.iter().flat_map(|source| source.clients(MAX_DEDUPLICATED));
-    clients.map(|client| client.key).collect::<HashSet<u64>>().len() as u64
+    let clients = sources
+        .iter()
+        .flat_map(|source| source.clients(MAX_DEDUPLICATED));
+    clients
+        .map(|client| client.key)
+        .collect::<HashSet<u64>>()
+        .len() as u64
 }
 
 /// Returns the latest cached messages that this server accepted on a channel, or `None` if the
@@ -255,19 +319,40 @@ pub fn history(
 ) -> (Option<HistoryReply>, Option<Lookup>) {
     let history = &hub.channels.history;
     let query = |is_durable: bool, in_memory, evicted_hlc| {
-        let window =
-            (!is_durable).then_some(RetentionWindow { limits: history.limits, in_memory, evicted_hlc });
-        history.is_persistent().then(|| Lookup::Last { channel: name.to_owned(), since, limit, window })
+        let window = (!is_durable).then_some(RetentionWindow {
+            limits: history.limits,
+            in_memory,
+            evicted_hlc,
+        });
+        history.is_persistent().then(|| Lookup::Last {
+            channel: name.to_owned(),
+            since,
+            limit,
+            window,
+        })
     };
     let Some(channel) = hub.channels.find(name) else {
-        return (None, query(hub.channels.retention(name).is_some(), Vec::new(), 0));
+        return (
+            None,
+            query(hub.channels.retention(name).is_some(), Vec::new(), 0),
+        );
     };
 
     let cached = channel.read_history(since, limit, history);
     let (messages, _) = to_messages(hub, &channel, cached.iter(), usize::MAX, turn);
     let size = |(_, record): (u64, Record<'_>)| (history.id(record.hlc), record.content_len());
-    let db_query = query(channel.is_durable(), cached.iter().map(size).collect(), cached.evicted_hlc.unwrap_or(0));
-    (Some(HistoryReply { messages, ..HistoryReply::default() }), db_query)
+    let db_query = query(
+        channel.is_durable(),
+        cached.iter().map(size).collect(),
+        cached.evicted_hlc.unwrap_or(0),
+    );
+    (
+        Some(HistoryReply {
+            messages,
+            ..HistoryReply::default()
+        }),
+        db_query,
+    )
 }
 
 /// Converts up to `limit` unexpired records. Also returns the HLC timestamp of the last expired
@@ -325,7 +410,9 @@ pub fn messages_after(patterns: Vec<Pattern>, hlc: u64) -> Listing<Page> {
             let prefix = literal_prefix(&next);
             let mut channels = match next.to_channel() {
                 Some(name) => hub.channels.find(name.as_str()).into_iter().collect(),
-                None => hub.channels.list_from(Bound::Excluded(prefix.max(&last)), SCAN_CHUNK),
+                None => hub
+                    .channels
+                    .list_from(Bound::Excluded(prefix.max(&last)), SCAN_CHUNK),
             };
             page.is_known |= next.has_wildcards() || !channels.is_empty();
             turn.consume_budget(ENTRY_COST * channels.len());
@@ -341,9 +428,11 @@ pub fn messages_after(patterns: Vec<Pattern>, hlc: u64) -> Listing<Page> {
                 turn.consume_budget(ENTRY_COST / 4 * cached.len());
                 let until = page.until.map_or(u64::MAX, |until| until.hlc);
                 let records = cached.iter().take_while(|(_, record)| record.hlc <= until);
-                let (mut messages, expired) = to_messages(hub, channel, records, PAGE_MESSAGES + 1, turn);
+                let (mut messages, expired) =
+                    to_messages(hub, channel, records, PAGE_MESSAGES + 1, turn);
                 if let Some(hlc) = cached.evicted_hlc.max(expired) {
-                    page.evicted.push((channel.name.to_string(), hub.channels.history.id(hlc)));
+                    page.evicted
+                        .push((channel.name.to_string(), hub.channels.history.id(hlc)));
                 }
                 if messages.len() > PAGE_MESSAGES {
                     messages.truncate(PAGE_MESSAGES);
@@ -365,8 +454,14 @@ pub fn messages_after(patterns: Vec<Pattern>, hlc: u64) -> Listing<Page> {
             if is_exhausted {
                 last = "".into();
                 // Checked last, to include channels that were evicted during the scan.
-                let evicted = hub.channels.history.unsaved_evictions(&next, prefix).filter(|evicted| *evicted > hlc);
-                page.evicted.extend(evicted.map(|evicted| (next.to_string(), hub.channels.history.id(evicted))));
+                let evicted = hub
+                    .channels
+                    .history
+                    .unsaved_evictions(&next, prefix)
+                    .filter(|evicted| *evicted > hlc);
+                page.evicted.extend(
+                    evicted.map(|evicted| (next.to_string(), hub.channels.history.id(evicted))),
+                );
             }
             pattern = (!is_exhausted).then_some(next);
         }
@@ -377,7 +472,8 @@ pub fn messages_after(patterns: Vec<Pattern>, hlc: u64) -> Listing<Page> {
 /// Returns the HLC timestamp after which this server's messages sort later than `id`.
 pub fn resume_hlc(id: MessageId, hub: &Hub) -> u64 {
     // IDs with equal timestamps are ordered by server number.
-    id.hlc.saturating_sub(u64::from(hub.channels.history.id(0).server > id.server))
+    id.hlc
+        .saturating_sub(u64::from(hub.channels.history.id(0).server > id.server))
 }
 
 /// Merges the local page with those from peers and the database. The flag is `true` if a page could
@@ -403,7 +499,10 @@ pub fn merge_pages(local: Page, responses: GatheredResponses<'_>) -> (Page, bool
 }
 
 /// Like [`merge_pages`], but fails if a page could not be read.
-pub fn try_merge_pages(local: Page, responses: GatheredResponses<'_>) -> Result<Page, ProtocolError> {
+pub fn try_merge_pages(
+    local: Page,
+    responses: GatheredResponses<'_>,
+) -> Result<Page, ProtocolError> {
     match merge_pages(local, responses) {
         (_, true) => Err(database_read_error()),
         (page, false) => Ok(page),
@@ -430,7 +529,9 @@ pub fn services(visibility: Visibility) -> Listing<ServicesReply> {
                 return None;
             }
             let chunk = services.list_after(&last, SCAN_CHUNK);
-            let Some((name, _)) = chunk.last() else { break };
+            let Some((name, _)) = chunk.last() else {
+                break;
+            };
             last = name.clone();
             for service in chunk.into_iter().filter_map(|(_, service)| service) {
                 let bytes = service_bytes(&service);
@@ -441,7 +542,11 @@ pub fn services(visibility: Visibility) -> Listing<ServicesReply> {
             }
         }
         let services = std::mem::take(&mut rows.rows);
-        Some(Some(ServicesReply { services, truncated: rows.truncated, missing: Vec::new() }))
+        Some(Some(ServicesReply {
+            services,
+            truncated: rows.truncated,
+            missing: Vec::new(),
+        }))
     })
 }
 
@@ -458,10 +563,16 @@ fn glob(pattern: &str, name: &str) -> bool {
     let (pattern, name) = (pattern.to_ascii_lowercase(), name.to_ascii_lowercase());
     let mut parts = pattern.split('*');
     let first = parts.next().unwrap_or_default();
-    let Some(mut rest) = name.strip_prefix(first) else { return false };
-    let Some(last) = parts.next_back() else { return rest.is_empty() };
+    let Some(mut rest) = name.strip_prefix(first) else {
+        return false;
+    };
+    let Some(last) = parts.next_back() else {
+        return rest.is_empty();
+    };
     for part in parts {
-        let Some(index) = rest.find(part) else { return false };
+        let Some(index) = rest.find(part) else {
+            return false;
+        };
         rest = &rest[index + part.len()..];
     }
     rest.ends_with(last)
@@ -469,7 +580,12 @@ fn glob(pattern: &str, name: &str) -> bool {
 
 /// Truncates `rows` to at most `limit` rows and `max_bytes` bytes. Returns `true` if any row was
 /// removed.
-pub(crate) fn truncate_rows<T>(rows: &mut Vec<T>, limit: usize, max_bytes: usize, bytes: impl Fn(&T) -> usize) -> bool {
+pub(crate) fn truncate_rows<T>(
+    rows: &mut Vec<T>,
+    limit: usize,
+    max_bytes: usize,
+    bytes: impl Fn(&T) -> usize,
+) -> bool {
     let mut total = 0;
     let fits = rows.iter().take(limit).take_while(|row| {
         total += bytes(row);
@@ -517,19 +633,23 @@ impl Merge for ClientsReply {
     }
 
     fn retain(&mut self, is_visible: &VisibilityFilter<'_>) {
-        self.clients.retain(|client| is_visible(SubjectKind::Person, &client.name));
+        self.clients
+            .retain(|client| is_visible(SubjectKind::Person, &client.name));
         for client in &mut self.clients {
-            client.channels.retain(|name| is_visible(SubjectKind::Channel, name));
+            client
+                .channels
+                .retain(|name| is_visible(SubjectKind::Channel, name));
         }
     }
 
     /// Sorts open clients first, oldest connection first, and then closed clients, most recently
     /// closed first.
     fn finish(&mut self, limit: usize, max_bytes: usize, missing: Vec<String>) {
-        self.clients.sort_by(|a, b| match (&a.closed_at, &b.closed_at) {
-            (None, None) => a.connected_at.cmp(&b.connected_at),
-            (a, b) => a.is_some().cmp(&b.is_some()).then_with(|| b.cmp(a)),
-        });
+        self.clients
+            .sort_by(|a, b| match (&a.closed_at, &b.closed_at) {
+                (None, None) => a.connected_at.cmp(&b.connected_at),
+                (a, b) => a.is_some().cmp(&b.is_some()).then_with(|| b.cmp(a)),
+            });
         self.truncated |= truncate_rows(&mut self.clients, limit, max_bytes, client_bytes);
         self.missing = missing;
     }
@@ -542,14 +662,18 @@ impl Merge for ClientsReply {
 impl Merge for ChannelsReply {
     fn merge(&mut self, other: Self) {
         self.truncated |= other.truncated;
-        let mut by_name: BTreeMap<String, ChannelInfo> =
-            std::mem::take(&mut self.channels).into_iter().map(|c| (c.name.clone(), c)).collect();
+        let mut by_name: BTreeMap<String, ChannelInfo> = std::mem::take(&mut self.channels)
+            .into_iter()
+            .map(|c| (c.name.clone(), c))
+            .collect();
         for channel in other.channels {
-            let merged = by_name.entry(channel.name.clone()).or_insert_with(|| ChannelInfo {
-                subscribers: 0,
-                messages: 0,
-                ..channel.clone()
-            });
+            let merged = by_name
+                .entry(channel.name.clone())
+                .or_insert_with(|| ChannelInfo {
+                    subscribers: 0,
+                    messages: 0,
+                    ..channel.clone()
+                });
             merged.subscribers += channel.subscribers;
             merged.messages += channel.messages;
             if merged.topic.is_empty() {
@@ -563,7 +687,8 @@ impl Merge for ChannelsReply {
     }
 
     fn retain(&mut self, is_visible: &VisibilityFilter<'_>) {
-        self.channels.retain(|channel| is_visible(SubjectKind::Channel, &channel.name));
+        self.channels
+            .retain(|channel| is_visible(SubjectKind::Channel, &channel.name));
     }
 
     fn finish(&mut self, limit: usize, max_bytes: usize, missing: Vec<String>) {
@@ -592,13 +717,17 @@ impl Merge for HistoryReply {
 
     /// Returns the size of the newest message.
     fn min_bytes(&self) -> usize {
-        self.messages.iter().max_by(|a, b| chronological(a, b)).map_or(0, message_bytes)
+        self.messages
+            .iter()
+            .max_by(|a, b| chronological(a, b))
+            .map_or(0, message_bytes)
     }
 
     fn finish(&mut self, limit: usize, max_bytes: usize, missing: Vec<String>) {
         self.messages.sort_by(|a, b| chronological(b, a));
         // A message can be both in the cache and in the database.
-        self.messages.dedup_by(|a, b| (&a.origin, a.seq) == (&b.origin, b.seq));
+        self.messages
+            .dedup_by(|a, b| (&a.origin, a.seq) == (&b.origin, b.seq));
         let expected = self.messages.len().min(limit);
         truncate_rows(&mut self.messages, limit, max_bytes, message_bytes);
         self.truncated |= self.messages.len() < expected;
@@ -615,8 +744,10 @@ impl Merge for ServicesReply {
     /// Sums the counters and takes the maximum of the latencies.
     fn merge(&mut self, other: Self) {
         self.truncated |= other.truncated;
-        let mut by_name: BTreeMap<String, ServiceInfo> =
-            std::mem::take(&mut self.services).into_iter().map(|s| (s.name.clone(), s)).collect();
+        let mut by_name: BTreeMap<String, ServiceInfo> = std::mem::take(&mut self.services)
+            .into_iter()
+            .map(|s| (s.name.clone(), s))
+            .collect();
         for service in other.services {
             match by_name.entry(service.name.clone()) {
                 Entry::Vacant(vacant) => drop(vacant.insert(service)),
@@ -637,7 +768,8 @@ impl Merge for ServicesReply {
     }
 
     fn retain(&mut self, is_visible: &VisibilityFilter<'_>) {
-        self.services.retain(|service| is_visible(SubjectKind::Service, &service.name));
+        self.services
+            .retain(|service| is_visible(SubjectKind::Service, &service.name));
     }
 
     fn finish(&mut self, limit: usize, max_bytes: usize, missing: Vec<String>) {
@@ -656,12 +788,23 @@ mod tests {
 
     #[test]
     fn stars_match_any_characters() {
-        for (pattern, name) in
-            [("bob", "BOB"), ("*", "x"), ("b*", "bob"), ("*b", "bob"), ("b*o*b", "boob"), ("**", "a")]
-        {
+        for (pattern, name) in [
+            ("bob", "BOB"),
+            ("*", "x"),
+            ("b*", "bob"),
+            ("*b", "bob"),
+            ("b*o*b", "boob"),
+            ("**", "a"),
+        ] {
             assert!(glob(pattern, name), "{pattern} {name}");
         }
-        for (pattern, name) in [("bob", "bobby"), ("b*z", "bob"), ("a*a", "a"), ("", "x"), ("ab*ba", "aba")] {
+        for (pattern, name) in [
+            ("bob", "bobby"),
+            ("b*z", "bob"),
+            ("a*a", "a"),
+            ("", "x"),
+            ("ab*ba", "aba"),
+        ] {
             assert!(!glob(pattern, name), "{pattern} {name}");
         }
     }
@@ -677,16 +820,40 @@ mod tests {
             durable: false,
             retention: String::new(),
         };
-        let list = |channels| ChannelsReply { channels, truncated: false, missing: Vec::new() };
-        let mut all = list(vec![row("ops", "", 1, "2026-02-01"), row("web", "w", 1, "2026-01-01")]);
-        all.merge(list(vec![row("dev", "", 1, "2026-01-03"), row("ops", "builds", 3, "2026-01-02")]));
+        let list = |channels| ChannelsReply {
+            channels,
+            truncated: false,
+            missing: Vec::new(),
+        };
+        let mut all = list(vec![
+            row("ops", "", 1, "2026-02-01"),
+            row("web", "w", 1, "2026-01-01"),
+        ]);
+        all.merge(list(vec![
+            row("dev", "", 1, "2026-01-03"),
+            row("ops", "builds", 3, "2026-01-02"),
+        ]));
         all.finish(2, 10_000, vec!["gamma".into()]);
         let rows: Vec<_> = all
             .channels
             .iter()
-            .map(|c| (&*c.name, &*c.topic, c.subscribers, c.messages, &*c.created_at))
+            .map(|c| {
+                (
+                    &*c.name,
+                    &*c.topic,
+                    c.subscribers,
+                    c.messages,
+                    &*c.created_at,
+                )
+            })
             .collect();
-        assert_eq!(rows, [("dev", "", 1, 2, "2026-01-03"), ("ops", "builds", 4, 4, "2026-01-02")]);
+        assert_eq!(
+            rows,
+            [
+                ("dev", "", 1, 2, "2026-01-03"),
+                ("ops", "builds", 4, 4, "2026-01-02")
+            ]
+        );
         assert!(all.truncated && all.missing == ["gamma"]);
     }
 }

@@ -4,21 +4,21 @@
 //! A [`PeerRequest`] is sent as JSON to the internal service
 //! [`PEER_QUERY_SERVICE`](crate::services::PEER_QUERY_SERVICE), and the response is JSON as well.
 
-pub mod responses;
 pub mod lists;
+pub mod responses;
 
 use self::lists::Listing;
 use crate::auth::{AccessControl, Visibility};
-use crate::services::{Services, DATABASE_TIMEOUT};
-use hubbub_hub::groups::GroupDefinition;
+use crate::services::{DATABASE_TIMEOUT, Services};
 use hubbub_hub::dedup::PublishReceipt;
-use hubbub_hub::{TurnContext, Client, Hub, Principal, Since, Timestamp};
+use hubbub_hub::groups::GroupDefinition;
+use hubbub_hub::{Client, Hub, Principal, Since, Timestamp, TurnContext};
 use hubbub_shared::encoding::scan::Scanner;
 use hubbub_shared::encoding::{DirectRef, Payload, PayloadBuf};
-use hubbub_shared::protocol::limits::{MAX_LIST_ROWS, MAX_RECIPIENTS};
 use hubbub_shared::message::id::MessageId;
-use hubbub_shared::names::{validate_client_name, Pattern};
+use hubbub_shared::names::{Pattern, validate_client_name};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::{MAX_LIST_ROWS, MAX_RECIPIENTS};
 use hubbub_shared::protocol::reply::ClientInfo;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -43,13 +43,9 @@ pub enum PeerRequest {
     },
     /// Lists the server's subscribers to a channel. The response is null if the channel does not
     /// exist there.
-    Who {
-        channel: String,
-    },
+    Who { channel: String },
     /// Looks up a client by name.
-    Whois {
-        name: String,
-    },
+    Whois { name: String },
     /// Returns the latest messages that the server accepted on a channel. The response is null if
     /// the channel does not exist there.
     History {
@@ -76,7 +72,8 @@ pub enum PeerRequest {
     AddGroups(Vec<GroupDefinition>),
     /// Looks up idempotency keys in the server's deduplication cache. The response is a list of
     /// [`RemoteReceipt`]s.
-    #[serde(rename = "Once")] Receipts {
+    #[serde(rename = "Once")]
+    Receipts {
         channel: String,
         /// The common prefix of the keys.
         stem: String,
@@ -120,7 +117,8 @@ pub struct ForwardedDirect {
     /// The send time, in milliseconds since the Unix epoch.
     pub at_ms: i64,
     pub payload: PayloadBuf<'static>,
-    #[serde(rename = "once")] pub idempotency_key: Option<String>,
+    #[serde(rename = "once")]
+    pub idempotency_key: Option<String>,
 }
 
 /// The result of delivering a direct message on one server.
@@ -147,7 +145,13 @@ impl PeerRequest {
     /// Returns `true` if the response may be large, in which case it waits while the link is
     /// congested.
     pub fn has_large_response(&self) -> bool {
-        !matches!(self, PeerRequest::Direct(_) | PeerRequest::Receipts { .. } | PeerRequest::AddGroups(_) | PeerRequest::Sync)
+        !matches!(
+            self,
+            PeerRequest::Direct(_)
+                | PeerRequest::Receipts { .. }
+                | PeerRequest::AddGroups(_)
+                | PeerRequest::Sync
+        )
     }
 
     /// Returns the maximum number of rows in the response.
@@ -169,7 +173,8 @@ impl PeerRequest {
     /// Returns the timeout for this request, given this server's `--peer-timeout`.
     pub fn timeout(&self, peer_timeout: Duration) -> Duration {
         match self {
-            // A late confirmation is followed by a gap notice, so a subscription need not wait as long as a list.
+            // A late confirmation is followed by a gap notice, so a subscription need not wait as
+            // long as a list.
             PeerRequest::Sync => peer_timeout / 4,
             PeerRequest::After { .. } => peer_timeout.max(DATABASE_TIMEOUT),
             _ => peer_timeout,
@@ -179,28 +184,49 @@ impl PeerRequest {
 
 /// Builds a JSON response incrementally, like a [`Listing`]. Returns `None` until the response is
 /// complete.
-pub type ResponseBuilder = Box<dyn FnMut(&Hub, &Services, &mut TurnContext) -> Option<Result<String, ProtocolError>> + Send>;
+pub type ResponseBuilder = Box<
+    dyn FnMut(&Hub, &Services, &mut TurnContext) -> Option<Result<String, ProtocolError>> + Send,
+>;
 
 /// Returns the builder for the response to a request from the server `origin`.
-pub fn dispatch(request: PeerRequest, origin: &Arc<str>, access: &Arc<AccessControl>) -> Result<ResponseBuilder, ProtocolError> {
+pub fn dispatch(
+    request: PeerRequest,
+    origin: &Arc<str>,
+    access: &Arc<AccessControl>,
+) -> Result<ResponseBuilder, ProtocolError> {
     let (request, visibility) = match request {
         PeerRequest::Filtered(viewer, request) => (*request, Visibility::remote(access, viewer)),
         request => (request, Visibility::default()),
     };
     Ok(match request {
-        PeerRequest::Filtered(..) => return Err(ProtocolError::bad_argument("a list has at most one filter")),
-        PeerRequest::Clients { state, matching, limit } => from_listing(lists::clients(&state, matching, limit, visibility)),
-        PeerRequest::Channels { matching } => {
-            from_listing(lists::channels(matching.as_deref().map(Pattern::parse).transpose()?, visibility))
+        PeerRequest::Filtered(..) => {
+            return Err(ProtocolError::bad_argument("a list has at most one filter"));
         }
+        PeerRequest::Clients {
+            state,
+            matching,
+            limit,
+        } => from_listing(lists::clients(&state, matching, limit, visibility)),
+        PeerRequest::Channels { matching } => from_listing(lists::channels(
+            matching.as_deref().map(Pattern::parse).transpose()?,
+            visibility,
+        )),
         PeerRequest::Who { channel } => from_listing(lists::who(channel, visibility)),
-        PeerRequest::History { channel, limit, since } => Box::new(move |hub, _, turn| {
+        PeerRequest::History {
+            channel,
+            limit,
+            since,
+        } => Box::new(move |hub, _, turn| {
             // The requester reads the database itself.
-            Some(to_json(&lists::history(hub, &channel, limit, since, turn).0))
+            Some(to_json(
+                &lists::history(hub, &channel, limit, since, turn).0,
+            ))
         }),
         PeerRequest::After { patterns, id } => {
-            let patterns: Vec<_> =
-                patterns.iter().map(|text| Pattern::parse(text)).collect::<Result<_, _>>()?;
+            let patterns: Vec<_> = patterns
+                .iter()
+                .map(|text| Pattern::parse(text))
+                .collect::<Result<_, _>>()?;
             let mut list = None;
             Box::new(move |hub, services, turn| {
                 let hlc = lists::resume_hlc(id, hub);
@@ -209,9 +235,13 @@ pub fn dispatch(request: PeerRequest, origin: &Arc<str>, access: &Arc<AccessCont
             })
         }
         PeerRequest::Services => from_listing(lists::services(visibility)),
-        PeerRequest::GroupMembers => Box::new(|hub, _, _| Some(to_json(&hub.groups.member_counts()))),
+        PeerRequest::GroupMembers => {
+            Box::new(|hub, _, _| Some(to_json(&hub.groups.member_counts())))
+        }
         PeerRequest::AddGroups(mut groups) => Box::new(move |hub, _, turn| {
-            let mut unknown = groups.drain(..).filter(|group| hub.groups.get(group.id).is_none());
+            let mut unknown = groups
+                .drain(..)
+                .filter(|group| hub.groups.get(group.id).is_none());
             Some(
                 unknown
                     .try_for_each(|group| hub.groups.add(group, &hub.channels, turn))
@@ -220,21 +250,36 @@ pub fn dispatch(request: PeerRequest, origin: &Arc<str>, access: &Arc<AccessCont
         }),
         PeerRequest::Whois { name } => Box::new(move |hub, _, turn| {
             let info = whois(&hub.clients.find(&name), hub, turn);
-            Some(info.ok_or_else(|| no_such_client(hub, &name)).and_then(|info| to_json(&info)))
+            Some(
+                info.ok_or_else(|| no_such_client(hub, &name))
+                    .and_then(|info| to_json(&info)),
+            )
         }),
         PeerRequest::Direct(message) => {
             let origin = origin.clone();
             Box::new(move |hub, _, turn| {
-                Some(deliver_forwarded(&message, &origin, hub, turn).and_then(|receipt| to_json(&receipt)))
+                Some(
+                    deliver_forwarded(&message, &origin, hub, turn)
+                        .and_then(|receipt| to_json(&receipt)),
+                )
             })
         }
-        PeerRequest::Receipts { channel, stem, number } => Box::new(move |hub, _, _| {
-            let receipts = hub.dedup.lock().entries_from(&channel, &stem, number, MAX_LIST_ROWS);
+        PeerRequest::Receipts {
+            channel,
+            stem,
+            number,
+        } => Box::new(move |hub, _, _| {
+            let receipts = hub
+                .dedup
+                .lock()
+                .entries_from(&channel, &stem, number, MAX_LIST_ROWS);
             let row = |(number, count, receipt): (u64, u64, PublishReceipt)| RemoteReceipt {
                 number,
                 count,
                 is_own: receipt.origin.is_none(),
-                origin: receipt.origin.map_or_else(|| hub.origin.clone(), |origin| origin.to_string()),
+                origin: receipt
+                    .origin
+                    .map_or_else(|| hub.origin.clone(), |origin| origin.to_string()),
                 seq: receipt.published.first_seq,
                 id: receipt.published.first_id,
                 subscribers: receipt.published.receivers,
@@ -271,9 +316,18 @@ pub fn deliver_direct(
 ) -> Result<DirectReceipt, ProtocolError> {
     let to = &to[..to.len().min(MAX_RECIPIENTS)];
     let delivered_to = hub.send_direct_to_all(to, direct, idempotency_key, turn)?;
-    let welcome = to.iter().find_map(|client| client.welcome().filter(|_| is_first_contact(client)));
-    let name = to.first().map(|client| client.name().to_string()).unwrap_or_default();
-    Ok(DirectReceipt { delivered_to, name, welcome })
+    let welcome = to
+        .iter()
+        .find_map(|client| client.welcome().filter(|_| is_first_contact(client)));
+    let name = to
+        .first()
+        .map(|client| client.name().to_string())
+        .unwrap_or_default();
+    Ok(DirectReceipt {
+        delivered_to,
+        name,
+        welcome,
+    })
 }
 
 fn deliver_forwarded(
@@ -282,7 +336,14 @@ fn deliver_forwarded(
     hub: &Hub,
     turn: &mut TurnContext,
 ) -> Result<DirectReceipt, ProtocolError> {
-    let ForwardedDirect { to, from, from_id, at_ms, payload, idempotency_key } = message;
+    let ForwardedDirect {
+        to,
+        from,
+        from_id,
+        at_ms,
+        payload,
+        idempotency_key,
+    } = message;
     let clients = hub.clients.find(to);
     if clients.is_empty() {
         return Err(no_such_client(hub, to));
@@ -292,12 +353,27 @@ fn deliver_forwarded(
     if validate_client_name(from).is_err()
         || matches!(payload, Payload::Json(raw) if Scanner::new(raw).value().is_err())
     {
-        return Err(ProtocolError::new(Code::BadArgument, "invalid direct message"));
+        return Err(ProtocolError::new(
+            Code::BadArgument,
+            "invalid direct message",
+        ));
     }
 
     let at = Timestamp::from_unix_ms(*at_ms);
-    let direct = DirectRef { from, origin, at: at.as_str(), payload };
-    deliver_direct(&clients, direct, idempotency_key.as_deref(), |client| client.record_remote_sender(from_id), hub, turn)
+    let direct = DirectRef {
+        from,
+        origin,
+        at: at.as_str(),
+        payload,
+    };
+    deliver_direct(
+        &clients,
+        direct,
+        idempotency_key.as_deref(),
+        |client| client.record_remote_sender(from_id),
+        hub,
+        turn,
+    )
 }
 
 fn to_json(response: &impl Serialize) -> Result<String, ProtocolError> {

@@ -3,12 +3,12 @@
 //! Large responses are built incrementally and wait while the link is congested, so that they never
 //! crowd out messages.
 
+use super::{PeerRequest, ResponseBuilder};
+use crate::auth::AccessControl;
 use crate::cluster::link::frame;
 use crate::cluster::peers::peer::Peer;
-use super::{ResponseBuilder, PeerRequest};
-use crate::auth::AccessControl;
 use crate::services::{RemoteRequest, Services};
-use hubbub_hub::{TurnContext, Hub, Remote};
+use hubbub_hub::{Hub, Remote, TurnContext};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use std::collections::VecDeque;
@@ -50,14 +50,22 @@ pub fn handle_request(
     turn: &mut TurnContext,
 ) {
     let parsed = serde_json::from_slice::<PeerRequest>(request.payload.as_bytes());
-    let parsed = parsed
-        .map_err(|e| ProtocolError::new(Code::BadArgument, format!("{} cannot decode the request: {e}", hub.name)));
+    let parsed = parsed.map_err(|e| {
+        ProtocolError::new(
+            Code::BadArgument,
+            format!("{} cannot decode the request: {e}", hub.name),
+        )
+    });
     let deadline = turn.now.instant + request.timeout;
     let is_large = parsed.as_ref().is_ok_and(PeerRequest::has_large_response);
     match parsed.and_then(|parsed| super::dispatch(parsed, &peer.origin, access)) {
         Err(error) => send(peer, request.id, Err(&error), turn),
         Ok(builder) if is_large => {
-            peer.responses.lock().pending.push_back(PendingResponse { id: request.id, deadline, builder });
+            peer.responses.lock().pending.push_back(PendingResponse {
+                id: request.id,
+                deadline,
+                builder,
+            });
             send_pending(hub, services, peer, turn);
         }
         Ok(mut builder) => {
@@ -70,14 +78,21 @@ pub fn handle_request(
 
 /// Sends pending responses until the turn should yield or the link is congested. Returns `true` if
 /// work remains.
-pub fn send_pending(hub: &Hub, services: &Services, peer: &Arc<Peer>, turn: &mut TurnContext) -> bool {
+pub fn send_pending(
+    hub: &Hub,
+    services: &Services,
+    peer: &Arc<Peer>,
+    turn: &mut TurnContext,
+) -> bool {
     let mut responses = peer.responses.lock();
     while let Some(next) = responses.pending.front_mut() {
         if next.deadline > turn.now.instant && peer.outbox.is_open() {
             if is_congested(peer) || turn.should_yield() {
                 return true;
             }
-            let Some(response) = (next.builder)(hub, services, turn) else { return true };
+            let Some(response) = (next.builder)(hub, services, turn) else {
+                return true;
+            };
             send(peer, next.id, response.as_deref(), turn);
         }
         responses.pending.pop_front();
@@ -94,5 +109,7 @@ fn send(peer: &Arc<Peer>, id: u64, response: Result<&str, &ProtocolError>, turn:
     // Sent as text rather than JSON, because wrapping a maximally nested payload in a list would
     // exceed the depth limit.
     let remote: Arc<dyn Remote> = peer.clone();
-    turn.write_to_peer(&remote, |out| frame::encode_response(id, response.map(Payload::Text), out));
+    turn.write_to_peer(&remote, |out| {
+        frame::encode_response(id, response.map(Payload::Text), out)
+    });
 }

@@ -5,10 +5,10 @@
 //! and no page is enqueued twice.
 
 use super::group_job::{Failure, GroupJob};
-use crate::engine::{Engine, HistoryEntry, Seek};
 use crate::cluster::peers::hints::Hint;
-use hubbub_hub::groups::ConsumerGroup;
+use crate::engine::{Engine, HistoryEntry, Seek};
 use hubbub_hub::Now;
+use hubbub_hub::groups::ConsumerGroup;
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_store::repository::groups::{self, Backfill};
@@ -19,18 +19,37 @@ const PAGE_SIZE: usize = 1_000;
 
 impl Engine {
     /// Copies the next page of a backfill.
-    pub async fn advance_backfill(&self, backfill: Backfill, tenant: u64) -> Result<(), ProtocolError> {
-        let Backfill { queue, after, until, server, .. } = backfill;
+    pub async fn advance_backfill(
+        &self,
+        backfill: Backfill,
+        tenant: u64,
+    ) -> Result<(), ProtocolError> {
+        let Backfill {
+            queue,
+            after,
+            until,
+            server,
+            ..
+        } = backfill;
         let pattern = Pattern::parse(&backfill.pattern)?;
-        let (entries, next) = self.read(pattern, Seek::after_hlc(after), PAGE_SIZE, tenant).await?;
+        let (entries, next) = self
+            .read(pattern, Seek::after_hlc(after), PAGE_SIZE, tenant)
+            .await?;
         let next = match next {
             Some(Seek::After(cursor)) if cursor.id.hlc < until => Some(cursor.id.hlc),
             _ => None,
         };
 
         let (mut jobs, now_ms) = (Vec::new(), Now::read().unix_ms);
-        for HistoryEntry { channel, envelope, message } in entries {
-            if envelope.id.hlc <= until && server.is_none_or(|required| required == envelope.id.server) {
+        for HistoryEntry {
+            channel,
+            envelope,
+            message,
+        } in entries
+        {
+            if envelope.id.hlc <= until
+                && server.is_none_or(|required| required == envelope.id.server)
+            {
                 let mut job = GroupJob::encode(&channel, &envelope, message.item());
                 // Backdate the job so that history is delivered before messages published after the
                 // group was created.
@@ -52,19 +71,33 @@ impl Engine {
 
     /// Re-enqueues a group's dead letters that have not been retried yet, and returns their count.
     /// They remain in the history of `$dead.GROUP`.
-    pub async fn retry_dead_letters(&self, group: Arc<ConsumerGroup>, tenant: u64) -> Result<usize, ProtocolError> {
+    pub async fn retry_dead_letters(
+        &self,
+        group: Arc<ConsumerGroup>,
+        tenant: u64,
+    ) -> Result<usize, ProtocolError> {
         let (id, channel) = (group.id, Pattern::parse(&format!("$dead.{}", group.key.1))?);
         // Fix the end position up front, so that jobs that fail again do not prolong the loop.
         let (newest, _) = self.read(channel.clone(), Seek::NEWEST, 1, tenant).await?;
         let until = newest.first().map_or(0, |letter| letter.envelope.id.hlc);
         let mut retried = 0;
 
-        while let Some(after) = self.store.query(tenant, move |sql| groups::retried_hlc(sql, id)).await? {
-            let (mut letters, _) = self.read(channel.clone(), Seek::after_hlc(after), PAGE_SIZE, tenant).await?;
+        while let Some(after) = self
+            .store
+            .query(tenant, move |sql| groups::retried_hlc(sql, id))
+            .await?
+        {
+            let (mut letters, _) = self
+                .read(channel.clone(), Seek::after_hlc(after), PAGE_SIZE, tenant)
+                .await?;
             letters.retain(|letter| letter.envelope.id.hlc <= until);
-            let Some(last) = letters.last().map(|letter| letter.envelope.id.hlc) else { break };
-            let jobs: Vec<_> =
-                letters.into_iter().filter_map(|letter| dead_letter_to_job(letter, &group.key.0)).collect();
+            let Some(last) = letters.last().map(|letter| letter.envelope.id.hlc) else {
+                break;
+            };
+            let jobs: Vec<_> = letters
+                .into_iter()
+                .filter_map(|letter| dead_letter_to_job(letter, &group.key.0))
+                .collect();
 
             let write = self.store.transact(move |sql| {
                 if !groups::advance_retried_hlc(sql, id, after, last)? {
@@ -81,9 +114,16 @@ impl Engine {
 
 /// Converts a dead letter back to a job. Returns `None` if its original channel does not match
 /// `pattern`, which is possible because groups with the same name share a dead-letter channel.
-fn dead_letter_to_job(HistoryEntry { envelope, mut message, .. }: HistoryEntry, pattern: &Pattern) -> Option<GroupJob> {
-    let (channel, headers) =
-        Failure::remove_headers(&message.headers).filter(|(channel, _)| pattern.matches(channel))?;
+fn dead_letter_to_job(
+    HistoryEntry {
+        envelope,
+        mut message,
+        ..
+    }: HistoryEntry,
+    pattern: &Pattern,
+) -> Option<GroupJob> {
+    let (channel, headers) = Failure::remove_headers(&message.headers)
+        .filter(|(channel, _)| pattern.matches(channel))?;
     message.headers = headers;
     Some(GroupJob::encode(&channel, &envelope, message.item()))
 }

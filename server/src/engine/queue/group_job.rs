@@ -1,7 +1,7 @@
 //! Encodes channel messages as consumer group jobs, keyed by message ID.
 
-use hubbub_shared::message::{Headers, Item};
 use hubbub_shared::message::id::MessageId;
+use hubbub_shared::message::{Headers, Item};
 use hubbub_shared::names::{is_dead_letter_channel, migrate_spelling};
 use hubbub_store::repository::envelope;
 use hubbub_store::repository::queue::{NewJob, QueueId};
@@ -46,11 +46,17 @@ impl Failure {
     pub fn add_headers(&self, channel: &str, job_headers: &Headers<'_>) -> Headers<'static> {
         let mut dead_letter_headers = Headers::default();
         job_headers.for_each(|name, value| {
-            let prefix = if is_reserved(name) { ORIGINAL_PREFIX } else { "" };
+            let prefix = if is_reserved(name) {
+                ORIGINAL_PREFIX
+            } else {
+                ""
+            };
             dead_letter_headers.append(&format!("{prefix}{name}"), &value);
         });
         for (name, value) in
-            FAILURE_HEADERS.into_iter().zip([&self.attempts.to_string(), channel, &self.reason])
+            FAILURE_HEADERS
+                .into_iter()
+                .zip([&self.attempts.to_string(), channel, &self.reason])
         {
             dead_letter_headers.append(name, value);
         }
@@ -63,9 +69,12 @@ impl Failure {
     /// path. The path ends at the first ordinary channel, since any further headers were set by the
     /// publisher.
     pub fn is_cycle(&self, channel: &str, job_headers: &Headers<'_>) -> bool {
-        let earlier = (0..).map_while(|depth| job_headers.get(&format!("{}channel", ORIGINAL_PREFIX.repeat(depth))));
-        let mut path =
-            std::iter::once(Cow::from(channel)).chain(earlier).take_while(|channel| is_dead_letter_channel(channel));
+        let earlier = (0..).map_while(|depth| {
+            job_headers.get(&format!("{}channel", ORIGINAL_PREFIX.repeat(depth)))
+        });
+        let mut path = std::iter::once(Cow::from(channel))
+            .chain(earlier)
+            .take_while(|channel| is_dead_letter_channel(channel));
         path.any(|channel| channel.strip_prefix("$dead.") == Some(self.group.as_str()))
     }
 
@@ -79,7 +88,10 @@ impl Failure {
                 job_headers.append(name, &value);
             }
         });
-        Some((migrate_spelling(&dead_letter_headers.get("channel")?).into_owned(), job_headers))
+        Some((
+            migrate_spelling(&dead_letter_headers.get("channel")?).into_owned(),
+            job_headers,
+        ))
     }
 }
 
@@ -92,7 +104,10 @@ impl Envelope {
     /// server number.
     pub fn new(record: &Record<'_>, server: u16) -> Envelope {
         Envelope {
-            id: MessageId { hlc: record.hlc, server: record.server.unwrap_or(server) },
+            id: MessageId {
+                hlc: record.hlc,
+                server: record.server.unwrap_or(server),
+            },
             origin: record.origin.to_owned(),
             seq: record.seq,
             at_ms: record.at_ms,
@@ -123,7 +138,10 @@ impl GroupJob {
     /// Encodes a message with an explicit envelope.
     pub fn encode(channel: &str, envelope: &Envelope, item: Item<'_>) -> GroupJob {
         // Normalize the reply channel, since the message may have been stored by an older version.
-        let item = Item { reply: item.reply.as_deref().map(migrate_spelling), ..item };
+        let item = Item {
+            reply: item.reply.as_deref().map(migrate_spelling),
+            ..item
+        };
         GroupJob {
             key: envelope.id.to_string(),
             channel: channel.to_owned(),
@@ -140,7 +158,10 @@ impl GroupJob {
         groups: &[QueueId],
         jobs: &[GroupJob],
     ) -> Result<(), Error> {
-        transaction.enqueue_for_groups(groups, &jobs.iter().map(GroupJob::to_row).collect::<Vec<_>>())
+        transaction.enqueue_for_groups(
+            groups,
+            &jobs.iter().map(GroupJob::to_row).collect::<Vec<_>>(),
+        )
     }
 
     fn to_row(&self) -> NewJob<'_> {

@@ -31,7 +31,10 @@ impl Engine {
     /// Returns a handle to the named queue. The queue is created by its first transaction, so an
     /// unused queue causes no writes.
     pub fn queue(&self, name: &'static str) -> Queue {
-        Queue { engine: self.clone(), name }
+        Queue {
+            engine: self.clone(),
+            name,
+        }
     }
 
     /// Leases the due jobs of the queue returned by `find`. Takes the write lock only if jobs are
@@ -43,16 +46,27 @@ impl Engine {
         claim: Claim,
     ) -> Result<ClaimOutcome, ProtocolError> {
         let next_due = self.store.query(tenant, move |sql| {
-            let Some(id) = find(sql)? else { return Ok(None) };
+            let Some(id) = find(sql)? else {
+                return Ok(None);
+            };
             Ok(queue::next_due(sql, id)?.map(|delay| (id, delay)))
         });
-        let Some((id, delay)) = next_due.await? else { return Ok(ClaimOutcome::Empty) };
+        let Some((id, delay)) = next_due.await? else {
+            return Ok(ClaimOutcome::Empty);
+        };
         if !delay.is_zero() {
             return Ok(ClaimOutcome::NotDue(delay));
         }
 
-        let jobs = self.store.transact_relaxed(move |sql| queue::claim(sql, id, claim)).await?;
-        Ok(if jobs.is_empty() { ClaimOutcome::NotDue(CONTENTION_PAUSE) } else { ClaimOutcome::Jobs(jobs) })
+        let jobs = self
+            .store
+            .transact_relaxed(move |sql| queue::claim(sql, id, claim))
+            .await?;
+        Ok(if jobs.is_empty() {
+            ClaimOutcome::NotDue(CONTENTION_PAUSE)
+        } else {
+            ClaimOutcome::Jobs(jobs)
+        })
     }
 }
 
@@ -88,26 +102,39 @@ impl Queue {
     ) -> Result<Option<R>, ProtocolError> {
         let (store, name) = (&self.engine.store, self.name);
         store
-            .query(tenant, move |sql| queue::find(sql, name)?.map(|queue| work(sql, queue)).transpose())
+            .query(tenant, move |sql| {
+                queue::find(sql, name)?
+                    .map(|queue| work(sql, queue))
+                    .transpose()
+            })
             .await
     }
 
     /// Wakes the consumers on all servers.
     fn wake_consumers(&self) {
-        self.engine.hints.announce(Hint::NamedQueue(self.name.to_owned()));
+        self.engine
+            .hints
+            .announce(Hint::NamedQueue(self.name.to_owned()));
     }
 
     /// Returns a consumer, which competes with those on other servers.
     pub fn consumer(&self) -> Consumer {
         let queue_hint = Hint::NamedQueue(self.name.to_owned());
         let wakeups = self.engine.hints.subscribe(move |hint| *hint == queue_hint);
-        Consumer { queue: self.clone(), wakeups, is_expiry: false }
+        Consumer {
+            queue: self.clone(),
+            wakeups,
+            is_expiry: false,
+        }
     }
 
     /// Returns a consumer for timers that delete data. It pauses for an hour after a wall-clock
     /// jump.
     pub fn expiry_consumer(&self) -> Consumer {
-        Consumer { is_expiry: true, ..self.consumer() }
+        Consumer {
+            is_expiry: true,
+            ..self.consumer()
+        }
     }
 }
 
@@ -123,7 +150,8 @@ pub struct Consumer {
 }
 
 impl Consumer {
-    /// Waits until jobs are due, and leases at least one. Retries while the database is unavailable.
+    /// Waits until jobs are due, and leases at least one. Retries while the database is
+    /// unavailable.
     ///
     /// If the future is dropped, any jobs already leased become due again when their leases expire.
     pub async fn claim(&self, claim: Claim) -> Vec<Job> {
@@ -143,7 +171,13 @@ impl Consumer {
         if self.is_expiry && !engine.store.may_expire() {
             return Ok(ClaimOutcome::NotDue(POLL_INTERVAL));
         }
-        engine.try_claim(Tenant::default().id, move |sql| queue::find(sql, name), claim).await
+        engine
+            .try_claim(
+                Tenant::default().id,
+                move |sql| queue::find(sql, name),
+                claim,
+            )
+            .await
     }
 
     /// Deletes completed jobs. Returns whether each lease was still valid, or fails with `storage`.
@@ -151,17 +185,28 @@ impl Consumer {
         if leases.is_empty() {
             return Ok(Vec::new());
         }
-        self.queue.engine.store.transact_relaxed(move |sql| queue::ack(sql, &leases)).await
+        self.queue
+            .engine
+            .store
+            .transact_relaxed(move |sql| queue::ack(sql, &leases))
+            .await
     }
 
     /// Schedules failed jobs for a retry after `delay`. Returns whether each lease was still valid,
     /// or fails with `storage`.
-    pub async fn nack(&self, leases: Vec<Lease>, delay: Duration) -> Result<Vec<bool>, ProtocolError> {
+    pub async fn nack(
+        &self,
+        leases: Vec<Lease>,
+        delay: Duration,
+    ) -> Result<Vec<bool>, ProtocolError> {
         if leases.is_empty() {
             return Ok(Vec::new());
         }
-        let transaction =
-            self.queue.engine.store.transact_relaxed(move |sql| queue::nack(sql, &leases, delay));
+        let transaction = self
+            .queue
+            .engine
+            .store
+            .transact_relaxed(move |sql| queue::nack(sql, &leases, delay));
         transaction.await.inspect(|_| self.queue.wake_consumers())
     }
 }

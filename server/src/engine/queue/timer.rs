@@ -1,16 +1,17 @@
 //! Durable timers: queue jobs with a key and a due time. Each fires on one server.
 
 use hubbub_shared::message::Message;
+use hubbub_store::Error;
 use hubbub_store::repository::envelope;
 use hubbub_store::repository::queue::{Job, NewJob};
-use hubbub_store::Error;
-use serde::de::DeserializeOwned;
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 /// A timer that carries a message in an [`envelope`] of type `T`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Timer<T> {
-    /// Identifies the timer within its [`Queue`](crate::engine::Queue). Setting a timer replaces the one with the same key.
+    /// Identifies the timer within its [`Queue`](crate::engine::Queue). Setting a timer replaces
+    /// the one with the same key.
     pub key: String,
     /// The tenant charged for the timer. Deleting an account deletes the timers owned by its
     /// `Principal::namespace`.
@@ -43,7 +44,20 @@ impl<T: Serialize + DeserializeOwned> Timer<T> {
     pub fn from_job(job: Job) -> Result<Timer<T>, Error> {
         let (value, message) = envelope::decode(&job)?;
         let message = message.into_owned();
-        let Job { key, owner, channel, due_ms, .. } = job;
-        Ok(Timer { key: key.unwrap_or_default(), owner, channel, due_ms, value, message })
+        let Job {
+            key,
+            owner,
+            channel,
+            due_ms,
+            ..
+        } = job;
+        Ok(Timer {
+            key: key.unwrap_or_default(),
+            owner,
+            channel,
+            due_ms,
+            value,
+            message,
+        })
     }
 }

@@ -1,15 +1,17 @@
 //! Loading and validation of TLS certificates, and generation of a self-signed one.
 
 use crate::files::write_atomic;
-use anyhow::{bail, Context};
+use anyhow::{Context, bail};
 use hubbub_shared::fingerprint::Fingerprint;
 use rcgen::{CertificateParams, DnType, KeyPair, PKCS_ECDSA_P256_SHA256};
+use rustls::RootCertStore;
 use rustls::client::verify_server_name;
 use rustls::crypto::aws_lc_rs::{default_provider, kx_group};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use rustls::server::{NoServerSessionStorage, ParsedCertificate, ServerConfig, WebPkiClientVerifier};
-use rustls::RootCertStore;
+use rustls::server::{
+    NoServerSessionStorage, ParsedCertificate, ServerConfig, WebPkiClientVerifier,
+};
 use std::fs;
 use std::io::Read;
 use std::net::IpAddr;
@@ -17,10 +19,10 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
-use x509_cert::der::Decode;
-use x509_cert::ext::pkix::name::GeneralName;
-use x509_cert::ext::pkix::SubjectAltName;
 use x509_cert::Certificate;
+use x509_cert::der::Decode;
+use x509_cert::ext::pkix::SubjectAltName;
+use x509_cert::ext::pkix::name::GeneralName;
 
 /// File names of the self-signed certificate and its key in the data directory.
 const SELF_SIGNED_CERT_FILE: &str = "tls-cert.pem";
@@ -53,7 +55,9 @@ pub type FileVersions = Vec<Option<(u64, u64, i64, i64)>>;
 
 impl TlsFiles {
     fn paths(&self) -> impl Iterator<Item = &PathBuf> {
-        [&self.certificate, &self.key].into_iter().chain(&self.client_ca)
+        [&self.certificate, &self.key]
+            .into_iter()
+            .chain(&self.client_ca)
     }
 
     /// Returns the current version of the files, from their metadata alone.
@@ -69,17 +73,22 @@ impl TlsFiles {
         let chain = read_certificates(&self.certificate)?;
         let leaf = chain.first().context("the certificate chain is empty")?;
         let fingerprint = Fingerprint::from_der(leaf);
-        let warning = validity_problem(leaf).map(|problem| format!("{}: {problem}", self.certificate.display()));
+        let warning = validity_problem(leaf)
+            .map(|problem| format!("{}: {problem}", self.certificate.display()));
 
         let mut provider = default_provider();
         // rustls prefers P-384 to X25519, but X25519 is many times faster, and handshakes run on
         // the thread that serves all clients.
-        provider.kx_groups =
-            vec![kx_group::X25519MLKEM768, kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1];
+        provider.kx_groups = vec![
+            kx_group::X25519MLKEM768,
+            kx_group::X25519,
+            kx_group::SECP256R1,
+            kx_group::SECP384R1,
+        ];
         let provider = Arc::new(provider);
 
-        let builder =
-            ServerConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions()?;
+        let builder = ServerConfig::builder_with_provider(provider.clone())
+            .with_safe_default_protocol_versions()?;
         let builder = match &self.client_ca {
             None => builder.with_no_client_auth(),
             Some(path) => {
@@ -89,20 +98,28 @@ impl TlsFiles {
                         .add(certificate)
                         .with_context(|| format!("{}: not a CA certificate", path.display()))?;
                 }
-                let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
+                let verifier =
+                    WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
                 builder.with_client_cert_verifier(verifier.allow_unauthenticated().build()?)
             }
         };
 
-        let mut config =
-            builder.with_single_cert(chain, read_private_key(&self.key)?).map_err(|error| match error {
-                rustls::Error::InconsistentKeys(_) => anyhow::anyhow!(
-                    "the private key in {} does not match the certificate in {}",
-                    self.key.display(),
-                    self.certificate.display()
-                ),
+        let mut config = builder
+            .with_single_cert(chain, read_private_key(&self.key)?)
+            .map_err(|error| match error {
+                rustls::Error::InconsistentKeys(_) => {
+                    anyhow::anyhow!(
+                        "the private key in {} does not match the certificate in {}",
+                        self.key.display(),
+                        self.certificate.display()
+                    )
+                }
                 error => {
-                    anyhow::anyhow!("{} and {}: {error}", self.certificate.display(), self.key.display())
+                    anyhow::anyhow!(
+                        "{} and {}: {error}",
+                        self.certificate.display(),
+                        self.key.display()
+                    )
                 }
             })?;
 
@@ -110,22 +127,31 @@ impl TlsFiles {
         // Connections are long-lived, so full handshakes cost little.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
-        Ok(LoadedTls { config, fingerprint, warning })
+        Ok(LoadedTls {
+            config,
+            fingerprint,
+            warning,
+        })
     }
 }
 
-/// Returns the files of the server's self-signed certificate, which the first call creates for `names` and `public_host`.
+/// Returns the files of the server's self-signed certificate, which the first call creates for
+/// `names` and `public_host`.
 ///
-/// An existing certificate that lacks `public_host` is reissued for the same key. Its predecessors follow it in the chain, so
-/// that a client that has pinned one of their fingerprints can verify that the key is unchanged.
+/// An existing certificate that lacks `public_host` is reissued for the same key. Its predecessors
+/// follow it in the chain, so that a client that has pinned one of their fingerprints can verify
+/// that the key is unchanged.
 pub fn self_signed(
     data_dir: &Path,
     server: &str,
     mut names: Vec<String>,
     public_host: Option<&str>,
 ) -> anyhow::Result<TlsFiles> {
-    let files =
-        TlsFiles { certificate: data_dir.join(SELF_SIGNED_CERT_FILE), key: data_dir.join(SELF_SIGNED_KEY_FILE), client_ca: None };
+    let files = TlsFiles {
+        certificate: data_dir.join(SELF_SIGNED_CERT_FILE),
+        key: data_dir.join(SELF_SIGNED_KEY_FILE),
+        client_ca: None,
+    };
     let write = |path: &Path, text: &[u8]| {
         write_atomic(path, text, 0o600).with_context(|| format!("cannot write {}", path.display()))
     };
@@ -141,8 +167,11 @@ pub fn self_signed(
     } else if let Some(host) = public_host {
         let current = read_certificates(&files.certificate)?.swap_remove(0);
         let parsed = Certificate::from_der(&current)?;
-        let is_self_signed = parsed.tbs_certificate().issuer() == parsed.tbs_certificate().subject();
-        if !is_self_signed || verify_server_name(&ParsedCertificate::try_from(&current)?, &host).is_ok() {
+        let is_self_signed =
+            parsed.tbs_certificate().issuer() == parsed.tbs_certificate().subject();
+        if !is_self_signed
+            || verify_server_name(&ParsedCertificate::try_from(&current)?, &host).is_ok()
+        {
             return Ok(files);
         }
 
@@ -151,12 +180,18 @@ pub fn self_signed(
         let mut params = certificate_params(server, names)?;
         // OpenSSL looks up trusted certificates by subject, so each one in the file needs a
         // distinct subject.
-        params.distinguished_name.push(DnType::OrganizationalUnitName, &*host);
-        let certificate = params.self_signed(&KeyPair::try_from(&read_private_key(&files.key)?)?)?;
-        write(&files.certificate, &[certificate.pem().into_bytes(), read(&files.certificate)?].concat())?;
+        params
+            .distinguished_name
+            .push(DnType::OrganizationalUnitName, &*host);
+        let certificate =
+            params.self_signed(&KeyPair::try_from(&read_private_key(&files.key)?)?)?;
+        write(
+            &files.certificate,
+            &[certificate.pem().into_bytes(), read(&files.certificate)?].concat(),
+        )?;
         log::warn!(
-            "reissued the self-signed certificate for {host}; hubbub still accepts its earlier fingerprint, but clients with \
-             a copy of {} need a new copy",
+            "reissued the self-signed certificate for {host}; hubbub still accepts its earlier \
+             fingerprint, but clients with a copy of {} need a new copy",
             files.certificate.display()
         );
     }
@@ -173,7 +208,10 @@ fn certificate_params(server: &str, mut names: Vec<String>) -> anyhow::Result<Ce
 
 /// Returns the DNS names and IP addresses for which a certificate is valid.
 fn host_names(certificate: &Certificate) -> Vec<String> {
-    let Ok(Some((_, names))) = certificate.tbs_certificate().get_extension::<SubjectAltName>() else {
+    let Ok(Some((_, names))) = certificate
+        .tbs_certificate()
+        .get_extension::<SubjectAltName>()
+    else {
         return Vec::new();
     };
     let to_string = |name: &GeneralName| match name {
@@ -211,12 +249,20 @@ pub fn subject_name(certificate: &CertificateDer<'_>) -> Option<String> {
 /// Returns the start of a certificate's validity, in seconds since the Unix epoch.
 pub fn not_before(certificate: &CertificateDer<'_>) -> Option<u64> {
     let certificate = Certificate::from_der(certificate).ok()?;
-    Some(certificate.tbs_certificate().validity().not_before.to_unix_duration().as_secs())
+    Some(
+        certificate
+            .tbs_certificate()
+            .validity()
+            .not_before
+            .to_unix_duration()
+            .as_secs(),
+    )
 }
 
 fn read(path: &Path) -> anyhow::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    let result = fs::File::open(path).and_then(|file| file.take(MAX_FILE_BYTES).read_to_end(&mut bytes));
+    let result =
+        fs::File::open(path).and_then(|file| file.take(MAX_FILE_BYTES).read_to_end(&mut bytes));
     result.with_context(|| format!("cannot read {}", path.display()))?;
     Ok(bytes)
 }
@@ -240,11 +286,13 @@ fn read_private_key(path: &Path) -> anyhow::Result<PrivateKeyDer<'static>> {
         let path = path.display();
         if memchr::memmem::find(&bytes, b"ENCRYPTED").is_some() {
             anyhow::anyhow!(
-                "the private key in {path} is encrypted; decrypt it with `openssl pkey -in {path}`"
+                "the private key in {path} is encrypted; decrypt it with `openssl pkey -in \
+                 {path}`"
             )
         } else {
             anyhow::anyhow!(
-                "{path} contains no private key: expected a PEM file with -----BEGIN PRIVATE KEY----- ({error})"
+                "{path} contains no private key: expected a PEM file with -----BEGIN PRIVATE \
+                 KEY----- ({error})"
             )
         }
     })
@@ -255,12 +303,21 @@ fn read_private_key(path: &Path) -> anyhow::Result<PrivateKeyDer<'static>> {
 fn validity_problem(certificate: &CertificateDer<'_>) -> Option<String> {
     let certificate = Certificate::from_der(certificate).ok()?;
     let validity = certificate.tbs_certificate().validity();
-    let (from, until) = (validity.not_before.to_system_time(), validity.not_after.to_system_time());
+    let (from, until) = (
+        validity.not_before.to_system_time(),
+        validity.not_after.to_system_time(),
+    );
     let now = SystemTime::now();
     if until < now {
-        Some(format!("the certificate expired at {}", humantime::format_rfc3339_seconds(until)))
+        Some(format!(
+            "the certificate expired at {}",
+            humantime::format_rfc3339_seconds(until)
+        ))
     } else if now < from {
-        Some(format!("the certificate is not valid until {}", humantime::format_rfc3339_seconds(from)))
+        Some(format!(
+            "the certificate is not valid until {}",
+            humantime::format_rfc3339_seconds(from)
+        ))
     } else {
         None
     }
@@ -273,7 +330,13 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     fn generate(dir: &Path) -> TlsFiles {
-        self_signed(dir, "alpha", vec!["localhost".into(), "127.0.0.1".into()], None).unwrap()
+        self_signed(
+            dir,
+            "alpha",
+            vec!["localhost".into(), "127.0.0.1".into()],
+            None,
+        )
+        .unwrap()
     }
 
     fn load_error(files: &TlsFiles) -> String {
@@ -288,10 +351,19 @@ mod tests {
         assert_eq!(first.warning, None);
         let version = files.version();
         assert_eq!(generate(dir.path()), files);
-        assert_eq!((files.version(), files.load().unwrap().fingerprint), (version, first.fingerprint));
+        assert_eq!(
+            (files.version(), files.load().unwrap().fingerprint),
+            (version, first.fingerprint)
+        );
         assert_eq!(fingerprint(&files.certificate).unwrap(), first.fingerprint);
-        assert_eq!(fs::metadata(&files.key).unwrap().permissions().mode() & 0o777, 0o600);
-        assert_eq!(subject_name(&read_certificates(&files.certificate).unwrap()[0]).as_deref(), Some("alpha"));
+        assert_eq!(
+            fs::metadata(&files.key).unwrap().permissions().mode() & 0o777,
+            0o600
+        );
+        assert_eq!(
+            subject_name(&read_certificates(&files.certificate).unwrap()[0]).as_deref(),
+            Some("alpha")
+        );
     }
 
     #[test]
@@ -303,7 +375,8 @@ mod tests {
             files.load().unwrap();
             read_certificates(&files.certificate).unwrap()
         };
-        let names = |chain: &[CertificateDer<'_>]| host_names(&Certificate::from_der(&chain[0]).unwrap());
+        let names =
+            |chain: &[CertificateDer<'_>]| host_names(&Certificate::from_der(&chain[0]).unwrap());
 
         let first = chain(&["::1"], "a.example.org");
         assert_eq!(names(&first), ["::1", "a.example.org"]);
@@ -321,9 +394,17 @@ mod tests {
         let (mut files, other) = (generate(one.path()), generate(two.path()));
         let certificate = files.certificate.clone();
         files.key = other.key;
-        assert!(load_error(&files).contains("does not match the certificate in"), "{}", load_error(&files));
+        assert!(
+            load_error(&files).contains("does not match the certificate in"),
+            "{}",
+            load_error(&files)
+        );
         files.key = certificate.clone();
-        assert!(load_error(&files).contains("tls-cert.pem contains no private key"), "{}", load_error(&files));
+        assert!(
+            load_error(&files).contains("tls-cert.pem contains no private key"),
+            "{}",
+            load_error(&files)
+        );
         let encrypted = one.path().join("wrong.pem");
         fs::write(
             &encrypted,
@@ -331,16 +412,32 @@ mod tests {
         )
         .unwrap();
         files.key = encrypted.clone();
-        assert!(load_error(&files).contains("is encrypted"), "{}", load_error(&files));
+        assert!(
+            load_error(&files).contains("is encrypted"),
+            "{}",
+            load_error(&files)
+        );
         files.certificate = encrypted.clone();
-        assert!(load_error(&files).contains("wrong.pem contains no certificate"), "{}", load_error(&files));
+        assert!(
+            load_error(&files).contains("wrong.pem contains no certificate"),
+            "{}",
+            load_error(&files)
+        );
         files.certificate = one.path().join("absent.pem");
         assert!(
             load_error(&files).contains("cannot read") && load_error(&files).contains("absent.pem"),
             "{}",
             load_error(&files)
         );
-        files = TlsFiles { certificate, key: one.path().join(SELF_SIGNED_KEY_FILE), client_ca: Some(encrypted) };
-        assert!(load_error(&files).contains("wrong.pem contains no certificate"), "{}", load_error(&files));
+        files = TlsFiles {
+            certificate,
+            key: one.path().join(SELF_SIGNED_KEY_FILE),
+            client_ca: Some(encrypted),
+        };
+        assert!(
+            load_error(&files).contains("wrong.pem contains no certificate"),
+            "{}",
+            load_error(&files)
+        );
     }
 }

@@ -6,11 +6,11 @@
 pub mod certificates;
 
 use super::tcp::Tcp;
-use crate::net::tls::certificates::{TlsFiles, LoadedTls, FileVersions};
+use crate::net::tls::certificates::{FileVersions, LoadedTls, TlsFiles};
 use crate::rt;
 use futures::future::BoxFuture;
-use hubbub_hub::outbox::format;
 use hubbub_hub::Stream;
+use hubbub_hub::outbox::format;
 use hubbub_shared::encoding::Outgoing;
 use hubbub_shared::fingerprint::Fingerprint;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -21,7 +21,7 @@ use std::cell::RefCell;
 use std::io::{self, BufRead, ErrorKind, IoSlice, Write};
 use std::net::{Shutdown, SocketAddr};
 use std::sync::{Arc, OnceLock};
-use std::task::{ready, Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 /// The content type of a handshake record (RFC 8446 §5.1), which is the first byte of every TLS
@@ -49,14 +49,28 @@ pub struct TlsAcceptor {
 
 impl TlsAcceptor {
     /// Loads the certificate and key from `files`.
-    pub fn open(files: TlsFiles, is_required: bool, nats_handshake_first: bool) -> anyhow::Result<TlsAcceptor> {
+    pub fn open(
+        files: TlsFiles,
+        is_required: bool,
+        nats_handshake_first: bool,
+    ) -> anyhow::Result<TlsAcceptor> {
         let version = files.version();
-        let LoadedTls { config, fingerprint, warning } = files.load()?;
+        let LoadedTls {
+            config,
+            fingerprint,
+            warning,
+        } = files.load()?;
         if let Some(warning) = warning {
             log::warn!("{warning}");
         }
         let current = Mutex::new((Arc::new(config), fingerprint));
-        Ok(TlsAcceptor { files, is_required, nats_handshake_first, current, version })
+        Ok(TlsAcceptor {
+            files,
+            is_required,
+            nats_handshake_first,
+            current,
+            version,
+        })
     }
 
     /// Returns the fingerprint of the current certificate.
@@ -82,21 +96,32 @@ impl TlsAcceptor {
             loaded = version;
             let files = self.files.clone();
             match rt::unblock(move || files.load()).await {
-                Ok(LoadedTls { config, fingerprint, warning }) => {
+                Ok(LoadedTls {
+                    config,
+                    fingerprint,
+                    warning,
+                }) => {
                     *self.current.lock() = (Arc::new(config), fingerprint);
                     log::info!(fingerprint:% = fingerprint; "reloaded the TLS certificate");
                     if let Some(warning) = warning {
                         log::warn!("{warning}");
                     }
                 }
-                Err(error) => log::error!("cannot reload the TLS certificate; keeping the previous one: {error:#}"),
+                Err(error) => log::error!(
+                    "cannot reload the TLS certificate; keeping the previous one: {error:#}"
+                ),
             }
         }
     }
 
     /// Wraps a new connection in a stream that detects TLS from the first byte.
     pub(super) fn accept(self: &Arc<Self>, tcp: Tcp, addr: SocketAddr) -> Box<dyn Stream> {
-        Box::new(MaybeTlsStream { tcp, addr, tls: self.clone(), session: OnceLock::new() })
+        Box::new(MaybeTlsStream {
+            tcp,
+            addr,
+            tls: self.clone(),
+            session: OnceLock::new(),
+        })
     }
 }
 
@@ -123,7 +148,12 @@ impl MaybeTlsStream {
             let config = self.tls.current.lock().0.clone();
             let mut tls = ServerConnection::new(config).map_err(io::Error::other)?;
             tls.set_buffer_limit(Some(SEND_BUFFER_LIMIT));
-            let session = Session { tls, handshake_slot: None, read_closed: None, bytes_sent: 0 };
+            let session = Session {
+                tls,
+                handshake_slot: None,
+                read_closed: None,
+                bytes_sent: 0,
+            };
             let _ = self.session.set(Some(Box::new(Mutex::new(session))));
             // Defer the handshake to the next read, which is scheduled as long-running work.
             return Err(ErrorKind::WouldBlock.into());
@@ -131,11 +161,19 @@ impl MaybeTlsStream {
 
         let _ = self.session.set(None);
         if first.is_some() && self.tls.is_required && !self.addr.ip().to_canonical().is_loopback() {
-            let local_addr = self.tcp.local_addr().map_or_else(|_| "HOST:PORT".to_owned(), |addr| addr.to_string());
-            let message =
-                format!("this server requires TLS for remote clients; connect with hubbub --server tls://{local_addr}");
+            let local_addr = self
+                .tcp
+                .local_addr()
+                .map_or_else(|_| "HOST:PORT".to_owned(), |addr| addr.to_string());
+            let message = format!(
+                "this server requires TLS for remote clients; connect with hubbub --server \
+                 tls://{local_addr}"
+            );
             let mut line = Vec::new();
-            (format::UNDECIDED.encode_output)(&Outgoing::Closing(&ProtocolError::new(Code::NotAllowed, message), 0, &[]), &mut line);
+            (format::UNDECIDED.encode_output)(
+                &Outgoing::Closing(&ProtocolError::new(Code::NotAllowed, message), 0, &[]),
+                &mut line,
+            );
             let _ = self.tcp.try_write(&[IoSlice::new(&line)]);
             return Err(ErrorKind::PermissionDenied.into());
         }
@@ -162,11 +200,13 @@ impl Stream for MaybeTlsStream {
     }
 
     fn try_flush(&self) -> io::Result<()> {
-        self.session().map_or(Ok(()), |session| session.lock().flush(&self.tcp))
+        self.session()
+            .map_or(Ok(()), |session| session.lock().flush(&self.tcp))
     }
 
     fn bytes_sent(&self) -> u64 {
-        self.session().map_or(0, |session| session.lock().bytes_sent)
+        self.session()
+            .map_or(0, |session| session.lock().bytes_sent)
     }
 
     fn poll_readable(&self, context: &mut Context<'_>) -> Poll<()> {
@@ -200,7 +240,8 @@ impl Stream for MaybeTlsStream {
     }
 
     fn is_encrypted(&self) -> bool {
-        self.session().is_some_and(|session| !session.lock().tls.is_handshaking())
+        self.session()
+            .is_some_and(|session| !session.lock().tls.is_handshaking())
     }
 
     fn peer_identity(&self) -> Option<(String, u64)> {
@@ -273,7 +314,9 @@ impl Session {
 
     fn decrypt(&mut self, mut ciphertext: &[u8], buffer: &mut Vec<u8>) -> Result<(), ErrorKind> {
         while !ciphertext.is_empty() && self.read_closed.is_none() {
-            self.tls.read_tls(&mut ciphertext).map_err(|error| error.kind())?;
+            self.tls
+                .read_tls(&mut ciphertext)
+                .map_err(|error| error.kind())?;
             let state = self.tls.process_new_packets().map_err(|error| {
                 log::debug!("TLS connection failed: {error}");
                 match error {
@@ -338,13 +381,15 @@ impl Session {
 
         if self.handshake_slot.is_none() {
             if self.tls.wants_write() {
-            ready!(tcp.poll_writable(context));
+                ready!(tcp.poll_writable(context));
             } else {
-            ready!(tcp.poll_readable(context));
+                ready!(tcp.poll_readable(context));
             }
         }
 
-        let slot = self.handshake_slot.get_or_insert_with(|| Box::pin(rt::acquire_time_slice()));
+        let slot = self
+            .handshake_slot
+            .get_or_insert_with(|| Box::pin(rt::acquire_time_slice()));
         ready!(slot.as_mut().poll(context));
         self.handshake_slot = None;
         Poll::Ready(())

@@ -5,13 +5,13 @@
 //! log in, but times out and may be evicted.
 
 use crate::operations::context::{Caller, Result, Server};
-use hubbub_hub::quota::{self, network, Admission, Lease, Resource, Tenant, Tier};
-use hubbub_hub::{TurnContext, Client, CloseReason, Login, Principal};
+use hubbub_hub::quota::{self, Admission, Lease, Resource, Tenant, Tier, network};
+use hubbub_hub::{Client, CloseReason, Login, Principal, TurnContext};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use sha2::{Digest, Sha256};
 use std::net::{IpAddr, Ipv4Addr};
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 /// The time allowed to start a login from an address that is over quota. Enough for a TLS handshake
@@ -32,32 +32,49 @@ impl Server {
     ///
     /// Fails with `too-many` if the tenant is over quota. An anonymous connection then becomes
     /// provisional, and an authenticated one keeps its previous tenant.
-    pub fn assign_tenant(&self, client: &Arc<Client>, login: Option<&Login>, now: Instant) -> Result<()> {
+    pub fn assign_tenant(
+        &self,
+        client: &Arc<Client>,
+        login: Option<&Login>,
+        now: Instant,
+    ) -> Result<()> {
         let (login, addr) = (login.filter(|login| login.is_authenticated()), client.ip());
         let quota = self.quotas.for_tenant(self.tenant(login, addr), now);
         let has_permissions = login.is_some() || self.access.has_any_permission(None, None);
 
         let admission = &mut *client.admission.lock();
-        let is_same_tenant = admission.quota.as_ref().is_some_and(|old| old.tenant.id == quota.tenant.id);
+        let is_same_tenant = admission
+            .quota
+            .as_ref()
+            .is_some_and(|old| old.tenant.id == quota.tenant.id);
         let renew = |held: &Option<Lease>, resource| match held {
             Some(lease) if is_same_tenant => Ok(lease.clone()),
             _ => quota.acquire(resource, 1),
         };
         let leases = renew(&admission.connection, Resource::Connections).and_then(|connection| {
             let needs_socket = has_permissions || admission.is_public;
-            let socket = needs_socket.then(|| renew(&admission.socket, Resource::Sockets)).transpose()?;
+            let socket = needs_socket
+                .then(|| renew(&admission.socket, Resource::Sockets))
+                .transpose()?;
             Ok((Some(connection), socket))
         });
         if leases.is_err() && login.is_some() {
             return leases.map(drop);
         }
 
-        client.is_over_quota.store(leases.is_err(), Ordering::Relaxed);
+        client
+            .is_over_quota
+            .store(leases.is_err(), Ordering::Relaxed);
         (admission.connection, admission.socket) = leases.clone().unwrap_or_default();
         if admission.socket.is_some() {
             admission.provisional = None;
         } else if admission.provisional.is_none() || admission.is_parked || !is_same_tenant {
-            admission.provisional = Some(self.hub.provisional.register(client, network(addr), now).into());
+            admission.provisional = Some(
+                self.hub
+                    .provisional
+                    .register(client, network(addr), now)
+                    .into(),
+            );
         }
         (admission.quota, admission.is_parked) = (Some(quota), false);
         leases.map(drop)
@@ -72,7 +89,8 @@ impl Server {
         }
     }
 
-    /// Exempts a connection from the login timeout. Fails with `too-many` if its tenant is over quota.
+    /// Exempts a connection from the login timeout. Fails with `too-many` if its tenant is over
+    /// quota.
     pub fn admit_public(&self, client: &Arc<Client>, now: Instant) -> Result<()> {
         client.admission.lock().is_public = true;
         self.assign_tenant(client, client.login().as_deref(), now)
@@ -95,12 +113,22 @@ impl Server {
         }
     }
 
-    /// Releases the leases of a proxy's idle connection, whose next request may come from another tenant.
+    /// Releases the leases of a proxy's idle connection, whose next request may come from another
+    /// tenant.
     pub fn park(&self, client: &Arc<Client>, now: Instant) {
-        let provisional = Some(self.hub.provisional.register(client, network(client.addr.ip()), now).into());
+        let provisional = Some(
+            self.hub
+                .provisional
+                .register(client, network(client.addr.ip()), now)
+                .into(),
+        );
         let mut admission = client.admission.lock();
-        *admission =
-            Admission { quota: admission.quota.take(), provisional, is_parked: true, ..Admission::default() };
+        *admission = Admission {
+            quota: admission.quota.take(),
+            provisional,
+            is_parked: true,
+            ..Admission::default()
+        };
     }
 
     /// Closes a provisional connection if its login timeout has elapsed.
@@ -108,10 +136,17 @@ impl Server {
         let (now, timeout_s) = (turn.now.instant, self.hub.limits.idle_timeout_s);
         let is_over_quota = || client.is_over_quota.load(Ordering::Relaxed);
         let is_expired = || {
-            let timeout = if is_over_quota() { OVER_QUOTA_GRACE } else { Duration::from_secs(timeout_s) };
+            let timeout = if is_over_quota() {
+                OVER_QUOTA_GRACE
+            } else {
+                Duration::from_secs(timeout_s)
+            };
             let admission = client.admission.lock();
             !admission.is_parked
-                && admission.provisional.as_ref().is_some_and(|entry| now - entry.since >= timeout)
+                && admission
+                    .provisional
+                    .as_ref()
+                    .is_some_and(|entry| now - entry.since >= timeout)
         };
         // A password check in progress may still succeed.
         if !is_expired() || client.is_waiting() || client.is_closed() {
@@ -128,7 +163,10 @@ impl Server {
         } else if is_over_quota() {
             CloseReason::Error(quota::exceeded("connections"))
         } else {
-            CloseReason::Error(ProtocolError::new(Code::Timeout, format!("log in within {timeout_s} s of connecting")))
+            CloseReason::Error(ProtocolError::new(
+                Code::Timeout,
+                format!("log in within {timeout_s} s of connecting"),
+            ))
         };
         self.hub.close(client, reason, turn);
     }
@@ -147,15 +185,31 @@ impl Server {
         let (key, tier) = match login.map(|login| &login.principal) {
             Some(Principal::Operator) => return Tenant::default(),
             Some(account @ Principal::Account(..)) => {
-                let tier = if access.is_admin(login) { Tier::Unlimited } else { Tier::Account };
+                let tier = if access.is_admin(login) {
+                    Tier::Unlimited
+                } else {
+                    Tier::Account
+                };
                 (format!("account/{}", account.namespace()), tier)
             }
             Some(Principal::Anonymous) | None => {
                 let is_trusted =
                     access.is_open() || addr.to_canonical().is_loopback() && !access.has_accounts();
-                (network(addr).to_string(), if is_trusted { Tier::Unlimited } else { Tier::Anonymous })
+                (
+                    network(addr).to_string(),
+                    if is_trusted {
+                        Tier::Unlimited
+                    } else {
+                        Tier::Anonymous
+                    },
+                )
             }
         };
-        Tenant { id: Sha256::digest(key).iter().fold(0, |id, byte| id << 8 | u64::from(*byte)), tier }
+        Tenant {
+            id: Sha256::digest(key)
+                .iter()
+                .fold(0, |id, byte| id << 8 | u64::from(*byte)),
+            tier,
+        }
     }
 }

@@ -1,9 +1,9 @@
 //! Commits changes to accounts, tokens, rules and bans, and writes them to the audit log.
 
-use crate::operations::context::{spawn_then, RequestContext, Outcome, Result};
 use crate::auth::records::{Account, Changes, Token};
 use crate::auth::{AccessControl, AclCache};
 use crate::logging::audit;
+use crate::operations::context::{Outcome, RequestContext, Result, spawn_then};
 use hubbub_hub::{Client, Credential, Login, Principal, Timestamp};
 use hubbub_shared::names::fold_case;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -19,12 +19,15 @@ pub(crate) struct AclContext<'a> {
 
 impl<'a> AclContext<'a> {
     pub fn principal(self) -> &'a Principal {
-        self.login.map_or(&Principal::Anonymous, |login| &login.principal)
+        self.login
+            .map_or(&Principal::Anonymous, |login| &login.principal)
     }
 
     /// Returns `true` if `account` is the caller's account.
     pub fn is_own_account(self, account: &str) -> bool {
-        self.principal().account().is_some_and(|id| id.name.eq_ignore_ascii_case(account))
+        self.principal()
+            .account()
+            .is_some_and(|id| id.name.eq_ignore_ascii_case(account))
     }
 }
 
@@ -38,7 +41,9 @@ pub(crate) fn commit(
     reply: Reply,
     plan: impl Fn(AclContext<'_>) -> Result<Changes> + Send + 'static,
 ) -> Result<Outcome> {
-    commit_then(ctx, plan, |_, result| result.map(|()| Outcome::Reply(reply)))
+    commit_then(ctx, plan, |_, result| {
+        result.map(|()| Outcome::Reply(reply))
+    })
 }
 
 /// Like [`commit`], with a function that builds the reply.
@@ -52,13 +57,21 @@ pub(crate) fn commit_then(
     let (login, now_ms) = (ctx.caller.login.clone(), ctx.turn.now.unix_ms);
 
     let validate = move |access: &AccessControl| {
-        let context = AclContext { access, login: login.as_deref() };
+        let context = AclContext {
+            access,
+            login: login.as_deref(),
+        };
         if let Some(login) = context.login {
             access.validate_login(login, None, now_ms)?;
         }
         let changes = plan(context)?;
-        if adds_rows(&access.cache(), &changes) && !access.has_capacity(access.is_admin(context.login)) {
-            return Err(ProtocolError::new(Code::TooMany, "too many accounts, tokens, rules and bans"));
+        if adds_rows(&access.cache(), &changes)
+            && !access.has_capacity(access.is_admin(context.login))
+        {
+            return Err(ProtocolError::new(
+                Code::TooMany,
+                "too many accounts, tokens, rules and bans",
+            ));
         }
         Ok(changes)
     };
@@ -72,19 +85,44 @@ pub(crate) fn commit_then(
     spawn_then(ctx, change, finish)
 }
 
-fn adds_rows(cache: &AclCache, Changes { accounts, tokens, rules, bans, .. }: &Changes) -> bool {
-    accounts.iter().any(|(name, new)| new.is_some() && cache.account(name).is_none())
-        || tokens.iter().any(|(id, new)| new.is_some() && cache.token(id).is_none())
-        || rules.iter().any(|((grantee, subject), new)| new.is_some() && cache.rule(grantee, subject).is_none())
-        || bans.iter().any(|(target, new)| new.is_some() && cache.ban(target).is_none())
+fn adds_rows(
+    cache: &AclCache,
+    Changes {
+        accounts,
+        tokens,
+        rules,
+        bans,
+        ..
+    }: &Changes,
+) -> bool {
+    accounts
+        .iter()
+        .any(|(name, new)| new.is_some() && cache.account(name).is_none())
+        || tokens
+            .iter()
+            .any(|(id, new)| new.is_some() && cache.token(id).is_none())
+        || rules.iter().any(|((grantee, subject), new)| {
+            new.is_some() && cache.rule(grantee, subject).is_none()
+        })
+        || bans
+            .iter()
+            .any(|(target, new)| new.is_some() && cache.ban(target).is_none())
 }
 
 /// Updates the login of a connection that has changed its own password, so that the change does not
 /// revoke it.
 fn renew_login(client: &Client, access: &AccessControl, changes: &Changes) {
-    let Principal::Account(id, _) = client.principal() else { return };
-    let Some(Some(account)) = changes.accounts.get(&*fold_case(&id.name)) else { return };
-    if access.cache().account(&id.name).is_some_and(|old| old.password != account.password) {
+    let Principal::Account(id, _) = client.principal() else {
+        return;
+    };
+    let Some(Some(account)) = changes.accounts.get(&*fold_case(&id.name)) else {
+        return;
+    };
+    if access
+        .cache()
+        .account(&id.name)
+        .is_some_and(|old| old.password != account.password)
+    {
         let principal = Principal::Account(id, Credential::Password(account.password_version));
         client.set_login(Arc::new(access.login(principal)));
     }
@@ -93,13 +131,20 @@ fn renew_login(client: &Client, access: &AccessControl, changes: &Changes) {
 /// Writes `changes` to the audit log, omitting secrets. `cache` must still hold the previous state.
 fn audit(client: &Client, cache: &AclCache, changes: &Changes) {
     let log = |object: String, change: &str| audit::access_changed(client, &object, change);
-    let until =
-        |at_ms: Option<i64>| at_ms.map(|at_ms| format!(" until {}", Timestamp::from_unix_ms(at_ms))).unwrap_or_default();
+    let until = |at_ms: Option<i64>| {
+        at_ms
+            .map(|at_ms| format!(" until {}", Timestamp::from_unix_ms(at_ms)))
+            .unwrap_or_default()
+    };
 
     for (name, new) in &changes.accounts {
         let change = match (cache.account(name), new) {
             (Some(old), Some(Account { role, password, .. })) => {
-                let password = if old.password == *password { "" } else { ", new password" };
+                let password = if old.password == *password {
+                    ""
+                } else {
+                    ", new password"
+                };
                 format!("changed, role {}{password}", role.as_str())
             }
             (None, Some(account)) => format!("created, role {}", account.role.as_str()),
@@ -109,8 +154,17 @@ fn audit(client: &Client, cache: &AclCache, changes: &Changes) {
     }
     for (id, new) in &changes.tokens {
         let change = match (cache.token(id), new) {
-            (_, Some(Token { account, logged_out: true, .. })) => format!("{account} logged out"),
-            (None, Some(token)) => format!("created for {}{}", token.account, until(token.expires_ms)),
+            (
+                _,
+                Some(Token {
+                    account,
+                    logged_out: true,
+                    ..
+                }),
+            ) => format!("{account} logged out"),
+            (None, Some(token)) => {
+                format!("created for {}{}", token.account, until(token.expires_ms))
+            }
             (Some(token), None) => format!("revoked for {}", token.account),
             _ => continue,
         };
@@ -118,13 +172,16 @@ fn audit(client: &Client, cache: &AclCache, changes: &Changes) {
     }
     for ((grantee, subject), new) in &changes.rules {
         if new.is_some() || cache.rule(grantee, subject).is_some() {
-            let change = new.map_or_else(|| "deleted".to_owned(), |access| format!("set to {access}"));
+            let change =
+                new.map_or_else(|| "deleted".to_owned(), |access| format!("set to {access}"));
             log(format!("rule/{grantee}/{subject}"), &change);
         }
     }
     for (target, new) in &changes.bans {
-        let change =
-            new.as_ref().map_or_else(|| "deleted".to_owned(), |ban| format!("banned{}", until(ban.until_ms)));
+        let change = new.as_ref().map_or_else(
+            || "deleted".to_owned(),
+            |ban| format!("banned{}", until(ban.until_ms)),
+        );
         log(format!("ban/{target}"), &change);
     }
 }

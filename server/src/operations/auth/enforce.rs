@@ -1,12 +1,12 @@
 //! Re-authorizes connected clients after an ACL change or a login, and revokes whatever is no
 //! longer permitted.
 
-use crate::operations::context::{default_name, Caller, Server};
 use crate::auth::AUTHORIZATION_COST;
-use hubbub_hub::{TurnContext, Client, CloseReason, ANONYMOUS_PREFIX};
-use hubbub_shared::protocol::access::{SubjectKind, Permission};
+use crate::operations::context::{Caller, Server, default_name};
+use hubbub_hub::{ANONYMOUS_PREFIX, Client, CloseReason, TurnContext};
 use hubbub_shared::encoding::Outgoing;
 use hubbub_shared::names::{ClientName, Pattern};
+use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use std::sync::Arc;
 
 impl Server {
@@ -14,7 +14,10 @@ impl Server {
     pub fn enforce_subscriptions(&self, client: &Arc<Client>, turn: &mut TurnContext) {
         for subscription in client.subscriptions() {
             turn.consume_budget(AUTHORIZATION_COST);
-            if self.authorize_subscribe(client, std::slice::from_ref(&subscription)).is_ok() {
+            if self
+                .authorize_subscribe(client, std::slice::from_ref(&subscription))
+                .is_ok()
+            {
                 self.regroup(client, &subscription, turn);
             } else {
                 self.revoke_subscription(client, &subscription.pattern, turn);
@@ -23,9 +26,19 @@ impl Server {
     }
 
     /// Removes a subscription and notifies its client.
-    pub(crate) fn revoke_subscription(&self, client: &Arc<Client>, pattern: &Pattern, turn: &mut TurnContext) {
+    pub(crate) fn revoke_subscription(
+        &self,
+        client: &Arc<Client>,
+        pattern: &Pattern,
+        turn: &mut TurnContext,
+    ) {
         self.hub.channels.unsubscribe(client, pattern);
-        self.hub.send(client, &Outgoing::SubscriptionRevoked(pattern.as_str()), 0, turn);
+        self.hub.send(
+            client,
+            &Outgoing::SubscriptionRevoked(pattern.as_str()),
+            0,
+            turn,
+        );
     }
 
     /// Applies an ACL change to a client. Closes it if it is banned or its login is no longer
@@ -50,9 +63,15 @@ impl Server {
     /// Revokes the subscriptions, jobs, services and display name that a client's current principal
     /// is not entitled to.
     pub fn reauthorize(&self, client: &Arc<Client>, turn: &mut TurnContext) {
-        let Server { hub, services, access, .. } = self;
+        let Server {
+            hub,
+            services,
+            access,
+            ..
+        } = self;
         let login = client.login();
-        let is_admitted = client.account().is_some() || access.has_any_permission(login.as_deref(), None);
+        let is_admitted =
+            client.account().is_some() || access.has_any_permission(login.as_deref(), None);
         client.set_direct_allowed(is_admitted && !access.is_restricted(login.as_deref()));
 
         self.enforce_subscriptions(client, turn);
@@ -63,7 +82,13 @@ impl Server {
         hub.groups.deliveries.requeue(client, is_denied, turn);
 
         for name in services.offered_by(client) {
-            let result = access.authorize(login.as_deref(), Some(client), Permission::Read, SubjectKind::Service, &name);
+            let result = access.authorize(
+                login.as_deref(),
+                Some(client),
+                Permission::Read,
+                SubjectKind::Service,
+                &name,
+            );
             if result.is_err() && services.withdraw(client, &name).is_ok() {
                 hub.send(client, &Outgoing::ServiceRevoked(&name), 0, turn);
             }
@@ -78,14 +103,19 @@ impl Server {
     }
 
     /// Renames a client to `name`, or to a generated name if `name` is `None` or unavailable.
-    pub(crate) fn assign_name(&self, client: &Arc<Client>, name: Option<ClientName>, turn: &mut TurnContext) {
+    pub(crate) fn assign_name(
+        &self,
+        client: &Arc<Client>,
+        name: Option<ClientName>,
+        turn: &mut TurnContext,
+    ) {
         let mut caller = Caller::new(client.clone());
         // A generated name may be in use.
         let fallbacks = std::iter::from_fn(hubbub_hub::random_name);
         for name in name.into_iter().chain(fallbacks) {
-        if self.rename(&mut caller, name, turn).is_ok() {
-        break;
-        }
+            if self.rename(&mut caller, name, turn).is_ok() {
+                break;
+            }
         }
     }
 }

@@ -1,10 +1,14 @@
 //! Login by password, token or TLS client certificate.
 
-use crate::operations::context::{default_name, run_incrementally, Call, Caller, Outcome, Result, Server};
 use super::passwords::Verification;
 use crate::auth::records::Account;
 use crate::logging::audit;
-use hubbub_hub::{random_name, TurnContext, Client, Credential, Login, Principal, Stream, ANONYMOUS_PREFIX};
+use crate::operations::context::{
+    Call, Caller, Outcome, Result, Server, default_name, run_incrementally,
+};
+use hubbub_hub::{
+    ANONYMOUS_PREFIX, Client, Credential, Login, Principal, Stream, TurnContext, random_name,
+};
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::reply::{Done, HelloReply, Reply};
@@ -20,10 +24,18 @@ pub struct PendingLogin {
 
 impl PendingLogin {
     /// Returns the result once verification has finished. On success, the client is logged in.
-    pub fn poll(&mut self, server: &Server, client: &Arc<Client>, turn: &mut TurnContext) -> Option<Result<()>> {
+    pub fn poll(
+        &mut self,
+        server: &Server,
+        client: &Arc<Client>,
+        turn: &mut TurnContext,
+    ) -> Option<Result<()>> {
         let verified = self.verification.take()?;
         Some(verified.and_then(|()| {
-            let login = self.login.take().expect("a correct password implies an account");
+            let login = self
+                .login
+                .take()
+                .expect("a correct password implies an account");
             server.accept_audited(client, login, "password", turn)
         }))
     }
@@ -44,17 +56,25 @@ impl Server {
             let (hash, principal) = self.access.password_hash(name).unzip();
             let login = principal.map(|principal| self.access.login(principal));
             if let Some(verification) = self.passwords.verify(client, name, secret, hash)? {
-                return Ok(Some(PendingLogin { verification, login }));
+                return Ok(Some(PendingLogin {
+                    verification,
+                    login,
+                }));
             }
             let login = login.expect("a cached password implies an account");
-            return self.accept_audited(client, login, "password", turn).map(|()| None);
+            return self
+                .accept_audited(client, login, "password", turn)
+                .map(|()| None);
         }
 
         // Tokens cannot be guessed, so failed attempts are not throttled.
         if let Some(login) = self.access.authenticate_token(secret) {
-            return self.accept_audited(client, login, "token", turn).map(|()| None);
+            return self
+                .accept_audited(client, login, "token", turn)
+                .map(|()| None);
         }
-        let message = "that token is unknown or was revoked; log in with NAME PASSWORD, or with the token in the server's operator.token";
+        let message = "that token is unknown or was revoked; log in with NAME PASSWORD, or with the token \
+             in the server's operator.token";
         let error = ProtocolError::new(Code::NotAllowed, message);
         audit::login_failed(client, "token", None, &error);
         Err(error)
@@ -70,14 +90,14 @@ impl Server {
         turn: &mut TurnContext,
     ) -> Result<()> {
         let account = login.account().map(str::to_owned);
-        self.accept_login(client, login, turn).inspect(|()| audit::login_succeeded(method)).inspect_err(
-            |error| {
+        self.accept_login(client, login, turn)
+            .inspect(|()| audit::login_succeeded(method))
+            .inspect_err(|error| {
                 // An exceeded quota does not indicate an attack.
                 if error.code != Code::TooMany {
                     audit::login_failed(client, method, account.as_deref(), error);
                 }
-            },
-        )
+            })
     }
 
     /// Handles `hello`: applies the requested name and builds the reply.
@@ -90,7 +110,10 @@ impl Server {
         self.require_admitted(Some(client))?;
         let mut caller = Caller::new(client.clone());
         // A client without permissions keeps its generated name, but can still log in.
-        if let Some(name) = name.filter(|_| self.access.has_any_permission(caller.login.as_deref(), None)) {
+        if let Some(name) = name.filter(|_| {
+            self.access
+                .has_any_permission(caller.login.as_deref(), None)
+        }) {
             // A rename notifies other clients only if this client has subscriptions.
             if client.subscription_count() > 0 {
                 caller.charge_rate_limit(1, || name.as_str().len(), turn.now)?;
@@ -117,38 +140,63 @@ impl Server {
         let Some((name, not_before_s)) = client.stream().and_then(Stream::peer_identity) else {
             return false;
         };
-        let is_current =
-            |account: &&Account| account.name_reused_ms.is_none_or(|ms| ms < 1000 * not_before_s as i64);
-        let account = self.access.cache().account(&name).filter(is_current).map(Account::id);
+        let is_current = |account: &&Account| {
+            account
+                .name_reused_ms
+                .is_none_or(|ms| ms < 1000 * not_before_s as i64)
+        };
+        let account = self
+            .access
+            .cache()
+            .account(&name)
+            .filter(is_current)
+            .map(Account::id);
         let Some(account) = account else {
-            let message =
-                "the certificate names no account, or predates the deletion of an account of this name";
+            let message = "the certificate names no account, or predates the deletion of an account of this \
+                 name";
             let error = ProtocolError::new(Code::NotAllowed, message);
             audit::login_failed(client, "certificate", Some(&name), &error);
             return false;
         };
 
-        let login = self.access.login(Principal::Account(account, Credential::External));
-        self.accept_audited(client, login, "certificate", turn).is_ok()
+        let login = self
+            .access
+            .login(Principal::Account(account, Credential::External));
+        self.accept_audited(client, login, "certificate", turn)
+            .is_ok()
     }
 
     /// Makes a connection anonymous again, because its next request may come from a different user.
     pub fn log_out(&self, client: &Arc<Client>, turn: &mut TurnContext) {
-        client.set_login(Arc::new(Login { number: 0, principal: Principal::Anonymous }));
+        client.set_login(Arc::new(Login {
+            number: 0,
+            principal: Principal::Anonymous,
+        }));
         self.reassign_tenant(client, turn.now.instant);
         self.clear_identity(client, random_name(), turn);
         self.reauthorize(client, turn);
     }
 
-    /// Drops the state that belonged to a connection's previous principal, and gives the connection a new name.
-    fn clear_identity(&self, client: &Arc<Client>, name: Option<ClientName>, turn: &mut TurnContext) {
+    /// Drops the state that belonged to a connection's previous principal, and gives the connection
+    /// a new name.
+    fn clear_identity(
+        &self,
+        client: &Arc<Client>,
+        name: Option<ClientName>,
+        turn: &mut TurnContext,
+    ) {
         if client.welcome().is_some() {
             client.set_welcome("");
         }
         self.assign_name(client, name, turn);
     }
 
-    fn accept_login(&self, client: &Arc<Client>, login: Login, turn: &mut TurnContext) -> Result<()> {
+    fn accept_login(
+        &self,
+        client: &Arc<Client>,
+        login: Login,
+        turn: &mut TurnContext,
+    ) -> Result<()> {
         self.access.validate_login(&login, None, turn.now.unix_ms)?;
         if let Some(id) = login.principal.token() {
             self.acl.record_token_use(id, turn.now.unix_ms);
@@ -160,7 +208,9 @@ impl Server {
 
         if previous != Principal::Anonymous && previous.account() != principal.account() {
             self.clear_identity(client, default_name(&principal), turn);
-        } else if principal.account().is_some() && client.name().as_str().starts_with(ANONYMOUS_PREFIX) {
+        } else if principal.account().is_some()
+            && client.name().as_str().starts_with(ANONYMOUS_PREFIX)
+        {
             self.assign_name(client, default_name(&principal), turn);
         }
         self.reauthorize(client, turn);
@@ -174,22 +224,33 @@ pub(crate) fn login(call: Call<'_>) -> Result<Outcome> {
     let (token, password, name) = (token?, password?, name?);
     // In the text protocol, the first argument is an account name if a second one follows.
     let (name, secret) = match (name, token, password) {
-        (Some(name), None, Some(password)) | (None, Some(name), Some(password)) => (Some(name), password),
+        (Some(name), None, Some(password)) | (None, Some(name), Some(password)) => {
+            (Some(name), password)
+        }
         (None, Some(token), None) => (None, token),
-        _ => return Err(ProtocolError::bad_argument("login requires a name and a password, or a token")),
+        _ => {
+            return Err(ProtocolError::bad_argument(
+                "login requires a name and a password, or a token",
+            ));
+        }
     };
 
     let client = call.caller.client()?.clone();
-    let pending = call.server.log_in(&client, name.as_deref(), &secret, call.turn)?;
+    let pending = call
+        .server
+        .log_in(&client, name.as_deref(), &secret, call.turn)?;
     call.caller.refresh();
 
     let reply = |client: &Client| {
-        let text = client
-            .account()
-            .map_or_else(|| "you are an operator".to_owned(), |name| format!("you are {name}"));
+        let text = client.account().map_or_else(
+            || "you are an operator".to_owned(),
+            |name| format!("you are {name}"),
+        );
         Reply::Done(Done { summary: text })
     };
-    let Some(mut pending) = pending else { return Ok(Outcome::Reply(reply(&client))) };
+    let Some(mut pending) = pending else {
+        return Ok(Outcome::Reply(reply(&client)));
+    };
     run_incrementally(call, move |ctx| {
         let result = pending.poll(ctx.server, &client, ctx.turn)?;
         Some(result.map(|()| Outcome::Reply(reply(&client))))

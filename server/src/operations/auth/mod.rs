@@ -3,29 +3,41 @@
 //! Each command parses its arguments and builds a plan, which [`commit`] validates and writes in
 //! one transaction.
 
-pub(crate) mod commit;
 pub(crate) mod admission;
+pub(crate) mod commit;
 pub(crate) mod enforce;
 pub(crate) mod login;
 pub(crate) mod ownership;
 pub(crate) mod passwords;
 
-use self::commit::{commit, commit_then, AclContext};
-use super::context::{reply_done, run_incrementally, spawn_then, parse_time, validate_short_text, Call, Caller, Outcome, Result};
+use self::commit::{AclContext, commit, commit_then};
 use super::context::task::BlockingTask;
-use crate::auth::records::{Account, Ban, Changes, Role, Token, EVERYONE};
+use super::context::{
+    Call, Caller, Outcome, Result, parse_time, reply_done, run_incrementally, spawn_then,
+    validate_short_text,
+};
+use crate::auth::records::{Account, Ban, Changes, EVERYONE, Role, Token};
 use crate::auth::rules::sort;
-use crate::auth::{hash_password, is_localhost, token_id_and_hash, new_token, AclCache, TokenUsage};
+use crate::auth::{
+    AclCache, TokenUsage, hash_password, is_localhost, new_token, token_id_and_hash,
+};
 use crate::logging::audit;
 use crate::rt;
 use hubbub_hub::quota::memory;
-use hubbub_hub::{Client, Credential, CloseReason, Principal, Timestamp, ANONYMOUS_PREFIX};
-use hubbub_shared::protocol::access::{Access, SubjectKind, Permission, Rule, Subject};
+use hubbub_hub::{ANONYMOUS_PREFIX, Client, CloseReason, Credential, Principal, Timestamp};
+use hubbub_shared::names::{
+    ClientName, fold_case, is_dead_letter_channel, is_system_channel, quote, validate_client_name,
+};
+use hubbub_shared::protocol::access::{Access, Permission, Rule, Subject, SubjectKind};
 use hubbub_shared::protocol::command::Command;
-use hubbub_shared::protocol::limits::{MAX_ACCOUNT_RULES, MAX_INACTIVE_TOKENS, MAX_TOKENS, MAX_TOKENS_PER_DAY, MAX_TOKEN_DEPTH, MAX_TOKEN_RULES, MIN_PASSWORD_BYTES};
-use hubbub_shared::names::{validate_client_name, fold_case, is_dead_letter_channel, is_system_channel, quote, ClientName};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
-use hubbub_shared::protocol::reply::{AccessReply, AccountInfo, BanInfo, DecisionReply, Done, Reply, RuleInfo, TokenInfo, TokenReply};
+use hubbub_shared::protocol::limits::{
+    MAX_ACCOUNT_RULES, MAX_INACTIVE_TOKENS, MAX_TOKEN_DEPTH, MAX_TOKEN_RULES, MAX_TOKENS,
+    MAX_TOKENS_PER_DAY, MIN_PASSWORD_BYTES,
+};
+use hubbub_shared::protocol::reply::{
+    AccessReply, AccountInfo, BanInfo, DecisionReply, Done, Reply, RuleInfo, TokenInfo, TokenReply,
+};
 use std::borrow::Cow;
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -35,13 +47,16 @@ use std::sync::Arc;
 const MAX_PASSWORD_BYTES: usize = 1_000;
 
 fn text_reply(text: String) -> Reply {
-Reply::Done(Done { summary: text })
+    Reply::Done(Done { summary: text })
 }
 
 /// Returns a context for rejecting a command early, based on the cache. The command's transaction
 /// must repeat the check.
 fn cached_context<'a>(call: &'a Call<'_>) -> AclContext<'a> {
-    AclContext { access: &call.server.access, login: call.caller.login.as_deref() }
+    AclContext {
+        access: &call.server.access,
+        login: call.caller.login.as_deref(),
+    }
 }
 
 /// Commits a change that only admins may make.
@@ -61,14 +76,19 @@ fn commit_as_admin(
 /// Parses an optional argument as a future time or a duration from now, into milliseconds since the
 /// Unix epoch.
 fn parse_expiry(command: &Command<'_>, name: &str, now_ms: i64) -> Result<Option<i64>> {
-    let Some(text) = command.text(name)? else { return Ok(None) };
+    let Some(text) = command.text(name)? else {
+        return Ok(None);
+    };
     let invalid = || {
         ProtocolError::bad_argument(format!(
             "{name} must be a future time or a duration such as 90d, not {}",
             quote(&text)
         ))
     };
-    parse_time(&text, now_ms, 1).filter(|at_ms| *at_ms > now_ms).map(Some).ok_or_else(invalid)
+    parse_time(&text, now_ms, 1)
+        .filter(|at_ms| *at_ms > now_ms)
+        .map(Some)
+        .ok_or_else(invalid)
 }
 
 /// Parses the `can` argument, which is a comma-separated list or an array of rules.
@@ -78,7 +98,10 @@ fn parse_rules(command: &Command<'_>, max: usize) -> Result<Option<Vec<Rule>>> {
         Some(hubbub_shared::protocol::command::Value::Text(text)) => vec![text.into()],
         _ => command.words("can")?,
     };
-    let texts = words.iter().flat_map(|word| word.split(',')).filter(|text| !text.is_empty());
+    let texts = words
+        .iter()
+        .flat_map(|word| word.split(','))
+        .filter(|text| !text.is_empty());
     if texts.clone().nth(max).is_some() {
         return Err(too_many_rules(max));
     }
@@ -86,14 +109,19 @@ fn parse_rules(command: &Command<'_>, max: usize) -> Result<Option<Vec<Rule>>> {
     let mut rules: Vec<Rule> = texts.map(str::parse).collect::<Result<_>>()?;
     if rules.is_empty() && command.value("can").is_some() {
         // Probably an unset variable in a script. Do not treat it as unrestricted.
-        return Err(ProtocolError::bad_argument("can must be one or more rules, such as write=builds.>"));
+        return Err(ProtocolError::bad_argument(
+            "can must be one or more rules, such as write=builds.>",
+        ));
     }
     sort(&mut rules);
     Ok((!rules.is_empty()).then_some(rules))
 }
 
 fn too_many_rules(max: usize) -> ProtocolError {
-    ProtocolError::new(Code::TooMany, format!("at most {max} rules are allowed; combine some with * or >"))
+    ProtocolError::new(
+        Code::TooMany,
+        format!("at most {max} rules are allowed; combine some with * or >"),
+    )
 }
 
 /// Checks that `grantee` has at most [`MAX_ACCOUNT_RULES`] after `changes`, which must contain only
@@ -113,12 +141,21 @@ fn check_password(password: &str) -> Result<()> {
     if (MIN_PASSWORD_BYTES..=MAX_PASSWORD_BYTES).contains(&password.len()) {
         return Ok(());
     }
-    Err(ProtocolError::bad_argument(format!("a password must be {MIN_PASSWORD_BYTES} to {MAX_PASSWORD_BYTES} bytes long")))
+    Err(ProtocolError::bad_argument(format!(
+        "a password must be {MIN_PASSWORD_BYTES} to {MAX_PASSWORD_BYTES} bytes long"
+    )))
 }
 
 fn find_account<'a>(cache: &'a AclCache, name: &str) -> Result<&'a Account> {
-    let not_found =
-        || ProtocolError::new(Code::NoSuchClient, format!("account {} does not exist; use access to list accounts", quote(name)));
+    let not_found = || {
+        ProtocolError::new(
+            Code::NoSuchClient,
+            format!(
+                "account {} does not exist; use access to list accounts",
+                quote(name)
+            ),
+        )
+    };
     cache.account(name).ok_or_else(not_found)
 }
 
@@ -127,29 +164,48 @@ pub(super) fn account(call: Call<'_>) -> Result<Outcome> {
     let name = command.required("name")?.into_owned();
     ClientName::parse(&name)?;
     if name.eq_ignore_ascii_case(EVERYONE) || name.starts_with(ANONYMOUS_PREFIX) {
-        return Err(ProtocolError::new(Code::BadName, format!("{name} is reserved and cannot be an account name")));
+        return Err(ProtocolError::new(
+            Code::BadName,
+            format!("{name} is reserved and cannot be an account name"),
+        ));
     }
 
     let action = command.choice("action", &["add", "change", "delete"])?;
     if action == Some("delete") {
-        return commit_as_admin(call, text_reply(format!("deleted {name}")), move |context, cache, changes| {
-            find_account(cache, &name)?;
-            if !context.access.has_other_admin(&name) && cache.accounts().nth(1).is_some() {
-                let message = format!("{name} is the only admin; make another account an admin first");
-                return Err(ProtocolError::new(Code::NotAllowed, message));
-            }
-            cache.delete_account(&name, now_ms, changes);
-            Ok(())
-        });
+        return commit_as_admin(
+            call,
+            text_reply(format!("deleted {name}")),
+            move |context, cache, changes| {
+                find_account(cache, &name)?;
+                if !context.access.has_other_admin(&name) && cache.accounts().nth(1).is_some() {
+                    let message =
+                        format!("{name} is the only admin; make another account an admin first");
+                    return Err(ProtocolError::new(Code::NotAllowed, message));
+                }
+                cache.delete_account(&name, now_ms, changes);
+                Ok(())
+            },
+        );
     }
 
     let is_new = action == Some("add");
     let role = command.choice("role", &["user", "admin"])?;
-    let role = role.map(|role| if role == "admin" { Role::Admin } else { Role::User });
+    let role = role.map(|role| {
+        if role == "admin" {
+            Role::Admin
+        } else {
+            Role::User
+        }
+    });
     let rules = parse_rules(command, MAX_ACCOUNT_RULES)?.unwrap_or_default();
-    let reply = text_reply(format!("{} {name}", if is_new { "added" } else { "changed" }));
+    let reply = text_reply(format!(
+        "{} {name}",
+        if is_new { "added" } else { "changed" }
+    ));
     let plan = move |context: AclContext<'_>, hash: Option<&str>| {
-        context.access.require_admin(context.login, "changing accounts")?;
+        context
+            .access
+            .require_admin(context.login, "changing accounts")?;
         let (cache, key) = (context.access.cache(), String::from(fold_case(&name)));
         let mut changes = Changes::default();
         let mut account = if is_new {
@@ -163,11 +219,16 @@ pub(super) fn account(call: Call<'_>) -> Result<Outcome> {
 
         account.role = role.unwrap_or(account.role);
         if account.role == Role::User && !context.access.has_other_admin(&name) {
-            return Err(ProtocolError::new(Code::NotAllowed, "the first account must be an admin: add role=admin"));
+            return Err(ProtocolError::new(
+                Code::NotAllowed,
+                "the first account must be an admin: add role=admin",
+            ));
         }
-        changes
-            .rules
-            .extend(rules.iter().map(|rule| ((key.clone(), rule.subject.clone()), Some(rule.access))));
+        changes.rules.extend(
+            rules
+                .iter()
+                .map(|rule| ((key.clone(), rule.subject.clone()), Some(rule.access))),
+        );
         check_rule_count(&cache, &name, &changes)?;
         if let Some(hash) = hash {
             set_password(context, &mut account, hash, &mut changes);
@@ -177,17 +238,25 @@ pub(super) fn account(call: Call<'_>) -> Result<Outcome> {
     };
 
     match command.text("password")? {
-        None => commit(call.into_context(), reply, move |context| plan(context, None)),
-        Some(password) => {
-            commit_with_password(&password, call, reply, move |context, hash| plan(context, Some(hash)))
-        }
+        None => commit(call.into_context(), reply, move |context| {
+            plan(context, None)
+        }),
+        Some(password) => commit_with_password(&password, call, reply, move |context, hash| {
+            plan(context, Some(hash))
+        }),
     }
 }
 
 fn new_account(cache: &AclCache, name: &str, now_ms: i64) -> Result<Account> {
-    let normalize = |name: &str| name.trim_matches(|c: char| c.is_ascii_punctuation()).to_ascii_lowercase();
+    let normalize = |name: &str| {
+        name.trim_matches(|c: char| c.is_ascii_punctuation())
+            .to_ascii_lowercase()
+    };
     let normalized = normalize(name);
-    if let Some(other) = cache.accounts().find(|other| normalize(&other.name) == normalized) {
+    if let Some(other) = cache
+        .accounts()
+        .find(|other| normalize(&other.name) == normalized)
+    {
         let message = format!(
             "the account {} has this name or a similar one; choose another, or use account change",
             other.name
@@ -215,7 +284,9 @@ fn commit_with_password(
 ) -> Result<Outcome> {
     check_password(password)?;
     let (client, password) = (call.caller.client()?, password.to_owned());
-    let task = BlockingTask::start(&call.server.services.pool, client, move || hash_password(&password))?;
+    let task = BlockingTask::start(&call.server.services.pool, client, move || {
+        hash_password(&password)
+    })?;
     let mut state = Some((reply, plan));
     run_incrementally(call, move |ctx| {
         let hash = task.take()?;
@@ -233,7 +304,10 @@ fn set_password(context: AclContext<'_>, account: &mut Account, hash: &str, chan
     }
     for (id, token) in context.access.cache().related_tokens(&account.name) {
         if !context.is_own_account(&token.account) {
-            let token = Token { issued_by: Some(account.password_principal()), ..token.clone() };
+            let token = Token {
+                issued_by: Some(account.password_principal()),
+                ..token.clone()
+            };
             changes.tokens.insert(id.to_owned(), Some(token));
         }
     }
@@ -245,20 +319,38 @@ fn account_name(caller: &Caller) -> Option<Arc<str>> {
 }
 
 pub(super) fn password(call: Call<'_>) -> Result<Outcome> {
-    let no_account = || ProtocolError::new(Code::NotAllowed, "this command requires an account; log in first");
+    let no_account = || {
+        ProtocolError::new(
+            Code::NotAllowed,
+            "this command requires an account; log in first",
+        )
+    };
     let name = account_name(call.caller).ok_or_else(no_account)?;
-    if !matches!(call.caller.principal(), Principal::Account(_, Credential::Password(_))) {
-        return Err(ProtocolError::new(Code::NotAllowed, "log in with your password to change it"));
+    if !matches!(
+        call.caller.principal(),
+        Principal::Account(_, Credential::Password(_))
+    ) {
+        return Err(ProtocolError::new(
+            Code::NotAllowed,
+            "log in with your password to change it",
+        ));
     }
     let password = call.command.required("password")?;
 
-    commit_with_password(&password, call, text_reply("changed your password".to_owned()), move |context, hash| {
-        let mut account = find_account(&context.access.cache(), &name)?.clone();
-        let mut changes = Changes::default();
-        set_password(context, &mut account, hash, &mut changes);
-        changes.accounts.insert(fold_case(&name).into(), Some(account));
-        Ok(changes)
-    })
+    commit_with_password(
+        &password,
+        call,
+        text_reply("changed your password".to_owned()),
+        move |context, hash| {
+            let mut account = find_account(&context.access.cache(), &name)?.clone();
+            let mut changes = Changes::default();
+            set_password(context, &mut account, hash, &mut changes);
+            changes
+                .accounts
+                .insert(fold_case(&name).into(), Some(account));
+            Ok(changes)
+        },
+    )
 }
 
 pub(super) fn token(call: Call<'_>) -> Result<Outcome> {
@@ -291,19 +383,30 @@ fn authorize_token_management(context: AclContext<'_>, account: &str) -> Result<
 fn create_token(call: Call<'_>, name: &str) -> Result<Outcome> {
     authorize_token_management(cached_context(&call), name)?;
     let (server, command, now) = (call.server, call.command, call.turn.now);
-    let stored_name = server.access.cache().account(name).map(|account| account.name.clone());
+    let stored_name = server
+        .access
+        .cache()
+        .account(name)
+        .map(|account| account.name.clone());
     let name = stored_name.unwrap_or_else(|| name.to_owned());
     let label = validate_short_text(&command.text("label")?.unwrap_or_default(), "a label")?;
     let expires_ms = parse_expiry(command, "expires", now.unix_ms)?;
     let restrictions = parse_rules(command, MAX_TOKEN_RULES)?;
     let secret = new_token()?;
     let (id, hash) = token_id_and_hash(&secret);
-    let reply = Reply::Token(TokenReply { token: secret, id: id.clone(), account: name.clone() });
+    let reply = Reply::Token(TokenReply {
+        token: secret,
+        id: id.clone(),
+        account: name.clone(),
+    });
 
     let namespace = call.caller.principal().namespace();
     let is_limited = !server.access.is_admin(call.caller.login.as_deref());
     if is_limited && !server.token_quota.consume(&namespace, 1, now.instant) {
-        let message = format!("an account may create at most {MAX_TOKENS_PER_DAY} tokens per day; reuse an existing token");
+        let message = format!(
+            "an account may create at most {MAX_TOKENS_PER_DAY} tokens per day; reuse an existing \
+             token"
+        );
         return Err(ProtocolError::new(Code::TooMany, message));
     }
 
@@ -311,14 +414,19 @@ fn create_token(call: Call<'_>, name: &str) -> Result<Outcome> {
         authorize_token_management(context, &name)?;
         let (cache, issuer) = (context.access.cache(), context.principal());
         let account = find_account(&cache, &name)?;
-        let TokenUsage { usable, bytes, prunable } = cache.token_usage(&name, now.unix_ms);
+        let TokenUsage {
+            usable,
+            bytes,
+            prunable,
+        } = cache.token_usage(&name, now.unix_ms);
         if usable >= MAX_TOKENS {
             let message = format!("{name} already has {MAX_TOKENS} tokens; delete unused ones");
             return Err(ProtocolError::new(Code::TooMany, message));
         }
         if cache.issuers(issuer).count() > MAX_TOKEN_DEPTH {
             let message = format!(
-                "a chain of tokens may be at most {MAX_TOKEN_DEPTH} long; log in with a password to create a token"
+                "a chain of tokens may be at most {MAX_TOKEN_DEPTH} long; log in with a password \
+                 to create a token"
             );
             return Err(ProtocolError::new(Code::TooMany, message));
         }
@@ -327,7 +435,10 @@ fn create_token(call: Call<'_>, name: &str) -> Result<Outcome> {
             account: account.name.clone(),
             hash: hash.clone(),
             label: label.clone(),
-            expires_ms: expires_ms.into_iter().chain(context.access.token_expiry(issuer)).min(),
+            expires_ms: expires_ms
+                .into_iter()
+                .chain(context.access.token_expiry(issuer))
+                .min(),
             restrictions: restrictions.clone(),
             serial: account.serial,
             issued_by: Some(issuer.clone()),
@@ -339,7 +450,10 @@ fn create_token(call: Call<'_>, name: &str) -> Result<Outcome> {
         }
         let excess = prunable.len().saturating_sub(MAX_INACTIVE_TOKENS);
         let pruned = prunable.into_iter().take(excess).map(|id| (id, None));
-        Ok(Changes { tokens: pruned.chain([(id.clone(), Some(token))]).collect(), ..Changes::default() })
+        Ok(Changes {
+            tokens: pruned.chain([(id.clone(), Some(token))]).collect(),
+            ..Changes::default()
+        })
     };
     commit_then(call.into_context(), plan, move |ctx, result| {
         if is_limited && result.is_err() {
@@ -351,24 +465,51 @@ fn create_token(call: Call<'_>, name: &str) -> Result<Outcome> {
 
 fn delete_token(call: Call<'_>, id: String) -> Result<Outcome> {
     if *call.caller.principal() == Principal::Anonymous {
-        return Err(ProtocolError::new(Code::NotAllowed, "log in to delete a token"));
+        return Err(ProtocolError::new(
+            Code::NotAllowed,
+            "log in to delete a token",
+        ));
     }
-    commit(call.into_context(), text_reply(format!("deleted the token {id}")), move |context| {
-        let not_found = || ProtocolError::bad_argument(format!("token {} does not exist; use access to list tokens", quote(&id)));
-        let token = context.access.cache().token(&id).cloned().ok_or_else(not_found)?;
-        let is_logout = context.principal().token() == Some(&id);
-        if !is_logout {
-            authorize_token_management(context, &token.account)?;
-        }
+    commit(
+        call.into_context(),
+        text_reply(format!("deleted the token {id}")),
+        move |context| {
+            let not_found = || {
+                ProtocolError::bad_argument(format!(
+                    "token {} does not exist; use access to list tokens",
+                    quote(&id)
+                ))
+            };
+            let token = context
+                .access
+                .cache()
+                .token(&id)
+                .cloned()
+                .ok_or_else(not_found)?;
+            let is_logout = context.principal().token() == Some(&id);
+            if !is_logout {
+                authorize_token_management(context, &token.account)?;
+            }
 
-        let token = (is_logout && token.is_session()).then_some(Token { logged_out: true, ..token });
-        Ok(Changes { tokens: [(id.clone(), token)].into(), ..Changes::default() })
-    })
+            let token = (is_logout && token.is_session()).then_some(Token {
+                logged_out: true,
+                ..token
+            });
+            Ok(Changes {
+                tokens: [(id.clone(), token)].into(),
+                ..Changes::default()
+            })
+        },
+    )
 }
 
 pub(super) fn allow(call: Call<'_>) -> Result<Outcome> {
     let access = call.command.required("access")?;
-    let access = if access.eq_ignore_ascii_case("default") { None } else { Some(access.parse()?) };
+    let access = if access.eq_ignore_ascii_case("default") {
+        None
+    } else {
+        Some(access.parse()?)
+    };
     set_rule(call, access)
 }
 
@@ -379,13 +520,19 @@ pub(super) fn deny(call: Call<'_>) -> Result<Outcome> {
 fn set_rule(call: Call<'_>, access: Option<Access>) -> Result<Outcome> {
     let grantee = call.command.required("who")?.into_owned();
     let subject = call.command.required("subject")?.parse::<Subject>()?;
-    if subject.kind == SubjectKind::Channel && is_system_channel(&subject.pattern) && !is_dead_letter_channel(&subject.pattern) {
+    if subject.kind == SubjectKind::Channel
+        && is_system_channel(&subject.pattern)
+        && !is_dead_letter_channel(&subject.pattern)
+    {
         let message = "rules cannot apply to channels that start with $, except those below $dead";
         return Err(ProtocolError::new(Code::BadChannel, message));
     }
     // Such a rule would match no topic, so a denial would fail open.
     if access.is_some() && subject.pattern.split(['.', '/']).any(|level| level == "+") {
-        return Err(ProtocolError::new(Code::BadChannel, "rules do not use MQTT wildcards; write a/+/# as a.*.>"));
+        return Err(ProtocolError::new(
+            Code::BadChannel,
+            "rules do not use MQTT wildcards; write a/+/# as a.*.>",
+        ));
     }
 
     let text = hubbub_shared::protocol::access::describe_change(&grantee, &subject, access);
@@ -393,14 +540,19 @@ fn set_rule(call: Call<'_>, access: Option<Access>) -> Result<Outcome> {
         if !grantee.eq_ignore_ascii_case(EVERYONE) {
             find_account(cache, &grantee)?;
         }
-        changes.rules.insert((fold_case(&grantee).into(), subject.clone()), access);
+        changes
+            .rules
+            .insert((fold_case(&grantee).into(), subject.clone()), access);
         check_rule_count(cache, &grantee, changes)
     })
 }
 
 /// Sets the welcome message that new clients receive on all servers.
 pub(super) fn set_server_welcome(call: Call<'_>, text: String, reply: Reply) -> Result<Outcome> {
-    call.server.access.require_admin(call.caller.login.as_deref(), "setting the server's welcome message")?;
+    call.server.access.require_admin(
+        call.caller.login.as_deref(),
+        "setting the server's welcome message",
+    )?;
     commit_as_admin(call, reply, move |_, _, changes| {
         changes.welcome = Some(text.clone());
         Ok(())
@@ -408,7 +560,9 @@ pub(super) fn set_server_welcome(call: Call<'_>, text: String, reply: Reply) -> 
 }
 
 pub(super) fn access(call: Call<'_>) -> Result<Outcome> {
-    let Call { server, command, .. } = call;
+    let Call {
+        server, command, ..
+    } = call;
     let login = call.caller.login.as_deref();
     let own_account = account_name(call.caller);
     let grantee = command.text("who")?.or_else(|| match &own_account {
@@ -417,31 +571,51 @@ pub(super) fn access(call: Call<'_>) -> Result<Outcome> {
         _ => None,
     });
 
-    let is_own =
-        grantee.is_some() && own_account.as_deref().zip(grantee.as_deref()).is_some_and(|(a, b)| a.eq_ignore_ascii_case(b));
+    let is_own = grantee.is_some()
+        && own_account
+            .as_deref()
+            .zip(grantee.as_deref())
+            .is_some_and(|(a, b)| a.eq_ignore_ascii_case(b));
     if !is_own {
-        server.access.require_admin(login, "viewing the permissions of other accounts")?;
+        server
+            .access
+            .require_admin(login, "viewing the permissions of other accounts")?;
     }
-    if let Some(grantee) = grantee.as_deref().filter(|grantee| !grantee.eq_ignore_ascii_case(EVERYONE)) {
+    if let Some(grantee) = grantee
+        .as_deref()
+        .filter(|grantee| !grantee.eq_ignore_ascii_case(EVERYONE))
+    {
         find_account(&server.access.cache(), grantee)?;
     }
 
-    let Some(permission) = command.text("right")? else { return list(call, grantee.map(Cow::into_owned)) };
+    let Some(permission) = command.text("right")? else {
+        return list(call, grantee.map(Cow::into_owned));
+    };
     let permission = match permission.parse::<Access>()? {
         Access::Read => Permission::Read,
         Access::Write => Permission::Write,
         _ => return Err(ProtocolError::bad_argument("right must be read or write")),
     };
     let subject: Subject = command.required("subject")?.parse()?;
-    let (allowed, reason) = server.access.explain(grantee.as_deref().unwrap_or(EVERYONE), permission, &subject);
-    Ok(Outcome::Reply(Reply::Decision(DecisionReply { allowed, why: reason })))
+    let (allowed, reason) =
+        server
+            .access
+            .explain(grantee.as_deref().unwrap_or(EVERYONE), permission, &subject);
+    Ok(Outcome::Reply(Reply::Decision(DecisionReply {
+        allowed,
+        why: reason,
+    })))
 }
 
 /// Lists the accounts, tokens, bans and rules of one account, or all of them if `account` is
 /// `None`.
 fn list(call: Call<'_>, account: Option<String>) -> Result<Outcome> {
     let server = call.server;
-    let (engine, acl, access) = (server.engine().ok().cloned(), server.acl.clone(), server.access.clone());
+    let (engine, acl, access) = (
+        server.engine().ok().cloned(),
+        server.acl.clone(),
+        server.access.clone(),
+    );
     let tenant = server.tenant_of(call.caller).id;
     let listing = async move {
         let last_used = match engine {
@@ -450,20 +624,40 @@ fn list(call: Call<'_>, account: Option<String>) -> Result<Outcome> {
         };
         rt::unblock(move || build_list(&access, account.as_deref(), &last_used)).await
     };
-    spawn_then(call.into_context(), listing, |_, reply| Ok(Outcome::Reply(reply)))
+    spawn_then(call.into_context(), listing, |_, reply| {
+        Ok(Outcome::Reply(reply))
+    })
 }
 
-fn build_list(access: &crate::auth::AccessControl, account: Option<&str>, last_used: &HashMap<String, i64>) -> Reply {
-    let is_included = |grantee: &str| account.is_none_or(|account| account.eq_ignore_ascii_case(grantee));
+fn build_list(
+    access: &crate::auth::AccessControl,
+    account: Option<&str>,
+    last_used: &HashMap<String, i64>,
+) -> Reply {
+    let is_included =
+        |grantee: &str| account.is_none_or(|account| account.eq_ignore_ascii_case(grantee));
     let format_time = |at_ms: i64| Timestamp::from_unix_ms(at_ms).to_string();
     let cache = access.cache();
     let mut reply = AccessReply::default();
 
-    for Account { name, role, password, .. } in cache.accounts().filter(|entry| is_included(&entry.name)) {
+    for Account {
+        name,
+        role,
+        password,
+        ..
+    } in cache.accounts().filter(|entry| is_included(&entry.name))
+    {
         let role = role.as_str().to_owned();
-        reply.accounts.push(AccountInfo { name: name.clone(), role, password: password.is_some() });
+        reply.accounts.push(AccountInfo {
+            name: name.clone(),
+            role,
+            password: password.is_some(),
+        });
     }
-    for (id, token) in cache.tokens().filter(|(_, token)| !token.logged_out && is_included(&token.account)) {
+    for (id, token) in cache
+        .tokens()
+        .filter(|(_, token)| !token.logged_out && is_included(&token.account))
+    {
         reply.tokens.push(TokenInfo {
             id: id.to_owned(),
             account: token.account.clone(),
@@ -473,8 +667,13 @@ fn build_list(access: &crate::auth::AccessControl, account: Option<&str>, last_u
             used_at: last_used.get(id).copied().map(format_time),
         });
     }
-    for (target, Ban { until_ms, reason }) in cache.bans().filter(|(target, _)| is_included(target)) {
-        reply.bans.push(BanInfo { whom: target.to_owned(), until: until_ms.map(format_time), reason: reason.clone() });
+    for (target, Ban { until_ms, reason }) in cache.bans().filter(|(target, _)| is_included(target))
+    {
+        reply.bans.push(BanInfo {
+            whom: target.to_owned(),
+            until: until_ms.map(format_time),
+            reason: reason.clone(),
+        });
     }
 
     let to_info = |(grantee, rule): (String, Rule)| RuleInfo {
@@ -482,12 +681,21 @@ fn build_list(access: &crate::auth::AccessControl, account: Option<&str>, last_u
         access: rule.access,
         subject: rule.subject.to_string(),
     };
-    reply.rules = access.list_rules(account).into_iter().map(to_info).collect();
+    reply.rules = access
+        .list_rules(account)
+        .into_iter()
+        .map(to_info)
+        .collect();
     Reply::Access(Box::new(reply))
 }
 
 pub(super) fn kick(call: Call<'_>) -> Result<Outcome> {
-    let Call { server, command, turn, .. } = call;
+    let Call {
+        server,
+        command,
+        turn,
+        ..
+    } = call;
     let name = command.required("name")?;
     validate_client_name(&name)?;
     let reason = validate_short_text(&command.text("reason")?.unwrap_or_default(), "a reason")?;
@@ -495,19 +703,37 @@ pub(super) fn kick(call: Call<'_>) -> Result<Outcome> {
     let mut clients = server.hub.clients.find(&name);
     if server.access.is_account(&name) {
         // An account's connections may use other display names.
-        let belongs_to_account =
-            |client: &Arc<Client>| client.account().is_some_and(|account| account.eq_ignore_ascii_case(&name));
-        clients = server.hub.clients.all().into_iter().filter(belongs_to_account).collect();
+        let belongs_to_account = |client: &Arc<Client>| {
+            client
+                .account()
+                .is_some_and(|account| account.eq_ignore_ascii_case(&name))
+        };
+        clients = server
+            .hub
+            .clients
+            .all()
+            .into_iter()
+            .filter(belongs_to_account)
+            .collect();
     }
     if clients.is_empty() {
-        let message = format!("no client named {name} is connected to this server; use clients to list them");
+        let message =
+            format!("no client named {name} is connected to this server; use clients to list them");
         return Err(ProtocolError::new(Code::NoSuchClient, message));
     }
 
-    let reason = if reason.is_empty() { "an admin closed your connection".to_owned() } else { reason };
+    let reason = if reason.is_empty() {
+        "an admin closed your connection".to_owned()
+    } else {
+        reason
+    };
     audit::access_changed(call.caller.client()?, &format!("client/{name}"), "kicked");
     for client in &clients {
-        server.hub.close(client, CloseReason::Error(ProtocolError::new(Code::NotAllowed, reason.clone())), turn);
+        server.hub.close(
+            client,
+            CloseReason::Error(ProtocolError::new(Code::NotAllowed, reason.clone())),
+            turn,
+        );
     }
     reply_done(format!("kicked {name}"))
 }
@@ -517,12 +743,17 @@ fn parse_ban_target(command: &Command<'_>) -> Result<String> {
     let target = command.required("whom")?;
     match target.parse::<IpAddr>() {
         Ok(addr) => Ok(addr.to_canonical().to_string()),
-        Err(_) => validate_client_name(&target).map(str::to_owned).map_err(|_| {
-            ProtocolError::new(
-                Code::BadName,
-                format!("{} is neither an account nor a single IP address", quote(&target)),
-            )
-        }),
+        Err(_) => validate_client_name(&target)
+            .map(str::to_owned)
+            .map_err(|_| {
+                ProtocolError::new(
+                    Code::BadName,
+                    format!(
+                        "{} is neither an account nor a single IP address",
+                        quote(&target)
+                    ),
+                )
+            }),
     }
 }
 
@@ -534,33 +765,56 @@ pub(super) fn ban(call: Call<'_>) -> Result<Outcome> {
     let own_addr = call.caller.client()?.ip().to_canonical();
     let is_protected = |addr: IpAddr| is_localhost(addr) || addr == own_addr;
     if target.parse().is_ok_and(is_protected) {
-        let message =
-            format!("banning {target} would lock out you or the operator; ban an account or a different address");
+        let message = format!(
+            "banning {target} would lock out you or the operator; ban an account or a different \
+             address"
+        );
         return Err(ProtocolError::bad_argument(message));
     }
 
-    let reason = validate_short_text(&call.command.text("reason")?.unwrap_or_default(), "a reason")?;
+    let reason = validate_short_text(
+        &call.command.text("reason")?.unwrap_or_default(),
+        "a reason",
+    )?;
     let until_ms = parse_expiry(call.command, "for", call.turn.now.unix_ms)?;
-    let until =
-        until_ms.map_or_else(|| "until unban".to_owned(), |at_ms| format!("until {}", Timestamp::from_unix_ms(at_ms)));
-    commit_as_admin(call, text_reply(format!("banned {target} {until}")), move |_, cache, changes| {
-        // Only addresses and accounts can be banned, because an anonymous client could reconnect
-        // under another name.
-        if target.parse::<IpAddr>().is_err() {
-            find_account(cache, &target)?;
-        }
-        changes.bans.insert(fold_case(&target).into(), Some(Ban { until_ms, reason: reason.clone() }));
-        Ok(())
-    })
+    let until = until_ms.map_or_else(
+        || "until unban".to_owned(),
+        |at_ms| format!("until {}", Timestamp::from_unix_ms(at_ms)),
+    );
+    commit_as_admin(
+        call,
+        text_reply(format!("banned {target} {until}")),
+        move |_, cache, changes| {
+            // Only addresses and accounts can be banned, because an anonymous client could
+            // reconnect under another name.
+            if target.parse::<IpAddr>().is_err() {
+                find_account(cache, &target)?;
+            }
+            changes.bans.insert(
+                fold_case(&target).into(),
+                Some(Ban {
+                    until_ms,
+                    reason: reason.clone(),
+                }),
+            );
+            Ok(())
+        },
+    )
 }
 
 pub(super) fn unban(call: Call<'_>) -> Result<Outcome> {
     let target = parse_ban_target(call.command)?;
-    commit_as_admin(call, text_reply(format!("{target} may come back")), move |_, cache, changes| {
-        if cache.ban(&target).is_none() {
-            return Err(ProtocolError::bad_argument(format!("{target} is not banned")));
-        }
-        changes.bans.insert(fold_case(&target).into(), None);
-        Ok(())
-    })
+    commit_as_admin(
+        call,
+        text_reply(format!("{target} may come back")),
+        move |_, cache, changes| {
+            if cache.ban(&target).is_none() {
+                return Err(ProtocolError::bad_argument(format!(
+                    "{target} is not banned"
+                )));
+            }
+            changes.bans.insert(fold_case(&target).into(), None);
+            Ok(())
+        },
+    )
 }

@@ -3,18 +3,19 @@
 //! ACLs grant reading and publishing. Deleting a channel's history, or consuming messages on behalf
 //! of other subscribers, additionally requires ownership, which is checked here.
 
-use crate::operations::context::{scatter_gather_then, RequestContext, Caller, Outcome, Result, Server};
 use crate::auth::digest;
-use crate::cluster::rpc::lists;
-use crate::cluster::rpc::PeerRequest;
-use crate::services::{GatheredResponses, DATABASE_TIMEOUT};
+use crate::cluster::rpc::{PeerRequest, lists};
+use crate::operations::context::{
+    Caller, Outcome, RequestContext, Result, Server, scatter_gather_then,
+};
+use crate::services::{DATABASE_TIMEOUT, GatheredResponses};
 use crate::store::acl::channel_owner;
 use hubbub_hub::groups::GroupKey;
-use hubbub_hub::{TurnContext, Client, Login, Principal, Since, Subscription};
-use hubbub_shared::protocol::access::{SubjectKind, Permission};
-use hubbub_shared::protocol::limits::MAX_NAME_BYTES;
-use hubbub_shared::names::{is_system_channel, Pattern};
+use hubbub_hub::{Client, Login, Principal, Since, Subscription, TurnContext};
+use hubbub_shared::names::{Pattern, is_system_channel};
+use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::MAX_NAME_BYTES;
 use hubbub_shared::protocol::reply::HistoryReply;
 use hubbub_store::repository::channels::Metadata;
 use std::sync::Arc;
@@ -33,18 +34,27 @@ pub(crate) struct ChannelPrivileges {
 
 impl ChannelPrivileges {
     /// The privileges of admins and of the hub itself.
-    pub const OPERATOR: ChannelPrivileges =
-        ChannelPrivileges { identity: None, is_anonymous: false, is_trusted: true, can_read: true };
+    pub const OPERATOR: ChannelPrivileges = ChannelPrivileges {
+        identity: None,
+        is_anonymous: false,
+        is_trusted: true,
+        can_read: true,
+    };
 
     pub fn of(server: &Server, caller: &Caller, channel: &str) -> ChannelPrivileges {
         if server.access.is_admin(caller.login.as_deref()) {
             return ChannelPrivileges::OPERATOR;
         }
         let is_anonymous = *caller.principal() == Principal::Anonymous;
-        // Neither identity is ever reused, so the channels of a deleted account or a closed connection pass to the operator.
+        // Neither identity is ever reused, so the channels of a deleted account or a closed
+        // connection pass to the operator.
         let identity = if is_anonymous {
             // A proxy's connection carries the requests of several addresses.
-            let connection = caller.client.as_ref().map(|client| client.id).unwrap_or_default();
+            let connection = caller
+                .client
+                .as_ref()
+                .map(|client| client.id)
+                .unwrap_or_default();
             format!("connection/{connection}/{:x}", server.tenant_of(caller).id)
         } else {
             channel_owner(caller.principal())
@@ -53,7 +63,14 @@ impl ChannelPrivileges {
             identity: Some(identity),
             is_anonymous,
             is_trusted: server.access.is_open(),
-            can_read: caller.authorize(Permission::Read, SubjectKind::Channel, channel, &server.access).is_ok(),
+            can_read: caller
+                .authorize(
+                    Permission::Read,
+                    SubjectKind::Channel,
+                    channel,
+                    &server.access,
+                )
+                .is_ok(),
         }
     }
 
@@ -66,7 +83,10 @@ impl ChannelPrivileges {
         if self.is_admin() || self.can_read && channel.owner == self.identity {
             return Ok(());
         }
-        Err(ProtocolError::new(Code::NotAllowed, format!("only the channel's owner or an admin can {action}")))
+        Err(ProtocolError::new(
+            Code::NotAllowed,
+            format!("only the channel's owner or an admin can {action}"),
+        ))
     }
 }
 
@@ -80,17 +100,31 @@ pub(crate) fn check_unused_then(
     channel: String,
     finish: impl FnOnce(RequestContext<'_>, bool) -> Result<Outcome> + Send + Sync + 'static,
 ) -> Result<Outcome> {
-    let Server { hub, access, cluster, .. } = ctx.server;
+    let Server {
+        hub,
+        access,
+        cluster,
+        ..
+    } = ctx.server;
     if access.is_open() || access.is_admin(ctx.caller.login.as_deref()) {
         return finish(ctx, hub.channels.find(&channel).is_none());
     }
 
     let targets = cluster.all_targets();
     let (since, limit) = (Since::Start, 1);
-    let request = PeerRequest::History { channel: channel.clone(), limit, since };
+    let request = PeerRequest::History {
+        channel: channel.clone(),
+        limit,
+        since,
+    };
     let all_reachable = targets.missing.is_empty();
     let finish = move |ctx: RequestContext<'_>, is_unused_elsewhere: bool| {
-        ctx.caller.authorize(Permission::Write, SubjectKind::Channel, &channel, &ctx.server.access)?;
+        ctx.caller.authorize(
+            Permission::Write,
+            SubjectKind::Channel,
+            &channel,
+            &ctx.server.access,
+        )?;
         let (local, _) = lists::history(&ctx.server.hub, &channel, limit, since, ctx.turn);
         finish(ctx, is_unused_elsewhere && has_no_messages(local))
     };
@@ -100,7 +134,11 @@ pub(crate) fn check_unused_then(
 
     let all_empty = |gathered: GatheredResponses<'_>| {
         let is_empty = |response: &str| serde_json::from_str(response).is_ok_and(has_no_messages);
-        gathered.missing.is_empty() && gathered.responses.iter().all(|response| response.as_deref().is_ok_and(is_empty))
+        gathered.missing.is_empty()
+            && gathered
+                .responses
+                .iter()
+                .all(|response| response.as_deref().is_ok_and(is_empty))
     };
     scatter_gather_then(ctx, &request, targets, DATABASE_TIMEOUT, all_empty, finish)
 }
@@ -124,13 +162,19 @@ impl Server {
             Some(owner) if owner.namespace() == principal.namespace() => return Ok(()),
             None if self.can_write(principal, pattern) => return Ok(()),
             None if is_anonymous => {
-                format!("a group with ack=on requires an account or write access to {pattern}; log in first")
+                format!(
+                    "a group with ack=on requires an account or write access to {pattern}; log in \
+                     first"
+                )
             }
             None => format!(
-                "the group {group} has no owner; join it once with read-write access to {pattern}, or choose another name"
+                "the group {group} has no owner; join it once with read-write access to \
+                 {pattern}, or choose another name"
             ),
             Some(owner)
-                if !is_anonymous && self.can_write(principal, pattern) && self.can_write(&owner, pattern) =>
+                if !is_anonymous
+                    && self.can_write(principal, pattern)
+                    && self.can_write(&owner, pattern) =>
             {
                 return Ok(());
             }
@@ -144,7 +188,11 @@ impl Server {
 
     /// Returns the owner of a group, unless it has none or the account was deleted.
     pub(crate) fn group_owner(&self, key: &GroupKey) -> Option<Principal> {
-        self.hub.groups.find(key)?.owner().filter(|owner| self.access.cache().check_current(owner).is_ok())
+        self.hub
+            .groups
+            .find(key)?
+            .owner()
+            .filter(|owner| self.access.cache().check_current(owner).is_ok())
     }
 
     /// Returns the internal name of a group without acknowledgments: a NATS queue group or an MQTT
@@ -156,11 +204,25 @@ impl Server {
     /// Members that may read only part of the pattern share a group only with members that have the
     /// same permissions. The server for a message is chosen without regard to ACLs, so the message
     /// could otherwise be routed to a member that may not read it, and be lost.
-    pub fn queue_group_name(&self, login: Option<&Login>, pattern: &Pattern, group: &Arc<str>) -> Arc<str> {
+    pub fn queue_group_name(
+        &self,
+        login: Option<&Login>,
+        pattern: &Pattern,
+        group: &Arc<str>,
+    ) -> Arc<str> {
         let principal = login.map_or(&Principal::Anonymous, |login| &login.principal);
         let is_filtered = pattern.has_wildcards() && !is_system_channel(pattern.as_str());
-        if is_filtered && !self.access.can_see(login, SubjectKind::Channel, pattern.as_str()) {
-            return digest(&[&principal.namespace(), group, &self.access.token_scope(login)]).into();
+        if is_filtered
+            && !self
+                .access
+                .can_see(login, SubjectKind::Channel, pattern.as_str())
+        {
+            return digest(&[
+                &principal.namespace(),
+                group,
+                &self.access.token_scope(login),
+            ])
+            .into();
         }
         if !self.can_share_groups(principal, pattern) {
             return digest(&[&principal.namespace(), group]).into();
@@ -175,15 +237,25 @@ impl Server {
 
     /// Moves a subscription to the queue group that corresponds to the client's current
     /// permissions, if that has changed.
-    pub(crate) fn regroup(&self, client: &Arc<Client>, subscription: &Subscription, turn: &mut TurnContext) {
-        let (Some(name), Some(current)) = (&subscription.group_name, &subscription.group) else { return };
+    pub(crate) fn regroup(
+        &self,
+        client: &Arc<Client>,
+        subscription: &Subscription,
+        turn: &mut TurnContext,
+    ) {
+        let (Some(name), Some(current)) = (&subscription.group_name, &subscription.group) else {
+            return;
+        };
         let group = self.queue_group_name(client.login().as_deref(), &subscription.pattern, name);
         if group == *current {
             return;
         }
 
         let (channels, max) = (&self.hub.channels, self.hub.limits.max_subscriptions);
-        let moved = Subscription { group: Some(group), ..subscription.clone() };
+        let moved = Subscription {
+            group: Some(group),
+            ..subscription.clone()
+        };
         if channels.subscribe(client, moved, max, turn.now).is_err() {
             self.revoke_subscription(client, &subscription.pattern, turn);
         }
@@ -196,6 +268,11 @@ impl Server {
 
     pub(crate) fn can_write(&self, principal: &Principal, pattern: &Pattern) -> bool {
         let login = self.access.login(principal.clone());
-        self.access.allows(Some(&login), Permission::Write, SubjectKind::Channel, pattern.as_str())
+        self.access.allows(
+            Some(&login),
+            Permission::Write,
+            SubjectKind::Channel,
+            pattern.as_str(),
+        )
     }
 }

@@ -1,10 +1,10 @@
 //! Password verification on dedicated threads, subject to the login throttle.
 
-use crate::operations::context::task::BlockingTask;
-use crate::auth::verify_password;
 use crate::auth::throttle::{Attempt, Throttle};
+use crate::auth::verify_password;
 use crate::logging::audit;
-use crate::services::pool::{WorkerPool, Priority};
+use crate::operations::context::task::BlockingTask;
+use crate::services::pool::{Priority, WorkerPool};
 use hubbub_hub::Client;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use parking_lot::Mutex;
@@ -33,9 +33,14 @@ pub struct PasswordVerifier {
 
 impl Default for PasswordVerifier {
     fn default() -> Self {
-        // At low priority, logins time out on a busy machine. `--workers` and the throttle bound the CPU time.
+        // At low priority, logins time out on a busy machine. `--workers` and the throttle bound
+        // the CPU time.
         let pool = WorkerPool::new(Priority::Normal);
-        PasswordVerifier { throttle: Arc::default(), pool, tarpit: WorkerPool::new(Priority::Low) }
+        PasswordVerifier {
+            throttle: Arc::default(),
+            pool,
+            tarpit: WorkerPool::new(Priority::Low),
+        }
     }
 }
 
@@ -56,15 +61,16 @@ impl PasswordVerifier {
         password: &str,
         hash: Option<String>,
     ) -> Result<Option<Verification>, ProtocolError> {
-        let [name, password] =
-            [name, password].map(|text| text[..text.floor_char_boundary(MAX_INPUT_BYTES)].to_owned());
+        let [name, password] = [name, password]
+            .map(|text| text[..text.floor_char_boundary(MAX_INPUT_BYTES)].to_owned());
         let attempt = Attempt::new(client.ip(), &name, &password, hash.as_deref());
         let (throttle, log_client) = (self.throttle.clone(), client.clone());
         // Log only the names of real accounts. Any other name could be a password or token entered
         // in the wrong field.
         let account = hash.is_some().then_some(name);
-        let log_failure =
-            move |error: &ProtocolError| audit::login_failed(&log_client, "password", account.as_deref(), error);
+        let log_failure = move |error: &ProtocolError| {
+            audit::login_failed(&log_client, "password", account.as_deref(), error)
+        };
         let wrong_password = || ProtocolError::new(Code::NotAllowed, "wrong name or password");
 
         let cached = throttle.lock().begin(&attempt, Instant::now());
@@ -93,10 +99,13 @@ impl PasswordVerifier {
             } else if throttle.lock().is_suspect(&attempt, Instant::now()) {
                 // The attack began after this attempt was queued. The retry will use the tarpit.
                 let message = "too many failed logins to this account; try again in a second";
-                return Err(ProtocolError::new(Code::RateLimited, message).retry_after(Duration::from_secs(1)));
+                return Err(ProtocolError::new(Code::RateLimited, message)
+                    .retry_after(Duration::from_secs(1)));
             }
             let is_correct = verify_password(&password, hash.as_deref());
-            throttle.lock().finish(&attempt, is_correct, Instant::now())?;
+            throttle
+                .lock()
+                .finish(&attempt, is_correct, Instant::now())?;
             is_correct.then_some(()).ok_or_else(wrong_password)
         };
         let pool = if is_suspect { &self.tarpit } else { &self.pool };

@@ -1,18 +1,19 @@
 //! The `channels` command, which merges the in-memory channels of all servers with those in the
 //! database.
 
-use crate::operations::context::{merge_lists, run_incrementally, spawn_then, RequestContext, Call, Outcome, Result};
 use crate::auth::Visibility;
-use crate::cluster::rpc::lists;
-use crate::cluster::rpc::PeerRequest;
+use crate::cluster::rpc::{PeerRequest, lists};
+use crate::config::retention;
+use crate::operations::context::{
+    Call, Outcome, RequestContext, Result, merge_lists, run_incrementally, spawn_then,
+};
+use crate::rt;
 use crate::services::DATABASE_SOURCE;
 use crate::store::Store;
-use crate::config::retention;
-use crate::rt;
 use hubbub_hub::{Retention, Timestamp};
+use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::access::SubjectKind;
 use hubbub_shared::protocol::limits::MAX_LIST_ROWS;
-use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::reply::{ChannelInfo, ChannelsReply};
 use hubbub_store::repository::channels::{self, Summary};
 use std::collections::BTreeMap;
@@ -23,9 +24,16 @@ use std::time::{Duration, Instant};
 const STORE_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(crate) fn channels(call: Call<'_>) -> Result<Outcome> {
-    let pattern = call.command.text("match")?.as_deref().map(Pattern::parse).transpose()?;
-    let mut local =
-        lists::channels(pattern.clone(), Visibility::new(&call.server.access, call.caller.login.clone()));
+    let pattern = call
+        .command
+        .text("match")?
+        .as_deref()
+        .map(Pattern::parse)
+        .transpose()?;
+    let mut local = lists::channels(
+        pattern.clone(),
+        Visibility::new(&call.server.access, call.caller.login.clone()),
+    );
     run_incrementally(call, move |ctx| {
         let list = local(&ctx.server.hub, &ctx.server.services, ctx.turn)?.unwrap_or_default();
         Some(gather_channels(ctx, pattern.clone(), list))
@@ -33,16 +41,29 @@ pub(crate) fn channels(call: Call<'_>) -> Result<Outcome> {
 }
 
 /// Merges the local list with those of the database and the peers.
-fn gather_channels(ctx: RequestContext<'_>, pattern: Option<Pattern>, local: ChannelsReply) -> Result<Outcome> {
-    let request = PeerRequest::Channels { matching: pattern.as_ref().map(Pattern::to_string) };
+fn gather_channels(
+    ctx: RequestContext<'_>,
+    pattern: Option<Pattern>,
+    local: ChannelsReply,
+) -> Result<Outcome> {
+    let request = PeerRequest::Channels {
+        matching: pattern.as_ref().map(Pattern::to_string),
+    };
     let finish = move |ctx: RequestContext<'_>, stored: Option<ChannelsReply>| {
         let mut targets = ctx.server.cluster.all_targets();
         if stored.is_none() {
             targets.missing.push(DATABASE_SOURCE.to_owned());
         }
-        merge_lists(ctx, request, Some(local), targets, move |list| add_stored(list, stored.unwrap_or_default()))
+        merge_lists(ctx, request, Some(local), targets, move |list| {
+            add_stored(list, stored.unwrap_or_default())
+        })
     };
-    let Some(store) = ctx.server.store.clone().filter(|_| ctx.caller.client.is_some()) else {
+    let Some(store) = ctx
+        .server
+        .store
+        .clone()
+        .filter(|_| ctx.caller.client.is_some())
+    else {
         return finish(ctx, Some(ChannelsReply::default()));
     };
 
@@ -55,7 +76,9 @@ fn gather_channels(ctx: RequestContext<'_>, pattern: Option<Pattern>, local: Cha
     };
     let stored = Arc::new(query).run(store, ctx.server.tenant_of(ctx.caller).id);
     let stored = rt::timeout_at(Instant::now() + STORE_TIMEOUT, stored);
-    spawn_then(ctx, stored, |ctx, stored| finish(ctx, stored.and_then(Result::ok)))
+    spawn_then(ctx, stored, |ctx, stored| {
+        finish(ctx, stored.and_then(Result::ok))
+    })
 }
 
 /// A query for the channels that have stored messages and are visible to the caller.
@@ -77,7 +100,12 @@ impl StoredQuery {
             let page = store.query(tenant, move |sql| {
                 let page = channels::with_messages(sql, query.prefix(), &after)?;
                 let last = page.last().map(|channel| channel.name.clone());
-                Ok((page.into_iter().filter_map(|channel| query.row(channel)).collect::<Vec<_>>(), last))
+                Ok((
+                    page.into_iter()
+                        .filter_map(|channel| query.row(channel))
+                        .collect::<Vec<_>>(),
+                    last,
+                ))
             });
             let (rows, last) = page.await?;
             for row in rows {
@@ -99,14 +127,25 @@ impl StoredQuery {
 
     /// Converts a stored channel to a row, or returns `None` if it is filtered out.
     fn row(&self, channel: Summary) -> Option<ChannelInfo> {
-        let Summary { name, topic, retention, messages, created_ms } = channel;
-        let is_match = self.pattern.as_ref().is_none_or(|pattern| pattern.matches(&name));
+        let Summary {
+            name,
+            topic,
+            retention,
+            messages,
+            created_ms,
+        } = channel;
+        let is_match = self
+            .pattern
+            .as_ref()
+            .is_none_or(|pattern| pattern.matches(&name));
         if !is_match || !self.visibility.includes(SubjectKind::Channel, &name) {
             return None;
         }
 
-        let durable =
-            retention.map(|stored| Retention { seconds: stored.max_age_ms.map(|ms| ms / 1000), bytes: stored.max_bytes });
+        let durable = retention.map(|stored| Retention {
+            seconds: stored.max_age_ms.map(|ms| ms / 1000),
+            bytes: stored.max_bytes,
+        });
         Some(ChannelInfo {
             name,
             topic,
@@ -130,7 +169,11 @@ fn add_stored(list: &mut ChannelsReply, mut stored: ChannelsReply) {
     }
     list.truncated |= stored.truncated;
 
-    let mut by_name: BTreeMap<_, _> = list.channels.drain(..).map(|row| (row.name.clone(), row)).collect();
+    let mut by_name: BTreeMap<_, _> = list
+        .channels
+        .drain(..)
+        .map(|row| (row.name.clone(), row))
+        .collect();
     for row in stored.channels {
         if let Some(live) = by_name.get_mut(&row.name) {
             live.messages = live.messages.max(row.messages);

@@ -3,18 +3,22 @@
 //! Each command is one transaction. Ownership and usage are checked inside the transaction, because
 //! the cache may be stale.
 
-use crate::operations::context::{reply_done, spawn_then, no_such_channel, validate_short_text, RequestContext, Call, Caller, Outcome, Result, Server};
-use crate::operations::auth::ownership::{check_unused_then, ChannelPrivileges};
-use crate::engine::ChannelChange;
 use crate::config::retention;
+use crate::engine::ChannelChange;
+use crate::operations::auth::ownership::{ChannelPrivileges, check_unused_then};
+use crate::operations::context::{
+    Call, Caller, Outcome, RequestContext, Result, Server, no_such_channel, reply_done, spawn_then,
+    validate_short_text,
+};
 use crate::store::to_stored_retention;
-use hubbub_hub::quota::{exceeded, Lease, Resource, Tenant};
-use hubbub_hub::quota::memory;
+use hubbub_hub::quota::{Lease, Resource, Tenant, exceeded, memory};
 use hubbub_hub::{Hub, Now, Retention, Timestamp};
-use hubbub_shared::protocol::access::{SubjectKind, Permission};
-use hubbub_shared::protocol::limits::{MAX_CREATED_CHANNELS, MAX_CREATED_PER_TENANT, MAX_PERMANENT_CHANNELS, MIN_RETENTION};
-use hubbub_shared::names::{validate_channel_name, is_system_channel};
+use hubbub_shared::names::{is_system_channel, validate_channel_name};
+use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::{
+    MAX_CREATED_CHANNELS, MAX_CREATED_PER_TENANT, MAX_PERMANENT_CHANNELS, MIN_RETENTION,
+};
 use hubbub_shared::protocol::reply::{Reply, TopicReply};
 use hubbub_store::repository::channels::{self, Metadata, StoredChannel, Topic};
 use hubbub_store::{Error, Sql};
@@ -27,7 +31,8 @@ pub struct ChannelUpdate {
     pub topic: Option<String>,
     /// The new retention. `Some(None)` removes it, unless a rule covers the channel.
     pub retention: Option<Option<Retention>>,
-    /// Whether no server has messages of the channel in memory. If the database has none either, the caller becomes its owner.
+    /// Whether no server has messages of the channel in memory. If the database has none either,
+    /// the caller becomes its owner.
     pub is_unused: bool,
     /// Whether to fail with `no-such-channel` instead of creating the channel.
     pub must_exist: bool,
@@ -37,20 +42,37 @@ pub(crate) fn create(call: Call<'_>) -> Result<Outcome> {
     let name = call.command.required("channel")?;
     let name = validate_channel_name(&name)?.to_owned();
     reject_system_channel(&name, "create")?;
-    let topic = call.command.text("topic")?.map(|t| validate_short_text(&t, "a topic")).transpose()?;
+    let topic = call
+        .command
+        .text("topic")?
+        .map(|t| validate_short_text(&t, "a topic"))
+        .transpose()?;
     let retention = match call.command.text("keep")?.as_deref() {
         None => None,
         Some("none") => Some(None),
-        Some(time) => Some(Some(retention::parse(time).map_err(ProtocolError::bad_argument)?)),
+        Some(time) => Some(Some(
+            retention::parse(time).map_err(ProtocolError::bad_argument)?,
+        )),
     };
     call.server.engine()?;
 
     check_unused_then(call.into_context(), name.clone(), move |ctx, is_unused| {
-        let update = ChannelUpdate { topic, retention, is_unused, must_exist: false };
-        let committed = ctx.server.update_channel(Some(ctx.caller), &name, update, ctx.turn.now)?;
+        let update = ChannelUpdate {
+            topic,
+            retention,
+            is_unused,
+            must_exist: false,
+        };
+        let committed = ctx
+            .server
+            .update_channel(Some(ctx.caller), &name, update, ctx.turn.now)?;
         spawn_then(ctx, committed, move |_, previous| {
             let is_new = !previous?.metadata.is_permanent;
-            reply_done(if is_new { format!("created {name}") } else { format!("{name} exists already") })
+            reply_done(if is_new {
+                format!("created {name}")
+            } else {
+                format!("{name} exists already")
+            })
         })
     })
 }
@@ -58,14 +80,27 @@ pub(crate) fn create(call: Call<'_>) -> Result<Outcome> {
 pub(crate) fn topic(call: Call<'_>) -> Result<Outcome> {
     let (server, name) = (call.server, call.command.required("channel")?);
     let name = validate_channel_name(&name)?.to_owned();
-    let Some(text) = call.command.text("topic")? else { return topic_reply(&server.hub, name) };
+    let Some(text) = call.command.text("topic")? else {
+        return topic_reply(&server.hub, name);
+    };
     let topic = Some(validate_short_text(&text, "a topic")?);
     reject_system_channel(&name, "set the topic of")?;
-    call.caller.authorize(Permission::Write, SubjectKind::Channel, &name, &server.access)?;
+    call.caller.authorize(
+        Permission::Write,
+        SubjectKind::Channel,
+        &name,
+        &server.access,
+    )?;
 
-    let update = ChannelUpdate { topic, must_exist: true, ..ChannelUpdate::default() };
+    let update = ChannelUpdate {
+        topic,
+        must_exist: true,
+        ..ChannelUpdate::default()
+    };
     let committed = server.update_channel(Some(call.caller), &name, update, call.turn.now)?;
-    spawn_then(call.into_context(), committed, |ctx, previous| topic_reply(&ctx.server.hub, previous?.name))
+    spawn_then(call.into_context(), committed, |ctx, previous| {
+        topic_reply(&ctx.server.hub, previous?.name)
+    })
 }
 
 fn topic_reply(hub: &Hub, channel: String) -> Result<Outcome> {
@@ -76,7 +111,9 @@ fn topic_reply(hub: &Hub, channel: String) -> Result<Outcome> {
     Ok(Outcome::Reply(Reply::Topic(TopicReply {
         channel,
         set_by: topic.as_ref().map(|topic| topic.by.clone()),
-        set_at: topic.as_ref().map(|topic| Timestamp::from_unix_ms(topic.at_ms).to_string()),
+        set_at: topic
+            .as_ref()
+            .map(|topic| Timestamp::from_unix_ms(topic.at_ms).to_string()),
         topic: topic.map(|topic| topic.text).unwrap_or_default(),
     })))
 }
@@ -100,15 +137,21 @@ pub(crate) fn delete(call: Call<'_>) -> Result<Outcome> {
         }
         // The deletion cascades to rows that other users may own.
         if !privileges.is_trusted && channels::has_pending_work(sql, name)? {
-            let message =
-                format!("{name} has schedules, jobs or a retained message, so only an admin can delete it");
+            let message = format!(
+                "{name} has schedules, jobs or a retained message, so only an admin can delete it"
+            );
             return Ok(Err(ProtocolError::new(Code::NotAllowed, message)));
         }
         Ok(Ok(ChannelChange::Delete))
     };
     let (engine, tenant) = (server.engine()?.clone(), server.tenant_of(caller));
-    let committed = server.channel_sync.clone().commit(engine, tenant.id, name, plan);
-    spawn_then(ctx, committed, |_, previous| reply_done(format!("deleted {}", previous?.name)))
+    let committed = server
+        .channel_sync
+        .clone()
+        .commit(engine, tenant.id, name, plan);
+    spawn_then(ctx, committed, |_, previous| {
+        reply_done(format!("deleted {}", previous?.name))
+    })
 }
 
 impl Server {
@@ -128,7 +171,9 @@ impl Server {
         now: Now,
     ) -> Result<impl Future<Output = Result<StoredChannel>> + Send + 'static> {
         let (engine, channels) = (self.engine()?.clone(), &self.hub.channels);
-        let tenant = caller.map(|caller| self.tenant_of(caller)).unwrap_or_default();
+        let tenant = caller
+            .map(|caller| self.tenant_of(caller))
+            .unwrap_or_default();
         if !update.must_exist {
             // Fail early if this server has no capacity for the channel.
             channels.open_for_publish(name, 0, || tenant, now)?;
@@ -136,8 +181,12 @@ impl Server {
 
         let plan = UpdatePlan {
             update,
-            privileges: caller.map_or(ChannelPrivileges::OPERATOR, |caller| ChannelPrivileges::of(self, caller, name)),
-            author: caller.map_or(self.hub.name.as_str(), |caller| caller.name.as_str()).to_owned(),
+            privileges: caller.map_or(ChannelPrivileges::OPERATOR, |caller| {
+                ChannelPrivileges::of(self, caller, name)
+            }),
+            author: caller
+                .map_or(self.hub.name.as_str(), |caller| caller.name.as_str())
+                .to_owned(),
             now_ms: now.unix_ms,
             tenant,
             reservation: self.reserve_channel(tenant, name, now),
@@ -147,19 +196,26 @@ impl Server {
             min_bytes: self.hub.limits.history_bytes as u64,
         };
         let plan = move |sql: &mut dyn Sql, stored: &StoredChannel| plan.run(sql, stored);
-        Ok(self.channel_sync.clone().commit(engine, tenant.id, name.to_owned(), plan))
+        Ok(self
+            .channel_sync
+            .clone()
+            .commit(engine, tenant.id, name.to_owned(), plan))
     }
 
     /// Reserves this server's resources for one more permanent channel.
     fn reserve_channel(&self, tenant: Tenant, name: &str, now: Now) -> Result<Lease> {
         if self.hub.channels.metadata.permanent_count() >= MAX_PERMANENT_CHANNELS {
-            let message = format!("the hub has reached its limit of {MAX_PERMANENT_CHANNELS} permanent channels");
+            let message = format!(
+                "the hub has reached its limit of {MAX_PERMANENT_CHANNELS} permanent channels"
+            );
             return Err(ProtocolError::new(Code::TooMany, message));
         }
         if !memory::may_hold(0) {
             return Err(memory::exhausted_error());
         }
-        self.quotas.for_tenant(tenant, now.instant).acquire_shared(Resource::Channels, name)
+        self.quotas
+            .for_tenant(tenant, now.instant)
+            .acquire_shared(Resource::Channels, name)
     }
 }
 
@@ -194,17 +250,25 @@ impl UpdatePlan {
             Some(identity) => Some(channels::usage(sql, &self.tenant.to_string(), identity)?),
             None => None,
         };
-        Ok(self.check_quota(usage).and(metadata).map(ChannelChange::Put))
+        Ok(self
+            .check_quota(usage)
+            .and(metadata)
+            .map(ChannelChange::Put))
     }
 
     /// Authorizes the update and returns the channel's new metadata.
     fn updated_metadata(&self, stored: &StoredChannel) -> Result<Metadata> {
-        let UpdatePlan { update, privileges, .. } = self;
+        let UpdatePlan {
+            update, privileges, ..
+        } = self;
         if update.must_exist && !self.is_in_memory && !stored.is_used() {
             return Err(no_such_channel(&stored.name));
         }
 
-        let mut metadata = Metadata { is_permanent: true, ..stored.metadata.clone() };
+        let mut metadata = Metadata {
+            is_permanent: true,
+            ..stored.metadata.clone()
+        };
         let is_unused =
             update.is_unused && !stored.is_used() && (self.rule.is_none() || privileges.is_trusted);
         if is_unused {
@@ -214,13 +278,19 @@ impl UpdatePlan {
             metadata.tenant = Some(self.tenant.to_string());
         }
         if let Some(text) = update.topic.clone() {
-            metadata.topic = (!text.is_empty()).then(|| Topic { text, by: self.author.clone(), at_ms: self.now_ms });
+            metadata.topic = (!text.is_empty()).then(|| Topic {
+                text,
+                by: self.author.clone(),
+                at_ms: self.now_ms,
+            });
         }
 
         let rule = self.rule.map(to_stored_retention);
         metadata.retention = metadata.retention.or(rule);
         // Setting the current retention again is a no-op, so that `create` is idempotent.
-        let is_change = |requested: &Option<Retention>| requested.is_none() || requested.map(to_stored_retention) != metadata.retention;
+        let is_change = |requested: &Option<Retention>| {
+            requested.is_none() || requested.map(to_stored_retention) != metadata.retention
+        };
         if let Some(requested) = update.retention.filter(is_change) {
             if !privileges.is_trusted {
                 if !is_unused {
@@ -243,7 +313,8 @@ impl UpdatePlan {
         if seconds.is_some_and(|seconds| seconds < MIN_RETENTION.as_secs())
             || bytes.is_some_and(|bytes| bytes < min_bytes)
         {
-            let message = format!("only an admin can set a retention below one day or {min_bytes} bytes");
+            let message =
+                format!("only an admin can set a retention below one day or {min_bytes} bytes");
             return Err(ProtocolError::new(Code::NotAllowed, message));
         }
         Ok(())
@@ -253,13 +324,18 @@ impl UpdatePlan {
     /// [`channels::usage`], or `None` for an admin.
     fn check_quota(&self, usage: Option<(usize, usize)>) -> Result<()> {
         self.reservation.as_ref().map_err(ProtocolError::clone)?;
-        let Some((charged, owned)) = usage else { return Ok(()) };
+        let Some((charged, owned)) = usage else {
+            return Ok(());
+        };
         if self.privileges.is_anonymous && owned >= MAX_CREATED_CHANNELS {
-            let message = format!("you have created {MAX_CREATED_CHANNELS} channels; delete some first");
+            let message =
+                format!("you have created {MAX_CREATED_CHANNELS} channels; delete some first");
             return Err(ProtocolError::new(Code::TooMany, message));
         }
         if charged >= MAX_CREATED_PER_TENANT
-            || !self.tenant.may_hold(charged + 1, self.permanent_count, MAX_PERMANENT_CHANNELS)
+            || !self
+                .tenant
+                .may_hold(charged + 1, self.permanent_count, MAX_PERMANENT_CHANNELS)
         {
             return Err(exceeded("created channels"));
         }
@@ -270,7 +346,8 @@ impl UpdatePlan {
 /// Rejects system channels. `action` is the verb for the error message.
 fn reject_system_channel(channel: &str, action: &str) -> Result<()> {
     if is_system_channel(channel) {
-        let message = format!("cannot {action} a channel that starts with $: these are reserved for the hub");
+        let message =
+            format!("cannot {action} a channel that starts with $: these are reserved for the hub");
         return Err(ProtocolError::new(Code::NotAllowed, message));
     }
     Ok(())

@@ -4,20 +4,23 @@ pub(crate) mod list;
 pub(crate) mod metadata;
 pub(crate) mod transfer;
 
-use super::context::{gather_list, run_incrementally, parse_time, reply_after_sync, RequestContext, Call, Caller, Outcome, Result};
-use super::groups::{self, parse_consumer_config};
-use super::replay::{replay, ReplayMode, ReplayStart};
 use super::Server;
-use crate::cluster::rpc::lists::{self, ENTRY_COST};
+use super::context::{
+    Call, Caller, Outcome, RequestContext, Result, gather_list, parse_time, reply_after_sync,
+    run_incrementally,
+};
+use super::groups::{self, parse_consumer_config};
+use super::replay::{ReplayMode, ReplayStart, replay};
 use crate::cluster::rpc::PeerRequest;
-use hubbub_hub::{is_server_local, TurnContext, Client, Since, Subscription, ConsumerConfig};
-use hubbub_shared::protocol::access::{SubjectKind, Permission};
-use hubbub_shared::protocol::command::Command;
+use crate::cluster::rpc::lists::{self, ENTRY_COST};
+use hubbub_hub::{Client, ConsumerConfig, Since, Subscription, TurnContext, is_server_local};
 use hubbub_shared::message::cursor::Cursor;
-use hubbub_shared::protocol::limits::{MAX_COMMAND_CHANNELS, MAX_NAME_BYTES};
 use hubbub_shared::message::id::MessageId;
-use hubbub_shared::names::{validate_channel_name, is_inbox, quote, ClientName, Pattern};
+use hubbub_shared::names::{ClientName, Pattern, is_inbox, quote, validate_channel_name};
+use hubbub_shared::protocol::access::{Permission, SubjectKind};
+use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::{MAX_COMMAND_CHANNELS, MAX_NAME_BYTES};
 use hubbub_shared::protocol::reply::{Reply, SubscribedReply};
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -43,7 +46,10 @@ fn parse_patterns(command: &Command<'_>, max: usize) -> Result<Vec<Pattern>> {
 pub fn check_channel_count(count: usize, max: usize) -> Result<()> {
     let max = max.min(MAX_COMMAND_CHANNELS);
     if count > max {
-        return Err(ProtocolError::new(Code::TooMany, format!("one command may name at most {max} channels")));
+        return Err(ProtocolError::new(
+            Code::TooMany,
+            format!("one command may name at most {max} channels"),
+        ));
     }
     Ok(())
 }
@@ -51,19 +57,33 @@ pub fn check_channel_count(count: usize, max: usize) -> Result<()> {
 impl super::Server {
     /// Checks that a client may read every pattern in `subscriptions`. If a subscription has an ACL
     /// filter, read access to part of its pattern is sufficient.
-    pub fn authorize_subscribe(&self, client: &Client, subscriptions: &[Subscription]) -> Result<()> {
+    pub fn authorize_subscribe(
+        &self,
+        client: &Client,
+        subscriptions: &[Subscription],
+    ) -> Result<()> {
         let login = client.login();
         subscriptions.iter().try_for_each(|subscription| {
             let pattern = subscription.pattern.as_str();
-            let is_filtered = subscription.handler.as_ref().is_some_and(|handler| handler.filter().is_some());
+            let is_filtered = subscription
+                .handler
+                .as_ref()
+                .is_some_and(|handler| handler.filter().is_some());
             if is_filtered && self.access.can_read_subset(login.as_deref(), pattern) {
                 return Ok(());
             }
-            self.access.authorize(login.as_deref(), Some(client), Permission::Read, SubjectKind::Channel, pattern)?;
+            self.access.authorize(
+                login.as_deref(),
+                Some(client),
+                Permission::Read,
+                SubjectKind::Channel,
+                pattern,
+            )?;
             match (&subscription.group, subscription.consumer_config) {
-                (Some(group), Some(_)) => {
-                    self.authorize_join(login.as_deref(), &(subscription.pattern.clone(), group.clone()))
-                }
+                (Some(group), Some(_)) => self.authorize_join(
+                    login.as_deref(),
+                    &(subscription.pattern.clone(), group.clone()),
+                ),
                 _ => Ok(()),
             }
         })
@@ -71,19 +91,34 @@ impl super::Server {
 
     /// Authorizes and adds subscriptions atomically: if one is rejected, the others are rolled
     /// back.
-    pub fn subscribe(&self, client: &Arc<Client>, subscriptions: &[Subscription], turn: &mut TurnContext) -> Result<()> {
+    pub fn subscribe(
+        &self,
+        client: &Arc<Client>,
+        subscriptions: &[Subscription],
+        turn: &mut TurnContext,
+    ) -> Result<()> {
         self.authorize_subscribe(client, subscriptions)?;
         let (channels, max) = (&self.hub.channels, self.hub.limits.max_subscriptions);
         // A single subscription never needs a rollback.
-        let undoable = if subscriptions.len() > 1 { subscriptions } else { &[] };
-        let previous: Vec<_> = undoable.iter().filter_map(|subscription| client.replaced_by(subscription)).collect();
+        let undoable = if subscriptions.len() > 1 {
+            subscriptions
+        } else {
+            &[]
+        };
+        let previous: Vec<_> = undoable
+            .iter()
+            .filter_map(|subscription| client.replaced_by(subscription))
+            .collect();
         turn.consume_budget(subscriptions.len() * (SUBSCRIBE_COST + client.subscription_count()));
 
         for (n, subscription) in subscriptions.iter().enumerate() {
             let mut subscription = subscription.clone();
             if let (Some(name), None) = (subscription.group.clone(), subscription.consumer_config) {
-                subscription.group =
-                    Some(self.queue_group_name(client.login().as_deref(), &subscription.pattern, &name));
+                subscription.group = Some(self.queue_group_name(
+                    client.login().as_deref(),
+                    &subscription.pattern,
+                    &name,
+                ));
                 subscription.group_name = Some(name);
             }
             if let Err(error) = channels.subscribe(client, subscription, max, turn.now) {
@@ -95,12 +130,20 @@ impl super::Server {
     }
 
     /// Removes the `added` subscriptions, and restores any `previous` ones that they replaced.
-    fn roll_back(&self, client: &Arc<Client>, added: &[Subscription], previous: &[Subscription], turn: &TurnContext) {
+    fn roll_back(
+        &self,
+        client: &Arc<Client>,
+        added: &[Subscription],
+        previous: &[Subscription],
+        turn: &TurnContext,
+    ) {
         let (channels, max) = (&self.hub.channels, self.hub.limits.max_subscriptions);
         for subscription in added {
             match previous.iter().find(|old| old.replaces(subscription)) {
                 Some(old) => drop(channels.subscribe(client, old.clone(), max, turn.now)),
-                None => drop(channels.unsubscribe_first(client, |existing| existing.replaces(subscription))),
+                None => drop(
+                    channels.unsubscribe_first(client, |existing| existing.replaces(subscription)),
+                ),
             }
         }
     }
@@ -115,7 +158,10 @@ pub(super) fn subscribe(call: Call<'_>) -> Result<Outcome> {
     let consumer_config = parse_consumer_config(call.command, group.is_some())?;
     let since = parse_replay_start(call.command, call.turn.now.unix_ms)?;
     if let (Some(name), Some(_)) = (group.clone(), consumer_config) {
-        let keys = patterns.iter().map(|pattern| (pattern.clone(), name.clone())).collect();
+        let keys = patterns
+            .iter()
+            .map(|pattern| (pattern.clone(), name.clone()))
+            .collect();
         let since_ms = since.map(ReplayStart::unix_ms);
         return groups::create_and_join(
             call,
@@ -137,7 +183,13 @@ pub(super) fn subscribe(call: Call<'_>) -> Result<Outcome> {
             call.server.hub.channels.unsubscribe(client, pattern);
         }
         let subscriptions = patterns.into_iter().map(Subscription::new).collect();
-        return call.server.subscribe_and_reply(call.caller, call.command.id, subscriptions, since, call.turn);
+        return call.server.subscribe_and_reply(
+            call.caller,
+            call.command.id,
+            subscriptions,
+            since,
+            call.turn,
+        );
     }
     add_subscriptions(call.into_context(), patterns, group, consumer_config)
 }
@@ -152,7 +204,12 @@ fn add_subscriptions(
     let previous = ctx.caller.client()?.subscriptions();
     let mut added = 0;
     run_incrementally(ctx, move |mut ctx| {
-        let RequestContext { server, caller, turn, .. } = &mut ctx;
+        let RequestContext {
+            server,
+            caller,
+            turn,
+            ..
+        } = &mut ctx;
         let client = caller.client().ok()?;
         for chunk in patterns[added..].chunks(SUBSCRIBE_CHUNK) {
             if turn.should_yield() {
@@ -165,7 +222,15 @@ fn add_subscriptions(
             };
             let subscriptions: Vec<_> = chunk.iter().map(to_subscription).collect();
             if let Err(error) = server.subscribe(client, &subscriptions, turn) {
-                server.roll_back(client, &patterns[..added].iter().map(to_subscription).collect::<Vec<_>>(), &previous, turn);
+                server.roll_back(
+                    client,
+                    &patterns[..added]
+                        .iter()
+                        .map(to_subscription)
+                        .collect::<Vec<_>>(),
+                    &previous,
+                    turn,
+                );
                 return Some(Err(error));
             }
             added += chunk.len();
@@ -180,7 +245,11 @@ fn parse_replay_start(command: &Command<'_>, now_ms: i64) -> Result<Option<Repla
     if command.value("since").is_none() {
         return Ok(None);
     }
-    let text = command.text("since").ok().flatten().filter(|text| text.contains('.'));
+    let text = command
+        .text("since")
+        .ok()
+        .flatten()
+        .filter(|text| text.contains('.'));
     if let Some(cursor) = text.and_then(|text| text.parse::<Cursor>().ok()) {
         return Ok(Some(ReplayStart::After(cursor)));
     }
@@ -188,7 +257,8 @@ fn parse_replay_start(command: &Command<'_>, now_ms: i64) -> Result<Option<Repla
         Since::AfterId(id) => Ok(Some(ReplayStart::After(id.into()))),
         Since::Time(at_ms) => Ok(Some(ReplayStart::At(at_ms))),
         _ => Err(ProtocolError::bad_argument(
-            "since must be a message id, a time or an age here, because seq differs between servers",
+            "since must be a message id, a time or an age here, because seq differs between \
+             servers",
         )),
     }
 }
@@ -207,7 +277,12 @@ pub(super) fn subscribe_reply<'a>(
         id = Some(server.hub.channels.history.next_id(turn.now.unix_ms, 1));
         position = Some(MessageId::durable(tail.position_of(client)));
     }
-    Reply::Subscribed(SubscribedReply { channels, id, position, summary: "subscribed to" })
+    Reply::Subscribed(SubscribedReply {
+        channels,
+        id,
+        position,
+        summary: "subscribed to",
+    })
 }
 
 impl super::Server {
@@ -221,13 +296,25 @@ impl super::Server {
         since: Option<ReplayStart>,
         turn: &mut TurnContext,
     ) -> Result<Outcome> {
-        let ctx = RequestContext { server: self, caller, id, turn };
+        let ctx = RequestContext {
+            server: self,
+            caller,
+            id,
+            turn,
+        };
         if let Some(since) = since {
             return replay(ctx, subscriptions, since, ReplayMode::Follow);
         }
         let client = caller.client()?;
         self.subscribe(client, &subscriptions, ctx.turn)?;
-        let reply = subscribe_reply(subscriptions.iter().map(|subscription| &subscription.pattern), client, self, ctx.turn);
+        let reply = subscribe_reply(
+            subscriptions
+                .iter()
+                .map(|subscription| &subscription.pattern),
+            client,
+            self,
+            ctx.turn,
+        );
         reply_after_sync(ctx, reply)
     }
 }
@@ -235,9 +322,8 @@ impl super::Server {
 fn parse_group_name(text: &str) -> Result<Arc<str>> {
     ClientName::parse(text).map(|name| name.shared()).map_err(|_| {
         let message = format!(
-            "invalid group name {}: expected up to {MAX_NAME_BYTES} characters from A-Z a-z 0-9 _ - .",
-            quote(text)
-        );
+            "invalid group name {}: expected up to {MAX_NAME_BYTES} characters from A-Z a-z 0-9 _ \
+             - .", quote(text));
         ProtocolError::new(Code::BadName, message)
     })
 }
@@ -246,8 +332,12 @@ pub(super) fn unsubscribe(call: Call<'_>) -> Result<Outcome> {
     let (hub, client) = (&call.server.hub, call.caller.client()?);
     let patterns = parse_patterns(call.command, hub.limits.max_subscriptions)?;
     let previous = client.subscriptions();
-    call.turn.consume_budget(patterns.len() * (ENTRY_COST + previous.len()));
-    if let Some(pattern) = patterns.iter().find(|p| !previous.iter().any(|s| s.pattern == **p)) {
+    call.turn
+        .consume_budget(patterns.len() * (ENTRY_COST + previous.len()));
+    if let Some(pattern) = patterns
+        .iter()
+        .find(|p| !previous.iter().any(|s| s.pattern == **p))
+    {
         let message = format!("not subscribed to {pattern}; use whoami to list your subscriptions");
         return Err(ProtocolError::new(Code::NotSubscribed, message));
     }
@@ -267,7 +357,15 @@ pub(super) fn unsubscribe(call: Call<'_>) -> Result<Outcome> {
 pub(super) fn who(call: Call<'_>) -> Result<Outcome> {
     let name = call.command.required("channel")?;
     let channel = validate_channel_name(&name)?.to_owned();
-    gather_list(call, PeerRequest::Who { channel: channel.clone() }, |visibility| lists::who(channel, visibility), true, None)
+    gather_list(
+        call,
+        PeerRequest::Who {
+            channel: channel.clone(),
+        },
+        |visibility| lists::who(channel, visibility),
+        true,
+        None,
+    )
 }
 
 /// Parses a `since` or `after` argument.
@@ -275,7 +373,9 @@ pub(super) fn parse_since(command: &Command<'_>, name: &str, now_ms: i64) -> Res
     let Ok(text) = command.text(name) else {
         return Ok(command.number(name)?.map_or(Since::Start, Since::AfterSeq));
     };
-    let Some(text) = text else { return Ok(Since::Start) };
+    let Some(text) = text else {
+        return Ok(Since::Start);
+    };
     if let Ok(seq) = text.parse() {
         return Ok(Since::AfterSeq(seq));
     }
@@ -287,16 +387,24 @@ pub(super) fn parse_since(command: &Command<'_>, name: &str, now_ms: i64) -> Res
     }
     let expected =
         "must be a message id or seq, a time such as 2026-05-01T09:30:00Z, or an age such as 10m";
-    Err(ProtocolError::bad_argument(format!("{name} {expected}, not {}", quote(&text))))
+    Err(ProtocolError::bad_argument(format!(
+        "{name} {expected}, not {}",
+        quote(&text)
+    )))
 }
 
 pub(super) fn history(call: Call<'_>) -> Result<Outcome> {
-    let limit =
-        call.command.number("limit")?.map_or(usize::MAX, |n| usize::try_from(n).unwrap_or(usize::MAX));
+    let limit = call
+        .command
+        .number("limit")?
+        .map_or(usize::MAX, |n| usize::try_from(n).unwrap_or(usize::MAX));
     let since = parse_since(call.command, "since", call.turn.now.unix_ms)?;
     let name = call.command.required("channel")?;
     if is_inbox(&name) {
-        return Err(ProtocolError::new(Code::NotAllowed, "inboxes have no history"));
+        return Err(ProtocolError::new(
+            Code::NotAllowed,
+            "inboxes have no history",
+        ));
     }
     let channel = validate_channel_name(&name)?.to_owned();
     if call.command.value("after").is_some() {
@@ -305,7 +413,18 @@ pub(super) fn history(call: Call<'_>) -> Result<Outcome> {
 
     let (mut local, lookup) = lists::history(&call.server.hub, &channel, limit, since, call.turn);
     // Events about a server are published and stored on that server only.
-    let include_peers = !is_server_local(&channel) && !super::publish::durable::is_in_shared_database(&channel, &call.server.hub);
-    let request = PeerRequest::History { channel, limit, since };
-    gather_list(call, request, |_| Box::new(move |_, _, _| Some(local.take())), include_peers, lookup)
+    let include_peers = !is_server_local(&channel)
+        && !super::publish::durable::is_in_shared_database(&channel, &call.server.hub);
+    let request = PeerRequest::History {
+        channel,
+        limit,
+        since,
+    };
+    gather_list(
+        call,
+        request,
+        |_| Box::new(move |_, _, _| Some(local.take())),
+        include_peers,
+        lookup,
+    )
 }

@@ -3,22 +3,25 @@
 //! `hubbub history --export` pages through a channel with `history CHANNEL after=…`, and
 //! `hubbub import` stores the exported messages with `import`.
 
-use super::parse_since;
-use crate::operations::context::{scatter_gather, run_incrementally, spawn_then, no_such_channel, RequestContext, Call, Outcome, Result};
 use super::metadata::ChannelUpdate;
-use crate::cluster::rpc::lists;
-use crate::cluster::rpc::PeerRequest;
+use super::parse_since;
+use crate::cluster::rpc::{PeerRequest, lists};
+use crate::operations::context::{
+    Call, Outcome, RequestContext, Result, no_such_channel, run_incrementally, scatter_gather,
+    spawn_then,
+};
 use crate::services::{GatherTargets, Lookup, Page};
 use crate::store;
 use futures::future::try_join_all;
-use hubbub_hub::check_size;
-use hubbub_hub::{is_server_local, Since, Timestamp};
-use hubbub_shared::protocol::command::Value;
-use hubbub_shared::protocol::event::Message;
+use hubbub_hub::{Since, Timestamp, check_size, is_server_local};
 use hubbub_shared::message::Headers;
 use hubbub_shared::message::id::MessageId;
-use hubbub_shared::names::{validate_channel_name, validate_client_name, quote, migrate_spelling, Pattern};
+use hubbub_shared::names::{
+    Pattern, migrate_spelling, quote, validate_channel_name, validate_client_name,
+};
+use hubbub_shared::protocol::command::Value;
 use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_shared::protocol::event::Message;
 use hubbub_shared::protocol::reply::{HistoryReply, ImportReply, Reply};
 use std::collections::BTreeSet;
 
@@ -30,19 +33,25 @@ const MAX_ORIGIN_BYTES: usize = 64;
 pub(crate) fn history_page(call: Call<'_>, channel: String, limit: usize) -> Result<Outcome> {
     let since = parse_since(call.command, "after", call.turn.now.unix_ms)?;
     // Ids can run ahead of the wall clock, so also filter by timestamp.
-    let not_before = Timestamp::from_unix_ms(if let Since::Time(at_ms) = since { at_ms } else { 0 });
+    let not_before = Timestamp::from_unix_ms(if let Since::Time(at_ms) = since {
+        at_ms
+    } else {
+        0
+    });
     let after = match since {
         Since::AfterId(id) => id,
         Since::Time(at_ms) => MessageId::before(at_ms),
         Since::Start | Since::AfterSeq(0) => MessageId::default(),
         Since::AfterSeq(_) => {
-            let message = "after must be a message id, a time or an age, because seq differs between servers";
+            let message =
+                "after must be a message id, a time or an age, because seq differs between servers";
             return Err(ProtocolError::bad_argument(message));
         }
     };
 
     let patterns = vec![Pattern::parse(&channel)?];
-    let include_peers = !is_server_local(&channel) && !crate::operations::publish::durable::is_in_shared_database(&channel, &call.server.hub);
+    let include_peers = !is_server_local(&channel)
+        && !crate::operations::publish::durable::is_in_shared_database(&channel, &call.server.hub);
     let mut local = None;
     run_incrementally(call, move |ctx| {
         let (server, client) = (ctx.server, ctx.caller.client.clone());
@@ -50,77 +59,152 @@ pub(crate) fn history_page(call: Call<'_>, channel: String, limit: usize) -> Res
         let local = local.get_or_insert_with(|| lists::messages_after(patterns.clone(), hlc));
         let local = local(&server.hub, &server.services, ctx.turn)?.unwrap_or_default();
 
-        let lookup =
-            Lookup::After { patterns: patterns.clone(), hlc, position: after.hlc, include_evicted: false };
-        let targets = if include_peers { server.cluster.all_targets() } else { GatherTargets::default() };
-        let targets = GatherTargets { lookup: Some(lookup), ..targets };
-        let request = PeerRequest::After { patterns: vec![channel.clone()], id: after };
+        let lookup = Lookup::After {
+            patterns: patterns.clone(),
+            hlc,
+            position: after.hlc,
+            include_evicted: false,
+        };
+        let targets = if include_peers {
+            server.cluster.all_targets()
+        } else {
+            GatherTargets::default()
+        };
+        let targets = GatherTargets {
+            lookup: Some(lookup),
+            ..targets
+        };
+        let request = PeerRequest::After {
+            patterns: vec![channel.clone()],
+            id: after,
+        };
         let channel = channel.clone();
         Some(scatter_gather(ctx, &request, targets, move |gathered| {
             let missing = gathered.missing.clone();
             let mut page = lists::try_merge_pages(local, gathered)?;
-            if page.messages.is_empty() && missing.is_empty() && !page.is_known && page.until.is_none() {
+            if page.messages.is_empty()
+                && missing.is_empty()
+                && !page.is_known
+                && page.until.is_none()
+            {
                 return Err(no_such_channel(&channel));
             }
             // The database may return the message with id `after` itself, if a peer stored it.
-            page.messages.retain(|message| message.id > Some(after) && *message.at >= *not_before.as_str());
-            page.truncate(limit, client.map_or(usize::MAX, |client| client.outbox.reply_capacity()));
-            let Page { messages, until, .. } = page;
-            Ok(Reply::History(HistoryReply { messages, until, truncated: false, missing }))
+            page.messages
+                .retain(|message| message.id > Some(after) && *message.at >= *not_before.as_str());
+            page.truncate(
+                limit,
+                client.map_or(usize::MAX, |client| client.outbox.reply_capacity()),
+            );
+            let Page {
+                messages, until, ..
+            } = page;
+            Ok(Reply::History(HistoryReply {
+                messages,
+                until,
+                truncated: false,
+                missing,
+            }))
         }))
     })
 }
 
 pub(crate) fn import(call: Call<'_>) -> Result<Outcome> {
-    let Call { server, caller, command, turn } = call;
+    let Call {
+        server,
+        caller,
+        command,
+        turn,
+    } = call;
     caller.client()?;
-    let Some(Value::Json(raw)) = command.value("messages") else { return Err(command.missing_argument("messages")) };
+    let Some(Value::Json(raw)) = command.value("messages") else {
+        return Err(command.missing_argument("messages"));
+    };
     let mut messages: Vec<Message> = serde_json::from_str(raw).map_err(|error| {
-        ProtocolError::bad_argument(format!("messages must be an array of messages in the format that history returns: {error}"))
+        ProtocolError::bad_argument(format!(
+            "messages must be an array of messages in the format that history returns: {error}"
+        ))
     })?;
 
     // The export may come from an earlier version.
     for message in &mut messages {
         message.channel = migrate_spelling(&message.channel).into_owned();
-        message.reply = message.reply.as_deref().map(|reply| migrate_spelling(reply).into_owned());
+        message.reply = message
+            .reply
+            .as_deref()
+            .map(|reply| migrate_spelling(reply).into_owned());
     }
     let (engine, hub) = (server.engine()?.clone(), server.hub.clone());
     turn.consume_budget(raw.len());
     let max_hlc = MessageId::hlc_at(server.hub.channels.history.clock_ms(turn.now.unix_ms) + 1);
-    messages.iter().try_for_each(|message| validate_imported(message, max_hlc))?;
+    messages
+        .iter()
+        .try_for_each(|message| validate_imported(message, max_hlc))?;
     for message in &messages {
-        check_size(message.to_ref().payload, message.headers.as_json(), &server.hub.limits)?;
+        check_size(
+            message.to_ref().payload,
+            message.headers.as_json(),
+            &server.hub.limits,
+        )?;
     }
 
     // A channel that is not permanent could be evicted, together with its stored messages.
-    let channels: BTreeSet<String> = messages.iter().map(|message| message.channel.clone()).collect();
-    let create =
-        |name: &String| server.update_channel(Some(caller), name, ChannelUpdate::default(), turn.now);
-    let non_permanent = channels.iter().filter(|name| !server.hub.channels.metadata.is_permanent(name));
+    let channels: BTreeSet<String> = messages
+        .iter()
+        .map(|message| message.channel.clone())
+        .collect();
+    let create = |name: &String| {
+        server.update_channel(Some(caller), name, ChannelUpdate::default(), turn.now)
+    };
+    let non_permanent = channels
+        .iter()
+        .filter(|name| !server.hub.channels.metadata.is_permanent(name));
     let created = try_join_all(non_permanent.map(create).collect::<Result<Vec<_>>>()?);
     let added = async move {
         created.await?;
         let names = channels.iter().cloned().collect();
-        engine.store.transact_channels(names, move |sql| store::import(sql, &channels, &messages, &hub)).await
+        engine
+            .store
+            .transact_channels(names, move |sql| {
+                store::import(sql, &channels, &messages, &hub)
+            })
+            .await
     };
-    spawn_then(RequestContext { server, caller, id: command.id, turn }, added, |_, added| {
-        Ok(Outcome::Reply(Reply::Import(ImportReply { added: added? })))
-    })
+    spawn_then(
+        RequestContext {
+            server,
+            caller,
+            id: command.id,
+            turn,
+        },
+        added,
+        |_, added| Ok(Outcome::Reply(Reply::Import(ImportReply { added: added? }))),
+    )
 }
 
 /// Checks that an imported message is valid and that its time is not in the future.
 fn validate_imported(message: &Message, max_hlc: u64) -> Result<()> {
     let invalid = |field: &str, text: &str| {
-        Err(ProtocolError::bad_argument(format!("invalid {field} in an imported message: {}", quote(text))))
+        Err(ProtocolError::bad_argument(format!(
+            "invalid {field} in an imported message: {}",
+            quote(text)
+        )))
     };
     validate_channel_name(&message.channel)?;
     if message.channel.starts_with('$') || message.channel.starts_with('#') {
         return invalid("channel", &message.channel);
     }
     validate_client_name(&message.from)?;
-    message.reply.as_deref().map(validate_channel_name).transpose()?;
+    message
+        .reply
+        .as_deref()
+        .map(validate_channel_name)
+        .transpose()?;
     let origin = &message.origin;
-    if origin.is_empty() || origin.len() > MAX_ORIGIN_BYTES || !origin.bytes().all(|byte| byte.is_ascii_graphic()) {
+    if origin.is_empty()
+        || origin.len() > MAX_ORIGIN_BYTES
+        || !origin.bytes().all(|byte| byte.is_ascii_graphic())
+    {
         return invalid("origin", origin);
     }
     message.headers.as_json().map(Headers::parse).transpose()?;

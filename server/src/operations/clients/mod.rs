@@ -3,25 +3,29 @@
 pub(crate) mod offline;
 
 use super::auth::set_server_welcome;
-use super::context::{scatter_gather, scatter_gather_then, gather_list, payload, validate_short_text, Call, Caller, Outcome, Result, Server};
+use super::context::{
+    Call, Caller, Outcome, Result, Server, gather_list, payload, scatter_gather,
+    scatter_gather_then, validate_short_text,
+};
 
-use crate::cluster::rpc::lists::{self, client_bytes, ENTRY_COST};
+use crate::cluster::rpc::lists::{self, ENTRY_COST, client_bytes};
 use crate::cluster::rpc::{self, DirectReceipt, ForwardedDirect, PeerRequest};
 use crate::cluster::server_manager::into_remote_servers;
-use crate::services::{GatheredResponses, GatherTargets};
-use hubbub_hub::check_size;
-use hubbub_hub::{seconds, TurnContext, Client, Timestamp};
-use hubbub_shared::protocol::access::{SubjectKind, Permission};
+use crate::services::{GatherTargets, GatheredResponses};
+use hubbub_hub::{Client, Timestamp, TurnContext, check_size, seconds};
 use hubbub_shared::encoding::{DirectRef, Outgoing};
-use hubbub_shared::protocol::limits::{DEFAULT_LIST_ROWS, MAX_LIST_ROWS, MAX_NAME_PATTERN_BYTES};
-use hubbub_shared::names::{fold_case, is_system_channel, quote, ClientName};
+use hubbub_shared::names::{ClientName, fold_case, is_system_channel, quote};
+use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
-use hubbub_shared::protocol::reply::{ClientInfo, ConnectedReply, Done, IpReply, MsgReply, NameReply, Reply, TextReply};
+use hubbub_shared::protocol::limits::{DEFAULT_LIST_ROWS, MAX_LIST_ROWS, MAX_NAME_PATTERN_BYTES};
+use hubbub_shared::protocol::reply::{
+    ClientInfo, ConnectedReply, Done, IpReply, MsgReply, NameReply, Reply, TextReply,
+};
 use serde::de::DeserializeOwned;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// Maximum number of clients that are notified of a rename, so that one command cannot cause a
 /// flood.
@@ -32,16 +36,26 @@ const MAX_SCANNED: usize = 10_000;
 
 pub(super) fn name(call: Call<'_>) -> Result<Outcome> {
     if let Some(name) = call.command.text("name")? {
-        call.server.access.require_any_permission(call.caller.login.as_deref())?;
-        call.server.rename(call.caller, ClientName::parse(&name)?, call.turn)?;
+        call.server
+            .access
+            .require_any_permission(call.caller.login.as_deref())?;
+        call.server
+            .rename(call.caller, ClientName::parse(&name)?, call.turn)?;
     }
-    Ok(Outcome::Reply(Reply::Name(NameReply { name: call.caller.name.to_string() })))
+    Ok(Outcome::Reply(Reply::Name(NameReply {
+        name: call.caller.name.to_string(),
+    })))
 }
 
 impl Server {
     /// Renames a client, and notifies the other subscribers of each subscribed channel that it may
     /// write to.
-    pub fn rename(&self, caller: &mut Caller, name: ClientName, turn: &mut TurnContext) -> Result<()> {
+    pub fn rename(
+        &self,
+        caller: &mut Caller,
+        name: ClientName,
+        turn: &mut TurnContext,
+    ) -> Result<()> {
         let (hub, client) = (&self.hub, caller.client()?.clone());
         if name == caller.name {
             return Ok(());
@@ -56,9 +70,17 @@ impl Server {
             // A notice reaches the channel's subscribers, so it requires write access.
             let can_notify = |name: &str| {
                 !is_system_channel(name)
-                    && self.access.allows(client.login().as_deref(), Permission::Write, SubjectKind::Channel, name)
+                    && self.access.allows(
+                        client.login().as_deref(),
+                        Permission::Write,
+                        SubjectKind::Channel,
+                        name,
+                    )
             };
-            let channel = subscription.pattern.to_channel().filter(|name| can_notify(name.as_str()));
+            let channel = subscription
+                .pattern
+                .to_channel()
+                .filter(|name| can_notify(name.as_str()));
             turn.consume_budget(ENTRY_COST);
             let sources = channel.and_then(|name| hub.channels.subscriber_sets(name.as_str()));
             for source in sources.unwrap_or_default() {
@@ -83,13 +105,18 @@ impl Server {
 }
 
 pub(super) fn whoami(call: Call<'_>) -> Result<Outcome> {
-    let info = call.caller.client()?.info(&call.server.hub.name, call.turn.now);
+    let info = call
+        .caller
+        .client()?
+        .info(&call.server.hub.name, call.turn.now);
     call.turn.consume_budget(client_bytes(&info));
     Ok(Outcome::Reply(Reply::Whoami(Box::new(info))))
 }
 
 pub(super) fn ip(call: Call<'_>) -> Result<Outcome> {
-    Ok(Outcome::Reply(Reply::Ip(IpReply { ip: call.caller.client()?.ip().to_string() })))
+    Ok(Outcome::Reply(Reply::Ip(IpReply {
+        ip: call.caller.client()?.ip().to_string(),
+    })))
 }
 
 pub(super) fn connected(call: Call<'_>) -> Result<Outcome> {
@@ -134,23 +161,38 @@ fn resolve_name(call: &Call<'_>, name: &str) -> Result<Connections> {
         (Some(_), _) if is_local => return Err(not_connected()),
         (Some(server), _) => {
             let Some(targets) = cluster.target_by_name(server) else {
-                let message =
-                    format!("server {} is not connected; use servers to list the connected ones", quote(server));
+                let message = format!(
+                    "server {} is not connected; use servers to list the connected ones",
+                    quote(server)
+                );
                 return Err(ProtocolError::new(Code::NoSuchClient, message));
             };
-            match remote.iter().find(|location| location.server.eq_ignore_ascii_case(server)) {
+            match remote
+                .iter()
+                .find(|location| location.server.eq_ignore_ascii_case(server))
+            {
                 Some(location) => location.owner.clone(),
                 // The peer may not have announced the client yet.
-                None => return Ok(Connections { name: bare_name.to_owned(), local: Vec::new(), remote: targets }),
+                None => {
+                    return Ok(Connections {
+                        name: bare_name.to_owned(),
+                        local: Vec::new(),
+                        remote: targets,
+                    });
+                }
             }
         }
         (None, _) => {
             let first = remote.first().ok_or_else(not_connected)?.owner.clone();
             if remote.iter().any(|location| location.owner != first) {
-                let names: Vec<String> =
-                    remote.iter().map(|location| format!("{bare_name}@{}", location.server)).collect();
-                let message =
-                    format!("several servers have a client named {bare_name}; specify {}", names.join(" or "));
+                let names: Vec<String> = remote
+                    .iter()
+                    .map(|location| format!("{bare_name}@{}", location.server))
+                    .collect();
+                let message = format!(
+                    "several servers have a client named {bare_name}; specify {}",
+                    names.join(" or ")
+                );
                 return Err(ProtocolError::new(Code::Ambiguous, message));
             }
             first
@@ -161,23 +203,44 @@ fn resolve_name(call: &Call<'_>, name: &str) -> Result<Connections> {
         local.clear();
     }
     remote.retain(|location| location.owner == owner);
-    let servers = into_remote_servers(remote.iter().filter_map(|location| location.peer.clone()).collect());
+    let servers = into_remote_servers(
+        remote
+            .iter()
+            .filter_map(|location| location.peer.clone())
+            .collect(),
+    );
     if let (true, true, Some(location)) = (local.is_empty(), servers.is_empty(), remote.first()) {
-        let message = format!("{bare_name} is on {}, which is currently unreachable", location.server);
+        let message = format!(
+            "{bare_name} is on {}, which is currently unreachable",
+            location.server
+        );
         return Err(ProtocolError::new(Code::Timeout, message));
     }
-    Ok(Connections { name: bare_name.to_owned(), local, remote: GatherTargets { servers, ..GatherTargets::default() } })
+    Ok(Connections {
+        name: bare_name.to_owned(),
+        local,
+        remote: GatherTargets {
+            servers,
+            ..GatherTargets::default()
+        },
+    })
 }
 
 /// Combines the local result with the responses of peers. Fails unless at least one of them
 /// succeeded.
-fn collect_successes<T: DeserializeOwned>(local: Option<Result<T>>, gathered: &mut GatheredResponses<'_>) -> Result<Vec<T>> {
+fn collect_successes<T: DeserializeOwned>(
+    local: Option<Result<T>>,
+    gathered: &mut GatheredResponses<'_>,
+) -> Result<Vec<T>> {
     let parse = |response: Result<String>| {
         serde_json::from_str(&response?)
             .map_err(|e| ProtocolError::new(Code::Internal, format!("unexpected response: {e}")))
     };
     let (mut successes, mut last_error) = (Vec::new(), None);
-    for response in local.into_iter().chain(gathered.responses.drain(..).map(parse)) {
+    for response in local
+        .into_iter()
+        .chain(gathered.responses.drain(..).map(parse))
+    {
         match response {
             Ok(response) => successes.push(response),
             Err(error) => last_error = Some(error),
@@ -196,46 +259,79 @@ fn collect_successes<T: DeserializeOwned>(local: Option<Result<T>>, gathered: &m
 
 pub(super) fn whois(call: Call<'_>) -> Result<Outcome> {
     let qualified_name = call.command.required("name")?;
-    let Connections { name, local, remote } = resolve_name(&call, &qualified_name)?;
-    let server = qualified_name.split_once('@').map(|(_, server)| server.to_owned());
+    let Connections {
+        name,
+        local,
+        remote,
+    } = resolve_name(&call, &qualified_name)?;
+    let server = qualified_name
+        .split_once('@')
+        .map(|(_, server)| server.to_owned());
     let local = rpc::whois(&local, &call.server.hub, call.turn).map(Ok);
     let (access, login) = (call.server.access.clone(), call.caller.login.clone());
 
-    scatter_gather(call.into_context(), &PeerRequest::Whois { name }, remote, move |mut gathered| {
-        let mut rows: Vec<ClientInfo> = collect_successes(local, &mut gathered)?;
-        let connections = rows.iter().filter_map(|row| row.connections).sum();
-        // Prefer the connection on the requested server, and then the newest one.
-        let rank = |row: &ClientInfo| {
-            let is_requested = server.as_ref().is_some_and(|server| server.eq_ignore_ascii_case(&row.server));
-            Reverse((is_requested, row.connected_at.clone()))
-        };
-        rows.sort_by_cached_key(rank);
+    scatter_gather(
+        call.into_context(),
+        &PeerRequest::Whois { name },
+        remote,
+        move |mut gathered| {
+            let mut rows: Vec<ClientInfo> = collect_successes(local, &mut gathered)?;
+            let connections = rows.iter().filter_map(|row| row.connections).sum();
+            // Prefer the connection on the requested server, and then the newest one.
+            let rank = |row: &ClientInfo| {
+                let is_requested = server
+                    .as_ref()
+                    .is_some_and(|server| server.eq_ignore_ascii_case(&row.server));
+                Reverse((is_requested, row.connected_at.clone()))
+            };
+            rows.sort_by_cached_key(rank);
 
-        let mut latest = rows.swap_remove(0);
-        latest.channels.retain(|name| access.can_see(login.as_deref(), SubjectKind::Channel, name));
-        latest.connections = Some(connections).filter(|connections| *connections > 1);
-        Ok(Reply::Whoami(Box::new(latest)))
-    })
+            let mut latest = rows.swap_remove(0);
+            latest
+                .channels
+                .retain(|name| access.can_see(login.as_deref(), SubjectKind::Channel, name));
+            latest.connections = Some(connections).filter(|connections| *connections > 1);
+            Ok(Reply::Whoami(Box::new(latest)))
+        },
+    )
 }
 
 pub(super) fn clients(call: Call<'_>) -> Result<Outcome> {
     let command = call.command;
-    let state = command.choice("state", &["open", "closed", "all"])?.unwrap_or("open");
+    let state = command
+        .choice("state", &["open", "closed", "all"])?
+        .unwrap_or("open");
     let scope = command.choice("scope", &["server", "cluster"])?;
     let matching = command.text("match")?.map(|pattern| pattern.into_owned());
-    if matching.as_ref().is_some_and(|pattern| pattern.len() > MAX_NAME_PATTERN_BYTES) {
+    if matching
+        .as_ref()
+        .is_some_and(|pattern| pattern.len() > MAX_NAME_PATTERN_BYTES)
+    {
         let message = format!("a name pattern must be at most {MAX_NAME_PATTERN_BYTES} bytes");
         return Err(ProtocolError::new(Code::TooLarge, message));
     }
-    let limit = command.number("limit")?.map_or(DEFAULT_LIST_ROWS, |n| n.min(MAX_LIST_ROWS as u64) as usize);
+    let limit = command
+        .number("limit")?
+        .map_or(DEFAULT_LIST_ROWS, |n| n.min(MAX_LIST_ROWS as u64) as usize);
 
-    let request = PeerRequest::Clients { state: state.to_owned(), matching: matching.clone(), limit };
-    gather_list(call, request, |visibility| lists::clients(state, matching, limit, visibility), scope != Some("server"), None)
+    let request = PeerRequest::Clients {
+        state: state.to_owned(),
+        matching: matching.clone(),
+        limit,
+    };
+    gather_list(
+        call,
+        request,
+        |visibility| lists::clients(state, matching, limit, visibility),
+        scope != Some("server"),
+        None,
+    )
 }
 
 pub(super) fn msg(call: Call<'_>) -> Result<Outcome> {
     let to = call.command.required("to")?;
-    let payload = payload(call.command, "data").ok_or_else(|| call.command.missing_argument("data"))?;
+    let payload =
+        payload(call.command, "data").ok_or_else(|| call.command.missing_argument("data"))?;
     check_size(payload, None, &call.server.hub.limits)?;
 
     let is_offline = |connections: &Result<Connections>| match connections {
@@ -248,29 +344,58 @@ pub(super) fn msg(call: Call<'_>) -> Result<Outcome> {
     let connections = resolve_name(&call, &to);
     // Accounts are cluster-wide, so the server suffix is irrelevant to offline delivery.
     let account = to.split('@').next().unwrap_or_default();
-    let idempotency_key = call.server.scoped_key(call.caller, &fold_case(account), call.command.text("once")?)?;
+    let idempotency_key =
+        call.server
+            .scoped_key(call.caller, &fold_case(account), call.command.text("once")?)?;
     let is_offline_everywhere = || account == to || is_offline(&resolve_name(&call, account));
-    if is_offline(&connections) && call.server.access.is_account(account) && is_offline_everywhere() {
+    if is_offline(&connections) && call.server.access.is_account(account) && is_offline_everywhere()
+    {
         return offline::store(call.into_context(), account, payload, idempotency_key);
     }
 
-    let Connections { name, local, remote } = connections?;
+    let Connections {
+        name,
+        local,
+        remote,
+    } = connections?;
     let (hub, client) = (&call.server.hub, call.caller.client()?.clone());
     hub.counters.messages_in.add(1);
     client.messages_in.fetch_add(1, Ordering::Relaxed);
     let from = call.caller.name.as_str();
     let local = (!local.is_empty()).then(|| {
         let stamp = call.turn.timestamp;
-        let direct = DirectRef { from, origin: &hub.origin, at: stamp.as_str(), payload };
-        rpc::deliver_direct(&local, direct, idempotency_key.as_deref(), |to| client.record_recipient(to.key), hub, call.turn)
+        let direct = DirectRef {
+            from,
+            origin: &hub.origin,
+            at: stamp.as_str(),
+            payload,
+        };
+        rpc::deliver_direct(
+            &local,
+            direct,
+            idempotency_key.as_deref(),
+            |to| client.record_recipient(to.key),
+            hub,
+            call.turn,
+        )
     });
     if remote.is_empty() {
-        let mut no_responses = GatheredResponses { hub, responses: Vec::new(), missing: Vec::new(), turn: call.turn };
+        let mut no_responses = GatheredResponses {
+            hub,
+            responses: Vec::new(),
+            missing: Vec::new(),
+            turn: call.turn,
+        };
         return direct_reply(local, &mut no_responses, &client).map(Outcome::Reply);
     }
 
-    let fallback =
-        call.server.access.is_account(account).then(|| (account.to_owned(), payload.to_buf(), idempotency_key.clone()));
+    let fallback = call.server.access.is_account(account).then(|| {
+        (
+            account.to_owned(),
+            payload.to_buf(),
+            idempotency_key.clone(),
+        )
+    });
     let request = PeerRequest::Direct(ForwardedDirect {
         to: name,
         from: from.to_owned(),
@@ -279,41 +404,75 @@ pub(super) fn msg(call: Call<'_>) -> Result<Outcome> {
         payload: payload.to_buf(),
         idempotency_key,
     });
-    let collect = move |mut gathered: GatheredResponses<'_>| direct_reply(local, &mut gathered, &client);
+    let collect =
+        move |mut gathered: GatheredResponses<'_>| direct_reply(local, &mut gathered, &client);
     let Some((account, payload, idempotency_key)) = fallback else {
         return scatter_gather(call.into_context(), &request, remote, collect);
     };
     let timeout = request.timeout(call.server.cluster.peer_timeout);
-    scatter_gather_then(call.into_context(), &request, remote, timeout, collect, move |ctx, result| match result {
-        // The account's connections on peers have closed, or none of them accepts direct messages.
-        Err(error) if matches!(error.code, Code::NotAllowed | Code::NoSuchClient) => {
-            offline::store(ctx, &account, payload.get(), idempotency_key)
-        }
-        result => result.map(Outcome::Reply),
-    })
+    scatter_gather_then(
+        call.into_context(),
+        &request,
+        remote,
+        timeout,
+        collect,
+        move |ctx, result| match result {
+            // The account's connections on peers have closed, or none of them accepts direct
+            // messages.
+            Err(error) if matches!(error.code, Code::NotAllowed | Code::NoSuchClient) => {
+                offline::store(ctx, &account, payload.get(), idempotency_key)
+            }
+            result => result.map(Outcome::Reply),
+        },
+    )
 }
 
 /// Builds the reply to a direct message. Delivery succeeds if at least one connection received the
 /// message.
-fn direct_reply(local: Option<Result<DirectReceipt>>, gathered: &mut GatheredResponses<'_>, client: &Arc<Client>) -> Result<Reply> {
+fn direct_reply(
+    local: Option<Result<DirectReceipt>>,
+    gathered: &mut GatheredResponses<'_>,
+    client: &Arc<Client>,
+) -> Result<Reply> {
     let deliveries = collect_successes(local, gathered)?;
-    if let Some((name, welcome)) = deliveries.iter().find_map(|delivery| Some((&delivery.name, delivery.welcome.as_ref()?))) {
+    if let Some((name, welcome)) = deliveries
+        .iter()
+        .find_map(|delivery| Some((&delivery.name, delivery.welcome.as_ref()?)))
+    {
         let notice = format!("welcome from {name}: {welcome}");
-        gathered.hub.send(client, &Outgoing::Notice("welcome", &notice), 0, gathered.turn);
+        gathered.hub.send(
+            client,
+            &Outgoing::Notice("welcome", &notice),
+            0,
+            gathered.turn,
+        );
     }
-    let to = deliveries.first().map(|delivery| delivery.name.clone()).unwrap_or_default();
-    let delivered_to = deliveries.into_iter().flat_map(|delivery| delivery.delivered_to).collect();
+    let to = deliveries
+        .first()
+        .map(|delivery| delivery.name.clone())
+        .unwrap_or_default();
+    let delivered_to = deliveries
+        .into_iter()
+        .flat_map(|delivery| delivery.delivered_to)
+        .collect();
     Ok(Reply::Msg(MsgReply { delivered_to, to }))
 }
 
 pub(super) fn welcome(call: Call<'_>) -> Result<Outcome> {
-    let Call { server, command, .. } = call;
+    let Call {
+        server, command, ..
+    } = call;
     let scope = command.choice("scope", &["me", "server"])?.unwrap_or("me");
-    let text = command.text("text")?.map(|t| validate_short_text(&t, "a welcome message")).transpose()?;
+    let text = command
+        .text("text")?
+        .map(|t| validate_short_text(&t, "a welcome message"))
+        .transpose()?;
     let uses_text_protocol = call.caller.uses_text_protocol();
     let reply = |text: String| {
         if text.is_empty() && uses_text_protocol {
-            return Reply::Done(Done { summary: "no welcome is set".to_owned() });
+            return Reply::Done(Done {
+                summary: "no welcome is set".to_owned(),
+            });
         }
         Reply::Text(TextReply { text })
     };

@@ -1,10 +1,10 @@
 //! Stores direct messages for offline accounts. [`crate::engine::Inboxes`] delivers them at the
 //! next login.
 
-use crate::operations::context::{spawn_then, RequestContext, Outcome, Result};
 use crate::cluster::peers::hints::Hint;
-use hubbub_hub::quota::Tenant;
+use crate::operations::context::{Outcome, RequestContext, Result, spawn_then};
 use hubbub_hub::Item;
+use hubbub_hub::quota::Tenant;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::names::{fold_case, quote};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -36,24 +36,51 @@ pub(crate) fn store(
 ) -> Result<Outcome> {
     let RequestContext { server, caller, .. } = ctx;
     let (engine, hub, now) = (server.engine()?.clone(), server.hub.clone(), ctx.turn.now);
-    let reply = Reply::Msg(MsgReply { delivered_to: Vec::new(), to: to.to_owned() });
-    if idempotency_key.as_deref().is_some_and(|key| hub.has_direct_key(key, now.instant)) {
+    let reply = Reply::Msg(MsgReply {
+        delivered_to: Vec::new(),
+        to: to.to_owned(),
+    });
+    if idempotency_key
+        .as_deref()
+        .is_some_and(|key| hub.has_direct_key(key, now.instant))
+    {
         return Ok(Outcome::Reply(reply));
     }
     if payload.len() > MAX_BYTES {
         return Err(over_quota(to));
     }
 
-    let serial = server.access.cache().account(to).ok_or_else(|| account_deleted(to))?.serial;
-    let (sender, capacity) = (server.tenant_of(caller), hub.limits.max_memory / MEMORY_DIVISOR);
-    let message =
-        (Envelope { from: caller.name.to_string(), at_ms: now.unix_ms }, Item::new(payload).to_message());
+    let serial = server
+        .access
+        .cache()
+        .account(to)
+        .ok_or_else(|| account_deleted(to))?
+        .serial;
+    let (sender, capacity) = (
+        server.tenant_of(caller),
+        hub.limits.max_memory / MEMORY_DIVISOR,
+    );
+    let message = (
+        Envelope {
+            from: caller.name.to_string(),
+            at_ms: now.unix_ms,
+        },
+        Item::new(payload).to_message(),
+    );
     let (name, key, bytes) = (to.to_owned(), idempotency_key.clone(), payload.len());
     let transaction = engine.store.transact(move |sql| {
         lock_hub(sql)?;
-        let Some(id) = inbox::open(sql, &fold_case(&name), serial)? else { return Ok(Err(account_deleted(&name))) };
+        let Some(id) = inbox::open(sql, &fold_case(&name), serial)? else {
+            return Ok(Err(account_deleted(&name)));
+        };
         // A peer, or an earlier incarnation of this server, may have stored the message already.
-        if key.as_deref().map(|key| queue::get(sql, id, key)).transpose()?.flatten().is_some() {
+        if key
+            .as_deref()
+            .map(|key| queue::get(sql, id, key))
+            .transpose()?
+            .flatten()
+            .is_some()
+        {
             return Ok(Ok(()));
         }
         if !is_within_quota(inbox::usage(sql, id, sender.id)?, sender, bytes, capacity) {
@@ -71,7 +98,9 @@ pub(crate) fn store(
         engine.hints.announce(hint);
         Ok(())
     };
-    spawn_then(ctx, stored, |_, stored: Result<()>| stored.map(|()| Outcome::Reply(reply)))
+    spawn_then(ctx, stored, |_, stored: Result<()>| {
+        stored.map(|()| Outcome::Reply(reply))
+    })
 }
 
 fn is_within_quota(usage: Usage, sender: Tenant, bytes: usize, capacity: usize) -> bool {
@@ -91,5 +120,8 @@ fn over_quota(to: &str) -> ProtocolError {
 }
 
 fn account_deleted(to: &str) -> ProtocolError {
-    ProtocolError::new(Code::NoSuchClient, format!("the account {} was deleted", quote(to)))
+    ProtocolError::new(
+        Code::NoSuchClient,
+        format!("the account {} was deleted", quote(to)),
+    )
 }

@@ -6,28 +6,32 @@
 pub(crate) mod suspended;
 pub(crate) mod task;
 
-use super::auth::passwords::PasswordVerifier;
 use self::task::ClientTask;
+use super::auth::passwords::PasswordVerifier;
 use crate::auth::{AccessControl, Visibility};
-use crate::cluster::rpc::lists::{self, Listing, Merge};
-use crate::cluster::rpc::PeerRequest;
 use crate::cluster::ServerManager;
+use crate::cluster::rpc::PeerRequest;
+use crate::cluster::rpc::lists::{self, Listing, Merge};
 use crate::engine::schedules::Schedules;
 use crate::engine::{AclSync, ChannelSync, Engine, Inboxes};
-use crate::services::pool::{WorkerPool, Priority};
-use crate::services::{GatheredResponses, GatherTargets, GatherOutcome, Lookup, GatherRequest, ReplyTo, Services};
+use crate::services::pool::{Priority, WorkerPool};
+use crate::services::{
+    GatherOutcome, GatherRequest, GatherTargets, GatheredResponses, Lookup, ReplyTo, Services,
+};
 use crate::store::Store;
 use event_listener::Event;
-use hubbub_hub::quota::{Quotas, RateLimiter, WindowQuota};
 use hubbub_hub::outbox::format;
-use hubbub_hub::{random_name, TurnContext, Client, CommitReceipt, CloseReason, Hub, Login, Now, Principal};
-use hubbub_shared::protocol::access::{SubjectKind, Permission};
-use hubbub_shared::protocol::command::{Command, Value};
+use hubbub_hub::quota::{Quotas, RateLimiter, WindowQuota};
+use hubbub_hub::{
+    Client, CloseReason, CommitReceipt, Hub, Login, Now, Principal, TurnContext, random_name,
+};
 use hubbub_shared::duration;
 use hubbub_shared::encoding::{Outgoing, Payload};
-use hubbub_shared::protocol::limits::{Limits, MAX_TOKENS_PER_DAY};
-use hubbub_shared::names::{quote, ClientName};
+use hubbub_shared::names::{ClientName, quote};
+use hubbub_shared::protocol::access::{Permission, SubjectKind};
+use hubbub_shared::protocol::command::{Command, Value};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::{Limits, MAX_TOKENS_PER_DAY};
 use hubbub_shared::protocol::reply::{Done, Reply};
 use parking_lot::Mutex;
 use std::future::Future;
@@ -81,12 +85,24 @@ impl Server {
         cluster: Arc<ServerManager>,
         store: Option<Arc<Store>>,
     ) -> Server {
-        let Limits { max_line, max_frame, .. } = hub.limits;
-        let (max_line, max_frame) = (max_line.min(MAX_PRE_LOGIN_BYTES), max_frame.min(MAX_PRE_LOGIN_BYTES));
+        let Limits {
+            max_line,
+            max_frame,
+            ..
+        } = hub.limits;
+        let (max_line, max_frame) = (
+            max_line.min(MAX_PRE_LOGIN_BYTES),
+            max_frame.min(MAX_PRE_LOGIN_BYTES),
+        );
         services.set_authorizer(super::services::authorizer(cluster.access.clone()));
         let quotas = Quotas::new(hub.limits.clone(), cluster.access.quota);
         Server {
-            pre_login_limits: Limits { max_line, max_frame, max_packet: max_frame, ..hub.limits.clone() },
+            pre_login_limits: Limits {
+                max_line,
+                max_frame,
+                max_packet: max_frame,
+                ..hub.limits.clone()
+            },
             channel_sync: ChannelSync::new(hub.clone(), cluster.clone(), quotas.clone()).into(),
             quotas,
             token_quota: WindowQuota::new(MAX_TOKENS_PER_DAY, Duration::from_secs(86_400)),
@@ -95,7 +111,10 @@ impl Server {
             passwords: PasswordVerifier::default(),
             templates: WorkerPool::new(Priority::Normal),
             schedules: OnceLock::new(),
-            engine: store.clone().map(|store| Engine { store, hints: cluster.peers.hints.clone() }),
+            engine: store.clone().map(|store| Engine {
+                store,
+                hints: cluster.peers.hints.clone(),
+            }),
             hub,
             services,
             access: cluster.access.clone(),
@@ -109,7 +128,10 @@ impl Server {
     /// Marks the store as private to this server. Commands that need shared state are then
     /// rejected.
     pub fn without_shared_state(self) -> Server {
-        Server { engine: None, ..self }
+        Server {
+            engine: None,
+            ..self
+        }
     }
 
     /// Returns the interface to the state that all servers share.
@@ -117,24 +139,30 @@ impl Server {
     /// # Errors
     /// `storage` if the servers share no database.
     pub fn engine(&self) -> Result<&Engine> {
-        let message =
-            "this operation requires a shared database, but the cluster runs with --store memory; use --store postgres://…";
-        self.engine.as_ref().ok_or_else(|| ProtocolError::new(Code::Storage, message))
+        let message = "this operation requires a shared database, but the cluster runs with --store memory; \
+             use --store postgres://…";
+        self.engine
+            .as_ref()
+            .ok_or_else(|| ProtocolError::new(Code::Storage, message))
     }
 
     /// Returns the scheduled messages of the hub. Fails like [`Server::engine`].
     pub fn schedules(&self) -> Result<&Schedules> {
-        self.engine().map(|engine| self.schedules.get_or_init(|| Schedules::new(engine)))
+        self.engine()
+            .map(|engine| self.schedules.get_or_init(|| Schedules::new(engine)))
     }
 
     /// Returns the limits that apply to a caller. Clients that must still log in get smaller
     /// buffers.
     pub fn limits_for(&self, caller: &Caller) -> &Limits {
-        let is_authenticated = caller.login.as_ref().is_some_and(|login| login.is_authenticated());
+        let is_authenticated = caller
+            .login
+            .as_ref()
+            .is_some_and(|login| login.is_authenticated());
         if is_authenticated || self.access.has_any_permission(None, None) {
-        &self.hub.limits
+            &self.hub.limits
         } else {
-        &self.pre_login_limits
+            &self.pre_login_limits
         }
     }
 
@@ -156,14 +184,21 @@ impl Server {
     /// If `skip_busy` is set, clients that are waiting for a reply or owe one remain connected, and
     /// the caller should repeat the call as replies arrive. Otherwise their pending requests fail.
     pub fn drain_clients(&self, skip_busy: bool, turn: &mut TurnContext) {
-        let Server { hub, services, cluster, .. } = self;
+        let Server {
+            hub,
+            services,
+            cluster,
+            ..
+        } = self;
         hub.begin_drain(turn);
         if !skip_busy {
             services.fail_all(&hub.draining_error(), hub, turn);
         }
 
         for client in hub.clients.all() {
-            if skip_busy && (services.is_busy(&client) || hub.groups.deliveries.has_in_flight(&client)) {
+            if skip_busy
+                && (services.is_busy(&client) || hub.groups.deliveries.has_in_flight(&client))
+            {
                 continue;
             }
 
@@ -175,7 +210,11 @@ impl Server {
             };
             let notice = format!("{} is about to stop; {advice}", hub.name);
             hub.send(&client, &Outgoing::Notice("drain", &notice), 0, turn);
-            hub.close(&client, CloseReason::Reconnect(hub.draining_error(), retry_ms, alternatives), turn);
+            hub.close(
+                &client,
+                CloseReason::Reconnect(hub.draining_error(), retry_ms, alternatives),
+                turn,
+            );
         }
     }
 }
@@ -215,23 +254,38 @@ impl Caller {
     ///
     /// # Errors
     /// `not-allowed` if the principal was revoked.
-    pub fn deferred(name: ClientName, login: Arc<Login>, access: &AccessControl, now_ms: i64) -> Result<Caller> {
+    pub fn deferred(
+        name: ClientName,
+        login: Arc<Login>,
+        access: &AccessControl,
+        now_ms: i64,
+    ) -> Result<Caller> {
         access.check_not_revoked(&login.principal, now_ms)?;
         let name = match access.check_name(&name, Some(&login)) {
             Ok(_) => name,
             Err(error) => default_name(&login.principal).ok_or(error)?,
         };
-        Ok(Caller { name, login: Some(login), client: None, rate: None, fence: None })
+        Ok(Caller {
+            name,
+            login: Some(login),
+            client: None,
+            rate: None,
+            fence: None,
+        })
     }
 
     /// Returns the identity that the caller acts under.
     pub fn principal(&self) -> &Principal {
-        self.login.as_ref().map_or(&Principal::Anonymous, |login| &login.principal)
+        self.login
+            .as_ref()
+            .map_or(&Principal::Anonymous, |login| &login.principal)
     }
 
     /// Returns `true` if the caller uses the native text protocol.
     pub fn uses_text_protocol(&self) -> bool {
-        self.client.as_ref().is_some_and(|client| *client.format() == format::TEXT)
+        self.client
+            .as_ref()
+            .is_some_and(|client| *client.format() == format::TEXT)
     }
 
     /// Reloads the name, login and rate limiter from the connection, for example after a login.
@@ -246,7 +300,12 @@ impl Caller {
     /// Charges outgoing messages to the caller's rate limit, if it has one. Fails with
     /// `rate-limited` if the limit is exceeded.
     #[inline]
-    pub fn charge_rate_limit(&self, messages: usize, bytes: impl FnOnce() -> usize, now: Now) -> Result<()> {
+    pub fn charge_rate_limit(
+        &self,
+        messages: usize,
+        bytes: impl FnOnce() -> usize,
+        now: Now,
+    ) -> Result<()> {
         match &self.rate {
             Some(rate) => rate.try_acquire(messages as u64, bytes() as u64, now.instant),
             None => Ok(()),
@@ -256,24 +315,42 @@ impl Caller {
     /// Returns the largest number of messages that may be charged to the rate limit in one batch.
     #[inline]
     pub(super) fn max_batch_len(&self) -> usize {
-        self.rate.as_ref().map_or(usize::MAX, |rate| rate.max_batch_len())
+        self.rate
+            .as_ref()
+            .map_or(usize::MAX, |rate| rate.max_batch_len())
     }
 
     /// Checks that the caller has `permission` on a channel, a service or a user.
-    pub fn authorize(&self, permission: Permission, kind: SubjectKind, name: &str, access: &AccessControl) -> Result<()> {
-        access.authorize(self.login.as_deref(), self.client.as_deref(), permission, kind, name)
+    pub fn authorize(
+        &self,
+        permission: Permission,
+        kind: SubjectKind,
+        name: &str,
+        access: &AccessControl,
+    ) -> Result<()> {
+        access.authorize(
+            self.login.as_deref(),
+            self.client.as_deref(),
+            permission,
+            kind,
+            name,
+        )
     }
 
     /// Returns the caller's connection. Fails with `not-allowed` if it has none.
     pub fn client(&self) -> Result<&Arc<Client>> {
         let message = "this operation requires an open connection";
-        self.client.as_ref().ok_or_else(|| ProtocolError::new(Code::NotAllowed, message))
+        self.client
+            .as_ref()
+            .ok_or_else(|| ProtocolError::new(Code::NotAllowed, message))
     }
 }
 
 /// Returns the name of a principal's account, or a generated name if it has no account.
 pub(super) fn default_name(principal: &Principal) -> Option<ClientName> {
-    principal.account().map_or_else(random_name, |account| ClientName::parse(&account.name).ok())
+    principal
+        .account()
+        .map_or_else(random_name, |account| ClientName::parse(&account.name).ok())
 }
 
 /// One invocation of a command.
@@ -287,7 +364,12 @@ pub struct Call<'a> {
 impl<'a> Call<'a> {
     /// Drops the command's arguments, keeping only the context that is needed to reply.
     pub fn into_context(self) -> RequestContext<'a> {
-        RequestContext { server: self.server, caller: self.caller, id: self.command.id, turn: self.turn }
+        RequestContext {
+            server: self.server,
+            caller: self.caller,
+            id: self.command.id,
+            turn: self.turn,
+        }
     }
 }
 
@@ -326,7 +408,9 @@ pub type Result<T> = std::result::Result<T, ProtocolError>;
 
 /// Returns a reply without data. Clients of the text protocol receive `text`.
 pub fn reply_done(text: impl Into<String>) -> Result<Outcome> {
-    Ok(Outcome::Reply(Reply::Done(Done { summary: text.into() })))
+    Ok(Outcome::Reply(Reply::Done(Done {
+        summary: text.into(),
+    })))
 }
 
 /// Runs `work` now and, if it returns `None`, again in later turns until it returns a result.
@@ -373,17 +457,27 @@ pub fn scatter_gather(
     targets: GatherTargets,
     finish: impl FnOnce(GatheredResponses<'_>) -> Result<Reply> + Send + 'static,
 ) -> Result<Outcome> {
-    let lookup = targets.lookup.filter(|_| ctx.server.services.archive.get().is_some());
+    let lookup = targets
+        .lookup
+        .filter(|_| ctx.server.services.archive.get().is_some());
     let targets = GatherTargets { lookup, ..targets };
     if targets.is_empty() {
         let RequestContext { server, turn, .. } = ctx;
-        let responses = GatheredResponses { hub: &server.hub, responses: Vec::new(), missing: targets.missing, turn };
+        let responses = GatheredResponses {
+            hub: &server.hub,
+            responses: Vec::new(),
+            missing: targets.missing,
+            turn,
+        };
         return finish(responses).map(Outcome::Reply);
     }
 
-    let json = serde_json::to_string(request).map_err(|e| ProtocolError::new(Code::Internal, e.to_string()))?;
+    let json = serde_json::to_string(request)
+        .map_err(|e| ProtocolError::new(Code::Internal, e.to_string()))?;
     let timeout = request.timeout(ctx.server.cluster.peer_timeout);
-    send_peer_request(ctx, &json, targets, timeout, |responses| finish(responses).map(GatherOutcome::Reply))?;
+    send_peer_request(ctx, &json, targets, timeout, |responses| {
+        finish(responses).map(GatherOutcome::Reply)
+    })?;
     Ok(Outcome::Deferred)
 }
 
@@ -417,10 +511,25 @@ fn send_peer_request(
     timeout: Duration,
     finish: impl FnOnce(GatheredResponses<'_>) -> Result<GatherOutcome> + Send + 'static,
 ) -> Result<()> {
-    let RequestContext { server, caller, id, turn } = ctx;
+    let RequestContext {
+        server,
+        caller,
+        id,
+        turn,
+    } = ctx;
     let reply_to = ReplyTo::Client(caller.client()?.clone(), id.map(Into::into));
     let finish = Box::new(finish);
-    server.services.scatter_gather(&server.hub, GatherRequest { query: request, targets, timeout, reply_to, on_complete: finish }, turn);
+    server.services.scatter_gather(
+        &server.hub,
+        GatherRequest {
+            query: request,
+            targets,
+            timeout,
+            reply_to,
+            on_complete: finish,
+        },
+        turn,
+    );
     Ok(())
 }
 
@@ -435,11 +544,21 @@ pub fn gather_list<L: Merge + Default>(
     include_peers: bool,
     mut lookup: Option<Lookup>,
 ) -> Result<Outcome> {
-    let mut local = local(Visibility::new(&call.server.access, call.caller.login.clone()));
+    let mut local = local(Visibility::new(
+        &call.server.access,
+        call.caller.login.clone(),
+    ));
     run_incrementally(call, move |ctx| {
         let list = local(&ctx.server.hub, &ctx.server.services, ctx.turn)?;
-        let targets = if include_peers { ctx.server.cluster.all_targets() } else { GatherTargets::default() };
-        let targets = GatherTargets { lookup: lookup.take(), ..targets };
+        let targets = if include_peers {
+            ctx.server.cluster.all_targets()
+        } else {
+            GatherTargets::default()
+        };
+        let targets = GatherTargets {
+            lookup: lookup.take(),
+            ..targets
+        };
         Some(merge_lists(ctx, request.clone(), list, targets, |_| {}))
     })
 }
@@ -459,7 +578,10 @@ pub(super) fn merge_lists<L: Merge + Default>(
     let request = request.filtered(&visibility);
 
     scatter_gather(ctx, &request, targets, move |mut gathered| {
-        let mut errors = gathered.responses.iter().filter_map(|response| response.as_ref().err());
+        let mut errors = gathered
+            .responses
+            .iter()
+            .filter_map(|response| response.as_ref().err());
         // A list from memory alone may be incomplete, because the database also holds messages from
         // earlier incarnations and from peers.
         if let Some(error) = errors.find(|error| error.code == Code::Storage) {
@@ -486,7 +608,10 @@ pub(super) fn merge_lists<L: Merge + Default>(
                 let mut list = list.unwrap_or_default();
                 adjust(&mut list);
                 let max_bytes = client.map_or(usize::MAX, |client| {
-                    client.outbox.reply_capacity().max(list.min_bytes().min(client.outbox.max_reply_size()))
+                    client
+                        .outbox
+                        .reply_capacity()
+                        .max(list.min_bytes().min(client.outbox.max_reply_size()))
                 });
                 list.finish(limit, max_bytes, gathered.missing);
                 Ok(list.reply())
@@ -501,19 +626,27 @@ pub(super) fn merge_lists<L: Merge + Default>(
 /// a notice later.
 pub fn reply_after_sync(ctx: RequestContext<'_>, reply: Reply) -> Result<Outcome> {
     let (cluster, client) = (ctx.server.cluster.clone(), ctx.caller.client()?.clone());
-    let targets = GatherTargets { missing: Vec::new(), ..cluster.all_targets() };
+    let targets = GatherTargets {
+        missing: Vec::new(),
+        ..cluster.all_targets()
+    };
     if !targets.servers.is_empty() {
         cluster.peers.replicate_changes(&ctx.server.hub, ctx.turn);
     }
     scatter_gather(ctx, &PeerRequest::Sync, targets, move |gathered| {
-        cluster.peers.mark_unconfirmed(&gathered.missing, &client, gathered.turn.now);
+        cluster
+            .peers
+            .mark_unconfirmed(&gathered.missing, &client, gathered.turn.now);
         Ok(reply)
     })
 }
 
 /// Returns the error for a channel that exists on no server.
 pub fn no_such_channel(name: &str) -> ProtocolError {
-    let message = format!("channel {} does not exist; create it with subscribe or create", quote(name));
+    let message = format!(
+        "channel {} does not exist; create it with subscribe or create",
+        quote(name)
+    );
     ProtocolError::new(Code::NoSuchChannel, message)
 }
 

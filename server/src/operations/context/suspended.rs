@@ -1,11 +1,11 @@
 //! Suspension and resumption of commands that span several turns.
 
-use super::{RequestContext, Caller, Outcome, Continuation, Server};
-use hubbub_hub::{TurnContext, Client, PendingCommand};
+use super::{Caller, Continuation, Outcome, RequestContext, Server};
+use hubbub_hub::{Client, PendingCommand, TurnContext};
 use hubbub_shared::encoding::Outgoing;
 use hubbub_shared::protocol::error::ProtocolError;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// The turn budget that formatting an error consumes, excluding the cost of its bytes.
 const ERROR_COST: usize = 2 << 10;
@@ -27,7 +27,13 @@ struct SuspendedCommand {
 
 impl Server {
     /// Sends the error reply to a command.
-    pub fn reject(&self, client: &Arc<Client>, id: Option<&str>, error: &ProtocolError, turn: &mut TurnContext) {
+    pub fn reject(
+        &self,
+        client: &Arc<Client>,
+        id: Option<&str>,
+        error: &ProtocolError,
+        turn: &mut TurnContext,
+    ) {
         turn.consume_budget(ERROR_COST);
         self.hub.send_error(client, id, error, turn);
     }
@@ -45,7 +51,8 @@ impl CommandSlot {
             let pending = client.pending_commands();
             // `is_drained` re-arms the wake-up, which an earlier drain of the outbox may have
             // consumed.
-            pending >= command.resume_threshold || !client.is_drained() && client.outbox.is_backlogged()
+            pending >= command.resume_threshold
+                || !client.is_drained() && client.outbox.is_backlogged()
         })
     }
 
@@ -65,7 +72,17 @@ impl CommandSlot {
             Outcome::Deferred => {}
             Outcome::Suspended(continuation) => {
                 let (id, _pending) = (id.map(Box::from), PendingCommand::new(client));
-                self.suspend(client, SuspendedCommand { id, continuation, resume_threshold: 0, _pending }.into(), turn);
+                self.suspend(
+                    client,
+                    SuspendedCommand {
+                        id,
+                        continuation,
+                        resume_threshold: 0,
+                        _pending,
+                    }
+                    .into(),
+                    turn,
+                );
             }
         }
     }
@@ -74,16 +91,29 @@ impl CommandSlot {
     /// outbox capacity.
     fn suspend(&mut self, client: &Client, mut command: Box<SuspendedCommand>, turn: &TurnContext) {
         let pending = client.pending_commands();
-        command.resume_threshold = if turn.should_yield() { u32::MAX } else { pending.max(2) };
+        command.resume_threshold = if turn.should_yield() {
+            u32::MAX
+        } else {
+            pending.max(2)
+        };
         client.awaits_drain.store(true, Ordering::Release);
         self.0 = Some(command);
     }
 
     /// Resumes the suspended command, if any.
     pub fn resume(&mut self, caller: &mut Caller, server: &Server, turn: &mut TurnContext) {
-        let (Some(mut command), Some(client)) = (self.0.take(), caller.client.clone()) else { return };
-        let SuspendedCommand { id, continuation, .. } = &mut *command;
-        let Some(result) = continuation(RequestContext { server, caller, id: id.as_deref(), turn }) else {
+        let (Some(mut command), Some(client)) = (self.0.take(), caller.client.clone()) else {
+            return;
+        };
+        let SuspendedCommand {
+            id, continuation, ..
+        } = &mut *command;
+        let Some(result) = continuation(RequestContext {
+            server,
+            caller,
+            id: id.as_deref(),
+            turn,
+        }) else {
             return self.suspend(&client, command, turn);
         };
 

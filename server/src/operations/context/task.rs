@@ -1,17 +1,16 @@
 //! Background work that a client's next command waits for: blocking tasks on a worker pool, and
 //! futures.
 
-use crate::rt;
 use crate::services::fair_queue::Flow;
-use crate::services::pool::{WorkerPool, Ticket};
-use crate::supervisor;
-use futures::future::{abortable, AbortHandle, FutureExt};
+use crate::services::pool::{Ticket, WorkerPool};
+use crate::{rt, supervisor};
+use futures::future::{AbortHandle, FutureExt, abortable};
 use hubbub_hub::{Client, PendingCommand};
 use hubbub_shared::protocol::error::ProtocolError;
 use parking_lot::Mutex;
 use std::future::Future;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// A handle to blocking work, such as password hashing, that runs on a worker pool. Dropping the
 /// handle cancels the work.
@@ -21,7 +20,8 @@ pub struct BlockingTask<T> {
 }
 
 impl<T: Send + 'static> BlockingTask<T> {
-    /// Runs `work` on `pool`, which serves tenants round-robin. Fails with `too-many` if its queue is full.
+    /// Runs `work` on `pool`, which serves tenants round-robin. Fails with `too-many` if its queue
+    /// is full.
     pub fn start(
         pool: &WorkerPool,
         client: &Arc<Client>,
@@ -29,22 +29,32 @@ impl<T: Send + 'static> BlockingTask<T> {
     ) -> Result<BlockingTask<T>, ProtocolError> {
         /// Starts high to avoid collisions with the ids of service requests.
         static NEXT_ID: AtomicU64 = AtomicU64::new(1 << 63);
-        let scheduling = Flow { caller: client.tenant().id, is_long: false };
+        let scheduling = Flow {
+            caller: client.tenant().id,
+            is_long: false,
+        };
         let result = Arc::<Mutex<Option<T>>>::default();
         let (slot, pending) = (result.clone(), PendingCommand::new(client));
 
-        let ticket = pool.submit(scheduling, NEXT_ID.fetch_add(1, Ordering::Relaxed), move |canceled| {
-            // The result is delivered here, so the pool must not queue an outcome.
-            canceled.set();
-            match supervisor::isolate(work) {
-                Some(value) => *slot.lock() = Some(value),
-                // The work panicked, so close the connection that is waiting for its result.
-                None => pending.client().outbox.fail(),
-            }
-            drop(pending);
-            Ok(String::new())
-        })?;
-        Ok(BlockingTask { result, _ticket: ticket })
+        let ticket = pool.submit(
+            scheduling,
+            NEXT_ID.fetch_add(1, Ordering::Relaxed),
+            move |canceled| {
+                // The result is delivered here, so the pool must not queue an outcome.
+                canceled.set();
+                match supervisor::isolate(work) {
+                    Some(value) => *slot.lock() = Some(value),
+                    // The work panicked, so close the connection that is waiting for its result.
+                    None => pending.client().outbox.fail(),
+                }
+                drop(pending);
+                Ok(String::new())
+            },
+        )?;
+        Ok(BlockingTask {
+            result,
+            _ticket: ticket,
+        })
     }
 
     /// Takes the result, or returns `None` if the work has not finished.
@@ -62,13 +72,19 @@ pub struct ClientTask<T> {
 
 impl<T: Send + 'static> ClientTask<T> {
     /// Spawns a task that is canceled when the handle is dropped.
-    pub fn spawn(client: &Arc<Client>, future: impl Future<Output = T> + Send + 'static) -> ClientTask<T> {
+    pub fn spawn(
+        client: &Arc<Client>,
+        future: impl Future<Output = T> + Send + 'static,
+    ) -> ClientTask<T> {
         let (future, abort) = abortable(future);
         ClientTask::start(client, future.map(Result::ok), Some(abort))
     }
 
     /// Spawns a task that runs to completion even if the handle is dropped.
-    pub fn detached(client: &Arc<Client>, future: impl Future<Output = T> + Send + 'static) -> ClientTask<T> {
+    pub fn detached(
+        client: &Arc<Client>,
+        future: impl Future<Output = T> + Send + 'static,
+    ) -> ClientTask<T> {
         ClientTask::start(client, future.map(Some), None)
     }
 

@@ -1,18 +1,20 @@
 //! Creates the consumer groups that a `subscribe … ack=on` names, before its caller joins them.
 
-use crate::operations::context::{scatter_gather_then, spawn_then, RequestContext, Outcome, Result};
 use crate::cluster::peers::hints::Hint;
 use crate::cluster::rpc::PeerRequest;
 use crate::engine::{Engine, POLL_INTERVAL};
+use crate::operations::context::{
+    Outcome, RequestContext, Result, scatter_gather_then, spawn_then,
+};
 use crate::rt;
 use crate::services::GatheredResponses;
 use hubbub_hub::groups::{GroupDefinition, GroupKey};
 use hubbub_hub::{Now, Principal};
-use hubbub_shared::protocol::limits::{MAX_CONSUMER_GROUPS, MAX_CONSUMER_GROUPS_PER_ACCOUNT};
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::{MAX_CONSUMER_GROUPS, MAX_CONSUMER_GROUPS_PER_ACCOUNT};
 use hubbub_store::repository::groups::{self, Backfill, Group};
-use hubbub_store::{repository, Error, Sql};
+use hubbub_store::{Error, Sql, repository};
 use std::time::{Duration, Instant};
 
 /// The time within which every server with database access loads a new group.
@@ -52,13 +54,26 @@ type GroupRows = (Vec<Group>, Vec<Backfill>);
 
 /// Converts a database row. An unparsable owner is replaced by the operator, so that no other
 /// principal gains access.
-pub fn group_definition(Group { queue, name, pattern, owner }: Group) -> GroupDefinition {
+pub fn group_definition(
+    Group {
+        queue,
+        name,
+        pattern,
+        owner,
+    }: Group,
+) -> GroupDefinition {
     let owner = owner.map(|owner| serde_json::from_str(&owner).unwrap_or(Principal::Operator));
-    GroupDefinition { id: queue, pattern, name, owner }
+    GroupDefinition {
+        id: queue,
+        pattern,
+        name,
+        owner,
+    }
 }
 
 impl PendingJoin {
-    /// Authorizes the caller, commits the missing groups and owners, waits until all servers have them, and joins.
+    /// Authorizes the caller, commits the missing groups and owners, waits until all servers have
+    /// them, and joins.
     ///
     /// # Errors
     /// `not-allowed` if the caller may not join a group, `too-many` beyond a quota, and `storage`.
@@ -74,7 +89,8 @@ impl PendingJoin {
         let mut missing = Vec::new();
         for key in &self.keys {
             let group = server.hub.groups.find(key);
-            // Read access suffices to create a group, but not to take over the jobs of one that has lost its owner.
+            // Read access suffices to create a group, but not to take over the jobs of one that has
+            // lost its owner.
             if group.is_some() || *caller.principal() == Principal::Anonymous {
                 server.authorize_join(login, key)?;
             }
@@ -86,7 +102,10 @@ impl PendingJoin {
             return self.propagate(ctx);
         }
         if attempts_left == 0 {
-            return Err(ProtocolError::new(Code::Storage, "the group was modified concurrently; try again"));
+            return Err(ProtocolError::new(
+                Code::Storage,
+                "the group was modified concurrently; try again",
+            ));
         }
 
         let is_limited = has_accounts && !access.is_admin(login);
@@ -95,8 +114,16 @@ impl PendingJoin {
             groups: missing,
             owner: owner.map(|owner| owner.to_json()),
             // The remaining capacity is reserved for admins.
-            max_groups: if is_limited { MAX_CONSUMER_GROUPS - MAX_CONSUMER_GROUPS_PER_ACCOUNT } else { MAX_CONSUMER_GROUPS },
-            max_owned: if is_limited { MAX_CONSUMER_GROUPS_PER_ACCOUNT } else { usize::MAX },
+            max_groups: if is_limited {
+                MAX_CONSUMER_GROUPS - MAX_CONSUMER_GROUPS_PER_ACCOUNT
+            } else {
+                MAX_CONSUMER_GROUPS
+            },
+            max_owned: if is_limited {
+                MAX_CONSUMER_GROUPS_PER_ACCOUNT
+            } else {
+                usize::MAX
+            },
             since_ms: self.since_ms,
             id_lead_ms: server.hub.channels.history.clock_ms(ctx.turn.now.unix_ms)
                 - ctx.turn.now.unix_ms,
@@ -105,7 +132,8 @@ impl PendingJoin {
         spawn_then(ctx, request.commit(engine, tenant), move |ctx, rows| {
             let hub = &ctx.server.hub;
             for row in rows? {
-                hub.groups.add(group_definition(row), &hub.channels, ctx.turn)?;
+                hub.groups
+                    .add(group_definition(row), &hub.channels, ctx.turn)?;
             }
             self.attempt(ctx, attempts_left - 1)
         })
@@ -115,31 +143,55 @@ impl PendingJoin {
     /// a peer does not confirm, waits until it must have polled the database.
     fn propagate(self, ctx: RequestContext<'_>) -> Result<Outcome> {
         let (server, now) = (ctx.server, ctx.turn.now.instant);
-        let groups = self.keys.iter().filter_map(|key| server.hub.groups.find(key));
-        let recent: Vec<_> = groups.filter(|group| now < group.added_at + PROPAGATION_DELAY).collect();
+        let groups = self
+            .keys
+            .iter()
+            .filter_map(|key| server.hub.groups.find(key));
+        let recent: Vec<_> = groups
+            .filter(|group| now < group.added_at + PROPAGATION_DELAY)
+            .collect();
         let targets = server.cluster.all_targets();
-        let polled_at = recent.iter().map(|group| group.added_at + PROPAGATION_DELAY).max();
-        let Some(polled_at) = polled_at.filter(|_| !targets.servers.is_empty() || !targets.missing.is_empty()) else {
+        let polled_at = recent
+            .iter()
+            .map(|group| group.added_at + PROPAGATION_DELAY)
+            .max();
+        let Some(polled_at) =
+            polled_at.filter(|_| !targets.servers.is_empty() || !targets.missing.is_empty())
+        else {
             return (self.join)(ctx);
         };
         if !targets.missing.is_empty() {
             return join_at(polled_at, self.join, ctx);
         }
 
-        let request = PeerRequest::AddGroups(recent.iter().map(|group| group.definition()).collect());
-        let collect = |gathered: GatheredResponses<'_>| gathered.missing.is_empty() && gathered.responses.iter().all(Result::is_ok);
-        scatter_gather_then(ctx, &request, targets, PROPAGATION_DELAY, collect, move |ctx, is_confirmed| {
-            if is_confirmed {
-                (self.join)(ctx)
-            } else {
-                join_at(polled_at, self.join, ctx)
-            }
-        })
+        let request =
+            PeerRequest::AddGroups(recent.iter().map(|group| group.definition()).collect());
+        let collect = |gathered: GatheredResponses<'_>| {
+            gathered.missing.is_empty() && gathered.responses.iter().all(Result::is_ok)
+        };
+        scatter_gather_then(
+            ctx,
+            &request,
+            targets,
+            PROPAGATION_DELAY,
+            collect,
+            move |ctx, is_confirmed| {
+                if is_confirmed {
+                    (self.join)(ctx)
+                } else {
+                    join_at(polled_at, self.join, ctx)
+                }
+            },
+        )
     }
 }
 
 fn join_at(deadline: Instant, join: JoinFn, ctx: RequestContext<'_>) -> Result<Outcome> {
-    spawn_then(ctx, rt::sleep(deadline.saturating_duration_since(Instant::now())), move |ctx, ()| join(ctx))
+    spawn_then(
+        ctx,
+        rt::sleep(deadline.saturating_duration_since(Instant::now())),
+        move |ctx, ()| join(ctx),
+    )
 }
 
 impl CreateGroups {
@@ -169,7 +221,10 @@ impl CreateGroups {
                 continue;
             };
             let stored = group_definition(row.clone());
-            if cached.as_ref().is_some_and(|cached| cached.id == stored.id && cached.owner == stored.owner) {
+            if cached
+                .as_ref()
+                .is_some_and(|cached| cached.id == stored.id && cached.owner == stored.owner)
+            {
                 ownerless.push(row);
             } else {
                 // The caller must be authorized against this row first.
@@ -180,8 +235,10 @@ impl CreateGroups {
         let owner = self.owner.as_deref();
         let (total, owned) = groups::count(sql, owner)?;
         if !absent.is_empty() && total + absent.len() > self.max_groups {
-            let message =
-                format!("the hub already has {total} groups with ack=on; an admin can remove one with group delete");
+            let message = format!(
+                "the hub already has {total} groups with ack=on; an admin can remove one with \
+                 group delete"
+            );
             return Ok(Err(ProtocolError::new(Code::TooMany, message)));
         }
         if absent.len() + ownerless.len() > self.max_owned.saturating_sub(owned) {
@@ -194,13 +251,22 @@ impl CreateGroups {
 
         for row in ownerless {
             groups::set_owner(sql, row.queue, owner)?;
-            rows.push(Group { owner: self.owner.clone(), ..row });
+            rows.push(Group {
+                owner: self.owner.clone(),
+                ..row
+            });
         }
 
         let now_ms = Now::read().unix_ms + self.id_lead_ms;
         let mut backfills = Vec::new();
         for (pattern, name) in absent {
-            let row = groups::create(sql, name, pattern.as_str(), owner, MessageId::hlc_at(now_ms))?;
+            let row = groups::create(
+                sql,
+                name,
+                pattern.as_str(),
+                owner,
+                MessageId::hlc_at(now_ms),
+            )?;
             if let Some(since_ms) = self.since_ms {
                 // The range includes the time that the other servers need to load the group.
                 let until = MessageId::hlc_at(now_ms + BACKFILL_DELAY.as_millis() as i64);

@@ -4,14 +4,14 @@
 //! then publishes it to `$dead.GROUP` in the transaction that deletes it, so a crash can neither
 //! lose nor duplicate a dead letter.
 
+use crate::engine::{Envelope, Failure};
 use crate::operations::context::{Result, Server};
 use crate::operations::publish::PublishFuture;
-use crate::engine::{Envelope, Failure};
 use hubbub_hub::groups::ConsumerGroup;
-use hubbub_hub::{TurnContext, Principal};
-use hubbub_shared::protocol::limits::MAX_READER_DEAD_LETTER_BYTES;
+use hubbub_hub::{Principal, TurnContext};
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::MAX_READER_DEAD_LETTER_BYTES;
 use hubbub_store::repository::queue::{self, Job, Lease};
 use hubbub_store::repository::{envelope, groups};
 use hubbub_store::{Error, Sql};
@@ -40,15 +40,20 @@ impl DeadLetterQuotas {
         lease: Lease,
         failure: &Failure,
     ) -> std::result::Result<StageOutcome, Error> {
-        let Some((metadata, bytes)) = groups::lock_job(sql, lease)? else { return Ok(StageOutcome::LeaseLost) };
+        let Some((metadata, bytes)) = groups::lock_job(sql, lease)? else {
+            return Ok(StageOutcome::LeaseLost);
+        };
         let mut fits = true;
         for (scope, limit) in &self.0 {
             fits = fits && groups::charge_dead_letter(sql, scope, bytes, *limit)?;
         }
 
-        match envelope::update(&metadata, |envelope: &mut Envelope| envelope.failure = Some(failure.clone()))
-        {
-            Some(metadata) if fits => groups::dead_letter(sql, lease.job, &metadata).map(|()| StageOutcome::Queued),
+        match envelope::update(&metadata, |envelope: &mut Envelope| {
+            envelope.failure = Some(failure.clone())
+        }) {
+            Some(metadata) if fits => {
+                groups::dead_letter(sql, lease.job, &metadata).map(|()| StageOutcome::Queued)
+            }
             _ => queue::ack(sql, &[lease]).map(|_| StageOutcome::Discarded),
         }
     }
@@ -58,7 +63,11 @@ impl Server {
     /// Returns the owner that a group's usage is charged to, or `None` if the group has no owner or
     /// belongs to an admin.
     pub fn charged_owner(&self, group: &ConsumerGroup) -> Option<Principal> {
-        group.owner().filter(|owner| !self.access.is_admin(Some(&self.access.login(owner.clone()))))
+        group.owner().filter(|owner| {
+            !self
+                .access
+                .is_admin(Some(&self.access.login(owner.clone())))
+        })
     }
 
     /// Returns the quotas on a group's dead letters.
@@ -76,10 +85,21 @@ impl Server {
         if !self.can_write(&owner, pattern) {
             quotas.push((owner.namespace(), MAX_READER_DEAD_LETTER_BYTES));
         }
-        let same_name = self.hub.groups.all().into_iter().filter(|other| other.key.1 == *name);
-        let owners = same_name.map(|other| other.owner()).collect::<HashSet<_>>().len() as u64;
+        let same_name = self
+            .hub
+            .groups
+            .all()
+            .into_iter()
+            .filter(|other| other.key.1 == *name);
+        let owners = same_name
+            .map(|other| other.owner())
+            .collect::<HashSet<_>>()
+            .len() as u64;
         let retention = self.hub.channels.retention(&format!("$dead.{name}"));
-        if let Some(bytes) = retention.and_then(|retention| retention.bytes).filter(|_| owners > 1) {
+        if let Some(bytes) = retention
+            .and_then(|retention| retention.bytes)
+            .filter(|_| owners > 1)
+        {
             // Halved, because the retained dead letters can span two windows of the quota.
             quotas.push((format!("{}/{name}", owner.namespace()), bytes / owners / 2));
         }
@@ -91,10 +111,22 @@ impl Server {
     /// # Errors
     /// `internal` if the job is damaged. Other errors are temporary.
     pub fn publish_dead_letter(&self, job: &Job, turn: &mut TurnContext) -> Result<PublishFuture> {
-        let (Ok((Envelope { from, failure: Some(failure), .. }, mut message)), Some(source)) =
-            (envelope::decode(job), &job.channel)
+        let (
+            Ok((
+                Envelope {
+                    from,
+                    failure: Some(failure),
+                    ..
+                },
+                mut message,
+            )),
+            Some(source),
+        ) = (envelope::decode(job), &job.channel)
         else {
-            return Err(ProtocolError::new(Code::Internal, "the job's database row is corrupt"));
+            return Err(ProtocolError::new(
+                Code::Internal,
+                "the job's database row is corrupt",
+            ));
         };
         if failure.is_cycle(source, &message.headers) {
             // The message is already in that channel, and publishing a copy would create a loop.
@@ -102,7 +134,10 @@ impl Server {
         }
         message.headers = failure.add_headers(source, &message.headers);
 
-        let channel = self.hub.channels.open(&format!("$dead.{}", failure.group), turn.now)?;
+        let channel = self
+            .hub
+            .channels
+            .open(&format!("$dead.{}", failure.group), turn.now)?;
         let from = ClientName::parse(&from).or_else(|_| ClientName::parse(&self.hub.name))?;
         turn.consume_budget(job.payload.len());
         turn.record_command();

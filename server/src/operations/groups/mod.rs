@@ -1,22 +1,22 @@
 //! Commands for consumer groups with acknowledgments. [`crate::groups`] dispatches their jobs.
 
-pub(crate) mod dead_letters;
 pub(crate) mod create;
+pub(crate) mod dead_letters;
 
-use super::context::{scatter_gather, reply_done, spawn_then, Call, Outcome, Result};
 use self::create::{JoinFn, PendingJoin};
+use super::context::{Call, Outcome, Result, reply_done, scatter_gather, spawn_then};
 use crate::auth::Visibility;
 use crate::cluster::peers::hints::Hint;
 use crate::cluster::rpc::PeerRequest;
-use hubbub_hub::groups::{unknown_delivery, GroupId, GroupKey, OnCommit};
-use hubbub_hub::{is_server_local, PendingCommand, Principal, ConsumerConfig};
-use hubbub_shared::protocol::access::SubjectKind;
-use hubbub_shared::protocol::command::Command;
+use hubbub_hub::groups::{GroupId, GroupKey, OnCommit, unknown_delivery};
+use hubbub_hub::{ConsumerConfig, PendingCommand, Principal, is_server_local};
 use hubbub_shared::duration;
 use hubbub_shared::encoding::Outgoing;
-use hubbub_shared::protocol::limits::{MAX_IN_FLIGHT, MAX_JOB_TIME};
-use hubbub_shared::names::{validate_channel_name, is_inbox, quote, Pattern};
+use hubbub_shared::names::{Pattern, is_inbox, quote, validate_channel_name};
+use hubbub_shared::protocol::access::SubjectKind;
+use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::{MAX_IN_FLIGHT, MAX_JOB_TIME};
 use hubbub_shared::protocol::reply::{Done, GroupInfo, GroupsReply, Reply, RetryReply};
 use hubbub_store::repository::groups as repository;
 use std::collections::HashMap;
@@ -30,18 +30,25 @@ const DEFAULT_ATTEMPTS: u64 = 5;
 const MAX_ATTEMPTS: u64 = 1_000_000;
 
 /// Parses the consumer options of `subscribe`. Returns `None` unless `ack=on` is set.
-pub(super) fn parse_consumer_config(command: &Command<'_>, has_group: bool) -> Result<Option<ConsumerConfig>> {
+pub(super) fn parse_consumer_config(
+    command: &Command<'_>,
+    has_group: bool,
+) -> Result<Option<ConsumerConfig>> {
     let number = |name: &str, default: u64, max: u64| match command.number(name)? {
-        Some(number) if !(1..=max).contains(&number) => {
-            Err(ProtocolError::bad_argument(format!("{name} must be a number from 1 to {max}, not {number}")))
-        }
+        Some(number) if !(1..=max).contains(&number) => Err(ProtocolError::bad_argument(format!(
+            "{name} must be a number from 1 to {max}, not {number}"
+        ))),
         number => Ok(number.unwrap_or(default)),
     };
 
     if command.flag("ack")? != Some(true) {
-        let ack_option = ["in_flight", "wait", "attempts"].into_iter().find(|name| command.value(name).is_some());
+        let ack_option = ["in_flight", "wait", "attempts"]
+            .into_iter()
+            .find(|name| command.value(name).is_some());
         return match ack_option {
-            Some(name) => Err(ProtocolError::bad_argument(format!("{name} requires ack=on"))),
+            Some(name) => Err(ProtocolError::bad_argument(format!(
+                "{name} requires ack=on"
+            ))),
             None => Ok(None),
         };
     }
@@ -50,19 +57,29 @@ pub(super) fn parse_consumer_config(command: &Command<'_>, has_group: bool) -> R
     }
     Ok(Some(ConsumerConfig {
         max_in_flight: number("in_flight", 1, MAX_IN_FLIGHT)? as usize,
-        ack_timeout: parse_duration(command, "wait")?.filter(|wait| !wait.is_zero()).unwrap_or(DEFAULT_ACK_TIMEOUT),
+        ack_timeout: parse_duration(command, "wait")?
+            .filter(|wait| !wait.is_zero())
+            .unwrap_or(DEFAULT_ACK_TIMEOUT),
         max_attempts: number("attempts", DEFAULT_ATTEMPTS, MAX_ATTEMPTS)? as u32,
     }))
 }
 
 /// Creates the groups that a `subscribe` names, if necessary, and then calls `join`.
-pub(super) fn create_and_join(call: Call<'_>, mut keys: Vec<GroupKey>, since_ms: Option<i64>, join: JoinFn) -> Result<Outcome> {
+pub(super) fn create_and_join(
+    call: Call<'_>,
+    mut keys: Vec<GroupKey>,
+    since_ms: Option<i64>,
+    join: JoinFn,
+) -> Result<Outcome> {
     keys.sort();
     keys.dedup();
-    let Some((_, group)) = keys.first() else { return join(call.into_context()) };
+    let Some((_, group)) = keys.first() else {
+        return join(call.into_context());
+    };
     if validate_channel_name(&format!("$dead.{group}")).is_err() {
         let message = format!(
-            "invalid group name {}: it must be valid in a channel name, because dead letters are published to $dead.GROUP",
+            "invalid group name {}: it must be valid in a channel name, because dead letters are \
+             published to $dead.GROUP",
             quote(group)
         );
         return Err(ProtocolError::new(Code::BadName, message));
@@ -71,21 +88,32 @@ pub(super) fn create_and_join(call: Call<'_>, mut keys: Vec<GroupKey>, since_ms:
     call.caller.client()?;
     for (pattern, _) in &keys {
         if is_server_local(pattern.as_str()) || is_inbox(pattern.as_str()) {
-            let message = format!("{pattern} cannot have groups with ack=on, because its messages are not stored");
+            let message = format!(
+                "{pattern} cannot have groups with ack=on, because its messages are not stored"
+            );
             return Err(ProtocolError::new(Code::NotAllowed, message));
         }
     }
-    PendingJoin { keys, since_ms, join }.run(call.into_context())
+    PendingJoin {
+        keys,
+        since_ms,
+        join,
+    }
+    .run(call.into_context())
 }
 
 /// Parses an optional duration argument, such as `30s`.
 fn parse_duration(command: &Command<'_>, name: &str) -> Result<Option<Duration>> {
-    let Some(text) = command.text(name)? else { return Ok(None) };
+    let Some(text) = command.text(name)? else {
+        return Ok(None);
+    };
     match duration::parse(&text) {
         Ok(value) if value <= MAX_JOB_TIME => Ok(Some(value)),
         _ => {
-            let message =
-                format!("{name} must be a duration of at most a day, such as 30s or 5m, not {}", quote(&text));
+            let message = format!(
+                "{name} must be a duration of at most a day, such as 30s or 5m, not {}",
+                quote(&text)
+            );
             Err(ProtocolError::bad_argument(message))
         }
     }
@@ -96,16 +124,30 @@ fn parse_duration(command: &Command<'_>, name: &str) -> Result<Option<Duration>>
 fn complete(call: Call<'_>, retry_after: Option<Duration>, action: &str) -> Result<Outcome> {
     let (client, delivery) = (call.caller.client()?, call.command.required("delivery")?);
     let on_commit: OnCommit = {
-        let (hub, client, pending) = (call.server.hub.clone(), client.clone(), PendingCommand::new(client));
+        let (hub, client, pending) = (
+            call.server.hub.clone(),
+            client.clone(),
+            PendingCommand::new(client),
+        );
         let (id, delivery) = (call.command.id.map(str::to_owned), delivery.to_string());
-        let reply = Reply::Done(Done { summary: format!("{action} {delivery}") });
+        let reply = Reply::Done(Done {
+            summary: format!("{action} {delivery}"),
+        });
         Box::new(move |result, turn| {
             match result {
                 Ok(true) => hub.send(&client, &Outgoing::Ok(id.as_deref(), &reply), 0, turn),
-                Ok(false) => hub.send_error(&client, id.as_deref(), &unknown_delivery(&delivery), turn),
+                Ok(false) => {
+                    hub.send_error(&client, id.as_deref(), &unknown_delivery(&delivery), turn)
+                }
                 Err(_) => {
-                    let message = "the database has not stored this acknowledgment yet; the server will retry, but the message may be redelivered";
-                    hub.send_error(&client, id.as_deref(), &ProtocolError::new(Code::Storage, message), turn)
+                    let message = "the database has not stored this acknowledgment yet; the server will \
+                         retry, but the message may be redelivered";
+                    hub.send_error(
+                        &client,
+                        id.as_deref(),
+                        &ProtocolError::new(Code::Storage, message),
+                        turn,
+                    )
                 }
             };
             // A draining server waits for this counter to change.
@@ -113,7 +155,11 @@ fn complete(call: Call<'_>, retry_after: Option<Duration>, action: &str) -> Resu
             drop(pending);
         })
     };
-    call.server.hub.groups.deliveries.complete(client, &delivery, retry_after, on_commit)?;
+    call.server
+        .hub
+        .groups
+        .deliveries
+        .complete(client, &delivery, retry_after, on_commit)?;
     Ok(Outcome::Deferred)
 }
 
@@ -128,7 +174,11 @@ pub(super) fn nack(call: Call<'_>) -> Result<Outcome> {
 
 pub(super) fn working(call: Call<'_>) -> Result<Outcome> {
     let delivery = call.command.required("delivery")?;
-    call.server.hub.groups.deliveries.extend_deadline(call.caller.client()?, &delivery, call.turn.now.instant)?;
+    call.server.hub.groups.deliveries.extend_deadline(
+        call.caller.client()?,
+        &delivery,
+        call.turn.now.instant,
+    )?;
     reply_done(format!("more time for {delivery}"))
 }
 
@@ -139,26 +189,35 @@ pub(super) fn groups(call: Call<'_>) -> Result<Outcome> {
         return Ok(Outcome::Reply(Reply::Groups(GroupsReply::default())));
     };
     let visibility = Visibility::new(&call.server.access, call.caller.login.clone());
-    let read = engine.store.query(call.server.tenant_of(call.caller).id, move |sql| {
-        let mut rows = Vec::new();
-        for group in
-            repository::all(sql)?.into_iter().filter(|group| visibility.includes(SubjectKind::Channel, &group.pattern))
-        {
-            let (waiting, in_flight) = repository::count_jobs(sql, group.queue)?;
-            let info =
-                GroupInfo { group: group.name, channel: group.pattern, members: 0, waiting, in_flight };
-            rows.push((group.queue, info));
-        }
-        Ok(rows)
-    });
+    let read = engine
+        .store
+        .query(call.server.tenant_of(call.caller).id, move |sql| {
+            let mut rows = Vec::new();
+            for group in repository::all(sql)?
+                .into_iter()
+                .filter(|group| visibility.includes(SubjectKind::Channel, &group.pattern))
+            {
+                let (waiting, in_flight) = repository::count_jobs(sql, group.queue)?;
+                let info = GroupInfo {
+                    group: group.name,
+                    channel: group.pattern,
+                    members: 0,
+                    waiting,
+                    in_flight,
+                };
+                rows.push((group.queue, info));
+            }
+            Ok(rows)
+        });
 
     spawn_then(call.into_context(), read, |ctx, rows| {
         let mut rows: HashMap<GroupId, GroupInfo> = rows?.into_iter().collect();
         let targets = ctx.server.cluster.all_targets();
         scatter_gather(ctx, &PeerRequest::GroupMembers, targets, move |gathered| {
             let responses = gathered.responses.iter().flatten();
-            let remote =
-                responses.filter_map(|response| serde_json::from_str::<Vec<(GroupId, usize)>>(response).ok());
+            let remote = responses.filter_map(|response| {
+                serde_json::from_str::<Vec<(GroupId, usize)>>(response).ok()
+            });
             for (id, members) in remote.flatten().chain(gathered.hub.groups.member_counts()) {
                 if let Some(row) = rows.get_mut(&id) {
                     row.members += members as u64;
@@ -166,19 +225,34 @@ pub(super) fn groups(call: Call<'_>) -> Result<Outcome> {
             }
             let mut groups: Vec<_> = rows.into_values().collect();
             groups.sort_by(|a, b| (&a.group, &a.channel).cmp(&(&b.group, &b.channel)));
-            Ok(Reply::Groups(GroupsReply { groups, missing: gathered.missing }))
+            Ok(Reply::Groups(GroupsReply {
+                groups,
+                missing: gathered.missing,
+            }))
         })
     })
 }
 
 /// Deletes a group with its jobs, or retries its dead letters.
 pub(super) fn group(call: Call<'_>) -> Result<Outcome> {
-    let Call { server, caller, command, .. } = &call;
+    let Call {
+        server,
+        caller,
+        command,
+        ..
+    } = &call;
     let is_delete = command.choice("action", &["delete", "retry"])? == Some("delete");
-    let key: GroupKey = (Pattern::parse(&command.required("channel")?)?, command.required("group")?.into());
+    let key: GroupKey = (
+        Pattern::parse(&command.required("channel")?)?,
+        command.required("group")?.into(),
+    );
     let engine = server.engine()?.clone();
     let Some(group) = server.hub.groups.find(&key) else {
-        let message = format!("{} has no group {} with ack=on; use groups to list them", key.0, quote(&key.1));
+        let message = format!(
+            "{} has no group {} with ack=on; use groups to list them",
+            key.0,
+            quote(&key.1)
+        );
         return Err(ProtocolError::bad_argument(message));
     };
     let login = caller.login.as_deref();
@@ -188,27 +262,41 @@ pub(super) fn group(call: Call<'_>) -> Result<Outcome> {
         let tenant = server.tenant_of(caller).id;
         let retry = async move { engine.retry_dead_letters(group, tenant).await };
         return spawn_then(call.into_context(), retry, |_, retried| {
-            Ok(Outcome::Reply(Reply::Retry(RetryReply { retried: retried? as u64 })))
+            Ok(Outcome::Reply(Reply::Retry(RetryReply {
+                retried: retried? as u64,
+            })))
         });
     }
 
     // Anonymous clients share one identity, so none of them is the owner.
     let principal = caller.principal();
     let is_owner = *principal != Principal::Anonymous
-        && server.group_owner(&key).is_some_and(|owner| owner.namespace() == principal.namespace());
+        && server
+            .group_owner(&key)
+            .is_some_and(|owner| owner.namespace() == principal.namespace());
     if server.access.has_accounts() && !is_owner && !server.access.is_admin(login) {
-        return Err(ProtocolError::new(Code::NotAllowed, "only the owner of a group or an admin can delete it"));
+        return Err(ProtocolError::new(
+            Code::NotAllowed,
+            "only the owner of a group or an admin can delete it",
+        ));
     }
     let id = group.id;
     let delete = async move {
-        engine.store.transact(move |sql| repository::delete(sql, id)).await?;
+        engine
+            .store
+            .transact(move |sql| repository::delete(sql, id))
+            .await?;
         engine.hints.announce(Hint::Groups);
         Ok(())
     };
-    spawn_then(call.into_context(), delete, move |ctx, deleted: Result<()>| {
-        deleted?;
-        let hub = &ctx.server.hub;
-        hub.groups.remove(&group, &hub.channels, ctx.turn);
-        reply_done(format!("deleted the group {} of {}", key.1, key.0))
-    })
+    spawn_then(
+        call.into_context(),
+        delete,
+        move |ctx, deleted: Result<()>| {
+            deleted?;
+            let hub = &ctx.server.hub;
+            hub.groups.remove(&group, &hub.channels, ctx.turn);
+            reply_done(format!("deleted the group {} of {}", key.1, key.0))
+        },
+    )
 }

@@ -3,24 +3,27 @@
 //! A batch is committed to the database before it is delivered and acknowledged. If the commit
 //! fails, no subscriber receives it.
 
-use crate::operations::context::Server;
-use super::enqueue::matching_groups;
 use super::deliver;
+use super::enqueue::matching_groups;
 use crate::engine::GroupJob;
-use crate::store::{to_stored_retention, to_stored_record, WriteOp};
-use hubbub_hub::groups::GroupId;
-use hubbub_hub::dedup::{IdempotencyKeys, PublishReceipt};
+use crate::operations::context::Server;
+use crate::store::{WriteOp, to_stored_record, to_stored_retention};
 use hubbub_hub::channel::tail::LocalPublisher;
+use hubbub_hub::dedup::{IdempotencyKeys, PublishReceipt};
+use hubbub_hub::groups::GroupId;
 use hubbub_hub::quota::memory;
-use hubbub_hub::{AcceptedBatch, TurnContext, Channel, Client, CommitReceipt, CommitInfo, Hub, Item, Now, RecordBuffer, PendingCommand, PublishOutcome, Publisher, DeliveryScope, Timestamp};
+use hubbub_hub::{
+    AcceptedBatch, Channel, Client, CommitInfo, CommitReceipt, DeliveryScope, Hub, Item, Now,
+    PendingCommand, PublishOutcome, Publisher, RecordBuffer, Timestamp, TurnContext,
+};
 use hubbub_shared::encoding::{Outgoing, PublishedRef};
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_store::repository::channels;
-use hubbub_store::repository::queue::{self, Lease};
 use hubbub_store::repository::mqtt::sessions::{self, Change, Fence};
-use hubbub_store::{self as store, WriteIntent, Error, Transaction};
+use hubbub_store::repository::queue::{self, Lease};
+use hubbub_store::{self as store, Error, Transaction, WriteIntent};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -51,7 +54,8 @@ pub struct DurableBatch {
     segments: Vec<Segment>,
     /// The consumer groups for which the transaction has enqueued jobs.
     groups: Vec<GroupId>,
-    /// A job to acknowledge in the same transaction. Nothing is published if its lease is no longer valid.
+    /// A job to acknowledge in the same transaction. Nothing is published if its lease is no longer
+    /// valid.
     job: Option<Lease>,
     /// Changes to the publisher's MQTT session, applied in the same transaction. The batch is
     /// rejected if the session was taken over.
@@ -91,7 +95,11 @@ impl DurableBatch {
             pending: publisher.pending_command(),
             echo: publisher.echo,
             messages: RecordBuffer::pack(publisher.name, items, first_id, at.unix_ms()),
-            keys: publisher.idempotency_keys.iter().map(IdempotencyKeys::to_owned).collect(),
+            keys: publisher
+                .idempotency_keys
+                .iter()
+                .map(IdempotencyKeys::to_owned)
+                .collect(),
             acks,
             first_id,
             at,
@@ -120,9 +128,15 @@ impl DurableBatch {
         self,
         job: Option<Lease>,
         server: &Server,
-    ) -> impl std::future::Future<Output = Result<Option<PublishOutcome>, ProtocolError>> + Send + 'static {
+    ) -> impl std::future::Future<Output = Result<Option<PublishOutcome>, ProtocolError>> + Send + 'static
+    {
         let (sender, receiver) = async_channel::bounded(1);
-        let submitted = DurableBatch { job, result_tx: Some(sender), ..self }.submit(server);
+        let submitted = DurableBatch {
+            job,
+            result_tx: Some(sender),
+            ..self
+        }
+        .submit(server);
         async move {
             submitted?;
             receiver.recv().await.unwrap_or(Ok(None))
@@ -131,14 +145,27 @@ impl DurableBatch {
 
     /// Clones the batch without its reply target, to recover an in-doubt commit.
     pub fn clone_detached(&self) -> DurableBatch {
-        DurableBatch { client: None, pending: None, echo: true, acks: Vec::new(), result_tx: None, ..self.clone() }
+        DurableBatch {
+            client: None,
+            pending: None,
+            echo: true,
+            acks: Vec::new(),
+            result_tx: None,
+            ..self.clone()
+        }
     }
 
     /// Queues the batch for the database writer.
     pub fn submit(self, server: &Server) -> Result<(), ProtocolError> {
-        let Some(store) = server.store.as_ref().filter(|_| server.hub.channels.tail.origin().is_some())
+        let Some(store) = server
+            .store
+            .as_ref()
+            .filter(|_| server.hub.channels.tail.origin().is_some())
         else {
-            let message = format!("{} is a durable channel, but this server has no database", self.channel.name);
+            let message = format!(
+                "{} is a durable channel, but this server has no database",
+                self.channel.name
+            );
             return Err(ProtocolError::new(Code::Storage, message));
         };
         if !store.has_capacity(self.bytes()) {
@@ -151,14 +178,32 @@ impl DurableBatch {
     /// Delivers the new messages, and acknowledges both new and duplicate ones.
     fn deliver(&self, hub: &Hub, turn: &mut TurnContext) -> Result<(), ProtocolError> {
         if self.session.is_some() && self.segments.is_empty() {
-            return Err(ProtocolError::new(Code::NameTaken, "the session was taken over or deleted"));
+            return Err(ProtocolError::new(
+                Code::NameTaken,
+                "the session was taken over or deleted",
+            ));
         }
 
         hub.groups.notify_new_jobs(&self.groups);
-        let items: Vec<Item<'_>> = self.messages.iter().map(|(_, record)| record.item).collect();
-        for Segment { messages, is_duplicate, first_seq, first_id, previous_position } in &self.segments {
+        let items: Vec<Item<'_>> = self
+            .messages
+            .iter()
+            .map(|(_, record)| record.item)
+            .collect();
+        for Segment {
+            messages,
+            is_duplicate,
+            first_seq,
+            first_id,
+            previous_position,
+        } in &self.segments
+        {
             let (first_seq, first_id) = (*first_seq, *first_id);
-            let keys: Vec<IdempotencyKeys<'_>> = self.keys.iter().filter_map(|keys| keys.slice(messages)).collect();
+            let keys: Vec<IdempotencyKeys<'_>> = self
+                .keys
+                .iter()
+                .filter_map(|keys| keys.slice(messages))
+                .collect();
             let publisher = Publisher {
                 name: self.from.as_str(),
                 client: self.client.as_ref(),
@@ -167,22 +212,46 @@ impl DurableBatch {
                 receive_buffer: None,
                 idempotency_keys: &keys,
                 scope: DeliveryScope::Cluster,
-                commit: Some(CommitInfo { first_seq, first_id, at: self.at, previous_position: *previous_position }),
+                commit: Some(CommitInfo {
+                    first_seq,
+                    first_id,
+                    at: self.at,
+                    previous_position: *previous_position,
+                }),
             };
             let published = if *is_duplicate {
-                PublishOutcome { first_seq, first_id, receivers: 0 }
+                PublishOutcome {
+                    first_seq,
+                    first_id,
+                    receivers: 0,
+                }
             } else {
-                deliver(hub, &self.channel, &publisher, &items[messages.clone()], turn)?
+                deliver(
+                    hub,
+                    &self.channel,
+                    &publisher,
+                    &items[messages.clone()],
+                    turn,
+                )?
             };
 
             if !keys.is_empty() {
-                let receipt = PublishReceipt { origin: hub.channels.tail.origin().cloned(), published };
+                let receipt = PublishReceipt {
+                    origin: hub.channels.tail.origin().cloned(),
+                    published,
+                };
                 let mut dedup = hub.dedup.lock();
                 for keys in &keys {
-                    let receipt = PublishReceipt { published: published.advanced_by(keys.index), ..receipt.clone() };
+                    let receipt = PublishReceipt {
+                        published: published.advanced_by(keys.index),
+                        ..receipt.clone()
+                    };
                     dedup.record_remote(
                         &self.channel.name,
-                        &IdempotencyKeys { index: 0, ..keys.clone() },
+                        &IdempotencyKeys {
+                            index: 0,
+                            ..keys.clone()
+                        },
                         &receipt,
                         turn.now.instant,
                     );
@@ -197,8 +266,16 @@ impl DurableBatch {
         Ok(())
     }
 
-    fn reply(&self, range: &Range<usize>, published: PublishOutcome, hub: &Hub, turn: &mut TurnContext) {
-        let Some(client) = &self.client else { return };
+    fn reply(
+        &self,
+        range: &Range<usize>,
+        published: PublishOutcome,
+        hub: &Hub,
+        turn: &mut TurnContext,
+    ) {
+        let Some(client) = &self.client else {
+            return;
+        };
         for PublishAck { index, id } in self.acks.iter().filter(|ack| range.contains(&ack.index)) {
             let published = published.advanced_by(index - range.start);
             let reply = PublishedRef {
@@ -207,7 +284,12 @@ impl DurableBatch {
                 id: published.first_id,
                 subscribers: published.receivers,
             };
-            hub.send(client, &Outgoing::Published(id.as_deref(), &self.channel.name, reply), 0, turn);
+            hub.send(
+                client,
+                &Outgoing::Published(id.as_deref(), &self.channel.name, reply),
+                0,
+                turn,
+            );
         }
     }
 
@@ -220,12 +302,18 @@ impl DurableBatch {
         let mut duplicates = Vec::new();
         for keys in &self.keys {
             let numbers = keys.number..keys.number + keys.count as u64;
-            for stored in transaction.find_dedup_records(&self.channel.name, &keys.prefix, numbers.clone())? {
+            for stored in
+                transaction.find_dedup_records(&self.channel.name, &keys.prefix, numbers.clone())?
+            {
                 let start = numbers.start.max(stored.number);
                 let end = numbers.end.min(stored.number + stored.count);
                 let index = |number: u64| keys.index + (number - keys.number) as usize;
                 let skipped = start - stored.number;
-                let stored = store::DedupRecord { seq: stored.seq + skipped, hlc: stored.hlc + skipped, ..stored };
+                let stored = store::DedupRecord {
+                    seq: stored.seq + skipped,
+                    hlc: stored.hlc + skipped,
+                    ..stored
+                };
                 duplicates.push((index(start)..index(end), stored));
             }
         }
@@ -234,12 +322,16 @@ impl DurableBatch {
     }
 
     fn reject(&self, error: &ProtocolError, hub: &Hub, turn: &mut TurnContext) {
-        let (Some(client), Some(pending)) = (&self.client, &self.pending) else { return };
+        let (Some(client), Some(pending)) = (&self.client, &self.pending) else {
+            return;
+        };
         pending.fail(error);
         hub.channels.tail.lock().remove_publisher(self.first_id);
         let mut acks = self.acks.iter().peekable();
         for index in 0..self.messages.len() {
-            let id = acks.next_if(|ack| ack.index == index).and_then(|ack| ack.id.as_deref());
+            let id = acks
+                .next_if(|ack| ack.index == index)
+                .and_then(|ack| ack.id.as_deref());
             hub.send_error(client, id, error, turn);
         }
     }
@@ -255,8 +347,16 @@ impl WriteOp for DurableBatch {
     }
 
     fn channel_writes(&self) -> Vec<WriteIntent> {
-        let key = |keys: &IdempotencyKeys<'_>| (keys.prefix.to_string(), keys.number..keys.number + keys.count as u64);
-        vec![WriteIntent { channel: self.channel.name.to_string(), keys: self.keys.iter().map(key).collect() }]
+        let key = |keys: &IdempotencyKeys<'_>| {
+            (
+                keys.prefix.to_string(),
+                keys.number..keys.number + keys.count as u64,
+            )
+        };
+        vec![WriteIntent {
+            channel: self.channel.name.to_string(),
+            keys: self.keys.iter().map(key).collect(),
+        }]
     }
 
     fn write(&mut self, transaction: &mut dyn Transaction, hub: &Hub) -> Result<(), Error> {
@@ -279,14 +379,23 @@ impl WriteOp for DurableBatch {
             // Store the retention, or a server without the rule would treat the channel as
             // non-durable and trim it.
             if let Some(rule) = hub.channels.rule_retention(name) {
-                channels::set_retention(transaction, &[(name, to_stored_retention(rule))], i64::MAX)?;
+                channels::set_retention(
+                    transaction,
+                    &[(name, to_stored_retention(rule))],
+                    i64::MAX,
+                )?;
             }
         }
 
         // The ids of a channel that has become durable must continue to ascend.
-        let (history, mut previous_position) = (&hub.channels.history, transaction.last_position()?);
+        let (history, mut previous_position) =
+            (&hub.channels.history, transaction.last_position()?);
         history.observe(previous_position.max(transaction.last_hlc_of(name)?));
-        self.first_id = MessageId::durable(history.next_id(Now::read().unix_ms, self.messages.len()).hlc);
+        self.first_id = MessageId::durable(
+            history
+                .next_id(Now::read().unix_ms, self.messages.len())
+                .hlc,
+        );
         // A failover may have lost messages that were already delivered. Do not reuse their
         // sequence numbers.
         let min_seq = self.channel.durable_seq();
@@ -297,11 +406,22 @@ impl WriteOp for DurableBatch {
         self.groups = matching_groups(transaction, hub, name)?;
         let mut jobs = Vec::new();
         for (index, (_, record)) in self.messages.iter().enumerate() {
-            if let Some((messages, stored)) = duplicates.next_if(|(messages, _)| messages.start == index) {
+            if let Some((messages, stored)) =
+                duplicates.next_if(|(messages, _)| messages.start == index)
+            {
                 duplicates_end = messages.end;
                 let server = stored.server.unwrap_or(MessageId::DURABLE);
-                let first_id = MessageId { hlc: stored.hlc, server };
-                segments.push(Segment { messages, is_duplicate: true, first_seq: stored.seq, first_id, previous_position });
+                let first_id = MessageId {
+                    hlc: stored.hlc,
+                    server,
+                };
+                segments.push(Segment {
+                    messages,
+                    is_duplicate: true,
+                    first_seq: stored.seq,
+                    first_id,
+                    previous_position,
+                });
             }
             if index < duplicates_end {
                 continue;
@@ -315,7 +435,11 @@ impl WriteOp for DurableBatch {
             };
             let seq = transaction.append(name, min_seq, &record)?;
             if !self.groups.is_empty() {
-                jobs.push(GroupJob::new(name, &store::Record { seq, ..record }, self.first_id.server));
+                jobs.push(GroupJob::new(
+                    name,
+                    &store::Record { seq, ..record },
+                    self.first_id.server,
+                ));
             }
             match segments.last_mut().filter(|last| !last.is_duplicate) {
                 Some(last) => last.messages.end = index + 1,
@@ -335,7 +459,11 @@ impl WriteOp for DurableBatch {
 
         GroupJob::enqueue(transaction, &self.groups, &jobs)?;
         for segment in segments.iter().filter(|segment| !segment.is_duplicate) {
-            for keys in self.keys.iter().filter_map(|keys| keys.slice(&segment.messages)) {
+            for keys in self
+                .keys
+                .iter()
+                .filter_map(|keys| keys.slice(&segment.messages))
+            {
                 let stored = store::DedupRecord {
                     number: keys.number,
                     count: keys.count as u64,
@@ -347,9 +475,18 @@ impl WriteOp for DurableBatch {
             }
         }
 
-        if let Some(client) = self.client.clone().filter(|_| segments.iter().any(|segment| !segment.is_duplicate)) {
+        if let Some(client) = self
+            .client
+            .clone()
+            .filter(|_| segments.iter().any(|segment| !segment.is_duplicate))
+        {
             let positions = self.first_id.hlc..self.first_id.after(self.messages.len()).hlc;
-            let publisher = LocalPublisher { positions, name: self.from.shared(), client, echo: self.echo };
+            let publisher = LocalPublisher {
+                positions,
+                name: self.from.shared(),
+                client,
+                echo: self.echo,
+            };
             hub.channels.tail.lock().add_publisher(publisher);
         }
         self.segments = segments;
@@ -357,11 +494,27 @@ impl WriteOp for DurableBatch {
     }
 
     fn for_each_batch(&self, visit: &mut dyn FnMut(&AcceptedBatch<'_>)) {
-        let items: Vec<Item<'_>> = self.messages.iter().map(|(_, record)| record.item).collect();
-        for Segment { messages, first_id, .. } in self.segments.iter().filter(|segment| !segment.is_duplicate) {
-            let (channel, items, publisher) =
-                (&*self.channel.name, &items[messages.clone()], self.client.as_ref());
-            visit(&AcceptedBatch { channel, first_id: *first_id, items, publisher, receipt: None });
+        let items: Vec<Item<'_>> = self
+            .messages
+            .iter()
+            .map(|(_, record)| record.item)
+            .collect();
+        for Segment {
+            messages, first_id, ..
+        } in self.segments.iter().filter(|segment| !segment.is_duplicate)
+        {
+            let (channel, items, publisher) = (
+                &*self.channel.name,
+                &items[messages.clone()],
+                self.client.as_ref(),
+            );
+            visit(&AcceptedBatch {
+                channel,
+                first_id: *first_id,
+                items,
+                publisher,
+                receipt: None,
+            });
         }
     }
 
@@ -369,7 +522,12 @@ impl WriteOp for DurableBatch {
         Some(Box::new(InDoubtCommit(vec![self.clone_detached()])))
     }
 
-    fn finish(self: Box<Self>, result: Result<(), ProtocolError>, hub: &Hub, turn: &mut TurnContext) {
+    fn finish(
+        self: Box<Self>,
+        result: Result<(), ProtocolError>,
+        hub: &Hub,
+        turn: &mut TurnContext,
+    ) {
         if let Err(error) = result.and_then(|()| self.deliver(hub, turn)) {
             self.reject(&error, hub, turn);
             if let Some(result_tx) = &self.result_tx {
@@ -401,13 +559,23 @@ impl WriteOp for InDoubtCommit {
     fn write(&mut self, transaction: &mut dyn Transaction, _: &Hub) -> Result<(), Error> {
         for batch in &mut self.0 {
             batch.segments.retain(|segment| !segment.is_duplicate);
-            let Some(first) = batch.segments.first() else { continue };
+            let Some(first) = batch.segments.first() else {
+                continue;
+            };
             // After a rollback, another server may have used the same position.
             let select = "SELECT 1 FROM message JOIN channel ON channel.id = message.channel
                 WHERE server = 0 AND place = $1 AND name = $2 AND at_ms = $3 AND sender = $4";
             let (position, at_ms) = (first.first_id.hlc, batch.at.unix_ms());
             if transaction
-                .query_opt(select, &[&position, &&*batch.channel.name, &at_ms, &batch.from.as_str()])?
+                .query_opt(
+                    select,
+                    &[
+                        &position,
+                        &&*batch.channel.name,
+                        &at_ms,
+                        &batch.from.as_str(),
+                    ],
+                )?
                 .is_none()
             {
                 batch.segments.clear();
@@ -416,16 +584,24 @@ impl WriteOp for InDoubtCommit {
         Ok(())
     }
 
-    fn finish(self: Box<Self>, result: Result<(), ProtocolError>, hub: &Hub, turn: &mut TurnContext) {
+    fn finish(
+        self: Box<Self>,
+        result: Result<(), ProtocolError>,
+        hub: &Hub,
+        turn: &mut TurnContext,
+    ) {
         for batch in self.0 {
-        Box::new(batch).finish(result.clone(), hub, turn);
+            Box::new(batch).finish(result.clone(), hub, turn);
         }
     }
 }
 
 /// Returns the `origin` of durable messages.
 fn origin(hub: &Hub) -> &str {
-    hub.channels.tail.origin().map_or(&hub.origin, |origin| origin)
+    hub.channels
+        .tail
+        .origin()
+        .map_or(&hub.origin, |origin| origin)
 }
 
 /// Returns `true` if a channel's entire history is in the shared database, so that peers need not

@@ -4,22 +4,22 @@
 //! non-durable channel, the messages are delivered first, and the publisher then waits for
 //! [`EnqueueJobs`].
 
-use crate::operations::context::{Result, Server};
 use super::durable::PublishAck;
 use crate::engine::GroupJob;
-use crate::store::{to_stored_record, WriteOp};
+use crate::operations::context::{Result, Server};
+use crate::store::{WriteOp, to_stored_record};
 use futures::channel::oneshot;
-use hubbub_hub::groups::GroupId;
 use hubbub_hub::dedup::{IdempotencyKeys, PublishReceipt};
+use hubbub_hub::groups::GroupId;
 use hubbub_hub::quota::memory;
-use hubbub_hub::{TurnContext, Hub, Item, RecordBuffer, PendingCommand, Publisher};
+use hubbub_hub::{Hub, Item, PendingCommand, Publisher, RecordBuffer, TurnContext};
 use hubbub_shared::encoding::{Outgoing, PublishedRef};
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_store::repository::groups;
-use hubbub_store::repository::queue::{self, Lease, JOB_OVERHEAD};
-use hubbub_store::{self as store, WriteIntent, Error, Transaction};
+use hubbub_store::repository::queue::{self, JOB_OVERHEAD, Lease};
+use hubbub_store::{self as store, Error, Transaction, WriteIntent};
 use std::sync::Arc;
 
 /// Returns the groups that cover a channel, including those that this server has not cached yet.
@@ -32,7 +32,9 @@ pub(crate) fn matching_groups(
     if version == Some(transaction.groups_version()?) {
         return Ok(cached);
     }
-    let covers = |group: &groups::Group| Pattern::parse(&group.pattern).is_ok_and(|pattern| pattern.matches(channel));
+    let covers = |group: &groups::Group| {
+        Pattern::parse(&group.pattern).is_ok_and(|pattern| pattern.matches(channel))
+    };
     Ok(groups::candidates(transaction, channel)?
         .into_iter()
         .filter(covers)
@@ -81,7 +83,11 @@ impl EnqueueJobs {
             messages,
             first_id: receipt.published.first_id,
             receipt,
-            keys: publisher.idempotency_keys.iter().map(IdempotencyKeys::to_owned).collect(),
+            keys: publisher
+                .idempotency_keys
+                .iter()
+                .map(IdempotencyKeys::to_owned)
+                .collect(),
             publisher: publisher.pending_command(),
             acks,
             at_ms,
@@ -94,7 +100,13 @@ impl EnqueueJobs {
     /// Assigns new ids to the jobs of a duplicate batch. The ids in its receipt are only estimates,
     /// and a job is dropped if its group already has one with the same id.
     pub fn with_new_ids(self, hub: &Hub) -> EnqueueJobs {
-        EnqueueJobs { first_id: hub.channels.history.next_id(self.at_ms, self.messages.len()), ..self }
+        EnqueueJobs {
+            first_id: hub
+                .channels
+                .history
+                .next_id(self.at_ms, self.messages.len()),
+            ..self
+        }
     }
 
     /// Queues the jobs for the database writer. The publisher is acknowledged after the commit.
@@ -114,7 +126,12 @@ impl EnqueueJobs {
         server: &Server,
     ) -> impl std::future::Future<Output = Result<()>> + Send + 'static {
         let (sender, receiver) = oneshot::channel();
-        let submitted = EnqueueJobs { job, result_tx: Some(sender), ..self }.submit(server);
+        let submitted = EnqueueJobs {
+            job,
+            result_tx: Some(sender),
+            ..self
+        }
+        .submit(server);
         async move {
             submitted?;
             receiver.await.unwrap_or_else(|_| Err(enqueue_error()))
@@ -122,13 +139,20 @@ impl EnqueueJobs {
     }
 
     /// Stores the idempotency keys, and returns for each message whether it is a duplicate.
-    fn store_keys(&self, transaction: &mut dyn Transaction) -> std::result::Result<Vec<bool>, Error> {
+    fn store_keys(
+        &self,
+        transaction: &mut dyn Transaction,
+    ) -> std::result::Result<Vec<bool>, Error> {
         let mut is_duplicate = vec![false; self.messages.len()];
         for keys in &self.keys {
             let numbers = keys.number..keys.number + keys.count as u64;
             let is_duplicate = &mut is_duplicate[keys.index..keys.index + keys.count];
-            for stored in transaction.find_dedup_records(&self.channel, &keys.prefix, numbers.clone())? {
-                for number in numbers.start.max(stored.number)..numbers.end.min(stored.number + stored.count) {
+            for stored in
+                transaction.find_dedup_records(&self.channel, &keys.prefix, numbers.clone())?
+            {
+                for number in
+                    numbers.start.max(stored.number)..numbers.end.min(stored.number + stored.count)
+                {
                     is_duplicate[(number - keys.number) as usize] = true;
                 }
             }
@@ -144,7 +168,12 @@ impl EnqueueJobs {
                         hlc: first.first_id.hlc,
                         server: None,
                     };
-                    transaction.save_dedup_record(&self.channel, &keys.prefix, &stored, self.at_ms)?;
+                    transaction.save_dedup_record(
+                        &self.channel,
+                        &keys.prefix,
+                        &stored,
+                        self.at_ms,
+                    )?;
                 }
                 offset += chunk.len();
             }
@@ -152,13 +181,21 @@ impl EnqueueJobs {
         Ok(is_duplicate)
     }
 
-    fn reply(&self, pending: &PendingCommand, result: &Result<()>, hub: &Hub, turn: &mut TurnContext) {
+    fn reply(
+        &self,
+        pending: &PendingCommand,
+        result: &Result<()>,
+        hub: &Hub,
+        turn: &mut TurnContext,
+    ) {
         let client = pending.client();
         if let Err(error) = result {
             pending.fail(error);
             let mut acks = self.acks.iter().peekable();
             for index in 0..self.messages.len() {
-                let id = acks.next_if(|ack| ack.index == index).and_then(|ack| ack.id.as_deref());
+                let id = acks
+                    .next_if(|ack| ack.index == index)
+                    .and_then(|ack| ack.id.as_deref());
                 hub.send_error(client, id, error, turn);
             }
             return;
@@ -172,7 +209,12 @@ impl EnqueueJobs {
                 id: published.first_id,
                 subscribers: published.receivers,
             };
-            hub.send(client, &Outgoing::Published(id.as_deref(), &self.channel, reply), 0, turn);
+            hub.send(
+                client,
+                &Outgoing::Published(id.as_deref(), &self.channel, reply),
+                0,
+                turn,
+            );
         }
     }
 }
@@ -186,23 +228,49 @@ impl WriteOp for EnqueueJobs {
         if self.keys.is_empty() {
             return Vec::new();
         }
-        let key = |keys: &IdempotencyKeys<'_>| (keys.prefix.to_string(), keys.number..keys.number + keys.count as u64);
-        vec![WriteIntent { channel: self.channel.to_string(), keys: self.keys.iter().map(key).collect() }]
+        let key = |keys: &IdempotencyKeys<'_>| {
+            (
+                keys.prefix.to_string(),
+                keys.number..keys.number + keys.count as u64,
+            )
+        };
+        vec![WriteIntent {
+            channel: self.channel.to_string(),
+            keys: self.keys.iter().map(key).collect(),
+        }]
     }
 
-    fn write(&mut self, transaction: &mut dyn Transaction, hub: &Hub) -> std::result::Result<(), Error> {
+    fn write(
+        &mut self,
+        transaction: &mut dyn Transaction,
+        hub: &Hub,
+    ) -> std::result::Result<(), Error> {
         if let Some(lease) = self.job {
             queue::ack(transaction, &[lease])?;
         }
         self.groups = matching_groups(transaction, hub, &self.channel)?;
         let is_duplicate = self.store_keys(transaction)?;
 
-        let (origin, first) = (self.receipt.origin.as_deref().unwrap_or(&hub.origin), self.receipt.published);
-        let new_messages = self.messages.iter().enumerate().filter(|(index, _)| !is_duplicate[*index]);
+        let (origin, first) = (
+            self.receipt.origin.as_deref().unwrap_or(&hub.origin),
+            self.receipt.published,
+        );
+        let new_messages = self
+            .messages
+            .iter()
+            .enumerate()
+            .filter(|(index, _)| !is_duplicate[*index]);
         let jobs = new_messages.map(|(index, (_, record))| {
             let record = to_stored_record(first.first_seq + index as u64, origin, &record);
             let MessageId { hlc: place, server } = self.first_id.after(index);
-            GroupJob::new(&self.channel, &store::Record { hlc: place, ..record }, server)
+            GroupJob::new(
+                &self.channel,
+                &store::Record {
+                    hlc: place,
+                    ..record
+                },
+                server,
+            )
         });
         GroupJob::enqueue(transaction, &self.groups, &jobs.collect::<Vec<_>>())
     }
@@ -224,7 +292,7 @@ impl WriteOp for EnqueueJobs {
 }
 
 fn enqueue_error() -> ProtocolError {
-    let message =
-        "the message was delivered to live subscribers, but the database did not confirm its jobs for groups with ack=on; retry later, with the same idempotency key to avoid a duplicate";
+    let message = "the message was delivered to live subscribers, but the database did not confirm its jobs \
+         for groups with ack=on; retry later, with the same idempotency key to avoid a duplicate";
     ProtocolError::new(Code::Storage, message)
 }

@@ -1,20 +1,24 @@
 //! Scopes idempotency keys to an account and a target.
 //!
-//! Clients choose their keys, so keys are predictable. Without a scope, one account could suppress another's messages
-//! or read the cached replies to its requests. A scoped key is `SCOPE<TAB>KEY`; a client's key cannot contain a tab.
+//! Clients choose their keys, so keys are predictable. Without a scope, one account could suppress
+//! another's messages or read the cached replies to its requests. A scoped key is `SCOPE<TAB>KEY`;
+//! a client's key cannot contain a tab.
 
-use crate::operations::context::{Caller, Result, Server};
 use crate::auth::digest;
+use crate::operations::context::{Caller, Result, Server};
+use hubbub_hub::Principal;
 use hubbub_hub::dedup::IdempotencyKeys;
 use hubbub_hub::quota::network;
-use hubbub_hub::Principal;
 use std::borrow::Cow;
 
 impl Server {
-    /// Returns the scope of a caller's keys: its account, or its address. It is empty on a hub without accounts.
+    /// Returns the scope of a caller's keys: its account, or its address. It is empty on a hub
+    /// without accounts.
     pub(crate) fn key_scope(&self, caller: &Caller) -> String {
         match (caller.principal(), &caller.client) {
-            (Principal::Anonymous, Some(client)) if !self.access.is_open() && self.access.has_accounts() => {
+            (Principal::Anonymous, Some(client))
+                if !self.access.is_open() && self.access.has_accounts() =>
+            {
                 format!("@{}", network(client.ip()))
             }
             (principal, _) => principal.namespace(),
@@ -31,9 +35,19 @@ impl Server {
         target: &str,
         key: Option<Cow<'_, str>>,
     ) -> Result<Option<String>> {
-        let Some(key) = key else { return Ok(None) };
-        let IdempotencyKeys { prefix: stem, number, .. } = IdempotencyKeys::new(key, 0)?;
-        Ok(Some(format!("{}\t{}-{number}", self.key_scope(caller), digest(&[target, &stem]))))
+        let Some(key) = key else {
+            return Ok(None);
+        };
+        let IdempotencyKeys {
+            prefix: stem,
+            number,
+            ..
+        } = IdempotencyKeys::new(key, 0)?;
+        Ok(Some(format!(
+            "{}\t{}-{number}",
+            self.key_scope(caller),
+            digest(&[target, &stem])
+        )))
     }
 }
 
@@ -42,5 +56,8 @@ pub(crate) fn scope_keys<'a>(scope: &str, keys: &IdempotencyKeys<'a>) -> Idempot
     if scope.is_empty() {
         return keys.clone();
     }
-    IdempotencyKeys { prefix: format!("{scope}\t{}", keys.prefix).into(), ..*keys }
+    IdempotencyKeys {
+        prefix: format!("{scope}\t{}", keys.prefix).into(),
+        ..*keys
+    }
 }

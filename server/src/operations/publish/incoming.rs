@@ -5,16 +5,18 @@
 //! appends them to the history. Each message is therefore published exactly once and in order, even
 //! if a server crashes. PostgreSQL has already checked the application's privileges.
 
-use super::durable::{InDoubtCommit, DurableBatch};
+use super::durable::{DurableBatch, InDoubtCommit};
 use crate::store::WriteOp;
-use hubbub_hub::{AcceptedBatch, TurnContext, Channel, Hub, Item, Now, Publisher, DeliveryScope, Timestamp};
-use hubbub_shared::encoding::scan::Scanner;
+use hubbub_hub::{
+    AcceptedBatch, Channel, DeliveryScope, Hub, Item, Now, Publisher, Timestamp, TurnContext,
+};
 use hubbub_shared::encoding::Payload;
+use hubbub_shared::encoding::scan::Scanner;
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::error::ProtocolError;
-use hubbub_store::{WriteIntent, Error, Record, Transaction};
-use std::sync::mpsc::Sender;
+use hubbub_store::{Error, Record, Transaction, WriteIntent};
 use std::sync::Arc;
+use std::sync::mpsc::Sender;
 
 /// Maximum bytes per transaction, chosen to be well below the size of a subscriber's outbox.
 const MAX_BYTES: usize = 1 << 20;
@@ -33,7 +35,11 @@ impl Incoming {
     /// Creates a job for the messages of `channels`. `committed_tx` receives whether its
     /// transaction was committed.
     pub fn new(channels: Vec<Arc<Channel>>, committed_tx: Sender<bool>) -> Incoming {
-        Incoming { channels, batches: Vec::new(), committed_tx }
+        Incoming {
+            channels,
+            batches: Vec::new(),
+            committed_tx,
+        }
     }
 }
 
@@ -45,12 +51,17 @@ impl WriteOp for Incoming {
     fn channel_writes(&self) -> Vec<WriteIntent> {
         self.channels
             .iter()
-            .map(|channel| WriteIntent { channel: channel.name.to_string(), keys: Vec::new() })
+            .map(|channel| WriteIntent {
+                channel: channel.name.to_string(),
+                keys: Vec::new(),
+            })
             .collect()
     }
 
     fn write(&mut self, transaction: &mut dyn Transaction, hub: &Hub) -> Result<(), Error> {
-        let Incoming { channels, batches, .. } = self;
+        let Incoming {
+            channels, batches, ..
+        } = self;
         let names: Vec<&str> = channels.iter().map(|channel| &*channel.name).collect();
         let at = Timestamp::from_unix_ms(Now::read().unix_ms);
         batches.clear();
@@ -62,12 +73,14 @@ impl WriteOp for Incoming {
             let publisher = Publisher::named(from.as_str(), DeliveryScope::Cluster);
             batches.push(DurableBatch::new(channel, &publisher, &from, &[item(&record)], Vec::new(), at));
         })?;
-        batches.iter_mut().try_for_each(|batch| batch.write(transaction, hub))
+        batches
+            .iter_mut()
+            .try_for_each(|batch| batch.write(transaction, hub))
     }
 
     fn for_each_batch(&self, visit: &mut dyn FnMut(&AcceptedBatch<'_>)) {
         for batch in &self.batches {
-        batch.for_each_batch(visit);
+            batch.for_each_batch(visit);
         }
     }
 
@@ -75,9 +88,14 @@ impl WriteOp for Incoming {
         Some(Box::new(InDoubtCommit(self.batches.clone())))
     }
 
-    fn finish(self: Box<Self>, result: Result<(), ProtocolError>, hub: &Hub, turn: &mut TurnContext) {
+    fn finish(
+        self: Box<Self>,
+        result: Result<(), ProtocolError>,
+        hub: &Hub,
+        turn: &mut TurnContext,
+    ) {
         for batch in self.batches {
-        Box::new(batch).finish(result.clone(), hub, turn);
+            Box::new(batch).finish(result.clone(), hub, turn);
         }
         let _ = self.committed_tx.send(result.is_ok());
     }
@@ -86,8 +104,13 @@ impl WriteOp for Incoming {
 fn item<'a>(record: &Record<'a>) -> Item<'a> {
     let payload = match record.payload {
         // PostgreSQL allows more deeply nested JSON than clients can parse.
-        Payload::Json(raw) if Scanner::new(&format!("[{raw}]")).value().is_err() => Payload::Text(raw),
+        Payload::Json(raw) if Scanner::new(&format!("[{raw}]")).value().is_err() => {
+            Payload::Text(raw)
+        }
         payload => payload,
     };
-    Item { payload, ..record.item() }
+    Item {
+        payload,
+        ..record.item()
+    }
 }

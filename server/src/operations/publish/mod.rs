@@ -9,28 +9,30 @@ pub(crate) mod enqueue;
 pub(crate) mod idempotency;
 pub(crate) mod incoming;
 
-use super::context::{scatter_gather, payload, RequestContext, Caller, Outcome, Server};
-use self::durable::{PublishAck, DurableBatch};
+use self::durable::{DurableBatch, PublishAck};
 use self::enqueue::EnqueueJobs;
 use self::idempotency::scope_keys;
+use super::context::{Caller, Outcome, RequestContext, Server, payload, scatter_gather};
 use crate::cluster::rpc::{PeerRequest, RemoteReceipt};
 use crate::services::GatherTargets;
 use futures::future::{BoxFuture, FutureExt};
+use hubbub_hub::dedup::{BatchSegment, IdempotencyKeys, PublishReceipt};
 use hubbub_hub::outbox::buffers::ReceiveBuffer;
-use hubbub_hub::check_size;
-use hubbub_hub::dedup::{IdempotencyKeys, BatchSegment, PublishReceipt};
-use hubbub_hub::{TurnContext, Channel, CommitReceipt, Hub, Item, Now, PublishOutcome, Publisher, DeliveryScope};
-use hubbub_shared::protocol::access::{SubjectKind, Permission};
-use hubbub_shared::protocol::command::{Command, Value};
+use hubbub_hub::{
+    Channel, CommitReceipt, DeliveryScope, Hub, Item, Now, PublishOutcome, Publisher, TurnContext,
+    check_size,
+};
 use hubbub_shared::message::{Headers, Message};
-use hubbub_shared::names::{validate_channel_name, ClientName};
+use hubbub_shared::names::{ClientName, validate_channel_name};
+use hubbub_shared::protocol::access::{Permission, SubjectKind};
+use hubbub_shared::protocol::command::{Command, Value};
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::reply::{Done, PublishedReply, Reply};
-use hubbub_store::repository::queue::{self, Lease};
 use hubbub_store::repository::mqtt::sessions::{Change, Fence};
+use hubbub_store::repository::queue::{self, Lease};
 use std::ops::Range;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// Proof that a caller was authorized to publish to a channel.
 ///
@@ -85,7 +87,14 @@ pub struct Messages<'a> {
 impl<'a> Messages<'a> {
     /// Creates a batch with echo enabled, for delivery to the whole cluster.
     pub fn new(items: &'a [Item<'a>]) -> Messages<'a> {
-        Messages { items, echo: true, receive_buffer: None, receipt: None, session: None, delivery_scope: DeliveryScope::Cluster }
+        Messages {
+            items,
+            echo: true,
+            receive_buffer: None,
+            receipt: None,
+            session: None,
+            delivery_scope: DeliveryScope::Cluster,
+        }
     }
 }
 
@@ -122,10 +131,20 @@ pub type SegmentResult = (Range<usize>, Result<Option<PublishReceipt>, ProtocolE
 
 impl Server {
     /// Checks that a caller may publish to a channel, and creates the channel if it does not exist.
-    pub fn authorize_publish(&self, caller: &Caller, name: &str, now: Now) -> Result<PublishGrant, ProtocolError> {
+    pub fn authorize_publish(
+        &self,
+        caller: &Caller,
+        name: &str,
+        now: Now,
+    ) -> Result<PublishGrant, ProtocolError> {
         let bare_name = name.strip_prefix('#').unwrap_or(name);
         let acl_version = self.access.acl_version(caller.login.as_ref());
-        if let Err(error) = caller.authorize(Permission::Write, SubjectKind::Channel, bare_name, &self.access) {
+        if let Err(error) = caller.authorize(
+            Permission::Write,
+            SubjectKind::Channel,
+            bare_name,
+            &self.access,
+        ) {
             // An invalid name takes precedence over the permission error.
             validate_channel_name(name)?;
             return Err(error);
@@ -133,8 +152,15 @@ impl Server {
 
         self.require_admitted(caller.client.as_ref())?;
         self.hub.channels.admit_publish(bare_name)?;
-        let channel = self.hub.channels.open_for_publish(name, 0, || self.tenant_of(caller), now)?;
-        Ok(PublishGrant { channel, acl_version, max_batch_len: caller.max_batch_len() })
+        let channel =
+            self.hub
+                .channels
+                .open_for_publish(name, 0, || self.tenant_of(caller), now)?;
+        Ok(PublishGrant {
+            channel,
+            acl_version,
+            max_batch_len: caller.max_batch_len(),
+        })
     }
 
     /// Like [`Server::authorize_publish`], for the exact name of an existing channel.
@@ -143,8 +169,14 @@ impl Server {
     #[inline]
     pub fn authorize_publish_existing(&self, caller: &Caller, name: &str) -> Option<PublishGrant> {
         let acl_version = self.access.acl_version(caller.login.as_ref());
-        caller.authorize(Permission::Write, SubjectKind::Channel, name, &self.access).ok()?;
-        Some(PublishGrant { channel: self.hub.channels.find(name)?, acl_version, max_batch_len: caller.max_batch_len() })
+        caller
+            .authorize(Permission::Write, SubjectKind::Channel, name, &self.access)
+            .ok()?;
+        Some(PublishGrant {
+            channel: self.hub.channels.find(name)?,
+            acl_version,
+            max_batch_len: caller.max_batch_len(),
+        })
     }
 
     /// Returns the maximum number of messages that may be published in one batch.
@@ -156,7 +188,11 @@ impl Server {
         // A batch is queued atomically, and a small input can expand greatly: an MQTT publish with
         // a topic alias is only eight bytes.
         let outbox_limit = self.hub.limits.max_queue.div_ceil(4 * MAX_ENVELOPE_BYTES);
-        self.hub.channels.max_batch_len(&grant.channel).min(outbox_limit).min(grant.max_batch_len)
+        self.hub
+            .channels
+            .max_batch_len(&grant.channel)
+            .min(outbox_limit)
+            .min(grant.max_batch_len)
     }
 
     /// Publishes a batch with idempotency keys, and returns the result of each segment.
@@ -173,27 +209,47 @@ impl Server {
         turn: &mut TurnContext,
     ) -> Vec<SegmentResult> {
         let scope = self.key_scope(caller);
-        let batch_keys: &[IdempotencyKeys<'_>] = &batch_keys.iter().map(|keys| scope_keys(&scope, keys)).collect::<Vec<_>>();
+        let batch_keys: &[IdempotencyKeys<'_>] = &batch_keys
+            .iter()
+            .map(|keys| scope_keys(&scope, keys))
+            .collect::<Vec<_>>();
 
         // Held until the messages are published, so that a concurrent publish with the same key
         // waits.
         let mut dedup = self.hub.dedup.lock();
-        let segments = dedup.partition(grant.name(), batch_keys, messages.items.len(), turn.now.instant);
+        let segments = dedup.partition(
+            grant.name(),
+            batch_keys,
+            messages.items.len(),
+            turn.now.instant,
+        );
 
-        let publish = |BatchSegment { messages: range, receipt: duplicate }| {
-            let keys: Vec<_> = batch_keys.iter().filter_map(|keys| keys.slice(&range)).collect();
-            let messages = Messages { items: &messages.items[range.clone()], ..messages };
+        let publish = |BatchSegment {
+                           messages: range,
+                           receipt: duplicate,
+                       }| {
+            let keys: Vec<_> = batch_keys
+                .iter()
+                .filter_map(|keys| keys.slice(&range))
+                .collect();
+            let messages = Messages {
+                items: &messages.items[range.clone()],
+                ..messages
+            };
             if let Some(receipt) = duplicate {
                 let channel = &grant.channel;
-                let group_count =
-                    if channel.is_durable() { 0 } else { self.hub.groups.matching(&channel.name).0.len() };
+                let group_count = if channel.is_durable() {
+                    0
+                } else {
+                    self.hub.groups.matching(&channel.name).0.len()
+                };
                 if group_count == 0 {
                     return (range, Ok(Some(receipt)));
                 }
 
                 // The first attempt was delivered, but may have failed to enqueue its jobs.
                 for segment_keys in &keys {
-                dedup.renew(grant.name(), segment_keys, turn.now.instant);
+                    dedup.renew(grant.name(), segment_keys, turn.now.instant);
                 }
                 let publisher = Publisher {
                     client: caller.client.as_ref(),
@@ -201,8 +257,14 @@ impl Server {
                     idempotency_keys: &keys,
                     ..Publisher::named(caller.name.as_str(), DeliveryScope::Cluster)
                 };
-                let submitted =
-                    caller.authorize(Permission::Write, SubjectKind::Channel, &channel.name, &self.access).and_then(|()| {
+                let submitted = caller
+                    .authorize(
+                        Permission::Write,
+                        SubjectKind::Channel,
+                        &channel.name,
+                        &self.access,
+                    )
+                    .and_then(|()| {
                         EnqueueJobs::new(
                             &channel.name,
                             &publisher,
@@ -218,12 +280,26 @@ impl Server {
                 return (range, submitted.map(|()| None));
             }
 
-            let accepted = self.publish_keyed(caller, grant, messages, &keys, || acks(&range), turn);
-            let to_receipt = |published| PublishReceipt { origin: None, published };
-            if let Ok(PublishState::Delivered(published) | PublishState::Enqueuing(published)) = accepted {
-                dedup.record(grant.name(), &keys, &to_receipt(published), turn.now.instant);
+            let accepted =
+                self.publish_keyed(caller, grant, messages, &keys, || acks(&range), turn);
+            let to_receipt = |published| PublishReceipt {
+                origin: None,
+                published,
+            };
+            if let Ok(PublishState::Delivered(published) | PublishState::Enqueuing(published)) =
+                accepted
+            {
+                dedup.record(
+                    grant.name(),
+                    &keys,
+                    &to_receipt(published),
+                    turn.now.instant,
+                );
             }
-            (range, accepted.map(|accepted| accepted.immediate_result().map(to_receipt)))
+            (
+                range,
+                accepted.map(|accepted| accepted.immediate_result().map(to_receipt)),
+            )
         };
         segments.into_iter().map(publish).collect()
     }
@@ -232,35 +308,83 @@ impl Server {
     ///
     /// Call this before publishing a message that a peer may already have accepted. Returns `false`
     /// if no request was sent.
-    pub fn fetch_peer_receipts(&self, caller: &Caller, grant: &PublishGrant, keys: &IdempotencyKeys<'_>, turn: &mut TurnContext) -> bool {
+    pub fn fetch_peer_receipts(
+        &self,
+        caller: &Caller,
+        grant: &PublishGrant,
+        keys: &IdempotencyKeys<'_>,
+        turn: &mut TurnContext,
+    ) -> bool {
         // Ignore unreachable peers.
-        let targets = GatherTargets { missing: Vec::new(), ..self.cluster.all_targets() };
+        let targets = GatherTargets {
+            missing: Vec::new(),
+            ..self.cluster.all_targets()
+        };
         if targets.servers.is_empty() {
             return false;
         }
 
         let keys = scope_keys(&self.key_scope(caller), keys);
-        let (channel, stem, number) = (grant.name().to_owned(), keys.prefix.into_owned(), keys.number);
-        let request = PeerRequest::Receipts { channel: channel.clone(), stem: stem.clone(), number };
+        let (channel, stem, number) = (
+            grant.name().to_owned(),
+            keys.prefix.into_owned(),
+            keys.number,
+        );
+        let request = PeerRequest::Receipts {
+            channel: channel.clone(),
+            stem: stem.clone(),
+            number,
+        };
 
         // Without an id, the reply is not sent.
-        let ctx = RequestContext { server: self, caller, id: None, turn };
+        let ctx = RequestContext {
+            server: self,
+            caller,
+            id: None,
+            turn,
+        };
         let outcome = scatter_gather(ctx, &request, targets, move |gathered| {
             let responses = gathered.responses.iter().flatten();
-            let rows = responses.filter_map(|response| serde_json::from_str::<Vec<RemoteReceipt>>(response).ok());
+            let rows = responses
+                .filter_map(|response| serde_json::from_str::<Vec<RemoteReceipt>>(response).ok());
             let mut rows: Vec<_> = rows.flatten().collect();
             // Only the server that accepted a message has its complete subscriber count.
             rows.sort_by_key(|row| !row.is_own);
 
             let mut dedup = gathered.hub.dedup.lock();
-            for RemoteReceipt { number, count, origin, seq, id, subscribers, .. } in rows {
-                let published = PublishOutcome { first_seq: seq, first_id: id, receivers: subscribers };
-                let receipt = PublishReceipt { origin: Some(origin.into()), published };
-                let Ok(count) = usize::try_from(count) else { continue };
-                let keys = IdempotencyKeys { index: 0, count, prefix: stem.as_str().into(), number };
+            for RemoteReceipt {
+                number,
+                count,
+                origin,
+                seq,
+                id,
+                subscribers,
+                ..
+            } in rows
+            {
+                let published = PublishOutcome {
+                    first_seq: seq,
+                    first_id: id,
+                    receivers: subscribers,
+                };
+                let receipt = PublishReceipt {
+                    origin: Some(origin.into()),
+                    published,
+                };
+                let Ok(count) = usize::try_from(count) else {
+                    continue;
+                };
+                let keys = IdempotencyKeys {
+                    index: 0,
+                    count,
+                    prefix: stem.as_str().into(),
+                    number,
+                };
                 dedup.record_remote(&channel, &keys, &receipt, gathered.turn.now.instant);
             }
-            Ok(Reply::Done(Done { summary: String::new() }))
+            Ok(Reply::Done(Done {
+                summary: String::new(),
+            }))
         });
         outcome.is_ok()
     }
@@ -277,7 +401,8 @@ impl Server {
         acks: impl FnOnce() -> Vec<PublishAck>,
         turn: &mut TurnContext,
     ) -> Result<Option<PublishOutcome>, ProtocolError> {
-        self.publish_keyed(caller, grant, messages, &[], acks, turn).map(|accepted| accepted.immediate_result())
+        self.publish_keyed(caller, grant, messages, &[], acks, turn)
+            .map(|accepted| accepted.immediate_result())
     }
 
     /// Authorizes and publishes one message. The caller does not need a connection.
@@ -297,8 +422,15 @@ impl Server {
         job: Option<Lease>,
         turn: &mut TurnContext,
     ) -> Result<PublishFuture, ProtocolError> {
-        message.reply.as_deref().map(validate_channel_name).transpose()?;
-        let (grant, item) = (self.authorize_publish(caller, channel, turn.now)?, message.item());
+        message
+            .reply
+            .as_deref()
+            .map(validate_channel_name)
+            .transpose()?;
+        let (grant, item) = (
+            self.authorize_publish(caller, channel, turn.now)?,
+            message.item(),
+        );
         check_size(item.payload, item.headers, &self.hub.limits)?;
         self.publish_authorized(&grant.channel, &caller.name, item, job, turn)
     }
@@ -315,7 +447,14 @@ impl Server {
     ) -> Result<PublishFuture, ProtocolError> {
         let publisher = Publisher::named(from.as_str(), DeliveryScope::Cluster);
         if channel.is_durable() {
-            let batch = DurableBatch::new(channel, &publisher, from, &[item], Vec::new(), turn.timestamp);
+            let batch = DurableBatch::new(
+                channel,
+                &publisher,
+                from,
+                &[item],
+                Vec::new(),
+                turn.timestamp,
+            );
             return Ok(batch.commit(job, self).boxed());
         }
 
@@ -323,8 +462,22 @@ impl Server {
         turn.matched_groups = 0;
         let published = deliver(&self.hub, channel, &publisher, &items, turn)?;
         if turn.matched_groups > 0 {
-            let (receipt, group_count) = (PublishReceipt { origin: None, published }, turn.matched_groups);
-            let jobs = EnqueueJobs::new(&channel.name, &publisher, &items, receipt, Vec::new(), group_count, turn);
+            let (receipt, group_count) = (
+                PublishReceipt {
+                    origin: None,
+                    published,
+                },
+                turn.matched_groups,
+            );
+            let jobs = EnqueueJobs::new(
+                &channel.name,
+                &publisher,
+                &items,
+                receipt,
+                Vec::new(),
+                group_count,
+                turn,
+            );
             return Ok(jobs
                 .commit(job, self)
                 .map(move |result| result.map(|()| Some(published)))
@@ -335,7 +488,11 @@ impl Server {
 
     /// Returns the result of a publish that needs no commit of its own. The future resolves once
     /// `job` is acknowledged.
-    pub(super) fn ack_job(&self, published: Option<PublishOutcome>, job: Option<Lease>) -> PublishFuture {
+    pub(super) fn ack_job(
+        &self,
+        published: Option<PublishOutcome>,
+        job: Option<Lease>,
+    ) -> PublishFuture {
         let acked = job
             .zip(self.store.as_ref())
             .map(|(lease, store)| store.transact_relaxed(move |sql| queue::ack(sql, &[lease])));
@@ -366,10 +523,21 @@ impl Server {
         // The cost of authorization is not charged to the budget, so count a command toward the
         // next clock check.
         turn.record_command();
-        let Messages { items, echo, receive_buffer, receipt, session, delivery_scope } = messages;
-        items.iter().try_for_each(|item| check_size(item.payload, item.headers, &self.hub.limits))?;
+        let Messages {
+            items,
+            echo,
+            receive_buffer,
+            receipt,
+            session,
+            delivery_scope,
+        } = messages;
+        items
+            .iter()
+            .try_for_each(|item| check_size(item.payload, item.headers, &self.hub.limits))?;
         let size = |item: &Item<'_>| {
-            item.payload.len() + item.headers.map_or(0, str::len) + item.reply.as_deref().map_or(0, str::len)
+            item.payload.len()
+                + item.headers.map_or(0, str::len)
+                + item.reply.as_deref().map_or(0, str::len)
         };
         let bytes = || items.iter().map(size).sum();
         caller.charge_rate_limit(items.len(), bytes, turn.now)?;
@@ -388,16 +556,28 @@ impl Server {
         if let Some(client) = client {
             // Only the client's own task writes this counter, so it needs no atomic increment.
             let count = client.messages_in.load(Ordering::Relaxed);
-            client.messages_in.store(count + items.len() as u64, Ordering::Relaxed);
+            client
+                .messages_in
+                .store(count + items.len() as u64, Ordering::Relaxed);
         }
 
         turn.matched_groups = 0;
         let published = if grant.channel.needs_slow_path() {
             // The channel may have been removed and recreated as a durable channel.
             let tenant = || self.tenant_of(caller);
-            let channel = self.hub.channels.open_for_publish(grant.name(), items.len(), tenant, turn.now)?;
+            let channel =
+                self.hub
+                    .channels
+                    .open_for_publish(grant.name(), items.len(), tenant, turn.now)?;
             if channel.is_durable() && delivery_scope != DeliveryScope::Transient {
-                let batch = DurableBatch::new(&channel, &publisher, &caller.name, items, acks(), turn.timestamp);
+                let batch = DurableBatch::new(
+                    &channel,
+                    &publisher,
+                    &caller.name,
+                    items,
+                    acks(),
+                    turn.timestamp,
+                );
                 // Only publishes with idempotency keys are retried, and only a retry reopens the
                 // fence.
                 let fence = caller.fence.clone().filter(|_| !keys.is_empty());
@@ -415,8 +595,23 @@ impl Server {
             return Ok(PublishState::Delivered(published));
         }
 
-        let (receipt, group_count) = (PublishReceipt { origin: None, published }, turn.matched_groups);
-        EnqueueJobs::new(&grant.channel.name, &publisher, items, receipt, acks(), group_count, turn).submit(self)?;
+        let (receipt, group_count) = (
+            PublishReceipt {
+                origin: None,
+                published,
+            },
+            turn.matched_groups,
+        );
+        EnqueueJobs::new(
+            &grant.channel.name,
+            &publisher,
+            items,
+            receipt,
+            acks(),
+            group_count,
+            turn,
+        )
+        .submit(self)?;
         Ok(PublishState::Enqueuing(published))
     }
 }
@@ -444,24 +639,47 @@ pub fn publish_one(
     let message = parse_message(command)?;
     let grant = server.authorize_publish(caller, &command.required("channel")?, turn.now)?;
     let items = [message.item()];
-    let acks = || vec![PublishAck { index: 0, id: command.id.map(Box::from) }];
-    let messages = Messages { delivery_scope, ..Messages::new(&items) };
+    let acks = || {
+        vec![PublishAck {
+            index: 0,
+            id: command.id.map(Box::from),
+        }]
+    };
+    let messages = Messages {
+        delivery_scope,
+        ..Messages::new(&items)
+    };
 
     let published = match command.text("once")? {
         None => server.publish(caller, &grant, messages, acks, turn)?,
         Some(key) => {
             let keys = [IdempotencyKeys::new(key, 0)?];
-            let mut segments = server.publish_idempotent(caller, &grant, messages, &keys, |_| acks(), turn);
-            segments.pop().map_or(Ok(None), |(_, receipt)| receipt)?.map(|receipt| receipt.published)
+            let mut segments =
+                server.publish_idempotent(caller, &grant, messages, &keys, |_| acks(), turn);
+            segments
+                .pop()
+                .map_or(Ok(None), |(_, receipt)| receipt)?
+                .map(|receipt| receipt.published)
         }
     };
 
     Ok(published.map_or(Outcome::Deferred, |published| {
-        let PublishOutcome { first_seq: seq, first_id: id, receivers: subscribers } = published;
+        let PublishOutcome {
+            first_seq: seq,
+            first_id: id,
+            receivers: subscribers,
+        } = published;
         let durable_origin =
-            server.hub.channels.tail.origin().filter(|_| grant.channel.is_durable() && delivery_scope != DeliveryScope::Transient);
+            server.hub.channels.tail.origin().filter(|_| {
+                grant.channel.is_durable() && delivery_scope != DeliveryScope::Transient
+            });
         let origin = durable_origin.map_or_else(|| server.hub.origin.clone(), ToString::to_string);
-        Outcome::Reply(Reply::Published(PublishedReply { origin, seq, id, subscribers }))
+        Outcome::Reply(Reply::Published(PublishedReply {
+            origin,
+            seq,
+            id,
+            subscribers,
+        }))
     }))
 }
 
@@ -474,5 +692,9 @@ pub(super) fn parse_message<'a>(command: &Command<'a>) -> Result<Message<'a>, Pr
     };
     let reply = command.text("reply")?;
     reply.as_deref().map(validate_channel_name).transpose()?;
-    Ok(Message { payload: payload.into(), headers, reply })
+    Ok(Message {
+        payload: payload.into(),
+        headers,
+        reply,
+    })
 }

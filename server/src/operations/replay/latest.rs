@@ -1,26 +1,34 @@
 //! Subscriptions that begin with the latest message of each channel, as ntfy's `since=latest` does.
 
-use crate::operations::context::{spawn_then, RequestContext, Outcome, Result};
-use super::{deliver, replay, ReplayMode, ReplayStart};
+use super::{ReplayMode, ReplayStart, deliver, replay};
 use crate::cluster::rpc::lists;
+use crate::operations::context::{Outcome, RequestContext, Result, spawn_then};
 use crate::store;
 use hubbub_hub::{Since, Subscription};
 use hubbub_shared::message::cursor::Cursor;
 use hubbub_shared::protocol::event::Message;
-use hubbub_store::repository::history;
 use hubbub_store::HlcRange;
+use hubbub_store::repository::history;
 
 /// Sends the latest message of each subscribed channel, oldest first, and then replays all later
 /// messages. Wildcard patterns have no latest message.
 ///
 /// # Errors
-/// `not-allowed` if the caller may not read all channels, and `storage` if the database cannot be read.
-pub fn replay_latest(ctx: RequestContext<'_>, subscriptions: Vec<Subscription>, mode: ReplayMode) -> Result<Outcome> {
+/// `not-allowed` if the caller may not read all channels, and `storage` if the database cannot be
+/// read.
+pub fn replay_latest(
+    ctx: RequestContext<'_>,
+    subscriptions: Vec<Subscription>,
+    mode: ReplayMode,
+) -> Result<Outcome> {
     let (server, client) = (ctx.server, ctx.caller.client()?.clone());
     server.authorize_subscribe(&client, &subscriptions)?;
     let position = Some(server.hub.channels.tail.lock().position());
     let cursor = server.hub.channels.history.next_id(ctx.turn.now.unix_ms, 1);
-    let names: Vec<String> = subscriptions.iter().map(|subscription| subscription.pattern.to_string()).collect();
+    let names: Vec<String> = subscriptions
+        .iter()
+        .map(|subscription| subscription.pattern.to_string())
+        .collect();
 
     // The messages together must fit into the client's outbox.
     let max_bytes = server.hub.limits.max_queue / 2;
@@ -28,7 +36,11 @@ pub fn replay_latest(ctx: RequestContext<'_>, subscriptions: Vec<Subscription>, 
     let in_memory = |name: &String| {
         let history = (bytes < max_bytes)
             .then(|| lists::history(&server.hub, name, 1, Since::Start, ctx.turn).0)??;
-        history.messages.into_iter().next_back().inspect(|message| bytes += message.data.get().len())
+        history
+            .messages
+            .into_iter()
+            .next_back()
+            .inspect(|message| bytes += message.data.get().len())
     };
     let mut latest: Vec<Option<Message>> = names.iter().map(in_memory).collect();
 
@@ -36,34 +48,72 @@ pub fn replay_latest(ctx: RequestContext<'_>, subscriptions: Vec<Subscription>, 
         engine.store.query(client.tenant().id, move |reader| {
             let (mut messages, mut bytes) = (Vec::new(), 0);
             for name in &names {
-                let page =
-                    history::newest(reader, name, HlcRange { after: 0, before: cursor.hlc }, 1, max_bytes)?;
-                bytes += page.iter().map(|(_, record)| record.bytes() as usize).sum::<usize>();
+                let page = history::newest(
+                    reader,
+                    name,
+                    HlcRange {
+                        after: 0,
+                        before: cursor.hlc,
+                    },
+                    1,
+                    max_bytes,
+                )?;
+                bytes += page
+                    .iter()
+                    .map(|(_, record)| record.bytes() as usize)
+                    .sum::<usize>();
                 if bytes > max_bytes {
                     break;
                 }
                 messages.push(
-                    page.iter().next().and_then(|(_, record)| store::to_message(name, &record, cursor.server)),
+                    page.iter()
+                        .next()
+                        .and_then(|(_, record)| store::to_message(name, &record, cursor.server)),
                 );
             }
             Ok(messages)
         })
     });
-    let stored = async move { futures::future::OptionFuture::from(stored).await.transpose() };
+    let stored = async move {
+        futures::future::OptionFuture::from(stored)
+            .await
+            .transpose()
+    };
 
     spawn_then(ctx, stored, move |ctx, stored| {
         ctx.server.authorize_subscribe(&client, &subscriptions)?;
         for (latest, stored) in latest.iter_mut().zip(stored?.unwrap_or_default()) {
-            *latest = [latest.take(), stored].into_iter().flatten().max_by_key(|message| message.id);
+            *latest = [latest.take(), stored]
+                .into_iter()
+                .flatten()
+                .max_by_key(|message| message.id);
         }
-        let mut latest: Vec<_> =
-            latest.iter().zip(&subscriptions).filter_map(|(message, subscription)| Some((message.as_ref()?, subscription))).collect();
+        let mut latest: Vec<_> = latest
+            .iter()
+            .zip(&subscriptions)
+            .filter_map(|(message, subscription)| Some((message.as_ref()?, subscription)))
+            .collect();
         // The replay sends the durable messages that this server had not delivered yet.
         latest.retain(|(message, _)| message.id.and_then(|id| id.position()) <= position);
         latest.sort_by_key(|(message, _)| message.id);
         for (message, subscription) in latest {
-            deliver(message, None, subscription.number, &client, &ctx.server.hub, ctx.turn);
+            deliver(
+                message,
+                None,
+                subscription.number,
+                &client,
+                &ctx.server.hub,
+                ctx.turn,
+            );
         }
-        replay(ctx, subscriptions, ReplayStart::Exactly(Cursor { id: cursor, position }), mode)
+        replay(
+            ctx,
+            subscriptions,
+            ReplayStart::Exactly(Cursor {
+                id: cursor,
+                position,
+            }),
+            mode,
+        )
     })
 }

@@ -6,7 +6,7 @@
 use crate::cluster::rpc::lists::{self, Listing, PAGE_MESSAGES};
 use crate::services::{Page, Services};
 use hubbub_hub::quota::memory;
-use hubbub_hub::{TurnContext, Hub};
+use hubbub_hub::{Hub, TurnContext};
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::Pattern;
 
@@ -44,22 +44,40 @@ impl MemoryPages {
                 lists::messages_after(patterns.to_vec(), hlc)
             });
             self.collected = listing(hub, services, turn)?.unwrap_or_default();
-            self.collected.truncate(usize::MAX, memory::fair_share() / 2);
-            self.until = self.collected.until.map_or(self.until, |until| self.until.min(until.hlc));
+            self.collected
+                .truncate(usize::MAX, memory::fair_share() / 2);
+            self.until = self
+                .collected
+                .until
+                .map_or(self.until, |until| self.until.min(until.hlc));
             self.listing = None;
         }
         self.after = hlc;
 
         let messages = &mut self.collected.messages;
-        messages.drain(..messages.partition_point(|message| message.id.is_none_or(|id| id.hlc <= hlc)));
-        let complete = MessageId { hlc: self.until, server: u16::MAX };
-        let until = if is_reused { Some(complete) } else { self.collected.until };
-        let mut page =
-            Page { messages: messages.iter().take(PAGE_MESSAGES + 1).cloned().collect(), ..Page::default() };
+        messages
+            .drain(..messages.partition_point(|message| message.id.is_none_or(|id| id.hlc <= hlc)));
+        let complete = MessageId {
+            hlc: self.until,
+            server: u16::MAX,
+        };
+        let until = if is_reused {
+            Some(complete)
+        } else {
+            self.collected.until
+        };
+        let mut page = Page {
+            messages: messages.iter().take(PAGE_MESSAGES + 1).cloned().collect(),
+            ..Page::default()
+        };
         page.truncate(PAGE_MESSAGES, usize::MAX);
         Some(Page::merge([
             page,
-            Page { until, evicted: std::mem::take(&mut self.collected.evicted), ..Page::default() },
+            Page {
+                until,
+                evicted: std::mem::take(&mut self.collected.evicted),
+                ..Page::default()
+            },
         ]))
     }
 }

@@ -12,33 +12,35 @@
 pub(crate) mod latest;
 pub(crate) mod memory_pages;
 
-use super::channels::subscribe_reply;
-use super::context::{run_incrementally, RequestContext, Caller, Outcome, Result};
-use super::publish::durable::is_in_shared_database;
 use self::memory_pages::MemoryPages;
 use super::Server;
-use crate::cluster::rpc::lists;
-use crate::cluster::rpc::PeerRequest;
+use super::channels::subscribe_reply;
+use super::context::{Caller, Outcome, RequestContext, Result, run_incrementally};
+use super::publish::durable::is_in_shared_database;
+use crate::cluster::rpc::{PeerRequest, lists};
 use crate::rt;
 use crate::services::{
-    message_bytes, database_read_error, GatheredResponses, GatherTargets, GatherOutcome, Lookup, GatherRequest, Page, ReplyTo, DATABASE_SOURCE,
-    DATABASE_TIMEOUT,
+    DATABASE_SOURCE, DATABASE_TIMEOUT, GatherOutcome, GatherRequest, GatherTargets,
+    GatheredResponses, Lookup, Page, ReplyTo, database_read_error, message_bytes,
 };
-use hubbub_hub::{is_server_local, TurnContext, Client, Handler, Hub, Timestamp, Subscription, HandlerAction};
 use hubbub_hub::quota::memory;
-use hubbub_shared::message::cursor::Cursor;
+use hubbub_hub::{
+    Client, Handler, HandlerAction, Hub, Subscription, Timestamp, TurnContext, is_server_local,
+};
 use hubbub_shared::encoding::{MessageRef, Outgoing};
-use hubbub_shared::protocol::event::Message;
-use hubbub_shared::protocol::limits::MAX_REPLAYED_PATTERNS;
+use hubbub_shared::message::cursor::Cursor;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::event::Message;
+use hubbub_shared::protocol::limits::MAX_REPLAYED_PATTERNS;
 use hubbub_store::repository::history;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// How far the id clocks of linked servers may differ, in milliseconds. They synchronize with each heartbeat, once a second.
+/// How far the id clocks of linked servers may differ, in milliseconds. They synchronize with each
+/// heartbeat, once a second.
 const MAX_SKEW_MS: i64 = 5_000;
 /// Number of attempts to read a page before the database is considered unavailable.
 const MAX_ATTEMPTS: usize = 4;
@@ -71,9 +73,10 @@ impl ReplayStart {
     /// epoch.
     pub(super) fn unix_ms(self) -> i64 {
         match self {
-            ReplayStart::After(Cursor { id, position }) | ReplayStart::Exactly(Cursor { id, position }) => {
-                position.map_or(id, |position| id.min(MessageId::durable(position))).unix_ms()
-            }
+            ReplayStart::After(Cursor { id, position })
+            | ReplayStart::Exactly(Cursor { id, position }) => position
+                .map_or(id, |position| id.min(MessageId::durable(position)))
+                .unix_ms(),
             ReplayStart::At(at_ms) => at_ms,
         }
     }
@@ -92,12 +95,23 @@ pub enum ReplayMode {
 /// yet.
 ///
 /// # Errors
-/// `too-many` above [`MAX_REPLAYED_PATTERNS`] wildcards, `not-allowed` if the caller may not read all channels, and `storage` if
-/// durable messages cannot be read.
-pub fn replay(ctx: RequestContext<'_>, subscriptions: Vec<Subscription>, start: ReplayStart, mode: ReplayMode) -> Result<Outcome> {
-    if subscriptions.iter().filter(|subscription| subscription.pattern.has_wildcards()).count() > MAX_REPLAYED_PATTERNS {
+/// `too-many` above [`MAX_REPLAYED_PATTERNS`] wildcards, `not-allowed` if the caller may not read
+/// all channels, and `storage` if durable messages cannot be read.
+pub fn replay(
+    ctx: RequestContext<'_>,
+    subscriptions: Vec<Subscription>,
+    start: ReplayStart,
+    mode: ReplayMode,
+) -> Result<Outcome> {
+    if subscriptions
+        .iter()
+        .filter(|subscription| subscription.pattern.has_wildcards())
+        .count()
+        > MAX_REPLAYED_PATTERNS
+    {
         let message = format!(
-            "since supports at most {MAX_REPLAYED_PATTERNS} wildcard patterns at a time; subscribe to the others separately"
+            "since supports at most {MAX_REPLAYED_PATTERNS} wildcard patterns at a time; \
+             subscribe to the others separately"
         );
         return Err(ProtocolError::new(Code::TooMany, message));
     }
@@ -118,7 +132,8 @@ struct Replay {
     has_skew: bool,
     /// The position up to which durable messages have been sent.
     position: u64,
-    /// This server's position when the current page was requested. Later durable messages are delivered live.
+    /// This server's position when the current page was requested. Later durable messages are
+    /// delivered live.
     delivered: u64,
     /// The database's position at the first read. The replay does not finish before it reaches this
     /// position.
@@ -136,25 +151,46 @@ struct Replay {
     attempts: usize,
     buffer: Option<Arc<ReplayBuffer>>,
     missing: BTreeSet<String>,
-    /// Whether the database was unavailable, so that the durable messages after `position` were not sent.
+    /// Whether the database was unavailable, so that the durable messages after `position` were not
+    /// sent.
     is_lagging: bool,
 }
 
 impl Replay {
-    fn new(subscriptions: Vec<Subscription>, start: ReplayStart, mode: ReplayMode, server: &Server) -> Replay {
+    fn new(
+        subscriptions: Vec<Subscription>,
+        start: ReplayStart,
+        mode: ReplayMode,
+        server: &Server,
+    ) -> Replay {
         let (hub, id) = (&server.hub, start.id());
         let is_peer_id = id.position().is_none() && id.server != hub.channels.history.id(0).server;
-        let may_be_from_peer =
-            matches!(start, ReplayStart::After(_)) && (is_peer_id || server.cluster.peers.has_links());
-        let has_skew = may_be_from_peer && !subscriptions.iter().all(|subscription| is_durable(&subscription.pattern, hub));
+        let may_be_from_peer = matches!(start, ReplayStart::After(_))
+            && (is_peer_id || server.cluster.peers.has_links());
+        let has_skew = may_be_from_peer
+            && !subscriptions
+                .iter()
+                .all(|subscription| is_durable(&subscription.pattern, hub));
 
         let position = match start {
-            ReplayStart::After(Cursor { position: Some(position), .. })
-            | ReplayStart::Exactly(Cursor { position: Some(position), .. }) => position,
+            ReplayStart::After(Cursor {
+                position: Some(position),
+                ..
+            })
+            | ReplayStart::Exactly(Cursor {
+                position: Some(position),
+                ..
+            }) => position,
             ReplayStart::After(_) if id.position().is_none() => {
                 let recorded = hub.channels.tail.lock().position_at(id.hlc);
                 let estimate = rewind(id).hlc;
-                recorded.map_or(estimate, |recorded| if may_be_from_peer { recorded.min(estimate) } else { recorded })
+                recorded.map_or(estimate, |recorded| {
+                    if may_be_from_peer {
+                        recorded.min(estimate)
+                    } else {
+                        recorded
+                    }
+                })
             }
             _ => id.hlc,
         };
@@ -162,7 +198,11 @@ impl Replay {
             subscriptions,
             mode,
             start,
-            gap_cursor: if let ReplayStart::After(cursor) = start { Some(cursor) } else { None },
+            gap_cursor: if let ReplayStart::After(cursor) = start {
+                Some(cursor)
+            } else {
+                None
+            },
             has_skew,
             position,
             delivered: 0,
@@ -191,13 +231,20 @@ impl Replay {
             .and_then(|()| self.step(&client, &mut ctx));
         if result.is_err() {
             for subscription in &self.subscriptions {
-                ctx.server.hub.channels.unsubscribe(&client, &subscription.pattern);
+                ctx.server
+                    .hub
+                    .channels
+                    .unsubscribe(&client, &subscription.pattern);
             }
         }
         result.transpose()
     }
 
-    fn step(&mut self, client: &Arc<Client>, ctx: &mut RequestContext<'_>) -> Result<Option<Outcome>> {
+    fn step(
+        &mut self,
+        client: &Arc<Client>,
+        ctx: &mut RequestContext<'_>,
+    ) -> Result<Option<Outcome>> {
         let hub = &ctx.server.hub;
         loop {
             let response = self.response.lock().take();
@@ -216,7 +263,8 @@ impl Replay {
                 self.attempts = 0;
                 self.missing.extend(missing);
                 self.head = self.head.or(page.head);
-                self.gap_cursor.take_if(|cursor| report_evicted(&page, *cursor, client, hub, ctx.turn));
+                self.gap_cursor
+                    .take_if(|cursor| report_evicted(&page, *cursor, client, hub, ctx.turn));
 
                 if let Some(count) = self.send_page(&page, client, hub, ctx.turn) {
                     // Keep as much of the remainder as memory allows, because the history may drop
@@ -241,8 +289,13 @@ impl Replay {
                     && self.buffer.is_some()
                     && self.switch_to_live(client, hub, ctx.turn)
                 {
-                    let patterns = self.subscriptions.iter().map(|subscription| &subscription.pattern);
-                    return Ok(Some(Outcome::Reply(subscribe_reply(patterns, client, ctx.server, ctx.turn))));
+                    let patterns = self
+                        .subscriptions
+                        .iter()
+                        .map(|subscription| &subscription.pattern);
+                    return Ok(Some(Outcome::Reply(subscribe_reply(
+                        patterns, client, ctx.server, ctx.turn,
+                    ))));
                 } else if page.until.is_none() && self.buffer.is_none() {
                     self.start_buffering(client, ctx.server, ctx.turn)?;
                 }
@@ -262,13 +315,22 @@ impl Replay {
     /// Continues without the database.
     ///
     /// # Errors
-    /// `storage` if durable messages may be missing, and other messages would move the client's cursor past them.
+    /// `storage` if durable messages may be missing, and other messages would move the client's
+    /// cursor past them.
     fn skip_database(&mut self, hub: &Hub) -> Result<()> {
-        let may_be_durable = |subscription: &Subscription| subscription.pattern.has_wildcards() || is_durable(&subscription.pattern, hub);
+        let may_be_durable = |subscription: &Subscription| {
+            subscription.pattern.has_wildcards() || is_durable(&subscription.pattern, hub)
+        };
         if self.position >= self.delivered || !self.subscriptions.iter().any(may_be_durable) {
             return Ok(());
         }
-        if !matches!(self.start, ReplayStart::After(Cursor { position: Some(_), .. })) {
+        if !matches!(
+            self.start,
+            ReplayStart::After(Cursor {
+                position: Some(_),
+                ..
+            })
+        ) {
             return Err(database_read_error());
         }
         self.is_lagging = true;
@@ -277,7 +339,11 @@ impl Replay {
 
     /// Drops the ids that no later page can repeat, unless the buffer may still hold them.
     fn prune_sent(&mut self) {
-        if self.buffer.as_ref().is_none_or(|buffer| buffer.has_overflowed()) {
+        if self
+            .buffer
+            .as_ref()
+            .is_none_or(|buffer| buffer.has_overflowed())
+        {
             self.floor = self.floor.max(rewind(self.after));
             self.sent = self.sent.split_off(&self.floor);
         }
@@ -293,9 +359,12 @@ impl Replay {
         turn: &mut TurnContext,
     ) -> Option<usize> {
         let delivered = self.delivered;
-        let is_live = |message: &Message| message.id.and_then(MessageId::position) > Some(delivered);
+        let is_live =
+            |message: &Message| message.id.and_then(MessageId::position) > Some(delivered);
         let last = page.messages.iter().position(|message| {
-            !is_live(message) && self.send(message, client, hub, turn) && client.outbox.is_backlogged()
+            !is_live(message)
+                && self.send(message, client, hub, turn)
+                && client.outbox.is_backlogged()
         });
         last.map(|index| index + 1)
     }
@@ -304,14 +373,27 @@ impl Replay {
     /// and the peers. Returns early if the turn has to yield.
     fn request_page(&mut self, client: &Arc<Client>, server: &Server, turn: &mut TurnContext) {
         let hub = &server.hub;
-        let patterns: Vec<Pattern> = self.subscriptions.iter().map(|subscription| subscription.pattern.clone()).collect();
+        let patterns: Vec<Pattern> = self
+            .subscriptions
+            .iter()
+            .map(|subscription| subscription.pattern.clone())
+            .collect();
         let hlc = lists::resume_hlc(self.after, hub);
-        let Some(local) = self.local.page_after(&patterns, hlc, hub, &server.services, turn) else { return };
+        let Some(local) = self
+            .local
+            .page_after(&patterns, hlc, hub, &server.services, turn)
+        else {
+            return;
+        };
         self.is_request_pending = true;
         self.delivered = hub.channels.tail.lock().position();
 
         let all_durable = patterns.iter().all(|pattern| is_durable(pattern, hub));
-        let servers = if all_durable { GatherTargets::default() } else { server.cluster.all_targets() };
+        let servers = if all_durable {
+            GatherTargets::default()
+        } else {
+            server.cluster.all_targets()
+        };
         let reads_database = server.services.archive.get().is_some() && !self.is_lagging;
         let lookup = reads_database.then(|| Lookup::After {
             patterns: patterns.clone(),
@@ -327,8 +409,13 @@ impl Replay {
 
         // Each server publishes its own events about all servers, so peers are not queried for
         // those channels.
-        let shared = patterns.iter().filter(|pattern| !is_server_local(pattern.as_str()));
-        let request = PeerRequest::After { patterns: shared.map(Pattern::to_string).collect(), id: self.after };
+        let shared = patterns
+            .iter()
+            .filter(|pattern| !is_server_local(pattern.as_str()));
+        let request = PeerRequest::After {
+            patterns: shared.map(Pattern::to_string).collect(),
+            id: self.after,
+        };
         let json = serde_json::to_string(&request).unwrap_or_default();
         let response = self.response.clone();
         let finish = move |gathered: GatheredResponses<'_>| {
@@ -340,16 +427,37 @@ impl Replay {
         };
         let timeout = request.timeout(server.cluster.peer_timeout);
         let reply_to = ReplyTo::Client(client.clone(), None);
-        let scatter = GatherRequest { query: &json, targets, timeout, reply_to, on_complete: Box::new(finish) };
+        let scatter = GatherRequest {
+            query: &json,
+            targets,
+            timeout,
+            reply_to,
+            on_complete: Box::new(finish),
+        };
         server.services.scatter_gather(hub, scatter, turn);
     }
 
     /// Subscribes the client with a buffer, and rewinds to read what was published just before.
-    fn start_buffering(&mut self, client: &Arc<Client>, server: &Server, turn: &mut TurnContext) -> Result<()> {
+    fn start_buffering(
+        &mut self,
+        client: &Arc<Client>,
+        server: &Server,
+        turn: &mut TurnContext,
+    ) -> Result<()> {
         // If the buffer overflows, the replay reads again instead of disconnecting the client.
-        let buffer = Arc::new(ReplayBuffer { max_bytes: client.outbox.max() / 4, state: Mutex::default() });
-        let buffered = |subscription: &Subscription| Subscription { handler: Some(buffer.clone()), ..subscription.clone() };
-        server.subscribe(client, &self.subscriptions.iter().map(buffered).collect::<Vec<_>>(), turn)?;
+        let buffer = Arc::new(ReplayBuffer {
+            max_bytes: client.outbox.max() / 4,
+            state: Mutex::default(),
+        });
+        let buffered = |subscription: &Subscription| Subscription {
+            handler: Some(buffer.clone()),
+            ..subscription.clone()
+        };
+        server.subscribe(
+            client,
+            &self.subscriptions.iter().map(buffered).collect::<Vec<_>>(),
+            turn,
+        )?;
         server.cluster.peers.replicate_changes(&server.hub, turn);
         self.buffer = Some(buffer);
         self.gap_cursor = None;
@@ -360,7 +468,9 @@ impl Replay {
     /// Flushes the buffer and switches to live delivery. Returns `false` if the buffer overflowed,
     /// in which case more pages must be read.
     fn switch_to_live(&mut self, client: &Arc<Client>, hub: &Hub, turn: &mut TurnContext) -> bool {
-        let Some(buffer) = self.buffer.clone() else { return true };
+        let Some(buffer) = self.buffer.clone() else {
+            return true;
+        };
         // Held throughout, so that the patterns switch at the same position.
         let mut tail = hub.channels.tail.lock();
         if !buffer.close() {
@@ -377,7 +487,8 @@ impl Replay {
                     self.send(&message, client, hub, turn);
                 }
             };
-            hub.channels.remove_handler(client, &subscription.pattern, flush);
+            hub.channels
+                .remove_handler(client, &subscription.pattern, flush);
         }
         self.report_missing(client, hub, turn);
         true
@@ -387,15 +498,25 @@ impl Replay {
     fn report_missing(&self, client: &Arc<Client>, hub: &Hub, turn: &mut TurnContext) {
         if !self.missing.is_empty() {
             let missing: Vec<&str> = self.missing.iter().map(String::as_str).collect();
-            let notice =
-                format!("{} did not answer; its earlier messages may be missing", missing.join(", "));
+            let notice = format!(
+                "{} did not answer; its earlier messages may be missing",
+                missing.join(", ")
+            );
             hub.send(client, &Outgoing::Notice("gap", &notice), 0, turn);
         }
     }
 
     /// Sends a message unless the client has already received it. Returns `true` if it was sent.
-    fn send(&mut self, message: &Message, client: &Arc<Client>, hub: &Hub, turn: &mut TurnContext) -> bool {
-        let Some(id) = message.id else { return false };
+    fn send(
+        &mut self,
+        message: &Message,
+        client: &Arc<Client>,
+        hub: &Hub,
+        turn: &mut TurnContext,
+    ) -> bool {
+        let Some(id) = message.id else {
+            return false;
+        };
         match id.position() {
             Some(position) if self.is_lagging || position <= self.position => return false,
             Some(position) => self.position = position,
@@ -409,15 +530,26 @@ impl Replay {
             }
         }
         // Ids can run ahead of the wall clock, so also filter by timestamp.
-        if matches!(self.start, ReplayStart::At(at_ms) if *message.at < *Timestamp::from_unix_ms(at_ms).as_str()) {
+        if matches!(self.start, ReplayStart::At(at_ms) if *message.at < *Timestamp::from_unix_ms(at_ms).as_str())
+        {
             return false;
         }
 
-        self.gap_cursor = self.gap_cursor.map(|cursor| Cursor::advance(Some(cursor), id));
+        self.gap_cursor = self
+            .gap_cursor
+            .map(|cursor| Cursor::advance(Some(cursor), id));
         let covers = |subscription: &&Subscription| subscription.pattern.matches(&message.channel);
-        let subscription = self.subscriptions.iter().filter(covers).min_by_key(|subscription| subscription.pattern.has_wildcards());
-        let (pattern, number) = subscription.map_or((None, 0), |subscription| (Some(&subscription.pattern), subscription.number));
-        let via = pattern.filter(|pattern| pattern.has_wildcards()).map(Pattern::as_str);
+        let subscription = self
+            .subscriptions
+            .iter()
+            .filter(covers)
+            .min_by_key(|subscription| subscription.pattern.has_wildcards());
+        let (pattern, number) = subscription.map_or((None, 0), |subscription| {
+            (Some(&subscription.pattern), subscription.number)
+        });
+        let via = pattern
+            .filter(|pattern| pattern.has_wildcards())
+            .map(Pattern::as_str);
         deliver(message, via, number, client, hub, turn);
         true
     }
@@ -428,9 +560,15 @@ impl Replay {
 /// A replay tolerates an unavailable database, so protocols that can report errors only before the
 /// first message call this first.
 pub async fn check_database(server: &Server, caller: &Caller) -> Result<()> {
-    let Ok(engine) = server.engine() else { return Ok(()) };
-    let read = engine.store.query(server.tenant_of(caller).id, |sql| history::last_position(sql).map(drop));
-    rt::timeout_at(std::time::Instant::now() + DATABASE_TIMEOUT, read).await.unwrap_or_else(|| Err(database_read_error()))
+    let Ok(engine) = server.engine() else {
+        return Ok(());
+    };
+    let read = engine.store.query(server.tenant_of(caller).id, |sql| {
+        history::last_position(sql).map(drop)
+    });
+    rt::timeout_at(std::time::Instant::now() + DATABASE_TIMEOUT, read)
+        .await
+        .unwrap_or_else(|| Err(database_read_error()))
 }
 
 /// Buffers the live messages of a subscription until the replayed ones have been sent.
@@ -482,7 +620,9 @@ impl Handler for ReplayBuffer {
                 state.messages = Vec::new();
                 break;
             }
-            let Some(message) = Message::from_ref(&message) else { continue };
+            let Some(message) = Message::from_ref(&message) else {
+                continue;
+            };
             let bytes = message_bytes(&message);
             turn.consume_budget(bytes);
             state.bytes += bytes;
@@ -493,20 +633,29 @@ impl Handler for ReplayBuffer {
 }
 
 /// Sends a `gap` notice if retention has deleted messages after `cursor`. Returns `true` if it did.
-fn report_evicted(page: &Page, cursor: Cursor, client: &Arc<Client>, hub: &Hub, turn: &mut TurnContext) -> bool {
+fn report_evicted(
+    page: &Page,
+    cursor: Cursor,
+    client: &Arc<Client>,
+    hub: &Hub,
+    turn: &mut TurnContext,
+) -> bool {
     let channels: BTreeSet<&str> = page
         .evicted
         .iter()
         .filter(|(_, id)| cursor.precedes(*id))
         .map(|(channel, _)| channel.as_str())
         .collect();
-    let Some(first) = channels.first() else { return false };
+    let Some(first) = channels.first() else {
+        return false;
+    };
     let suffix = if channels.len() > 1 {
         format!(" and {} other channels", channels.len() - 1)
     } else {
         String::new()
     };
-    let notice = format!("messages of {first}{suffix} may be missing: they are beyond the retention");
+    let notice =
+        format!("messages of {first}{suffix} may be missing: they are beyond the retention");
     hub.send(client, &Outgoing::Notice("gap", &notice), 0, turn);
     true
 }
@@ -531,8 +680,14 @@ pub(super) fn deliver(
     turn: &mut TurnContext,
 ) {
     let format = client.format();
-    let message = MessageRef { id: message.id.filter(|_| format.has_ids), via, ..message.to_ref() };
-    if turn.write(client, 1, |out| (format.encode_message)(&message, number, out)) {
+    let message = MessageRef {
+        id: message.id.filter(|_| format.has_ids),
+        via,
+        ..message.to_ref()
+    };
+    if turn.write(client, 1, |out| {
+        (format.encode_message)(&message, number, out)
+    }) {
         hub.counters.messages_out.add(1);
     }
 }

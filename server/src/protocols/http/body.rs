@@ -6,9 +6,8 @@ use crate::net::connection_handler::lease_input;
 use crate::rt;
 use bytes::Bytes;
 use http_body_util::BodyExt;
-use hubbub_hub::quota::Lease;
-use hubbub_hub::quota::memory;
 use hubbub_hub::Client;
+use hubbub_hub::quota::{Lease, memory};
 use hyper::body::{Body as _, Incoming};
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -122,17 +121,26 @@ impl Body {
     /// Returns the data of the next frame, which is empty for trailers and at the end of the body.
     async fn next_frame(&mut self) -> Result<Bytes, HttpError> {
         let frame = self.incoming.frame().await.transpose();
-        let frame =
-            frame.map_err(|_| HttpError::new(40000, "truncated request body or malformed chunked encoding"))?;
+        let frame = frame.map_err(|_| {
+            HttpError::new(
+                40000,
+                "truncated request body or malformed chunked encoding",
+            )
+        })?;
         self.is_received = frame.is_none() || self.incoming.is_end_stream();
-        Ok(frame.and_then(|frame| frame.into_data().ok()).unwrap_or_default())
+        Ok(frame
+            .and_then(|frame| frame.into_data().ok())
+            .unwrap_or_default())
     }
 }
 
 /// Fails with 413 if a body of `length` bytes exceeds `max`.
 pub fn check_length(length: usize, max: usize) -> Result<(), HttpError> {
     if length > max {
-        return Err(HttpError::new(41301, format!("request body exceeds the limit of {max} bytes")));
+        return Err(HttpError::new(
+            41301,
+            format!("request body exceeds the limit of {max} bytes"),
+        ));
     }
     Ok(())
 }

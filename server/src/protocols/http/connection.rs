@@ -2,14 +2,14 @@
 //! or switches protocols.
 
 use super::request::MAX_HEAD;
-use super::response::{Response, REPLIES};
-use super::session::{Session, HttpContext, Successor};
+use super::response::{REPLIES, Response};
+use super::session::{HttpContext, Session, Successor};
 use super::transport::{Activity, SharedSocket, Transport};
-use crate::net::connection_handler::{Input, Protocol, TakeoverOutcome, CLOSED_BY_CLIENT};
+use crate::net::connection_handler::{CLOSED_BY_CLIENT, Input, Protocol, TakeoverOutcome};
 use crate::net::writer::{Recipient, Writer};
 use crate::{rt, supervisor};
 use futures::future::{BoxFuture, FutureExt};
-use hubbub_hub::{TurnContext, Client, Pipe, Stream};
+use hubbub_hub::{Client, Pipe, Stream, TurnContext};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use parking_lot::Mutex;
@@ -18,7 +18,7 @@ use std::future::poll_fn;
 use std::net::Shutdown;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{ready, Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 /// The limit on hyper's read buffer, and on the output it buffers before it stops polling a
@@ -42,7 +42,11 @@ impl HttpConnection {
     pub fn new(shared: &Arc<HttpContext>, client: &Arc<Client>) -> HttpConnection {
         let pipe = client.redirect();
         client.set_format(&REPLIES);
-        HttpConnection { shared: shared.clone(), client: client.clone(), pipe: Some(pipe) }
+        HttpConnection {
+            shared: shared.clone(),
+            client: client.clone(),
+            pipe: Some(pipe),
+        }
     }
 }
 
@@ -62,8 +66,12 @@ impl Protocol for HttpConnection {
     ) -> Option<BoxFuture<'static, TakeoverOutcome>> {
         let pipe = self.pipe.take()?;
         let client = &self.client;
-        let transport =
-            Transport::new(writer.hub.clone(), client.clone(), pipe.clone(), std::mem::take(unread));
+        let transport = Transport::new(
+            writer.hub.clone(),
+            client.clone(),
+            pipe.clone(),
+            std::mem::take(unread),
+        );
         let socket = transport.socket.clone();
         let activity = socket.activity.clone();
         let successor = Arc::default();
@@ -105,8 +113,8 @@ impl Protocol for HttpConnection {
 }
 
 struct Service {
-    /// Locked from the start of a request until its [`Completion`](super::session::completion::Completion)
-    /// finishes.
+    /// Locked from the start of a request until its
+    /// [`Completion`](super::session::completion::Completion) finishes.
     session: Arc<futures::lock::Mutex<Session>>,
     activity: Arc<Mutex<Activity>>,
     /// The slot through which a response's completion is handed to the [`Driver`].
@@ -136,7 +144,9 @@ impl hyper::service::Service<hyper::Request<Incoming>> for Service {
             session.is_batched = is_batched;
             let response = session.handle(request).await;
             if let Some(completion) = session.completion.take() {
-                *slot.lock() = Some(Box::pin(async move { session.complete_response(completion).await }));
+                *slot.lock() = Some(Box::pin(async move {
+                    session.complete_response(completion).await
+                }));
             } else if pipeline_index == 0 && session.count_request() {
                 // Let all other ready connections run before responding. Otherwise each client's
                 // next request would interrupt them, at the cost of a context switch.
@@ -170,14 +180,19 @@ struct Driver {
 impl Driver {
     /// Serves requests until the connection closes or a handler stores another protocol in
     /// `successor`.
-    async fn serve(mut self: Box<Self>, successor: Arc<Mutex<Option<Successor>>>) -> TakeoverOutcome {
+    async fn serve(
+        mut self: Box<Self>,
+        successor: Arc<Mutex<Option<Successor>>>,
+    ) -> TakeoverOutcome {
         let outcome = poll_fn(|context| {
             self.client.waker.register(context.waker());
             if !self.client.outbox.is_open() {
                 Pin::new(&mut self.http).graceful_shutdown();
             }
             match self.poll(context, true) {
-                Poll::Pending if matches!(*successor.lock(), Some(Successor::Body(_))) => Poll::Ready(None),
+                Poll::Pending if matches!(*successor.lock(), Some(Successor::Body(_))) => {
+                    Poll::Ready(None)
+                }
                 polled => polled.map(Some),
             }
         });
@@ -189,9 +204,10 @@ impl Driver {
                 // hyper does not read while it sends a response, so the new protocol detects the
                 // disconnect.
                 rt::spawn(async move {
-                    let result =
-                        supervisor::isolate_task(poll_fn(|context| self.poll(context, false).map(Some)))
-                            .await;
+                    let result = supervisor::isolate_task(poll_fn(|context| {
+                        self.poll(context, false).map(Some)
+                    }))
+                    .await;
                     self.close(result.unwrap_or(Err("internal error")));
                     // The protocol may be waiting for the pipe to drain.
                     self.client.outbox.fail();
@@ -210,7 +226,11 @@ impl Driver {
     }
 
     /// Polls the connection until it ends. The error is the close reason to record for the client.
-    fn poll(&mut self, context: &mut Context<'_>, enforce_idle_timeout: bool) -> Poll<Result<(), &'static str>> {
+    fn poll(
+        &mut self,
+        context: &mut Context<'_>,
+        enforce_idle_timeout: bool,
+    ) -> Poll<Result<(), &'static str>> {
         if self.result.is_none() {
             match self.http.poll_unpin(context) {
                 Poll::Ready(result) => self.result = Some(result),
@@ -218,7 +238,11 @@ impl Driver {
             }
         }
 
-        let is_drained = self.socket.poll_drain(context).map_err(|_| "connection reset")?.is_ready();
+        let is_drained = self
+            .socket
+            .poll_drain(context)
+            .map_err(|_| "connection reset")?
+            .is_ready();
         let Some(result) = self.result.take_if(|_| is_drained) else {
             return self.poll_timeout(context, enforce_idle_timeout);
         };
@@ -226,7 +250,9 @@ impl Driver {
         Poll::Ready(match (result, self.activity.lock().failure) {
             (_, Some(failure)) => Err(failure),
             // After a parse error, hyper has already sent an error response.
-            (Err(error), _) if !error.is_parse() && !error.is_incomplete_message() => Err("connection reset"),
+            (Err(error), _) if !error.is_parse() && !error.is_incomplete_message() => {
+                Err("connection reset")
+            }
             _ => Ok(()),
         })
     }
@@ -236,7 +262,8 @@ impl Driver {
         if self.completion.is_none() {
             self.completion = self.next_completion.lock().take();
         }
-        self.completion.take_if(|completion| completion.poll_unpin(context).is_ready());
+        self.completion
+            .take_if(|completion| completion.poll_unpin(context).is_ready());
     }
 
     /// Resolves when the client has read nothing for `--stall-timeout` or has sent no request for
@@ -248,13 +275,21 @@ impl Driver {
     ) -> Poll<Result<(), &'static str>> {
         let limits = &self.writer.hub.limits;
         loop {
-            let Activity { mut last_progress, is_write_blocked, .. } = *self.activity.lock();
+            let Activity {
+                mut last_progress,
+                is_write_blocked,
+                ..
+            } = *self.activity.lock();
             if is_write_blocked && !self.client.outbox.is_open() {
                 last_progress = *self.closed_at.get_or_insert(last_progress);
             }
-            let timeout_s = if is_write_blocked { limits.stall_timeout_s } else { limits.idle_timeout_s };
-            let deadline =
-                (is_write_blocked || enforce_idle_timeout).then(|| last_progress + Duration::from_secs(timeout_s));
+            let timeout_s = if is_write_blocked {
+                limits.stall_timeout_s
+            } else {
+                limits.idle_timeout_s
+            };
+            let deadline = (is_write_blocked || enforce_idle_timeout)
+                .then(|| last_progress + Duration::from_secs(timeout_s));
             ready!(self.timer.poll(deadline, context));
 
             if is_write_blocked {
@@ -274,7 +309,11 @@ impl Driver {
     fn close(&self, result: Result<(), &'static str>) -> &'static str {
         self.pipe.shutdown(Shutdown::Both);
         if let Some(stream) = self.client.stream() {
-            stream.shutdown(if result.is_ok() { Shutdown::Write } else { Shutdown::Both });
+            stream.shutdown(if result.is_ok() {
+                Shutdown::Write
+            } else {
+                Shutdown::Both
+            });
         }
         result.err().unwrap_or(CLOSED_BY_CLIENT)
     }

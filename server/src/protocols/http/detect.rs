@@ -7,7 +7,7 @@
 use super::{HttpConnection, HttpContext};
 use crate::net::connection_handler::{Detection, Input, Protocol};
 use crate::operations::Server;
-use hubbub_hub::{TurnContext, Client, CloseReason};
+use hubbub_hub::{Client, CloseReason, TurnContext};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use std::sync::Arc;
 
@@ -25,7 +25,12 @@ pub fn detect(shared: &Arc<HttpContext>, client: &Arc<Client>, bytes: &[u8]) -> 
 
 /// Like [`detect`], but rejects the request. Used on ports that do not serve HTTP.
 pub fn detect_and_reject(server: &Arc<Server>, client: &Arc<Client>, bytes: &[u8]) -> Detection {
-    detect_with(bytes, || Box::new(RejectedRequest { server: server.clone(), client: client.clone() }))
+    detect_with(bytes, || {
+        Box::new(RejectedRequest {
+            server: server.clone(),
+            client: client.clone(),
+        })
+    })
 }
 
 fn detect_with(bytes: &[u8], start: impl FnOnce() -> Box<dyn Protocol>) -> Detection {
@@ -38,9 +43,12 @@ fn detect_with(bytes: &[u8], start: impl FnOnce() -> Box<dyn Protocol>) -> Detec
 
 impl Protocol for RejectedRequest {
     fn on_data(&mut self, turn: &mut TurnContext, input: Input<'_>) -> usize {
-        self.client.set_close_frame(rejection_response(input.unread()));
+        self.client
+            .set_close_frame(rejection_response(input.unread()));
         let error = ProtocolError::new(Code::BadCommand, "HTTP request on a legacy protocol port");
-        self.server.hub.close(&self.client, CloseReason::Error(error), turn);
+        self.server
+            .hub
+            .close(&self.client, CloseReason::Error(error), turn);
         input.unread().len()
     }
 
@@ -61,8 +69,9 @@ enum FirstLine {
 }
 
 /// The standard HTTP methods, which are recognized even if the target is not a path.
-const METHODS: [&[u8]; 10] =
-    [b"GET", b"HEAD", b"POST", b"PUT", b"DELETE", b"CONNECT", b"OPTIONS", b"TRACE", b"PATCH", b"PRI"];
+const METHODS: [&[u8]; 10] = [
+    b"GET", b"HEAD", b"POST", b"PUT", b"DELETE", b"CONNECT", b"OPTIONS", b"TRACE", b"PATCH", b"PRI",
+];
 /// The maximum length of an incomplete request line to wait for. Browsers send up to 2 MB, but
 /// servers typically accept 8 KiB.
 const MAX_REQUEST_LINE: usize = 16 << 10;
@@ -103,9 +112,16 @@ fn rejection_response(request: &[u8]) -> Box<[u8]> {
     let text =
         "This Hubbub port serves a legacy protocol. Send HTTP requests to the hub's client port.\n";
     // A response to HEAD has a `Content-Length` but no body.
-    let body = if request.trim_ascii_start().starts_with(b"HEAD ") { "" } else { text };
-    let head = "HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain; charset=utf-8\r\nConnection: close\r\n";
-    format!("{head}Content-Length: {}\r\n\r\n{body}", text.len()).into_bytes().into()
+    let body = if request.trim_ascii_start().starts_with(b"HEAD ") {
+        ""
+    } else {
+        text
+    };
+    let head = "HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain; charset=utf-8\r\nConnection: \
+         close\r\n";
+    format!("{head}Content-Length: {}\r\n\r\n{body}", text.len())
+        .into_bytes()
+        .into()
 }
 
 #[cfg(test)]
@@ -126,12 +142,20 @@ mod tests {
             "\r\nGET / HTTP/1.1\r\n",
             "GET  /  HTTP/1.1 \r\n",
         ] {
-            assert_eq!(classify_first_line(line.as_bytes()), FirstLine::Http, "{line:?}");
+            assert_eq!(
+                classify_first_line(line.as_bytes()),
+                FirstLine::Http,
+                "{line:?}"
+            );
             // Every prefix that stops before the newline is incomplete.
-            let end = line.trim_start().find('\n').unwrap_or_default() + line.len() - line.trim_start().len();
+            let end = line.trim_start().find('\n').unwrap_or_default() + line.len()
+                - line.trim_start().len();
             for split in 0..end {
                 let actual = classify_first_line(&line.as_bytes()[..split]);
-                assert!(actual == FirstLine::Incomplete, "{line:?} {split} {actual:?}");
+                assert!(
+                    actual == FirstLine::Incomplete,
+                    "{line:?} {split} {actual:?}"
+                );
             }
         }
     }
@@ -153,7 +177,11 @@ mod tests {
             "{\"op\":\"ping\"}",
             "\0\0\0\u{2}{}",
         ] {
-            assert_eq!(classify_first_line(line.as_bytes()), FirstLine::Other, "{line:?}");
+            assert_eq!(
+                classify_first_line(line.as_bytes()),
+                FirstLine::Other,
+                "{line:?}"
+            );
         }
     }
 }

@@ -30,7 +30,11 @@ pub struct HttpError {
 
 impl HttpError {
     pub fn new(code: u32, message: impl Into<Cow<'static, str>>) -> HttpError {
-        HttpError { code, message: message.into(), retry_after_s: None }
+        HttpError {
+            code,
+            message: message.into(),
+            retry_after_s: None,
+        }
     }
 
     /// Returns the HTTP status code.
@@ -40,7 +44,11 @@ impl HttpError {
 
     /// Serializes the response body, with a trailing newline.
     pub fn to_json(&self) -> Vec<u8> {
-        let body = ErrorBody { code: self.code, http: self.status(), error: &self.message };
+        let body = ErrorBody {
+            code: self.code,
+            http: self.status(),
+            error: &self.message,
+        };
         let mut out = serde_json::to_vec(&body).expect("plain fields serialize to JSON");
         out.push(b'\n');
         out
@@ -55,7 +63,9 @@ impl From<&ProtocolError> for HttpError {
             Code::NotUtf8 => 40011,
             Code::BadJson | Code::TooDeep => 40024,
             Code::NotAllowed => 40301,
-            Code::BadCommand | Code::NoSuchClient | Code::NoSuchChannel | Code::NoSuchService => 40401,
+            Code::BadCommand | Code::NoSuchClient | Code::NoSuchChannel | Code::NoSuchService => {
+                40401
+            }
             Code::NameTaken | Code::Ambiguous => 40901,
             Code::TooLarge => 41301,
             Code::TooMany => 42903,
@@ -66,7 +76,11 @@ impl From<&ProtocolError> for HttpError {
             Code::Storage => 50701,
         };
         let retry_after_s = error.retry_ms.map(|ms| ms.div_ceil(1000));
-        HttpError { code, message: error.message.clone(), retry_after_s }
+        HttpError {
+            code,
+            message: error.message.clone(),
+            retry_after_s,
+        }
     }
 }
 

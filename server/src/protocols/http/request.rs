@@ -1,7 +1,7 @@
 //! Accessors for a request head: its path, headers and query parameters.
 
 use super::error::HttpError;
-use base64::prelude::{Engine, BASE64_STANDARD};
+use base64::prelude::{BASE64_STANDARD, Engine};
 use hubbub_shared::encoding::json::StringTracker;
 use hubbub_shared::encoding::lossy;
 use hyper::http::request::Parts;
@@ -37,11 +37,22 @@ impl<'a> Request<'a> {
     pub fn new(parts: &'a Parts) -> Result<Request<'a>, HttpError> {
         let query = parts.uri.query().unwrap_or_default();
         if query.split('&').nth(MAX_PARAMETERS).is_some() {
-            return Err(HttpError::new(40000, format!("a query may have at most {MAX_PARAMETERS} parameters")));
+            return Err(HttpError::new(
+                40000,
+                format!("a query may have at most {MAX_PARAMETERS} parameters"),
+            ));
         }
-        let headers: Vec<_> =
-            parts.headers.iter().map(|(name, value)| (name.as_str(), value.as_bytes())).collect();
-        let values_of = |header| headers.iter().filter(move |(name, _)| *name == header).map(|(_, value)| *value);
+        let headers: Vec<_> = parts
+            .headers
+            .iter()
+            .map(|(name, value)| (name.as_str(), value.as_bytes()))
+            .collect();
+        let values_of = |header| {
+            headers
+                .iter()
+                .filter(move |(name, _)| *name == header)
+                .map(|(_, value)| *value)
+        };
 
         // RFC 9112, section 3.2.
         let host_count = values_of("host").count();
@@ -51,18 +62,41 @@ impl<'a> Request<'a> {
         }
         // hyper decodes chunked encoding but ignores any coding listed before it.
         let mut codings = values_of("transfer-encoding");
-        if codings.next().is_some_and(|coding| !coding.eq_ignore_ascii_case(b"chunked"))
+        if codings
+            .next()
+            .is_some_and(|coding| !coding.eq_ignore_ascii_case(b"chunked"))
             || codings.next().is_some()
         {
-            return Err(HttpError::new(40000, "unsupported Transfer-Encoding; expected chunked"));
+            return Err(HttpError::new(
+                40000,
+                "unsupported Transfer-Encoding; expected chunked",
+            ));
         }
         drop(codings);
 
-        let decode = |segment: &'a str| percent_encoding::percent_decode_str(segment).decode_utf8_lossy();
-        let path = parts.uri.path().split('/').filter(|segment| !segment.is_empty()).map(decode).collect();
+        let decode =
+            |segment: &'a str| percent_encoding::percent_decode_str(segment).decode_utf8_lossy();
+        let path = parts
+            .uri
+            .path()
+            .split('/')
+            .filter(|segment| !segment.is_empty())
+            .map(decode)
+            .collect();
         let is_head = parts.method == Method::HEAD;
-        let method = if is_head { "GET" } else { parts.method.as_str() };
-        Ok(Request { method, is_head, is_http_10, path, query, headers })
+        let method = if is_head {
+            "GET"
+        } else {
+            parts.method.as_str()
+        };
+        Ok(Request {
+            method,
+            is_head,
+            is_http_10,
+            path,
+            query,
+            headers,
+        })
     }
 
     /// Builds a request from a `METHOD TARGET` line followed by header lines.
@@ -70,7 +104,10 @@ impl<'a> Request<'a> {
     pub fn parse(text: &str) -> Request<'static> {
         let mut lines = text.lines().filter(|line| !line.is_empty());
         let request_line: Vec<_> = lines.next().expect("a request line").split(' ').collect();
-        let mut builder = hyper::Request::builder().method(request_line[0]).uri(request_line[1]).version(Version::HTTP_10);
+        let mut builder = hyper::Request::builder()
+            .method(request_line[0])
+            .uri(request_line[1])
+            .version(Version::HTTP_10);
         for (name, value) in lines.filter_map(|line| line.split_once(':')) {
             builder = builder.header(name, value.trim());
         }
@@ -80,7 +117,8 @@ impl<'a> Request<'a> {
 
     /// Returns `true` if the request asks for an upgrade to WebSocket.
     pub fn is_websocket_upgrade(&self) -> bool {
-        self.header("upgrade").is_some_and(|text| text.eq_ignore_ascii_case("websocket"))
+        self.header("upgrade")
+            .is_some_and(|text| text.eq_ignore_ascii_case("websocket"))
     }
 
     /// Returns `true` for `PUT /v1/file`, which stores a file without publishing a message.
@@ -90,7 +128,10 @@ impl<'a> Request<'a> {
 
     /// Returns the trimmed value of the first header called `name`, if it is valid UTF-8.
     pub fn header(&self, name: &str) -> Option<&'a str> {
-        let (_, value) = self.headers.iter().find(|(candidate, _)| candidate.eq_ignore_ascii_case(name))?;
+        let (_, value) = self
+            .headers
+            .iter()
+            .find(|(candidate, _)| candidate.eq_ignore_ascii_case(name))?;
         std::str::from_utf8(value).ok().map(str::trim)
     }
 
@@ -101,7 +142,10 @@ impl<'a> Request<'a> {
 
     /// Like [`Request::header`], but returns the last occurrence.
     pub fn last_header(&self, name: &str) -> Option<&'a str> {
-        let (_, value) = self.headers.iter().rfind(|(candidate, _)| candidate.eq_ignore_ascii_case(name))?;
+        let (_, value) = self
+            .headers
+            .iter()
+            .rfind(|(candidate, _)| candidate.eq_ignore_ascii_case(name))?;
         std::str::from_utf8(value).ok().map(str::trim)
     }
 
@@ -109,10 +153,16 @@ impl<'a> Request<'a> {
     /// query string.
     pub fn parameter(&self, names: &[&str]) -> Option<Cow<'a, str>> {
         let header = |name: &&str| {
-            let (_, value) = self.headers.iter().find(|(candidate, _)| candidate.eq_ignore_ascii_case(name))?;
+            let (_, value) = self
+                .headers
+                .iter()
+                .find(|(candidate, _)| candidate.eq_ignore_ascii_case(name))?;
             Some(decode_header(value)).filter(|text| !text.is_empty())
         };
-        names.iter().find_map(header).or_else(|| self.query_parameter(names))
+        names
+            .iter()
+            .find_map(header)
+            .or_else(|| self.query_parameter(names))
     }
 
     /// Returns the priority parameter, ignoring the unrelated `Priority` header that browsers and
@@ -121,7 +171,10 @@ impl<'a> Request<'a> {
         let is_rfc_9218 = |text: &Cow<'_, str>| text.contains("u=") || text.trim() == "i";
         let names = ["x-priority", "priority", "prio", "p"];
         let in_header = names.iter().find_map(|name| {
-            let (_, value) = self.headers.iter().find(|(candidate, _)| candidate.eq_ignore_ascii_case(name))?;
+            let (_, value) = self
+                .headers
+                .iter()
+                .find(|(candidate, _)| candidate.eq_ignore_ascii_case(name))?;
             Some(decode_header(value)).filter(|text| !text.is_empty() && !is_rfc_9218(text))
         });
         in_header.or_else(|| self.query_parameter(&names))
@@ -162,14 +215,19 @@ pub fn check_json_size(body: &[u8]) -> Result<(), HttpError> {
         _ => 0,
     };
     if body.iter().map(cost).sum::<usize>() > MAX_JSON_TREE {
-        return Err(HttpError::new(41303, "the JSON body has too many values; send fewer at a time"));
+        return Err(HttpError::new(
+            41303,
+            "the JSON body has too many values; send fewer at a time",
+        ));
     }
     Ok(())
 }
 
 /// Returns `true` for `1`, `yes`, `true` and `on`, ignoring case.
 pub fn is_truthy(text: &str) -> bool {
-    ["1", "yes", "true", "on"].iter().any(|truthy| text.eq_ignore_ascii_case(truthy))
+    ["1", "yes", "true", "on"]
+        .iter()
+        .any(|truthy| text.eq_ignore_ascii_case(truthy))
 }
 
 /// Decodes a header value sent as UTF-8, Latin-1 or RFC 2047 encoded words.
@@ -203,11 +261,16 @@ fn decode_header(value: &[u8]) -> Cow<'_, str> {
 fn decode_encoded_word(text: &str) -> Option<(String, usize)> {
     let mut parts = text[2..].splitn(3, '?');
     let (charset, coding, rest) = (parts.next()?, parts.next()?, parts.next()?);
-    let (encoded, _) = rest.split_once('?').filter(|(_, after)| after.starts_with('='))?;
+    let (encoded, _) = rest
+        .split_once('?')
+        .filter(|(_, after)| after.starts_with('='))?;
     let bytes = match coding {
         "b" | "B" => BASE64_STANDARD.decode(encoded).ok()?,
         "q" | "Q" => {
-            let spaced = encoded.replace('_', " ").replace('%', "%25").replace('=', "%");
+            let spaced = encoded
+                .replace('_', " ")
+                .replace('%', "%25")
+                .replace('=', "%");
             percent_encoding::percent_decode_str(&spaced).collect()
         }
         _ => return None,
@@ -216,9 +279,16 @@ fn decode_encoded_word(text: &str) -> Option<(String, usize)> {
     let text = match String::from_utf8(bytes) {
         Ok(text) if !is_latin => text,
         Ok(text) => text.bytes().map(char::from).collect(),
-        Err(error) => error.as_bytes().iter().map(|byte| char::from(*byte)).collect(),
+        Err(error) => error
+            .as_bytes()
+            .iter()
+            .map(|byte| char::from(*byte))
+            .collect(),
     };
-    Some((text, 2 + charset.len() + 1 + coding.len() + 1 + encoded.len() + 2))
+    Some((
+        text,
+        2 + charset.len() + 1 + coding.len() + 1 + encoded.len() + 2,
+    ))
 }
 
 #[cfg(test)]
@@ -228,19 +298,35 @@ mod tests {
 
     #[test]
     fn parameters_are_read_from_headers_and_query() {
-        let request =
-            Request::parse("PUT /ops/a%2Fb?title=disk+full&p= HTTP/1.1\r\nTags:\r\nX-Priority: high\r\n\r\n");
-        assert_eq!((request.method, &request.path[..]), ("PUT", &["ops".into(), "a/b".into()][..]));
-        assert_eq!(request.parameter(&["x-title", "title"]).as_deref(), Some("disk full"));
-        assert_eq!(request.parameter(&["x-priority", "p"]).as_deref(), Some("high"));
-        assert_eq!((request.parameter(&["p"]), request.parameter(&["tags"])), (None, None));
+        let request = Request::parse(
+            "PUT /ops/a%2Fb?title=disk+full&p= HTTP/1.1\r\nTags:\r\nX-Priority: high\r\n\r\n",
+        );
+        assert_eq!(
+            (request.method, &request.path[..]),
+            ("PUT", &["ops".into(), "a/b".into()][..])
+        );
+        assert_eq!(
+            request.parameter(&["x-title", "title"]).as_deref(),
+            Some("disk full")
+        );
+        assert_eq!(
+            request.parameter(&["x-priority", "p"]).as_deref(),
+            Some("high")
+        );
+        assert_eq!(
+            (request.parameter(&["p"]), request.parameter(&["tags"])),
+            (None, None)
+        );
     }
 
     #[test]
     fn headers_decode_utf8_latin1_and_encoded_words() {
         assert_eq!(decode_header("Tür".as_bytes()), "Tür");
         assert_eq!(decode_header(b"T\xfcr"), "Tür");
-        assert_eq!(decode_header(b"=?utf-8?B?VMO8cg==?= =?UTF-8?q?_=C3=BC?= =?x"), "Tür ü =?x");
+        assert_eq!(
+            decode_header(b"=?utf-8?B?VMO8cg==?= =?UTF-8?q?_=C3=BC?= =?x"),
+            "Tür ü =?x"
+        );
         assert_eq!(decode_header(b"a =?iso-8859-1?q?=FC?= b"), "a ü b");
     }
 

@@ -1,18 +1,18 @@
 //! Response builders, and the conversion of command replies to HTTP responses.
 
-use crate::protocols::ntfy::message;
 use super::error::HttpError;
+use crate::protocols::ntfy::message;
 use bytes::{Buf, BufMut, Bytes};
 use futures::{Stream, TryStreamExt};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full, StreamBody};
 use hubbub_hub::{Format, Now};
-use hubbub_shared::encoding::{json, Outgoing};
+use hubbub_shared::encoding::{Outgoing, json};
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::protocol::reply::{PublishedReply, Reply};
+use hyper::StatusCode;
 use hyper::body::Frame;
 use hyper::header::{self, HeaderValue, IntoHeaderName};
-use hyper::StatusCode;
 use serde::Serialize;
 use std::io;
 
@@ -39,7 +39,8 @@ pub trait ResponseExt: Sized {
     /// Sets a header to a static value.
     fn with_header(self, name: impl IntoHeaderName, value: &'static str) -> Self;
     /// Sets a header, or does nothing if the value contains control characters.
-    fn with_header_value(self, name: impl IntoHeaderName, value: impl TryInto<HeaderValue>) -> Self;
+    fn with_header_value(self, name: impl IntoHeaderName, value: impl TryInto<HeaderValue>)
+    -> Self;
 }
 
 impl ResponseExt for Response {
@@ -52,7 +53,11 @@ impl ResponseExt for Response {
         self.with_header_value(name, HeaderValue::from_static(value))
     }
 
-    fn with_header_value(mut self, name: impl IntoHeaderName, value: impl TryInto<HeaderValue>) -> Response {
+    fn with_header_value(
+        mut self,
+        name: impl IntoHeaderName,
+        value: impl TryInto<HeaderValue>,
+    ) -> Response {
         if let Ok(value) = value.try_into() {
             self.headers_mut().insert(name, value);
         }
@@ -90,18 +95,26 @@ pub fn stream(
 
 /// Returns an error response.
 pub fn error(error: &HttpError) -> Response {
-    with_status_and_headers(ok(JSON, error.to_json()), error.status() as u16, error.retry_after_s)
+    with_status_and_headers(
+        ok(JSON, error.to_json()),
+        error.status() as u16,
+        error.retry_after_s,
+    )
 }
 
 /// Sets the status and the headers that accompany it, such as `Allow` or `Retry-After`.
-fn with_status_and_headers(response: Response, status: u16, retry_after_s: Option<u64>) -> Response {
+fn with_status_and_headers(
+    response: Response,
+    status: u16,
+    retry_after_s: Option<u64>,
+) -> Response {
     let status = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let response = response.with_status(status);
     match (status, retry_after_s) {
         (StatusCode::METHOD_NOT_ALLOWED, _) => response.with_header(header::ALLOW, "POST, PUT"),
-        (StatusCode::UPGRADE_REQUIRED, _) => {
-            response.with_header(header::UPGRADE, "websocket").with_header(header::SEC_WEBSOCKET_VERSION, "13")
-        }
+        (StatusCode::UPGRADE_REQUIRED, _) => response
+            .with_header(header::UPGRADE, "websocket")
+            .with_header(header::SEC_WEBSOCKET_VERSION, "13"),
         (_, Some(seconds)) => response.with_header_value(header::RETRY_AFTER, seconds),
         _ => response,
     }
@@ -116,7 +129,11 @@ pub fn decode_reply(bytes: &mut Vec<u8>) -> Option<Response> {
         return None;
     }
     let response = ok(JSON, Bytes::from(std::mem::take(bytes)).slice(body));
-    Some(with_status_and_headers(response, status, (retry_after_s != NO_RETRY).then_some(retry_after_s)))
+    Some(with_status_and_headers(
+        response,
+        status,
+        (retry_after_s != NO_RETRY).then_some(retry_after_s),
+    ))
 }
 
 fn encode_reply(outgoing: &Outgoing<'_>, out: &mut Vec<u8>) {
@@ -143,7 +160,15 @@ fn encode_reply(outgoing: &Outgoing<'_>, out: &mut Vec<u8>) {
         Outgoing::Ok(None, reply) => push_json(reply, out),
         Outgoing::Published(None, _, published) => {
             let (origin, seq, id) = (published.origin.to_owned(), published.seq, published.id);
-            push_json(&PublishedReply { origin, seq, id, subscribers: published.subscribers }, out);
+            push_json(
+                &PublishedReply {
+                    origin,
+                    seq,
+                    id,
+                    subscribers: published.subscribers,
+                },
+                out,
+            );
         }
         Outgoing::Response(_, _, payload) => {
             out.extend_from_slice(br#"{"data":"#);

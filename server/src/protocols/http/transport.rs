@@ -1,6 +1,6 @@
 //! Adapts a client's socket to hyper's I/O traits.
 
-use crate::net::connection_handler::{take_read_buffer, classify_read_error, return_read_buffer};
+use crate::net::connection_handler::{classify_read_error, return_read_buffer, take_read_buffer};
 use crate::net::writer::Recipient;
 use bytes::{Buf, Bytes};
 use hubbub_hub::{Client, Hub, Pipe, Stream};
@@ -10,7 +10,7 @@ use std::io::{self, ErrorKind, IoSlice};
 use std::net::Shutdown;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{ready, Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
 /// The maximum bytes of pipelined responses coalesced into one write: about sixty publish replies.
@@ -70,7 +70,13 @@ impl Transport {
         let unread = escape_target(&unread).unwrap_or(unread).into();
         let activity = Arc::new(Mutex::new(activity));
         Transport {
-            socket: Arc::new(SharedSocket { hub, client, pipe, activity, coalesced: Mutex::default() }),
+            socket: Arc::new(SharedSocket {
+                hub,
+                client,
+                pipe,
+                activity,
+                coalesced: Mutex::default(),
+            }),
             unread,
         }
     }
@@ -83,7 +89,10 @@ impl Transport {
 
         let mut activity = self.socket.activity.lock();
         activity.requests_since_read = 0;
-        let escaped = activity.awaits_head.then(|| escape_target(&received)).flatten();
+        let escaped = activity
+            .awaits_head
+            .then(|| escape_target(&received))
+            .flatten();
         let bytes = escaped.as_deref().unwrap_or(&received);
         let (fitting, excess) = bytes.split_at(bytes.len().min(buffer.remaining()));
         buffer.put_slice(fitting);
@@ -117,7 +126,9 @@ impl SharedSocket {
         let is_pipelined = self.activity.lock().requests_since_read > 1;
         let mut coalesced = self.coalesced.lock();
         let length = slices.iter().map(|slice| slice.len()).sum();
-        if !is_pipelined && coalesced.bytes.is_empty() || coalesced.bytes.len() + length > MAX_COALESCED {
+        if !is_pipelined && coalesced.bytes.is_empty()
+            || coalesced.bytes.len() + length > MAX_COALESCED
+        {
             return None;
         }
         for slice in slices {
@@ -127,7 +138,11 @@ impl SharedSocket {
         Some(length)
     }
 
-    fn poll_write(&self, context: &mut Context<'_>, slices: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        &self,
+        context: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
         let written = ready!(self.poll_with(context, |stream| stream.try_write(slices)))?;
         self.activity.lock().last_progress = Instant::now();
         self.hub.counters.bytes_out.add(written as u64);
@@ -144,7 +159,9 @@ impl SharedSocket {
     }
 
     fn stream(&self) -> io::Result<&dyn Stream> {
-        self.client.stream().ok_or_else(|| ErrorKind::NotConnected.into())
+        self.client
+            .stream()
+            .ok_or_else(|| ErrorKind::NotConnected.into())
     }
 
     /// Retries `write` until it no longer returns `WouldBlock`, recording progress for the stall
@@ -158,7 +175,9 @@ impl SharedSocket {
         loop {
             let sent_before = stream.bytes_sent();
             let result = write(stream);
-            let is_blocked = result.as_ref().is_err_and(|error| error.kind() == ErrorKind::WouldBlock);
+            let is_blocked = result
+                .as_ref()
+                .is_err_and(|error| error.kind() == ErrorKind::WouldBlock);
             let mut activity = self.activity.lock();
             if stream.bytes_sent() != sent_before || is_blocked && !activity.is_write_blocked {
                 activity.last_progress = Instant::now();
@@ -196,7 +215,9 @@ impl Read for Transport {
         loop {
             // Wait for the reactor before every read, so that other connections are not starved.
             ready!(self.socket.stream()?.poll_readable(context));
-            let Err(error) = self.try_read(&mut buffer) else { return Poll::Ready(Ok(())) };
+            let Err(error) = self.try_read(&mut buffer) else {
+                return Poll::Ready(Ok(()));
+            };
             if let Some(failure) = classify_read_error(&error, &self.socket.client) {
                 self.socket.activity.lock().failure = Some(failure);
                 return Poll::Ready(Err(error));
@@ -206,7 +227,11 @@ impl Read for Transport {
 }
 
 impl Write for Transport {
-    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         self.poll_write_vectored(context, &[IoSlice::new(bytes)])
     }
 
@@ -235,7 +260,11 @@ impl Write for Transport {
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.socket.poll_drain(context))?;
-        Poll::Ready(self.socket.stream().map(|stream| stream.shutdown(Shutdown::Write)))
+        Poll::Ready(
+            self.socket
+                .stream()
+                .map(|stream| stream.shutdown(Shutdown::Write)),
+        )
     }
 }
 
@@ -273,12 +302,16 @@ mod tests {
 
     #[test]
     fn only_request_target_is_escaped() {
-        let escaped = escape_target(b"GET /a.>/json?t=\"\xfc#\" HTTP/1.1\r\nTitle: \"x\"\r\n\r\n<b>");
+        let escaped =
+            escape_target(b"GET /a.>/json?t=\"\xfc#\" HTTP/1.1\r\nTitle: \"x\"\r\n\r\n<b>");
         let expected = b"GET /a.%3E/json?t=%22%FC%23%22 HTTP/1.1\r\nTitle: \"x\"\r\n\r\n<b>";
         assert_eq!(escaped.as_deref(), Some(&expected[..]));
-        for unchanged in
-            ["GET /a HTTP/1.1\r\nTitle: \"x\"\r\n", "Title: \"x\" HTTP/1.1\r\n", "GET /\"", "\"\n"]
-        {
+        for unchanged in [
+            "GET /a HTTP/1.1\r\nTitle: \"x\"\r\n",
+            "Title: \"x\" HTTP/1.1\r\n",
+            "GET /\"",
+            "\"\n",
+        ] {
             assert_eq!(escape_target(unchanged.as_bytes()), None, "{unchanged:?}");
         }
     }

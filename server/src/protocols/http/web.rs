@@ -3,16 +3,17 @@
 use super::request::Request;
 use super::response::{self, Response, ResponseExt};
 use crate::rt;
-use flate2::write::GzEncoder;
 use flate2::Compression;
-use hyper::{header, StatusCode};
+use flate2::write::GzEncoder;
+use hyper::{StatusCode, header};
 use std::hash::BuildHasher;
 use std::io::Write;
 use std::sync::{LazyLock, OnceLock};
 
 /// Blocks all cross-origin resources except images in messages.
-const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
-    img-src 'self' http: https:; manifest-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self' \
+     http: https:; manifest-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors \
+     'none'";
 
 macro_rules! files {
     ($($name:literal)*) => {
@@ -43,8 +44,12 @@ files! {
 
 /// The entity tag shared by all files, without the `W/` prefix. It is sent as a weak tag because it
 /// covers both content encodings.
-static ETAG: LazyLock<String> =
-    LazyLock::new(|| format!("\"{:x}\"", foldhash::fast::FixedState::default().hash_one(FILES)));
+static ETAG: LazyLock<String> = LazyLock::new(|| {
+    format!(
+        "\"{:x}\"",
+        foldhash::fast::FixedState::default().hash_one(FILES)
+    )
+});
 /// The gzip-compressed contents of [`FILES`], each computed on first request.
 static COMPRESSED: [OnceLock<Vec<u8>>; FILES.len()] = [const { OnceLock::new() }; FILES.len()];
 
@@ -60,10 +65,14 @@ pub async fn respond(name: &str, request: &Request<'_>) -> Option<Response> {
         _ => "application/manifest+json",
     };
 
-    let response = if request.header("if-none-match").is_some_and(|tags| tags.contains(ETAG.as_str())) {
+    let response = if request
+        .header("if-none-match")
+        .is_some_and(|tags| tags.contains(ETAG.as_str()))
+    {
         response::empty(StatusCode::NOT_MODIFIED)
     } else if request.header("accept-encoding").is_some_and(accepts_gzip) {
-        response::ok(media_type, compressed(index).await).with_header(header::CONTENT_ENCODING, "gzip")
+        response::ok(media_type, compressed(index).await)
+            .with_header(header::CONTENT_ENCODING, "gzip")
     } else {
         response::ok(media_type, FILES[index].1)
     };
@@ -83,7 +92,10 @@ pub async fn respond(name: &str, request: &Request<'_>) -> Option<Response> {
 fn accepts_gzip(codings: &str) -> bool {
     codings.split(',').any(|coding| {
         let (name, weight) = coding.split_once(';').unwrap_or((coding, ""));
-        let weight = weight.trim().strip_prefix("q=").and_then(|weight| weight.parse::<f32>().ok());
+        let weight = weight
+            .trim()
+            .strip_prefix("q=")
+            .and_then(|weight| weight.parse::<f32>().ok());
         name.trim().eq_ignore_ascii_case("gzip") && weight != Some(0.0)
     })
 }
@@ -91,7 +103,10 @@ fn accepts_gzip(codings: &str) -> bool {
 async fn compressed(index: usize) -> &'static [u8] {
     let compress = move || {
         let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
-        encoder.write_all(FILES[index].1).and_then(|()| encoder.finish()).expect("writing to a Vec cannot fail")
+        encoder
+            .write_all(FILES[index].1)
+            .and_then(|()| encoder.finish())
+            .expect("writing to a Vec cannot fail")
     };
     match COMPRESSED[index].get() {
         Some(bytes) => bytes,
@@ -112,7 +127,12 @@ mod tests {
             if path.is_dir() {
                 pending.extend(path.read_dir().unwrap().map(|entry| entry.unwrap().path()));
             } else {
-                on_disk.push(path.strip_prefix(&root).unwrap().to_string_lossy().into_owned());
+                on_disk.push(
+                    path.strip_prefix(&root)
+                        .unwrap()
+                        .to_string_lossy()
+                        .into_owned(),
+                );
             }
         }
         let mut served: Vec<&str> = FILES.iter().map(|(name, _)| *name).collect();

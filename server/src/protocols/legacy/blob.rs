@@ -6,12 +6,12 @@
 use super::HALF_CLOSE_TIMEOUT;
 use crate::net::connection_handler::{Input, Protocol};
 use crate::operations::{NewRequest, Server};
-use hubbub_hub::{TurnContext, Client, CloseReason, Format};
+use hubbub_hub::{Client, CloseReason, Format, TurnContext};
 use hubbub_shared::encoding::json::{self, StringTracker};
 use hubbub_shared::encoding::scan::{ScanError, Scanner};
 use hubbub_shared::encoding::{Outgoing, Payload};
-use hubbub_shared::protocol::limits::DEFAULT_REQUEST_TIMEOUT;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::DEFAULT_REQUEST_TIMEOUT;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -79,12 +79,20 @@ impl BraceScanner {
 
 impl BlobConnection {
     pub fn new(server: &Arc<Server>, client: &Arc<Client>) -> BlobConnection {
-        BlobConnection { server: server.clone(), client: client.clone(), state: State::Undetected }
+        BlobConnection {
+            server: server.clone(),
+            client: client.clone(),
+            state: State::Undetected,
+        }
     }
 
     /// Returns the request body and the number of bytes consumed, or `None` if the request is
     /// incomplete.
-    fn decode_request<'a>(&mut self, unread: &'a [u8], max: usize) -> Option<Result<(&'a [u8], usize), ProtocolError>> {
+    fn decode_request<'a>(
+        &mut self,
+        unread: &'a [u8],
+        max: usize,
+    ) -> Option<Result<(&'a [u8], usize), ProtocolError>> {
         if self.state == State::Undetected {
             self.state = detect_framing(unread)?;
             if matches!(self.state, State::Bare(_)) {
@@ -98,11 +106,14 @@ impl BlobConnection {
                 _ => Some(Err(too_large(max))),
             },
             _ => {
-                let length = u32::from_le_bytes(*unread.first_chunk::<LENGTH_PREFIX_BYTES>()?) as usize;
+                let length =
+                    u32::from_le_bytes(*unread.first_chunk::<LENGTH_PREFIX_BYTES>()?) as usize;
                 if length > max {
                     return Some(Err(too_large(max)));
                 }
-                unread.get(LENGTH_PREFIX_BYTES..LENGTH_PREFIX_BYTES + length).map(|body| Ok((body, LENGTH_PREFIX_BYTES + length)))
+                unread
+                    .get(LENGTH_PREFIX_BYTES..LENGTH_PREFIX_BYTES + length)
+                    .map(|body| Ok((body, LENGTH_PREFIX_BYTES + length)))
             }
         }
     }
@@ -118,7 +129,14 @@ impl BlobConnection {
             // Each request has its own connection, so schedule fairly by tenant instead of by
             // connection.
             let fairness_key = Some(self.client.tenant().id);
-            let request = NewRequest { service, payload, timeout: REQUEST_TIMEOUT, command_id: None, fairness_key, idempotency_key: None };
+            let request = NewRequest {
+                service,
+                payload,
+                timeout: REQUEST_TIMEOUT,
+                command_id: None,
+                fairness_key,
+                idempotency_key: None,
+            };
             server.request(&self.client, &request, turn)
         });
         if let Err(error) = result {
@@ -154,7 +172,9 @@ fn detect_framing(unread: &[u8]) -> Option<State> {
     let head = &unread[..unread.len().min(LENGTH_PREFIX_BYTES)];
     match head.first()? {
         b'{' if head.contains(&0) => Some(State::Framed),
-        b'{' if head.len() == LENGTH_PREFIX_BYTES || BraceScanner::default().find_end(head).is_some() => {
+        b'{' if head.len() == LENGTH_PREFIX_BYTES
+            || BraceScanner::default().find_end(head).is_some() =>
+        {
             Some(State::Bare(BraceScanner::default()))
         }
         b'{' => None,
@@ -164,7 +184,11 @@ fn detect_framing(unread: &[u8]) -> Option<State> {
 
 /// Parses a request, an object with a single key, into the service name and its argument.
 fn parse_request(body: &[u8]) -> Result<(&'static str, Payload<'_>), ProtocolError> {
-    let invalid = || ProtocolError::bad_argument(r#"a request is an object with one key, such as {"factor": 75}"#);
+    let invalid = || {
+        ProtocolError::bad_argument(
+            r#"a request is an object with one key, such as {"factor": 75}"#,
+        )
+    };
     let text = simdutf8::basic::from_utf8(body).map_err(|_| invalid())?;
     let mut members = [None; 2];
     let mut count = 0;
@@ -179,8 +203,13 @@ fn parse_request(body: &[u8]) -> Result<(&'static str, Payload<'_>), ProtocolErr
     match (scanned, members) {
         (Ok(()) | Err(ScanError::NumberTooLarge(_)), [Some((key, value)), None]) => {
             // A key may contain escapes.
-            let key = json::parse_string(&format!("\"{key}\"")).ok_or_else(invalid)?.into_owned();
-            let service = SERVICES.into_iter().find(|service| *service == key).ok_or_else(invalid)?;
+            let key = json::parse_string(&format!("\"{key}\""))
+                .ok_or_else(invalid)?
+                .into_owned();
+            let service = SERVICES
+                .into_iter()
+                .find(|service| *service == key)
+                .ok_or_else(invalid)?;
             scanned.map_err(ScanError::into_protocol_error)?;
             // Reject numbers sent as strings, which the services themselves would accept.
             if service != "palindrome" && value.starts_with('"') {
@@ -193,7 +222,10 @@ fn parse_request(body: &[u8]) -> Result<(&'static str, Payload<'_>), ProtocolErr
 }
 
 fn too_large(max: usize) -> ProtocolError {
-    ProtocolError::new(Code::TooLarge, format!("request exceeds the limit of {max} bytes"))
+    ProtocolError::new(
+        Code::TooLarge,
+        format!("request exceeds the limit of {max} bytes"),
+    )
 }
 
 impl Protocol for BlobConnection {
@@ -245,7 +277,10 @@ impl Protocol for BlobConnection {
     }
 
     fn on_deadline(&mut self, turn: &mut TurnContext) {
-        self.close(CloseReason::ByClient("timed out waiting for a request"), turn);
+        self.close(
+            CloseReason::ByClient("timed out waiting for a request"),
+            turn,
+        );
     }
 
     fn on_eof(&mut self, unread: &[u8], turn: &mut TurnContext) {
@@ -253,7 +288,11 @@ impl Protocol for BlobConnection {
             if unread.starts_with(b"{") && detect_framing(unread).is_none() {
                 self.client.set_format(&BARE);
             }
-            self.reject(&ProtocolError::bad_argument("incomplete request"), "incomplete request", turn);
+            self.reject(
+                &ProtocolError::bad_argument("incomplete request"),
+                "incomplete request",
+                turn,
+            );
         }
     }
 }
@@ -265,7 +304,8 @@ fn push_framed(outgoing: &Outgoing<'_>, out: &mut Vec<u8>) {
     if !push_json(outgoing, out) {
         return out.truncate(start);
     }
-    let length = u32::try_from(out.len() - start - LENGTH_PREFIX_BYTES).expect("responses are smaller than 4 GiB");
+    let length = u32::try_from(out.len() - start - LENGTH_PREFIX_BYTES)
+        .expect("responses are smaller than 4 GiB");
     out[start..start + LENGTH_PREFIX_BYTES].copy_from_slice(&length.to_le_bytes());
 }
 
@@ -305,19 +345,34 @@ mod tests {
 
     #[test]
     fn framing_is_detected_from_first_bytes() {
-        let framed = [&b"\x0e\0\0\0"[..], b"\x0e", b"{\0\0\0", b"{\0", b"{\x01\0\0"];
+        let framed = [
+            &b"\x0e\0\0\0"[..],
+            b"\x0e",
+            b"{\0\0\0",
+            b"{\0",
+            b"{\x01\0\0",
+        ];
         for head in framed {
             assert_eq!(detect_framing(head), Some(State::Framed), "{head:?}");
         }
         for head in [&b"{\"fa"[..], b"{}", b"{ }\n"] {
-            assert!(matches!(detect_framing(head), Some(State::Bare(_))), "{head:?}");
+            assert!(
+                matches!(detect_framing(head), Some(State::Bare(_))),
+                "{head:?}"
+            );
         }
-        assert_eq!((detect_framing(b"{"), detect_framing(b"{\"f")), (None, None));
+        assert_eq!(
+            (detect_framing(b"{"), detect_framing(b"{\"f")),
+            (None, None)
+        );
     }
 
     #[test]
     fn request_must_be_object_with_one_key() {
-        assert!(matches!(parse_request(br#" {"factor": 75} "#), Ok(("factor", Payload::Json("75")))));
+        assert!(matches!(
+            parse_request(br#" {"factor": 75} "#),
+            Ok(("factor", Payload::Json("75")))
+        ));
         let invalid = [
             "",
             "75",
@@ -332,7 +387,11 @@ mod tests {
             r#"{"factor": 75} x"#,
         ];
         for body in invalid {
-            assert_eq!(parse_request(body.as_bytes()).expect_err(body).code, Code::BadArgument, "{body}");
+            assert_eq!(
+                parse_request(body.as_bytes()).expect_err(body).code,
+                Code::BadArgument,
+                "{body}"
+            );
         }
         assert!(parse_request(b"{\"palindrome\": \"\xff\"}").is_err());
     }
@@ -341,11 +400,17 @@ mod tests {
     fn response_whitespace_matches_original_server() {
         let encode = |payload| {
             let mut out = Vec::new();
-            push_framed(&Outgoing::Response(None, "factor", Payload::Json(payload)), &mut out);
+            push_framed(
+                &Outgoing::Response(None, "factor", Payload::Json(payload)),
+                &mut out,
+            );
             String::from_utf8_lossy(&out).into_owned()
         };
         assert_eq!(encode("[3,5,5]"), "\x09\0\0\0[3, 5, 5]");
-        assert_eq!(encode(r#"{ "a" :[ "b,\":" ]}"#), "\x10\0\0\0{\"a\": [\"b,\\\":\"]}");
+        assert_eq!(
+            encode(r#"{ "a" :[ "b,\":" ]}"#),
+            "\x10\0\0\0{\"a\": [\"b,\\\":\"]}"
+        );
         assert_eq!(encode("true"), "\x04\0\0\0true");
     }
 

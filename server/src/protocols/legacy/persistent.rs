@@ -1,28 +1,35 @@
 //! The legacy persistent protocol: many small framed requests over one connection to the client
 //! port.
 //!
-//! The protocol is detected from the first frame, and `hubbub_shared::legacy::persistent` implements its
-//! codec. The original clients match responses to requests by order, so requests are executed one
-//! at a time. While one is pending, further frames remain in the read buffer and the socket.
+//! The protocol is detected from the first frame, and `hubbub_shared::legacy::persistent`
+//! implements its codec. The original clients match responses to requests by order, so requests are
+//! executed one at a time. While one is pending, further frames remain in the read buffer and the
+//! socket.
 
 use super::HALF_CLOSE_TIMEOUT;
 use crate::logging::audit;
-use crate::net::connection_handler::{Detection, Input, Protocol, LARGE_FRAME_THRESHOLD};
-use crate::operations::{NewRequest, Server, DEFAULT_DRAIN_TIMEOUT};
-use hubbub_hub::{TurnContext, Client, CloseReason, Format, Now};
-use hubbub_shared::encoding::{Decoder, Outgoing, Payload, Decoded};
-use hubbub_shared::protocol::limits::DEFAULT_REQUEST_TIMEOUT;
-use hubbub_shared::legacy::persistent::{classes, status_code, push_response, push_error, Dialect, Message, CLOSE, OPEN, PING, SHUTDOWN};
-use hubbub_shared::protocol::error::{Code, ProtocolError};
+use crate::net::connection_handler::{Detection, Input, LARGE_FRAME_THRESHOLD, Protocol};
+use crate::operations::{DEFAULT_DRAIN_TIMEOUT, NewRequest, Server};
+use hubbub_hub::{Client, CloseReason, Format, Now, TurnContext};
 use hubbub_shared::Encoding;
+use hubbub_shared::encoding::{Decoded, Decoder, Outgoing, Payload};
+use hubbub_shared::legacy::persistent::{
+    CLOSE, Dialect, Message, OPEN, PING, SHUTDOWN, classes, push_error, push_response, status_code,
+};
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::DEFAULT_REQUEST_TIMEOUT;
 use serde::Deserialize;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The format of the plain dialect, whose frames carry a name.
-static PLAIN: Format = Format::replies_only("persistent", |outgoing, out| push(Dialect::Plain, outgoing, out));
+static PLAIN: Format = Format::replies_only("persistent", |outgoing, out| {
+    push(Dialect::Plain, outgoing, out)
+});
 /// The format of the jsonpickle dialect, whose frames carry a class.
-static PICKLE: Format = Format::replies_only("persistent", |outgoing, out| push(Dialect::Pickle, outgoing, out));
+static PICKLE: Format = Format::replies_only("persistent", |outgoing, out| {
+    push(Dialect::Pickle, outgoing, out)
+});
 
 /// The length to which an unknown name is truncated in error messages.
 const MAX_ECHOED_NAME_CHARS: usize = 64;
@@ -64,7 +71,9 @@ pub fn detect(server: &Arc<Server>, client: &Arc<Client>, bytes: &[u8]) -> Detec
         Decoded::Fatal(_) => return Detection::No,
         Decoded::Unit(frame, _) => Dialect::detect(frame),
     };
-    let Some(dialect) = dialect else { return Detection::No };
+    let Some(dialect) = dialect else {
+        return Detection::No;
+    };
     client.set_format(match dialect {
         Dialect::Plain => &PLAIN,
         Dialect::Pickle => &PICKLE,
@@ -86,7 +95,10 @@ impl PersistentConnection {
         self.server.hub.flush_counters(turn);
         let parsed = match simdutf8::basic::from_utf8(frame) {
             Ok(text) => Message::parse(text, self.dialect),
-            Err(_) => Err(ProtocolError::new(Code::NotUtf8, "message is not valid UTF-8")),
+            Err(_) => Err(ProtocolError::new(
+                Code::NotUtf8,
+                "message is not valid UTF-8",
+            )),
         };
         match parsed {
             Ok(message) => self.handle_message(&message, turn),
@@ -101,7 +113,10 @@ impl PersistentConnection {
 
     fn handle_message(&mut self, message: &Message<'_>, turn: &mut TurnContext) {
         let (request_name, response_type) = (message.request_name(), message.response_type_name());
-        let (request_name, response_type) = (request_name.as_deref().unwrap_or_default(), response_type.as_deref().unwrap_or_default());
+        let (request_name, response_type) = (
+            request_name.as_deref().unwrap_or_default(),
+            response_type.as_deref().unwrap_or_default(),
+        );
         if self.state == State::AwaitingOpen && request_name != OPEN {
             let description = match (self.dialect, request_name) {
                 (Dialect::Plain, _) | (Dialect::Pickle, "") => truncate_name(&message.type_name),
@@ -152,7 +167,11 @@ impl PersistentConnection {
         self.state = State::Open;
         self.client.set_close_frame(self.close_frame(message));
         let process_id = std::process::id();
-        self.send_response(response_type, &format!(r#"{{"status":"OK","process_id":{process_id}}}"#), turn);
+        self.send_response(
+            response_type,
+            &format!(r#"{{"status":"OK","process_id":{process_id}}}"#),
+            turn,
+        );
     }
 
     /// Encodes the close response that is sent when the connection ends. In the jsonpickle dialect,
@@ -161,25 +180,39 @@ impl PersistentConnection {
         let response_type = match self.dialect {
             Dialect::Plain => "close-res".to_owned(),
             Dialect::Pickle => {
-                let modules = classes::RequestClass::parse(&open.type_name).map(|class| class.modules);
+                let modules =
+                    classes::RequestClass::parse(&open.type_name).map(|class| class.modules);
                 classes::response_class(modules.unwrap_or(classes::MODULES), "Close")
             }
         };
         let mut out = Vec::new();
-        push_response(self.dialect, &response_type, Payload::Json("null"), &mut out);
+        push_response(
+            self.dialect,
+            &response_type,
+            Payload::Json("null"),
+            &mut out,
+        );
         out.into()
     }
 
     /// Shuts down the server if the request has the operator token, or comes from loopback and the
     /// configuration allows that.
-    fn handle_shutdown(&mut self, message: &Message<'_>, response_type: &str, turn: &mut TurnContext) {
+    fn handle_shutdown(
+        &mut self,
+        message: &Message<'_>,
+        response_type: &str,
+        turn: &mut TurnContext,
+    ) {
         #[derive(Deserialize)]
         struct ShutdownRequest {
             token: String,
         }
         let request = serde_json::from_str::<ShutdownRequest>(&message.payload()).ok();
         let server = &self.server;
-        if let Err(error) = server.access.authorize_shutdown(&self.client, request.as_ref().map(|s| &*s.token)) {
+        if let Err(error) = server
+            .access
+            .authorize_shutdown(&self.client, request.as_ref().map(|s| &*s.token))
+        {
             audit::login_failed(&self.client, "token", None, &error);
             return self.reject(&error, turn);
         }
@@ -191,7 +224,9 @@ impl PersistentConnection {
 
     fn send_response(&self, response_type: &str, json: &str, turn: &mut TurnContext) {
         let dialect = self.dialect;
-        turn.write(&self.client, 0, |out| push_response(dialect, response_type, Payload::Json(json), out));
+        turn.write(&self.client, 0, |out| {
+            push_response(dialect, response_type, Payload::Json(json), out)
+        });
     }
 
     fn reject(&self, error: &ProtocolError, turn: &mut TurnContext) {
@@ -204,7 +239,9 @@ impl PersistentConnection {
         self.server.hub.counters.errors.add(1);
         turn.consume_budget(ERROR_COST);
         let dialect = self.dialect;
-        turn.write(&self.client, 0, |out| push_error(dialect, status, description, out));
+        turn.write(&self.client, 0, |out| {
+            push_error(dialect, status, description, out)
+        });
     }
 
     fn timeout(&self) -> Duration {
@@ -288,7 +325,10 @@ impl Protocol for PersistentConnection {
 
     fn on_deadline(&mut self, turn: &mut TurnContext) {
         let message = format!("no data received for {} s", self.timeout().as_secs());
-        self.close(CloseReason::Error(ProtocolError::new(Code::Timeout, message)), turn);
+        self.close(
+            CloseReason::Error(ProtocolError::new(Code::Timeout, message)),
+            turn,
+        );
     }
 
     fn on_eof(&mut self, unread: &[u8], turn: &mut TurnContext) {
@@ -311,8 +351,12 @@ fn truncate_name(name: &str) -> String {
 /// when the client opened the connection.
 fn push(dialect: Dialect, outgoing: &Outgoing<'_>, out: &mut Vec<u8>) {
     match outgoing {
-        Outgoing::Response(Some(response_type), _, payload) => push_response(dialect, response_type, *payload, out),
-        Outgoing::Error(_, error) => push_error(dialect, status_code(error.code), &error.message, out),
+        Outgoing::Response(Some(response_type), _, payload) => {
+            push_response(dialect, response_type, *payload, out)
+        }
+        Outgoing::Error(_, error) => {
+            push_error(dialect, status_code(error.code), &error.message, out)
+        }
         _ => {}
     }
 }

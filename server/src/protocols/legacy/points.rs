@@ -3,10 +3,10 @@
 
 use crate::net::connection_handler::{Input, Protocol};
 use crate::operations::{NewRequest, Server};
-use hubbub_hub::{TurnContext, Client, CloseReason, Format};
+use hubbub_hub::{Client, CloseReason, Format, TurnContext};
 use hubbub_shared::encoding::{Outgoing, Payload};
+use hubbub_shared::legacy::points::{RANDOM_LEN, encode_response};
 use hubbub_shared::protocol::limits::DEFAULT_REQUEST_TIMEOUT;
-use hubbub_shared::legacy::points::{encode_response, RANDOM_LEN};
 use serde::Deserialize;
 use std::sync::Arc;
 
@@ -33,7 +33,9 @@ pub fn serve(server: &Server, client: &Arc<Client>, turn: &mut TurnContext) -> B
             "points request failed"
         }
     };
-    server.hub.close(client, CloseReason::ByClient(reason), turn);
+    server
+        .hub
+        .close(client, CloseReason::ByClient(reason), turn);
     Box::new(Served)
 }
 
@@ -55,8 +57,12 @@ struct PointsReply<'a> {
 
 /// Appends the response for a valid service reply, and ignores all other output.
 fn push(outgoing: &Outgoing<'_>, out: &mut Vec<u8>) {
-    let Outgoing::Response(_, _, reply) = outgoing else { return };
-    let Some(bytes) = random_bytes(&reply.to_str()) else { return };
+    let Outgoing::Response(_, _, reply) = outgoing else {
+        return;
+    };
+    let Some(bytes) = random_bytes(&reply.to_str()) else {
+        return;
+    };
     out.extend_from_slice(&encode_response(&bytes));
 }
 
@@ -79,10 +85,20 @@ mod tests {
     fn response_has_random_bytes_at_offset_34() {
         let mut out = Vec::new();
         let json = r#"{"bytes":"000102030405060708090a0b0c0d0eff","a":[0.0,0.0],"b":[0.0,0.0]}"#;
-        push(&Outgoing::Response(None, "points", Payload::Json(json)), &mut out);
+        push(
+            &Outgoing::Response(None, "points", Payload::Json(json)),
+            &mut out,
+        );
         assert_eq!(out.len(), 81);
-        assert_eq!(out[34..50], [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 255]);
-        for invalid in ["{}", r#"{"bytes":"00"}"#, r#"{"bytes":"+00102030405060708090a0b0c0d0ef"}"#] {
+        assert_eq!(
+            out[34..50],
+            [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 255]
+        );
+        for invalid in [
+            "{}",
+            r#"{"bytes":"00"}"#,
+            r#"{"bytes":"+00102030405060708090a0b0c0d0ef"}"#,
+        ] {
             assert_eq!(random_bytes(invalid), None, "{invalid}");
         }
     }

@@ -2,7 +2,7 @@
 
 use super::codec::message::{Delivery, MessageAttributes};
 use crate::translate::{self, TOPICS};
-use hubbub_shared::names::{quote, Pattern};
+use hubbub_shared::names::{Pattern, quote};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use std::sync::Arc;
 
@@ -42,25 +42,50 @@ pub struct ParsedFilter {
 impl TopicFilter {
     /// Creates a filter that has no subscription number yet.
     pub fn new(text: &str, options: u8, subscription_id: u32) -> TopicFilter {
-        TopicFilter { text: text.into(), options, subscription_id, number: 0, retained_pending: false }
+        TopicFilter {
+            text: text.into(),
+            options,
+            subscription_id,
+            number: 0,
+            retained_pending: false,
+        }
     }
 
     /// Validates the filter and translates it to hub patterns. Fails with `bad-channel`.
     pub fn parse(&self) -> Result<ParsedFilter, ProtocolError> {
         let (group, levels) = split_share(&self.text);
-        if !is_well_formed(&self.text) || group.is_some_and(|group| group.len() > 255 || self.has_option(NO_LOCAL)) {
-            let message = format!("invalid filter {}: expected a form such as a/+/c, a/# or $share/GROUP/a", quote(&self.text));
+        if !is_well_formed(&self.text)
+            || group.is_some_and(|group| group.len() > 255 || self.has_option(NO_LOCAL))
+        {
+            let message = format!(
+                "invalid filter {}: expected a form such as a/+/c, a/# or $share/GROUP/a",
+                quote(&self.text)
+            );
             return Err(ProtocolError::new(Code::BadChannel, message));
         }
 
         let pattern = TOPICS.pattern(levels)?;
-        let parent = pattern.as_str().strip_suffix(".>").map(Pattern::parse).transpose()?;
+        let parent = pattern
+            .as_str()
+            .strip_suffix(".>")
+            .map(Pattern::parse)
+            .transpose()?;
 
         // A shared subscription is identified by its name and its filter (MQTT 5.0, section 4.8.2),
         // but the hub merges groups with the same name and overlapping patterns. Filters without
         // wildcards cannot overlap, so they keep the plain name, which other protocols also use.
-        let group = group.map(|name| translate::group_name(if pattern.has_wildcards() { &self.text } else { name }));
-        Ok(ParsedFilter { group, pattern, parent })
+        let group = group.map(|name| {
+            translate::group_name(if pattern.has_wildcards() {
+                &self.text
+            } else {
+                name
+            })
+        });
+        Ok(ParsedFilter {
+            group,
+            pattern,
+            parent,
+        })
     }
 
     /// Returns `true` if `channel` must be skipped even though the patterns match it.
@@ -89,7 +114,12 @@ impl TopicFilter {
     /// Returns the `PUBLISH` fields for a live message that matches this filter.
     pub fn delivery(&self, attrs: &MessageAttributes) -> Delivery {
         let retain = attrs.retain && self.has_option(RETAIN_AS_PUBLISHED);
-        Delivery { qos: self.qos().min(attrs.qos), retain, subscription_id: self.subscription_id, ..Delivery::default() }
+        Delivery {
+            qos: self.qos().min(attrs.qos),
+            retain,
+            subscription_id: self.subscription_id,
+            ..Delivery::default()
+        }
     }
 }
 
@@ -99,13 +129,17 @@ pub fn is_well_formed(text: &str) -> bool {
     let has_wildcard = |level: &str| level.contains(['+', '#']);
     !levels.is_empty()
         && levels.find('#').is_none_or(|at| at + 1 == levels.len())
-        && levels.split('/').all(|level| level.len() == 1 || !has_wildcard(level))
+        && levels
+            .split('/')
+            .all(|level| level.len() == 1 || !has_wildcard(level))
         && group.is_none_or(|group| !group.is_empty() && !has_wildcard(group))
 }
 
 /// Splits a filter into its share name, if any, and its topic levels.
 pub fn split_share(text: &str) -> (Option<&str>, &str) {
-    let Some(shared) = text.strip_prefix(SHARE_PREFIX) else { return (None, text) };
+    let Some(shared) = text.strip_prefix(SHARE_PREFIX) else {
+        return (None, text);
+    };
     let (group, levels) = shared.split_once('/').unwrap_or_default();
     (Some(group), levels)
 }

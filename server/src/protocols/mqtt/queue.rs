@@ -1,10 +1,10 @@
 //! The outgoing message queue of one connection: QoS 1 and 2 messages that are in flight or
 //! waiting, and deferred messages.
 
-use super::sessions::hold::AckHold;
 use super::codec::message::Delivery;
-use super::codec::packet::{reason, PUBACK, PUBCOMP, PUBREC};
+use super::codec::packet::{PUBACK, PUBCOMP, PUBREC, reason};
 use super::session::is_live_only;
+use super::sessions::hold::AckHold;
 use hubbub_hub::Item;
 use hubbub_shared::message::Message;
 use hubbub_shared::message::id::MessageId;
@@ -55,12 +55,19 @@ pub struct QueueEntry {
 impl QueueEntry {
     /// Creates an entry without content.
     pub fn new(id: EntryId, delivery: Delivery) -> QueueEntry {
-        QueueEntry { id, delivery, ..QueueEntry::default() }
+        QueueEntry {
+            id,
+            delivery,
+            ..QueueEntry::default()
+        }
     }
 
     /// Attaches a copy of the message's content.
     pub fn with_message(self, channel: &str, item: &Item<'_>) -> QueueEntry {
-        QueueEntry { message: Some(Box::new((channel.to_owned(), item.to_message()))), ..self }
+        QueueEntry {
+            message: Some(Box::new((channel.to_owned(), item.to_message()))),
+            ..self
+        }
     }
 
     /// Returns the group that receives the message if the session ends now.
@@ -68,8 +75,14 @@ impl QueueEntry {
     /// A QoS 2 message that has been sent must not go to another member (MQTT 5.0, section 4.8.2).
     /// Messages on live-only channels are never redelivered.
     pub fn redelivery_group(&self) -> Option<&SharedGroup> {
-        let group = self.group.as_deref().filter(|_| self.delivery.qos == 1 || self.delivery.packet_id == 0)?;
-        self.message.as_deref().is_some_and(|(channel, _)| !is_live_only(channel)).then_some(group)
+        let group = self
+            .group
+            .as_deref()
+            .filter(|_| self.delivery.qos == 1 || self.delivery.packet_id == 0)?;
+        self.message
+            .as_deref()
+            .is_some_and(|(channel, _)| !is_live_only(channel))
+            .then_some(group)
     }
 
     /// Releases the entry's [`AckHold`], if any.
@@ -81,8 +94,13 @@ impl QueueEntry {
 
     /// Returns the estimated memory use in bytes.
     pub fn bytes(&self) -> usize {
-        let group = self.group.as_ref().map_or(0, |group| group.name.len() + group.filter.len());
-        self.message.as_deref().map_or(0, |(channel, message)| OVERHEAD_BYTES + group + channel.len() + message.bytes())
+        let group = self
+            .group
+            .as_ref()
+            .map_or(0, |group| group.name.len() + group.filter.len());
+        self.message.as_deref().map_or(0, |(channel, message)| {
+            OVERHEAD_BYTES + group + channel.len() + message.bytes()
+        })
     }
 }
 
@@ -126,7 +144,11 @@ impl OutboundQueue {
 
     /// Iterates over all QoS 1 and 2 entries, including deferred ones.
     pub fn entries(&mut self) -> impl Iterator<Item = &mut QueueEntry> {
-        self.entries.iter_mut().chain(self.deferred.iter_mut().filter(|entry| entry.delivery.qos > 0))
+        self.entries.iter_mut().chain(
+            self.deferred
+                .iter_mut()
+                .filter(|entry| entry.delivery.qos > 0),
+        )
     }
 
     pub fn deferred_bytes(&self) -> usize {
@@ -187,7 +209,11 @@ impl OutboundQueue {
     /// Applies an acknowledgment. Returns `None` if no message in flight has this packet ID.
     pub fn ack(&mut self, kind: u8, packet_id: u16, code: u8) -> Option<AckOutcome<'_>> {
         let at = self.find(packet_id)?;
-        match (kind, self.entries[at].delivery.qos, self.entries[at].is_released) {
+        match (
+            kind,
+            self.entries[at].delivery.qos,
+            self.entries[at].is_released,
+        ) {
             (PUBREC, 2, _) if code < reason::UNSPECIFIED => {
                 let entry = &mut self.entries[at];
                 self.bytes -= entry.bytes();
@@ -195,13 +221,17 @@ impl OutboundQueue {
                 entry.message = None;
                 Some(AckOutcome::Released(entry))
             }
-            (PUBACK, 1, _) | (PUBREC, 2, _) | (PUBCOMP, 2, true) => self.remove(at).map(AckOutcome::Done),
+            (PUBACK, 1, _) | (PUBREC, 2, _) | (PUBCOMP, 2, true) => {
+                self.remove(at).map(AckOutcome::Done)
+            }
             _ => Some(AckOutcome::Unexpected),
         }
     }
 
     fn find(&self, packet_id: u16) -> Option<usize> {
-        self.entries.range(..self.in_flight).position(|entry| entry.delivery.packet_id == packet_id)
+        self.entries
+            .range(..self.in_flight)
+            .position(|entry| entry.delivery.packet_id == packet_id)
     }
 
     fn remove(&mut self, at: usize) -> Option<QueueEntry> {
@@ -223,10 +253,19 @@ mod tests {
 
     #[test]
     fn server_events_are_not_redelivered() {
-        let group = Some(Box::new(SharedGroup { name: "g".into(), filter: "$share/g/#".into() }));
+        let group = Some(Box::new(SharedGroup {
+            name: "g".into(),
+            filter: "$share/g/#".into(),
+        }));
         let is_redelivered = |channel| {
-            let entry = QueueEntry { group: group.clone(), ..QueueEntry::default() };
-            entry.with_message(channel, &Item::new(Payload::Text("x"))).redelivery_group().is_some()
+            let entry = QueueEntry {
+                group: group.clone(),
+                ..QueueEntry::default()
+            };
+            entry
+                .with_message(channel, &Item::new(Payload::Text("x")))
+                .redelivery_group()
+                .is_some()
         };
         assert_eq!(["jobs", "$sys.clients"].map(is_redelivered), [true, false]);
     }

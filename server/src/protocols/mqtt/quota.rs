@@ -1,9 +1,8 @@
 //! Capacity limits and per-tenant accounting for stored MQTT state.
 
-use hubbub_hub::quota::memory;
-use hubbub_hub::quota::{self, Tenant};
-use hubbub_shared::protocol::limits::{Limits, MAX_MQTT_BYTES};
+use hubbub_hub::quota::{self, Tenant, memory};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::{Limits, MAX_MQTT_BYTES};
 use std::collections::HashMap;
 
 /// Returns the total byte budget, of which each kind of state may use a fraction.
@@ -43,9 +42,18 @@ impl Usage {
     /// # Errors
     /// Returns `too-many`, naming `resource`, if that would exceed `capacity` or the tenant's fair
     /// share of it.
-    pub fn check(&self, owner: Tenant, bytes: usize, capacity: usize, resource: &str) -> Result<(), ProtocolError> {
+    pub fn check(
+        &self,
+        owner: Tenant,
+        bytes: usize,
+        capacity: usize,
+        resource: &str,
+    ) -> Result<(), ProtocolError> {
         if self.total + bytes > capacity || !memory::may_hold(bytes) {
-            return Err(ProtocolError::new(Code::TooMany, format!("no capacity for more {resource}")));
+            return Err(ProtocolError::new(
+                Code::TooMany,
+                format!("no capacity for more {resource}"),
+            ));
         }
         if !owner.may_hold(self.held(owner) + bytes, self.total, capacity) {
             return Err(quota::exceeded(resource));

@@ -8,26 +8,28 @@
 //! The session lock is acquired inside channel locks, so never publish or subscribe while holding
 //! it.
 
-use super::sessions::buffer::{WriteBuffer, QueueProgress, SessionWrite};
-use super::filter::{TopicFilter, ParsedFilter, RETAIN_AS_PUBLISHED, NO_LOCAL};
+use super::codec::encode::WireFormat;
 use super::codec::message::{self, Delivery, MessageAttributes};
 use super::codec::packet::PUBREL;
-use super::queue::{AckOutcome, QueueEntry, EntryId, SharedGroup, OutboundQueue};
-use super::sessions::record::{SessionKey, PendingWill, Will};
-use super::codec::encode::WireFormat;
+use super::filter::{NO_LOCAL, ParsedFilter, RETAIN_AS_PUBLISHED, TopicFilter};
+use super::queue::{AckOutcome, EntryId, OutboundQueue, QueueEntry, SharedGroup};
+use super::sessions::buffer::{QueueProgress, SessionWrite, WriteBuffer};
+use super::sessions::record::{PendingWill, SessionKey, Will};
 use crate::auth::ReadFilter;
 use crate::operations::{Caller, Server};
 use hubbub_hub::quota::memory;
-use hubbub_hub::{TurnContext, ChannelFilter, Client, Handler, Item, Login, Subscription, HandlerAction};
-use hubbub_shared::protocol::access::{SubjectKind, Permission};
+use hubbub_hub::{
+    ChannelFilter, Client, Handler, HandlerAction, Item, Login, Subscription, TurnContext,
+};
 use hubbub_shared::encoding::MessageRef;
 use hubbub_shared::names::{is_dead_letter_channel, is_system_channel};
+use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_store::repository::mqtt::sessions::{Change, Fence};
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, HashSet};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 /// The turn budget for copying or decoding one message, excluding its bytes: roughly two
@@ -94,10 +96,14 @@ impl SessionState {
 
     /// Holds back a live message until the retained messages have been sent.
     fn defer(&mut self, entry: QueueEntry) {
-        let Some(outbound) = &mut self.outbound else { return };
+        let Some(outbound) = &mut self.outbound else {
+            return;
+        };
         if let Some((channel, message)) = entry.message.as_deref() {
-            if self.is_scanning && MessageAttributes::from_headers(message.headers.as_json()).retain {
-                self.superseded.insert((entry.id.1, channel.as_str().into()));
+            if self.is_scanning && MessageAttributes::from_headers(message.headers.as_json()).retain
+            {
+                self.superseded
+                    .insert((entry.id.1, channel.as_str().into()));
             }
         }
         outbound.queue.defer(entry);
@@ -105,7 +111,9 @@ impl SessionState {
 
     /// Returns whether a stored subscription still exists.
     pub fn has_filter(&self, stored: &TopicFilter) -> bool {
-        let found = self.filters.binary_search_by_key(&stored.number, |filter| filter.number);
+        let found = self
+            .filters
+            .binary_search_by_key(&stored.number, |filter| filter.number);
         found.is_ok_and(|at| self.filters[at].text == stored.text)
     }
 }
@@ -131,7 +139,12 @@ pub struct Outbound {
 }
 
 impl Outbound {
-    pub fn new(client: &Client, wire: WireFormat, window: usize, max_packet_size: usize) -> Outbound {
+    pub fn new(
+        client: &Client,
+        wire: WireFormat,
+        window: usize,
+        max_packet_size: usize,
+    ) -> Outbound {
         Outbound {
             login: client.login(),
             wire,
@@ -147,7 +160,10 @@ impl Outbound {
     /// Takes the changes that have not been written to the stored queue. Unstored entries are
     /// included only if `include_new` is set.
     fn take_progress(&mut self, include_new: bool) -> QueueProgress {
-        let mut progress = QueueProgress { remove: std::mem::take(&mut self.delivered), ..QueueProgress::default() };
+        let mut progress = QueueProgress {
+            remove: std::mem::take(&mut self.delivered),
+            ..QueueProgress::default()
+        };
         for entry in self.queue.entries() {
             if !entry.is_stored && include_new {
                 entry.is_stored = true;
@@ -174,14 +190,23 @@ impl Session {
         let hub = &self.server.hub;
         let mut state = self.state.lock();
         let filters = &state.filters;
-        let existing = filters.iter().find(|existing| existing.text == filter.text).map(|existing| existing.number);
-        filter.number = existing.unwrap_or_else(|| filters.last().map_or(0, |last| last.number + 1));
+        let existing = filters
+            .iter()
+            .find(|existing| existing.text == filter.text)
+            .map(|existing| existing.number);
+        filter.number =
+            existing.unwrap_or_else(|| filters.last().map_or(0, |last| last.number + 1));
         filter.retained_pending = filter.wants_retained(existing.is_none());
         if existing.is_none() && filters.len() >= hub.limits.max_subscriptions {
-            let message = format!("a client may have at most {} subscriptions", hub.limits.max_subscriptions);
+            let message = format!(
+                "a client may have at most {} subscriptions",
+                hub.limits.max_subscriptions
+            );
             return Err(ProtocolError::new(Code::TooMany, message));
         }
-        state.superseded.retain(|(number, _)| *number != filter.number);
+        state
+            .superseded
+            .retain(|(number, _)| *number != filter.number);
         drop(state);
 
         if existing.is_none() {
@@ -217,9 +242,22 @@ impl Session {
         }
     }
 
-    fn route(self: &Arc<Self>, filter: &TopicFilter, turn: &mut TurnContext) -> Result<(), ProtocolError> {
-        let ParsedFilter { group, pattern, parent } = filter.parse()?;
-        let has_no_size_limit = self.state.lock().outbound.as_ref().is_some_and(|outbound| outbound.max_packet_size == usize::MAX);
+    fn route(
+        self: &Arc<Self>,
+        filter: &TopicFilter,
+        turn: &mut TurnContext,
+    ) -> Result<(), ProtocolError> {
+        let ParsedFilter {
+            group,
+            pattern,
+            parent,
+        } = filter.parse()?;
+        let has_no_size_limit = self
+            .state
+            .lock()
+            .outbound
+            .as_ref()
+            .is_some_and(|outbound| outbound.max_packet_size == usize::MAX);
         let subscription_for = |pattern| {
             let route = Route {
                 session: self.clone(),
@@ -238,21 +276,35 @@ impl Session {
         };
 
         // Permission for either `a.>` or `a` is enough to subscribe to `a/#`.
-        let is_authorized =
-            |subscription: &Subscription| self.server.authorize_subscribe(&self.client, std::slice::from_ref(subscription)).is_ok();
+        let is_authorized = |subscription: &Subscription| {
+            self.server
+                .authorize_subscribe(&self.client, std::slice::from_ref(subscription))
+                .is_ok()
+        };
         let parent = parent.map(subscription_for).filter(is_authorized);
-        let primary = Some(subscription_for(pattern)).filter(|primary| parent.is_none() || is_authorized(primary));
-        self.server.subscribe(&self.client, &primary.into_iter().chain(parent).collect::<Vec<_>>(), turn)
+        let primary = Some(subscription_for(pattern))
+            .filter(|primary| parent.is_none() || is_authorized(primary));
+        self.server.subscribe(
+            &self.client,
+            &primary.into_iter().chain(parent).collect::<Vec<_>>(),
+            turn,
+        )
     }
 
     /// Removes the subscription with this filter text and returns its number.
     pub fn unsubscribe(&self, text: &str, turn: &mut TurnContext) -> Option<u64> {
         let mut state = self.state.lock();
         turn.consume_budget(state.filters.len());
-        let at = state.filters.iter().position(|existing| *existing.text == *text)?;
+        let at = state
+            .filters
+            .iter()
+            .position(|existing| *existing.text == *text)?;
         let number = state.filters.remove(at).number;
         drop(state);
-        self.server.hub.channels.unsubscribe_number(&self.client, number);
+        self.server
+            .hub
+            .channels
+            .unsubscribe_number(&self.client, number);
         Some(number)
     }
 
@@ -280,7 +332,10 @@ impl Session {
 
     /// Sends the oldest deferred message, or stops deferring if there is none.
     fn send_deferred(&self, state: &mut SessionState, turn: &mut TurnContext) {
-        let next = state.outbound.as_mut().and_then(|outbound| Some((outbound.queue.pop_deferred()?, outbound)));
+        let next = state
+            .outbound
+            .as_mut()
+            .and_then(|outbound| Some((outbound.queue.pop_deferred()?, outbound)));
         let Some((entry, outbound)) = next else {
             return self.is_deferring.store(false, Ordering::Relaxed);
         };
@@ -290,7 +345,13 @@ impl Session {
             self.send_queued(outbound, turn);
         } else if let Some((channel, message)) = entry.message.as_deref() {
             if self.is_deliverable(&entry, outbound.login.as_deref(), turn) {
-                self.write_publish((outbound.wire, outbound.max_packet_size), entry.delivery, channel, &message.item(), turn);
+                self.write_publish(
+                    (outbound.wire, outbound.max_packet_size),
+                    entry.delivery,
+                    channel,
+                    &message.item(),
+                    turn,
+                );
             }
         }
     }
@@ -309,15 +370,27 @@ impl Session {
 
     /// Returns `true` if the client currently has read permission for `channel`.
     pub fn can_read(&self, channel: &str) -> bool {
-        Caller::new(self.client.clone()).authorize(Permission::Read, SubjectKind::Channel, channel, &self.server.access).is_ok()
+        Caller::new(self.client.clone())
+            .authorize(
+                Permission::Read,
+                SubjectKind::Channel,
+                channel,
+                &self.server.access,
+            )
+            .is_ok()
     }
 
     /// Returns `true` if messages are waiting for window space, or the queue has reached a quarter
     /// of its limit.
     pub fn is_backed_up(&self) -> bool {
-        let is_filling =
-            |queue: &OutboundQueue| queue.has_unsent() || queue.bytes() > self.server.hub.limits.max_queue / 4;
-        self.state.lock().outbound.as_ref().is_some_and(|outbound| is_filling(&outbound.queue))
+        let is_filling = |queue: &OutboundQueue| {
+            queue.has_unsent() || queue.bytes() > self.server.hub.limits.max_queue / 4
+        };
+        self.state
+            .lock()
+            .outbound
+            .as_ref()
+            .is_some_and(|outbound| is_filling(&outbound.queue))
     }
 
     /// Returns `true` if a payload of `bytes` is large and would leave less than a quarter of the
@@ -348,8 +421,12 @@ impl Session {
             self.client.waker.wake();
         }
 
-        let Some(outbound) = &mut state.outbound else { return };
-        let Some(entry) = self.copy_for_queue(outbound, entry, channel, item, turn) else { return };
+        let Some(outbound) = &mut state.outbound else {
+            return;
+        };
+        let Some(entry) = self.copy_for_queue(outbound, entry, channel, item, turn) else {
+            return;
+        };
         state.defer(entry);
 
         // Send two deferred messages for each new one, so that the backlog drains at any publish
@@ -370,16 +447,24 @@ impl Session {
         item: &Item<'_>,
         turn: &mut TurnContext,
     ) {
-        let Some(outbound) = &mut state.outbound else { return };
+        let Some(outbound) = &mut state.outbound else {
+            return;
+        };
         let encoding = (outbound.wire, outbound.max_packet_size);
         if entry.delivery.qos == 0 {
             self.write_publish(encoding, entry.delivery, channel, item, turn);
             return;
         }
-        if self.fence.is_none() && entry.group.is_none() && !outbound.queue.has_unsent() && self.can_send(outbound) {
+        if self.fence.is_none()
+            && entry.group.is_none()
+            && !outbound.queue.has_unsent()
+            && self.can_send(outbound)
+        {
             // The message can never be retransmitted, so it need not be copied.
             outbound.queue.push(entry);
-            if outbound.queue.send_next().is_some_and(|sent| !self.write_publish(encoding, sent.delivery, channel, item, turn)) {
+            if outbound.queue.send_next().is_some_and(|sent| {
+                !self.write_publish(encoding, sent.delivery, channel, item, turn)
+            }) {
                 outbound.queue.remove_last_sent();
             }
             return;
@@ -403,8 +488,10 @@ impl Session {
     ) -> Option<QueueEntry> {
         // The limit is doubled so that a full restored backlog leaves space for new messages while
         // it drains.
-        let (bytes, max) =
-            (outbound.queue.bytes() + outbound.queue.deferred_bytes(), self.server.hub.limits.max_queue);
+        let (bytes, max) = (
+            outbound.queue.bytes() + outbound.queue.deferred_bytes(),
+            self.server.hub.limits.max_queue,
+        );
         if bytes > 2 * max || !memory::may_hold(bytes) {
             // A session over its quota loses new messages. Otherwise, any subscriber could make
             // publishes fail.
@@ -420,7 +507,12 @@ impl Session {
         turn.congested |= bytes > max / 2;
         turn.consume_budget(MESSAGE_COST / 4 + item.payload.len());
         if self.fence.is_some() && entry.delivery.qos > 0 {
-            let at = turn.now.instant + if entry.hold.is_some() { ACK_WAIT } else { WRITE_BEHIND_DELAY };
+            let at = turn.now.instant
+                + if entry.hold.is_some() {
+                    ACK_WAIT
+                } else {
+                    WRITE_BEHIND_DELAY
+                };
             entry.store_at = Some(at);
             self.schedule_save(outbound, at);
         }
@@ -431,7 +523,9 @@ impl Session {
     /// sending.
     pub fn load(&self, mut entries: Vec<QueueEntry>, position: i64, turn: &mut TurnContext) {
         let mut state = self.state.lock();
-        let Some(outbound) = &mut state.outbound else { return };
+        let Some(outbound) = &mut state.outbound else {
+            return;
+        };
         turn.consume_budget(MESSAGE_COST / 16 * entries.len());
         if outbound.cursor.replace(position).is_none() {
             // Messages that were in flight on the previous connection are retransmitted first (MQTT
@@ -454,21 +548,37 @@ impl Session {
     /// Takes the unstored shared-subscription messages that must be redelivered to other members
     /// when the session ends.
     pub fn take_redeliverable(&self) -> Vec<QueueEntry> {
-        let Some(outbound) = &mut self.state.lock().outbound else { return Vec::new() };
-        let entries = outbound.queue.entries().filter(|entry| !entry.is_stored && entry.redelivery_group().is_some());
-        entries.map(|entry| QueueEntry { group: entry.group.take(), ..entry.clone() }).collect()
+        let Some(outbound) = &mut self.state.lock().outbound else {
+            return Vec::new();
+        };
+        let entries = outbound
+            .queue
+            .entries()
+            .filter(|entry| !entry.is_stored && entry.redelivery_group().is_some());
+        entries
+            .map(|entry| QueueEntry {
+                group: entry.group.take(),
+                ..entry.clone()
+            })
+            .collect()
     }
 
     /// Processes an acknowledgment. Returns `false` if its type does not match the message's QoS.
     pub fn ack(&self, kind: u8, packet_id: u16, code: u8, turn: &mut TurnContext) -> bool {
-        let Some(outbound) = &mut self.state.lock().outbound else { return true };
+        let Some(outbound) = &mut self.state.lock().outbound else {
+            return true;
+        };
         match outbound.queue.ack(kind, packet_id, code) {
             Some(AckOutcome::Done(entry)) => self.complete_entry(outbound, &entry, turn),
             Some(AckOutcome::Released(entry)) => {
                 entry.release_hold();
                 entry.is_dirty = true;
                 // Until this is saved, a crash would deliver a stored message twice.
-                let delay = if entry.is_stored { ACK_WAIT } else { WRITE_BEHIND_DELAY };
+                let delay = if entry.is_stored {
+                    ACK_WAIT
+                } else {
+                    WRITE_BEHIND_DELAY
+                };
                 self.schedule_save(outbound, turn.now.instant + delay);
             }
             Some(AckOutcome::Unexpected) => return false,
@@ -486,7 +596,9 @@ impl Session {
     pub fn save(&self, is_failing: bool, turn: &mut TurnContext) {
         let now = turn.now.instant;
         let mut state = self.state.lock();
-        let Some(outbound) = &mut state.outbound else { return };
+        let Some(outbound) = &mut state.outbound else {
+            return;
+        };
         if outbound.save_at.take_if(|at| *at <= now).is_none() {
             return;
         }
@@ -498,7 +610,11 @@ impl Session {
             return self.schedule_save(outbound, now + WRITE_BEHIND_DELAY);
         }
 
-        let next = outbound.queue.entries().filter_map(|entry| entry.store_at).min();
+        let next = outbound
+            .queue
+            .entries()
+            .filter_map(|entry| entry.store_at)
+            .min();
         self.push_progress(outbound, next.is_some_and(|at| at <= now), turn);
         if let Some(next) = next.filter(|at| *at > now) {
             self.schedule_save(outbound, next);
@@ -515,13 +631,23 @@ impl Session {
 
     /// Submits the queue's unsaved changes to the write buffer. Unstored entries are included only
     /// if `include_new` is set.
-    pub fn push_progress(&self, outbound: &mut Outbound, include_new: bool, turn: &mut TurnContext) {
-        let Some(fence) = self.fence else { return };
-        let progress =
-            QueueProgress { member: Some((outbound.login.clone(), self.client.tenant())), ..outbound.take_progress(include_new) };
+    pub fn push_progress(
+        &self,
+        outbound: &mut Outbound,
+        include_new: bool,
+        turn: &mut TurnContext,
+    ) {
+        let Some(fence) = self.fence else {
+            return;
+        };
+        let progress = QueueProgress {
+            member: Some((outbound.login.clone(), self.client.tenant())),
+            ..outbound.take_progress(include_new)
+        };
         if !progress.is_empty() {
             turn.consume_budget(progress.add.iter().map(QueueEntry::bytes).sum());
-            self.buffer.push(SessionWrite::Progress(fence, progress), turn.now.instant);
+            self.buffer
+                .push(SessionWrite::Progress(fence, progress), turn.now.instant);
         }
     }
 
@@ -536,14 +662,18 @@ impl Session {
     /// acknowledgment.
     fn can_send(&self, outbound: &Outbound) -> bool {
         let in_flight = outbound.queue.in_flight();
-        outbound.cursor.is_some() && (in_flight == 0 || in_flight < outbound.window && !self.client.outbox.is_backlogged())
+        outbound.cursor.is_some()
+            && (in_flight == 0
+                || in_flight < outbound.window && !self.client.outbox.is_backlogged())
     }
 
     /// Sends queued messages while the window and the outbox have capacity.
     fn send_queued(&self, outbound: &mut Outbound, turn: &mut TurnContext) {
         while outbound.queue.has_unsent() && self.can_send(outbound) {
             let wire = outbound.wire;
-            let Some(entry) = outbound.queue.send_next() else { return };
+            let Some(entry) = outbound.queue.send_next() else {
+                return;
+            };
             let delivery = entry.delivery;
             let Some((channel, message)) = entry.message.as_deref() else {
                 turn.write(&self.client, 0, |out| {
@@ -552,7 +682,13 @@ impl Session {
                 continue;
             };
             if !self.is_deliverable(entry, outbound.login.as_deref(), turn)
-                || !self.write_publish((wire, outbound.max_packet_size), delivery, channel, &message.item(), turn)
+                || !self.write_publish(
+                    (wire, outbound.max_packet_size),
+                    delivery,
+                    channel,
+                    &message.item(),
+                    turn,
+                )
             {
                 if let Some(entry) = outbound.queue.remove_last_sent() {
                     self.complete_entry(outbound, &entry, turn);
@@ -565,14 +701,25 @@ impl Session {
     }
 
     /// Returns `true` if a queued message has not expired and the client may still read it.
-    fn is_deliverable(&self, entry: &QueueEntry, login: Option<&Login>, turn: &TurnContext) -> bool {
-        let Some((channel, message)) = entry.message.as_deref() else { return false };
-        let is_unexpired =
-            entry.delivery.is_dup || MessageAttributes::from_headers(message.headers.as_json()).expires_ms > turn.now.unix_ms;
+    fn is_deliverable(
+        &self,
+        entry: &QueueEntry,
+        login: Option<&Login>,
+        turn: &TurnContext,
+    ) -> bool {
+        let Some((channel, message)) = entry.message.as_deref() else {
+            return false;
+        };
+        let is_unexpired = entry.delivery.is_dup
+            || MessageAttributes::from_headers(message.headers.as_json()).expires_ms
+                > turn.now.unix_ms;
         // Inboxes are not subject to ACLs.
         is_unexpired
             && (channel.starts_with("$inbox.") && !entry.is_stored
-                || self.server.access.can_see(login, SubjectKind::Channel, channel))
+                || self
+                    .server
+                    .access
+                    .can_see(login, SubjectKind::Channel, channel))
     }
 
     /// Writes a `PUBLISH`. Returns `false`, writing nothing, if it exceeds the client's maximum
@@ -628,9 +775,14 @@ impl Handler for Route {
         publisher: Option<u64>,
         turn: &mut TurnContext,
     ) -> HandlerAction {
-        let Route { session, filter, .. } = self;
+        let Route {
+            session, filter, ..
+        } = self;
         let mut messages = messages.peekable();
-        if messages.peek().is_some_and(|first| filter.excludes(first.channel)) {
+        if messages
+            .peek()
+            .is_some_and(|first| filter.excludes(first.channel))
+        {
             return HandlerAction::QueueFirst(0, 0);
         }
         if filter.has_option(NO_LOCAL) && publisher == Some(session.client.key) {
@@ -639,9 +791,17 @@ impl Handler for Route {
         }
         if self.uses_shared_encoding
             && !session.is_deferring.load(Ordering::Relaxed)
-            && !messages.peek().is_some_and(|first| session.would_fill_outbox(first.payload.len()))
+            && !messages
+                .peek()
+                .is_some_and(|first| session.would_fill_outbox(first.payload.len()))
         {
-            return HandlerAction::QueueFirst(messages.len(), message::encoding_key(filter.subscription_id, filter.has_option(RETAIN_AS_PUBLISHED)));
+            return HandlerAction::QueueFirst(
+                messages.len(),
+                message::encoding_key(
+                    filter.subscription_id,
+                    filter.has_option(RETAIN_AS_PUBLISHED),
+                ),
+            );
         }
 
         let group = self.group.lock().clone();
@@ -652,10 +812,22 @@ impl Handler for Route {
                 // Downgrade, because a session would store the message until it is acknowledged.
                 attrs.qos = 0;
             }
-            let entry = QueueEntry::new((message.id.unwrap_or_default(), filter.number), filter.delivery(&attrs));
-            let entry = QueueEntry { group: group.clone(), ..entry };
+            let entry = QueueEntry::new(
+                (message.id.unwrap_or_default(), filter.number),
+                filter.delivery(&attrs),
+            );
+            let entry = QueueEntry {
+                group: group.clone(),
+                ..entry
+            };
             if !self.is_indexed || entry.delivery.qos == 0 || is_live_only(message.channel) {
-                session.deliver(&mut state, entry, message.channel, &message::to_item(&message), turn);
+                session.deliver(
+                    &mut state,
+                    entry,
+                    message.channel,
+                    &message::to_item(&message),
+                    turn,
+                );
             }
         }
         HandlerAction::Handled
@@ -666,7 +838,9 @@ impl Handler for Route {
     }
 
     fn set_group(&self, group: &Arc<str>) {
-        *self.group.lock() =
-            Some(Box::new(SharedGroup { name: Box::from(&**group), filter: self.filter.text.clone() }));
+        *self.group.lock() = Some(Box::new(SharedGroup {
+            name: Box::from(&**group),
+            filter: self.filter.text.clone(),
+        }));
     }
 }

@@ -7,9 +7,9 @@
 use super::{PendingBatch, Session};
 use crate::operations::{PublishGrant, Server};
 use hubbub_hub::dedup::IdempotencyKeys;
-use hubbub_hub::{TurnContext, Item};
-use hubbub_shared::protocol::command::Command;
+use hubbub_hub::{Item, TurnContext};
 use hubbub_shared::encoding::PublishPrefix;
+use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::error::ProtocolError;
 
 /// The maximum number of non-consecutive key ranges per batch. Small, because each new key is
@@ -42,18 +42,30 @@ impl Session {
         server: &Server,
         turn: &mut TurnContext,
     ) -> Result<bool, ProtocolError> {
-        let (Some(key), Some(grant)) = (command.text("once")?, batch.grant.clone()) else { return Ok(true) };
+        let (Some(key), Some(grant)) = (command.text("once")?, batch.grant.clone()) else {
+            return Ok(true);
+        };
         let keys = IdempotencyKeys::new(key, batch.items.len())?;
         let state = self.idempotency.get_or_insert_default();
 
         if command.flag("repeat")?.unwrap_or(false) {
-            let already_fetched = state.peer_lookups.iter().any(|(channel, key_prefix, first_number)| {
-                **channel == *grant.name() && **key_prefix == *keys.prefix && *first_number <= keys.number
-            });
+            let already_fetched =
+                state
+                    .peer_lookups
+                    .iter()
+                    .any(|(channel, key_prefix, first_number)| {
+                        **channel == *grant.name()
+                            && **key_prefix == *keys.prefix
+                            && *first_number <= keys.number
+                    });
             if !already_fetched {
                 state.peer_lookups.truncate(MAX_PEER_LOOKUPS - 1);
-                state.peer_lookups.insert(0, (grant.name().into(), (&*keys.prefix).into(), keys.number));
-                state.awaiting_peers = server.fetch_peer_receipts(&self.caller, &grant, &keys, turn);
+                state.peer_lookups.insert(
+                    0,
+                    (grant.name().into(), (&*keys.prefix).into(), keys.number),
+                );
+                state.awaiting_peers =
+                    server.fetch_peer_receipts(&self.caller, &grant, &keys, turn);
                 if state.awaiting_peers {
                     return Ok(false);
                 }
@@ -74,8 +86,16 @@ impl Session {
         server: &Server,
         turn: &mut TurnContext,
     ) {
-        let is_duplicate = batch.idempotency_keys.iter().any(|other| other.overlaps(&keys));
-        if !is_duplicate && batch.idempotency_keys.last_mut().is_some_and(|last| last.try_extend(&keys)) {
+        let is_duplicate = batch
+            .idempotency_keys
+            .iter()
+            .any(|other| other.overlaps(&keys));
+        if !is_duplicate
+            && batch
+                .idempotency_keys
+                .last_mut()
+                .is_some_and(|last| last.try_extend(&keys))
+        {
             return;
         }
         if is_duplicate || batch.idempotency_keys.len() == MAX_KEY_RANGES {
@@ -97,15 +117,29 @@ impl Session {
         server: &Server,
         turn: &mut TurnContext,
     ) -> bool {
-        let (Some(state), Some(last)) = (&self.idempotency, &self.last_grant) else { return false };
+        let (Some(state), Some(last)) = (&self.idempotency, &self.last_grant) else {
+            return false;
+        };
         // A key with escape sequences needs the full parser.
-        let parse_key = |key: &'b str| IdempotencyKeys::new(key.into(), batch.items.len()).ok().filter(|_| !key.contains('\\'));
-        let Some((payload, mut keys)) = state.prefix.match_any_name(self.encoding(), unit, parse_key) else {
+        let parse_key = |key: &'b str| {
+            IdempotencyKeys::new(key.into(), batch.items.len())
+                .ok()
+                .filter(|_| !key.contains('\\'))
+        };
+        let Some((payload, mut keys)) =
+            state
+                .prefix
+                .match_any_name(self.encoding(), unit, parse_key)
+        else {
             return false;
         };
 
         let grant = last.clone();
-        if !batch.grant.as_ref().is_some_and(|current| current.is_same_channel(&grant)) {
+        if !batch
+            .grant
+            .as_ref()
+            .is_some_and(|current| current.is_same_channel(&grant))
+        {
             self.flush_batch(batch, server, turn);
             batch.begin(grant.clone(), server);
             keys.index = 0;
@@ -125,6 +159,8 @@ impl Session {
 
     /// Returns `true` while a peer lookup is in flight.
     pub(super) fn is_awaiting_peers(&self) -> bool {
-        self.idempotency.as_ref().is_some_and(|state| state.awaiting_peers)
+        self.idempotency
+            .as_ref()
+            .is_some_and(|state| state.awaiting_peers)
     }
 }

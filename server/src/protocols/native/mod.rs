@@ -5,21 +5,25 @@
 
 mod idempotency;
 
-use crate::net::connection_handler::{Input, Protocol, LARGE_FRAME_THRESHOLD};
+use crate::net::connection_handler::{Input, LARGE_FRAME_THRESHOLD, Protocol};
 use crate::operations::{
-    self, reply_done, validate_short_text, PublishAck, RequestContext, Call, Caller, PublishGrant, Messages, CommandSlot, Outcome, Server,
+    self, Call, Caller, CommandSlot, Messages, Outcome, PublishAck, PublishGrant, RequestContext,
+    Server, reply_done, validate_short_text,
 };
-use hubbub_hub::outbox::buffers::ReceiveBuffer;
-use hubbub_hub::check_size;
 use hubbub_hub::dedup::{IdempotencyKeys, PublishReceipt};
+use hubbub_hub::outbox::buffers::ReceiveBuffer;
 use hubbub_hub::outbox::format;
-use hubbub_hub::{TurnContext, Client, CloseReason, Item, Now};
-use hubbub_shared::protocol::command::{Command, Value};
-use hubbub_shared::encoding::{Decoder, PublishPrefix, ParseError, Outgoing, Payload, PublishedRef, Decoded, Utf8Window};
-use hubbub_shared::protocol::limits::{MAX_HEARTBEAT_S, MAX_MISSED_HEARTBEATS, MAX_PENDING_COMMANDS, MAX_FAILED_LOGINS};
+use hubbub_hub::{Client, CloseReason, Item, Now, TurnContext, check_size};
+use hubbub_shared::encoding::{
+    Decoded, Decoder, Outgoing, ParseError, Payload, PublishPrefix, PublishedRef, Utf8Window,
+};
 use hubbub_shared::message::Headers;
-use hubbub_shared::names::{validate_channel_name, ClientName};
+use hubbub_shared::names::{ClientName, validate_channel_name};
+use hubbub_shared::protocol::command::{Command, Value};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::{
+    MAX_FAILED_LOGINS, MAX_HEARTBEAT_S, MAX_MISSED_HEARTBEATS, MAX_PENDING_COMMANDS,
+};
 use hubbub_shared::protocol::reply::{Done, Reply};
 use hubbub_shared::{Encoding, Op};
 use idempotency::IdempotencyState;
@@ -145,9 +149,14 @@ impl Session {
     fn greet(&mut self, server: &Server, turn: &mut TurnContext) {
         if self.needs_greeting() {
             self.is_greeted = true;
-            let (hub, version, name) = (&server.hub.name, env!("CARGO_PKG_VERSION"), &self.caller.name);
+            let (hub, version, name) = (
+                &server.hub.name,
+                env!("CARGO_PKG_VERSION"),
+                &self.caller.name,
+            );
             let line = format!(
-                "welcome to {hub}, a Hubbub hub ({version}); you are {name}; help lists the commands"
+                "welcome to {hub}, a Hubbub hub ({version}); you are {name}; help lists the \
+                 commands"
             );
             self.send_welcome(&line, server, turn);
             let welcome = server.access.welcome();
@@ -157,7 +166,9 @@ impl Session {
 
     fn send_welcome(&self, line: &str, server: &Server, turn: &mut TurnContext) {
         if !line.is_empty() {
-            server.hub.send(&self.client, &Outgoing::Notice("welcome", line), 0, turn);
+            server
+                .hub
+                .send(&self.client, &Outgoing::Notice("welcome", line), 0, turn);
         }
     }
 
@@ -167,7 +178,13 @@ impl Session {
         self.close_reason.get_or_insert_with(|| Box::new(reason));
     }
 
-    fn reject(&self, id: Option<&str>, error: &ProtocolError, server: &Server, turn: &mut TurnContext) {
+    fn reject(
+        &self,
+        id: Option<&str>,
+        error: &ProtocolError,
+        server: &Server,
+        turn: &mut TurnContext,
+    ) {
         server.reject(&self.client, id, error, turn);
     }
 
@@ -177,13 +194,22 @@ impl Session {
         let action = match command.spec.op {
             Op::Hello => self.handle_hello(command, server, turn),
             Op::Quiet => self.set_quiet(command),
-            Op::Close => Ok(Action::Close(Reply::Done(Done { summary: "bye".to_owned() }))),
-            _ => operations::run(Call { server, caller: &mut self.caller, command, turn }).map(Action::Continue),
+            Op::Close => Ok(Action::Close(Reply::Done(Done {
+                summary: "bye".to_owned(),
+            }))),
+            _ => operations::run(Call {
+                server,
+                caller: &mut self.caller,
+                command,
+                turn,
+            })
+            .map(Action::Continue),
         };
 
         match action {
             Ok(Action::Continue(outcome)) => {
-                self.command_slot.handle_outcome(&self.client, command.id, outcome, server, turn);
+                self.command_slot
+                    .handle_outcome(&self.client, command.id, outcome, server, turn);
                 if command.spec.op == Op::Hello {
                     let welcome = server.access.welcome();
                     self.send_welcome(&welcome, server, turn);
@@ -194,16 +220,23 @@ impl Session {
                 self.close_after_turn(CloseReason::Reconnect(error, 0, targets));
             }
             Ok(Action::Close(reply)) => {
-                server.hub.send(&self.client, &Outgoing::Ok(command.id, &reply), 0, turn);
+                server
+                    .hub
+                    .send(&self.client, &Outgoing::Ok(command.id, &reply), 0, turn);
                 self.close_after_turn(CloseReason::ByClient("closed by client"));
             }
             Err(error) => {
                 self.reject(command.id, &error, server, turn);
-                if matches!(command.spec.op, Op::Login | Op::Hello) && error.code == Code::NotAllowed {
+                if matches!(command.spec.op, Op::Login | Op::Hello)
+                    && error.code == Code::NotAllowed
+                {
                     self.failed_logins = self.failed_logins.saturating_add(1);
                     if self.failed_logins >= MAX_FAILED_LOGINS {
                         let message = "too many failed logins";
-                        self.close_after_turn(CloseReason::Error(ProtocolError::new(Code::NotAllowed, message)));
+                        self.close_after_turn(CloseReason::Error(ProtocolError::new(
+                            Code::NotAllowed,
+                            message,
+                        )));
                     }
                 }
             }
@@ -212,10 +245,21 @@ impl Session {
 
     /// Applies the client's name, credentials and options. All arguments are parsed before any
     /// takes effect.
-    fn handle_hello(&mut self, command: &Command<'_>, server: &Server, turn: &mut TurnContext) -> Result<Action, ProtocolError> {
+    fn handle_hello(
+        &mut self,
+        command: &Command<'_>,
+        server: &Server,
+        turn: &mut TurnContext,
+    ) -> Result<Action, ProtocolError> {
         let (hub, cluster) = (&server.hub, &server.cluster);
-        let name = command.text("name")?.map(|n| ClientName::parse(&n)).transpose()?;
-        let agent = command.text("client")?.map(|a| validate_short_text(&a, "client")).transpose()?;
+        let name = command
+            .text("name")?
+            .map(|n| ClientName::parse(&n))
+            .transpose()?;
+        let agent = command
+            .text("client")?
+            .map(|a| validate_short_text(&a, "client"))
+            .transpose()?;
         let echo = command.flag("echo")?;
         let follows_redirects = command.flag("follow")?.unwrap_or(false);
         let ids = command.flag("ids")?;
@@ -226,23 +270,37 @@ impl Session {
             Some(0) => None,
             Some(s @ 1..=MAX_HEARTBEAT_S) => Some(Duration::from_secs(s)),
             Some(_) => {
-                let message = format!("heartbeat must be from 1 to {MAX_HEARTBEAT_S} seconds, or 0 to disable it");
+                let message = format!(
+                    "heartbeat must be from 1 to {MAX_HEARTBEAT_S} seconds, or 0 to disable it"
+                );
                 return Err(ProtocolError::bad_argument(message));
             }
         };
 
         let is_first = !std::mem::replace(&mut self.received_hello, true);
-        if let Some(targets) = (follows_redirects && is_first).then(|| cluster.redirect_targets(hub.clients.count())).flatten() {
+        if let Some(targets) = (follows_redirects && is_first)
+            .then(|| cluster.redirect_targets(hub.clients.count()))
+            .flatten()
+        {
             let (hub, alternatives) = (&hub.name, targets.join(" or "));
-            let message = format!("{hub} has more than its share of the clients; reconnect to {alternatives}");
-            return Ok(Action::Redirect(ProtocolError::new(Code::TooMany, message), targets));
+            let message = format!(
+                "{hub} has more than its share of the clients; reconnect to {alternatives}"
+            );
+            return Ok(Action::Redirect(
+                ProtocolError::new(Code::TooMany, message),
+                targets,
+            ));
         }
 
         let secret = match (command.text("token")?, command.text("password")?, &name) {
             (None, None, _) => None,
             (Some(token), None, _) => Some((None, token)),
             (None, Some(password), Some(name)) => Some((Some(name.as_str()), password)),
-            _ => return Err(ProtocolError::bad_argument("hello accepts either a token, or a name and a password")),
+            _ => {
+                return Err(ProtocolError::bad_argument(
+                    "hello accepts either a token, or a name and a password",
+                ));
+            }
         };
         // Set before logging in, which may deliver offline messages immediately.
         if let Some(direct) = direct {
@@ -272,12 +330,14 @@ impl Session {
             self.caller.refresh();
             return Ok(Action::Continue(Outcome::Reply(reply?)));
         };
-        Ok(Action::Continue(Outcome::Suspended(Box::new(move |RequestContext { server, turn, .. }| {
-            let result = pending_login.poll(server, &client, turn)?;
-            // Logging in has already renamed the client to its account name.
-            let reply = result.and_then(|()| server.hello(&client, None, turn));
-            Some(reply.map(Outcome::Reply))
-        }))))
+        Ok(Action::Continue(Outcome::Suspended(Box::new(
+            move |RequestContext { server, turn, .. }| {
+                let result = pending_login.poll(server, &client, turn)?;
+                // Logging in has already renamed the client to its account name.
+                let reply = result.and_then(|()| server.hello(&client, None, turn));
+                Some(reply.map(Outcome::Reply))
+            },
+        ))))
     }
 
     fn set_quiet(&mut self, command: &Command<'_>) -> Result<Action, ProtocolError> {
@@ -316,37 +376,66 @@ impl Session {
         };
         // Checked early, so that an oversized message does not fail the rest of its batch.
         check_size(payload, headers, &server.hub.limits)?;
-        let reply = if command.values[REPLY].is_some() { command.text("reply")? } else { None };
+        let reply = if command.values[REPLY].is_some() {
+            command.text("reply")?
+        } else {
+            None
+        };
         if let Some(reply) = &reply {
             validate_channel_name(reply)?;
         }
 
         let channel = name.strip_prefix('#').unwrap_or(&name);
-        if batch.grant.as_ref().is_none_or(|grant| grant.name() != channel) {
+        if batch
+            .grant
+            .as_ref()
+            .is_none_or(|grant| grant.name() != channel)
+        {
             if !self.flush_in_order(batch, server, turn) {
                 return Ok(false);
             }
-            let grant = match self.last_grant.take().filter(|grant| grant.name() == channel) {
+            let grant = match self
+                .last_grant
+                .take()
+                .filter(|grant| grant.name() == channel)
+            {
                 Some(last) => last,
                 None => server.authorize_publish(&self.caller, &name, turn.now)?,
             };
             batch.begin(grant, server);
         }
 
-        if command.values[ONCE].is_some() && !self.check_idempotency_key(command, batch, server, turn)? {
+        if command.values[ONCE].is_some()
+            && !self.check_idempotency_key(command, batch, server, turn)?
+        {
             return Ok(true);
         }
         if let Some(id) = command.id {
             batch.ids.push((batch.items.len(), id));
         }
         self.last_grant.clone_from(&batch.grant);
-        self.push_message(Item { payload, headers, reply }, batch, server, turn);
+        self.push_message(
+            Item {
+                payload,
+                headers,
+                reply,
+            },
+            batch,
+            server,
+            turn,
+        );
         Ok(true)
     }
 
     /// Appends a message to `batch`, and flushes the batch if it is full.
     #[inline]
-    fn push_message<'b>(&mut self, item: Item<'b>, batch: &mut PendingBatch<'b>, server: &Server, turn: &mut TurnContext) {
+    fn push_message<'b>(
+        &mut self,
+        item: Item<'b>,
+        batch: &mut PendingBatch<'b>,
+        server: &Server,
+        turn: &mut TurnContext,
+    ) {
         batch.items.push(item);
         if batch.items.len() >= batch.max_len {
             self.flush_batch(batch, server, turn);
@@ -367,14 +456,21 @@ impl Session {
     ) -> bool {
         let encoding = self.encoding();
         let (payload, grant) = if let Some(payload) = self.prefix.match_exact(encoding, unit) {
-            let Some(last) = &self.last_grant else { return false };
-            let is_same = batch.grant.as_ref().is_some_and(|grant| grant.is_same_channel(last));
+            let Some(last) = &self.last_grant else {
+                return false;
+            };
+            let is_same = batch
+                .grant
+                .as_ref()
+                .is_some_and(|grant| grant.is_same_channel(last));
             (payload, (!is_same).then(|| last.clone()))
         } else {
             let find = |name: &str| match &batch.grant {
                 Some(grant) if grant.name() == name => Some(None),
                 _ if name.starts_with('#') => None,
-                _ => server.authorize_publish_existing(&self.caller, name).map(Some),
+                _ => server
+                    .authorize_publish_existing(&self.caller, name)
+                    .map(Some),
             };
             let Some((payload, grant)) = self.prefix.match_any_name(encoding, unit, find) else {
                 return self.try_fast_publish_with_key(unit, batch, server, turn);
@@ -405,46 +501,89 @@ impl Session {
     /// Text replies have no IDs, so a text client's next command must wait for a batch that is
     /// acknowledged on commit.
     #[inline]
-    fn flush_in_order(&mut self, batch: &mut PendingBatch<'_>, server: &Server, turn: &mut TurnContext) -> bool {
+    fn flush_in_order(
+        &mut self,
+        batch: &mut PendingBatch<'_>,
+        server: &Server,
+        turn: &mut TurnContext,
+    ) -> bool {
         self.flush_batch(batch, server, turn);
         self.encoding() != Encoding::Text || !self.is_blocked()
     }
 
     /// Publishes `batch` and replies to the commands that expect a reply.
-    fn flush_batch(&mut self, batch: &mut PendingBatch<'_>, server: &Server, turn: &mut TurnContext) {
-        let Some(grant) = batch.grant.take() else { return };
+    fn flush_batch(
+        &mut self,
+        batch: &mut PendingBatch<'_>,
+        server: &Server,
+        turn: &mut TurnContext,
+    ) {
+        let Some(grant) = batch.grant.take() else {
+            return;
+        };
         if batch.items.is_empty() {
             return;
         }
 
-        let PendingBatch { items, ids, idempotency_keys, receive_buffer, .. } = &*batch;
+        let PendingBatch {
+            items,
+            ids,
+            idempotency_keys,
+            receive_buffer,
+            ..
+        } = &*batch;
         let ids_in = |range: &Range<usize>| {
-            let [from, to] = [range.start, range.end].map(|at| ids.partition_point(|(n, _)| *n < at));
+            let [from, to] =
+                [range.start, range.end].map(|at| ids.partition_point(|(n, _)| *n < at));
             &ids[from..to]
         };
         // Text clients get a reply to every publish, with or without an ID.
         let ack_all = self.encoding() == Encoding::Text && !self.quiet;
         let acks = |range: &Range<usize>| -> Vec<PublishAck> {
             if ack_all {
-                (0..range.len()).map(|n| PublishAck { index: n, id: None }).collect()
+                (0..range.len())
+                    .map(|n| PublishAck { index: n, id: None })
+                    .collect()
             } else {
-                ids_in(range).iter().map(|(n, id)| PublishAck { index: n - range.start, id: Some((*id).into()) }).collect()
+                ids_in(range)
+                    .iter()
+                    .map(|(n, id)| PublishAck {
+                        index: n - range.start,
+                        id: Some((*id).into()),
+                    })
+                    .collect()
             }
         };
 
         let caller = &self.caller;
-        let messages = Messages { echo: self.echo, receive_buffer: *receive_buffer, ..Messages::new(items) };
+        let messages = Messages {
+            echo: self.echo,
+            receive_buffer: *receive_buffer,
+            ..Messages::new(items)
+        };
         if idempotency_keys.is_empty() {
             let all = 0..items.len();
             let published = server.publish(caller, &grant, messages, || acks(&all), turn);
             if let Some(published) = published.transpose() {
-                let receipt = published.map(|published| PublishReceipt { origin: None, published });
+                let receipt = published.map(|published| PublishReceipt {
+                    origin: None,
+                    published,
+                });
                 self.send_receipts(&grant, all, ids, receipt, server, turn);
             }
         } else {
-            for (range, receipt) in server.publish_idempotent(caller, &grant, messages, idempotency_keys, acks, turn) {
+            for (range, receipt) in
+                server.publish_idempotent(caller, &grant, messages, idempotency_keys, acks, turn)
+            {
                 if let Some(receipt) = receipt.transpose() {
-                    self.send_receipts(&grant, range.clone(), ids_in(&range), receipt, server, turn);
+                    self.send_receipts(
+                        &grant,
+                        range.clone(),
+                        ids_in(&range),
+                        receipt,
+                        server,
+                        turn,
+                    );
                 }
             }
         }
@@ -466,7 +605,10 @@ impl Session {
     ) {
         match receipt {
             Ok(PublishReceipt { origin, published }) => {
-                let (encoding, origin) = (self.encoding(), origin.as_deref().unwrap_or(&server.hub.origin));
+                let (encoding, origin) = (
+                    self.encoding(),
+                    origin.as_deref().unwrap_or(&server.hub.origin),
+                );
                 let reply = |id, n: usize, out: &mut Vec<u8>| {
                     let published = PublishedRef {
                         origin,
@@ -474,10 +616,15 @@ impl Session {
                         id: published.first_id.after(n - range.start),
                         subscribers: published.receivers,
                     };
-                    (self.client.format().encode_output)(&Outgoing::Published(id, grant.name(), published), out);
+                    (self.client.format().encode_output)(
+                        &Outgoing::Published(id, grant.name(), published),
+                        out,
+                    );
                 };
                 if encoding == Encoding::Text && !self.quiet {
-                    turn.write(&self.client, 0, |out| range.clone().for_each(|n| reply(None, n, out)));
+                    turn.write(&self.client, 0, |out| {
+                        range.clone().for_each(|n| reply(None, n, out))
+                    });
                 } else if !ids.is_empty() {
                     turn.write(&self.client, 0, |out| {
                         ids.iter().for_each(|(n, id)| reply(Some(*id), *n, out))
@@ -496,7 +643,13 @@ impl Session {
 
     /// Handles one complete line or frame. Returns `false` if it must be retried after the pending
     /// replies are sent.
-    fn handle_unit<'b>(&mut self, unit: &'b [u8], batch: &mut PendingBatch<'b>, server: &Server, turn: &mut TurnContext) -> bool {
+    fn handle_unit<'b>(
+        &mut self,
+        unit: &'b [u8],
+        batch: &mut PendingBatch<'b>,
+        server: &Server,
+        turn: &mut TurnContext,
+    ) -> bool {
         match self.encoding().parse(unit) {
             None => {}
             Some(Ok(command)) if command.spec.op == Op::Publish => {
@@ -546,13 +699,24 @@ impl Protocol for Session {
         self.command_slot.resume(&mut self.caller, &server, turn);
 
         let mut consumed = 0;
-        let mut batch = PendingBatch { receive_buffer: input.received(), ..PendingBatch::default() };
+        let mut batch = PendingBatch {
+            receive_buffer: input.received(),
+            ..PendingBatch::default()
+        };
         let (mut limits, mut utf8) = (server.limits_for(&self.caller), Utf8Window::new(unread));
-        while self.close_reason.is_none() && !turn.should_yield() && !self.is_blocked() && self.command_slot.is_empty() {
+        while self.close_reason.is_none()
+            && !turn.should_yield()
+            && !self.is_blocked()
+            && self.command_slot.is_empty()
+        {
             let decoded = self.decoder.decode(&unread[consumed..], limits);
             if let Some(encoding) = self.decoder.encoding().filter(|_| undecided) {
                 self.client.set_format(format::for_encoding(encoding));
-                let is_authenticated = self.caller.login.as_ref().is_some_and(|login| login.is_authenticated());
+                let is_authenticated = self
+                    .caller
+                    .login
+                    .as_ref()
+                    .is_some_and(|login| login.is_authenticated());
                 if !is_authenticated && server.log_in_with_certificate(&self.client, turn) {
                     self.caller.refresh();
                 }
@@ -562,7 +726,9 @@ impl Protocol for Session {
                 Decoded::Unit(unit, length) => {
                     consumed += length;
                     self.sends_large_frames = length >= LARGE_FRAME_THRESHOLD;
-                    if utf8.text(unit).is_some_and(|unit| self.try_fast_publish(unit, &mut batch, &server, turn))
+                    if utf8
+                        .text(unit)
+                        .is_some_and(|unit| self.try_fast_publish(unit, &mut batch, &server, turn))
                     {
                         continue;
                     }
@@ -613,7 +779,9 @@ impl Protocol for Session {
         }
         let pending = self.client.pending_commands();
         pending > 0
-            && (self.encoding() == Encoding::Text || pending >= MAX_PENDING_COMMANDS || self.is_awaiting_peers())
+            && (self.encoding() == Encoding::Text
+                || pending >= MAX_PENDING_COMMANDS
+                || self.is_awaiting_peers())
     }
 
     fn sends_large_frames(&self) -> bool {
@@ -622,7 +790,9 @@ impl Protocol for Session {
 
     fn send_keepalive(&mut self, turn: &mut TurnContext) {
         let message = "still waiting for the reply to your command";
-        self.server.hub.send(&self.client, &Outgoing::Notice("waiting", message), 0, turn);
+        self.server
+            .hub
+            .send(&self.client, &Outgoing::Notice("waiting", message), 0, turn);
     }
 
     fn deadline(&self) -> Option<Instant> {
@@ -635,7 +805,10 @@ impl Protocol for Session {
 
     fn on_deadline(&mut self, turn: &mut TurnContext) {
         let message = if !self.received_command {
-            format!("no command received within {} s", self.idle_timeout().as_secs())
+            format!(
+                "no command received within {} s",
+                self.idle_timeout().as_secs()
+            )
         } else if self.missed_heartbeats == MAX_MISSED_HEARTBEATS {
             format!("no response to {MAX_MISSED_HEARTBEATS} heartbeats")
         } else {
@@ -645,14 +818,22 @@ impl Protocol for Session {
             self.server.hub.send(&self.client, &Outgoing::Ping, 0, turn);
             return;
         };
-        self.close_after_turn(CloseReason::Error(ProtocolError::new(Code::Timeout, message)));
+        self.close_after_turn(CloseReason::Error(ProtocolError::new(
+            Code::Timeout,
+            message,
+        )));
     }
 
     /// Rejects a trailing incomplete unit, since the missing bytes could change its meaning.
     fn on_eof(&mut self, unread: &[u8], turn: &mut TurnContext) {
         if !unread.trim_ascii().is_empty() {
             let message = "the last line has no line feed, so it was not executed";
-            self.reject(None, &ProtocolError::new(Code::BadCommand, message), &self.server, turn);
+            self.reject(
+                None,
+                &ProtocolError::new(Code::BadCommand, message),
+                &self.server,
+                turn,
+            );
         }
     }
 }

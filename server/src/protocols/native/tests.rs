@@ -6,8 +6,8 @@ use crate::cluster::ServerManager;
 use crate::services::Services;
 use hubbub_hub::outbox::NextWrite;
 use hubbub_hub::{Hub, Subscription};
-use hubbub_shared::protocol::limits::Limits;
 use hubbub_shared::names::Pattern;
+use hubbub_shared::protocol::limits::Limits;
 use proptest::prelude::*;
 use std::net::SocketAddr;
 
@@ -30,17 +30,39 @@ impl Fixture {
             services.clone(),
             AccessControl::allow_all().into(),
         ));
-        let hub = Hub::new("alpha", "alpha-1", Limits::default(), vec![services.clone(), cluster.clone()]);
+        let hub = Hub::new(
+            "alpha",
+            "alpha-1",
+            Limits::default(),
+            vec![services.clone(), cluster.clone()],
+        );
         let server = Arc::new(Server::new(Arc::new(hub), services, cluster, None));
         let addr = SocketAddr::from(([127, 0, 0, 1], 9));
         let open = |format| server.hub.clients.open(addr, None, format, now);
         let (watcher, client) = (open(&format::TEXT), open(&format::UNDECIDED));
         for pattern in [">", "$inbox.>"] {
             let subscription = Subscription::new(Pattern::parse(pattern).expect("valid pattern"));
-            server.hub.channels.subscribe(&watcher, subscription, 10, now).expect("within the subscription limit");
+            server
+                .hub
+                .channels
+                .subscribe(&watcher, subscription, 10, now)
+                .expect("within the subscription limit");
         }
-        server.hub.clients.rename(&client, ClientName::parse("ann").expect("valid name"), false).expect("name is unused");
-        Fixture { session: Session::new(&server, &client, now), server, watcher, now }
+        server
+            .hub
+            .clients
+            .rename(
+                &client,
+                ClientName::parse("ann").expect("valid name"),
+                false,
+            )
+            .expect("name is unused");
+        Fixture {
+            session: Session::new(&server, &client, now),
+            server,
+            watcher,
+            now,
+        }
     }
 
     fn feed(&mut self, bytes: &[u8]) {
@@ -55,8 +77,18 @@ impl Fixture {
         let mut lines = Vec::new();
         let mut next = self.watcher.outbox.next_chunk(Default::default());
         while let NextWrite::Chunk(chunk) = next {
-            let bytes: Vec<u8> = chunk.slices().0.iter().flat_map(|slice| slice.to_vec()).collect();
-            lines.extend(String::from_utf8(bytes).expect("valid UTF-8").lines().map(str::to_owned));
+            let bytes: Vec<u8> = chunk
+                .slices()
+                .0
+                .iter()
+                .flat_map(|slice| slice.to_vec())
+                .collect();
+            lines.extend(
+                String::from_utf8(bytes)
+                    .expect("valid UTF-8")
+                    .lines()
+                    .map(str::to_owned),
+            );
             next = self.watcher.outbox.next_chunk(chunk);
         }
         lines
@@ -75,13 +107,29 @@ fn received_both_ways(units: &[Vec<u8>]) -> [Vec<String>; 2] {
 }
 
 fn lines(units: &[&str]) -> Vec<Vec<u8>> {
-    units.iter().map(|unit| format!("{unit}\n").into_bytes()).collect()
+    units
+        .iter()
+        .map(|unit| format!("{unit}\n").into_bytes())
+        .collect()
 }
 
 #[test]
 fn publish_in_different_form_reaches_its_own_channel() {
-    let expected = ["[a] ann: 1", "[b] ann: 2", "[b] ann: 3", "[b] ann: 4", "[a] ann: 5"];
-    let text = ["publish b 0", "publish a 1", "publish b 2", "PUB b 3", "PUB b 4", "PUB a 5"];
+    let expected = [
+        "[a] ann: 1",
+        "[b] ann: 2",
+        "[b] ann: 3",
+        "[b] ann: 4",
+        "[a] ann: 5",
+    ];
+    let text = [
+        "publish b 0",
+        "publish a 1",
+        "publish b 2",
+        "PUB b 3",
+        "PUB b 4",
+        "PUB a 5",
+    ];
     let json = |channel: &str, data: u8, extra_fields: &str| {
         format!(r#"{{"op":"publish","channel":"{channel}","data":{data}{extra_fields}}}"#)
     };
@@ -101,17 +149,50 @@ fn publish_in_different_form_reaches_its_own_channel() {
 }
 
 fn unit(encoding: Encoding, n: usize, [variant, channel, form]: [usize; 3]) -> Vec<u8> {
-    let channel = ["a", "b", "c.d", "#a", "#b", "$inbox.a.b", "$sys.x", "a..b", "##a"][channel % 9];
+    let channel = [
+        "a",
+        "b",
+        "c.d",
+        "#a",
+        "#b",
+        "$inbox.a.b",
+        "$sys.x",
+        "a..b",
+        "##a",
+    ][channel % 9];
     if encoding == Encoding::Text {
-        let command = ["publish ", "pub ", "PUB ", "/publish ", "publish  ", "echo "][variant % 6];
-        let data = [format!("{n}"), format!(" {n} "), format!("{n} b c"), String::new()];
+        let command = [
+            "publish ",
+            "pub ",
+            "PUB ",
+            "/publish ",
+            "publish  ",
+            "echo ",
+        ][variant % 6];
+        let data = [
+            format!("{n}"),
+            format!(" {n} "),
+            format!("{n} b c"),
+            String::new(),
+        ];
         return format!("{command}{channel} {}\n", data[form % 4]).into_bytes();
     }
-    let data = [format!("{n}"), format!("\"{n}\""), format!("{{\"n\": {n}}}"), "[".to_owned()];
+    let data = [
+        format!("{n}"),
+        format!("\"{n}\""),
+        format!("{{\"n\": {n}}}"),
+        "[".to_owned(),
+    ];
     let data = &data[form / 8 % 4];
     let before = ["", r#""id":7,"#, r#""headers":{"k":"v"},"#][variant % 3];
-    let after =
-        ["", " ", r#","id":"x""#, r#","headers":{"k":"v"}"#, r#","reply":"r""#, r#","x":1"#][form % 6];
+    let after = [
+        "",
+        " ",
+        r#","id":"x""#,
+        r#","headers":{"k":"v"}"#,
+        r#","reply":"r""#,
+        r#","x":1"#,
+    ][form % 6];
     let json = format!(r#"{{"op":"publish",{before}"channel":"{channel}","data":{data}{after}}}"#);
     match encoding {
         Encoding::Frame => [&(json.len() as u32).to_be_bytes()[..], json.as_bytes()].concat(),

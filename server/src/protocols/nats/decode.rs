@@ -91,51 +91,88 @@ pub fn decode(bytes: &[u8], max_payload: usize) -> Result<Option<(Op<'_>, usize)
 #[inline]
 fn decode_simple_pub(bytes: &[u8], max_payload: usize) -> Option<(Op<'_>, usize)> {
     let line = bytes.strip_prefix(b"PUB ")?;
-    let (subject, rest) = line
-        .split_at(line.iter().position(|byte| *byte <= b' ').filter(|at| (1..MAX_LINE_BYTES / 2).contains(at))?);
+    let (subject, rest) = line.split_at(
+        line.iter()
+            .position(|byte| *byte <= b' ')
+            .filter(|at| (1..MAX_LINE_BYTES / 2).contains(at))?,
+    );
     let (mut rest, mut length) = (rest.strip_prefix(b" ")?, 0);
     while let [digit @ b'0'..=b'9', after @ ..] = rest {
         length = Some(10 * length + usize::from(digit - b'0'))
             .filter(|length| (1..=max_payload).contains(length))?;
         rest = after;
     }
-    let (payload, rest) = rest.strip_prefix(b"\r\n").filter(|_| length > 0)?.split_at_checked(length)?;
-    let publish =
-        Publish { subject: std::str::from_utf8(subject).ok()?, reply: None, headers: None, payload };
-    Some((Op::Publish(publish), bytes.len() - rest.strip_prefix(b"\r\n")?.len()))
+    let (payload, rest) = rest
+        .strip_prefix(b"\r\n")
+        .filter(|_| length > 0)?
+        .split_at_checked(length)?;
+    let publish = Publish {
+        subject: std::str::from_utf8(subject).ok()?,
+        reply: None,
+        headers: None,
+        payload,
+    };
+    Some((
+        Op::Publish(publish),
+        bytes.len() - rest.strip_prefix(b"\r\n")?.len(),
+    ))
 }
 
-fn decode_general(bytes: &[u8], max_payload: usize) -> Result<Option<(Op<'_>, usize)>, ProtocolError> {
-    let Some((kind, start)) = decode_op_kind(bytes)? else { return Ok(None) };
+fn decode_general(
+    bytes: &[u8],
+    max_payload: usize,
+) -> Result<Option<(Op<'_>, usize)>, ProtocolError> {
+    let Some((kind, start)) = decode_op_kind(bytes)? else {
+        return Ok(None);
+    };
     let too_long = || ProtocolError::new(Code::BadCommand, "maximum control line exceeded");
     let Some(end) = memchr::memchr(b'\n', &bytes[..bytes.len().min(MAX_LINE_BYTES)]) else {
-        return if bytes.len() < MAX_LINE_BYTES { Ok(None) } else { Err(too_long()) };
+        return if bytes.len() < MAX_LINE_BYTES {
+            Ok(None)
+        } else {
+            Err(too_long())
+        };
     };
 
     let line = &bytes[start..end];
     let line = line.strip_suffix(b"\r").unwrap_or(line);
-    let arguments = &line[line.iter().take_while(|byte| matches!(byte, b' ' | b'\t')).count()..];
+    let arguments = &line[line
+        .iter()
+        .take_while(|byte| matches!(byte, b' ' | b'\t'))
+        .count()..];
     if arguments.len() > MAX_ARGUMENT_BYTES {
         return Err(too_long());
     }
 
     let text = || {
-        let not_utf8 = |_| ProtocolError::new(Code::BadCommand, "Parser Error: a line must be UTF-8");
+        let not_utf8 =
+            |_| ProtocolError::new(Code::BadCommand, "Parser Error: a line must be UTF-8");
         std::str::from_utf8(arguments).map_err(not_utf8)
     };
     let op = match kind {
         OpKind::Pub | OpKind::Hpub => {
-            let publish = decode_publish(text()?, kind == OpKind::Hpub, &bytes[end + 1..], max_payload)?;
+            let publish = decode_publish(
+                text()?,
+                kind == OpKind::Hpub,
+                &bytes[end + 1..],
+                max_payload,
+            )?;
             return Ok(publish.map(|(publish, length)| (Op::Publish(publish), end + 1 + length)));
         }
         OpKind::Sub => match first_words(text()?) {
             [Some(subject), Some(sid), None, _] => Op::Subscribe(subject, None, sid),
             [Some(subject), group, Some(sid), None] => Op::Subscribe(subject, group, sid),
-            _ => return Err(ProtocolError::bad_argument("expected SUB SUBJECT [GROUP] ID")),
+            _ => {
+                return Err(ProtocolError::bad_argument(
+                    "expected SUB SUBJECT [GROUP] ID",
+                ));
+            }
         },
         OpKind::Unsub => match first_words(text()?) {
             // A non-numeric limit unsubscribes immediately.
-            [Some(sid), limit, None, _] => Op::Unsubscribe(sid, limit.and_then(parse_number).unwrap_or(0) as u64),
+            [Some(sid), limit, None, _] => {
+                Op::Unsubscribe(sid, limit.and_then(parse_number).unwrap_or(0) as u64)
+            }
             _ => return Err(ProtocolError::bad_argument("expected UNSUB ID [MESSAGES]")),
         },
         OpKind::Ping => Op::Ping,
@@ -150,9 +187,22 @@ fn decode_general(bytes: &[u8], max_payload: usize) -> Result<Option<(Op<'_>, us
 /// Identifies the operation at the start of `bytes` and returns the length of its name. Fails as
 /// soon as no name can match.
 fn decode_op_kind(bytes: &[u8]) -> Result<Option<(OpKind, usize)>, ProtocolError> {
-    let normalize = |byte: u8| if byte == b'\t' { b' ' } else { byte.to_ascii_uppercase() };
-    let is_match = |name: &str| name.bytes().zip(bytes).all(|(expected, byte)| expected == normalize(*byte));
-    let (name, kind) = OP_NAMES.into_iter().find(|(name, _)| is_match(name)).ok_or_else(unknown_operation)?;
+    let normalize = |byte: u8| {
+        if byte == b'\t' {
+            b' '
+        } else {
+            byte.to_ascii_uppercase()
+        }
+    };
+    let is_match = |name: &str| {
+        name.bytes()
+            .zip(bytes)
+            .all(|(expected, byte)| expected == normalize(*byte))
+    };
+    let (name, kind) = OP_NAMES
+        .into_iter()
+        .find(|(name, _)| is_match(name))
+        .ok_or_else(unknown_operation)?;
     Ok((bytes.len() >= name.len()).then_some((kind, name.len())))
 }
 
@@ -165,31 +215,53 @@ fn decode_publish<'a>(
     max_payload: usize,
 ) -> Result<Option<(Publish<'a>, usize)>, ProtocolError> {
     let usage = || {
-        ProtocolError::bad_argument("expected PUB SUBJECT [REPLY] BYTES or HPUB SUBJECT [REPLY] HEADER_BYTES BYTES")
+        ProtocolError::bad_argument(
+            "expected PUB SUBJECT [REPLY] BYTES or HPUB SUBJECT [REPLY] HEADER_BYTES BYTES",
+        )
     };
     let mut words = arguments.split(BLANKS).filter(|word| !word.is_empty());
     let mut size = || words.next_back().and_then(parse_number).ok_or_else(usage);
     let (total, header_len) = (size()?, if has_headers { size()? } else { 0 });
-    let (Some(subject), reply, None, true) = (words.next(), words.next(), words.next(), header_len <= total) else {
+    let (Some(subject), reply, None, true) = (
+        words.next(),
+        words.next(),
+        words.next(),
+        header_len <= total,
+    ) else {
         return Err(usage());
     };
     if total > max_payload {
-        return Err(ProtocolError::new(Code::BadCommand, "Maximum Payload Violation"));
+        return Err(ProtocolError::new(
+            Code::BadCommand,
+            "Maximum Payload Violation",
+        ));
     }
 
-    let Some((body, after)) = rest.split_at_checked(total) else { return Ok(None) };
+    let Some((body, after)) = rest.split_at_checked(total) else {
+        return Ok(None);
+    };
     match after {
         [b'\r', b'\n', ..] => {}
         [] | [b'\r'] => return Ok(None),
         _ => return Err(unknown_operation()),
     }
     let (headers, payload) = body.split_at(header_len);
-    Ok(Some((Publish { subject, reply, headers: has_headers.then_some(headers), payload }, total + 2)))
+    Ok(Some((
+        Publish {
+            subject,
+            reply,
+            headers: has_headers.then_some(headers),
+            payload,
+        },
+        total + 2,
+    )))
 }
 
 /// Splits the arguments of `SUB` or `UNSUB`, where a carriage return also counts as whitespace.
 fn first_words(arguments: &str) -> [Option<&str>; 4] {
-    let mut words = arguments.split([' ', '\t', '\r']).filter(|word| !word.is_empty());
+    let mut words = arguments
+        .split([' ', '\t', '\r'])
+        .filter(|word| !word.is_empty());
     [(); 4].map(|()| words.next())
 }
 
@@ -202,10 +274,13 @@ fn unknown_operation() -> ProtocolError {
     ProtocolError::new(Code::BadCommand, "Unknown Protocol Operation")
 }
 
-/// Parses the argument of `CONNECT` or `INFO`. As in Go, `null` is an empty object, and invalid UTF-8 is replaced.
+/// Parses the argument of `CONNECT` or `INFO`. As in Go, `null` is an empty object, and invalid
+/// UTF-8 is replaced.
 pub fn parse_json_object(json: &[u8]) -> Result<Map<String, Value>, ProtocolError> {
     let object: Result<Option<_>, _> = serde_json::from_str(&String::from_utf8_lossy(json));
-    object.map(Option::unwrap_or_default).map_err(|_| ProtocolError::bad_argument("expected a JSON object"))
+    object
+        .map(Option::unwrap_or_default)
+        .map_err(|_| ProtocolError::bad_argument("expected a JSON object"))
 }
 
 /// The hub header that stores the status following `NATS/1.0` in a header block.
@@ -218,12 +293,22 @@ pub fn parse_headers(block: &[u8]) -> Result<Headers<'_>, ProtocolError> {
         return Ok(Headers::default());
     }
 
-    let malformed = || ProtocolError::bad_argument("invalid headers: expected UTF-8 with NATS/1.0 followed by NAME: VALUE lines");
-    let text =
-        std::str::from_utf8(block).ok().and_then(|text| text.strip_prefix("NATS/1.0")).ok_or_else(malformed)?;
+    let malformed = || {
+        ProtocolError::bad_argument(
+            "invalid headers: expected UTF-8 with NATS/1.0 followed by NAME: VALUE lines",
+        )
+    };
+    let text = std::str::from_utf8(block)
+        .ok()
+        .and_then(|text| text.strip_prefix("NATS/1.0"))
+        .ok_or_else(malformed)?;
 
     let (mut lines, mut builder) = (text.lines(), HeadersBuilder::default());
-    if let Some(status) = lines.next().map(str::trim).filter(|status| !status.is_empty()) {
+    if let Some(status) = lines
+        .next()
+        .map(str::trim)
+        .filter(|status| !status.is_empty())
+    {
         builder.set(STATUS_HEADER, status);
     }
     for line in lines.filter(|line| !line.is_empty()) {

@@ -1,36 +1,60 @@
 //! Encoding of NATS messages and errors.
 
 use super::decode::STATUS_HEADER;
-use crate::translate::{original_header_name, ONLY_BASE64, SUBJECTS};
+use crate::translate::{ONLY_BASE64, SUBJECTS, original_header_name};
 use hubbub_shared::encoding::{MessageRef, Payload};
 use hubbub_shared::message::unpack;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 
 /// Appends a `MSG` or `HMSG`. Headers are omitted unless the client supports them.
 #[inline]
-pub fn push_message(message: &MessageRef<'_>, sid: &str, supports_headers: bool, out: &mut Vec<u8>) {
+pub fn push_message(
+    message: &MessageRef<'_>,
+    sid: &str,
+    supports_headers: bool,
+    out: &mut Vec<u8>,
+) {
     if let Some(payload) = bare_payload(message) {
-        push_head(|out| push_address(message, sid, out), "", payload.len(), out);
+        push_head(
+            |out| push_address(message, sid, out),
+            "",
+            payload.len(),
+            out,
+        );
         out.extend_from_slice(payload);
         return out.extend_from_slice(b"\r\n");
     }
 
     let (mut status, mut lines) = (String::new(), String::new());
-    let payload = unpack(message.payload, message.headers, |name, value| match original_header_name(name) {
-        _ if !supports_headers => {}
-        Some(name)
-            if !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_graphic() && byte != b':') =>
-        {
-            lines.extend([name, ": ", &one_line(value), "\r\n"]);
-        }
-        None if name == STATUS_HEADER && is_status(value) => status = format!(" {}", one_line(value)),
-        _ => {}
-    });
+    let payload = unpack(
+        message.payload,
+        message.headers,
+        |name, value| match original_header_name(name) {
+            _ if !supports_headers => {}
+            Some(name)
+                if !name.is_empty()
+                    && name
+                        .bytes()
+                        .all(|byte| byte.is_ascii_graphic() && byte != b':') =>
+            {
+                lines.extend([name, ": ", &one_line(value), "\r\n"]);
+            }
+            None if name == STATUS_HEADER && is_status(value) => {
+                status = format!(" {}", one_line(value))
+            }
+            _ => {}
+        },
+    );
     if !status.is_empty() || !lines.is_empty() {
         lines = format!("NATS/1.0{status}\r\n{lines}\r\n");
     }
 
-    push_head(|out| push_address(message, sid, out), &lines, payload.len(), out);
+    push_head(
+        |out| push_address(message, sid, out),
+        &lines,
+        payload.len(),
+        out,
+    );
     out.extend_from_slice(&payload);
     out.extend_from_slice(b"\r\n");
 }
@@ -39,7 +63,9 @@ pub fn push_message(message: &MessageRef<'_>, sid: &str, supports_headers: bool,
 #[inline]
 pub fn bare_payload<'a>(message: &MessageRef<'a>) -> Option<&'a [u8]> {
     match (message.payload, message.headers) {
-        (Payload::Text(_), None) | (Payload::Bytes(_), Some(ONLY_BASE64)) => Some(message.payload.as_bytes()),
+        (Payload::Text(_), None) | (Payload::Bytes(_), Some(ONLY_BASE64)) => {
+            Some(message.payload.as_bytes())
+        }
         _ => None,
     }
 }
@@ -55,7 +81,12 @@ fn is_status(text: &str) -> bool {
 
 /// Appends a headerless `MSG` without its payload, and returns the offset at which the payload
 /// belongs.
-pub fn push_envelope(message: &MessageRef<'_>, sid: &str, length: usize, out: &mut Vec<u8>) -> usize {
+pub fn push_envelope(
+    message: &MessageRef<'_>,
+    sid: &str,
+    length: usize,
+    out: &mut Vec<u8>,
+) -> usize {
     push_head(|out| push_address(message, sid, out), "", length, out);
     out.extend_from_slice(b"\r\n");
     out.len() - 2
@@ -64,7 +95,12 @@ pub fn push_envelope(message: &MessageRef<'_>, sid: &str, length: usize, out: &m
 /// Appends a message that originates in the hub. `address` has the form `SUBJECT SID [REPLY]`.
 pub fn push_hub_message(address: &str, headers: &str, payload: Payload<'_>, out: &mut Vec<u8>) {
     let payload = payload.to_text();
-    push_head(|out| out.extend_from_slice(address.as_bytes()), headers, payload.len(), out);
+    push_head(
+        |out| out.extend_from_slice(address.as_bytes()),
+        headers,
+        payload.len(),
+        out,
+    );
     out.extend_from_slice(payload.as_bytes());
     out.extend_from_slice(b"\r\n");
 }
@@ -81,13 +117,21 @@ fn push_address(message: &MessageRef<'_>, sid: &str, out: &mut Vec<u8>) {
 }
 
 #[inline]
-fn push_head(address: impl FnOnce(&mut Vec<u8>), headers: &str, payload_len: usize, out: &mut Vec<u8>) {
+fn push_head(
+    address: impl FnOnce(&mut Vec<u8>),
+    headers: &str,
+    payload_len: usize,
+    out: &mut Vec<u8>,
+) {
     if !headers.is_empty() {
         out.push(b'H');
     }
     out.extend_from_slice(b"MSG ");
     address(out);
-    for length in (!headers.is_empty()).then_some(headers.len()).into_iter().chain([headers.len() + payload_len])
+    for length in (!headers.is_empty())
+        .then_some(headers.len())
+        .into_iter()
+        .chain([headers.len() + payload_len])
     {
         out.push(b' ');
         out.extend_from_slice(itoa::Buffer::new().format(length).as_bytes());
@@ -110,9 +154,15 @@ pub fn push_error(text: &str, out: &mut Vec<u8>) {
 ///
 /// Every rejection is reported as a permissions violation, because libraries close the connection
 /// permanently after other errors.
-pub fn permissions_violation(operation: &str, subject: &str, error: Option<&ProtocolError>) -> String {
-    let detail =
-        error.filter(|error| error.code != Code::NotAllowed).map(|error| format!(" ({error})")).unwrap_or_default();
+pub fn permissions_violation(
+    operation: &str,
+    subject: &str,
+    error: Option<&ProtocolError>,
+) -> String {
+    let detail = error
+        .filter(|error| error.code != Code::NotAllowed)
+        .map(|error| format!(" ({error})"))
+        .unwrap_or_default();
     format!("Permissions Violation for {operation} to \"{subject}\"{detail}")
 }
 

@@ -5,13 +5,13 @@ use crate::net::writer::Writer;
 use crate::operations::Server;
 use crate::rt;
 use event_listener::Event;
-use hubbub_hub::{TurnContext, Client, Now};
+use hubbub_hub::{Client, Now, TurnContext};
 use parking_lot::Mutex;
 use serde::Serialize;
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 /// The nats-server version to report. Client libraries use it for feature detection.
@@ -83,8 +83,10 @@ impl Nats {
             let changed = cluster.peers.changed.listen();
             let (serving, peers) = (cluster.serving_peer_names(), cluster.peers.all());
             let serving_peers = peers.iter().filter(|peer| serving.contains(&peer.name));
-            let addrs: Vec<_> =
-                [own_addr].into_iter().chain(serving_peers.filter_map(|peer| peer.nats_addr.get().copied())).collect();
+            let addrs: Vec<_> = [own_addr]
+                .into_iter()
+                .chain(serving_peers.filter_map(|peer| peer.nats_addr.get().copied()))
+                .collect();
             if std::mem::replace(&mut *self.addrs.lock(), addrs.clone()) != addrs {
                 let mut turn = TurnContext::new(Now::read());
                 self.broadcast_info(&mut turn);
@@ -105,7 +107,9 @@ impl Nats {
         let deadline = Instant::now() + GRACE_PERIOD;
         loop {
             let disconnected = self.disconnected.listen();
-            if self.info_clients.lock().is_empty() || rt::timeout_at(deadline, disconnected).await.is_none() {
+            if self.info_clients.lock().is_empty()
+                || rt::timeout_at(deadline, disconnected).await.is_none()
+            {
                 return;
             }
         }
@@ -140,15 +144,25 @@ impl Nats {
     }
 
     pub(super) fn send_info(&self, client: &Arc<Client>, turn: &mut TurnContext) {
-        let Server { hub, cluster, access, .. } = &*self.server;
+        let Server {
+            hub,
+            cluster,
+            access,
+            ..
+        } = &*self.server;
         let ldm = cluster.is_leaving() || self.is_lame_duck();
         // Addresses and TLS settings describe the NATS port, so they do not apply to WebSocket
         // clients.
-        let addrs = if is_websocket(client) { Vec::new() } else { self.addrs.lock().clone() };
+        let addrs = if is_websocket(client) {
+            Vec::new()
+        } else {
+            self.addrs.lock().clone()
+        };
         let tls = cluster.tls.get().filter(|_| !is_websocket(client));
         let client_ip = client.addr.ip().to_canonical();
-        let is_advertised =
-            |addr: &SocketAddr| addrs.len() > 1 && (client_ip.is_loopback() || !addr.ip().is_loopback());
+        let is_advertised = |addr: &SocketAddr| {
+            addrs.len() > 1 && (client_ip.is_loopback() || !addr.ip().is_loopback())
+        };
 
         let info = Info {
             server_id: &hub.origin,
@@ -167,7 +181,12 @@ impl Nats {
             auth_required: access.has_accounts() || !access.has_any_permission(None, None),
             tls_required: tls.is_some_and(|tls| tls.is_required || tls.nats_handshake_first),
             tls_available: tls.is_some(),
-            connect_urls: addrs.iter().copied().skip(usize::from(ldm)).filter(is_advertised).collect(),
+            connect_urls: addrs
+                .iter()
+                .copied()
+                .skip(usize::from(ldm))
+                .filter(is_advertised)
+                .collect(),
             ldm,
         };
 

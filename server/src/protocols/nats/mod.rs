@@ -3,33 +3,35 @@
 //! Subjects map to channels and queue groups to the hub's groups. A request reaches either
 //! subscribers or a hub service. See `docs/guides/nats.md` for the behavior that clients observe.
 
+mod decode;
+mod encode;
 mod info;
 mod options;
 mod publish;
-mod decode;
 mod services;
 mod subscription;
-mod encode;
 
 pub use info::Nats;
 pub use subscription::FORMAT;
 
 use crate::auth::ReadFilter;
-use crate::net::connection_handler::{Input, Protocol, LARGE_FRAME_THRESHOLD};
+use crate::net::connection_handler::{Input, LARGE_FRAME_THRESHOLD, Protocol};
 use crate::net::listener::ProtocolFactory;
-use crate::operations::{validate_short_text, Caller, PendingLogin, CommandSlot, PublishBatch, Server};
+use crate::operations::{
+    Caller, CommandSlot, PendingLogin, PublishBatch, Server, validate_short_text,
+};
 use crate::translate::{self, SUBJECTS};
-use hubbub_hub::{TurnContext, Client, CloseReason, Handler, Subscription};
-use hubbub_shared::protocol::limits::{MAX_ID_BYTES, MAX_PENDING_COMMANDS};
-use hubbub_shared::protocol::error::{Code, ProtocolError};
-use options::Options;
 use decode::Op;
+use encode::{permissions_violation, push_error};
+use hubbub_hub::{Client, CloseReason, Handler, Subscription, TurnContext};
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::{MAX_ID_BYTES, MAX_PENDING_COMMANDS};
+use options::Options;
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
-use subscription::{send, NatsSubscription, WEBSOCKET_FORMAT};
-use encode::{push_error, permissions_violation};
+use subscription::{NatsSubscription, WEBSOCKET_FORMAT, send};
 
 /// The idle time after which a client is pinged. Matches nats-server's default.
 const PING_INTERVAL: Duration = Duration::from_secs(120);
@@ -49,9 +51,19 @@ pub fn factory(nats: &Arc<Nats>, is_websocket: bool) -> ProtocolFactory {
             client.begin_stream(&WEBSOCKET_FORMAT);
         }
         if nats.is_lame_duck() {
-            nats.server.hub.close(client, CloseReason::Error(nats.server.hub.draining_error()), turn);
+            nats.server.hub.close(
+                client,
+                CloseReason::Error(nats.server.hub.draining_error()),
+                turn,
+            );
         }
-        let awaits_tls = !is_websocket && nats.server.cluster.tls.get().is_some_and(|tls| tls.nats_handshake_first);
+        let awaits_tls = !is_websocket
+            && nats
+                .server
+                .cluster
+                .tls
+                .get()
+                .is_some_and(|tls| tls.nats_handshake_first);
         if !awaits_tls {
             nats.send_info(client, turn);
         }
@@ -147,14 +159,21 @@ impl Connection {
 
         match op {
             Op::Publish(publish) if publish.headers.is_some() && !self.options.headers => {
-                return Err(ProtocolError::bad_argument("HPUB requires the headers option in CONNECT"));
+                return Err(ProtocolError::bad_argument(
+                    "HPUB requires the headers option in CONNECT",
+                ));
             }
             Op::Publish(publish) => self.publish(&publish, batch, server, turn),
             Op::Connect(options) => self.connect(options, server, turn)?,
-            Op::Subscribe(subject, group, sid) => match self.subscribe(subject, group, sid, server, turn) {
+            Op::Subscribe(subject, group, sid) => match self
+                .subscribe(subject, group, sid, server, turn)
+            {
                 Ok(()) => self.send_ok(turn),
                 Err(_) if !is_valid_subject(subject) => self.send_error("Invalid Subject", turn),
-                Err(error) => self.send_error(&permissions_violation("Subscription", subject, Some(&error)), turn),
+                Err(error) => self.send_error(
+                    &permissions_violation("Subscription", subject, Some(&error)),
+                    turn,
+                ),
             },
             Op::Unsubscribe(sid, max_messages) => {
                 if let Some(sub) = self.subscriptions.get(sid).cloned() {
@@ -169,12 +188,23 @@ impl Connection {
         Ok(())
     }
 
-    fn connect(&mut self, options: &[u8], server: &Server, turn: &mut TurnContext) -> Result<(), ProtocolError> {
+    fn connect(
+        &mut self,
+        options: &[u8],
+        server: &Server,
+        turn: &mut TurnContext,
+    ) -> Result<(), ProtocolError> {
         let identity = self.options.update(options)?;
         if !self.is_connected {
             if self.pending_login.is_none() {
-                let secret = if identity.pass.is_empty() { &identity.auth_token } else { &identity.pass };
-                self.pending_login = server.authenticate(&self.client, &identity.user, secret, turn)?.map(Box::new);
+                let secret = if identity.pass.is_empty() {
+                    &identity.auth_token
+                } else {
+                    &identity.pass
+                };
+                self.pending_login = server
+                    .authenticate(&self.client, &identity.user, secret, turn)?
+                    .map(Box::new);
             }
             if let Some(login) = &mut self.pending_login {
                 let Some(result) = login.poll(server, &self.client, turn) else {
@@ -225,10 +255,15 @@ impl Connection {
         if self.subscriptions.contains_key(sid) {
             return Ok(());
         }
-        let (pattern, max) = (SUBJECTS.pattern(subject)?, server.hub.limits.max_subscriptions);
+        let (pattern, max) = (
+            SUBJECTS.pattern(subject)?,
+            server.hub.limits.max_subscriptions,
+        );
         if self.subscriptions.len() >= max || sid.len() > MAX_ID_BYTES {
-            let message =
-                format!("a client may have at most {max} subscriptions, with IDs of up to {MAX_ID_BYTES} bytes");
+            let message = format!(
+                "a client may have at most {max} subscriptions, with IDs of up to {MAX_ID_BYTES} \
+                 bytes"
+            );
             return Err(ProtocolError::new(Code::TooMany, message));
         }
 
@@ -236,7 +271,10 @@ impl Connection {
         let sub = Arc::new(NatsSubscription {
             client: self.client.clone(),
             sid: sid.into(),
-            numeric_sid: sid.parse().ok().filter(|number: &u32| itoa::Buffer::new().format(*number) == sid),
+            numeric_sid: sid
+                .parse()
+                .ok()
+                .filter(|number: &u32| itoa::Buffer::new().format(*number) == sid),
             number: self.last_subscription_number,
             pattern: pattern.clone(),
             acl: ReadFilter::new(&server.access, &self.client, &pattern),
@@ -247,7 +285,12 @@ impl Connection {
             exhausted_flag: self.has_exhausted_subscriptions.clone(),
         });
         let (group, number) = (group.map(translate::group_name), sub.number);
-        let subscription = Subscription { group, number, handler: Some(sub.clone()), ..Subscription::new(pattern) };
+        let subscription = Subscription {
+            group,
+            number,
+            handler: Some(sub.clone()),
+            ..Subscription::new(pattern)
+        };
         server.subscribe(&self.client, &[subscription], turn)?;
 
         self.needs_subscription_sync = true;
@@ -276,23 +319,48 @@ impl Connection {
     }
 
     fn remove_exhausted(&mut self, server: &Server, turn: &mut TurnContext) {
-        if self.has_exhausted_subscriptions.swap(false, Ordering::AcqRel) {
-            let exhausted: Vec<_> = self.subscriptions.values().filter(|sub| !sub.has_capacity()).cloned().collect();
+        if self
+            .has_exhausted_subscriptions
+            .swap(false, Ordering::AcqRel)
+        {
+            let exhausted: Vec<_> = self
+                .subscriptions
+                .values()
+                .filter(|sub| !sub.has_capacity())
+                .cloned()
+                .collect();
             for sub in &exhausted {
                 self.remove_if_exhausted(sub, server, turn);
             }
         }
     }
 
-    fn remove_if_exhausted(&mut self, sub: &NatsSubscription, server: &Server, turn: &mut TurnContext) {
+    fn remove_if_exhausted(
+        &mut self,
+        sub: &NatsSubscription,
+        server: &Server,
+        turn: &mut TurnContext,
+    ) {
         if sub.has_capacity() {
             return;
         }
         turn.consume_budget(SUBSCRIPTION_SCAN_COST * self.subscriptions.len());
         self.subscriptions.remove(&sub.sid);
-        server.hub.channels.unsubscribe_number(&self.client, sub.number);
-        if self.is_service && server.services.withdraw(&self.client, sub.pattern.as_str()).is_ok() {
-            for other in self.subscriptions.values().filter(|other| other.pattern == sub.pattern) {
+        server
+            .hub
+            .channels
+            .unsubscribe_number(&self.client, sub.number);
+        if self.is_service
+            && server
+                .services
+                .withdraw(&self.client, sub.pattern.as_str())
+                .is_ok()
+        {
+            for other in self
+                .subscriptions
+                .values()
+                .filter(|other| other.pattern == sub.pattern)
+            {
                 self.register_endpoint(other, server);
             }
         }
@@ -310,9 +378,17 @@ impl Protocol for Connection {
         let server = self.nats.server.clone();
         let mut consumed = 0;
         if self.awaits_tls {
-            if !self.client.stream().is_some_and(|stream| stream.is_encrypted()) {
+            if !self
+                .client
+                .stream()
+                .is_some_and(|stream| stream.is_encrypted())
+            {
                 if !unread.is_empty() {
-                    server.hub.close(&self.client, CloseReason::ByClient("expected a TLS handshake first"), turn);
+                    server.hub.close(
+                        &self.client,
+                        CloseReason::ByClient("expected a TLS handshake first"),
+                        turn,
+                    );
                 }
                 return unread.len();
             }
@@ -327,8 +403,16 @@ impl Protocol for Connection {
 
         let mut batch = PublishBatch::new(input.received());
         let mut result = Ok(());
-        while result.is_ok() && !turn.should_yield() && !self.is_paused && self.command_slot.is_empty() {
-            let limits = if self.is_connected { &server.hub.limits } else { server.limits_for(&self.caller) };
+        while result.is_ok()
+            && !turn.should_yield()
+            && !self.is_paused
+            && self.command_slot.is_empty()
+        {
+            let limits = if self.is_connected {
+                &server.hub.limits
+            } else {
+                server.limits_for(&self.caller)
+            };
             match decode::decode(&unread[consumed..], limits.max_frame) {
                 Ok(None) => break,
                 Ok(Some((op, length))) => {
@@ -345,7 +429,9 @@ impl Protocol for Connection {
 
         self.flush(&mut batch, &server, turn);
         if let Err(error) = result {
-            server.hub.close(&self.client, CloseReason::Error(error), turn);
+            server
+                .hub
+                .close(&self.client, CloseReason::Error(error), turn);
         }
         consumed
     }
@@ -363,8 +449,15 @@ impl Protocol for Connection {
     }
 
     fn has_work(&self) -> bool {
-        let needs_info = self.awaits_tls && self.client.stream().is_some_and(|stream| stream.is_encrypted());
-        needs_info || self.is_paused || !self.command_slot.is_empty() || self.has_exhausted_subscriptions.load(Ordering::Acquire)
+        let needs_info = self.awaits_tls
+            && self
+                .client
+                .stream()
+                .is_some_and(|stream| stream.is_encrypted());
+        needs_info
+            || self.is_paused
+            || !self.command_slot.is_empty()
+            || self.has_exhausted_subscriptions.load(Ordering::Acquire)
     }
 
     fn sends_large_frames(&self) -> bool {
@@ -373,13 +466,24 @@ impl Protocol for Connection {
 
     fn deadline(&self) -> Option<Instant> {
         let connect_timeout = Duration::from_secs(self.nats.server.hub.limits.idle_timeout_s);
-        Some(self.last_activity + if self.is_connected { PING_INTERVAL } else { connect_timeout })
+        Some(
+            self.last_activity
+                + if self.is_connected {
+                    PING_INTERVAL
+                } else {
+                    connect_timeout
+                },
+        )
     }
 
     fn on_deadline(&mut self, turn: &mut TurnContext) {
         if !self.is_connected || self.pings_out == MAX_PINGS_OUT {
             let error = ProtocolError::new(Code::Timeout, "the client was idle for too long");
-            return self.nats.server.hub.close(&self.client, CloseReason::Error(error), turn);
+            return self
+                .nats
+                .server
+                .hub
+                .close(&self.client, CloseReason::Error(error), turn);
         }
         self.last_activity = turn.now.instant;
         self.pings_out += 1;

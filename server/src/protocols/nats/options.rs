@@ -55,7 +55,10 @@ impl Options {
         let mut identity = Identity::default();
         let mut protocol = i64::from(self.supports_async_info);
         let mut selects_account = false;
-        for (key, value) in parse_json_object(json)?.into_iter().filter(|(_, value)| !value.is_null()) {
+        for (key, value) in parse_json_object(json)?
+            .into_iter()
+            .filter(|(_, value)| !value.is_null())
+        {
             let key = key.to_ascii_lowercase();
             match key.as_str() {
                 "verbose" => self.verbose = parse_option(&key, value)?,
@@ -79,13 +82,22 @@ impl Options {
         }
 
         if selects_account {
-            return Err(ProtocolError::new(Code::NotAllowed, "a client cannot choose a NATS account"));
+            return Err(ProtocolError::new(
+                Code::NotAllowed,
+                "a client cannot choose a NATS account",
+            ));
         }
         if !matches!(protocol, 0 | 1) {
-            return Err(ProtocolError::new(Code::BadCommand, "invalid client protocol"));
+            return Err(ProtocolError::new(
+                Code::BadCommand,
+                "invalid client protocol",
+            ));
         }
         if self.no_responders && !self.headers {
-            return Err(ProtocolError::new(Code::BadCommand, "no responders requires headers support"));
+            return Err(ProtocolError::new(
+                Code::BadCommand,
+                "no responders requires headers support",
+            ));
         }
         self.supports_async_info = protocol == 1;
         Ok(identity)
@@ -94,5 +106,6 @@ impl Options {
 
 fn parse_option<T: DeserializeOwned>(key: &str, value: Value) -> Result<T, ProtocolError> {
     // serde's error would include the value, which may be a password.
-    T::deserialize(value).map_err(|_| ProtocolError::bad_argument(format!("option {key} has the wrong type")))
+    T::deserialize(value)
+        .map_err(|_| ProtocolError::bad_argument(format!("option {key} has the wrong type")))
 }

@@ -2,17 +2,19 @@
 //! client provides.
 
 use super::decode::{self, Publish};
-use super::services::{ReplyTarget, SERVICE_DESCRIPTION, DISCOVERY_PREFIX, ERROR_HEADER, NO_JETSTREAM_REPLY, RESPONSE_PREFIX};
-use super::subscription::send;
 use super::encode::permissions_violation;
-use super::{is_valid_subject, Connection, SUBSCRIPTION_SCAN_COST};
+use super::services::{
+    DISCOVERY_PREFIX, ERROR_HEADER, NO_JETSTREAM_REPLY, RESPONSE_PREFIX, ReplyTarget,
+    SERVICE_DESCRIPTION,
+};
+use super::subscription::send;
+use super::{Connection, SUBSCRIPTION_SCAN_COST, is_valid_subject};
 use crate::operations::{self, Call, NewRequest, PublishBatch, Server};
 use crate::translate::SUBJECTS;
-use hubbub_hub::check_size;
-use hubbub_hub::{TurnContext, Handler};
-use hubbub_shared::protocol::command::{Command, CommandSpec, MAX_ARGS};
+use hubbub_hub::{Handler, TurnContext, check_size};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::Message;
+use hubbub_shared::protocol::command::{Command, CommandSpec, MAX_ARGS};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use std::time::Duration;
 
@@ -35,7 +37,8 @@ impl Connection {
     ) {
         let subject = publish.subject;
         if self.options.pedantic
-            && (!is_valid_subject(subject) || subject.split('.').any(|token| matches!(token, "*" | ">")))
+            && (!is_valid_subject(subject)
+                || subject.split('.').any(|token| matches!(token, "*" | ">")))
         {
             self.flush(batch, server, turn);
             // nats-server reports the error but still processes the message.
@@ -49,7 +52,10 @@ impl Connection {
             Ok(()) => {}
             Err(error) => {
                 self.flush(batch, server, turn);
-                self.send_error(&permissions_violation("Publish", subject, Some(&error)), turn);
+                self.send_error(
+                    &permissions_violation("Publish", subject, Some(&error)),
+                    turn,
+                );
             }
         }
     }
@@ -63,19 +69,34 @@ impl Connection {
         turn: &mut TurnContext,
     ) -> Result<(), ProtocolError> {
         let subject = publish.subject;
-        let reply = publish.reply.map(|reply| SUBJECTS.valid_channel(reply)).transpose()?;
-        let message =
-            Message::from_bytes(publish.payload, decode::parse_headers(publish.headers.unwrap_or_default())?, reply);
+        let reply = publish
+            .reply
+            .map(|reply| SUBJECTS.valid_channel(reply))
+            .transpose()?;
+        let message = Message::from_bytes(
+            publish.payload,
+            decode::parse_headers(publish.headers.unwrap_or_default())?,
+            reply,
+        );
         // Checked early, so that an oversized message does not fail the rest of its batch.
-        check_size(message.payload.get(), message.headers.as_json(), &server.hub.limits)?;
+        check_size(
+            message.payload.get(),
+            message.headers.as_json(),
+            &server.hub.limits,
+        )?;
 
         let is_same_kind = |first: &Message<'_>| first.reply.is_some() == message.reply.is_some();
         if !batch.accepts(subject) || !batch.messages.first().is_some_and(is_same_kind) {
             self.flush(batch, server, turn);
             if subject.split('.').any(str::is_empty) {
                 // No subscription matches such a subject.
-                let reply = message.reply.as_deref().filter(|_| self.options.no_responders);
-                if let Some(target) = reply.and_then(|reply| self.reply_target(subject, reply, true, turn)) {
+                let reply = message
+                    .reply
+                    .as_deref()
+                    .filter(|_| self.options.no_responders);
+                if let Some(target) =
+                    reply.and_then(|reply| self.reply_target(subject, reply, true, turn))
+                {
                     send(&self.client, 0, turn, |out| target.push_no_responders(out));
                 }
                 turn.record_command();
@@ -89,7 +110,8 @@ impl Connection {
         }
 
         // Each unanswered request searches all subscriptions for its inbox.
-        let is_costly = message.reply.is_some() && batch.messages.len() * self.subscriptions.len() > MAX_INBOX_LOOKUPS;
+        let is_costly = message.reply.is_some()
+            && batch.messages.len() * self.subscriptions.len() > MAX_INBOX_LOOKUPS;
         batch.messages.push(message);
         if is_costly || subject.starts_with(DISCOVERY_PREFIX) {
             self.flush(batch, server, turn);
@@ -101,14 +123,26 @@ impl Connection {
     ///
     /// Returns `false` if the message should be published to a channel instead.
     #[inline]
-    fn try_handle_internally(&self, subject: &str, message: &Message<'_>, server: &Server, turn: &mut TurnContext) -> bool {
+    fn try_handle_internally(
+        &self,
+        subject: &str,
+        message: &Message<'_>,
+        server: &Server,
+        turn: &mut TurnContext,
+    ) -> bool {
         let text = match message.payload.get() {
             Payload::Bytes(_) => Err("hub services accept and return only UTF-8"),
             text => Ok(text),
         };
         if let Some(id) = subject.strip_prefix(RESPONSE_PREFIX) {
-            if let Err(error) = self.caller.charge_rate_limit(1, || message.bytes(), turn.now) {
-                self.send_error(&permissions_violation("Publish", subject, Some(&error)), turn);
+            if let Err(error) = self
+                .caller
+                .charge_rate_limit(1, || message.bytes(), turn.now)
+            {
+                self.send_error(
+                    &permissions_violation("Publish", subject, Some(&error)),
+                    turn,
+                );
                 return true;
             }
             let error = message.headers.get(ERROR_HEADER);
@@ -123,29 +157,37 @@ impl Connection {
             return true;
         }
 
-        let Some(reply) = &message.reply else { return false };
+        let Some(reply) = &message.reply else {
+            return false;
+        };
         let (service, is_jetstream) = (SUBJECTS.channel(subject), subject.starts_with("$JS."));
         if !is_jetstream && !server.is_for_service(&service, SERVICE_DESCRIPTION) {
             return false;
         }
-        let Some(target) = self.reply_target(subject, reply, true, turn) else { return false };
+        let Some(target) = self.reply_target(subject, reply, true, turn) else {
+            return false;
+        };
         if is_jetstream {
-            send(&self.client, 1, turn, |out| target.push_reply(Ok(Payload::Text(NO_JETSTREAM_REPLY)), out));
+            send(&self.client, 1, turn, |out| {
+                target.push_reply(Ok(Payload::Text(NO_JETSTREAM_REPLY)), out)
+            });
             return true;
         }
 
         let id = target.to_command_id();
-        let result = text.map_err(|reason| ProtocolError::new(Code::NotUtf8, reason)).and_then(|payload| {
-            let request = NewRequest {
-                service: &service,
-                payload,
-                timeout: REQUEST_TIMEOUT,
-                command_id: Some(&id),
-                fairness_key: None,
-                idempotency_key: None,
-            };
-            server.request(&self.client, &request, turn)
-        });
+        let result = text
+            .map_err(|reason| ProtocolError::new(Code::NotUtf8, reason))
+            .and_then(|payload| {
+                let request = NewRequest {
+                    service: &service,
+                    payload,
+                    timeout: REQUEST_TIMEOUT,
+                    command_id: Some(&id),
+                    fairness_key: None,
+                    idempotency_key: None,
+                };
+                server.request(&self.client, &request, turn)
+            });
         if let Err(error) = result {
             server.reject(&self.client, Some(&id), &error, turn);
         }
@@ -155,9 +197,18 @@ impl Connection {
     /// Finds the subscription of this client that should receive a reply generated by the hub.
     ///
     /// `is_sole_responder` is `true` if no subscriber has received the request.
-    fn reply_target(&self, subject: &str, reply: &str, is_sole_responder: bool, turn: &mut TurnContext) -> Option<ReplyTarget> {
+    fn reply_target(
+        &self,
+        subject: &str,
+        reply: &str,
+        is_sole_responder: bool,
+        turn: &mut TurnContext,
+    ) -> Option<ReplyTarget> {
         turn.consume_budget(SUBSCRIPTION_SCAN_COST * self.subscriptions.len());
-        let candidates = self.subscriptions.values().filter(|sub| sub.has_capacity() && sub.pattern.matches(reply));
+        let candidates = self
+            .subscriptions
+            .values()
+            .filter(|sub| sub.has_capacity() && sub.pattern.matches(reply));
         // The longest pattern is most likely the client's inbox rather than a catch-all.
         let sub = candidates.max_by_key(|sub| sub.pattern.as_str().len())?;
         sub.admit(usize::from(is_sole_responder));
@@ -173,24 +224,41 @@ impl Connection {
 
     /// Publishes `batch`, then replies to its discovery requests and to requests that have no
     /// responders.
-    pub(super) fn flush(&mut self, batch: &mut PublishBatch<'_>, server: &Server, turn: &mut TurnContext) {
+    pub(super) fn flush(
+        &mut self,
+        batch: &mut PublishBatch<'_>,
+        server: &Server,
+        turn: &mut TurnContext,
+    ) {
         if batch.messages.is_empty() {
             return;
         }
-        let has_no_receivers = match batch.publish(self.options.echo, None, &self.caller, server, turn) {
-            Ok(published) => published.is_some_and(|published| published.receivers == 0),
-            Err(error) => {
-                self.send_error(&permissions_violation("Publish", &batch.name, Some(&error)), turn);
-                return batch.messages.clear();
-            }
-        };
+        let has_no_receivers =
+            match batch.publish(self.options.echo, None, &self.caller, server, turn) {
+                Ok(published) => published.is_some_and(|published| published.receivers == 0),
+                Err(error) => {
+                    self.send_error(
+                        &permissions_violation("Publish", &batch.name, Some(&error)),
+                        turn,
+                    );
+                    return batch.messages.clear();
+                }
+            };
 
         let is_discovery = batch.name.starts_with(DISCOVERY_PREFIX);
         if is_discovery || has_no_receivers && self.options.no_responders {
-            for reply in batch.messages.iter().map_while(|message| message.reply.as_deref()) {
+            for reply in batch
+                .messages
+                .iter()
+                .map_while(|message| message.reply.as_deref())
+            {
                 match self.reply_target(&batch.name, reply, has_no_receivers, turn) {
-                    Some(target) if is_discovery => self.list_services(&target.to_command_id(), server, turn),
-                    Some(target) => send(&self.client, 0, turn, |out| target.push_no_responders(out)),
+                    Some(target) if is_discovery => {
+                        self.list_services(&target.to_command_id(), server, turn)
+                    }
+                    Some(target) => {
+                        send(&self.client, 0, turn, |out| target.push_no_responders(out))
+                    }
                     None => {}
                 }
             }
@@ -200,9 +268,21 @@ impl Connection {
 
     fn list_services(&mut self, id: &str, server: &Server, turn: &mut TurnContext) {
         let spec = CommandSpec::find("services").expect("services is a known command");
-        let command = Command { spec, id: Some(id), values: [None; MAX_ARGS] };
-        match operations::run(Call { server, caller: &mut self.caller, command: &command, turn }) {
-            Ok(outcome) => self.command_slot.handle_outcome(&self.client, Some(id), outcome, server, turn),
+        let command = Command {
+            spec,
+            id: Some(id),
+            values: [None; MAX_ARGS],
+        };
+        match operations::run(Call {
+            server,
+            caller: &mut self.caller,
+            command: &command,
+            turn,
+        }) {
+            Ok(outcome) => {
+                self.command_slot
+                    .handle_outcome(&self.client, Some(id), outcome, server, turn)
+            }
             Err(error) => server.reject(&self.client, Some(id), &error, turn),
         }
         turn.record_command();

@@ -89,11 +89,18 @@ impl ReplyTarget {
                 && tokens.clone().next().is_none()
                 && BUILTINS.iter().any(|builtin| builtin.name == service.name)
         };
-        for service in services.iter().filter(|service| service.about != SERVICE_DESCRIPTION && !is_hidden(service)) {
+        for service in services
+            .iter()
+            .filter(|service| service.about != SERVICE_DESCRIPTION && !is_hidden(service))
+        {
             // Service names allow fewer characters than subjects. The name doubles as the service
             // ID.
-            let name = service.name.replace(|c: char| !c.is_ascii_alphanumeric() && c != '-', "_");
-            if !["PING", "INFO", "STATS"].contains(&verb) || tokens.clone().any(|token| token != name) {
+            let name = service
+                .name
+                .replace(|c: char| !c.is_ascii_alphanumeric() && c != '-', "_");
+            if !["PING", "INFO", "STATS"].contains(&verb)
+                || tokens.clone().any(|token| token != name)
+            {
                 continue;
             }
 

@@ -1,17 +1,20 @@
 //! NATS subscriptions, and the output formats through which the hub writes to NATS clients.
 
-use super::services::{ReplyTarget, RESPONSE_PREFIX};
-use super::encode::{bare_payload, push_envelope, push_closing, push_error, push_message, push_hub_message, permissions_violation};
+use super::encode::{
+    bare_payload, permissions_violation, push_closing, push_envelope, push_error, push_hub_message,
+    push_message,
+};
+use super::services::{RESPONSE_PREFIX, ReplyTarget};
 use crate::auth::ReadFilter;
 use crate::net::websocket::{push_binary, rewrite_binary};
 use crate::translate::SUBJECTS;
 use hubbub_hub::outbox::format::ZeroCopyEncoder;
-use hubbub_hub::{TurnContext, ChannelFilter, Client, Format, Handler, HandlerAction};
+use hubbub_hub::{ChannelFilter, Client, Format, Handler, HandlerAction, TurnContext};
 use hubbub_shared::encoding::{MessageRef, Outgoing};
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::reply::Reply;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// The NATS wire format.
 ///
@@ -21,7 +24,12 @@ pub static FORMAT: Format = Format {
     zero_copy: Some(ZeroCopyEncoder {
         payload: bare_payload,
         encode_envelope: |message, encoding_key, length, out| {
-            push_envelope(message, itoa::Buffer::new().format(encoding_key / 2), length, out)
+            push_envelope(
+                message,
+                itoa::Buffer::new().format(encoding_key / 2),
+                length,
+                out,
+            )
         },
     }),
     ..Format::replies_only("nats", push_outgoing)
@@ -29,8 +37,12 @@ pub static FORMAT: Format = Format {
 
 /// The NATS wire format, in binary WebSocket frames.
 pub static WEBSOCKET_FORMAT: Format = Format {
-    encode_message: |message, encoding_key, out| push_binary(out, |out| push_for_encoding_key(message, encoding_key, out)),
-    ..Format::replies_only("nats", |outgoing, out| push_binary(out, |out| push_outgoing(outgoing, out)))
+    encode_message: |message, encoding_key, out| {
+        push_binary(out, |out| push_for_encoding_key(message, encoding_key, out))
+    },
+    ..Format::replies_only("nats", |outgoing, out| {
+        push_binary(out, |out| push_outgoing(outgoing, out))
+    })
 };
 
 /// Returns `true` if the client is connected over a WebSocket.
@@ -41,21 +53,40 @@ pub fn is_websocket(client: &Client) -> bool {
 /// Queues the bytes that `write` appends, framing them for WebSocket clients. `messages` is the
 /// number of messages in them.
 #[inline]
-pub fn send(client: &Arc<Client>, messages: u64, turn: &mut TurnContext, write: impl FnOnce(&mut Vec<u8>)) {
-    turn.write(client, messages, |out| if is_websocket(client) { push_binary(out, write) } else { write(out) });
+pub fn send(
+    client: &Arc<Client>,
+    messages: u64,
+    turn: &mut TurnContext,
+    write: impl FnOnce(&mut Vec<u8>),
+) {
+    turn.write(client, messages, |out| {
+        if is_websocket(client) {
+            push_binary(out, write)
+        } else {
+            write(out)
+        }
+    });
 }
 
 #[inline]
 fn push_for_encoding_key(message: &MessageRef<'_>, encoding_key: u64, out: &mut Vec<u8>) {
-    push_message(message, itoa::Buffer::new().format(encoding_key / 2), encoding_key % 2 == 1, out);
+    push_message(
+        message,
+        itoa::Buffer::new().format(encoding_key / 2),
+        encoding_key % 2 == 1,
+        out,
+    );
 }
 
 fn push_outgoing(outgoing: &Outgoing<'_>, out: &mut Vec<u8>) {
     let reply_target = |id| serde_json::from_str::<ReplyTarget>(id).ok();
     match *outgoing {
-        Outgoing::Request(id, address, _, payload) => {
-            push_hub_message(&format!("{address} {RESPONSE_PREFIX}{id}"), "", payload, out)
-        }
+        Outgoing::Request(id, address, _, payload) => push_hub_message(
+            &format!("{address} {RESPONSE_PREFIX}{id}"),
+            "",
+            payload,
+            out,
+        ),
         Outgoing::Response(Some(id), _, payload) => {
             if let Some(target) = reply_target(id) {
                 target.push_reply(Ok(payload), out);
@@ -71,8 +102,14 @@ fn push_outgoing(outgoing: &Outgoing<'_>, out: &mut Vec<u8>) {
                 target.push_reply(Err(error), out);
             }
         }
-        Outgoing::Error(None, error) => push_error(&permissions_violation("Publish", "a durable channel", Some(error)), out),
-        Outgoing::SubscriptionRevoked(pattern) => push_error(&permissions_violation("Subscription", &SUBJECTS.name(pattern), None), out),
+        Outgoing::Error(None, error) => push_error(
+            &permissions_violation("Publish", "a durable channel", Some(error)),
+            out,
+        ),
+        Outgoing::SubscriptionRevoked(pattern) => push_error(
+            &permissions_violation("Subscription", &SUBJECTS.name(pattern), None),
+            out,
+        ),
         Outgoing::Closing(error, ..) => push_closing(error, out),
         _ => {}
     }
@@ -107,7 +144,10 @@ impl NatsSubscription {
     #[inline]
     pub fn admit(&self, messages: usize) -> usize {
         let delivered = self.delivered.fetch_add(messages as u64, Ordering::Relaxed);
-        let remaining = self.max_messages.load(Ordering::Relaxed).saturating_sub(delivered);
+        let remaining = self
+            .max_messages
+            .load(Ordering::Relaxed)
+            .saturating_sub(delivered);
         if remaining <= messages as u64 {
             self.exhausted_flag.store(true, Ordering::Release);
             self.client.waker.wake();
@@ -125,7 +165,10 @@ impl Handler for NatsSubscription {
     ) -> HandlerAction {
         let count = self.admit(messages.len());
         if let Some(sid) = self.numeric_sid {
-            return HandlerAction::QueueFirst(count, 2 * u64::from(sid) + u64::from(self.supports_headers));
+            return HandlerAction::QueueFirst(
+                count,
+                2 * u64::from(sid) + u64::from(self.supports_headers),
+            );
         }
         send(&self.client, count as u64, turn, |out| {
             for message in messages.take(count) {
@@ -143,7 +186,10 @@ impl Handler for NatsSubscription {
     fn rewrite_head(&self, template: &[u8], out: &mut Vec<u8>) -> usize {
         let rewrite = |message: &[u8], out: &mut Vec<u8>| {
             let mut spaces = memchr::memchr_iter(b' ', message).skip(1);
-            let (sid_start, sid_end) = spaces.next().zip(spaces.next()).expect("a control line has at least four words");
+            let (sid_start, sid_end) = spaces
+                .next()
+                .zip(spaces.next())
+                .expect("a control line has at least four words");
             out.extend_from_slice(&message[..=sid_start]);
             out.extend_from_slice(self.sid.as_bytes());
             sid_end

@@ -1,7 +1,7 @@
 //! Response types of ntfy's account and server information endpoints.
 
-use crate::protocols::http::error::HttpError;
 use crate::operations::{Caller, Server};
+use crate::protocols::http::error::HttpError;
 use hubbub_hub::Timestamp;
 use hubbub_shared::protocol::reply::{StatsReply, StoreInfo};
 use schemars::JsonSchema;
@@ -22,7 +22,10 @@ pub struct Health {
 impl Health {
     pub fn new(server: &Server) -> Health {
         let store = server.store.as_ref().and_then(|store| store.health());
-        Health { healthy: store.as_ref().is_none_or(|store| store.writable), store }
+        Health {
+            healthy: store.as_ref().is_none_or(|store| store.writable),
+            store,
+        }
     }
 }
 
@@ -38,7 +41,11 @@ pub struct Version {
 }
 
 /// The version of this build.
-pub const VERSION: Version = Version { version: env!("CARGO_PKG_VERSION"), commit: "", date: "" };
+pub const VERSION: Version = Version {
+    version: env!("CARGO_PKG_VERSION"),
+    commit: "",
+    date: "",
+};
 
 /// The caller's account.
 #[derive(Serialize, JsonSchema)]
@@ -60,9 +67,21 @@ impl<'a> Account<'a> {
             Some(_) if server.access.is_admin(caller.login.as_deref()) => "admin",
             Some(_) => "user",
         };
-        let stats = ["messages", "emails", "calls", "reservations", "attachment_total_size"];
-        let stats = stats.iter().flat_map(|name| [((*name).to_owned(), 0), (format!("{name}_remaining"), 0)]);
-        Account { username: account.unwrap_or("*"), role, stats: stats.collect() }
+        let stats = [
+            "messages",
+            "emails",
+            "calls",
+            "reservations",
+            "attachment_total_size",
+        ];
+        let stats = stats
+            .iter()
+            .flat_map(|name| [((*name).to_owned(), 0), (format!("{name}_remaining"), 0)]);
+        Account {
+            username: account.unwrap_or("*"),
+            role,
+            stats: stats.collect(),
+        }
     }
 }
 
@@ -106,14 +125,18 @@ struct TokenRequest {
 /// Converts the body of `POST /v1/account/token` to the JSON arguments of the `token` command.
 pub fn token_arguments(caller: &Caller, body: &[u8]) -> Result<String, HttpError> {
     let account = caller.login.as_ref().and_then(|login| login.account());
-    let account =
-        account.ok_or_else(|| HttpError::new(40101, "creating a token requires an account; log in first"))?;
+    let account = account.ok_or_else(|| {
+        HttpError::new(40101, "creating a token requires an account; log in first")
+    })?;
     let request: TokenRequest = serde_json::from_slice(body)
         .map_err(|error| HttpError::new(40024, format!("invalid token request: {error}")))?;
 
-    let mut arguments = json!({"action": "create", "of": account, "label": request.label.unwrap_or_default()});
+    let mut arguments =
+        json!({"action": "create", "of": account, "label": request.label.unwrap_or_default()});
     if let Some(seconds) = request.expires.filter(|seconds| *seconds != 0) {
-        arguments["expires"] = Timestamp::from_unix_ms(seconds.saturating_mul(1000)).to_string().into();
+        arguments["expires"] = Timestamp::from_unix_ms(seconds.saturating_mul(1000))
+            .to_string()
+            .into();
     }
     Ok(arguments.to_string())
 }

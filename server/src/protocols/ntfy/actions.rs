@@ -1,20 +1,26 @@
 //! Parses ntfy action buttons, given as a JSON array or in the short form, such as `view, Open
 //! door, https://door/; http, Close, https://door/close, method=PUT`.
 
-use crate::protocols::http::request::is_truthy;
 use super::json;
+use crate::protocols::http::request::is_truthy;
 use hubbub_shared::message::notification::{Action, MAX_ACTIONS};
 use serde_json::{Map, Value};
 
 /// The keys of the short form, besides `headers.NAME` and `extras.NAME`.
-const KEYS: [&str; 9] = ["action", "label", "clear", "url", "method", "body", "intent", "value", "id"];
+const KEYS: [&str; 9] = [
+    "action", "label", "clear", "url", "method", "body", "intent", "value", "id",
+];
 
 /// The fields of one action, with keys in lower case.
 type Fields = Map<String, Value>;
 
 /// Parses and normalizes a list of actions. The error is a message for the client.
 pub fn parse(text: &str) -> Result<Vec<Action>, String> {
-    let list = if text.trim_start().starts_with('[') { from_json(text)? } else { from_short_form(text)? };
+    let list = if text.trim_start().starts_with('[') {
+        from_json(text)?
+    } else {
+        from_short_form(text)?
+    };
     if list.len() > MAX_ACTIONS {
         return Err(format!("a message may have at most {MAX_ACTIONS} actions"));
     }
@@ -30,13 +36,20 @@ fn normalize(mut fields: Fields) -> Result<Action, String> {
     if let Some(Value::String(method)) = fields.get_mut("method") {
         method.make_ascii_uppercase();
     }
-    let random_id = || std::iter::repeat_with(fastrand::alphanumeric).take(10).collect::<String>().into();
+    let random_id = || {
+        std::iter::repeat_with(fastrand::alphanumeric)
+            .take(10)
+            .collect::<String>()
+            .into()
+    };
     fields.entry("id").or_insert_with(random_id);
 
-    let action: Action =
-        serde_json::from_value(fields.into()).map_err(|error| format!("invalid action: {error}"))?;
+    let action: Action = serde_json::from_value(fields.into())
+        .map_err(|error| format!("invalid action: {error}"))?;
     if !action.is_complete() {
-        return Err("view and http actions require a url, and copy actions require a value".to_owned());
+        return Err(
+            "view and http actions require a url, and copy actions require a value".to_owned(),
+        );
     }
     if action.body.is_some() && matches!(action.method.as_deref(), Some("GET" | "HEAD")) {
         return Err("an action with method GET or HEAD cannot have a body".to_owned());
@@ -48,7 +61,8 @@ fn from_json(text: &str) -> Result<Vec<Fields>, String> {
     let list: Vec<Value> = json::parse(text.as_bytes())
         .and_then(serde_json::from_value)
         .map_err(|error| format!("actions must be a JSON array: {error}"))?;
-    let fields = |action| json::members(action).ok_or_else(|| "an action must be an object".to_owned());
+    let fields =
+        |action| json::members(action).ok_or_else(|| "an action must be an object".to_owned());
     list.into_iter().map(fields).collect()
 }
 
@@ -69,9 +83,16 @@ fn from_short_form(mut rest: &str) -> Result<Vec<Fields>, String> {
             _ if value.is_empty() => {}
             (None, 0) => insert(&mut fields, "action", None, value)?,
             (None, 1) => insert(&mut fields, "label", None, value)?,
-            (None, 2) => insert(&mut fields, if is_copy { "value" } else { "url" }, None, value)?,
+            (None, 2) => insert(
+                &mut fields,
+                if is_copy { "value" } else { "url" },
+                None,
+                value,
+            )?,
             (None, _) => {
-                return Err(format!("invalid action field {value:?}: expected KEY=VALUE with a known key"))
+                return Err(format!(
+                    "invalid action field {value:?}: expected KEY=VALUE with a known key"
+                ));
             }
         }
 
@@ -93,8 +114,12 @@ fn from_short_form(mut rest: &str) -> Result<Vec<Fields>, String> {
 fn take_key<'a>(rest: &mut &'a str) -> Option<(&'static str, Option<&'a str>)> {
     let (key, after) = rest.split_at(rest.find(['=', ',', ';'])?);
     let after = after.strip_prefix('=')?;
-    let find =
-        |candidates: &[&'static str], key: &str| candidates.iter().copied().find(|candidate| candidate.eq_ignore_ascii_case(key));
+    let find = |candidates: &[&'static str], key: &str| {
+        candidates
+            .iter()
+            .copied()
+            .find(|candidate| candidate.eq_ignore_ascii_case(key))
+    };
     let found = match key.trim().split_once('.') {
         Some((group, name)) => (find(&["headers", "extras"], group)?, Some(name)),
         None => (find(&KEYS, key.trim())?, None),
@@ -124,14 +149,20 @@ fn take_value(rest: &mut &str) -> Result<String, String> {
     }
     *rest = chars.as_str().trim_start();
     if !rest.is_empty() && !rest.starts_with([',', ';']) {
-        return Err(format!("a comma or semicolon must follow the quoted value {value:?}"));
+        return Err(format!(
+            "a comma or semicolon must follow the quoted value {value:?}"
+        ));
     }
     Ok(value)
 }
 
 fn insert(fields: &mut Fields, key: &str, name: Option<&str>, value: String) -> Result<(), String> {
     let slot = fields.entry(key).or_insert(Value::Null);
-    let is_falsy = |text: &str| ["0", "no", "false"].iter().any(|falsy| text.eq_ignore_ascii_case(falsy));
+    let is_falsy = |text: &str| {
+        ["0", "no", "false"]
+            .iter()
+            .any(|falsy| text.eq_ignore_ascii_case(falsy))
+    };
     match (key, name) {
         (_, Some(name)) => slot[name] = value.into(),
         ("clear", _) if is_truthy(&value) || is_falsy(&value) => *slot = is_truthy(&value).into(),
@@ -148,11 +179,14 @@ mod tests {
     #[test]
     fn extras_names_keep_their_case() {
         // Lowercasing the Kelvin sign would change its UTF-8 length.
-        let actions =
-            parse("broadcast, Look, EXTRAS.cameraId=3=4, extras.\u{212a}=5, Intent=a").expect("an action");
+        let actions = parse("broadcast, Look, EXTRAS.cameraId=3=4, extras.\u{212a}=5, Intent=a")
+            .expect("an action");
         let extras = actions[0].extras.as_ref().expect("extras");
         assert_eq!(
-            extras.iter().map(|(name, value)| format!("{name} {value}")).collect::<Vec<_>>(),
+            extras
+                .iter()
+                .map(|(name, value)| format!("{name} {value}"))
+                .collect::<Vec<_>>(),
             ["cameraId 3=4", "\u{212a} 5"]
         );
         assert_eq!(actions[0].intent.as_deref(), Some("a"));
@@ -160,10 +194,13 @@ mod tests {
 
     #[test]
     fn short_form_supports_quotes_and_named_fields() {
-        let text = "action='view', label='Open, it', url='https://a/?b=c', clear=0; \
-                    http, Close, https://d, method=PUT, headers.X-A=b, body='{\"a\":\\'1\\'}', clear=true; copy, Code, 42";
+        let text = "action='view', label='Open, it', url='https://a/?b=c', clear=0; http, Close, \
+             https://d, method=PUT, headers.X-A=b, body='{\"a\":\\'1\\'}', clear=true; copy, \
+             Code, 42";
         let actions = parse(text).expect("three actions");
-        let [view, http, copy] = &actions[..] else { panic!("{actions:?}") };
+        let [view, http, copy] = &actions[..] else {
+            panic!("{actions:?}")
+        };
         assert_eq!(
             (view.label.as_str(), view.url.as_deref(), view.clear),
             ("Open, it", Some("https://a/?b=c"), false)
@@ -172,17 +209,29 @@ mod tests {
             (http.method.as_deref(), http.body.as_deref(), http.clear),
             (Some("PUT"), Some("{\"a\":'1'}"), true)
         );
-        assert_eq!(http.headers.as_ref().and_then(|headers| headers.get("X-A")).map(String::as_str), Some("b"));
+        assert_eq!(
+            http.headers
+                .as_ref()
+                .and_then(|headers| headers.get("X-A"))
+                .map(String::as_str),
+            Some("b")
+        );
         assert_eq!((copy.value.as_deref(), copy.id.len()), (Some("42"), 10));
     }
 
     #[test]
     fn null_fields_are_ignored_and_invalid_actions_rejected() {
-        let actions =
-            parse(r#"[{"action":"view","label":"a","url":"https://b","method":null}]"#).expect("an action");
+        let actions = parse(r#"[{"action":"view","label":"a","url":"https://b","method":null}]"#)
+            .expect("an action");
         assert_eq!(actions.len(), 1);
-        for invalid in ["[1]", "jump, a, b", "view, a", "view, 'a", "http, a, b, method=GET, body=c", "copy, a"]
-        {
+        for invalid in [
+            "[1]",
+            "jump, a, b",
+            "view, a",
+            "view, 'a",
+            "http, a, b, method=GET, body=c",
+            "copy, a",
+        ] {
             parse(invalid).expect_err(invalid);
         }
         assert!(parse("view,a,b;view,a,b;view,a,b;view,a,b").is_err());

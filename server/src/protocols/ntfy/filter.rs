@@ -3,16 +3,16 @@
 //! Filters are interned, and the filter's id is used as the subscription number. Streams with equal
 //! filters therefore share encoded messages, and the hub itself needs no filter support.
 
+use super::publication::parameter_names;
 use crate::protocols::http::error::HttpError;
 use crate::protocols::http::request::Request;
-use super::publication::parameter_names;
-use hubbub_hub::quota::{Lease, Resource};
 use hubbub_hub::Client;
+use hubbub_hub::quota::{Lease, Resource};
 use hubbub_shared::encoding::MessageRef;
-use hubbub_shared::protocol::limits::MAX_STREAM_FILTERS;
 use hubbub_shared::message::Headers;
 use hubbub_shared::message::id::MessageId;
-use hubbub_shared::message::notification::{self, Notification, DEFAULT_PRIORITY};
+use hubbub_shared::message::notification::{self, DEFAULT_PRIORITY, Notification};
+use hubbub_shared::protocol::limits::MAX_STREAM_FILTERS;
 use parking_lot::RwLock;
 use std::borrow::Cow;
 use std::cell::RefCell;
@@ -49,10 +49,17 @@ pub struct FilterHandle {
 impl FilterHandle {
     /// Parses and registers the request's filter, charging it to the client's quota.
     pub fn from_request(request: &Request<'_>, client: &Client) -> Result<FilterHandle, HttpError> {
-        let parameter = |field: &str| request.parameter(parameter_names(field)).map(Cow::into_owned);
+        let parameter = |field: &str| {
+            request
+                .parameter(parameter_names(field))
+                .map(Cow::into_owned)
+        };
         let split_list = |texts: Option<Cow<'_, str>>| {
             let texts = texts.unwrap_or_default();
-            let texts = texts.split(',').map(str::trim).filter(|text| !text.is_empty());
+            let texts = texts
+                .split(',')
+                .map(str::trim)
+                .filter(|text| !text.is_empty());
             texts.map(str::to_owned).collect::<Vec<_>>()
         };
         let priority = |text: &String| {
@@ -60,14 +67,20 @@ impl FilterHandle {
                 .ok_or_else(|| HttpError::new(40007, "priority must be 1 to 5, or min to max"))
         };
         let filter = Filter {
-            id: request.parameter(&["x-id", "id"]).map(|text| text.into_owned()),
+            id: request
+                .parameter(&["x-id", "id"])
+                .map(|text| text.into_owned()),
             message: parameter("message"),
             title: parameter("title"),
-            priorities: split_list(request.priority()).iter().map(priority).collect::<Result<_, _>>()?,
+            priorities: split_list(request.priority())
+                .iter()
+                .map(priority)
+                .collect::<Result<_, _>>()?,
             tags: split_list(parameter("tags").map(Cow::Owned)),
         };
         if filter.tags.len().max(filter.priorities.len()) > MAX_VALUES {
-            let message = format!("a filter may have at most {MAX_VALUES} tags and {MAX_VALUES} priorities");
+            let message =
+                format!("a filter may have at most {MAX_VALUES} tags and {MAX_VALUES} priorities");
             return Err(HttpError::new(40000, message));
         }
 
@@ -82,16 +95,28 @@ impl FilterHandle {
 
         let lease = client.lease_shared(Resource::Filters, &filter)?;
         let mut filters = FILTERS.write();
-        if let Some((filter_id, (_, ref_count))) = filters.iter_mut().find(|(_, (existing, _))| *existing == filter) {
+        if let Some((filter_id, (_, ref_count))) = filters
+            .iter_mut()
+            .find(|(_, (existing, _))| *existing == filter)
+        {
             *ref_count += 1;
-            return Ok(FilterHandle { filter_id: *filter_id, _lease: lease });
+            return Ok(FilterHandle {
+                filter_id: *filter_id,
+                _lease: lease,
+            });
         }
         if filters.len() >= MAX_STREAM_FILTERS {
-            return Err(HttpError::new(42903, "too many different filters are in use on this server"));
+            return Err(HttpError::new(
+                42903,
+                "too many different filters are in use on this server",
+            ));
         }
         let filter_id = filters.last_key_value().map_or(1, |(last, _)| last + 1);
         filters.insert(filter_id, (filter, 1));
-        Ok(FilterHandle { filter_id, _lease: lease })
+        Ok(FilterHandle {
+            filter_id,
+            _lease: lease,
+        })
     }
 }
 
@@ -116,11 +141,14 @@ pub fn matches_filter(filter_id: u64, message: &MessageRef<'_>) -> bool {
         return true;
     }
     let filters = FILTERS.read();
-    let Some((filter, _)) = filters.get(&filter_id) else { return false };
+    let Some((filter, _)) = filters.get(&filter_id) else {
+        return false;
+    };
 
     let fields = Fields::from_message(message);
-    let matches_field =
-        |expected: &Option<String>, actual: Option<&str>| expected.as_deref().is_none_or(|text| actual == Some(text));
+    let matches_field = |expected: &Option<String>, actual: Option<&str>| {
+        expected.as_deref().is_none_or(|text| actual == Some(text))
+    };
     // A JSON escape takes at most six bytes, so a longer payload cannot match and need not be
     // decoded.
     let matches_payload = |expected: &String| {
@@ -130,7 +158,11 @@ pub fn matches_filter(filter_id: u64, message: &MessageRef<'_>) -> bool {
         && filter.message.as_ref().is_none_or(matches_payload)
         && (filter.priorities.is_empty() || filter.priorities.contains(&fields.priority))
         && filter.tags.iter().all(|tag| fields.tags.contains(tag))
-        && filter.id.as_ref().is_none_or(|id| message.id.is_some_and(|message_id| message_id.to_string() == *id))
+        && filter.id.as_ref().is_none_or(|id| {
+            message
+                .id
+                .is_some_and(|message_id| message_id.to_string() == *id)
+        })
 }
 
 /// The headers that filters compare.
@@ -140,7 +172,8 @@ struct Fields {
     tags: Vec<String>,
 }
 
-/// The parsed headers of recent messages, so that long ones are parsed once instead of once per filter.
+/// The parsed headers of recent messages, so that long ones are parsed once instead of once per
+/// filter.
 #[derive(Default)]
 struct FieldCache {
     entries: BTreeMap<MessageId, (String, Rc<Fields>)>,
@@ -157,20 +190,32 @@ impl Fields {
 
         let parse = || {
             let headers = Headers::trusted(message.headers);
-            let Notification { title, priority, tags, .. } = Notification::from_headers(&headers);
+            let Notification {
+                title,
+                priority,
+                tags,
+                ..
+            } = Notification::from_headers(&headers);
             Rc::new(Fields {
                 title: title.map(Cow::into_owned),
                 priority: priority.unwrap_or(DEFAULT_PRIORITY),
                 tags,
             })
         };
-        let Some((id, headers)) = message.id.zip(message.headers.filter(|headers| headers.len() >= MIN_CACHED_BYTES))
-        else {
+        let Some((id, headers)) = message.id.zip(
+            message
+                .headers
+                .filter(|headers| headers.len() >= MIN_CACHED_BYTES),
+        ) else {
             return parse();
         };
         CACHE.with_borrow_mut(|cache| {
             // Compare the headers too, because an imported message may reuse another message's id.
-            if let Some((_, fields)) = cache.entries.get(&id).filter(|(cached, _)| cached == headers) {
+            if let Some((_, fields)) = cache
+                .entries
+                .get(&id)
+                .filter(|(cached, _)| cached == headers)
+            {
                 return fields.clone();
             }
             if cache.bytes > CAPACITY {
@@ -178,7 +223,9 @@ impl Fields {
             }
             let fields = parse();
             cache.bytes += headers.len() + size_of_val(&fields.tags[..]);
-            cache.entries.insert(id, (headers.to_owned(), fields.clone()));
+            cache
+                .entries
+                .insert(id, (headers.to_owned(), fields.clone()));
             fields
         })
     }

@@ -5,7 +5,8 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 use std::borrow::Cow;
 
-/// Parses the first value in `bytes`. Invalid UTF-8 is read as Latin-1, and an unpaired surrogate as U+FFFD.
+/// Parses the first value in `bytes`. Invalid UTF-8 is read as Latin-1, and an unpaired surrogate
+/// as U+FFFD.
 pub fn parse(bytes: &[u8]) -> serde_json::Result<Value> {
     let text = replace_unpaired_surrogates(lossy::decode(bytes));
     Value::deserialize(&mut serde_json::Deserializer::from_str(&text))
@@ -14,19 +15,30 @@ pub fn parse(bytes: &[u8]) -> serde_json::Result<Value> {
 /// Returns an object's non-null members with lowercased keys, or `None` if `value` is not an
 /// object.
 pub fn members(value: Value) -> Option<Map<String, Value>> {
-    let Value::Object(object) = value else { return None };
+    let Value::Object(object) = value else {
+        return None;
+    };
     let present = object.into_iter().filter(|(_, value)| !value.is_null());
-    Some(present.map(|(key, value)| (key.to_ascii_lowercase(), value)).collect())
+    Some(
+        present
+            .map(|(key, value)| (key.to_ascii_lowercase(), value))
+            .collect(),
+    )
 }
 
 /// Replaces unpaired surrogate escapes with U+FFFD. Senders produce them by truncating a UTF-16
 /// string in the middle of an emoji.
 fn replace_unpaired_surrogates(mut text: Cow<'_, str>) -> Cow<'_, str> {
-    let code_unit =
-        |text: &str, at: usize| u16::from_str_radix(text.get(at..at + 6)?.strip_prefix("\\u")?, 16).ok();
+    let code_unit = |text: &str, at: usize| {
+        u16::from_str_radix(text.get(at..at + 6)?.strip_prefix("\\u")?, 16).ok()
+    };
 
     let mut at = 0;
-    while let Some(offset) = text.as_bytes().get(at..).and_then(|rest| memchr::memchr(b'\\', rest)) {
+    while let Some(offset) = text
+        .as_bytes()
+        .get(at..)
+        .and_then(|rest| memchr::memchr(b'\\', rest))
+    {
         at += offset;
         at += match (code_unit(&text, at), code_unit(&text, at + 6)) {
             (Some(0xd800..=0xdbff), Some(0xdc00..=0xdfff)) => 12,

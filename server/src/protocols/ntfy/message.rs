@@ -1,9 +1,9 @@
 //! Encodes messages and stream events in ntfy's JSON format.
 
 use hubbub_shared::encoding::{MessageRef, Payload};
-use hubbub_shared::message::{Headers, BASE64};
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::message::notification::{Action, Attachment, Notification};
+use hubbub_shared::message::{BASE64, Headers};
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::value::RawValue;
@@ -17,7 +17,9 @@ pub const EVENT: &str = "event";
 /// [`EVENT`] are application-defined.
 pub fn control_event(headers: &Headers<'_>) -> Option<&'static str> {
     let event = headers.get(EVENT)?;
-    ["message_delete", "message_clear"].into_iter().find(|name| *name == event)
+    ["message_delete", "message_clear"]
+        .into_iter()
+        .find(|name| *name == event)
 }
 
 /// A message or other stream event in ntfy's format.
@@ -36,10 +38,12 @@ pub struct JsonEvent<'a> {
 /// The event fields that are known before publishing.
 #[derive(Default, Serialize, JsonSchema)]
 struct Content<'a> {
-    /// The type of the event. `gap` reports that messages may be missing, and `error` that the stream ends early.
+    /// The type of the event. `gap` reports that messages may be missing, and `error` that the
+    /// stream ends early.
     #[schemars(extend("enum" = ["message", "message_delete", "message_clear", "open", "keepalive", "gap", "error"]))]
     event: &'a str,
-    /// The channel. For `open` and `keepalive`, the stream's channels, separated by commas; empty for `gap` and `error`.
+    /// The channel. For `open` and `keepalive`, the stream's channels, separated by commas; empty
+    /// for `gap` and `error`.
     topic: &'a str,
     /// A publisher-assigned notification id. A later message with the same id replaces, deletes or
     /// clears the notification.
@@ -82,7 +86,11 @@ struct Content<'a> {
 impl<'a> Content<'a> {
     fn from_message(topic: &'a str, headers: &'a Headers<'_>, payload: Payload<'a>) -> Self {
         let notification = Notification::from_headers(headers);
-        let common = Content { topic, sequence_id: notification.sequence, ..Content::default() };
+        let common = Content {
+            topic,
+            sequence_id: notification.sequence,
+            ..Content::default()
+        };
         if let Some(event) = control_event(headers) {
             return Content { event, ..common };
         }
@@ -106,10 +114,19 @@ impl<'a> Content<'a> {
 
 /// Appends a message as a JSON object.
 pub fn push_message(message: &MessageRef<'_>, out: &mut Vec<u8>) {
-    let time = chrono::DateTime::parse_from_rfc3339(message.at).unwrap_or_default().timestamp();
+    let time = chrono::DateTime::parse_from_rfc3339(message.at)
+        .unwrap_or_default()
+        .timestamp();
     let headers = Headers::trusted(message.headers);
     let content = Content::from_message(message.channel, &headers, message.payload);
-    push_json(&JsonEvent { id: message.id.unwrap_or_default(), time, content }, out);
+    push_json(
+        &JsonEvent {
+            id: message.id.unwrap_or_default(),
+            time,
+            content,
+        },
+        out,
+    );
 }
 
 /// Returns the timestamp of `id` in Unix milliseconds, capped at the current time because the id
@@ -134,12 +151,22 @@ pub struct Event<'a> {
 impl<'a> Event<'a> {
     /// Creates an event from which a client can resume.
     pub fn with_cursor(cursor: MessageId, name: &'a str, topics: &'a str) -> Event<'a> {
-        Event { name, cursor: Some(cursor), topics, warning: None }
+        Event {
+            name,
+            cursor: Some(cursor),
+            topics,
+            warning: None,
+        }
     }
 
     /// Creates an event that reports missing messages.
     pub fn warning(name: &'a str, text: &'a str) -> Event<'a> {
-        Event { name, cursor: None, topics: "", warning: Some(text) }
+        Event {
+            name,
+            cursor: None,
+            topics: "",
+            warning: Some(text),
+        }
     }
 
     /// Appends the event as JSON. Without a cursor, its id precedes all others, so a client that
@@ -164,14 +191,26 @@ pub fn push_id_and_time(id: MessageId, at_ms: i64, out: &mut Vec<u8>) {
 }
 
 /// Appends the remainder of a message object started by [`push_id_and_time`].
-pub fn push_remaining_fields(topic: &str, headers: &Headers<'_>, payload: Payload<'_>, out: &mut Vec<u8>) {
+pub fn push_remaining_fields(
+    topic: &str,
+    headers: &Headers<'_>,
+    payload: Payload<'_>,
+    out: &mut Vec<u8>,
+) {
     let opening_brace = out.len();
     push_json(&Content::from_message(topic, headers, payload), out);
     out[opening_brace] = b',';
 }
 
 fn push_now(id: MessageId, content: Content<'_>, out: &mut Vec<u8>) {
-    push_json(&JsonEvent { id, time: hubbub_hub::Now::read().unix_ms / 1000, content }, out);
+    push_json(
+        &JsonEvent {
+            id,
+            time: hubbub_hub::Now::read().unix_ms / 1000,
+            content,
+        },
+        out,
+    );
 }
 
 fn push_json(value: &impl Serialize, out: &mut Vec<u8>) {

@@ -1,16 +1,16 @@
 //! Parses ntfy publish requests, whose fields may come from HTTP headers, the query string or a
 //! JSON body.
 
-use crate::protocols::http::error::HttpError;
-use crate::protocols::http::request::{check_json_size, is_truthy, Request};
 use super::template::{self, Fields, RenderJob};
 use super::{actions, json, message};
-use crate::operations::{parse_due, DueTime};
-use base64::prelude::{Engine, BASE64_STANDARD};
+use crate::operations::{DueTime, parse_due};
+use crate::protocols::http::error::HttpError;
+use crate::protocols::http::request::{Request, check_json_size, is_truthy};
+use base64::prelude::{BASE64_STANDARD, Engine};
 use hubbub_hub::Now;
 use hubbub_shared::encoding::lossy;
-use hubbub_shared::message::{Headers, BASE64};
 use hubbub_shared::message::notification::{self, Attachment};
+use hubbub_shared::message::{BASE64, Headers};
 use serde_json::Value;
 use std::borrow::Cow;
 
@@ -73,7 +73,10 @@ names! {
 
 /// Returns the header and query parameter names of a field.
 pub fn parameter_names(field: &str) -> &'static [&'static str] {
-    NAMES.iter().find(|(key, _)| *key == field).map_or(&[], |(_, aliases)| aliases)
+    NAMES
+        .iter()
+        .find(|(key, _)| *key == field)
+        .map_or(&[], |(_, aliases)| aliases)
 }
 
 /// A publish request before template rendering and validation.
@@ -96,7 +99,8 @@ impl<'r, 'a> Draft<'r, 'a> {
         Draft {
             channel: channel.into(),
             request,
-            has_parameters: request.query_pairs().next().is_some() || request.header_names().any(is_field),
+            has_parameters: request.query_pairs().next().is_some()
+                || request.header_names().any(is_field),
             overrides: Fields::new(),
             body: Cow::default(),
             exceeds_max_text: false,
@@ -127,31 +131,50 @@ impl<'r, 'a> Draft<'r, 'a> {
             ));
         }
         let invalid = |reason: String| HttpError::new(40024, reason);
-        let value = json::parse(body).map_err(|error| invalid(format!("the body is not JSON: {error}")))?;
+        let value =
+            json::parse(body).map_err(|error| invalid(format!("the body is not JSON: {error}")))?;
         let mut members =
             json::members(value).ok_or_else(|| invalid("the body is not a JSON object".into()))?;
 
         let mut overrides = Fields::new();
-        let fields = NAMES.iter().map(|(field, _)| *field).filter(|field| !PARAMETERS_ONLY.contains(field));
+        let fields = NAMES
+            .iter()
+            .map(|(field, _)| *field)
+            .filter(|field| !PARAMETERS_ONLY.contains(field));
         for field in fields.chain(["topic"]) {
-            let Some(value) = members.remove(field) else { continue };
-            let text =
-                json_field(field, value).ok_or_else(|| invalid(format!("{field} has the wrong type")))?;
+            let Some(value) = members.remove(field) else {
+                continue;
+            };
+            let text = json_field(field, value)
+                .ok_or_else(|| invalid(format!("{field} has the wrong type")))?;
             if !text.is_empty() {
                 overrides.insert(field, text);
             }
         }
         let channel = overrides.remove("topic").unwrap_or_default().into();
-        let body = overrides.remove("message").unwrap_or_default().into_bytes().into();
-        Ok(Draft { channel, overrides, body, ..Draft::new("", request) })
+        let body = overrides
+            .remove("message")
+            .unwrap_or_default()
+            .into_bytes()
+            .into();
+        Ok(Draft {
+            channel,
+            overrides,
+            body,
+            ..Draft::new("", request)
+        })
     }
 
     /// Moves the body and the templates into a rendering job, if the request uses templates. Pass
     /// the job's output to [`Draft::set_rendered`].
     pub fn take_template(&mut self) -> Option<RenderJob> {
-        let name = self.get("template").filter(|_| !self.is_unified_push())?.into_owned();
-        let fields =
-            template::FIELDS.iter().filter_map(|&field| Some((field, self.get(field)?.into_owned())));
+        let name = self
+            .get("template")
+            .filter(|_| !self.is_unified_push())?
+            .into_owned();
+        let fields = template::FIELDS
+            .iter()
+            .filter_map(|&field| Some((field, self.get(field)?.into_owned())));
         Some(RenderJob {
             name,
             fields: fields.collect(),
@@ -167,7 +190,10 @@ impl<'r, 'a> Draft<'r, 'a> {
 
     /// Validates the fields. Fails with 400 and ntfy's error code for the invalid field.
     pub fn finish(mut self) -> Result<Publication<'a>, HttpError> {
-        let (channel, body) = (std::mem::take(&mut self.channel), std::mem::take(&mut self.body));
+        let (channel, body) = (
+            std::mem::take(&mut self.channel),
+            std::mem::take(&mut self.body),
+        );
         build(channel, &self, body)
     }
 
@@ -183,11 +209,18 @@ impl<'r, 'a> Draft<'r, 'a> {
             (Some(text), _) => text.clone().into(),
             (None, _) if !self.has_parameters => return None,
             (None, "priority") => self.request.priority()?,
-            // A header cannot contain a line break, so ntfy defines an escape for parameters. JSON has its own.
-            (None, "message") => unescape_line_breaks(&self.request.parameter(parameter_names(field))?).into(),
+            // A header cannot contain a line break, so ntfy defines an escape for parameters. JSON
+            // has its own.
+            (None, "message") => {
+                unescape_line_breaks(&self.request.parameter(parameter_names(field))?).into()
+            }
             (None, _) => self.request.parameter(parameter_names(field))?,
         };
-        let text = if text.trim().len() < text.len() { text.trim().to_owned().into() } else { text };
+        let text = if text.trim().len() < text.len() {
+            text.trim().to_owned().into()
+        } else {
+            text
+        };
         Some(text).filter(|text| !text.is_empty())
     }
 }
@@ -199,8 +232,12 @@ const PARAMETERS_ONLY: [&str; 2] = ["template", "unifiedpush"];
 /// the type is wrong.
 fn json_field(field: &str, value: Value) -> Option<String> {
     match (field, value) {
-        ("priority", value) => value.as_i64().map(|n| if n == 0 { String::new() } else { n.to_string() }),
-        ("markdown", value) => value.as_bool().map(|is_on| if is_on { "yes" } else { "" }.to_owned()),
+        ("priority", value) => value
+            .as_i64()
+            .map(|n| if n == 0 { String::new() } else { n.to_string() }),
+        ("markdown", value) => value
+            .as_bool()
+            .map(|is_on| if is_on { "yes" } else { "" }.to_owned()),
         ("tags", value) => {
             let tags: Vec<Option<String>> = serde_json::from_value(value).ok()?;
             Some(tags.into_iter().flatten().collect::<Vec<_>>().join(","))
@@ -212,10 +249,15 @@ fn json_field(field: &str, value: Value) -> Option<String> {
     }
 }
 
-/// Replaces `\n` with a line break, except inside the `{{ }}` of a template, whose string literals have their own escapes.
+/// Replaces `
+/// ` with a line break, except inside the `{{ }}` of a template, whose string literals have their
+/// own escapes.
 fn unescape_line_breaks(text: &str) -> String {
     let unescape = |part: &str| {
-        let action = part.find("{{").filter(|_| part.ends_with("}}")).unwrap_or(part.len());
+        let action = part
+            .find("{{")
+            .filter(|_| part.ends_with("}}"))
+            .unwrap_or(part.len());
         part[..action].replace("\\n", "\n") + &part[action..]
     };
     text.split_inclusive("}}").map(unescape).collect()
@@ -229,24 +271,33 @@ fn build<'a>(
     let get = |field: &str| draft.get(field);
     for (field, code) in [("email", 40001), ("call", 40032)] {
         if get(field).is_some() {
-            return Err(HttpError::new(code, format!("{field}s are not supported by this server")));
+            return Err(HttpError::new(
+                code,
+                format!("{field}s are not supported by this server"),
+            ));
         }
     }
 
-    let mut publication = Publication { channel, ..Publication::default() };
+    let mut publication = Publication {
+        channel,
+        ..Publication::default()
+    };
     let mut set = |name: &str, value: &str| publication.headers.set(name, value);
     for (name, max, code) in [("title", MAX_TITLE, 40057), ("tags", MAX_TAGS, 40058)] {
         if let Some(value) = get(name) {
             if value.len() > max {
-                return Err(HttpError::new(code, format!("{name} may have at most {max} bytes")));
+                return Err(HttpError::new(
+                    code,
+                    format!("{name} may have at most {max} bytes"),
+                ));
             }
             set(name, &value);
         }
     }
     if let Some(text) = get("priority") {
         let priority = notification::parse_priority(&text);
-        let priority =
-            priority.ok_or_else(|| HttpError::new(40007, "priority must be 1 to 5, or min to max"))?;
+        let priority = priority
+            .ok_or_else(|| HttpError::new(40007, "priority must be 1 to 5, or min to max"))?;
         set("priority", &priority.to_string());
     }
     if let Some(url) = get("click") {
@@ -255,7 +306,9 @@ fn build<'a>(
 
     let mut linked_file = None;
     for (name, code) in [("icon", 40021), ("attach", 40013)] {
-        let Some(url) = get(name) else { continue };
+        let Some(url) = get(name) else {
+            continue;
+        };
         if !url.starts_with("http://") && !url.starts_with("https://") {
             return Err(HttpError::new(
                 code,
@@ -268,18 +321,33 @@ fn build<'a>(
         }
         let name = get("filename").map_or_else(|| file_name(&url), Cow::into_owned);
         linked_file = Some(name.clone());
-        let file = Attachment { name, url: url.into_owned(), media_type: None, size: None, expires: None };
-        set("attachment", &serde_json::to_string(&file).unwrap_or_default());
+        let file = Attachment {
+            name,
+            url: url.into_owned(),
+            media_type: None,
+            size: None,
+            expires: None,
+        };
+        set(
+            "attachment",
+            &serde_json::to_string(&file).unwrap_or_default(),
+        );
     }
 
     if let Some(text) = get("actions") {
         let actions = actions::parse(&text).map_err(|reason| HttpError::new(40018, reason))?;
         if !actions.is_empty() {
-            set("actions", &serde_json::to_string(&actions).unwrap_or_default());
+            set(
+                "actions",
+                &serde_json::to_string(&actions).unwrap_or_default(),
+            );
         }
     }
     if get("markdown").is_some_and(|text| is_truthy(&text))
-        || draft.request.header("content-type").is_some_and(notification::is_markdown)
+        || draft
+            .request
+            .header("content-type")
+            .is_some_and(notification::is_markdown)
     {
         set("content-type", "text/markdown");
     }
@@ -312,9 +380,13 @@ fn build<'a>(
     }
 
     let filename = get("filename").filter(|_| draft.may_be_file() && linked_file.is_none());
-    let is_file = filename.is_some() || draft.exceeds_max_text || body.len() > MAX_TEXT && draft.may_be_file();
+    let is_file = filename.is_some()
+        || draft.exceeds_max_text
+        || body.len() > MAX_TEXT && draft.may_be_file();
     let text = match (!is_file).then(|| decode_text(body)).flatten() {
-        Some(text) => Some(text.trim().to_owned()).filter(|text| !text.is_empty()).or(message),
+        Some(text) => Some(text.trim().to_owned())
+            .filter(|text| !text.is_empty())
+            .or(message),
         None => {
             publication.filename = Some(filename.unwrap_or_default());
             message
@@ -333,9 +405,19 @@ fn build<'a>(
 
 /// Returns the decoded last segment of a URL's path.
 fn file_name(url: &str) -> String {
-    let segments = url.split(['?', '#']).next().unwrap_or_default().split('/').skip(3);
-    let last = segments.filter(|segment| !segment.is_empty()).last().unwrap_or("attachment");
-    percent_encoding::percent_decode_str(last).decode_utf8_lossy().into_owned()
+    let segments = url
+        .split(['?', '#'])
+        .next()
+        .unwrap_or_default()
+        .split('/')
+        .skip(3);
+    let last = segments
+        .filter(|segment| !segment.is_empty())
+        .last()
+        .unwrap_or("attachment");
+    percent_encoding::percent_decode_str(last)
+        .decode_utf8_lossy()
+        .into_owned()
 }
 
 /// Decodes a body as text, or returns `None` if it is binary.
@@ -351,40 +433,68 @@ fn decode_text(body: Cow<'_, [u8]>) -> Option<Cow<'_, str>> {
 
 fn into_text(bytes: Cow<'_, [u8]>) -> Result<Cow<'_, str>, Cow<'_, [u8]>> {
     match bytes {
-        Cow::Borrowed(bytes) => {
-            std::str::from_utf8(bytes).map(Cow::Borrowed).map_err(|_| Cow::Borrowed(bytes))
-        }
-        Cow::Owned(bytes) => {
-            String::from_utf8(bytes).map(Cow::Owned).map_err(|error| Cow::Owned(error.into_bytes()))
-        }
+        Cow::Borrowed(bytes) => std::str::from_utf8(bytes)
+            .map(Cow::Borrowed)
+            .map_err(|_| Cow::Borrowed(bytes)),
+        Cow::Owned(bytes) => String::from_utf8(bytes)
+            .map(Cow::Owned)
+            .map_err(|error| Cow::Owned(error.into_bytes())),
     }
 }
 
 /// Converts a Matrix push notification to a message for the channel named by its `pushkey`.
 ///
 /// The inner error contains the `pushkey` if it is not a URL under `base_url`.
-pub fn from_matrix<'a>(body: &'a [u8], base_url: &str) -> Result<Result<Publication<'a>, String>, HttpError> {
+pub fn from_matrix<'a>(
+    body: &'a [u8],
+    base_url: &str,
+) -> Result<Result<Publication<'a>, String>, HttpError> {
     let invalid = || HttpError::new(40019, "the body is not a Matrix push notification");
     check_json_size(body)?;
     let json: Value = serde_json::from_slice(body).map_err(|_| invalid())?;
-    let key = json["notification"]["devices"][0]["pushkey"].as_str().ok_or_else(invalid)?;
-    let Some(path) = key.strip_prefix(base_url).and_then(|rest| rest.strip_prefix('/')) else {
+    let key = json["notification"]["devices"][0]["pushkey"]
+        .as_str()
+        .ok_or_else(invalid)?;
+    let Some(path) = key
+        .strip_prefix(base_url)
+        .and_then(|rest| rest.strip_prefix('/'))
+    else {
         return Ok(Err(key.to_owned()));
     };
     let channel = path.split('?').next().unwrap_or_default().to_owned().into();
     let text = std::str::from_utf8(body).map_err(|_| invalid())?.into();
-    Ok(Ok(Publication { channel, text, reply: Some(r#","rejected":[]}"#), ..Publication::default() }))
+    Ok(Ok(Publication {
+        channel,
+        text,
+        reply: Some(r#","rejected":[]}"#),
+        ..Publication::default()
+    }))
 }
 
 /// Builds a `message_delete` or `message_clear` event for the notification with the given sequence
 /// id.
-pub fn control_message(topic: &str, event: &str, sequence: &str) -> Result<Publication<'static>, HttpError> {
+pub fn control_message(
+    topic: &str,
+    event: &str,
+    sequence: &str,
+) -> Result<Publication<'static>, HttpError> {
     let sequence = check_sequence(sequence)?;
     let mut headers = Headers::default();
     headers.set(message::EVENT, event);
     headers.set("sequence", sequence);
-    let text = if event == "message_delete" { "deleted " } else { "read " }.to_owned() + sequence;
-    Ok(Publication { channel: topic.to_owned().into(), text: text.into(), headers, ..Publication::default() })
+    let text = if event == "message_delete" {
+        "deleted "
+    } else {
+        "read "
+    }
+    .to_owned()
+        + sequence;
+    Ok(Publication {
+        channel: topic.to_owned().into(),
+        text: text.into(),
+        headers,
+        ..Publication::default()
+    })
 }
 
 /// Validates a sequence id, which identifies a notification for later replacement or deletion.
@@ -393,6 +503,9 @@ pub fn check_sequence(text: &str) -> Result<&str, HttpError> {
     if (1..=64).contains(&text.len()) && text.bytes().all(is_valid) {
         Ok(text)
     } else {
-        Err(HttpError::new(40049, "invalid sequence id: expected 1 to 64 characters from A-Z a-z 0-9 - _"))
+        Err(HttpError::new(
+            40049,
+            "invalid sequence id: expected 1 to 64 characters from A-Z a-z 0-9 - _",
+        ))
     }
 }

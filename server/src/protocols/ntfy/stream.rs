@@ -3,18 +3,21 @@
 //! Each stream is an ordinary subscriber, so a message is encoded once for all streams of the same
 //! kind.
 
+use super::filter::{FilterHandle, matches_filter};
+use super::message::{Event, control_event, push_message};
+use crate::net::connection_handler::{CLOSED_BY_CLIENT, Input, Protocol};
+use crate::net::websocket::{self, Decoded};
+use crate::operations::{
+    Caller, CommandSlot, Outcome, ReplayMode, ReplayStart, RequestContext, Server, replay,
+    replay_latest,
+};
 use crate::protocols::http::error::HttpError;
 use crate::protocols::http::request::Request;
-use super::filter::{matches_filter, FilterHandle};
-use super::message::{control_event, push_message, Event};
-use crate::net::connection_handler::{Input, Protocol, CLOSED_BY_CLIENT};
-use crate::net::websocket::{self, Decoded};
-use crate::operations::{replay, replay_latest, RequestContext, Caller, CommandSlot, Outcome, ReplayMode, Server, ReplayStart};
-use hubbub_hub::{TurnContext, Client, CloseReason, Format, Hub, Now, Subscription};
+use hubbub_hub::{Client, CloseReason, Format, Hub, Now, Subscription, TurnContext};
 use hubbub_shared::duration;
 use hubbub_shared::encoding::{MessageRef, Outgoing, Payload};
 use hubbub_shared::message::Headers;
-use hubbub_shared::message::id::{MessageId, LENGTH};
+use hubbub_shared::message::id::{LENGTH, MessageId};
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::reply::{Reply, SchedulesReply};
 use std::sync::Arc;
@@ -48,7 +51,14 @@ macro_rules! stream_format {
             encode_output: |outgoing, out| match outgoing {
                 // The subscription is confirmed on all servers.
                 Outgoing::Ok(Some(_), Reply::Subscribed(reply)) => {
-                    $event(Event::with_cursor(reply.id.unwrap_or_default(), "open", &reply.channels.join(",")), out);
+                    $event(
+                        Event::with_cursor(
+                            reply.id.unwrap_or_default(),
+                            "open",
+                            &reply.channels.join(","),
+                        ),
+                        out,
+                    );
                 }
                 Outgoing::Notice("gap", text) => $event(Event::warning("gap", text), out),
                 Outgoing::Error(_, error) => $event(Event::warning("error", &error.message), out),
@@ -124,7 +134,13 @@ fn push_sse_event(event: Event<'_>, out: &mut Vec<u8>) {
 fn push_raw(message: &MessageRef<'_>, out: &mut Vec<u8>) {
     if control_event(&Headers::trusted(message.headers)).is_none() {
         let text = message.payload.to_text();
-        out.extend(text.bytes().map(|byte| if matches!(byte, b'\n' | b'\r') { b' ' } else { byte }));
+        out.extend(text.bytes().map(|byte| {
+            if matches!(byte, b'\n' | b'\r') {
+                b' '
+            } else {
+                byte
+            }
+        }));
     }
     out.push(b'\n');
 }
@@ -192,10 +208,15 @@ impl StreamRequest {
         let filter = FilterHandle::from_request(request, client)?;
         let subscribe = |name: &str| {
             let subscription = Subscription::new(Pattern::parse(name)?);
-            Ok(Subscription { number: filter.filter_id, ..subscription })
+            Ok(Subscription {
+                number: filter.filter_id,
+                ..subscription
+            })
         };
-        let subscriptions: Vec<Subscription> =
-            topics.split(',').map(subscribe).collect::<Result<_, hubbub_shared::ProtocolError>>()?;
+        let subscriptions: Vec<Subscription> = topics
+            .split(',')
+            .map(subscribe)
+            .collect::<Result<_, hubbub_shared::ProtocolError>>()?;
         server.authorize_subscribe(client, &subscriptions)?;
         let is_poll = request.is_enabled(&["x-poll", "poll", "po"]);
         let since = parse_since(request, is_poll, Now::read().unix_ms, &server.hub)?;
@@ -223,10 +244,14 @@ impl StreamRequest {
     /// Returns the patterns whose scheduled messages should be included, if requested. As in ntfy,
     /// they are only included in a replay.
     pub fn scheduled_patterns(&self, request: &Request<'_>) -> Option<Vec<Pattern>> {
-        let is_requested =
-            !matches!(self.since, Since::Now) && request.is_enabled(&["x-scheduled", "scheduled", "sched"]);
-        is_requested
-            .then(|| self.subscriptions.iter().map(|subscription| subscription.pattern.clone()).collect())
+        let is_requested = !matches!(self.since, Since::Now)
+            && request.is_enabled(&["x-scheduled", "scheduled", "sched"]);
+        is_requested.then(|| {
+            self.subscriptions
+                .iter()
+                .map(|subscription| subscription.pattern.clone())
+                .collect()
+        })
     }
 
     /// Adds scheduled messages to the end of the replay, each with its due time.
@@ -263,7 +288,15 @@ impl StreamRequest {
         client: &Arc<Client>,
         turn: &mut TurnContext,
     ) -> Result<Stream, HttpError> {
-        let StreamRequest { kind, topics, subscriptions, filter, is_poll, since, scheduled } = self;
+        let StreamRequest {
+            kind,
+            topics,
+            subscriptions,
+            filter,
+            is_poll,
+            since,
+            scheduled,
+        } = self;
         let start = match since {
             Since::Replay(start) => Some(start),
             Since::Now => None,
@@ -272,15 +305,26 @@ impl StreamRequest {
         client.begin_stream(&kind.format);
         if let Some(start) = start.filter(|_| !is_poll) {
             // A browser that disconnects before the first message resumes from this cursor.
-            turn.write(client, 0, |out| (kind.push_event)(Event::with_cursor(start.id(), "open", &topics), out));
+            turn.write(client, 0, |out| {
+                (kind.push_event)(Event::with_cursor(start.id(), "open", &topics), out)
+            });
         }
 
         // Without a replay, the reply to the subscription becomes the `open` event.
         let id = start.is_none().then_some("open");
         let caller = Caller::new(client.clone());
         let mut command_slot = CommandSlot::default();
-        let mode = if is_poll { ReplayMode::Poll } else { ReplayMode::Follow };
-        let context = RequestContext { server, caller: &caller, id, turn };
+        let mode = if is_poll {
+            ReplayMode::Poll
+        } else {
+            ReplayMode::Follow
+        };
+        let context = RequestContext {
+            server,
+            caller: &caller,
+            id,
+            turn,
+        };
         let outcome = match since {
             Since::Now if is_poll => Outcome::Deferred,
             Since::Now => server.subscribe_and_reply(&caller, id, subscriptions, None, turn)?,
@@ -331,10 +375,17 @@ enum Since {
 }
 
 /// Parses the `since` parameter. It defaults to all messages for a poll, and to none otherwise.
-fn parse_since(request: &Request<'_>, is_poll: bool, now_ms: i64, hub: &Hub) -> Result<Since, HttpError> {
+fn parse_since(
+    request: &Request<'_>,
+    is_poll: bool,
+    now_ms: i64,
+    hub: &Hub,
+) -> Result<Since, HttpError> {
     let everything = Since::Replay(ReplayStart::At(0));
     let text = request.parameter(&["x-since", "since", "si", "last-event-id"]);
-    let Some(text) = text else { return Ok(if is_poll { everything } else { Since::Now }) };
+    let Some(text) = text else {
+        return Ok(if is_poll { everything } else { Since::Now });
+    };
     let at = |ms: i64| Since::Replay(ReplayStart::At(ms));
     Ok(match &*text {
         "none" => Since::Now,
@@ -347,13 +398,20 @@ fn parse_since(request: &Request<'_>, is_poll: bool, now_ms: i64, hub: &Hub) -> 
         text => match (text.parse::<MessageId>(), duration::parse(text)) {
             // An id issued by a server that the client used before migrating may appear to be in
             // the future.
-            (Ok(id), _) if id.unix_ms() > hub.channels.history.clock_ms(now_ms) + 60_000 => everything,
+            (Ok(id), _) if id.unix_ms() > hub.channels.history.clock_ms(now_ms) + 60_000 => {
+                everything
+            }
             (Ok(id), _) => Since::Replay(ReplayStart::After(id.into())),
             // Ids issued by ntfy are random and cannot be used as a cursor.
-            _ if text.len() == LENGTH && text.bytes().all(|byte| byte.is_ascii_alphanumeric()) => everything,
-            (_, Ok(age)) => at(now_ms.saturating_sub(i64::try_from(age.as_millis()).unwrap_or(i64::MAX))),
+            _ if text.len() == LENGTH && text.bytes().all(|byte| byte.is_ascii_alphanumeric()) => {
+                everything
+            }
+            (_, Ok(age)) => {
+                at(now_ms.saturating_sub(i64::try_from(age.as_millis()).unwrap_or(i64::MAX)))
+            }
             _ => {
-                let message = "since must be all, none, a message id, a Unix time in seconds, or a duration such as 10m";
+                let message = "since must be all, none, a message id, a Unix time in seconds, or a duration \
+                     such as 10m";
                 return Err(HttpError::new(40008, message));
             }
         },
@@ -367,7 +425,8 @@ impl Protocol for Stream {
             self.command_slot.resume(&mut self.caller, &server, turn);
             self.send_scheduled(turn);
             // A failed replay leaves no subscription.
-            self.is_done |= self.command_slot.is_empty() && (self.is_poll || self.client.subscription_count() == 0);
+            self.is_done |= self.command_slot.is_empty()
+                && (self.is_poll || self.client.subscription_count() == 0);
         }
 
         let unread = input.unread();
@@ -414,15 +473,23 @@ impl Protocol for Stream {
 
     fn on_deadline(&mut self, turn: &mut TurnContext) {
         // The client has lost access to all its channels. It receives the error when it reconnects.
-        let has_no_subscriptions = self.command_slot.is_empty() && self.client.subscription_count() == 0;
+        let has_no_subscriptions =
+            self.command_slot.is_empty() && self.client.subscription_count() == 0;
         if has_no_subscriptions || self.awaits_pong {
             self.is_done = true;
             return;
         }
 
         self.awaits_pong = self.kind.name == "ws";
-        let id = self.server.hub.channels.history.next_id(turn.now.unix_ms, 1);
-        turn.write(&self.client, 0, |out| (self.kind.push_event)(Event::with_cursor(id, "keepalive", &self.topics), out));
+        let id = self
+            .server
+            .hub
+            .channels
+            .history
+            .next_id(turn.now.unix_ms, 1);
+        turn.write(&self.client, 0, |out| {
+            (self.kind.push_event)(Event::with_cursor(id, "keepalive", &self.topics), out)
+        });
         self.last_activity = turn.now.instant;
     }
 
@@ -432,7 +499,13 @@ impl Protocol for Stream {
         if self.kind.name == "ws" && self.is_poll && self.is_done && !self.decoder.is_closed() {
             websocket::Close::NORMAL.send_on_close(&self.client);
         }
-        let reason = if self.is_done { CLOSED_BY_CLIENT } else { reason };
-        self.server.hub.close(&self.client, CloseReason::ByClient(reason), turn);
+        let reason = if self.is_done {
+            CLOSED_BY_CLIENT
+        } else {
+            reason
+        };
+        self.server
+            .hub
+            .close(&self.client, CloseReason::ByClient(reason), turn);
     }
 }

@@ -5,13 +5,13 @@
 //! always escaped and never starts a line.
 
 use super::escape::{is_printable_ascii, push_escaped};
-use super::{json, DirectRef, MessageRef, Payload};
-use crate::protocol::command::{Command, ArgKind, Op, Encodings, Value, CommandSpec, MAX_ARGS};
+use super::{DirectRef, MessageRef, Payload, json};
 use crate::message::headers::Headers;
-use crate::names::quote;
 use crate::message::notification::Notification;
+use crate::names::quote;
+use crate::protocol::command::{ArgKind, Command, CommandSpec, Encodings, MAX_ARGS, Op, Value};
 use crate::protocol::error::{Code, ProtocolError};
-use crate::protocol::reply::{AccessReply, ClientInfo, GroupInfo, CommandHelp, Reply};
+use crate::protocol::reply::{AccessReply, ClientInfo, CommandHelp, GroupInfo, Reply};
 use std::borrow::Cow;
 use std::fmt::Write as _;
 
@@ -21,7 +21,10 @@ pub fn parse(line: &str) -> Result<Command<'_>, ProtocolError> {
     let (spec, spelling, mut rest) = split_command(line);
     let spec = spec.ok_or_else(|| CommandSpec::unknown_command_error(spelling))?;
     if spec.encodings == Encodings::JsonOnly {
-        let message = format!("{} is available only in JSON and frames; text clients use name NEW", spec.name);
+        let message = format!(
+            "{} is available only in JSON and frames; text clients use name NEW",
+            spec.name
+        );
         return Err(ProtocolError::new(Code::BadCommand, message));
     }
 
@@ -52,17 +55,31 @@ pub fn parse(line: &str) -> Result<Command<'_>, ProtocolError> {
         };
         values[n] = Some(value).filter(|t| !t.is_empty()).map(Value::Text);
         if arg.required && values[n].is_none() {
-            let message = format!("{} requires {}; usage: {}", spec.name, arg.name, spec.usage_line());
+            let message = format!(
+                "{} requires {}; usage: {}",
+                spec.name,
+                arg.name,
+                spec.usage_line()
+            );
             return Err(ProtocolError::bad_argument(message));
         }
     }
 
     if !rest.is_empty() && !rest.trim_end().is_empty() {
-        let message = format!("unexpected argument {} for {}; usage: {}", quote(rest), spec.name, spec.usage_line());
+        let message = format!(
+            "unexpected argument {} for {}; usage: {}",
+            quote(rest),
+            spec.name,
+            spec.usage_line()
+        );
         return Err(ProtocolError::bad_argument(message));
     }
 
-    let command = Command { spec, id: None, values };
+    let command = Command {
+        spec,
+        id: None,
+        values,
+    };
     if spelling.len() > spec.name.len() {
         command.check_alias(spelling)?;
     }
@@ -82,8 +99,14 @@ pub fn split_command(line: &str) -> (Option<&'static CommandSpec>, &str, &str) {
     if spec.is_none_or(|spec| spec.op == Op::Channels) {
         let (second, after) = split_word(rest);
         if let Some(spec) = CommandSpec::find_two_word_alias(word, second) {
-            let spelling = line[..line.len() - after.len()].trim().trim_start_matches('/');
-            return (Some(spec), spelling, if after.trim().is_empty() { "" } else { after });
+            let spelling = line[..line.len() - after.len()]
+                .trim()
+                .trim_start_matches('/');
+            return (
+                Some(spec),
+                spelling,
+                if after.trim().is_empty() { "" } else { after },
+            );
         }
     }
     (spec, word, rest)
@@ -94,24 +117,33 @@ pub fn split_command(line: &str) -> (Option<&'static CommandSpec>, &str, &str) {
 #[inline]
 fn split_word(text: &str) -> (&str, &str) {
     let bytes = text.as_bytes();
-    let Some(start) = bytes.iter().position(|b| !matches!(b, b' ' | b'\t')) else { return ("", "") };
+    let Some(start) = bytes.iter().position(|b| !matches!(b, b' ' | b'\t')) else {
+        return ("", "");
+    };
     match memchr::memchr2(b' ', b'\t', &bytes[start..]) {
         Some(length) => (&text[start..start + length], &text[start + length + 1..]),
         None => (&text[start..], ""),
     }
 }
 
-/// Like [`split_word`], but a word in double quotes may contain spaces, and is returned without the quotes.
+/// Like [`split_word`], but a word in double quotes may contain spaces, and is returned without the
+/// quotes.
 #[inline]
 fn split_argument(text: &str) -> (&str, &str) {
     let (word, rest) = split_word(text);
     if !word.starts_with('"') {
         return (word, rest);
     }
-    let unquoted = text.trim_start_matches([' ', '\t'])[1..].split_once('"').and_then(|(inner, after)| {
-        let after = if after.is_empty() { after } else { after.strip_prefix([' ', '\t'])? };
-        (!inner.is_empty()).then_some((inner, after))
-    });
+    let unquoted = text.trim_start_matches([' ', '\t'])[1..]
+        .split_once('"')
+        .and_then(|(inner, after)| {
+            let after = if after.is_empty() {
+                after
+            } else {
+                after.strip_prefix([' ', '\t'])?
+            };
+            (!inner.is_empty()).then_some((inner, after))
+        });
     unquoted.unwrap_or((word, rest))
 }
 
@@ -136,7 +168,11 @@ pub fn quoted(name: &str) -> Cow<'_, str> {
 
 /// Joins names with spaces, applying [`quoted`] to each.
 pub fn quoted_list(names: &[impl AsRef<str>]) -> String {
-    names.iter().map(|name| quoted(name.as_ref())).collect::<Vec<_>>().join(" ")
+    names
+        .iter()
+        .map(|name| quoted(name.as_ref()))
+        .collect::<Vec<_>>()
+        .join(" ")
 }
 
 /// Moves leading and trailing `name=VALUE` flags into `values` and returns the remaining text.
@@ -151,15 +187,22 @@ fn take_flags<'a>(
         return rest;
     }
     rest = take_leading_flags(spec, rest, values);
-    if spec.args.iter().any(|a| matches!(a.kind, ArgKind::RestOfLine | ArgKind::Data)) {
+    if spec
+        .args
+        .iter()
+        .any(|a| matches!(a.kind, ArgKind::RestOfLine | ArgKind::Data))
+    {
         return rest;
     }
     loop {
         let trimmed = rest.trim_end();
         let opening_quote = trimmed.strip_suffix('"').and_then(|inner| inner.rfind('"'));
-        let start =
-            trimmed[..opening_quote.unwrap_or(trimmed.len())].rfind([' ', '\t']).map_or(0, |at| at + 1);
-        let Some((index, value, "")) = split_flag(spec, &trimmed[start..]) else { return rest };
+        let start = trimmed[..opening_quote.unwrap_or(trimmed.len())]
+            .rfind([' ', '\t'])
+            .map_or(0, |at| at + 1);
+        let Some((index, value, "")) = split_flag(spec, &trimmed[start..]) else {
+            return rest;
+        };
         values[index] = Some(Value::Text(value));
         rest = &trimmed[..start];
     }
@@ -178,13 +221,20 @@ fn take_leading_flags<'a>(
     rest
 }
 
-/// If `text` starts with `name=VALUE` or `name="VALUE"`, returns the index of that argument, its value, and the rest.
+/// If `text` starts with `name=VALUE` or `name="VALUE"`, returns the index of that argument, its
+/// value, and the rest.
 fn split_flag<'a>(spec: &'static CommandSpec, text: &'a str) -> Option<(usize, &'a str, &'a str)> {
     let (word, rest) = split_word(text);
     let (name, value) = word.split_once('=')?;
-    let index = spec.args.iter().position(|a| a.kind == ArgKind::Flag && a.name == name)?;
-    let (value, rest) =
-        if value.starts_with('"') { split_argument(text.split_once('=')?.1) } else { (value, rest) };
+    let index = spec
+        .args
+        .iter()
+        .position(|a| a.kind == ArgKind::Flag && a.name == name)?;
+    let (value, rest) = if value.starts_with('"') {
+        split_argument(text.split_once('=')?.1)
+    } else {
+        (value, rest)
+    };
     Some((index, value, rest))
 }
 
@@ -223,9 +273,18 @@ pub fn push_message(message: &MessageRef<'_>, out: &mut Vec<u8>) {
 
 /// Appends a job, including the delivery id to pass to `ack`.
 pub fn push_job(message: &MessageRef<'_>, delivery: &str, attempt: u32, out: &mut Vec<u8>) {
-    let attempt = if attempt > 1 { format!(" attempt {attempt}") } else { String::new() };
+    let attempt = if attempt > 1 {
+        format!(" attempt {attempt}")
+    } else {
+        String::new()
+    };
     out.extend_from_slice(
-        format!("[{} {delivery}{attempt}] {}: ", quoted(message.channel), message.from).as_bytes(),
+        format!(
+            "[{} {delivery}{attempt}] {}: ",
+            quoted(message.channel),
+            message.from
+        )
+        .as_bytes(),
     );
     push_title(message.headers, out);
     push_payload(message.payload, out);
@@ -276,7 +335,13 @@ pub fn push_direct(direct: &DirectRef<'_>, out: &mut Vec<u8>) {
 /// Appends a request to a service provider.
 ///
 /// Its prefix differs from that of a direct message, so that clients cannot forge requests.
-pub fn push_request(request_id: &str, service: &str, from: &str, payload: Payload<'_>, out: &mut Vec<u8>) {
+pub fn push_request(
+    request_id: &str,
+    service: &str,
+    from: &str,
+    payload: Payload<'_>,
+    out: &mut Vec<u8>,
+) {
     let service = quoted(service);
     out.extend_from_slice(format!("request {request_id} {service} {from}: ").as_bytes());
     push_payload(payload, out);
@@ -286,7 +351,11 @@ pub fn push_request(request_id: &str, service: &str, from: &str, payload: Payloa
 /// Appends a notice. A notice that starts with `closing: ` gets an extra prefix, so that it cannot
 /// be mistaken for a `closing` event.
 pub fn push_notice(message: &str, out: &mut Vec<u8>) {
-    let prefix: &[u8] = if message.starts_with("closing: ") { b"* notice: " } else { b"* " };
+    let prefix: &[u8] = if message.starts_with("closing: ") {
+        b"* notice: "
+    } else {
+        b"* "
+    };
     out.extend_from_slice(prefix);
     push_escaped(message, out);
     out.push(b'\n');
@@ -336,9 +405,9 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
             match help.commands.as_slice() {
                 [command] => rows.help_details(command),
                 commands => {
-                for command in commands {
-                rows.help_row(command);
-                }
+                    for command in commands {
+                        rows.help_row(command);
+                    }
                 }
             }
             pluralize(help.commands.len(), "command")
@@ -354,14 +423,21 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
             "ip".into()
         }
         Reply::Connected(connected) => {
-            rows.row(&format!("connected_at: {} ({:.1} s)", connected.connected_at, connected.duration_s));
+            rows.row(&format!(
+                "connected_at: {} ({:.1} s)",
+                connected.connected_at, connected.duration_s
+            ));
             "connected".into()
         }
         Reply::Clients(list) => {
             for info in &list.clients {
                 rows.client_row(info);
             }
-            note_omissions(pluralize(list.clients.len(), "client"), list.truncated, &list.missing)
+            note_omissions(
+                pluralize(list.clients.len(), "client"),
+                list.truncated,
+                &list.missing,
+            )
         }
         Reply::Servers(list) => {
             for server in &list.servers {
@@ -378,26 +454,53 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
                     if server.is_self { " (this one)" } else { "" }
                 ));
             }
-            let store = list.store.as_ref().map(|store| format!("; {}", store.about));
+            let store = list
+                .store
+                .as_ref()
+                .map(|store| format!("; {}", store.about));
             pluralize(list.servers.len(), "server") + &store.unwrap_or_default()
         }
         Reply::Channels(list) => {
             for channel in &list.channels {
-                let topic = if channel.topic.is_empty() { String::new() } else { format!(" — {}", channel.topic) };
-                let counts = format!("subscribers={} messages={}", channel.subscribers, channel.messages);
+                let topic = if channel.topic.is_empty() {
+                    String::new()
+                } else {
+                    format!(" — {}", channel.topic)
+                };
+                let counts = format!(
+                    "subscribers={} messages={}",
+                    channel.subscribers, channel.messages
+                );
                 let durable = if channel.durable { " durable" } else { "" };
-                rows.row(&format!("{} {counts} retention={}{durable}{topic}", channel.name, channel.retention));
+                rows.row(&format!(
+                    "{} {counts} retention={}{durable}{topic}",
+                    channel.name, channel.retention
+                ));
             }
-            note_omissions(pluralize(list.channels.len(), "channel"), list.truncated, &list.missing)
+            note_omissions(
+                pluralize(list.channels.len(), "channel"),
+                list.truncated,
+                &list.missing,
+            )
         }
         Reply::Topic(topic) if topic.topic.is_empty() => format!("{} has no topic", topic.channel),
         Reply::Topic(topic) => {
-            let by = topic.set_by.as_deref().map(|by| format!(" (set by {by})")).unwrap_or_default();
+            let by = topic
+                .set_by
+                .as_deref()
+                .map(|by| format!(" (set by {by})"))
+                .unwrap_or_default();
             format!("topic of {}: {}{by}", topic.channel, topic.topic)
         }
-        Reply::Subscribed(subscribed) => format!("{} {}", subscribed.summary, quoted_list(&subscribed.channels)),
+        Reply::Subscribed(subscribed) => format!(
+            "{} {}",
+            subscribed.summary,
+            quoted_list(&subscribed.channels)
+        ),
         Reply::Published(published) => format!("published to {}", published.subscribers),
-        Reply::Msg(msg) if msg.delivered_to.is_empty() => format!("{} is away and will get it later", msg.to),
+        Reply::Msg(msg) if msg.delivered_to.is_empty() => {
+            format!("{} is away and will get it later", msg.to)
+        }
         Reply::Msg(msg) => format!("sent to {}", msg.to),
         Reply::History(history) => {
             for message in &history.messages {
@@ -405,14 +508,30 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
                 push_title(message.headers.as_json(), &mut line);
                 push_payload(Payload::Json(message.data.get()), &mut line);
                 let text = String::from_utf8_lossy(&line);
-                rows.row(&format!("{} [{}] {}: {text}", message.at, message.channel, message.from));
+                rows.row(&format!(
+                    "{} [{}] {}: {text}",
+                    message.at, message.channel, message.from
+                ));
             }
-            note_omissions(pluralize(history.messages.len(), "message"), history.truncated, &history.missing)
+            note_omissions(
+                pluralize(history.messages.len(), "message"),
+                history.truncated,
+                &history.missing,
+            )
         }
-        Reply::Retry(retry) => format!("retried {}", pluralize(retry.retried as usize, "dead letter")),
-        Reply::Import(import) => format!("imported {}", pluralize(import.added as usize, "message")),
+        Reply::Retry(retry) => format!(
+            "retried {}",
+            pluralize(retry.retried as usize, "dead letter")
+        ),
+        Reply::Import(import) => {
+            format!("imported {}", pluralize(import.added as usize, "message"))
+        }
         Reply::Schedule(schedule) => {
-            let warning = if schedule.in_memory { "; a restart of this server forgets it" } else { "" };
+            let warning = if schedule.in_memory {
+                "; a restart of this server forgets it"
+            } else {
+                ""
+            };
             format!("scheduled {} for {}{warning}", schedule.id, schedule.at)
         }
         Reply::Schedules(list) => {
@@ -421,46 +540,92 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
                 push_title(schedule.headers.as_json(), &mut line);
                 push_payload(Payload::Json(schedule.data.get()), &mut line);
                 let text = String::from_utf8_lossy(&line);
-                let key = schedule.key.as_ref().map_or(String::new(), |key| format!(" key={key}"));
-                rows.row(&format!("{} {}{key} [{}] {}: {text}", schedule.id, schedule.at, schedule.channel, schedule.from));
+                let key = schedule
+                    .key
+                    .as_ref()
+                    .map_or(String::new(), |key| format!(" key={key}"));
+                rows.row(&format!(
+                    "{} {}{key} [{}] {}: {text}",
+                    schedule.id, schedule.at, schedule.channel, schedule.from
+                ));
             }
-            note_omissions(pluralize(list.schedules.len(), "schedule"), list.truncated, &list.missing)
+            note_omissions(
+                pluralize(list.schedules.len(), "schedule"),
+                list.truncated,
+                &list.missing,
+            )
         }
         Reply::Retained(list) => {
             for retained in &list.retained {
-                let expiry = retained.expires_at.as_ref().map_or(String::new(), |at| format!(", expires {at}"));
-                rows.row(&format!("{} [{}] {}{expiry}", retained.at, retained.channel, pluralize(retained.bytes as usize, "byte")));
+                let expiry = retained
+                    .expires_at
+                    .as_ref()
+                    .map_or(String::new(), |at| format!(", expires {at}"));
+                rows.row(&format!(
+                    "{} [{}] {}{expiry}",
+                    retained.at,
+                    retained.channel,
+                    pluralize(retained.bytes as usize, "byte")
+                ));
             }
-            note_omissions(pluralize(list.retained.len(), "retained message"), list.truncated, &[])
+            note_omissions(
+                pluralize(list.retained.len(), "retained message"),
+                list.truncated,
+                &[],
+            )
         }
         Reply::Sessions(list) => {
             for session in &list.sessions {
-                let state =
-                    session.expires_at.as_ref().map_or("connected".to_owned(), |at| format!("expires {at}"));
+                let state = session
+                    .expires_at
+                    .as_ref()
+                    .map_or("connected".to_owned(), |at| format!("expires {at}"));
                 let subscriptions = pluralize(session.subscriptions as usize, "subscription");
                 rows.row(&format!(
                     "{} {} {:?}: {subscriptions}, {} queued, {state}",
                     session.id, session.name, session.client_id, session.queued
                 ));
             }
-            note_omissions(pluralize(list.sessions.len(), "session"), list.truncated, &[])
+            note_omissions(
+                pluralize(list.sessions.len(), "session"),
+                list.truncated,
+                &[],
+            )
         }
         Reply::Request(_) => String::new(), // handled above
         Reply::Services(list) => {
             for service in &list.services {
-                let about = if service.about.is_empty() { String::new() } else { format!(" — {}", service.about) };
+                let about = if service.about.is_empty() {
+                    String::new()
+                } else {
+                    format!(" — {}", service.about)
+                };
                 rows.row(&format!(
                     "{} providers={} requests={} errors={} p50={}us p99={}us{about}",
-                    service.name, service.providers, service.requests, service.errors, service.p50_us, service.p99_us
+                    service.name,
+                    service.providers,
+                    service.requests,
+                    service.errors,
+                    service.p50_us,
+                    service.p99_us
                 ));
             }
-            note_omissions(pluralize(list.services.len(), "service"), list.truncated, &list.missing)
+            note_omissions(
+                pluralize(list.services.len(), "service"),
+                list.truncated,
+                &list.missing,
+            )
         }
         Reply::Groups(list) => {
-            for GroupInfo { group, channel, members, waiting, in_flight } in &list.groups {
-                rows.row(&format!(
-                    "{group} channel={channel} members={members} waiting={waiting} in_flight={in_flight}"
-                ));
+            for GroupInfo {
+                group,
+                channel,
+                members,
+                waiting,
+                in_flight,
+            } in &list.groups
+            {
+                rows.row(&format!("{group} channel={channel} members={members} waiting={waiting} in_flight={in_flight}"));
             }
             note_omissions(pluralize(list.groups.len(), "group"), false, &list.missing)
         }
@@ -468,7 +633,15 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
             rows.access(list);
             pluralize(list.accounts.len(), "account")
         }
-        Reply::Decision(decision) => format!("{}: {}", if decision.allowed { "allowed" } else { "not allowed" }, decision.why),
+        Reply::Decision(decision) => format!(
+            "{}: {}",
+            if decision.allowed {
+                "allowed"
+            } else {
+                "not allowed"
+            },
+            decision.why
+        ),
         Reply::Token(token) => format!("token {} of {}: {}", token.id, token.account, token.token),
         Reply::Text(reply) => reply.text.clone(),
         Reply::Pong(_) => "pong".into(),
@@ -477,7 +650,9 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
                 for (key, value) in map {
                     rows.row(&format!(
                         "{key}: {}",
-                        value.as_str().map_or_else(|| value.to_string(), str::to_owned)
+                        value
+                            .as_str()
+                            .map_or_else(|| value.to_string(), str::to_owned)
                     ));
                 }
             }
@@ -534,21 +709,46 @@ struct RowWriter<'a> {
 impl RowWriter<'_> {
     fn access(&mut self, list: &AccessReply) {
         for account in &list.accounts {
-            let password = if account.password { "" } else { " (no password)" };
-            self.row(&format!("account {} {}{password}", account.name, account.role));
+            let password = if account.password {
+                ""
+            } else {
+                " (no password)"
+            };
+            self.row(&format!(
+                "account {} {}{password}",
+                account.name, account.role
+            ));
         }
         for token in &list.tokens {
-            let can = token.can.iter().flatten().map(|rule| format!(" can={rule}")).collect::<String>();
-            let time =
-                |label, at: &Option<String>| at.as_ref().map(|at| format!(" {label}={at}")).unwrap_or_default();
+            let can = token
+                .can
+                .iter()
+                .flatten()
+                .map(|rule| format!(" can={rule}"))
+                .collect::<String>();
+            let time = |label, at: &Option<String>| {
+                at.as_ref()
+                    .map(|at| format!(" {label}={at}"))
+                    .unwrap_or_default()
+            };
             let times = time("expires", &token.expires_at) + &time("used", &token.used_at);
-            self.row(&format!("token {} {}{can}{times} {}", token.id, token.account, token.label));
+            self.row(&format!(
+                "token {} {}{can}{times} {}",
+                token.id, token.account, token.label
+            ));
         }
         for rule in &list.rules {
-            self.row(&format!("rule {} {} {}", rule.who, rule.subject, rule.access));
+            self.row(&format!(
+                "rule {} {} {}",
+                rule.who, rule.subject, rule.access
+            ));
         }
         for ban in &list.bans {
-            let until = ban.until.as_ref().map(|until| format!(" until={until}")).unwrap_or_default();
+            let until = ban
+                .until
+                .as_ref()
+                .map(|until| format!(" until={until}"))
+                .unwrap_or_default();
             self.row(&format!("ban {}{until} {}", ban.whom, ban.reason));
         }
     }
@@ -570,11 +770,23 @@ impl RowWriter<'_> {
             self.row(&std::mem::take(&mut usage));
         }
         for line in wrap_words(&help.about, ABOUT_WIDTH) {
-            self.row(&format!("{:<USAGE_WIDTH$} {line}", std::mem::take(&mut usage)));
+            self.row(&format!(
+                "{:<USAGE_WIDTH$} {line}",
+                std::mem::take(&mut usage)
+            ));
         }
-        let two_word_aliases: Vec<_> = help.aliases.iter().map(String::as_str).filter(|a| a.contains(' ')).collect();
+        let two_word_aliases: Vec<_> = help
+            .aliases
+            .iter()
+            .map(String::as_str)
+            .filter(|a| a.contains(' '))
+            .collect();
         if !two_word_aliases.is_empty() {
-            self.row(&format!("{:USAGE_WIDTH$} also: {}", "", two_word_aliases.join(", ")));
+            self.row(&format!(
+                "{:USAGE_WIDTH$} also: {}",
+                "",
+                two_word_aliases.join(", ")
+            ));
         }
     }
 
@@ -596,18 +808,32 @@ impl RowWriter<'_> {
         }
         self.row(&format!("ip: {}", info.ip));
         self.row(&format!("port: {}", info.port));
-        self.row(&format!("connected_at: {} ({:.1} s)", info.connected_at, info.duration_s));
+        self.row(&format!(
+            "connected_at: {} ({:.1} s)",
+            info.connected_at, info.duration_s
+        ));
         if let Some(connections) = info.connections {
             self.row(&format!("connections: {connections}, this is the latest"));
         }
         self.row(&format!("server: {}", info.server));
         self.row(&format!("encoding: {}", info.encoding));
         self.row(&format!("channels: {}", quoted_list(&info.channels)));
-        self.row(&format!("welcome: {}", info.welcome.as_deref().unwrap_or_default()));
+        self.row(&format!(
+            "welcome: {}",
+            info.welcome.as_deref().unwrap_or_default()
+        ));
     }
 
     fn client_row(&mut self, info: &ClientInfo) {
-        let ClientInfo { name, ip, port, encoding, duration_s, server, .. } = info;
+        let ClientInfo {
+            name,
+            ip,
+            port,
+            encoding,
+            duration_s,
+            server,
+            ..
+        } = info;
         let mut line = format!("{name} {ip}:{port} {encoding} {duration_s:.1}s server={server}");
         if !info.channels.is_empty() {
             let _ = write!(line, " channels={}", info.channels.join(","));

@@ -1,11 +1,10 @@
 //! Tests of command parsing and output in the text encoding.
 
 use super::*;
-use crate::protocol::command::Op;
-use crate::encoding::PublishedRef;
-use crate::encoding::{Encoding, Outgoing};
+use crate::encoding::{Encoding, Outgoing, PublishedRef};
 use crate::message::id::MessageId;
 use crate::names::{ChannelName, ClientName};
+use crate::protocol::command::Op;
 use crate::protocol::reply::{HelpReply, TextReply, TopicReply};
 use proptest::prelude::*;
 use serde_json::json;
@@ -23,20 +22,35 @@ fn args(line: &str) -> Vec<(&'static str, &str)> {
 
 #[test]
 fn arguments_are_parsed_in_order() {
-    assert_eq!(args("publish ops  Build 512 failed "), [("channel", "ops"), ("data", " Build 512 failed ")]);
-    assert_eq!(args("/JOIN a b.* group=g"), [("channels", "a b.* "), ("group", "g")]);
+    assert_eq!(
+        args("publish ops  Build 512 failed "),
+        [("channel", "ops"), ("data", " Build 512 failed ")]
+    );
+    assert_eq!(
+        args("/JOIN a b.* group=g"),
+        [("channels", "a b.* "), ("group", "g")]
+    );
     assert_eq!(args("sub group=g a"), [("channels", "a"), ("group", "g")]);
-    assert_eq!(args("clients closed bob*"), [("state", "closed"), ("match", "bob*")]);
+    assert_eq!(
+        args("clients closed bob*"),
+        [("state", "closed"), ("match", "bob*")]
+    );
     assert_eq!(args("clients bob*"), [("match", "bob*")]);
     assert_eq!(args("history ops 5"), [("channel", "ops"), ("limit", "5")]);
-    assert_eq!(args("welcome scope=server hi all"), [("scope", "server"), ("text", "hi all")]);
+    assert_eq!(
+        args("welcome scope=server hi all"),
+        [("scope", "server"), ("text", "hi all")]
+    );
     assert_eq!(args("msg bob a=b c"), [("to", "bob"), ("data", "a=b c")]);
 }
 
 #[test]
 fn parse_errors_describe_correct_usage() {
     let parse_error = |line: &str| parse(line).expect_err(line).to_string();
-    assert_eq!(parse_error("publish ops"), "bad-argument: publish requires data; usage: publish CHANNEL TEXT…");
+    assert_eq!(
+        parse_error("publish ops"),
+        "bad-argument: publish requires data; usage: publish CHANNEL TEXT…"
+    );
     assert!(parse_error("ping 3").starts_with("bad-argument: unexpected argument \"3\" for ping"));
     assert!(parse_error("hello bob").starts_with("bad-command: hello is available only in JSON"));
     assert!(parse_error("quiet maybe off").starts_with("bad-argument"));
@@ -55,33 +69,68 @@ fn help_fits_into_80_columns() {
     let all: Vec<CommandHelp> = crate::protocol::command::COMMANDS.iter().map(row).collect();
     let render = |commands: &[CommandHelp]| {
         let mut out = Vec::new();
-        push_ok(&Reply::Help(HelpReply { commands: commands.to_vec() }), &mut out);
+        push_ok(
+            &Reply::Help(HelpReply {
+                commands: commands.to_vec(),
+            }),
+            &mut out,
+        );
         String::from_utf8(out).expect("UTF-8")
     };
     let list = render(&all);
-    assert!(list.lines().all(|line| line.chars().count() <= 80 && line.trim_end() == line), "{list}");
+    assert!(
+        list.lines()
+            .all(|line| line.chars().count() <= 80 && line.trim_end() == line),
+        "{list}"
+    );
     let words = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
     for help in &all {
         assert!(
-            words(&list).contains(&words(&format!("{} {} {}", help.name, help.usage, help.about))),
+            words(&list).contains(&words(&format!(
+                "{} {} {}",
+                help.name, help.usage, help.about
+            ))),
             "{list}"
         );
-        assert!(render(std::slice::from_ref(help)).lines().all(|line| line.chars().count() <= 80));
+        assert!(
+            render(std::slice::from_ref(help))
+                .lines()
+                .all(|line| line.chars().count() <= 80)
+        );
     }
-    assert!(list.contains("\n  ping                       check that the server responds\n"), "{list}");
+    assert!(
+        list.contains("\n  ping                       check that the server responds\n"),
+        "{list}"
+    );
 }
 
 /// Classifies a line by its prefix, as a script would.
 fn kind(line: &str) -> &'static str {
-    const PREFIXES: [&str; 8] = ["[", "<", "request ", "* closing: ", "* ", "  ", "ok", "error "];
-    PREFIXES.into_iter().find(|prefix| line.starts_with(prefix)).unwrap_or("unknown")
+    const PREFIXES: [&str; 8] = [
+        "[",
+        "<",
+        "request ",
+        "* closing: ",
+        "* ",
+        "  ",
+        "ok",
+        "error ",
+    ];
+    PREFIXES
+        .into_iter()
+        .find(|prefix| line.starts_with(prefix))
+        .unwrap_or("unknown")
 }
 
 /// Encodes `item` and classifies each resulting line.
 fn kinds(item: &Outgoing<'_>) -> Vec<&'static str> {
     let mut out = Vec::new();
     Encoding::Text.push(item, &mut out);
-    String::from_utf8(out).expect("UTF-8").lines().map(kind).collect()
+    String::from_utf8(out)
+        .expect("UTF-8")
+        .lines()
+        .map(kind)
+        .collect()
 }
 
 /// Builds a list reply with a single row.
@@ -111,8 +160,13 @@ fn title_precedes_payload() {
         push_job(&message, "d1", 1, &mut out);
         String::from_utf8(out).expect("UTF-8")
     };
-    assert_eq!(line(Some(r#"{"title":"db1"}"#)), "[ops] ann: db1: disk full\n[ops d1] ann: db1: disk full\n");
-    assert!(line(Some(r#"{"title":"\u001b[2J\n"}"#)).starts_with("[ops] ann: \\x1b[2J⏎: disk full\n"));
+    assert_eq!(
+        line(Some(r#"{"title":"db1"}"#)),
+        "[ops] ann: db1: disk full\n[ops d1] ann: db1: disk full\n"
+    );
+    assert!(
+        line(Some(r#"{"title":"\u001b[2J\n"}"#)).starts_with("[ops] ann: \\x1b[2J⏎: disk full\n")
+    );
     for headers in [None, Some(r#"{"title":"","k":"title"}"#)] {
         assert!(line(headers).starts_with("[ops] ann: disk full\n"));
     }
@@ -121,7 +175,10 @@ fn title_precedes_payload() {
 #[test]
 fn text_wraps_at_word_boundaries() {
     assert_eq!(wrap_words("a bc def", 4), ["a bc", "def"]);
-    assert_eq!(wrap_words("grüße abcdefgh i", 5), ["grüße", "abcdefgh", "i"]);
+    assert_eq!(
+        wrap_words("grüße abcdefgh i", 5),
+        ["grüße", "abcdefgh", "i"]
+    );
     assert_eq!(wrap_words("", 5), [""]);
 }
 
@@ -136,7 +193,9 @@ proptest! {
     /// Client-supplied text can neither change a line's prefix nor add lines.
     #[test]
     fn client_input_cannot_forge_lines(
-        text in "(\r?\n)?(ok |error |request 1 upper |\\[ops\\] |<bob> |\\* |\\* closing: |closing: |  )?(\\PC|[\r\n\t\x1b]){0,9}",
+        text in
+            "(\r?\n)?(ok |error |request 1 upper |\\[ops\\] |<bob> |\\* |\\* closing: |closing: \
+             |  )?(\\PC|[\r\n\t\x1b]){0,9}",
         name in "ok|error|request|closing|[A-Za-z0-9_][A-Za-z0-9_.\\[\\]{}^|-]{0,9}",
         channel in "ok|error|request|closing:|[$]?[A-Za-z0-9_+=@:/~-]{1,9}",
     ) {
@@ -199,6 +258,12 @@ fn arguments_with_spaces_are_quoted() {
     );
 
     let subscribe = parse(r#"subscribe a "b since=1" "c d" group="e f""#).expect("a command");
-    assert_eq!(subscribe.words("channels").expect("words"), ["a", "b since=1", "c d"]);
-    assert_eq!([subscribe.text("group"), subscribe.text("since")], [Ok(Some("e f".into())), Ok(None)]);
+    assert_eq!(
+        subscribe.words("channels").expect("words"),
+        ["a", "b since=1", "c d"]
+    );
+    assert_eq!(
+        [subscribe.text("group"), subscribe.text("since")],
+        [Ok(Some("e f".into())), Ok(None)]
+    );
 }

@@ -26,8 +26,12 @@ impl<'a> RequestClass<'a> {
             return None;
         }
         let (modules, name) = class.rsplit_once('.')?;
-        let stem = name.strip_suffix("Request").filter(|stem| !stem.is_empty())?;
-        let modules = modules.strip_suffix("requests").filter(|modules| is_module_prefix(modules))?;
+        let stem = name
+            .strip_suffix("Request")
+            .filter(|stem| !stem.is_empty())?;
+        let modules = modules
+            .strip_suffix("requests")
+            .filter(|modules| is_module_prefix(modules))?;
         Some(RequestClass { modules, stem })
     }
 
@@ -63,7 +67,10 @@ pub fn response_class(modules: &str, stem: &str) -> String {
 /// Returns the name of the data class nested in a request or response class.
 pub fn data_class(class: &str) -> String {
     let name = class.rsplit('.').next().unwrap_or(class);
-    let stem = name.strip_suffix("Request").or_else(|| name.strip_suffix("Response")).unwrap_or(name);
+    let stem = name
+        .strip_suffix("Request")
+        .or_else(|| name.strip_suffix("Response"))
+        .unwrap_or(name);
     format!("{class}.{stem}Data")
 }
 
@@ -122,26 +129,70 @@ mod tests {
     #[test]
     fn class_maps_to_request_name() {
         for (class, name, response) in [
-            ("pc_protocol.mrequests.OpenRequest", "open", "pc_protocol.mresponses.OpenResponse"),
-            ("pc_protocol.prequests.UUIDRequest", "uuid", "pc_protocol.presponses.UUIDResponse"),
-            ("a.b.requests.NormalizeRequest", "normalize", "a.b.responses.NormalizeResponse"),
-            ("mrequests.BigThingRequest", "big-thing", "mresponses.BigThingResponse"),
-            ("requests.HTTPServer2XRequest", "http-server2-x", "responses.HTTPServer2XResponse"),
-            ("requests.snake_Case_BRequest", "snake_case_b", "responses.snake_Case_BResponse"),
+            (
+                "pc_protocol.mrequests.OpenRequest",
+                "open",
+                "pc_protocol.mresponses.OpenResponse",
+            ),
+            (
+                "pc_protocol.prequests.UUIDRequest",
+                "uuid",
+                "pc_protocol.presponses.UUIDResponse",
+            ),
+            (
+                "a.b.requests.NormalizeRequest",
+                "normalize",
+                "a.b.responses.NormalizeResponse",
+            ),
+            (
+                "mrequests.BigThingRequest",
+                "big-thing",
+                "mresponses.BigThingResponse",
+            ),
+            (
+                "requests.HTTPServer2XRequest",
+                "http-server2-x",
+                "responses.HTTPServer2XResponse",
+            ),
+            (
+                "requests.snake_Case_BRequest",
+                "snake_case_b",
+                "responses.snake_Case_BResponse",
+            ),
         ] {
             let parsed = RequestClass::parse(class).expect(class);
-            assert_eq!((parsed.name().as_str(), parsed.response_class().as_str()), (name, response));
+            assert_eq!(
+                (parsed.name().as_str(), parsed.response_class().as_str()),
+                (name, response)
+            );
         }
     }
 
     #[test]
     fn name_maps_to_stem_if_reversible() {
-        for (name, stem) in
-            [("uuid", "UUID"), ("ping", "Ping"), ("big-thing", "BigThing"), ("x-uuid", "XUuid"), ("a", "A")]
-        {
+        for (name, stem) in [
+            ("uuid", "UUID"),
+            ("ping", "Ping"),
+            ("big-thing", "BigThing"),
+            ("x-uuid", "XUuid"),
+            ("a", "A"),
+        ] {
             assert_eq!(name_to_stem(name).as_deref(), Some(stem));
         }
-        for name in ["", "a-b", "-", "x--y", "Big", "team.build", "2fa", "big-2fa", "ü", "a b", "-x", "x-"] {
+        for name in [
+            "",
+            "a-b",
+            "-",
+            "x--y",
+            "Big",
+            "team.build",
+            "2fa",
+            "big-2fa",
+            "ü",
+            "a b",
+            "-x",
+            "x-",
+        ] {
             assert_eq!(name_to_stem(name), None, "{name}");
         }
     }
@@ -176,7 +227,10 @@ mod tests {
             data_class("pc_protocol.mresponses.OpenResponse"),
             "pc_protocol.mresponses.OpenResponse.OpenData"
         );
-        assert_eq!(data_class("requests.UUIDRequest"), "requests.UUIDRequest.UUIDData");
+        assert_eq!(
+            data_class("requests.UUIDRequest"),
+            "requests.UUIDRequest.UUIDData"
+        );
         assert_eq!(
             data_class("pc_protocol.error.ErrorResponse"),
             "pc_protocol.error.ErrorResponse.ErrorData"

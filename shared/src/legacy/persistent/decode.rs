@@ -1,7 +1,7 @@
 //! Zero-copy parsing of persistent protocol messages.
 
 use super::classes::RequestClass;
-use super::{Dialect, CLOSE, ERROR, ERROR_CLASS, MAX_TYPE_NAME_BYTES, OPEN};
+use super::{CLOSE, Dialect, ERROR, ERROR_CLASS, MAX_TYPE_NAME_BYTES, OPEN};
 use crate::encoding::json::parse_string;
 use crate::encoding::scan::{ScanError, Scanner};
 use crate::names::quote;
@@ -77,7 +77,8 @@ impl<'a> Message<'a> {
             return Err(ProtocolError::new(Code::BadJson, message));
         }
         if members.op.is_some() {
-            let message = "op is not supported in the persistent protocol; open another connection for native commands";
+            let message = "op is not supported in the persistent protocol; open another connection for \
+                 native commands";
             return Err(ProtocolError::new(Code::BadCommand, message));
         }
 
@@ -87,22 +88,32 @@ impl<'a> Message<'a> {
         };
         let Some(raw) = type_name else {
             let key = dialect.key();
-            let message =
-                format!("missing key {}: all messages must use the format of the connection's first frame", quote(key));
+            let message = format!(
+                "missing key {}: all messages must use the format of the connection's first frame",
+                quote(key)
+            );
             return Err(ProtocolError::new(Code::BadCommand, message));
         };
         let bounded = Some(raw).filter(|raw| raw.len() <= MAX_TYPE_NAME_BYTES);
         let Some(type_name) = bounded.and_then(parse_string) else {
-            let message = format!("{} must be a string of at most {MAX_TYPE_NAME_BYTES} bytes", dialect.key());
+            let message = format!(
+                "{} must be a string of at most {MAX_TYPE_NAME_BYTES} bytes",
+                dialect.key()
+            );
             return Err(ProtocolError::bad_argument(message));
         };
 
         let data = members.data.unwrap_or("null");
         if dialect == Dialect::Pickle && (members.state.is_some() || is_indirect(data)) {
-            let message = "py/id, py/state and py/reduce are not supported; send the data as plain members";
+            let message =
+                "py/id, py/state and py/reduce are not supported; send the data as plain members";
             return Err(ProtocolError::bad_argument(message));
         }
-        Ok(Message { dialect, type_name, data })
+        Ok(Message {
+            dialect,
+            type_name,
+            data,
+        })
     }
 
     /// Parses a response in the exact layout that this crate emits, without validating its data.
@@ -110,10 +121,21 @@ impl<'a> Message<'a> {
     /// Returns `None` for any other layout; fall back to [`Message::parse`].
     pub fn parse_canonical(text: &'a str, dialect: Dialect) -> Option<Self> {
         let (key, type_name, rest) = Scanner::new(text).first_member().ok()?;
-        let data = rest.strip_prefix(',')?.trim_ascii_start().strip_prefix("\"data\"")?;
-        let data = data.trim_ascii_start().strip_prefix(':')?.trim_ascii_end().strip_suffix('}')?;
+        let data = rest
+            .strip_prefix(',')?
+            .trim_ascii_start()
+            .strip_prefix("\"data\"")?;
+        let data = data
+            .trim_ascii_start()
+            .strip_prefix(':')?
+            .trim_ascii_end()
+            .strip_suffix('}')?;
         let type_name = parse_string(type_name).filter(|_| key == dialect.key())?;
-        Some(Message { dialect, type_name, data: data.trim_ascii() })
+        Some(Message {
+            dialect,
+            type_name,
+            data: data.trim_ascii(),
+        })
     }
 
     /// Returns the request name, such as `ping` or `uuid`, or `None` if the message is not a
@@ -121,8 +143,14 @@ impl<'a> Message<'a> {
     pub fn request_name(&self) -> Option<Cow<'_, str>> {
         match self.dialect {
             Dialect::Plain if self.type_name == OPEN => Some(Cow::Borrowed(OPEN)),
-            Dialect::Plain => self.type_name.strip_suffix("-req").filter(|name| !name.is_empty()).map(Cow::Borrowed),
-            Dialect::Pickle => RequestClass::parse(&self.type_name).map(|class| Cow::Owned(class.name())),
+            Dialect::Plain => self
+                .type_name
+                .strip_suffix("-req")
+                .filter(|name| !name.is_empty())
+                .map(Cow::Borrowed),
+            Dialect::Pickle => {
+                RequestClass::parse(&self.type_name).map(|class| Cow::Owned(class.name()))
+            }
         }
     }
 
@@ -131,7 +159,9 @@ impl<'a> Message<'a> {
     pub fn response_type_name(&self) -> Option<String> {
         match self.dialect {
             Dialect::Plain => self.request_name().map(|name| format!("{name}-res")),
-            Dialect::Pickle => RequestClass::parse(&self.type_name).map(|class| class.response_class()),
+            Dialect::Pickle => {
+                RequestClass::parse(&self.type_name).map(|class| class.response_class())
+            }
         }
     }
 
@@ -161,7 +191,10 @@ impl<'a> Message<'a> {
             return None;
         }
         let data = serde_json::from_str::<ErrorData>(self.data).ok();
-        Some(data.map_or_else(|| (0, self.data.to_owned()), |data| (data.code, data.description)))
+        Some(data.map_or_else(
+            || (0, self.data.to_owned()),
+            |data| (data.code, data.description),
+        ))
     }
 
     /// Returns the payload without its `py/object` member.
@@ -237,7 +270,10 @@ mod tests {
 
     #[test]
     fn jsonpickle_references_are_rejected() {
-        for data in [r#"{"py/id": 1}"#, r#"{"py/object": "a.B", "py/state": {"a": 1}}"#] {
+        for data in [
+            r#"{"py/id": 1}"#,
+            r#"{"py/object": "a.B", "py/state": {"a": 1}}"#,
+        ] {
             let text = format!(r#"{{"py/object": "a.XRequest", "data": {data}}}"#);
             assert_eq!(pickle(&text), Err(Code::BadArgument), "{text}");
         }
@@ -253,14 +289,20 @@ mod tests {
     fn first_frame_determines_dialect() {
         for (frame, dialect) in [
             (r#"{"name":"open-req","data":null}"#, Some(Dialect::Plain)),
-            (r#" {"data": null, "py/object": "a.B", "name": 5} "#, Some(Dialect::Pickle)),
+            (
+                r#" {"data": null, "py/object": "a.B", "name": 5} "#,
+                Some(Dialect::Pickle),
+            ),
             (r#"{"name":7}"#, Some(Dialect::Plain)),
             (r#"{"op":"name","name":"bob"}"#, None),
             (r#"{"data":1}"#, None),
             ("[]", None),
             ("{", None),
             ("", None),
-            (r#"{"name":"open-req","data":[nonsense"#, Some(Dialect::Plain)),
+            (
+                r#"{"name":"open-req","data":[nonsense"#,
+                Some(Dialect::Plain),
+            ),
         ] {
             assert_eq!(Dialect::detect(frame.as_bytes()), dialect, "{frame}");
         }
@@ -271,17 +313,35 @@ mod tests {
     fn request_and_response_names_are_derived() {
         let request_name = |text| plain(text).expect(text).request_name().map(Cow::into_owned);
         assert_eq!(request_name(r#"{"name":"open"}"#).as_deref(), Some("open"));
-        assert_eq!(request_name(r#"{"name":"open-req"}"#).as_deref(), Some("open"));
-        assert_eq!(request_name(r#"{"name":"big-thing-req","x":1}"#).as_deref(), Some("big-thing"));
+        assert_eq!(
+            request_name(r#"{"name":"open-req"}"#).as_deref(),
+            Some("open")
+        );
+        assert_eq!(
+            request_name(r#"{"name":"big-thing-req","x":1}"#).as_deref(),
+            Some("big-thing")
+        );
         assert_eq!(request_name(r#"{"name":"-req"}"#), None);
         assert_eq!(request_name(r#"{"name":"ping"}"#), None);
         let message = plain(r#"{"data": {"a": 1} ,"name":"p\u0069ng-req"}"#).expect("a message");
-        assert_eq!((message.data, message.response_type_name().as_deref()), (r#"{"a": 1}"#, Some("ping-res")));
-        let message = pickle(r#"{"py/object":"pc_protocol.mrequests.UUIDRequest"}"#).expect("a message");
+        assert_eq!(
+            (message.data, message.response_type_name().as_deref()),
+            (r#"{"a": 1}"#, Some("ping-res"))
+        );
+        let message =
+            pickle(r#"{"py/object":"pc_protocol.mrequests.UUIDRequest"}"#).expect("a message");
         assert_eq!(message.request_name().as_deref(), Some("uuid"));
-        assert_eq!(message.response_type_name().as_deref(), Some("pc_protocol.mresponses.UUIDResponse"));
+        assert_eq!(
+            message.response_type_name().as_deref(),
+            Some("pc_protocol.mresponses.UUIDResponse")
+        );
         assert_eq!(message.data, "null");
-        assert_eq!(pickle(r#"{"py/object":"os.system"}"#).expect("a message").response_type_name(), None);
+        assert_eq!(
+            pickle(r#"{"py/object":"os.system"}"#)
+                .expect("a message")
+                .response_type_name(),
+            None
+        );
     }
 
     #[test]
@@ -289,11 +349,20 @@ mod tests {
         assert_eq!(plain("[]"), Err(Code::BadJson));
         assert_eq!(plain(r#"{"name":"a","name":"b"}"#), Err(Code::BadJson));
         assert_eq!(plain(r#"{"op":"ping","name":"a"}"#), Err(Code::BadCommand));
-        assert_eq!(plain(r#"{"py/object":"a","name":"a"}"#), Err(Code::BadCommand));
+        assert_eq!(
+            plain(r#"{"py/object":"a","name":"a"}"#),
+            Err(Code::BadCommand)
+        );
         assert_eq!(pickle(r#"{"name":"a"}"#), Err(Code::BadCommand));
         assert_eq!(plain(r#"{"name":7}"#), Err(Code::BadArgument));
-        assert_eq!(plain(&format!(r#"{{"name":"{}"}}"#, "x".repeat(400))), Err(Code::BadArgument));
-        assert_eq!(plain(&format!(r#"{{"name":"a","data":{}}}"#, "[".repeat(50))), Err(Code::TooDeep));
+        assert_eq!(
+            plain(&format!(r#"{{"name":"{}"}}"#, "x".repeat(400))),
+            Err(Code::BadArgument)
+        );
+        assert_eq!(
+            plain(&format!(r#"{{"name":"a","data":{}}}"#, "[".repeat(50))),
+            Err(Code::TooDeep)
+        );
     }
 
     #[test]
@@ -305,8 +374,14 @@ mod tests {
                 r#"{ "t" : {"py/object":"a.C"}, "py/object":"a.B", "u":[ ] }"#,
                 r#"{"t" : {"py/object":"a.C"}, "u":[ ] }"#,
             ),
-            (r#"{"py/object":"a","v":1, "py/object":"os.X", "w": 2,"py/object":"b"}"#, r#"{"v":1, "w": 2}"#),
-            (r#"{"t":{"py/object":"a.C"}}"#, r#"{"t":{"py/object":"a.C"}}"#),
+            (
+                r#"{"py/object":"a","v":1, "py/object":"os.X", "w": 2,"py/object":"b"}"#,
+                r#"{"v":1, "w": 2}"#,
+            ),
+            (
+                r#"{"t":{"py/object":"a.C"}}"#,
+                r#"{"t":{"py/object":"a.C"}}"#,
+            ),
             (r#"["py/object"]"#, r#"["py/object"]"#),
             ("null", "null"),
             ("{}", "{}"),
@@ -317,13 +392,31 @@ mod tests {
 
     #[test]
     fn fast_path_accepts_only_canonical_layout() {
-        let response = Message::parse_canonical(r#"{"name":"uuid-res","data":{"a":1} }"#, Dialect::Plain);
-        assert_eq!(response.map(|a| (a.type_name, a.data)), Some(("uuid-res".into(), r#"{"a":1}"#)));
-        let response = Message::parse_canonical(r#"{"py/object": "a.B", "data": null}"#, Dialect::Pickle);
-        assert_eq!(response.map(|a| (a.type_name, a.data)), Some(("a.B".into(), "null")));
-        for other in [r#"{"data":1,"name":"x"}"#, r#"{"name":"x"}"#, r#"{"name":7,"data":1}"#, "{}", "[", ""]
-        {
-            assert_eq!(Message::parse_canonical(other, Dialect::Plain), None, "{other}");
+        let response =
+            Message::parse_canonical(r#"{"name":"uuid-res","data":{"a":1} }"#, Dialect::Plain);
+        assert_eq!(
+            response.map(|a| (a.type_name, a.data)),
+            Some(("uuid-res".into(), r#"{"a":1}"#))
+        );
+        let response =
+            Message::parse_canonical(r#"{"py/object": "a.B", "data": null}"#, Dialect::Pickle);
+        assert_eq!(
+            response.map(|a| (a.type_name, a.data)),
+            Some(("a.B".into(), "null"))
+        );
+        for other in [
+            r#"{"data":1,"name":"x"}"#,
+            r#"{"name":"x"}"#,
+            r#"{"name":7,"data":1}"#,
+            "{}",
+            "[",
+            "",
+        ] {
+            assert_eq!(
+                Message::parse_canonical(other, Dialect::Plain),
+                None,
+                "{other}"
+            );
         }
     }
 
@@ -332,7 +425,10 @@ mod tests {
         let error = |text| plain(text).expect("a message").error();
         let parsed = error(r#"{"name":"error","data":{"code":404,"description":"no"}}"#);
         assert_eq!(parsed, Some((404, "no".to_owned())));
-        assert_eq!(error(r#"{"name":"error","data":"gone"}"#), Some((0, "\"gone\"".to_owned())));
+        assert_eq!(
+            error(r#"{"name":"error","data":"gone"}"#),
+            Some((0, "\"gone\"".to_owned()))
+        );
         assert_eq!(error(r#"{"name":"ping-res"}"#), None);
     }
 

@@ -3,11 +3,11 @@
 //! The plain dialect is compact JSON. The jsonpickle dialect has a space after each comma and
 //! colon, matching the original server.
 
-use super::classes::{data_class, request_class, name_to_stem};
+use super::classes::{data_class, name_to_stem, request_class};
 use super::decode::without_class;
 use super::{Dialect, OPEN};
 use crate::encoding::escape::push_json_string;
-use crate::encoding::{json, set_frame_length, Payload};
+use crate::encoding::{Payload, json, set_frame_length};
 use crate::names::quote;
 use std::convert::Infallible;
 use std::fmt;
@@ -37,7 +37,9 @@ pub fn push_error(dialect: Dialect, status: u16, description: &str, out: &mut Ve
         Dialect::Pickle => (ERROR_CLASS, ": ", ", "),
     };
     let Ok(()) = push_message::<Infallible>(dialect, type_name, out, |out| {
-        out.extend_from_slice(format!("{{\"code\"{colon}{status}{comma}\"description\"{colon}").as_bytes());
+        out.extend_from_slice(
+            format!("{{\"code\"{colon}{status}{comma}\"description\"{colon}").as_bytes(),
+        );
         push_json_string(description, out);
         out.push(b'}');
         Ok(())
@@ -87,7 +89,8 @@ impl<E: fmt::Display> fmt::Display for EncodeError<E> {
         match self {
             EncodeError::Name(name) => write!(
                 f,
-                "cannot map {} to a class: each word needs at least two letters, as in {OPEN} or big-thing",
+                "cannot map {} to a class: each word needs at least two letters, as in {OPEN} or \
+                 big-thing",
                 quote(name)
             ),
             EncodeError::Data(error) => write!(f, "cannot serialize as JSON: {error}"),
@@ -159,7 +162,9 @@ mod tests {
     use proptest::prelude::*;
 
     fn body(frame: &[u8]) -> &str {
-        let (length, body) = frame.split_first_chunk::<4>().expect("a frame has a length");
+        let (length, body) = frame
+            .split_first_chunk::<4>()
+            .expect("a frame has a length");
         assert_eq!(u32::from_be_bytes(*length) as usize, body.len());
         std::str::from_utf8(body).expect("frames are UTF-8")
     }
@@ -186,7 +191,10 @@ mod tests {
             (Payload::Json("null"), "null"),
             (Payload::Json("[3,5,5]"), "[3, 5, 5]"),
             (Payload::Text("{\"a\"}"), r#""{\"a\"}""#),
-            (Payload::Json("{ }"), r#"{"py/object": "pc_protocol.mresponses.XResponse.XData"}"#),
+            (
+                Payload::Json("{ }"),
+                r#"{"py/object": "pc_protocol.mresponses.XResponse.XData"}"#,
+            ),
             (
                 Payload::Json(r#" {"py/object":"evil.Class","a":{}}"#),
                 r#"{"py/object": "pc_protocol.mresponses.XResponse.XData", "a": {}}"#,
@@ -225,11 +233,16 @@ mod tests {
         assert_eq!(body(&out), r#"{"name":"ping-req","data":null}"#);
         out.clear();
         push_request(Dialect::Pickle, MODULES, "uuid", &mut out, null).expect("a request");
-        assert_eq!(body(&out), r#"{"py/object": "pc_protocol.mrequests.UUIDRequest", "data": null}"#);
+        assert_eq!(
+            body(&out),
+            r#"{"py/object": "pc_protocol.mrequests.UUIDRequest", "data": null}"#
+        );
         let before = out.len();
-        let error = push_request(Dialect::Plain, MODULES, "x", &mut out, |_| Err("no")).expect_err("no data");
+        let error = push_request(Dialect::Plain, MODULES, "x", &mut out, |_| Err("no"))
+            .expect_err("no data");
         assert_eq!((error, out.len()), (EncodeError::Data("no"), before));
-        let error = push_request(Dialect::Pickle, MODULES, "a-b", &mut out, null).expect_err("no class");
+        let error =
+            push_request(Dialect::Pickle, MODULES, "a-b", &mut out, null).expect_err("no class");
         assert!(error.to_string().contains("a-b") && out.len() == before);
     }
 

@@ -9,7 +9,7 @@ mod decode;
 mod encode;
 
 pub use decode::Message;
-pub use encode::{push_response, push_error, push_request, ERROR, ERROR_CLASS};
+pub use encode::{ERROR, ERROR_CLASS, push_error, push_request, push_response};
 
 use crate::protocol::error::Code;
 

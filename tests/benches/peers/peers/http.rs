@@ -3,7 +3,7 @@
 //! Both accept publishes as `POST /CHANNEL`. nginx is configured with the same stream paths as the
 //! hub.
 
-use super::{hubbub, Feature, Peer, Launch, Protocol, Role};
+use super::{Feature, Launch, Peer, Protocol, Role, hubbub};
 use crate::count::Framing;
 use memchr::{memchr2, memmem};
 use std::io;
@@ -13,12 +13,19 @@ pub const HUB_SSE: Peer = Peer {
     key: "hubbub-sse",
     title: "hubbubd, SSE",
     features: &[Feature::Http],
-    protocol: &Http { stream: "sse", payload_prefix: br#""message":""# },
+    protocol: &Http {
+        stream: "sse",
+        payload_prefix: br#""message":""#,
+    },
     ..hubbub::TEXT_PEER
 };
 
-pub const HUB_WEBSOCKET: Peer =
-    Peer { key: "hubbub-ws", title: "hubbubd, WebSocket", protocol: &WebSocket, ..HUB_SSE };
+pub const HUB_WEBSOCKET: Peer = Peer {
+    key: "hubbub-ws",
+    title: "hubbubd, WebSocket",
+    protocol: &WebSocket,
+    ..HUB_SSE
+};
 
 pub const NCHAN_SSE: Peer = Peer {
     key: "nchan-sse",
@@ -30,13 +37,19 @@ pub const NCHAN_SSE: Peer = Peer {
     configure: configure_nchan,
     features: &[Feature::Http],
     min_version: [0, 0],
-    protocol: &Http { stream: "sse", payload_prefix: b"data: " },
+    protocol: &Http {
+        stream: "sse",
+        payload_prefix: b"data: ",
+    },
 };
 
 pub const NCHAN_WEBSOCKET: Peer = Peer {
     key: "nchan-ws",
     title: "nchan, WebSocket",
-    protocol: &Http { stream: "ws", payload_prefix: b"" },
+    protocol: &Http {
+        stream: "ws",
+        payload_prefix: b"",
+    },
     ..NCHAN_SSE
 };
 
@@ -54,20 +67,28 @@ fn configure_nchan(command: &mut Command, launch: &Launch<'_>) -> io::Result<()>
     let Launch { dir, port, .. } = launch;
     let config = dir.join("nginx.conf");
     let location = |path, directive| {
-        format!("  location ~ ^/(\\w+){path}$ {{ {directive}; nchan_channel_id $1; nchan_message_buffer_length 1000; }}\n")
+        format!(
+            "  location ~ ^/(\\w+){path}$ {{ {directive}; nchan_channel_id $1; \
+             nchan_message_buffer_length 1000; }}\n"
+        )
     };
     let text = format!(
-        "load_module /usr/lib/nginx/modules/ngx_nchan_module.so;\n\
-         daemon off;\nmaster_process off;\nworker_processes 1;\nworker_rlimit_nofile 20000;\npid {dir:?}/pid;\n\
-         events {{ worker_connections 12000; multi_accept on; }}\n\
-         http {{\n access_log off;\n keepalive_requests 1000000000;\n client_body_temp_path {dir:?}/body;\n \
-         nchan_shared_memory_size 1G;\n server {{\n  listen 127.0.0.1:{port} backlog=4096;\n{}{}{} }}\n}}\n",
+        "load_module /usr/lib/nginx/modules/ngx_nchan_module.so;\ndaemon off;\nmaster_process \
+         off;\nworker_processes 1;\nworker_rlimit_nofile 20000;\npid {dir:?}/pid;\nevents {{ \
+         worker_connections 12000; multi_accept on; }}\nhttp {{\n access_log off;\n \
+         keepalive_requests 1000000000;\n client_body_temp_path {dir:?}/body;\n \
+         nchan_shared_memory_size 1G;\n server {{\n  listen 127.0.0.1:{port} \
+         backlog=4096;\n{}{}{} }}\n}}\n",
         location("/sse", "nchan_subscriber eventsource"),
         location("/ws", "nchan_subscriber websocket"),
         location("", "nchan_publisher"),
     );
     std::fs::write(&config, text.replace('"', ""))?;
-    command.arg("-c").arg(config).arg("-e").arg(dir.join("error"));
+    command
+        .arg("-c")
+        .arg(config)
+        .arg("-e")
+        .arg(dir.join("error"));
     Ok(())
 }
 
@@ -75,7 +96,10 @@ fn configure_nchan(command: &mut Command, launch: &Launch<'_>) -> io::Result<()>
 /// with nats-server.
 struct WebSocket;
 
-const STREAMS: Http = Http { stream: "ws", payload_prefix: br#""message":""# };
+const STREAMS: Http = Http {
+    stream: "ws",
+    payload_prefix: br#""message":""#,
+};
 
 impl Protocol for WebSocket {
     fn handshake(&self, name: &str, out: &mut Vec<u8>) {
@@ -143,8 +167,14 @@ impl Protocol for Http {
     fn hello(&self, _name: &str, _out: &mut Vec<u8>) {}
 
     fn subscribe(&self, channels: &[String], out: &mut Vec<u8>) {
-        let end = if self.stream == "ws" { UPGRADE } else { SSE_REQUEST };
-        out.extend_from_slice(format!("GET /{}/{}{end}", channels.join(","), self.stream).as_bytes());
+        let end = if self.stream == "ws" {
+            UPGRADE
+        } else {
+            SSE_REQUEST
+        };
+        out.extend_from_slice(
+            format!("GET /{}/{}{end}", channels.join(","), self.stream).as_bytes(),
+        );
     }
 
     /// A stream's response head serves as its barrier. Publishers request a nonexistent page.
@@ -173,7 +203,9 @@ impl Protocol for Http {
 
     fn publish(&self, channel: &str, payload: &[u8], out: &mut Vec<u8>) {
         let length = payload.len();
-        let head = format!("POST /{channel} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {length}\r\n\r\n");
+        let head = format!(
+            "POST /{channel} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {length}\r\n\r\n"
+        );
         out.extend_from_slice(head.as_bytes());
         out.extend_from_slice(payload);
     }
@@ -186,8 +218,13 @@ impl Protocol for Http {
         if is_response(unit) {
             return None;
         }
-        let message = &unit[if self.stream == "ws" { frame_head(unit)?.0 } else { 0 }..];
-        let payload = &message[memmem::find(message, self.payload_prefix)? + self.payload_prefix.len()..];
+        let message = &unit[if self.stream == "ws" {
+            frame_head(unit)?.0
+        } else {
+            0
+        }..];
+        let payload =
+            &message[memmem::find(message, self.payload_prefix)? + self.payload_prefix.len()..];
         Some(&payload[..memchr2(b'"', b'\n', payload).unwrap_or(payload.len())])
     }
 
@@ -206,7 +243,9 @@ pub fn response_len(unread: &[u8]) -> Option<usize> {
     let head = memmem::find(unread, b"\r\n\r\n")? + 4;
     let name = b"Content-Length: ";
     let body = memmem::find(&unread[..head], name).map_or(Some(0), |at| {
-        let digits = unread[at + name.len()..].split(|byte| *byte == b'\r').next()?;
+        let digits = unread[at + name.len()..]
+            .split(|byte| *byte == b'\r')
+            .next()?;
         super::parse_number(digits)
     })?;
     (unread.len() >= head + body).then_some(head + body)

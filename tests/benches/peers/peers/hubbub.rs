@@ -3,7 +3,10 @@
 //! Publishers suppress replies, with `quiet on` or by omitting `id`, except in the durable
 //! scenarios.
 
-use super::{line_len, RequestReply, Feature, Peer, Launch, Protocol, Role, DurablePublish, SERVICE, DURABLE_PREFIX};
+use super::{
+    DURABLE_PREFIX, DurablePublish, Feature, Launch, Peer, Protocol, RequestReply, Role, SERVICE,
+    line_len,
+};
 use crate::count::Framing;
 use memchr::memmem;
 use std::io;
@@ -20,8 +23,17 @@ pub const POSTGRES_PEER: Peer = Peer {
 };
 
 pub const MQTT_PEER: Peer = Peer {
-    features: &[Feature::PubSub, Feature::Binary, Feature::Durable, Feature::Sessions],
-    ..peer("hubbub-mqtt", "hubbubd, MQTT", super::mosquitto::PEER.protocol)
+    features: &[
+        Feature::PubSub,
+        Feature::Binary,
+        Feature::Durable,
+        Feature::Sessions,
+    ],
+    ..peer(
+        "hubbub-mqtt",
+        "hubbubd, MQTT",
+        super::mosquitto::PEER.protocol,
+    )
 };
 pub const NATS_PEER: Peer = Peer {
     configure: |command, launch| {
@@ -41,7 +53,12 @@ const fn peer(key: &'static str, title: &'static str, protocol: &'static dyn Pro
         install: "cargo build --release -p hubbub-server",
         version: &["--version"],
         configure,
-        features: &[Feature::PubSub, Feature::Cluster, Feature::Durable, Feature::Tls],
+        features: &[
+            Feature::PubSub,
+            Feature::Cluster,
+            Feature::Durable,
+            Feature::Tls,
+        ],
         min_version: [0, 0],
         protocol,
     }
@@ -50,8 +67,20 @@ const fn peer(key: &'static str, title: &'static str, protocol: &'static dyn Pro
 /// Uses the defaults, except for a line limit that fits the largest payload and a private runtime
 /// directory.
 fn configure(command: &mut Command, launch: &Launch<'_>) -> io::Result<()> {
-    let Launch { dir, port, certificate, pair } = launch;
-    command.args(["--listen", &format!("127.0.0.1:{port}"), "--log-level", "warn", "--max-line", "128KiB"]);
+    let Launch {
+        dir,
+        port,
+        certificate,
+        pair,
+    } = launch;
+    command.args([
+        "--listen",
+        &format!("127.0.0.1:{port}"),
+        "--log-level",
+        "warn",
+        "--max-line",
+        "128KiB",
+    ]);
     // Set through the environment, which older builds without `--keep` ignore.
     command.env("HUBBUB_KEEP", format!("{DURABLE_PREFIX}>=forever"));
     command.arg("--data-dir").arg(dir.join("data"));
@@ -133,7 +162,9 @@ impl RequestReply for Text {
         if !unit.starts_with(b"request ") {
             return false;
         }
-        let (Some(id), Some(payload)) = (unit.split(|b| *b == b' ').nth(1), text_after(unit, b": ")) else {
+        let (Some(id), Some(payload)) =
+            (unit.split(|b| *b == b' ').nth(1), text_after(unit, b": "))
+        else {
             return false;
         };
         out.extend_from_slice(b"respond ");
@@ -145,7 +176,9 @@ impl RequestReply for Text {
     }
 
     fn response_payload<'a>(&self, unit: &'a [u8]) -> Option<&'a [u8]> {
-        unit.starts_with(b"ok bench: ").then(|| text_after(unit, b": ")).flatten()
+        unit.starts_with(b"ok bench: ")
+            .then(|| text_after(unit, b": "))
+            .flatten()
     }
 }
 
@@ -181,13 +214,19 @@ impl Json {
 impl Protocol for Json {
     fn hello(&self, name: &str, out: &mut Vec<u8>) {
         if name.starts_with('p') {
-            self.push(&[format!(r#"{{"op":"hello","name":"{name}","echo":false}}"#).as_bytes()], out);
+            self.push(
+                &[format!(r#"{{"op":"hello","name":"{name}","echo":false}}"#).as_bytes()],
+                out,
+            );
         }
     }
 
     fn subscribe(&self, channels: &[String], out: &mut Vec<u8>) {
         let list = channels.join(r#"",""#);
-        self.push(&[format!(r#"{{"op":"subscribe","channels":["{list}"]}}"#).as_bytes()], out);
+        self.push(
+            &[format!(r#"{{"op":"subscribe","channels":["{list}"]}}"#).as_bytes()],
+            out,
+        );
     }
 
     fn barrier(&self, out: &mut Vec<u8>) {
@@ -221,7 +260,10 @@ impl Protocol for Json {
     }
 
     fn payload<'a>(&self, unit: &'a [u8]) -> Option<&'a [u8]> {
-        self.object(unit).starts_with(br#"{"event":"message""#).then(|| string_value(unit, br#""data":""#)).flatten()
+        self.object(unit)
+            .starts_with(br#"{"event":"message""#)
+            .then(|| string_value(unit, br#""data":""#))
+            .flatten()
     }
 
     fn request_reply(&self) -> Option<&dyn RequestReply> {
@@ -246,7 +288,10 @@ impl DurablePublish for Json {
 
 impl RequestReply for Json {
     fn serve(&self, out: &mut Vec<u8>) {
-        self.push(&[format!(r#"{{"op":"serve","service":"{SERVICE}"}}"#).as_bytes()], out);
+        self.push(
+            &[format!(r#"{{"op":"serve","service":"{SERVICE}"}}"#).as_bytes()],
+            out,
+        );
     }
 
     fn prepare(&self, _out: &mut Vec<u8>) {}
@@ -257,22 +302,37 @@ impl RequestReply for Json {
     }
 
     fn respond(&self, unit: &[u8], out: &mut Vec<u8>) -> bool {
-        let (Some(id), Some(payload)) = (string_value(unit, br#""request_id":""#), string_value(unit, br#""data":""#))
-        else {
+        let (Some(id), Some(payload)) = (
+            string_value(unit, br#""request_id":""#),
+            string_value(unit, br#""data":""#),
+        ) else {
             return false;
         };
-        self.push(&[br#"{"op":"respond","request_id":""#, id, br#"","data":""#, payload, br#""}"#], out);
+        self.push(
+            &[
+                br#"{"op":"respond","request_id":""#,
+                id,
+                br#"","data":""#,
+                payload,
+                br#""}"#,
+            ],
+            out,
+        );
         true
     }
 
     fn response_payload<'a>(&self, unit: &'a [u8]) -> Option<&'a [u8]> {
-        self.object(unit).starts_with(br#"{"re":"#).then(|| string_value(unit, br#""data":""#)).flatten()
+        self.object(unit)
+            .starts_with(br#"{"re":"#)
+            .then(|| string_value(unit, br#""data":""#))
+            .flatten()
     }
 }
 
 /// Returns the rest of `line` after `marker`, without the line feed.
 fn text_after<'a>(line: &'a [u8], marker: &[u8]) -> Option<&'a [u8]> {
-    line.strip_suffix(b"\n")?.get(memmem::find(line, marker)? + marker.len()..)
+    line.strip_suffix(b"\n")?
+        .get(memmem::find(line, marker)? + marker.len()..)
 }
 
 /// Returns the JSON string that follows `key`. The generator's strings contain no escapes.

@@ -3,7 +3,7 @@
 //! Messages are as long as in the hub's text encoding. They are delivered exactly as published, so
 //! the relay neither parses nor encodes them.
 
-use super::{RequestReply, Feature, Peer, Launch, Protocol, Role};
+use super::{Feature, Launch, Peer, Protocol, RequestReply, Role};
 use crate::count::Framing;
 use std::io;
 use std::ops::Range;

@@ -125,13 +125,48 @@ pub const PEERS: &[Peer] = &[
 
 /// The hub configurations that are also measured with the `--before` build.
 pub const BASELINES: &[Peer] = &[
-    Peer { key: "before-text", title: "before, text", role: Role::Baseline, ..hubbub::TEXT_PEER },
-    Peer { key: "before-json", title: "before, JSON", role: Role::Baseline, ..hubbub::JSON_PEER },
-    Peer { key: "before-frame", title: "before, frames", role: Role::Baseline, ..hubbub::FRAME_PEER },
-    Peer { key: "before-mqtt", title: "before, MQTT", role: Role::Baseline, ..hubbub::MQTT_PEER },
-    Peer { key: "before-postgres", title: "before, PostgreSQL", role: Role::Baseline, ..hubbub::POSTGRES_PEER },
-    Peer { key: "before-sse", title: "before, SSE", role: Role::Baseline, ..http::HUB_SSE },
-    Peer { key: "before-ws", title: "before, WebSocket", role: Role::Baseline, ..http::HUB_WEBSOCKET },
+    Peer {
+        key: "before-text",
+        title: "before, text",
+        role: Role::Baseline,
+        ..hubbub::TEXT_PEER
+    },
+    Peer {
+        key: "before-json",
+        title: "before, JSON",
+        role: Role::Baseline,
+        ..hubbub::JSON_PEER
+    },
+    Peer {
+        key: "before-frame",
+        title: "before, frames",
+        role: Role::Baseline,
+        ..hubbub::FRAME_PEER
+    },
+    Peer {
+        key: "before-mqtt",
+        title: "before, MQTT",
+        role: Role::Baseline,
+        ..hubbub::MQTT_PEER
+    },
+    Peer {
+        key: "before-postgres",
+        title: "before, PostgreSQL",
+        role: Role::Baseline,
+        ..hubbub::POSTGRES_PEER
+    },
+    Peer {
+        key: "before-sse",
+        title: "before, SSE",
+        role: Role::Baseline,
+        ..http::HUB_SSE
+    },
+    Peer {
+        key: "before-ws",
+        title: "before, WebSocket",
+        role: Role::Baseline,
+        ..http::HUB_WEBSOCKET
+    },
 ];
 
 /// Encodes and parses one protocol.
@@ -151,7 +186,10 @@ pub trait Protocol {
 
     /// Encodes one wildcard subscription per number. None of them matches a published message.
     fn subscribe_wildcards(&self, numbers: Range<usize>, out: &mut Vec<u8>) {
-        self.subscribe(&numbers.map(|n| format!("w.{n:06}.*")).collect::<Vec<_>>(), out);
+        self.subscribe(
+            &numbers.map(|n| format!("w.{n:06}.*")).collect::<Vec<_>>(),
+            out,
+        );
     }
 
     /// Encodes a request whose response proves that the server has processed all earlier input.

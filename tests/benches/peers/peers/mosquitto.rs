@@ -1,7 +1,9 @@
 //! mosquitto and MQTT 3.1.1, at QoS 0 unless the scenario needs acknowledgments. This version has
 //! no request/reply.
 
-use super::{Feature, Peer, Launch, Protocol, Role, PersistentSession, DurablePublish, SESSION_NAME};
+use super::{
+    DurablePublish, Feature, Launch, Peer, PersistentSession, Protocol, Role, SESSION_NAME,
+};
 use crate::count::Framing;
 use std::io;
 use std::ops::Range;
@@ -46,7 +48,14 @@ impl Protocol for Mqtt {
         body.extend([if is_persistent { 0 } else { CLEAN_SESSION }, 0, 0]);
         // An empty client ID makes the server assign a unique one. Publishers already have unique
         // names.
-        push_string(if is_persistent || name.starts_with('p') { name } else { "" }, &mut body);
+        push_string(
+            if is_persistent || name.starts_with('p') {
+                name
+            } else {
+                ""
+            },
+            &mut body,
+        );
         push_packet(0x10, &[&body], out);
     }
 
@@ -60,7 +69,10 @@ impl Protocol for Mqtt {
     }
 
     fn subscribe_wildcards(&self, numbers: Range<usize>, out: &mut Vec<u8>) {
-        self.subscribe(&numbers.map(|n| format!("w/{n:06}/+")).collect::<Vec<_>>(), out);
+        self.subscribe(
+            &numbers.map(|n| format!("w/{n:06}/+")).collect::<Vec<_>>(),
+            out,
+        );
     }
 
     fn barrier(&self, out: &mut Vec<u8>) {
@@ -132,7 +144,9 @@ impl PersistentSession for Mqtt {
             let topic = usize::from(u16::from_be_bytes(*unit.get(head..)?.first_chunk::<2>()?));
             unit.get(head + 2 + topic..)?.first_chunk::<2>()
         };
-        let Some(id) = packet_id() else { return false };
+        let Some(id) = packet_id() else {
+            return false;
+        };
         push_packet(PUBACK, &[id], out);
         true
     }

@@ -1,7 +1,10 @@
 //! nats-server and the NATS protocol: plain, with TLS, with JetStream, and over a WebSocket.
 
-use super::http::{response_len, frame_head, is_response, push_frame, UPGRADE};
-use super::{line_len, parse_number, RequestReply, Feature, Peer, Launch, Protocol, Role, DurablePublish, SERVICE, DURABLE_PREFIX};
+use super::http::{UPGRADE, frame_head, is_response, push_frame, response_len};
+use super::{
+    DURABLE_PREFIX, DurablePublish, Feature, Launch, Peer, Protocol, RequestReply, Role, SERVICE,
+    line_len, parse_number,
+};
 use crate::count::Framing;
 use memchr::memmem;
 use std::fs::OpenOptions;
@@ -54,7 +57,10 @@ pub const WEBSOCKET_PEER: Peer = Peer {
     configure: |command, Launch { dir, port, .. }| {
         let config = dir.join("nats.conf");
         let socket = format!("port: {port}\n no_tls: true");
-        std::fs::write(&config, format!("listen: 127.0.0.1:-1\n{LIMITS}websocket {{\n {socket}\n}}\n"))?;
+        std::fs::write(
+            &config,
+            format!("listen: 127.0.0.1:-1\n{LIMITS}websocket {{\n {socket}\n}}\n"),
+        )?;
         command.arg("-c").arg(config);
         Ok(())
     },
@@ -67,16 +73,28 @@ pub const WEBSOCKET_PEER: Peer = Peer {
 const LIMITS: &str = "max_pending: 1GB\nwrite_deadline: \"60s\"\nmax_connections: 100000\n";
 
 fn configure(command: &mut Command, launch: &Launch<'_>) -> io::Result<()> {
-    let Launch { dir, port, certificate, pair } = launch;
+    let Launch {
+        dir,
+        port,
+        certificate,
+        pair,
+    } = launch;
     let config = dir.join("nats.conf");
     let mut text = format!("listen: 127.0.0.1:{port}\n{LIMITS}");
     if let Some(file) = certificate {
-        text += &format!("tls {{\n cert_file: {file:?}\n key_file: {file:?}\n handshake_first: true\n}}\n");
+        text += &format!(
+            "tls {{\n cert_file: {file:?}\n key_file: {file:?}\n handshake_first: true\n}}\n"
+        );
     }
     std::fs::write(&config, text)?;
     command.arg("-c").arg(config);
     if let Some(pair) = pair {
-        command.args(["-cluster", &format!("nats://127.0.0.1:{}", pair.port), "-cluster_name", "bench"]);
+        command.args([
+            "-cluster",
+            &format!("nats://127.0.0.1:{}", pair.port),
+            "-cluster_name",
+            "bench",
+        ]);
         if let Some(other) = pair.other_port {
             command.args(["-routes", &format!("nats://127.0.0.1:{other}")]);
         }
@@ -86,15 +104,22 @@ fn configure(command: &mut Command, launch: &Launch<'_>) -> io::Result<()> {
 
 fn configure_jetstream(command: &mut Command, launch: &Launch<'_>, sync: &str) -> io::Result<()> {
     configure(command, launch)?;
-    let mut config = OpenOptions::new().append(true).open(launch.dir.join("nats.conf"))?;
-    writeln!(config, "jetstream {{\n store_dir: {:?}\n {sync}\n}}", launch.dir.join("data"))
+    let mut config = OpenOptions::new()
+        .append(true)
+        .open(launch.dir.join("nats.conf"))?;
+    writeln!(
+        config,
+        "jetstream {{\n store_dir: {:?}\n {sync}\n}}",
+        launch.dir.join("data")
+    )
 }
 
 struct Nats;
 
 impl Protocol for Nats {
     fn hello(&self, name: &str, out: &mut Vec<u8>) {
-        let text = format!("CONNECT {{\"verbose\":false,\"pedantic\":false,\"name\":\"{name}\"}}\r\n");
+        let text =
+            format!("CONNECT {{\"verbose\":false,\"pedantic\":false,\"name\":\"{name}\"}}\r\n");
         out.extend_from_slice(text.as_bytes());
     }
 
@@ -201,8 +226,13 @@ fn in_frame(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
 
 impl DurablePublish for Nats {
     fn create(&self, out: &mut Vec<u8>) {
-        let stream = format!(r#"{{"name":"bench","subjects":["{DURABLE_PREFIX}>"],"storage":"file"}}"#);
-        publish("$JS.API.STREAM.CREATE.bench _INBOX.bench.0", stream.as_bytes(), out);
+        let stream =
+            format!(r#"{{"name":"bench","subjects":["{DURABLE_PREFIX}>"],"storage":"file"}}"#);
+        publish(
+            "$JS.API.STREAM.CREATE.bench _INBOX.bench.0",
+            stream.as_bytes(),
+            out,
+        );
     }
 
     fn prepare(&self, client: usize, out: &mut Vec<u8>) {
@@ -214,7 +244,8 @@ impl DurablePublish for Nats {
     }
 
     fn is_stored(&self, unit: &[u8]) -> bool {
-        self.payload(unit).is_some_and(|ack| memmem::find(ack, br#""error":"#).is_none())
+        self.payload(unit)
+            .is_some_and(|ack| memmem::find(ack, br#""error":"#).is_none())
     }
 }
 
@@ -235,9 +266,13 @@ impl RequestReply for Nats {
     }
 
     fn respond(&self, unit: &[u8], out: &mut Vec<u8>) -> bool {
-        let Some(payload) = self.payload(unit) else { return false };
+        let Some(payload) = self.payload(unit) else {
+            return false;
+        };
         let mut words = unit[..unit.len() - payload.len()].split(|b| *b == b' ');
-        let Some(inbox) = words.nth(3).and_then(|w| std::str::from_utf8(w).ok()) else { return false };
+        let Some(inbox) = words.nth(3).and_then(|w| std::str::from_utf8(w).ok()) else {
+            return false;
+        };
         publish(inbox, payload, out);
         true
     }

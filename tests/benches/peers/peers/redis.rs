@@ -1,7 +1,7 @@
 //! redis-server and RESP2. Redis pub/sub has no request/reply, and the durable scenarios use
 //! streams.
 
-use super::{line_len, parse_number, Feature, Peer, Launch, Protocol, Role, DurablePublish};
+use super::{DurablePublish, Feature, Launch, Peer, Protocol, Role, line_len, parse_number};
 use crate::count::Framing;
 use std::io;
 use std::ops::Range;
@@ -40,9 +40,21 @@ pub const LAZY_SYNC_PEER: Peer = Peer {
 /// Disables persistence and the output buffer limit, and enlarges the backlog for connection
 /// bursts.
 fn configure(command: &mut Command, &Launch { dir, port, .. }: &Launch<'_>) -> io::Result<()> {
-    command.args(["--bind", "127.0.0.1", "--port", &port.to_string(), "--save", "", "--appendonly", "no"]);
+    command.args([
+        "--bind",
+        "127.0.0.1",
+        "--port",
+        &port.to_string(),
+        "--save",
+        "",
+        "--appendonly",
+        "no",
+    ]);
     command.args(["--maxclients", "12000", "--tcp-backlog", "4096"]);
-    command.args(["--client-output-buffer-limit", "pubsub 0 0 0"]).arg("--dir").arg(dir);
+    command
+        .args(["--client-output-buffer-limit", "pubsub 0 0 0"])
+        .arg("--dir")
+        .arg(dir);
     Ok(())
 }
 
@@ -62,7 +74,11 @@ impl Protocol for Redis {
     }
 
     fn subscribe_wildcards(&self, numbers: Range<usize>, out: &mut Vec<u8>) {
-        subscribe(b"PSUBSCRIBE", &numbers.map(|n| format!("w.{n:06}.*")).collect::<Vec<_>>(), out);
+        subscribe(
+            b"PSUBSCRIBE",
+            &numbers.map(|n| format!("w.{n:06}.*")).collect::<Vec<_>>(),
+            out,
+        );
     }
 
     fn barrier(&self, out: &mut Vec<u8>) {

@@ -3,8 +3,8 @@
 //! Measures the achieved connection rate, the time to subscribe, and the message latency. The load
 //! is open-loop.
 
-use super::latency::{percentile, MESSAGE_INTERVAL};
-use super::{channel_name, subscriber_name, Bench, Sample, Measurement, CHURN_DURATION_FACTOR};
+use super::latency::{MESSAGE_INTERVAL, percentile};
+use super::{Bench, CHURN_DURATION_FACTOR, Measurement, Sample, channel_name, subscriber_name};
 use crate::net::Net;
 use crate::peers::Protocol;
 use anyhow::Result;
@@ -34,7 +34,16 @@ pub struct Arrivals {
 impl Arrivals {
     fn new(first: usize, total: usize, interval: Duration) -> Self {
         let start = Instant::now();
-        Arrivals { start, interval, first, total, dialed: 0, closed: 0, subscribed_at: vec![None; total], subscribed: 0 }
+        Arrivals {
+            start,
+            interval,
+            first,
+            total,
+            dialed: 0,
+            closed: 0,
+            subscribed_at: vec![None; total],
+            subscribed: 0,
+        }
     }
 
     fn due(&self, n: usize) -> Instant {
@@ -77,7 +86,10 @@ impl Arrivals {
             net.conns[index].send_all(&bytes)?;
             self.dialed += 1;
         }
-        while self.closed < self.dialed && self.subscribed_at[self.closed].is_some_and(|subscribed_at| now >= subscribed_at + CLIENT_LIFETIME) {
+        while self.closed < self.dialed
+            && self.subscribed_at[self.closed]
+                .is_some_and(|subscribed_at| now >= subscribed_at + CLIENT_LIFETIME)
+        {
             net.close(self.first + self.closed)?;
             self.closed += 1;
         }
@@ -91,7 +103,11 @@ impl Bench<'_> {
         let first = self.warm_up(protocol)?;
         let seconds = self.seconds * CHURN_DURATION_FACTOR;
         let clients = (seconds * f64::from(per_second)) as usize;
-        let mut arrivals = Arrivals::new(self.net.conns.len(), clients, Duration::from_secs(1) / per_second);
+        let mut arrivals = Arrivals::new(
+            self.net.conns.len(),
+            clients,
+            Duration::from_secs(1) / per_second,
+        );
 
         let measurement = Measurement::start(self.deployment)?;
         let count = (seconds / MESSAGE_INTERVAL.as_secs_f64()) as u64;
@@ -99,15 +115,33 @@ impl Bench<'_> {
         let (_, sample) = measurement.finish(self.deployment, clients as u64)?;
 
         let subscribed_at = arrivals.subscribed_at.iter().enumerate();
-        let waits = subscribed_at.map(|(n, subscribed_at)| subscribed_at.map_or(f64::MAX, |at| (at - arrivals.due(n)).as_secs_f64()));
+        let waits = subscribed_at.map(|(n, subscribed_at)| {
+            subscribed_at.map_or(f64::MAX, |at| (at - arrivals.due(n)).as_secs_f64())
+        });
         let mut waits: Vec<f64> = waits.map(|seconds| seconds * 1e6).collect();
-        let elapsed =
-            arrivals.subscribed_at.iter().flatten().max().map_or(f64::MAX, |at| (*at - arrivals.start).as_secs_f64());
-        let without_cpu = Sample { cpu_us: None, ..sample };
+        let elapsed = arrivals
+            .subscribed_at
+            .iter()
+            .flatten()
+            .max()
+            .map_or(f64::MAX, |at| (*at - arrivals.start).as_secs_f64());
+        let without_cpu = Sample {
+            cpu_us: None,
+            ..sample
+        };
         Ok(vec![
-            Sample { value: clients as f64 / elapsed, ..sample },
-            Sample { value: percentile(&mut waits, PERCENTILE), ..without_cpu },
-            Sample { value: percentile(&mut latencies, PERCENTILE), ..without_cpu },
+            Sample {
+                value: clients as f64 / elapsed,
+                ..sample
+            },
+            Sample {
+                value: percentile(&mut waits, PERCENTILE),
+                ..without_cpu
+            },
+            Sample {
+                value: percentile(&mut latencies, PERCENTILE),
+                ..without_cpu
+            },
         ])
     }
 }

@@ -1,7 +1,7 @@
 //! Waits for a two-node cluster to link and propagate subscriptions before a measurement starts.
 
 use super::{Bench, TIMEOUT};
-use anyhow::{ensure, Result};
+use anyhow::{Result, ensure};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
@@ -32,7 +32,9 @@ impl Bench<'_> {
     fn probe_link(&mut self, channel: &str, from: SocketAddr, to: SocketAddr) -> Result<()> {
         let protocol = self.protocol;
         let receiver = self.net.conns.len();
-        self.connect(to, 1, 1, super::subscriber_name, |_, out| protocol.subscribe(&[channel.to_owned()], out))?;
+        self.connect(to, 1, 1, super::subscriber_name, |_, out| {
+            protocol.subscribe(&[channel.to_owned()], out)
+        })?;
         self.connect(from, 1, 1, |_| "p999".into(), |_, _| {})?;
 
         let mut probe = Vec::new();
@@ -40,7 +42,11 @@ impl Bench<'_> {
         let start = Instant::now();
         let mut arrived = false;
         while !arrived {
-            ensure!(start.elapsed() < TIMEOUT, "servers are not linked after {} s", TIMEOUT.as_secs());
+            ensure!(
+                start.elapsed() < TIMEOUT,
+                "servers are not linked after {} s",
+                TIMEOUT.as_secs()
+            );
             self.net.conns[receiver + 1].send_all(&probe)?;
             std::thread::sleep(PROBE_INTERVAL);
             self.net.wait(Some(Duration::ZERO))?;

@@ -4,10 +4,10 @@
 //! Throughput therefore depends on how well the server batches its commits.
 
 use super::latency::percentile;
-use super::{filler, Bench, Sample, Measurement, TIMEOUT, PAYLOAD_LEN};
-use crate::count::{write_stamp, STAMP_LEN};
-use crate::peers::{PersistentSession, DurablePublish, SESSION_NAME, DURABLE_PREFIX};
-use anyhow::{ensure, Result};
+use super::{Bench, Measurement, PAYLOAD_LEN, Sample, TIMEOUT, filler};
+use crate::count::{STAMP_LEN, write_stamp};
+use crate::peers::{DURABLE_PREFIX, DurablePublish, PersistentSession, SESSION_NAME};
+use anyhow::{Result, ensure};
 use std::time::{Duration, Instant};
 
 /// The number of channels, which are published to round-robin.
@@ -43,15 +43,24 @@ impl Progress<'_> {
 
 impl Bench<'_> {
     /// Returns the throughput, and the median and 99th percentile of the acknowledgment latency.
-    pub fn durable(mut self, durable_publish: &dyn DurablePublish, clients: usize) -> Result<Vec<Sample>> {
+    pub fn durable(
+        mut self,
+        durable_publish: &dyn DurablePublish,
+        clients: usize,
+    ) -> Result<Vec<Sample>> {
         ensure!(
             !self.deployment.first().is_in_memory()?,
             "the temporary directory is on tmpfs; set TMPDIR to a directory on disk"
         );
 
         let name = |n| format!("w{n:03}");
-        self.connect(self.publisher_addr(), clients, clients, name, |n, out| durable_publish.prepare(n, out))?;
-        let mut progress = Progress { in_flight: vec![None; clients], ..Progress::default() };
+        self.connect(self.publisher_addr(), clients, clients, name, |n, out| {
+            durable_publish.prepare(n, out)
+        })?;
+        let mut progress = Progress {
+            in_flight: vec![None; clients],
+            ..Progress::default()
+        };
         let mut create = Vec::new();
         durable_publish.create(&mut create);
         if !create.is_empty() {
@@ -60,46 +69,107 @@ impl Bench<'_> {
             self.publish_for(durable_publish, &mut progress, Duration::ZERO)?;
         }
 
-        self.publish_for(durable_publish, &mut progress, Duration::from_secs_f64(self.seconds / 5.0))?;
+        self.publish_for(
+            durable_publish,
+            &mut progress,
+            Duration::from_secs_f64(self.seconds / 5.0),
+        )?;
         progress.micros.clear();
         let measurement = Measurement::start(self.deployment)?;
-        self.publish_for(durable_publish, &mut progress, Duration::from_secs_f64(self.seconds))?;
-        let Progress { mut micros, sent, .. } = progress;
+        self.publish_for(
+            durable_publish,
+            &mut progress,
+            Duration::from_secs_f64(self.seconds),
+        )?;
+        let Progress {
+            mut micros, sent, ..
+        } = progress;
         let (wall, sample) = measurement.finish(self.deployment, micros.len() as u64)?;
 
-        let (bytes, min_bytes) = (self.deployment.first().bytes_on_disk()?, (sent * PAYLOAD_LEN) as u64);
-        ensure!(bytes >= min_bytes, "{sent} messages were acknowledged, but only {bytes} bytes are on disk");
-        let values =
-            [micros.len() as f64 / wall, percentile(&mut micros, 0.5), percentile(&mut micros, 0.99)];
+        let (bytes, min_bytes) = (
+            self.deployment.first().bytes_on_disk()?,
+            (sent * PAYLOAD_LEN) as u64,
+        );
+        ensure!(
+            bytes >= min_bytes,
+            "{sent} messages were acknowledged, but only {bytes} bytes are on disk"
+        );
+        let values = [
+            micros.len() as f64 / wall,
+            percentile(&mut micros, 0.5),
+            percentile(&mut micros, 0.99),
+        ];
         Ok(values.map(|value| Sample { value, ..sample }).to_vec())
     }
 
     /// Returns the throughput of acknowledged publishes that a persistent session also
     /// acknowledges.
-    pub fn session(mut self, persistent_session: &dyn PersistentSession, clients: usize) -> Result<Sample> {
-        self.connect(self.publisher_addr(), clients, clients, |n| format!("w{n:03}"), |_, _| {})?;
-        self.connect(self.subscriber_addr(), 1, 1, |_| SESSION_NAME.into(), |_, out| persistent_session.subscribe_prefix(LIVE_PREFIX, out))?;
-        let mut progress = Progress { in_flight: vec![None; clients], session: Some(persistent_session), ..Progress::default() };
-        self.publish_for(persistent_session, &mut progress, Duration::from_secs_f64(self.seconds / 5.0))?;
+    pub fn session(
+        mut self,
+        persistent_session: &dyn PersistentSession,
+        clients: usize,
+    ) -> Result<Sample> {
+        self.connect(
+            self.publisher_addr(),
+            clients,
+            clients,
+            |n| format!("w{n:03}"),
+            |_, _| {},
+        )?;
+        self.connect(
+            self.subscriber_addr(),
+            1,
+            1,
+            |_| SESSION_NAME.into(),
+            |_, out| persistent_session.subscribe_prefix(LIVE_PREFIX, out),
+        )?;
+        let mut progress = Progress {
+            in_flight: vec![None; clients],
+            session: Some(persistent_session),
+            ..Progress::default()
+        };
+        self.publish_for(
+            persistent_session,
+            &mut progress,
+            Duration::from_secs_f64(self.seconds / 5.0),
+        )?;
 
         let measurement = Measurement::start(self.deployment)?;
         let before = progress.sent;
-        self.publish_for(persistent_session, &mut progress, Duration::from_secs_f64(self.seconds))?;
+        self.publish_for(
+            persistent_session,
+            &mut progress,
+            Duration::from_secs_f64(self.seconds),
+        )?;
         let messages = progress.sent - before;
         let (wall, sample) = measurement.finish(self.deployment, messages as u64)?;
-        Ok(Sample { value: messages as f64 / wall, ..sample })
+        Ok(Sample {
+            value: messages as f64 / wall,
+            ..sample
+        })
     }
 
     /// Publishes from all clients for `duration`, then waits for the remaining acknowledgments and
     /// deliveries.
-    fn publish_for(&mut self, durable_publish: &dyn DurablePublish, progress: &mut Progress<'_>, duration: Duration) -> Result<()> {
+    fn publish_for(
+        &mut self,
+        durable_publish: &dyn DurablePublish,
+        progress: &mut Progress<'_>,
+        duration: Duration,
+    ) -> Result<()> {
         let protocol = self.protocol;
         let mut payload = [&[0; STAMP_LEN][..], &filler(PAYLOAD_LEN)].concat();
         let mut publish = Vec::new();
         let mut unexpected = String::new();
-        let prefix = if progress.session.is_some() { LIVE_PREFIX } else { DURABLE_PREFIX };
+        let prefix = if progress.session.is_some() {
+            LIVE_PREFIX
+        } else {
+            DURABLE_PREFIX
+        };
         let start = Instant::now();
-        let mut idle: Vec<usize> = (0..progress.in_flight.len()).filter(|n| progress.in_flight[*n].is_none()).collect();
+        let mut idle: Vec<usize> = (0..progress.in_flight.len())
+            .filter(|n| progress.in_flight[*n].is_none())
+            .collect();
         let mut waiting = progress.in_flight.len() - idle.len();
 
         loop {
@@ -108,7 +178,9 @@ impl Bench<'_> {
                 // A server would drop messages if the session fell far behind.
                 let capacity = (2 * progress.in_flight.len()).saturating_sub(progress.backlog());
                 for client in idle.drain(..capacity.min(idle.len())) {
-                    let stamp = payload.first_chunk_mut().expect("payload is shorter than its stamp");
+                    let stamp = payload
+                        .first_chunk_mut()
+                        .expect("payload is shorter than its stamp");
                     write_stamp(stamp, client, progress.sent as u64);
                     let channel = format!("{prefix}{:03}", progress.sent % CHANNELS);
                     publish.clear();
@@ -123,36 +195,47 @@ impl Bench<'_> {
             }
             ensure!(
                 elapsed < duration + TIMEOUT,
-                "timed out with {waiting} of {} messages unacknowledged; last unexpected input: {unexpected:?}",
+                "timed out with {waiting} of {} messages unacknowledged; last unexpected input: \
+                 {unexpected:?}",
                 progress.sent
             );
 
             self.net.wait(Some(Duration::from_millis(50)))?;
-            self.net.read_ready(&mut self.buffer, |client, conn, data| {
-                let mut acks = Vec::new();
-                super::for_each_unit(protocol, conn, data, |_, unit| {
-                    if progress.session.is_some_and(|session| session.acknowledge(unit, &mut acks)) {
-                        progress.delivered += 1;
-                        ensure!(progress.delivered <= progress.sent, "a message was delivered twice");
-                        return Ok(());
+            self.net
+                .read_ready(&mut self.buffer, |client, conn, data| {
+                    let mut acks = Vec::new();
+                    super::for_each_unit(protocol, conn, data, |_, unit| {
+                        if progress
+                            .session
+                            .is_some_and(|session| session.acknowledge(unit, &mut acks))
+                        {
+                            progress.delivered += 1;
+                            ensure!(
+                                progress.delivered <= progress.sent,
+                                "a message was delivered twice"
+                            );
+                            return Ok(());
+                        }
+                        if !durable_publish.is_stored(unit) {
+                            unexpected = String::from_utf8_lossy(unit).trim_end().to_owned();
+                            return Ok(());
+                        }
+                        let Some(sent_at) = progress.in_flight[client].take() else {
+                            anyhow::bail!(
+                                "unexpected acknowledgment: {:?}",
+                                String::from_utf8_lossy(unit)
+                            );
+                        };
+                        progress.micros.push(sent_at.elapsed().as_secs_f64() * 1e6);
+                        idle.push(client);
+                        waiting -= 1;
+                        Ok(())
+                    })?;
+                    if !acks.is_empty() {
+                        conn.send_all(&acks)?;
                     }
-                    if !durable_publish.is_stored(unit) {
-                        unexpected = String::from_utf8_lossy(unit).trim_end().to_owned();
-                        return Ok(());
-                    }
-                    let Some(sent_at) = progress.in_flight[client].take() else {
-                        anyhow::bail!("unexpected acknowledgment: {:?}", String::from_utf8_lossy(unit));
-                    };
-                    progress.micros.push(sent_at.elapsed().as_secs_f64() * 1e6);
-                    idle.push(client);
-                    waiting -= 1;
                     Ok(())
                 })?;
-                if !acks.is_empty() {
-                    conn.send_all(&acks)?;
-                }
-                Ok(())
-            })?;
         }
     }
 }

@@ -4,10 +4,13 @@
 //! coordinated omission. The generator busy-polls to minimize its own contribution.
 
 use super::churn::Arrivals;
-use super::{channel_name, filler, publisher_name, subscriber_name, Bench, Sample, Measurement, TIMEOUT, PAYLOAD_LEN};
-use crate::count::{read_stamp, write_stamp, STAMP_LEN};
+use super::{
+    Bench, Measurement, PAYLOAD_LEN, Sample, TIMEOUT, channel_name, filler, publisher_name,
+    subscriber_name,
+};
+use crate::count::{STAMP_LEN, read_stamp, write_stamp};
 use crate::peers::Protocol;
-use anyhow::{ensure, Context, Result};
+use anyhow::{Context, Result, ensure};
 use std::time::{Duration, Instant};
 
 pub const MESSAGE_INTERVAL: Duration = Duration::from_micros(500);
@@ -24,13 +27,20 @@ impl Bench<'_> {
         let measurement = Measurement::start(self.deployment)?;
         let mut micros = self.send_paced(count, first_seq, None)?;
         let (_, sample) = measurement.finish(self.deployment, count)?;
-        Ok(PERCENTILES.map(|p| Sample { value: percentile(&mut micros, p), ..sample }).to_vec())
+        Ok(PERCENTILES
+            .map(|p| Sample {
+                value: percentile(&mut micros, p),
+                ..sample
+            })
+            .to_vec())
     }
 
     /// Connects a publisher and a subscriber, sends warm-up messages, and returns their number.
     pub fn warm_up(&mut self, protocol: &dyn Protocol) -> Result<u64> {
         self.connect(self.publisher_addr(), 1, 1, publisher_name, |_, _| {})?;
-        self.connect(self.subscriber_addr(), 1, 1, subscriber_name, |_, out| protocol.subscribe(&[channel_name(0)], out))?;
+        self.connect(self.subscriber_addr(), 1, 1, subscriber_name, |_, out| {
+            protocol.subscribe(&[channel_name(0)], out)
+        })?;
         self.wait_linked(false)?;
         let count = (self.seconds * 200.0) as u64;
         self.send_paced(count, 0, None)?;
@@ -39,7 +49,12 @@ impl Bench<'_> {
 
     /// Sends `count` messages on schedule while advancing `arrivals`. Returns each message's
     /// latency in microseconds.
-    pub fn send_paced(&mut self, count: u64, first_seq: u64, mut arrivals: Option<&mut Arrivals>) -> Result<Vec<f64>> {
+    pub fn send_paced(
+        &mut self,
+        count: u64,
+        first_seq: u64,
+        mut arrivals: Option<&mut Arrivals>,
+    ) -> Result<Vec<f64>> {
         let protocol = self.protocol;
         let mut payload = [&[0; STAMP_LEN][..], &filler(PAYLOAD_LEN)].concat();
         let mut micros = Vec::with_capacity(count as usize);
@@ -54,7 +69,9 @@ impl Bench<'_> {
                 arrivals.advance(&mut self.net, self.deployment.first().addr, protocol, now)?;
             }
             if sent < count && now >= due(sent) {
-                let stamp = payload.first_chunk_mut().expect("payload is shorter than its stamp");
+                let stamp = payload
+                    .first_chunk_mut()
+                    .expect("payload is shorter than its stamp");
                 write_stamp(stamp, 0, first_seq + sent);
                 bytes.clear();
                 protocol.publish(&channel_name(0), &payload, &mut bytes);
@@ -65,7 +82,8 @@ impl Bench<'_> {
             let pending = arrivals.as_ref().map_or(0, |a| a.pending());
             ensure!(
                 now < due(count) + TIMEOUT,
-                "timed out with {} of {count} messages received and {pending} clients not subscribed",
+                "timed out with {} of {count} messages received and {pending} clients not \
+                 subscribed",
                 micros.len()
             );
 
@@ -77,10 +95,15 @@ impl Bench<'_> {
                         arrivals.on_unit(index, protocol.is_barrier(unit), now);
                         return Ok(());
                     }
-                    let Some(payload) = protocol.payload(unit) else { return Ok(()) };
+                    let Some(payload) = protocol.payload(unit) else {
+                        return Ok(());
+                    };
                     let stamp = payload.first_chunk().and_then(read_stamp);
                     let (_, seq) = stamp.context("message has no stamp")?;
-                    ensure!(seq == first_seq + micros.len() as u64, "message {seq} is out of sequence");
+                    ensure!(
+                        seq == first_seq + micros.len() as u64,
+                        "message {seq} is out of sequence"
+                    );
                     micros.push((now - due(seq - first_seq)).as_secs_f64() * 1e6);
                     Ok(())
                 })

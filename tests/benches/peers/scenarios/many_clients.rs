@@ -1,9 +1,12 @@
 //! Many idle subscribers on one channel: the time to connect them all, the memory per connection,
 //! and the fan-out time of one message.
 
-use super::{channel_name, filler, publisher_name, subscriber_name, Bench, Sample, Measurement, TIMEOUT, PAYLOAD_LEN};
-use crate::count::{write_stamp, STAMP_LEN};
-use anyhow::{ensure, Result};
+use super::{
+    Bench, Measurement, PAYLOAD_LEN, Sample, TIMEOUT, channel_name, filler, publisher_name,
+    subscriber_name,
+};
+use crate::count::{STAMP_LEN, write_stamp};
+use anyhow::{Result, ensure};
 use std::time::Instant;
 
 /// The number of connection attempts in flight, which simulates a reconnect storm after a restart.
@@ -20,11 +23,24 @@ impl Bench<'_> {
         let idle_rss = self.deployment.first().rss()?;
         let measurement = Measurement::start(self.deployment)?;
         let channels = [channel_name(0)];
-        self.connect(self.subscriber_addr(), clients, CONCURRENT_CONNECTS, subscriber_name, |_, out| protocol.subscribe(&channels, out))?;
+        self.connect(
+            self.subscriber_addr(),
+            clients,
+            CONCURRENT_CONNECTS,
+            subscriber_name,
+            |_, out| protocol.subscribe(&channels, out),
+        )?;
         let (wall, connect) = measurement.finish(self.deployment, clients as u64)?;
-        let connect = Sample { value: wall * 1e3, ..connect };
+        let connect = Sample {
+            value: wall * 1e3,
+            ..connect
+        };
         let growth_kib = self.deployment.first().rss()?.saturating_sub(idle_rss) as f64 / 1024.0;
-        let memory = Sample { value: growth_kib / clients as f64, cpu_us: None, ..connect };
+        let memory = Sample {
+            value: growth_kib / clients as f64,
+            cpu_us: None,
+            ..connect
+        };
 
         let measurement = Measurement::start(self.deployment)?;
         let mut millis = Vec::new();
@@ -33,7 +49,10 @@ impl Bench<'_> {
         }
         let (_, fan_out) = measurement.finish(self.deployment, MESSAGES * clients as u64)?;
         millis.sort_unstable_by(f64::total_cmp);
-        let fan_out = Sample { value: millis[millis.len() / 2], ..fan_out };
+        let fan_out = Sample {
+            value: millis[millis.len() / 2],
+            ..fan_out
+        };
         Ok(vec![connect, memory, fan_out])
     }
 
@@ -41,7 +60,13 @@ impl Bench<'_> {
     fn time_fan_out(&mut self, clients: usize, n: u64) -> Result<f64> {
         let protocol = self.protocol;
         let mut payload = [&[0; STAMP_LEN][..], &filler(PAYLOAD_LEN)].concat();
-        write_stamp(payload.first_chunk_mut().expect("payload is shorter than its stamp"), 0, n);
+        write_stamp(
+            payload
+                .first_chunk_mut()
+                .expect("payload is shorter than its stamp"),
+            0,
+            n,
+        );
         let mut bytes = Vec::new();
         protocol.publish(&channel_name(0), &payload, &mut bytes);
 
@@ -54,7 +79,9 @@ impl Bench<'_> {
             &mut self.buffer,
             |_, conn, data| {
                 super::for_each_unit(protocol, conn, data, |_, unit| {
-                    let Some(received) = protocol.payload(unit) else { return Ok(()) };
+                    let Some(received) = protocol.payload(unit) else {
+                        return Ok(());
+                    };
                     ensure!(received == payload, "payload mismatch");
                     arrived.set(arrived.get() + 1);
                     Ok(())

@@ -2,18 +2,18 @@
 //!
 //! A scenario runs against a fresh server and yields one sample for each of its rows.
 
-mod cluster;
-mod request_reply;
 mod churn;
-mod many_clients;
-mod latency;
-mod posts;
+mod cluster;
 mod durable;
+mod latency;
+mod many_clients;
+mod posts;
+mod request_reply;
 mod throughput;
 
 use crate::net::{Conn, Net, READ_BYTES};
 use crate::peers::{Feature, Protocol};
-use crate::server::{cpu_seconds, Deployment};
+use crate::server::{Deployment, cpu_seconds};
 use anyhow::Result;
 use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
@@ -128,56 +128,131 @@ const fn throughput(
     subscribers: usize,
     payload: usize,
 ) -> Scenario {
-    let config = Throughput { publishers, channels, subscribers, payload, wildcards: 0, is_binary: false };
-    Scenario { key, kind: Kind::Throughput(config), rows, slow: false, needs: Feature::PubSub }
+    let config = Throughput {
+        publishers,
+        channels,
+        subscribers,
+        payload,
+        wildcards: 0,
+        is_binary: false,
+    };
+    Scenario {
+        key,
+        kind: Kind::Throughput(config),
+        rows,
+        slow: false,
+        needs: Feature::PubSub,
+    }
 }
 
 const fn with_wildcards(scenario: Scenario, wildcards: usize) -> Scenario {
     match scenario.kind {
-        Kind::Throughput(config) => Scenario { kind: Kind::Throughput(Throughput { wildcards, ..config }), ..scenario },
+        Kind::Throughput(config) => Scenario {
+            kind: Kind::Throughput(Throughput {
+                wildcards,
+                ..config
+            }),
+            ..scenario
+        },
         _ => scenario,
     }
 }
 
 /// Returns a throughput scenario with binary payloads, one publisher and one channel.
-const fn binary(key: &'static str, rows: &'static [Row], subscribers: usize, payload: usize) -> Scenario {
-    let config = Throughput { publishers: 1, channels: 1, subscribers, payload, wildcards: 0, is_binary: true };
-    Scenario { key, kind: Kind::Throughput(config), rows, slow: false, needs: Feature::Binary }
+const fn binary(
+    key: &'static str,
+    rows: &'static [Row],
+    subscribers: usize,
+    payload: usize,
+) -> Scenario {
+    let config = Throughput {
+        publishers: 1,
+        channels: 1,
+        subscribers,
+        payload,
+        wildcards: 0,
+        is_binary: true,
+    };
+    Scenario {
+        key,
+        kind: Kind::Throughput(config),
+        rows,
+        slow: false,
+        needs: Feature::Binary,
+    }
 }
 
 /// Runs `scenario` on a two-node cluster, with publishers and callers on one server, and
 /// subscribers and services on the other.
 const fn clustered(scenario: Scenario) -> Scenario {
-    Scenario { needs: Feature::Cluster, ..scenario }
+    Scenario {
+        needs: Feature::Cluster,
+        ..scenario
+    }
 }
 
 /// Runs `scenario` with all clients on TLS.
 const fn over_tls(scenario: Scenario) -> Scenario {
-    Scenario { needs: Feature::Tls, ..scenario }
+    Scenario {
+        needs: Feature::Tls,
+        ..scenario
+    }
 }
 
 /// Returns a scenario that publishes with HTTP requests. Without `keep_alive`, each request uses a
 /// new connection.
-const fn posts(key: &'static str, rows: &'static [Row], clients: usize, keep_alive: bool) -> Scenario {
-    let kind = Kind::Posts { clients, keep_alive };
-    over_http(Scenario { key, kind, rows, slow: false, needs: Feature::PubSub })
+const fn posts(
+    key: &'static str,
+    rows: &'static [Row],
+    clients: usize,
+    keep_alive: bool,
+) -> Scenario {
+    let kind = Kind::Posts {
+        clients,
+        keep_alive,
+    };
+    over_http(Scenario {
+        key,
+        kind,
+        rows,
+        slow: false,
+        needs: Feature::PubSub,
+    })
 }
 
 /// Runs `scenario` over HTTP.
 const fn over_http(scenario: Scenario) -> Scenario {
-    Scenario { needs: Feature::Http, ..scenario }
+    Scenario {
+        needs: Feature::Http,
+        ..scenario
+    }
 }
 
 const fn durable(key: &'static str, clients: usize, rows: &'static [Row]) -> Scenario {
-    Scenario { key, kind: Kind::Durable { clients }, rows, slow: false, needs: Feature::Durable }
+    Scenario {
+        key,
+        kind: Kind::Durable { clients },
+        rows,
+        slow: false,
+        needs: Feature::Durable,
+    }
 }
 
 const fn session(key: &'static str, clients: usize, rows: &'static [Row]) -> Scenario {
-    Scenario { key, kind: Kind::Session { clients }, rows, slow: false, needs: Feature::Sessions }
+    Scenario {
+        key,
+        kind: Kind::Session { clients },
+        rows,
+        slow: false,
+        needs: Feature::Sessions,
+    }
 }
 
 const fn slow(scenario: Scenario) -> Scenario {
-    Scenario { slow: true, ..scenario }
+    Scenario {
+        slow: true,
+        ..scenario
+    }
 }
 
 macro_rules! rows {
@@ -188,12 +263,54 @@ macro_rules! rows {
 
 /// All scenarios, in report order.
 pub const SCENARIOS: &[Scenario] = &[
-    throughput("fan-10", rows!["fan-10" "fan-out 1 → 10" Rate "delivery"], 1, 1, 10, PAYLOAD_LEN),
-    throughput("fan-100", rows!["fan-100" "fan-out 1 → 100" Rate "delivery"], 1, 1, 100, PAYLOAD_LEN),
-    throughput("fan-1000", rows!["fan-1000" "fan-out 1 → 1,000" Rate "delivery"], 1, 1, 1000, PAYLOAD_LEN),
-    throughput("one", rows!["one" "1 → 1" Rate "message"], 1, 1, 1, PAYLOAD_LEN),
-    throughput("many", rows!["many" "10 publishers → 100 channels" Rate "message"], 10, 100, 100, PAYLOAD_LEN),
-    throughput("nobody", rows!["nobody" "publish to nobody" Rate "message"], 1, 1, 0, PAYLOAD_LEN),
+    throughput(
+        "fan-10",
+        rows!["fan-10" "fan-out 1 → 10" Rate "delivery"],
+        1,
+        1,
+        10,
+        PAYLOAD_LEN,
+    ),
+    throughput(
+        "fan-100",
+        rows!["fan-100" "fan-out 1 → 100" Rate "delivery"],
+        1,
+        1,
+        100,
+        PAYLOAD_LEN,
+    ),
+    throughput(
+        "fan-1000",
+        rows!["fan-1000" "fan-out 1 → 1,000" Rate "delivery"],
+        1,
+        1,
+        1000,
+        PAYLOAD_LEN,
+    ),
+    throughput(
+        "one",
+        rows!["one" "1 → 1" Rate "message"],
+        1,
+        1,
+        1,
+        PAYLOAD_LEN,
+    ),
+    throughput(
+        "many",
+        rows!["many" "10 publishers → 100 channels" Rate "message"],
+        10,
+        100,
+        100,
+        PAYLOAD_LEN,
+    ),
+    throughput(
+        "nobody",
+        rows!["nobody" "publish to nobody" Rate "message"],
+        1,
+        1,
+        0,
+        PAYLOAD_LEN,
+    ),
     Scenario {
         key: "request",
         kind: Kind::RequestReply { in_flight: 100 },
@@ -201,11 +318,46 @@ pub const SCENARIOS: &[Scenario] = &[
         slow: false,
         needs: Feature::PubSub,
     },
-    throughput("one-16", rows!["one-16" "1 → 1, 16 B" Rate "message"], 1, 1, 1, 16),
-    throughput("one-4k", rows!["one-4k" "1 → 1, 4 KiB" Rate "message"], 1, 1, 1, 4 << 10),
-    throughput("one-64k", rows!["one-64k" "1 → 1, 64 KiB" Rate "message"], 1, 1, 1, 64 << 10),
-    throughput("fan-100-16", rows!["fan-100-16" "fan-out 1 → 100, 16 B" Rate "delivery"], 1, 1, 100, 16),
-    throughput("fan-100-4k", rows!["fan-100-4k" "fan-out 1 → 100, 4 KiB" Rate "delivery"], 1, 1, 100, 4 << 10),
+    throughput(
+        "one-16",
+        rows!["one-16" "1 → 1, 16 B" Rate "message"],
+        1,
+        1,
+        1,
+        16,
+    ),
+    throughput(
+        "one-4k",
+        rows!["one-4k" "1 → 1, 4 KiB" Rate "message"],
+        1,
+        1,
+        1,
+        4 << 10,
+    ),
+    throughput(
+        "one-64k",
+        rows!["one-64k" "1 → 1, 64 KiB" Rate "message"],
+        1,
+        1,
+        1,
+        64 << 10,
+    ),
+    throughput(
+        "fan-100-16",
+        rows!["fan-100-16" "fan-out 1 → 100, 16 B" Rate "delivery"],
+        1,
+        1,
+        100,
+        16,
+    ),
+    throughput(
+        "fan-100-4k",
+        rows!["fan-100-4k" "fan-out 1 → 100, 4 KiB" Rate "delivery"],
+        1,
+        1,
+        100,
+        4 << 10,
+    ),
     throughput(
         "fan-100-64k",
         rows!["fan-100-64k" "fan-out 1 → 100, 64 KiB" Rate "delivery"],
@@ -214,9 +366,24 @@ pub const SCENARIOS: &[Scenario] = &[
         100,
         64 << 10,
     ),
-    binary("binary-one", rows!["binary-one" "1 → 1, binary" Rate "message"], 1, PAYLOAD_LEN),
-    binary("binary-4k", rows!["binary-4k" "1 → 1, 4 KiB, binary" Rate "message"], 1, 4 << 10),
-    binary("binary-256k", rows!["binary-256k" "1 → 1, 256 KiB, binary" Rate "message"], 1, 256 << 10),
+    binary(
+        "binary-one",
+        rows!["binary-one" "1 → 1, binary" Rate "message"],
+        1,
+        PAYLOAD_LEN,
+    ),
+    binary(
+        "binary-4k",
+        rows!["binary-4k" "1 → 1, 4 KiB, binary" Rate "message"],
+        1,
+        4 << 10,
+    ),
+    binary(
+        "binary-256k",
+        rows!["binary-256k" "1 → 1, 256 KiB, binary" Rate "message"],
+        1,
+        256 << 10,
+    ),
     binary(
         "binary-fan-100",
         rows!["binary-fan-100" "fan-out 1 → 100, 4 KiB, binary" Rate "delivery"],
@@ -256,9 +423,30 @@ pub const SCENARIOS: &[Scenario] = &[
         slow: false,
         needs: Feature::PubSub,
     },
-    clustered(throughput("cross-1", rows!["cross-1" "1 → 1 across two servers" Rate "message"], 1, 1, 1, PAYLOAD_LEN)),
-    clustered(throughput("cross-10", rows!["cross-10" "1 → 10 across" Rate "message"], 1, 1, 10, PAYLOAD_LEN)),
-    clustered(throughput("cross-100", rows!["cross-100" "1 → 100 across" Rate "message"], 1, 1, 100, PAYLOAD_LEN)),
+    clustered(throughput(
+        "cross-1",
+        rows!["cross-1" "1 → 1 across two servers" Rate "message"],
+        1,
+        1,
+        1,
+        PAYLOAD_LEN,
+    )),
+    clustered(throughput(
+        "cross-10",
+        rows!["cross-10" "1 → 10 across" Rate "message"],
+        1,
+        1,
+        10,
+        PAYLOAD_LEN,
+    )),
+    clustered(throughput(
+        "cross-100",
+        rows!["cross-100" "1 → 100 across" Rate "message"],
+        1,
+        1,
+        100,
+        PAYLOAD_LEN,
+    )),
     clustered(throughput(
         "cross-many",
         rows!["cross-many" "10 publishers → 100 channels across" Rate "message"],
@@ -301,7 +489,14 @@ pub const SCENARIOS: &[Scenario] = &[
         100,
         PAYLOAD_LEN,
     )),
-    over_tls(throughput("tls-one", rows!["tls-one" "1 → 1 over TLS" Rate "message"], 1, 1, 1, PAYLOAD_LEN)),
+    over_tls(throughput(
+        "tls-one",
+        rows!["tls-one" "1 → 1 over TLS" Rate "message"],
+        1,
+        1,
+        1,
+        PAYLOAD_LEN,
+    )),
     over_tls(throughput(
         "tls-nobody",
         rows!["tls-nobody" "publish to nobody over TLS" Rate "message"],
@@ -317,7 +512,14 @@ pub const SCENARIOS: &[Scenario] = &[
         slow: false,
         needs: Feature::PubSub,
     }),
-    over_http(throughput("http-one", rows!["http-one" "1 → 1 stream" Rate "message"], 1, 1, 1, PAYLOAD_LEN)),
+    over_http(throughput(
+        "http-one",
+        rows!["http-one" "1 → 1 stream" Rate "message"],
+        1,
+        1,
+        1,
+        PAYLOAD_LEN,
+    )),
     over_http(throughput(
         "http-fan-100",
         rows!["http-fan-100" "1 → 100 streams" Rate "delivery"],
@@ -337,23 +539,54 @@ pub const SCENARIOS: &[Scenario] = &[
         slow: false,
         needs: Feature::PubSub,
     }),
-    posts("http-kept", rows!["http-kept" "POST, 1 client on 1 connection" Rate "message"], 1, true),
+    posts(
+        "http-kept",
+        rows!["http-kept" "POST, 1 client on 1 connection" Rate "message"],
+        1,
+        true,
+    ),
     posts(
         "http-kept-64",
         rows!["http-kept-64" "POST, 64 clients on 64 connections" Rate "message"],
         64,
         true,
     ),
-    posts("http-new", rows!["http-new" "POST, 1 client, each on a new connection" Rate "message"], 1, false),
+    posts(
+        "http-new",
+        rows!["http-new" "POST, 1 client, each on a new connection" Rate "message"],
+        1,
+        false,
+    ),
     posts(
         "http-new-64",
         rows!["http-new-64" "POST, 64 clients, each on a new connection" Rate "message"],
         64,
         false,
     ),
-    slow(throughput("fan-10000", rows!["fan-10000" "fan-out 1 → 10,000" Rate "delivery"], 1, 1, 10_000, PAYLOAD_LEN)),
-    throughput("chan-10", rows!["chan-10" "1 → 10 channels" Rate "message"], 1, 10, 10, PAYLOAD_LEN),
-    throughput("chan-1e3", rows!["chan-1e3" "1 → 1,000 channels" Rate "message"], 1, 1_000, 10, PAYLOAD_LEN),
+    slow(throughput(
+        "fan-10000",
+        rows!["fan-10000" "fan-out 1 → 10,000" Rate "delivery"],
+        1,
+        1,
+        10_000,
+        PAYLOAD_LEN,
+    )),
+    throughput(
+        "chan-10",
+        rows!["chan-10" "1 → 10 channels" Rate "message"],
+        1,
+        10,
+        10,
+        PAYLOAD_LEN,
+    ),
+    throughput(
+        "chan-1e3",
+        rows!["chan-1e3" "1 → 1,000 channels" Rate "message"],
+        1,
+        1_000,
+        10,
+        PAYLOAD_LEN,
+    ),
     slow(with_wildcards(
         throughput(
             "chan-wild",
@@ -381,7 +614,14 @@ pub const SCENARIOS: &[Scenario] = &[
         0,
         PAYLOAD_LEN,
     ),
-    throughput("chan-1e5", rows!["chan-1e5" "1 → 100,000 channels" Rate "message"], 1, 100_000, 100, PAYLOAD_LEN),
+    throughput(
+        "chan-1e5",
+        rows!["chan-1e5" "1 → 100,000 channels" Rate "message"],
+        1,
+        100_000,
+        100,
+        PAYLOAD_LEN,
+    ),
     slow(throughput(
         "chan-1e6",
         rows!["chan-1e6" "1 → 1,000,000 channels" Rate "message"],
@@ -417,8 +657,16 @@ pub const SCENARIOS: &[Scenario] = &[
             "stored-1024-p99" "stored, 1,024 clients wait, p99" Micros "message"
         ],
     ),
-    session("qos1-1", 1, rows!["qos1-1" "QoS 1, 1 client → 1 persistent session" Rate "message"]),
-    session("qos1-64", 64, rows!["qos1-64" "QoS 1, 64 clients → 1 persistent session" Rate "message"]),
+    session(
+        "qos1-1",
+        1,
+        rows!["qos1-1" "QoS 1, 1 client → 1 persistent session" Rate "message"],
+    ),
+    session(
+        "qos1-64",
+        64,
+        rows!["qos1-64" "QoS 1, 64 clients → 1 persistent session" Rate "message"],
+    ),
 ];
 
 /// The time without progress after which a run fails. Also the limit for setting up a group of
@@ -438,27 +686,44 @@ impl Scenario {
     /// Returns an upper bound on the files that the generator or the server has open.
     pub fn max_open_files(&self, seconds: f64) -> u64 {
         let connections = match self.kind {
-            Kind::Throughput(config) => config.publishers + config.subscribers + config.wildcards / MAX_SUBSCRIPTIONS,
+            Kind::Throughput(config) => {
+                config.publishers + config.subscribers + config.wildcards / MAX_SUBSCRIPTIONS
+            }
             Kind::ManyClients { clients }
             | Kind::Durable { clients }
             | Kind::Session { clients }
             | Kind::Posts { clients, .. } => clients + 2,
             Kind::RequestReply { .. } | Kind::Latency => 2,
             // The generator does not release the descriptors of closed connections.
-            Kind::Churn { per_second } => (per_second as f64 * CHURN_DURATION_FACTOR * seconds) as usize + 2,
+            Kind::Churn { per_second } => {
+                (per_second as f64 * CHURN_DURATION_FACTOR * seconds) as usize + 2
+            }
         };
         connections as u64 + 100
     }
 
     /// Runs the scenario and returns one sample per row, or `None` if the protocol does not support
     /// it.
-    pub fn run(&self, deployment: &Deployment, protocol: &dyn Protocol, seconds: f64) -> Result<Option<Vec<Sample>>> {
+    pub fn run(
+        &self,
+        deployment: &Deployment,
+        protocol: &dyn Protocol,
+        seconds: f64,
+    ) -> Result<Option<Vec<Sample>>> {
         let net = Net::new(deployment.tls.clone())?;
-        let bench = Bench { deployment, protocol, seconds, net, buffer: vec![0; READ_BYTES] };
+        let bench = Bench {
+            deployment,
+            protocol,
+            seconds,
+            net,
+            buffer: vec![0; READ_BYTES],
+        };
         match self.kind {
             Kind::Throughput(config) => bench.throughput(&config).map(|sample| Some(vec![sample])),
             Kind::RequestReply { in_flight } => match protocol.request_reply() {
-                Some(request_reply) => bench.request_reply(request_reply, in_flight).map(|sample| Some(vec![sample])),
+                Some(request_reply) => bench
+                    .request_reply(request_reply, in_flight)
+                    .map(|sample| Some(vec![sample])),
                 None => Ok(None),
             },
             Kind::Latency => bench.latency().map(Some),
@@ -469,12 +734,17 @@ impl Scenario {
                 None => Ok(None),
             },
             Kind::Session { clients } => match protocol.persistent_session() {
-                Some(persistent_session) => bench.session(persistent_session, clients).map(|sample| Some(vec![sample])),
+                Some(persistent_session) => bench
+                    .session(persistent_session, clients)
+                    .map(|sample| Some(vec![sample])),
                 None => Ok(None),
             },
-            Kind::Posts { clients, keep_alive } if protocol.acks_publish() => {
-                bench.posts(clients, keep_alive).map(|sample| Some(vec![sample]))
-            }
+            Kind::Posts {
+                clients,
+                keep_alive,
+            } if protocol.acks_publish() => bench
+                .posts(clients, keep_alive)
+                .map(|sample| Some(vec![sample])),
             Kind::Posts { .. } => Ok(None),
         }
     }
@@ -526,13 +796,17 @@ impl Bench<'_> {
             |index, conn, data| {
                 for_each_unit(protocol, conn, data, |conn, unit| {
                     ready.set(ready.get() + usize::from(protocol.is_barrier(unit)));
-                    let setup = index.checked_sub(first).and_then(|n| deferred_setup.borrow_mut().get_mut(n)?.take());
+                    let setup = index
+                        .checked_sub(first)
+                        .and_then(|n| deferred_setup.borrow_mut().get_mut(n)?.take());
                     Ok(conn.send_all(&setup.unwrap_or_default())?)
                 })
             },
             |net| {
                 // Dial in small batches, so that responses are read in between.
-                let limit = count.min(ready.get() + concurrency).min(dialed + CONNECT_CONCURRENCY);
+                let limit = count
+                    .min(ready.get() + concurrency)
+                    .min(dialed + CONNECT_CONCURRENCY);
                 while dialed < limit {
                     let index = net.dial(addr)?;
                     let (mut handshake, mut setup) = (Vec::new(), Vec::new());
@@ -540,8 +814,14 @@ impl Bench<'_> {
                     protocol.hello(&name(dialed), &mut setup);
                     encode_setup(dialed, &mut setup);
                     protocol.barrier(&mut setup);
-                    net.conns[index].send_all(if handshake.is_empty() { &setup } else { &handshake })?;
-                    deferred_setup.borrow_mut().push((!handshake.is_empty()).then_some(setup));
+                    net.conns[index].send_all(if handshake.is_empty() {
+                        &setup
+                    } else {
+                        &handshake
+                    })?;
+                    deferred_setup
+                        .borrow_mut()
+                        .push((!handshake.is_empty()).then_some(setup));
                     dialed += 1;
                 }
                 Ok(ready.get() == count)
@@ -552,7 +832,10 @@ impl Bench<'_> {
 
 /// Returns the bytes that follow the stamp in a payload of `payload` bytes.
 fn filler(payload: usize) -> Vec<u8> {
-    (b'a'..=b'z').cycle().take(payload - crate::count::STAMP_LEN).collect()
+    (b'a'..=b'z')
+        .cycle()
+        .take(payload - crate::count::STAMP_LEN)
+        .collect()
 }
 
 fn channel_name(number: usize) -> String {
@@ -577,7 +860,11 @@ struct Measurement {
 
 impl Measurement {
     fn start(deployment: &Deployment) -> Result<Measurement> {
-        Ok(Measurement { server_cpu: deployment.cpu()?, load_cpu: cpu_seconds("self")?, started: Instant::now() })
+        Ok(Measurement {
+            server_cpu: deployment.cpu()?,
+            load_cpu: cpu_seconds("self")?,
+            started: Instant::now(),
+        })
     }
 
     /// Returns the elapsed seconds, and a sample whose `value` the caller must set.
@@ -587,10 +874,18 @@ impl Measurement {
         let sides = [now[0] - self.server_cpu[0], now[1] - self.server_cpu[1]];
         let server = sides[0] + sides[1];
         let cpu_us = Some(server * 1e6 / operations as f64);
-        let sides_us = deployment.is_pair().then(|| sides.map(|side| side * 1e6 / operations as f64));
+        let sides_us = deployment
+            .is_pair()
+            .then(|| sides.map(|side| side * 1e6 / operations as f64));
         Ok((
             wall,
-            Sample { value: 0.0, cpu_us, sides_us, load_busy: load / wall, server_busy: server / wall },
+            Sample {
+                value: 0.0,
+                cpu_us,
+                sides_us,
+                load_busy: load / wall,
+                server_busy: server / wall,
+            },
         ))
     }
 }

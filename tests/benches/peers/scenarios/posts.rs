@@ -1,19 +1,36 @@
 //! Closed-loop HTTP publishing: each client waits for a response before its next request, with or
 //! without keep-alive.
 
-use super::{channel_name, filler, publisher_name, Bench, Sample, Measurement, TIMEOUT, PAYLOAD_LEN, CONNECT_CONCURRENCY};
-use crate::count::{write_stamp, STAMP_LEN};
-use anyhow::{ensure, Result};
+use super::{
+    Bench, CONNECT_CONCURRENCY, Measurement, PAYLOAD_LEN, Sample, TIMEOUT, channel_name, filler,
+    publisher_name,
+};
+use crate::count::{STAMP_LEN, write_stamp};
+use anyhow::{Result, ensure};
 use std::time::{Duration, Instant};
 
 impl Bench<'_> {
     pub fn posts(mut self, clients: usize, keep_alive: bool) -> Result<Sample> {
-        self.connect(self.publisher_addr(), clients, CONNECT_CONCURRENCY, publisher_name, |_, _| {})?;
-        self.post_for(clients, keep_alive, Duration::from_secs_f64(self.seconds / 5.0))?;
+        self.connect(
+            self.publisher_addr(),
+            clients,
+            CONNECT_CONCURRENCY,
+            publisher_name,
+            |_, _| {},
+        )?;
+        self.post_for(
+            clients,
+            keep_alive,
+            Duration::from_secs_f64(self.seconds / 5.0),
+        )?;
         let measurement = Measurement::start(self.deployment)?;
-        let completed = self.post_for(clients, keep_alive, Duration::from_secs_f64(self.seconds))?;
+        let completed =
+            self.post_for(clients, keep_alive, Duration::from_secs_f64(self.seconds))?;
         let (wall, sample) = measurement.finish(self.deployment, completed)?;
-        Ok(Sample { value: completed as f64 / wall, ..sample })
+        Ok(Sample {
+            value: completed as f64 / wall,
+            ..sample
+        })
     }
 
     /// Publishes for `duration`, waits for the remaining responses, and returns the number of
@@ -31,7 +48,9 @@ impl Bench<'_> {
             if start.elapsed() < duration {
                 for client in idle.drain(..) {
                     write_stamp(
-                        payload.first_chunk_mut().expect("payload is shorter than its stamp"),
+                        payload
+                            .first_chunk_mut()
+                            .expect("payload is shorter than its stamp"),
                         client,
                         sent,
                     );
@@ -52,15 +71,16 @@ impl Bench<'_> {
             );
 
             self.net.wait(Some(Duration::from_millis(50)))?;
-            self.net.read_ready(&mut self.buffer, |client, conn, data| {
-                super::for_each_unit(protocol, conn, data, |_, unit| {
-                    let text = String::from_utf8_lossy(unit);
-                    ensure!(text.starts_with("HTTP/1.1 20"), "publish failed: {text:?}");
-                    completed += 1;
-                    idle.push(client);
-                    Ok(())
-                })
-            })?;
+            self.net
+                .read_ready(&mut self.buffer, |client, conn, data| {
+                    super::for_each_unit(protocol, conn, data, |_, unit| {
+                        let text = String::from_utf8_lossy(unit);
+                        ensure!(text.starts_with("HTTP/1.1 20"), "publish failed: {text:?}");
+                        completed += 1;
+                        idle.push(client);
+                        Ok(())
+                    })
+                })?;
         }
     }
 }

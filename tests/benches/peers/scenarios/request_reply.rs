@@ -3,28 +3,53 @@
 //!
 //! The generator acts as both, and verifies every response.
 
-use super::{filler, publisher_name, Bench, Sample, Measurement, TIMEOUT, PAYLOAD_LEN};
-use crate::count::{read_stamp, write_stamp, STAMP_LEN};
+use super::{Bench, Measurement, PAYLOAD_LEN, Sample, TIMEOUT, filler, publisher_name};
+use crate::count::{STAMP_LEN, read_stamp, write_stamp};
 use crate::peers::RequestReply;
-use anyhow::{ensure, Context, Result};
+use anyhow::{Context, Result, ensure};
 use std::time::{Duration, Instant};
 
 const PROVIDER: usize = 0;
 const CALLER: usize = 1;
 
 impl Bench<'_> {
-    pub fn request_reply(mut self, request_reply: &dyn RequestReply, in_flight: u64) -> Result<Sample> {
-        self.connect(self.subscriber_addr(), 1, 1, publisher_name, |_, out| request_reply.serve(out))?;
-        self.connect(self.publisher_addr(), 1, 1, |_| publisher_name(1), |_, out| request_reply.prepare(out))?;
+    pub fn request_reply(
+        mut self,
+        request_reply: &dyn RequestReply,
+        in_flight: u64,
+    ) -> Result<Sample> {
+        self.connect(self.subscriber_addr(), 1, 1, publisher_name, |_, out| {
+            request_reply.serve(out)
+        })?;
+        self.connect(
+            self.publisher_addr(),
+            1,
+            1,
+            |_| publisher_name(1),
+            |_, out| request_reply.prepare(out),
+        )?;
         self.wait_linked(true)?;
 
         let mut counts = (0, 0);
-        self.send_requests(request_reply, in_flight, &mut counts, Duration::from_secs_f64(self.seconds / 5.0))?;
+        self.send_requests(
+            request_reply,
+            in_flight,
+            &mut counts,
+            Duration::from_secs_f64(self.seconds / 5.0),
+        )?;
         let before = counts.1;
         let measurement = Measurement::start(self.deployment)?;
-        self.send_requests(request_reply, in_flight, &mut counts, Duration::from_secs_f64(self.seconds))?;
+        self.send_requests(
+            request_reply,
+            in_flight,
+            &mut counts,
+            Duration::from_secs_f64(self.seconds),
+        )?;
         let (wall, sample) = measurement.finish(self.deployment, counts.1 - before)?;
-        Ok(Sample { value: (counts.1 - before) as f64 / wall, ..sample })
+        Ok(Sample {
+            value: (counts.1 - before) as f64 / wall,
+            ..sample
+        })
     }
 
     /// Sends requests for `duration`, then waits for the remaining responses. Updates the `sent`
@@ -48,7 +73,9 @@ impl Bench<'_> {
             if elapsed < duration {
                 requests.clear();
                 while *sent - *received < in_flight {
-                    let stamp = payload.first_chunk_mut().expect("payload is shorter than its stamp");
+                    let stamp = payload
+                        .first_chunk_mut()
+                        .expect("payload is shorter than its stamp");
                     write_stamp(stamp, 0, *sent);
                     request_reply.request(*sent, &payload, &mut requests);
                     *sent += 1;
@@ -59,7 +86,8 @@ impl Bench<'_> {
             }
             ensure!(
                 elapsed < duration + TIMEOUT,
-                "timed out with {received} of {sent} responses; last unexpected input: {unexpected:?}"
+                "timed out with {received} of {sent} responses; last unexpected input: \
+                 {unexpected:?}"
             );
 
             self.net.wait(Some(Duration::from_millis(50)))?;

@@ -4,11 +4,12 @@
 //! verified.
 
 use super::{
-    channel_name, filler, publisher_name, subscriber_name, Bench, Sample, Measurement, Throughput, TIMEOUT, CONNECT_CONCURRENCY, MAX_SUBSCRIPTIONS,
+    Bench, CONNECT_CONCURRENCY, MAX_SUBSCRIPTIONS, Measurement, Sample, TIMEOUT, Throughput,
+    channel_name, filler, publisher_name, subscriber_name,
 };
 use crate::count::{Counter, STAMP_LEN};
 use crate::script::Script;
-use anyhow::{ensure, Result};
+use anyhow::{Result, ensure};
 use std::time::{Duration, Instant};
 
 /// Bytes in flight per publisher, equal to two 64 KiB server reads.
@@ -66,7 +67,10 @@ impl Throughput {
             return (k, 0);
         }
         let per_subscriber = self.channels_per_subscriber();
-        let (group, rest) = (k / (GROUP_SIZE * per_subscriber), k % (GROUP_SIZE * per_subscriber));
+        let (group, rest) = (
+            k / (GROUP_SIZE * per_subscriber),
+            k % (GROUP_SIZE * per_subscriber),
+        );
         let subscriber = group * GROUP_SIZE + rest % GROUP_SIZE;
         (subscriber * per_subscriber + rest / GROUP_SIZE, subscriber)
     }
@@ -78,7 +82,12 @@ impl Bench<'_> {
         // Warm up for at least one lap, so that the server has created every channel.
         let lap = state.scripts[0].lap_len() as u64;
         let warm_up = Duration::from_secs_f64(self.seconds / 5.0);
-        self.pump(config, &mut state, warm_up, if config.channels > 1 { lap } else { 0 })?;
+        self.pump(
+            config,
+            &mut state,
+            warm_up,
+            if config.channels > 1 { lap } else { 0 },
+        )?;
 
         let before = (state.received, state.issued());
         let measurement = Measurement::start(self.deployment)?;
@@ -88,24 +97,56 @@ impl Bench<'_> {
             _ => state.received - before.0,
         };
         // In a cluster, CPU time is reported per message instead of per delivery.
-        let (wall, sample) =
-            measurement.finish(self.deployment, if self.deployment.is_pair() { state.issued() - before.1 } else { operations })?;
+        let (wall, sample) = measurement.finish(
+            self.deployment,
+            if self.deployment.is_pair() {
+                state.issued() - before.1
+            } else {
+                operations
+            },
+        )?;
         state.verify_counts(config)?;
-        Ok(Sample { value: operations as f64 / wall, ..sample })
+        Ok(Sample {
+            value: operations as f64 / wall,
+            ..sample
+        })
     }
 
     fn set_up(&mut self, config: &Throughput) -> Result<State> {
         let protocol = self.protocol;
-        self.connect(self.publisher_addr(), config.publishers, CONNECT_CONCURRENCY, publisher_name, |_, _| {})?;
+        self.connect(
+            self.publisher_addr(),
+            config.publishers,
+            CONNECT_CONCURRENCY,
+            publisher_name,
+            |_, _| {},
+        )?;
         let per_subscriber = config.channels_per_subscriber();
         let is_single_channel = config.channels == 1;
-        self.connect(self.subscriber_addr(), config.subscribers, CONNECT_CONCURRENCY, subscriber_name, |n, out| {
-            let channels = if is_single_channel { 0..1 } else { n * per_subscriber..(n + 1) * per_subscriber };
-            protocol.subscribe(&channels.map(channel_name).collect::<Vec<_>>(), out);
-        })?;
-        self.connect(self.subscriber_addr(), config.wildcards / MAX_SUBSCRIPTIONS, CONNECT_CONCURRENCY, subscriber_name, |n, out| {
-            protocol.subscribe_wildcards(n * MAX_SUBSCRIPTIONS..(n + 1) * MAX_SUBSCRIPTIONS, out);
-        })?;
+        self.connect(
+            self.subscriber_addr(),
+            config.subscribers,
+            CONNECT_CONCURRENCY,
+            subscriber_name,
+            |n, out| {
+                let channels = if is_single_channel {
+                    0..1
+                } else {
+                    n * per_subscriber..(n + 1) * per_subscriber
+                };
+                protocol.subscribe(&channels.map(channel_name).collect::<Vec<_>>(), out);
+            },
+        )?;
+        self.connect(
+            self.subscriber_addr(),
+            config.wildcards / MAX_SUBSCRIPTIONS,
+            CONNECT_CONCURRENCY,
+            subscriber_name,
+            |n, out| {
+                protocol
+                    .subscribe_wildcards(n * MAX_SUBSCRIPTIONS..(n + 1) * MAX_SUBSCRIPTIONS, out);
+            },
+        )?;
         self.wait_linked(false)?;
 
         let mut filler = filler(config.payload);
@@ -114,13 +155,25 @@ impl Bench<'_> {
                 *byte |= 0x80;
             }
         }
-        let script =
-            |n| Script::new(protocol, n, &filler, (0..config.channels).map(|k| channel_name(config.target(k).0)));
+        let script = |n| {
+            Script::new(
+                protocol,
+                n,
+                &filler,
+                (0..config.channels).map(|k| channel_name(config.target(k).0)),
+            )
+        };
         let framing = protocol.framing(&channel_name(0), config.payload);
         let counter = |_| Counter::new(framing, config.publishers);
-        let fan_out = if is_single_channel || config.subscribers == 0 { config.subscribers as u64 } else { 1 };
+        let fan_out = if is_single_channel || config.subscribers == 0 {
+            config.subscribers as u64
+        } else {
+            1
+        };
         let window = (WINDOW / (config.payload + OVERHEAD)).max(MIN_MESSAGES) * config.publishers;
-        let max_in_flight = (window as u64 * fan_out).min(MAX_DELIVERIES.min(MAX_BYTES / config.payload) as u64).max(fan_out);
+        let max_in_flight = (window as u64 * fan_out)
+            .min(MAX_DELIVERIES.min(MAX_BYTES / config.payload) as u64)
+            .max(fan_out);
         Ok(State {
             scripts: (0..config.publishers).map(script).collect(),
             counters: (0..config.subscribers).map(counter).collect(),
@@ -136,7 +189,13 @@ impl Bench<'_> {
 
     /// Publishes for `duration` and at least `min_messages` messages, then waits for all
     /// deliveries.
-    fn pump(&mut self, config: &Throughput, state: &mut State, duration: Duration, min_messages: u64) -> Result<()> {
+    fn pump(
+        &mut self,
+        config: &Throughput,
+        state: &mut State,
+        duration: Duration,
+        min_messages: u64,
+    ) -> Result<()> {
         let protocol = self.protocol;
         let start = Instant::now();
         let min_issued = state.issued() + min_messages;
@@ -146,7 +205,8 @@ impl Bench<'_> {
 
         loop {
             let elapsed = start.elapsed();
-            let is_publishing = elapsed < duration || (state.issued() < min_issued && elapsed < duration + MAX_EXTRA_WARM_UP);
+            let is_publishing = elapsed < duration
+                || (state.issued() < min_issued && elapsed < duration + MAX_EXTRA_WARM_UP);
             let can_send_more = state.publish(&mut self.net, is_publishing)?;
             if !is_publishing && state.scripts.iter().all(Script::is_sent) {
                 // Without subscribers, only a barrier shows that the server has finished.
@@ -171,33 +231,46 @@ impl Bench<'_> {
             }
             ensure!(
                 progress.0.elapsed() < TIMEOUT,
-                "received {} of {} deliveries, then no progress for {} s; last unexpected input: {:?}",
+                "received {} of {} deliveries, then no progress for {} s; last unexpected input: \
+                 {:?}",
                 state.received,
                 state.issued() * state.fan_out,
                 TIMEOUT.as_secs(),
                 state.unexpected
             );
 
-            self.net.wait(Some(if can_send_more { Duration::ZERO } else { Duration::from_millis(50) }))?;
-            self.net.read_ready(&mut self.buffer, |index, conn, data| match index.checked_sub(config.publishers) {
-                Some(subscriber) => {
-                    // Wildcard subscribers receive only an occasional PING.
-                    let Some(counter) = state.counters.get_mut(subscriber) else { return Ok(()) };
-                    let completed =
-                        counter.feed(data, |u| protocol.unit_len(u), |u| protocol.payload(u), &state.filler)?;
-                    state.received += completed;
-                    Ok(())
-                }
-                None => super::for_each_unit(protocol, conn, data, |_, unit| {
-                    if protocol.is_barrier(unit) {
-                        state.barriers += 1;
-                    } else if protocol.acks_publish() {
-                        state.acks += 1;
-                    } else {
-                        state.unexpected = String::from_utf8_lossy(unit).trim_end().to_owned();
+            self.net.wait(Some(if can_send_more {
+                Duration::ZERO
+            } else {
+                Duration::from_millis(50)
+            }))?;
+            self.net.read_ready(&mut self.buffer, |index, conn, data| {
+                match index.checked_sub(config.publishers) {
+                    Some(subscriber) => {
+                        // Wildcard subscribers receive only an occasional PING.
+                        let Some(counter) = state.counters.get_mut(subscriber) else {
+                            return Ok(());
+                        };
+                        let completed = counter.feed(
+                            data,
+                            |u| protocol.unit_len(u),
+                            |u| protocol.payload(u),
+                            &state.filler,
+                        )?;
+                        state.received += completed;
+                        Ok(())
                     }
-                    Ok(())
-                }),
+                    None => super::for_each_unit(protocol, conn, data, |_, unit| {
+                        if protocol.is_barrier(unit) {
+                            state.barriers += 1;
+                        } else if protocol.acks_publish() {
+                            state.acks += 1;
+                        } else {
+                            state.unexpected = String::from_utf8_lossy(unit).trim_end().to_owned();
+                        }
+                        Ok(())
+                    }),
+                }
             })?;
         }
     }
@@ -255,7 +328,10 @@ impl State {
                 "subscriber {n} received {} of {expected} messages",
                 counter.count
             );
-            ensure!(counter.samples > 0 || *expected < 100, "no message of subscriber {n} could be sampled");
+            ensure!(
+                counter.samples > 0 || *expected < 100,
+                "no message of subscriber {n} could be sampled"
+            );
         }
         debug_assert!(self.filler.len() + STAMP_LEN == config.payload);
         Ok(())

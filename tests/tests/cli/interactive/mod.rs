@@ -2,4 +2,3 @@
 
 pub(crate) mod plain;
 pub(crate) mod script;
-

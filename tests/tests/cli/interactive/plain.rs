@@ -1,7 +1,7 @@
 //! The line mode (`hubbub --plain`) in a real pseudo-terminal.
 
 use hubbub_tests::terminal::Builder;
-use hubbub_tests::{hub, wait, Encoding, Hub, Program, Terminal};
+use hubbub_tests::{Encoding, Hub, Program, Terminal, hub, wait};
 use serde_json::json;
 use std::path::Path;
 
@@ -15,7 +15,10 @@ fn plain_with_home(hub: &Hub, args: &[&str], home: &Path) -> Terminal {
 }
 
 fn builder(hub: &Hub, args: &[&str]) -> Builder {
-    Terminal::builder().hub(hub).args(["--plain"]).args(args.iter().copied())
+    Terminal::builder()
+        .hub(hub)
+        .args(["--plain"])
+        .args(args.iter().copied())
 }
 
 #[test]
@@ -27,7 +30,9 @@ fn user_joins_sends_receives_and_quits() {
     terminal.wait_for_text("* alpha ");
     terminal.type_line("/join ops");
     terminal.wait_for_text("ops");
-    wait::until("bob to subscribe", || (eve.call("who ops").rows().len() == 2).then_some(()));
+    wait::until("bob to subscribe", || {
+        (eve.call("who ops").rows().len() == 2).then_some(())
+    });
 
     terminal.type_line("hello from the terminal");
     assert_eq!(eve.line(), "[ops] bob: hello from the terminal");
@@ -39,7 +44,9 @@ fn user_joins_sends_receives_and_quits() {
     terminal.type_line("/who ops");
     terminal.wait_for_text("eve");
     terminal.type_line("/msg eve hush");
-    let direct_message = std::iter::repeat_with(|| eve.line()).find(|l| l.starts_with('<')).unwrap();
+    let direct_message = std::iter::repeat_with(|| eve.line())
+        .find(|l| l.starts_with('<'))
+        .unwrap();
     assert_eq!(direct_message, "<bob> hush");
     terminal.type_line("/whois nobody");
     terminal.wait_for_text("no-such-client");
@@ -48,7 +55,9 @@ fn user_joins_sends_receives_and_quits() {
 
     terminal.type_text("\x04");
     assert_eq!(terminal.exit_code(), 0);
-    wait::until("bob to disconnect", || (eve.call("who ops").rows().len() == 1).then_some(()));
+    wait::until("bob to disconnect", || {
+        (eve.call("who ops").rows().len() == 1).then_some(())
+    });
 }
 
 #[test]
@@ -56,11 +65,21 @@ fn incoming_messages_preserve_typed_input() {
     let hub = Hub::start();
     let terminal = plain(&hub, &["--name", "bob", "--join", "ops"]);
     let mut eve = hub.named(Encoding::Json, "eve");
-    wait::until("bob to subscribe", || (eve.call("publish ops first").json()["subscribers"] == 1).then_some(()));
+    wait::until("bob to subscribe", || {
+        (eve.call("publish ops first").json()["subscribers"] == 1).then_some(())
+    });
     terminal.wait_for_text("[ops] eve: first");
     terminal.type_text("half a sen");
-    let prompt = terminal.wait_for_text("half a sen").split("half").next().unwrap().to_owned();
-    assert!(prompt.contains("ops"), "the prompt must show the current channel: {prompt:?}");
+    let prompt = terminal
+        .wait_for_text("half a sen")
+        .split("half")
+        .next()
+        .unwrap()
+        .to_owned();
+    assert!(
+        prompt.contains("ops"),
+        "the prompt must show the current channel: {prompt:?}"
+    );
     for n in 0..200 {
         eve.call(&format!("publish ops number {n}")).ok();
     }
@@ -81,7 +100,9 @@ fn remote_escape_sequences_never_reach_terminal() {
     let hub = Hub::start();
     let terminal = plain(&hub, &["--name", "bob", "--join", "ops"]);
     let mut eve = hub.named(Encoding::Json, "eve");
-    wait::until("bob to subscribe", || (eve.call("publish ops before").json()["subscribers"] == 1).then_some(()));
+    wait::until("bob to subscribe", || {
+        (eve.call("publish ops before").json()["subscribers"] == 1).then_some(())
+    });
     terminal.wait_for_text("eve: before");
     let attacks = [
         "\u{1b}[2J\u{1b}[H",
@@ -95,10 +116,14 @@ fn remote_escape_sequences_never_reach_terminal() {
         "\u{1b}P$q\"p\u{1b}\\",
     ];
     for data in attacks {
-        eve.call_json(json!({"op": "publish", "channel": "ops", "data": data})).ok();
-        eve.call_json(json!({"op": "publish", "channel": "ops", "data": {data: [data]}})).ok();
-        eve.call_json(json!({"op": "msg", "to": "bob", "data": data})).ok();
-        eve.call_json(json!({"op": "topic", "channel": "ops", "topic": data})).ok();
+        eve.call_json(json!({"op": "publish", "channel": "ops", "data": data}))
+            .ok();
+        eve.call_json(json!({"op": "publish", "channel": "ops", "data": {data: [data]}}))
+            .ok();
+        eve.call_json(json!({"op": "msg", "to": "bob", "data": data}))
+            .ok();
+        eve.call_json(json!({"op": "topic", "channel": "ops", "topic": data}))
+            .ok();
     }
 
     let before = terminal.bytes_written();
@@ -110,10 +135,24 @@ fn remote_escape_sequences_never_reach_terminal() {
     assert!(terminal.bytes_written() > before);
 
     let text = String::from_utf8_lossy(&terminal.raw_output()).into_owned();
-    for forbidden in ["\u{1b}[2J", "\u{1b}]0;", "\u{9b}", "\u{1b}c", "\u{202e}", "\u{8}\u{8}", "\u{1b}P"] {
-        assert!(!text.contains(forbidden), "{forbidden:?} reached the terminal");
+    for forbidden in [
+        "\u{1b}[2J",
+        "\u{1b}]0;",
+        "\u{9b}",
+        "\u{1b}c",
+        "\u{202e}",
+        "\u{8}\u{8}",
+        "\u{1b}P",
+    ] {
+        assert!(
+            !text.contains(forbidden),
+            "{forbidden:?} reached the terminal"
+        );
     }
-    assert!(!text.lines().any(|l| l.starts_with("forged")), "a message injected a line");
+    assert!(
+        !text.lines().any(|l| l.starts_with("forged")),
+        "a message injected a line"
+    );
 }
 
 #[test]
@@ -160,9 +199,14 @@ fn input_history_persists_without_secrets() {
     assert_eq!(terminal.exit_code(), 0);
 
     let token = hub.token();
-    let saved =
-        walk(home.path()).iter().map(|p| std::fs::read_to_string(p).unwrap_or_default()).collect::<String>();
-    assert!(saved.contains("a memorable line") && !saved.contains(&token), "{saved}");
+    let saved = walk(home.path())
+        .iter()
+        .map(|p| std::fs::read_to_string(p).unwrap_or_default())
+        .collect::<String>();
+    assert!(
+        saved.contains("a memorable line") && !saved.contains(&token),
+        "{saved}"
+    );
 
     let restarted = plain_with_home(&hub, &[], home.path());
     restarted.wait_for_text("/help");
@@ -175,7 +219,15 @@ fn input_history_persists_without_secrets() {
 /// Returns all files below `dir`, recursively.
 fn walk(dir: &Path) -> Vec<std::path::PathBuf> {
     let entries = std::fs::read_dir(dir).unwrap().map(|e| e.unwrap().path());
-    entries.flat_map(|path| if path.is_dir() { walk(&path) } else { vec![path] }).collect()
+    entries
+        .flat_map(|path| {
+            if path.is_dir() {
+                walk(&path)
+            } else {
+                vec![path]
+            }
+        })
+        .collect()
 }
 
 #[test]
@@ -185,7 +237,9 @@ fn disconnect_and_reconnect_are_shown() {
     let terminal = plain(&hub, &["--name", "bob", "--join", "ops"]);
     terminal.wait_for_text("/help");
     let mut eve = hub.client(Encoding::Json);
-    wait::until("bob to subscribe", || (eve.call("publish ops hi").json()["subscribers"] == 1).then_some(()));
+    wait::until("bob to subscribe", || {
+        (eve.call("publish ops hi").json()["subscribers"] == 1).then_some(())
+    });
 
     let (addr, _) = hub.kill();
     terminal.wait_for_text("disconnected");
@@ -207,7 +261,9 @@ fn input_stays_responsive_during_flood() {
     let hub = Hub::start();
     let terminal = plain(&hub, &["--name", "bob", "--join", "flood"]);
     let mut eve = hub.named(Encoding::Json, "eve");
-    wait::until("bob to subscribe", || (eve.call("publish flood hi").json()["subscribers"] == 1).then_some(()));
+    wait::until("bob to subscribe", || {
+        (eve.call("publish flood hi").json()["subscribers"] == 1).then_some(())
+    });
     for n in 0..5_000 {
         eve.send(&format!("publish flood message number {n}"));
     }
@@ -216,7 +272,12 @@ fn input_stays_responsive_during_flood() {
         eve.reply("publish").ok();
     }
     wait::until("the new name", || {
-        eve.call("whois robert").lines().last().unwrap().starts_with("ok").then_some(())
+        eve.call("whois robert")
+            .lines()
+            .last()
+            .unwrap()
+            .starts_with("ok")
+            .then_some(())
     });
     terminal.wait_for_text("eve: message number 4999");
     terminal.type_text("\x04");

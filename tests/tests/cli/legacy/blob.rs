@@ -1,16 +1,17 @@
 //! `hubbub legacy blob`: the client for the blob protocol, and starting and stopping its server.
 
-use hubbub_tests::process::Process;
 use hubbub_tests::process::program::hubbub_command;
-use hubbub_tests::process::binaries;
-use hubbub_tests::{hub, wait, Finished, Hub, Program};
+use hubbub_tests::process::{Process, binaries};
+use hubbub_tests::{Finished, Hub, Program, hub, wait};
 use rustix::process::Signal;
 use serde_json::Value;
 use std::net::TcpListener;
 use std::path::Path;
 
 fn start_hub() -> Hub {
-    hub::builder().args(["--legacy", "blob=127.0.0.1:0"]).start()
+    hub::builder()
+        .args(["--legacy", "blob=127.0.0.1:0"])
+        .start()
 }
 
 fn blob(hub: &Hub, args: &str) -> Finished {
@@ -27,10 +28,16 @@ fn requests_work_with_and_without_length_prefix() {
     let hub = start_hub();
     for bare in ["", " --bare"] {
         assert_eq!(blob(&hub, &format!("factor 75{bare}")).ok(), "[3, 5, 5]\n");
-        assert_eq!(blob(&hub, &format!("palindrome was it a cat i saw{bare}")).ok(), "true\n");
+        assert_eq!(
+            blob(&hub, &format!("palindrome was it a cat i saw{bare}")).ok(),
+            "true\n"
+        );
         assert_eq!(blob(&hub, &format!("palindrome été{bare}")).ok(), "true\n");
         assert_eq!(blob(&hub, &format!("fibonacci 12{bare}")).ok(), "144\n");
-        assert_eq!(blob(&hub, &format!("fibonacci -1{bare}")).failed(1), "hubbub: invalid request\n");
+        assert_eq!(
+            blob(&hub, &format!("fibonacci -1{bare}")).failed(1),
+            "hubbub: invalid request\n"
+        );
         let huge = blob(&hub, &format!("fibonacci 99999999999999{bare}"));
         assert_eq!(huge.failed(1), "hubbub: value too large to process\n");
     }
@@ -46,26 +53,46 @@ fn address_may_precede_or_follow_subcommand() {
         command.args(args);
         Program::start(command).finish()
     };
-    for args in [["factor", "75"], ["palindrome", "été"], ["fibonacci", "12"], ["busy", "--clients=2"]] {
+    for args in [
+        ["factor", "75"],
+        ["palindrome", "été"],
+        ["fibonacci", "12"],
+        ["busy", "--clients=2"],
+    ] {
         run(&[&["legacy", "blob", "--at", &addr][..], &args].concat()).ok();
         run(&[&["legacy", "blob"][..], &args, &["--at", &addr]].concat()).ok();
     }
     assert_eq!(
-        run(&["legacy", "blob", "--at", "127.0.0.1:1", "factor", "75", "--at", &addr]).ok(),
+        run(&[
+            "legacy",
+            "blob",
+            "--at",
+            "127.0.0.1:1",
+            "factor",
+            "75",
+            "--at",
+            &addr
+        ])
+        .ok(),
         "[3, 5, 5]\n"
     );
     run(&["legacy", "blob", "--at", &addr, "demo"]).ok();
-    assert!(run(&["legacy", "blob", "--at", "nowhere", "start"])
-        .failed(2)
-        .contains("such as 127.0.0.1:9500"));
+    assert!(
+        run(&["legacy", "blob", "--at", "nowhere", "start"])
+            .failed(2)
+            .contains("such as 127.0.0.1:9500")
+    );
 }
 
 #[test]
 fn demo_log_matches_legacy_format() {
     let hub = start_hub();
     let finished = blob(&hub, "demo");
-    let lines: Vec<&str> =
-        finished.ok().lines().map(|line| &line["2026-05-01 09:30:00,123 ".len()..]).collect();
+    let lines: Vec<&str> = finished
+        .ok()
+        .lines()
+        .map(|line| &line["2026-05-01 09:30:00,123 ".len()..])
+        .collect();
     assert_eq!(
         lines,
         [
@@ -82,12 +109,23 @@ fn demo_log_matches_legacy_format() {
 #[test]
 fn concurrent_clients_all_receive_correct_responses() {
     let hub = start_hub();
-    for args in ["busy --clients 20 --json", "busy --clients 5 --processes --json"] {
+    for args in [
+        "busy --clients 20 --json",
+        "busy --clients 5 --processes --json",
+    ] {
         let report = blob(&hub, args).json().remove(0);
         assert_eq!(report["failed"], 0, "{report}");
-        assert_eq!(report["requests"].as_u64(), report["clients"].as_u64().map(|n| 4 * n), "{report}");
+        assert_eq!(
+            report["requests"].as_u64(),
+            report["clients"].as_u64().map(|n| 4 * n),
+            "{report}"
+        );
     }
-    assert!(blob(&hub, "busy --clients 3").ok().contains("the old server optimised"));
+    assert!(
+        blob(&hub, "busy --clients 3")
+            .ok()
+            .contains("the old server optimised")
+    );
 }
 
 /// Runs `hubbub legacy blob` with runtime and data directories below `dir`.
@@ -115,7 +153,12 @@ struct ServerGuard(Process);
 impl ServerGuard {
     fn from_output(finished: &Finished) -> ServerGuard {
         let report = &finished.json()[0];
-        ServerGuard(Process(report["pid"].as_u64().and_then(|pid| pid.try_into().ok()).unwrap()))
+        ServerGuard(Process(
+            report["pid"]
+                .as_u64()
+                .and_then(|pid| pid.try_into().ok())
+                .unwrap(),
+        ))
     }
 }
 
@@ -131,21 +174,40 @@ impl Drop for ServerGuard {
 fn server_start_status_and_shutdown() {
     let dir = tempfile::tempdir().unwrap();
     assert_eq!(blob_in(dir.path(), &["status"]).code, Some(1));
-    assert_eq!(blob_in(dir.path(), &["status"]).stdout, "blob server not running\n");
-    assert!(blob_in(dir.path(), &["shutdown"]).failed(1).contains("is not running"));
+    assert_eq!(
+        blob_in(dir.path(), &["status"]).stdout,
+        "blob server not running\n"
+    );
+    assert!(
+        blob_in(dir.path(), &["shutdown"])
+            .failed(1)
+            .contains("is not running")
+    );
 
     binaries::hubbubd();
     let started = blob_in(dir.path(), &["start", "--at", "127.0.0.1:0", "--json"]);
     let server = ServerGuard::from_output(&started);
-    let (pid, addr) = (server.0 .0, started.json()[0]["address"].as_str().unwrap().to_owned());
+    let (pid, addr) = (
+        server.0.0,
+        started.json()[0]["address"].as_str().unwrap().to_owned(),
+    );
     // The server leads its own session. The session ID is the sixth field of `stat`.
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
-    let session = stat.rsplit_once(')').unwrap().1.split_whitespace().nth(3).unwrap().to_owned();
+    let session = stat
+        .rsplit_once(')')
+        .unwrap()
+        .1
+        .split_whitespace()
+        .nth(3)
+        .unwrap()
+        .to_owned();
     assert_eq!(session, pid.to_string());
 
     let status = blob_in(dir.path(), &["status"]);
     assert!(
-        status.ok().starts_with(&format!("blob server running: pid {pid}, {addr}, since 20")),
+        status
+            .ok()
+            .starts_with(&format!("blob server running: pid {pid}, {addr}, since 20")),
         "{status:?}"
     );
     let status = blob_in(dir.path(), &["status", "--json"]).json().remove(0);
@@ -154,30 +216,70 @@ fn server_start_status_and_shutdown() {
         (&true.into(), &true.into(), &pid.into())
     );
     let second_start = blob_in(dir.path(), &["start", "--at", "127.0.0.1:0"]);
-    assert_eq!(second_start.failed(1), format!("hubbub: already running: pid {pid}, {addr}\n"));
+    assert_eq!(
+        second_start.failed(1),
+        format!("hubbub: already running: pid {pid}, {addr}\n")
+    );
     let mut command = hubbub_command();
     command.args(["legacy", "blob", "factor", "75", "--at", &addr]);
     assert_eq!(Program::start(command).finish().ok(), "[3, 5, 5]\n");
 
     let wrong_addr = blob_in(dir.path(), &["--at", "127.0.0.1:1", "status"]);
-    assert_eq!((wrong_addr.code, &*wrong_addr.stdout), (Some(1), "blob server not running at 127.0.0.1:1\n"));
+    assert_eq!(
+        (wrong_addr.code, &*wrong_addr.stdout),
+        (Some(1), "blob server not running at 127.0.0.1:1\n")
+    );
     let wrong_addr = blob_in(dir.path(), &["shutdown", "--at", "127.0.0.2"]);
-    assert!(wrong_addr.failed(1).contains("is not running at 127.0.0.2:9500"), "{wrong_addr:?}");
-    let without_uptime = |args: &[&str]| blob_in(dir.path(), args).ok().split(" (").next().unwrap().to_owned();
-    assert_eq!(without_uptime(&["status", "--at", &addr]), without_uptime(&["status"]));
+    assert!(
+        wrong_addr
+            .failed(1)
+            .contains("is not running at 127.0.0.2:9500"),
+        "{wrong_addr:?}"
+    );
+    let without_uptime = |args: &[&str]| {
+        blob_in(dir.path(), args)
+            .ok()
+            .split(" (")
+            .next()
+            .unwrap()
+            .to_owned()
+    };
+    assert_eq!(
+        without_uptime(&["status", "--at", &addr]),
+        without_uptime(&["status"])
+    );
 
     let shutdown = blob_in(dir.path(), &["--at", &addr, "shutdown"]);
-    assert_eq!(shutdown.ok(), format!("blob server ended: pid {pid}, {addr}\n"));
-    wait::until("the process to exit", || (!server.0.is_alive()).then_some(()));
-    assert_eq!(blob_in(dir.path(), &["status", "--json"]).stdout, "{\"running\":false}\n");
+    assert_eq!(
+        shutdown.ok(),
+        format!("blob server ended: pid {pid}, {addr}\n")
+    );
+    wait::until("the process to exit", || {
+        (!server.0.is_alive()).then_some(())
+    });
+    assert_eq!(
+        blob_in(dir.path(), &["status", "--json"]).stdout,
+        "{\"running\":false}\n"
+    );
 
     let hubbubd = binaries::hubbubd();
-    let args = ["start", "--at", "127.0.0.1:0", "--json", "--hubbubd", hubbubd.to_str().unwrap()];
+    let args = [
+        "start",
+        "--at",
+        "127.0.0.1:0",
+        "--json",
+        "--hubbubd",
+        hubbubd.to_str().unwrap(),
+    ];
     let server = ServerGuard::from_output(&blob_in(dir.path(), &args));
     server.0.signal(Signal::KILL);
-    wait::until("the process to exit", || (!server.0.is_alive()).then_some(()));
+    wait::until("the process to exit", || {
+        (!server.0.is_alive()).then_some(())
+    });
     // Files left by a crash are ignored once the last thread has exited and released the lock.
-    wait::until("the status to report no server", || (blob_in(dir.path(), &["status"]).code == Some(1)).then_some(()));
+    wait::until("the status to report no server", || {
+        (blob_in(dir.path(), &["status"]).code == Some(1)).then_some(())
+    });
     assert!(dir.path().join("data/hubbubd.log.old").exists());
 }
 
@@ -185,8 +287,16 @@ fn server_start_status_and_shutdown() {
 fn server_ignores_inherited_hubbub_variables() {
     let dir = tempfile::tempdir().unwrap();
     binaries::hubbubd();
-    let env = [("HUBBUB_UNTIL_STDIN_ENDS", "true"), ("HUBBUB_DOORS", "all"), ("HUBBUB_JOIN", "127.0.0.1:1")];
-    let started = blob_in_with_env(dir.path(), &["start", "--at", "127.0.0.1:0", "--json"], &env);
+    let env = [
+        ("HUBBUB_UNTIL_STDIN_ENDS", "true"),
+        ("HUBBUB_DOORS", "all"),
+        ("HUBBUB_JOIN", "127.0.0.1:1"),
+    ];
+    let started = blob_in_with_env(
+        dir.path(),
+        &["start", "--at", "127.0.0.1:0", "--json"],
+        &env,
+    );
     let server = ServerGuard::from_output(&started);
     // The server keeps serving long after it would have reached the end of its standard input.
     let addr = started.json()[0]["address"].as_str().unwrap().to_owned();
@@ -203,7 +313,10 @@ fn server_resolves_address_and_inherits_no_descriptors() {
     binaries::hubbubd();
     let lock = dir.path().join("lock");
     let mut shell = std::process::Command::new("bash");
-    shell.args(["-c", "exec 9>\"$1\"; flock 9; shift; \"$@\"; exec 9>&-; flock -n \"$0\" true || echo held"]);
+    shell.args([
+        "-c",
+        "exec 9>\"$1\"; flock 9; shift; \"$@\"; exec 9>&-; flock -n \"$0\" true || echo held",
+    ]);
     shell.arg(&lock).arg(&lock).arg(binaries::hubbub()).args([
         "legacy",
         "blob",
@@ -211,22 +324,40 @@ fn server_resolves_address_and_inherits_no_descriptors() {
         "--at",
         "localhost:0",
     ]);
-    shell.arg("--json").arg("--run-dir").arg(dir.path().join("run"));
+    shell
+        .arg("--json")
+        .arg("--run-dir")
+        .arg(dir.path().join("run"));
     shell.arg("--data-dir").arg(dir.path().join("data"));
     let finished = Program::start(shell).finish();
     assert!(!finished.ok().contains("held"), "{finished:?}");
 
     let server = ServerGuard::from_output(&finished);
     assert!(server.0.is_alive());
-    let addr: std::net::SocketAddr = finished.json()[0]["address"].as_str().unwrap().parse().unwrap();
+    let addr: std::net::SocketAddr = finished.json()[0]["address"]
+        .as_str()
+        .unwrap()
+        .parse()
+        .unwrap();
     assert!(addr.ip().is_loopback() && addr.port() > 0);
 
     // A bare port refers to the local machine.
     let mut command = hubbub_command();
-    command.args(["legacy", "blob", "factor", "75", "--at", &addr.port().to_string()]);
+    command.args([
+        "legacy",
+        "blob",
+        "factor",
+        "75",
+        "--at",
+        &addr.port().to_string(),
+    ]);
     assert_eq!(Program::start(command).finish().ok(), "[3, 5, 5]\n");
     let port = addr.port().to_string();
-    assert!(blob_in(dir.path(), &["status", "--at", &port]).ok().contains(&port));
+    assert!(
+        blob_in(dir.path(), &["status", "--at", &port])
+            .ok()
+            .contains(&port)
+    );
     blob_in(dir.path(), &["shutdown", "--at", &port]).ok();
 }
 
@@ -238,12 +369,21 @@ fn only_one_concurrent_start_succeeds() {
         let path = dir.path().to_owned();
         std::thread::spawn(move || blob_in(&path, &["start", "--at", "127.0.0.1:0", "--json"]))
     };
-    let results = [spawn_start(), spawn_start(), spawn_start()].map(|thread| thread.join().unwrap());
-    let winners: Vec<&Finished> = results.iter().filter(|finished| finished.code == Some(0)).collect();
+    let results =
+        [spawn_start(), spawn_start(), spawn_start()].map(|thread| thread.join().unwrap());
+    let winners: Vec<&Finished> = results
+        .iter()
+        .filter(|finished| finished.code == Some(0))
+        .collect();
     assert_eq!(winners.len(), 1, "{results:?}");
     let server = ServerGuard::from_output(winners[0]);
     for loser in results.iter().filter(|finished| finished.code != Some(0)) {
-        assert!(loser.failed(1).contains(&format!("already running: pid {}", server.0 .0)), "{loser:?}");
+        assert!(
+            loser
+                .failed(1)
+                .contains(&format!("already running: pid {}", server.0.0)),
+            "{loser:?}"
+        );
     }
     blob_in(dir.path(), &["shutdown"]).ok();
 }
@@ -256,33 +396,57 @@ fn failed_start_prints_log_tail() {
     binaries::hubbubd();
     let failed = blob_in(dir.path(), &["start", "--at", &addr]);
     assert!(
-        failed.failed(1).contains(&format!("cannot listen for legacy blob clients on {addr}")),
+        failed
+            .failed(1)
+            .contains(&format!("cannot listen for legacy blob clients on {addr}")),
         "{failed:?}"
     );
-    assert!(failed.stderr.contains("hubbubd exited during startup with exit code 1"), "{failed:?}");
+    assert!(
+        failed
+            .stderr
+            .contains("hubbubd exited during startup with exit code 1"),
+        "{failed:?}"
+    );
     assert!(failed.stderr.contains("data/hubbubd.log"), "{failed:?}");
     let failed = blob_in(dir.path(), &["start", "--hubbubd", "/bin/false"]);
-    assert!(failed.failed(1).contains("nothing was logged to"), "{failed:?}");
+    assert!(
+        failed.failed(1).contains("nothing was logged to"),
+        "{failed:?}"
+    );
 }
 
 #[test]
 fn shutdown_spares_hub_that_also_serves_blob() {
     let dir = tempfile::tempdir().unwrap();
     let args = ["--name", "alpha", "--legacy", "blob=127.0.0.1:0"];
-    let mut hub = hub::builder().args(args).run_dir(&dir.path().join("run")).start();
+    let mut hub = hub::builder()
+        .args(args)
+        .run_dir(&dir.path().join("run"))
+        .start();
     let (pid, addr) = (hub.process().0, hub.legacy_addr("blob"));
     let status = blob_in(dir.path(), &["status"]);
     assert!(
-        status.ok().starts_with(&format!("blob protocol served by the hub alpha: pid {pid}, {addr}")),
+        status.ok().starts_with(&format!(
+            "blob protocol served by the hub alpha: pid {pid}, {addr}"
+        )),
         "{status:?}"
     );
     let failed = blob_in(dir.path(), &["start"]);
-    assert_eq!(failed.failed(1), format!("hubbub: already running: pid {pid}, {addr} (the hub alpha)\n"));
+    assert_eq!(
+        failed.failed(1),
+        format!("hubbub: already running: pid {pid}, {addr} (the hub alpha)\n")
+    );
     let failed = blob_in(dir.path(), &["shutdown"]);
-    assert!(failed.failed(1).contains("`hubbubd shutdown --name alpha --cluster hubbub`"), "{failed:?}");
+    assert!(
+        failed
+            .failed(1)
+            .contains("`hubbubd shutdown --name alpha --cluster hubbub`"),
+        "{failed:?}"
+    );
     assert!(hub.process().is_alive());
     hub.process().signal(Signal::TERM);
     hub.wait_exit();
-    let status: Value = serde_json::from_str(&blob_in(dir.path(), &["status", "--json"]).stdout).unwrap();
+    let status: Value =
+        serde_json::from_str(&blob_in(dir.path(), &["status", "--json"]).stdout).unwrap();
     assert_eq!(status["running"], false);
 }

@@ -1,6 +1,5 @@
 //! The `hubbub legacy` subcommands.
 
-pub(crate) mod progress;
 pub(crate) mod blob;
 pub(crate) mod points;
-
+pub(crate) mod progress;

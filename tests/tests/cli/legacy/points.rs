@@ -1,15 +1,20 @@
 //! `hubbub legacy points`: the client and load test for the points protocol.
 
 use hubbub_tests::process::program::hubbub_command;
-use hubbub_tests::{hub, Finished, Hub, Program};
+use hubbub_tests::{Finished, Hub, Program, hub};
 
 fn start_hub() -> Hub {
-    hub::builder().args(["--legacy", "points=127.0.0.1:0"]).start()
+    hub::builder()
+        .args(["--legacy", "points=127.0.0.1:0"])
+        .start()
 }
 
 fn points(hub: &Hub, args: &[&str]) -> Finished {
     let mut command = hubbub_command();
-    command.args(["legacy", "points"]).args(["--at", &hub.legacy_addr("points").to_string()]).args(args);
+    command
+        .args(["legacy", "points"])
+        .args(["--at", &hub.legacy_addr("points").to_string()])
+        .args(args);
     Program::start(command).finish()
 }
 
@@ -25,10 +30,17 @@ fn prints_two_random_points() {
         "{first:?}"
     );
     for line in lines {
-        let numbers = line.split(['(', ',', ')']).skip(1).take(2).map(|number| number.trim());
+        let numbers = line
+            .split(['(', ',', ')'])
+            .skip(1)
+            .take(2)
+            .map(|number| number.trim());
         for number in numbers {
             assert_eq!(number.split_once('.').unwrap().1.len(), 12, "{line}");
-            assert!((-1.0..=1.0).contains(&number.parse::<f64>().unwrap()), "{line}");
+            assert!(
+                (-1.0..=1.0).contains(&number.parse::<f64>().unwrap()),
+                "{line}"
+            );
         }
     }
 }
@@ -37,17 +49,44 @@ fn prints_two_random_points() {
 fn serves_500_concurrent_clients() {
     let hub = start_hub();
     let svg = hub.dir().join("points.svg");
-    let args = ["--clients", "500", "--at-once", "500", "--json", "--svg", svg.to_str().unwrap()];
+    let args = [
+        "--clients",
+        "500",
+        "--at-once",
+        "500",
+        "--json",
+        "--svg",
+        svg.to_str().unwrap(),
+    ];
     let report = points(&hub, &args).json().remove(0);
-    assert_eq!((&report["door"]["served"], &report["door"]["most_at_once"]), (&500.into(), &500.into()));
+    assert_eq!(
+        (&report["door"]["served"], &report["door"]["most_at_once"]),
+        (&500.into(), &500.into())
+    );
     // The kernel may drop some connections to the blocking server (SYN cookies), but each is
     // counted as served or failed.
     let count = |value: &serde_json::Value| value.as_u64().unwrap();
-    let failed = report["blocking"]["failed"].as_object().unwrap().values().map(count).sum::<u64>();
-    assert_eq!(count(&report["blocking"]["served"]) + failed, 500, "{report}");
-    assert!(std::fs::read_to_string(svg).unwrap().contains("500 clients, 500 at once"));
+    let failed = report["blocking"]["failed"]
+        .as_object()
+        .unwrap()
+        .values()
+        .map(count)
+        .sum::<u64>();
+    assert_eq!(
+        count(&report["blocking"]["served"]) + failed,
+        500,
+        "{report}"
+    );
+    assert!(
+        std::fs::read_to_string(svg)
+            .unwrap()
+            .contains("500 clients, 500 at once")
+    );
 
     let args = ["--clients", "300", "--at-once", "20", "--no-comparison"];
     let table = points(&hub, &args);
-    assert!(table.ok().contains("the server at") && !table.ok().contains("blocking"), "{table:?}");
+    assert!(
+        table.ok().contains("the server at") && !table.ok().contains("blocking"),
+        "{table:?}"
+    );
 }

@@ -1,18 +1,25 @@
 //! Redrawing of progress bars in narrow terminals and after a resize.
 
-use hubbub_tests::terminal::Builder;
 use hubbub_tests::process::binaries;
-use hubbub_tests::{hub, wait, Terminal};
+use hubbub_tests::terminal::Builder;
+use hubbub_tests::{Terminal, hub, wait};
 use std::path::Path;
 
 /// Runs `hubbub` with `args` in a terminal that is `columns` wide.
 fn start_narrow(columns: u16, args: &[&str]) -> Terminal {
-    Builder::default().args(args.iter().copied()).size(20, columns).start()
+    Builder::default()
+        .args(args.iter().copied())
+        .size(20, columns)
+        .start()
 }
 
 /// Returns the number of progress bars on the screen.
 fn count_bars(screen: &vt100::Screen) -> usize {
-    screen.contents().lines().filter(|line| line.contains("[#") || line.contains("[.")).count()
+    screen
+        .contents()
+        .lines()
+        .filter(|line| line.contains("[#") || line.contains("[."))
+        .count()
 }
 
 /// Waits for `times` redraws and asserts that none shows more than `max_bars` progress bars.
@@ -21,7 +28,8 @@ fn expect_redraws(terminal: &Terminal, times: u32, max_bars: usize) {
     for _ in 0..times {
         let found = terminal.wait_for_view(wait::DEFAULT_TIMEOUT, |view| {
             let found = count_bars(view.screen());
-            (found > max_bars || view.bytes_written() > before && found > 0).then_some((view.bytes_written(), found))
+            (found > max_bars || view.bytes_written() > before && found > 0)
+                .then_some((view.bytes_written(), found))
         });
         let (written, found) = found.unwrap_or_else(|| panic!("no redraw:\n{}", terminal.framed()));
         assert!(found <= max_bars, "{}", terminal.screen());
@@ -35,14 +43,29 @@ fn path_str(path: &Path) -> &str {
 
 #[test]
 fn single_progress_bar_leaves_no_stale_rows() {
-    let hub = hub::builder().args(["--legacy", "fleet=127.0.0.1:0"]).start();
+    let hub = hub::builder()
+        .args(["--legacy", "fleet=127.0.0.1:0"])
+        .start();
     let dir = tempfile::tempdir().unwrap();
     let addr = hub.legacy_addr("fleet").to_string();
     let sizes = ["--runtime", "8", "--chunk-size", "10", "--file-size", "10"];
-    let args =
-        [&["legacy", "fleet", "client", "--at", &addr, "--dir", path_str(dir.path())], &sizes[..]].concat();
+    let args = [
+        &[
+            "legacy",
+            "fleet",
+            "client",
+            "--at",
+            &addr,
+            "--dir",
+            path_str(dir.path()),
+        ],
+        &sizes[..],
+    ]
+    .concat();
     let terminal = start_narrow(40, &args);
-    terminal.wait_for("the progress bar", |screen| screen.contents().contains("%  ").then_some(()));
+    terminal.wait_for("the progress bar", |screen| {
+        screen.contents().contains("%  ").then_some(())
+    });
     expect_redraws(&terminal, 5, 1);
     terminal.resize(20, 25);
     terminal.wait_until_idle(std::time::Duration::from_millis(50));
@@ -55,17 +78,35 @@ fn single_progress_bar_leaves_no_stale_rows() {
 fn multiple_progress_bars_leave_no_stale_rows() {
     let dir = tempfile::tempdir().unwrap();
     let hubbubd = binaries::hubbubd();
-    let path_args = ["--dir", path_str(dir.path()), "--hubbubd", path_str(&hubbubd)];
+    let path_args = [
+        "--dir",
+        path_str(dir.path()),
+        "--hubbubd",
+        path_str(&hubbubd),
+    ];
     // The runtime is long enough that no client finishes before the key press, even on a slow
     // machine.
-    let terminal = start_narrow(25, &[&["legacy", "fleet", "demo", "--runtime", "60"], &path_args[..]].concat());
-    terminal.wait_for("three progress bars", |screen| (count_bars(screen) == 3).then_some(()));
+    let terminal = start_narrow(
+        25,
+        &[
+            &["legacy", "fleet", "demo", "--runtime", "60"],
+            &path_args[..],
+        ]
+        .concat(),
+    );
+    terminal.wait_for("three progress bars", |screen| {
+        (count_bars(screen) == 3).then_some(())
+    });
     expect_redraws(&terminal, 10, 3);
     // Ctrl-C makes the kernel discard unread output, so it must not arrive in the middle of a
     // redraw.
     terminal.wait_for("the cursor to be above the bars", |screen| {
         let below = screen.rows(0, 25).skip(screen.cursor_position().0.into());
-        (below.filter(|row| row.contains("[#") || row.contains("[.")).count() == 3).then_some(())
+        (below
+            .filter(|row| row.contains("[#") || row.contains("[."))
+            .count()
+            == 3)
+            .then_some(())
     });
     terminal.press("ctrl-c");
     assert_eq!(terminal.exit_code(), 130, "{}", terminal.screen());

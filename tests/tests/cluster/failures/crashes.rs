@@ -1,11 +1,11 @@
 //! How peers and clients handle a server that crashes or hangs.
 
 use crate::library::library_client;
-use crate::{report_time, wait_resolvable, SequenceTracker};
+use crate::{SequenceTracker, report_time, wait_resolvable};
 use hubbub_client::Delivery;
-use hubbub_tests::cluster::{missing, view, NAMES};
-use hubbub_tests::{wait, Client, Cluster, Encoding, Program};
-use serde_json::{json, Value};
+use hubbub_tests::cluster::{NAMES, missing, view};
+use hubbub_tests::{Client, Cluster, Encoding, Program, wait};
+use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
@@ -34,12 +34,18 @@ fn expect_lost_events(watcher: &mut Client, server: &str, clients: &[&str]) {
         match event.get("channel").as_str().unwrap() {
             "$sys.server.down" => {
                 assert_eq!(data["name"], server);
-                assert!(!std::mem::replace(&mut is_down, true), "duplicate down event for {server}");
+                assert!(
+                    !std::mem::replace(&mut is_down, true),
+                    "duplicate down event for {server}"
+                );
             }
             "$sys.client.closed" if data["reason"] == "server-lost" => {
                 let name = data["name"].as_str().unwrap();
                 assert_eq!(data["server"], server);
-                assert!(pending.remove(name), "duplicate event or unexpected client: {data}");
+                assert!(
+                    pending.remove(name),
+                    "duplicate event or unexpected client: {data}"
+                );
             }
             "$sys.client.closed" => {} // the harness's polling connections
             other => panic!("{other}: {data}"),
@@ -50,10 +56,14 @@ fn expect_lost_events(watcher: &mut Client, server: &str, clients: &[&str]) {
 #[test]
 fn crash_is_reported_once_and_clients_fail_over() {
     let mut cluster = Cluster::joined(3);
-    let mut watchers: Vec<Client> =
-        [1, 1, 2].into_iter().map(|index| cluster.client(index, Encoding::Json)).collect();
+    let mut watchers: Vec<Client> = [1, 1, 2]
+        .into_iter()
+        .map(|index| cluster.client(index, Encoding::Json))
+        .collect();
     for watcher in &mut watchers {
-        watcher.call("subscribe $sys.server.* $sys.client.closed").ok();
+        watcher
+            .call("subscribe $sys.server.* $sys.client.closed")
+            .ok();
     }
     let lib = library_client(&cluster.addrs(0), "lib");
     let deliveries = lib.subscribe("room");
@@ -81,7 +91,11 @@ fn crash_is_reported_once_and_clients_fail_over() {
     assert_eq!(lines.find(|line| !line.starts_with(b"* welcome to ")), None);
 
     let mut bob = cluster.named(1, Encoding::Json, "bob");
-    assert_eq!(bob.call("publish room hello").json()["subscribers"], 2, "both clients should have resubscribed");
+    assert_eq!(
+        bob.call("publish room hello").json()["subscribers"],
+        2,
+        "both clients should have resubscribed"
+    );
     assert_eq!(sub.expect_line(), "[room] bob: hello");
     let expect_message = |expected: &str| loop {
         if let (_, Delivery::Message(message)) = deliveries.next() {
@@ -93,7 +107,13 @@ fn crash_is_reported_once_and_clients_fail_over() {
     for index in [1, 2] {
         let names = cluster.client(index, Encoding::Json).call("clients [ls]*b");
         assert!(missing(&names.json()["missing"]).is_empty());
-        assert!(names.json()["clients"].as_array().unwrap().iter().all(|client| client["server"] != "alpha"));
+        assert!(
+            names.json()["clients"]
+                .as_array()
+                .unwrap()
+                .iter()
+                .all(|client| client["server"] != "alpha")
+        );
     }
 
     // Restart the server twice: first on new ports, then on the same ports.
@@ -110,7 +130,10 @@ fn crash_is_reported_once_and_clients_fail_over() {
             }
             cluster.restart_in_place(0);
         }
-        report_time("rejoin after restart", cluster.wait_joined_within(wait::DEFAULT_TIMEOUT));
+        report_time(
+            "rejoin after restart",
+            cluster.wait_joined_within(wait::DEFAULT_TIMEOUT),
+        );
         for watcher in &mut watchers {
             let events = watcher.drain_events();
             let servers: Vec<_> = events
@@ -119,7 +142,9 @@ fn crash_is_reported_once_and_clients_fail_over() {
                 .collect();
             assert_eq!(servers.len(), 1, "{servers:?}");
             assert_eq!(servers[0].get("channel"), "$sys.server.joined");
-            let lost = events.iter().filter(|event| event.is_message() && event.get("data")["reason"] == "server-lost");
+            let lost = events
+                .iter()
+                .filter(|event| event.is_message() && event.get("data")["reason"] == "server-lost");
             assert_eq!(lost.count(), 0);
         }
         let mut ann = cluster.named(0, Encoding::Text, "ann");
@@ -135,7 +160,9 @@ fn crash_is_reported_once_and_clients_fail_over() {
 fn check_suspended_server(duration: Duration, expect_dead: bool) {
     let cluster = Cluster::with_default_peer_timeout(3);
     let names = ["ann", "bob", "carl"];
-    let mut clients: Vec<Client> = (0..3).map(|index| cluster.named(index, Encoding::Json, names[index])).collect();
+    let mut clients: Vec<Client> = (0..3)
+        .map(|index| cluster.named(index, Encoding::Json, names[index]))
+        .collect();
     let mut trackers: Vec<SequenceTracker> = Vec::new();
     for client in &mut clients {
         client.call("subscribe room").ok();
@@ -157,7 +184,10 @@ fn check_suspended_server(duration: Duration, expect_dead: bool) {
     report_time("client list with a suspended server", elapsed);
     assert_eq!(missing(&reply.json()["missing"]), ["gamma"]);
     let listed = reply.json()["clients"].as_array().unwrap();
-    assert!(listed.iter().any(|client| client["name"] == "ann") && listed.iter().any(|client| client["name"] == "bob"));
+    assert!(
+        listed.iter().any(|client| client["name"] == "ann")
+            && listed.iter().any(|client| client["name"] == "bob")
+    );
 
     let mut n = 0;
     while stopped.elapsed() < duration {
@@ -176,12 +206,20 @@ fn check_suspended_server(duration: Duration, expect_dead: bool) {
     }
 
     cluster.resume(2);
-    report_time("convergence after resuming", cluster.wait_joined_within(wait::DEFAULT_TIMEOUT));
+    report_time(
+        "convergence after resuming",
+        cluster.wait_joined_within(wait::DEFAULT_TIMEOUT),
+    );
 
     // Messages flow between all servers again, without duplicates.
     wait::until("messages to flow again", || {
-        let reaches_all = |client: &mut Client| client.call("publish room flows").json()["subscribers"] == 3;
-        clients.iter_mut().map(reaches_all).fold(true, |all, reached| all & reached).then_some(())
+        let reaches_all =
+            |client: &mut Client| client.call("publish room flows").json()["subscribers"] == 3;
+        clients
+            .iter_mut()
+            .map(reaches_all)
+            .fold(true, |all, reached| all & reached)
+            .then_some(())
     });
     for (from, client) in clients.iter_mut().enumerate() {
         client.call(&format!("publish room last-of-{from}")).ok();
@@ -191,41 +229,70 @@ fn check_suspended_server(duration: Duration, expect_dead: bool) {
         while final_messages < 3 {
             let event = client.message();
             tracker.record(&event);
-            final_messages += usize::from(event.get("data").as_str().unwrap().starts_with("last-of"));
+            final_messages +=
+                usize::from(event.get("data").as_str().unwrap().starts_with("last-of"));
         }
     }
     if !expect_dead {
-        assert_eq!(trackers[2].missed, 0, "messages published during the suspension must not be lost");
+        assert_eq!(
+            trackers[2].missed, 0,
+            "messages published during the suspension must not be lost"
+        );
     }
 
     for hub in cluster.hubs() {
         let reply = hub.client(Encoding::Json).call("clients");
         for name in names {
-            let rows = reply.json()["clients"].as_array().unwrap().iter().filter(|client| client["name"] == name);
-            assert_eq!(rows.count(), 1, "{name} at {}: {:?}", hub.addr(), reply.json());
+            let rows = reply.json()["clients"]
+                .as_array()
+                .unwrap()
+                .iter()
+                .filter(|client| client["name"] == name);
+            assert_eq!(
+                rows.count(),
+                1,
+                "{name} at {}: {:?}",
+                hub.addr(),
+                reply.json()
+            );
         }
     }
 
     let server_events: Vec<String> = crate::sys_events(&mut watcher);
     if expect_dead {
-        assert_eq!(server_events, ["$sys.server.down gamma", "$sys.server.joined gamma"]);
+        assert_eq!(
+            server_events,
+            ["$sys.server.down gamma", "$sys.server.joined gamma"]
+        );
     } else {
-        assert_eq!(server_events, [""; 0], "no server should have been declared dead");
+        assert_eq!(
+            server_events, [""; 0],
+            "no server should have been declared dead"
+        );
     }
 
     let mut carl_events = client_watcher.drain_events();
     carl_events.retain(|event| event.is_message() && event.get("data")["name"] == "carl");
-    let carl_events: Vec<_> = carl_events.iter().map(|event| (event.get("channel"), &event.get("data")["reason"])).collect();
+    let carl_events: Vec<_> = carl_events
+        .iter()
+        .map(|event| (event.get("channel"), &event.get("data")["reason"]))
+        .collect();
     if expect_dead {
         let lost = (&json!("$sys.client.closed"), &json!("server-lost"));
-        assert_eq!(carl_events, [lost, (&json!("$sys.client.opened"), &Value::Null)]);
+        assert_eq!(
+            carl_events,
+            [lost, (&json!("$sys.client.opened"), &Value::Null)]
+        );
     } else {
         assert!(carl_events.is_empty(), "{carl_events:?}");
     }
 
     for index in [0, 1] {
         let log = cluster.hub(index).log();
-        assert!(!log.contains("declared this server dead"), "only gamma may be declared dead:\n{log}");
+        assert!(
+            !log.contains("declared this server dead"),
+            "only gamma may be declared dead:\n{log}"
+        );
     }
     assert_eq!(view(&mut requester).alive, NAMES[..3]);
 }

@@ -1,6 +1,6 @@
 //! Message loss between servers, and the gap notices that report it.
 
-use hubbub_tests::{port, wait, Client, Cluster, Encoding, Socket};
+use hubbub_tests::{Client, Cluster, Encoding, Socket, port, wait};
 use serde_json::Value;
 use std::time::{Duration, Instant};
 
@@ -14,7 +14,10 @@ fn expect_gap_notice(client: &mut Client, server: &str, reason: &str) {
 #[test]
 fn first_messages_of_new_server_reach_all_subscribers() {
     let cluster = Cluster::joined(2);
-    let mut listeners = [cluster.client(0, Encoding::Json), cluster.client(1, Encoding::Json)];
+    let mut listeners = [
+        cluster.client(0, Encoding::Json),
+        cluster.client(1, Encoding::Json),
+    ];
     for listener in &mut listeners {
         listener.call("subscribe room").ok();
     }
@@ -23,14 +26,17 @@ fn first_messages_of_new_server_reach_all_subscribers() {
         std::thread::scope(|scope| {
             let first_client = scope.spawn(|| {
                 let connect = || Socket::try_connect(addr).ok();
-                let mut client = Client::from_socket(wait::until("the port to open", connect), Encoding::Json);
+                let mut client =
+                    Client::from_socket(wait::until("the port to open", connect), Encoding::Json);
                 client.call(&format!("publish room {n}")).json()["subscribers"].clone()
             });
             let hub = cluster.builder_for(2).listen(addr).start();
             let subscribers = first_client.join().unwrap();
             // On a busy machine, linking may outlast the server's startup wait. Subscribers then
             // get a gap notice instead.
-            let is_late = hub.wait_for_log("ready; open").contains("not all peers are linked yet");
+            let is_late = hub
+                .wait_for_log("ready; open")
+                .contains("not all peers are linked yet");
             assert!(subscribers == 2 || is_late, "start {n}: {subscribers}");
             for listener in &mut listeners {
                 let event = listener.event().json;
@@ -80,13 +86,24 @@ fn unconfirmed_subscription_gets_gap_notice() {
     std::thread::sleep(Duration::from_millis(1_200));
     let started = Instant::now();
     client.call("subscribe room").ok();
-    assert!(started.elapsed() >= Duration::from_millis(700), "replied too early: {:?}", started.elapsed());
+    assert!(
+        started.elapsed() >= Duration::from_millis(700),
+        "replied too early: {:?}",
+        started.elapsed()
+    );
 
     cluster.resume(1);
     expect_gap_notice(&mut client, "beta", "it was out of reach");
     client.call("subscribe another").ok();
-    cluster.client(1, Encoding::Json).call("publish another hello").ok();
-    assert_eq!(client.event().json["data"], "hello", "a confirmed subscription gets no gap notice");
+    cluster
+        .client(1, Encoding::Json)
+        .call("publish another hello")
+        .ok();
+    assert_eq!(
+        client.event().json["data"],
+        "hello",
+        "a confirmed subscription gets no gap notice"
+    );
 }
 
 #[test]
@@ -113,7 +130,10 @@ fn subscription_wait_scales_with_peer_timeout() {
 #[test]
 fn new_subscriber_gets_no_gap_for_earlier_messages() {
     let cluster = Cluster::joined(2);
-    let mut publishers = [cluster.client(0, Encoding::Json), cluster.client(1, Encoding::Json)];
+    let mut publishers = [
+        cluster.client(0, Encoding::Json),
+        cluster.client(1, Encoding::Json),
+    ];
     for (publisher, count) in publishers.iter_mut().zip([3, 5]) {
         for _ in 0..count {
             publisher.call("publish room early").ok();
@@ -154,16 +174,25 @@ fn stalled_consumer_reads_gapless_prefix_then_eof() {
     for _ in 0..120 {
         publisher.call(&format!("publish flood {text}")).ok();
     }
-    wait::until("the slow consumer to be closed", || (hub.stat("slow_consumers") == 1).then_some(()));
+    wait::until("the slow consumer to be closed", || {
+        (hub.stat("slow_consumers") == 1).then_some(())
+    });
 
     let mut seq = 0;
     while let Some(line) = slow.socket().line_or_eof() {
         seq += 1;
         let event: Value = serde_json::from_slice(&line).unwrap();
-        assert_eq!(event["seq"], seq, "expected neither a gap nor a closing event");
+        assert_eq!(
+            event["seq"], seq,
+            "expected neither a gap nor a closing event"
+        );
     }
     assert!((1..120).contains(&seq), "{seq}");
     let closed = publisher.call("clients closed");
     let rows = closed.json()["clients"].as_array().unwrap();
-    assert!(rows.iter().any(|row| row["reason"].as_str().unwrap().starts_with("slow-consumer")), "{rows:?}");
+    assert!(
+        rows.iter()
+            .any(|row| row["reason"].as_str().unwrap().starts_with("slow-consumer")),
+        "{rows:?}"
+    );
 }

@@ -4,4 +4,3 @@ pub(crate) mod crashes;
 pub(crate) mod gaps;
 pub(crate) mod partitions;
 pub(crate) mod rolling_restart;
-

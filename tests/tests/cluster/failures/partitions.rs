@@ -1,9 +1,9 @@
 //! Network partitions and packet loss, simulated with network namespaces and firewall rules.
 
 use crate::namespaces::Network;
-use crate::{sys_events, report_time, SequenceTracker};
-use hubbub_tests::cluster::{view, wait_converged, NAMES};
-use hubbub_tests::{wait, Client, Encoding, Hub};
+use crate::{SequenceTracker, report_time, sys_events};
+use hubbub_tests::cluster::{NAMES, view, wait_converged};
+use hubbub_tests::{Client, Encoding, Hub, wait};
 use std::time::{Duration, Instant};
 
 const PARTITION_DURATION: Duration = Duration::from_secs(8);
@@ -22,12 +22,17 @@ impl Participants {
             client
         };
         let clients: Vec<Client> = hubs.iter().enumerate().map(subscribe).collect();
-        Participants { trackers: clients.iter().map(|_| SequenceTracker::default()).collect(), clients }
+        Participants {
+            trackers: clients.iter().map(|_| SequenceTracker::default()).collect(),
+            clients,
+        }
     }
 
     /// Publishes `payload` from client `from`, and waits until all `receivers` have received it.
     fn publish(&mut self, from: usize, payload: &str, receivers: &[usize]) {
-        self.clients[from].call(&format!("publish room {payload}")).ok();
+        self.clients[from]
+            .call(&format!("publish room {payload}"))
+            .ok();
         for index in receivers {
             loop {
                 let event = self.clients[*index].message();
@@ -43,8 +48,13 @@ impl Participants {
     /// once.
     fn assert_connected(&mut self, hubs: &[Hub]) {
         wait::until("messages to reach everyone", || {
-            let reaches_all = |client: &mut Client| client.call("publish room test").json()["subscribers"] == 3;
-            self.clients.iter_mut().map(reaches_all).fold(true, |all, reached| all & reached).then_some(())
+            let reaches_all =
+                |client: &mut Client| client.call("publish room test").json()["subscribers"] == 3;
+            self.clients
+                .iter_mut()
+                .map(reaches_all)
+                .fold(true, |all, reached| all & reached)
+                .then_some(())
         });
         for from in 0..3 {
             self.publish(from, &format!("final message from {from}"), &[0, 1, 2]);
@@ -52,9 +62,16 @@ impl Participants {
         for hub in hubs {
             let reply = hub.client(Encoding::Json).call("clients p*");
             let rows = reply.json()["clients"].as_array().unwrap();
-            let mut names: Vec<&str> = rows.iter().map(|row| row["name"].as_str().unwrap()).collect();
+            let mut names: Vec<&str> = rows
+                .iter()
+                .map(|row| row["name"].as_str().unwrap())
+                .collect();
             names.sort_unstable();
-            assert_eq!(names, ["p0", "p1", "p2"], "each client should be listed once");
+            assert_eq!(
+                names,
+                ["p0", "p1", "p2"],
+                "each client should be listed once"
+            );
         }
     }
 }
@@ -62,10 +79,15 @@ impl Participants {
 /// Isolates the last of three servers with `partition`, then heals the network and checks the
 /// recovery.
 fn check_partition(partition: impl Fn(&Network)) {
-    let Some(network) = Network::new(3) else { return };
+    let Some(network) = Network::new(3) else {
+        return;
+    };
     let hubs = network.start_servers();
     let all: Vec<&Hub> = hubs.iter().collect();
-    report_time("cluster formation in namespaces", wait_converged(&all, wait::DEFAULT_TIMEOUT));
+    report_time(
+        "cluster formation in namespaces",
+        wait_converged(&all, wait::DEFAULT_TIMEOUT),
+    );
     let mut participants = Participants::connect(&hubs);
     let mut watchers: Vec<Client> = hubs.iter().map(|hub| hub.client(Encoding::Json)).collect();
     for watcher in &mut watchers {
@@ -80,7 +102,11 @@ fn check_partition(partition: impl Fn(&Network)) {
         wait::until("the other side to be declared dead", || {
             let view = view(&mut client);
             // If the last server still receives from its peers, it only suspects them.
-            let is_decided = index == 2 || view.not_alive.iter().all(|other| !other.contains("suspect"));
+            let is_decided = index == 2
+                || view
+                    .not_alive
+                    .iter()
+                    .all(|other| !other.contains("suspect"));
             (view.alive == expected && is_decided).then_some(())
         });
     };
@@ -102,14 +128,25 @@ fn check_partition(partition: impl Fn(&Network)) {
     }
 
     network.heal(2);
-    report_time("convergence after healing", wait_converged(&all, wait::DEFAULT_TIMEOUT));
+    report_time(
+        "convergence after healing",
+        wait_converged(&all, wait::DEFAULT_TIMEOUT),
+    );
     participants.assert_connected(&hubs);
     let events: Vec<Vec<String>> = watchers.iter_mut().map(sys_events).collect();
     for events in &events[..2] {
-        assert_eq!(*events, ["$sys.server.down gamma", "$sys.server.joined gamma"]);
+        assert_eq!(
+            *events,
+            ["$sys.server.down gamma", "$sys.server.joined gamma"]
+        );
     }
     // The isolated server declares its peers dead only if it no longer receives from them.
-    let count = |prefix: &str| events[2].iter().filter(|event| event.starts_with(prefix)).count();
+    let count = |prefix: &str| {
+        events[2]
+            .iter()
+            .filter(|event| event.starts_with(prefix))
+            .count()
+    };
     let (down, joined) = (count("$sys.server.down"), count("$sys.server.joined"));
     assert!(down == joined && down <= 2, "{:?}", events[2]);
 }
@@ -134,16 +171,23 @@ fn server_rejoins_after_outbound_partition() {
 
 #[test]
 fn servers_on_one_network_discover_each_other() {
-    let Some(network) = Network::new(3) else { return };
+    let Some(network) = Network::new(3) else {
+        return;
+    };
     let hubs = network.start_servers_with_multicast();
     let all: Vec<&Hub> = hubs.iter().collect();
-    report_time("discovery on the local network", wait_converged(&all, wait::DEFAULT_TIMEOUT));
+    report_time(
+        "discovery on the local network",
+        wait_converged(&all, wait::DEFAULT_TIMEOUT),
+    );
     Participants::connect(&hubs).assert_connected(&hubs);
 }
 
 #[test]
 fn twenty_percent_packet_loss_causes_no_false_failures() {
-    let Some(network) = Network::new(3) else { return };
+    let Some(network) = Network::new(3) else {
+        return;
+    };
     let hubs = network.start_servers();
     let all: Vec<&Hub> = hubs.iter().collect();
     wait_converged(&all, wait::DEFAULT_TIMEOUT);
@@ -169,11 +213,22 @@ fn twenty_percent_packet_loss_causes_no_false_failures() {
     for index in 0..3 {
         network.heal(index);
     }
-    report_time("convergence after packet loss", wait_converged(&all, wait::DEFAULT_TIMEOUT));
+    report_time(
+        "convergence after packet loss",
+        wait_converged(&all, wait::DEFAULT_TIMEOUT),
+    );
     participants.assert_connected(&hubs);
     for watcher in &mut watchers {
-        assert_eq!(sys_events(watcher), [""; 0], "no server should have been declared dead");
+        assert_eq!(
+            sys_events(watcher),
+            [""; 0],
+            "no server should have been declared dead"
+        );
     }
-    let missed: Vec<u64> = participants.trackers.iter().map(|tracker| tracker.missed).collect();
+    let missed: Vec<u64> = participants
+        .trackers
+        .iter()
+        .map(|tracker| tracker.missed)
+        .collect();
     println!("published {published} messages; missed: {missed:?}");
 }

@@ -1,10 +1,10 @@
 //! Graceful shutdown and rolling restarts while clients publish and subscribe.
 
-use crate::library::{library_client, TimedStream, LibraryClient};
+use crate::library::{LibraryClient, TimedStream, library_client};
 use crate::report_time;
 use futures::executor::block_on;
 use hubbub_client::{Client, Delivery};
-use hubbub_tests::{wait, Cluster, Encoding};
+use hubbub_tests::{Cluster, Encoding, wait};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -16,7 +16,10 @@ fn draining_server_redirects_clients_to_peers() {
     json.call("subscribe room").ok();
     let mut text = cluster.client(0, Encoding::Text);
     text.call("subscribe room").ok();
-    let others = [cluster.hub(1).addr().to_string(), cluster.hub(2).addr().to_string()];
+    let others = [
+        cluster.hub(1).addr().to_string(),
+        cluster.hub(2).addr().to_string(),
+    ];
 
     cluster.terminate(0);
     let closing = loop {
@@ -27,8 +30,12 @@ fn draining_server_redirects_clients_to_peers() {
     };
     assert_eq!(closing["code"], "draining");
 
-    let mut suggested: Vec<&str> =
-        closing["try"].as_array().unwrap().iter().map(|addr| addr.as_str().unwrap()).collect();
+    let mut suggested: Vec<&str> = closing["try"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|addr| addr.as_str().unwrap())
+        .collect();
     let mut expected: Vec<&str> = others.iter().map(String::as_str).collect();
     suggested.sort_unstable();
     expected.sort_unstable();
@@ -36,7 +43,10 @@ fn draining_server_redirects_clients_to_peers() {
     assert_eq!(suggested, expected, "{closing}");
 
     let notice = text.line();
-    assert!(others.iter().any(|addr| notice.contains(addr)), "text clients should also get an address: {notice}");
+    assert!(
+        others.iter().any(|addr| notice.contains(addr)),
+        "text clients should also get an address: {notice}"
+    );
     text.expect_close("draining");
 }
 
@@ -51,10 +61,16 @@ fn consecutive_shutdowns_redirect_to_remaining_server() {
             cluster.restart(1);
         }
         cluster.hub(0).terminate();
-        let closing = std::iter::repeat_with(|| client.event().json).find(|json| json["event"] == "closing");
+        let closing =
+            std::iter::repeat_with(|| client.event().json).find(|json| json["event"] == "closing");
         let closing = closing.unwrap();
         let suggested = closing["try"].as_array().unwrap();
-        assert!(suggested.iter().any(|addr| *addr == cluster.hub(2).addr().to_string()), "{closing}");
+        assert!(
+            suggested
+                .iter()
+                .any(|addr| *addr == cluster.hub(2).addr().to_string()),
+            "{closing}"
+        );
         assert!(closing["retry_ms"].as_u64().unwrap() < 200, "{closing}");
     }
 }
@@ -66,7 +82,14 @@ fn commands_awaiting_unresponsive_peer_complete_before_drain_ends() {
     let mut cluster = Cluster::with_default_peer_timeout(2);
     cluster.client(0, Encoding::Json).call("create room").ok();
     cluster.pause(1);
-    let commands = ["clients", "who room", "history room", "channels", "services", "subscribe room"];
+    let commands = [
+        "clients",
+        "who room",
+        "history room",
+        "channels",
+        "services",
+        "subscribe room",
+    ];
     let mut waiting = commands.map(|command| {
         let mut client = cluster.client(0, Encoding::Json);
         // Once the connection is being served, the command is read before the ping below.
@@ -142,8 +165,15 @@ fn receive(deliveries: &TimedStream<Delivery>, mut publishers: usize) -> Receive
         let (at, delivery) = deliveries.next();
         match delivery {
             Delivery::Message(message) => {
-                let previous = received.messages.insert((message.origin.clone(), message.seq), at);
-                assert!(previous.is_none(), "duplicate: {} {}", message.origin, message.seq);
+                let previous = received
+                    .messages
+                    .insert((message.origin.clone(), message.seq), at);
+                assert!(
+                    previous.is_none(),
+                    "duplicate: {} {}",
+                    message.origin,
+                    message.seq
+                );
                 publishers -= usize::from(message.data.get() == r#""end""#);
             }
             Delivery::Gap(gap) => *received.gaps.entry(gap.origin).or_default() += gap.missed,
@@ -157,9 +187,16 @@ fn receive(deliveries: &TimedStream<Delivery>, mut publishers: usize) -> Receive
 #[test]
 fn rolling_restart_causes_no_unreported_loss() {
     let mut cluster = Cluster::joined(3);
-    let publishers: Vec<LibraryClient> = (0..3).map(|index| library_client(&cluster.addrs(index), &format!("pub{index}"))).collect();
-    let subscribers: Vec<LibraryClient> = (0..3).map(|index| library_client(&cluster.addrs(index), &format!("sub{index}"))).collect();
-    let streams: Vec<TimedStream<Delivery>> = subscribers.iter().map(|subscriber| subscriber.subscribe("flow")).collect();
+    let publishers: Vec<LibraryClient> = (0..3)
+        .map(|index| library_client(&cluster.addrs(index), &format!("pub{index}")))
+        .collect();
+    let subscribers: Vec<LibraryClient> = (0..3)
+        .map(|index| library_client(&cluster.addrs(index), &format!("sub{index}")))
+        .collect();
+    let streams: Vec<TimedStream<Delivery>> = subscribers
+        .iter()
+        .map(|subscriber| subscriber.subscribe("flow"))
+        .collect();
     let (stop, count) = (AtomicBool::new(false), AtomicUsize::new(0));
     let acked: Acked = std::thread::scope(|scope| {
         let start = |publisher: &LibraryClient| {
@@ -169,7 +206,9 @@ fn rolling_restart_causes_no_unreported_loss() {
         let threads: Vec<_> = publishers.iter().map(start).collect();
         let wait_for_progress = || {
             let target = count.load(Ordering::Relaxed) + 600;
-            wait::until("messages to flow", || (count.load(Ordering::Relaxed) >= target).then_some(()));
+            wait::until("messages to flow", || {
+                (count.load(Ordering::Relaxed) >= target).then_some(())
+            });
         };
         for index in 0..3 {
             wait_for_progress();
@@ -181,21 +220,34 @@ fn rolling_restart_causes_no_unreported_loss() {
         }
         wait_for_progress();
         stop.store(true, Ordering::Release);
-        threads.into_iter().flat_map(|thread| thread.join().unwrap()).collect()
+        threads
+            .into_iter()
+            .flat_map(|thread| thread.join().unwrap())
+            .collect()
     });
 
     // Each `end` message marks the end of its publisher's stream.
     for publisher in &publishers {
         wait::until("everyone to be subscribed", || {
             let receipt = block_on(publisher.client.publish("flow", "check"));
-            receipt.is_ok_and(|receipt| receipt.subscribers == 3).then_some(())
+            receipt
+                .is_ok_and(|receipt| receipt.subscribers == 3)
+                .then_some(())
         });
         block_on(publisher.client.publish("flow", "end")).unwrap();
     }
 
-    let received: Vec<Received> = streams.iter().map(|stream| receive(stream, publishers.len())).collect();
-    let origins: std::collections::BTreeSet<&str> = acked.keys().map(|(origin, _)| origin.as_str()).collect();
-    println!("{} messages from {} incarnations were acknowledged", acked.len(), origins.len());
+    let received: Vec<Received> = streams
+        .iter()
+        .map(|stream| receive(stream, publishers.len()))
+        .collect();
+    let origins: std::collections::BTreeSet<&str> =
+        acked.keys().map(|(origin, _)| origin.as_str()).collect();
+    println!(
+        "{} messages from {} incarnations were acknowledged",
+        acked.len(),
+        origins.len()
+    );
     assert!(acked.len() >= 2_400, "{}", acked.len());
     for (index, received) in received.iter().enumerate() {
         let mut unexplained: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
@@ -210,12 +262,23 @@ fn rolling_restart_causes_no_unreported_loss() {
                 unexplained.entry(origin).or_default().push(*seq);
             }
         }
-        let outages: Vec<Duration> = received.outages.iter().map(|(from, to)| *to - *from).collect();
+        let outages: Vec<Duration> = received
+            .outages
+            .iter()
+            .map(|(from, to)| *to - *from)
+            .collect();
         let delivered = received.messages.len();
-        println!("sub{index}: {delivered} delivered, {excused} lost in outages of {outages:?}, gaps {:?}", received.gaps);
+        println!(
+            "sub{index}: {delivered} delivered, {excused} lost in outages of {outages:?}, gaps \
+             {:?}",
+            received.gaps
+        );
         for (origin, lost) in unexplained {
             let reported = received.gaps.get(origin).copied().unwrap_or_default();
-            assert!(lost.len() as u64 <= reported, "sub{index} lost {lost:?} from {origin}, but only {reported} were reported");
+            assert!(
+                lost.len() as u64 <= reported,
+                "sub{index} lost {lost:?} from {origin}, but only {reported} were reported"
+            );
         }
     }
 }

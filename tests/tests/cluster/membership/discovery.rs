@@ -1,21 +1,30 @@
 //! Peer discovery, separation of clusters, and name conflicts.
 
-use crate::{sys_events, report_time};
-use hubbub_tests::cluster::{view, wait_converged, NAMES};
+use crate::{report_time, sys_events};
+use hubbub_tests::cluster::{NAMES, view, wait_converged};
 use hubbub_tests::wait::DEFAULT_TIMEOUT;
-use hubbub_tests::{hub, port, Cluster, Encoding, ClosedPort};
+use hubbub_tests::{ClosedPort, Cluster, Encoding, hub, port};
 
 fn check_zero_config_discovery(count: usize) {
     let cluster = Cluster::start(count);
-    report_time(&format!("discovery of {count} servers"), cluster.wait_joined_within(DEFAULT_TIMEOUT));
+    report_time(
+        &format!("discovery of {count} servers"),
+        cluster.wait_joined_within(DEFAULT_TIMEOUT),
+    );
     for (index, hub) in cluster.hubs().iter().enumerate() {
         let mut client = hub.client(Encoding::Json);
         let servers = client.call("servers").json()["servers"].clone();
         let servers = servers.as_array().unwrap();
         assert_eq!(servers.len(), count, "{servers:?}");
-        assert!(servers[0]["self"] == true && servers[0]["name"] == NAMES[index], "the local server should be first: {servers:?}");
+        assert!(
+            servers[0]["self"] == true && servers[0]["name"] == NAMES[index],
+            "the local server should be first: {servers:?}"
+        );
         for (other, hub) in cluster.hubs().iter().enumerate() {
-            let row = servers.iter().find(|row| row["name"] == NAMES[other]).unwrap();
+            let row = servers
+                .iter()
+                .find(|row| row["name"] == NAMES[other])
+                .unwrap();
             assert_eq!(row["client_addr"], hub.addr().to_string());
             assert_eq!(row["peer_addr"], hub.peer_addr().to_string());
             assert_eq!(row["pid"], hub.process().0);
@@ -23,8 +32,16 @@ fn check_zero_config_discovery(count: usize) {
 
         let hello = client.call_json(serde_json::json!({"op": "hello"}));
         let addrs = hello.json()["servers"].as_array().unwrap();
-        assert_eq!(addrs[0], hub.addr().to_string(), "the local address should be first");
-        assert_eq!(addrs.len(), count, "all servers should be advertised: {addrs:?}");
+        assert_eq!(
+            addrs[0],
+            hub.addr().to_string(),
+            "the local address should be first"
+        );
+        assert_eq!(
+            addrs.len(),
+            count,
+            "all servers should be advertised: {addrs:?}"
+        );
     }
 }
 
@@ -46,7 +63,10 @@ fn five_local_servers_form_cluster() {
 #[test]
 fn join_and_leave_are_published_as_events() {
     let mut cluster = Cluster::joined(2);
-    let mut watchers = [cluster.client(0, Encoding::Json), cluster.client(1, Encoding::Json)];
+    let mut watchers = [
+        cluster.client(0, Encoding::Json),
+        cluster.client(1, Encoding::Json),
+    ];
     for watcher in &mut watchers {
         watcher.call("subscribe $sys.server.*").ok();
     }
@@ -68,29 +88,56 @@ fn join_and_leave_are_published_as_events() {
 fn servers_with_different_runtime_directories_join_by_address() {
     let alpha = hub::builder().live_only().name("alpha").start();
     let join = |seed: &hub::Hub| ["--join".to_owned(), seed.peer_addr().to_string()];
-    let beta = hub::builder().live_only().name("beta").args(join(&alpha)).start();
+    let beta = hub::builder()
+        .live_only()
+        .name("beta")
+        .args(join(&alpha))
+        .start();
     // Gamma discovers alpha through beta.
-    let gamma = hub::builder().live_only().name("gamma").args(join(&beta)).start();
-    report_time("join by address", wait_converged(&[&alpha, &beta, &gamma], DEFAULT_TIMEOUT));
+    let gamma = hub::builder()
+        .live_only()
+        .name("gamma")
+        .args(join(&beta))
+        .start();
+    report_time(
+        "join by address",
+        wait_converged(&[&alpha, &beta, &gamma], DEFAULT_TIMEOUT),
+    );
 }
 
 #[test]
 fn join_target_may_start_later() {
     let addr = port::reserve();
-    let alpha = hub::builder().live_only().name("alpha").args(["--join", &addr.to_string()]).start();
-    let beta = hub::builder().live_only().name("beta").peer_listen(addr).start();
-    report_time("join of a late server", wait_converged(&[&alpha, &beta], DEFAULT_TIMEOUT));
+    let alpha = hub::builder()
+        .live_only()
+        .name("alpha")
+        .args(["--join", &addr.to_string()])
+        .start();
+    let beta = hub::builder()
+        .live_only()
+        .name("beta")
+        .peer_listen(addr)
+        .start();
+    report_time(
+        "join of a late server",
+        wait_converged(&[&alpha, &beta], DEFAULT_TIMEOUT),
+    );
 }
 
 #[test]
 fn differently_named_clusters_stay_separate() {
-    let cluster = Cluster::with(4, |index, builder| builder.args(["--cluster", if index % 2 == 0 { "blue" } else { "red" }]));
+    let cluster = Cluster::with(4, |index, builder| {
+        builder.args(["--cluster", if index % 2 == 0 { "blue" } else { "red" }])
+    });
     let even = [cluster.hub(0), cluster.hub(2)];
     wait_converged(&even, DEFAULT_TIMEOUT);
     wait_converged(&[cluster.hub(1), cluster.hub(3)], DEFAULT_TIMEOUT);
     // Even an explicit `--join` does not cross clusters.
     let join = cluster.hub(0).peer_addr().to_string();
-    let stray = hub::builder().name("stray").args(["--cluster", "red", "--join", &join]).start();
+    let stray = hub::builder()
+        .name("stray")
+        .args(["--cluster", "red", "--join", &join])
+        .start();
 
     let mut subscriber = stray.operator();
     subscriber.call("subscribe ops").ok();
@@ -101,23 +148,43 @@ fn differently_named_clusters_stay_separate() {
     wait_converged(&[&stray], DEFAULT_TIMEOUT);
     wait_converged(&even, DEFAULT_TIMEOUT);
     subscriber.assert_no_events();
-    assert_eq!(view(&mut subscriber).not_alive, [""; 0], "servers of the other cluster must not be listed");
+    assert_eq!(
+        view(&mut subscriber).not_alive,
+        [""; 0],
+        "servers of the other cluster must not be listed"
+    );
 }
 
 #[test]
 fn duplicate_name_in_runtime_directory_fails_startup() {
     let cluster = Cluster::start(1);
-    let second = cluster.builder().name("Alpha").try_start().err().expect("startup should fail");
+    let second = cluster
+        .builder()
+        .name("Alpha")
+        .try_start()
+        .err()
+        .expect("startup should fail");
     assert!(second.starts_with("exit status: 1\n"), "{second}");
-    let expected = ["the name Alpha is already in use", "--name", &cluster.hub(0).process().0.to_string()];
-    assert!(expected.iter().all(|part| second.contains(part)), "{second}");
+    let expected = [
+        "the name Alpha is already in use",
+        "--name",
+        &cluster.hub(0).process().0.to_string(),
+    ];
+    assert!(
+        expected.iter().all(|part| second.contains(part)),
+        "{second}"
+    );
     wait_converged(&[cluster.hub(0)], DEFAULT_TIMEOUT);
 }
 
 #[test]
 fn duplicate_name_without_secret_stops_neither_server() {
-    let start =
-        |join: String| hub::builder().name("alpha").args(["--store", "memory", "--join", &join]).start();
+    let start = |join: String| {
+        hub::builder()
+            .name("alpha")
+            .args(["--store", "memory", "--join", &join])
+            .start()
+    };
     let first = start(port::reserve().to_string());
     let second = start(first.peer_addr().to_string());
     for hub in [&first, &second] {
@@ -144,18 +211,27 @@ fn younger_server_exits_on_name_conflict() {
         Err(log) => log,
     };
     assert!(log.starts_with("exit status: 1\n"), "{log}");
-    let expected =
-        ["a server named alpha is already in the cluster", "--name", &first.process().0.to_string()];
+    let expected = [
+        "a server named alpha is already in the cluster",
+        "--name",
+        &first.process().0.to_string(),
+    ];
     assert!(expected.iter().all(|part| log.contains(part)), "{log}");
     first.client(Encoding::Json).call("publish ops on").ok();
-    assert_eq!(watcher.event().get("data"), "on", "the first server should keep serving");
+    assert_eq!(
+        watcher.event().get("data"),
+        "on",
+        "the first server should keep serving"
+    );
 }
 
 #[test]
 fn server_runs_alone_while_join_addresses_are_unreachable() {
     let unreachable = ClosedPort::reserve();
     let name = "no-such-host.invalid:7412";
-    let builder = hub::builder().args(["--join", &unreachable.addr().to_string(), "--join", name]).name("alpha");
+    let builder = hub::builder()
+        .args(["--join", &unreachable.addr().to_string(), "--join", name])
+        .name("alpha");
     let alpha = builder.live_only().start();
     wait_converged(&[&alpha], DEFAULT_TIMEOUT);
     alpha.wait_for_log("cannot resolve");

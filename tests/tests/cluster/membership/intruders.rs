@@ -1,8 +1,8 @@
 //! Unauthenticated traffic on the peer port gets no response and does not affect the cluster.
 
-use crate::{sys_events, report_time};
+use crate::{report_time, sys_events};
 use hubbub_tests::cluster::wait_converged;
-use hubbub_tests::{hub, noise, wait, Canary, Cluster, Encoding, Socket};
+use hubbub_tests::{Canary, Cluster, Encoding, Socket, hub, noise, wait};
 use std::collections::VecDeque;
 use std::net::UdpSocket;
 use std::time::{Duration, Instant};
@@ -20,16 +20,34 @@ fn unauthenticated_peer_connections_get_no_response() {
         ("one byte", vec![0]),
         ("half a length prefix", vec![0, 0]),
         ("only a length prefix", vec![0, 0, 1, 0]),
-        ("a huge length", [&[0xff; 4][..], &noise(1, 1 << 16)].concat()),
-        ("another huge length", [&[0x7f, 0xff, 0xff, 0xff][..], &noise(2, 1 << 16)].concat()),
-        ("half a message", [&[0, 0, 2, 0][..], &noise(3, 0x100)].concat()),
-        ("a whole message of noise", [&[0, 0, 2, 0][..], &noise(4, 0x200)].concat()),
-        ("a version and noise", [&[0, 0, 2, 0, 1][..], &noise(5, 0x1ff)].concat()),
+        (
+            "a huge length",
+            [&[0xff; 4][..], &noise(1, 1 << 16)].concat(),
+        ),
+        (
+            "another huge length",
+            [&[0x7f, 0xff, 0xff, 0xff][..], &noise(2, 1 << 16)].concat(),
+        ),
+        (
+            "half a message",
+            [&[0, 0, 2, 0][..], &noise(3, 0x100)].concat(),
+        ),
+        (
+            "a whole message of noise",
+            [&[0, 0, 2, 0][..], &noise(4, 0x200)].concat(),
+        ),
+        (
+            "a version and noise",
+            [&[0, 0, 2, 0, 1][..], &noise(5, 0x1ff)].concat(),
+        ),
         ("zeros", vec![0; 1 << 16]),
         ("noise", noise(6, 1 << 16)),
         ("a request of HTTP", b"an HTTP request".to_vec()),
         ("a command", b"clients\nquit\n".to_vec()),
-        ("a frame", hubbub_tests::client::codec::frame(br#"{"op":"ping","id":1}"#)),
+        (
+            "a frame",
+            hubbub_tests::client::codec::frame(br#"{"op":"ping","id":1}"#),
+        ),
     ];
 
     let started = Instant::now();
@@ -41,8 +59,9 @@ fn unauthenticated_peer_connections_get_no_response() {
         sockets.push((label, socket));
     }
     // Far more than the limit of concurrent handshakes.
-    let idle: Vec<Socket> =
-        (0..400).filter_map(|_| Socket::try_connect(cluster.hub(0).peer_addr()).ok()).collect();
+    let idle: Vec<Socket> = (0..400)
+        .filter_map(|_| Socket::try_connect(cluster.hub(0).peer_addr()).ok())
+        .collect();
 
     for (label, mut socket) in sockets {
         let response = socket.read_to_end();
@@ -109,8 +128,15 @@ fn invalid_datagrams_are_ignored() {
     assert!(growth < MAX_RSS_GROWTH, "grew by {} KiB", growth >> 10);
     socket.set_nonblocking(true).unwrap();
     let response = socket.recv(&mut [0; 2_000]);
-    assert!(response.is_err(), "invalid datagrams must get no response: {response:?}");
-    let warnings = cluster.hub(0).log().matches("cannot decrypt a packet").count();
+    assert!(
+        response.is_err(),
+        "invalid datagrams must get no response: {response:?}"
+    );
+    let warnings = cluster
+        .hub(0)
+        .log()
+        .matches("cannot decrypt a packet")
+        .count();
     assert_eq!(warnings, 1, "the warning should be rate-limited");
     cluster.wait_joined();
     watcher.assert_no_events();
@@ -143,7 +169,12 @@ fn replayed_datagrams_do_not_revive_dead_server() {
     // The first replayed datagram may be accepted until failure detection catches up.
     wait::until("the ghost to be down or unlisted", || {
         let servers = cluster.client(1, Encoding::Json).call("servers").json()["servers"].clone();
-        servers.as_array().unwrap().iter().all(|server| server["name"] != "ghost" || server["state"] == "down").then_some(())
+        servers
+            .as_array()
+            .unwrap()
+            .iter()
+            .all(|server| server["name"] != "ghost" || server["state"] == "down")
+            .then_some(())
     });
     for packet in packets.iter().cycle().take(300) {
         tap.send_to(packet, cluster.hub(0).peer_addr()).unwrap();
@@ -154,7 +185,13 @@ fn replayed_datagrams_do_not_revive_dead_server() {
     cluster.wait_joined();
 
     let events = sys_events(&mut watcher);
-    let joined = events.iter().filter(|event| *event == "$sys.server.joined ghost").count();
-    let down = events.iter().filter(|event| *event == "$sys.server.down ghost").count();
+    let joined = events
+        .iter()
+        .filter(|event| *event == "$sys.server.joined ghost")
+        .count();
+    let down = events
+        .iter()
+        .filter(|event| *event == "$sys.server.down ghost")
+        .count();
     assert!(joined <= 1 && down == joined, "{events:?}");
 }

@@ -3,8 +3,8 @@
 use crate::library::library_client;
 use futures::executor::block_on;
 use hubbub_client::Options;
-use hubbub_tests::{wait, Client, Cluster, Encoding};
-use serde_json::{json, Value};
+use hubbub_tests::{Client, Cluster, Encoding, wait};
+use serde_json::{Value, json};
 
 /// Sends `hello` to the first server, and returns the client and the full reply.
 fn hello(cluster: &Cluster, encoding: Encoding, follow: bool) -> (Client, Value) {
@@ -26,11 +26,23 @@ fn clients_are_redirected_to_less_loaded_server() {
             reply.get("error").is_some().then_some((client, reply))
         });
         assert_eq!(reply["error"]["code"], "too-many", "{reply}");
-        assert!(reply["error"]["message"].as_str().unwrap().contains(&idle_addr), "{reply}");
+        assert!(
+            reply["error"]["message"]
+                .as_str()
+                .unwrap()
+                .contains(&idle_addr),
+            "{reply}"
+        );
         let closing = redirected.event().json;
-        assert_eq!((&closing["event"], &closing["code"]), (&json!("closing"), &json!("too-many")));
+        assert_eq!(
+            (&closing["event"], &closing["code"]),
+            (&json!("closing"), &json!("too-many"))
+        );
         assert_eq!(closing["try"], json!([idle_addr]));
-        assert!(redirected.next_event().is_none(), "the connection should be closed");
+        assert!(
+            redirected.next_event().is_none(),
+            "the connection should be closed"
+        );
     }
 
     // Clients that decline redirects, or do not opt in, are not redirected.
@@ -38,7 +50,10 @@ fn clients_are_redirected_to_less_loaded_server() {
     assert_eq!(reply["ok"]["server"], "alpha");
     assert_eq!(declining.call("ping").ok(), "pong");
     let mut default_client = cluster.client(0, Encoding::Frame);
-    assert_eq!(default_client.call_json(json!({"op": "hello"})).json()["server"], "alpha");
+    assert_eq!(
+        default_client.call_json(json!({"op": "hello"})).json()["server"],
+        "alpha"
+    );
     for n in 0..10 {
         let mut text_client = cluster.named(0, Encoding::Text, &format!("person{n}"));
         assert_eq!(text_client.call("ping").ok(), "pong");
@@ -49,13 +64,24 @@ fn clients_are_redirected_to_less_loaded_server() {
     let lib = library_client(&addr, "lib");
     assert_eq!(lib.client.server_info().server, "beta");
     assert_eq!(lib.client.addr(), idle_addr);
-    assert!(lib.events.drain().is_empty(), "a redirect should emit no events");
+    assert!(
+        lib.events.drain().is_empty(),
+        "a redirect should emit no events"
+    );
     let pinned = block_on(Options::new(&addr).follow_redirects(false).connect()).unwrap();
     assert_eq!(pinned.server_info().server, "alpha");
 
     // Most new clients go to the less loaded server.
-    let newcomers: Vec<_> = (0..30).map(|n| library_client(&addr, &format!("more{n}"))).collect();
-    let on_alpha = newcomers.iter().filter(|newcomer| newcomer.client.server_info().server == "alpha").count();
-    assert!(on_alpha <= 10, "{on_alpha} of 30 new clients stayed on the busy server");
+    let newcomers: Vec<_> = (0..30)
+        .map(|n| library_client(&addr, &format!("more{n}")))
+        .collect();
+    let on_alpha = newcomers
+        .iter()
+        .filter(|newcomer| newcomer.client.server_info().server == "alpha")
+        .count();
+    assert!(
+        on_alpha <= 10,
+        "{on_alpha} of 30 new clients stayed on the busy server"
+    );
     drop(existing);
 }

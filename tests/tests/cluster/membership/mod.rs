@@ -4,4 +4,3 @@ pub(crate) mod discovery;
 pub(crate) mod intruders;
 pub(crate) mod load_balancing;
 pub(crate) mod secrets;
-

@@ -2,7 +2,7 @@
 
 use crate::sys_events;
 use hubbub_tests::cluster::wait_converged;
-use hubbub_tests::{hub, wait, Cluster, Encoding};
+use hubbub_tests::{Cluster, Encoding, hub, wait};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
@@ -15,7 +15,12 @@ fn write_secrets(path: &Path, secrets: &[&str]) {
 }
 
 fn with_secret(builder: hub::Builder, file: &Path) -> hub::Builder {
-    builder.args(["--store", "memory", "--cluster-secret-file", file.to_str().unwrap()])
+    builder.args([
+        "--store",
+        "memory",
+        "--cluster-secret-file",
+        file.to_str().unwrap(),
+    ])
 }
 
 #[test]
@@ -37,11 +42,15 @@ fn only_servers_with_correct_secret_join() {
     let no_secret = builder("no-key").args(["--store", "memory"]).start();
     // Both the rejected servers and the server that rejected them log a warning.
     for hub in [&wrong_secret, &no_secret, &alpha] {
-        let is_warning = |line: &str| line.contains("\"level\":\"warn\"") && line.contains("secret");
+        let is_warning =
+            |line: &str| line.contains("\"level\":\"warn\"") && line.contains("secret");
         let log = wait::until("a warning about the secret", || {
             Some(hub.log()).filter(|log| log.lines().any(is_warning))
         });
-        assert!(!log.contains(OLD) && !log.contains(NEW), "secrets must never be logged");
+        assert!(
+            !log.contains(OLD) && !log.contains(NEW),
+            "secrets must never be logged"
+        );
     }
 
     wait_converged(&[&alpha, &beta], wait::DEFAULT_TIMEOUT);
@@ -51,12 +60,29 @@ fn only_servers_with_correct_secret_join() {
 
 #[test]
 fn non_loopback_peering_requires_secret() {
-    for (store, fix) in [("memory", "--cluster-secret-file"), ("hubbub.db", "--store postgres://")] {
+    for (store, fix) in [
+        ("memory", "--cluster-secret-file"),
+        ("hubbub.db", "--store postgres://"),
+    ] {
         let builder = || hub::builder().args(["--store", store]);
-        let error = builder().peer_listen("0.0.0.0:0").try_start().err().expect("startup should fail");
-        assert!(error.contains(fix) && error.contains("peer-listen"), "{error}");
-        let error = builder().args(["--join", "192.0.2.1:7412"]).try_start().err().expect("startup should fail");
-        assert!(error.contains(fix) && error.contains("192.0.2.1"), "{error}");
+        let error = builder()
+            .peer_listen("0.0.0.0:0")
+            .try_start()
+            .err()
+            .expect("startup should fail");
+        assert!(
+            error.contains(fix) && error.contains("peer-listen"),
+            "{error}"
+        );
+        let error = builder()
+            .args(["--join", "192.0.2.1:7412"])
+            .try_start()
+            .err()
+            .expect("startup should fail");
+        assert!(
+            error.contains(fix) && error.contains("192.0.2.1"),
+            "{error}"
+        );
     }
 }
 
@@ -81,8 +107,15 @@ fn rolling_secret_rotation_keeps_cluster_connected() {
             cluster.restart(index);
             cluster.wait_joined();
             let name = hubbub_tests::cluster::NAMES[index];
-            let expected = [format!("$sys.server.left {name}"), format!("$sys.server.joined {name}")];
-            assert_eq!(sys_events(&mut watcher), expected, "only the restarted server should leave and rejoin");
+            let expected = [
+                format!("$sys.server.left {name}"),
+                format!("$sys.server.joined {name}"),
+            ];
+            assert_eq!(
+                sys_events(&mut watcher),
+                expected,
+                "only the restarted server should leave and rejoin"
+            );
         }
     }
 }

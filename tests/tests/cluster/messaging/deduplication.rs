@@ -1,8 +1,8 @@
 //! Publishes that are retried across server restarts arrive exactly once and in order.
 
 use hubbub_tests::process::program::hubbub_command;
-use hubbub_tests::{wait, Cluster, Encoding, Program};
-use serde_json::{json, Value};
+use hubbub_tests::{Cluster, Encoding, Program, wait};
+use serde_json::{Value, json};
 use std::io::Write;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -46,7 +46,9 @@ fn lines_arrive_once_and_in_order_while_each_server_restarts() {
 
         let wait_for_progress = || {
             let target = written.load(Ordering::Acquire) + 500;
-            wait::until("lines to flow", || (read.load(Ordering::Acquire) >= target).then_some(()));
+            wait::until("lines to flow", || {
+                (read.load(Ordering::Acquire) >= target).then_some(())
+            });
         };
         for (index, is_killed) in [(0, false), (1, false), (0, true), (1, true), (0, true)] {
             wait_for_progress();
@@ -63,10 +65,18 @@ fn lines_arrive_once_and_in_order_while_each_server_restarts() {
         stop.store(true, Ordering::Release);
         let finished = program.finish();
         let total = written.load(Ordering::Acquire);
-        assert_eq!(finished.ok(), format!("published {total} messages to logs\n"));
+        assert_eq!(
+            finished.ok(),
+            format!("published {total} messages to logs\n")
+        );
         assert_eq!(finished.stderr, "", "reconnects should print nothing");
-        wait::until("the last line", || (read.load(Ordering::Acquire) == total).then_some(()));
-        cluster.client(2, Encoding::Json).call("publish logs end").ok();
+        wait::until("the last line", || {
+            (read.load(Ordering::Acquire) == total).then_some(())
+        });
+        cluster
+            .client(2, Encoding::Json)
+            .call("publish logs end")
+            .ok();
     });
 }
 
@@ -79,7 +89,9 @@ fn retry_on_another_server_is_deduplicated() {
         json!({"op": "publish", "channel": "ops", "data": data, "once": format!("k{data}"), "repeat": repeat})
     };
     let mut first = cluster.client(0, Encoding::Json);
-    let receipts: Vec<Value> = (1..=3).map(|n| first.call_json(publish(n, false)).json().clone()).collect();
+    let receipts: Vec<Value> = (1..=3)
+        .map(|n| first.call_json(publish(n, false)).json().clone())
+        .collect();
 
     // The second server has no subscribers, so it has not received these keys and must query its
     // peers.
@@ -103,7 +115,10 @@ fn retry_on_another_server_is_deduplicated() {
     second.call_json(publish(5, false)).ok();
     first.call_json(publish(5, false)).ok();
     first.call_json(publish(6, false)).ok();
-    assert_eq!((reader.message().get("data"), reader.message().get("data")), (&json!(5), &json!(6)));
+    assert_eq!(
+        (reader.message().get("data"), reader.message().get("data")),
+        (&json!(5), &json!(6))
+    );
 }
 
 #[test]
@@ -112,14 +127,25 @@ fn idempotency_keys_survive_crash_of_accepting_server() {
     let mut reader = cluster.client(2, Encoding::Json);
     reader.call("subscribe ops").ok();
     let mut publish = json!({"op": "publish", "channel": "ops", "data": 1, "once": "k"});
-    let original = cluster.client(0, Encoding::Json).call_json(publish.clone()).json().clone();
+    let original = cluster
+        .client(0, Encoding::Json)
+        .call_json(publish.clone())
+        .json()
+        .clone();
     assert_eq!(reader.message().get("data"), 1);
 
     cluster.kill(0);
     publish["repeat"] = json!(true);
     let reply = cluster.client(1, Encoding::Json).call_json(publish);
-    assert_eq!((&reply.json()["origin"], &reply.json()["seq"]), (&original["origin"], &original["seq"]));
-    let duplicates = reader.drain_events().into_iter().filter(hubbub_tests::Event::is_message).count();
+    assert_eq!(
+        (&reply.json()["origin"], &reply.json()["seq"]),
+        (&original["origin"], &original["seq"])
+    );
+    let duplicates = reader
+        .drain_events()
+        .into_iter()
+        .filter(hubbub_tests::Event::is_message)
+        .count();
     assert_eq!(duplicates, 0);
 }
 
@@ -131,7 +157,12 @@ fn publisher_waits_for_server_to_start() {
     let mut command = hubbub_command();
     command.args(["--server", &addr.to_string(), "pub", "ops", "hello"]);
     let program = Program::start(command);
-    wait::until("the publisher to start", || program.process().is_alive().then_some(()));
+    wait::until("the publisher to start", || {
+        program.process().is_alive().then_some(())
+    });
     let _hub = cluster.builder().listen(addr).start();
-    assert_eq!(program.finish().ok(), "published to ops, 0 subscribers (seq 1)\n");
+    assert_eq!(
+        program.finish().ok(),
+        "published to ops, 0 subscribers (seq 1)\n"
+    );
 }

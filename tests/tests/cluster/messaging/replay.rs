@@ -2,7 +2,7 @@
 //! no messages.
 
 use hubbub_tests::{Client, Cluster, Encoding};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -16,7 +16,9 @@ fn publish(cluster: &Cluster, index: usize, stop: &AtomicBool) -> u64 {
             return n - 1;
         }
         client
-            .call_json(json!({"op": "publish", "channel": format!("load.{}", n % 3), "data": [index, n]}))
+            .call_json(
+                json!({"op": "publish", "channel": format!("load.{}", n % 3), "data": [index, n]}),
+            )
             .ok();
         thread::sleep(Duration::from_millis(1));
     }
@@ -25,7 +27,9 @@ fn publish(cluster: &Cluster, index: usize, stop: &AtomicBool) -> u64 {
 
 fn subscribe(client: &mut Client, since: Value) {
     client.call_json(json!({"op": "hello", "ids": true})).ok();
-    client.call_json(json!({"op": "subscribe", "channel": "load.*", "since": since})).ok();
+    client
+        .call_json(json!({"op": "subscribe", "channel": "load.*", "since": since}))
+        .ok();
 }
 
 #[test]
@@ -34,7 +38,11 @@ fn subscriber_moving_between_servers_misses_nothing() {
     let stop = AtomicBool::new(false);
     let (mut received, mut cursor) = (BTreeMap::<String, Value>::new(), json!("1h"));
     let mut collect = |client: &mut Client, cursor: &mut Value| {
-        for event in client.drain_events().into_iter().filter(hubbub_tests::Event::is_message) {
+        for event in client
+            .drain_events()
+            .into_iter()
+            .filter(hubbub_tests::Event::is_message)
+        {
             let id = event.get("id").as_str().unwrap().to_owned();
             received.insert(id.clone(), event.get("data").clone());
             if cursor.as_str() == Some("1h") || cursor.as_str() < Some(&id) {
@@ -61,15 +69,25 @@ fn subscriber_moving_between_servers_misses_nothing() {
             thread::sleep(Duration::from_millis(30));
         }
         stop.store(true, Ordering::Relaxed);
-        publishers.into_iter().map(|publisher| publisher.join().unwrap()).collect()
+        publishers
+            .into_iter()
+            .map(|publisher| publisher.join().unwrap())
+            .collect()
     });
 
     let mut client = cluster.client(0, Encoding::Json);
     subscribe(&mut client, cursor.clone());
     collect(&mut client, &mut cursor);
     for (index, count) in published.into_iter().enumerate() {
-        let from_server: Vec<u64> =
-            received.values().filter(|data| data[0] == index).map(|data| data[1].as_u64().unwrap()).collect();
-        assert_eq!(from_server, (1..=count).collect::<Vec<_>>(), "server {index}");
+        let from_server: Vec<u64> = received
+            .values()
+            .filter(|data| data[0] == index)
+            .map(|data| data[1].as_u64().unwrap())
+            .collect();
+        assert_eq!(
+            from_server,
+            (1..=count).collect::<Vec<_>>(),
+            "server {index}"
+        );
     }
 }

@@ -1,6 +1,6 @@
 //! Service requests across servers: provider selection, failover and timeouts.
 
-use hubbub_tests::{in_every_encoding, wait, Client, Cluster, Encoding, Event};
+use hubbub_tests::{Client, Cluster, Encoding, Event, in_every_encoding, wait};
 use serde_json::json;
 use std::time::{Duration, Instant};
 
@@ -30,10 +30,20 @@ fn request_is_served_by_remote_provider(encoding: Encoding) {
     // The reply confirms that all servers have registered the service.
     provider.call("serve shout makes it loud").ok();
     for caller_encoding in Encoding::ALL {
-        let mut client = cluster.named(1, caller_encoding, &format!("asker-{}", caller_encoding.as_str()));
+        let mut client = cluster.named(
+            1,
+            caller_encoding,
+            &format!("asker-{}", caller_encoding.as_str()),
+        );
         client.send("request shout hello  there");
         let line = respond(&mut provider, "shout", "HELLO  THERE");
-        assert!(line.ends_with(&format!(" shout asker-{}: hello  there", caller_encoding.as_str())), "{line}");
+        assert!(
+            line.ends_with(&format!(
+                " shout asker-{}: hello  there",
+                caller_encoding.as_str()
+            )),
+            "{line}"
+        );
         assert_eq!(client.reply("request").ok(), "shout: HELLO  THERE");
     }
 }
@@ -45,20 +55,39 @@ fn json_and_errors_are_relayed_unchanged() {
     provider.call("serve sum").ok();
     let mut client = cluster.named(1, Encoding::Frame, "bob");
     let long = "ü".repeat(100_000);
-    for data in [json!({"of": [1, 2]}), json!(null), json!("text"), json!(1.5), json!([long])] {
+    for data in [
+        json!({"of": [1, 2]}),
+        json!(null),
+        json!("text"),
+        json!(1.5),
+        json!([long]),
+    ] {
         client.send_json(json!({"op": "request", "service": "sum", "data": data}));
         let event = provider.event();
-        assert_eq!((event.get("data"), event.get("from")), (&data, &json!("bob")));
+        assert_eq!(
+            (event.get("data"), event.get("from")),
+            (&data, &json!("bob"))
+        );
         let id = event.get("request_id");
-        provider.call_json(json!({"op": "respond", "request_id": id, "data": {"got": data}})).ok();
-        assert_eq!(client.reply("request").json(), &json!({"data": {"got": data}}));
+        provider
+            .call_json(json!({"op": "respond", "request_id": id, "data": {"got": data}}))
+            .ok();
+        assert_eq!(
+            client.reply("request").json(),
+            &json!({"data": {"got": data}})
+        );
     }
 
     client.send("request sum x");
     let id = provider.event().get("request_id").clone();
-    provider.call_json(json!({"op": "respond", "request_id": id, "error": "x is no number"})).ok();
+    provider
+        .call_json(json!({"op": "respond", "request_id": id, "error": "x is no number"}))
+        .ok();
     let (code, message) = client.reply("request").error();
-    assert!(code == "internal" && message.contains("x is no number"), "{code}: {message}");
+    assert!(
+        code == "internal" && message.contains("x is no number"),
+        "{code}: {message}"
+    );
 }
 
 #[test]
@@ -84,8 +113,10 @@ fn local_providers_are_preferred() {
 
 fn request_fails_over_when_provider_disconnects(encoding: Encoding) {
     let cluster = Cluster::joined(3);
-    let mut providers: Vec<Client> =
-        [0, 1, 1, 2].into_iter().map(|index| cluster.client(index, encoding)).collect();
+    let mut providers: Vec<Client> = [0, 1, 1, 2]
+        .into_iter()
+        .map(|index| cluster.client(index, encoding))
+        .collect();
     for provider in &mut providers {
         provider.call("serve work").ok();
     }
@@ -93,7 +124,9 @@ fn request_fails_over_when_provider_disconnects(encoding: Encoding) {
     client.send("request work important");
     while providers.len() > 1 {
         let holder = wait::until("a provider to receive the request", || {
-            providers.iter_mut().position(|provider| !provider.drain_events().is_empty())
+            providers
+                .iter_mut()
+                .position(|provider| !provider.drain_events().is_empty())
         });
         drop(providers.swap_remove(holder));
     }
@@ -106,7 +139,10 @@ fn request_fails_over_when_provider_disconnects(encoding: Encoding) {
     drop(providers);
     assert_eq!(client.reply("request").code(), "no-responders");
     assert_eq!(client.call("request work again").code(), "no-responders");
-    assert_eq!(client.call("request never.offered").code(), "no-such-service");
+    assert_eq!(
+        client.call("request never.offered").code(),
+        "no-such-service"
+    );
     for hub in cluster.hubs() {
         assert_eq!(hub.stat("requests_open"), 0);
     }
@@ -139,9 +175,13 @@ fn request_to_remote_provider_times_out() {
     provider.call("serve slow").ok();
     let mut client = cluster.client(1, Encoding::Json);
     let started = Instant::now();
-    let reply = client.call_json(json!({"op": "request", "service": "slow", "data": 1, "timeout_ms": 300}));
+    let reply =
+        client.call_json(json!({"op": "request", "service": "slow", "data": 1, "timeout_ms": 300}));
     let (code, message) = reply.error();
-    assert!(code == "timeout" && message.contains("300"), "{code}: {message}");
+    assert!(
+        code == "timeout" && message.contains("300"),
+        "{code}: {message}"
+    );
     let elapsed = started.elapsed();
     assert!(elapsed >= Duration::from_millis(300), "{elapsed:?}");
 
@@ -157,7 +197,9 @@ fn request_to_remote_provider_times_out() {
 #[test]
 fn services_are_listed_once_with_all_their_providers() {
     let cluster = Cluster::joined(3);
-    let mut providers: Vec<Client> = (0..3).map(|index| cluster.client(index, Encoding::Json)).collect();
+    let mut providers: Vec<Client> = (0..3)
+        .map(|index| cluster.client(index, Encoding::Json))
+        .collect();
     let mut extra = cluster.client(2, Encoding::Json);
     for provider in providers.iter_mut().chain([&mut extra]) {
         provider.call("serve work does things").ok();
@@ -174,11 +216,31 @@ fn services_are_listed_once_with_all_their_providers() {
     for index in 0..3 {
         let reply = cluster.client(index, Encoding::Json).call("services");
         let services = reply.json()["services"].as_array().unwrap().clone();
-        let names: Vec<&str> = services.iter().map(|row| row["name"].as_str().unwrap()).collect();
-        let builtin = ["echo", "factor", "fibonacci", "normalize", "palindrome", "points", "reverse", "uuid"];
-        assert_eq!(names, [&builtin[..], &["work"]].concat(), "each service should be listed once");
+        let names: Vec<&str> = services
+            .iter()
+            .map(|row| row["name"].as_str().unwrap())
+            .collect();
+        let builtin = [
+            "echo",
+            "factor",
+            "fibonacci",
+            "normalize",
+            "palindrome",
+            "points",
+            "reverse",
+            "uuid",
+        ];
+        assert_eq!(
+            names,
+            [&builtin[..], &["work"]].concat(),
+            "each service should be listed once"
+        );
         let work = &services[builtin.len()];
-        assert_eq!((&work["providers"], &work["requests"]), (&json!(4), &json!(6)), "{work}");
+        assert_eq!(
+            (&work["providers"], &work["requests"]),
+            (&json!(4), &json!(6)),
+            "{work}"
+        );
         assert_eq!(work["about"], "does things");
     }
 }

@@ -1,18 +1,24 @@
 //! Routing, ordering and payload fidelity of messages between servers.
 
 use hubbub_tests::cluster::NAMES;
-use hubbub_tests::{wait, Client, Cluster, Encoding, Event};
+use hubbub_tests::{Client, Cluster, Encoding, Event, wait};
 use serde::Deserialize;
 use serde_json::value::RawValue;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 #[test]
 fn message_reaches_exact_wildcard_and_group_subscribers_everywhere() {
     let cluster = Cluster::joined(3);
-    let mut exact: Vec<Client> = (0..3).map(|index| cluster.client(index, Encoding::ALL[index])).collect();
-    let mut wildcard: Vec<Client> = (0..3).map(|index| cluster.client(index, Encoding::ALL[(index + 1) % 3])).collect();
-    let mut members: Vec<Client> = (0..3).map(|index| cluster.client(index, Encoding::ALL[(index + 2) % 3])).collect();
+    let mut exact: Vec<Client> = (0..3)
+        .map(|index| cluster.client(index, Encoding::ALL[index]))
+        .collect();
+    let mut wildcard: Vec<Client> = (0..3)
+        .map(|index| cluster.client(index, Encoding::ALL[(index + 1) % 3]))
+        .collect();
+    let mut members: Vec<Client> = (0..3)
+        .map(|index| cluster.client(index, Encoding::ALL[(index + 2) % 3]))
+        .collect();
     for client in &mut exact {
         client.call("subscribe ops.deploy").ok();
     }
@@ -29,12 +35,20 @@ fn message_reaches_exact_wildcard_and_group_subscribers_everywhere() {
             let mut publisher = cluster.named(index, encoding, &name);
             let text = format!("hello by {name}");
             let reply = publisher.call(&format!("publish ops.deploy {text}"));
-            assert_eq!(reply.ok(), "published ops.deploy to 7", "3 exact, 3 wildcard and 1 group subscriber");
+            assert_eq!(
+                reply.ok(),
+                "published ops.deploy to 7",
+                "3 exact, 3 wildcard and 1 group subscriber"
+            );
             let line = format!("[ops.deploy] {name}: {text}");
             for client in exact.iter_mut().chain(&mut wildcard) {
                 assert_eq!(client.line(), line);
             }
-            assert_eq!(members[index].line(), line, "the group member on the publisher's server is preferred");
+            assert_eq!(
+                members[index].line(),
+                line,
+                "the group member on the publisher's server is preferred"
+            );
         }
     }
     for client in exact.iter_mut().chain(&mut wildcard).chain(&mut members) {
@@ -46,14 +60,19 @@ fn message_reaches_exact_wildcard_and_group_subscribers_everywhere() {
 fn remote_group_members_share_messages_without_duplicates() {
     const JOBS: usize = 60;
     let cluster = Cluster::joined(3);
-    let mut members: Vec<Client> =
-        [1, 1, 2].into_iter().map(|index| cluster.client(index, Encoding::Json)).collect();
+    let mut members: Vec<Client> = [1, 1, 2]
+        .into_iter()
+        .map(|index| cluster.client(index, Encoding::Json))
+        .collect();
     for client in &mut members {
         client.call("subscribe jobs.* group=workers").ok();
     }
     let mut publisher = cluster.client(0, Encoding::Json);
     for n in 0..JOBS {
-        assert_eq!(publisher.call(&format!("publish jobs.a {n}")).json()["subscribers"], 1);
+        assert_eq!(
+            publisher.call(&format!("publish jobs.a {n}")).json()["subscribers"],
+            1
+        );
     }
 
     let mut seen = HashSet::new();
@@ -61,13 +80,19 @@ fn remote_group_members_share_messages_without_duplicates() {
     wait::until("all jobs to be delivered", || {
         for (member, share) in members.iter_mut().zip(&mut shares) {
             for event in member.drain_events() {
-                assert!(seen.insert(event.get("seq").as_u64().unwrap()), "delivered twice: {event:?}");
+                assert!(
+                    seen.insert(event.get("seq").as_u64().unwrap()),
+                    "delivered twice: {event:?}"
+                );
                 *share += 1;
             }
         }
         (seen.len() == JOBS).then_some(())
     });
-    assert!(shares.iter().all(|share| *share >= JOBS / 6), "uneven distribution: {shares:?}");
+    assert!(
+        shares.iter().all(|share| *share >= JOBS / 6),
+        "uneven distribution: {shares:?}"
+    );
 }
 
 /// The fields of a message event that the ordering test needs, borrowed for speed.
@@ -98,7 +123,12 @@ fn read_all(client: &mut Client, count: usize) -> BTreeMap<String, u64> {
         *last += 1;
         assert_eq!(message.seq, *last, "{}: gap or duplicate", message.origin);
         let next = publishers.entry(message.from.to_owned()).or_default();
-        assert_eq!(message.data.get().trim_matches('"'), next.to_string(), "{} out of order", message.from);
+        assert_eq!(
+            message.data.get().trim_matches('"'),
+            next.to_string(),
+            "{} out of order",
+            message.from
+        );
         *next += 1;
     }
     origins
@@ -144,7 +174,8 @@ fn concurrent_publishers_keep_their_order_on_every_server() {
             scope.spawn(|| {
                 let origins = read_all(reader, 3 * PER_PUBLISHER);
                 assert!(
-                    origins.len() == 3 && origins.values().all(|last| *last == PER_PUBLISHER as u64),
+                    origins.len() == 3
+                        && origins.values().all(|last| *last == PER_PUBLISHER as u64),
                     "{origins:?}"
                 );
                 reader.assert_no_events();
@@ -156,7 +187,14 @@ fn concurrent_publishers_keep_their_order_on_every_server() {
 
 #[test]
 fn headers_reply_json_and_large_payloads_arrive_unchanged() {
-    const LIMITS: [&str; 6] = ["--max-line", "3MiB", "--max-frame", "3MiB", "--max-queue", "32MiB"];
+    const LIMITS: [&str; 6] = [
+        "--max-line",
+        "3MiB",
+        "--max-frame",
+        "3MiB",
+        "--max-queue",
+        "32MiB",
+    ];
     let cluster = Cluster::with(2, |_, builder| builder.args(LIMITS));
     cluster.wait_joined();
     let mut json = cluster.client(1, Encoding::Json);
@@ -175,7 +213,8 @@ fn headers_reply_json_and_large_payloads_arrive_unchanged() {
         json!(u64::MAX),
     ];
     payloads.push(json!("x".repeat(1 << 20)));
-    payloads.push(json!({"rows": (0..20_000).map(|n| json!({"n": n, "s": "\\"})).collect::<Vec<_>>()}));
+    payloads
+        .push(json!({"rows": (0..20_000).map(|n| json!({"n": n, "s": "\\"})).collect::<Vec<_>>()}));
     for data in payloads {
         let headers = json!({"kind": "ci", "Ünï": "a\nb", "empty": ""});
         let sent = json!({
@@ -196,7 +235,10 @@ fn headers_reply_json_and_large_payloads_arrive_unchanged() {
     // Payloads sent in the text encoding arrive byte for byte.
     let mut bob = cluster.named(0, Encoding::Text, "bob");
     bob.call("publish odd two  spaces, \\ and \"quotes\"").ok();
-    assert_eq!(*json.event().get("data"), json!("two  spaces, \\ and \"quotes\""));
+    assert_eq!(
+        *json.event().get("data"),
+        json!("two  spaces, \\ and \"quotes\"")
+    );
     assert_eq!(text.line(), "[odd] bob: two  spaces, \\ and \"quotes\"");
 }
 
@@ -204,10 +246,12 @@ fn headers_reply_json_and_large_payloads_arrive_unchanged() {
 fn no_echo_suppresses_only_own_messages() {
     let cluster = Cluster::joined(2);
     let mut ann = cluster.client(0, Encoding::Json);
-    ann.call_json(json!({"op": "hello", "name": "ann", "echo": false})).ok();
+    ann.call_json(json!({"op": "hello", "name": "ann", "echo": false}))
+        .ok();
     ann.call("subscribe room").ok();
     let mut bob = cluster.client(1, Encoding::Json);
-    bob.call_json(json!({"op": "hello", "name": "bob", "echo": false})).ok();
+    bob.call_json(json!({"op": "hello", "name": "bob", "echo": false}))
+        .ok();
     bob.call("subscribe room").ok();
     for n in 0..20 {
         ann.call(&format!("publish room a{n}")).ok();
@@ -223,17 +267,31 @@ fn no_echo_suppresses_only_own_messages() {
 fn subscription_is_active_everywhere_once_confirmed() {
     const ROUNDS: usize = 200;
     let cluster = Cluster::joined(3);
-    let mut publishers = [cluster.client(1, Encoding::Json), cluster.client(2, Encoding::Json)];
-    let mut subscribers = [cluster.client(0, Encoding::Json), cluster.client(0, Encoding::Text)];
+    let mut publishers = [
+        cluster.client(1, Encoding::Json),
+        cluster.client(2, Encoding::Json),
+    ];
+    let mut subscribers = [
+        cluster.client(0, Encoding::Json),
+        cluster.client(0, Encoding::Text),
+    ];
     for n in 0..ROUNDS {
         let subscriber = &mut subscribers[n % 2];
         let channel = format!("r{n}.x");
-        let pattern = if n % 3 == 0 { format!("r{n}.*") } else { channel.clone() };
+        let pattern = if n % 3 == 0 {
+            format!("r{n}.*")
+        } else {
+            channel.clone()
+        };
         let group = if n % 5 == 0 { " group=g" } else { "" };
         subscriber.call(&format!("subscribe {pattern}{group}")).ok();
         for publisher in &mut publishers {
             let reply = publisher.call(&format!("publish {channel} {n}"));
-            assert_eq!(reply.json()["subscribers"], 1, "round {n}: {pattern}{group}");
+            assert_eq!(
+                reply.json()["subscribers"],
+                1,
+                "round {n}: {pattern}{group}"
+            );
         }
         for _ in 0..2 {
             assert!(subscriber.line().starts_with(&format!("[{channel}]")));
@@ -247,7 +305,10 @@ fn forwarding_stops_after_last_unsubscribe() {
     const PAYLOAD_LEN: usize = 50_000;
     let cluster = Cluster::joined(2);
     let mut publisher = cluster.client(0, Encoding::Json);
-    let mut readers = [cluster.client(1, Encoding::Json), cluster.client(1, Encoding::Json)];
+    let mut readers = [
+        cluster.client(1, Encoding::Json),
+        cluster.client(1, Encoding::Json),
+    ];
     readers[0].call("subscribe bulk.data").ok();
     readers[1].call("subscribe bulk.* group=g").ok();
     let command = format!("publish bulk.data {}", "x".repeat(PAYLOAD_LEN));
@@ -257,14 +318,23 @@ fn forwarding_stops_after_last_unsubscribe() {
     readers[0].event();
     readers[1].event();
     let forwarded = received() - before;
-    assert!((PAYLOAD_LEN as u64..2 * PAYLOAD_LEN as u64).contains(&forwarded), "expected one copy for both subscribers, got {forwarded} bytes");
+    assert!(
+        (PAYLOAD_LEN as u64..2 * PAYLOAD_LEN as u64).contains(&forwarded),
+        "expected one copy for both subscribers, got {forwarded} bytes"
+    );
 
     readers[0].call("unsubscribe bulk.data").ok();
     publisher.call(&command).ok();
     readers[1].event();
     readers[1].call("unsubscribe bulk.*").ok();
-    let publish = &mut || publisher.call(&command).json()["subscribers"].as_u64().unwrap();
-    wait::until("the unsubscribe to propagate", || (publish() == 0).then_some(()));
+    let publish = &mut || {
+        publisher.call(&command).json()["subscribers"]
+            .as_u64()
+            .unwrap()
+    };
+    wait::until("the unsubscribe to propagate", || {
+        (publish() == 0).then_some(())
+    });
     // Force a round trip over the link, so that the messages of the earlier attempts have been
     // counted.
     cluster.client(0, Encoding::Json).call("clients").ok();
@@ -273,7 +343,10 @@ fn forwarding_stops_after_last_unsubscribe() {
         assert_eq!(publish(), 0);
     }
     let after = received() - before;
-    assert!(after < PAYLOAD_LEN as u64 / 2, "{after} bytes were forwarded without subscribers");
+    assert!(
+        after < PAYLOAD_LEN as u64 / 2,
+        "{after} bytes were forwarded without subscribers"
+    );
     for reader in &mut readers {
         reader.assert_no_events();
     }

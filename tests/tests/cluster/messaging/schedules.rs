@@ -1,6 +1,6 @@
 //! Scheduled messages and history export in a cluster.
 
-use hubbub_tests::{hubbub, Cluster, Encoding};
+use hubbub_tests::{Cluster, Encoding, hubbub};
 use std::collections::BTreeSet;
 
 #[test]
@@ -14,7 +14,10 @@ fn schedules_are_listed_and_canceled_on_any_server() {
     assert_eq!(eve.line(), "[ops] bob: soon");
 
     let rows = eve.call("schedules").rows().to_vec();
-    assert!(rows.len() == 1 && rows[0].ends_with("[ops] bob: later"), "{rows:?}");
+    assert!(
+        rows.len() == 1 && rows[0].ends_with("[ops] bob: later"),
+        "{rows:?}"
+    );
     let cancel = format!("cancel {}", rows[0].split_whitespace().next().unwrap());
     assert_eq!(eve.call(&cancel).code(), "not-allowed");
     cluster.named(1, Encoding::Text, "bob").call(&cancel).ok();
@@ -26,7 +29,10 @@ fn schedules_are_listed_and_canceled_on_any_server() {
 fn export_merges_all_servers_in_order_without_duplicates() {
     let cluster = Cluster::joined(2);
     for index in [0, 1] {
-        cluster.client(index, Encoding::Text).call("create alerts keep=forever").ok();
+        cluster
+            .client(index, Encoding::Text)
+            .call("create alerts keep=forever")
+            .ok();
     }
     let publish = |index: usize| {
         let mut client = cluster.client(index, Encoding::Json);
@@ -35,14 +41,21 @@ fn export_merges_all_servers_in_order_without_duplicates() {
         }
     };
     std::thread::scope(|scope| {
-        [0, 1].map(|index| scope.spawn(move || publish(index))).map(|thread| thread.join().unwrap())
+        [0, 1]
+            .map(|index| scope.spawn(move || publish(index)))
+            .map(|thread| thread.join().unwrap())
     });
 
-    let exported = hubbub(cluster.hub(1), ["history", "alerts", "--export"]).ok().to_owned();
+    let exported = hubbub(cluster.hub(1), ["history", "alerts", "--export"])
+        .ok()
+        .to_owned();
     let ids: Vec<String> = exported
         .lines()
         .map(|line| {
-            serde_json::from_str::<serde_json::Value>(line).unwrap()["id"].as_str().unwrap().to_owned()
+            serde_json::from_str::<serde_json::Value>(line).unwrap()["id"]
+                .as_str()
+                .unwrap()
+                .to_owned()
         })
         .collect();
     let sorted: BTreeSet<&String> = ids.iter().collect();

@@ -1,9 +1,10 @@
 //! Compares what the hub has acknowledged with what clients have observed. Performs no I/O.
 //!
-//! Every message, job, schedule, attachment and token is an *item* with a unique, ascending id. An observation may precede the
-//! acknowledgement. Items are dropped after [`RETAINED_ROUNDS`], which bounds memory.
+//! Every message, job, schedule, attachment and token is an *item* with a unique, ascending id. An
+//! observation may precede the acknowledgement. Items are dropped after [`RETAINED_ROUNDS`], which
+//! bounds memory.
 
-use crate::guarantees::{promises, Violations, Promise};
+use crate::guarantees::{Promise, Violations, promises};
 use crate::history::Time;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -180,11 +181,17 @@ impl Ledger {
                 item.kind = Some(*kind);
                 return (*kind == Kind::Cancellation && !item.seqs.is_empty()).then_some(CANCELLED);
             }
-            Fact::Received { id, subscriber, stream } => {
+            Fact::Received {
+                id,
+                subscriber,
+                stream,
+            } => {
                 if !self.item(*id)?.observers.insert(*subscriber) {
                     return Some(DELIVERED_ONCE);
                 }
-                let last = self.last_received.insert((*subscriber, stream.clone()), *id);
+                let last = self
+                    .last_received
+                    .insert((*subscriber, stream.clone()), *id);
                 return (last > Some(*id)).then_some(ORDER);
             }
             // A slow worker may read an earlier attempt after the acknowledgment, so only attempt
@@ -192,7 +199,11 @@ impl Ledger {
             Fact::JobDelivered { id, attempt } => {
                 let item = self.item(*id)?;
                 item.last_attempt = item.last_attempt.max(*attempt);
-                return item.acked_attempts.iter().any(|acked| acked < attempt).then_some(ACK_IS_FINAL);
+                return item
+                    .acked_attempts
+                    .iter()
+                    .any(|acked| acked < attempt)
+                    .then_some(ACK_IS_FINAL);
             }
             Fact::JobAcked { id, attempt } => {
                 let item = self.item(*id)?;
@@ -210,7 +221,9 @@ impl Ledger {
                         .or((item.seqs.len() > 1).then_some(SCHEDULE_ONCE));
                 }
             }
-            Fact::JobProcessed(id) | Fact::MqttReceived(id) => drop(self.item(*id)?.observers.insert(0)),
+            Fact::JobProcessed(id) | Fact::MqttReceived(id) => {
+                drop(self.item(*id)?.observers.insert(0))
+            }
             Fact::SessionLost => return Some(SESSION),
             Fact::Uploaded { id, path } => {
                 let item = self.item(*id)?;
@@ -218,14 +231,29 @@ impl Ledger {
             }
             Fact::Downloaded { id, slot } => drop(self.item(*id)?.observers.insert(*slot)),
             Fact::Damaged { id, slot } => {
-                return self.item(*id)?.observers.insert(*slot).then_some(ATTACHMENT)
+                return self
+                    .item(*id)?
+                    .observers
+                    .insert(*slot)
+                    .then_some(ATTACHMENT);
             }
             Fact::Revoked { id, secret, server } => {
-                let lagging = self.servers.iter().filter(|other| *other != server).cloned().collect();
+                let lagging = self
+                    .servers
+                    .iter()
+                    .filter(|other| *other != server)
+                    .cloned()
+                    .collect();
                 let item = self.item(*id)?;
-                (item.kind, item.handle, item.lagging) = (Some(Kind::Revocation), secret.clone(), lagging);
+                (item.kind, item.handle, item.lagging) =
+                    (Some(Kind::Revocation), secret.clone(), lagging);
             }
-            Fact::Login { id, slot, server, is_accepted } => {
+            Fact::Login {
+                id,
+                slot,
+                server,
+                is_accepted,
+            } => {
                 let item = self.item(*id)?;
                 if *is_accepted {
                     return (!item.lagging.contains(server)).then_some(REVOKED);
@@ -238,21 +266,37 @@ impl Ledger {
 
     fn item(&mut self, id: u64) -> Option<&mut Item> {
         let round = self.round;
-        (id > self.dropped).then(|| self.items.entry(id).or_insert_with(|| Item { round, ..Item::default() }))
+        (id > self.dropped).then(|| {
+            self.items.entry(id).or_insert_with(|| Item {
+                round,
+                ..Item::default()
+            })
+        })
     }
 
     /// Returns how many items of a kind the hub has acknowledged in this round.
     pub fn acknowledged(&self, kind: Kind) -> usize {
-        self.items.values().filter(|item| item.round == self.round && item.kind == Some(kind)).count()
+        self.items
+            .values()
+            .filter(|item| item.round == self.round && item.kind == Some(kind))
+            .count()
     }
 
     /// Returns the id and the secret of the most recently revoked tokens.
     pub fn last_revoked(&self, count: usize) -> Vec<(u64, String)> {
-        let revoked = self.items.iter().rev().filter(|(_, item)| item.kind == Some(Kind::Revocation));
-        revoked.take(count).map(|(id, item)| (*id, item.handle.clone())).collect()
+        let revoked = self
+            .items
+            .iter()
+            .rev()
+            .filter(|(_, item)| item.kind == Some(Kind::Revocation));
+        revoked
+            .take(count)
+            .map(|(id, item)| (*id, item.handle.clone()))
+            .collect()
     }
 
-    /// Requires every server to confirm all attachments and revocations again. Call it when the faults are over.
+    /// Requires every server to confirm all attachments and revocations again. Call it when the
+    /// faults are over.
     pub fn reverify(&mut self) {
         for item in self.items.values_mut() {
             if matches!(item.kind, Some(Kind::Attachment | Kind::Revocation)) {
@@ -265,7 +309,9 @@ impl Ledger {
     pub fn outstanding(&self) -> Vec<Outstanding> {
         let mut outstanding = Vec::new();
         for (id, item) in &self.items {
-            let Some(kind) = item.kind else { continue };
+            let Some(kind) = item.kind else {
+                continue;
+            };
             let observers = match kind {
                 Kind::Attachment | Kind::Revocation => SERVERS,
                 _ if item.round < self.round => 0,
@@ -286,7 +332,10 @@ impl Ledger {
 
     /// Ends a round, reporting every outstanding item as lost.
     pub fn finish_round(&mut self, at: Time) {
-        for Outstanding { kind, id, observer, .. } in self.outstanding() {
+        for Outstanding {
+            kind, id, observer, ..
+        } in self.outstanding()
+        {
             let promise = match kind {
                 Kind::Message => CURSOR,
                 Kind::Job => JOB_DONE,
@@ -295,7 +344,11 @@ impl Ledger {
                 Kind::Attachment => ATTACHMENT,
                 Kind::Revocation => REVOKED,
             };
-            self.violations.push(promise, at, format!("{kind:?} {id} was never confirmed by observer {observer}"));
+            self.violations.push(
+                promise,
+                at,
+                format!("{kind:?} {id} was never confirmed by observer {observer}"),
+            );
         }
 
         self.round += 1;

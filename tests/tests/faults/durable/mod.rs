@@ -14,7 +14,7 @@ use crate::env_number;
 use fastrand::Rng;
 use hubbub_tests::environment::storage::Backend;
 use hubbub_tests::wait;
-use ledger::{Fact, Ledger, KINDS};
+use ledger::{Fact, KINDS, Ledger};
 use rig::{Plan, Rig};
 use std::fmt::Arguments;
 use std::fs::File;
@@ -69,23 +69,38 @@ fn run(store: Backend) {
     let seed = env_number("HUBBUB_SEED").unwrap_or(DEFAULT_SEED);
     let duration = Duration::from_secs(60 * env_number("HUBBUB_FAULTS_MINUTES").unwrap_or(0));
     let mut rng = Rng::with_seed(seed);
-    let journal = Journal { ledger: Mutex::default(), transcript: Mutex::default(), started: Instant::now() };
-    let Some(mut rig) = Rig::start(store, &journal) else { return };
+    let journal = Journal {
+        ledger: Mutex::default(),
+        transcript: Mutex::default(),
+        started: Instant::now(),
+    };
+    let Some(mut rig) = Rig::start(store, &journal) else {
+        return;
+    };
 
     let mut operator = rig.hub(0).operator();
     operator.call("account add ann role=admin").ok();
     operator.call("account add bob").ok();
-    let token = operator.call("token create ann").json()["token"].as_str().unwrap().to_owned();
+    let token = operator.call("token create ann").json()["token"]
+        .as_str()
+        .unwrap()
+        .to_owned();
     for slot in 0..ledger::SERVERS {
-        let login = || rig.hub(slot).client(hubbub_tests::Encoding::Json).call(&format!("login {token}"));
-        wait::until("the token to be accepted", || login().raw_json().get("ok").map(drop));
+        let login = || {
+            rig.hub(slot)
+                .client(hubbub_tests::Encoding::Json)
+                .call(&format!("login {token}"))
+        };
+        wait::until("the token to be accepted", || {
+            login().raw_json().get("ok").map(drop)
+        });
     }
     let workload = Workload::new(&journal, rig.addrs, token);
 
     let mut failures = String::new();
     for round in 0.. {
-        let path =
-            Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("faults-{store:?}-{seed}-{round}.log"));
+        let path = Path::new(env!("CARGO_TARGET_TMPDIR"))
+            .join(format!("faults-{store:?}-{seed}-{round}.log"));
         *journal.transcript.lock().unwrap() = Some(LineWriter::new(File::create(&path).unwrap()));
         let plan = Plan::choose(&mut rng);
         println!(
@@ -95,7 +110,9 @@ fn run(store: Backend) {
 
         let faults = || {
             let has_started = |kind: &_| journal.ledger().acknowledged(*kind) > 0;
-            wait::until("an item of every kind", || KINDS.iter().all(has_started).then_some(()));
+            wait::until("an item of every kind", || {
+                KINDS.iter().all(has_started).then_some(())
+            });
             rig.inject(&plan, &journal);
         };
         workload.run(&mut rng, faults, || wait_for_recovery(&workload, &journal));
@@ -129,7 +146,10 @@ fn run(store: Backend) {
             break;
         }
     }
-    assert!(failures.is_empty(), "guarantees were violated with HUBBUB_SEED={seed}:\n{failures}");
+    assert!(
+        failures.is_empty(),
+        "guarantees were violated with HUBBUB_SEED={seed}:\n{failures}"
+    );
 }
 
 /// Waits until every acknowledged item is confirmed and no further deliveries are possible.
@@ -150,6 +170,8 @@ fn wait_for_recovery(workload: &Workload<'_>, journal: &Journal) {
     let mut ledger = journal.ledger();
     if recovered.is_none() && ledger.outstanding().is_empty() {
         let details = format!("jobs or schedules are stuck in the database: {audit:?}");
-        ledger.violations.push(ledger::JOB_DONE, journal.started.elapsed(), details);
+        ledger
+            .violations
+            .push(ledger::JOB_DONE, journal.started.elapsed(), details);
     }
 }

@@ -1,12 +1,12 @@
 //! Three disposable servers on one database, and the faults that are injected into them.
 
-use super::ledger::{Fact, SERVERS};
 use super::Journal;
+use super::ledger::{Fact, SERVERS};
 use fastrand::Rng;
 use hubbub_tests::cluster::wait_converged;
-use hubbub_tests::environment::storage::Backend;
 use hubbub_tests::environment::postgres::Postgres;
-use hubbub_tests::{hub, port, wait, Clock, Hub};
+use hubbub_tests::environment::storage::Backend;
+use hubbub_tests::{Clock, Hub, hub, port, wait};
 use std::fs::File;
 use std::net::SocketAddr;
 use std::thread::sleep;
@@ -50,17 +50,27 @@ impl Plan {
             let first = fault(kind, slot);
             let second = fault(rng.usize(..3), (slot + rng.usize(1..SERVERS)) % SERVERS);
             // Links, leases and the wait for SQLite's lock time out after five seconds.
-            let total_ms = if rng.bool() { rng.u64(500..3_000) } else { rng.u64(5_500..8_000) };
+            let total_ms = if rng.bool() {
+                rng.u64(500..3_000)
+            } else {
+                rng.u64(5_500..8_000)
+            };
             let split_ms = rng.u64(..total_ms);
             let steps = if first == second {
                 vec![(first, total_ms)]
             } else {
                 vec![(first, split_ms), (second, total_ms - split_ms)]
             };
-            steps.into_iter().map(|(fault, ms)| (fault, Duration::from_millis(ms))).collect()
+            steps
+                .into_iter()
+                .map(|(fault, ms)| (fault, Duration::from_millis(ms)))
+                .collect()
         };
         let episodes = kinds.map(&mut episode).into();
-        Plan { skew: (rng.usize(..SERVERS), rng.i64(-MAX_SKEW_S..=MAX_SKEW_S)), episodes }
+        Plan {
+            skew: (rng.usize(..SERVERS), rng.i64(-MAX_SKEW_S..=MAX_SKEW_S)),
+            episodes,
+        }
     }
 }
 
@@ -107,7 +117,9 @@ impl Rig {
 
     /// Returns the running server of a slot.
     pub fn hub(&self, slot: usize) -> &Hub {
-        self.hubs[slot].as_ref().expect("slot has no running server")
+        self.hubs[slot]
+            .as_ref()
+            .expect("slot has no running server")
     }
 
     /// Injects the faults. On return, all servers are running and no clock is skewed.
@@ -177,15 +189,20 @@ impl Rig {
 
     fn start_server(&mut self, slot: usize, journal: &Journal) {
         let server = format!("pod-{}", self.started);
-        let builder = hub::builder().name(&server).listen(self.addrs[slot]).default_peer_timeout();
-        let builder = self.clocks[slot].apply(builder).args(["--keep", "*.durable.>=1d"]);
+        let builder = hub::builder()
+            .name(&server)
+            .listen(self.addrs[slot])
+            .default_peer_timeout();
+        let builder = self.clocks[slot]
+            .apply(builder)
+            .args(["--keep", "*.durable.>=1d"]);
         let builder = match &self.postgres {
             Some((_, url)) => builder.args(["--store", url]),
             // The database file is in the first server's data directory. The others find it through
             // the runtime directory.
-            None if self.started == 0 => {
-                builder.run_dir(&self.dir.path().join("run")).data_dir(&self.dir.path().join("data"))
-            }
+            None if self.started == 0 => builder
+                .run_dir(&self.dir.path().join("run"))
+                .data_dir(&self.dir.path().join("data")),
             None => builder.run_dir(&self.dir.path().join("run")),
         };
         journal.record(Fact::Starting { slot, server });
@@ -195,7 +212,10 @@ impl Rig {
 
     /// Waits until the servers are linked.
     pub fn wait_joined(&self) {
-        wait_converged(&self.hubs.iter().flatten().collect::<Vec<_>>(), wait::DEFAULT_TIMEOUT);
+        wait_converged(
+            &self.hubs.iter().flatten().collect::<Vec<_>>(),
+            wait::DEFAULT_TIMEOUT,
+        );
     }
 }
 

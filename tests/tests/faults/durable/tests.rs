@@ -1,7 +1,7 @@
 //! Tests of the ledger: it must detect every kind of violation in handwritten histories, and none
 //! in valid ones.
 
-use super::ledger::{self, Fact, Kind, Ledger, KINDS, RETAINED_ROUNDS};
+use super::ledger::{self, Fact, KINDS, Kind, Ledger, RETAINED_ROUNDS};
 use crate::guarantees::Promise;
 use crate::history::Time;
 use std::collections::BTreeSet;
@@ -13,23 +13,53 @@ const INVALID: &[(Promise, &str)] = &[
     (ledger::DELIVERED_ONCE, "received 1 0, received 1 0"),
     (ledger::ORDER, "received 2 0, received 1 0"),
     (ledger::JOB_DONE, "Job 1, delivered 1 1"),
-    (ledger::ACK_IS_FINAL, "Job 1, delivered 1 1, processed 1, acked 1 1, settle, delivered 1 2"),
-    (ledger::ACK_IS_FINAL, "delivered 1 1, delivered 1 2, acked 1 1"),
-    (ledger::ACK_IS_FINAL, "delivered 1 1, acked 1 1, delivered 1 1, acked 1 1"),
+    (
+        ledger::ACK_IS_FINAL,
+        "Job 1, delivered 1 1, processed 1, acked 1 1, settle, delivered 1 2",
+    ),
+    (
+        ledger::ACK_IS_FINAL,
+        "delivered 1 1, delivered 1 2, acked 1 1",
+    ),
+    (
+        ledger::ACK_IS_FINAL,
+        "delivered 1 1, acked 1 1, delivered 1 1, acked 1 1",
+    ),
     (ledger::SCHEDULE_ONCE, "Schedule 1"),
-    (ledger::SCHEDULE_ONCE, "Schedule 1, fired 1 7, settle, fired 1 9"),
+    (
+        ledger::SCHEDULE_ONCE,
+        "Schedule 1, fired 1 7, settle, fired 1 9",
+    ),
     (ledger::CANCELLED, "Cancellation 1, fired 1 7"),
     (ledger::CANCELLED, "fired 1 7, Cancellation 1"),
     (ledger::SESSION, "Mqtt 1"),
     (ledger::SESSION, "session-lost"),
-    (ledger::ATTACHMENT, "uploaded 1, downloaded 1 0, downloaded 1 1, damaged 1 2"),
-    (ledger::ATTACHMENT, "uploaded 1, downloaded 1 0, downloaded 1 1, downloaded 1 2, settle, reverify"),
+    (
+        ledger::ATTACHMENT,
+        "uploaded 1, downloaded 1 0, downloaded 1 1, damaged 1 2",
+    ),
+    (
+        ledger::ATTACHMENT,
+        "uploaded 1, downloaded 1 0, downloaded 1 1, downloaded 1 2, settle, reverify",
+    ),
     // Accepted by the revoking server, by a new server, indefinitely, and after all servers have
     // rejected it.
-    (ledger::REVOKED, "revoked 1 s0, accepted 1 0 s0, rejected-by-all 1"),
-    (ledger::REVOKED, "revoked 1 s0, starting 1 s3, accepted 1 1 s3, rejected-by-all 1"),
-    (ledger::REVOKED, "revoked 1 s0, rejected 1 0 s0, rejected 1 1 s1, accepted 1 2 s2"),
-    (ledger::REVOKED, "revoked 1 s0, rejected-by-all 1, settle, accepted 1 2 s2"),
+    (
+        ledger::REVOKED,
+        "revoked 1 s0, accepted 1 0 s0, rejected-by-all 1",
+    ),
+    (
+        ledger::REVOKED,
+        "revoked 1 s0, starting 1 s3, accepted 1 1 s3, rejected-by-all 1",
+    ),
+    (
+        ledger::REVOKED,
+        "revoked 1 s0, rejected 1 0 s0, rejected 1 1 s1, accepted 1 2 s2",
+    ),
+    (
+        ledger::REVOKED,
+        "revoked 1 s0, rejected-by-all 1, settle, accepted 1 2 s2",
+    ),
 ];
 
 const VALID: &[&str] = &[
@@ -45,47 +75,102 @@ fn parse_facts(step: &str) -> Vec<Fact> {
     let words: Vec<&str> = step.split(' ').collect();
     let number = |index: usize| words[index].parse::<usize>().unwrap();
     let id = || number(1) as u64;
-    let login =
-        |slot, server: String| Fact::Login { id: id(), slot, server, is_accepted: words[0] == "accepted" };
+    let login = |slot, server: String| Fact::Login {
+        id: id(),
+        slot,
+        server,
+        is_accepted: words[0] == "accepted",
+    };
     vec![match words[0] {
-        "starting" => Fact::Starting { slot: number(1), server: words[2].into() },
-        "received" => Fact::Received { id: id(), subscriber: number(2), stream: "a".into() },
-        "delivered" => Fact::JobDelivered { id: id(), attempt: number(2) as u32 },
+        "starting" => Fact::Starting {
+            slot: number(1),
+            server: words[2].into(),
+        },
+        "received" => Fact::Received {
+            id: id(),
+            subscriber: number(2),
+            stream: "a".into(),
+        },
+        "delivered" => Fact::JobDelivered {
+            id: id(),
+            attempt: number(2) as u32,
+        },
         "processed" => Fact::JobProcessed(id()),
-        "acked" => Fact::JobAcked { id: id(), attempt: number(2) as u32 },
-        "fired" => Fact::Fired { id: id(), seq: number(2) as u64 },
+        "acked" => Fact::JobAcked {
+            id: id(),
+            attempt: number(2) as u32,
+        },
+        "fired" => Fact::Fired {
+            id: id(),
+            seq: number(2) as u64,
+        },
         "mqtt-received" => Fact::MqttReceived(id()),
         "session-lost" => Fact::SessionLost,
-        "uploaded" => Fact::Uploaded { id: id(), path: "/file/a".into() },
-        "downloaded" => Fact::Downloaded { id: id(), slot: number(2) },
-        "damaged" => Fact::Damaged { id: id(), slot: number(2) },
-        "revoked" => Fact::Revoked { id: id(), secret: "tk".into(), server: words[2].into() },
+        "uploaded" => Fact::Uploaded {
+            id: id(),
+            path: "/file/a".into(),
+        },
+        "downloaded" => Fact::Downloaded {
+            id: id(),
+            slot: number(2),
+        },
+        "damaged" => Fact::Damaged {
+            id: id(),
+            slot: number(2),
+        },
+        "revoked" => Fact::Revoked {
+            id: id(),
+            secret: "tk".into(),
+            server: words[2].into(),
+        },
         "accepted" | "rejected" => login(number(2), words[3].into()),
         "rejected-by-all" => return (0..3).map(|slot| login(slot, format!("s{slot}"))).collect(),
-        name => Fact::Acknowledged(*KINDS.iter().find(|kind| format!("{kind:?}") == name).unwrap(), id()),
+        name => Fact::Acknowledged(
+            *KINDS
+                .iter()
+                .find(|kind| format!("{kind:?}") == name)
+                .unwrap(),
+            id(),
+        ),
     }]
 }
 
 fn violated_by(history: &str) -> BTreeSet<Promise> {
     let mut ledger = Ledger::default();
     let now = Time::ZERO;
-    for step in format!("starting 0 s0, starting 1 s1, starting 2 s2, {history}, settle").split(", ") {
+    for step in
+        format!("starting 0 s0, starting 1 s1, starting 2 s2, {history}, settle").split(", ")
+    {
         match step {
             "settle" => ledger.finish_round(now),
             "reverify" => ledger.reverify(),
-            _ => parse_facts(step).iter().for_each(|fact| ledger.observe(now, fact)),
+            _ => parse_facts(step)
+                .iter()
+                .for_each(|fact| ledger.observe(now, fact)),
         }
     }
-    ledger.violations.0.iter().map(|violation| violation.promise).collect()
+    ledger
+        .violations
+        .0
+        .iter()
+        .map(|violation| violation.promise)
+        .collect()
 }
 
 #[test]
 fn every_violation_is_detected() {
     for (promise, history) in INVALID {
-        assert_eq!(violated_by(history), BTreeSet::from([*promise]), "{history}");
+        assert_eq!(
+            violated_by(history),
+            BTreeSet::from([*promise]),
+            "{history}"
+        );
     }
     for promise in ledger::ALL {
-        assert!(INVALID.iter().any(|(violated, _)| violated == promise), "no history violates {promise:?}");
+        assert!(
+            INVALID.iter().any(|(violated, _)| violated == promise),
+            "no history violates {promise:?}"
+        );
     }
 }
 

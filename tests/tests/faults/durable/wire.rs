@@ -18,13 +18,24 @@ fn connect(addr: SocketAddr) -> io::Result<TcpStream> {
 }
 
 /// Sends a request, and returns the status and the complete body.
-pub fn http(addr: SocketAddr, request: &str, token: &str, body: &[u8]) -> io::Result<(u32, Vec<u8>)> {
+pub fn http(
+    addr: SocketAddr,
+    request: &str,
+    token: &str,
+    body: &[u8],
+) -> io::Result<(u32, Vec<u8>)> {
     let mut stream = io::BufReader::new(connect(addr)?);
-    let headers =
-        format!("Host: localhost\r\nAuthorization: Bearer {token}\r\nContent-Length: {}", body.len());
-    stream
-        .get_mut()
-        .write_all(&[format!("{request} HTTP/1.1\r\n{headers}\r\n\r\n").as_bytes(), body].concat())?;
+    let headers = format!(
+        "Host: localhost\r\nAuthorization: Bearer {token}\r\nContent-Length: {}",
+        body.len()
+    );
+    stream.get_mut().write_all(
+        &[
+            format!("{request} HTTP/1.1\r\n{headers}\r\n\r\n").as_bytes(),
+            body,
+        ]
+        .concat(),
+    )?;
 
     let mut head = String::new();
     while !head.ends_with("\r\n\r\n") {
@@ -32,7 +43,9 @@ pub fn http(addr: SocketAddr, request: &str, token: &str, body: &[u8]) -> io::Re
             return Err(ErrorKind::UnexpectedEof.into());
         }
     }
-    let length = head.lines().find_map(|line| line.strip_prefix("Content-Length: "));
+    let length = head
+        .lines()
+        .find_map(|line| line.strip_prefix("Content-Length: "));
     let mut body = vec![0; length.unwrap().parse().unwrap()];
     stream.read_exact(&mut body)?;
     Ok((head[9..12].parse().unwrap(), body))
@@ -48,19 +61,36 @@ pub struct Mqtt {
 impl Mqtt {
     /// Connects with a clean session if `client_id` is empty, and with a persistent one otherwise.
     pub fn connect(addr: SocketAddr, client_id: &str, token: &str) -> io::Result<Mqtt> {
-        let mut mqtt = Mqtt { stream: connect(addr)?, is_resumed: false };
+        let mut mqtt = Mqtt {
+            stream: connect(addr)?,
+            is_resumed: false,
+        };
         let flags = 0xc0 | u8::from(client_id.is_empty()) << 1;
-        let connect =
-            packet(0x10, &[&text("MQTT"), &[4, flags, 0, 0], &text(client_id), &text(""), &text(token)]);
+        let connect = packet(
+            0x10,
+            &[
+                &text("MQTT"),
+                &[4, flags, 0, 0],
+                &text(client_id),
+                &text(""),
+                &text(token),
+            ],
+        );
         match mqtt.request(&connect)? {
-            (0x20, body) if body[1] == 0 => Ok(Mqtt { is_resumed: body[0] == 1, ..mqtt }),
+            (0x20, body) if body[1] == 0 => Ok(Mqtt {
+                is_resumed: body[0] == 1,
+                ..mqtt
+            }),
             other => Err(io::Error::other(format!("connection refused: {other:?}"))),
         }
     }
 
     /// Subscribes with QoS 1.
     pub fn subscribe(&mut self, filter: &str) -> io::Result<()> {
-        assert_eq!(self.request(&packet(0x82, &[&[0, 1], &text(filter), &[1]]))?, (0x90, vec![0, 1, 1]));
+        assert_eq!(
+            self.request(&packet(0x82, &[&[0, 1], &text(filter), &[1]]))?,
+            (0x90, vec![0, 1, 1])
+        );
         Ok(())
     }
 

@@ -3,16 +3,18 @@
 //!
 //! A failed operation may or may not have taken effect, so it is not recorded.
 
+use super::Journal;
 use super::ledger::{Fact, Kind, Outstanding, SERVERS};
 use super::wire::{self, Mqtt};
-use super::Journal;
 use fastrand::Rng;
 use futures::executor::{block_on, block_on_stream};
 use futures::{FutureExt, StreamExt};
 use hubbub_client::reply::{ScheduleReply, TokenReply};
-use hubbub_client::{Backoff, Client, Code, Cursor, Delivery, Error, Options, Subscription, ConsumerConfig};
+use hubbub_client::{
+    Backoff, Client, Code, ConsumerConfig, Cursor, Delivery, Error, Options, Subscription,
+};
 use hubbub_tests::wait;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, Scope};
@@ -59,10 +61,19 @@ impl<'a> Workload<'a> {
     /// Creates the persistent MQTT session, which lasts for all rounds.
     pub fn new(journal: &'a Journal, addrs: [SocketAddr; SERVERS], token: String) -> Self {
         wait::until("the MQTT session", || {
-            Mqtt::connect(addrs[0], MQTT_CLIENT_ID, &token).and_then(|mut mqtt| mqtt.subscribe(MQTT_TOPIC)).ok()
+            Mqtt::connect(addrs[0], MQTT_CLIENT_ID, &token)
+                .and_then(|mut mqtt| mqtt.subscribe(MQTT_TOPIC))
+                .ok()
         });
         let (is_producing, is_consuming) = Default::default();
-        Workload { journal, addrs, token, last_id: AtomicU64::new(0), is_producing, is_consuming }
+        Workload {
+            journal,
+            addrs,
+            token,
+            last_id: AtomicU64::new(0),
+            is_producing,
+            is_consuming,
+        }
     }
 
     /// Runs all clients during `faults`, and then only the consumers during `recovery`.
@@ -70,10 +81,19 @@ impl<'a> Workload<'a> {
         self.is_producing.store(true, Ordering::Relaxed);
         self.is_consuming.store(true, Ordering::Relaxed);
         thread::scope(|scope| {
-            let mut guard = StopGuard { workload: self, consumers: Vec::new() };
+            let mut guard = StopGuard {
+                workload: self,
+                consumers: Vec::new(),
+            };
             for slot in 0..SERVERS {
-                let (worker, config) =
-                    (self.client(slot), ConsumerConfig { max_in_flight: 8, ack_timeout: ACK_TIMEOUT, max_attempts: 1_000 });
+                let (worker, config) = (
+                    self.client(slot),
+                    ConsumerConfig {
+                        max_in_flight: 8,
+                        ack_timeout: ACK_TIMEOUT,
+                        max_attempts: 1_000,
+                    },
+                );
                 guard.consumers.push(worker.clone());
                 let jobs = wait::until("the worker to join its group", || {
                     block_on(worker.subscribe_jobs("workers", ["jobs.>"], config.clone())).ok()
@@ -81,14 +101,17 @@ impl<'a> Workload<'a> {
                 scope.spawn(move || self.worker(&worker, jobs));
 
                 let subscriber = self.client(slot);
-                let feed = wait::until("a subscription", || block_on(subscriber.subscribe([FEED])).ok());
+                let feed = wait::until("a subscription", || {
+                    block_on(subscriber.subscribe([FEED])).ok()
+                });
                 if slot == ROAMING_SUBSCRIBER {
                     let (start, rng) = (feed.start_cursor().unwrap(), rng.fork());
                     scope.spawn(move || self.roam(start, rng));
                 } else {
                     guard.consumers.push(subscriber);
                     scope.spawn(move || {
-                        block_on_stream(feed).for_each(|delivery| self.record_delivery(slot, &delivery))
+                        block_on_stream(feed)
+                            .for_each(|delivery| self.record_delivery(slot, &delivery))
                     });
                 }
             }
@@ -126,12 +149,21 @@ impl<'a> Workload<'a> {
         for slot in 0..SERVERS {
             let [durable, live, jobs] = [(); 3].map(|()| self.client(slot));
             let channels = ["feed.durable.a", "feed.durable.b", "feed.durable.c"];
-            repeat(400, Box::new(move |rng| self.publish(&durable, slot, Kind::Message, &channels, rng)));
+            repeat(
+                400,
+                Box::new(move |rng| self.publish(&durable, slot, Kind::Message, &channels, rng)),
+            );
             let channels = ["jobs.durable.a", "jobs.live"];
-            repeat(1_200, Box::new(move |rng| self.publish(&jobs, slot, Kind::Job, &channels, rng)));
+            repeat(
+                1_200,
+                Box::new(move |rng| self.publish(&jobs, slot, Kind::Job, &channels, rng)),
+            );
             // Live messages continue during an outage, and must not advance a cursor past durable
             // ones.
-            repeat(300, Box::new(move |_| drop(block_on(live.publish("feed.live", ())))));
+            repeat(
+                300,
+                Box::new(move |_| drop(block_on(live.publish("feed.live", ())))),
+            );
         }
         repeat(500, Box::new(|rng| drop(self.schedule(rng))));
         repeat(300, Box::new(|rng| drop(self.mqtt_publish(rng))));
@@ -144,17 +176,34 @@ impl<'a> Workload<'a> {
     /// Connects a client that fails over from the server in `slot` to the others, and retries for
     /// longer than any fault lasts.
     fn client(&self, slot: usize) -> Client {
-        let addrs: Vec<_> = (0..SERVERS).map(|n| self.addrs[(slot + n) % SERVERS].to_string()).collect();
-        let options = Options::from_servers(&addrs.join(",")).token(&self.token).follow_redirects(false);
-        let options = options.idle_timeout(wire::TIMEOUT).command_timeout(wait::DEFAULT_TIMEOUT);
-        let options = options.backoff(Backoff { max: Duration::from_secs(1), ..Backoff::default() });
+        let addrs: Vec<_> = (0..SERVERS)
+            .map(|n| self.addrs[(slot + n) % SERVERS].to_string())
+            .collect();
+        let options = Options::from_servers(&addrs.join(","))
+            .token(&self.token)
+            .follow_redirects(false);
+        let options = options
+            .idle_timeout(wire::TIMEOUT)
+            .command_timeout(wait::DEFAULT_TIMEOUT);
+        let options = options.backoff(Backoff {
+            max: Duration::from_secs(1),
+            ..Backoff::default()
+        });
         block_on(options.connect_timeout(wait::DEFAULT_TIMEOUT).connect()).unwrap()
     }
 
     /// Connects a client that never reconnects or fails over.
     fn login(&self, slot: usize, token: &str) -> Result<Client, Error> {
-        let options = Options::new(self.addrs[slot].to_string()).token(token).reconnect(false).follow_redirects(false);
-        block_on(options.connect_timeout(wire::TIMEOUT).command_timeout(wire::TIMEOUT).connect())
+        let options = Options::new(self.addrs[slot].to_string())
+            .token(token)
+            .reconnect(false)
+            .follow_redirects(false);
+        block_on(
+            options
+                .connect_timeout(wire::TIMEOUT)
+                .command_timeout(wire::TIMEOUT)
+                .connect(),
+        )
     }
 
     fn next_id(&self) -> u64 {
@@ -162,20 +211,33 @@ impl<'a> Workload<'a> {
     }
 
     /// Pipelines a few messages, with pauses so that a fault can occur between them.
-    fn publish(&self, client: &Client, publisher: usize, kind: Kind, channels: &[&str], rng: &mut Rng) {
+    fn publish(
+        &self,
+        client: &Client,
+        publisher: usize,
+        kind: Kind,
+        channels: &[&str],
+        rng: &mut Rng,
+    ) {
         let mut sent = Vec::new();
         for _ in 0..rng.u32(1..8) {
             let (id, channel) = (self.next_id(), channels[rng.usize(..channels.len())]);
-            self.journal
-                .comment(format_args!("publishing {id} to {channel} through {}", client.server_info().server));
+            self.journal.comment(format_args!(
+                "publishing {id} to {channel} through {}",
+                client.server_info().server
+            ));
             if block_on(client.publish_with(channel, (id, publisher)).send_unacked()).is_ok() {
                 sent.push(id);
             }
             thread::sleep(Duration::from_millis(rng.u64(..20)));
         }
         match block_on(client.flush()) {
-            Ok(()) => sent.into_iter().for_each(|id| self.journal.record(Fact::Acknowledged(kind, id))),
-            Err(error) => self.journal.comment(format_args!("in doubt: {sent:?}: {error}")),
+            Ok(()) => sent
+                .into_iter()
+                .for_each(|id| self.journal.record(Fact::Acknowledged(kind, id))),
+            Err(error) => self
+                .journal
+                .comment(format_args!("in doubt: {sent:?}: {error}")),
         }
     }
 
@@ -183,11 +245,18 @@ impl<'a> Workload<'a> {
         match delivery {
             Delivery::Message(message) if message.channel == "feed.live" => {}
             Delivery::Message(message) => {
-                let (id, publisher): (u64, usize) = serde_json::from_str(message.data.get()).unwrap();
+                let (id, publisher): (u64, usize) =
+                    serde_json::from_str(message.data.get()).unwrap();
                 let stream = format!("{publisher} {}", message.channel);
-                self.journal.record(Fact::Received { id, subscriber, stream });
+                self.journal.record(Fact::Received {
+                    id,
+                    subscriber,
+                    stream,
+                });
             }
-            other => self.journal.comment(format_args!("subscriber {subscriber}: {other:?}")),
+            other => self
+                .journal
+                .comment(format_args!("subscriber {subscriber}: {other:?}")),
         }
     }
 
@@ -196,10 +265,15 @@ impl<'a> Workload<'a> {
         while self.is_consuming.load(Ordering::Relaxed) {
             thread::sleep(Duration::from_millis(rng.u64(..300)));
             let slot = rng.usize(..SERVERS);
-            let Ok(client) = self.login(slot, &self.token) else { continue };
-            let Ok(mut feed) = block_on(client.subscribe_since([FEED], cursor)) else { continue };
-            self.journal
-                .comment(format_args!("subscriber {ROAMING_SUBSCRIBER} resumes at {cursor} on slot {slot}"));
+            let Ok(client) = self.login(slot, &self.token) else {
+                continue;
+            };
+            let Ok(mut feed) = block_on(client.subscribe_since([FEED], cursor)) else {
+                continue;
+            };
+            self.journal.comment(format_args!(
+                "subscriber {ROAMING_SUBSCRIBER} resumes at {cursor} on slot {slot}"
+            ));
 
             // The client may disconnect in the middle of the replay.
             thread::sleep(Duration::from_millis(rng.u64(..1_500)));
@@ -217,9 +291,13 @@ impl<'a> Workload<'a> {
 
     fn worker(&self, client: &Client, jobs: Subscription) {
         for delivery in block_on_stream(jobs) {
-            let Delivery::Message(job) = delivery else { continue };
-            let ((id, _), attempt) =
-                (serde_json::from_str::<(u64, usize)>(job.data.get()).unwrap(), job.attempt);
+            let Delivery::Message(job) = delivery else {
+                continue;
+            };
+            let ((id, _), attempt) = (
+                serde_json::from_str::<(u64, usize)>(job.data.get()).unwrap(),
+                job.attempt,
+            );
             self.journal.record(Fact::JobDelivered { id, attempt });
             // Abandon the first attempt of some jobs, so that their lease must expire.
             if attempt == 1 && id % 50 == 0 {
@@ -238,10 +316,19 @@ impl<'a> Workload<'a> {
         // Faults start only after a round's first cancellation, so that one must succeed even on a
         // busy machine.
         let is_first = self.journal.ledger().acknowledged(Kind::Cancellation) == 0;
-        let (id, delay_ms) = (self.next_id(), if is_first { 20_000 } else { rng.u64(100..2_000) });
+        let (id, delay_ms) = (
+            self.next_id(),
+            if is_first {
+                20_000
+            } else {
+                rng.u64(100..2_000)
+            },
+        );
         let schedule = json!({"channel": ALARMS, "at": format!("{delay_ms}ms"), "data": id});
-        let scheduled: ScheduleReply =
-            block_on(self.login(rng.usize(..SERVERS), &self.token)?.command("schedule", schedule))?;
+        let scheduled: ScheduleReply = block_on(
+            self.login(rng.usize(..SERVERS), &self.token)?
+                .command("schedule", schedule),
+        )?;
         if !is_first && rng.u32(..3) > 0 {
             self.journal.record(Fact::Acknowledged(Kind::Schedule, id));
             return Ok(());
@@ -249,12 +336,14 @@ impl<'a> Workload<'a> {
 
         thread::sleep(Duration::from_millis(rng.u64(..600)));
         let client = self.login(rng.usize(..SERVERS), &self.token)?;
-        let kind = match block_on(client.command::<Value>("cancel", json!({"schedule_id": scheduled.id}))) {
-            Ok(_) => Kind::Cancellation,
-            // The schedule has already fired.
-            Err(Error::Rejected(error)) if error.code == Code::BadArgument => Kind::Schedule,
-            Err(error) => return Err(error),
-        };
+        let kind =
+            match block_on(client.command::<Value>("cancel", json!({"schedule_id": scheduled.id})))
+            {
+                Ok(_) => Kind::Cancellation,
+                // The schedule has already fired.
+                Err(Error::Rejected(error)) if error.code == Code::BadArgument => Kind::Schedule,
+                Err(error) => return Err(error),
+            };
         self.journal.record(Fact::Acknowledged(kind, id));
         Ok(())
     }
@@ -265,13 +354,18 @@ impl<'a> Workload<'a> {
         while self.is_consuming.load(Ordering::Relaxed) {
             let slot = rng.usize(..SERVERS);
             if let Ok(mut device) = Mqtt::connect(self.addrs[slot], MQTT_CLIENT_ID, &self.token) {
-                self.journal.comment(format_args!("the MQTT device is connected to slot {slot}"));
+                self.journal
+                    .comment(format_args!("the MQTT device is connected to slot {slot}"));
                 if !device.is_resumed {
                     self.journal.record(Fact::SessionLost);
                 }
-                let record = |payload: &str| self.journal.record(Fact::MqttReceived(payload.parse().unwrap()));
+                let record = |payload: &str| {
+                    self.journal
+                        .record(Fact::MqttReceived(payload.parse().unwrap()))
+                };
                 let _ = (0..rng.u32(1..60)).try_for_each(|_| device.receive(record));
-                self.journal.comment(format_args!("the MQTT device is offline"));
+                self.journal
+                    .comment(format_args!("the MQTT device is offline"));
             }
             thread::sleep(Duration::from_millis(rng.u64(..700)));
         }
@@ -282,7 +376,8 @@ impl<'a> Workload<'a> {
         let mut sensor = Mqtt::connect(self.addrs[slot], "", &self.token)?;
         for _ in 0..rng.u32(1..4) {
             let id = self.next_id();
-            self.journal.comment(format_args!("publishing MQTT message {id} to slot {slot}"));
+            self.journal
+                .comment(format_args!("publishing MQTT message {id} to slot {slot}"));
             sensor.publish(MQTT_TOPIC, &id.to_string())?;
             self.journal.record(Fact::Acknowledged(Kind::Mqtt, id));
         }
@@ -291,10 +386,18 @@ impl<'a> Workload<'a> {
 
     fn upload(&self, rng: &mut Rng) {
         let (id, addr) = (self.next_id(), self.addrs[rng.usize(..SERVERS)]);
-        if let Ok((200, body)) = wire::http(addr, "PUT /photos?filename=a.bin", &self.token, &content(id)) {
+        if let Ok((200, body)) = wire::http(
+            addr,
+            "PUT /photos?filename=a.bin",
+            &self.token,
+            &content(id),
+        ) {
             let reply: Value = serde_json::from_slice(&body).unwrap();
             let url = reply["attachment"]["url"].as_str().unwrap();
-            self.journal.record(Fact::Uploaded { id, path: url[url.find("/file/").unwrap()..].to_owned() });
+            self.journal.record(Fact::Uploaded {
+                id,
+                path: url[url.find("/file/").unwrap()..].to_owned(),
+            });
         }
     }
 
@@ -303,8 +406,10 @@ impl<'a> Workload<'a> {
         // The expiry keeps tokens that could not be deleted from exhausting the account's quota.
         // The ledger drops them sooner.
         let create = json!({"action": "create", "of": "bob", "expires": "15m"});
-        let token: TokenReply =
-            block_on(self.login(rng.usize(..SERVERS), &self.token)?.command("token", create))?;
+        let token: TokenReply = block_on(
+            self.login(rng.usize(..SERVERS), &self.token)?
+                .command("token", create),
+        )?;
         drop(self.login(rng.usize(..SERVERS), &token.token));
 
         let admin = self.login(rng.usize(..SERVERS), &self.token)?;
@@ -330,7 +435,12 @@ impl<'a> Workload<'a> {
             Err(Error::Rejected(error)) if error.code == Code::NotAllowed => (String::new(), false),
             Err(_) => return,
         };
-        self.journal.record(Fact::Login { id, slot, server, is_accepted });
+        self.journal.record(Fact::Login {
+            id,
+            slot,
+            server,
+            is_accepted,
+        });
     }
 
     /// Verifies the outstanding attachments and revocations, and records the schedules that have
@@ -339,15 +449,27 @@ impl<'a> Workload<'a> {
     pub fn audit(&self) -> Result<bool, Error> {
         let admin = self.login(0, &self.token)?;
         let command = |op, args| block_on(admin.command::<Value>(op, args));
-        let (schedules, groups) = (command("schedules", json!({}))?, command("groups", json!({}))?);
+        let (schedules, groups) = (
+            command("schedules", json!({}))?,
+            command("groups", json!({}))?,
+        );
         let history = command("history", json!({"channel": ALARMS, "limit": 1_000}))?;
         for message in history["messages"].as_array().unwrap() {
-            let (id, seq) = (message["data"].as_u64().unwrap(), message["seq"].as_u64().unwrap());
+            let (id, seq) = (
+                message["data"].as_u64().unwrap(),
+                message["seq"].as_u64().unwrap(),
+            );
             self.journal.record(Fact::Fired { id, seq });
         }
 
         let outstanding = self.journal.ledger().outstanding();
-        for Outstanding { kind, id, handle, observer: slot } in outstanding {
+        for Outstanding {
+            kind,
+            id,
+            handle,
+            observer: slot,
+        } in outstanding
+        {
             match kind {
                 Kind::Revocation => self.try_login(id, &handle, slot),
                 Kind::Attachment => {
@@ -370,7 +492,14 @@ impl<'a> Workload<'a> {
 /// Returns the content of an attachment. One in ten has several chunks.
 fn content(id: u64) -> Vec<u8> {
     let mut rng = Rng::with_seed(id);
-    let mut content = vec![0; if rng.u32(..10) == 0 { 300_000 } else { rng.usize(1..4_000) }];
+    let mut content = vec![
+        0;
+        if rng.u32(..10) == 0 {
+            300_000
+        } else {
+            rng.usize(1..4_000)
+        }
+    ];
     rng.fill(&mut content);
     content
 }

@@ -7,7 +7,7 @@ use hubbub_shared::legacy::fleet::{Report, Status};
 use hubbub_tests::prerequisite::Tmpfs;
 use hubbub_tests::process::Process;
 use hubbub_tests::process::program::hubbub_command;
-use hubbub_tests::{hubbub, wait, Hub, ClosedPort, Program};
+use hubbub_tests::{ClosedPort, Hub, Program, hubbub, wait};
 use rustix::process::Signal;
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
@@ -29,7 +29,9 @@ impl ScratchDir {
         let free = rustix::fs::statvfs(tmpfs).map_or(0, |stats| stats.f_bavail * stats.f_frsize);
         let mut builder = tempfile::Builder::new();
         builder.prefix("hubbub-test-");
-        let in_memory = (free >= needed).then(|| builder.tempdir_in(tmpfs).ok()).flatten();
+        let in_memory = (free >= needed)
+            .then(|| builder.tempdir_in(tmpfs).ok())
+            .flatten();
         ScratchDir(in_memory.unwrap_or_else(|| builder.tempdir().unwrap()))
     }
 
@@ -49,7 +51,13 @@ impl ScratchDir {
 
     /// Waits for the directory to become empty. Cleanup may finish after the client has exited.
     pub fn assert_empty(&self) {
-        let entries = || std::fs::read_dir(self.path()).unwrap().flatten().map(|e| e.path()).collect::<Vec<_>>();
+        let entries = || {
+            std::fs::read_dir(self.path())
+                .unwrap()
+                .flatten()
+                .map(|e| e.path())
+                .collect::<Vec<_>>()
+        };
         let clean = wait::within(wait::DEFAULT_TIMEOUT, || entries().is_empty().then_some(()));
         assert!(clean.is_some(), "left behind: {:?}", entries());
     }
@@ -58,13 +66,26 @@ impl ScratchDir {
 /// Builds the command for a client of the coordinator at `addr`, using small files.
 fn client_command(addr: impl ToString, scratch: &Path, seconds: u32) -> Command {
     let mut command = hubbub_command();
-    command.args(["fleet", "client", "--at", &addr.to_string(), "--runtime", &seconds.to_string()]);
-    command.args(["--chunk-size", "10", "--file-size", "10", "--dir"]).arg(scratch);
+    command.args([
+        "fleet",
+        "client",
+        "--at",
+        &addr.to_string(),
+        "--runtime",
+        &seconds.to_string(),
+    ]);
+    command
+        .args(["--chunk-size", "10", "--file-size", "10", "--dir"])
+        .arg(scratch);
     command
 }
 
 fn start_client(hub: &Hub, scratch: &ScratchDir, seconds: u32) -> Program {
-    Program::start(client_command(hub.legacy_addr("fleet"), scratch.path(), seconds))
+    Program::start(client_command(
+        hub.legacy_addr("fleet"),
+        scratch.path(),
+        seconds,
+    ))
 }
 
 /// Waits until `parent` has exactly `count` child processes, and returns them.
@@ -73,7 +94,9 @@ pub fn children_of(parent: Process, count: usize) -> Vec<Process> {
     wait::until("children", || {
         let text = std::fs::read_to_string(&children).ok()?;
         let pids = text.split_whitespace().map(|pid| pid.parse().map(Process));
-        pids.collect::<Result<Vec<_>, _>>().ok().filter(|pids| pids.len() == count)
+        pids.collect::<Result<Vec<_>, _>>()
+            .ok()
+            .filter(|pids| pids.len() == count)
     })
 }
 
@@ -89,43 +112,81 @@ fn client_writes_files_and_passes() {
     let mut program = start_client(&hub, &scratch, scratch.seconds(6));
     program.wait_for_stderr("started: writing to");
     let largest = wait::until("a file", || {
-        let dir = std::fs::read_dir(scratch.path()).unwrap().flatten().next()?;
+        let dir = std::fs::read_dir(scratch.path())
+            .unwrap()
+            .flatten()
+            .next()?;
         let files = std::fs::read_dir(dir.path()).ok()?.flatten();
-        files.filter_map(|file| Some(file.metadata().ok()?.len())).max().filter(|bytes| *bytes > 1 << 20)
+        files
+            .filter_map(|file| Some(file.metadata().ok()?.len()))
+            .max()
+            .filter(|bytes| *bytes > 1 << 20)
     });
     assert!(largest <= 10_000_000);
 
     let finished = program.finish();
-    let summary = finished.ok().strip_prefix("client 100 done: ").and_then(|summary| summary.split_once(" s,"));
-    let ran: f64 = summary.unwrap_or_else(|| panic!("{finished:?}")).0.parse().unwrap();
+    let summary = finished
+        .ok()
+        .strip_prefix("client 100 done: ")
+        .and_then(|summary| summary.split_once(" s,"));
+    let ran: f64 = summary
+        .unwrap_or_else(|| panic!("{finished:?}"))
+        .0
+        .parse()
+        .unwrap();
     for expected in ["id 100 from", "file 1 is full", "heartbeat", "cpu", "done"] {
-        assert!(finished.stderr.contains(expected), "missing {expected:?}: {finished:?}");
+        assert!(
+            finished.stderr.contains(expected),
+            "missing {expected:?}: {finished:?}"
+        );
     }
 
     let report = watcher.report();
     let row = &report.clients[0];
-    assert!(row.status == Status::Pass && row.heartbeats >= 1 && row.files >= 2, "{row:?}");
+    assert!(
+        row.status == Status::Pass && row.heartbeats >= 1 && row.files >= 2,
+        "{row:?}"
+    );
     // The run times measured by the client and by the coordinator must agree.
-    assert!(ran >= 6.0 && (row.ran_s - ran).abs() < 2.0, "{ran} s: {row:?}");
-    assert!(row.cpu_percent.is_some_and(|cpu| cpu > 0.0) && row.memory_percent.is_some_and(|m| m > 0.0));
+    assert!(
+        ran >= 6.0 && (row.ran_s - ran).abs() < 2.0,
+        "{ran} s: {row:?}"
+    );
+    assert!(
+        row.cpu_percent.is_some_and(|cpu| cpu > 0.0) && row.memory_percent.is_some_and(|m| m > 0.0)
+    );
     scratch.assert_empty();
 
     let text = hubbub(&hub, ["fleet", "report"]);
     assert_eq!(text.ok(), report.to_text());
-    let json = hubbub(&hub, ["fleet", "report", &report.run, "--json"]).json().remove(0);
+    let json = hubbub(&hub, ["fleet", "report", &report.run, "--json"])
+        .json()
+        .remove(0);
     assert_eq!(serde_json::from_value::<Report>(json).unwrap(), report);
     let runs = hubbub(&hub, ["fleet", "runs"]);
-    assert!(runs.ok().lines().nth(1).is_some_and(|line| line.starts_with(&report.run)), "{runs:?}");
+    assert!(
+        runs.ok()
+            .lines()
+            .nth(1)
+            .is_some_and(|line| line.starts_with(&report.run)),
+        "{runs:?}"
+    );
     assert_eq!(hubbub(&hub, ["fleet", "runs", "--json"]).json().len(), 1);
-    assert!(hubbub(&hub, ["fleet", "report", "nope"]).failed(1).contains("no report for run nope"));
+    assert!(
+        hubbub(&hub, ["fleet", "report", "nope"])
+            .failed(1)
+            .contains("no report for run nope")
+    );
 }
 
 #[test]
 fn report_fails_without_finished_run() {
     let hub = with_legacy("fleet");
-    assert!(hubbub(&hub, ["fleet", "report"])
-        .failed(1)
-        .contains("this hub has no reports of finished fleet runs"));
+    assert!(
+        hubbub(&hub, ["fleet", "report"])
+            .failed(1)
+            .contains("this hub has no reports of finished fleet runs")
+    );
     assert_eq!(hubbub(&hub, ["fleet", "runs"]).ok(), "");
 }
 
@@ -138,8 +199,13 @@ struct FakeCoordinator {
 impl FakeCoordinator {
     fn accept(listener: &TcpListener) -> FakeCoordinator {
         let (stream, _) = listener.accept().unwrap();
-        stream.set_read_timeout(Some(wait::DEFAULT_TIMEOUT)).unwrap();
-        FakeCoordinator { reader: BufReader::new(stream.try_clone().unwrap()), stream }
+        stream
+            .set_read_timeout(Some(wait::DEFAULT_TIMEOUT))
+            .unwrap();
+        FakeCoordinator {
+            reader: BufReader::new(stream.try_clone().unwrap()),
+            stream,
+        }
     }
 
     fn line(&mut self) -> String {
@@ -156,7 +222,11 @@ impl FakeCoordinator {
 #[test]
 fn client_is_compatible_with_original_coordinator() {
     let (listener, scratch) = (TcpListener::bind("127.0.0.1:0").unwrap(), ScratchDir::new());
-    let mut program = Program::start(client_command(listener.local_addr().unwrap(), scratch.path(), scratch.seconds(2)));
+    let mut program = Program::start(client_command(
+        listener.local_addr().unwrap(),
+        scratch.path(),
+        scratch.seconds(2),
+    ));
     let mut coordinator = FakeCoordinator::accept(&listener);
     assert_eq!(coordinator.line(), "get_cid\n");
     program.wait_for_stderr("waiting in line");
@@ -170,15 +240,30 @@ fn client_is_compatible_with_original_coordinator() {
         lines.push(coordinator.line());
         assert_ne!(lines.last().unwrap(), "", "{lines:?}");
     }
-    assert!(lines.iter().filter(|line| *line == "file_roll\n").count() >= 2, "{lines:?}");
+    assert!(
+        lines.iter().filter(|line| *line == "file_roll\n").count() >= 2,
+        "{lines:?}"
+    );
     let stats = &lines[lines.len() - 2];
-    let numbers: Vec<f64> =
-        stats.trim().trim_start_matches("send_stats:").split(':').map(|n| n.parse().unwrap()).collect();
-    assert!(numbers.len() == 2 && numbers.iter().all(|n| (0.0..1000.0).contains(n)), "{stats}");
+    let numbers: Vec<f64> = stats
+        .trim()
+        .trim_start_matches("send_stats:")
+        .split(':')
+        .map(|n| n.parse().unwrap())
+        .collect();
+    assert!(
+        numbers.len() == 2 && numbers.iter().all(|n| (0.0..1000.0).contains(n)),
+        "{stats}"
+    );
     drop(coordinator);
     let finished = program.finish();
     assert!(finished.ok().contains("client 107 done"), "{finished:?}");
-    assert!(finished.stderr.contains("unexpected line from the coordinator: what is this"), "{finished:?}");
+    assert!(
+        finished
+            .stderr
+            .contains("unexpected line from the coordinator: what is this"),
+        "{finished:?}"
+    );
     scratch.assert_empty();
 }
 
@@ -187,9 +272,15 @@ fn invalid_options_are_rejected_before_connecting() {
     let scratch = ScratchDir::new();
     let assert_rejected = |extra_args: &[&str], message: &str| {
         let mut command = hubbub_command();
-        command.args(["fleet", "client", "--at", "127.0.0.1:1", "--dir"]).arg(scratch.path()).args(extra_args);
+        command
+            .args(["fleet", "client", "--at", "127.0.0.1:1", "--dir"])
+            .arg(scratch.path())
+            .args(extra_args);
         let finished = Program::start(command).finish();
-        assert!(finished.failed(2).contains(message), "{extra_args:?}: {finished:?}");
+        assert!(
+            finished.failed(2).contains(message),
+            "{extra_args:?}: {finished:?}"
+        );
         scratch.assert_empty();
     };
     assert_rejected(&["--chunk-size", "9"], "--chunk-size must be at least 10");
@@ -198,17 +289,30 @@ fn invalid_options_are_rejected_before_connecting() {
     assert_rejected(&["--runtime", "0"], "must be greater than 0");
     assert_rejected(&["--runtime", "1ms"], "do not fit into 1ms");
     let absent = scratch.path().join("absent");
-    assert_rejected(&["--dir", absent.to_str().unwrap()], "cannot be used multiple times");
+    assert_rejected(
+        &["--dir", absent.to_str().unwrap()],
+        "cannot be used multiple times",
+    );
     let mut command = hubbub_command();
-    command.args(["fleet", "client", "--at", "127.0.0.1:1", "--dir"]).arg(&absent);
-    assert!(Program::start(command).finish().failed(2).contains("cannot write in"));
+    command
+        .args(["fleet", "client", "--at", "127.0.0.1:1", "--dir"])
+        .arg(&absent);
+    assert!(
+        Program::start(command)
+            .finish()
+            .failed(2)
+            .contains("cannot write in")
+    );
 }
 
 #[test]
 fn unreachable_coordinator_leaves_no_files() {
     let (closed_port, scratch) = (ClosedPort::reserve(), ScratchDir::new());
     let finished = Program::start(client_command(closed_port.addr(), scratch.path(), 60)).finish();
-    assert!(finished.failed(3).contains("hubbubd --legacy fleet"), "{finished:?}");
+    assert!(
+        finished.failed(3).contains("hubbubd --legacy fleet"),
+        "{finished:?}"
+    );
     scratch.assert_empty();
 }
 
@@ -222,9 +326,23 @@ fn at_option_may_precede_subcommand_and_is_client_only() {
         Program::start(command).finish()
     };
     let dir = scratch.path().to_str().unwrap();
-    let client =
-        run(&["client", "--chunk-size", "10", "--file-size", "10", "--runtime", "60", "--dir", dir]);
-    assert!(client.failed(3).contains(&format!("no coordinator at {addr}")), "{client:?}");
+    let client = run(&[
+        "client",
+        "--chunk-size",
+        "10",
+        "--file-size",
+        "10",
+        "--runtime",
+        "60",
+        "--dir",
+        dir,
+    ]);
+    assert!(
+        client
+            .failed(3)
+            .contains(&format!("no coordinator at {addr}")),
+        "{client:?}"
+    );
     assert!(run(&["demo"]).failed(2).contains("its own coordinator"));
     assert!(run(&["report"]).failed(2).contains("use --server"));
     assert!(run(&["runs"]).failed(2).contains("use --server"));
@@ -254,7 +372,8 @@ fn client_cleans_up_on_sigterm_and_sigint() {
         program.process().signal(signal);
         let finished = program.finish();
         assert!(
-            finished.failed(code).contains("cleanup complete") && finished.stderr.contains("stopped by SIG")
+            finished.failed(code).contains("cleanup complete")
+                && finished.stderr.contains("stopped by SIG")
         );
         assert!(!writer.is_alive());
         assert_eq!(watcher.report().clients[0].status, Status::Aborted);
@@ -270,7 +389,10 @@ fn client_stops_writing_when_coordinator_is_killed() {
     let writer = writer_of(program.process());
     hub.kill();
     let finished = program.finish();
-    assert!(finished.failed(3).contains("the coordinator disconnected"), "{finished:?}");
+    assert!(
+        finished.failed(3).contains("the coordinator disconnected"),
+        "{finished:?}"
+    );
     assert!(!writer.is_alive());
     scratch.assert_empty();
 }
@@ -288,14 +410,20 @@ fn writer_pauses_and_resumes_with_client() {
     let mut last = (paused, Instant::now());
     wait::until("the writer to block", || {
         let now = writer.bytes_written();
-        assert!(now < paused + 100_000_000, "{} bytes written since the client was suspended", now - paused);
+        assert!(
+            now < paused + 100_000_000,
+            "{} bytes written since the client was suspended",
+            now - paused
+        );
         if now > last.0 {
             last = (now, Instant::now());
         }
         (last.1.elapsed() > Duration::from_millis(700)).then_some(())
     });
     program.process().resume();
-    wait::until("the writer to resume", || (writer.bytes_written() > last.0).then_some(()));
+    wait::until("the writer to resume", || {
+        (writer.bytes_written() > last.0).then_some(())
+    });
     assert!(program.finish().ok().starts_with("client 100 done: "));
     assert_eq!(watcher.report().clients[0].status, Status::Pass);
     scratch.assert_empty();
@@ -315,22 +443,37 @@ fn client_suspended_past_deadline_reports_all_writes() {
     program.process().pause();
     // Wait until the run time has elapsed and the last chunk has been written.
     let mut last = (0, Instant::now());
-    wait::within(wait::DEFAULT_TIMEOUT + Duration::from_secs(seconds.into()), || {
-        let now = writer.bytes_written();
-        if now > last.0 {
-            last = (now, Instant::now());
-        }
-        let is_past_deadline = started.elapsed() > Duration::from_secs(u64::from(seconds) + 1);
-        (is_past_deadline && last.1.elapsed() > Duration::from_millis(700)).then_some(())
-    })
+    wait::within(
+        wait::DEFAULT_TIMEOUT + Duration::from_secs(seconds.into()),
+        || {
+            let now = writer.bytes_written();
+            if now > last.0 {
+                last = (now, Instant::now());
+            }
+            let is_past_deadline = started.elapsed() > Duration::from_secs(u64::from(seconds) + 1);
+            (is_past_deadline && last.1.elapsed() > Duration::from_millis(700)).then_some(())
+        },
+    )
     .unwrap();
     // Each file is one chunk. Subtract the trial write, and round down to whole files.
     let written = last.0 / 10_000_000 - 1;
     program.process().resume();
     let summary = program.finish().json().remove(0);
-    let count = |key: &str| summary[key].as_u64().unwrap_or_else(|| panic!("{key} in {summary}"));
-    assert_eq!((count("files"), count("bytes"), count("id")), (written, written * 10_000_000, 100));
-    assert!(summary["ran_s"].as_f64().is_some_and(|ran| (ran - f64::from(seconds)).abs() < 1.0), "{summary}");
+    let count = |key: &str| {
+        summary[key]
+            .as_u64()
+            .unwrap_or_else(|| panic!("{key} in {summary}"))
+    };
+    assert_eq!(
+        (count("files"), count("bytes"), count("id")),
+        (written, written * 10_000_000, 100)
+    );
+    assert!(
+        summary["ran_s"]
+            .as_f64()
+            .is_some_and(|ran| (ran - f64::from(seconds)).abs() < 1.0),
+        "{summary}"
+    );
     let row = &watcher.report().clients[0];
     assert_eq!((row.status, row.files), (Status::Pass, written), "{row:?}");
     scratch.assert_empty();
@@ -346,7 +489,10 @@ fn hung_writer_fails_run_and_is_cleaned_up() {
     writer.pause();
     let finished = program.finish();
     let stderr = finished.failed(2);
-    assert!(stderr.contains("the writer did not stop within 10 s after its run time ended"), "{stderr}");
+    assert!(
+        stderr.contains("the writer did not stop within 10 s after its run time ended"),
+        "{stderr}"
+    );
     assert!(!writer.is_alive());
     assert_eq!(watcher.report().clients[0].status, Status::Aborted);
     scratch.assert_empty();
@@ -355,7 +501,11 @@ fn hung_writer_fails_run_and_is_cleaned_up() {
 #[test]
 fn short_final_interval_produces_no_stats_sample() {
     let (listener, scratch) = (TcpListener::bind("127.0.0.1:0").unwrap(), ScratchDir::new());
-    let program = Program::start(client_command(listener.local_addr().unwrap(), scratch.path(), 12));
+    let program = Program::start(client_command(
+        listener.local_addr().unwrap(),
+        scratch.path(),
+        12,
+    ));
     let mut coordinator = FakeCoordinator::accept(&listener);
     assert_eq!(coordinator.line(), "get_cid\n");
     coordinator.send("set_cid:107\nrun_tests\n");
@@ -371,14 +521,25 @@ fn short_final_interval_produces_no_stats_sample() {
     let finished = program.finish();
     finished.ok();
     // The elapsed time is rounded, so a sample that is 500 ms late is logged at 11 s.
-    let logged = |seconds: u32| finished.stderr.matches(&format!("after {seconds} s: cpu")).count();
+    let logged = |seconds: u32| {
+        finished
+            .stderr
+            .matches(&format!("after {seconds} s: cpu"))
+            .count()
+    };
     assert_eq!((stats, logged(10) + logged(11)), (1, 1), "{finished:?}");
 }
 
 #[test]
 fn failures_before_first_write_are_reported_accurately() {
     let (listener, scratch) = (TcpListener::bind("127.0.0.1:0").unwrap(), ScratchDir::new());
-    let start = || Program::start(client_command(listener.local_addr().unwrap(), scratch.path(), 60));
+    let start = || {
+        Program::start(client_command(
+            listener.local_addr().unwrap(),
+            scratch.path(),
+            60,
+        ))
+    };
     let closed = start();
     let mut coordinator = FakeCoordinator::accept(&listener);
     assert_eq!(coordinator.line(), "get_cid\n");
@@ -386,7 +547,8 @@ fn failures_before_first_write_are_reported_accurately() {
     let finished = closed.finish();
     let stderr = finished.failed(3);
     assert!(
-        stderr.contains("nothing was written: it is not a coordinator") && !stderr.contains("stopped"),
+        stderr.contains("nothing was written: it is not a coordinator")
+            && !stderr.contains("stopped"),
         "{stderr}"
     );
 
@@ -394,14 +556,20 @@ fn failures_before_first_write_are_reported_accurately() {
     let mut coordinator = FakeCoordinator::accept(&listener);
     coordinator.send("SSH-2.0-OpenSSH\n");
     let finished = other.finish();
-    assert!(finished.failed(3).contains("no coordinator at") && finished.stderr.contains("unexpected response SSH-2.0"));
+    assert!(
+        finished.failed(3).contains("no coordinator at")
+            && finished.stderr.contains("unexpected response SSH-2.0")
+    );
 
     let mut waiting = start();
     let coordinator = FakeCoordinator::accept(&listener);
     waiting.wait_for_stderr("waiting in line");
     drop(coordinator);
     let finished = waiting.finish();
-    assert!(finished.failed(3).contains("while this client was queued"), "{finished:?}");
+    assert!(
+        finished.failed(3).contains("while this client was queued"),
+        "{finished:?}"
+    );
     scratch.assert_empty();
 }
 
@@ -413,7 +581,12 @@ fn killed_writer_fails_client() {
     program.wait_for_stderr("started");
     writer_of(program.process()).signal(Signal::KILL);
     let finished = program.finish();
-    assert!(finished.failed(2).contains("terminated unexpectedly with signal 9"), "{finished:?}");
+    assert!(
+        finished
+            .failed(2)
+            .contains("terminated unexpectedly with signal 9"),
+        "{finished:?}"
+    );
     assert_eq!(watcher.report().clients[0].status, Status::Aborted);
     scratch.assert_empty();
 }
@@ -421,14 +594,21 @@ fn killed_writer_fails_client() {
 #[test]
 fn full_disk_error_reports_free_and_needed_space() {
     let (hub, scratch) = (with_legacy("fleet"), ScratchDir::new());
-    let Some(_disk) = Tmpfs::mount(scratch.path(), 50 << 20) else { return };
+    let Some(_disk) = Tmpfs::mount(scratch.path(), 50 << 20) else {
+        return;
+    };
     let mut watcher = Watcher::new(&hub);
     let mut command = client_command(hub.legacy_addr("fleet"), scratch.path(), 60);
     command.args(["--quiet"]);
     let ballast = scratch.path().join("ballast");
     std::fs::write(&ballast, vec![1; 35_000_000]).unwrap();
     let finished = Program::start(command).finish();
-    assert!(finished.failed(2).contains("two files need 20.0 MB, and 17.4 MB are free"), "{finished:?}");
+    assert!(
+        finished
+            .failed(2)
+            .contains("two files need 20.0 MB, and 17.4 MB are free"),
+        "{finished:?}"
+    );
     std::fs::remove_file(&ballast).unwrap();
     scratch.assert_empty();
 
@@ -443,7 +623,10 @@ fn full_disk_error_reports_free_and_needed_space() {
     drop(greedy);
     let finished = program.finish();
     let stderr = finished.failed(2);
-    assert!(stderr.contains("the disk is full: file") && stderr.contains("were free in"), "{stderr}");
+    assert!(
+        stderr.contains("the disk is full: file") && stderr.contains("were free in"),
+        "{stderr}"
+    );
     assert_eq!(watcher.report().clients[0].status, Status::Aborted);
     std::fs::remove_file(&ballast).unwrap();
     scratch.assert_empty();
@@ -454,8 +637,17 @@ fn writer_rejects_non_empty_directory() {
     let scratch = TempDir::with_prefix("hubbub-fleet-").unwrap();
     std::fs::write(scratch.path().join("precious"), "data").unwrap();
     let mut command = hubbub_command();
-    command.args(["fleet", "writer"]).arg(scratch.path()).args(["10", "20", "1000000"]);
+    command
+        .args(["fleet", "writer"])
+        .arg(scratch.path())
+        .args(["10", "20", "1000000"]);
     let finished = Program::start(command).finish();
-    assert!(finished.failed(2).contains("requires an empty directory"), "{finished:?}");
-    assert_eq!(std::fs::read_to_string(scratch.path().join("precious")).unwrap(), "data");
+    assert!(
+        finished.failed(2).contains("requires an empty directory"),
+        "{finished:?}"
+    );
+    assert_eq!(
+        std::fs::read_to_string(scratch.path().join("precious")).unwrap(),
+        "data"
+    );
 }

@@ -1,10 +1,10 @@
 //! The server side of the `fleet` protocol at the byte level: messages, the five-client limit,
 //! reports and invalid input.
 
-use crate::{with_legacy_options, with_legacy};
-use hubbub_shared::legacy::fleet::{Report, Status, ALL_CHANNELS};
+use crate::{with_legacy, with_legacy_options};
 use hubbub_shared::Encoding;
-use hubbub_tests::{wait, Client, Cluster, Hub, Socket};
+use hubbub_shared::legacy::fleet::{ALL_CHANNELS, Report, Status};
+use hubbub_tests::{Client, Cluster, Hub, Socket, wait};
 use serde_json::Value;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -52,8 +52,10 @@ fn join(hub: &Hub, id: u64) -> Socket {
 
 /// Waits for the text and JSON reports of `run`, and returns their contents.
 fn report_files(hub: &Hub, run: &str) -> (String, String) {
-    let path = |extension: &str| -> PathBuf { hub.data_dir().join(format!("fleet/{run}.{extension}")) };
-    let read = |extension: &str| wait::until("a report", || std::fs::read_to_string(path(extension)).ok());
+    let path =
+        |extension: &str| -> PathBuf { hub.data_dir().join(format!("fleet/{run}.{extension}")) };
+    let read =
+        |extension: &str| wait::until("a report", || std::fs::read_to_string(path(extension)).ok());
     (read("txt"), read("json"))
 }
 
@@ -69,19 +71,30 @@ fn full_session_produces_events_and_report() {
     assert_eq!(client.expect_line(), "run_tests");
     client.send("start\nhb\nsend_stats:12.5:0.5\nsend_stats:7.5:1.5\nfile_roll\nfile_roll\nhb\n");
     client.send("done\n");
-    assert_eq!(client.read_to_end(), b"", "the server must close without further output");
+    assert_eq!(
+        client.read_to_end(),
+        b"",
+        "the server must close without further output"
+    );
 
     let mut events = Vec::new();
     let mut from = None;
     let report: Report = loop {
         let (sender, channel, data) = watcher.next_message();
         let run = channel.split('.').nth(1).unwrap().to_owned();
-        assert_eq!(*from.get_or_insert(sender.clone()), sender, "all events must come from the same client");
+        assert_eq!(
+            *from.get_or_insert(sender.clone()),
+            sender,
+            "all events must come from the same client"
+        );
         if data["event"] == "report" {
             assert_eq!(channel, format!("fleet.{run}.report"));
             break serde_json::from_value(data).unwrap();
         }
-        assert_eq!((&*channel, &data["id"]), (&*format!("fleet.{run}.100"), &Value::from(100)));
+        assert_eq!(
+            (&*channel, &data["id"]),
+            (&*format!("fleet.{run}.100"), &Value::from(100))
+        );
         events.push(data["event"].as_str().unwrap().to_owned());
     };
     let expected = [
@@ -99,15 +112,25 @@ fn full_session_produces_events_and_report() {
     ];
     assert_eq!(events, expected);
     let row = &report.clients[0];
-    assert_eq!((row.id, row.status, row.files, row.heartbeats), (100, Status::Pass, 2, 2));
-    assert_eq!((row.cpu_percent, row.memory_percent), (Some(10.0), Some(1.0)));
+    assert_eq!(
+        (row.id, row.status, row.files, row.heartbeats),
+        (100, Status::Pass, 2, 2)
+    );
+    assert_eq!(
+        (row.cpu_percent, row.memory_percent),
+        (Some(10.0), Some(1.0))
+    );
     assert_eq!((row.file_mb, row.chunk_mb), (Some(50.0), Some(10.0)));
 
     let (text, json) = report_files(&hub, &report.run);
     assert_eq!(text, report.to_text());
     assert_eq!(serde_json::from_str::<Report>(&json).unwrap(), report);
     hub.wait_for_log("1 passed, 0 aborted");
-    let history = hub.client(Encoding::Json).call("history fleet.reports").json().clone();
+    let history = hub
+        .client(Encoding::Json)
+        .call("history fleet.reports")
+        .json()
+        .clone();
     let last = history["messages"][0]["data"].clone();
     assert_eq!(serde_json::from_value::<Report>(last).unwrap(), report);
 }
@@ -120,15 +143,24 @@ fn lines_may_be_fragmented_and_end_in_crlf() {
     for byte in b"get_cid\r\nready\r\n" {
         client.send([*byte]);
     }
-    assert_eq!((client.expect_line(), client.expect_line()), ("set_cid:100".into(), "run_tests".into()));
+    assert_eq!(
+        (client.expect_line(), client.expect_line()),
+        ("set_cid:100".into(), "run_tests".into())
+    );
     let mut pipelined = hub.legacy("fleet");
-    pipelined.send("get_cid\nready\nfile_stats:10.5:21.25\nstart\nsend_stats:1e-05:0\ndone\nhb\nget_cid\n");
+    pipelined.send(
+        "get_cid\nready\nfile_stats:10.5:21.25\nstart\nsend_stats:1e-05:0\ndone\nhb\nget_cid\n",
+    );
     assert_eq!(pipelined.read_lines_to_end(), ["set_cid:101", "run_tests"]);
     client.send("done\n");
     assert_eq!(client.read_to_end(), b"");
     let report = watcher.report();
     assert_eq!(report.clients[1].file_mb, Some(21.25));
-    assert_eq!((report.passed, report.aborted), (2, 0), "`done` passes with or without `start`");
+    assert_eq!(
+        (report.passed, report.aborted),
+        (2, 0),
+        "`done` passes with or without `start`"
+    );
 }
 
 #[test]
@@ -165,13 +197,25 @@ fn sixth_client_is_queued_until_slot_is_free() {
     assert_eq!(waiting[1].expect_line(), "set_cid:106");
     active.clear();
     assert_eq!(waiting[1].read_to_end(), b"");
-    assert!(started.elapsed() >= Duration::from_millis(4500), "{:?}", started.elapsed());
+    assert!(
+        started.elapsed() >= Duration::from_millis(4500),
+        "{:?}",
+        started.elapsed()
+    );
     assert_eq!(waiting[0].read_to_end(), b"");
 
     let report = watcher.report();
-    assert_eq!(report.clients.iter().map(|c| c.id).collect::<Vec<_>>(), (100..107).collect::<Vec<_>>());
+    assert_eq!(
+        report.clients.iter().map(|c| c.id).collect::<Vec<_>>(),
+        (100..107).collect::<Vec<_>>()
+    );
     assert_eq!((report.passed, report.aborted), (1, 6));
-    assert!(report.clients[5].reason.contains("no line received within 5 s"), "{report:?}");
+    assert!(
+        report.clients[5]
+            .reason
+            .contains("no line received within 5 s"),
+        "{report:?}"
+    );
 }
 
 #[test]
@@ -203,18 +247,33 @@ fn invalid_lines_are_ignored_without_ending_run() {
     client.send("hb\nready\nstart\nhello\nget_cid:1\nget_cid\n");
     assert_eq!(client.expect_line(), "set_cid:100");
     client.send("get_cid\nfile_stats:10\n\n{\"op\":\"ping\"}\nsend_stats:1:2\nfile_roll\n");
-    client.send(b"hb\0\n\xff\xfe\xfd\nh\x1b[2J\nGET_CID\nset_cid:1\nfile_stats:a:b\nfile_stats:0:5\n");
+    client.send(
+        b"hb\0\n\xff\xfe\xfd\nh\x1b[2J\nGET_CID\nset_cid:1\nfile_stats:a:b\nfile_stats:0:5\n",
+    );
     client.send("ready\n");
     assert_eq!(client.expect_line(), "run_tests");
-    client.send("ready\nstart\nstart\nready\nsend_stats:nan:1\nsend_stats:1:inf\nsend_stats:-1:1\ndone\n");
+    client.send(
+        "ready\nstart\nstart\nready\nsend_stats:nan:1\nsend_stats:1:inf\nsend_stats:-1:1\ndone\n",
+    );
     assert_eq!(client.read_to_end(), b"");
     let event = watcher.wait_for("nonsense");
-    assert!(event["why"].as_str().is_some_and(|reason| !reason.is_empty()), "{event}");
+    assert!(
+        event["why"]
+            .as_str()
+            .is_some_and(|reason| !reason.is_empty()),
+        "{event}"
+    );
     let report = watcher.report();
     let row = &report.clients[0];
-    assert_eq!((row.status, row.cpu_percent, row.files), (Status::Pass, None, 0));
+    assert_eq!(
+        (row.status, row.cpu_percent, row.files),
+        (Status::Pass, None, 0)
+    );
     let log = hub.wait_for_log("invalid line from fleet client: get_cid must be sent first");
-    assert!(!log.contains("\x1b[2J"), "escape sequences must not reach the log");
+    assert!(
+        !log.contains("\x1b[2J"),
+        "escape sequences must not reach the log"
+    );
 }
 
 #[test]
@@ -222,11 +281,14 @@ fn input_from_queued_client_is_processed_on_admission() {
     let hub = with_legacy("fleet");
     let mut watcher = Watcher::new(&hub);
     let mut active: Vec<_> = (100..105).map(|id| join(&hub, id)).collect();
-    let session = "get_cid\nfile_stats:10:50\nready\nstart\nhb\nsend_stats:12.5:0.5\nfile_roll\ndone\n";
+    let session =
+        "get_cid\nfile_stats:10:50\nready\nstart\nhb\nsend_stats:12.5:0.5\nfile_roll\ndone\n";
     let mut waiting = [hub.legacy("fleet"), hub.legacy("fleet")];
     for socket in &mut waiting {
         socket.send(session);
-        wait::until("the client to be queued", || (watcher.wait_for("waiting")["event"] == "waiting").then_some(()));
+        wait::until("the client to be queued", || {
+            (watcher.wait_for("waiting")["event"] == "waiting").then_some(())
+        });
     }
     // One client half-closes its connection while queued.
     waiting[1].shutdown_write();
@@ -238,7 +300,12 @@ fn input_from_queued_client_is_processed_on_admission() {
     }
     drop(active);
     let report = watcher.report();
-    let passed: Vec<u64> = report.clients.iter().filter(|c| c.status == Status::Pass).map(|c| c.id).collect();
+    let passed: Vec<u64> = report
+        .clients
+        .iter()
+        .filter(|c| c.status == Status::Pass)
+        .map(|c| c.id)
+        .collect();
     assert_eq!(passed, [105, 106]);
 }
 
@@ -261,7 +328,11 @@ fn invalid_line_flood_spares_log_and_other_clients() {
     assert_eq!(bad.expect_line(), "run_tests");
     good.send("ready\n");
     assert_eq!(good.expect_line(), "run_tests");
-    let lines = hub.wait_for_log("invalid line from fleet client").lines().filter(|line| line.contains("invalid line from fleet client")).count();
+    let lines = hub
+        .wait_for_log("invalid line from fleet client")
+        .lines()
+        .filter(|line| line.contains("invalid line from fleet client"))
+        .count();
     assert!((1..200).contains(&lines), "{lines} lines");
 }
 
@@ -284,7 +355,11 @@ fn oversized_line_disconnects_only_its_sender() {
     assert_eq!(good.read_to_end(), b"");
     let report = watcher.report();
     assert_eq!((report.passed, report.aborted), (1, 1));
-    let closed = hub.client(Encoding::Json).call("clients closed").json().to_string();
+    let closed = hub
+        .client(Encoding::Json)
+        .call("clients closed")
+        .json()
+        .to_string();
     assert!(closed.contains("too-large"), "{closed}");
 }
 
@@ -297,9 +372,17 @@ fn idle_client_is_disconnected() {
     let mut joined = join(&hub, 100);
     partial.send("get");
     assert_eq!(silent.read_to_end(), b"");
-    assert_eq!(partial.read_to_end(), b"", "a partial line must not reset the idle timeout");
+    assert_eq!(
+        partial.read_to_end(),
+        b"",
+        "a partial line must not reset the idle timeout"
+    );
     assert_eq!(joined.read_to_end(), b"");
-    assert!(started.elapsed() >= Duration::from_millis(500), "{:?}", started.elapsed());
+    assert!(
+        started.elapsed() >= Duration::from_millis(500),
+        "{:?}",
+        started.elapsed()
+    );
     let report = watcher.report();
     assert_eq!((report.clients.len(), report.aborted), (1, 1));
 }
@@ -309,7 +392,12 @@ fn fleet_clients_appear_in_client_list() {
     let hub = with_legacy("fleet");
     let _client = join(&hub, 100);
     let list = hub.client(Encoding::Json).call("clients").json().clone();
-    let encodings: Vec<&Value> = list["clients"].as_array().unwrap().iter().map(|c| &c["encoding"]).collect();
+    let encodings: Vec<&Value> = list["clients"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|c| &c["encoding"])
+        .collect();
     assert!(encodings.contains(&&Value::from("fleet")), "{list}");
 }
 
@@ -329,11 +417,19 @@ fn each_run_has_own_report_and_restarts_ids() {
     for run in &runs {
         assert!(report_files(&hub, run).0.starts_with("Fleet run "));
     }
-    let history = hub.client(Encoding::Json).call("history fleet.reports").json().clone();
+    let history = hub
+        .client(Encoding::Json)
+        .call("history fleet.reports")
+        .json()
+        .clone();
     assert_eq!(history["messages"].as_array().map(Vec::len), Some(3));
     let mut client = hub.client(Encoding::Text);
     wait::until("the topic", || {
-        client.call("topic fleet.reports").ok().contains("reports of test fleets").then_some(())
+        client
+            .call("topic fleet.reports")
+            .ok()
+            .contains("reports of test fleets")
+            .then_some(())
     });
 }
 
@@ -341,7 +437,11 @@ fn each_run_has_own_report_and_restarts_ids() {
 fn report_is_published_when_directory_is_unwritable() {
     let hub = with_legacy("fleet");
     let mut watcher = Watcher::new(&hub);
-    std::fs::write(hub.data_dir().join("fleet"), "a file where the directory should be").unwrap();
+    std::fs::write(
+        hub.data_dir().join("fleet"),
+        "a file where the directory should be",
+    )
+    .unwrap();
     let mut client = join(&hub, 100);
     client.send("done\n");
     assert_eq!(client.read_to_end(), b"");
@@ -360,12 +460,20 @@ fn report_is_written_before_shutdown() {
     done.send("done\n");
     assert_eq!(done.read_to_end(), b"");
     hub.terminate();
-    assert_eq!((running.read_to_end(), waiting.read_to_end()), (vec![], vec![]));
+    assert_eq!(
+        (running.read_to_end(), waiting.read_to_end()),
+        (vec![], vec![])
+    );
     drop((running, waiting));
     assert!(hub.wait_exit().success());
-    let reports = std::fs::read_dir(hub.data_dir().join("fleet")).unwrap().flatten();
-    let json = reports.map(|entry| entry.path()).find(|path| path.extension().is_some_and(|e| e == "json"));
-    let report: Report = serde_json::from_str(&std::fs::read_to_string(json.unwrap()).unwrap()).unwrap();
+    let reports = std::fs::read_dir(hub.data_dir().join("fleet"))
+        .unwrap()
+        .flatten();
+    let json = reports
+        .map(|entry| entry.path())
+        .find(|path| path.extension().is_some_and(|e| e == "json"));
+    let report: Report =
+        serde_json::from_str(&std::fs::read_to_string(json.unwrap()).unwrap()).unwrap();
     assert_eq!((report.passed, report.aborted), (1, 1));
     assert_eq!(report.clients[1].reason, "the server stopped");
 }
@@ -382,7 +490,12 @@ fn concurrent_clients_are_served_and_reported_in_order() {
             let mut client = hub.legacy("fleet");
             std::thread::spawn(move || {
                 client.send("get_cid\n");
-                let id: u64 = client.expect_line().strip_prefix("set_cid:").unwrap().parse().unwrap();
+                let id: u64 = client
+                    .expect_line()
+                    .strip_prefix("set_cid:")
+                    .unwrap()
+                    .parse()
+                    .unwrap();
                 client.send("ready\n");
                 assert_eq!(client.expect_line(), "run_tests");
                 client.send("start\nhb\nfile_roll\n");
@@ -396,7 +509,10 @@ fn concurrent_clients_are_served_and_reported_in_order() {
             })
         })
         .collect();
-    let mut ids: Vec<u64> = testers.into_iter().map(|tester| tester.join().unwrap()).collect();
+    let mut ids: Vec<u64> = testers
+        .into_iter()
+        .map(|tester| tester.join().unwrap())
+        .collect();
     ids.sort_unstable();
     assert_eq!(ids, (101..101 + CLIENTS as u64).collect::<Vec<_>>());
     first.send("done\n");
@@ -413,18 +529,27 @@ fn concurrent_clients_are_served_and_reported_in_order() {
         }
         assert!((0..=5).contains(&active), "{active} clients are active");
     };
-    assert_eq!((ended, report.clients.len()), (CLIENTS + 1, CLIENTS + 1), "the report comes last");
+    assert_eq!(
+        (ended, report.clients.len()),
+        (CLIENTS + 1, CLIENTS + 1),
+        "the report comes last"
+    );
     assert_eq!(report.passed, CLIENTS as u64 / 2 + 1);
 }
 
 #[test]
 fn subscriber_on_peer_receives_report() {
-    let cluster = Cluster::with(2, |_, builder| builder.args(["--legacy", "fleet=127.0.0.1:0"]));
+    let cluster = Cluster::with(2, |_, builder| {
+        builder.args(["--legacy", "fleet=127.0.0.1:0"])
+    });
     cluster.wait_joined();
     let mut watcher = Watcher::new(cluster.hub(1));
     let mut client = join(cluster.hub(0), 100);
     client.send("done\n");
     assert_eq!(client.read_to_end(), b"");
     let report = watcher.report();
-    assert!(report.run.starts_with("alpha-") && report.passed == 1, "{report:?}");
+    assert!(
+        report.run.starts_with("alpha-") && report.passed == 1,
+        "{report:?}"
+    );
 }

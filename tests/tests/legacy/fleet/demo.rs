@@ -1,22 +1,29 @@
 //! `hubbub fleet demo`, which runs a coordinator and three clients and must leave no directory or
 //! process behind.
 
-use super::client::{children_of, ScratchDir};
+use super::client::{ScratchDir, children_of};
 use hubbub_shared::legacy::fleet::Report;
 use hubbub_tests::process::program::hubbub_command;
-use hubbub_tests::{wait, Program};
+use hubbub_tests::{Program, wait};
 use rustix::process::Signal;
 use std::path::Path;
 
 /// Starts the demo in `scratch`.
 fn demo(scratch: &ScratchDir, extra_args: &[&str]) -> Program {
-    demo_with(&hubbub_tests::process::binaries::hubbubd(), scratch, extra_args)
+    demo_with(
+        &hubbub_tests::process::binaries::hubbubd(),
+        scratch,
+        extra_args,
+    )
 }
 
 /// Starts the demo in `scratch`, with `hubbubd` as the server binary.
 fn demo_with(hubbubd: &Path, scratch: &ScratchDir, extra_args: &[&str]) -> Program {
     let mut command = hubbub_command();
-    command.args(["fleet", "demo", "--dir"]).arg(scratch.path()).args(extra_args);
+    command
+        .args(["fleet", "demo", "--dir"])
+        .arg(scratch.path())
+        .args(extra_args);
     command.arg("--hubbubd").arg(hubbubd);
     Program::start(command)
 }
@@ -24,11 +31,28 @@ fn demo_with(hubbubd: &Path, scratch: &ScratchDir, extra_args: &[&str]) -> Progr
 #[test]
 fn demo_runs_three_clients_and_cleans_up() {
     let scratch = ScratchDir::new();
-    let finished = demo(&scratch, &["--runtime", &scratch.seconds(4).to_string(), "--json"]).finish();
+    let finished = demo(
+        &scratch,
+        &["--runtime", &scratch.seconds(4).to_string(), "--json"],
+    )
+    .finish();
     let report: Report = serde_json::from_value(finished.json().remove(0)).unwrap();
-    assert_eq!((report.passed, report.aborted, report.clients.len()), (3, 0, 3), "{finished:?}");
-    let sizes: Vec<_> = report.clients.iter().map(|c| (c.chunk_mb, c.file_mb)).collect();
-    assert!(sizes.iter().all(|size| sizes.iter().filter(|other| *other == size).count() == 1), "{sizes:?}");
+    assert_eq!(
+        (report.passed, report.aborted, report.clients.len()),
+        (3, 0, 3),
+        "{finished:?}"
+    );
+    let sizes: Vec<_> = report
+        .clients
+        .iter()
+        .map(|c| (c.chunk_mb, c.file_mb))
+        .collect();
+    assert!(
+        sizes
+            .iter()
+            .all(|size| sizes.iter().filter(|other| *other == size).count() == 1),
+        "{sizes:?}"
+    );
     scratch.assert_empty();
 
     let mut stopped = demo(&scratch, &["--runtime", "60"]);
@@ -48,8 +72,17 @@ fn demo_accepts_relative_directory() {
     std::fs::create_dir(scratch.path().join("demo")).unwrap();
     for dir in [".", "demo"] {
         let mut command = hubbub_command();
-        command.current_dir(scratch.path()).args(["fleet", "demo", "--runtime", "60", "--dir", dir]);
-        command.arg("--hubbubd").arg(hubbub_tests::process::binaries::hubbubd());
+        command.current_dir(scratch.path()).args([
+            "fleet",
+            "demo",
+            "--runtime",
+            "60",
+            "--dir",
+            dir,
+        ]);
+        command
+            .arg("--hubbubd")
+            .arg(hubbub_tests::process::binaries::hubbubd());
         let mut program = Program::start(command);
         program.wait_for_stderr("coordinator listening on");
         program.process().signal(Signal::INT);
@@ -64,7 +97,10 @@ fn demo_reports_server_exit_status() {
     let scratch = ScratchDir::new();
     let finished = demo_with("/bin/false".as_ref(), &scratch, &[]).finish();
     let stderr = finished.failed(2);
-    assert!(stderr.contains("/bin/false exited during startup with exit code 1; its log is empty"), "{stderr}");
+    assert!(
+        stderr.contains("/bin/false exited during startup with exit code 1; its log is empty"),
+        "{stderr}"
+    );
     scratch.assert_empty();
 }
 
@@ -84,7 +120,14 @@ fn killed_demo_leaves_no_processes() {
 fn demo_reports_missing_server_binary() {
     let scratch = ScratchDir::new();
     let mut command = hubbub_command();
-    command.args(["fleet", "demo", "--hubbubd", "/nowhere/hubbubd", "--dir"]).arg(scratch.path());
-    assert!(Program::start(command).finish().failed(2).contains("/nowhere/hubbubd is not an executable file"));
+    command
+        .args(["fleet", "demo", "--hubbubd", "/nowhere/hubbubd", "--dir"])
+        .arg(scratch.path());
+    assert!(
+        Program::start(command)
+            .finish()
+            .failed(2)
+            .contains("/nowhere/hubbubd is not an executable file")
+    );
     scratch.assert_empty();
 }

@@ -1,6 +1,5 @@
 //! The fleet protocol: its coordinator, test client and demo.
 
-pub(crate) mod coordinator;
 pub(crate) mod client;
+pub(crate) mod coordinator;
 pub(crate) mod demo;
-

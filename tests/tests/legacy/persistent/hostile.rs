@@ -1,7 +1,7 @@
 //! Malformed input produces a protocol error. The connection stays open as long as the framing is
 //! intact.
 
-use super::{Form, Connection, FORMS};
+use super::{Connection, FORMS, Form};
 use hubbub_tests::client::codec::frame;
 use hubbub_tests::{Encoding, Hub};
 
@@ -10,7 +10,11 @@ fn malformed_message_is_rejected_without_disconnecting() {
     let hub = Hub::start();
     for form in FORMS {
         let mut conn = Connection::open(&hub, form);
-        let key = if form == Form::Plain { "name" } else { "py/object" };
+        let key = if form == Form::Plain {
+            "name"
+        } else {
+            "py/object"
+        };
         let deep = format!(r#"{{"{key}":"echo-req","data":{}}}"#, "[".repeat(100_000));
         let long = format!(r#"{{"{key}":"{}"}}"#, "x".repeat(1000));
         let many: String = (0..20_000).map(|n| format!(r#","k{n}":{n}"#)).collect();
@@ -22,7 +26,10 @@ fn malformed_message_is_rejected_without_disconnecting() {
             ("null", "expected an object"),
             ("{}", "missing key"),
             (r#"{"op":"ping","id":1}"#, "for native commands"),
-            (r#"{"op":"ping","name":"ping-req","py/object":"a.requests.PingRequest"}"#, "native commands"),
+            (
+                r#"{"op":"ping","name":"ping-req","py/object":"a.requests.PingRequest"}"#,
+                "native commands",
+            ),
             (&format!(r#"{{"{key}":7}}"#), "must be a string"),
             (&format!(r#"{{"{key}":null}}"#), "must be a string"),
             (&format!(r#"{{"{key}":"a","{key}":"b"}}"#), "duplicate key"),
@@ -53,7 +60,12 @@ fn forms_cannot_be_mixed_on_one_connection() {
 #[test]
 fn first_frame_selects_protocol_permanently() {
     let hub = Hub::start();
-    for first in [r#"{"op":"ping","id":1}"#, "nonsense", "[]", r#"{"op":"name","name":"open-req"}"#] {
+    for first in [
+        r#"{"op":"ping","id":1}"#,
+        "nonsense",
+        "[]",
+        r#"{"op":"name","name":"open-req"}"#,
+    ] {
         let mut conn = Connection::connect(&hub, Form::Plain);
         conn.send(first);
         let expects_reply = first != r#"{"op":"name","name":"open-req"}"#;
@@ -62,7 +74,10 @@ fn first_frame_selects_protocol_permanently() {
         }
         conn.send(r#"{"name":"open-req","data":null}"#);
         let reply = conn.read_frame().unwrap();
-        assert!(reply.starts_with(r#"{"re":null,"error":{"code":"bad-command""#), "{reply}");
+        assert!(
+            reply.starts_with(r#"{"re":null,"error":{"code":"bad-command""#),
+            "{reply}"
+        );
     }
 }
 
@@ -70,9 +85,11 @@ fn first_frame_selects_protocol_permanently() {
 fn malformed_first_frame_gets_persistent_error() {
     let hub = Hub::start();
     let deep = format!(r#"{{"name":"open-req","data":{}}}"#, "[".repeat(1000));
-    for (body, fragment) in
-        [(r#"{"name":7}"#, "must be a string"), (r#"{"name":"open-req","data":"#, "JSON"), (&deep, "deep")]
-    {
+    for (body, fragment) in [
+        (r#"{"name":7}"#, "must be a string"),
+        (r#"{"name":"open-req","data":"#, "JSON"),
+        (&deep, "deep"),
+    ] {
         let mut conn = Connection::connect(&hub, Form::Plain);
         conn.send(body);
         conn.expect_error_containing(400, fragment);
@@ -92,7 +109,10 @@ fn large_frame_is_accepted_and_oversized_frame_disconnects() {
         conn.send_request("Echo", &format!("{{{object}}}"));
         conn.expect_frame(&form.response("Echo", &object));
         conn.socket.send((1_u32 << 20 | 1).to_be_bytes());
-        conn.expect_error(413, "a frame may have at most 1048576 bytes, but its length prefix is 1048577");
+        conn.expect_error(
+            413,
+            "a frame may have at most 1048576 bytes, but its length prefix is 1048577",
+        );
         conn.expect_closed();
         // The protocol is native until the first frame is complete, and an oversized frame is never
         // read.
@@ -106,10 +126,15 @@ fn large_frame_is_accepted_and_oversized_frame_disconnects() {
 fn frames_may_be_fragmented_or_pipelined() {
     let hub = Hub::start();
     for form in FORMS {
-        let bytes: Vec<u8> = [("Open", "null"), ("Echo", "1"), ("Ping", "null"), ("Close", "null")]
-            .iter()
-            .flat_map(|(stem, data)| frame(form.request(stem, data).as_bytes()))
-            .collect();
+        let bytes: Vec<u8> = [
+            ("Open", "null"),
+            ("Echo", "1"),
+            ("Ping", "null"),
+            ("Close", "null"),
+        ]
+        .iter()
+        .flat_map(|(stem, data)| frame(form.request(stem, data).as_bytes()))
+        .collect();
         for chunk_size in [1, 7, bytes.len()] {
             let mut conn = Connection::connect(&hub, form);
             for chunk in bytes.chunks(chunk_size) {
@@ -143,11 +168,16 @@ fn hostile_clients_do_not_affect_others() {
     let mut good = Connection::open(&hub, Form::Pickle);
     for n in 0_u32..200 {
         let mut conn = Connection::connect(&hub, Form::Plain);
-        let body =
-            format!(r#"{{"name":"{}","data":{}"#, "\u{1}".repeat(n as usize % 9), "{".repeat(n as usize));
+        let body = format!(
+            r#"{{"name":"{}","data":{}"#,
+            "\u{1}".repeat(n as usize % 9),
+            "{".repeat(n as usize)
+        );
         // The hub may already have closed the connection.
         let _ = conn.socket.try_send(frame(body.as_bytes()));
-        let _ = conn.socket.try_send(n.wrapping_mul(2_654_435_761).to_be_bytes());
+        let _ = conn
+            .socket
+            .try_send(n.wrapping_mul(2_654_435_761).to_be_bytes());
         if n % 3 == 0 {
             conn.socket.reset();
         }

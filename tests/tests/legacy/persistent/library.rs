@@ -1,10 +1,10 @@
 //! The client library's `persistent` module and the `hubbub persistent` command, against a real
 //! hub.
 
-use super::{Form, Connection, FORMS};
+use super::{Connection, FORMS, Form};
 use futures::executor::block_on;
 use hubbub_client::legacy::persistent::{Error, Options};
-use hubbub_tests::{hubbub, Hub};
+use hubbub_tests::{Hub, hubbub};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
@@ -32,10 +32,16 @@ fn typed_request_gets_typed_response() {
         for form in FORMS {
             let connection = options(&hub, form).connect().await.unwrap();
             assert_eq!(connection.process_id(), u64::from(hub.process().0));
-            let UuidResponse { title, uuid } = connection.call("uuid", &UuidRequest { title: "a book" }).await.unwrap();
+            let UuidResponse { title, uuid } = connection
+                .call("uuid", &UuidRequest { title: "a book" })
+                .await
+                .unwrap();
             assert!(title == "a book" && uuid.len() == 32);
             let error = connection.shutdown().await.unwrap_err();
-            assert!(matches!(error, Error::Rejected { code: 403, .. }), "{error}");
+            assert!(
+                matches!(error, Error::Rejected { code: 403, .. }),
+                "{error}"
+            );
             connection.ping().await.unwrap();
             connection.close().await.unwrap();
         }
@@ -57,7 +63,10 @@ fn keep_alive_outlasts_idle_timeout() {
             idle.expect_frame(&form.raw_response("Close", "null"));
         }
         for connection in connections {
-            assert_eq!(connection.request("reverse", "abc").await.unwrap().get(), r#""cba""#);
+            assert_eq!(
+                connection.request("reverse", "abc").await.unwrap().get(),
+                r#""cba""#
+            );
         }
     });
 }
@@ -69,31 +78,62 @@ fn cli_works_in_both_forms() {
     for extra_args in [&[][..], &["--pickle"]] {
         let run = |args: &[&str]| hubbub(&hub, [&["persistent"], args, extra_args].concat());
         let pings = run(&["ping", "--count", "3", "--interval", "0"]);
-        let pongs = pings.ok().lines().filter(|line| line.starts_with(&format!("pong from process {pid}: ")));
+        let pongs = pings
+            .ok()
+            .lines()
+            .filter(|line| line.starts_with(&format!("pong from process {pid}: ")));
         assert_eq!(pongs.count(), 3);
         assert!(pings.ok().contains("3 round trips: min"));
         let pings = run(&["ping", "--count", "2", "--interval", "0", "--json"]).json();
         assert!(pings.len() == 2 && pings[1]["n"] == 2 && pings[1]["rtt_us"].is_u64());
         let uuid = run(&["uuid", "a", "book"]);
         assert_eq!(uuid.ok().trim_end().len(), 32, "{uuid:?}");
-        assert_eq!(run(&["uuid", "a", "book", "--json"]).json()[0]["title"], "a book");
+        assert_eq!(
+            run(&["uuid", "a", "book", "--json"]).json()[0]["title"],
+            "a book"
+        );
         let bench = run(&["bench", "--msgs", "200", "--json"]).json().remove(0);
-        assert_eq!((&bench["requests"], &bench["target"]), (&200.into(), &"echo".into()));
+        assert_eq!(
+            (&bench["requests"], &bench["target"]),
+            (&200.into(), &"echo".into())
+        );
         assert!(bench["answered_us"]["p99"].is_number() && bench["at_least_40_ms"].is_u64());
         let bench = run(&["bench", "--msgs", "50", "--service", "uuid"]);
-        assert!(bench.ok().contains("50 requests to uuid over one connection"), "{bench:?}");
+        assert!(
+            bench
+                .ok()
+                .contains("50 requests to uuid over one connection"),
+            "{bench:?}"
+        );
         assert!(bench.ok().contains("took 40 ms or more"), "{bench:?}");
-        assert!(run(&["bench", "--service", "nonsense"]).failed(1).contains("no such service: nonsense"));
+        assert!(
+            run(&["bench", "--service", "nonsense"])
+                .failed(1)
+                .contains("no such service: nonsense")
+        );
         assert!(run(&["shutdown"]).failed(1).contains("(403)"));
     }
-    let unreachable = hubbub(&hub, ["persistent", "ping", "--at", "127.0.0.1:1", "--timeout", "2s"]);
+    let unreachable = hubbub(
+        &hub,
+        [
+            "persistent",
+            "ping",
+            "--at",
+            "127.0.0.1:1",
+            "--timeout",
+            "2s",
+        ],
+    );
     unreachable.failed(3);
 }
 
 #[test]
 fn names_are_normalized() {
     let hub = Hub::start();
-    let output = hubbub(&hub, ["persistent", "normalize", "DR.  MÜLLER, Anna", "acme gmbh"]);
+    let output = hubbub(
+        &hub,
+        ["persistent", "normalize", "DR.  MÜLLER, Anna", "acme gmbh"],
+    );
     assert_eq!(output.ok(), "Anna Müller\nAcme GmbH\n");
 }
 
@@ -102,7 +142,12 @@ fn cli_shutdown_works_with_allow_shutdown() {
     for extra_args in [&[][..], &["--pickle"]] {
         let mut hub = Hub::with(["--allow-shutdown"]);
         let output = hubbub(&hub, [&["persistent", "shutdown"], extra_args].concat());
-        assert!(output.ok().contains(&format!("process {} at", hub.process().0)), "{output:?}");
+        assert!(
+            output
+                .ok()
+                .contains(&format!("process {} at", hub.process().0)),
+            "{output:?}"
+        );
         assert!(hub.wait_exit().success());
     }
 }

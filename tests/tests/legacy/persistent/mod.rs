@@ -1,10 +1,10 @@
 //! The `persistent` protocol on the client port, tested at the byte level in both its plain JSON
 //! and jsonpickle forms.
 
-mod shutdown;
 mod hostile;
 mod library;
 mod services;
+mod shutdown;
 
 use hubbub_tests::client::codec::frame;
 use hubbub_tests::{Encoding, Hub, Socket};
@@ -23,7 +23,10 @@ impl Form {
     /// `Open` or `UUID`.
     fn request(self, stem: &str, data: &str) -> String {
         match self {
-            Form::Plain => format!(r#"{{"name":"{}-req","data":{data}}}"#, stem.to_ascii_lowercase()),
+            Form::Plain => format!(
+                r#"{{"name":"{}-req","data":{data}}}"#,
+                stem.to_ascii_lowercase()
+            ),
             Form::Pickle => {
                 format!(r#"{{"py/object": "pc_protocol.mrequests.{stem}Request", "data": {data}}}"#)
             }
@@ -36,7 +39,10 @@ impl Form {
             Form::Plain => self.raw_response(stem, &format!("{{{members}}}")),
             Form::Pickle => {
                 let class = format!("pc_protocol.mresponses.{stem}Response");
-                self.raw_response(stem, &format!(r#"{{"py/object": "{class}.{stem}Data", {members}}}"#))
+                self.raw_response(
+                    stem,
+                    &format!(r#"{{"py/object": "{class}.{stem}Data", {members}}}"#),
+                )
             }
         }
     }
@@ -44,9 +50,14 @@ impl Form {
     /// Formats a response with `data` inserted verbatim.
     fn raw_response(self, stem: &str, data: &str) -> String {
         match self {
-            Form::Plain => format!(r#"{{"name":"{}-res","data":{data}}}"#, stem.to_ascii_lowercase()),
+            Form::Plain => format!(
+                r#"{{"name":"{}-res","data":{data}}}"#,
+                stem.to_ascii_lowercase()
+            ),
             Form::Pickle => {
-                format!(r#"{{"py/object": "pc_protocol.mresponses.{stem}Response", "data": {data}}}"#)
+                format!(
+                    r#"{{"py/object": "pc_protocol.mresponses.{stem}Response", "data": {data}}}"#
+                )
             }
         }
     }
@@ -54,7 +65,9 @@ impl Form {
     fn error(self, code: u16, description: &str) -> String {
         match self {
             Form::Plain => {
-                format!(r#"{{"name":"error","data":{{"code":{code},"description":"{description}"}}}}"#)
+                format!(
+                    r#"{{"name":"error","data":{{"code":{code},"description":"{description}"}}}}"#
+                )
             }
             Form::Pickle => format!(
                 r#"{{"py/object": "pc_protocol.error.ErrorResponse", "data": {{"py/object": "pc_protocol.error.ErrorResponse.ErrorData", "code": {code}, "description": "{description}"}}}}"#
@@ -66,7 +79,9 @@ impl Form {
         let pid = hub.process().0;
         match self {
             Form::Plain => self.response("Open", &format!(r#""status":"OK","process_id":{pid}"#)),
-            Form::Pickle => self.response("Open", &format!(r#""status": "OK", "process_id": {pid}"#)),
+            Form::Pickle => {
+                self.response("Open", &format!(r#""status": "OK", "process_id": {pid}"#))
+            }
         }
     }
 }
@@ -79,7 +94,10 @@ struct Connection {
 
 impl Connection {
     fn connect(hub: &Hub, form: Form) -> Connection {
-        Connection { form, socket: hub.socket() }
+        Connection {
+            form,
+            socket: hub.socket(),
+        }
     }
 
     /// Connects and completes the `Open` handshake.
@@ -100,7 +118,9 @@ impl Connection {
 
     /// Reads the next frame, or returns `None` at end of stream.
     fn read_frame(&mut self) -> Option<String> {
-        self.socket.frame().map(|body| String::from_utf8(body).unwrap())
+        self.socket
+            .frame()
+            .map(|body| String::from_utf8(body).unwrap())
     }
 
     #[track_caller]
@@ -120,7 +140,10 @@ impl Connection {
         let actual = self.read_frame().expect("an error");
         let prefix = self.form.error(code, "");
         let prefix = prefix.trim_end_matches(['"', '}']);
-        assert!(actual.starts_with(prefix) && actual.contains(fragment), "{actual}");
+        assert!(
+            actual.starts_with(prefix) && actual.contains(fragment),
+            "{actual}"
+        );
     }
 
     #[track_caller]
@@ -159,7 +182,9 @@ fn wire_format_matches_original_server() {
     let pid = hub.process().0;
     let mut conn = Connection::connect(&hub, Form::Plain);
     conn.send(r#"{"name":"open","data":null}"#);
-    conn.expect_frame(&format!(r#"{{"name":"open-res","data":{{"status":"OK","process_id":{pid}}}}}"#));
+    conn.expect_frame(&format!(
+        r#"{{"name":"open-res","data":{{"status":"OK","process_id":{pid}}}}}"#
+    ));
     let mut conn = Connection::connect(&hub, Form::Pickle);
     conn.send(r#"{"py/object": "pc_protocol.mrequests.OpenRequest", "data": null}"#);
     conn.expect_frame(&format!(
@@ -174,12 +199,23 @@ fn wire_format_matches_original_server() {
 #[test]
 fn response_class_uses_module_of_request() {
     let hub = Hub::start();
-    for (request, response) in [("a.b.prequests", "a.b.presponses"), ("requests", "responses")] {
+    for (request, response) in [
+        ("a.b.prequests", "a.b.presponses"),
+        ("requests", "responses"),
+    ] {
         let mut conn = Connection::connect(&hub, Form::Pickle);
         conn.send(format!(r#"{{"py/object": "{request}.OpenRequest"}}"#));
-        assert!(conn.read_frame().unwrap().starts_with(&format!(r#"{{"py/object": "{response}.OpenResponse", "#)));
-        conn.send(format!(r#"{{"py/object": "{request}.ReverseRequest", "data": "abc"}}"#));
-        conn.expect_frame(&format!(r#"{{"py/object": "{response}.ReverseResponse", "data": "cba"}}"#));
+        assert!(
+            conn.read_frame()
+                .unwrap()
+                .starts_with(&format!(r#"{{"py/object": "{response}.OpenResponse", "#))
+        );
+        conn.send(format!(
+            r#"{{"py/object": "{request}.ReverseRequest", "data": "abc"}}"#
+        ));
+        conn.expect_frame(&format!(
+            r#"{{"py/object": "{response}.ReverseResponse", "data": "cba"}}"#
+        ));
     }
 }
 
@@ -187,14 +223,22 @@ fn response_class_uses_module_of_request() {
 fn first_message_must_be_open() {
     let hub = Hub::start();
     for form in FORMS {
-        for (stem, name) in [("Ping", "ping-req"), ("UUID", "uuid-req"), ("Close", "close-req")] {
+        for (stem, name) in [
+            ("Ping", "ping-req"),
+            ("UUID", "uuid-req"),
+            ("Close", "close-req"),
+        ] {
             let mut conn = Connection::connect(&hub, form);
             conn.send_request(stem, "null");
             conn.expect_error(400, &format!("Invalid open request: {name}"));
             conn.expect_closed();
         }
         let mut conn = Connection::connect(&hub, form);
-        let key = if form == Form::Plain { "name" } else { "py/object" };
+        let key = if form == Form::Plain {
+            "name"
+        } else {
+            "py/object"
+        };
         let long = "x".repeat(300);
         conn.send(format!(r#"{{"{key}":"{long}"}}"#));
         conn.expect_error(400, &format!("Invalid open request: {}…", "x".repeat(64)));
@@ -202,7 +246,9 @@ fn first_message_must_be_open() {
     }
     let mut conn = Connection::connect(&hub, Form::Plain);
     conn.send(r#"{"name":"say \"hi\""}"#);
-    conn.expect_frame(r#"{"name":"error","data":{"code":400,"description":"Invalid open request: say \"hi\""}}"#);
+    conn.expect_frame(
+        r#"{"name":"error","data":{"code":400,"description":"Invalid open request: say \"hi\""}}"#,
+    );
     conn.expect_closed();
 }
 
@@ -212,8 +258,15 @@ fn unknown_request_is_rejected_without_disconnecting() {
     for form in FORMS {
         let mut conn = Connection::open(&hub, form);
         conn.send_request("Nonsense", "null");
-        conn.expect_error(404, "no such service: nonsense; list them with the services command");
-        let key = if form == Form::Plain { "name" } else { "py/object" };
+        conn.expect_error(
+            404,
+            "no such service: nonsense; list them with the services command",
+        );
+        let key = if form == Form::Plain {
+            "name"
+        } else {
+            "py/object"
+        };
         for title in ["nonsense", "os.system", "open-res", ""] {
             conn.send(format!(r#"{{"{key}":"{title}"}}"#));
             conn.expect_error(404, &format!("unknown request {title}"));
@@ -231,16 +284,28 @@ fn persistent_clients_appear_in_client_list() {
         let port = conn.socket.local_addr().port();
         let clients = watcher.call("clients").json()["clients"].clone();
         let has_port = |c: &&serde_json::Value| c["port"] == port;
-        let row = clients.as_array().unwrap().iter().find(has_port).unwrap().clone();
+        let row = clients
+            .as_array()
+            .unwrap()
+            .iter()
+            .find(has_port)
+            .unwrap()
+            .clone();
         assert_eq!(row["encoding"], "persistent");
         let name = row["name"].as_str().unwrap();
-        assert_eq!(watcher.call(&format!("msg {name} hello")).code(), "not-allowed");
+        assert_eq!(
+            watcher.call(&format!("msg {name} hello")).code(),
+            "not-allowed"
+        );
         conn.assert_alive();
         conn.send_request("Close", "null");
         conn.expect_frame(&form.raw_response("Close", "null"));
         conn.expect_closed();
         let closed = watcher.call("clients closed").json()["clients"][0].clone();
-        assert_eq!((&closed["port"], &closed["reason"]), (&port.into(), &"closed by client".into()));
+        assert_eq!(
+            (&closed["port"], &closed["reason"]),
+            (&port.into(), &"closed by client".into())
+        );
         assert_eq!(closed["encoding"], "persistent");
     }
 }

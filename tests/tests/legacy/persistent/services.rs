@@ -1,11 +1,10 @@
 //! Service requests over the `persistent` protocol: built-in services, client providers, and
 //! provider failures.
 
-use super::{Form, Connection, FORMS};
+use super::{Connection, FORMS, Form};
 use hubbub_tests::client::codec::frame;
-use hubbub_tests::Cluster;
-use hubbub_tests::{wait, Encoding, Hub};
-use serde_json::{json, Value};
+use hubbub_tests::{Cluster, Encoding, Hub, wait};
+use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
 #[test]
@@ -23,7 +22,10 @@ fn built_in_services_respond() {
         let response: Value = serde_json::from_str(&conn.read_frame().unwrap()).unwrap();
         assert_eq!(response["data"]["title"], "a \"book\"");
         let uuid = response["data"]["uuid"].as_str().unwrap();
-        assert!(uuid.len() == 32 && uuid.bytes().all(|b| b.is_ascii_hexdigit()), "{uuid}");
+        assert!(
+            uuid.len() == 32 && uuid.bytes().all(|b| b.is_ascii_hexdigit()),
+            "{uuid}"
+        );
         conn.send_request("UUID", "[1]");
         conn.expect_error_containing(400, "uuid takes");
     }
@@ -35,14 +37,15 @@ fn pickle_class_is_stripped_from_request_data() {
     let hub = Hub::start();
     let mut conn = Connection::open(&hub, Form::Pickle);
     let class = "pc_protocol.mrequests.EchoRequest.EchoData";
-    conn.send_request("Echo", &format!(r#"{{"py/object": "{class}", "a": 1, "b": {{"py/object": "x.Y"}}}}"#));
+    conn.send_request(
+        "Echo",
+        &format!(r#"{{"py/object": "{class}", "a": 1, "b": {{"py/object": "x.Y"}}}}"#),
+    );
     conn.expect_frame(&Form::Pickle.response("Echo", r#""a": 1, "b": {"py/object": "x.Y"}"#));
     conn.send_request("Echo", &format!(r#"{{"a":1,"py/object":"{class}"}}"#));
     conn.expect_frame(&Form::Pickle.response("Echo", r#""a": 1"#));
     conn.send_request("Echo", &format!(r#"{{"py/object": "{class}"}}"#));
-    conn.expect_frame(
-        r#"{"py/object": "pc_protocol.mresponses.EchoResponse", "data": {"py/object": "pc_protocol.mresponses.EchoResponse.EchoData"}}"#,
-    );
+    conn.expect_frame(r#"{"py/object": "pc_protocol.mresponses.EchoResponse", "data": {"py/object": "pc_protocol.mresponses.EchoResponse.EchoData"}}"#);
     // In the plain form, `py/object` is ordinary data.
     let mut conn = Connection::open(&hub, Form::Plain);
     conn.send_request("Echo", r#"{"py/object":"x.Y"}"#);
@@ -63,7 +66,9 @@ fn client_provider_receives_request_and_responds() {
         let request = worker.event();
         assert_eq!(request.get("data"), &json!({"n": 7}));
         let id = request.get("request_id").clone();
-        worker.call_json(json!({"op": "respond", "request_id": id, "data": {"twice": 14}})).ok();
+        worker
+            .call_json(json!({"op": "respond", "request_id": id, "data": {"twice": 14}}))
+            .ok();
         match form {
             Form::Plain => conn.expect_frame(r#"{"name":"big-thing-res","data":{"twice":14}}"#),
             Form::Pickle => conn.expect_frame(&form.response("BigThing", r#""twice": 14"#)),
@@ -76,7 +81,9 @@ fn client_provider_receives_request_and_responds() {
         let request = worker.event();
         assert_eq!(request.get("data"), &Value::Null);
         let id = request.get("request_id").clone();
-        worker.call_json(json!({"op": "respond", "request_id": id, "error": "out of order"})).ok();
+        worker
+            .call_json(json!({"op": "respond", "request_id": id, "error": "out of order"}))
+            .ok();
         conn.expect_error(500, "big-thing: out of order");
         conn.assert_alive();
     }
@@ -86,27 +93,35 @@ fn client_provider_receives_request_and_responds() {
 fn request_fails_over_when_provider_disconnects() {
     let hub = Hub::start();
     for form in FORMS {
-        let mut workers = [hub.client(Encoding::Json), hub.client(Encoding::Json)].map(|mut worker| {
-            worker.call("serve shout").ok();
-            worker
-        });
+        let mut workers =
+            [hub.client(Encoding::Json), hub.client(Encoding::Json)].map(|mut worker| {
+                worker.call("serve shout").ok();
+                worker
+            });
         let mut conn = Connection::open(&hub, form);
         conn.send_request("Shout", r#""hi""#);
         // The provider that receives the request disconnects without responding.
         let chosen = wait::until("a provider to receive the request", || {
-            workers.iter_mut().position(|worker| !worker.drain_events().is_empty())
+            workers
+                .iter_mut()
+                .position(|worker| !worker.drain_events().is_empty())
         });
         let [a, b] = workers;
         let (dying, mut other) = if chosen == 0 { (a, b) } else { (b, a) };
         drop(dying);
         let id = other.event().get("request_id").clone();
-        other.call_json(json!({"op": "respond", "request_id": id, "data": "HI"})).ok();
+        other
+            .call_json(json!({"op": "respond", "request_id": id, "data": "HI"}))
+            .ok();
         conn.expect_frame(&form.raw_response("Shout", r#""HI""#));
 
         conn.send_request("Shout", r#""hi""#);
         other.event();
         drop(other);
-        conn.expect_error(503, "all providers of shout disconnected without responding");
+        conn.expect_error(
+            503,
+            "all providers of shout disconnected without responding",
+        );
         conn.send_request("Shout", "null");
         conn.expect_error(503, "all providers of shout have disconnected");
         conn.assert_alive();
@@ -135,9 +150,17 @@ fn responses_preserve_request_order() {
     worker.call("serve slow").ok();
     for form in FORMS {
         let mut conn = Connection::open(&hub, form);
-        let requests = [("Slow", "1"), ("Ping", "null"), ("Echo", "2"), ("Slow", "3"), ("Echo", "4")];
-        let pipelined: Vec<u8> =
-            requests.iter().flat_map(|(stem, data)| frame(form.request(stem, data).as_bytes())).collect();
+        let requests = [
+            ("Slow", "1"),
+            ("Ping", "null"),
+            ("Echo", "2"),
+            ("Slow", "3"),
+            ("Echo", "4"),
+        ];
+        let pipelined: Vec<u8> = requests
+            .iter()
+            .flat_map(|(stem, data)| frame(form.request(stem, data).as_bytes()))
+            .collect();
         conn.socket.send(pipelined);
         for n in [1, 3] {
             let request = worker.event();
@@ -145,7 +168,9 @@ fn responses_preserve_request_order() {
             // Later requests wait, so the worker never has two at once.
             assert!(worker.drain_events().is_empty());
             let id = request.get("request_id").clone();
-            worker.call_json(json!({"op": "respond", "request_id": id, "data": n * 10})).ok();
+            worker
+                .call_json(json!({"op": "respond", "request_id": id, "data": n * 10}))
+                .ok();
         }
         conn.expect_frame(&form.raw_response("Slow", "10"));
         conn.expect_frame(&form.raw_response("Ping", "null"));
@@ -165,7 +190,9 @@ fn disconnect_cancels_pending_request() {
         conn.send_request("Slow", "null");
         let id = worker.event().get("request_id").clone();
         drop(conn);
-        wait::until("the request to be dropped", || (hub.stat("requests_open") == 0).then_some(()));
+        wait::until("the request to be dropped", || {
+            (hub.stat("requests_open") == 0).then_some(())
+        });
         let late = worker.call_json(json!({"op": "respond", "request_id": id, "data": 1}));
         assert_eq!(late.code(), "bad-argument");
     }
@@ -192,7 +219,10 @@ fn split_write_does_not_stall_on_delayed_ack() {
         for _ in 0..30 {
             round_trip();
         }
-        assert!((0..300).any(|_| round_trip() < Duration::from_millis(30)), "every round trip stalled");
+        assert!(
+            (0..300).any(|_| round_trip() < Duration::from_millis(30)),
+            "every round trip stalled"
+        );
     }
 }
 
@@ -204,7 +234,11 @@ fn request_reaches_provider_on_peer() {
     let hub = cluster.hub(0);
     wait::until("the service to propagate", || {
         let services = hub.client(Encoding::Json).call("services").json()["services"].clone();
-        services.as_array()?.iter().any(|s| s["name"] == "far").then_some(())
+        services
+            .as_array()?
+            .iter()
+            .any(|s| s["name"] == "far")
+            .then_some(())
     });
     for form in FORMS {
         let mut conn = Connection::open(hub, form);
@@ -212,7 +246,9 @@ fn request_reaches_provider_on_peer() {
         let request = worker.event();
         assert_eq!(request.get("data"), &json!({"n": 1}));
         let id = request.get("request_id").clone();
-        worker.call_json(json!({"op": "respond", "request_id": id, "data": "far away"})).ok();
+        worker
+            .call_json(json!({"op": "respond", "request_id": id, "data": "far away"}))
+            .ok();
         conn.expect_frame(&form.raw_response("Far", r#""far away""#));
     }
 }

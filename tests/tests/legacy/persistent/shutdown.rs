@@ -1,13 +1,14 @@
 //! Closing of connections by idle timeout, drain and shutdown, and authorization of shutdown
 //! requests.
 
-use super::{Form, Connection, FORMS};
+use super::{Connection, FORMS, Form};
 use hubbub_tests::client::codec::frame;
 use hubbub_tests::{Encoding, Hub};
 use serde_json::json;
 use std::time::{Duration, Instant};
 
-const NOT_ALLOWED: &str = "this server is shut down by its operators, who send their token (as token in the data), or by any client on its loopback where it runs with --allow-shutdown";
+const NOT_ALLOWED: &str = "this server is shut down by its operators, who send their token (as token in the data), or \
+     by any client on its loopback where it runs with --allow-shutdown";
 
 #[test]
 fn idle_connection_receives_close_response() {
@@ -17,7 +18,11 @@ fn idle_connection_receives_close_response() {
         let mut conn = Connection::open(&hub, form);
         conn.expect_frame(&form.raw_response("Close", "null"));
         conn.expect_closed();
-        assert!(started.elapsed() >= Duration::from_secs(1), "{:?}", started.elapsed());
+        assert!(
+            started.elapsed() >= Duration::from_secs(1),
+            "{:?}",
+            started.elapsed()
+        );
         let closed = hub.client(Encoding::Json).call("clients closed").json()["clients"][0].clone();
         assert_eq!(closed["reason"], "timeout: no data received for 1 s");
     }
@@ -88,8 +93,12 @@ fn open_during_shutdown_is_rejected() {
     for form in FORMS {
         let mut hub = Hub::with(["--allow-shutdown"]);
         let mut conn = Connection::open(&hub, form);
-        let both = [form.request("Shutdown", "null"), form.request("Open", "null")];
-        conn.socket.send(both.map(|body| frame(body.as_bytes())).concat());
+        let both = [
+            form.request("Shutdown", "null"),
+            form.request("Open", "null"),
+        ];
+        conn.socket
+            .send(both.map(|body| frame(body.as_bytes())).concat());
         conn.expect_frame(&form.raw_response("Shutdown", "null"));
         conn.expect_error(400, "Shutting down, not accepting connections.");
         conn.expect_closed();
@@ -127,7 +136,9 @@ fn shutdown_waits_for_pending_responses() {
         conn.expect_frame(&form.raw_response("Shutdown", "null"));
         conn.expect_frame(&form.raw_response("Close", "null"));
         let id = request.get("request_id").clone();
-        worker.call_json(json!({"op": "respond", "request_id": id, "data": "done"})).ok();
+        worker
+            .call_json(json!({"op": "respond", "request_id": id, "data": "done"}))
+            .ok();
         other.expect_frame(&form.raw_response("Slow", r#""done""#));
         other.expect_frame(&form.raw_response("Close", "null"));
         for conn in [&mut conn, &mut other] {

@@ -3,8 +3,8 @@
 //! Each operation requires the same permission as the equivalent native command, and counts as
 //! allowed only if it takes effect.
 
-use super::{restrict, permission_matrix};
-use hubbub_tests::client::brokers::{packet, text, Connect, Mqtt, Nats};
+use super::{permission_matrix, restrict};
+use hubbub_tests::client::brokers::{Connect, Mqtt, Nats, packet, text};
 use hubbub_tests::{Client, Hub};
 
 /// MQTT 5.0 §2.4.
@@ -18,7 +18,8 @@ struct Attempt<'a> {
     name: String,
 }
 
-/// The name of an operation, the equivalent native command, and a function that returns whether it took effect.
+/// The name of an operation, the equivalent native command, and a function that returns whether it
+/// took effect.
 type Row = (&'static str, &'static str, fn(&mut Attempt<'_>) -> bool);
 
 fn assert_permissions(rows: &[Row]) {
@@ -28,10 +29,17 @@ fn assert_permissions(rows: &[Row]) {
     // services.
     admin.call("allow everyone lobby read-write").ok();
     admin.call("allow everyone %24SRV.> read-write").ok();
-    let mut token =
-        |arguments: &str| admin.call(&format!("token create {arguments}")).json()["token"].as_str().unwrap().to_owned();
-    let narrow =
-        |permission| format!("root can={permission}=team.>,{permission}=service:>,read-write=lobby,read-write=%24SRV.>");
+    let mut token = |arguments: &str| {
+        admin.call(&format!("token create {arguments}")).json()["token"]
+            .as_str()
+            .unwrap()
+            .to_owned()
+    };
+    let narrow = |permission| {
+        format!(
+            "root can={permission}=team.>,{permission}=service:>,read-write=lobby,read-write=%24SRV.>"
+        )
+    };
     let principals = [
         ("anonymous", "anonymous", String::new()),
         ("no-rules", "anonymous", token("target")),
@@ -45,9 +53,21 @@ fn assert_permissions(rows: &[Row]) {
     for (operation, command, run) in rows {
         for (principal, role, token) in &principals {
             let name = format!("{operation}-{principal}");
-            let mut attempt = Attempt { hub: &hub, admin: hub.operator(), token, name };
-            attempt.admin.call(&format!("create {}", attempt.channel())).ok();
-            assert_eq!(run(&mut attempt), permission_matrix(command).1.contains(role), "{operation} as {principal}");
+            let mut attempt = Attempt {
+                hub: &hub,
+                admin: hub.operator(),
+                token,
+                name,
+            };
+            attempt
+                .admin
+                .call(&format!("create {}", attempt.channel()))
+                .ok();
+            assert_eq!(
+                run(&mut attempt),
+                permission_matrix(command).1.contains(role),
+                "{operation} as {principal}"
+            );
         }
     }
 }
@@ -62,11 +82,19 @@ impl Attempt<'_> {
     }
 
     fn has_message(&mut self) -> bool {
-        !self.admin.call(&format!("history {}", self.channel())).rows().is_empty()
+        !self
+            .admin
+            .call(&format!("history {}", self.channel()))
+            .rows()
+            .is_empty()
     }
 
     fn mqtt(&self, token: &str) -> Mqtt {
-        let client = Connect { token, ..Connect::default() }.connect(self.hub);
+        let client = Connect {
+            token,
+            ..Connect::default()
+        }
+        .connect(self.hub);
         assert_eq!(client.code, 0);
         client
     }
@@ -74,7 +102,10 @@ impl Attempt<'_> {
     fn mqtt_publish(&mut self, qos: u8) -> bool {
         let mut client = self.mqtt(self.token);
         let packet_id: &[u8] = if qos == 0 { &[] } else { &[0, 1] };
-        client.socket.send(packet(0x30 | qos << 1, &[&text(&self.topic()), packet_id, b"\0hi"]));
+        client.socket.send(packet(
+            0x30 | qos << 1,
+            &[&text(&self.topic()), packet_id, b"\0hi"],
+        ));
         client.disconnect();
         self.has_message()
     }
@@ -93,8 +124,16 @@ impl Attempt<'_> {
     }
 
     fn mqtt_will(&mut self) -> bool {
-        let connect = Connect { id: &self.name, token: self.token, ..Connect::default() };
-        let device = Connect { will: Some((&self.topic(), 0)), ..connect }.connect(self.hub);
+        let connect = Connect {
+            id: &self.name,
+            token: self.token,
+            ..Connect::default()
+        };
+        let device = Connect {
+            will: Some((&self.topic(), 0)),
+            ..connect
+        }
+        .connect(self.hub);
         // A takeover publishes the will before its CONNACK.
         assert_eq!([device.code, connect.connect(self.hub).code], [0; 2]);
         self.has_message()
@@ -117,7 +156,8 @@ impl Attempt<'_> {
         is_allowed
     }
 
-    /// Sends `lines`, in which `@` stands for the channel, and returns the connection and the response.
+    /// Sends `lines`, in which `@` stands for the channel, and returns the connection and the
+    /// response.
     fn nats(&self, lines: &str) -> (Nats, String) {
         let mut client = Nats::connect(self.hub, self.token);
         let response = client.exchange(&lines.replace('@', &self.channel()));
@@ -132,7 +172,9 @@ impl Attempt<'_> {
 
     fn nats_subscribe(&mut self, lines: &str) -> bool {
         let (mut client, response) = self.nats(lines);
-        self.admin.call(&format!("publish {} hi", self.channel())).ok();
+        self.admin
+            .call(&format!("publish {} hi", self.channel()))
+            .ok();
         let is_allowed = !response.contains("Permissions Violation");
         assert_eq!(client.exchange("PONG").ends_with("|hi"), is_allowed);
         is_allowed
@@ -141,12 +183,19 @@ impl Attempt<'_> {
     fn nats_request(&mut self) -> bool {
         self.admin.call(&format!("serve {}", self.channel())).ok();
         let _connection = self.nats("SUB lobby 1|PUB @ lobby 2|hi");
-        self.admin.drain_events().iter().any(|event| event.get("event") == "request")
+        self.admin
+            .drain_events()
+            .iter()
+            .any(|event| event.get("event") == "request")
     }
 
     fn nats_serve(&mut self) -> bool {
         let _connection = self.nats("SUB $SRV.PING 1|SUB @ q 2");
-        self.admin.call("services").rows().concat().contains(&self.channel())
+        self.admin
+            .call("services")
+            .rows()
+            .concat()
+            .contains(&self.channel())
     }
 }
 
@@ -161,8 +210,12 @@ fn mqtt_operations_enforce_permissions() {
         ("will", "publish", |a| a.mqtt_will()),
         ("subscribe", "subscribe", |a| a.mqtt_subscribe("@/x", false)),
         ("wildcard", "subscribe", |a| a.mqtt_subscribe("@/+", false)),
-        ("shared", "subscribe", |a| a.mqtt_subscribe("$share/g/@/x", false)),
-        ("read-retained", "history", |a| a.mqtt_subscribe("@/#", true)),
+        ("shared", "subscribe", |a| {
+            a.mqtt_subscribe("$share/g/@/x", false)
+        }),
+        ("read-retained", "history", |a| {
+            a.mqtt_subscribe("@/#", true)
+        }),
     ]);
 }
 
@@ -170,13 +223,23 @@ fn mqtt_operations_enforce_permissions() {
 fn nats_operations_enforce_permissions() {
     assert_permissions(&[
         ("pub", "publish", |a| a.nats_publish("PUB @ 2|hi")),
-        ("pub-reply", "publish", |a| a.nats_publish("PUB @ lobby 2|hi")),
-        ("hpub", "publish", |a| a.nats_publish("HPUB @ 18 20|NATS/1.0|a: b||hi")),
+        ("pub-reply", "publish", |a| {
+            a.nats_publish("PUB @ lobby 2|hi")
+        }),
+        ("hpub", "publish", |a| {
+            a.nats_publish("HPUB @ 18 20|NATS/1.0|a: b||hi")
+        }),
         ("sub", "subscribe", |a| a.nats_subscribe("SUB @ 1")),
         ("queue", "subscribe", |a| a.nats_subscribe("SUB @ q 1")),
         ("request", "request", |a| a.nats_request()),
         ("serve", "serve", |a| a.nats_serve()),
-        ("discover", "serve", |a| a.nats("SUB lobby 1|PUB $SRV.PING lobby 0|").1.contains("fibonacci")),
-        ("wildcard", "subscribe", |a| a.nats_subscribe("SUB team.* 1")),
+        ("discover", "serve", |a| {
+            a.nats("SUB lobby 1|PUB $SRV.PING lobby 0|")
+                .1
+                .contains("fibonacci")
+        }),
+        ("wildcard", "subscribe", |a| {
+            a.nats_subscribe("SUB team.* 1")
+        }),
     ]);
 }

@@ -3,9 +3,9 @@
 
 mod brokers;
 
-use hubbub_shared::protocol::command::{Encodings, COMMANDS};
+use hubbub_shared::protocol::command::{COMMANDS, Encodings};
 use hubbub_tests::client::codec::to_object;
-use hubbub_tests::{hub, in_every_encoding, Client, Encoding, Hub};
+use hubbub_tests::{Client, Encoding, Hub, hub, in_every_encoding};
 use serde_json::json;
 
 in_every_encoding!(
@@ -26,9 +26,8 @@ fn permission_matrix(command: &str) -> (&'static str, &'static str) {
         | "password" => session_command_permissions(command),
         "login" => ("of-a-guess", "nobody"),
         "whois" => ("target", "reader admin"),
-        "clients" | "servers" | "channels" | "groups" | "schedules" | "services" | "stats" | "welcome" => {
-            ("", "reader writer admin")
-        }
+        "clients" | "servers" | "channels" | "groups" | "schedules" | "services" | "stats"
+        | "welcome" => ("", "reader writer admin"),
         "create" => ("team.made a topic", "writer admin"),
         "delete" => ("team.absent", "writer admin"),
         "topic" | "who" | "history" => ("team.x", "reader admin"),
@@ -91,8 +90,10 @@ fn restrict(hub: Hub) -> Hub {
 
 /// Connects a client and logs in to the account `name` with a new token.
 fn logged_in(hub: &Hub, encoding: Encoding, name: &str) -> Client {
-    let token =
-        hub.operator().call(&format!("token create {name}")).json()["token"].as_str().unwrap().to_owned();
+    let token = hub.operator().call(&format!("token create {name}")).json()["token"]
+        .as_str()
+        .unwrap()
+        .to_owned();
     let mut client = hub.client(encoding);
     client.call(&format!("login {token}")).ok();
     client
@@ -124,8 +125,16 @@ fn every_command_enforces_permissions(encoding: Encoding) {
                 "import" => client.call_json(json!({"op": "import", "messages": []})),
                 _ => client.call(format!("{} {example}", spec.name).trim()),
             };
-            let is_denied = reply.lines().last().is_some_and(|line| line.contains("not-allowed"));
-            assert_eq!(!is_denied, allowed.contains(role), "{role}: {} {example}: {reply:?}", spec.name);
+            let is_denied = reply
+                .lines()
+                .last()
+                .is_some_and(|line| line.contains("not-allowed"));
+            assert_eq!(
+                !is_denied,
+                allowed.contains(role),
+                "{role}: {} {example}: {reply:?}",
+                spec.name
+            );
         }
     }
     target.call("ping").ok();
@@ -138,12 +147,22 @@ fn http_api_enforces_same_permissions() {
     hub.operator().call("create team.x").ok();
     let header = |account: &str| {
         let token = hub.operator().call(&format!("token create {account}"));
-        format!("Authorization: Bearer {}", token.json()["token"].as_str().unwrap())
+        format!(
+            "Authorization: Bearer {}",
+            token.json()["token"].as_str().unwrap()
+        )
     };
-    let roles = [("reader", header("reader")), ("writer", header("writer")), ("admin", header("root"))];
+    let roles = [
+        ("reader", header("reader")),
+        ("writer", header("writer")),
+        ("admin", header("root")),
+    ];
 
     let mut checked = 0;
-    for spec in COMMANDS.iter().filter(|spec| spec.encodings != Encodings::TextOnly && spec.name != "password") {
+    for spec in COMMANDS
+        .iter()
+        .filter(|spec| spec.encodings != Encodings::TextOnly && spec.name != "password")
+    {
         let (example, allowed) = permission_matrix(spec.name);
         let mut command = match spec.name {
             "import" => json!({"messages": []}),
@@ -176,19 +195,37 @@ fn password_login_validates_credentials(encoding: Encoding) {
     let mut admin = hub.operator();
     let error = admin.call("account add ann horse battery staple").error();
     assert!(error.1.contains("role=admin"), "{error:?}");
-    admin.call("account add Ann role=admin horse battery staple").ok();
-    assert_eq!(admin.call("account add ann role=admin other password").code(), "name-taken");
+    admin
+        .call("account add Ann role=admin horse battery staple")
+        .ok();
+    assert_eq!(
+        admin
+            .call("account add ann role=admin other password")
+            .code(),
+        "name-taken"
+    );
 
     let mut ann = hub.client(encoding);
-    for invalid_login in ["login ann horse", "login nobody horse battery staple", "login tk_guess"] {
-        assert_eq!(ann.call(invalid_login).code(), "not-allowed", "{invalid_login}");
+    for invalid_login in [
+        "login ann horse",
+        "login nobody horse battery staple",
+        "login tk_guess",
+    ] {
+        assert_eq!(
+            ann.call(invalid_login).code(),
+            "not-allowed",
+            "{invalid_login}"
+        );
     }
     ann.call("login ann horse battery staple").ok();
     assert_eq!(ann.whoami("name"), "Ann");
 
     ann.call("password correct horse battery").ok();
     let mut second_login = hub.client(encoding);
-    assert_eq!(second_login.call("login ann horse battery staple").code(), "not-allowed");
+    assert_eq!(
+        second_login.call("login ann horse battery staple").code(),
+        "not-allowed"
+    );
     second_login.call("login ann correct horse battery").ok();
 
     admin.call("allow everyone status read").ok();
@@ -196,7 +233,10 @@ fn password_login_validates_credentials(encoding: Encoding) {
     assert_eq!(other.call("name ann").code(), "name-taken");
     if encoding != Encoding::Text {
         let hello = json!({"op": "hello", "name": "ann", "password": "correct horse battery"});
-        assert_eq!(hub.client(encoding).call_json(hello).json()["account"], "Ann");
+        assert_eq!(
+            hub.client(encoding).call_json(hello).json()["account"],
+            "Ann"
+        );
         let hello = json!({"op": "hello", "name": "ann", "password": "wrong"});
         assert_eq!(hub.client(encoding).call_json(hello).code(), "not-allowed");
     }
@@ -208,51 +248,85 @@ fn password_login_validates_credentials(encoding: Encoding) {
 fn scoped_token_restricts_account_permissions(encoding: Encoding) {
     let hub = restricted_hub();
     let mut admin = hub.operator();
-    let token = admin.call("token create root can=publish=builds.> expires=90d of the build server");
+    let token =
+        admin.call("token create root can=publish=builds.> expires=90d of the build server");
     let token = token.json()["token"].as_str().unwrap().to_owned();
 
     let mut build = hub.client(encoding);
     build.call(&format!("login {token}")).ok();
     build.call("publish builds.shop ok").ok();
-    for line in
-        ["publish ops hi", "subscribe builds.shop", "history builds.shop", "drain", "token create root"]
-    {
+    for line in [
+        "publish ops hi",
+        "subscribe builds.shop",
+        "history builds.shop",
+        "drain",
+        "token create root",
+    ] {
         assert_eq!(build.call(line).code(), "not-allowed", "{line}");
     }
 
     let listing = admin.call("access root");
     let row = &listing.json()["tokens"][0];
-    assert_eq!((&row["can"], &row["label"]), (&json!(["write=builds.>"]), &json!("of the build server")));
-    assert!(!listing.lines().join("").contains(&token[3..]), "the listing contains the token's secret");
+    assert_eq!(
+        (&row["can"], &row["label"]),
+        (&json!(["write=builds.>"]), &json!("of the build server"))
+    );
+    assert!(
+        !listing.lines().join("").contains(&token[3..]),
+        "the listing contains the token's secret"
+    );
 
-    admin.call(&format!("token delete {}", row["id"].as_str().unwrap())).ok();
+    admin
+        .call(&format!("token delete {}", row["id"].as_str().unwrap()))
+        .ok();
     assert!(build.expect_close("not-allowed").contains("revoked"));
-    assert_eq!(hub.client(encoding).call(&format!("login {token}")).code(), "not-allowed");
+    assert_eq!(
+        hub.client(encoding).call(&format!("login {token}")).code(),
+        "not-allowed"
+    );
 }
 
 #[test]
 fn token_caps_child_expiry_and_can_revoke_itself() {
     let hub = restricted_hub();
     let mut admin = hub.operator();
-    let token =
-        |client: &mut Client, line: &str| client.call(line).json()["token"].as_str().unwrap().to_owned();
-    let narrow = token(&mut admin, "token create writer can=publish=team.x expires=30m");
+    let token = |client: &mut Client, line: &str| {
+        client.call(line).json()["token"]
+            .as_str()
+            .unwrap()
+            .to_owned()
+    };
+    let narrow = token(
+        &mut admin,
+        "token create writer can=publish=team.x expires=30m",
+    );
     let wide = token(&mut admin, "token create writer expires=1h");
 
     let mut writer = hub.client(Encoding::Json);
     writer.call(&format!("login {wide}")).ok();
     let error = writer.call("token create writer").error();
-    assert!(error.1.contains("requires admin privileges"), "a passwordless account cannot create tokens: {error:?}");
+    assert!(
+        error.1.contains("requires admin privileges"),
+        "a passwordless account cannot create tokens: {error:?}"
+    );
     admin.call("account change writer battery-staple").ok();
     token(&mut writer, "token create writer expires=9d");
 
-    let tokens = admin.call("access writer").json()["tokens"].as_array().unwrap().clone();
-    let expirations: std::collections::BTreeSet<_> =
-        tokens.iter().map(|token| token["expires_at"].as_str()).collect();
+    let tokens = admin.call("access writer").json()["tokens"]
+        .as_array()
+        .unwrap()
+        .clone();
+    let expirations: std::collections::BTreeSet<_> = tokens
+        .iter()
+        .map(|token| token["expires_at"].as_str())
+        .collect();
     assert_eq!((tokens.len(), expirations.len()), (3, 2), "{expirations:?}");
 
     writer.call(&format!("login {narrow}")).ok();
-    assert_eq!(writer.call(&format!("token delete {wide}")).code(), "not-allowed");
+    assert_eq!(
+        writer.call(&format!("token delete {wide}")).code(),
+        "not-allowed"
+    );
     writer.send(&format!("token delete {narrow}"));
     assert!(writer.expect_close("not-allowed").contains("revoked"));
 }
@@ -286,7 +360,10 @@ fn revocation_takes_effect_immediately(encoding: Encoding) {
 fn accounts_and_acls_survive_restart() {
     let data = tempfile::tempdir().unwrap();
     let hub = restrict(hub::builder().data_dir(data.path()).start());
-    let token = hub.operator().call("token create writer").json()["token"].as_str().unwrap().to_owned();
+    let token = hub.operator().call("token create writer").json()["token"]
+        .as_str()
+        .unwrap()
+        .to_owned();
 
     let (addr, data_dir) = hub.kill();
     let restarted = hub::builder().data_dir(&data_dir).listen(addr).start();
@@ -304,13 +381,22 @@ fn lists_are_filtered_by_read_permission() {
     admin.call("create team.open").ok();
 
     let mut reader = logged_in(&hub, Encoding::Json, "reader");
-    assert_eq!(reader.call("channels").json()["channels"].as_array().unwrap().len(), 1);
+    assert_eq!(
+        reader.call("channels").json()["channels"]
+            .as_array()
+            .unwrap()
+            .len(),
+        1
+    );
     let mut writer = logged_in(&hub, Encoding::Json, "writer");
     assert_eq!(writer.call("channels").json()["channels"], json!([]));
     assert_eq!(writer.call("services").json()["services"], json!([]));
     admin.call("subscribe ops.secret").ok();
     let clients = reader.call("clients");
-    assert!(!clients.lines().join("").contains("ops.secret"), "{clients:?}");
+    assert!(
+        !clients.lines().join("").contains("ops.secret"),
+        "{clients:?}"
+    );
 }
 
 #[test]
@@ -324,9 +410,15 @@ fn admins_can_kick_and_ban() {
     let mut reader = logged_in(&hub, Encoding::Json, "reader");
     admin.call("ban reader for=1h too loud").ok();
     assert!(reader.expect_close("not-allowed").contains("too loud"));
-    let token = admin.call("token create reader").json()["token"].as_str().unwrap().to_owned();
+    let token = admin.call("token create reader").json()["token"]
+        .as_str()
+        .unwrap()
+        .to_owned();
     let login = format!("login {token}");
-    assert_eq!(hub.client(Encoding::Text).call(&login).code(), "not-allowed");
+    assert_eq!(
+        hub.client(Encoding::Text).call(&login).code(),
+        "not-allowed"
+    );
 
     admin.call("unban reader").ok();
     hub.client(Encoding::Text).call(&login).ok();
@@ -340,7 +432,9 @@ fn unauthenticated_clients_have_smaller_message_limit() {
         anonymous.send(&format!("publish ops {}", "x".repeat(8_000)));
         anonymous.expect_close("too-large");
         let mut writer = logged_in(&hub, encoding, "writer");
-        writer.call(&format!("publish team.x {}", "x".repeat(8_000))).ok();
+        writer
+            .call(&format!("publish team.x {}", "x".repeat(8_000)))
+            .ok();
     }
 }
 
@@ -350,11 +444,16 @@ fn message_rate_is_limited_per_user() {
     let mut client = hub.client(Encoding::Json);
     let error = (0..200).find_map(|_| {
         let reply = client.call("publish ops hi");
-        reply.lines()[0].starts_with("error").then(|| reply.raw_json()["error"].clone())
+        reply.lines()[0]
+            .starts_with("error")
+            .then(|| reply.raw_json()["error"].clone())
     });
     let error = error.expect("the burst is limited to 100 messages");
     assert_eq!(error["code"], "rate-limited");
-    assert!((1..=1_000).contains(&error["retry_ms"].as_u64().unwrap()), "{error}");
+    assert!(
+        (1..=1_000).contains(&error["retry_ms"].as_u64().unwrap()),
+        "{error}"
+    );
 
     // The shared bucket refills slowly, whereas a separate bucket would allow a full burst of 100.
     let mut other = hub.client(Encoding::Text);
@@ -368,7 +467,7 @@ fn connections_are_limited_per_user() {
     let hub = Hub::with(["--user-connections", "3"]);
     let mut clients: Vec<Client> = (0..3).map(|_| hub.client(Encoding::Text)).collect();
     for client in &mut clients {
-    assert_eq!(client.call("ping").ok(), "pong");
+        assert_eq!(client.call("ping").ok(), "pong");
     }
     hub.client(Encoding::Text).expect_close("too-many");
 
@@ -376,7 +475,11 @@ fn connections_are_limited_per_user() {
     let try_connect = || {
         let mut client = hub.client(Encoding::Text);
         client.send("ping");
-        client.socket().line().filter(|line| line.starts_with("ok")).map(|_| client)
+        client
+            .socket()
+            .line()
+            .filter(|line| line.starts_with("ok"))
+            .map(|_| client)
     };
     hubbub_tests::wait::until("a free connection slot", try_connect);
 }
@@ -384,7 +487,9 @@ fn connections_are_limited_per_user() {
 #[test]
 fn password_throttling_does_not_block_token_login() {
     let hub = restricted_hub();
-    hub.operator().call("account add ann horse battery staple").ok();
+    hub.operator()
+        .call("account add ann horse battery staple")
+        .ok();
     let mut guesser = hub.client(Encoding::Json);
     let guess = json!({"op": "login", "name": "ann", "password": "wrong password"});
     // The first backoff lasts one second, so a later guess may be verified again.
@@ -407,16 +512,24 @@ fn offline_messages_are_delivered_on_login() {
     assert_eq!(sent.json()["delivered_to"], json!([]));
     // The server suffix is ignored while the recipient is offline.
     let server = hub.ready()["name"].as_str().expect("a name");
-    admin.call(&format!("msg reader@{server} it is urgent")).ok();
+    admin
+        .call(&format!("msg reader@{server} it is urgent"))
+        .ok();
     for _ in 0..2 {
-        admin.call_json(json!({"op": "msg", "to": "reader", "data": "once", "once": "k1"})).ok();
+        admin
+            .call_json(json!({"op": "msg", "to": "reader", "data": "once", "once": "k1"}))
+            .ok();
     }
 
     let mut reader = logged_in(&hub, Encoding::Text, "reader");
     assert!(reader.line().ends_with("> call me"));
     assert!(reader.line().ends_with("> it is urgent"));
     assert!(reader.line().ends_with("> once"));
-    assert_eq!(admin.call("msg reader@nowhere hi").code(), "no-such-client", "the reader is online");
+    assert_eq!(
+        admin.call("msg reader@nowhere hi").code(),
+        "no-such-client",
+        "the reader is online"
+    );
     logged_in(&hub, Encoding::Text, "reader").assert_no_events();
     assert_eq!(admin.call("msg nobody hi").code(), "no-such-client");
 }
@@ -437,7 +550,10 @@ fn wildcards_and_replay_do_not_bypass_acls() {
     ] {
         let reply = reader.call(line);
         assert!(!reply.lines().join("").contains("secret"), "{reply:?}");
-        assert!(line.starts_with("schedules") || reply.code() == "not-allowed", "{reply:?}");
+        assert!(
+            line.starts_with("schedules") || reply.code() == "not-allowed",
+            "{reply:?}"
+        );
     }
     reader.call("subscribe team.> since=1h").ok();
 }
@@ -452,12 +568,21 @@ fn token_scope_is_evaluated_like_acl_rules() {
         "an empty scope, as from an unset shell variable, is rejected"
     );
 
-    let token = admin.call("token create root can=read-write=>,none=private.>").json()["token"].clone();
+    let token = admin
+        .call("token create root can=read-write=>,none=private.>")
+        .json()["token"]
+        .clone();
     let mut script = hub.client(Encoding::Text);
     admin.call("msg root for a person").ok();
-    script.call(&format!("login {}", token.as_str().unwrap())).ok();
+    script
+        .call(&format!("login {}", token.as_str().unwrap()))
+        .ok();
     script.call("publish open hi").ok();
     assert_eq!(script.call("publish private.x hi").code(), "not-allowed");
     script.assert_no_events();
-    assert!(logged_in(&hub, Encoding::Text, "root").line().ends_with("> for a person"));
+    assert!(
+        logged_in(&hub, Encoding::Text, "root")
+            .line()
+            .ends_with("> for a person")
+    );
 }

@@ -1,7 +1,7 @@
 //! Channel lifecycle, channel name syntax and pattern matching.
 
 use hubbub_tests::transcript::play;
-use hubbub_tests::{in_every_encoding, Encoding, Hub};
+use hubbub_tests::{Encoding, Hub, in_every_encoding};
 use serde_json::json;
 
 in_every_encoding!(
@@ -109,28 +109,79 @@ fn created_channels_are_limited_per_client() {
     assert_eq!(greedy.call("create flood.more").code(), "too-many");
     greedy.call("delete flood.7").ok();
     greedy.call("create flood.more").ok();
-    hub.client(Encoding::Json).call("create somebody.elses").ok();
+    hub.client(Encoding::Json)
+        .call("create somebody.elses")
+        .ok();
 }
 
 fn channel_names_are_validated(encoding: Encoding) {
     let hub = Hub::start();
     let mut client = hub.client(encoding);
     let deep = |n: usize| vec!["t"; n].join(".");
-    for good in ["a", "A.b.C", "_-+=@:/~9", "ø.$b", &"c".repeat(1024), &deep(32)] {
-        assert_eq!(client.call(&format!("publish {good} hi")).ok(), format!("published {good} to 0"));
-        assert_eq!(client.call(&format!("publish #{good} hi")).ok(), format!("published {good} to 0"));
+    for good in [
+        "a",
+        "A.b.C",
+        "_-+=@:/~9",
+        "ø.$b",
+        &"c".repeat(1024),
+        &deep(32),
+    ] {
+        assert_eq!(
+            client.call(&format!("publish {good} hi")).ok(),
+            format!("published {good} to 0")
+        );
+        assert_eq!(
+            client.call(&format!("publish #{good} hi")).ok(),
+            format!("published {good} to 0")
+        );
     }
-    for bad in [".", "a.", ".a", "a..b", "$", "%C3%B8", "##a", "a,b", "a\\b", &"c".repeat(1025), &deep(33)] {
-        assert_eq!(client.call(&format!("publish {bad} hi")).code(), "bad-channel", "{bad}");
-        assert_eq!(client.call(&format!("subscribe {bad}")).code(), "bad-channel", "{bad}");
-        assert_eq!(client.call(&format!("create {bad}")).code(), "bad-channel", "{bad}");
+    for bad in [
+        ".",
+        "a.",
+        ".a",
+        "a..b",
+        "$",
+        "%C3%B8",
+        "##a",
+        "a,b",
+        "a\\b",
+        &"c".repeat(1025),
+        &deep(33),
+    ] {
+        assert_eq!(
+            client.call(&format!("publish {bad} hi")).code(),
+            "bad-channel",
+            "{bad}"
+        );
+        assert_eq!(
+            client.call(&format!("subscribe {bad}")).code(),
+            "bad-channel",
+            "{bad}"
+        );
+        assert_eq!(
+            client.call(&format!("create {bad}")).code(),
+            "bad-channel",
+            "{bad}"
+        );
     }
     for bad in ["a*", "*a", "**", "a.>b", ">.a", "a.>.b"] {
-        assert_eq!(client.call(&format!("subscribe {bad}")).code(), "bad-channel", "{bad}");
+        assert_eq!(
+            client.call(&format!("subscribe {bad}")).code(),
+            "bad-channel",
+            "{bad}"
+        );
     }
     for wildcard in ["*", ">", "a.*", "*.a", "a.>"] {
-        assert_eq!(client.call(&format!("publish {wildcard} hi")).code(), "bad-channel", "{wildcard}");
-        assert_eq!(client.call(&format!("create {wildcard}")).code(), "bad-channel", "{wildcard}");
+        assert_eq!(
+            client.call(&format!("publish {wildcard} hi")).code(),
+            "bad-channel",
+            "{wildcard}"
+        );
+        assert_eq!(
+            client.call(&format!("create {wildcard}")).code(),
+            "bad-channel",
+            "{wildcard}"
+        );
     }
 
     // Names are case-sensitive.
@@ -159,7 +210,9 @@ fn wildcards_match_whole_tokens(encoding: Encoding) {
             assert_eq!(reader.line(), format!("[{channel}] writer: to {pattern}"));
         }
         for channel in *non_matching {
-            writer.call(&format!("publish {channel} not to {pattern}")).ok();
+            writer
+                .call(&format!("publish {channel} not to {pattern}"))
+                .ok();
         }
         reader.assert_no_events();
         for client in [&mut reader, &mut writer] {
@@ -189,7 +242,11 @@ fn overlapping_patterns_deliver_one_copy(encoding: Encoding) {
     let event = reader.event();
     assert_eq!(event.line, "[a.b] writer: hi");
     if encoding != Encoding::Text {
-        assert_eq!(event.json.get("via"), None, "the exact subscription matched");
+        assert_eq!(
+            event.json.get("via"),
+            None,
+            "the exact subscription matched"
+        );
     }
 
     reader.call("unsubscribe a.b").ok();
@@ -242,7 +299,10 @@ fn channels_are_listed_by_pattern(encoding: Encoding) {
     let mut client = hub.client(encoding);
     client.call("subscribe $sys.client.closed").ok();
     let system_channels = client.call("channels $sys.>").lines().join("\n");
-    assert!(system_channels.contains("$sys.client.closed"), "{system_channels}");
+    assert!(
+        system_channels.contains("$sys.client.closed"),
+        "{system_channels}"
+    );
 }
 
 fn only_owner_can_subscribe_to_inbox(encoding: Encoding) {
@@ -251,8 +311,17 @@ fn only_owner_can_subscribe_to_inbox(encoding: Encoding) {
     let mut other = hub.named(encoding, "other");
     let inbox = format!("$inbox.{}", owner.whoami("client_id"));
     owner.call(&format!("subscribe {inbox}.>")).ok();
-    for pattern in [format!("{inbox}.>"), format!("{inbox}.a"), "$inbox.>".into(), "$inbox.*.>".into()] {
-        assert_eq!(other.call(&format!("subscribe {pattern}")).code(), "not-allowed", "{pattern}");
+    for pattern in [
+        format!("{inbox}.>"),
+        format!("{inbox}.a"),
+        "$inbox.>".into(),
+        "$inbox.*.>".into(),
+    ] {
+        assert_eq!(
+            other.call(&format!("subscribe {pattern}")).code(),
+            "not-allowed",
+            "{pattern}"
+        );
     }
     other.call(&format!("publish {inbox}.answer.1 here")).ok();
     assert_eq!(owner.line(), format!("[{inbox}.answer.1] other: here"));
@@ -273,10 +342,16 @@ fn clients_cannot_write_to_system_channels() {
             client.call(&format!("topic {hash}{channel} lie")).code();
             client.call(&format!("create {hash}{channel} lie")).code();
         }
-        assert_eq!(client.call(&format!("publish ##{channel} lie")).code(), "bad-channel");
+        assert_eq!(
+            client.call(&format!("publish ##{channel} lie")).code(),
+            "bad-channel"
+        );
     }
     client.assert_no_events();
-    assert_eq!(client.call("publish $inbox.nobody.x hi").ok(), "published $inbox.nobody.x to 0");
+    assert_eq!(
+        client.call("publish $inbox.nobody.x hi").ok(),
+        "published $inbox.nobody.x to 0"
+    );
 }
 
 #[test]
@@ -287,12 +362,23 @@ fn subscribe_accepts_channel_or_channels() {
     assert_eq!(one.json(), &json!({"channels": ["a"]}));
     let many = client.call_json(json!({"op": "subscribe", "channels": ["b", "#c"]}));
     assert_eq!(many.json(), &json!({"channels": ["b", "c"]}));
-    assert_eq!(client.call_json(json!({"op": "subscribe", "channels": []})).code(), "bad-argument");
+    assert_eq!(
+        client
+            .call_json(json!({"op": "subscribe", "channels": []}))
+            .code(),
+        "bad-argument"
+    );
     let bad = client.call_json(json!({"op": "subscribe", "channels": ["d", "e..f"]}));
     assert_eq!(bad.code(), "bad-channel");
-    assert_eq!(client.call("publish d hi").ok(), "published d to 0", "a rejected command has no effect");
     assert_eq!(
-        client.call_json(json!({"op": "unsubscribe", "channels": ["a", "b"]})).json()["channels"],
+        client.call("publish d hi").ok(),
+        "published d to 0",
+        "a rejected command has no effect"
+    );
+    assert_eq!(
+        client
+            .call_json(json!({"op": "unsubscribe", "channels": ["a", "b"]}))
+            .json()["channels"],
         json!(["a", "b"])
     );
 }

@@ -1,6 +1,6 @@
 //! Consumer groups: acknowledgment, redelivery and dead letters.
 
-use hubbub_tests::{in_every_encoding, Client, Encoding, Event, Hub};
+use hubbub_tests::{Client, Encoding, Event, Hub, in_every_encoding};
 use serde_json::json;
 
 in_every_encoding!(
@@ -12,10 +12,17 @@ in_every_encoding!(
 
 /// Parses a job event into its delivery ID, attempt number and payload.
 fn parse_job(event: &Event) -> (String, u64, String) {
-    let (head, data) = event.line.split_once("] ").unwrap_or_else(|| panic!("{event:?}"));
+    let (head, data) = event
+        .line
+        .split_once("] ")
+        .unwrap_or_else(|| panic!("{event:?}"));
     let words: Vec<&str> = head.split(' ').collect();
     let attempt = words.get(3).map_or(1, |attempt| attempt.parse().unwrap());
-    (words[1].to_owned(), attempt, data.split_once(": ").unwrap().1.to_owned())
+    (
+        words[1].to_owned(),
+        attempt,
+        data.split_once(": ").unwrap().1.to_owned(),
+    )
 }
 
 fn next_job(client: &mut Client) -> (String, u64, String) {
@@ -53,7 +60,9 @@ fn job_is_redelivered_until_acked(encoding: Encoding) {
 fn in_flight_limit_caps_deliveries(encoding: Encoding) {
     let hub = Hub::start();
     let mut member = hub.client(encoding);
-    member.call("subscribe jobs.* group=workers ack=on in_flight=3").ok();
+    member
+        .call("subscribe jobs.* group=workers ack=on in_flight=3")
+        .ok();
     let mut bob = hub.named(encoding, "bob");
     for n in 1..=5 {
         bob.call(&format!("publish jobs.a {n}")).ok();
@@ -61,7 +70,10 @@ fn in_flight_limit_caps_deliveries(encoding: Encoding) {
 
     let jobs: Vec<_> = (0..3).map(|_| next_job(&mut member)).collect();
     member.assert_no_events();
-    assert_eq!(jobs.iter().map(|(_, _, data)| &**data).collect::<Vec<_>>(), ["1", "2", "3"]);
+    assert_eq!(
+        jobs.iter().map(|(_, _, data)| &**data).collect::<Vec<_>>(),
+        ["1", "2", "3"]
+    );
     let groups = hub.client(Encoding::Json).call("groups").json().clone();
     let row = json!({"group": "workers", "channel": "jobs.*", "members": 1, "waiting": 2, "in_flight": 3});
     assert_eq!(groups, json!({ "groups": [row] }));
@@ -76,15 +88,23 @@ fn exhausted_job_is_dead_lettered(encoding: Encoding) {
     let mut watcher = hub.client(Encoding::Json);
     watcher.call("subscribe $dead.workers").ok();
     let mut member = hub.client(encoding);
-    member.call("subscribe jobs group=workers ack=on attempts=2 wait=3s").ok();
-    hub.named(encoding, "bob").call("publish jobs impossible").ok();
+    member
+        .call("subscribe jobs group=workers ack=on attempts=2 wait=3s")
+        .ok();
+    hub.named(encoding, "bob")
+        .call("publish jobs impossible")
+        .ok();
 
     let (delivery, _, _) = next_job(&mut member);
     member.call(&format!("nack {delivery} 10ms")).ok();
     assert_eq!(next_job(&mut member).1, 2);
     let dead_letter = watcher.event();
-    assert_eq!((dead_letter.get("from"), dead_letter.get("data")), (&json!("bob"), &json!("impossible")));
-    let headers = json!({"channel": "jobs", "attempts": "2", "reason": "not acknowledged within 3 s"});
+    assert_eq!(
+        (dead_letter.get("from"), dead_letter.get("data")),
+        (&json!("bob"), &json!("impossible"))
+    );
+    let headers =
+        json!({"channel": "jobs", "attempts": "2", "reason": "not acknowledged within 3 s"});
     assert_eq!(dead_letter.get("headers"), &headers);
     member.assert_no_events();
 }
@@ -104,15 +124,26 @@ fn invalid_options_and_acks_are_rejected(encoding: Encoding) {
     ] {
         assert_eq!(member.call(invalid).code(), "bad-argument", "{invalid}");
     }
-    assert_eq!(member.call("subscribe $sys.> group=a ack=on").code(), "not-allowed");
+    assert_eq!(
+        member.call("subscribe $sys.> group=a ack=on").code(),
+        "not-allowed"
+    );
 
     member.call("subscribe jobs group=a ack=on").ok();
     let mut bob = hub.named(encoding, "bob");
     bob.call("publish jobs x").ok();
     let (delivery, _, _) = next_job(&mut member);
-    assert_eq!(bob.call(&format!("ack {delivery}")).code(), "bad-argument", "delivered to another client");
+    assert_eq!(
+        bob.call(&format!("ack {delivery}")).code(),
+        "bad-argument",
+        "delivered to another client"
+    );
     member.call(&format!("ack {delivery}")).ok();
-    assert_eq!(member.call(&format!("ack {delivery}")).code(), "bad-argument", "already acknowledged");
+    assert_eq!(
+        member.call(&format!("ack {delivery}")).code(),
+        "bad-argument",
+        "already acknowledged"
+    );
 }
 
 #[test]
@@ -124,7 +155,9 @@ fn new_group_can_start_from_history() {
     }
 
     let mut member = hub.client(Encoding::Json);
-    member.call("subscribe jobs group=late ack=on in_flight=9 since=1m").ok();
+    member
+        .call("subscribe jobs group=late ack=on in_flight=9 since=1m")
+        .ok();
     let payloads: Vec<String> = (0..3).map(|_| next_job(&mut member).2).collect();
     assert_eq!(payloads, ["1", "2", "3"]);
 

@@ -1,6 +1,6 @@
 //! Published and direct messages: format, ordering, sequence numbers, echo and headers.
 
-use hubbub_tests::{in_every_encoding, Client, Encoding, Hub};
+use hubbub_tests::{Client, Encoding, Hub, in_every_encoding};
 use serde_json::json;
 use std::collections::HashMap;
 
@@ -15,7 +15,10 @@ in_every_encoding!(
 fn concurrent_publishers_preserve_order_and_sequence(encoding: Encoding) {
     const PUBLISHERS: usize = 4;
     const MESSAGES_PER_PUBLISHER: usize = 500;
-    let hub = Hub::with(["--threads", if encoding == Encoding::Text { "1" } else { "4" }]);
+    let hub = Hub::with([
+        "--threads",
+        if encoding == Encoding::Text { "1" } else { "4" },
+    ]);
     let mut exact = hub.client(Encoding::Json);
     exact.call("subscribe race.a race.b").ok();
     let mut wildcard = hub.client(Encoding::Json);
@@ -28,7 +31,10 @@ fn concurrent_publishers_preserve_order_and_sequence(encoding: Encoding) {
             let mut publisher = hub.named(encoding, &format!("p{p}"));
             scope.spawn(move || {
                 for n in 0..MESSAGES_PER_PUBLISHER {
-                    publisher.send(&format!("publish race.{} {n}", if n % 2 == 0 { 'a' } else { 'b' }));
+                    publisher.send(&format!(
+                        "publish race.{} {n}",
+                        if n % 2 == 0 { 'a' } else { 'b' }
+                    ));
                 }
                 for _ in 0..MESSAGES_PER_PUBLISHER {
                     publisher.reply("publish").ok();
@@ -50,7 +56,10 @@ fn concurrent_publishers_preserve_order_and_sequence(encoding: Encoding) {
         let (source, n) = line.split_once(": ").unwrap();
         let n: i64 = n.parse().unwrap();
         let previous = last.insert(source.to_owned(), n);
-        assert!(previous.is_none_or(|b| b == n - 2), "{line} after {previous:?}");
+        assert!(
+            previous.is_none_or(|b| b == n - 2),
+            "{line} after {previous:?}"
+        );
     }
     text.assert_no_events();
 }
@@ -69,17 +78,27 @@ fn large_messages_arrive_intact_and_in_order(encoding: Encoding) {
     let mut publisher = hub.named(encoding, "ann");
     let sent: Vec<(&str, String)> = (0..60)
         .map(|n| {
-            let (channel, length) = if n % 7 == 3 { ("short", 10) } else { ("long", 40_000 + n * 1_500) };
+            let (channel, length) = if n % 7 == 3 {
+                ("short", 10)
+            } else {
+                ("long", 40_000 + n * 1_500)
+            };
             // Mix in characters that some encodings must escape.
             let special = ["", "\"", "ü", "\\"][n % 4];
-            (channel, format!("{n} {special}{}", ["ab", "cde", "f"][n % 3].repeat(length / 2)))
+            (
+                channel,
+                format!(
+                    "{n} {special}{}",
+                    ["ab", "cde", "f"][n % 3].repeat(length / 2)
+                ),
+            )
         })
         .collect();
 
     std::thread::scope(|scope| {
         scope.spawn(|| {
             for (channel, data) in &sent {
-            publisher.send(&format!("publish {channel} {data}"));
+                publisher.send(&format!("publish {channel} {data}"));
             }
             for _ in &sent {
                 publisher.reply("publish").ok();
@@ -99,11 +118,22 @@ fn large_messages_arrive_intact_and_in_order(encoding: Encoding) {
 
     // The history holds only the newest messages that fit in `--history-bytes`.
     let history = wildcard.call("history long 10").json().clone();
-    let history: Vec<_> =
-        history["messages"].as_array().unwrap().iter().map(|m| m["data"].as_str().unwrap()).collect();
-    let long: Vec<_> =
-        sent.iter().filter(|(channel, _)| *channel == "long").map(|(_, data)| &**data).collect();
-    assert!(!history.is_empty() && long.ends_with(&history), "{} messages in history", history.len());
+    let history: Vec<_> = history["messages"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|m| m["data"].as_str().unwrap())
+        .collect();
+    let long: Vec<_> = sent
+        .iter()
+        .filter(|(channel, _)| *channel == "long")
+        .map(|(_, data)| &**data)
+        .collect();
+    assert!(
+        !history.is_empty() && long.ends_with(&history),
+        "{} messages in history",
+        history.len()
+    );
 }
 
 /// Reads `count` messages and returns them by channel, asserting gapless sequence numbers and
@@ -115,10 +145,17 @@ fn check_order(client: &mut Client, count: usize) -> HashMap<String, Vec<String>
         let event = client.event();
         let text = |key| event.get(key).as_str().unwrap().to_owned();
         let received = channels.entry(text("channel")).or_default();
-        assert_eq!(event.get("seq"), received.len() as u64 + 1, "sequence gap at {event:?}");
+        assert_eq!(
+            event.get("seq"),
+            received.len() as u64 + 1,
+            "sequence gap at {event:?}"
+        );
         let n: i64 = text("data").parse().unwrap();
         let previous = publishers.insert((text("channel"), text("from")), n);
-        assert!(previous.is_none_or(|b| b == n - 2), "{event:?} after {previous:?}");
+        assert!(
+            previous.is_none_or(|b| b == n - 2),
+            "{event:?} after {previous:?}"
+        );
         received.push(format!("{} {n}", text("from")));
     }
     channels
@@ -134,7 +171,10 @@ fn direct_message_reaches_only_recipient(encoding: Encoding) {
     let reply = eve.call("msg BOB the build  is red");
     reply.ok();
     if encoding != Encoding::Text {
-        assert_eq!(reply.json()["delivered_to"], json!([bob.whoami("client_id")]));
+        assert_eq!(
+            reply.json()["delivered_to"],
+            json!([bob.whoami("client_id")])
+        );
     }
 
     let event = bob.event();
@@ -157,9 +197,15 @@ fn text_payload_is_preserved_exactly(encoding: Encoding) {
     let mut reader = hub.client(Encoding::Json);
     reader.call("subscribe ops").ok();
     let mut writer = hub.client(encoding);
-    for text in
-        ["a  b", " leading", "\"quoted\" \\ back", "{\"not\":\"parsed\"}", "日本 👩‍👩‍👧‍👦", "a\tb", "=x group=y"]
-    {
+    for text in [
+        "a  b",
+        " leading",
+        "\"quoted\" \\ back",
+        "{\"not\":\"parsed\"}",
+        "日本 👩‍👩‍👧‍👦",
+        "a\tb",
+        "=x group=y",
+    ] {
         writer.call(&format!("publish ops {text}")).ok();
         assert_eq!(reader.event().get("data"), text);
     }
@@ -189,18 +235,33 @@ fn message_event_matches_documented_format() {
     let event: serde_json::Value = serde_json::from_str(&line).unwrap();
     assert_eq!(event["origin"], ok["origin"]);
     assert_eq!(hub.ready()["origin"], ok["origin"]);
-    let run_id = ok["origin"].as_str().unwrap().strip_prefix("alpha-").unwrap();
-    assert!(run_id.len() == 6 && run_id.bytes().all(|b| b.is_ascii_hexdigit()), "{run_id}");
+    let run_id = ok["origin"]
+        .as_str()
+        .unwrap()
+        .strip_prefix("alpha-")
+        .unwrap();
+    assert!(
+        run_id.len() == 6 && run_id.bytes().all(|b| b.is_ascii_hexdigit()),
+        "{run_id}"
+    );
     let at = event["at"].as_str().unwrap();
-    assert!(at.len() == 24 && at.ends_with('Z') && &at[10..11] == "T" && &at[19..20] == ".", "{at}");
+    assert!(
+        at.len() == 24 && at.ends_with('Z') && &at[10..11] == "T" && &at[19..20] == ".",
+        "{at}"
+    );
     assert_eq!(event["headers"], json!({"severity": "high"}));
     assert_eq!(event["reply"], "ops.answers");
     assert_eq!(event.get("via"), None);
 
-    assert_eq!(text.line(), r#"[ops] bob: {"n":[1,2],"text":"Build 512 failed\nsee log"}"#);
-    let body: serde_json::Value = serde_json::from_slice(&framed.socket().frame().unwrap()).unwrap();
+    assert_eq!(
+        text.line(),
+        r#"[ops] bob: {"n":[1,2],"text":"Build 512 failed\nsee log"}"#
+    );
+    let body: serde_json::Value =
+        serde_json::from_slice(&framed.socket().frame().unwrap()).unwrap();
     assert_eq!(body, event, "frames carry the same objects");
-    bob.call_json(json!({"op": "publish", "channel": "ops", "data": "two\nlines"})).ok();
+    bob.call_json(json!({"op": "publish", "channel": "ops", "data": "two\nlines"}))
+        .ok();
     assert_eq!(text.line(), "[ops] bob: two⏎lines");
 }
 
@@ -214,7 +275,8 @@ fn multiline_json_is_delivered_on_one_line() {
     }
     let mut framed = hub.named(Encoding::Frame, "bob");
 
-    let pretty = "{\n\t\"op\": \"publish\",\r\n \"id\": 1, \"channel\": \"ops\",\n \"data\": {\n  \"a b\": [1,\n 2]\n }\n}";
+    let pretty = "{\n\t\"op\": \"publish\",\r\n \"id\": 1, \"channel\": \"ops\",\n \"data\": {\n  \"a b\": \
+         [1,\n 2]\n }\n}";
     let bytes = hubbub_tests::client::codec::frame(pretty.as_bytes());
     framed.socket().send(bytes);
     framed.reply("a pretty command").ok();
@@ -227,11 +289,17 @@ fn multiline_json_is_delivered_on_one_line() {
 fn invalid_headers_and_reply_channels_are_rejected() {
     let hub = Hub::start();
     let mut bob = hub.client(Encoding::Json);
-    for headers in [json!("x"), json!({"a": 1}), json!(["a"]), json!({"a": {"b": "c"}})] {
+    for headers in [
+        json!("x"),
+        json!({"a": 1}),
+        json!(["a"]),
+        json!({"a": {"b": "c"}}),
+    ] {
         let publish = json!({"op": "publish", "channel": "ops", "data": 1, "headers": headers});
         assert_eq!(bob.call_json(publish).code(), "bad-argument", "{headers}");
     }
-    let publish = |reply: &str| json!({"op": "publish", "channel": "ops", "data": 1, "reply": reply});
+    let publish =
+        |reply: &str| json!({"op": "publish", "channel": "ops", "data": 1, "reply": reply});
     assert_eq!(bob.call_json(publish("a..b")).code(), "bad-channel");
     assert_eq!(bob.call_json(publish("a.*")).code(), "bad-channel");
     bob.call_json(publish("$inbox.x.y")).ok();
@@ -241,7 +309,9 @@ fn invalid_headers_and_reply_channels_are_rejected() {
 fn echo_off_suppresses_own_messages() {
     let hub = Hub::start();
     let mut silent = hub.client(Encoding::Json);
-    silent.call_json(json!({"op": "hello", "name": "silent", "echo": false})).ok();
+    silent
+        .call_json(json!({"op": "hello", "name": "silent", "echo": false}))
+        .ok();
     silent.call("subscribe ops").ok();
     let mut other = hub.named(Encoding::Json, "other");
     other.call("subscribe ops").ok();
@@ -273,7 +343,8 @@ fn evicted_channel_does_not_reuse_sequence_numbers() {
         bob.call(&format!("publish other.{n} hi")).ok();
     }
     // If the channel was flushed in the meantime, its rows are deleted asynchronously.
-    let is_evicted = || (bob.call("history a").raw_json()["error"]["code"] == "no-such-channel").then_some(());
+    let is_evicted =
+        || (bob.call("history a").raw_json()["error"]["code"] == "no-such-channel").then_some(());
     hubbub_tests::wait::until("the channel to be evicted", is_evicted);
     let seq = bob.call("publish a hi").json()["seq"].as_u64().unwrap();
     assert!(seq > 3, "sequence number {seq} was reused");
@@ -284,7 +355,10 @@ fn restart_changes_origin() {
     let hub = Hub::with(["--name", "alpha"]);
     let before = hub.ready()["origin"].clone();
     let (addr, _) = hub.kill();
-    let hub = hubbub_tests::hub::builder().args(["--name", "alpha"]).listen(addr).start();
+    let hub = hubbub_tests::hub::builder()
+        .args(["--name", "alpha"])
+        .listen(addr)
+        .start();
     assert_ne!(hub.ready()["origin"], before);
     let published = hub.client(Encoding::Json).call("publish ops hi");
     assert_eq!(published.json()["seq"], 1);
@@ -299,10 +373,20 @@ fn rejected_publish_does_not_corrupt_prefix_cache(encoding: Encoding) {
     let mut bob = hub.named(encoding, "bob");
     for invalid in ["$sys.x", "a..b", "a.*"] {
         bob.call("publish ops before").ok();
-        let code = bob.call(&format!("publish {invalid} one")).code().to_owned();
-        assert_eq!(bob.call(&format!("publish {invalid} two")).code(), code, "{invalid}");
+        let code = bob
+            .call(&format!("publish {invalid} one"))
+            .code()
+            .to_owned();
+        assert_eq!(
+            bob.call(&format!("publish {invalid} two")).code(),
+            code,
+            "{invalid}"
+        );
         bob.call("publish ops after").ok();
-        assert_eq!([ann.line(), ann.line()], ["[ops] bob: before", "[ops] bob: after"]);
+        assert_eq!(
+            [ann.line(), ann.line()],
+            ["[ops] bob: before", "[ops] bob: after"]
+        );
     }
 
     // Repeat with pipelined commands.

@@ -1,7 +1,7 @@
 //! Queue groups: each message is delivered to one member per group, and to every ordinary
 //! subscriber.
 
-use hubbub_tests::{in_every_encoding, Client, Encoding, Hub};
+use hubbub_tests::{Client, Encoding, Hub, in_every_encoding};
 
 in_every_encoding!(
     message_is_delivered_to_one_member,
@@ -18,19 +18,29 @@ fn assert_load_balanced(encoding: Encoding, pattern: &str, channel: &str) {
     let hub = Hub::start();
     let mut members: Vec<Client> = (0..3).map(|_| hub.client(encoding)).collect();
     for member in &mut members {
-        member.call(&format!("subscribe {pattern} group=workers")).ok();
+        member
+            .call(&format!("subscribe {pattern} group=workers"))
+            .ok();
     }
     let mut non_members: Vec<Client> = (0..2).map(|_| hub.client(encoding)).collect();
     non_members[0].call(&format!("subscribe {pattern}")).ok();
-    non_members[1].call(&format!("subscribe {pattern} group=lonely")).ok();
+    non_members[1]
+        .call(&format!("subscribe {pattern} group=lonely"))
+        .ok();
 
     let mut writer = hub.client(encoding);
     for _ in 0..30 {
-        assert_eq!(writer.call(&format!("publish {channel} job")).ok(), format!("published {channel} to 3"));
+        assert_eq!(
+            writer.call(&format!("publish {channel} job")).ok(),
+            format!("published {channel} to 3")
+        );
     }
     let shares = counts(&mut members);
     assert_eq!(shares.iter().sum::<usize>(), 30, "{shares:?}");
-    assert!(shares.iter().all(|n| *n > 0), "a member received nothing: {shares:?}");
+    assert!(
+        shares.iter().all(|n| *n > 0),
+        "a member received nothing: {shares:?}"
+    );
     assert_eq!(counts(&mut non_members), [30, 30]);
 
     members.pop().unwrap().call("close").ok();
@@ -38,7 +48,11 @@ fn assert_load_balanced(encoding: Encoding, pattern: &str, channel: &str) {
         writer.call(&format!("publish {channel} job")).ok();
     }
     let shares = counts(&mut members);
-    assert_eq!(shares.iter().sum::<usize>(), 10, "the remaining members should take over: {shares:?}");
+    assert_eq!(
+        shares.iter().sum::<usize>(),
+        10,
+        "the remaining members should take over: {shares:?}"
+    );
 }
 
 fn message_is_delivered_to_one_member(encoding: Encoding) {
@@ -62,7 +76,10 @@ fn resubscribing_replaces_group(encoding: Encoding) {
     assert_eq!(writer.call("publish jobs two").ok(), "published jobs to 2");
     members[1].call("subscribe group=others jobs").ok();
     members[0].call("subscribe jobs group=others").ok();
-    assert_eq!(writer.call("publish jobs three").ok(), "published jobs to 1");
+    assert_eq!(
+        writer.call("publish jobs three").ok(),
+        "published jobs to 1"
+    );
     assert_eq!(counts(&mut members).iter().sum::<usize>(), 4);
     members[0].call("unsubscribe jobs").ok();
     members[1].call("unsubscribe jobs").ok();

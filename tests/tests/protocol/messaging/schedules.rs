@@ -1,10 +1,13 @@
 //! Scheduled messages.
 
 use hubbub_tests::transcript::play;
-use hubbub_tests::{hub, in_every_encoding, Encoding, Hub};
+use hubbub_tests::{Encoding, Hub, hub, in_every_encoding};
 use serde_json::json;
 
-in_every_encoding!(scheduled_message_is_published_when_due, schedules_are_listed_and_canceled);
+in_every_encoding!(
+    scheduled_message_is_published_when_due,
+    schedules_are_listed_and_canceled
+);
 
 fn scheduled_message_is_published_when_due(encoding: Encoding) {
     let script = "
@@ -42,15 +45,30 @@ fn schedules_are_listed_and_canceled(encoding: Encoding) {
     ";
     play(&hub, encoding, script);
 
-    let rows = hub.client(encoding).call("schedules ops.db").rows().to_vec();
+    let rows = hub
+        .client(encoding)
+        .call("schedules ops.db")
+        .rows()
+        .to_vec();
     let id = rows[0].split_whitespace().next().unwrap();
     let cancel = format!("cancel {id}");
-    assert_eq!(hub.named(encoding, "mallory").call(&cancel).code(), "not-allowed");
+    assert_eq!(
+        hub.named(encoding, "mallory").call(&cancel).code(),
+        "not-allowed"
+    );
     hub.named(encoding, "bob").call(&cancel).ok();
-    assert_eq!(hub.named(encoding, "bob").call(&cancel).code(), "bad-argument");
+    assert_eq!(
+        hub.named(encoding, "bob").call(&cancel).code(),
+        "bad-argument"
+    );
 
     let other = hub.client(encoding).call("schedules other").rows()[0].clone();
-    hub.operator().call(&format!("cancel {}", other.split_whitespace().next().unwrap())).ok();
+    hub.operator()
+        .call(&format!(
+            "cancel {}",
+            other.split_whitespace().next().unwrap()
+        ))
+        .ok();
     assert_eq!(hub.client(encoding).call("schedules").rows().len(), 1);
 }
 
@@ -61,9 +79,21 @@ fn invalid_schedules_are_rejected_with_hint() {
     for (line, code, hint) in [
         ("schedule ops", "bad-argument", "requires at"),
         ("schedule ops 20m", "bad-argument", "requires data"),
-        ("schedule ops whenever standup", "bad-argument", "such as 9:30 or 2026-05-01T09:30:00Z"),
-        ("schedule ops 2020-01-01T00:00:00Z standup", "bad-argument", "is in the past"),
-        ("schedule ops 2years standup", "bad-argument", "at most a year"),
+        (
+            "schedule ops whenever standup",
+            "bad-argument",
+            "such as 9:30 or 2026-05-01T09:30:00Z",
+        ),
+        (
+            "schedule ops 2020-01-01T00:00:00Z standup",
+            "bad-argument",
+            "is in the past",
+        ),
+        (
+            "schedule ops 2years standup",
+            "bad-argument",
+            "at most a year",
+        ),
         ("schedule a..b 1h x", "bad-channel", ""),
         ("schedule $sys.client.opened 1h x", "not-allowed", ""),
         ("schedule $inbox.x.y 1h x", "not-allowed", "inbox"),
@@ -79,21 +109,33 @@ fn scheduled_headers_and_json_are_preserved() {
     let hub = Hub::start();
     let mut bob = hub.named(Encoding::Json, "bob");
     bob.call("subscribe ops").ok();
-    let message = json!({"channel": "ops", "data": {"a": [1]}, "headers": {"k": "v"}, "reply": "r"});
+    let message =
+        json!({"channel": "ops", "data": {"a": [1]}, "headers": {"k": "v"}, "reply": "r"});
     let mut command = message.clone();
     command["op"] = json!("schedule");
     command["at"] = json!("1h");
     let reply = bob.call_json(command.clone());
-    assert!(reply.json()["id"].is_string() && reply.json()["in_memory"].is_null(), "{:?}", reply.json());
+    assert!(
+        reply.json()["id"].is_string() && reply.json()["in_memory"].is_null(),
+        "{:?}",
+        reply.json()
+    );
     let listed = bob.call("schedules").json()["schedules"][0].clone();
 
     command["at"] = json!("1ms");
     bob.call_json(command).ok();
     let event = bob.event().json;
     for key in ["channel", "data", "headers", "reply"] {
-        assert_eq!((&event[key], &listed[key]), (&message[key], &message[key]), "{key}");
+        assert_eq!(
+            (&event[key], &listed[key]),
+            (&message[key], &message[key]),
+            "{key}"
+        );
     }
-    assert_eq!((&event["from"], &listed["from"]), (&json!("bob"), &json!("bob")));
+    assert_eq!(
+        (&event["from"], &listed["from"]),
+        (&json!("bob"), &json!("bob"))
+    );
 }
 
 #[test]
@@ -101,6 +143,9 @@ fn memory_store_warns_that_schedules_are_volatile() {
     let hub = hub::builder().args(["--store=memory"]).start();
     let mut client = hub.client(Encoding::Text);
     let reply = client.call("schedule ops 1h x").lines()[0].clone();
-    assert!(reply.ends_with("Z; a restart of this server forgets it"), "{reply}");
+    assert!(
+        reply.ends_with("Z; a restart of this server forgets it"),
+        "{reply}"
+    );
     assert_eq!(client.call("schedules").rows().len(), 1);
 }

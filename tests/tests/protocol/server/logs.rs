@@ -1,26 +1,39 @@
 //! Log formats, log levels, and resistance to log injection.
 
 use hubbub_tests::process::binaries;
-use hubbub_tests::{hub, wait, Encoding, Hub};
-use serde_json::{json, Value};
+use hubbub_tests::{Encoding, Hub, hub, wait};
+use serde_json::{Value, json};
 use std::process::Command;
 
 /// A log injection payload: forged JSON and text lines, an ANSI color sequence, and a bidirectional
 /// override.
-const FORGED: &str = "x\n{\"level\":\"info\",\"msg\":\"forged\"}\n2026 info forged\u{1b}[31m\u{202e}";
+const FORGED: &str =
+    "x\n{\"level\":\"info\",\"msg\":\"forged\"}\n2026 info forged\u{1b}[31m\u{202e}";
 
 /// Sends [`FORGED`] in every client-controlled field, stops the server, and returns it with its
 /// log.
 ///
 /// Asserts that the log contains no control characters.
 fn attempt_log_injection(format: &str) -> (Hub, String) {
-    let mut hub = hub::builder().args(["--log-level", "trace", "--log-format", format]).start();
+    let mut hub = hub::builder()
+        .args(["--log-level", "trace", "--log-format", format])
+        .start();
     let mut client = hub.client(Encoding::Json);
-    client.call_json(json!({"op": "hello", "client": FORGED})).ok();
-    client.call_json(json!({"op": "name", "name": FORGED})).code();
-    client.call_json(json!({"op": "create", "channel": "c", "topic": FORGED})).ok();
-    client.call_json(json!({"op": "serve", "service": "s", "about": FORGED})).ok();
-    client.call_json(json!({"op": "publish", "channel": FORGED, "data": FORGED})).code();
+    client
+        .call_json(json!({"op": "hello", "client": FORGED}))
+        .ok();
+    client
+        .call_json(json!({"op": "name", "name": FORGED}))
+        .code();
+    client
+        .call_json(json!({"op": "create", "channel": "c", "topic": FORGED}))
+        .ok();
+    client
+        .call_json(json!({"op": "serve", "service": "s", "about": FORGED}))
+        .ok();
+    client
+        .call_json(json!({"op": "publish", "channel": FORGED, "data": FORGED}))
+        .code();
     client.call_json(json!({"op": FORGED})).code();
     client.call("close").ok();
     assert_eq!(client.next_event(), None);
@@ -34,7 +47,8 @@ fn attempt_log_injection(format: &str) -> (Hub, String) {
     let log = hub.stdout();
     assert!(log.lines().count() >= 3, "{log}");
     assert_eq!(hub.stderr(), "", "unexpected output on stderr");
-    let is_control = |c: char| (c < ' ' && c != '\n') || c == '\u{7f}' || ('\u{202a}'..='\u{202e}').contains(&c);
+    let is_control =
+        |c: char| (c < ' ' && c != '\n') || c == '\u{7f}' || ('\u{202a}'..='\u{202e}').contains(&c);
     assert_eq!(log.chars().find(|c| is_control(*c)), None, "{log:?}");
     (hub, log)
 }
@@ -54,14 +68,18 @@ fn json_log_has_one_object_per_line() {
     for part in ["closed by client", "127.0.0.1:", "\"messages_in\":0"] {
         assert!(closed.contains(part), "no {part} in {closed}");
     }
-    assert!(log.contains(&hub.addr().to_string()), "the listen address was not logged: {log}");
+    assert!(
+        log.contains(&hub.addr().to_string()),
+        "the listen address was not logged: {log}"
+    );
 }
 
 #[test]
 fn text_log_lines_cannot_be_forged() {
     let (_, log) = attempt_log_injection("text");
     assert!(
-        !log.lines().any(|l| l.trim_start().starts_with('{') || l.starts_with("2026 info forged")),
+        !log.lines()
+            .any(|l| l.trim_start().starts_with('{') || l.starts_with("2026 info forged")),
         "{log}"
     );
 }
@@ -87,16 +105,17 @@ fn server_survives_broken_log_pipe() {
     let ready_path = dir.path().join("ready.json");
     let mut command = Command::new("sh");
     let script = format!(
-        "'{}' --listen 127.0.0.1:0 --peer-listen 127.0.0.1:0 --data-dir '{}' --run-dir '{}' --ready-file '{}' \
-         --log-level debug | head -n 1 >/dev/null",
+        "'{}' --listen 127.0.0.1:0 --peer-listen 127.0.0.1:0 --data-dir '{}' --run-dir '{}' \
+         --ready-file '{}' --log-level debug | head -n 1 >/dev/null",
         binaries::hubbubd().display(),
         dir.path().join("data").display(),
         dir.path().join("run").display(),
         ready_path.display()
     );
     let mut shell = command.arg("-c").arg(script).spawn().unwrap();
-    let ready: Value =
-        wait::until("the hub", || serde_json::from_str(&std::fs::read_to_string(&ready_path).ok()?).ok());
+    let ready: Value = wait::until("the hub", || {
+        serde_json::from_str(&std::fs::read_to_string(&ready_path).ok()?).ok()
+    });
     let addr = ready["client_addr"].as_str().unwrap().parse().unwrap();
 
     for _ in 0..20 {
@@ -106,6 +125,9 @@ fn server_survives_broken_log_pipe() {
     }
 
     let data = dir.path().join("data");
-    assert_eq!(crate::server::options::run(&["shutdown", "--data-dir", data.to_str().unwrap()]).0, Some(0));
+    assert_eq!(
+        crate::server::options::run(&["shutdown", "--data-dir", data.to_str().unwrap()]).0,
+        Some(0)
+    );
     shell.wait().unwrap();
 }

@@ -3,4 +3,3 @@
 pub(crate) mod logs;
 pub(crate) mod operator;
 pub(crate) mod options;
-

@@ -1,17 +1,24 @@
 //! The operator token, and graceful shutdown by command or signal.
 
-use hubbub_tests::{hub, in_every_encoding, wait, Client, Encoding, Hub, Socket};
+use hubbub_tests::{Client, Encoding, Hub, Socket, hub, in_every_encoding, wait};
 use rustix::process::Signal;
 use serde_json::json;
 use std::os::unix::fs::PermissionsExt;
 
-in_every_encoding!(ten_wrong_tokens_close_connection, drain_notifies_all_clients, sigterm_notifies_all_clients);
+in_every_encoding!(
+    ten_wrong_tokens_close_connection,
+    drain_notifies_all_clients,
+    sigterm_notifies_all_clients
+);
 
 #[test]
 fn operator_token_is_private_and_grants_access() {
     let hub = Hub::start();
     let file = hub.data_dir().join("operator.token");
-    assert_eq!(std::fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
+    assert_eq!(
+        std::fs::metadata(&file).unwrap().permissions().mode() & 0o777,
+        0o600
+    );
     assert!(hub.token().len() >= 32, "{:?} is too short", hub.token());
     assert_ne!(hub.token(), Hub::start().token());
 
@@ -30,14 +37,20 @@ fn operator_token_is_never_logged() {
     operator.call("operator of-a-guess").code();
     operator.call("clients all").ok();
     let log = hub.log();
-    assert!(!log.contains(&hub.token()) && !log.contains("of-a-guess"), "{log}");
+    assert!(
+        !log.contains(&hub.token()) && !log.contains("of-a-guess"),
+        "{log}"
+    );
 }
 
 fn ten_wrong_tokens_close_connection(encoding: Encoding) {
     let hub = Hub::start();
     let mut guesser = hub.client(encoding);
     for n in 1..10 {
-        assert_eq!(guesser.call(&format!("operator guess-{n}")).code(), "not-allowed");
+        assert_eq!(
+            guesser.call(&format!("operator guess-{n}")).code(),
+            "not-allowed"
+        );
     }
     guesser.send("operator guess-10");
     assert_eq!(guesser.reply("the last guess").code(), "not-allowed");
@@ -54,7 +67,10 @@ fn assert_drained(mut hub: Hub, clients: Vec<Client>) {
         assert!(!reason.is_empty());
     }
     assert_eq!(hub.wait_exit().code(), Some(0), "{}", hub.log());
-    assert!(!hub.dir().join("ready.json").exists(), "the ready file was not removed");
+    assert!(
+        !hub.dir().join("ready.json").exists(),
+        "the ready file was not removed"
+    );
 }
 
 fn drain_notifies_all_clients(encoding: Encoding) {
@@ -86,7 +102,9 @@ fn closing_event_includes_retry_hint() {
     let mut client = hub.client(Encoding::Json);
     client.call("ping").ok();
     hub.terminate();
-    let closing = std::iter::from_fn(|| client.next_event()).find(|e| e.get("event") == "closing").unwrap();
+    let closing = std::iter::from_fn(|| client.next_event())
+        .find(|e| e.get("event") == "closing")
+        .unwrap();
     let keys: Vec<&String> = closing.json.as_object().unwrap().keys().collect();
     assert_eq!(keys, ["code", "event", "message", "retry_ms", "try"]);
     assert!(closing.get("retry_ms").as_u64().unwrap() > 0 && closing.get("try").is_array());
@@ -120,10 +138,16 @@ fn drain_delivers_acknowledged_messages() {
             received += 1;
             assert_eq!(event.get("seq"), received);
         } else {
-            assert!(["notice", "closing"].contains(&event.get("event").as_str().unwrap()), "{event:?}");
+            assert!(
+                ["notice", "closing"].contains(&event.get("event").as_str().unwrap()),
+                "{event:?}"
+            );
         }
     }
-    assert!(acknowledged > 0 && received >= acknowledged, "{received} of {acknowledged} acknowledged");
+    assert!(
+        acknowledged > 0 && received >= acknowledged,
+        "{received} of {acknowledged} acknowledged"
+    );
 }
 
 /// Reads a line and returns whether it is an `ok` reply, or `None` at the end of the stream.
@@ -136,7 +160,9 @@ fn next_reply_is_ok(client: &mut Client) -> Option<bool> {
 fn drain_deadline_closes_stalled_client() {
     let (mut hub, _stalled) = hub_with_stalled_client("60s");
     let mut operator = hub.operator();
-    operator.call_json(json!({"op": "drain", "deadline_ms": 500})).ok();
+    operator
+        .call_json(json!({"op": "drain", "deadline_ms": 500}))
+        .ok();
     assert_eq!(hub.wait_exit().code(), Some(0));
 }
 
@@ -146,8 +172,15 @@ fn drain_with_pending_request(deadline: &str) -> (Hub, Client, String, Client) {
     let hub = hub::builder().args(["--drain-deadline", deadline]).start();
     let (mut worker, mut caller) = (hub.client(Encoding::Json), hub.client(Encoding::Json));
     worker.call("serve deploy").ok();
-    caller.send_json(json!({"op": "request", "service": "deploy", "data": "shop", "timeout_ms": 60_000}));
-    let id = worker.event().get("request_id").as_str().unwrap().to_owned();
+    caller.send_json(
+        json!({"op": "request", "service": "deploy", "data": "shop", "timeout_ms": 60_000}),
+    );
+    let id = worker
+        .event()
+        .get("request_id")
+        .as_str()
+        .unwrap()
+        .to_owned();
 
     let mut idle = hub.client(Encoding::Json);
     idle.call("ping").ok();
@@ -161,7 +194,9 @@ fn drain_waits_for_in_flight_requests() {
     let (mut hub, mut worker, id, mut caller) = drain_with_pending_request("60s");
 
     assert_eq!(worker.call("request echo more").code(), "draining");
-    worker.call_json(json!({"op": "respond", "request_id": id, "data": "done"})).ok();
+    worker
+        .call_json(json!({"op": "respond", "request_id": id, "data": "done"}))
+        .ok();
     assert_eq!(caller.reply("the request").json()["data"], "done");
     for client in [&mut worker, &mut caller] {
         client.expect_close("draining");
@@ -189,12 +224,16 @@ fn first_signal_does_not_abort_commanded_drain() {
     caller.send("request deploy shop");
     let id = worker.event().get("request_id").clone();
 
-    hub.operator().call_json(json!({"op": "drain", "deadline_ms": 60_000})).ok();
+    hub.operator()
+        .call_json(json!({"op": "drain", "deadline_ms": 60_000}))
+        .ok();
     hub.wait_for_log("\"draining\",\"clients\"");
     hub.terminate();
     hub.wait_for_log("stop signal received");
 
-    worker.call_json(json!({"op": "respond", "request_id": id, "data": "done"})).ok();
+    worker
+        .call_json(json!({"op": "respond", "request_id": id, "data": "done"}))
+        .ok();
     assert_eq!(caller.reply("the request").json()["data"], "done");
     drop((worker, caller));
     assert_eq!(hub.wait_exit().code(), Some(0));
@@ -202,7 +241,9 @@ fn first_signal_does_not_abort_commanded_drain() {
 
 /// Starts a hub with a stalled subscriber, whose full outbox delays a drain.
 fn hub_with_stalled_client(deadline: &str) -> (Hub, Client) {
-    let hub = hub::builder().args(["--drain-deadline", deadline, "--stall-timeout", "60s"]).start();
+    let hub = hub::builder()
+        .args(["--drain-deadline", deadline, "--stall-timeout", "60s"])
+        .start();
     let mut stalled = hub.client(Encoding::Json);
     stalled.socket().shrink_receive_buffer();
     stalled.call("subscribe ops").ok();
@@ -223,13 +264,23 @@ fn new_connections_are_rejected_during_drain() {
     hub.terminate();
     // A connection that races with the signal may be accepted, but must then be closed with
     // `draining`.
-    wait::until("new connections to be rejected", || match Socket::try_connect(hub.addr()) {
-        Err(_) => Some(()),
-        Ok(mut socket) => socket.read_lines_to_end().iter().any(|l| l.contains("draining")).then_some(()),
-    });
+    wait::until(
+        "new connections to be rejected",
+        || match Socket::try_connect(hub.addr()) {
+            Err(_) => Some(()),
+            Ok(mut socket) => socket
+                .read_lines_to_end()
+                .iter()
+                .any(|l| l.contains("draining"))
+                .then_some(()),
+        },
+    );
 
     other.expect_close("draining");
-    assert!(hub.is_running(), "exited before flushing the stalled client's outbox");
+    assert!(
+        hub.is_running(),
+        "exited before flushing the stalled client's outbox"
+    );
     while stalled.next_event().is_some() {}
     drop(stalled);
     assert_eq!(hub.wait_exit().code(), Some(0));
@@ -261,7 +312,12 @@ fn waiting_requester_receives_closing_event() {
     while let Some(line) = requester.socket().line() {
         lines.push(line);
     }
-    assert!(lines.iter().any(|l| l.contains("\"closing\"") && l.contains("\"draining\"")), "{lines:?}");
+    assert!(
+        lines
+            .iter()
+            .any(|l| l.contains("\"closing\"") && l.contains("\"draining\"")),
+        "{lines:?}"
+    );
     assert_eq!(hub.wait_exit().code(), Some(0));
 }
 

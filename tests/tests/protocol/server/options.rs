@@ -2,7 +2,7 @@
 //! codes and startup errors.
 
 use hubbub_tests::process::binaries;
-use hubbub_tests::{hub, Encoding, Hub};
+use hubbub_tests::{Encoding, Hub, hub};
 use serde_json::Value;
 use std::io::Write;
 use std::net::TcpListener;
@@ -18,18 +18,41 @@ pub fn run(args: &[&str]) -> (Option<i32>, String, String) {
 
 fn run_in(dir: &Path, args: &[&str]) -> (Option<i32>, String, String) {
     let mut command = Command::new("timeout");
-    command.arg("20").arg(binaries::hubbubd()).args(args).current_dir(dir);
-    command.env("HUBBUB_DATA_DIR", dir.join("data")).env("HUBBUB_LISTEN", "127.0.0.1:0");
-    command.env("HUBBUB_RUN_DIR", dir.join("run")).env("HUBBUB_PEER_LISTEN", "127.0.0.1:0");
-    let Output { status, stdout, stderr } = command.output().unwrap();
-    (status.code(), String::from_utf8(stdout).unwrap(), String::from_utf8(stderr).unwrap())
+    command
+        .arg("20")
+        .arg(binaries::hubbubd())
+        .args(args)
+        .current_dir(dir);
+    command
+        .env("HUBBUB_DATA_DIR", dir.join("data"))
+        .env("HUBBUB_LISTEN", "127.0.0.1:0");
+    command
+        .env("HUBBUB_RUN_DIR", dir.join("run"))
+        .env("HUBBUB_PEER_LISTEN", "127.0.0.1:0");
+    let Output {
+        status,
+        stdout,
+        stderr,
+    } = command.output().unwrap();
+    (
+        status.code(),
+        String::from_utf8(stdout).unwrap(),
+        String::from_utf8(stderr).unwrap(),
+    )
 }
 
 #[test]
 fn help_and_version_print_to_stdout() {
     let (code, out, err) = run(&["--help"]);
     assert_eq!((code, err.as_str()), (Some(0), ""));
-    for part in ["--listen", "127.0.0.1:7411", "HUBBUB_LISTEN", "--max-queue", "--data-dir", "Exit codes"] {
+    for part in [
+        "--listen",
+        "127.0.0.1:7411",
+        "HUBBUB_LISTEN",
+        "--max-queue",
+        "--data-dir",
+        "Exit codes",
+    ] {
         assert!(out.contains(part), "no {part} in:\n{out}");
     }
     let (code, out, _) = run(&["--version"]);
@@ -51,7 +74,10 @@ fn invalid_flag_exits_with_code_2_and_hint() {
     ] {
         let (code, out, err) = run(args);
         assert_eq!((code, out.as_str()), (Some(2), ""), "{args:?}: {err}");
-        assert!(err.contains(hint), "{args:?} should mention {hint:?}: {err}");
+        assert!(
+            err.contains(hint),
+            "{args:?} should mention {hint:?}: {err}"
+        );
         assert!(!err.contains("panicked"), "{err}");
     }
 }
@@ -61,8 +87,14 @@ fn config_error_reports_file_and_line() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("hub.toml");
     for (text, hints) in [
-        ("listen = \"127.0.0.1:0\"\nlisten2 = 7\n", &["listen2", "2"][..]),
-        ("\n\nmax-queue = \"many\"\n", &["max-queue", "many", "3"][..]),
+        (
+            "listen = \"127.0.0.1:0\"\nlisten2 = 7\n",
+            &["listen2", "2"][..],
+        ),
+        (
+            "\n\nmax-queue = \"many\"\n",
+            &["max-queue", "many", "3"][..],
+        ),
         ("max-queue = [\n", &["1"][..]),
         ("name = [7]\n", &["name", "1"][..]),
     ] {
@@ -70,12 +102,18 @@ fn config_error_reports_file_and_line() {
         let (code, _, err) = run_in(dir.path(), &["--config", path.to_str().unwrap()]);
         assert_eq!(code, Some(2), "{text}: {err}");
         for hint in hints.iter().chain(&["hub.toml"]) {
-            assert!(err.contains(hint), "{text:?} should mention {hint:?}: {err}");
+            assert!(
+                err.contains(hint),
+                "{text:?} should mention {hint:?}: {err}"
+            );
         }
     }
 
     let (code, _, err) = run(&["--config", "/nowhere/hub.toml"]);
-    assert!(code == Some(2) && err.contains("/nowhere/hub.toml"), "{code:?} {err}");
+    assert!(
+        code == Some(2) && err.contains("/nowhere/hub.toml"),
+        "{code:?} {err}"
+    );
 }
 
 #[test]
@@ -83,8 +121,11 @@ fn flag_overrides_env_overrides_file() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("hub.toml");
     let mut file = std::fs::File::create(&path).unwrap();
-    writeln!(file, "name = \"of-file\"\nmax-subscriptions = 11\nmax-line = \"1KiB\"\nmax-frame = 2048")
-        .unwrap();
+    writeln!(
+        file,
+        "name = \"of-file\"\nmax-subscriptions = 11\nmax-line = \"1KiB\"\nmax-frame = 2048"
+    )
+    .unwrap();
     let config = path.to_str().unwrap();
     let hub = hub::builder()
         .env("HUBBUB_CONFIG", config)
@@ -94,7 +135,9 @@ fn flag_overrides_env_overrides_file() {
         .start();
 
     assert_eq!(hub.ready()["name"], "of-flag");
-    let hello = hub.client(Encoding::Json).call_json(serde_json::json!({"op": "hello"}));
+    let hello = hub
+        .client(Encoding::Json)
+        .call_json(serde_json::json!({"op": "hello"}));
     assert_eq!(hello.json()["limits"]["max_subscriptions"], 12);
     assert_eq!(hello.json()["limits"]["max_line"], 1024);
     assert_eq!(hello.json()["limits"]["max_frame"], 2048);
@@ -111,7 +154,10 @@ fn check_prints_effective_options_and_sources() {
 
     let (code, out, _) = run(&["check", "--json", "--max-queue", "16MiB"]);
     let json: Value = serde_json::from_str(&out).unwrap();
-    assert!(code == Some(0) && json.to_string().contains("max-queue"), "{json}");
+    assert!(
+        code == Some(0) && json.to_string().contains("max-queue"),
+        "{json}"
+    );
     let (code, ..) = run(&["check", "--max-queue", "many"]);
     assert_eq!(code, Some(2));
 }
@@ -124,7 +170,10 @@ fn non_loopback_listener_requires_insecure_flag() {
         assert!(err.contains("--insecure"), "{err}");
     }
 
-    let hub = hub::builder().listen("0.0.0.0:0").args(["--insecure"]).start();
+    let hub = hub::builder()
+        .listen("0.0.0.0:0")
+        .args(["--insecure"])
+        .start();
     let port = hub.addr().port();
     let mut client = hubbub_tests::Client::connect(([127, 0, 0, 1], port).into(), Encoding::Text);
     client.call("ping").ok();
@@ -151,7 +200,10 @@ fn ready_file_contains_pid_name_and_addresses() {
     assert_eq!(ready["name"], "alpha");
     assert_eq!(ready["client_addr"], hub.addr().to_string());
     assert!(ready["origin"].as_str().unwrap().starts_with("alpha-"));
-    assert!(ready["doors"].is_object() && ready.get("peer_addr").is_some(), "{ready}");
+    assert!(
+        ready["doors"].is_object() && ready.get("peer_addr").is_some(),
+        "{ready}"
+    );
 }
 
 #[test]
@@ -160,13 +212,20 @@ fn status_and_shutdown_find_running_server() {
     let data = hub.data_dir().to_str().unwrap().to_owned();
     let (code, out, err) = run(&["status", "--data-dir", &data]);
     assert_eq!(code, Some(0), "{err}");
-    assert!(out.contains(&hub.process().0.to_string()) && out.contains(&hub.addr().to_string()), "{out}");
+    assert!(
+        out.contains(&hub.process().0.to_string()) && out.contains(&hub.addr().to_string()),
+        "{out}"
+    );
     let (_, out, _) = run(&["status", "--json", "--data-dir", &data]);
     let json: Value = serde_json::from_str(&out).unwrap();
     assert!(json.to_string().contains(&hub.addr().to_string()), "{json}");
     let pid_file = hub.data_dir().join("hubbubd.pid");
     assert_eq!(
-        std::fs::read_to_string(&pid_file).unwrap().split_whitespace().next().unwrap(),
+        std::fs::read_to_string(&pid_file)
+            .unwrap()
+            .split_whitespace()
+            .next()
+            .unwrap(),
         hub.process().0.to_string()
     );
 
@@ -183,7 +242,10 @@ fn status_and_shutdown_find_running_server() {
     for subcommand in ["status", "shutdown"] {
         let (code, out, err) = run(&[subcommand, "--data-dir", data]);
         let output = out + &err;
-        assert!(code == Some(1) && !output.is_empty(), "{subcommand} without a hub: {code:?} {output}");
+        assert!(
+            code == Some(1) && !output.is_empty(),
+            "{subcommand} without a hub: {code:?} {output}"
+        );
     }
 }
 
@@ -192,9 +254,15 @@ fn data_directory_is_locked_exclusively() {
     let hub = Hub::start();
     let (code, _, err) = run(&["--data-dir", hub.data_dir().to_str().unwrap()]);
     assert_eq!(code, Some(1), "{err}");
-    assert!(err.contains(&hub.process().0.to_string()), "error should include the lock holder's PID: {err}");
+    assert!(
+        err.contains(&hub.process().0.to_string()),
+        "error should include the lock holder's PID: {err}"
+    );
     hub.client(Encoding::Text).call("ping").ok();
-    assert!(hub.data_dir().join("operator.token").exists(), "the failed start removed the token file");
+    assert!(
+        hub.data_dir().join("operator.token").exists(),
+        "the failed start removed the token file"
+    );
 }
 
 #[test]
@@ -206,13 +274,30 @@ fn stale_pid_file_is_ignored() {
     crashed.kill();
 
     let data = dir.path().to_str().unwrap();
-    assert_eq!(run(&["status", "--data-dir", data]).0, Some(1), "process {dead_pid} has exited");
+    assert_eq!(
+        run(&["status", "--data-dir", data]).0,
+        Some(1),
+        "process {dead_pid} has exited"
+    );
 
     // The file is still stale if another process has reused the PID.
-    std::fs::write(dir.path().join("hubbubd.pid"), format!("{}\n", std::process::id())).unwrap();
+    std::fs::write(
+        dir.path().join("hubbubd.pid"),
+        format!("{}\n", std::process::id()),
+    )
+    .unwrap();
     assert_eq!(run(&["status", "--data-dir", data]).0, Some(1));
-    assert_eq!(run(&["shutdown", "--data-dir", data]).0, Some(1), "an unrelated process must not be signaled");
-    hub::builder().data_dir(dir.path()).start().client(Encoding::Text).call("ping").ok();
+    assert_eq!(
+        run(&["shutdown", "--data-dir", data]).0,
+        Some(1),
+        "an unrelated process must not be signaled"
+    );
+    hub::builder()
+        .data_dir(dir.path())
+        .start()
+        .client(Encoding::Text)
+        .call("ping")
+        .ok();
     drop(hub);
 }
 

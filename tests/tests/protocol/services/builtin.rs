@@ -1,7 +1,7 @@
 //! Built-in compute services: arguments, results, limits, and cancellation of expensive requests.
 
-use hubbub_tests::{hub, in_every_encoding, wait, Client, Encoding, Hub, Reply};
-use serde_json::{json, Value};
+use hubbub_tests::{Client, Encoding, Hub, Reply, hub, in_every_encoding, wait};
+use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
 in_every_encoding!(
@@ -32,7 +32,11 @@ fn every_service_responds(encoding: Encoding) {
         ("factor", "75", "[3,5,5]"),
         ("factor", "1", "[]"),
         ("factor", "75757575", "[3,5,5,73,101,137]"),
-        ("factor", "18446744073709551615", "[3,5,17,257,641,65537,6700417]"),
+        (
+            "factor",
+            "18446744073709551615",
+            "[3,5,17,257,641,65537,6700417]",
+        ),
         ("factor", "18446744073709551557", "[18446744073709551557]"),
         ("fibonacci", "0", "0"),
         ("fibonacci", "12", "144"),
@@ -42,11 +46,19 @@ fn every_service_responds(encoding: Encoding) {
         let reply = request(&mut client, service, data);
         assert_eq!(reply.ok(), format!("{service}: {expected}"));
         if encoding != Encoding::Text {
-            assert_eq!(reply.json()["data"], serde_json::from_str::<Value>(expected).unwrap());
+            assert_eq!(
+                reply.json()["data"],
+                serde_json::from_str::<Value>(expected).unwrap()
+            );
         }
     }
 
-    let points = client.call("request points").ok().strip_prefix("points: ").unwrap().to_owned();
+    let points = client
+        .call("request points")
+        .ok()
+        .strip_prefix("points: ")
+        .unwrap()
+        .to_owned();
     let points: Value = serde_json::from_str(&points).unwrap();
     assert_eq!(points["bytes"].as_str().unwrap().len(), 32);
     for coordinate in ["/a/0", "/a/1", "/b/0", "/b/1"] {
@@ -67,27 +79,49 @@ fn invalid_arguments_are_rejected_with_hint(encoding: Encoding) {
         ("points", "7", "no data"),
     ] {
         let (code, message) = request(&mut client, service, data).error();
-        assert!(code == "bad-argument" && message.contains(hint), "{service} {data}: {code}: {message}");
+        assert!(
+            code == "bad-argument" && message.contains(hint),
+            "{service} {data}: {code}: {message}"
+        );
     }
     if encoding != Encoding::Text {
-        for (service, data) in [("factor", "\"a dozen\""), ("fibonacci", "[12]"), ("palindrome", "12321")] {
-            assert_eq!(request(&mut client, service, data).code(), "bad-argument", "{service} {data}");
+        for (service, data) in [
+            ("factor", "\"a dozen\""),
+            ("fibonacci", "[12]"),
+            ("palindrome", "12321"),
+        ] {
+            assert_eq!(
+                request(&mut client, service, data).code(),
+                "bad-argument",
+                "{service} {data}"
+            );
         }
     }
 }
 
 fn arguments_over_limit_are_too_large(encoding: Encoding) {
-    let hub = hub::builder().args(["--max-factor-bits", "32", "--max-fibonacci", "100"]).start();
+    let hub = hub::builder()
+        .args(["--max-factor-bits", "32", "--max-fibonacci", "100"])
+        .start();
     let mut client = hub.client(encoding);
     request(&mut client, "factor", "4294967295").ok();
     request(&mut client, "fibonacci", "100").ok();
-    for (service, data, limit) in [("factor", "4294967296", "4294967295"), ("fibonacci", "101", "100")] {
+    for (service, data, limit) in [
+        ("factor", "4294967296", "4294967295"),
+        ("fibonacci", "101", "100"),
+    ] {
         let (code, message) = request(&mut client, service, data).error();
-        assert!(code == "too-large" && message.contains(limit), "{service} {data}: {code}: {message}");
+        assert!(
+            code == "too-large" && message.contains(limit),
+            "{service} {data}: {code}: {message}"
+        );
     }
     if encoding != Encoding::Text {
         let limits = client.call_json(json!({"op": "hello"})).json()["limits"].clone();
-        assert_eq!((&limits["max_factor_bits"], &limits["max_fibonacci"]), (&json!(32), &json!(100)));
+        assert_eq!(
+            (&limits["max_factor_bits"], &limits["max_fibonacci"]),
+            (&json!(32), &json!(100))
+        );
     }
 }
 
@@ -99,14 +133,24 @@ fn large_responses_arrive_intact(encoding: Encoding) {
         if encoding == Encoding::Text && n > 20_000 {
             continue; // the text encoding cannot extend the timeout
         }
-        let command =
-            format!(r#"{{"op":"request","id":"x","service":"fibonacci","data":{n},"timeout_ms":60000}}"#);
+        let command = format!(
+            r#"{{"op":"request","id":"x","service":"fibonacci","data":{n},"timeout_ms":60000}}"#
+        );
         let (request_bytes, envelope) = match encoding {
-            Encoding::Text => (format!("request fibonacci {n}\n").into_bytes(), "ok fibonacci: "),
-            Encoding::Json => (format!("{command}\n").into_bytes(), r#"{"re":"x","ok":{"data":}}"#),
+            Encoding::Text => (
+                format!("request fibonacci {n}\n").into_bytes(),
+                "ok fibonacci: ",
+            ),
+            Encoding::Json => (
+                format!("{command}\n").into_bytes(),
+                r#"{"re":"x","ok":{"data":}}"#,
+            ),
             Encoding::Frame => {
                 let length = (command.len() as u32).to_be_bytes();
-                ([&length[..], command.as_bytes()].concat(), r#"{"re":"x","ok":{"data":}}"#)
+                (
+                    [&length[..], command.as_bytes()].concat(),
+                    r#"{"re":"x","ok":{"data":}}"#,
+                )
             }
         };
         socket.send(request_bytes);
@@ -118,8 +162,16 @@ fn large_responses_arrive_intact(encoding: Encoding) {
             }
             Encoding::Text | Encoding::Json => socket.expect_line().into_bytes(),
         };
-        assert_eq!(response.len(), digits + envelope.len(), "{:.60}", String::from_utf8_lossy(&response));
-        assert_eq!(response.iter().filter(|b| b.is_ascii_digit()).count(), digits);
+        assert_eq!(
+            response.len(),
+            digits + envelope.len(),
+            "{:.60}",
+            String::from_utf8_lossy(&response)
+        );
+        assert_eq!(
+            response.iter().filter(|b| b.is_ascii_digit()).count(),
+            digits
+        );
     }
 }
 
@@ -132,7 +184,9 @@ fn arbitrarily_long_integers_parse_as_numbers() {
         ("9".repeat(300), "too-large"),
         ("1.0".to_owned(), "bad-argument"),
     ] {
-        socket.send(format!("{{\"op\":\"request\",\"service\":\"factor\",\"data\":{n}}}\n"));
+        socket.send(format!(
+            "{{\"op\":\"request\",\"service\":\"factor\",\"data\":{n}}}\n"
+        ));
         let line = socket.expect_line();
         assert!(line.contains(&format!(r#""code":"{code}""#)), "{line}");
     }
@@ -142,7 +196,9 @@ fn arbitrarily_long_integers_parse_as_numbers() {
 fn saturate_worker(client: &mut Client, timeout_ms: u64) {
     // Each request takes only about 100 ms, so send many.
     let request = r#""op":"request","id":"x","service":"fibonacci","data":1000000"#;
-    client.socket().send(format!("{{{request},\"timeout_ms\":{timeout_ms}}}\n").repeat(100));
+    client
+        .socket()
+        .send(format!("{{{request},\"timeout_ms\":{timeout_ms}}}\n").repeat(100));
 }
 
 /// Asserts that a new client's request completes without waiting for the worker's backlog.
@@ -151,7 +207,10 @@ fn assert_new_client_is_served(hub: &Hub) {
     socket.timeout = RESPONSE_TIMEOUT;
     socket.send("request fibonacci 5000\n");
     let response = socket.expect_line();
-    assert!(response.starts_with("ok fibonacci: 3878968454"), "{response:.60}");
+    assert!(
+        response.starts_with("ok fibonacci: 3878968454"),
+        "{response:.60}"
+    );
 }
 
 #[test]
@@ -159,9 +218,13 @@ fn queued_work_is_canceled_on_disconnect() {
     let hub = hub::builder().args(["--workers", "1"]).start();
     let mut caller = hub.client(Encoding::Json);
     saturate_worker(&mut caller, 3_600_000);
-    wait::until("the requests to be queued", || (hub.stat("requests_open") > 50).then_some(()));
+    wait::until("the requests to be queued", || {
+        (hub.stat("requests_open") > 50).then_some(())
+    });
     drop(caller);
-    wait::until("the requests to be canceled", || (hub.stat("requests_open") == 0).then_some(()));
+    wait::until("the requests to be canceled", || {
+        (hub.stat("requests_open") == 0).then_some(())
+    });
     assert_new_client_is_served(&hub);
 }
 
@@ -173,9 +236,19 @@ fn queued_work_is_canceled_on_timeout() {
     saturate_worker(&mut caller, 50);
     // The first few requests may complete in time; the rest must time out.
     let lines: Vec<String> = (0..100).map(|_| caller.socket().expect_line()).collect();
-    let timeout_errors = [r#""code":"timeout""#, r#""code":"too-many","message":"fibonacci did not start within"#];
-    let timed_out = lines.iter().filter(|line| timeout_errors.iter().any(|error| line.contains(error))).count();
-    assert!(timed_out >= 90, "only {timed_out} requests timed out after {:?}", started.elapsed());
+    let timeout_errors = [
+        r#""code":"timeout""#,
+        r#""code":"too-many","message":"fibonacci did not start within"#,
+    ];
+    let timed_out = lines
+        .iter()
+        .filter(|line| timeout_errors.iter().any(|error| line.contains(error)))
+        .count();
+    assert!(
+        timed_out >= 90,
+        "only {timed_out} requests timed out after {:?}",
+        started.elapsed()
+    );
     assert_new_client_is_served(&hub);
 }
 
@@ -184,9 +257,14 @@ fn greedy_client_does_not_starve_others() {
     let hub = hub::builder().args(["--workers", "1"]).start();
     let mut greedy = hub.client(Encoding::Json);
     saturate_worker(&mut greedy, 3_600_000);
-    wait::until("the requests to be queued", || (hub.stat("requests_open") > 50).then_some(()));
+    wait::until("the requests to be queued", || {
+        (hub.stat("requests_open") > 50).then_some(())
+    });
     for _ in 0..3 {
-    assert_new_client_is_served(&hub);
+        assert_new_client_is_served(&hub);
     }
-    assert!(hub.stat("requests_open") > 50, "the greedy client's requests are still queued");
+    assert!(
+        hub.stat("requests_open") > 50,
+        "the greedy client's requests are still queued"
+    );
 }

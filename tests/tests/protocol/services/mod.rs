@@ -2,4 +2,3 @@
 
 pub(crate) mod builtin;
 pub(crate) mod providers;
-

@@ -2,8 +2,8 @@
 
 use crate::fixture::{account, login, with_admin};
 use hubbub_tests::client::brokers::{Connect, Nats};
-use hubbub_tests::{hub, hubbub, wait, Cluster, Encoding, Hub, Program};
 use hubbub_tests::environment::postgres;
+use hubbub_tests::{Cluster, Encoding, Hub, Program, hub, hubbub, wait};
 use serde_json::json;
 
 #[test]
@@ -14,14 +14,23 @@ fn first_account_disables_anonymous_access_on_every_protocol() {
     let mut operator = with_admin(&hub);
     assert!(anonymous.line().contains("ops is closed"));
 
-    for line in ["publish ops x", "history ops", "subscribe $sys.>", "channels", "request echo x"] {
+    for line in [
+        "publish ops x",
+        "history ops",
+        "subscribe $sys.>",
+        "channels",
+        "request echo x",
+    ] {
         assert_eq!(anonymous.call(line).code(), "not-allowed", "{line}");
     }
     for headers in [&[][..], &["X-Forwarded-For: 203.0.113.9"]] {
         assert_eq!(hub.http("GET /ops/json?poll=1", headers, "").status, 403);
     }
     assert_eq!(Connect::default().connect(&hub).code, 0x87);
-    assert_eq!(Nats::connect(&hub, "").lines(1), "-ERR 'Authorization Violation'");
+    assert_eq!(
+        Nats::connect(&hub, "").lines(1),
+        "-ERR 'Authorization Violation'"
+    );
 
     operator.call("allow everyone ops read").ok();
     anonymous.call("subscribe ops").ok();
@@ -31,8 +40,17 @@ fn first_account_disables_anonymous_access_on_every_protocol() {
 fn first_account_disables_anonymous_access_cluster_wide() {
     let cluster = Cluster::joined(2);
     let token = account(&mut with_admin(cluster.hub(0)), "bob", "read=status");
-    assert_eq!(login(cluster.hub(1), &token).call("subscribe ops").code(), "not-allowed");
-    assert_eq!(cluster.client(1, Encoding::Json).call("subscribe ops").code(), "not-allowed");
+    assert_eq!(
+        login(cluster.hub(1), &token).call("subscribe ops").code(),
+        "not-allowed"
+    );
+    assert_eq!(
+        cluster
+            .client(1, Encoding::Json)
+            .call("subscribe ops")
+            .code(),
+        "not-allowed"
+    );
 }
 
 #[test]
@@ -41,22 +59,41 @@ fn deleting_last_account_does_not_restore_anonymous_access() {
     let start = || hub::builder().data_dir(data.path()).start();
     let hub = start();
     with_admin(&hub).call("account delete ann").ok();
-    assert_eq!(hub.client(Encoding::Json).call("subscribe >").code(), "not-allowed");
+    assert_eq!(
+        hub.client(Encoding::Json).call("subscribe >").code(),
+        "not-allowed"
+    );
     hub.kill();
-    assert_eq!(start().client(Encoding::Json).call("subscribe >").code(), "not-allowed");
+    assert_eq!(
+        start().client(Encoding::Json).call("subscribe >").code(),
+        "not-allowed"
+    );
 }
 
 #[test]
 fn account_names_cannot_be_probed() {
     let hub = Hub::start();
     with_admin(&hub);
-    for line in ["name NAME", "token create NAME", "access NAME", "whois NAME", "msg NAME hi"] {
-        let error_for =
-            |name| hub.client(Encoding::Json).call(&line.replace("NAME", name)).error().1.replace(name, "");
+    for line in [
+        "name NAME",
+        "token create NAME",
+        "access NAME",
+        "whois NAME",
+        "msg NAME hi",
+    ] {
+        let error_for = |name| {
+            hub.client(Encoding::Json)
+                .call(&line.replace("NAME", name))
+                .error()
+                .1
+                .replace(name, "")
+        };
         assert_eq!(error_for("ann"), error_for("zoe"), "{line}");
     }
     for name in ["ann", "zoe"] {
-        let hello = hub.client(Encoding::Json).call_json(json!({"op": "hello", "name": name}));
+        let hello = hub
+            .client(Encoding::Json)
+            .call_json(json!({"op": "hello", "name": name}));
         assert!(hello.json()["name"].as_str().unwrap().starts_with("anon-"));
     }
 }
@@ -70,11 +107,22 @@ fn server_owner_keeps_cli_access_across_restart() {
 
     for text in ["before", "after"] {
         let mut operator = cluster.hub(0).operator();
-        let is_subscribed = || operator.call("clients").json().to_string().contains("\"ops\"").then_some(());
+        let is_subscribed = || {
+            operator
+                .call("clients")
+                .json()
+                .to_string()
+                .contains("\"ops\"")
+                .then_some(())
+        };
         wait::until("the subscription", is_subscribed);
         hubbub(cluster.hub(0), [run_dir, "pub", "ops", text]).ok();
         assert_eq!(subscriber.expect_line(), text);
-        assert!(hubbub(cluster.hub(0), [run_dir, "request", "echo", text]).ok().contains(text));
+        assert!(
+            hubbub(cluster.hub(0), [run_dir, "request", "echo", text])
+                .ok()
+                .contains(text)
+        );
 
         cluster.kill(0);
         cluster.restart_in_place(0);
@@ -87,12 +135,17 @@ fn operator_subscription_survives_first_account() {
     let run_dir = format!("--run-dir={}", hub.run_dir().display());
     let mut operator = Program::hubbub(&hub, [&run_dir, "sub", "ops", "--raw"]);
     let anonymous = Program::hubbub(&hub, ["sub", "ops"]);
-    wait::until("the subscriptions", || (hub.stat("subscriptions") == 2).then_some(()));
+    wait::until("the subscriptions", || {
+        (hub.stat("subscriptions") == 2).then_some(())
+    });
 
     with_admin(&hub).call("publish ops after").ok();
     assert_eq!(operator.expect_line(), "after");
     let anonymous = anonymous.finish();
-    assert!(anonymous.failed(1).contains("ops is closed"), "{anonymous:?}");
+    assert!(
+        anonymous.failed(1).contains("ops is closed"),
+        "{anonymous:?}"
+    );
 }
 
 #[test]
@@ -103,23 +156,36 @@ fn provider_exits_when_permission_is_revoked() {
 
     with_admin(&hub);
     let provider = provider.finish();
-    assert!(provider.failed(1).contains("you may no longer offer copy"), "{provider:?}");
+    assert!(
+        provider.failed(1).contains("you may no longer offer copy"),
+        "{provider:?}"
+    );
 }
 
 #[test]
 fn operator_cannot_be_banned() {
     let hub = Hub::start();
     for addr in ["127.0.0.1", "::1", "::ffff:127.0.0.1"] {
-        assert_eq!(hub.operator().call(&format!("ban {addr}")).code(), "bad-argument", "{addr}");
+        assert_eq!(
+            hub.operator().call(&format!("ban {addr}")).code(),
+            "bad-argument",
+            "{addr}"
+        );
     }
 }
 
 #[test]
 fn account_created_on_unlinked_server_disables_anonymous_access() {
-    let Some(postgres) = postgres::shared() else { return };
+    let Some(postgres) = postgres::shared() else {
+        return;
+    };
     let url = postgres.create_database();
-    let [alpha, beta] = ["alpha", "beta"]
-        .map(|name| hub::builder().name(name).args(["--store", &url, "--cluster", name]).start());
+    let [alpha, beta] = ["alpha", "beta"].map(|name| {
+        hub::builder()
+            .name(name)
+            .args(["--store", &url, "--cluster", name])
+            .start()
+    });
     let mut anonymous = beta.client(Encoding::Text);
     anonymous.call("subscribe ops").ok();
     assert!(anonymous.call("servers").ok().starts_with("1 server;"));

@@ -1,10 +1,12 @@
 //! Read and write access grant nothing beyond reading and publishing.
 
-use crate::fixture::{account, history, login, pipeline, token, proxied_request, with_admin};
-use hubbub_shared::protocol::limits::{MAX_CONSUMER_GROUPS_PER_ACCOUNT, MAX_READER_DEAD_LETTER_BYTES};
+use crate::fixture::{account, history, login, pipeline, proxied_request, token, with_admin};
+use hubbub_shared::protocol::limits::{
+    MAX_CONSUMER_GROUPS_PER_ACCOUNT, MAX_READER_DEAD_LETTER_BYTES,
+};
 use hubbub_tests::client::brokers::{Connect, Nats};
 use hubbub_tests::client::http::request_on;
-use hubbub_tests::{wait, Client, Cluster, Encoding, Hub};
+use hubbub_tests::{Client, Cluster, Encoding, Hub, wait};
 use serde_json::json;
 
 #[test]
@@ -15,13 +17,28 @@ fn cancel_requires_write_access_and_ownership() {
     let [bob, eve] = ["bob", "eve"].map(|name| account(&mut operator, name, "write=status"));
     let read_only = token(&mut operator, "bob can=read=status");
     let schedule = |client: &mut Client| {
-        format!("cancel {}", client.call("schedule status 1h x").json()["id"].as_str().unwrap())
+        format!(
+            "cancel {}",
+            client.call("schedule status 1h x").json()["id"]
+                .as_str()
+                .unwrap()
+        )
     };
-    let cancels = [schedule(&mut login(cluster.hub(0), &bob)), schedule(&mut operator)];
+    let cancels = [
+        schedule(&mut login(cluster.hub(0), &bob)),
+        schedule(&mut operator),
+    ];
 
     for hub in cluster.hubs() {
-        for mut client in [login(hub, &eve), login(hub, &read_only), hub.client(Encoding::Json)] {
-            assert_eq!(cancels.each_ref().map(|cancel| client.call(cancel).code()), ["not-allowed"; 2]);
+        for mut client in [
+            login(hub, &eve),
+            login(hub, &read_only),
+            hub.client(Encoding::Json),
+        ] {
+            assert_eq!(
+                cancels.each_ref().map(|cancel| client.call(cancel).code()),
+                ["not-allowed"; 2]
+            );
         }
     }
     login(cluster.hub(1), &bob).call(&cancels[0]).ok();
@@ -33,7 +50,12 @@ fn reader_cannot_steal_jobs_of_another_account() {
     let mut cluster = Cluster::joined(2);
     let mut operator = with_admin(cluster.hub(0));
     operator.call("allow everyone jobs read").ok();
-    login(cluster.hub(0), &account(&mut operator, "worker", "read-write=jobs")).call(JOIN).ok();
+    login(
+        cluster.hub(0),
+        &account(&mut operator, "worker", "read-write=jobs"),
+    )
+    .call(JOIN)
+    .ok();
     let colleague = account(&mut operator, "colleague", "read-write=jobs");
     let eve = account(&mut operator, "eve", "read=jobs");
     cluster.terminate(0);
@@ -42,7 +64,12 @@ fn reader_cannot_steal_jobs_of_another_account() {
 
     for hub in cluster.hubs() {
         assert_eq!(login(hub, &eve).call(JOIN).code(), "not-allowed");
-        assert_eq!(hub.client(Encoding::Json).call("subscribe jobs group=new ack=on").code(), "not-allowed");
+        assert_eq!(
+            hub.client(Encoding::Json)
+                .call("subscribe jobs group=new ack=on")
+                .code(),
+            "not-allowed"
+        );
         login(hub, &colleague).call(JOIN).ok();
     }
 }
@@ -56,7 +83,10 @@ fn reader_groups_are_limited_per_account() {
     for n in 0..MAX_CONSUMER_GROUPS_PER_ACCOUNT {
         eve.call(&format!("subscribe jobs group=g{n} ack=on")).ok();
     }
-    assert_eq!(eve.call("subscribe jobs group=more ack=on").code(), "too-many");
+    assert_eq!(
+        eve.call("subscribe jobs group=more ack=on").code(),
+        "too-many"
+    );
     eve.call("subscribe jobs group=g0 ack=on").ok();
     bob.call("subscribe jobs group=more ack=on").ok();
 }
@@ -69,27 +99,52 @@ fn reader_cannot_drain_queue_group_over_any_protocol() {
         ["one", "two"].map(|name| login(&hub, &account(&mut operator, name, "read-write=jobs")));
     let eve = account(&mut operator, "eve", "read=jobs");
     let (mut native, mut nats) = (login(&hub, &eve), Nats::connect(&hub, &eve));
-    let mut mqtt = Connect { token: &eve, ..Connect::default() }.connect(&hub);
+    let mut mqtt = Connect {
+        token: &eve,
+        ..Connect::default()
+    }
+    .connect(&hub);
     for client in workers.iter_mut().chain([&mut native]) {
         client.call("subscribe jobs group=g").ok();
     }
-    assert_eq!((nats.exchange("SUB jobs g 1").as_str(), mqtt.subscribe("$share/g/jobs", 0)), ("", 0));
+    assert_eq!(
+        (
+            nats.exchange("SUB jobs g 1").as_str(),
+            mqtt.subscribe("$share/g/jobs", 0)
+        ),
+        ("", 0)
+    );
 
     for _ in 0..10 {
         operator.call("publish jobs x").ok();
     }
-    assert_eq!(workers.map(|mut worker| worker.drain_events().len()), [5, 5]);
+    assert_eq!(
+        workers.map(|mut worker| worker.drain_events().len()),
+        [5, 5]
+    );
 }
 
 #[test]
 fn reader_cannot_store_messages_in_inboxes() {
     let hub = Hub::start();
     let eve = account(&mut with_admin(&hub), "eve", "read=status");
-    for line in ["publish $inbox x", "schedule $inbox 1h x", "schedule $inbox.a.b 1h x", "create $inbox.a.b"]
-    {
+    for line in [
+        "publish $inbox x",
+        "schedule $inbox 1h x",
+        "schedule $inbox.a.b 1h x",
+        "create $inbox.a.b",
+    ] {
         assert_eq!(login(&hub, &eve).call(line).code(), "not-allowed", "{line}");
     }
-    assert_eq!(Connect { token: &eve, ..Connect::default() }.connect(&hub).publish("$inbox/a/b", "x", true), 0x87);
+    assert_eq!(
+        Connect {
+            token: &eve,
+            ..Connect::default()
+        }
+        .connect(&hub)
+        .publish("$inbox/a/b", "x", true),
+        0x87
+    );
 }
 
 #[test]
@@ -101,7 +156,11 @@ fn writer_cannot_erase_history_through_any_server() {
         operator.call(&format!("publish {channel} evidence")).ok();
         let mut eve = login(hub, &eve);
         for retention in ["1s", "forever/1B", "none"] {
-            assert_eq!(eve.call(&format!("create {channel} keep={retention}")).code(), "not-allowed");
+            assert_eq!(
+                eve.call(&format!("create {channel} keep={retention}"))
+                    .code(),
+                "not-allowed"
+            );
         }
         eve.call(&format!("create {channel}")).ok();
         assert_eq!(eve.call(&format!("delete {channel}")).code(), "not-allowed");
@@ -124,9 +183,20 @@ fn scoped_tokens_do_not_receive_direct_messages() {
     let mut operator = with_admin(cluster.hub(0));
     for (hub, name) in cluster.hubs().iter().zip(["bob", "carol"]) {
         let full = account(&mut operator, name, "read-write=>");
-        let mut script = login(hub, &token(&mut operator, &format!("{name} can=write=builds.>")));
-        script.call_json(json!({"op": "hello", "direct": true})).ok();
-        wait::until("presence", || operator.call(&format!("whois {name}")).raw_json().get("ok").map(drop));
+        let mut script = login(
+            hub,
+            &token(&mut operator, &format!("{name} can=write=builds.>")),
+        );
+        script
+            .call_json(json!({"op": "hello", "direct": true}))
+            .ok();
+        wait::until("presence", || {
+            operator
+                .call(&format!("whois {name}"))
+                .raw_json()
+                .get("ok")
+                .map(drop)
+        });
 
         operator.call(&format!("msg {name} secret")).ok();
         script.assert_no_events();
@@ -151,18 +221,26 @@ fn idempotency_keys_are_scoped_to_account_and_target() {
     let hub = Hub::start();
     let mut operator = with_admin(&hub);
     operator.call("create durable keep=1d").ok();
-    let mut recipients = ["one", "two"].map(|name| login(&hub, &account(&mut operator, name, "read=>")));
+    let mut recipients =
+        ["one", "two"].map(|name| login(&hub, &account(&mut operator, name, "read=>")));
 
     for name in ["eve", "bob"] {
-        let tokens = [account(&mut operator, name, "write=>"), token(&mut operator, name)];
+        let tokens = [
+            account(&mut operator, name, "write=>"),
+            token(&mut operator, name),
+        ];
         for mut client in tokens.map(|token| login(&hub, &token)) {
             for channel in ["recent", "durable"] {
                 client
-                    .call_json(json!({"op": "publish", "channel": channel, "data": name, "once": "k1"}))
+                    .call_json(
+                        json!({"op": "publish", "channel": channel, "data": name, "once": "k1"}),
+                    )
                     .ok();
             }
             for to in ["one", "two"] {
-                client.call_json(json!({"op": "msg", "to": to, "data": name, "once": "k1"})).ok();
+                client
+                    .call_json(json!({"op": "msg", "to": to, "data": name, "once": "k1"}))
+                    .ok();
             }
         }
         for service in ["vault", "mail"] {
@@ -170,13 +248,26 @@ fn idempotency_keys_are_scoped_to_account_and_target() {
             let mut client = login(&hub, &token(&mut operator, name));
             client.send_json(json!({"op": "request", "service": service, "once": "k1"}));
             let request = operator.event();
-            operator.call(&format!("respond {} {name}", request.get("request_id").as_str().unwrap())).ok();
+            operator
+                .call(&format!(
+                    "respond {} {name}",
+                    request.get("request_id").as_str().unwrap()
+                ))
+                .ok();
             assert_eq!(client.reply("request").json()["data"], name);
         }
     }
 
-    assert_eq!(["recent", "durable"].map(|channel| history(&mut operator, channel)), [["eve", "bob"]; 2]);
-    assert_eq!(recipients.each_mut().map(|client| client.drain_events().len()), [2, 2]);
+    assert_eq!(
+        ["recent", "durable"].map(|channel| history(&mut operator, channel)),
+        [["eve", "bob"]; 2]
+    );
+    assert_eq!(
+        recipients
+            .each_mut()
+            .map(|client| client.drain_events().len()),
+        [2, 2]
+    );
 }
 
 #[test]
@@ -196,17 +287,31 @@ fn subscriber_cannot_intercept_nats_service_requests() {
 #[test]
 fn upload_requires_write_access_to_destination() {
     let hub = Hub::start();
-    let token = account(&mut with_admin(&hub), "bob", "read=>,write=ops,write=person:ann");
+    let token = account(
+        &mut with_admin(&hub),
+        "bob",
+        "read=>,write=ops,write=person:ann",
+    );
     let authorization = format!("Authorization: Bearer {token}");
-    let upload = |query: &str| hub.http(&format!("PUT /v1/file{query}"), &[&authorization], "report");
+    let upload =
+        |query: &str| hub.http(&format!("PUT /v1/file{query}"), &[&authorization], "report");
 
     for query in ["?for=ops", "?for=person:ann"] {
         assert_eq!(upload(query).ok()["attachment"]["size"], 6);
     }
-    for query in ["?for=dev", "?for=>", "?for=person:zoe", "?for=$inbox.a.b", "?for=%23$inbox.a.b"] {
+    for query in [
+        "?for=dev",
+        "?for=>",
+        "?for=person:zoe",
+        "?for=$inbox.a.b",
+        "?for=%23$inbox.a.b",
+    ] {
         assert_eq!(upload(query).status, 403, "{query}");
     }
-    assert_eq!(["", "?for=service:echo"].map(|query| upload(query).status), [400, 400]);
+    assert_eq!(
+        ["", "?for=service:echo"].map(|query| upload(query).status),
+        [400, 400]
+    );
     assert_eq!(hub.http("PUT /v1/file?for=ops", &[], "report").status, 403);
 }
 
@@ -216,8 +321,15 @@ fn reader_cannot_take_over_unowned_group() {
     let hub = Hub::start();
     hub.client(Encoding::Json).call(JOIN).ok();
     let mut operator = with_admin(&hub);
-    assert_eq!(login(&hub, &account(&mut operator, "eve", "read=jobs")).call(JOIN).code(), "not-allowed");
-    login(&hub, &account(&mut operator, "bob", "read-write=jobs")).call(JOIN).ok();
+    assert_eq!(
+        login(&hub, &account(&mut operator, "eve", "read=jobs"))
+            .call(JOIN)
+            .code(),
+        "not-allowed"
+    );
+    login(&hub, &account(&mut operator, "bob", "read-write=jobs"))
+        .call(JOIN)
+        .ok();
 }
 
 #[test]
@@ -226,18 +338,33 @@ fn losing_write_access_removes_member_from_shared_group() {
     let mut operator = with_admin(&hub);
     let [bob, eve] = ["bob", "eve"].map(|name| account(&mut operator, name, "read-write=jobs"));
     let narrow = token(&mut operator, "bob can=read=jobs");
-    let [mut worker, mut demoted, mut narrowed] = [&bob, &eve, &narrow].map(|token| login(&hub, token));
+    let [mut worker, mut demoted, mut narrowed] =
+        [&bob, &eve, &narrow].map(|token| login(&hub, token));
     for client in [&mut worker, &mut demoted, &mut narrowed] {
         client.call("subscribe jobs group=g").ok();
     }
     let mut nats = Nats::connect(&hub, &eve);
-    let mut mqtt = Connect { token: &eve, ..Connect::default() }.connect(&hub);
-    assert_eq!((nats.exchange("SUB jobs g 1").as_str(), mqtt.subscribe("$share/g/jobs", 0)), ("", 0));
+    let mut mqtt = Connect {
+        token: &eve,
+        ..Connect::default()
+    }
+    .connect(&hub);
+    assert_eq!(
+        (
+            nats.exchange("SUB jobs g 1").as_str(),
+            mqtt.subscribe("$share/g/jobs", 0)
+        ),
+        ("", 0)
+    );
 
     operator.call("allow eve jobs read").ok();
     pipeline(&mut operator, &["publish jobs x"; 12]);
     let counts = [worker, demoted, narrowed].map(|mut client| client.drain_events().len());
-    assert_eq!(counts, [12, 4, 12], "eve's three connections share a private group");
+    assert_eq!(
+        counts,
+        [12, 4, 12],
+        "eve's three connections share a private group"
+    );
 }
 
 #[test]
@@ -253,7 +380,8 @@ fn reader_dead_letters_have_quota() {
     let mut fail_job = |operator: &mut Client| {
         operator.call(&publish).ok();
         let job = eve.event();
-        eve.call(&format!("nack {}", job.get("delivery").as_str().unwrap())).ok();
+        eve.call(&format!("nack {}", job.get("delivery").as_str().unwrap()))
+            .ok();
     };
     for _ in 0..MAX_READER_DEAD_LETTER_BYTES / JOB_BYTES {
         fail_job(&mut operator);
@@ -273,7 +401,11 @@ fn dead_letter_access_requires_explicit_rule() {
 
     operator.call("allow bob $dead.workers read-write").ok();
     bob.call("subscribe $dead.workers").ok();
-    for line in ["subscribe $dead.>", "subscribe $dead.other", "publish $dead.workers x"] {
+    for line in [
+        "subscribe $dead.>",
+        "subscribe $dead.other",
+        "publish $dead.workers x",
+    ] {
         assert_eq!(bob.call(line).code(), "not-allowed", "{line}");
     }
     let mut narrow = login(&hub, &token(&mut operator, "bob can=read=>"));
@@ -288,7 +420,10 @@ fn reader_rename_is_not_announced_to_subscribers() {
     operator.call("subscribe status").ok();
     for (name, rules, notices) in [("eve", "read=status", 0), ("bob", "read-write=status", 1)] {
         let mut client = login(&hub, &account(&mut operator, name, rules));
-        pipeline(&mut client, &["subscribe status", &format!("name {name}-phone")]);
+        pipeline(
+            &mut client,
+            &["subscribe status", &format!("name {name}-phone")],
+        );
         assert_eq!(operator.drain_events().len(), notices, "{name}");
     }
 }
@@ -304,18 +439,36 @@ fn anonymous_visitors_share_no_keys_schedules_or_channels() {
         let publish = json!({"channel": "ops", "data": addr, "once": "k1"});
         proxied_request(&hub, addr, "POST /v1/publish", &publish.to_string()).ok();
         let request = json!({"service": "echo", "data": addr, "once": "k1"});
-        assert_eq!(proxied_request(&hub, addr, "POST /v1/request", &request.to_string()).ok()["data"], addr);
+        assert_eq!(
+            proxied_request(&hub, addr, "POST /v1/request", &request.to_string()).ok()["data"],
+            addr
+        );
     }
     assert_eq!(history(&mut operator, "ops"), [gina, eve]);
 
-    let schedule = proxied_request(&hub, gina, "POST /v1/schedule", r#"{"channel":"ops","at":"1h","data":1}"#).ok();
+    let schedule = proxied_request(
+        &hub,
+        gina,
+        "POST /v1/schedule",
+        r#"{"channel":"ops","at":"1h","data":1}"#,
+    )
+    .ok();
     let cancel = json!({"schedule_id": schedule["id"]}).to_string();
-    assert_eq!([eve, gina].map(|addr| proxied_request(&hub, addr, "POST /v1/cancel", &cancel).status), [403, 200]);
+    assert_eq!(
+        [eve, gina].map(|addr| proxied_request(&hub, addr, "POST /v1/cancel", &cancel).status),
+        [403, 200]
+    );
 
     let mut proxy = hub.socket();
     let statuses = [(gina, "create"), (eve, "delete")].map(|(addr, command)| {
         let header = format!("X-Forwarded-For: {addr}");
-        request_on(&mut proxy, &format!("POST /v1/{command}"), &[&header], r#"{"channel":"notes"}"#).status
+        request_on(
+            &mut proxy,
+            &format!("POST /v1/{command}"),
+            &[&header],
+            r#"{"channel":"notes"}"#,
+        )
+        .status
     });
     assert_eq!(statuses, [200, 403]);
 }

@@ -1,13 +1,18 @@
 //! Revoking a principal (an account ID and a credential) invalidates everything derived from it.
 
-use crate::fixture::{account, history, login, token, try_login, proxied_request, with_admin, PASSWORD};
+use crate::fixture::{
+    PASSWORD, account, history, login, proxied_request, token, try_login, with_admin,
+};
 use hubbub_tests::client::brokers::Connect;
 use hubbub_tests::environment::storage::Backend;
-use hubbub_tests::{wait, Client, Cluster, Encoding, Hub};
+use hubbub_tests::{Client, Cluster, Encoding, Hub, wait};
 use serde_json::json;
 
 fn schedule_count(client: &mut Client) -> usize {
-    client.call("schedules").json()["schedules"].as_array().unwrap().len()
+    client.call("schedules").json()["schedules"]
+        .as_array()
+        .unwrap()
+        .len()
 }
 
 /// Exchanges a password for a token, as `hubbub login` and the web client do.
@@ -17,9 +22,12 @@ fn session_token(hub: &Hub, name: &str) -> String {
 
 #[test]
 fn revocation_invalidates_all_derived_state_on_peer() {
-    for revocation in
-        ["account delete eve", "ban eve", "account change eve other-password", "token delete TOKEN"]
-    {
+    for revocation in [
+        "account delete eve",
+        "ban eve",
+        "account change eve other-password",
+        "token delete TOKEN",
+    ] {
         let mut cluster = Cluster::joined(2);
         let mut operator = with_admin(cluster.hub(0));
         account(&mut operator, "eve", "read-write=>");
@@ -49,7 +57,10 @@ fn revocation_invalidates_all_derived_state_on_peer() {
         operator.call(&revocation.replace("TOKEN", &stolen)).ok();
         eve.expect_close("not-allowed");
         device.socket.read_to_end();
-        assert!(try_login(cluster.hub(1), &derived).is_none(), "{revocation}");
+        assert!(
+            try_login(cluster.hub(1), &derived).is_none(),
+            "{revocation}"
+        );
         assert_eq!(schedule_count(&mut operator), 0, "{revocation}");
         wait::until("the session to end", || {
             (operator.call("publish news x").json()["subscribers"] == 0).then_some(())
@@ -79,11 +90,21 @@ fn schedule_is_reauthorized_when_due() {
 fn schedule_may_outlive_only_session_tokens() {
     let hub = Hub::start();
     let mut ann = login(&hub, &token(&mut with_admin(&hub), "ann expires=1h"));
-    assert!(ann.call("schedule ops 2h x").error().1.contains("your token expires"));
+    assert!(
+        ann.call("schedule ops 2h x")
+            .error()
+            .1
+            .contains("your token expires")
+    );
     ann.call("schedule ops 30m x").ok();
 
-    hub.operator().call(&format!("account change ann {PASSWORD}")).ok();
-    let session = token(&mut login(&hub, &format!("ann {PASSWORD}")), "ann expires=1h");
+    hub.operator()
+        .call(&format!("account change ann {PASSWORD}"))
+        .ok();
+    let session = token(
+        &mut login(&hub, &format!("ann {PASSWORD}")),
+        "ann expires=1h",
+    );
     login(&hub, &session).call("schedule ops 2h x").ok();
 }
 
@@ -91,7 +112,9 @@ fn schedule_may_outlive_only_session_tokens() {
 fn logout_and_password_change_preserve_other_accounts_tokens() {
     let hub = Hub::start();
     let mut operator = with_admin(&hub);
-    operator.call(&format!("account change ann {PASSWORD}")).ok();
+    operator
+        .call(&format!("account change ann {PASSWORD}"))
+        .ok();
     operator.call("account add ci can=write=builds").ok();
     let laptop = session_token(&hub, "ann");
     let mut ann = login(&hub, &laptop);
@@ -100,7 +123,10 @@ fn logout_and_password_change_preserve_other_accounts_tokens() {
 
     ann.send(&format!("token delete {laptop}"));
     ann.expect_close("not-allowed");
-    assert_eq!([&laptop, &own, &ci].map(|token| try_login(&hub, token).is_some()), [false, false, true]);
+    assert_eq!(
+        [&laptop, &own, &ci].map(|token| try_login(&hub, token).is_some()),
+        [false, false, true]
+    );
     assert_eq!(schedule_count(&mut operator), 1);
 
     let [mut ann, mut thief] = [(); 2].map(|()| login(&hub, &format!("ann {PASSWORD}")));
@@ -119,7 +145,12 @@ fn recreated_account_inherits_nothing() {
     let hub = Hub::start();
     let mut operator = with_admin(&hub);
     let old_token = account(&mut operator, "bob", "read=ops");
-    let connect = Connect { id: "app", expiry_s: 255, token: &old_token, ..Connect::default() };
+    let connect = Connect {
+        id: "app",
+        expiry_s: 255,
+        token: &old_token,
+        ..Connect::default()
+    };
     connect.connect(&hub).disconnect();
     let mut old_client = login(&hub, &format!("bob {PASSWORD}"));
 
@@ -127,10 +158,19 @@ fn recreated_account_inherits_nothing() {
         json!({"op": "account", "action": "delete", "name": "bob"}),
         json!({"op": "account", "action": "add", "name": "bob", "role": "admin"}),
     ];
-    operator.socket().send(commands.map(|command| format!("{command}\n")).concat());
+    operator
+        .socket()
+        .send(commands.map(|command| format!("{command}\n")).concat());
     assert!(old_client.expect_close("not-allowed").contains("deleted"));
     assert!(try_login(&hub, &old_token).is_none());
-    assert!(!Connect { token: &token(&mut operator, "bob"), ..connect }.connect(&hub).session_present);
+    assert!(
+        !Connect {
+            token: &token(&mut operator, "bob"),
+            ..connect
+        }
+        .connect(&hub)
+        .session_present
+    );
 }
 
 #[test]
@@ -138,18 +178,36 @@ fn second_login_drops_previous_state() {
     let hub = Hub::start();
     let mut operator = with_admin(&hub);
     let mut client = login(&hub, &account(&mut operator, "bob", "read-write=>"));
-    for line in ["subscribe secret", "serve vault", "create notes", "subscribe jobs group=g ack=on"] {
+    for line in [
+        "subscribe secret",
+        "serve vault",
+        "create notes",
+        "subscribe jobs group=g ack=on",
+    ] {
         client.call(line).ok();
     }
     operator.call("publish jobs pay").ok();
     let job = client.event();
 
-    client.call(&format!("login {}", account(&mut operator, "eve", "read=jobs,read-write=notes"))).ok();
+    client
+        .call(&format!(
+            "login {}",
+            account(&mut operator, "eve", "read=jobs,read-write=notes")
+        ))
+        .ok();
     let whoami = client.call("whoami");
-    assert_eq!((&whoami.json()["name"], &whoami.json()["channels"]), (&json!("eve"), &json!([])));
+    assert_eq!(
+        (&whoami.json()["name"], &whoami.json()["channels"]),
+        (&json!("eve"), &json!([]))
+    );
     assert_eq!(operator.call("request vault x").code(), "no-responders");
     assert_eq!(client.call("delete notes").code(), "not-allowed");
-    assert_eq!(client.call(&format!("ack {}", job.get("delivery").as_str().unwrap())).code(), "bad-argument");
+    assert_eq!(
+        client
+            .call(&format!("ack {}", job.get("delivery").as_str().unwrap()))
+            .code(),
+        "bad-argument"
+    );
 }
 
 #[test]
@@ -159,10 +217,16 @@ fn new_account_reclaims_name_from_connected_clients() {
     operator.call("allow everyone ops write").ok();
     operator.call("subscribe ops").ok();
     let mut native = hub.named(Encoding::Json, "ann");
-    let mut device = Connect { id: "ann", ..Connect::default() }.connect(&hub);
+    let mut device = Connect {
+        id: "ann",
+        ..Connect::default()
+    }
+    .connect(&hub);
 
     with_admin(&hub);
-    wait::until("the rename", || (operator.call("clients ann").json()["clients"] == json!([])).then_some(()));
+    wait::until("the rename", || {
+        (operator.call("clients ann").json()["clients"] == json!([])).then_some(())
+    });
     native.call("publish ops x").ok();
     device.publish("ops", "x", false);
     for _ in 0..2 {
@@ -179,7 +243,11 @@ fn account_cannot_impersonate_another() {
     operator.call("account delete bob").ok();
 
     for name in ["ann", "ann.", "Ann_", "_ann", "ann[admin]", "bob", "b0b"] {
-        assert_eq!(eve.call(&format!("name {name}")).code(), "name-taken", "{name}");
+        assert_eq!(
+            eve.call(&format!("name {name}")).code(),
+            "name-taken",
+            "{name}"
+        );
     }
     assert_eq!(operator.call("account add ann.").code(), "name-taken");
 
@@ -214,9 +282,14 @@ fn revocation_is_enforced_before_next_pipelined_command() {
         json!({"op": "account", "action": "delete", "name": "eve"}),
         json!({"op": "publish", "channel": "ops", "data": "secret"}),
     ];
-    operator.socket().send(commands.map(|command| format!("{command}\n")).concat());
+    operator
+        .socket()
+        .send(commands.map(|command| format!("{command}\n")).concat());
     let received = eve.socket().read_lines_to_end().concat();
-    assert!(received.contains("deleted") && !received.contains("secret"), "{received}");
+    assert!(
+        received.contains("deleted") && !received.contains("secret"),
+        "{received}"
+    );
 }
 
 #[test]
@@ -228,7 +301,12 @@ fn address_ban_cancels_anonymous_schedules() {
         proxied_request(&hub, addr, "POST /ops?in=1h", "x").ok();
     }
     let authorization = format!("Authorization: Bearer {}", token(&mut operator, "ann"));
-    hub.http("POST /ops?in=1h", &[&authorization, "X-Forwarded-For: 192.0.2.1"], "x").ok();
+    hub.http(
+        "POST /ops?in=1h",
+        &[&authorization, "X-Forwarded-For: 192.0.2.1"],
+        "x",
+    )
+    .ok();
 
     operator.call("ban 192.0.2.1").ok();
     assert_eq!(schedule_count(&mut operator), 2);
@@ -240,7 +318,13 @@ fn startup_completes_interrupted_ban_cleanup() {
     let mut hub = disk.hub().start();
     let token = account(&mut with_admin(&hub), "eve", "read-write=>");
     login(&hub, &token).call("schedule ops 1h late").ok();
-    let mut device = Connect { id: "app", expiry_s: 255, token: &token, ..Connect::default() }.connect(&hub);
+    let mut device = Connect {
+        id: "app",
+        expiry_s: 255,
+        token: &token,
+        ..Connect::default()
+    }
+    .connect(&hub);
     device.subscribe("news", 1);
     device.disconnect();
     hub.terminate();
@@ -262,14 +346,27 @@ fn queued_mqtt_messages_are_authorized_on_delivery() {
     let mut operator = with_admin(&hub);
     let token = account(&mut operator, "eve", "read=>");
     // A Receive Maximum of 1 leaves all but the first message in the queue.
-    let mut device = Connect { token: &token, properties: &[0x21, 0, 1], ..Connect::default() }.connect(&hub);
+    let mut device = Connect {
+        token: &token,
+        properties: &[0x21, 0, 1],
+        ..Connect::default()
+    }
+    .connect(&hub);
     device.subscribe("secret", 1);
     device.subscribe("news", 1);
-    for command in ["publish news 1", "publish secret 2", "publish news 3", "deny eve secret"] {
+    for command in [
+        "publish news 1",
+        "publish secret 2",
+        "publish news 3",
+        "deny eve secret",
+    ] {
         operator.call(command).ok();
     }
 
-    assert_eq!([device.receive_and_ack(), device.receive_and_ack()], ["news 1", "news 3"]);
+    assert_eq!(
+        [device.receive_and_ack(), device.receive_and_ack()],
+        ["news 1", "news 3"]
+    );
 }
 
 /// Starts a hub with a `deploy` request pending at the first of two providers.
@@ -278,11 +375,12 @@ fn queued_mqtt_messages_are_authorized_on_delivery() {
 fn pending_request() -> (Hub, Client, [Client; 2], Client, String) {
     let hub = Hub::start();
     let mut operator = with_admin(&hub);
-    let [mut first, mut second, mut caller] =
-        ["first", "second", "caller"].map(|name| login(&hub, &account(&mut operator, name, "read-write=>")));
+    let [mut first, mut second, mut caller] = ["first", "second", "caller"]
+        .map(|name| login(&hub, &account(&mut operator, name, "read-write=>")));
     first.call("serve deploy").ok();
-    caller
-        .send_json(json!({"op": "request", "id": 1, "service": "deploy", "data": 1, "timeout_ms": 600_000}));
+    caller.send_json(
+        json!({"op": "request", "id": 1, "service": "deploy", "data": 1, "timeout_ms": 600_000}),
+    );
     let id = first.event().get("request_id").as_str().unwrap().to_owned();
     second.call("serve deploy").ok();
     (hub, operator, [first, second], caller, id)
@@ -302,9 +400,23 @@ fn request_is_reauthorized_before_redelivery() {
 fn response_from_revoked_provider_is_rejected() {
     let (_hub, mut operator, [mut first, mut second], mut caller, id) = pending_request();
     operator.call("deny first service:deploy").ok();
-    assert_eq!(first.call(&format!("respond {id} forged")).code(), "not-allowed");
+    assert_eq!(
+        first.call(&format!("respond {id} forged")).code(),
+        "not-allowed"
+    );
 
-    let id = second.event().get("request_id").as_str().unwrap().to_owned();
+    let id = second
+        .event()
+        .get("request_id")
+        .as_str()
+        .unwrap()
+        .to_owned();
     second.call(&format!("respond {id} genuine")).ok();
-    assert!(caller.reply("request").raw_json().to_string().contains("genuine"));
+    assert!(
+        caller
+            .reply("request")
+            .raw_json()
+            .to_string()
+            .contains("genuine")
+    );
 }

@@ -3,21 +3,34 @@
 
 use hubbub_tests::client::brokers::{Connect, Nats};
 use hubbub_tests::client::http;
-use hubbub_tests::{wait, Client, Encoding, Hub};
-use serde_json::{json, Value};
+use hubbub_tests::{Client, Encoding, Hub, wait};
+use serde_json::{Value, json};
 
 fn hub_with_accounts() -> Hub {
     // Hashing many queued passwords is slow on a busy machine.
     wait::allow_long_operations();
-    let hub = Hub::with(["--nats", "127.0.0.1:0", "--log-format", "json", "--log-level", "info"]);
-    for line in ["account add ann role=admin battery-staple", "account add bob battery-staple"] {
+    let hub = Hub::with([
+        "--nats",
+        "127.0.0.1:0",
+        "--log-format",
+        "json",
+        "--log-level",
+        "info",
+    ]);
+    for line in [
+        "account add ann role=admin battery-staple",
+        "account add bob battery-staple",
+    ] {
         hub.operator().call(line).ok();
     }
     hub
 }
 
 /// Sends all logins before reading any reply. Returns the error codes, or `ok`.
-fn concurrent_logins(hub: &Hub, credentials: impl IntoIterator<Item = impl AsRef<str>>) -> Vec<String> {
+fn concurrent_logins(
+    hub: &Hub,
+    credentials: impl IntoIterator<Item = impl AsRef<str>>,
+) -> Vec<String> {
     let mut clients: Vec<Client> = Vec::new();
     for credential in credentials {
         let mut client = hub.client(Encoding::Json);
@@ -25,7 +38,10 @@ fn concurrent_logins(hub: &Hub, credentials: impl IntoIterator<Item = impl AsRef
         clients.push(client);
     }
     let code = |mut client: Client| {
-        client.reply("login").raw_json()["error"]["code"].as_str().unwrap_or("ok").to_owned()
+        client.reply("login").raw_json()["error"]["code"]
+            .as_str()
+            .unwrap_or("ok")
+            .to_owned()
     };
     clients.into_iter().map(code).collect()
 }
@@ -40,14 +56,23 @@ fn log_entries(hub: &Hub, message: &str) -> Vec<Value> {
 
 #[test]
 fn simultaneous_correct_logins_all_succeed() {
-    assert_eq!(concurrent_logins(&hub_with_accounts(), ["ann battery-staple", "bob battery-staple"].repeat(75)), ["ok"; 150]);
+    assert_eq!(
+        concurrent_logins(
+            &hub_with_accounts(),
+            ["ann battery-staple", "bob battery-staple"].repeat(75)
+        ),
+        ["ok"; 150]
+    );
 }
 
 #[test]
 fn parallel_guesses_are_throttled_without_affecting_other_accounts() {
     let hub = hub_with_accounts();
     let codes = concurrent_logins(&hub, (0..100).map(|n| format!("ann guess-{n}")));
-    assert!(codes.iter().filter(|code| *code == "rate-limited").count() >= 90, "{codes:?}");
+    assert!(
+        codes.iter().filter(|code| *code == "rate-limited").count() >= 90,
+        "{codes:?}"
+    );
     assert_eq!(concurrent_logins(&hub, ["bob battery-staple"]), ["ok"]);
 }
 
@@ -55,7 +80,10 @@ fn parallel_guesses_are_throttled_without_affecting_other_accounts() {
 fn repeated_outdated_password_does_not_lock_account() {
     let hub = hub_with_accounts();
     assert!(concurrent_logins(&hub, ["ann outdated"; 40]).contains(&"rate-limited".to_owned()));
-    assert_eq!(concurrent_logins(&hub, ["ann battery-staple", "bob battery-staple"]), ["ok"; 2]);
+    assert_eq!(
+        concurrent_logins(&hub, ["ann battery-staple", "bob battery-staple"]),
+        ["ok"; 2]
+    );
 }
 
 #[test]
@@ -64,14 +92,29 @@ fn failed_logins_are_logged_on_every_protocol() {
     concurrent_logins(&hub, ["ann secret-1", "tk_secret2 secret-3"]);
     let forged = json!({"op": "login", "name": "x\nforged", "password": "secret-4"});
     hub.client(Encoding::Json).call_json(forged).code();
-    Connect { token: "secret-5", ..Connect::default() }.connect(&hub);
+    Connect {
+        token: "secret-5",
+        ..Connect::default()
+    }
+    .connect(&hub);
     Nats::connect(&hub, "secret-6").lines(1);
-    hub.http("POST /a", &["Authorization: Bearer secret-7", "X-Forwarded-For: 192.0.2.7"], "");
+    hub.http(
+        "POST /a",
+        &[
+            "Authorization: Bearer secret-7",
+            "X-Forwarded-For: 192.0.2.7",
+        ],
+        "",
+    );
     hub.wait_for_log("192.0.2.7");
 
     let failed = log_entries(&hub, "login failed");
     assert_eq!(failed.len(), 6, "{failed:?}");
-    assert!(failed.iter().any(|entry| entry["account"] == "ann" && entry["addr"] == "127.0.0.1"));
+    assert!(
+        failed
+            .iter()
+            .any(|entry| entry["account"] == "ann" && entry["addr"] == "127.0.0.1")
+    );
     for absent in ["secret-", "tk_secret", "forged", "client closed"] {
         assert!(!hub.log().contains(absent), "{}", hub.log());
     }
@@ -85,7 +128,10 @@ fn access_changes_are_logged_with_their_actor() {
         client.call(&format!("login {name} battery-staple")).ok();
         client
     });
-    let token = ann.call("token create bob").json()["token"].as_str().unwrap().to_owned();
+    let token = ann.call("token create bob").json()["token"]
+        .as_str()
+        .unwrap()
+        .to_owned();
     for line in [
         "allow bob ops read",
         "kick bob",
@@ -107,9 +153,16 @@ fn access_changes_are_logged_with_their_actor() {
         "revoked for bob",
         "deleted",
     ] {
-        assert!(changes.iter().any(|entry| entry["change"] == change), "no {change} in {changes:?}");
+        assert!(
+            changes.iter().any(|entry| entry["change"] == change),
+            "no {change} in {changes:?}"
+        );
     }
-    assert!(![&*token, "staple", "argon2"].iter().any(|secret| hub.log().contains(secret)));
+    assert!(
+        ![&*token, "staple", "argon2"]
+            .iter()
+            .any(|secret| hub.log().contains(secret))
+    );
 }
 
 #[test]
@@ -119,12 +172,18 @@ fn burst_from_many_addresses_is_throttled_and_logged() {
     for (n, socket) in sockets.iter_mut().enumerate() {
         // Basic credentials for `ann:guess`.
         let headers = format!("Authorization: Basic YW5uOmd1ZXNz\r\nX-Forwarded-For: 192.0.2.{n}");
-        socket.send(format!("GET /v1/account HTTP/1.1\r\nHost: localhost\r\n{headers}\r\n\r\n"));
+        socket.send(format!(
+            "GET /v1/account HTTP/1.1\r\nHost: localhost\r\n{headers}\r\n\r\n"
+        ));
     }
-    let hashed =
-        sockets.iter_mut().filter_map(|socket| (http::read(socket).status == 401).then_some(())).count();
+    let hashed = sockets
+        .iter_mut()
+        .filter_map(|socket| (http::read(socket).status == 401).then_some(()))
+        .count();
     assert!((50..140).contains(&hashed), "{hashed}");
-    wait::until("a line for each failure", || (log_entries(&hub, "login failed").len() == 150).then_some(()));
+    wait::until("a line for each failure", || {
+        (log_entries(&hub, "login failed").len() == 150).then_some(())
+    });
 }
 
 #[test]

@@ -1,12 +1,12 @@
 //! Requests are authorized before they are processed, and their CPU time, memory use and output are
 //! bounded.
 
-use hubbub_shared::protocol::limits::{MAX_ACCOUNT_RULES, MAX_REPLAYED_PATTERNS, MAX_TOKEN_RULES};
 use hubbub_shared::message::id::MessageId;
-use hubbub_tests::client::brokers::{packet, text, Connect, Nats};
-use hubbub_tests::environment::storage::Backend;
+use hubbub_shared::protocol::limits::{MAX_ACCOUNT_RULES, MAX_REPLAYED_PATTERNS, MAX_TOKEN_RULES};
+use hubbub_tests::client::brokers::{Connect, Nats, packet, text};
 use hubbub_tests::client::http;
-use hubbub_tests::{wait, Encoding, Hub};
+use hubbub_tests::environment::storage::Backend;
+use hubbub_tests::{Encoding, Hub, wait};
 use serde_json::json;
 use std::time::Duration;
 
@@ -15,15 +15,27 @@ fn forbidden_publish_is_rejected_before_body_is_read() {
     let hub = Hub::start();
     hub.operator().call("deny everyone ops").ok();
     for request_line in ["PUT /ops", "POST /ops/sequence", "GET /ops/publish"] {
-        for headers in ["Content-Length: 900000", "Content-Length: 9\r\nExpect: 100-continue"] {
+        for headers in [
+            "Content-Length: 900000",
+            "Content-Length: 9\r\nExpect: 100-continue",
+        ] {
             let mut socket = hub.socket();
-            socket.send(format!("{request_line} HTTP/1.1\r\nHost: localhost\r\n{headers}\r\n\r\n"));
-            assert_eq!(http::read(&mut socket).status, 403, "{request_line} {headers}");
+            socket.send(format!(
+                "{request_line} HTTP/1.1\r\nHost: localhost\r\n{headers}\r\n\r\n"
+            ));
+            assert_eq!(
+                http::read(&mut socket).status,
+                403,
+                "{request_line} {headers}"
+            );
         }
     }
 
     let mut socket = hub.socket();
-    assert_eq!(http::request_on(&mut socket, "POST /ops?tpl=1", &[], "not JSON").status, 403);
+    assert_eq!(
+        http::request_on(&mut socket, "POST /ops?tpl=1", &[], "not JSON").status,
+        403
+    );
     http::request_on(&mut socket, "POST /other", &[], "the connection stays open").ok();
 }
 
@@ -33,7 +45,11 @@ fn templates_and_json_bodies_use_bounded_memory() {
     let before = hub.process().peak_rss();
     let template = "{{.}}".repeat(200);
     for body in [json!("é".repeat(400_000)), json!(["é".repeat(400_000)])] {
-        let response = hub.http(&format!("POST /ops?tpl=1&m={template}&t={template}"), &[], body.to_string());
+        let response = hub.http(
+            &format!("POST /ops?tpl=1&m={template}&t={template}"),
+            &[],
+            body.to_string(),
+        );
         assert_eq!(response.code(), 40041);
         let copies = format!("POST /ops?tpl=1&m={{{{print{}}}}}", "+.".repeat(4000));
         assert_eq!(hub.http(&copies, &[], body.to_string()).code(), 40045);
@@ -50,7 +66,11 @@ fn only_attachments_may_exceed_frame_limit() {
     let hub = Hub::with(["--max-frame", "64KiB"]);
     let body = json!("x".repeat(70_000)).to_string();
     for header in ["Up: 1", "Content-Encoding: aes128gcm", "Template: 1"] {
-        assert_eq!(hub.http("POST /ops", &[header], &body).code(), 41301, "{header}");
+        assert_eq!(
+            hub.http("POST /ops", &[header], &body).code(),
+            41301,
+            "{header}"
+        );
     }
     assert!(hub.http("POST /ops", &[], &body).ok()["attachment"].is_object());
 }
@@ -77,15 +97,23 @@ fn message_expanding_beyond_outbox_limit_is_always_rejected() {
         assert_eq!(sender.call_json(command).code(), "too-large");
     }
     assert_eq!(hub.http("POST /ops?up=1", &[], &data).status, 413);
-    assert_eq!(hub.http("POST /ops?up=1", &[], vec![255; 60_000]).status, 413);
+    assert_eq!(
+        hub.http("POST /ops?up=1", &[], vec![255; 60_000]).status,
+        413
+    );
     // 0x97 is "Quota exceeded". PUBACK has no "Packet too large" reason code.
-    assert_eq!(Connect::default().connect(&hub).publish("ops", &data, true), 0x97);
+    assert_eq!(
+        Connect::default().connect(&hub).publish("ops", &data, true),
+        0x97
+    );
     bob.assert_no_events();
 
     // Messages pipelined before and after the oversized one are still delivered.
-    assert!(Nats::connect(&hub, "")
-        .exchange(&format!("PUB ops 1|a|PUB ops 40000|{data}|PUB ops 1|b"))
-        .starts_with("-ERR"));
+    assert!(
+        Nats::connect(&hub, "")
+            .exchange(&format!("PUB ops 1|a|PUB ops 40000|{data}|PUB ops 1|b"))
+            .starts_with("-ERR")
+    );
     let mut socket = hub.socket();
     socket.send(format!("pub ops c\npub ops {data}\npub ops d\n"));
     for payload in [": a", ": b", ": c", ": d"] {
@@ -114,15 +142,35 @@ fn topic_alias_expansion_does_not_overflow_outbox() {
 fn rules_are_limited_per_token_and_per_account() {
     let hub = Hub::start();
     let mut operator = hub.operator();
-    let rules = |count: usize| (0..count).map(|n| format!("read=a.{n}")).collect::<Vec<_>>().join(",");
-    operator.call(&format!("account add ann role=admin can={}", rules(MAX_ACCOUNT_RULES))).ok();
+    let rules = |count: usize| {
+        (0..count)
+            .map(|n| format!("read=a.{n}"))
+            .collect::<Vec<_>>()
+            .join(",")
+    };
+    operator
+        .call(&format!(
+            "account add ann role=admin can={}",
+            rules(MAX_ACCOUNT_RULES)
+        ))
+        .ok();
     assert_eq!(operator.call("allow ann b read").code(), "too-many");
-    assert_eq!(operator.call("account change ann can=read=b").code(), "too-many");
+    assert_eq!(
+        operator.call("account change ann can=read=b").code(),
+        "too-many"
+    );
     operator.call("deny ann a.0").ok();
 
-    operator.call(&format!("token create ann can={}", rules(MAX_TOKEN_RULES))).ok();
+    operator
+        .call(&format!("token create ann can={}", rules(MAX_TOKEN_RULES)))
+        .ok();
     assert_eq!(
-        operator.call(&format!("token create ann can={}", rules(MAX_TOKEN_RULES + 1))).code(),
+        operator
+            .call(&format!(
+                "token create ann can={}",
+                rules(MAX_TOKEN_RULES + 1)
+            ))
+            .code(),
         "too-many"
     );
 }
@@ -131,12 +179,27 @@ fn rules_are_limited_per_token_and_per_account() {
 fn list_length_is_checked_before_items() {
     let hub = Hub::with(["--max-subscriptions", "2"]);
     hub.operator().call("deny everyone c").ok();
-    assert_eq!(hub.client(Encoding::Json).call("subscribe a b c").code(), "too-many");
+    assert_eq!(
+        hub.client(Encoding::Json).call("subscribe a b c").code(),
+        "too-many"
+    );
     for request_line in ["GET /a,b,c/json?poll=1", "GET /a,b,c/auth"] {
         assert_eq!(hub.http(request_line, &[], "").status, 429);
     }
-    assert_eq!(hub.http(&format!("GET /a/json?poll=1&tags={}", "x,".repeat(100)), &[], "").status, 400);
-    assert_eq!(hub.http(&format!("POST /a?{}", "x&".repeat(100)), &[], "").status, 400);
+    assert_eq!(
+        hub.http(
+            &format!("GET /a/json?poll=1&tags={}", "x,".repeat(100)),
+            &[],
+            ""
+        )
+        .status,
+        400
+    );
+    assert_eq!(
+        hub.http(&format!("POST /a?{}", "x&".repeat(100)), &[], "")
+            .status,
+        400
+    );
 }
 
 #[test]
@@ -144,8 +207,9 @@ fn channels_per_subscribe_command_are_limited() {
     let hub = Hub::start();
     let mut client = hub.client(Encoding::Json);
     let names: Vec<_> = (0..=1_000).map(|n| format!("c.{n}")).collect();
-    let mut subscribe =
-        |names: &[String]| client.call_json(serde_json::json!({"op": "subscribe", "channels": names}));
+    let mut subscribe = |names: &[String]| {
+        client.call_json(serde_json::json!({"op": "subscribe", "channels": names}))
+    };
     assert_eq!(subscribe(&names).code(), "too-many");
     subscribe(&names[1..]).ok();
     subscribe(&names[..1]).ok();
@@ -166,11 +230,17 @@ fn parsing_time_is_linear_in_request_size() {
         other.call("ping").ok();
     }
     socket.send("0\r\n\r\n");
-    assert_eq!(http::read(&mut socket).ok()["attachment"]["size"], 203_000 * 64);
+    assert_eq!(
+        http::read(&mut socket).ok()["attachment"]["size"],
+        203_000 * 64
+    );
 
     let actions = format!("Actions: view,{}{}", " ".repeat(8_000), "''".repeat(4_000));
     for _ in 0..200 {
-        assert_eq!(http::request_on(&mut socket, "POST /ops", &[&actions], "").code(), 40018);
+        assert_eq!(
+            http::request_on(&mut socket, "POST /ops", &[&actions], "").code(),
+            40018
+        );
     }
     let used = hub.process().cpu_time() - before;
     assert!(used < Duration::from_secs(5), "{used:?} of CPU time");
@@ -210,22 +280,35 @@ fn long_headers_are_parsed_once_for_all_filters() {
     let with_one = publish("0");
     streams.extend((1..48).map(open));
     let with_many = publish("7");
-    assert_eq!([streams[0].expect_line(), streams[7].expect_line()], ["0", "7"]);
-    assert!(with_many < 5 * with_one, "CPU time grew from {with_one:?} to {with_many:?}");
+    assert_eq!(
+        [streams[0].expect_line(), streams[7].expect_line()],
+        ["0", "7"]
+    );
+    assert!(
+        with_many < 5 * with_one,
+        "CPU time grew from {with_one:?} to {with_many:?}"
+    );
 }
 
 #[test]
 fn filters_apply_to_large_messages() {
     let hub = Hub::start();
-    let mut streams =
-        ["json?tags=a", "sse?tags=a", "json?tags=b"].map(|query| hub.stream(&format!("/ops/{query}"), &[]));
+    let mut streams = ["json?tags=a", "sse?tags=a", "json?tags=b"]
+        .map(|query| hub.stream(&format!("/ops/{query}"), &[]));
     for (tags, letter) in [("a", "x"), ("b", "y"), ("a,b", "z")] {
-        hub.http(&format!("POST /ops?tags={tags}"), &[], letter.repeat(10_000)).ok();
+        hub.http(
+            &format!("POST /ops?tags={tags}"),
+            &[],
+            letter.repeat(10_000),
+        )
+        .ok();
     }
     let received = streams.each_mut().map(|stream| {
         let lines = std::iter::repeat_with(|| stream.expect_line());
         let letters = lines.filter_map(|line| {
-            ['x', 'y', 'z'].into_iter().find(|letter| line.matches(*letter).count() >= 10_000)
+            ['x', 'y', 'z']
+                .into_iter()
+                .find(|letter| line.matches(*letter).count() >= 10_000)
         });
         letters.take(2).collect::<String>()
     });
@@ -243,9 +326,18 @@ fn wildcards_per_replay_are_limited() {
         let patterns: Vec<_> = (0..count).map(|n| format!("a{n}.*")).collect();
         json!({"op": "subscribe", "channels": patterns, "since": "1h"})
     };
-    assert_eq!(client.call_json(subscribe(MAX_REPLAYED_PATTERNS + 1)).code(), "too-many");
+    assert_eq!(
+        client
+            .call_json(subscribe(MAX_REPLAYED_PATTERNS + 1))
+            .code(),
+        "too-many"
+    );
     client.call_json(subscribe(MAX_REPLAYED_PATTERNS)).ok();
-    let replayed: Vec<_> = client.drain_events().iter().map(|event| event.get("channel").clone()).collect();
+    let replayed: Vec<_> = client
+        .drain_events()
+        .iter()
+        .map(|event| event.get("channel").clone())
+        .collect();
     assert_eq!(replayed, ["a0.x", "a0.y"]);
 }
 
@@ -254,7 +346,8 @@ fn simultaneously_due_schedules_are_paced() {
     let disk = Backend::Sqlite.storage().unwrap();
     let hub = disk.hub().start();
     // This encodes to 1.2 MB, more than an eighth of the outbox limit.
-    let schedule = json!({"op": "schedule", "channel": "ops", "at": "1h", "data": "\u{7f}".repeat(200_000)});
+    let schedule =
+        json!({"op": "schedule", "channel": "ops", "at": "1h", "data": "\u{7f}".repeat(200_000)});
     for _ in 0..3 {
         hub.operator().call_json(schedule.clone()).ok();
     }
@@ -264,9 +357,22 @@ fn simultaneously_due_schedules_are_paced() {
     // Overdue schedules wait five seconds for subscribers. `since` covers a slower startup.
     let hub = disk.hub().args(["--history-bytes", "8MiB"]).start();
     let mut subscriber = hub.client(Encoding::Json);
-    subscriber.call_json(json!({"op": "hello", "ids": true})).ok();
+    subscriber
+        .call_json(json!({"op": "hello", "ids": true}))
+        .ok();
     subscriber.call("subscribe ops since=1h").ok();
-    let times = [(); 3]
-        .map(|()| subscriber.event().get("id").as_str().unwrap().parse::<MessageId>().unwrap().unix_ms());
-    assert!(times.windows(2).all(|pair| pair[1] - pair[0] >= 100), "{times:?}");
+    let times = [(); 3].map(|()| {
+        subscriber
+            .event()
+            .get("id")
+            .as_str()
+            .unwrap()
+            .parse::<MessageId>()
+            .unwrap()
+            .unix_ms()
+    });
+    assert!(
+        times.windows(2).all(|pair| pair[1] - pair[0] >= 100),
+        "{times:?}"
+    );
 }

@@ -1,9 +1,9 @@
 //! Extreme argument values, in any protocol, must not cause a panic or leak a client.
 
-use hubbub_shared::protocol::command::{Arg, ArgKind, CommandSpec, COMMANDS};
-use hubbub_shared::{duration, Op};
-use hubbub_tests::client::brokers::{packet, text, Connect, Nats};
-use hubbub_tests::{hub, wait, Client, Encoding, Hub, Socket};
+use hubbub_shared::protocol::command::{Arg, ArgKind, COMMANDS, CommandSpec};
+use hubbub_shared::{Op, duration};
+use hubbub_tests::client::brokers::{Connect, Nats, packet, text};
+use hubbub_tests::{Client, Encoding, Hub, Socket, hub, wait};
 use serde_json::json;
 use std::net::Shutdown;
 use std::time::Duration;
@@ -11,15 +11,24 @@ use std::time::Duration;
 const OVERFLOWING_DURATION: &str = "18446744073709551615s1000000000ns";
 
 fn extreme_values() -> Vec<String> {
-    let numbers = [0, 16, 31, 32, 63, 64].into_iter().flat_map(|bits| [(1_u128 << bits) - 1, 1 << bits]);
-    let words =
-        "-1 -9223372036854775808 9223372036854775 1e999 0.5 NaN null true [] [[]] {} [\"\"] \"\\ud800\" \
-        18446744073709551615s 9223372036854775807ms 584542046090y 1000y 1ns 1s/16EiB 1s/1e999GB \
-        0000-01-01T00:00:00+23:59 9999-12-31T23:59:60-23:59 +262142-12-31t23:59 -262143-01-01t0:00 \
-        zzzzzzz00000 zzzzzzzzzzzz ffffffffffffffff k-18446744073709551615 $ # > @ . é \u{202e} \0";
+    let numbers = [0, 16, 31, 32, 63, 64]
+        .into_iter()
+        .flat_map(|bits| [(1_u128 << bits) - 1, 1 << bits]);
+    let words = "-1 -9223372036854775808 9223372036854775 1e999 0.5 NaN null true [] [[]] {} [\"\"] \
+         \"\\ud800\" 18446744073709551615s 9223372036854775807ms 584542046090y 1000y 1ns 1s/16EiB \
+         1s/1e999GB 0000-01-01T00:00:00+23:59 9999-12-31T23:59:60-23:59 +262142-12-31t23:59 \
+         -262143-01-01t0:00 zzzzzzz00000 zzzzzzzzzzzz ffffffffffffffff k-18446744073709551615 $ # \
+         > @ . é \u{202e} \0";
     let repeated = ["9", "é", "a.", "*", ",", "["].map(|unit| unit.repeat(700));
-    let words = words.split(' ').chain(["", OVERFLOWING_DURATION]).map(str::to_owned);
-    numbers.map(|number| number.to_string()).chain(words).chain(repeated).collect()
+    let words = words
+        .split(' ')
+        .chain(["", OVERFLOWING_DURATION])
+        .map(str::to_owned);
+    numbers
+        .map(|number| number.to_string())
+        .chain(words)
+        .chain(repeated)
+        .collect()
 }
 
 /// Returns a valid value for `arg` if the command needs it in order to evaluate `tested`.
@@ -46,7 +55,14 @@ fn encode_commands(spec: &CommandSpec, tested: &Arg, value: &str, encoding: Enco
     let encode_args = |value: &str| -> String {
         let encode = |arg: &Arg| {
             let is_tested = arg.name == tested.name;
-            let (name, value) = (arg.name, if is_tested { value } else { valid_value(arg, tested)? });
+            let (name, value) = (
+                arg.name,
+                if is_tested {
+                    value
+                } else {
+                    valid_value(arg, tested)?
+                },
+            );
             Some(match (encoding, arg.kind) {
                 (Encoding::Text, ArgKind::JsonOnly) => return None,
                 (Encoding::Text, ArgKind::Flag) => format!(" {name}={value}"),
@@ -61,7 +77,13 @@ fn encode_commands(spec: &CommandSpec, tested: &Arg, value: &str, encoding: Enco
         return format!("{}{}\n", spec.name, encode_args(value));
     }
     [&json!(value).to_string(), value]
-        .map(|value| format!("{{\"op\":{:?},\"id\":1{}}}\n", spec.name, encode_args(value)))
+        .map(|value| {
+            format!(
+                "{{\"op\":{:?},\"id\":1{}}}\n",
+                spec.name,
+                encode_args(value)
+            )
+        })
         .concat()
 }
 
@@ -78,7 +100,10 @@ fn assert_no_leak_or_panic(mut hub: Hub, mut operator: Client, context: &str) {
     });
     drop(operator);
     hub.terminate();
-    assert!(hub.wait_exit().success() && !hub.log().contains("panic"), "{context}");
+    assert!(
+        hub.wait_exit().success() && !hub.log().contains("panic"),
+        "{context}"
+    );
 }
 
 #[test]
@@ -105,9 +130,16 @@ fn native_commands_tolerate_extreme_arguments() {
             }
         }
         for (arg, mut client) in clients {
-            let commands: String =
-                values.iter().map(|value| encode_commands(spec, arg, value, client.encoding())).collect();
-            assert!(!exchange(client.socket(), commands).is_empty(), "{} {}", spec.name, arg.name);
+            let commands: String = values
+                .iter()
+                .map(|value| encode_commands(spec, arg, value, client.encoding()))
+                .collect();
+            assert!(
+                !exchange(client.socket(), commands).is_empty(),
+                "{} {}",
+                spec.name,
+                arg.name
+            );
         }
         assert_no_leak_or_panic(hub, operator, spec.name);
     }
@@ -116,15 +148,20 @@ fn native_commands_tolerate_extreme_arguments() {
 #[test]
 fn ntfy_tolerates_extreme_parameters() {
     let hub = Hub::start();
-    let publish =
-        "title message priority tags click icon actions attach filename delay markdown template sid up \
-        content-length transfer-encoding host x-forwarded-for";
-    for (request_line, names) in
-        [("POST /ops", publish), ("GET /ops/json?poll=1", "since id message title priority tags")]
-    {
+    let publish = "title message priority tags click icon actions attach filename delay markdown template \
+         sid up content-length transfer-encoding host x-forwarded-for";
+    for (request_line, names) in [
+        ("POST /ops", publish),
+        (
+            "GET /ops/json?poll=1",
+            "since id message title priority tags",
+        ),
+    ] {
         for name in names.split(' ') {
             for value in extreme_values() {
-                let request = format!("{request_line} HTTP/1.1\r\n{name}: {value}\r\nHost: localhost\r\n\r\n");
+                let request = format!(
+                    "{request_line} HTTP/1.1\r\n{name}: {value}\r\nHost: localhost\r\n\r\n"
+                );
                 exchange(&mut hub.socket(), request);
             }
         }
@@ -132,10 +169,15 @@ fn ntfy_tolerates_extreme_parameters() {
     for size in extreme_values() {
         exchange(
             &mut hub.socket(),
-            format!("POST /ops HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n{size}\r\n"),
+            format!(
+                "POST /ops HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n{size}\r\n"
+            ),
         );
     }
-    assert!(hub.stat("messages_in") > 100, "the requests must reach the handlers");
+    assert!(
+        hub.stat("messages_in") > 100,
+        "the requests must reach the handlers"
+    );
     let operator = hub.operator();
     assert_no_leak_or_panic(hub, operator, "HTTP");
 }
@@ -145,33 +187,62 @@ fn mqtt_and_nats_tolerate_extreme_numbers() {
     let hub = Hub::with(["--nats", "127.0.0.1:0"]);
     let mut operator = hub.operator();
     for value in extreme_values() {
-        for line in
-            ["PUB a N", "PUB a N 0\r\n", "HPUB a N N", "HPUB a N 1", "SUB a N N", "UNSUB 1 N", "CONNECT N"]
-        {
+        for line in [
+            "PUB a N",
+            "PUB a N 0\r\n",
+            "HPUB a N N",
+            "HPUB a N 1",
+            "SUB a N N",
+            "UNSUB 1 N",
+            "CONNECT N",
+        ] {
             let line = line.replace(" N", &format!(" {value}"));
-            exchange(&mut Nats::connect(&hub, "").socket, format!("SUB a 1\r\n{line}\r\nPUB a 1\r\nx\r\n"));
+            exchange(
+                &mut Nats::connect(&hub, "").socket,
+                format!("SUB a 1\r\n{line}\r\nPUB a 1\r\nx\r\n"),
+            );
         }
         // Any publisher can set the headers that carry MQTT's properties.
         let mut subscriber = Connect::default().connect(&hub);
         subscriber.subscribe("a", 2);
         for name in ["mqtt-qos", "mqtt-expires", "mqtt-correlation", "encoding"] {
             operator
-                .call_json(json!({"op": "publish", "channel": "a", "data": 1, "headers": {name: value}}))
+                .call_json(
+                    json!({"op": "publish", "channel": "a", "data": 1, "headers": {name: value}}),
+                )
                 .ok();
         }
     }
 
-    let numbers: [&[u8]; 8] =
-        [&[0], &[255], &[0; 2], &[255; 2], &[0; 4], &[0, 0, 0, 1], &[255; 4], &[255, 255, 255, 127]];
+    let numbers: [&[u8]; 8] = [
+        &[0],
+        &[255],
+        &[0; 2],
+        &[255; 2],
+        &[0; 4],
+        &[0, 0, 0, 1],
+        &[255; 4],
+        &[255, 255, 255, 127],
+    ];
     for (id, number) in (1..=0x2a).flat_map(|id| numbers.map(|number| (id, number))) {
         let property = [&[1 + number.len() as u8, id], number].concat();
         // Send the property in each of CONNECT, the will, SUBSCRIBE, PUBLISH and DISCONNECT.
         for target in 0..5 {
-            let properties = |slot| if slot == target { &property[..] } else { &[0] };
+            let properties = |slot| {
+                if slot == target { &property[..] } else { &[0] }
+            };
             let packets = [
                 packet(
                     0x10,
-                    &[&text("MQTT"), &[5, 6, 255, 255], properties(0), &text("id"), properties(1), &text("a"), &text("gone")],
+                    &[
+                        &text("MQTT"),
+                        &[5, 6, 255, 255],
+                        properties(0),
+                        &text("id"),
+                        properties(1),
+                        &text("a"),
+                        &text("gone"),
+                    ],
                 ),
                 packet(0x82, &[&[255, 255], properties(2), &text("a"), &[2]]),
                 packet(0x35, &[&text("a"), &[255, 255], properties(3), b"x"]),
@@ -185,12 +256,22 @@ fn mqtt_and_nats_tolerate_extreme_numbers() {
 
 #[test]
 fn out_of_range_durations_are_rejected() {
-    assert_eq!(duration::parse("1h 30 min1.5s"), Ok(Duration::from_millis(5_401_500)));
+    assert_eq!(
+        duration::parse("1h 30 min1.5s"),
+        Ok(Duration::from_millis(5_401_500))
+    );
     for text in [OVERFLOWING_DURATION, "1000y 1ns"] {
         assert_eq!(duration::parse(text), Err(duration::ParseError::OutOfRange));
     }
     for option in ["--idle-timeout=", "--keep=ops="] {
-        let error = hub::builder().args([format!("{option}{OVERFLOWING_DURATION}")]).try_start().err().unwrap();
-        assert!(error.contains("such as") && !error.contains("panic"), "{error}");
+        let error = hub::builder()
+            .args([format!("{option}{OVERFLOWING_DURATION}")])
+            .try_start()
+            .err()
+            .unwrap();
+        assert!(
+            error.contains("such as") && !error.contains("panic"),
+            "{error}"
+        );
     }
 }

@@ -1,12 +1,19 @@
 //! List truncation never hides rows that the caller needs, whether they are local or on a peer.
 
-use hubbub_tests::{wait, Cluster, Encoding};
+use hubbub_tests::{Cluster, Encoding, wait};
 use serde_json::json;
 
 #[test]
 fn lists_are_filtered_before_they_are_truncated() {
     // A list reply may use a quarter of `--max-queue`.
-    let limits = ["--max-queue", "64KiB", "--max-frame", "16KiB", "--max-line", "16KiB"];
+    let limits = [
+        "--max-queue",
+        "64KiB",
+        "--max-frame",
+        "16KiB",
+        "--max-line",
+        "16KiB",
+    ];
     let cluster = Cluster::with(2, move |_, builder| builder.args(limits));
     cluster.wait_joined();
     let mut admin = cluster.hub(0).operator();
@@ -14,17 +21,27 @@ fn lists_are_filtered_before_they_are_truncated() {
     admin.call("deny everyone >").ok();
     let permissions = "can=read=shown,read=service:shown,read=person:shown";
     admin.call(&format!("account add bob {permissions}")).ok();
-    let tokens = ["bob".to_owned(), format!("root {permissions}")]
-        .map(|arguments| admin.call(&format!("token create {arguments}")).json()["token"].as_str().unwrap().to_owned());
+    let tokens = ["bob".to_owned(), format!("root {permissions}")].map(|arguments| {
+        admin.call(&format!("token create {arguments}")).json()["token"]
+            .as_str()
+            .unwrap()
+            .to_owned()
+    });
     let mut remote_admin = cluster.hub(1).operator();
     wait::until("the tokens to replicate", || {
-        (remote_admin.call("access").json()["tokens"].as_array()?.len() == tokens.len()).then_some(())
+        (remote_admin.call("access").json()["tokens"]
+            .as_array()?
+            .len()
+            == tokens.len())
+        .then_some(())
     });
 
     // The hidden rows sort first, and overflow every list.
     let padding = "x".repeat(1000);
     for n in 0..100 {
-        admin.call(&format!("subscribe hidden.{n}.{0}.{0}.{0}", &padding[..60])).ok();
+        admin
+            .call(&format!("subscribe hidden.{n}.{0}.{0}.{0}", &padding[..60]))
+            .ok();
     }
     for n in 0..20 {
         admin.call(&format!("serve hidden.{n} {padding}")).ok();
@@ -32,11 +49,23 @@ fn lists_are_filtered_before_they_are_truncated() {
     }
     admin.call("subscribe shown").ok();
     let mut shown = cluster.hub(0).operator();
-    for line in ["name shown", "subscribe shown", "serve shown", "schedule shown 2h x"] {
+    for line in [
+        "name shown",
+        "subscribe shown",
+        "serve shown",
+        "schedule shown 2h x",
+    ] {
         shown.call(line).ok();
     }
 
-    let lists = ["channels", "clients", "clients *h* limit=1", "who shown", "services", "schedules"];
+    let lists = [
+        "channels",
+        "clients",
+        "clients *h* limit=1",
+        "who shown",
+        "services",
+        "schedules",
+    ];
     admin.call("name other").ok();
     for list in lists {
         assert_eq!(admin.call(list).json()["truncated"], true, "{list}");
@@ -47,10 +76,14 @@ fn lists_are_filtered_before_they_are_truncated() {
             client.call(&format!("login {token}")).ok();
             for list in lists {
                 let reply = wait::until("both servers to respond", || {
-                    Some(client.call(list).json().clone()).filter(|reply| reply["missing"][0].is_null())
+                    Some(client.call(list).json().clone())
+                        .filter(|reply| reply["missing"][0].is_null())
                 });
                 let text = reply.to_string();
-                assert!(text.contains("shown") && !text.contains("hidden"), "{list}: {text}");
+                assert!(
+                    text.contains("shown") && !text.contains("hidden"),
+                    "{list}: {text}"
+                );
                 assert_ne!(reply["truncated"], true, "{list}");
             }
         }
@@ -59,13 +92,23 @@ fn lists_are_filtered_before_they_are_truncated() {
 
 #[test]
 fn history_returns_message_larger_than_list_limit() {
-    let limits = ["--max-queue", "64KiB", "--max-frame", "16KiB", "--max-line", "16KiB"];
+    let limits = [
+        "--max-queue",
+        "64KiB",
+        "--max-frame",
+        "16KiB",
+        "--max-line",
+        "16KiB",
+    ];
     let cluster = Cluster::with(2, move |_, builder| builder.args(limits));
     cluster.wait_joined();
     let payloads = ["a", "b"].map(|letter| letter.repeat(16_200));
     let mut publisher = cluster.hub(0).client(Encoding::Json);
     let ids = payloads.each_ref().map(|data| {
-        publisher.call_json(json!({"op": "publish", "channel": "big", "data": data})).json()["id"].clone()
+        publisher
+            .call_json(json!({"op": "publish", "channel": "big", "data": data}))
+            .json()["id"]
+            .clone()
     });
     let first = ids[0].as_str().unwrap();
 
@@ -81,8 +124,15 @@ fn history_returns_message_larger_than_list_limit() {
                 let reply = client.call(&format!("history big {arguments}"));
                 Some(reply.json().clone()).filter(|reply| reply["missing"][0].is_null())
             });
-            assert_eq!(reply["messages"].as_array().unwrap().len(), 1, "{arguments}");
-            assert_eq!(reply["messages"][0]["data"], payloads[expected], "{arguments}");
+            assert_eq!(
+                reply["messages"].as_array().unwrap().len(),
+                1,
+                "{arguments}"
+            );
+            assert_eq!(
+                reply["messages"][0]["data"], payloads[expected],
+                "{arguments}"
+            );
             assert_eq!(reply["truncated"] == true, truncated, "{arguments}");
         }
     }

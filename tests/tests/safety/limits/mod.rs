@@ -4,4 +4,3 @@ pub(crate) mod bounds;
 pub(crate) mod extreme_values;
 pub(crate) mod lists;
 pub(crate) mod quotas;
-

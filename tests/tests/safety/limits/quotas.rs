@@ -1,10 +1,10 @@
 //! One principal cannot exhaust a shared resource, directly or through a proxy.
 
-use crate::fixture::{pipeline, token, try_login as login, PASSWORD};
+use crate::fixture::{PASSWORD, pipeline, token, try_login as login};
 use hubbub_shared::protocol::limits::{MAX_GROUPS_PER_CHANNEL, MAX_TOKENS_PER_DAY};
 use hubbub_tests::client::brokers::Connect;
-use hubbub_tests::client::http::{request_on, head};
-use hubbub_tests::{hub, wait, Client, Encoding, Hub, Socket};
+use hubbub_tests::client::http::{head, request_on};
+use hubbub_tests::{Client, Encoding, Hub, Socket, hub, wait};
 use serde_json::json;
 
 const QUOTA_EXCEEDED: u8 = 0x97;
@@ -16,10 +16,14 @@ fn hub_with_accounts(args: &[&str]) -> (Hub, [String; 2]) {
 
 fn add_accounts(hub: Hub) -> (Hub, [String; 2]) {
     let mut admin = hub.operator();
-    admin.call("account add root role=admin battery-staple").ok();
+    admin
+        .call("account add root role=admin battery-staple")
+        .ok();
     admin.call("deny everyone >").ok();
     let tokens = ["eve", "bob"].map(|name| {
-        admin.call(&format!("account add {name} can=read-write=>")).ok();
+        admin
+            .call(&format!("account add {name} can=read-write=>"))
+            .ok();
         token(&mut admin, name)
     });
     (hub, tokens)
@@ -36,16 +40,25 @@ fn bearer(token: &str) -> String {
 /// Opens a stream or download. Returns `None` unless the status is 200.
 fn get(hub: &Hub, path: &str, header: &str) -> Option<Socket> {
     let mut socket = hub.socket();
-    socket.send(format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n{header}\r\n\r\n"));
-    head(&mut socket).starts_with("HTTP/1.1 200").then_some(socket)
+    socket.send(format!(
+        "GET {path} HTTP/1.1\r\nHost: localhost\r\n{header}\r\n\r\n"
+    ));
+    head(&mut socket)
+        .starts_with("HTTP/1.1 200")
+        .then_some(socket)
 }
 
 #[test]
 fn connection_quota_defaults_to_half_of_limit() {
     for (limit, expected) in [("0", 18..=19), ("30", 30..=30)] {
-        let (hub, [eve, bob]) = hub_with_accounts(&["--max-clients", "40", "--user-connections", limit]);
+        let (hub, [eve, bob]) =
+            hub_with_accounts(&["--max-clients", "40", "--user-connections", limit]);
         let mut connections: Vec<_> = std::iter::from_fn(|| login(&hub, &eve)).collect();
-        assert!(expected.contains(&connections.len()), "{}", connections.len());
+        assert!(
+            expected.contains(&connections.len()),
+            "{}",
+            connections.len()
+        );
         assert!(login(&hub, &bob).is_some());
         connections.pop();
         wait::until("the lease to be released", || login(&hub, &eve));
@@ -55,13 +68,33 @@ fn connection_quota_defaults_to_half_of_limit() {
 #[test]
 fn unauthenticated_connections_are_evicted_on_every_port() {
     let any = "127.0.0.1:0";
-    let (hub, [eve, _]) = hub_with_accounts(&["--max-clients", "10", "--http", any, "--mqtt", any, "--nats", any]);
+    let (hub, [eve, _]) = hub_with_accounts(&[
+        "--max-clients",
+        "10",
+        "--http",
+        any,
+        "--mqtt",
+        any,
+        "--nats",
+        any,
+    ]);
     let mut member = login(&hub, &eve).unwrap();
-    for addr in [hub.addr(), hub.port("http"), hub.port("mqtt"), hub.port("nats")] {
-        let mut total = || member.call("stats").json()["clients_total"].as_u64().unwrap();
+    for addr in [
+        hub.addr(),
+        hub.port("http"),
+        hub.port("mqtt"),
+        hub.port("nats"),
+    ] {
+        let mut total = || {
+            member.call("stats").json()["clients_total"]
+                .as_u64()
+                .unwrap()
+        };
         let before = total();
         let _connections: Vec<_> = (0..30).map(|_| Socket::connect(addr)).collect();
-        wait::until("the flood to be accepted", || (total() >= before + 30).then_some(()));
+        wait::until("the flood to be accepted", || {
+            (total() >= before + 30).then_some(())
+        });
         hub.operator().call("ping").ok();
     }
 }
@@ -93,26 +126,57 @@ fn proxied_clients_have_separate_quotas() {
     let (hub, _) = hub_with_accounts(&["--user-connections", "2", "--user-bytes", "10"]);
     hub.operator().call("allow everyone status read-write").ok();
     let forwarded_for = |addr: &str| format!("X-Forwarded-For: {addr}");
-    let stream = |n| get(&hub, "/status/json", &forwarded_for(&format!("10.0.0.{n}, 2001:db8::{n}")));
+    let stream = |n| {
+        get(
+            &hub,
+            "/status/json",
+            &forwarded_for(&format!("10.0.0.{n}, 2001:db8::{n}")),
+        )
+    };
     let connections: Vec<_> = (1..9).map_while(stream).collect();
-    assert_eq!(connections.len(), 2, "forged entries and addresses in one /64 share a quota");
+    assert_eq!(
+        connections.len(),
+        2,
+        "forged entries and addresses in one /64 share a quota"
+    );
 
     // Idle connections in the proxy's pool are not charged to any client.
     let mut pool = [(); 4].map(|()| hub.socket());
     for socket in &mut pool {
         request_on(socket, "POST /status", &[&forwarded_for("192.0.2.1")], "x").ok();
     }
-    let mut post = |addr| request_on(&mut pool[0], "POST /status", &[&forwarded_for(addr)], [b'x'; 9_000]).status;
-    assert_eq!(["192.0.2.1", "192.0.2.2", "192.0.2.1:4711"].map(&mut post), [200, 200, 429]);
+    let mut post = |addr| {
+        request_on(
+            &mut pool[0],
+            "POST /status",
+            &[&forwarded_for(addr)],
+            [b'x'; 9_000],
+        )
+        .status
+    };
+    assert_eq!(
+        ["192.0.2.1", "192.0.2.2", "192.0.2.1:4711"].map(&mut post),
+        [200, 200, 429]
+    );
 }
 
 #[test]
 fn only_trusted_proxies_set_client_address() {
-    for (trusted, banned) in [("none", None), ("127.0.0.1", Some(1)), ("127.0.0.1,10.0.0.0/8", Some(0))] {
+    for (trusted, banned) in [
+        ("none", None),
+        ("127.0.0.1", Some(1)),
+        ("127.0.0.1,10.0.0.0/8", Some(0)),
+    ] {
         let (hub, [eve, _]) = hub_with_accounts(&["--trusted-proxy", trusted]);
         let found = ["192.0.2.1", "10.0.0.1"].iter().position(|addr| {
             hub.operator().call(&format!("ban {addr}")).ok();
-            hub.http("POST /ops", &[&bearer(&eve), "X-Forwarded-For: 192.0.2.1, 10.0.0.1"], "x").status == 403
+            hub.http(
+                "POST /ops",
+                &[&bearer(&eve), "X-Forwarded-For: 192.0.2.1, 10.0.0.1"],
+                "x",
+            )
+            .status
+                == 403
         });
         assert_eq!(found, banned, "{trusted}");
     }
@@ -132,8 +196,16 @@ fn channel_quota_is_half_of_limit() {
     for command in ["subscribe", "create"] {
         let (hub, [eve, bob]) = hub_with_accounts(&["--max-channels", "40"]);
         let mut clients = [(); 2].map(|()| login(&hub, &eve).unwrap());
-        assert_eq!((0..40).filter(|n| succeeds(&mut clients[n % 2], &format!("{command} c{n}"))).count(), 20);
-        login(&hub, &bob).unwrap().call(&format!("{command} ops")).ok();
+        assert_eq!(
+            (0..40)
+                .filter(|n| succeeds(&mut clients[n % 2], &format!("{command} c{n}")))
+                .count(),
+            20
+        );
+        login(&hub, &bob)
+            .unwrap()
+            .call(&format!("{command} ops"))
+            .ok();
     }
 }
 
@@ -148,20 +220,38 @@ fn pending_requests_and_services_share_one_memory_quota() {
         !(0..100).all(|n| succeeds(connections.last_mut().unwrap(), &format!("serve s{n}")))
     });
     assert!(is_rejected);
-    assert!(connections[0].call("request slow x").error().1.contains("quota"));
+    assert!(
+        connections[0]
+            .call("request slow x")
+            .error()
+            .1
+            .contains("quota")
+    );
     provider.call("serve another").ok();
 }
 
 #[test]
 fn uploads_evict_only_own_files() {
     let (hub, [eve, bob]) = hub_with_accounts(&["--files", "100KiB"]);
-    let put =
-        |token: &str, to: &str, size| hub.http(&format!("PUT /{to}"), &[&bearer(token)], vec![0xff; size]);
-    let upload =
-        |token: &str| put(token, "ops", 20_000).ok()["attachment"]["url"].as_str().unwrap().to_owned();
+    let put = |token: &str, to: &str, size| {
+        hub.http(&format!("PUT /{to}"), &[&bearer(token)], vec![0xff; size])
+    };
+    let upload = |token: &str| {
+        put(token, "ops", 20_000).ok()["attachment"]["url"]
+            .as_str()
+            .unwrap()
+            .to_owned()
+    };
     let urls = [&bob, &eve, &eve, &eve, &eve, &eve, &eve, &bob].map(|token| upload(token));
-    assert_eq!((put(&eve, "ops", 90_000).status, put(&eve, "$inbox.a.b", 10).status), (413, 403));
-    let exists = urls.map(|url| get(&hub, &url[url.find("/file/").unwrap()..], "Accept: */*").is_some());
+    assert_eq!(
+        (
+            put(&eve, "ops", 90_000).status,
+            put(&eve, "$inbox.a.b", 10).status
+        ),
+        (413, 403)
+    );
+    let exists =
+        urls.map(|url| get(&hub, &url[url.find("/file/").unwrap()..], "Accept: */*").is_some());
     assert!(exists[0] && exists[7]);
     assert_eq!(exists.iter().filter(|exists| **exists).count(), 4);
 }
@@ -169,13 +259,28 @@ fn uploads_evict_only_own_files() {
 #[test]
 fn retained_message_quota_survives_restart() {
     let dir = tempfile::tempdir().unwrap();
-    let start = || hub::builder().data_dir(dir.path()).args(["--max-memory", "64MiB"]).start();
+    let start = || {
+        hub::builder()
+            .data_dir(dir.path())
+            .args(["--max-memory", "64MiB"])
+            .start()
+    };
     let (mut hub, [eve, bob]) = add_accounts(start());
     let retain = |hub: &Hub, token: &str, n: usize, size: usize| {
-        Connect { token, ..Connect::default() }.connect(hub).publish(&format!("t{n}"), &"x".repeat(size), true)
+        Connect {
+            token,
+            ..Connect::default()
+        }
+        .connect(hub)
+        .publish(&format!("t{n}"), &"x".repeat(size), true)
             < 0x80
     };
-    assert_eq!((0..99).take_while(|n| retain(&hub, &eve, *n, 100_000)).count(), 37);
+    assert_eq!(
+        (0..99)
+            .take_while(|n| retain(&hub, &eve, *n, 100_000))
+            .count(),
+        37
+    );
     hub.terminate();
     hub.wait_exit();
 
@@ -188,13 +293,29 @@ fn retained_message_quota_survives_restart() {
 #[test]
 fn offline_sessions_cannot_starve_other_accounts() {
     let (hub, [eve, bob]) = hub_with_accounts(&["--max-memory", "64MiB"]);
-    let connect = |token, id: &str| Connect { id, token, expiry_s: 255, ..Connect::default() }.connect(&hub);
-    for (token, id, topic) in [(&*eve, "a", "noise"), (&eve, "b", "noise"), (&bob, "a", "alerts")] {
+    let connect = |token, id: &str| {
+        Connect {
+            id,
+            token,
+            expiry_s: 255,
+            ..Connect::default()
+        }
+        .connect(&hub)
+    };
+    for (token, id, topic) in [
+        (&*eve, "a", "noise"),
+        (&eve, "b", "noise"),
+        (&bob, "a", "alerts"),
+    ] {
         let mut client = connect(token, id);
         client.subscribe(topic, 1);
         client.disconnect();
     }
-    let mut publisher = Connect { token: &hub.token(), ..Connect::default() }.connect(&hub);
+    let mut publisher = Connect {
+        token: &hub.token(),
+        ..Connect::default()
+    }
+    .connect(&hub);
     for topic in ["noise"; 40].into_iter().chain(["alerts"]) {
         publisher.publish(topic, &"x".repeat(100_000), false);
     }
@@ -225,33 +346,57 @@ fn rate_limits_count_all_content() {
 #[test]
 fn worker_time_is_shared_by_account_not_by_connection() {
     let (hub, [eve, bob]) = hub_with_accounts(&["--workers", "1"]);
-    let request = |n| json!({"op": "request", "service": "fibonacci", "data": n, "timeout_ms": 600_000});
+    let request =
+        |n| json!({"op": "request", "service": "fibonacci", "data": n, "timeout_ms": 600_000});
     let mut connections: Vec<_> = (0..200).map(|_| login(&hub, &eve).unwrap()).collect();
     let mut other = login(&hub, &bob).unwrap();
     for client in &mut connections {
         client.send_json(request(1_000_000));
     }
-    hub.client(Encoding::Json).call("login root battery-staple").ok();
+    hub.client(Encoding::Json)
+        .call("login root battery-staple")
+        .ok();
     other.send_json(request(100_000));
     // The harness cannot parse a number of this size.
-    assert!(other.socket().expect_line().contains(r#""ok":{"data":259740"#));
-    assert!(hub.operator().call("stats").json()["requests_open"].as_u64().unwrap() > 20);
+    assert!(
+        other
+            .socket()
+            .expect_line()
+            .contains(r#""ok":{"data":259740"#)
+    );
+    assert!(
+        hub.operator().call("stats").json()["requests_open"]
+            .as_u64()
+            .unwrap()
+            > 20
+    );
 }
 
 #[test]
 fn per_channel_group_quota_is_half_of_limit() {
     let (hub, [eve, bob]) = hub_with_accounts(&[]);
-    let mut eve = Connect { token: &eve, ..Connect::default() }.connect(&hub);
-    let granted = (0..MAX_GROUPS_PER_CHANNEL).filter(|n| eve.subscribe(&format!("$share/g{n}/jobs"), 0) == 0).count();
+    let mut eve = Connect {
+        token: &eve,
+        ..Connect::default()
+    }
+    .connect(&hub);
+    let granted = (0..MAX_GROUPS_PER_CHANNEL)
+        .filter(|n| eve.subscribe(&format!("$share/g{n}/jobs"), 0) == 0)
+        .count();
     assert_eq!(granted, MAX_GROUPS_PER_CHANNEL / 2);
-    login(&hub, &bob).unwrap().call("subscribe jobs group=workers").ok();
+    login(&hub, &bob)
+        .unwrap()
+        .call("subscribe jobs group=workers")
+        .ok();
 }
 
 #[test]
 fn token_creation_is_limited_per_day() {
     let (hub, [eve, bob]) = hub_with_accounts(&[]);
     let [mut eve, mut bob] = [("eve", eve), ("bob", bob)].map(|(name, token)| {
-        hub.operator().call(&format!("account change {name} {PASSWORD}")).ok();
+        hub.operator()
+            .call(&format!("account change {name} {PASSWORD}"))
+            .ok();
         login(&hub, &token).unwrap()
     });
     for _ in 0..MAX_TOKENS_PER_DAY / 100 {
@@ -266,7 +411,12 @@ fn offline_messages_are_limited_per_sender() {
     let (hub, [eve, bob]) = hub_with_accounts(&["--max-memory", "48MiB"]);
     let mut eve = login(&hub, &eve).unwrap();
     let message = format!("msg root {}", "x".repeat(16_000));
-    assert_eq!((0..100).take_while(|_| succeeds(&mut eve, &message)).count(), (48 << 20) / 32 / 16_000);
+    assert_eq!(
+        (0..100)
+            .take_while(|_| succeeds(&mut eve, &message))
+            .count(),
+        (48 << 20) / 32 / 16_000
+    );
     login(&hub, &bob).unwrap().call(&message).ok();
 }
 
@@ -274,24 +424,51 @@ fn offline_messages_are_limited_per_sender() {
 fn pipelining_and_wills_do_not_bypass_rate_limit() {
     let (hub, [eve, _]) = hub_with_accounts(&["--user-messages", "1"]);
     let mut client = login(&hub, &eve).unwrap();
-    let publish = |id| format!("{}\n", json!({"op": "publish", "channel": "ops", "data": 1, "id": id}));
+    let publish = |id| {
+        format!(
+            "{}\n",
+            json!({"op": "publish", "channel": "ops", "data": 1, "id": id})
+        )
+    };
     // The first publish determines the channel's batch size.
     client.call("publish ops x").ok();
-    client.socket().send((0..1_000).map(publish).collect::<String>());
-    let accepted = (0..1_000).filter(|_| client.socket().expect_line().contains("\"ok\"")).count();
+    client
+        .socket()
+        .send((0..1_000).map(publish).collect::<String>());
+    let accepted = (0..1_000)
+        .filter(|_| client.socket().expect_line().contains("\"ok\""))
+        .count();
     assert!((4..100).contains(&accepted), "{accepted}");
 
-    let with_will = || Connect { token: &eve, will: Some(("ops", 0)), ..Connect::default() }.connect(&hub).code;
+    let with_will = || {
+        Connect {
+            token: &eve,
+            will: Some(("ops", 0)),
+            ..Connect::default()
+        }
+        .connect(&hub)
+        .code
+    };
     assert!((0..100).any(|_| with_will() != 0));
 }
 
 #[test]
 fn websocket_fragments_count_toward_memory_quota() {
     let (hub, [eve, _]) = hub_with_accounts(&["--max-memory", "256MiB"]);
-    let handshake = ["Upgrade: websocket", "Connection: Upgrade", "Sec-WebSocket-Key: a", &bearer(&eve)];
+    let handshake = [
+        "Upgrade: websocket",
+        "Connection: Upgrade",
+        "Sec-WebSocket-Key: a",
+        &bearer(&eve),
+    ];
     // Fragments of an unterminated text message, followed by a ping.
     let fragment = |opcode| [&[opcode, 0xfe, 0xea, 0x60, 0, 0, 0, 0][..], &[b' '; 60_000]].concat();
-    let frames = [fragment(1), fragment(0).repeat(15), vec![0x89, 0x80, 0, 0, 0, 0]].concat();
+    let frames = [
+        fragment(1),
+        fragment(0).repeat(15),
+        vec![0x89, 0x80, 0, 0, 0, 0],
+    ]
+    .concat();
 
     let mut connections = Vec::new();
     let reason = (0..100).find_map(|_| {

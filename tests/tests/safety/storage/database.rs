@@ -1,9 +1,9 @@
 //! A server never starts without its access records, and its data files are private.
 
-use crate::fixture::{login, token, try_login, with_admin, PASSWORD};
+use crate::fixture::{PASSWORD, login, token, try_login, with_admin};
 use hubbub_tests::environment::storage::Backend;
 use hubbub_tests::hub::{self, Builder};
-use hubbub_tests::{on_every_store, Storage, Encoding, Hub};
+use hubbub_tests::{Encoding, Hub, Storage, on_every_store};
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -21,10 +21,17 @@ on_every_store!(
 fn create_restricted_hub(disk: &Storage) -> String {
     let mut hub = disk.hub().start();
     let mut operator = hub.operator();
-    for line in ["account add ann role=admin", "deny everyone >", "publish ops needle"] {
+    for line in [
+        "account add ann role=admin",
+        "deny everyone >",
+        "publish ops needle",
+    ] {
         operator.call(line).ok();
     }
-    let token = operator.call("token create ann").json()["token"].as_str().unwrap().to_owned();
+    let token = operator.call("token create ann").json()["token"]
+        .as_str()
+        .unwrap()
+        .to_owned();
     drop(operator);
     hub.terminate();
     assert!(hub.wait_exit().success());
@@ -43,7 +50,10 @@ fn assert_requires_login(hub: &Hub, token: &str) {
 fn assert_startup_fails(server: impl Fn() -> Builder, hint: &str) {
     for _ in 0..2 {
         let log = server().try_start().err().expect("startup should fail");
-        assert!(log.starts_with("exit status: 1") && log.contains(hint), "{log}");
+        assert!(
+            log.starts_with("exit status: 1") && log.contains(hint),
+            "{log}"
+        );
     }
 }
 
@@ -62,13 +72,26 @@ fn corrupt_or_missing_file_prevents_startup_until_resolved() {
     let file = disk.path().join("hubbub.db");
     let backup = fs::read(&file).unwrap();
     let mut bad_page = backup.clone();
-    let page = backup.windows(6).position(|bytes| bytes == b"needle").unwrap() / 4096 * 4096;
+    let page = backup
+        .windows(6)
+        .position(|bytes| bytes == b"needle")
+        .unwrap()
+        / 4096
+        * 4096;
     bad_page[page..page + 8].fill(0xff);
 
-    for content in [&bad_page[..], &backup[..backup.len() / 2], b"not a database", b""] {
+    for content in [
+        &bad_page[..],
+        &backup[..backup.len() / 2],
+        b"not a database",
+        b"",
+    ] {
         fs::write(&file, content).unwrap();
         assert_startup_fails(|| disk.hub(), "restore a backup");
-        assert!(fs::read(&file).unwrap() == content, "the damaged file was modified");
+        assert!(
+            fs::read(&file).unwrap() == content,
+            "the damaged file was modified"
+        );
     }
     remove_sqlite_files(disk.path());
     assert_startup_fails(|| disk.hub(), "missing");
@@ -79,7 +102,11 @@ fn corrupt_or_missing_file_prevents_startup_until_resolved() {
     remove_sqlite_files(disk.path());
     assert_startup_fails(|| disk.hub(), "missing");
     fs::remove_file(disk.path().join("store")).unwrap();
-    disk.hub().start().client(Encoding::Json).call("subscribe ops").ok();
+    disk.hub()
+        .start()
+        .client(Encoding::Json)
+        .call("subscribe ops")
+        .ok();
 }
 
 #[test]
@@ -102,7 +129,9 @@ fn logout_survives_wal_loss() {
     let disk = Backend::Sqlite.storage().unwrap();
     let hub = disk.hub().start();
     let mut operator = with_admin(&hub);
-    operator.call(&format!("account change ann {PASSWORD}")).ok();
+    operator
+        .call(&format!("account change ann {PASSWORD}"))
+        .ok();
     let session = token(&mut login(&hub, &format!("ann {PASSWORD}")), "ann");
     // This checkpoints the token.
     operator.call("allow everyone public read").ok();
@@ -121,16 +150,27 @@ fn logout_survives_wal_loss() {
 #[test]
 fn rows_lost_in_salvage_fail_check_and_startup() {
     for (loss, remedy) in [
-        ("DELETE FROM channel", "DELETE FROM message WHERE channel NOT IN (SELECT id FROM channel)"),
-        ("DELETE FROM hub", "INSERT INTO hub (origin) VALUES ('hub-repaired')"),
+        (
+            "DELETE FROM channel",
+            "DELETE FROM message WHERE channel NOT IN (SELECT id FROM channel)",
+        ),
+        (
+            "DELETE FROM hub",
+            "INSERT INTO hub (origin) VALUES ('hub-repaired')",
+        ),
     ] {
         let disk = Backend::Sqlite.storage().unwrap();
         let token = create_restricted_hub(&disk);
         disk.sql(loss);
         let mut check = std::process::Command::new(hubbub_tests::process::binaries::hubbubd());
-        check.args(["check", "--database", "--data-dir"]).arg(disk.path());
+        check
+            .args(["check", "--database", "--data-dir"])
+            .arg(disk.path());
         let report = hubbub_tests::Program::start(check).finish();
-        assert!(report.code == Some(1) && report.stdout.contains(remedy), "{report:?}");
+        assert!(
+            report.code == Some(1) && report.stdout.contains(remedy),
+            "{report:?}"
+        );
 
         assert_startup_fails(|| disk.hub(), remedy);
         disk.sql(remedy);
@@ -150,9 +190,14 @@ fn data_directory_without_marker_is_protected() {
 
 #[test]
 fn omitted_or_emptied_postgres_prevents_startup() {
-    let Some(disk) = Backend::Postgres.storage() else { return };
+    let Some(disk) = Backend::Postgres.storage() else {
+        return;
+    };
     let token = create_restricted_hub(&disk);
-    assert_startup_fails(|| hub::builder().data_dir(disk.path()), "start it with --store");
+    assert_startup_fails(
+        || hub::builder().data_dir(disk.path()),
+        "start it with --store",
+    );
 
     disk.sql("ALTER SCHEMA hubbub RENAME TO backup");
     assert_startup_fails(|| disk.hub(), "pg_dump");
@@ -161,15 +206,26 @@ fn omitted_or_emptied_postgres_prevents_startup() {
 
     let empty = disk.new_like();
     fs::remove_file(disk.path().join("store")).unwrap();
-    empty.hub().data_dir(disk.path()).start().client(Encoding::Json).call("subscribe ops").ok();
+    empty
+        .hub()
+        .data_dir(disk.path())
+        .start()
+        .client(Encoding::Json)
+        .call("subscribe ops")
+        .ok();
 }
 
 #[test]
 fn switching_to_postgres_requires_migration() {
-    let Some(postgres) = Backend::Postgres.storage() else { return };
+    let Some(postgres) = Backend::Postgres.storage() else {
+        return;
+    };
     let disk = Backend::Sqlite.storage().unwrap();
     let token = create_restricted_hub(&disk);
-    assert_startup_fails(|| postgres.hub().data_dir(disk.path()), "hubbubd migrate --to");
+    assert_startup_fails(
+        || postgres.hub().data_dir(disk.path()),
+        "hubbubd migrate --to",
+    );
     assert_requires_login(&disk.hub().start(), &token);
 }
 
@@ -179,10 +235,15 @@ fn invalid_access_record_prevents_startup(disk: &Storage) {
         ("rule/everyone/hr", r#"{"Rule":"nome"}"#),
         ("rule/everyone/hr", r#""Used""#),
         ("rule/everyone/h..r", r#"{"Rule":"none"}"#),
-        ("token/a", r#"{"Token":{"account":"ann","hash":"","label":"","cam":[]}}"#),
+        (
+            "token/a",
+            r#"{"Token":{"account":"ann","hash":"","label":"","cam":[]}}"#,
+        ),
         ("rume/everyone/hr", r#"{"Rule":"none"}"#),
     ] {
-        disk.sql(&format!("INSERT INTO access VALUES ('{key}', 1, '{entry}')"));
+        disk.sql(&format!(
+            "INSERT INTO access VALUES ('{key}', 1, '{entry}')"
+        ));
         assert_startup_fails(|| disk.hub(), key);
         disk.sql(&format!("DELETE FROM access WHERE key = '{key}'"));
     }
@@ -219,12 +280,26 @@ fn orphaned_rule_still_denies_anonymous_access(disk: &Storage) {
     disk.sql("DELETE FROM account");
     disk.sql("DELETE FROM account_name");
     disk.sql("UPDATE acl_rule SET who = 'ann', subject = 'hr'");
-    assert_eq!(disk.hub().start().client(Encoding::Json).call("subscribe ops").code(), "not-allowed");
+    assert_eq!(
+        disk.hub()
+            .start()
+            .client(Encoding::Json)
+            .call("subscribe ops")
+            .code(),
+        "not-allowed"
+    );
 }
 
 fn disabling_database_does_not_bypass_accounts(disk: &Storage) {
     let token = create_restricted_hub(disk);
-    assert_startup_fails(|| hub::builder().data_dir(disk.path()).args(["--store=memory"]), "accounts");
+    assert_startup_fails(
+        || {
+            hub::builder()
+                .data_dir(disk.path())
+                .args(["--store=memory"])
+        },
+        "accounts",
+    );
     assert_requires_login(&disk.hub().start(), &token);
 }
 
@@ -240,13 +315,16 @@ fn tombstones_do_not_displace_rules(disk: &Storage) {
 #[test]
 fn data_files_are_private_in_existing_directory() {
     let disk = Backend::Sqlite.storage().unwrap();
-    let make_public =
-        |name: &str| fs::set_permissions(disk.path().join(name), Permissions::from_mode(0o755)).unwrap();
+    let make_public = |name: &str| {
+        fs::set_permissions(disk.path().join(name), Permissions::from_mode(0o755)).unwrap()
+    };
     make_public(".");
 
     // The first start creates the files; the second finds them world-readable.
     for _ in 0..2 {
-        let server = disk.hub().wrapper(["sh", "-c", "umask 0; exec \"$@\"", "sh"]);
+        let server = disk
+            .hub()
+            .wrapper(["sh", "-c", "umask 0; exec \"$@\"", "sh"]);
         let hub = server.args(["--tls", "self-signed"]).start();
         hub.http("PUT /ops", &["Filename: a.txt"], "secret").ok();
         hub.kill();
@@ -260,7 +338,11 @@ fn data_files_are_private_in_existing_directory() {
             "operator.token",
         ] {
             assert_eq!(
-                fs::metadata(disk.path().join(name)).unwrap().permissions().mode() & 0o077,
+                fs::metadata(disk.path().join(name))
+                    .unwrap()
+                    .permissions()
+                    .mode()
+                    & 0o077,
                 0,
                 "{name}"
             );
@@ -276,5 +358,8 @@ fn new_local_server_loads_accounts_before_linking() {
     let alpha = disk.hub().start();
     alpha.pause();
 
-    assert_requires_login(&hub::builder().name("beta").run_dir(alpha.run_dir()).start(), &token);
+    assert_requires_login(
+        &hub::builder().name("beta").run_dir(alpha.run_dir()).start(),
+        &token,
+    );
 }

@@ -3,9 +3,9 @@
 
 use crate::fixture::{account, history, login, token, with_admin};
 use hubbub_store::repository::channels::{self, Metadata};
-use hubbub_store::{WriteIntent, Durability};
+use hubbub_store::{Durability, WriteIntent};
 use hubbub_tests::environment::storage::Backend;
-use hubbub_tests::{on_every_store, wait, Cluster, Storage, Hub};
+use hubbub_tests::{Cluster, Hub, Storage, on_every_store, wait};
 use serde_json::json;
 
 on_every_store!(
@@ -28,12 +28,18 @@ fn change_applies_on_every_server_before_reply(disk: &Storage) {
     let [mut admin, mut publisher] = [0, 1].map(|index| cluster.hub(index).operator());
 
     // Durable messages carry the database's origin instead of the server's.
-    for (line, is_durable) in
-        [("create ops", false), ("create ops keep=1d", true), ("create ops keep=none", false)]
-    {
+    for (line, is_durable) in [
+        ("create ops", false),
+        ("create ops keep=1d", true),
+        ("create ops keep=none", false),
+    ] {
         admin.call(line).ok();
         let receipt = publisher.call("publish ops old");
-        assert_eq!(receipt.json()["origin"] != cluster.hub(1).origin(), is_durable, "{line}");
+        assert_eq!(
+            receipt.json()["origin"] != cluster.hub(1).origin(),
+            is_durable,
+            "{line}"
+        );
     }
     admin.call("topic ops deploys").ok();
     assert_eq!(publisher.call("topic ops").json()["topic"], "deploys");
@@ -52,21 +58,37 @@ fn unflushed_messages_do_not_survive_channel_recreation(disk: &Storage) {
     // Simulate a peer that recreates the channel without an invalidation hint. Its lock prevents
     // the message from being flushed first.
     let mut database = disk.open("beta");
-    let intents = [WriteIntent { channel: "ops".to_owned(), keys: Vec::new() }];
+    let intents = [WriteIntent {
+        channel: "ops".to_owned(),
+        keys: Vec::new(),
+    }];
     let mut transaction = database.begin(Durability::Sync, &intents).unwrap();
     client.call("publish ops old").ok();
     channels::delete(&mut *transaction, "ops").unwrap();
-    channels::put(&mut *transaction, "ops", &Metadata { is_permanent: true, ..Metadata::default() }).unwrap();
+    channels::put(
+        &mut *transaction,
+        "ops",
+        &Metadata {
+            is_permanent: true,
+            ..Metadata::default()
+        },
+    )
+    .unwrap();
     transaction.commit().unwrap();
 
-    wait::until("the poll", || (client.call("topic ops").raw_json()["ok"]["topic"] == "").then_some(()));
+    wait::until("the poll", || {
+        (client.call("topic ops").raw_json()["ok"]["topic"] == "").then_some(())
+    });
     wait::until("the history to be dropped", || {
         (client.call("history ops").raw_json()["ok"]["messages"] == json!([])).then_some(())
     });
     client.call("publish ops new").ok();
     drop(client);
     stop(hub);
-    assert_eq!(disk.sql("SELECT message FROM history WHERE channel = 'ops'"), ["new"]);
+    assert_eq!(
+        disk.sql("SELECT message FROM history WHERE channel = 'ops'"),
+        ["new"]
+    );
 }
 
 fn account_ownership_and_quota_survive_restart(disk: &Storage) {
@@ -86,7 +108,9 @@ fn account_ownership_and_quota_survive_restart(disk: &Storage) {
     }
 
     let mut operator = hub.operator();
-    operator.call_json(json!({"op": "account", "action": "delete", "name": "bob"})).ok();
+    operator
+        .call_json(json!({"op": "account", "action": "delete", "name": "bob"}))
+        .ok();
     let mut namesake = login(&hub, &account(&mut operator, "bob", "read-write=>"));
     assert_eq!(namesake.call("delete more").code(), "not-allowed");
     operator.call("delete more").ok();
@@ -103,7 +127,9 @@ fn admins_are_notified_of_orphaned_channels(disk: &Storage) {
 
     let online = login(&hub, &token(&mut operator, "ann"));
     for name in ["eve", "bob"] {
-        operator.call_json(json!({"op": "account", "action": "delete", "name": name})).ok();
+        operator
+            .call_json(json!({"op": "account", "action": "delete", "name": name}))
+            .ok();
     }
     for mut admin in [online, login(&hub, &token(&mut operator, "zoe"))] {
         let event = admin.event();
@@ -122,8 +148,13 @@ fn stored_messages_of_uncached_channel_are_protected(disk: &Storage) {
 
     let mut database = disk.open("beta");
     let mut transaction = database.begin(Durability::Sync, &[]).unwrap();
-    let record =
-        hubbub_store::Record { hlc: 1 << 53, seq: 1, origin: "beta-1", from: "ann", ..Default::default() };
+    let record = hubbub_store::Record {
+        hlc: 1 << 53,
+        seq: 1,
+        origin: "beta-1",
+        from: "ann",
+        ..Default::default()
+    };
     for channel in ["audit", "unseen"] {
         transaction.save(channel, &record).unwrap();
     }
@@ -133,7 +164,10 @@ fn stored_messages_of_uncached_channel_are_protected(disk: &Storage) {
     eve.call("create audit").ok();
     assert_eq!(eve.call("delete audit").code(), "not-allowed");
     operator.call("delete unseen").ok();
-    assert_eq!(disk.sql("SELECT channel FROM history WHERE origin = 'beta-1'"), ["audit"]);
+    assert_eq!(
+        disk.sql("SELECT channel FROM history WHERE origin = 'beta-1'"),
+        ["audit"]
+    );
 }
 
 #[test]
@@ -144,7 +178,10 @@ fn uncommitted_change_has_no_effect() {
     client.call("create ops first").ok();
     client.call("publish ops evidence").ok();
 
-    disk.sql("CREATE TRIGGER outage BEFORE UPDATE OF version ON channel BEGIN SELECT raise(ABORT, 'injected'); END");
+    disk.sql(
+        "CREATE TRIGGER outage BEFORE UPDATE OF version ON channel BEGIN SELECT raise(ABORT, \
+         'injected'); END",
+    );
     for line in ["topic ops second", "create ops keep=1d", "delete ops"] {
         assert_eq!(client.call(line).code(), "storage", "{line}");
     }

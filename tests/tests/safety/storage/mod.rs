@@ -4,4 +4,3 @@ pub(crate) mod database;
 pub(crate) mod metadata;
 pub(crate) mod replay;
 pub(crate) mod retention;
-

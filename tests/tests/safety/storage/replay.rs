@@ -5,9 +5,9 @@ use crate::fixture::{account, with_admin};
 use hubbub_shared::message::id::MessageId;
 use hubbub_tests::environment::storage::Storage;
 use hubbub_tests::process::program::hubbub_command;
-use hubbub_tests::{wait, Client, Cluster, Encoding, Hub, Program};
-use serde_json::{json, Value};
-use std::sync::mpsc::{channel, TryRecvError};
+use hubbub_tests::{Client, Cluster, Encoding, Hub, Program, wait};
+use serde_json::{Value, json};
+use std::sync::mpsc::{TryRecvError, channel};
 
 /// Replay-to-live switches per test. Only some of them race with a publish.
 const ROUNDS: usize = 40;
@@ -35,7 +35,10 @@ fn under_load(threads: &str, test: impl FnOnce(&Hub)) {
 fn latest(hub: &Hub) -> (String, u64) {
     let history = hub.client(Encoding::Json).call("history k.a 1");
     let message = &history.json()["messages"][0];
-    (message["id"].as_str().unwrap().to_owned(), message["seq"].as_u64().unwrap())
+    (
+        message["id"].as_str().unwrap().to_owned(),
+        message["seq"].as_u64().unwrap(),
+    )
 }
 
 #[track_caller]
@@ -50,7 +53,9 @@ fn replayed_messages_include_matching_pattern() {
     under_load("1", |hub| {
         for _ in 0..ROUNDS {
             let mut client = hub.client(Encoding::Json);
-            client.call(&format!("subscribe k.> since={}", latest(hub).0)).ok();
+            client
+                .call(&format!("subscribe k.> since={}", latest(hub).0))
+                .ok();
             for event in client.drain_events() {
                 assert_eq!(event.get("via"), "k.>");
             }
@@ -61,20 +66,26 @@ fn replayed_messages_include_matching_pattern() {
 #[test]
 fn overlapping_replay_and_live_subscription_are_both_complete() {
     under_load("1", |hub| {
-        for [live, replayed] in [["k.a", "k.>"], ["k.>", "k.a"], ["k.*", "k.>"]].repeat(ROUNDS / 2) {
+        for [live, replayed] in [["k.a", "k.>"], ["k.>", "k.a"], ["k.*", "k.>"]].repeat(ROUNDS / 2)
+        {
             let mut socket = hub.socket();
             let (since, seq) = latest(hub);
             let first = json!({"op": "subscribe", "channel": live});
             let second = json!({"op": "subscribe", "channel": replayed, "since": since, "id": 1});
             socket.send(format!("{first}\n{second}\n"));
-            let mut lines = std::iter::repeat_with(|| socket.expect_line().parse::<Value>().unwrap());
+            let mut lines =
+                std::iter::repeat_with(|| socket.expect_line().parse::<Value>().unwrap());
 
             // Before the reply, a message counts only for the subscription in its `via`. Afterward,
             // it counts for both.
             let (mut live_seqs, mut replay_seqs) = (Vec::new(), vec![seq]);
             for message in lines.by_ref().take_while(|line| line["re"] != 1) {
                 let is_live = message["via"].as_str().unwrap_or("k.a") == live;
-                let seqs = if is_live { &mut live_seqs } else { &mut replay_seqs };
+                let seqs = if is_live {
+                    &mut live_seqs
+                } else {
+                    &mut replay_seqs
+                };
                 seqs.push(message["seq"].as_u64().unwrap());
             }
             let next = lines.next().unwrap()["seq"].as_u64().unwrap();
@@ -106,8 +117,11 @@ fn resumed_pattern_prints_every_durable_message() {
             // Request more than the backlog, so that the subscriber reaches live delivery.
             let count = latest(hub).1 + 200 - printed;
             let mut command = hubbub_command();
-            command.env("XDG_STATE_HOME", state.path()).args(["--server", &hub.addr().to_string()]);
-            command.args(format!("sub k.> --json --resume x --since 1h --count {count}").split(' '));
+            command
+                .env("XDG_STATE_HOME", state.path())
+                .args(["--server", &hub.addr().to_string()]);
+            command
+                .args(format!("sub k.> --json --resume x --since 1h --count {count}").split(' '));
             for message in Program::start(command).finish().json() {
                 printed += 1;
                 assert_eq!(message["seq"], printed, "{message}");
@@ -116,15 +130,17 @@ fn resumed_pattern_prints_every_durable_message() {
     });
 }
 
-/// A replay is sorted by id, and clients drop a sequence number that is lower than the previous one as a duplicate.
+/// A replay is sorted by id, and clients drop a sequence number that is lower than the previous one
+/// as a duplicate.
 #[test]
 fn ids_ascend_with_sequence_numbers_on_several_threads() {
     under_load("3", |hub| {
         let mut client = hub.client(Encoding::Json);
         client.call_json(json!({"op": "hello", "ids": true})).ok();
         client.call("subscribe k.a").ok();
-        let ids: Vec<MessageId> =
-            (0..3000).map(|_| client.event().get("id").as_str().unwrap().parse().unwrap()).collect();
+        let ids: Vec<MessageId> = (0..3000)
+            .map(|_| client.event().get("id").as_str().unwrap().parse().unwrap())
+            .collect();
         assert_eq!(ids.windows(2).find(|pair| pair[0] >= pair[1]), None);
     });
 }
@@ -134,7 +150,12 @@ fn ids_ascend_with_sequence_numbers_on_several_threads() {
 fn assert_replays_all(hubs: &[Hub], channels: usize, count: usize) {
     let mut publishers: Vec<_> = hubs.iter().map(|hub| hub.client(Encoding::Json)).collect();
     for n in 0..count {
-        publish(&mut publishers[n % hubs.len()], &format!("k.{}", n % channels), n, 8000);
+        publish(
+            &mut publishers[n % hubs.len()],
+            &format!("k.{}", n % channels),
+            n,
+            8000,
+        );
     }
 
     let mut subscriber = hubs[0].client(Encoding::Json);
@@ -149,13 +170,19 @@ fn assert_replays_all(hubs: &[Hub], channels: usize, count: usize) {
 
 fn publish(publisher: &mut Client, channel: &str, number: usize, bytes: usize) {
     publisher
-        .call_json(json!({"op": "publish", "channel": channel, "data": [number, "x".repeat(bytes)]}))
+        .call_json(
+            json!({"op": "publish", "channel": channel, "data": [number, "x".repeat(bytes)]}),
+        )
         .ok();
 }
 
 /// Returns the `number` of each message from [`publish`] received so far.
 fn received_numbers(subscriber: &mut Client) -> Vec<usize> {
-    subscriber.drain_events().iter().map(|event| event.get("data")[0].as_u64().unwrap() as usize).collect()
+    subscriber
+        .drain_events()
+        .iter()
+        .map(|event| event.get("data")[0].as_u64().unwrap() as usize)
+        .collect()
 }
 
 #[test]
@@ -168,7 +195,14 @@ fn replay_from_memory_may_exceed_outbox_limit() {
 hubbub_tests::on_every_store!(replay_from_database_may_exceed_outbox_limit);
 
 fn replay_from_database_may_exceed_outbox_limit(disk: &Storage) {
-    assert_replays_all(&[disk.hub().args(["--max-queue", "128KiB", "--keep", "k.>=1d"]).start()], 1, 200);
+    assert_replays_all(
+        &[disk
+            .hub()
+            .args(["--max-queue", "128KiB", "--keep", "k.>=1d"])
+            .start()],
+        1,
+        200,
+    );
 }
 
 #[test]
@@ -218,11 +252,19 @@ fn cursor_does_not_skip_temporarily_denied_channel() {
     let mut first = subscribe();
     operator.call("publish k.a 1").ok();
     assert_eq!(first.expect_line(), "1");
-    for command in ["deny bob k.a", "publish k.a 2", "publish k.b 3", "publish k.b 4"] {
+    for command in [
+        "deny bob k.a",
+        "publish k.a 2",
+        "publish k.b 3",
+        "publish k.b 4",
+    ] {
         operator.call(command).ok();
     }
     let first = first.finish();
-    assert!(first.failed(1).contains("k.a") && first.stdout.is_empty(), "{first:?}");
+    assert!(
+        first.failed(1).contains("k.a") && first.stdout.is_empty(),
+        "{first:?}"
+    );
 
     operator.call("allow bob k.a default").ok();
     assert_eq!(subscribe().finish().ok(), "2\n3\n4\n");
@@ -242,7 +284,12 @@ fn replay_terminates_when_cursor_is_at_page_boundary() {
         let history = publisher.call(&format!("history k.{cursor:02}"));
         let since = history.json()["messages"][0]["id"].as_str().unwrap();
         let mut subscriber = cluster.client(0, Encoding::Json);
-        subscriber.call(&format!("subscribe k.> since={since}")).ok();
-        assert_eq!(received_numbers(&mut subscriber), Vec::from_iter(cursor + 1..22));
+        subscriber
+            .call(&format!("subscribe k.> since={since}"))
+            .ok();
+        assert_eq!(
+            received_numbers(&mut subscriber),
+            Vec::from_iter(cursor + 1..22)
+        );
     }
 }

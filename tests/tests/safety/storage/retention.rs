@@ -2,7 +2,7 @@
 
 use crate::fixture::{account, history, login, pipeline, with_admin};
 use hubbub_tests::environment::storage::Backend;
-use hubbub_tests::{cluster, hub, on_every_store, wait, Client, Cluster, Storage, Hub};
+use hubbub_tests::{Client, Cluster, Hub, Storage, cluster, hub, on_every_store, wait};
 
 on_every_store!(
     restart_without_keep_preserves_durable_channel,
@@ -26,7 +26,10 @@ fn run_and_stop(disk: &Storage, options: &[&str], commands: &[&str]) {
 }
 
 fn stored_messages(disk: &Storage, channel: &str) -> usize {
-    disk.sql(&format!("SELECT seq FROM history WHERE channel = '{channel}'")).len()
+    disk.sql(&format!(
+        "SELECT seq FROM history WHERE channel = '{channel}'"
+    ))
+    .len()
 }
 
 /// Returns each durable channel with its retention in hours.
@@ -41,28 +44,57 @@ fn restart_without_keep_preserves_durable_channel(disk: &Storage) {
     }
     assert_eq!(durable_channels(disk), ["audit|9"]);
     let hub = disk.hub().start();
-    assert_eq!(hub.operator().call("history audit").json()["messages"].as_array().unwrap().len(), 304);
+    assert_eq!(
+        hub.operator().call("history audit").json()["messages"]
+            .as_array()
+            .unwrap()
+            .len(),
+        304
+    );
 }
 
 fn retention_is_committed_with_first_message(disk: &Storage) {
     let hub = disk.hub().args(["--keep", "audit.>=9h"]).start();
     let channels = ["audit.a", "audit.b", "audit.c"];
-    pipeline(&mut hub.operator(), &channels.map(|channel| format!("publish {channel} x")));
+    pipeline(
+        &mut hub.operator(),
+        &channels.map(|channel| format!("publish {channel} x")),
+    );
     hub.kill();
-    assert_eq!(durable_channels(disk), channels.map(|channel| format!("{channel}|9")));
+    assert_eq!(
+        durable_channels(disk),
+        channels.map(|channel| format!("{channel}|9"))
+    );
 }
 
 fn broader_rule_does_not_shorten_stored_retention(disk: &Storage) {
-    run_and_stop(disk, &["--keep", "a=9h,>=1h"], &["publish a x", "create b keep=8h", "publish c x"]);
+    run_and_stop(
+        disk,
+        &["--keep", "a=9h,>=1h"],
+        &["publish a x", "create b keep=8h", "publish c x"],
+    );
     run_and_stop(disk, &["--keep", ">=1h"], &[]);
     assert_eq!(durable_channels(disk), ["a|9", "b|8", "c|1"]);
 }
 
 fn explicit_change_replaces_stored_retention(disk: &Storage) {
-    run_and_stop(disk, &["--keep", ">=9h"], &["publish a x", "publish b x", "publish c x"]);
+    run_and_stop(
+        disk,
+        &["--keep", ">=9h"],
+        &["publish a x", "publish b x", "publish c x"],
+    );
     run_and_stop(disk, &["--keep", "a=2h,>=5h"], &[]);
     assert_eq!(durable_channels(disk), ["a|2", "b|5", "c|5"]);
-    run_and_stop(disk, &[], &["create a keep=1h", "create b keep=none", "delete c", "publish c y"]);
+    run_and_stop(
+        disk,
+        &[],
+        &[
+            "create a keep=1h",
+            "create b keep=none",
+            "delete c",
+            "publish c y",
+        ],
+    );
     assert_eq!(durable_channels(disk), ["a|1"]);
 }
 
@@ -75,7 +107,10 @@ fn omitted_history_limit_keeps_stored_value(disk: &Storage) {
         "--history-disk-bytes=2GiB",
     ];
     run_and_stop(disk, &limits, &[publish.as_str(); 300]);
-    disk.sql(&format!("UPDATE message SET at_ms = at_ms - {}", 60 * 86_400_000_u64));
+    disk.sql(&format!(
+        "UPDATE message SET at_ms = at_ms - {}",
+        60 * 86_400_000_u64
+    ));
     disk.sql("UPDATE channel SET oldest_ms = 0");
     run_and_stop(disk, &[], &["publish ops y"]);
     assert_eq!(stored_messages(disk, "ops"), 301);
@@ -91,19 +126,42 @@ fn omitted_history_limit_keeps_stored_value(disk: &Storage) {
 
 fn channel_beyond_channel_limit_stays_durable(disk: &Storage) {
     run_and_stop(disk, &[], &["publish a x", "publish b x"]);
-    run_and_stop(disk, &[], &["create z keep=9h", "publish z 1", "publish z 2"]);
-    run_and_stop(disk, &["--max-channels", "2", "--history-messages", "1"], &["publish z 3"]);
+    run_and_stop(
+        disk,
+        &[],
+        &["create z keep=9h", "publish z 1", "publish z 2"],
+    );
+    run_and_stop(
+        disk,
+        &["--max-channels", "2", "--history-messages", "1"],
+        &["publish z 3"],
+    );
     assert_eq!(stored_messages(disk, "z"), 3);
 }
 
 fn omitted_rule_is_adopted_when_channels_exceed_cache(disk: &Storage) {
     let publishes: Vec<_> = (0..30).map(|n| format!("publish audit.{n} x")).collect();
-    run_and_stop(disk, &["--keep", "audit.>=9h"], &publishes.iter().map(String::as_str).collect::<Vec<_>>());
+    run_and_stop(
+        disk,
+        &["--keep", "audit.>=9h"],
+        &publishes.iter().map(String::as_str).collect::<Vec<_>>(),
+    );
     run_and_stop(disk, &["--max-channels", "100"], &["publish audit.plain x"]);
     assert_eq!(durable_channels(disk).len(), 30);
 
-    run_and_stop(disk, &["--max-channels", "20"], &["publish audit.29 y", "publish audit.new x", "publish other x"]);
-    assert_eq!(disk.sql("SELECT count(*) FROM message WHERE server = 0"), ["32"]);
+    run_and_stop(
+        disk,
+        &["--max-channels", "20"],
+        &[
+            "publish audit.29 y",
+            "publish audit.new x",
+            "publish other x",
+        ],
+    );
+    assert_eq!(
+        disk.sql("SELECT count(*) FROM message WHERE server = 0"),
+        ["32"]
+    );
     assert_eq!(durable_channels(disk)[30..], ["audit.new|9"]);
 }
 
@@ -116,7 +174,9 @@ fn fail_jobs(hub: &Hub, count: usize) -> Client {
     pipeline(&mut hub.operator(), &vec!["publish jobs x"; count]);
     for _ in 0..count {
         let job = worker.event();
-        worker.call(&format!("nack {}", job.get("delivery").as_str().unwrap())).ok();
+        worker
+            .call(&format!("nack {}", job.get("delivery").as_str().unwrap()))
+            .ok();
     }
     subscriber
 }
@@ -130,7 +190,13 @@ fn dead_letters_survive_sigkill(disk: &Storage) {
     hub.kill();
 
     let hub = disk.hub().start();
-    assert_eq!(hub.operator().call("history $dead.w").json()["messages"].as_array().unwrap().len(), 500);
+    assert_eq!(
+        hub.operator().call("history $dead.w").json()["messages"]
+            .as_array()
+            .unwrap()
+            .len(),
+        500
+    );
 }
 
 fn dead_letter_retention_is_configurable(disk: &Storage) {
@@ -138,7 +204,10 @@ fn dead_letter_retention_is_configurable(disk: &Storage) {
     fail_jobs(&hub, 1);
     hub.terminate();
     assert!(hub.wait_exit().success());
-    assert_eq!(disk.sql("SELECT count(*) FROM job WHERE channel IS NOT NULL"), ["0"]);
+    assert_eq!(
+        disk.sql("SELECT count(*) FROM job WHERE channel IS NOT NULL"),
+        ["0"]
+    );
     assert_eq!(durable_channels(disk), ["$dead.w|720"]);
 
     for hours in [1, 9_000] {
@@ -183,21 +252,36 @@ fn omitted_attachment_budget_keeps_stored_value() {
     );
     disk.sql("INSERT INTO attachment_usage VALUES ('a7', 2 << 30), ('*', 2 << 30)");
 
-    disk.hub().start().http("PUT /ops", &["Filename: a.txt"], "small").ok();
-    assert_eq!(disk.sql("SELECT state FROM attachment WHERE name = 'large.bin'"), ["1"]);
+    disk.hub()
+        .start()
+        .http("PUT /ops", &["Filename: a.txt"], "small")
+        .ok();
+    assert_eq!(
+        disk.sql("SELECT state FROM attachment WHERE name = 'large.bin'"),
+        ["1"]
+    );
 }
 
 #[test]
 fn peer_removes_stored_retention_only_with_keep_none() {
     let disk = Backend::Sqlite.storage().unwrap();
-    run_and_stop(&disk, &["--keep", ">=9h"], &["create a first", "create b first"]);
+    run_and_stop(
+        &disk,
+        &["--keep", ">=9h"],
+        &["create a first", "create b first"],
+    );
     let mut alpha = disk.hub().start();
     let beta = hub::builder().name("beta").run_dir(alpha.run_dir()).start();
     cluster::wait_converged(&[&alpha, &beta], wait::DEFAULT_TIMEOUT);
 
-    pipeline(&mut beta.operator(), &["create b keep=none", "topic a second"]);
+    pipeline(
+        &mut beta.operator(),
+        &["create b keep=none", "topic a second"],
+    );
     let mut operator = alpha.operator();
-    wait::until("the topic", || (operator.call("topic a").json()["topic"] == "second").then_some(()));
+    wait::until("the topic", || {
+        (operator.call("topic a").json()["topic"] == "second").then_some(())
+    });
     drop(operator);
     alpha.terminate();
     assert!(alpha.wait_exit().success());
@@ -209,11 +293,17 @@ fn topic_change_on_configured_peer_preserves_retention() {
     let disk = Backend::Sqlite.storage().unwrap();
     run_and_stop(&disk, &["--keep", "audit=9h"], &["create audit first"]);
     let mut alpha = disk.hub().start();
-    let beta = hub::builder().name("beta").args(["--keep", "audit=9h"]).run_dir(alpha.run_dir()).start();
+    let beta = hub::builder()
+        .name("beta")
+        .args(["--keep", "audit=9h"])
+        .run_dir(alpha.run_dir())
+        .start();
     beta.operator().call("create audit second").ok();
 
     let mut operator = alpha.operator();
-    wait::until("the topic", || (operator.call("topic audit").json()["topic"] == "second").then_some(()));
+    wait::until("the topic", || {
+        (operator.call("topic audit").json()["topic"] == "second").then_some(())
+    });
     drop(operator);
     alpha.terminate();
     assert!(alpha.wait_exit().success());
@@ -224,7 +314,9 @@ fn topic_change_on_configured_peer_preserves_retention() {
 fn channel_flood_does_not_evict_other_tenants() {
     let hub = Hub::with(["--max-channels", "50"]);
     let mut operator = with_admin(&hub);
-    login(&hub, &account(&mut operator, "bob", "write=ops")).call("publish ops evidence").ok();
+    login(&hub, &account(&mut operator, "bob", "write=ops"))
+        .call("publish ops evidence")
+        .ok();
     operator.call("publish status evidence").ok();
     let mut eve = login(&hub, &account(&mut operator, "eve", "read-write=eve.>"));
 
@@ -236,9 +328,15 @@ fn channel_flood_does_not_evict_other_tenants() {
             "publish eve.b.N x",
             "unsubscribe eve.b.N",
         ];
-        pipeline(&mut eve, &steps.map(|step| step.replace('N', &n.to_string())));
+        pipeline(
+            &mut eve,
+            &steps.map(|step| step.replace('N', &n.to_string())),
+        );
     }
-    assert_eq!(["ops", "status"].map(|channel| history(&mut operator, channel)), [["evidence"]; 2]);
+    assert_eq!(
+        ["ops", "status"].map(|channel| history(&mut operator, channel)),
+        [["evidence"]; 2]
+    );
 }
 
 #[test]
@@ -247,12 +345,20 @@ fn channel_creator_cannot_erase_messages_of_others() {
     let mut operator = with_admin(&hub);
     let mut eve = login(&hub, &account(&mut operator, "eve", "read-write=>"));
     for retention in ["1s", "forever/1B"] {
-        assert_eq!(eve.call(&format!("create audit keep={retention}")).code(), "not-allowed", "{retention}");
+        assert_eq!(
+            eve.call(&format!("create audit keep={retention}")).code(),
+            "not-allowed",
+            "{retention}"
+        );
     }
 
     eve.call("create audit").ok();
     operator.call("create audit keep=forever").ok();
-    for line in ["create audit keep=1d", "create audit keep=none", "delete audit"] {
+    for line in [
+        "create audit keep=1d",
+        "create audit keep=none",
+        "delete audit",
+    ] {
         assert_eq!(eve.call(line).code(), "not-allowed", "{line}");
     }
 }
@@ -262,7 +368,10 @@ fn channel_creator_cannot_delete_schedules_of_others() {
     let hub = Hub::start();
     let mut operator = with_admin(&hub);
     let mut eve = login(&hub, &account(&mut operator, "eve", "read-write=>"));
-    let id = operator.call("schedule alerts 1h overdue").json()["id"].as_str().unwrap().to_owned();
+    let id = operator.call("schedule alerts 1h overdue").json()["id"]
+        .as_str()
+        .unwrap()
+        .to_owned();
 
     eve.call("create alerts").ok();
     assert_eq!(eve.call("delete alerts").code(), "not-allowed");
@@ -283,7 +392,12 @@ fn channel_flood_on_peer_does_not_evict_local_channels() {
         (publisher.call("publish eve.first x").json()["subscribers"] == 1).then_some(())
     });
 
-    pipeline(&mut publisher, &(0..200).map(|n| format!("publish eve.{n} x")).collect::<Vec<_>>());
+    pipeline(
+        &mut publisher,
+        &(0..200)
+            .map(|n| format!("publish eve.{n} x"))
+            .collect::<Vec<_>>(),
+    );
     while subscriber.event().get("channel") != "eve.199" {}
     assert_eq!(history(&mut operator, "status"), ["evidence"]);
 }

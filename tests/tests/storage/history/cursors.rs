@@ -3,8 +3,8 @@
 
 use hubbub_shared::message::cursor::Cursor;
 use hubbub_shared::message::id::MessageId;
-use hubbub_tests::{on_every_store, wait, Client, Storage, Encoding, Hub};
-use serde_json::{json, Value};
+use hubbub_tests::{Client, Encoding, Hub, Storage, on_every_store, wait};
+use serde_json::{Value, json};
 use std::thread;
 use std::time::{Duration, SystemTime};
 
@@ -41,7 +41,9 @@ fn parse_id(value: &Value) -> MessageId {
 fn subscribe(hub: &Hub, pattern: &str, since: &str) -> Client {
     let mut client = hub.client(Encoding::Json);
     client.call_json(json!({"op": "hello", "ids": true})).ok();
-    client.call_json(json!({"op": "subscribe", "channel": pattern, "since": since})).ok();
+    client
+        .call_json(json!({"op": "subscribe", "channel": pattern, "since": since}))
+        .ok();
     client
 }
 
@@ -54,7 +56,10 @@ fn messages(client: &mut Client) -> Vec<Value> {
 fn pattern_cursor_resumes_across_servers_under_load(disk: &Storage) {
     let hubs = wait_linked(["alpha", "beta"].map(|name| start(disk, name)));
     let mut received = Vec::new();
-    let mut cursor = Cursor { id: MessageId::default(), position: Some(0) };
+    let mut cursor = Cursor {
+        id: MessageId::default(),
+        position: Some(0),
+    };
     let mut resume = |hub: &Hub| {
         for message in messages(&mut subscribe(hub, "k.>", &cursor.to_string())) {
             let id = parse_id(&message["id"]);
@@ -66,14 +71,22 @@ fn pattern_cursor_resumes_across_servers_under_load(disk: &Storage) {
     let mut acknowledged: Vec<u64> = thread::scope(|scope| {
         let publishers = [0, 1, 2, 3].map(|n| {
             let mut client = hubs[n % 2].client(Encoding::Json);
-            let mut publish = move |kind| parse_id(&client.call(&format!("publish k.{n}.{kind} x")).json()["id"]);
+            let mut publish =
+                move |kind| parse_id(&client.call(&format!("publish k.{n}.{kind} x")).json()["id"]);
             let ids = (0..50).flat_map(move |_| [publish("durable"), publish("live")]);
             scope.spawn(move || ids.filter_map(MessageId::position).collect::<Vec<_>>())
         });
-        for hub in hubs.iter().cycle().take_while(|_| !publishers.iter().all(|thread| thread.is_finished())) {
+        for hub in hubs
+            .iter()
+            .cycle()
+            .take_while(|_| !publishers.iter().all(|thread| thread.is_finished()))
+        {
             resume(hub);
         }
-        publishers.into_iter().flat_map(|thread| thread.join().unwrap()).collect()
+        publishers
+            .into_iter()
+            .flat_map(|thread| thread.join().unwrap())
+            .collect()
     });
     resume(&hubs[0]);
 
@@ -87,10 +100,18 @@ fn ids_follow_fastest_clock_and_ages_use_timestamps(disk: &Storage) {
     let now = parse_id(&bob.call("publish k.a.durable first").json()["id"]);
     // Simulate a write by a server whose clock was a year ahead. A new server initializes its clock
     // from this value.
-    disk.sql(&format!("UPDATE channel SET last_place = {} WHERE name = 'k.a.durable'", now.hlc + YEAR));
+    disk.sql(&format!(
+        "UPDATE channel SET last_place = {} WHERE name = 'k.a.durable'",
+        now.hlc + YEAR
+    ));
     let [slow, fast] = wait_linked([slow, start(disk, "beta")]);
 
-    let ahead = parse_id(&fast.client(Encoding::Json).call("publish k.a.live second").json()["id"]);
+    let ahead = parse_id(
+        &fast
+            .client(Encoding::Json)
+            .call("publish k.a.live second")
+            .json()["id"],
+    );
     assert!(ahead.hlc > now.hlc + YEAR);
     wait::until("the id clock to follow", || {
         (parse_id(&bob.call("publish other x").json()["id"]) > ahead).then_some(())
@@ -100,15 +121,32 @@ fn ids_follow_fastest_clock_and_ages_use_timestamps(disk: &Storage) {
 
     let texts = |since: &str| {
         let messages = messages(&mut subscribe(&slow, "k.>", since));
-        messages.iter().map(|message| message["data"].clone()).collect::<Vec<_>>()
+        messages
+            .iter()
+            .map(|message| message["data"].clone())
+            .collect::<Vec<_>>()
     };
-    assert_eq!(texts(&Cursor { id: ahead, position: now.position() }.to_string()), ["third", "fourth"]);
+    assert_eq!(
+        texts(
+            &Cursor {
+                id: ahead,
+                position: now.position()
+            }
+            .to_string()
+        ),
+        ["third", "fourth"]
+    );
     assert_eq!(texts("1h"), ["first", "second", "third", "fourth"]);
 
-    let tomorrow = hubbub_client::Since::from(SystemTime::now() + Duration::from_secs(86_400)).to_string();
+    let tomorrow =
+        hubbub_client::Since::from(SystemTime::now() + Duration::from_secs(86_400)).to_string();
     assert_eq!(texts(&tomorrow), [""; 0]);
     for channel in ["k.b.durable", "k.b.live"] {
-        assert_eq!(bob.call(&format!("history {channel} since={tomorrow}")).json()["messages"], json!([]));
+        assert_eq!(
+            bob.call(&format!("history {channel} since={tomorrow}"))
+                .json()["messages"],
+            json!([])
+        );
     }
 }
 
@@ -122,39 +160,71 @@ fn narrow_pattern_replays_past_many_unrelated_messages(disk: &Storage) {
 
     for pattern in ["k.wanted.*", "k.wanted.durable"] {
         let found = messages(&mut subscribe(&hub, pattern, "1h"));
-        assert_eq!(found.iter().map(|message| &message["data"]).collect::<Vec<_>>(), ["needle"]);
+        assert_eq!(
+            found
+                .iter()
+                .map(|message| &message["data"])
+                .collect::<Vec<_>>(),
+            ["needle"]
+        );
     }
 }
 
 /// After a restart the origin differs, so `seq` does not show the gap.
 fn cursor_older_than_retention_reports_gap(disk: &Storage) {
-    let start = || disk.hub().args(["--history-messages", "4", "--keep", "k.durable=1d/1KiB"]).start();
+    let start = || {
+        disk.hub()
+            .args(["--history-messages", "4", "--keep", "k.durable=1d/1KiB"])
+            .start()
+    };
     let gaps = |hub: &Hub, pattern: &str, since: MessageId| {
         let events = subscribe(hub, pattern, &since.to_string()).drain_events();
-        events.iter().filter(|event| event.json["code"] == "gap").count()
+        events
+            .iter()
+            .filter(|event| event.json["code"] == "gap")
+            .count()
     };
     let mut hub = start();
     let mut bob = hub.client(Encoding::Json);
     let mut publish = |channel: &str| -> Vec<MessageId> {
         let line = format!("publish {channel} {}", "x".repeat(200));
-        (0..10).map(|_| parse_id(&bob.call(&line).json()["id"])).collect()
+        (0..10)
+            .map(|_| parse_id(&bob.call(&line).json()["id"]))
+            .collect()
     };
     let (durable, live) = (publish("k.durable"), publish("k.live"));
-    assert_eq!([gaps(&hub, "k.live", live[0]), gaps(&hub, "k.live", live[7])], [1, 0]);
+    assert_eq!(
+        [gaps(&hub, "k.live", live[0]), gaps(&hub, "k.live", live[7])],
+        [1, 0]
+    );
 
     drop(bob);
     hub.terminate();
     hub.wait_exit();
     let hub = start();
-    assert_eq!([gaps(&hub, "k.*", live[0]), gaps(&hub, "k.*", live[7])], [1, 0]);
-    wait::until("the retention to apply", || (gaps(&hub, "k.durable", durable[0]) == 1).then_some(()));
+    assert_eq!(
+        [gaps(&hub, "k.*", live[0]), gaps(&hub, "k.*", live[7])],
+        [1, 0]
+    );
+    wait::until("the retention to apply", || {
+        (gaps(&hub, "k.durable", durable[0]) == 1).then_some(())
+    });
     assert_eq!(gaps(&hub, "k.durable", durable[7]), 0);
 }
 
 /// Returns the payloads and the notice codes that a replay sends.
 fn replayed(hub: &Hub, pattern: &str, since: MessageId) -> Vec<Value> {
     let events = subscribe(hub, pattern, &since.to_string()).drain_events();
-    events.iter().map(|event| event.json.get("data").unwrap_or(&event.json["code"]).clone()).collect()
+    events
+        .iter()
+        .map(|event| {
+            event
+                .json
+                .get("data")
+                .unwrap_or(&event.json["code"])
+                .clone()
+        })
+        .collect()
 }
 
 fn expired_messages_report_gap_before_deletion(disk: &Storage) {
@@ -164,7 +234,8 @@ fn expired_messages_report_gap_before_deletion(disk: &Storage) {
         let mut bob = hub.client(Encoding::Json);
         (
             kind,
-            ["seen", "old", "new"].map(|text| parse_id(&bob.call(&format!("publish {kind}.a {text}")).json()["id"])),
+            ["seen", "old", "new"]
+                .map(|text| parse_id(&bob.call(&format!("publish {kind}.a {text}")).json()["id"])),
         )
     });
     hub.terminate();
@@ -196,8 +267,13 @@ fn evicted_channel_reports_gap(disk: &Storage) {
     };
     let hub = start();
     hub.operator().call("create stable").ok();
-    let [_, seen, _] = ["stable old", "ops.a seen", "ops.a missed"]
-        .map(|line| parse_id(&hub.client(Encoding::Json).call(&format!("publish {line}")).json()["id"]));
+    let [_, seen, _] = ["stable old", "ops.a seen", "ops.a missed"].map(|line| {
+        parse_id(
+            &hub.client(Encoding::Json)
+                .call(&format!("publish {line}"))
+                .json()["id"],
+        )
+    });
     stop(hub);
 
     let hub = start();
@@ -219,10 +295,15 @@ fn eviction_reports_gap_before_watermark_is_stored(disk: &Storage) {
     let mut bob = hub.client(Encoding::Json);
     // Nothing can be saved while this transaction is open.
     let mut database = disk.open("blocker");
-    let intents = [hubbub_store::WriteIntent { channel: "ops.a".into(), keys: Vec::new() }];
-    let transaction = database.begin(hubbub_store::Durability::Relaxed, &intents).unwrap();
-    let [seen, _] =
-        ["seen", "missed"].map(|text| parse_id(&bob.call(&format!("publish ops.a {text}")).json()["id"]));
+    let intents = [hubbub_store::WriteIntent {
+        channel: "ops.a".into(),
+        keys: Vec::new(),
+    }];
+    let transaction = database
+        .begin(hubbub_store::Durability::Relaxed, &intents)
+        .unwrap();
+    let [seen, _] = ["seen", "missed"]
+        .map(|text| parse_id(&bob.call(&format!("publish ops.a {text}")).json()["id"]));
     flood(&mut bob);
     assert_eq!(replayed(&hub, "ops.a", seen), ["gap"]);
     assert_eq!(replayed(&hub, "ops.*", seen), ["gap"]);
@@ -236,9 +317,15 @@ fn eviction_reports_gap_before_watermark_is_stored(disk: &Storage) {
 
 #[test]
 fn expired_messages_in_memory_report_gap() {
-    let cluster = hubbub_tests::Cluster::with(1, |_, hub| hub.live_only().args(["--history-age=1s"]));
+    let cluster =
+        hubbub_tests::Cluster::with(1, |_, hub| hub.live_only().args(["--history-age=1s"]));
     let mut bob = cluster.client(0, Encoding::Json);
-    let [seen, _] = ["seen", "old"].map(|text| parse_id(&bob.call(&format!("publish ops {text}")).json()["id"]));
-    wait::until("the expiry", || crate::history::restart::history_texts(&mut bob, "ops").is_empty().then_some(()));
+    let [seen, _] = ["seen", "old"]
+        .map(|text| parse_id(&bob.call(&format!("publish ops {text}")).json()["id"]));
+    wait::until("the expiry", || {
+        crate::history::restart::history_texts(&mut bob, "ops")
+            .is_empty()
+            .then_some(())
+    });
     assert_eq!(replayed(cluster.hub(0), "ops", seen), ["gap"]);
 }

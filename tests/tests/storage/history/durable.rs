@@ -1,8 +1,8 @@
 //! Durable channels: acknowledged messages survive any crash.
 
 use hubbub_tests::transcript::play;
-use hubbub_tests::{on_every_store, wait, Cluster, Storage, Encoding, Hub, Program};
-use serde_json::{json, Value};
+use hubbub_tests::{Cluster, Encoding, Hub, Program, Storage, on_every_store, wait};
+use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::sync::{Arc, Mutex};
@@ -12,7 +12,10 @@ use std::time::Duration;
 /// Returns how many times the crash test kills the server. Set `HUBBUB_KILLS=300` for a thorough
 /// run.
 fn kill_count() -> usize {
-    std::env::var("HUBBUB_KILLS").ok().and_then(|kills| kills.parse().ok()).unwrap_or(12)
+    std::env::var("HUBBUB_KILLS")
+        .ok()
+        .and_then(|kills| kills.parse().ok())
+        .unwrap_or(12)
 }
 
 on_every_store!(
@@ -36,9 +39,17 @@ fn message_count_includes_publishes_on_killed_server(disk: &Storage) {
     let store = disk.store_args();
     let mut cluster = Cluster::with(2, move |_, builder| builder.args(store.clone()));
     cluster.wait_joined();
-    cluster.hub(0).operator().call("create alerts keep=forever").ok();
+    cluster
+        .hub(0)
+        .operator()
+        .call("create alerts keep=forever")
+        .ok();
     for server in [0, 1, 1] {
-        cluster.hub(server).operator().call("publish alerts hello").ok();
+        cluster
+            .hub(server)
+            .operator()
+            .call("publish alerts hello")
+            .ok();
     }
 
     cluster.kill(1);
@@ -85,12 +96,16 @@ fn oversized_history_reply_is_marked_truncated(disk: &Storage) {
     let mut bob = hub.client(Encoding::Json);
     let text = "x".repeat(50_000);
     for _ in 0..60 {
-        bob.call_json(json!({"op": "publish", "channel": "audit.logins", "data": text})).ok();
+        bob.call_json(json!({"op": "publish", "channel": "audit.logins", "data": text}))
+            .ok();
     }
     let history = |line: &str| {
         let reply = hub.client(Encoding::Json).call(line);
         let reply = reply.json();
-        (reply["messages"].as_array().unwrap().len(), reply["truncated"] == true)
+        (
+            reply["messages"].as_array().unwrap().len(),
+            reply["truncated"] == true,
+        )
     };
     assert_eq!(history("history audit.logins 3"), (3, false));
     let (count, is_truncated) = history("history audit.logins");
@@ -98,9 +113,14 @@ fn oversized_history_reply_is_marked_truncated(disk: &Storage) {
 }
 
 fn history_texts(hub: &Hub, channel: &str) -> Vec<String> {
-    let history = hub.client(Encoding::Json).call(&format!("history {channel}"));
+    let history = hub
+        .client(Encoding::Json)
+        .call(&format!("history {channel}"));
     let messages = history.json()["messages"].as_array().unwrap().clone();
-    messages.iter().map(|message| message["data"].as_str().unwrap().to_owned()).collect()
+    messages
+        .iter()
+        .map(|message| message["data"].as_str().unwrap().to_owned())
+        .collect()
 }
 
 fn channel_recreated_as_durable_starts_empty(disk: &Storage) {
@@ -134,22 +154,32 @@ fn existing_publisher_commits_after_channel_becomes_durable(disk: &Storage) {
 }
 
 fn retention_rules_delete_old_messages(disk: &Storage) {
-    let hub = disk.hub().args(["--keep", "audit.>=1s,small=forever/2500"]).start();
+    let hub = disk
+        .hub()
+        .args(["--keep", "audit.>=1s,small=forever/2500"])
+        .start();
     let mut bob = hub.client(Encoding::Json);
     bob.call("publish audit.a old").ok();
     for _ in 0..5 {
-        bob.call(&format!("publish small {}", "x".repeat(1000))).ok();
+        bob.call(&format!("publish small {}", "x".repeat(1000)))
+            .ok();
     }
     wait::until("retention to delete the old messages", || {
-        let remaining = disk.sql("SELECT channel FROM history WHERE channel IN ('audit.a', 'small')");
+        let remaining =
+            disk.sql("SELECT channel FROM history WHERE channel IN ('audit.a', 'small')");
         (remaining == ["small", "small"]).then_some(())
     });
 }
 
 fn idempotency_key_survives_crash(disk: &Storage) {
     let publish = json!({"op": "publish", "channel": "audit.a", "data": "once", "once": "k1"});
-    let ids =
-        [0, 1].map(|_| start(disk).client(Encoding::Json).call_json(publish.clone()).json()["id"].clone());
+    let ids = [0, 1].map(|_| {
+        start(disk)
+            .client(Encoding::Json)
+            .call_json(publish.clone())
+            .json()["id"]
+            .clone()
+    });
     assert_eq!(ids[0], ids[1]);
     assert_eq!(history_texts(&start(disk), "audit.a"), ["once"]);
 }
@@ -164,24 +194,37 @@ fn publish_until_closed(hub: &Hub, name: &str, mut next: u64, acknowledged: &Ack
     let mut socket = hub.socket();
     loop {
         let numbers = next..next + 20;
-        let command = |n| json!({"op": "publish", "channel": "audit.load", "data": [name, n], "id": n});
-        let commands: String = numbers.clone().map(|n| format!("{}\n", command(n))).collect();
+        let command =
+            |n| json!({"op": "publish", "channel": "audit.load", "data": [name, n], "id": n});
+        let commands: String = numbers
+            .clone()
+            .map(|n| format!("{}\n", command(n)))
+            .collect();
         next = numbers.end;
         if socket.try_send(commands).is_err() {
             return next;
         }
         for _ in numbers {
             let line = socket.line_or_eof().unwrap_or_default();
-            let Ok(reply) = serde_json::from_slice::<Value>(&line) else { return next };
-            let (id, seq) = (reply["ok"]["id"].as_str().unwrap(), reply["ok"]["seq"].as_u64().unwrap());
-            acknowledged.lock().unwrap().insert(reply["re"].as_u64().unwrap(), (id.to_owned(), seq));
+            let Ok(reply) = serde_json::from_slice::<Value>(&line) else {
+                return next;
+            };
+            let (id, seq) = (
+                reply["ok"]["id"].as_str().unwrap(),
+                reply["ok"]["seq"].as_u64().unwrap(),
+            );
+            acknowledged
+                .lock()
+                .unwrap()
+                .insert(reply["re"].as_u64().unwrap(), (id.to_owned(), seq));
         }
     }
 }
 
 fn acknowledged_messages_survive_repeated_crashes(disk: &Storage) {
     const PUBLISHERS: usize = 3;
-    let acknowledged: Vec<Acknowledged> = (0..PUBLISHERS).map(|_| Acknowledged::default()).collect();
+    let acknowledged: Vec<Acknowledged> =
+        (0..PUBLISHERS).map(|_| Acknowledged::default()).collect();
     let mut next = [0; PUBLISHERS];
     let mut rng = fastrand::Rng::with_seed(1);
 
@@ -193,14 +236,16 @@ fn acknowledged_messages_survive_repeated_crashes(disk: &Storage) {
             let publishers: Vec<_> = (0..PUBLISHERS)
                 .map(|n| {
                     let (hub, acknowledged, next) = (&hub, &acknowledged[n], next[n]);
-                    scope.spawn(move || publish_until_closed(hub, &format!("p{n}"), next, acknowledged))
+                    scope.spawn(move || {
+                        publish_until_closed(hub, &format!("p{n}"), next, acknowledged)
+                    })
                 })
                 .collect();
             wait::within(wait::DEFAULT_TIMEOUT, || (count() > before).then_some(()));
             thread::sleep(Duration::from_millis(rng.u64(5..120)));
             hub.process().signal(rustix::process::Signal::KILL);
             for (n, thread) in publishers.into_iter().enumerate() {
-            next[n] = thread.join().unwrap();
+                next[n] = thread.join().unwrap();
             }
         });
         drop(hub);
@@ -208,17 +253,26 @@ fn acknowledged_messages_survive_repeated_crashes(disk: &Storage) {
 
     let hub = start(disk);
     drop(hub);
-    let rows = disk.sql("SELECT id, seq, message FROM history WHERE channel = 'audit.load' ORDER BY place");
+    let rows = disk
+        .sql("SELECT id, seq, message FROM history WHERE channel = 'audit.load' ORDER BY place");
     let mut stored: Vec<BTreeMap<u64, (String, u64)>> = vec![BTreeMap::new(); PUBLISHERS];
     let (mut last_id, mut last_seq) = (String::new(), 0);
     for row in rows {
         let mut columns = row.splitn(3, '|');
-        let (id, seq) = (columns.next().unwrap().to_owned(), columns.next().unwrap().parse().unwrap());
+        let (id, seq) = (
+            columns.next().unwrap().to_owned(),
+            columns.next().unwrap().parse().unwrap(),
+        );
         let (name, n): (String, u64) = serde_json::from_str(columns.next().unwrap()).unwrap();
-        assert!(id > last_id && seq == last_seq + 1, "{id} after {last_id}, {seq} after {last_seq}");
+        assert!(
+            id > last_id && seq == last_seq + 1,
+            "{id} after {last_id}, {seq} after {last_seq}"
+        );
         let publisher_rows = &mut stored[name[1..].parse::<usize>().unwrap()];
         assert!(
-            publisher_rows.last_key_value().is_none_or(|(last, _)| *last < n),
+            publisher_rows
+                .last_key_value()
+                .is_none_or(|(last, _)| *last < n),
             "{name} {n} is out of order"
         );
         publisher_rows.insert(n, (id.clone(), seq));
@@ -228,23 +282,42 @@ fn acknowledged_messages_survive_repeated_crashes(disk: &Storage) {
     let mut total = 0;
     for (acknowledged, stored) in acknowledged.iter().zip(&stored) {
         for (n, receipt) in acknowledged.lock().unwrap().iter() {
-            assert_eq!(stored.get(n), Some(receipt), "{n} was acknowledged but is not stored");
+            assert_eq!(
+                stored.get(n),
+                Some(receipt),
+                "{n} was acknowledged but is not stored"
+            );
             total += 1;
         }
     }
-    assert!(total > kill_count(), "only {total} messages were acknowledged");
-    println!("{total} acknowledged messages survived {} kills", kill_count());
+    assert!(
+        total > kill_count(),
+        "only {total} messages were acknowledged"
+    );
+    println!(
+        "{total} acknowledged messages survived {} kills",
+        kill_count()
+    );
 }
 
 /// Makes publishes with an idempotency key fail or succeed, by renaming the table of keys.
 fn set_failing(disk: &Storage, is_failing: bool) {
-    let (from, to) = if is_failing { ("once", "unavailable") } else { ("unavailable", "once") };
+    let (from, to) = if is_failing {
+        ("once", "unavailable")
+    } else {
+        ("unavailable", "once")
+    };
     disk.sql(&format!("ALTER TABLE {from} RENAME TO {to}"));
 }
 
 fn stored_orders(hub: &Hub) -> Vec<Value> {
     let reply = hub.operator().call("history orders 1000");
-    reply.json()["messages"].as_array().unwrap().iter().map(|message| message["data"].clone()).collect()
+    reply.json()["messages"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|message| message["data"].clone())
+        .collect()
 }
 
 fn pipelined_lines_are_retried_in_order_and_stored_once(disk: &Storage) {
@@ -268,7 +341,9 @@ fn failed_publish_fences_pipeline_until_resumed(disk: &Storage) {
     let hub = disk.hub().args(["--keep", "orders=1d"]).start();
     let publish = |n: u32, resume: bool| json!({"op": "publish", "channel": "orders", "data": n, "once": format!("k{n}"), "resume": resume});
     let (mut ordered, mut other) = (hub.client(Encoding::Json), hub.client(Encoding::Json));
-    ordered.call_json(json!({"op": "hello", "ordered": true})).ok();
+    ordered
+        .call_json(json!({"op": "hello", "ordered": true}))
+        .ok();
 
     set_failing(disk, true);
     assert_eq!(ordered.call_json(publish(1, false)).code(), "storage");

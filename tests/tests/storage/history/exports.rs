@@ -1,6 +1,6 @@
 //! Exporting and importing history with `hubbub history --export` and `hubbub import`.
 
-use hubbub_tests::{hub, hubbub, on_every_store, Storage, Encoding, Hub, Program};
+use hubbub_tests::{Encoding, Hub, Program, Storage, hub, hubbub, on_every_store};
 use std::path::Path;
 
 on_every_store!(
@@ -10,49 +10,84 @@ on_every_store!(
 );
 
 fn export(hub: &Hub, channel: &str) -> String {
-    hubbub(hub, ["history", channel, "--export"]).ok().to_owned()
+    hubbub(hub, ["history", channel, "--export"])
+        .ok()
+        .to_owned()
 }
 
 fn import(hub: &Hub, path: &Path) -> String {
     let data_dir = hub.data_dir().as_os_str();
-    hubbub(hub, ["import".as_ref(), path.as_os_str(), "--data-dir".as_ref(), data_dir]).ok().to_owned()
+    hubbub(
+        hub,
+        [
+            "import".as_ref(),
+            path.as_os_str(),
+            "--data-dir".as_ref(),
+            data_dir,
+        ],
+    )
+    .ok()
+    .to_owned()
 }
 
 fn export_and_import_preserve_durable_message_ids(disk: &Storage) {
     let other = disk.new_like();
     let (old, new) = (disk.hub().start(), other.hub().start());
     for hub in [&old, &new] {
-        hub.client(Encoding::Text).call("create alerts keep=forever").ok();
+        hub.client(Encoding::Text)
+            .call("create alerts keep=forever")
+            .ok();
     }
 
     // The export spans several pages.
     let mut publisher = Program::hubbub(&old, ["pub", "alerts", "-", "--header", "a=b"]);
-    publisher.feed((1..=2500).map(|n| format!("message {n}\n")).collect::<String>());
+    publisher.feed(
+        (1..=2500)
+            .map(|n| format!("message {n}\n"))
+            .collect::<String>(),
+    );
     publisher.finish().ok();
     let exported = export(&old, "alerts");
     let lines: Vec<&str> = exported.lines().collect();
     assert_eq!(lines.len(), 2500);
-    assert!(lines[0].contains("\"message 1\"") && lines[2499].contains("\"message 2500\""), "{}", lines[0]);
+    assert!(
+        lines[0].contains("\"message 1\"") && lines[2499].contains("\"message 2500\""),
+        "{}",
+        lines[0]
+    );
 
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("alerts.jsonl");
     std::fs::write(&file, &exported).unwrap();
     assert_eq!(import(&new, &file), "imported 2500 messages\n");
-    assert!(export(&new, "alerts") == exported, "the import altered the messages");
+    assert!(
+        export(&new, "alerts") == exported,
+        "the import altered the messages"
+    );
     assert!(import(&new, &file).starts_with("imported 0 messages; skipped 2500 already present"));
     // The source hub recognizes the duplicates too.
     assert!(import(&old, &file).starts_with("imported 0 messages; skipped 2500 already present"));
     // New messages are ordered after the imported ones.
     new.client(Encoding::Text).call("publish alerts newer").ok();
-    assert!(export(&new, "alerts").lines().last().unwrap().contains("\"newer\""));
+    assert!(
+        export(&new, "alerts")
+            .lines()
+            .last()
+            .unwrap()
+            .contains("\"newer\"")
+    );
 }
 
 fn import_into_non_durable_channel_applies_retention(disk: &Storage) {
-    let hub = disk.hub().args(["--history-messages=100", "--history-age=100y"]).start();
+    let hub = disk
+        .hub()
+        .args(["--history-messages=100", "--history-age=100y"])
+        .start();
     let message = |n: u64| {
         let at = format!("2026-05-01T09:{:02}:{:02}.000Z", n / 60, n % 60);
-        format!(r#"{{"channel":"ops","from":"bob","seq":{n},"origin":"old-1","at":"{at}","data":{n}}}"#)
-            + "\n"
+        format!(
+            r#"{{"channel":"ops","from":"bob","seq":{n},"origin":"old-1","at":"{at}","data":{n}}}"#
+        ) + "\n"
     };
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("ops.jsonl");
@@ -72,24 +107,44 @@ fn invalid_import_is_rejected_with_line_numbers(disk: &Storage) {
     let hub = disk.hub().start();
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("wrong.jsonl");
-    let valid =
-        r#"{"channel":"ops","from":"bob","seq":1,"origin":"a-1","at":"2026-05-01T09:30:00.000Z","data":1}"#;
+    let valid = r#"{"channel":"ops","from":"bob","seq":1,"origin":"a-1","at":"2026-05-01T09:30:00.000Z","data":1}"#;
     for (from, to, code, expected) in [
         ("{", "", 2, "line 1 of "),
         ("2026-05", "2081-01", 1, "in the future"),
         ("\"ops\"", "\"a..b\"", 1, "bad-channel"),
-        ("\"ops\"", "\"$sys.x\"", 1, "invalid channel in an imported message"),
+        (
+            "\"ops\"",
+            "\"$sys.x\"",
+            1,
+            "invalid channel in an imported message",
+        ),
         ("\"seq\":1,", "", 1, "lines 1 to 1: bad-argument"),
     ] {
         std::fs::write(&file, valid.replacen(from, to, 1)).unwrap();
-        let args = ["import".as_ref(), file.as_os_str(), "--data-dir".as_ref(), hub.data_dir().as_os_str()];
+        let args = [
+            "import".as_ref(),
+            file.as_os_str(),
+            "--data-dir".as_ref(),
+            hub.data_dir().as_os_str(),
+        ];
         let failed = hubbub(&hub, args);
         assert!(failed.failed(code).contains(expected), "{to}: {failed:?}");
     }
     assert_eq!(hub.client(Encoding::Text).call("channels").rows().len(), 0);
 
-    let memory_hub = hub::builder().args(["--store=memory", "--cluster-secret=0123456789abcdef"]).start();
+    let memory_hub = hub::builder()
+        .args(["--store=memory", "--cluster-secret=0123456789abcdef"])
+        .start();
     std::fs::write(&file, valid).unwrap();
-    let args = ["import".as_ref(), file.as_os_str(), "--data-dir".as_ref(), memory_hub.data_dir().as_os_str()];
-    assert!(hubbub(&memory_hub, args).failed(1).contains("requires a shared database"));
+    let args = [
+        "import".as_ref(),
+        file.as_os_str(),
+        "--data-dir".as_ref(),
+        memory_hub.data_dir().as_os_str(),
+    ];
+    assert!(
+        hubbub(&memory_hub, args)
+            .failed(1)
+            .contains("requires a shared database")
+    );
 }

@@ -1,9 +1,8 @@
 //! Message history: durability, cursors, retention and exports.
 
 pub(crate) mod cursors;
+pub(crate) mod durable;
 pub(crate) mod exports;
 pub(crate) mod reads;
-pub(crate) mod durable;
 pub(crate) mod restart;
 pub(crate) mod retention;
-

@@ -2,8 +2,8 @@
 
 use crate::history::restart::history_texts;
 use hubbub_tests::transcript::play;
-use hubbub_tests::{hub, on_every_store, wait, Storage, Encoding, Hub};
-use serde_json::{json, Value};
+use hubbub_tests::{Encoding, Hub, Storage, hub, on_every_store, wait};
+use serde_json::{Value, json};
 
 on_every_store!(
     history_is_identical_in_every_encoding,
@@ -61,7 +61,12 @@ fn check_oldest_messages_are_evicted(disk: &Storage, encoding: Encoding) {
     }
     let rows = client.call("history ops").rows().to_vec();
     assert_eq!(rows.len(), 100);
-    assert!(rows[0].ends_with(": 31") && rows[99].ends_with(": 130"), "{} … {}", rows[0], rows[99]);
+    assert!(
+        rows[0].ends_with(": 31") && rows[99].ends_with(": 130"),
+        "{} … {}",
+        rows[0],
+        rows[99]
+    );
     assert_eq!(client.call("history ops 1000000").rows().len(), 100);
 }
 
@@ -70,8 +75,7 @@ fn history_entry_equals_event_without_event_key(disk: &Storage) {
     let mut client = hub.named(Encoding::Json, "bob");
     client.call_json(json!({"op": "hello", "ids": true})).ok();
     client.call("subscribe ops").ok();
-    let publish =
-        json!({"op": "publish", "channel": "ops", "data": {"a": [1]}, "headers": {"k": "v"}, "reply": "r"});
+    let publish = json!({"op": "publish", "channel": "ops", "data": {"a": [1]}, "headers": {"k": "v"}, "reply": "r"});
     client.call_json(publish).ok();
     let mut event = client.event().json;
     event.as_object_mut().unwrap().remove("event");
@@ -86,7 +90,12 @@ fn since_omits_earlier_messages(disk: &Storage) {
         client.call(&format!("publish ops {n}")).ok();
     }
     let seqs = |reply: &Value| -> Vec<u64> {
-        reply["messages"].as_array().unwrap().iter().map(|m| m["seq"].as_u64().unwrap()).collect()
+        reply["messages"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|m| m["seq"].as_u64().unwrap())
+            .collect()
     };
     let since = client.call_json(json!({"op": "history", "channel": "ops", "since": 3}));
     assert_eq!(seqs(since.json()), [4, 5]);
@@ -99,11 +108,21 @@ fn since_omits_earlier_messages(disk: &Storage) {
 fn history_respects_count_and_size_limits(disk: &Storage) {
     let hub = disk
         .hub()
-        .args(["--history-messages", "10", "--history-bytes", "5000", "--history-total-bytes", "12000"])
+        .args([
+            "--history-messages",
+            "10",
+            "--history-bytes",
+            "5000",
+            "--history-total-bytes",
+            "12000",
+        ])
         .start();
     let mut client = hub.client(Encoding::Json);
     let count = |client: &mut hubbub_tests::Client, channel: &str| {
-        client.call(&format!("history {channel}")).json()["messages"].as_array().unwrap().len()
+        client.call(&format!("history {channel}")).json()["messages"]
+            .as_array()
+            .unwrap()
+            .len()
     };
 
     for n in 0..30 {
@@ -116,7 +135,10 @@ fn history_respects_count_and_size_limits(disk: &Storage) {
         client.call(&format!("publish big {kilobyte}")).ok();
     }
     let retained = count(&mut client, "big");
-    assert!((1..5).contains(&retained), "per-channel size limit: {retained} messages of 1000 bytes in 5000 bytes");
+    assert!(
+        (1..5).contains(&retained),
+        "per-channel size limit: {retained} messages of 1000 bytes in 5000 bytes"
+    );
 
     for n in 0..20 {
         for _ in 0..4 {
@@ -124,7 +146,11 @@ fn history_respects_count_and_size_limits(disk: &Storage) {
         }
     }
     assert!(hub.stat("history_bytes") <= 12_000);
-    assert_eq!(count(&mut client, "small"), 10, "a busy channel must not evict a quiet one");
+    assert_eq!(
+        count(&mut client, "small"),
+        10,
+        "a busy channel must not evict a quiet one"
+    );
     assert!(count(&mut client, "many.19") >= 1);
 
     let other = disk.new_like();
@@ -138,26 +164,38 @@ fn oversized_message_is_delivered_but_not_stored(disk: &Storage) {
     let hub = disk.hub().args(["--history-bytes", "1000"]).start();
     let mut client = hub.client(Encoding::Json);
     client.call("subscribe ops").ok();
-    client.call(&format!("publish ops {}", "x".repeat(2000))).ok();
+    client
+        .call(&format!("publish ops {}", "x".repeat(2000)))
+        .ok();
     assert_eq!(client.event().get("data").as_str().unwrap().len(), 2000);
     assert_eq!(client.call("history ops").rows().len(), 0);
 }
 
 /// Subscribes to `ops` with `since` and returns the replayed payloads.
 fn replay(client: &mut hubbub_tests::Client, since: Value) -> Vec<String> {
-    client.call_json(json!({"op": "subscribe", "channel": "ops", "since": since})).ok();
-    client.drain_events().iter().map(|event| event.get("data").as_str().unwrap().to_owned()).collect()
+    client
+        .call_json(json!({"op": "subscribe", "channel": "ops", "since": since}))
+        .ok();
+    client
+        .drain_events()
+        .iter()
+        .map(|event| event.get("data").as_str().unwrap().to_owned())
+        .collect()
 }
 
 fn subscribe_since_replays_missed_messages(disk: &Storage) {
     let hub = disk.hub().start();
     let (mut bob, mut eve) = (hub.named(Encoding::Json, "bob"), hub.client(Encoding::Json));
-    let ids: Vec<Value> =
-        (1..=5).map(|n| bob.call(&format!("publish ops {n}")).json()["id"].clone()).collect();
+    let ids: Vec<Value> = (1..=5)
+        .map(|n| bob.call(&format!("publish ops {n}")).json()["id"].clone())
+        .collect();
     assert_eq!(replay(&mut eve, ids[2].clone()), ["4", "5"]);
     bob.call("publish ops 6").ok();
     assert_eq!(eve.event().get("data"), "6");
-    assert_eq!(replay(&mut eve, "10m".into()), ["1", "2", "3", "4", "5", "6"]);
+    assert_eq!(
+        replay(&mut eve, "10m".into()),
+        ["1", "2", "3", "4", "5", "6"]
+    );
 
     let invalid = eve.call_json(json!({"op": "subscribe", "channel": "ops", "since": 3}));
     assert_eq!(invalid.code(), "bad-argument");
@@ -181,16 +219,21 @@ fn replay_continues_past_message_that_fills_page(disk: &Storage) {
     let hub = disk.hub().args(["--keep", "ops=1h"]).start();
     let mut bob = hub.client(Encoding::Json);
     for length in [600_000, 1, 600_000, 2] {
-        bob.call(&format!("publish ops {}", "x".repeat(length))).ok();
+        bob.call(&format!("publish ops {}", "x".repeat(length)))
+            .ok();
     }
-    let lengths: Vec<usize> = replay(&mut bob, "1h".into()).iter().map(String::len).collect();
+    let lengths: Vec<usize> = replay(&mut bob, "1h".into())
+        .iter()
+        .map(String::len)
+        .collect();
     assert_eq!(lengths, [600_000, 1, 600_000, 2]);
 }
 
 fn nul_characters_can_be_stored(disk: &Storage) {
     let hub = disk.hub().args(["--keep", "ops=1h"]).start();
     let mut bob = hub.client(Encoding::Json);
-    bob.call_json(json!({"op": "create", "channel": "ops", "topic": "a\0b"})).ok();
+    bob.call_json(json!({"op": "create", "channel": "ops", "topic": "a\0b"}))
+        .ok();
     hub.client(Encoding::Text).call("publish ops c\0d").ok();
     assert_eq!(replay(&mut bob, "1h".into()), ["c\0d"]);
 }
@@ -205,10 +248,15 @@ fn retention_covers_imported_messages(disk: &Storage) {
 
     let hub = disk.hub().args(["--history-messages", "10"]).start();
     let mut operator = hub.operator();
-    operator.call_json(json!({"op": "import", "messages": messages})).ok();
+    operator
+        .call_json(json!({"op": "import", "messages": messages}))
+        .ok();
     for n in 11..=15 {
         operator.call(&format!("publish ops {n}")).ok();
-        assert_eq!(history_texts(&mut operator, "ops"), (n - 9..=n).map(|n| n.to_string()).collect::<Vec<_>>());
+        assert_eq!(
+            history_texts(&mut operator, "ops"),
+            (n - 9..=n).map(|n| n.to_string()).collect::<Vec<_>>()
+        );
     }
 }
 
@@ -223,7 +271,10 @@ fn oversized_message_evicts_nothing(disk: &Storage) {
     assert!(hub.wait_exit().success());
 
     let hub = start("1900");
-    assert_eq!(history_texts(&mut hub.client(Encoding::Json), "ops"), ["one", "two"]);
+    assert_eq!(
+        history_texts(&mut hub.client(Encoding::Json), "ops"),
+        ["one", "two"]
+    );
 }
 
 fn eviction_before_flush_keeps_history_contiguous(disk: &Storage) {
@@ -231,34 +282,54 @@ fn eviction_before_flush_keeps_history_contiguous(disk: &Storage) {
     let mut hub = start();
     let mut client = hub.client(Encoding::Json);
     client.call("publish ops short").ok();
-    wait::until("the flush", || disk.sql("SELECT seq FROM history WHERE channel = 'ops'").pop());
+    wait::until("the flush", || {
+        disk.sql("SELECT seq FROM history WHERE channel = 'ops'")
+            .pop()
+    });
 
     // The stored message would fit within the limit together with the last one, but that would
     // leave a gap.
     let texts = ["a", "b"].map(|letter| letter.repeat(900));
-    let lines = texts
-        .each_ref()
-        .map(|text| format!("{}\n", json!({"op": "publish", "channel": "ops", "data": text})));
+    let lines = texts.each_ref().map(|text| {
+        format!(
+            "{}\n",
+            json!({"op": "publish", "channel": "ops", "data": text})
+        )
+    });
     client.socket().send(lines.concat());
     assert_eq!(history_texts(&mut client, "ops"), texts[1..]);
 
     drop(client);
     hub.terminate();
     assert!(hub.wait_exit().success());
-    assert_eq!(history_texts(&mut start().client(Encoding::Json), "ops"), texts[1..]);
+    assert_eq!(
+        history_texts(&mut start().client(Encoding::Json), "ops"),
+        texts[1..]
+    );
 }
 
 #[test]
 fn unlinked_server_returns_full_history_of_durable_channel() {
-    let Some(server) = hubbub_tests::environment::postgres::shared() else { return };
+    let Some(server) = hubbub_tests::environment::postgres::shared() else {
+        return;
+    };
     let url = server.create_database();
     // The servers share the database but not the runtime directory, so they are not linked.
-    let [alpha, beta] = ["alpha", "beta"]
-        .map(|name| hub::builder().name(name).args(["--store", &url, "--history-messages", "100"]).start());
+    let [alpha, beta] = ["alpha", "beta"].map(|name| {
+        hub::builder()
+            .name(name)
+            .args(["--store", &url, "--history-messages", "100"])
+            .start()
+    });
     let mut client = alpha.client(Encoding::Json);
     client.call("create ops keep=1d").ok();
     for _ in 0..110 {
-        client.call(&format!("publish ops {}", "x".repeat(4000))).ok();
+        client
+            .call(&format!("publish ops {}", "x".repeat(4000)))
+            .ok();
     }
-    assert_eq!(history_texts(&mut beta.client(Encoding::Json), "ops").len(), 110);
+    assert_eq!(
+        history_texts(&mut beta.client(Encoding::Json), "ops").len(),
+        110
+    );
 }

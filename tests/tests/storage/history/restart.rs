@@ -1,7 +1,7 @@
 //! Persistence of channels and their history across graceful restarts and crashes.
 
-use hubbub_tests::{on_every_store, wait, Client, Storage, Encoding};
-use serde_json::{json, Value};
+use hubbub_tests::{Client, Encoding, Storage, on_every_store, wait};
+use serde_json::{Value, json};
 
 on_every_store!(
     graceful_restart_preserves_channels_and_history,
@@ -13,8 +13,11 @@ on_every_store!(
 /// Returns the text payloads in the history of `channel`.
 pub fn history_texts(client: &mut Client, channel: &str) -> Vec<String> {
     let history = client.call(&format!("history {channel}"));
-    let texts =
-        history.json()["messages"].as_array().unwrap().iter().map(|m| m["data"].as_str().unwrap().to_owned());
+    let texts = history.json()["messages"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|m| m["data"].as_str().unwrap().to_owned());
     texts.collect()
 }
 
@@ -60,8 +63,13 @@ fn flushed_history_survives_crash(disk: &Storage) {
     let hub = disk.hub().start();
     let mut eve = hub.client(Encoding::Json);
     assert_eq!(history_texts(&mut eve, "ops"), ["hello", "seen", "missed"]);
-    eve.call_json(json!({"op": "subscribe", "channel": "ops", "since": seen})).ok();
-    let missed: Vec<Value> = eve.drain_events().iter().map(|event| event.get("data").clone()).collect();
+    eve.call_json(json!({"op": "subscribe", "channel": "ops", "since": seen}))
+        .ok();
+    let missed: Vec<Value> = eve
+        .drain_events()
+        .iter()
+        .map(|event| event.get("data").clone())
+        .collect();
     assert_eq!(missed, ["missed"]);
 }
 
@@ -79,7 +87,11 @@ fn unsubscribe_after_restart_does_not_remove_channel(disk: &Storage) {
 }
 
 fn retention_counts_flushed_and_unflushed_messages(disk: &Storage) {
-    let start = || disk.hub().args(["--history-messages", "10", "--history-bytes", "5000"]).start();
+    let start = || {
+        disk.hub()
+            .args(["--history-messages", "10", "--history-bytes", "5000"])
+            .start()
+    };
     let large = |n: u32| format!("{n:01400}");
 
     let mut hub = start();
@@ -96,8 +108,14 @@ fn retention_counts_flushed_and_unflushed_messages(disk: &Storage) {
     let mut bob = hub.named(Encoding::Json, "bob");
     for n in 11..=15 {
         bob.call(&format!("publish many {n}")).ok();
-        assert_eq!(history_texts(&mut bob, "many"), (n - 9..=n).map(|n| n.to_string()).collect::<Vec<_>>());
+        assert_eq!(
+            history_texts(&mut bob, "many"),
+            (n - 9..=n).map(|n| n.to_string()).collect::<Vec<_>>()
+        );
         bob.call(&format!("publish large {}", large(n))).ok();
-        assert_eq!(history_texts(&mut bob, "large"), (n - 2..=n).map(large).collect::<Vec<_>>());
+        assert_eq!(
+            history_texts(&mut bob, "large"),
+            (n - 2..=n).map(large).collect::<Vec<_>>()
+        );
     }
 }

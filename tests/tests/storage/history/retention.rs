@@ -2,8 +2,10 @@
 
 use hubbub_shared::message::id::MessageId;
 use hubbub_store::repository::history::{self, Query};
-use hubbub_store::{WriteIntent, Budget, Database, Durability, Expiry, Payload, HlcRange, Reader, Record};
-use hubbub_tests::{on_every_store, wait, Storage, Encoding};
+use hubbub_store::{
+    Budget, Database, Durability, Expiry, HlcRange, Payload, Reader, Record, WriteIntent,
+};
+use hubbub_tests::{Encoding, Storage, on_every_store, wait};
 use std::cell::Cell;
 
 on_every_store!(
@@ -33,8 +35,13 @@ fn record(seq: u64) -> Record<'static> {
 }
 
 fn save(database: &mut dyn Database, messages: &[(String, Record<'_>)]) {
-    let intents: Vec<_> =
-        messages.iter().map(|(name, _)| WriteIntent { channel: name.clone(), keys: Vec::new() }).collect();
+    let intents: Vec<_> = messages
+        .iter()
+        .map(|(name, _)| WriteIntent {
+            channel: name.clone(),
+            keys: Vec::new(),
+        })
+        .collect();
     let mut transaction = database.begin(Durability::Relaxed, &intents).unwrap();
     for (channel, record) in messages {
         transaction.save(channel, record).unwrap();
@@ -42,7 +49,8 @@ fn save(database: &mut dyn Database, messages: &[(String, Record<'_>)]) {
     transaction.commit().unwrap();
 }
 
-/// Replays in pages of 20. Returns the sequence numbers, and the number of channel names that were examined.
+/// Replays in pages of 20. Returns the sequence numbers, and the number of channel names that were
+/// examined.
 fn replay(reader: &mut dyn Reader, accept: impl Fn(&str) -> bool) -> (Vec<u64>, usize) {
     let mut seqs = Vec::new();
     let examined = Cell::new(0);
@@ -52,7 +60,14 @@ fn replay(reader: &mut dyn Reader, accept: impl Fn(&str) -> bool) -> (Vec<u64>, 
         accept(name)
     };
     while after.is_some() {
-        let query = Query { after, position: u64::MAX, names: None, accept, max_messages: 20, max_bytes: 1 << 20 };
+        let query = Query {
+            after,
+            position: u64::MAX,
+            names: None,
+            accept,
+            max_messages: 20,
+            max_bytes: 1 << 20,
+        };
         let page = history::read(reader, &query).unwrap();
         seqs.extend(page.iter().map(|(_, record)| record.seq));
         after = page.resume_after();
@@ -62,8 +77,16 @@ fn replay(reader: &mut dyn Reader, accept: impl Fn(&str) -> bool) -> (Vec<u64>, 
 
 fn replay_examines_few_channels_per_message(disk: &Storage) {
     let mut database = disk.open("alpha");
-    let mut messages: Vec<_> = (0..3_000).map(|seq| (format!("c{}", seq % 1_000), record(seq))).collect();
-    messages.push(("c5".into(), Record { server: Some(0), ..record(3_000) }));
+    let mut messages: Vec<_> = (0..3_000)
+        .map(|seq| (format!("c{}", seq % 1_000), record(seq)))
+        .collect();
+    messages.push((
+        "c5".into(),
+        Record {
+            server: Some(0),
+            ..record(3_000)
+        },
+    ));
     save(&mut *database, &messages);
     let mut reader = database.reader().unwrap();
 
@@ -87,7 +110,14 @@ fn pages_are_full_and_complete_for_any_distribution(disk: &Storage) {
     let message = |seq: u64| {
         let channel = if seq < 600 { seq / 50 } else { seq % 12 };
         let server = Some((seq % 3) as u16 + u16::from(!seq.is_multiple_of(7)));
-        (format!("c{channel}"), Record { seq, server, ..record(seq / 3) })
+        (
+            format!("c{channel}"),
+            Record {
+                seq,
+                server,
+                ..record(seq / 3)
+            },
+        )
     };
     let mut messages: Vec<_> = (0..900).map(message).collect();
     messages.dedup_by_key(|(channel, record)| (channel.clone(), record.hlc, record.server));
@@ -111,16 +141,27 @@ fn pages_are_full_and_complete_for_any_distribution(disk: &Storage) {
                 max_bytes: 1 << 20,
             };
             let page = history::read(&mut *reader, &query).unwrap();
-            assert!(page.len() <= 30 && page.iter().is_sorted_by_key(|(_, record)| (record.hlc, record.server)));
+            assert!(
+                page.len() <= 30
+                    && page
+                        .iter()
+                        .is_sorted_by_key(|(_, record)| (record.hlc, record.server))
+            );
             seqs.extend(page.iter().map(|(_, record)| record.seq));
             pages += 1;
             after = page.resume_after();
         }
 
         seqs.sort_unstable();
-        let expected = messages.iter().filter(|(name, _)| accept(name)).map(|(_, record)| record.seq);
+        let expected = messages
+            .iter()
+            .filter(|(name, _)| accept(name))
+            .map(|(_, record)| record.seq);
         assert_eq!(seqs, Vec::from_iter(expected), "{names:?}");
-        assert!(!is_named || pages <= seqs.len() / 15 + 1, "{pages} pages for {names:?}");
+        assert!(
+            !is_named || pages <= seqs.len() / 15 + 1,
+            "{pages} pages for {names:?}"
+        );
     }
 }
 
@@ -136,29 +177,49 @@ fn messages_expire_by_their_timestamps(disk: &Storage) {
     // were ahead.
     let days = [(0, 365), (1, 1), (5, 5), (365, 365), (366, 2), (367, 6)];
     let mut messages = Vec::new();
-    for (channel, server) in
-        [("recent", Some(7)), ("durable", Some(MessageId::DURABLE)), ("forever", Some(7))]
-    {
+    for (channel, server) in [
+        ("recent", Some(7)),
+        ("durable", Some(MessageId::DURABLE)),
+        ("forever", Some(7)),
+    ] {
         for (seq, (hlc_day, day)) in (1..).zip(days) {
-        let hlc = MessageId::hlc_at(at(hlc_day)) + messages.len() as u64;
-        messages.push((channel.to_owned(), Record { hlc, at_ms: at(day), server, ..record(seq) }));
+            let hlc = MessageId::hlc_at(at(hlc_day)) + messages.len() as u64;
+            messages.push((
+                channel.to_owned(),
+                Record {
+                    hlc,
+                    at_ms: at(day),
+                    server,
+                    ..record(seq)
+                },
+            ));
         }
     }
     save(&mut *database, &messages);
     disk.sql("UPDATE channel SET kept = true WHERE name <> 'recent'");
-    disk.sql(&format!("UPDATE channel SET keep_ms = {} WHERE name = 'durable'", 20 * DAY_MS));
+    disk.sql(&format!(
+        "UPDATE channel SET keep_ms = {} WHERE name = 'durable'",
+        20 * DAY_MS
+    ));
 
     let all: &[u64] = &[1, 2, 3, 4, 5, 6];
     let mut reader = database.reader().unwrap();
-    for (day, recent, durable) in
-        [(10, all, all), (14, &[1, 3, 4, 6], all), (24, &[1, 4], &[1, 3, 4, 6]), (380, &[], &[1, 4])]
-    {
-        let expiry = Expiry { now_ms: at(day), max_age_ms: 10 * DAY_MS };
+    for (day, recent, durable) in [
+        (10, all, all),
+        (14, &[1, 3, 4, 6], all),
+        (24, &[1, 4], &[1, 3, 4, 6]),
+        (380, &[], &[1, 4]),
+    ] {
+        let expiry = Expiry {
+            now_ms: at(day),
+            max_age_ms: 10 * DAY_MS,
+        };
         let expected = [("recent", recent), ("durable", durable), ("forever", all)];
         for is_deleted in [false, true] {
             reader.set_expiry(if is_deleted { Expiry::NEVER } else { expiry });
             for (channel, seqs) in expected {
-                let newest = history::newest(&mut *reader, channel, HlcRange::ALL, 10, 1 << 20).unwrap();
+                let newest =
+                    history::newest(&mut *reader, channel, HlcRange::ALL, 10, 1 << 20).unwrap();
                 let (names, accept) = ([channel], |name: &str| name == channel);
                 let [named, matching] = [Some(&names[..]), None].map(|names| {
                     let query = Query {
@@ -188,27 +249,74 @@ fn messages_expire_by_their_timestamps(disk: &Storage) {
 fn disk_budget_evicts_from_largest_non_durable_channels(disk: &Storage) {
     let mut database = disk.open("alpha");
     let counts = [("small", 5), ("durable", 90), ("medium", 30), ("large", 60)];
-    let names = counts.iter().flat_map(|(name, count)| std::iter::repeat_n(name.to_string(), *count));
-    save(&mut *database, &names.zip((0..).map(record)).collect::<Vec<_>>());
+    let names = counts
+        .iter()
+        .flat_map(|(name, count)| std::iter::repeat_n(name.to_string(), *count));
+    save(
+        &mut *database,
+        &names.zip((0..).map(record)).collect::<Vec<_>>(),
+    );
     disk.sql("UPDATE channel SET kept = true WHERE name = 'durable'");
 
     // Each message counts as 101 bytes.
-    let stored =
-        || disk.sql("SELECT channel, count(*), min(seq) FROM history GROUP BY channel ORDER BY channel");
-    clean(&mut *database, Expiry::NEVER, Some(Budget { bytes: 75 * 101, ..Budget::UNLIMITED }));
-    assert_eq!(stored(), ["durable|90|5", "large|40|145", "medium|30|95", "small|5|0"]);
-    clean(&mut *database, Expiry::NEVER, Some(Budget { bytes: 25 * 101, ..Budget::UNLIMITED }));
-    assert_eq!(stored(), ["durable|90|5", "large|10|175", "medium|10|115", "small|5|0"]);
+    let stored = || {
+        disk.sql(
+            "SELECT channel, count(*), min(seq) FROM history GROUP BY channel ORDER BY channel",
+        )
+    };
+    clean(
+        &mut *database,
+        Expiry::NEVER,
+        Some(Budget {
+            bytes: 75 * 101,
+            ..Budget::UNLIMITED
+        }),
+    );
+    assert_eq!(
+        stored(),
+        ["durable|90|5", "large|40|145", "medium|30|95", "small|5|0"]
+    );
+    clean(
+        &mut *database,
+        Expiry::NEVER,
+        Some(Budget {
+            bytes: 25 * 101,
+            ..Budget::UNLIMITED
+        }),
+    );
+    assert_eq!(
+        stored(),
+        ["durable|90|5", "large|10|175", "medium|10|115", "small|5|0"]
+    );
 }
 
 fn empty_channels_are_evicted_near_channel_limit(disk: &Storage) {
     let mut database = disk.open("alpha");
-    save(&mut *database, &(0..8).map(|seq| (format!("c{seq}"), record(seq))).collect::<Vec<_>>());
+    save(
+        &mut *database,
+        &(0..8)
+            .map(|seq| (format!("c{seq}"), record(seq)))
+            .collect::<Vec<_>>(),
+    );
     disk.sql("UPDATE channel SET stays = true WHERE name = 'c0'");
-    clean(&mut *database, Expiry { now_ms: NOW_MS + 7, max_age_ms: 1 }, None);
+    clean(
+        &mut *database,
+        Expiry {
+            now_ms: NOW_MS + 7,
+            max_age_ms: 1,
+        },
+        None,
+    );
 
     let mut names = |channels| {
-        clean(&mut *database, Expiry::NEVER, Some(Budget { channels, ..Budget::UNLIMITED }));
+        clean(
+            &mut *database,
+            Expiry::NEVER,
+            Some(Budget {
+                channels,
+                ..Budget::UNLIMITED
+            }),
+        );
         disk.sql("SELECT name FROM channel ORDER BY name").join(" ")
     };
     assert_eq!(names(100), "c0 c1 c2 c3 c4 c5 c6 c7");
@@ -217,26 +325,41 @@ fn empty_channels_are_evicted_near_channel_limit(disk: &Storage) {
 }
 
 fn server_applies_retention_options(disk: &Storage) {
-    let hub = disk.hub().args(["--history-age=1s", "--keep=audit=1h/1MiB"]).start();
+    let hub = disk
+        .hub()
+        .args(["--history-age=1s", "--keep=audit=1h/1MiB"])
+        .start();
     let mut client = hub.client(Encoding::Json);
     for channel in ["audit", "ops"] {
         client.call(&format!("publish {channel} x")).ok();
     }
     let list = client.call("channels").json()["channels"].clone();
-    let retention = [0, 1].map(|row| format!("{} {}", list[row]["durable"], list[row]["retention"]));
-    assert_eq!(retention, [r#"true "1h/1.0MiB""#, r#"false "1s/4.0MiB/10000msgs""#]);
+    let retention =
+        [0, 1].map(|row| format!("{} {}", list[row]["durable"], list[row]["retention"]));
+    assert_eq!(
+        retention,
+        [r#"true "1h/1.0MiB""#, r#"false "1s/4.0MiB/10000msgs""#]
+    );
     wait::until("the message to expire", || {
-        crate::history::restart::history_texts(&mut client, "ops").is_empty().then_some(())
+        crate::history::restart::history_texts(&mut client, "ops")
+            .is_empty()
+            .then_some(())
     });
-    assert_eq!(crate::history::restart::history_texts(&mut client, "audit"), ["x"]);
+    assert_eq!(
+        crate::history::restart::history_texts(&mut client, "audit"),
+        ["x"]
+    );
 
     let disk = disk.new_like();
     let hub = disk.hub().args(["--history-disk-bytes=50000"]).start();
     let mut client = hub.client(Encoding::Json);
     for _ in 0..10 {
-        client.call(&format!("publish ops {}", "x".repeat(20_000))).ok();
+        client
+            .call(&format!("publish ops {}", "x".repeat(20_000)))
+            .ok();
     }
     wait::until("the eviction", || {
-        (disk.sql("SELECT seq FROM history WHERE channel = 'ops' ORDER BY seq") == ["9", "10"]).then_some(())
+        (disk.sql("SELECT seq FROM history WHERE channel = 'ops' ORDER BY seq") == ["9", "10"])
+            .then_some(())
     });
 }

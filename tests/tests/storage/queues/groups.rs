@@ -1,8 +1,8 @@
 //! Persistence of consumer groups, their jobs and their dead letters.
 
 use hubbub_tests::environment::storage::Backend;
-use hubbub_tests::{on_every_store, wait, Client, Storage, Encoding, Event, Hub, Program};
-use serde_json::{json, Value};
+use hubbub_tests::{Client, Encoding, Event, Hub, Program, Storage, on_every_store, wait};
+use serde_json::{Value, json};
 
 on_every_store!(
     new_group_and_leased_job_survive_crash,
@@ -28,7 +28,12 @@ fn connect_subscriber(hub: &Hub, command: &str) -> Client {
 /// Receives the next job, responds with `command` (`ack` or `nack`) and returns the job.
 fn settle_next(member: &mut Client, command: &str) -> Event {
     let job = member.event();
-    member.call(&format!("{command} {}", job.get("delivery").as_str().unwrap())).ok();
+    member
+        .call(&format!(
+            "{command} {}",
+            job.get("delivery").as_str().unwrap()
+        ))
+        .ok();
     job
 }
 
@@ -45,7 +50,10 @@ fn job_count(client: &mut Client) -> u64 {
 fn login(hub: &Hub, name: &str, rules: &str) -> Client {
     let mut operator = hub.operator();
     operator.call(&format!("account add {name} {rules}")).ok();
-    let token = operator.call(&format!("token create {name}")).json()["token"].as_str().unwrap().to_owned();
+    let token = operator.call(&format!("token create {name}")).json()["token"]
+        .as_str()
+        .unwrap()
+        .to_owned();
     let mut client = hub.client(Encoding::Json);
     client.call(&format!("login {token}")).ok();
     client
@@ -77,17 +85,31 @@ fn acked_job_is_not_redelivered_after_crash(disk: &Storage) {
 
 fn deleting_channel_deletes_its_jobs(disk: &Storage) {
     let hub = disk.hub().start();
-    connect_subscriber(&hub, "subscribe jobs.* group=workers ack=on").call("unsubscribe jobs.*").ok();
+    connect_subscriber(&hub, "subscribe jobs.* group=workers ack=on")
+        .call("unsubscribe jobs.*")
+        .ok();
     let mut operator = hub.operator();
-    for line in ["create jobs.a keep=1h", "publish jobs.a 1", "publish jobs.b 2", "publish jobs.c 3"] {
+    for line in [
+        "create jobs.a keep=1h",
+        "publish jobs.a 1",
+        "publish jobs.b 2",
+        "publish jobs.c 3",
+    ] {
         operator.call(line).ok();
     }
     assert_eq!(job_count(&mut operator), 3);
 
     operator.call("delete jobs.a").ok();
     operator.call("delete jobs.b").ok();
-    wait::until("the jobs to be deleted", || (job_count(&mut operator) == 1).then_some(()));
-    assert_eq!(connect_subscriber(&hub, "subscribe jobs.* group=workers ack=on").event().get("channel"), "jobs.c");
+    wait::until("the jobs to be deleted", || {
+        (job_count(&mut operator) == 1).then_some(())
+    });
+    assert_eq!(
+        connect_subscriber(&hub, "subscribe jobs.* group=workers ack=on")
+            .event()
+            .get("channel"),
+        "jobs.c"
+    );
 }
 
 fn deleting_group_removes_jobs_and_subscriptions(disk: &Storage) {
@@ -98,11 +120,22 @@ fn deleting_group_removes_jobs_and_subscriptions(disk: &Storage) {
     operator.call("publish jobs second").ok();
     assert_eq!(worker.event().get("data"), "first");
 
-    Program::hubbub(&hub, ["groups", "--delete", "workers", "jobs"]).finish().ok();
+    Program::hubbub(&hub, ["groups", "--delete", "workers", "jobs"])
+        .finish()
+        .ok();
     assert!(worker.event().line.contains("jobs"));
-    assert_eq!((list_groups(&mut operator), hub.stat("subscriptions")), (json!([]), 0));
-    assert_eq!(operator.call("publish jobs unheard").json()["subscribers"], 0);
-    assert_eq!(operator.call("group delete workers jobs").code(), "bad-argument");
+    assert_eq!(
+        (list_groups(&mut operator), hub.stat("subscriptions")),
+        (json!([]), 0)
+    );
+    assert_eq!(
+        operator.call("publish jobs unheard").json()["subscribers"],
+        0
+    );
+    assert_eq!(
+        operator.call("group delete workers jobs").code(),
+        "bad-argument"
+    );
 
     worker.call(JOIN).ok();
     operator.call("publish jobs new").ok();
@@ -115,11 +148,17 @@ fn deleting_group_removes_jobs_and_subscriptions(disk: &Storage) {
 fn dead_letters_are_retried_once_and_only_by_their_group(disk: &Storage) {
     let hub = disk.hub().start();
     let mut watcher = connect_subscriber(&hub, "subscribe $dead.workers");
-    let [mut worker, mut other_worker] = ["jobs", "other"]
-        .map(|channel| connect_subscriber(&hub, &format!("subscribe {channel} group=workers ack=on attempts=1")));
+    let [mut worker, mut other_worker] = ["jobs", "other"].map(|channel| {
+        connect_subscriber(
+            &hub,
+            &format!("subscribe {channel} group=workers ack=on attempts=1"),
+        )
+    });
     let mut operator = hub.operator();
     let headers = json!({"k": "v", "reason": "signup", "original-channel": "sms"});
-    operator.call_json(json!({"op": "publish", "channel": "jobs", "data": [1], "headers": headers})).ok();
+    operator
+        .call_json(json!({"op": "publish", "channel": "jobs", "data": [1], "headers": headers}))
+        .ok();
     operator.call("publish other x").ok();
     for member in [&mut worker, &mut other_worker] {
         settle_next(member, "nack");
@@ -127,19 +166,30 @@ fn dead_letters_are_retried_once_and_only_by_their_group(disk: &Storage) {
     }
 
     let retry = Program::hubbub(&hub, ["groups", "--retry", "workers", "jobs"]).finish();
-    assert_eq!(retry.ok(), "retried 1 dead letter of group workers on jobs\n");
+    assert_eq!(
+        retry.ok(),
+        "retried 1 dead letter of group workers on jobs\n"
+    );
     let job = settle_next(&mut worker, "ack");
     let fields = ["channel", "data", "headers", "attempt"].map(|field| job.get(field).clone());
     assert_eq!(fields, [json!("jobs"), json!([1]), headers, json!(1)]);
-    assert_eq!(operator.call("group retry workers jobs").json()["retried"], 0);
-    assert_eq!(disk.sql("SELECT count(*) FROM job JOIN consumer_group USING (queue)"), ["0"]);
+    assert_eq!(
+        operator.call("group retry workers jobs").json()["retried"],
+        0
+    );
+    assert_eq!(
+        disk.sql("SELECT count(*) FROM job JOIN consumer_group USING (queue)"),
+        ["0"]
+    );
 }
 
 #[test]
 fn failed_dead_letter_does_not_loop_back() {
     let hub = Hub::start();
     let mut operator = hub.operator();
-    operator.call("subscribe $dead.workers group=workers ack=on attempts=1").ok();
+    operator
+        .call("subscribe $dead.workers group=workers ack=on attempts=1")
+        .ok();
     let mut worker = connect_subscriber(&hub, "subscribe jobs group=workers ack=on attempts=1");
     for data in ["first", "second"] {
         hub.operator().call(&format!("publish jobs {data}")).ok();
@@ -151,16 +201,21 @@ fn failed_dead_letter_does_not_loop_back() {
 #[test]
 fn dead_letters_do_not_cycle_between_groups() {
     let hub = Hub::start();
-    let [mut worker, mut b, mut a] = ["jobs group=a", "$dead.a group=b", "$dead.b group=a"].map(|target| {
-        let mut member = hub.operator();
-        member.call(&format!("subscribe {target} ack=on attempts=1")).ok();
-        member
-    });
+    let [mut worker, mut b, mut a] =
+        ["jobs group=a", "$dead.a group=b", "$dead.b group=a"].map(|target| {
+            let mut member = hub.operator();
+            member
+                .call(&format!("subscribe {target} ack=on attempts=1"))
+                .ok();
+            member
+        });
     // A publisher cannot forge the headers that record a dead letter's route.
     let headers = json!({"channel": "$dead.a", "original-channel": "$dead.b"});
     for data in ["first", "second"] {
         hub.operator()
-            .call_json(json!({"op": "publish", "channel": "jobs", "data": data, "headers": headers}))
+            .call_json(
+                json!({"op": "publish", "channel": "jobs", "data": data, "headers": headers}),
+            )
             .ok();
         for member in [&mut worker, &mut b, &mut a] {
             assert_eq!(settle_next(member, "nack").get("data"), data);
@@ -185,14 +240,26 @@ fn duplicate_publish_enqueues_one_job(disk: &Storage) {
 fn failed_enqueue_delivers_live_and_can_be_retried() {
     let disk = Backend::Sqlite.storage().unwrap();
     let hub = disk.hub().start();
-    let (mut worker, mut subscriber) = (connect_subscriber(&hub, JOIN), connect_subscriber(&hub, "subscribe jobs"));
-    disk.sql("CREATE TRIGGER outage BEFORE INSERT ON job BEGIN SELECT raise(ABORT, 'injected failure'); END");
+    let (mut worker, mut subscriber) = (
+        connect_subscriber(&hub, JOIN),
+        connect_subscriber(&hub, "subscribe jobs"),
+    );
+    disk.sql(
+        "CREATE TRIGGER outage BEFORE INSERT ON job BEGIN SELECT raise(ABORT, 'injected \
+         failure'); END",
+    );
     let mut publisher = hub.operator();
     for _ in 0..2 {
-        assert_eq!(publisher.call_json(keyed_publish("resize")).code(), "storage");
+        assert_eq!(
+            publisher.call_json(keyed_publish("resize")).code(),
+            "storage"
+        );
     }
     assert_eq!(hub.http("POST /jobs", &[], "by http").status, 507);
-    assert_eq!([0; 2].map(|_| subscriber.event().get("data").clone()), ["resize", "by http"]);
+    assert_eq!(
+        [0; 2].map(|_| subscriber.event().get("data").clone()),
+        ["resize", "by http"]
+    );
 
     disk.sql("DROP TRIGGER outage");
     publisher.call_json(keyed_publish("resize")).ok();
@@ -208,14 +275,23 @@ fn retried_publishes_keep_distinct_job_ids() {
     let _worker = connect_subscriber(&hub, "subscribe jobs.* group=workers ack=on");
     let mut publisher = hub.client(Encoding::Json);
     // The idempotency keys of `jobs.a` are consecutive, but its message IDs are not.
-    let publishes = [("jobs.a", "a1"), ("jobs.b", "b1"), ("jobs.a", "a2")]
-        .map(|(channel, key)| json!({"op": "publish", "channel": channel, "data": key, "once": key}));
+    let publishes = [("jobs.a", "a1"), ("jobs.b", "b1"), ("jobs.a", "a2")].map(
+        |(channel, key)| json!({"op": "publish", "channel": channel, "data": key, "once": key}),
+    );
 
-    disk.sql("CREATE TRIGGER outage BEFORE INSERT ON job BEGIN SELECT raise(ABORT, 'injected failure'); END");
+    disk.sql(
+        "CREATE TRIGGER outage BEFORE INSERT ON job BEGIN SELECT raise(ABORT, 'injected \
+         failure'); END",
+    );
     let mut socket = hub.socket();
-    socket.send(publishes.each_ref().map(|publish| format!("{publish}\n")).concat());
+    socket.send(
+        publishes
+            .each_ref()
+            .map(|publish| format!("{publish}\n"))
+            .concat(),
+    );
     for _ in 0..3 {
-    assert!(socket.expect_line().contains("storage"));
+        assert!(socket.expect_line().contains("storage"));
     }
 
     disk.sql("DROP TRIGGER outage");
@@ -230,11 +306,21 @@ fn text_replies_stay_in_order_while_jobs_are_committed() {
     let hub = Hub::start();
     let _worker = connect_subscriber(&hub, JOIN);
     let mut publisher = hub.client(Encoding::Text);
-    let lines =
-        ["publish jobs 1", "publish chat 2", "publish jobs 3", "nonsense", "publish jobs 4", "reverse ab"];
+    let lines = [
+        "publish jobs 1",
+        "publish chat 2",
+        "publish jobs 3",
+        "nonsense",
+        "publish jobs 4",
+        "reverse ab",
+    ];
     publisher.send(&lines.join("\n"));
     let replies = lines.map(|line| publisher.reply(line).lines().concat());
-    for (reply, expected) in replies.iter().zip(["jobs", "chat", "jobs", "bad-command", "jobs", "ba"]) {
+    for (reply, expected) in
+        replies
+            .iter()
+            .zip(["jobs", "chat", "jobs", "bad-command", "jobs", "ba"])
+    {
         assert!(reply.contains(expected), "{replies:?}");
     }
 }
@@ -246,15 +332,26 @@ fn group_with_since_receives_history_before_new_jobs(disk: &Storage) {
     for n in 0..4 {
         publisher.call(&format!("publish busy.{n} x")).ok();
         wait::until("the flush", || {
-            disk.sql(&format!("SELECT seq FROM history WHERE channel = 'busy.{n}'")).pop()
+            disk.sql(&format!(
+                "SELECT seq FROM history WHERE channel = 'busy.{n}'"
+            ))
+            .pop()
         });
     }
-    for line in ["create jobs.a keep=1h", "publish jobs.a one", "publish jobs.b two", "publish other x"] {
+    for line in [
+        "create jobs.a keep=1h",
+        "publish jobs.a one",
+        "publish jobs.b two",
+        "publish other x",
+    ] {
         publisher.call(line).ok();
     }
     let mut worker = connect_subscriber(&hub, "subscribe jobs.* group=late ack=on since=1h");
     publisher.call("publish jobs.b three").ok();
-    assert_eq!([0; 3].map(|_| settle_next(&mut worker, "ack").get("data").clone()), ["one", "two", "three"]);
+    assert_eq!(
+        [0; 3].map(|_| settle_next(&mut worker, "ack").get("data").clone()),
+        ["one", "two", "three"]
+    );
     assert_eq!(job_count(&mut publisher), 0);
 }
 
@@ -267,7 +364,9 @@ fn same_named_group_cannot_evict_dead_letters(disk: &Storage) {
     };
     let [mut bob, mut eve] = ["bob", "eve"].map(|name| {
         let mut client = login(&hub, name, &format!("can=read-write={name}"));
-        client.call(&format!("subscribe {name} group=workers ack=on attempts=1")).ok();
+        client
+            .call(&format!("subscribe {name} group=workers ack=on attempts=1"))
+            .ok();
         client
     });
     admin.call("subscribe $dead.workers").ok();
@@ -277,7 +376,11 @@ fn same_named_group_cannot_evict_dead_letters(disk: &Storage) {
     }
     dead_letter(&mut bob, "bob", "real");
     let senders = [0; 3].map(|_| admin.event().get("from").clone());
-    assert_eq!(senders, ["eve", "eve", "bob"], "eve is limited to a quarter of the channel");
+    assert_eq!(
+        senders,
+        ["eve", "eve", "bob"],
+        "eve is limited to a quarter of the channel"
+    );
     hub.wait_for_log("dead-letter quota");
 }
 
@@ -285,7 +388,8 @@ fn same_named_group_cannot_evict_dead_letters(disk: &Storage) {
 fn only_owner_or_admin_can_delete_group() {
     let hub = Hub::start();
     let mut admin = login(&hub, "ann", "role=admin");
-    let [mut bob, mut colleague] = ["bob", "colleague"].map(|name| login(&hub, name, "can=read-write=jobs"));
+    let [mut bob, mut colleague] =
+        ["bob", "colleague"].map(|name| login(&hub, name, "can=read-write=jobs"));
     let mut eve = login(&hub, "eve", "can=read=jobs");
     bob.call(JOIN).ok();
     eve.call("subscribe jobs group=copy ack=on").ok();
@@ -293,7 +397,10 @@ fn only_owner_or_admin_can_delete_group() {
     assert_eq!(eve.call("group retry workers jobs").code(), "not-allowed");
     colleague.call("group retry workers jobs").ok();
     for client in [&mut eve, &mut colleague] {
-        assert_eq!(client.call("group delete workers jobs").code(), "not-allowed");
+        assert_eq!(
+            client.call("group delete workers jobs").code(),
+            "not-allowed"
+        );
     }
     bob.call("group delete workers jobs").ok();
     admin.call("group delete copy jobs").ok();
@@ -307,9 +414,16 @@ fn users_cannot_exhaust_group_capacity_reserved_for_admins() {
     let channels: Vec<_> = (0..100).map(|n| format!("status.{n}")).collect();
     let subscribe = |name: &str| format!("subscribe {} group={name} ack=on", channels.join(" "));
     for n in 0..9 {
-        login(&hub, &format!("eve{n}"), "can=read=status.>").call(&subscribe(&format!("g{n}"))).ok();
+        login(&hub, &format!("eve{n}"), "can=read=status.>")
+            .call(&subscribe(&format!("g{n}")))
+            .ok();
     }
-    assert_eq!(login(&hub, "last", "can=read=status.>").call(&subscribe("last")).code(), "too-many");
+    assert_eq!(
+        login(&hub, "last", "can=read=status.>")
+            .call(&subscribe("last"))
+            .code(),
+        "too-many"
+    );
     admin.call(JOIN).ok();
 }
 
@@ -318,8 +432,11 @@ fn oldest_jobs_over_quota_become_dead_letters(disk: &Storage) {
     let mut operator = hub.operator();
     operator.call("account add ann role=admin").ok();
     let mut eve = login(&hub, "eve", "can=read=>");
-    for line in ["subscribe jobs group=idle ack=on", "subscribe other group=empty ack=on", "unsubscribe jobs"]
-    {
+    for line in [
+        "subscribe jobs group=idle ack=on",
+        "subscribe other group=empty ack=on",
+        "unsubscribe jobs",
+    ] {
         eve.call(line).ok();
     }
     for line in [JOIN, "unsubscribe jobs", "subscribe $dead.idle"] {
@@ -329,21 +446,36 @@ fn oldest_jobs_over_quota_become_dead_letters(disk: &Storage) {
     // Three jobs fit in half of the quota.
     let mut publisher = hub.operator();
     for n in 0..8 {
-        publisher.call(&format!("publish jobs {n}{}", "x".repeat(10_000))).ok();
+        publisher
+            .call(&format!("publish jobs {n}{}", "x".repeat(10_000)))
+            .ok();
     }
     for n in 0..5 {
         let letter = operator.event();
-        assert!(letter.get("data").as_str().unwrap().starts_with(&n.to_string()));
-        assert_eq!(letter.get("headers")["reason"], "the group has exceeded its quota of waiting jobs");
+        assert!(
+            letter
+                .get("data")
+                .as_str()
+                .unwrap()
+                .starts_with(&n.to_string())
+        );
+        assert_eq!(
+            letter.get("headers")["reason"],
+            "the group has exceeded its quota of waiting jobs"
+        );
     }
-    let waiting =
-        "SELECT name, count(*) FROM job JOIN consumer_group USING (queue) GROUP BY name ORDER BY name";
+    let waiting = "SELECT name, count(*) FROM job JOIN consumer_group USING (queue) GROUP BY name ORDER BY \
+         name";
     assert_eq!(disk.sql(waiting), ["idle|3", "workers|8"]);
 }
 
 fn staged_queues_of_several_servers_are_merged(disk: &Storage) {
     let hub = disk.hub().start();
-    for line in ["create jobs keep=1h", "publish jobs done", "publish jobs unsaved"] {
+    for line in [
+        "create jobs keep=1h",
+        "publish jobs done",
+        "publish jobs unsaved",
+    ] {
         hub.operator().call(line).ok();
     }
     hub.kill();
@@ -351,9 +483,10 @@ fn staged_queues_of_several_servers_are_merged(disk: &Storage) {
     // own this history.
     let message = json!({"channel": "jobs", "from": "bob", "seq": 1, "origin": "beta-1d1369",
         "at": "2020-01-01T00:00:00.000Z", "id": "Veolm9q00Gew", "data": "saved"});
-    for values in
-        ["server, 'workers', 'jobs', 0, 0, place", "(server + 1) % 65536, 'workers', 'jobs', 0, 0, 0"]
-    {
+    for values in [
+        "server, 'workers', 'jobs', 0, 0, place",
+        "(server + 1) % 65536, 'workers', 'jobs', 0, 0, 0",
+    ] {
         disk.sql(&format!(
             "INSERT INTO legacy_queue (server, group_name, pattern, start_ms, used_ms, seen)
             SELECT {values} FROM message WHERE seq = 1 AND channel = (SELECT id FROM channel WHERE name = 'jobs')"
@@ -365,12 +498,20 @@ fn staged_queues_of_several_servers_are_merged(disk: &Storage) {
     disk.sql(r#"INSERT INTO access VALUES ('group/workers/jobs', 1, '{"GroupOwner":"Operator"}')"#);
 
     let hub = disk.hub().start();
-    wait::until("the backfills", || (disk.sql("SELECT count(*) FROM group_backfill") == ["0"]).then_some(()));
-    assert_eq!(disk.sql("SELECT owner FROM consumer_group"), [r#""Operator""#]);
+    wait::until("the backfills", || {
+        (disk.sql("SELECT count(*) FROM group_backfill") == ["0"]).then_some(())
+    });
+    assert_eq!(
+        disk.sql("SELECT owner FROM consumer_group"),
+        [r#""Operator""#]
+    );
     let mut worker = connect_subscriber(&hub, JOIN);
     for (data, attempt) in [("saved", 3), ("unsaved", 1)] {
         let job = settle_next(&mut worker, "ack");
-        assert_eq!((job.get("data"), job.get("attempt")), (&json!(data), &json!(attempt)));
+        assert_eq!(
+            (job.get("data"), job.get("attempt")),
+            (&json!(data), &json!(attempt))
+        );
     }
     assert_eq!(job_count(&mut worker), 0);
 }

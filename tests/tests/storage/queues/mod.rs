@@ -3,4 +3,3 @@
 pub(crate) mod groups;
 pub(crate) mod schedules;
 pub(crate) mod timers;
-

@@ -1,7 +1,7 @@
 //! Schedules survive restarts, and overdue ones are published at startup.
 
 use crate::history::restart::history_texts;
-use hubbub_tests::{on_every_store, wait, Storage, Encoding};
+use hubbub_tests::{Encoding, Storage, on_every_store, wait};
 
 on_every_store!(overdue_schedules_are_published_in_order_after_crash);
 
@@ -21,23 +21,39 @@ fn overdue_schedules_are_published_in_order_after_crash(disk: &Storage) {
     let mut eve = hub.named(Encoding::Json, "eve");
     // A client that reconnects promptly receives the overdue messages live.
     eve.call("subscribe ops").ok();
-    let received = [eve.event(), eve.event()].map(|event| event.json["data"].as_str().unwrap().to_owned());
+    let received =
+        [eve.event(), eve.event()].map(|event| event.json["data"].as_str().unwrap().to_owned());
     assert_eq!(received, ["first", "second"]);
     let published = wait::within(wait::DEFAULT_TIMEOUT, || {
-        let channel_exists = !eve.call("channels").json()["channels"].as_array().unwrap().is_empty();
-        channel_exists.then(|| history_texts(&mut eve, "ops")).filter(|all| all.len() == 2)
+        let channel_exists = !eve.call("channels").json()["channels"]
+            .as_array()
+            .unwrap()
+            .is_empty();
+        channel_exists
+            .then(|| history_texts(&mut eve, "ops"))
+            .filter(|all| all.len() == 2)
     });
     assert_eq!(published.expect("two messages"), ["first", "second"]);
     assert_eq!(eve.call("history ops").json()["messages"][0]["from"], "bob");
     let remaining = eve.call("schedules").json()["schedules"].clone();
-    assert_eq!((remaining.as_array().unwrap().len(), &remaining[0]["id"]), (1, &ids[2].clone().into()));
+    assert_eq!(
+        (remaining.as_array().unwrap().len(), &remaining[0]["id"]),
+        (1, &ids[2].clone().into())
+    );
 
     // Published and canceled schedules do not reappear after a restart.
-    hub.named(Encoding::Json, "bob").call(&format!("cancel {}", ids[2])).ok();
+    hub.named(Encoding::Json, "bob")
+        .call(&format!("cancel {}", ids[2]))
+        .ok();
     hub.terminate();
     assert!(hub.wait_exit().success());
     let hub = disk.hub().start();
     let mut eve = hub.client(Encoding::Json);
-    assert!(eve.call("schedules").json()["schedules"].as_array().unwrap().is_empty());
+    assert!(
+        eve.call("schedules").json()["schedules"]
+            .as_array()
+            .unwrap()
+            .is_empty()
+    );
     assert_eq!(history_texts(&mut eve, "ops"), ["first", "second"]);
 }

@@ -2,8 +2,8 @@
 //! by key.
 
 use crate::history::restart::history_texts;
-use hubbub_tests::{hubbub, on_every_store, wait, Client, Cluster, Storage, Encoding, Hub};
-use serde_json::{json, Value};
+use hubbub_tests::{Client, Cluster, Encoding, Hub, Storage, hubbub, on_every_store, wait};
+use serde_json::{Value, json};
 
 on_every_store!(
     another_server_lists_and_cancels_schedule,
@@ -16,16 +16,28 @@ on_every_store!(
 /// Returns one field of all listed schedules.
 fn list_schedules(client: &mut Client, field: &str) -> Vec<Value> {
     let reply = client.call("schedules");
-    reply.json()["schedules"].as_array().unwrap().iter().map(|row| row[field].clone()).collect()
+    reply.json()["schedules"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|row| row[field].clone())
+        .collect()
 }
 
 /// Creates an account with access to all channels and returns a client logged in to it.
 fn log_in_new_account(hub: &Hub, name: &str) -> Client {
     let mut operator = hub.operator();
-    operator.call(&format!("account add {name} can=read-write=>")).ok();
+    operator
+        .call(&format!("account add {name} can=read-write=>"))
+        .ok();
     let reply = operator.call(&format!("token create {name}"));
     let mut client = hub.client(Encoding::Json);
-    client.call(&format!("login {}", reply.json()["token"].as_str().unwrap())).ok();
+    client
+        .call(&format!(
+            "login {}",
+            reply.json()["token"].as_str().unwrap()
+        ))
+        .ok();
     client
 }
 
@@ -37,14 +49,22 @@ fn start_with_admin(disk: &Storage) -> Hub {
 
 fn another_server_lists_and_cancels_schedule(disk: &Storage) {
     let hub = disk.hub().start();
-    let id = hub.named(Encoding::Json, "bob").call("schedule ops 1h x").json()["id"].clone();
+    let id = hub
+        .named(Encoding::Json, "bob")
+        .call("schedule ops 1h x")
+        .json()["id"]
+        .clone();
     hub.kill();
 
     let hub = disk.hub_named("beta").start();
     let mut bob = hub.named(Encoding::Json, "bob");
     assert_eq!(list_schedules(&mut bob, "id"), std::slice::from_ref(&id));
-    bob.call_json(json!({"op": "cancel", "schedule_id": id})).ok();
-    assert_eq!(disk.sql("SELECT (SELECT count(*) FROM job) + (SELECT count(*) FROM schedule)"), ["0"]);
+    bob.call_json(json!({"op": "cancel", "schedule_id": id}))
+        .ok();
+    assert_eq!(
+        disk.sql("SELECT (SELECT count(*) FROM job) + (SELECT count(*) FROM schedule)"),
+        ["0"]
+    );
 }
 
 fn schedule_keys_are_scoped_to_account_and_channel(disk: &Storage) {
@@ -53,18 +73,31 @@ fn schedule_keys_are_scoped_to_account_and_channel(disk: &Storage) {
     let id = bob.call("schedule ops key=backup 1h first").json()["id"].clone();
     bob.call("schedule dev key=backup 2h other channel").ok();
     eve.call("schedule ops key=backup 3h other account").ok();
-    assert_eq!(bob.call("schedule ops key=backup 4h key=second").json()["id"], id);
-    assert_eq!(list_schedules(&mut bob, "data"), ["other channel", "other account", "key=second"]);
+    assert_eq!(
+        bob.call("schedule ops key=backup 4h key=second").json()["id"],
+        id
+    );
+    assert_eq!(
+        list_schedules(&mut bob, "data"),
+        ["other channel", "other account", "key=second"]
+    );
     assert_eq!(list_schedules(&mut bob, "key"), ["backup"; 3]);
 
     eve.call("cancel channel=ops key=backup").ok();
-    for line in ["cancel channel=ops key=backup", "cancel key=backup", "cancel", "schedule ops key=é 1h x"] {
+    for line in [
+        "cancel channel=ops key=backup",
+        "cancel key=backup",
+        "cancel",
+        "schedule ops key=é 1h x",
+    ] {
         assert_eq!(eve.call(line).code(), "bad-argument", "{line}");
     }
     eve.call("subscribe ops").ok();
     bob.call("schedule ops key=backup 1ms third").ok();
     assert_eq!(eve.event().line, "[ops] bob: third");
-    wait::until("the timer to be deleted", || (list_schedules(&mut bob, "data") == ["other channel"]).then_some(()));
+    wait::until("the timer to be deleted", || {
+        (list_schedules(&mut bob, "data") == ["other channel"]).then_some(())
+    });
 }
 
 fn sequence_id_postpones_and_cancels_delayed_notification(disk: &Storage) {
@@ -75,7 +108,12 @@ fn sequence_id_postpones_and_cancels_delayed_notification(disk: &Storage) {
     let mut next = || serde_json::from_str::<Value>(&stream.expect_line()).unwrap();
 
     hub.http("POST /ops/watchdog", &["In: 1h"], "first").ok();
-    hub.http("POST /ops", &["In: 2h", "X-Sequence-ID: watchdog"], "second").ok();
+    hub.http(
+        "POST /ops",
+        &["In: 2h", "X-Sequence-ID: watchdog"],
+        "second",
+    )
+    .ok();
     hub.http("DELETE /dev/watchdog", &[], "").ok();
     assert_eq!(list_schedules(&mut operator, "data"), ["second"]);
     hub.http("DELETE /ops/watchdog", &[], "").ok();
@@ -84,32 +122,52 @@ fn sequence_id_postpones_and_cancels_delayed_notification(disk: &Storage) {
     assert_eq!(next()["event"], "message_delete");
 
     // Without a sequence id, the id in the reply serves as one.
-    let id = hub.http("POST /ops", &["In: 1ms", "Title: t"], "third").ok()["id"].clone();
+    let id = hub
+        .http("POST /ops", &["In: 1ms", "Title: t"], "third")
+        .ok()["id"]
+        .clone();
     let message = next();
-    assert_eq!([&message["sequence_id"], &message["title"]], [&id, &json!("t")]);
+    assert_eq!(
+        [&message["sequence_id"], &message["title"]],
+        [&id, &json!("t")]
+    );
     let id = hub.http("POST /ops", &["In: 1h"], "fourth").ok()["id"].clone();
-    hub.http(&format!("POST /ops/{}", id.as_str().unwrap()), &["In: 1ms"], "fifth").ok();
+    hub.http(
+        &format!("POST /ops/{}", id.as_str().unwrap()),
+        &["In: 1ms"],
+        "fifth",
+    )
+    .ok();
     let message = next();
-    assert_eq!([&message["sequence_id"], &message["message"]], [&id, &json!("fifth")]);
-    wait::until("the timers to be deleted", || list_schedules(&mut operator, "id").is_empty().then_some(()));
+    assert_eq!(
+        [&message["sequence_id"], &message["message"]],
+        [&id, &json!("fifth")]
+    );
+    wait::until("the timers to be deleted", || {
+        list_schedules(&mut operator, "id").is_empty().then_some(())
+    });
 }
 
 fn ban_deletes_schedules_permanently(disk: &Storage) {
     let hub = start_with_admin(disk);
     for name in ["bob", "eve"] {
-        log_in_new_account(&hub, name).call("schedule ops 1h x").ok();
+        log_in_new_account(&hub, name)
+            .call("schedule ops 1h x")
+            .ok();
     }
     hub.operator().call("ban eve").ok();
     hub.operator().call("unban eve").ok();
     hub.kill();
-    assert_eq!(list_schedules(&mut disk.hub().start().operator(), "from"), ["bob"]);
+    assert_eq!(
+        list_schedules(&mut disk.hub().start().operator(), "from"),
+        ["bob"]
+    );
 }
 
 fn anonymous_quota_usage_survives_restart(disk: &Storage) {
     let schedule = |hub: &Hub, key: u8| {
         let data = "x".repeat(1_000_000);
-        let command =
-            json!({"op": "schedule", "channel": "ops", "key": key.to_string(), "at": "1h", "data": data});
+        let command = json!({"op": "schedule", "channel": "ops", "key": key.to_string(), "at": "1h", "data": data});
         hub.client(Encoding::Json).call_json(command)
     };
     let hub = disk.hub().start();
@@ -122,7 +180,9 @@ fn anonymous_quota_usage_survives_restart(disk: &Storage) {
     assert_eq!(schedule(&hub, 8).code(), "too-many");
     // A replacement uses no additional quota.
     schedule(&hub, 0).ok();
-    hub.client(Encoding::Json).call("cancel channel=ops key=1").ok();
+    hub.client(Encoding::Json)
+        .call("cancel channel=ops key=1")
+        .ok();
     schedule(&hub, 8).ok();
 }
 
@@ -133,7 +193,9 @@ fn sqlite_cluster_publishes_each_schedule_once() {
 
 #[test]
 fn postgres_cluster_publishes_each_schedule_once() {
-    let Some(server) = hubbub_tests::environment::postgres::shared() else { return };
+    let Some(server) = hubbub_tests::environment::postgres::shared() else {
+        return;
+    };
     let url = server.create_database();
     check_schedules_are_published_once(&Cluster::with(2, move |_, hub| {
         hub.args(["--store", &url, "--keep", "ops=1d"])
@@ -145,10 +207,13 @@ fn check_schedules_are_published_once(cluster: &Cluster) {
     let mut bob = cluster.client(0, Encoding::Json);
     let expected: Vec<String> = (10..50).map(|n| format!("m{n}")).collect();
     for (n, text) in expected.iter().enumerate() {
-        bob.call(&format!("schedule ops {}ms {text}", 1 + n % 7 * 10)).ok();
+        bob.call(&format!("schedule ops {}ms {text}", 1 + n % 7 * 10))
+            .ok();
     }
 
-    wait::until("all timers to fire", || (history_texts(&mut bob, "ops").len() >= expected.len()).then_some(()));
+    wait::until("all timers to fire", || {
+        (history_texts(&mut bob, "ops").len() >= expected.len()).then_some(())
+    });
     assert!(list_schedules(&mut bob, "id").is_empty());
     let mut published = history_texts(&mut bob, "ops");
     published.sort();
@@ -159,10 +224,17 @@ fn check_schedules_are_published_once(cluster: &Cluster) {
 fn cli_replaces_and_cancels_by_key() {
     let hub = Hub::start();
     for text in ["first", "second"] {
-        hubbub(&hub, ["pub", "ops", text, "--in", "1h", "--schedule-key", "backup"]).ok();
+        hubbub(
+            &hub,
+            ["pub", "ops", text, "--in", "1h", "--schedule-key", "backup"],
+        )
+        .ok();
     }
     assert_eq!(list_schedules(&mut hub.operator(), "data"), ["second"]);
-    assert_eq!(hubbub(&hub, ["schedules", "ops", "--cancel-key", "backup"]).ok(), "canceled backup\n");
+    assert_eq!(
+        hubbub(&hub, ["schedules", "ops", "--cancel-key", "backup"]).ok(),
+        "canceled backup\n"
+    );
     assert!(list_schedules(&mut hub.operator(), "data").is_empty());
     hubbub(&hub, ["pub", "ops", "x", "--schedule-key", "backup"]).failed(2);
 }

@@ -1,17 +1,17 @@
 //! `hubbub access`, `account list` and `token list`, which display accounts and permissions.
 
-use hubbub_console::connect::{parse_reply, Globals};
-use hubbub_console::exit::{Exit, Failure};
-use hubbub_console::output::Output;
 use crate::commands::messaging::schedules::format_timestamp;
-use hubbub_console::style::Style;
-use hubbub_console::table::{Align, Table};
 use clap::Args;
 use hubbub_client::reply::{AccessReply, DecisionReply, TokenInfo};
+use hubbub_console::connect::{Globals, parse_reply};
+use hubbub_console::exit::{Exit, Failure};
+use hubbub_console::output::Output;
+use hubbub_console::style::Style;
+use hubbub_console::table::{Align, Table};
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::text::quoted_list;
 use serde_json::value::RawValue;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 /// Show or check permissions
 #[derive(Debug, Args)]
@@ -47,23 +47,39 @@ pub async fn access(globals: &Globals, args: AccessArgs) -> Result<(), Failure> 
             (false, false) => out.text(&format!("no: {}\n", escape_text(&decision.why)))?,
         }
         out.flush()?;
-        return if decision.allowed { Ok(()) } else { Err(Failure::silent(Exit::Rejected)) };
+        return if decision.allowed {
+            Ok(())
+        } else {
+            Err(Failure::silent(Exit::Rejected))
+        };
     }
 
     let params = args.account.map_or(json!({}), |who| json!({ "who": who }));
     globals
-        .run_command_on(client, "access", params, |list: &AccessReply, out| out.text(&render_access(list, out.style)))
+        .run_command_on(client, "access", params, |list: &AccessReply, out| {
+            out.text(&render_access(list, out.style))
+        })
         .await
 }
 
 /// Renders the permissions, followed by the tokens and bans, if any.
 fn render_access(list: &AccessReply, style: Style) -> String {
-    let mut permissions =
-        Table::new(&[("ACCOUNT", Align::Left), ("ACCESS", Align::Left), ("SUBJECT", Align::Left), ("", Align::Left)]);
+    let mut permissions = Table::new(&[
+        ("ACCOUNT", Align::Left),
+        ("ACCESS", Align::Left),
+        ("SUBJECT", Align::Left),
+        ("", Align::Left),
+    ]);
     for account in &list.accounts {
-        let rules: Vec<_> = list.rules.iter().filter(|r| r.who.eq_ignore_ascii_case(&account.name)).collect();
+        let rules: Vec<_> = list
+            .rules
+            .iter()
+            .filter(|r| r.who.eq_ignore_ascii_case(&account.name))
+            .collect();
         let note = if account.password { "" } else { "tokens only" };
-        let row = |access: &str, subject: &str, note: &str| [&account.name, access, subject, note].map(str::to_owned);
+        let row = |access: &str, subject: &str, note: &str| {
+            [&account.name, access, subject, note].map(str::to_owned)
+        };
         if account.role == "admin" {
             permissions.add_row(row("all", "", "admin"));
         } else if rules.is_empty() {
@@ -75,22 +91,41 @@ fn render_access(list: &AccessReply, style: Style) -> String {
         }
     }
 
-    let everyone: Vec<_> = list.rules.iter().filter(|rule| rule.who == "everyone").collect();
+    let everyone: Vec<_> = list
+        .rules
+        .iter()
+        .filter(|rule| rule.who == "everyone")
+        .collect();
     for rule in &everyone {
-        permissions.add_row([rule.who.clone(), rule.access.to_string(), rule.subject.clone(), String::new()]);
+        permissions.add_row([
+            rule.who.clone(),
+            rule.access.to_string(),
+            rule.subject.clone(),
+            String::new(),
+        ]);
     }
     if everyone.is_empty() {
         permissions.add_row(["everyone", "none", ">", "login required"].map(str::to_owned));
     }
 
-    let mut bans = Table::new(&[("BANNED", Align::Left), ("UNTIL", Align::Left), ("REASON", Align::Left)]);
+    let mut bans = Table::new(&[
+        ("BANNED", Align::Left),
+        ("UNTIL", Align::Left),
+        ("REASON", Align::Left),
+    ]);
     for ban in &list.bans {
-        let until = ban.until.as_deref().map_or_else(|| "permanent".to_owned(), format_timestamp);
+        let until = ban
+            .until
+            .as_deref()
+            .map_or_else(|| "permanent".to_owned(), format_timestamp);
         bans.add_row([ban.whom.clone(), until, ban.reason.clone()]);
     }
 
     let tables = [permissions, token_table(&list.tokens), bans].map(|table| table.render(style));
-    let tables: Vec<String> = tables.into_iter().filter(|table| !table.is_empty()).collect();
+    let tables: Vec<String> = tables
+        .into_iter()
+        .filter(|table| !table.is_empty())
+        .collect();
     tables.join("\n")
 }
 
@@ -104,8 +139,16 @@ fn token_table(list: &[TokenInfo]) -> Table {
         ("EXPIRES", Align::Left),
     ]);
     for token in list {
-        let scope: Vec<String> = token.can.iter().flatten().map(ToString::to_string).collect();
-        let time = |at: &Option<String>| at.as_deref().map_or_else(|| "never".to_owned(), format_timestamp);
+        let scope: Vec<String> = token
+            .can
+            .iter()
+            .flatten()
+            .map(ToString::to_string)
+            .collect();
+        let time = |at: &Option<String>| {
+            at.as_deref()
+                .map_or_else(|| "never".to_owned(), format_timestamp)
+        };
         let (used, expires) = (time(&token.used_at), time(&token.expires_at));
         tokens.add_row([
             token.id.clone(),
@@ -122,20 +165,38 @@ fn token_table(list: &[TokenInfo]) -> Table {
 /// Runs `hubbub account list`.
 pub async fn list_accounts(globals: &Globals) -> Result<(), Failure> {
     let accounts = fetch_access(globals).await?.accounts;
-    let mut table = Table::new(&[("ACCOUNT", Align::Left), ("ROLE", Align::Left), ("PASSWORD", Align::Left)]);
+    let mut table = Table::new(&[
+        ("ACCOUNT", Align::Left),
+        ("ROLE", Align::Left),
+        ("PASSWORD", Align::Left),
+    ]);
     for account in &accounts {
         let password = if account.password { "yes" } else { "no" };
-        table.add_row([account.name.clone(), account.role.clone(), password.to_owned()]);
+        table.add_row([
+            account.name.clone(),
+            account.role.clone(),
+            password.to_owned(),
+        ]);
     }
     print(globals, &json!({ "accounts": accounts }), &table)
 }
 
 /// Runs `hubbub token list`.
 pub async fn list_tokens(globals: &Globals, account: Option<&str>) -> Result<(), Failure> {
-    let AccessReply { accounts, mut tokens, .. } = fetch_access(globals).await?;
+    let AccessReply {
+        accounts,
+        mut tokens,
+        ..
+    } = fetch_access(globals).await?;
     if let Some(name) = account {
-        if !accounts.iter().any(|account| account.name.eq_ignore_ascii_case(name)) {
-            let message = format!("account {} not found; see hubbub account list", escape_text(name));
+        if !accounts
+            .iter()
+            .any(|account| account.name.eq_ignore_ascii_case(name))
+        {
+            let message = format!(
+                "account {} not found; see hubbub account list",
+                escape_text(name)
+            );
             return Err(Failure::new(Exit::Rejected, message));
         }
         tokens.retain(|token| token.account.eq_ignore_ascii_case(name));
@@ -152,7 +213,11 @@ async fn fetch_access(globals: &Globals) -> Result<AccessReply, Failure> {
 
 fn print(globals: &Globals, json: &Value, table: &Table) -> Result<(), Failure> {
     let mut out = Output::new();
-    let text = if globals.json { format!("{json}\n") } else { table.render(out.style) };
+    let text = if globals.json {
+        format!("{json}\n")
+    } else {
+        table.render(out.style)
+    };
     out.text(&text)?;
     out.flush()
 }

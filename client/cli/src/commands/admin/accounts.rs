@@ -1,22 +1,23 @@
 //! The access control commands: `account`, `token`, `allow`, `deny`, `kick`, `ban` and `unban`.
 
-use hubbub_console::connect::{Globals, OnDisconnect};
-use hubbub_console::exit::Failure;
-use hubbub_console::credentials;
-use hubbub_console::output::{print_notice, Output};
 use crate::commands::admin::access;
-use hubbub_console::prompt;
 use clap::{Args, Subcommand};
 use hubbub_client::reply::{AccessReply, TokenReply};
-use hubbub_shared::protocol::access::{describe_change, Access};
+use hubbub_console::connect::{Globals, OnDisconnect};
+use hubbub_console::exit::Failure;
+use hubbub_console::output::{Output, print_notice};
+use hubbub_console::{credentials, prompt};
 use hubbub_shared::encoding::escape::escape_text;
+use hubbub_shared::protocol::access::{Access, describe_change};
 use serde_json::value::RawValue;
-use serde_json::{json, Map, Value};
+use serde_json::{Map, Value, json};
 use std::io::IsTerminal;
 
 /// Builds the parameters of a command, omitting those that are `None`.
 fn command_params<const N: usize>(args: [(&str, Option<String>); N]) -> Map<String, Value> {
-    let present = args.into_iter().filter_map(|(key, value)| Some((key.to_owned(), Value::from(value?))));
+    let present = args
+        .into_iter()
+        .filter_map(|(key, value)| Some((key.to_owned(), Value::from(value?))));
     present.collect()
 }
 
@@ -122,8 +123,13 @@ pub async fn account(globals: &Globals, command: AccountCommand) -> Result<(), F
         AccountCommand::Add(args) => add(globals, args).await,
         AccountCommand::Change(args) => change(globals, args).await,
         AccountCommand::Delete(DeleteArgs { account }) => {
-            let params = command_params([("action", Some("delete".into())), ("name", Some(account.clone()))]);
-            globals.run_admin_command("account", params, &format!("deleted {account}")).await
+            let params = command_params([
+                ("action", Some("delete".into())),
+                ("name", Some(account.clone())),
+            ]);
+            globals
+                .run_admin_command("account", params, &format!("deleted {account}"))
+                .await
         }
         AccountCommand::Password(_) => change_password(globals).await,
     }
@@ -136,16 +142,27 @@ async fn add(globals: &Globals, args: AddArgs) -> Result<(), Failure> {
     let existing: AccessReply = client.command("access", ()).await?;
     if !args.admin && existing.accounts.is_empty() {
         let name = escape_text(&args.account);
-        let message = format!("the first account must be an admin: hubbub account add {name} --admin");
+        let message =
+            format!("the first account must be an admin: hubbub account add {name} --admin");
         return Err(Failure::usage(message));
     }
-    if existing.accounts.iter().any(|account| account.name.eq_ignore_ascii_case(&args.account)) {
+    if existing
+        .accounts
+        .iter()
+        .any(|account| account.name.eq_ignore_ascii_case(&args.account))
+    {
         let name = escape_text(&args.account);
-        return Err(Failure::usage(format!("account {name} already exists; see hubbub account change")));
+        return Err(Failure::usage(format!(
+            "account {name} already exists; see hubbub account change"
+        )));
     }
 
     let qualifier = format!("for {}", escape_text(&args.account));
-    let password = if args.no_password { None } else { Some(prompt::read_new_password(&qualifier)?) };
+    let password = if args.no_password {
+        None
+    } else {
+        Some(prompt::read_new_password(&qualifier)?)
+    };
     let params = command_params([
         ("action", Some("add".into())),
         ("name", Some(args.account.clone())),
@@ -154,11 +171,16 @@ async fn add(globals: &Globals, args: AddArgs) -> Result<(), Failure> {
         ("password", password),
     ]);
     let message = format!("added {}\n", escape_text(&args.account));
-    globals.run_command_on(client, "account", params, |_: &Value, out| out.text(&message)).await?;
+    globals
+        .run_command_on(client, "account", params, |_: &Value, out| {
+            out.text(&message)
+        })
+        .await?;
 
     if !args.admin && args.can.is_empty() {
         print_notice(&format!(
-            "{0} has only the permissions granted to everyone; to grant more: hubbub allow {0} '>' read-write",
+            "{0} has only the permissions granted to everyone; to grant more: hubbub allow {0} \
+             '>' read-write",
             args.account
         ));
     }
@@ -167,12 +189,22 @@ async fn add(globals: &Globals, args: AddArgs) -> Result<(), Failure> {
 
 async fn change(globals: &Globals, args: ChangeArgs) -> Result<(), Failure> {
     if !(args.admin || args.user || args.password) && args.can.is_empty() {
-        return Err(Failure::usage("nothing to change: pass --admin, --user, --password or --can"));
+        return Err(Failure::usage(
+            "nothing to change: pass --admin, --user, --password or --can",
+        ));
     }
 
     let qualifier = format!("for {}", escape_text(&args.account));
-    let password = if args.password { Some(prompt::read_new_password(&qualifier)?) } else { None };
-    let role = if args.admin { Some("admin") } else { args.user.then_some("user") };
+    let password = if args.password {
+        Some(prompt::read_new_password(&qualifier)?)
+    } else {
+        None
+    };
+    let role = if args.admin {
+        Some("admin")
+    } else {
+        args.user.then_some("user")
+    };
     let params = command_params([
         ("action", Some("change".into())),
         ("name", Some(args.account.clone())),
@@ -180,7 +212,9 @@ async fn change(globals: &Globals, args: ChangeArgs) -> Result<(), Failure> {
         ("can", join_rules(&args.can)),
         ("password", password),
     ]);
-    globals.run_admin_command("account", params, &format!("changed {}", args.account)).await
+    globals
+        .run_admin_command("account", params, &format!("changed {}", args.account))
+        .await
 }
 
 /// Changes the user's own password. The hub requires a login with the current password for this.
@@ -190,16 +224,25 @@ async fn change_password(globals: &Globals) -> Result<(), Failure> {
         (Some(name), _) => name.clone(),
         (None, Some(saved)) => saved.account.clone(),
         (None, None) if std::io::stdin().is_terminal() => prompt::read_text("Name")?,
-        (None, None) => return Err(Failure::usage("not logged in; specify your account with --name")),
+        (None, None) => {
+            return Err(Failure::usage(
+                "not logged in; specify your account with --name",
+            ));
+        }
     };
     let old = prompt::read_secret(&format!("Current password for {}", escape_text(&name)))?;
-    let client = globals.connect_with(OnDisconnect::Exit, |options| options.login(&name, old)).await?;
+    let client = globals
+        .connect_with(OnDisconnect::Exit, |options| options.login(&name, old))
+        .await?;
     let new = prompt::read_new_password("")?;
-    let reply: Box<RawValue> = client.command("password", json!({ "password": new })).await?;
+    let reply: Box<RawValue> = client
+        .command("password", json!({ "password": new }))
+        .await?;
 
     // The saved token was revoked with the old password.
     if let Some(mut saved) = saved.filter(|saved| saved.account.eq_ignore_ascii_case(&name)) {
-        saved.token = crate::commands::login::create_machine_token(globals, &client, &saved.account).await?;
+        saved.token =
+            crate::commands::login::create_machine_token(globals, &client, &saved.account).await?;
         credentials::save(&globals.addresses(None).join(","), Some(&saved))?;
     }
     let _ = client.close().await;
@@ -208,7 +251,10 @@ async fn change_password(globals: &Globals) -> Result<(), Failure> {
     if globals.json {
         out.json(&reply)?;
     } else {
-        out.text("password changed; your other logins were revoked, along with their tokens and schedules\n")?;
+        out.text(
+            "password changed; your other logins were revoked, along with their tokens and \
+             schedules\n",
+        )?;
     }
     out.flush()
 }
@@ -270,11 +316,20 @@ pub struct DeleteTokenArgs {
 pub async fn token(globals: &Globals, command: TokenCommand) -> Result<(), Failure> {
     let args = match command {
         TokenCommand::Delete(DeleteTokenArgs { id }) => {
-            let params = command_params([("action", Some("delete".into())), ("of", Some(id.clone()))]);
-            let label = if id.starts_with("tk_") { "the token" } else { &id };
-            return globals.run_admin_command("token", params, &format!("deleted {label}")).await;
+            let params =
+                command_params([("action", Some("delete".into())), ("of", Some(id.clone()))]);
+            let label = if id.starts_with("tk_") {
+                "the token"
+            } else {
+                &id
+            };
+            return globals
+                .run_admin_command("token", params, &format!("deleted {label}"))
+                .await;
         }
-        TokenCommand::List { account } => return access::list_tokens(globals, account.as_deref()).await,
+        TokenCommand::List { account } => {
+            return access::list_tokens(globals, account.as_deref()).await;
+        }
         TokenCommand::Create(args) => args,
     };
 
@@ -291,7 +346,8 @@ pub async fn token(globals: &Globals, command: TokenCommand) -> Result<(), Failu
             out.text(&format!("{}\n", escape_text(&reply.token)))?;
             out.flush()?;
             print_notice(&format!(
-                "save this token now, as it will not be shown again; pass it to programs in HUBBUB_TOKEN, and revoke it with hubbub token delete {}",
+                "save this token now, as it will not be shown again; pass it to programs in \
+                 HUBBUB_TOKEN, and revoke it with hubbub token delete {}",
                 reply.id
             ));
             Ok(())
@@ -318,17 +374,30 @@ pub struct AllowArgs {
 
 /// Runs `hubbub allow`.
 pub async fn allow(globals: &Globals, args: AllowArgs) -> Result<(), Failure> {
-    let AllowArgs { who, subject, access } = args;
-    let granted = (!access.eq_ignore_ascii_case("default")).then(|| access.parse()).transpose();
+    let AllowArgs {
+        who,
+        subject,
+        access,
+    } = args;
+    let granted = (!access.eq_ignore_ascii_case("default"))
+        .then(|| access.parse())
+        .transpose();
     let message = confirmation(&who, &subject, granted.unwrap_or_default());
-    let params = command_params([("who", Some(who)), ("subject", Some(subject)), ("access", Some(access))]);
+    let params = command_params([
+        ("who", Some(who)),
+        ("subject", Some(subject)),
+        ("access", Some(access)),
+    ]);
     globals.run_admin_command("allow", params, &message).await
 }
 
 /// Returns the confirmation for a changed rule. It is empty for an invalid subject, which the hub
 /// rejects anyway.
 fn confirmation(who: &str, subject: &str, access: Option<Access>) -> String {
-    subject.parse().map(|subject| describe_change(who, &subject, access)).unwrap_or_default()
+    subject
+        .parse()
+        .map(|subject| describe_change(who, &subject, access))
+        .unwrap_or_default()
 }
 
 /// Deny access to a channel, service or user
@@ -349,7 +418,13 @@ pub struct DenyArgs {
 /// Runs `hubbub deny`.
 pub async fn deny(globals: &Globals, args: DenyArgs) -> Result<(), Failure> {
     let message = confirmation(&args.who, &args.subject, Some(Access::None));
-    globals.run_admin_command("deny", command_params([("who", Some(args.who)), ("subject", Some(args.subject))]), &message).await
+    globals
+        .run_admin_command(
+            "deny",
+            command_params([("who", Some(args.who)), ("subject", Some(args.subject))]),
+            &message,
+        )
+        .await
 }
 
 /// Disconnect a client
@@ -372,7 +447,10 @@ pub struct KickArgs {
 /// Runs `hubbub kick`.
 pub async fn kick(globals: &Globals, args: KickArgs) -> Result<(), Failure> {
     let message = format!("kicked {}", args.client);
-    let params = command_params([("name", Some(args.client)), ("reason", join_words(&args.reason))]);
+    let params = command_params([
+        ("name", Some(args.client)),
+        ("reason", join_words(&args.reason)),
+    ]);
     globals.run_admin_command("kick", params, &message).await
 }
 
@@ -396,7 +474,11 @@ pub struct BanArgs {
 /// Runs `hubbub ban`.
 pub async fn ban(globals: &Globals, args: BanArgs) -> Result<(), Failure> {
     let message = format!("banned {}", args.target);
-    let params = command_params([("whom", Some(args.target)), ("for", args.until), ("reason", join_words(&args.reason))]);
+    let params = command_params([
+        ("whom", Some(args.target)),
+        ("for", args.until),
+        ("reason", join_words(&args.reason)),
+    ]);
     globals.run_admin_command("ban", params, &message).await
 }
 
@@ -414,5 +496,11 @@ pub struct UnbanArgs {
 /// Runs `hubbub unban`.
 pub async fn unban(globals: &Globals, args: UnbanArgs) -> Result<(), Failure> {
     let message = format!("unbanned {}", args.target);
-    globals.run_admin_command("unban", command_params([("whom", Some(args.target))]), &message).await
+    globals
+        .run_admin_command(
+            "unban",
+            command_params([("whom", Some(args.target))]),
+            &message,
+        )
+        .await
 }

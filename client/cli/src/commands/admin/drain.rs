@@ -1,11 +1,11 @@
 //! `hubbub drain`: graceful server shutdown.
 
+use clap::Args;
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
 use hubbub_console::units::parse_duration;
-use clap::Args;
 use hubbub_shared::encoding::escape::escape_text;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use std::time::Duration;
 
 /// Disconnect all clients gracefully and stop the server
@@ -27,7 +27,17 @@ pub struct DrainArgs {
 /// Runs `hubbub drain`.
 pub async fn run(globals: &Globals, args: DrainArgs) -> Result<(), Failure> {
     let client = globals.connect_as_admin().await?;
-    let confirmation = format!("{} is draining\n", escape_text(&client.server_info().server));
-    let params = args.deadline.map_or(json!({}), |d| json!({ "deadline_ms": d.as_millis() as u64 }));
-    globals.run_command_on(client, "drain", params, |_: &Value, out| out.text(&confirmation)).await
+    let confirmation = format!(
+        "{} is draining\n",
+        escape_text(&client.server_info().server)
+    );
+    let params = args.deadline.map_or(
+        json!({}),
+        |d| json!({ "deadline_ms": d.as_millis() as u64 }),
+    );
+    globals
+        .run_command_on(client, "drain", params, |_: &Value, out| {
+            out.text(&confirmation)
+        })
+        .await
 }

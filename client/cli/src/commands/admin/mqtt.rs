@@ -1,14 +1,14 @@
 //! `hubbub mqtt`: lists and deletes retained messages and persistent sessions.
 
+use crate::commands::lists::print_list;
+use clap::Subcommand;
+use hubbub_client::Client;
+use hubbub_client::reply::{RetainedReply, SessionsReply};
 use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::Failure;
-use crate::commands::lists::print_list;
 use hubbub_console::table::{Align, Table};
-use clap::Subcommand;
-use hubbub_client::reply::{RetainedReply, SessionsReply};
-use hubbub_client::Client;
 use hubbub_shared::encoding::escape::escape_text;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 #[derive(Debug, Subcommand)]
 pub enum MqttCommand {
@@ -49,58 +49,97 @@ pub async fn run(globals: &Globals, command: MqttCommand) -> Result<(), Failure>
         MqttCommand::Discard { id } => {
             let confirmation = format!("discarded session {}\n", escape_text(&id));
             globals
-                .run_command_on(client, "discard", json!({ "session_id": id }), |_: &Value, out| out.text(&confirmation))
+                .run_command_on(
+                    client,
+                    "discard",
+                    json!({ "session_id": id }),
+                    |_: &Value, out| out.text(&confirmation),
+                )
                 .await
         }
         MqttCommand::Unretain { channel } => {
-            let confirmation = format!("deleted the retained message of {}\n", escape_text(&channel));
+            let confirmation = format!(
+                "deleted the retained message of {}\n",
+                escape_text(&channel)
+            );
             globals
-                .run_command_on(client, "unretain", json!({ "channel": channel }), |_: &Value, out| out.text(&confirmation))
+                .run_command_on(
+                    client,
+                    "unretain",
+                    json!({ "channel": channel }),
+                    |_: &Value, out| out.text(&confirmation),
+                )
                 .await
         }
     }
 }
 
-async fn retained(globals: &Globals, client: Client, pattern: Option<String>) -> Result<(), Failure> {
+async fn retained(
+    globals: &Globals,
+    client: Client,
+    pattern: Option<String>,
+) -> Result<(), Failure> {
     let params = pattern.map_or(json!({}), |pattern| json!({ "match": pattern }));
-    let command = globals.run_command_on(client, "retained", params, |list: &RetainedReply, out| {
-        let mut table = Table::new(&[
-            ("CHANNEL", Align::Left),
-            ("BYTES", Align::Right),
-            ("PUBLISHED", Align::Left),
-            ("EXPIRES", Align::Left),
-        ]);
-        for message in &list.retained {
-            let expires = message.expires_at.clone().unwrap_or_default();
-            table.add_row([message.channel.clone(), message.bytes.to_string(), message.at.clone(), expires]);
-        }
-        print_list(out, &table.render(out.style), "no retained messages", list.truncated, &[])
-    });
+    let command =
+        globals.run_command_on(client, "retained", params, |list: &RetainedReply, out| {
+            let mut table = Table::new(&[
+                ("CHANNEL", Align::Left),
+                ("BYTES", Align::Right),
+                ("PUBLISHED", Align::Left),
+                ("EXPIRES", Align::Left),
+            ]);
+            for message in &list.retained {
+                let expires = message.expires_at.clone().unwrap_or_default();
+                table.add_row([
+                    message.channel.clone(),
+                    message.bytes.to_string(),
+                    message.at.clone(),
+                    expires,
+                ]);
+            }
+            print_list(
+                out,
+                &table.render(out.style),
+                "no retained messages",
+                list.truncated,
+                &[],
+            )
+        });
     command.await
 }
 
 async fn sessions(globals: &Globals, client: Client, name: Option<String>) -> Result<(), Failure> {
     let params = name.map_or(json!({}), |name| json!({ "name": name }));
-    let command = globals.run_command_on(client, "sessions", params, |list: &SessionsReply, out| {
-        let mut table = Table::new(&[
-            ("ID", Align::Left),
-            ("NAME", Align::Left),
-            ("CLIENT ID", Align::Left),
-            ("SUBSCRIPTIONS", Align::Right),
-            ("QUEUED", Align::Right),
-            ("EXPIRES", Align::Left),
-        ]);
-        for session in &list.sessions {
-            table.add_row([
-                session.id.clone(),
-                session.name.clone(),
-                escape_text(&session.client_id).to_string(),
-                session.subscriptions.to_string(),
-                session.queued.to_string(),
-                session.expires_at.clone().unwrap_or_else(|| "connected".to_owned()),
+    let command =
+        globals.run_command_on(client, "sessions", params, |list: &SessionsReply, out| {
+            let mut table = Table::new(&[
+                ("ID", Align::Left),
+                ("NAME", Align::Left),
+                ("CLIENT ID", Align::Left),
+                ("SUBSCRIPTIONS", Align::Right),
+                ("QUEUED", Align::Right),
+                ("EXPIRES", Align::Left),
             ]);
-        }
-        print_list(out, &table.render(out.style), "no persistent sessions", list.truncated, &[])
-    });
+            for session in &list.sessions {
+                table.add_row([
+                    session.id.clone(),
+                    session.name.clone(),
+                    escape_text(&session.client_id).to_string(),
+                    session.subscriptions.to_string(),
+                    session.queued.to_string(),
+                    session
+                        .expires_at
+                        .clone()
+                        .unwrap_or_else(|| "connected".to_owned()),
+                ]);
+            }
+            print_list(
+                out,
+                &table.render(out.style),
+                "no persistent sessions",
+                list.truncated,
+                &[],
+            )
+        });
     command.await
 }

@@ -2,20 +2,20 @@
 //!
 //! The results are measured at the clients, so they include the overhead of this process.
 
-mod tally;
-mod receiver;
+pub mod common;
 mod publish;
+mod receiver;
 pub mod report;
 mod request;
-pub mod common;
 mod schedule;
 mod stamp;
 mod subscribe;
+mod tally;
 mod window;
 
+use clap::{Args, Subcommand};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
-use clap::{Args, Subcommand};
 
 /// Measure throughput and latency
 #[derive(Debug, Args)]

@@ -1,23 +1,25 @@
 //! `hubbub bench pub`: runs publishers, and optionally subscribers that verify delivery.
 
-use super::tally::Tally;
-use super::receiver::{Receiver, Item};
+use super::common::{
+    DEFAULT_TIMEOUT, MAX_CLIENTS, connect, parse_size, sleep_until, spawn, with_progress,
+};
+use super::receiver::{Item, Receiver};
 use super::report::{Latencies, Report, Role};
-use super::common::{connect, parse_size, spawn, sleep_until, with_progress, MAX_CLIENTS, DEFAULT_TIMEOUT};
-use super::schedule::{share, Schedule};
+use super::schedule::{Schedule, share};
 use super::stamp::{self, Stamp};
+use super::tally::Tally;
 use super::window::Window;
-use hubbub_console::connect::Globals;
-use hubbub_console::exit::{Exit, Failure};
-use hubbub_console::output::print_notice;
-use hubbub_console::units::{parse_count, format_count};
 use async_io::Timer;
 use clap::Args;
 use futures::future::{join_all, try_join_all};
-use futures::{pin_mut, select_biased, FutureExt, StreamExt};
+use futures::{FutureExt, StreamExt, pin_mut, select_biased};
 use hubbub_client::{Client, Error, Event, Events};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use hubbub_console::connect::Globals;
+use hubbub_console::exit::{Exit, Failure};
+use hubbub_console::output::print_notice;
+use hubbub_console::units::{format_count, parse_count};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 /// The number of messages between checks for errors from the hub.
@@ -92,7 +94,8 @@ pub async fn run(globals: &Globals, args: PubArgs) -> Result<(), Failure> {
     let idle_timeout = globals.timeout.unwrap_or(DEFAULT_TIMEOUT);
     for number in 0..args.subs {
         let client = connect(globals, "sub", number + 1).await?;
-        let receiver = Receiver::subscribe(&client, std::slice::from_ref(&args.channel), idle_timeout).await?;
+        let receiver =
+            Receiver::subscribe(&client, std::slice::from_ref(&args.channel), idle_timeout).await?;
         subscribers.push((receiver, client));
     }
 
@@ -108,11 +111,21 @@ pub async fn run(globals: &Globals, args: PubArgs) -> Result<(), Failure> {
         published: AtomicBool::new(false),
         args,
     });
-    let publishing: Vec<_> =
-        (0..).zip(publishers).map(|(index, client)| spawn(publish(bench.clone(), index, client))).collect();
+    let publishing: Vec<_> = (0..)
+        .zip(publishers)
+        .map(|(index, client)| spawn(publish(bench.clone(), index, client)))
+        .collect();
     let receiving: Vec<_> = (0..)
         .zip(subscribers)
-        .map(|(index, (receiver, client))| spawn(receive(bench.clone(), index, receiver, client, Tally::new(totals.clone()))))
+        .map(|(index, (receiver, client))| {
+            spawn(receive(
+                bench.clone(),
+                index,
+                receiver,
+                client,
+                Tally::new(totals.clone()),
+            ))
+        })
         .collect();
 
     let work = async {
@@ -121,7 +134,11 @@ pub async fn run(globals: &Globals, args: PubArgs) -> Result<(), Failure> {
         Ok::<_, Failure>((sent, join_all(receiving).await))
     };
     let total = bench.args.msgs * bench.args.subs.max(1);
-    let counter = if bench.args.subs > 0 { &bench.received } else { &bench.sent };
+    let counter = if bench.args.subs > 0 {
+        &bench.received
+    } else {
+        &bench.sent
+    };
     let (sent, received) = with_progress(work, total, || counter.load(Ordering::Relaxed)).await?;
     report(&bench, &sent, &received).finish(globals.json)
 }
@@ -133,7 +150,11 @@ struct PublisherStats {
 }
 
 /// Sends one publisher's share of the messages and waits until the hub has accepted them.
-async fn publish(bench: Arc<Benchmark>, index: u64, client: Client) -> Result<PublisherStats, Failure> {
+async fn publish(
+    bench: Arc<Benchmark>,
+    index: u64,
+    client: Client,
+) -> Result<PublisherStats, Failure> {
     let args = &bench.args;
     let mut events = client.events();
     let mut text = stamp::blank(args.size);
@@ -150,7 +171,11 @@ async fn publish(bench: Arc<Benchmark>, index: u64, client: Client) -> Result<Pu
                 Instant::now()
             }
         };
-        Stamp { at: sent_at - bench.start, number }.write(&mut text);
+        Stamp {
+            at: sent_at - bench.start,
+            number,
+        }
+        .write(&mut text);
         let message = client.publish_with(&args.channel, &text);
         if args.ack {
             message.send().await?;
@@ -167,7 +192,10 @@ async fn publish(bench: Arc<Benchmark>, index: u64, client: Client) -> Result<Pu
     client.flush().await?;
     let elapsed = bench.start.elapsed();
     let _ = client.close().await;
-    Ok(PublisherStats { elapsed, ack_latencies })
+    Ok(PublisherStats {
+        elapsed,
+        ack_latencies,
+    })
 }
 
 /// Returns the maximum number of messages in flight to a subscriber.
@@ -178,17 +206,31 @@ fn window_size(args: &PubArgs) -> u64 {
     const MAX_BYTES: u64 = 4 << 20;
     /// The approximate overhead per message.
     const ENVELOPE_BYTES: u64 = 256;
-    args.window.unwrap_or_else(|| (MAX_BYTES / (args.size as u64 + ENVELOPE_BYTES)).clamp(1, MAX_MESSAGES))
+    args.window
+        .unwrap_or_else(|| (MAX_BYTES / (args.size as u64 + ENVELOPE_BYTES)).clamp(1, MAX_MESSAGES))
 }
 
 /// Waits until the window permits message `number`, and returns the new limit. Fails on a hub error
 /// or a stalled subscriber.
-async fn wait_for_window(bench: &Benchmark, index: u64, number: u64, limit: u64, events: &mut Events) -> Result<u64, Failure> {
-    let Some(window) = bench.window.as_ref().filter(|_| number >= limit) else { return Ok(limit) };
-    if let Some(limit) = window.wait_for_capacity(index as usize, number, limit).now_or_never() {
+async fn wait_for_window(
+    bench: &Benchmark,
+    index: u64,
+    number: u64,
+    limit: u64,
+    events: &mut Events,
+) -> Result<u64, Failure> {
+    let Some(window) = bench.window.as_ref().filter(|_| number >= limit) else {
+        return Ok(limit);
+    };
+    if let Some(limit) = window
+        .wait_for_capacity(index as usize, number, limit)
+        .now_or_never()
+    {
         return Ok(limit);
     }
-    let capacity = window.wait_for_capacity(index as usize, number, limit).fuse();
+    let capacity = window
+        .wait_for_capacity(index as usize, number, limit)
+        .fuse();
     let timeout = FutureExt::fuse(Timer::after(bench.idle_timeout));
     pin_mut!(capacity, timeout);
     loop {
@@ -230,7 +272,13 @@ struct SubscriberStats {
 }
 
 /// Receives until all messages have arrived, the subscription goes idle or the connection closes.
-async fn receive(bench: Arc<Benchmark>, index: usize, mut receiver: Receiver, client: Client, mut tally: Tally) -> SubscriberStats {
+async fn receive(
+    bench: Arc<Benchmark>,
+    index: usize,
+    mut receiver: Receiver,
+    client: Client,
+    mut tally: Tally,
+) -> SubscriberStats {
     let mut gaps = 0;
     let mut last = Duration::ZERO;
     let mut latencies = Latencies::new();
@@ -239,7 +287,9 @@ async fn receive(bench: Arc<Benchmark>, index: usize, mut receiver: Receiver, cl
         match receiver.next().await {
             Item::Message(message) => {
                 let stamp = Stamp::read(message.data.get());
-                let Some((publisher, position)) = tally.record(&message.from, stamp) else { continue };
+                let Some((publisher, position)) = tally.record(&message.from, stamp) else {
+                    continue;
+                };
                 last = bench.start.elapsed();
                 latencies.record(last.saturating_sub(stamp.map_or(last, |stamp| stamp.at)));
                 bench.received.fetch_add(1, Ordering::Relaxed);
@@ -258,7 +308,11 @@ async fn receive(bench: Arc<Benchmark>, index: usize, mut receiver: Receiver, cl
             }
             Item::Idle => {}
             Item::Closed => {
-                print_notice(&format!("subscriber {} lost its connection: {}", index + 1, receiver.close_reason()));
+                print_notice(&format!(
+                    "subscriber {} lost its connection: {}",
+                    index + 1,
+                    receiver.close_reason()
+                ));
                 break;
             }
         }
@@ -269,16 +323,32 @@ async fn receive(bench: Arc<Benchmark>, index: usize, mut receiver: Receiver, cl
     }
     drop(receiver);
     let _ = client.close().await;
-    SubscriberStats { tally, gaps, last, latencies }
+    SubscriberStats {
+        tally,
+        gaps,
+        last,
+        latencies,
+    }
 }
 
 fn report(bench: &Benchmark, sent: &[PublisherStats], received: &[SubscriberStats]) -> Report {
     let args = &bench.args;
     let role = |name, clients, messages, time: Option<Duration>| {
         let bytes = messages * args.size as u64;
-        Role { name, clients, messages, bytes, time: time.unwrap_or_default() }
+        Role {
+            name,
+            clients,
+            messages,
+            bytes,
+            time: time.unwrap_or_default(),
+        }
     };
-    let mut roles = vec![role("publishers", args.pubs, args.msgs, sent.iter().map(|s| s.elapsed).max())];
+    let mut roles = vec![role(
+        "publishers",
+        args.pubs,
+        args.msgs,
+        sent.iter().map(|s| s.elapsed).max(),
+    )];
     let (mut latencies, mut counts) = (Vec::new(), Vec::new());
     if args.ack {
         latencies.push(("acknowledged", merge(sent.iter().map(|s| &s.ack_latencies))));
@@ -287,7 +357,12 @@ fn report(bench: &Benchmark, sent: &[PublisherStats], received: &[SubscriberStat
     if args.subs > 0 {
         let total = |count: fn(&SubscriberStats) -> u64| received.iter().map(count).sum::<u64>();
         let messages = total(|r| r.tally.received);
-        roles.push(role("subscribers", args.subs, messages, received.iter().map(|r| r.last).max()));
+        roles.push(role(
+            "subscribers",
+            args.subs,
+            messages,
+            received.iter().map(|r| r.last).max(),
+        ));
         latencies.push(("end to end", merge(received.iter().map(|r| &r.latencies))));
         let (lost, repeated) = (total(|r| r.tally.missing()), total(|r| r.tally.repeated));
         counts.push(("lost", lost));
@@ -296,13 +371,29 @@ fn report(bench: &Benchmark, sent: &[PublisherStats], received: &[SubscriberStat
         counts.push(("others", total(|r| r.tally.unrelated)));
         if lost > 0 || repeated > 0 {
             let expected = format_count(args.msgs * args.subs);
-            error =
-                format!("of {expected} messages, {} were lost and {} repeated", format_count(lost), format_count(repeated));
+            error = format!(
+                "of {expected} messages, {} were lost and {} repeated",
+                format_count(lost),
+                format_count(repeated)
+            );
         }
     }
-    let since = if args.rate.is_some() { "due" } else { "sending" };
+    let since = if args.rate.is_some() {
+        "due"
+    } else {
+        "sending"
+    };
     let target = args.channel.clone();
-    Report { kind: "pub", target, roles, latencies, since, rate: args.rate, counts, error }
+    Report {
+        kind: "pub",
+        target,
+        roles,
+        latencies,
+        since,
+        rate: args.rate,
+        counts,
+        error,
+    }
 }
 
 fn merge<'a>(histograms: impl Iterator<Item = &'a Latencies>) -> Latencies {

@@ -1,10 +1,10 @@
 //! A benchmark subscription with an idle timeout.
 
+use async_io::Timer;
+use futures::{FutureExt, StreamExt, select_biased};
+use hubbub_client::{Client, Delivery, Event, Events, Message, Subscription};
 use hubbub_console::exit::Failure;
 use hubbub_console::render;
-use async_io::Timer;
-use futures::{select_biased, FutureExt, StreamExt};
-use hubbub_client::{Client, Delivery, Event, Events, Message, Subscription};
 use std::time::Duration;
 
 /// A subscription together with the events of its connection.
@@ -29,9 +29,17 @@ pub enum Item {
 
 impl Receiver {
     /// Subscribes to `patterns`.
-    pub async fn subscribe(client: &Client, patterns: &[String], idle_timeout: Duration) -> Result<Receiver, Failure> {
+    pub async fn subscribe(
+        client: &Client,
+        patterns: &[String],
+        idle_timeout: Duration,
+    ) -> Result<Receiver, Failure> {
         let events = client.events();
-        Ok(Receiver { subscription: client.subscribe(patterns).await?, events, idle_timeout })
+        Ok(Receiver {
+            subscription: client.subscribe(patterns).await?,
+            events,
+            idle_timeout,
+        })
     }
 
     pub async fn next(&mut self) -> Item {

@@ -1,19 +1,23 @@
 //! Benchmark results, printed as tables or as one line of JSON.
 
+use hdrhistogram::Histogram;
 use hubbub_console::exit::{Exit, Failure};
 use hubbub_console::output::Output;
 use hubbub_console::style::Style;
 use hubbub_console::table::{Align, Table};
 use hubbub_console::units::{format_count, format_latency};
-use hdrhistogram::Histogram;
-use serde_json::{json, Map, Value};
+use serde_json::{Map, Value, json};
 use std::time::Duration;
 
 /// The largest recordable latency: one hour. Values are recorded with three significant digits.
 const MAX_LATENCY_NS: u64 = 3_600_000_000_000;
 /// The reported percentiles, with their column titles and JSON keys.
-const PERCENTILES: [(f64, &str, &str); 4] =
-    [(50.0, "P50", "p50"), (90.0, "P90", "p90"), (99.0, "P99", "p99"), (99.9, "P99.9", "p99_9")];
+const PERCENTILES: [(f64, &str, &str); 4] = [
+    (50.0, "P50", "p50"),
+    (90.0, "P90", "p90"),
+    (99.0, "P99", "p99"),
+    (99.9, "P99.9", "p99_9"),
+];
 
 /// A latency histogram.
 #[derive(Debug, Clone)]
@@ -21,15 +25,20 @@ pub struct Latencies(Histogram<u64>);
 
 impl Latencies {
     pub fn new() -> Self {
-        Latencies(Histogram::new_with_bounds(1, MAX_LATENCY_NS, 3).expect("histogram bounds are valid"))
+        Latencies(
+            Histogram::new_with_bounds(1, MAX_LATENCY_NS, 3).expect("histogram bounds are valid"),
+        )
     }
 
     pub fn record(&mut self, latency: Duration) {
-        self.0.saturating_record(u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX));
+        self.0
+            .saturating_record(u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX));
     }
 
     pub fn add(&mut self, other: &Latencies) {
-        self.0.add(&other.0).expect("histograms have the same bounds");
+        self.0
+            .add(&other.0)
+            .expect("histograms have the same bounds");
     }
 
     /// Returns the latency at a percentile between 0 and 100.
@@ -39,7 +48,8 @@ impl Latencies {
 
     /// Returns the percentiles and the maximum as table cells, or `-` if the histogram is empty.
     pub fn cells(&self) -> [String; 5] {
-        let [p50, p90, p99, p99_9] = PERCENTILES.map(|(percentile, ..)| self.percentile(percentile));
+        let [p50, p90, p99, p99_9] =
+            PERCENTILES.map(|(percentile, ..)| self.percentile(percentile));
         [p50, p90, p99, p99_9, self.max()].map(|latency| match self.count() {
             0 => "-".to_owned(),
             _ => format_latency(latency),
@@ -50,7 +60,10 @@ impl Latencies {
     pub fn json(&self) -> Map<String, Value> {
         let all = PERCENTILES.map(|(percentile, _, key)| (key, self.percentile(percentile)));
         let us = |latency: Duration| round(latency.as_nanos() as f64 / 1e3, 1).into();
-        all.into_iter().chain([("max", self.max())]).map(|(key, latency)| (key.to_owned(), us(latency))).collect()
+        all.into_iter()
+            .chain([("max", self.max())])
+            .map(|(key, latency)| (key.to_owned(), us(latency)))
+            .collect()
     }
 
     pub fn max(&self) -> Duration {
@@ -162,8 +175,10 @@ impl Report {
                 format_count(role.clients),
                 format_count(role.messages),
                 format!("{:.3}", role.time.as_secs_f64()),
-                per_second(role.messages, role.time).map_or("-".into(), |rate| format_count(rate.round() as u64)),
-                mib_per_second(role.bytes, role.time).map_or("-".into(), |rate| format!("{rate:.2}")),
+                per_second(role.messages, role.time)
+                    .map_or("-".into(), |rate| format_count(rate.round() as u64)),
+                mib_per_second(role.bytes, role.time)
+                    .map_or("-".into(), |rate| format!("{rate:.2}")),
             ]);
         }
         let mut text = table.render(style);
@@ -178,7 +193,14 @@ impl Report {
         ]);
         for (label, latencies) in &self.latencies {
             let [p50, p90, p99, p99_9, max] = latencies.cells();
-            table.add_row([format!("{label}, from {}", self.since), p50, p90, p99, p99_9, max]);
+            table.add_row([
+                format!("{label}, from {}", self.since),
+                p50,
+                p90,
+                p99,
+                p99_9,
+                max,
+            ]);
         }
         let latencies = table.render(style);
         if !latencies.is_empty() {
@@ -186,8 +208,13 @@ impl Report {
             text.push_str(&latencies);
         }
 
-        let counts = self.counts.iter().filter(|(label, n)| *label == "lost" || *n > 0);
-        let counts: Vec<String> = counts.map(|(label, n)| format!("{label} {}", format_count(*n))).collect();
+        let counts = self
+            .counts
+            .iter()
+            .filter(|(label, n)| *label == "lost" || *n > 0);
+        let counts: Vec<String> = counts
+            .map(|(label, n)| format!("{label} {}", format_count(*n)))
+            .collect();
         if !counts.is_empty() {
             text.push_str(&format!("\n{}\n", counts.join(", ")));
         }
@@ -239,7 +266,13 @@ mod tests {
         Report {
             kind: "pub",
             target: "ops".into(),
-            roles: vec![Role { name: "publishers", clients: 2, messages: 100_000, bytes: 1 << 20, time }],
+            roles: vec![Role {
+                name: "publishers",
+                clients: 2,
+                messages: 100_000,
+                bytes: 1 << 20,
+                time,
+            }],
             latencies: vec![("end to end", latencies)],
             since: "sending",
             rate: Some(400_000),
@@ -277,11 +310,23 @@ mod tests {
     #[test]
     fn zero_duration_has_no_rate() {
         assert_eq!(per_second(5, Duration::ZERO), None);
-        let roles =
-            vec![Role { name: "subscribers", clients: 1, messages: 1, bytes: 9, time: Duration::ZERO }];
-        let report = Report { roles, rate: None, latencies: Vec::new(), ..report() };
+        let roles = vec![Role {
+            name: "subscribers",
+            clients: 1,
+            messages: 1,
+            bytes: 9,
+            time: Duration::ZERO,
+        }];
+        let report = Report {
+            roles,
+            rate: None,
+            latencies: Vec::new(),
+            ..report()
+        };
         assert!(
-            report.text(Style::PLAIN).contains("1    0.000           -      -"),
+            report
+                .text(Style::PLAIN)
+                .contains("1    0.000           -      -"),
             "{}",
             report.text(Style::PLAIN)
         );

@@ -1,19 +1,21 @@
 //! `hubbub bench request`: runs callers of a service and, with `--serve`, an echo provider.
 
+use super::common::{
+    DEFAULT_TIMEOUT, MAX_CLIENTS, connect, parse_size, sleep_until, spawn, with_progress,
+};
 use super::report::{Latencies, Report, Role};
-use super::common::{connect, parse_size, spawn, sleep_until, with_progress, MAX_CLIENTS, DEFAULT_TIMEOUT};
 use super::schedule::Schedule;
 use super::stamp::{self, Stamp};
+use clap::Args;
+use futures::StreamExt;
+use futures::future::try_join_all;
+use hubbub_client::{Client, Error, Requests};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
-use hubbub_console::units::{parse_count, format_count};
-use clap::Args;
-use futures::future::try_join_all;
-use futures::StreamExt;
-use hubbub_client::{Client, Error, Requests};
+use hubbub_console::units::{format_count, parse_count};
 use parking_lot::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 /// The number of failures after which the benchmark is aborted.
@@ -73,14 +75,22 @@ struct Benchmark {
 /// Runs `hubbub bench request`.
 pub async fn run(globals: &Globals, args: RequestArgs) -> Result<(), Failure> {
     if args.serve && args.callers.saturating_mul(args.in_flight) > MAX_SERVE_IN_FLIGHT {
-        let message =
-            format!("--serve supports at most {MAX_SERVE_IN_FLIGHT} concurrent requests; reduce --callers or --in-flight");
+        let message = format!(
+            "--serve supports at most {MAX_SERVE_IN_FLIGHT} concurrent requests; reduce --callers \
+             or --in-flight"
+        );
         return Err(Failure::usage(message));
     }
 
-    let provider = if args.serve { Some(connect(globals, "provider", 1).await?) } else { None };
+    let provider = if args.serve {
+        Some(connect(globals, "provider", 1).await?)
+    } else {
+        None
+    };
     if let Some(provider) = &provider {
-        let requests = provider.serve(&args.service, "hubbub bench: echoes the request").await?;
+        let requests = provider
+            .serve(&args.service, "hubbub bench: echoes the request")
+            .await?;
         // The detached task ends when the connection closes.
         drop(spawn(echo(requests)));
     }
@@ -90,7 +100,9 @@ pub async fn run(globals: &Globals, args: RequestArgs) -> Result<(), Failure> {
     for number in 0..args.callers {
         let client = connect(globals, "caller", number + 1).await?;
         // Check that the service exists before measuring.
-        client.request_timeout(&args.service, stamp::blank(args.size), timeout).await?;
+        client
+            .request_timeout(&args.service, stamp::blank(args.size), timeout)
+            .await?;
         callers.push(client);
     }
 
@@ -104,9 +116,16 @@ pub async fn run(globals: &Globals, args: RequestArgs) -> Result<(), Failure> {
         first_error: Mutex::new(None),
         args,
     });
-    let workers = callers.iter().flat_map(|client| (0..bench.args.in_flight).map(move |_| client));
-    let workers: Vec<_> = workers.map(|client| spawn(send_requests(bench.clone(), client.clone()))).collect();
-    let latencies = with_progress(try_join_all(workers), bench.args.msgs, || bench.succeeded.load(Ordering::Relaxed)).await?;
+    let workers = callers
+        .iter()
+        .flat_map(|client| (0..bench.args.in_flight).map(move |_| client));
+    let workers: Vec<_> = workers
+        .map(|client| spawn(send_requests(bench.clone(), client.clone())))
+        .collect();
+    let latencies = with_progress(try_join_all(workers), bench.args.msgs, || {
+        bench.succeeded.load(Ordering::Relaxed)
+    })
+    .await?;
     let elapsed = start.elapsed();
 
     for client in callers.into_iter().chain(provider) {
@@ -142,10 +161,18 @@ async fn send_requests(bench: Arc<Benchmark>, client: Client) -> Result<Latencie
             None => Instant::now(),
         };
 
-        Stamp { at: Duration::ZERO, number }.write(&mut text);
-        let error = match client.request_timeout(&bench.args.service, &text, bench.timeout).await {
+        Stamp {
+            at: Duration::ZERO,
+            number,
+        }
+        .write(&mut text);
+        let error = match client
+            .request_timeout(&bench.args.service, &text, bench.timeout)
+            .await
+        {
             Ok(response) if bench.args.serve && response.get().trim_matches('"') != text => {
-                "a response did not match its request; another client also provides the service".to_owned()
+                "a response did not match its request; another client also provides the service"
+                    .to_owned()
             }
             Ok(_) => {
                 latencies.record(sent_at.elapsed());
@@ -172,19 +199,31 @@ fn report(bench: &Benchmark, latencies: &[Latencies], time: Duration) -> Report 
     let lost = args.msgs - messages;
     let error = match bench.first_error.lock().take() {
         None => String::new(),
-        Some(error) => format!(
-            "of {} requests, {} failed and {} were not sent; first error: {error}",
-            format_count(args.msgs),
-            format_count(failed),
-            format_count(lost - failed)
-        ),
+        Some(error) => {
+            format!(
+                "of {} requests, {} failed and {} were not sent; first error: {error}",
+                format_count(args.msgs),
+                format_count(failed),
+                format_count(lost - failed)
+            )
+        }
     };
     Report {
         kind: "request",
         target: args.service.clone(),
-        roles: vec![Role { name: "callers", clients: args.callers, messages, bytes, time }],
+        roles: vec![Role {
+            name: "callers",
+            clients: args.callers,
+            messages,
+            bytes,
+            time,
+        }],
         latencies: vec![("answered", merged)],
-        since: if args.rate.is_some() { "due" } else { "sending" },
+        since: if args.rate.is_some() {
+            "due"
+        } else {
+            "sending"
+        },
         rate: args.rate,
         counts: vec![("lost", lost), ("failed", failed)],
         error,

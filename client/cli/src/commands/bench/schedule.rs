@@ -47,7 +47,11 @@ mod tests {
 
     #[test]
     fn shares_add_up() {
-        let shares = |total, clients| (0..clients).map(|i| share(total, clients, i)).collect::<Vec<_>>();
+        let shares = |total, clients| {
+            (0..clients)
+                .map(|i| share(total, clients, i))
+                .collect::<Vec<_>>()
+        };
         assert_eq!(shares(10, 4), [3, 3, 2, 2]);
         assert_eq!(shares(2, 3), [1, 1, 0]);
     }

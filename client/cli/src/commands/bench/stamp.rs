@@ -37,7 +37,10 @@ impl Stamp {
     pub fn read(payload: &str) -> Option<Stamp> {
         let text = payload.strip_prefix('"')?.strip_suffix('"')?.as_bytes();
         let at = Duration::from_nanos(decode(text.get(..TIME_DIGITS)?)?);
-        Some(Stamp { at, number: decode(text.get(TIME_DIGITS..SIZE)?)? })
+        Some(Stamp {
+            at,
+            number: decode(text.get(TIME_DIGITS..SIZE)?)?,
+        })
     }
 }
 
@@ -69,10 +72,16 @@ mod tests {
     #[test]
     fn stamp_round_trips() {
         let mut text = blank(20);
-        for (nanos, number) in
-            [(0, 0), (1, 63), (3_600_000_000_000, 99_999_999), ((1 << 54) - 1, (1 << 42) - 1)]
-        {
-            let stamp = Stamp { at: Duration::from_nanos(nanos), number };
+        for (nanos, number) in [
+            (0, 0),
+            (1, 63),
+            (3_600_000_000_000, 99_999_999),
+            ((1 << 54) - 1, (1 << 42) - 1),
+        ] {
+            let stamp = Stamp {
+                at: Duration::from_nanos(nanos),
+                number,
+            };
             stamp.write(&mut text);
             assert_eq!(text.len(), 20);
             let payload = serde_json::json!(text).to_string();
@@ -83,9 +92,15 @@ mod tests {
 
     #[test]
     fn unrelated_payloads_have_no_stamp() {
-        for payload in
-            ["", "\"", "\"\"", "{}", "\"012345678901234\"", "\"hello, is this on?\"", "\"grüße grüße grüße\""]
-        {
+        for payload in [
+            "",
+            "\"",
+            "\"\"",
+            "{}",
+            "\"012345678901234\"",
+            "\"hello, is this on?\"",
+            "\"grüße grüße grüße\"",
+        ] {
             assert_eq!(Stamp::read(payload), None, "{payload}");
         }
     }

@@ -1,17 +1,17 @@
 //! `hubbub bench sub`: runs subscribers for messages from external publishers.
 
-use super::receiver::{Receiver, Item};
+use super::common::{DEFAULT_TIMEOUT, MAX_CLIENTS, connect, spawn, with_progress};
+use super::receiver::{Item, Receiver};
 use super::report::{Report, Role};
-use super::common::{connect, spawn, with_progress, MAX_CLIENTS, DEFAULT_TIMEOUT};
-use hubbub_console::connect::Globals;
-use hubbub_console::exit::Failure;
-use hubbub_console::output::print_notice;
-use hubbub_console::units::{parse_count, format_count};
 use clap::Args;
 use futures::future::join_all;
 use hubbub_client::Client;
-use std::sync::atomic::{AtomicU64, Ordering};
+use hubbub_console::connect::Globals;
+use hubbub_console::exit::Failure;
+use hubbub_console::output::print_notice;
+use hubbub_console::units::{format_count, parse_count};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 /// Benchmark receiving from other publishers
@@ -53,21 +53,41 @@ pub async fn run(globals: &Globals, args: SubArgs) -> Result<(), Failure> {
     let mut subscribers = Vec::new();
     for number in 0..args.subs {
         let client = connect(globals, "sub", number + 1).await?;
-        subscribers.push((Receiver::subscribe(&client, &args.channels, idle_timeout).await?, client));
+        subscribers.push((
+            Receiver::subscribe(&client, &args.channels, idle_timeout).await?,
+            client,
+        ));
     }
     print_notice(&format!("subscribed to {}", args.channels.join(" ")));
 
     let received = Arc::new(AtomicU64::new(0));
     let receiving: Vec<_> = (1..)
         .zip(subscribers)
-        .map(|(number, (receiver, client))| spawn(receive(number, receiver, client, args.msgs, received.clone())))
+        .map(|(number, (receiver, client))| {
+            spawn(receive(
+                number,
+                receiver,
+                client,
+                args.msgs,
+                received.clone(),
+            ))
+        })
         .collect();
     let total = args.msgs.saturating_mul(args.subs);
-    let results = with_progress(join_all(receiving), total, || received.load(Ordering::Relaxed)).await;
+    let results = with_progress(join_all(receiving), total, || {
+        received.load(Ordering::Relaxed)
+    })
+    .await;
     report(&args, &results).finish(globals.json)
 }
 
-async fn receive(number: u64, mut receiver: Receiver, client: Client, expected: u64, received: Arc<AtomicU64>) -> SubscriberStats {
+async fn receive(
+    number: u64,
+    mut receiver: Receiver,
+    client: Client,
+    expected: u64,
+    received: Arc<AtomicU64>,
+) -> SubscriberStats {
     let mut stats = SubscriberStats::default();
     while stats.messages + stats.gaps < expected {
         match receiver.next().await {
@@ -86,7 +106,10 @@ async fn receive(number: u64, mut receiver: Receiver, client: Client, expected: 
                 break;
             }
             Item::Closed => {
-                print_notice(&format!("subscriber {number} lost its connection: {}", receiver.close_reason()));
+                print_notice(&format!(
+                    "subscriber {number} lost its connection: {}",
+                    receiver.close_reason()
+                ));
                 break;
             }
         }
@@ -106,13 +129,25 @@ fn report(args: &SubArgs, results: &[SubscriberStats]) -> Report {
     let (messages, gaps) = (total(|r| r.messages), total(|r| r.gaps));
     let first = results.iter().filter_map(|r| r.first).min();
     let last = results.iter().filter_map(|r| r.last).max();
-    let time = first.zip(last).map_or(Duration::ZERO, |(first, last)| last - first);
-    let role = Role { name: "subscribers", clients: args.subs, messages, bytes: total(|r| r.bytes), time };
+    let time = first
+        .zip(last)
+        .map_or(Duration::ZERO, |(first, last)| last - first);
+    let role = Role {
+        name: "subscribers",
+        clients: args.subs,
+        messages,
+        bytes: total(|r| r.bytes),
+        time,
+    };
     let expected = args.msgs.saturating_mul(args.subs);
     let lost = expected.saturating_sub(messages);
     let error = match lost {
         0 => String::new(),
-        lost => format!("of {} messages, {} did not arrive", format_count(expected), format_count(lost)),
+        lost => format!(
+            "of {} messages, {} did not arrive",
+            format_count(expected),
+            format_count(lost)
+        ),
     };
     Report {
         kind: "sub",
@@ -132,9 +167,22 @@ mod tests {
 
     #[test]
     fn missing_messages_count_as_lost_without_gap_notice() {
-        let args = SubArgs { channels: vec!["a".into(), "b.*".into()], msgs: 10, subs: 2 };
-        let full = SubscriberStats { messages: 10, bytes: 100, ..SubscriberStats::default() };
-        let partial = SubscriberStats { messages: 7, bytes: 70, gaps: 2, ..SubscriberStats::default() };
+        let args = SubArgs {
+            channels: vec!["a".into(), "b.*".into()],
+            msgs: 10,
+            subs: 2,
+        };
+        let full = SubscriberStats {
+            messages: 10,
+            bytes: 100,
+            ..SubscriberStats::default()
+        };
+        let partial = SubscriberStats {
+            messages: 7,
+            bytes: 70,
+            gaps: 2,
+            ..SubscriberStats::default()
+        };
         let report = report(&args, &[full, partial]);
         assert_eq!(report.counts, [("lost", 3), ("gaps", 2)]);
         assert_eq!(report.error, "of 20 messages, 3 did not arrive");
@@ -143,6 +191,13 @@ mod tests {
 
     #[test]
     fn payload_size_excludes_string_quotes() {
-        assert_eq!((payload_bytes("\"abc\""), payload_bytes("{}"), payload_bytes("7")), (3, 2, 1));
+        assert_eq!(
+            (
+                payload_bytes("\"abc\""),
+                payload_bytes("{}"),
+                payload_bytes("7")
+            ),
+            (3, 2, 1)
+        );
     }
 }

@@ -29,16 +29,29 @@ impl Tally {
     /// Creates a tally from the name and message total of each publisher.
     pub fn new(publishers: impl IntoIterator<Item = (String, u64)>) -> Self {
         let publishers = publishers.into_iter();
-        let publishers = publishers.map(|(name, total)| Publisher { name, total, next: 0 }).collect();
-        Tally { publishers, last: 0, received: 0, repeated: 0, unrelated: 0 }
+        let publishers = publishers
+            .map(|(name, total)| Publisher {
+                name,
+                total,
+                next: 0,
+            })
+            .collect();
+        Tally {
+            publishers,
+            last: 0,
+            received: 0,
+            repeated: 0,
+            unrelated: 0,
+        }
     }
 
     /// Records a message. If it belongs to the benchmark and is in order, returns its publisher's
     /// index and next expected message number.
     pub fn record(&mut self, from: &str, stamp: Option<Stamp>) -> Option<(usize, u64)> {
         let is_sender = |index: &usize| self.publishers.get(*index).is_some_and(|p| p.name == from);
-        let index =
-            Some(self.last).filter(is_sender).or_else(|| self.publishers.iter().position(|p| p.name == from));
+        let index = Some(self.last)
+            .filter(is_sender)
+            .or_else(|| self.publishers.iter().position(|p| p.name == from));
         let Some((index, number)) = index.zip(stamp.map(|stamp| stamp.number)) else {
             self.unrelated += 1;
             return None;
@@ -73,7 +86,10 @@ mod tests {
     use std::time::Duration;
 
     fn stamp(number: u64) -> Option<Stamp> {
-        Some(Stamp { at: Duration::ZERO, number })
+        Some(Stamp {
+            at: Duration::ZERO,
+            number,
+        })
     }
 
     #[test]
@@ -81,14 +97,30 @@ mod tests {
         let mut tally = Tally::new([("a".to_owned(), 3), ("b".to_owned(), 2)]);
         assert_eq!(tally.record("a", stamp(0)), Some((0, 1)));
         assert_eq!(tally.record("b", stamp(0)), Some((1, 1)));
-        assert_eq!(tally.record("a", stamp(2)), Some((0, 3)), "message 1 is skipped");
-        assert_eq!(tally.record("a", stamp(1)), None, "message 1 is out of order");
+        assert_eq!(
+            tally.record("a", stamp(2)),
+            Some((0, 3)),
+            "message 1 is skipped"
+        );
+        assert_eq!(
+            tally.record("a", stamp(1)),
+            None,
+            "message 1 is out of order"
+        );
         assert_eq!(tally.record("b", stamp(0)), None);
         assert_eq!(tally.record("c", stamp(1)), None);
         assert_eq!(tally.record("b", None), None);
         assert!(!tally.is_complete());
         assert_eq!(tally.record("b", stamp(1)), Some((1, 2)));
         assert!(tally.is_complete());
-        assert_eq!((tally.received, tally.repeated, tally.unrelated, tally.missing()), (4, 2, 2, 1));
+        assert_eq!(
+            (
+                tally.received,
+                tally.repeated,
+                tally.unrelated,
+                tally.missing()
+            ),
+            (4, 2, 2, 1)
+        );
     }
 }

@@ -66,8 +66,14 @@ impl Window {
     }
 
     fn limit(&self, publisher: usize) -> u64 {
-        let positions = self.positions.iter().map(|row| row[publisher].load(Ordering::Acquire));
-        positions.min().unwrap_or(u64::MAX).saturating_add(self.size)
+        let positions = self
+            .positions
+            .iter()
+            .map(|row| row[publisher].load(Ordering::Acquire));
+        positions
+            .min()
+            .unwrap_or(u64::MAX)
+            .saturating_add(self.size)
     }
 }
 
@@ -83,13 +89,22 @@ mod tests {
         let mut waiting = Box::pin(window.wait_for_capacity(0, 10, 10));
         assert!(waiting.as_mut().now_or_never().is_none());
         window.advance(0, 0, 8);
-        assert!(waiting.as_mut().now_or_never().is_none(), "the other subscriber has not advanced");
+        assert!(
+            waiting.as_mut().now_or_never().is_none(),
+            "the other subscriber has not advanced"
+        );
         window.advance(1, 0, 5);
         assert_eq!(waiting.now_or_never(), Some(15));
-        assert!(window.wait_for_capacity(1, 10, 10).now_or_never().is_none(), "each publisher has its own window");
+        assert!(
+            window.wait_for_capacity(1, 10, 10).now_or_never().is_none(),
+            "each publisher has its own window"
+        );
         window.remove_subscriber(1);
         assert_eq!(window.wait_for_capacity(0, 15, 15).now_or_never(), Some(18));
         window.remove_subscriber(0);
-        assert_eq!(window.wait_for_capacity(0, u64::MAX - 1, 18).now_or_never(), Some(u64::MAX));
+        assert_eq!(
+            window.wait_for_capacity(0, u64::MAX - 1, 18).now_or_never(),
+            Some(u64::MAX)
+        );
     }
 }

@@ -1,11 +1,11 @@
 //! The checkpoint of `hubbub sub --resume NAME`: a file in the user's state directory that records
 //! which messages have been processed.
 
+use hubbub_client::{Cursor, Gap, Message, Since};
 use hubbub_console::connect::state_dir;
 use hubbub_console::exit::{Exit, Failure};
-use hubbub_console::private_file;
 use hubbub_console::output::print_notice;
-use hubbub_client::{Cursor, Gap, Message, Since};
+use hubbub_console::private_file;
 use hubbub_shared::message::TRANSIENT_SEQ;
 use hubbub_shared::names::ClientName;
 use serde::{Deserialize, Serialize};
@@ -85,39 +85,53 @@ impl Checkpoint {
     /// Opens and locks the checkpoint called `name`. Fails if it is in use, unreadable or corrupt.
     pub fn open(name: &str) -> Result<Checkpoint, Failure> {
         let name = ClientName::parse(name).map_err(|_| {
-            Failure::usage("invalid --resume name: use up to 32 letters, digits, _ - and ., such as mailer")
+            Failure::usage(
+                "invalid --resume name: use up to 32 letters, digits, _ - and ., such as mailer",
+            )
         })?;
         let dir = state_dir().ok_or_else(|| {
-            Failure::usage("--resume needs a state directory, but neither XDG_STATE_HOME nor HOME is set")
+            Failure::usage(
+                "--resume needs a state directory, but neither XDG_STATE_HOME nor HOME is set",
+            )
         })?;
         Checkpoint::open_in(&dir.join("resume"), name.as_str())
     }
 
     fn open_in(dir: &Path, name: &str) -> Result<Checkpoint, Failure> {
         let path = dir.join(format!("{name}.json"));
-        let file_error = |error: &dyn std::fmt::Display| Failure::usage(format!("{}: {error}", path.display()));
+        let file_error =
+            |error: &dyn std::fmt::Display| Failure::usage(format!("{}: {error}", path.display()));
         private_file::create_private_dir(dir).map_err(|e| file_error(&e))?;
-        let lock = private_file::open_private(&dir.join(format!("{name}.lock"))).map_err(|e| file_error(&e))?;
+        let lock = private_file::open_private(&dir.join(format!("{name}.lock")))
+            .map_err(|e| file_error(&e))?;
         match lock.try_lock() {
             Err(TryLockError::WouldBlock) => {
-                return Err(Failure::usage(format!("--resume {name} is in use by another process")));
+                return Err(Failure::usage(format!(
+                    "--resume {name} is in use by another process"
+                )));
             }
             // Proceed unlocked on file systems that do not support locking.
-            Err(TryLockError::Error(e)) if e.kind() != ErrorKind::Unsupported => return Err(file_error(&e)),
+            Err(TryLockError::Error(e)) if e.kind() != ErrorKind::Unsupported => {
+                return Err(file_error(&e));
+            }
             _ => {}
         }
 
         let saved: Option<CheckpointFile> = match std::fs::read(&path) {
             Ok(text) => {
-                let synced = || serde_json::from_slice(&std::fs::read(backup_path(&path)).ok()?).ok();
+                let synced =
+                    || serde_json::from_slice(&std::fs::read(backup_path(&path)).ok()?).ok();
                 let saved = serde_json::from_slice(&text).ok().or_else(synced);
                 Some(saved.ok_or_else(|| file_error(&"file is corrupt; delete it to start over"))?)
             }
             Err(e) if e.kind() == ErrorKind::NotFound => None,
             Err(e) => return Err(file_error(&e)),
         };
-        let since =
-            saved.as_ref().map(|saved| saved.since.parse::<Since>()).transpose().map_err(|e| file_error(&e))?;
+        let since = saved
+            .as_ref()
+            .map(|saved| saved.since.parse::<Since>())
+            .transpose()
+            .map_err(|e| file_error(&e))?;
 
         let (mut seen, mut previous) = (Seen::new(), HashMap::new());
         for (channel, origin, seq) in saved.unwrap_or_default().seen {
@@ -162,7 +176,10 @@ impl Checkpoint {
         let key = (message.channel.clone(), message.origin.clone());
         // After the database is restored from a backup, `seq` repeats, but positions do not.
         let durable_id = message.id.filter(|id| id.position().is_some());
-        let is_new = self.resumed_at.zip(durable_id).is_some_and(|(cursor, id)| cursor.precedes(id));
+        let is_new = self
+            .resumed_at
+            .zip(durable_id)
+            .is_some_and(|(cursor, id)| cursor.precedes(id));
         match self.previous.get(&key) {
             Some(seq) if message.seq <= *seq && !is_new => Continuity::Duplicate,
             Some(seq) => {
@@ -170,7 +187,11 @@ impl Checkpoint {
                 self.previous.remove(&key);
                 match missed {
                     0 => Continuity::InOrder,
-                    _ => Continuity::AfterGap(Gap { channel: key.0, origin: key.1, missed }),
+                    _ => Continuity::AfterGap(Gap {
+                        channel: key.0,
+                        origin: key.1,
+                        missed,
+                    }),
                 }
             }
             None => Continuity::InOrder,
@@ -187,7 +208,9 @@ impl Checkpoint {
     /// Marks a message as processed. The checkpoint advances past it once all earlier messages are
     /// processed too.
     pub fn complete(&mut self, ticket: u64) {
-        let index = ticket.checked_sub(self.committed).map(|index| index as usize);
+        let index = ticket
+            .checked_sub(self.committed)
+            .map(|index| index as usize);
         if let Some((_, is_done)) = index.and_then(|index| self.in_flight.get_mut(index)) {
             *is_done = true;
         }
@@ -211,7 +234,13 @@ impl Checkpoint {
         }
         self.is_dirty = true;
         if message.seq != TRANSIENT_SEQ {
-            self.seen.insert((message.channel, message.origin), LastSeen { seq: message.seq, tick: self.clock });
+            self.seen.insert(
+                (message.channel, message.origin),
+                LastSeen {
+                    seq: message.seq,
+                    tick: self.clock,
+                },
+            );
         }
         if self.seen.len() > 2 * MAX_SEEN {
             self.evict();
@@ -229,7 +258,10 @@ impl Checkpoint {
 
     /// Returns the time of the next save, or `None` if nothing has changed.
     pub fn next_save(&self) -> Option<Instant> {
-        self.is_dirty.then(|| self.saved_at.map_or_else(Instant::now, |at| at + SAVE_INTERVAL))
+        self.is_dirty.then(|| {
+            self.saved_at
+                .map_or_else(Instant::now, |at| at + SAVE_INTERVAL)
+        })
     }
 
     /// Returns `true` if the save interval has elapsed.
@@ -246,23 +278,33 @@ impl Checkpoint {
 
         self.evict();
         let since = self.since.map(|since| since.to_string());
-        let seen =
-            self.seen.iter().map(|((channel, origin), last)| (channel.clone(), origin.clone(), last.seq));
-        let saved = CheckpointFile { since: since.unwrap_or_default(), seen: seen.collect() };
-        let written = serde_json::to_vec(&saved).map_err(std::io::Error::from).and_then(|text| {
-            if self.synced_at.is_none_or(|at| at.elapsed() > SYNC_INTERVAL) {
-                private_file::replace_synced(&backup_path(&self.path), &text)?;
-                self.synced_at = Some(Instant::now());
-            }
-            private_file::replace(&self.path, &text)
-        });
+        let seen = self
+            .seen
+            .iter()
+            .map(|((channel, origin), last)| (channel.clone(), origin.clone(), last.seq));
+        let saved = CheckpointFile {
+            since: since.unwrap_or_default(),
+            seen: seen.collect(),
+        };
+        let written = serde_json::to_vec(&saved)
+            .map_err(std::io::Error::from)
+            .and_then(|text| {
+                if self.synced_at.is_none_or(|at| at.elapsed() > SYNC_INTERVAL) {
+                    private_file::replace_synced(&backup_path(&self.path), &text)?;
+                    self.synced_at = Some(Instant::now());
+                }
+                private_file::replace(&self.path, &text)
+            });
 
         self.is_dirty = written.is_err();
         self.saved_at = Some(Instant::now());
         match written {
             Ok(()) => self.is_error_reported = false,
             Err(e) if !std::mem::replace(&mut self.is_error_reported, true) => {
-                print_notice(&format!("cannot save {}: {e}; the next run will repeat messages", self.path.display()));
+                print_notice(&format!(
+                    "cannot save {}: {e}; the next run will repeat messages",
+                    self.path.display()
+                ));
             }
             Err(_) => {}
         }
@@ -284,7 +326,10 @@ fn backup_path(path: &Path) -> PathBuf {
 
 /// Returns the failure for a hub that is too old to provide message IDs.
 pub fn unsupported_hub() -> Failure {
-    Failure::new(Exit::Rejected, "this hub does not support --resume; upgrade it")
+    Failure::new(
+        Exit::Rejected,
+        "this hub does not support --resume; upgrade it",
+    )
 }
 
 #[cfg(test)]
@@ -293,7 +338,10 @@ mod tests {
     use super::*;
 
     fn message(channel: &str, seq: u64) -> Message {
-        let id = hubbub_client::MessageId { hlc: seq, server: 1 };
+        let id = hubbub_client::MessageId {
+            hlc: seq,
+            server: 1,
+        };
         serde_json::from_value(serde_json::json!({
             "channel": channel, "from": "bob", "seq": seq, "origin": "a-1", "at": "T", "id": id, "data": 1,
         }))
@@ -316,19 +364,50 @@ mod tests {
         checkpoint.start(Since::from(Duration::from_secs(60)));
         drop(checkpoint);
         let mut checkpoint = open(dir.path());
-        assert!(since(&checkpoint).ends_with('Z'), "a relative age is saved as an absolute time");
-        assert!(Checkpoint::open_in(dir.path(), "mailer").unwrap_err().message.contains("another process"));
-        let tickets: Vec<u64> = (1..=4).map(|seq| checkpoint.begin(&message("ops", seq))).collect();
+        assert!(
+            since(&checkpoint).ends_with('Z'),
+            "a relative age is saved as an absolute time"
+        );
+        assert!(
+            Checkpoint::open_in(dir.path(), "mailer")
+                .unwrap_err()
+                .message
+                .contains("another process")
+        );
+        let tickets: Vec<u64> = (1..=4)
+            .map(|seq| checkpoint.begin(&message("ops", seq)))
+            .collect();
         checkpoint.complete(tickets[0]);
         checkpoint.complete(tickets[2]);
         drop(checkpoint);
         let mut checkpoint = open(dir.path());
-        assert_eq!(since(&checkpoint), message("", 1).id.unwrap().to_string(), "the second message was not completed");
-        assert_eq!(checkpoint.check_continuity(&message("ops", 1)), Continuity::Duplicate);
-        assert_eq!(checkpoint.check_continuity(&message("dev", 7)), Continuity::InOrder);
-        let gap = Gap { channel: "ops".into(), origin: "a-1".into(), missed: 1 };
-        assert_eq!(checkpoint.check_continuity(&message("ops", 3)), Continuity::AfterGap(gap));
-        assert_eq!(checkpoint.check_continuity(&message("ops", 5)), Continuity::InOrder, "the library reports later gaps");
+        assert_eq!(
+            since(&checkpoint),
+            message("", 1).id.unwrap().to_string(),
+            "the second message was not completed"
+        );
+        assert_eq!(
+            checkpoint.check_continuity(&message("ops", 1)),
+            Continuity::Duplicate
+        );
+        assert_eq!(
+            checkpoint.check_continuity(&message("dev", 7)),
+            Continuity::InOrder
+        );
+        let gap = Gap {
+            channel: "ops".into(),
+            origin: "a-1".into(),
+            missed: 1,
+        };
+        assert_eq!(
+            checkpoint.check_continuity(&message("ops", 3)),
+            Continuity::AfterGap(gap)
+        );
+        assert_eq!(
+            checkpoint.check_continuity(&message("ops", 5)),
+            Continuity::InOrder,
+            "the library reports later gaps"
+        );
     }
 
     #[test]
@@ -342,7 +421,10 @@ mod tests {
         drop(checkpoint);
         let mut checkpoint = open(dir.path());
         assert_eq!(checkpoint.previous.len(), MAX_SEEN);
-        assert_eq!(checkpoint.check_continuity(&message("c3000", 3000)), Continuity::Duplicate);
+        assert_eq!(
+            checkpoint.check_continuity(&message("c3000", 3000)),
+            Continuity::Duplicate
+        );
     }
 
     #[test]
@@ -354,7 +436,10 @@ mod tests {
         drop(checkpoint);
         let path = dir.path().join("mailer.json");
         std::fs::write(&path, "").unwrap();
-        assert_eq!(since(&open(dir.path())), message("", 1).id.unwrap().to_string());
+        assert_eq!(
+            since(&open(dir.path())),
+            message("", 1).id.unwrap().to_string()
+        );
         // Deleting the main file resets the checkpoint.
         std::fs::remove_file(path).unwrap();
         assert!(open(dir.path()).since().is_none());
@@ -364,6 +449,11 @@ mod tests {
     fn corrupt_file_is_reported() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("mailer.json"), "{").unwrap();
-        assert!(Checkpoint::open_in(dir.path(), "mailer").unwrap_err().message.contains("delete it"));
+        assert!(
+            Checkpoint::open_in(dir.path(), "mailer")
+                .unwrap_err()
+                .message
+                .contains("delete it")
+        );
     }
 }

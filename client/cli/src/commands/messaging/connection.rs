@@ -4,12 +4,12 @@
 //! client library reconnects and resends unacknowledged commands.
 
 use crate::progress::StatusArea;
+use futures::{FutureExt, StreamExt, pin_mut, select_biased};
+use hubbub_client::{Client, Code, Error, Event, Events, ProtocolError};
 use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::{Exit, Failure};
 use hubbub_console::known_servers;
 use hubbub_console::output::print_notice;
-use futures::{pin_mut, select_biased, FutureExt, StreamExt};
-use hubbub_client::{Client, Code, Error, Event, Events, ProtocolError};
 use hubbub_shared::encoding::escape::escape_text;
 use std::future::Future;
 use std::io::IsTerminal;
@@ -45,7 +45,9 @@ impl RetryingConnection {
     pub async fn open(globals: &Globals) -> Result<RetryingConnection, Failure> {
         let timeout = globals.timeout.unwrap_or(DEFAULT_TIMEOUT);
         let options = globals.options(OnDisconnect::Reconnect)?;
-        let options = options.connect_timeout(timeout.min(MAX_ATTEMPT_TIMEOUT)).command_timeout(timeout);
+        let options = options
+            .connect_timeout(timeout.min(MAX_ATTEMPT_TIMEOUT))
+            .command_timeout(timeout);
         // Leave time to fail over to another server if this one hangs.
         let options = options.idle_timeout((timeout / 3).max(MIN_IDLE_TIMEOUT));
 
@@ -58,7 +60,14 @@ impl RetryingConnection {
                 Ok(client) => {
                     status.clear();
                     let events = client.events();
-                    return Ok(RetryingConnection { client, events, timeout, disconnect_reason: None, first_error: None, status });
+                    return Ok(RetryingConnection {
+                        client,
+                        events,
+                        timeout,
+                        disconnect_reason: None,
+                        first_error: None,
+                        status,
+                    });
                 }
                 Err(error) => error,
             };
@@ -78,7 +87,8 @@ impl RetryingConnection {
             }
 
             let message = format!("waiting for a hub: {}", failure.message);
-            if !is_reported && !std::io::stderr().is_terminal() && started.elapsed() >= NOTICE_DELAY {
+            if !is_reported && !std::io::stderr().is_terminal() && started.elapsed() >= NOTICE_DELAY
+            {
                 print_notice(&message);
                 is_reported = true;
             }
@@ -90,7 +100,10 @@ impl RetryingConnection {
 
     /// Awaits `work` while processing connection events. A timeout during an outage is reported as
     /// a lost connection.
-    pub async fn drive<T>(&mut self, work: impl Future<Output = Result<T, Error>>) -> Result<T, Failure> {
+    pub async fn drive<T>(
+        &mut self,
+        work: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Failure> {
         let work = work.fuse();
         pin_mut!(work);
         let result = loop {
@@ -109,8 +122,11 @@ impl RetryingConnection {
         self.status.clear();
         match (result, &self.disconnect_reason) {
             (Err(Error::Timeout { .. }), Some(reason)) => {
-                let message =
-                    format!("disconnected: {}; could not reconnect within {:?}", escape_text(reason), self.timeout);
+                let message = format!(
+                    "disconnected: {}; could not reconnect within {:?}",
+                    escape_text(reason),
+                    self.timeout
+                );
                 Err(Failure::new(Exit::NoConnection, message))
             }
             (result, _) => Ok(result?),
@@ -144,7 +160,8 @@ impl RetryingConnection {
                 self.first_error.get_or_insert(error);
             }
             Event::Disconnected { reason } => {
-                self.status.draw(&[format!("waiting for a hub: {}", escape_text(&reason))]);
+                self.status
+                    .draw(&[format!("waiting for a hub: {}", escape_text(&reason))]);
                 self.disconnect_reason = Some(reason);
             }
             Event::Reconnected { .. } => {

@@ -1,14 +1,13 @@
 //! `hubbub msg` and `hubbub request`, which send to a single client or service.
 
-use hubbub_console::connect::Globals;
-use hubbub_console::exit::Failure;
-use hubbub_console::input;
-use crate::commands::messaging::connection::{RetryingConnection, DEFAULT_TIMEOUT};
-use hubbub_console::output::Output;
+use crate::commands::messaging::connection::{DEFAULT_TIMEOUT, RetryingConnection};
 use crate::commands::messaging::publish::{invalid_json, parse_payload};
-use hubbub_console::render;
 use crate::text_args::free_text;
 use clap::Args;
+use hubbub_console::connect::Globals;
+use hubbub_console::exit::Failure;
+use hubbub_console::output::Output;
+use hubbub_console::{input, render};
 use hubbub_shared::encoding::escape::escape_text;
 
 /// Send a direct message to a client
@@ -75,13 +74,19 @@ pub struct RequestArgs {
 pub async fn request(globals: &Globals, args: RequestArgs) -> Result<(), Failure> {
     let text = text_or_stdin(&args.text)?;
     // Default to `null`, so that `hubbub request time --json` works.
-    let text = if globals.json && args.text.is_empty() { "null".to_owned() } else { text };
+    let text = if globals.json && args.text.is_empty() {
+        "null".to_owned()
+    } else {
+        text
+    };
     let data = parse_payload(&text, globals.json).map_err(|e| invalid_json("the request", &e))?;
 
     let mut connection = RetryingConnection::open(globals).await?;
     let client = connection.client.clone();
     let timeout = globals.timeout.unwrap_or(DEFAULT_TIMEOUT);
-    let response = connection.drive(client.request_timeout(&args.service, data, timeout)).await?;
+    let response = connection
+        .drive(client.request_timeout(&args.service, data, timeout))
+        .await?;
 
     let mut out = Output::new();
     out.payload(&response, globals.output_format(args.raw))?;

@@ -4,13 +4,13 @@
 //! its own process group, so that a timeout or cancellation kills the whole pipeline rather than
 //! only the shell.
 
-use hubbub_console::exit::Failure;
 use async_io::Timer;
 use async_process::{Child, Command, Stdio};
-use futures::future::{select, Either};
-use futures::{try_join, AsyncRead, AsyncReadExt, AsyncWriteExt};
+use futures::future::{Either, select};
+use futures::{AsyncRead, AsyncReadExt, AsyncWriteExt, try_join};
+use hubbub_console::exit::Failure;
 use hubbub_shared::encoding::lossy;
-use rustix::process::{kill_process_group, Pid, Signal};
+use rustix::process::{Pid, Signal, kill_process_group};
 use std::io::Write;
 use std::os::unix::process::CommandExt;
 use std::process::ExitStatus;
@@ -61,9 +61,16 @@ impl std::fmt::Display for ExecError {
         match self {
             ExecError::Io(e) => write!(f, "cannot run the command: {e}"),
             ExecError::Timeout(timeout) => {
-                write!(f, "the command timed out after {} and was killed", humantime::format_duration(*timeout))
+                write!(
+                    f,
+                    "the command timed out after {} and was killed",
+                    humantime::format_duration(*timeout)
+                )
             }
-            ExecError::OutputTooLarge(bytes) => write!(f, "the command wrote more than {bytes} bytes and was killed"),
+            ExecError::OutputTooLarge(bytes) => write!(
+                f,
+                "the command wrote more than {bytes} bytes and was killed"
+            ),
         }
     }
 }
@@ -80,7 +87,13 @@ pub async fn run(run: ShellCommand<'_>) -> Result<ExecOutput, ExecError> {
 
     let mut command = Command::from(command);
     command.stdin(Stdio::piped());
-    let output = || if run.capture_limit.is_some() { Stdio::piped() } else { Stdio::inherit() };
+    let output = || {
+        if run.capture_limit.is_some() {
+            Stdio::piped()
+        } else {
+            Stdio::inherit()
+        }
+    };
     command.stdout(output()).stderr(output());
     let mut child = command.spawn().map_err(ExecError::Io)?;
 
@@ -100,7 +113,11 @@ pub async fn run(run: ShellCommand<'_>) -> Result<ExecOutput, ExecError> {
 }
 
 /// Writes the child's input, collects its output and waits for it to exit.
-async fn communicate(child: &mut Child, input: &[u8], capture_limit: Option<usize>) -> Result<ExecOutput, ExecError> {
+async fn communicate(
+    child: &mut Child,
+    input: &[u8],
+    capture_limit: Option<usize>,
+) -> Result<ExecOutput, ExecError> {
     let (stdin, stdout, stderr) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
     let write_input = async {
         if let Some(mut stdin) = stdin {
@@ -112,15 +129,30 @@ async fn communicate(child: &mut Child, input: &[u8], capture_limit: Option<usiz
     };
     let last_error_line = async { Ok(forward_stderr(stderr).await) };
     let status = async { child.status().await.map_err(ExecError::Io) };
-    let ((), stdout, last_error_line, status) =
-        try_join!(write_input, read_up_to(stdout, capture_limit.unwrap_or(0)), last_error_line, status)?;
-    Ok(ExecOutput { status, stdout, last_error_line })
+    let ((), stdout, last_error_line, status) = try_join!(
+        write_input,
+        read_up_to(stdout, capture_limit.unwrap_or(0)),
+        last_error_line,
+        status
+    )?;
+    Ok(ExecOutput {
+        status,
+        stdout,
+        last_error_line,
+    })
 }
 
-async fn read_up_to(reader: Option<impl AsyncRead + Unpin>, limit: usize) -> Result<Vec<u8>, ExecError> {
+async fn read_up_to(
+    reader: Option<impl AsyncRead + Unpin>,
+    limit: usize,
+) -> Result<Vec<u8>, ExecError> {
     let mut bytes = Vec::new();
     if let Some(reader) = reader {
-        reader.take(limit as u64 + 1).read_to_end(&mut bytes).await.map_err(ExecError::Io)?;
+        reader
+            .take(limit as u64 + 1)
+            .read_to_end(&mut bytes)
+            .await
+            .map_err(ExecError::Io)?;
     }
     if bytes.len() > limit {
         return Err(ExecError::OutputTooLarge(limit));
@@ -144,7 +176,10 @@ async fn forward_stderr(reader: Option<impl AsyncRead + Unpin>) -> Option<String
 
 fn last_line(bytes: &[u8]) -> Option<String> {
     let text = lossy::decode(bytes);
-    text.lines().map(str::trim).rfind(|line| !line.is_empty()).map(str::to_owned)
+    text.lines()
+        .map(str::trim)
+        .rfind(|line| !line.is_empty())
+        .map(str::to_owned)
 }
 
 /// Formats an exit status as `exit code 3` or `signal 9`.
@@ -190,14 +225,27 @@ mod tests {
     use std::time::Instant;
 
     fn sh(command: &str, input: &str, timeout: Option<Duration>) -> Result<ExecOutput, ExecError> {
-        let env = vec![("HUBBUB_FROM", "bob".to_owned()), ("HUBBUB_DATA", "x\0y".to_owned())];
+        let env = vec![
+            ("HUBBUB_FROM", "bob".to_owned()),
+            ("HUBBUB_DATA", "x\0y".to_owned()),
+        ];
         let input = input.as_bytes().to_vec();
-        async_io::block_on(run(ShellCommand { command, env, input, timeout, capture_limit: Some(100) }))
+        async_io::block_on(run(ShellCommand {
+            command,
+            env,
+            input,
+            timeout,
+            capture_limit: Some(100),
+        }))
     }
 
     #[test]
     fn input_environment_output_and_status_pass_through() {
-        let output = sh("read x; echo $x $HUBBUB_FROM ${HUBBUB_DATA-none}; exit 3", "hi\n", None);
+        let output = sh(
+            "read x; echo $x $HUBBUB_FROM ${HUBBUB_DATA-none}; exit 3",
+            "hi\n",
+            None,
+        );
         let output = output.unwrap_or_else(|b| panic!("{b}"));
         assert_eq!(output.stdout, b"hi bob none\n");
         assert_eq!(describe_status(output.status), "exit code 3");
@@ -219,7 +267,10 @@ mod tests {
 
     #[test]
     fn unbounded_output_is_rejected() {
-        assert!(matches!(sh("yes", "", Some(Duration::from_secs(30))), Err(ExecError::OutputTooLarge(100))));
+        assert!(matches!(
+            sh("yes", "", Some(Duration::from_secs(30))),
+            Err(ExecError::OutputTooLarge(100))
+        ));
     }
 
     #[test]

@@ -1,13 +1,12 @@
 //! Subcommands that publish, subscribe and serve requests.
 
-pub(crate) mod exec;
+pub(crate) mod checkpoint;
 pub(crate) mod connection;
 pub(crate) mod direct;
+pub(crate) mod exec;
 pub(crate) mod publish;
-pub(crate) mod checkpoint;
 pub(crate) mod schedules;
 pub(crate) mod serve;
 pub(crate) mod subscribe;
 pub(crate) mod template;
 pub(crate) mod transfer;
-

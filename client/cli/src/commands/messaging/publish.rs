@@ -3,25 +3,24 @@
 //! Multiple messages are pipelined, and a final flush confirms that all were accepted. After a
 //! reconnect, the client library resends unacknowledged messages.
 
-use crate::progress::Progress;
-use hubbub_console::connect::Globals;
-use hubbub_console::exit::{Exit, Failure};
-use hubbub_console::input;
 use crate::commands::messaging::connection::RetryingConnection;
-use hubbub_console::output::{OutputFormat, Output};
 use crate::commands::messaging::schedules::{self, ScheduleRequest, ScheduleTime};
-use hubbub_console::render;
 use crate::commands::messaging::template::{self, TemplateContext};
-use hubbub_console::units::{parse_delay, parse_duration, parse_positive};
+use crate::progress::Progress;
 use crate::text_args::free_text;
 use async_io::Timer;
 use chrono::Utc;
-use clap::builder::TypedValueParser;
 use clap::Args;
+use clap::builder::TypedValueParser;
 use futures::FutureExt;
+use hubbub_console::connect::Globals;
+use hubbub_console::exit::{Exit, Failure};
+use hubbub_console::output::{Output, OutputFormat};
+use hubbub_console::units::{parse_delay, parse_duration, parse_positive};
+use hubbub_console::{input, render};
 use hubbub_shared::encoding::escape::escape_text;
-use hubbub_shared::protocol::limits::MAX_ATTACHMENT_BYTES;
 use hubbub_shared::message::notification::{self, Attachment, PRIORITIES};
+use hubbub_shared::protocol::limits::MAX_ATTACHMENT_BYTES;
 use serde::Serialize;
 use serde_json::value::RawValue;
 use std::fs::File;
@@ -131,19 +130,27 @@ impl NotificationArgs {
         let all = [
             ("title", self.title.clone()),
             ("priority", self.priority.clone()),
-            ("tags", Some(self.tags.join(",")).filter(|tags| !tags.is_empty())),
+            (
+                "tags",
+                Some(self.tags.join(",")).filter(|tags| !tags.is_empty()),
+            ),
             ("click", self.click.clone()),
             ("icon", self.icon.clone()),
-            ("content-type", self.markdown.then(|| "text/markdown".to_owned())),
+            (
+                "content-type",
+                self.markdown.then(|| "text/markdown".to_owned()),
+            ),
         ];
-        all.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)))
+        all.into_iter()
+            .filter_map(|(name, value)| Some((name.to_owned(), value?)))
     }
 }
 
 fn parse_priority(text: &str) -> Result<String, String> {
     let level = notification::parse_priority(text);
     let word = level.and_then(|level| PRIORITIES.get(usize::from(level) - 1));
-    word.map(|word| (*word).to_owned()).ok_or_else(|| format!("must be one of {}", PRIORITIES.join(", ")))
+    word.map(|word| (*word).to_owned())
+        .ok_or_else(|| format!("must be one of {}", PRIORITIES.join(", ")))
 }
 
 fn parse_url(text: &str) -> Result<String, String> {
@@ -166,15 +173,21 @@ pub async fn run(globals: &Globals, mut args: PubArgs) -> Result<(), Failure> {
     args.headers.extend(args.notification.headers());
     let expand = args.template && !args.no_templates;
     if expand && (args.text.is_empty() || args.text == ["-"]) {
-        return Err(Failure::usage("--template requires TEXT and cannot be used with standard input"));
+        return Err(Failure::usage(
+            "--template requires TEXT and cannot be used with standard input",
+        ));
     }
 
     if args.text == ["-"] {
         if args.file.is_some() {
-            return Err(Failure::usage("--file cannot be used when publishing lines from standard input"));
+            return Err(Failure::usage(
+                "--file cannot be used when publishing lines from standard input",
+            ));
         }
         if args.count.is_some() {
-            return Err(Failure::usage("--count cannot be used when publishing lines from standard input"));
+            return Err(Failure::usage(
+                "--count cannot be used when publishing lines from standard input",
+            ));
         }
         if args.at.is_some() || args.after.is_some() {
             return Err(Failure::usage(
@@ -197,7 +210,11 @@ fn file_name(args: &PubArgs, path: &Path) -> String {
     match &args.filename {
         Some(name) => name.clone(),
         None if path == Path::new("-") => "stdin".to_owned(),
-        None => path.file_name().unwrap_or_default().to_string_lossy().into_owned(),
+        None => path
+            .file_name()
+            .unwrap_or_default()
+            .to_string_lossy()
+            .into_owned(),
     }
 }
 
@@ -220,7 +237,9 @@ async fn upload(globals: &Globals, args: &PubArgs, path: &Path) -> Result<Attach
     }
 
     let client = RetryingConnection::open(globals).await?.client;
-    let attachment = client.upload(&args.channel, &file_name(args, path), &content).await?;
+    let attachment = client
+        .upload(&args.channel, &file_name(args, path), &content)
+        .await?;
     let _ = client.close().await;
     Ok(attachment)
 }
@@ -228,28 +247,49 @@ async fn upload(globals: &Globals, args: &PubArgs, path: &Path) -> Result<Attach
 /// Reads all of standard input as one message, stripping the final line terminator.
 fn read_stdin_message() -> Result<String, Failure> {
     if std::io::stdin().is_terminal() {
-        return Err(Failure::usage("nothing to publish: pass TEXT, or - to read lines from standard input"));
+        return Err(Failure::usage(
+            "nothing to publish: pass TEXT, or - to read lines from standard input",
+        ));
     }
     let text = input::read_stdin()?;
     let text = text.strip_suffix('\n').unwrap_or(&text);
     match text.strip_suffix('\r').unwrap_or(text) {
-        "" => Err(Failure::usage("nothing to publish: standard input is empty")),
+        "" => Err(Failure::usage(
+            "nothing to publish: standard input is empty",
+        )),
         text => Ok(text.to_owned()),
     }
 }
 
-async fn publish_text(globals: &Globals, mut args: PubArgs, text: &str, expand: bool) -> Result<(), Failure> {
+async fn publish_text(
+    globals: &Globals,
+    mut args: PubArgs,
+    text: &str,
+    expand: bool,
+) -> Result<(), Failure> {
     // Validate the payload before connecting.
-    let first_text = if expand { template::expand(text, &template_context(1)) } else { text.to_owned() };
-    let data = parse_payload(&first_text, globals.json).map_err(|e| invalid_json("the message", &e))?;
-    let Some(path) = &args.file else { return send(globals, &args, text, data, expand).await };
+    let first_text = if expand {
+        template::expand(text, &template_context(1))
+    } else {
+        text.to_owned()
+    };
+    let data =
+        parse_payload(&first_text, globals.json).map_err(|e| invalid_json("the message", &e))?;
+    let Some(path) = &args.file else {
+        return send(globals, &args, text, data, expand).await;
+    };
 
     let file = upload(globals, &args, path).await?;
-    args.headers.push(("attachment".to_owned(), serde_json::json!(file).to_string()));
+    args.headers
+        .push(("attachment".to_owned(), serde_json::json!(file).to_string()));
     send(globals, &args, text, data, expand).await?;
     if !args.quiet && !globals.json {
         let mut out = Output::new();
-        out.text(&format!("attached {}: {}\n", escape_text(&file.name), escape_text(&file.url)))?;
+        out.text(&format!(
+            "attached {}: {}\n",
+            escape_text(&file.name),
+            escape_text(&file.url)
+        ))?;
         out.flush()?;
     }
     Ok(())
@@ -265,7 +305,11 @@ async fn send(
 ) -> Result<(), Failure> {
     let count = args.count.map_or(1, NonZeroU64::get);
     if let Some(when) = args.at.clone().or(args.after.map(ScheduleTime::In)) {
-        let headers = if expand { expand_headers(&args.headers, &template_context(1)) } else { args.headers.clone() };
+        let headers = if expand {
+            expand_headers(&args.headers, &template_context(1))
+        } else {
+            args.headers.clone()
+        };
         let request = ScheduleRequest::new(
             &when,
             &args.channel,
@@ -278,7 +322,10 @@ async fn send(
     }
 
     let mut publisher = Publisher::new(globals, args, RetryingConnection::open(globals).await?);
-    let headers_vary = args.headers.iter().any(|(_, value)| template::is_template(value));
+    let headers_vary = args
+        .headers
+        .iter()
+        .any(|(_, value)| template::is_template(value));
     let is_constant = !(expand && (template::is_template(text) || headers_vary));
     if count == 1 {
         return publisher.publish_one(args, text, expand).await;
@@ -289,7 +336,12 @@ async fn send(
             publisher.push(text, &args.headers).await?;
         } else {
             let context = template_context(n);
-            publisher.push(&template::expand(text, &context), &expand_headers(&args.headers, &context)).await?;
+            publisher
+                .push(
+                    &template::expand(text, &context),
+                    &expand_headers(&args.headers, &context),
+                )
+                .await?;
         }
         if let Some(interval) = args.interval.filter(|_| n < count) {
             // Flush before sleeping, so that an error is reported immediately.
@@ -314,7 +366,9 @@ async fn publish_lines(globals: &Globals, args: &PubArgs) -> Result<(), Failure>
                     batch = input.recv().fuse() => batch,
                     failure = publisher.wait_for_failure().fuse() => return Err(failure),
                 };
-                let Ok(batch) = batch else { break };
+                let Ok(batch) = batch else {
+                    break;
+                };
                 batch
             }
         };
@@ -338,11 +392,20 @@ async fn publish_lines(globals: &Globals, args: &PubArgs) -> Result<(), Failure>
 }
 
 fn template_context(count: u64) -> TemplateContext {
-    TemplateContext { count, now: Utc::now() }
+    TemplateContext {
+        count,
+        now: Utc::now(),
+    }
 }
 
-fn expand_headers(headers: &[(String, String)], context: &TemplateContext) -> Vec<(String, String)> {
-    headers.iter().map(|(key, value)| (key.clone(), template::expand(value, context))).collect()
+fn expand_headers(
+    headers: &[(String, String)],
+    context: &TemplateContext,
+) -> Vec<(String, String)> {
+    headers
+        .iter()
+        .map(|(key, value)| (key.clone(), template::expand(value, context)))
+        .collect()
 }
 
 /// A payload to be sent.
@@ -373,7 +436,9 @@ pub fn invalid_json(source: &str, error: &serde_json::Error) -> Failure {
         0 | 1 => format!("column {}", error.column()),
         line => format!("line {line}, column {}", error.column()),
     };
-    Failure::usage(format!("{source} is not valid JSON: {reason} at {location}"))
+    Failure::usage(format!(
+        "{source} is not valid JSON: {reason} at {location}"
+    ))
 }
 
 /// Publishes messages in a pipeline and tracks how many were accepted.
@@ -404,11 +469,25 @@ impl<'a> Publisher<'a> {
     }
 
     /// Publishes a single message and prints its sequence number and subscriber count.
-    async fn publish_one(mut self, args: &PubArgs, text: &str, expand: bool) -> Result<(), Failure> {
+    async fn publish_one(
+        mut self,
+        args: &PubArgs,
+        text: &str,
+        expand: bool,
+    ) -> Result<(), Failure> {
         let context = template_context(1);
-        let text = if expand { template::expand(text, &context) } else { text.to_owned() };
-        let headers = if expand { expand_headers(&args.headers, &context) } else { args.headers.clone() };
-        let data = parse_payload(&text, self.format == OutputFormat::Json).map_err(|e| invalid_json("the message", &e))?;
+        let text = if expand {
+            template::expand(text, &context)
+        } else {
+            text.to_owned()
+        };
+        let headers = if expand {
+            expand_headers(&args.headers, &context)
+        } else {
+            args.headers.clone()
+        };
+        let data = parse_payload(&text, self.format == OutputFormat::Json)
+            .map_err(|e| invalid_json("the message", &e))?;
         let client = self.connection.client.clone();
         let mut message = client.publish_with(self.channel, data);
         for (key, value) in &headers {
@@ -433,7 +512,8 @@ impl<'a> Publisher<'a> {
 
     /// Sends a message without waiting for its reply, periodically checking for errors.
     async fn push(&mut self, text: &str, headers: &[(String, String)]) -> Result<(), Failure> {
-        let data = parse_payload(text, self.format == OutputFormat::Json).map_err(|e| invalid_json("the message", &e))?;
+        let data = parse_payload(text, self.format == OutputFormat::Json)
+            .map_err(|e| invalid_json("the message", &e))?;
         let client = self.connection.client.clone();
         let mut message = client.publish_with(self.channel, data);
         for (key, value) in headers {
@@ -498,9 +578,10 @@ impl<'a> Publisher<'a> {
             Err(mut failure) => {
                 self.flush().await?;
                 self.progress.clear();
-                failure
-                    .message
-                    .push_str(&format!("; published {} before the error", render::pluralize(self.sent, "message")));
+                failure.message.push_str(&format!(
+                    "; published {} before the error",
+                    render::pluralize(self.sent, "message")
+                ));
                 Err(failure)
             }
         }
@@ -512,7 +593,10 @@ impl<'a> Publisher<'a> {
         if !self.quiet {
             let mut out = Output::new();
             match self.format {
-                OutputFormat::Json => out.text(&format!("{}\n", serde_json::json!({ "published": self.sent })))?,
+                OutputFormat::Json => out.text(&format!(
+                    "{}\n",
+                    serde_json::json!({ "published": self.sent })
+                ))?,
                 _ => out.text(&format!(
                     "published {} to {}\n",
                     render::pluralize(self.sent, "message"),
@@ -538,7 +622,9 @@ impl<'a> Publisher<'a> {
                         self.sent - confirmed
                     ),
                 },
-                _ if self.confirmed == self.sent => format!("; the hub accepted {sent} before the error"),
+                _ if self.confirmed == self.sent => {
+                    format!("; the hub accepted {sent} before the error")
+                }
                 _ => format!("; the hub accepted at least {} of {sent}", self.confirmed),
             };
             failure.message.push_str(&accepted);
@@ -560,12 +646,21 @@ mod tests {
 
     #[test]
     fn payload_is_text_or_validated_json() {
-        let serialize = |text, json| parse_payload(text, json).map(|p| serde_json::json!(p).to_string()).ok();
+        let serialize = |text, json| {
+            parse_payload(text, json)
+                .map(|p| serde_json::json!(p).to_string())
+                .ok()
+        };
         assert_eq!(serialize("a \"b\"", false).as_deref(), Some(r#""a \"b\"""#));
         assert_eq!(serialize("{\"a\": 1}", true).as_deref(), Some(r#"{"a":1}"#));
         assert_eq!(serialize("{", true), None);
         assert_eq!(serialize("1 2", true), None);
-        let message = parse_payload("{\"a\" 1}", true).err().map(|e| invalid_json("line 7", &e).message);
-        assert_eq!(message.as_deref(), Some("line 7 is not valid JSON: expected `:` at column 6"));
+        let message = parse_payload("{\"a\" 1}", true)
+            .err()
+            .map(|e| invalid_json("line 7", &e).message);
+        assert_eq!(
+            message.as_deref(),
+            Some("line 7 is not valid JSON: expected `:` at column 6")
+        );
     }
 }

@@ -1,19 +1,19 @@
 //! Scheduled messages: `hubbub pub --at`, `hubbub pub --in` and `hubbub schedules`.
 
-use hubbub_console::connect::{Globals, OnDisconnect};
-use hubbub_console::exit::Failure;
 use crate::commands::lists::print_list;
-use hubbub_console::output::{push_payload, OutputFormat};
 use crate::commands::messaging::publish::OutgoingPayload;
-use hubbub_console::table::{Align, Table};
 use chrono::{DateTime, Local, SecondsFormat, Utc};
 use clap::Args;
 use hubbub_client::reply::{ScheduleReply, SchedulesReply};
+use hubbub_console::connect::{Globals, OnDisconnect};
+use hubbub_console::exit::Failure;
+use hubbub_console::output::{OutputFormat, push_payload};
+use hubbub_console::table::{Align, Table};
 use hubbub_shared::datetime;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::text::push_title;
 use serde::Serialize;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -31,7 +31,10 @@ pub fn parse_at(text: &str) -> Result<ScheduleTime, String> {
     let now = Local::now();
     let time = datetime::parse(text, &now)?;
     if time < now {
-        return Err(format!("time is in the past: {}", datetime::format_relative(&time, &now)));
+        return Err(format!(
+            "time is in the past: {}",
+            datetime::format_relative(&time, &now)
+        ));
     }
     Ok(ScheduleTime::At(time))
 }
@@ -61,16 +64,34 @@ impl<'a> ScheduleRequest<'a> {
         reply: Option<&'a str>,
     ) -> ScheduleRequest<'a> {
         let at = match when {
-            ScheduleTime::At(time) => time.with_timezone(&Utc).to_rfc3339_opts(SecondsFormat::Millis, true),
-            ScheduleTime::In(delay) => humantime::format_duration(*delay).to_string().replace(' ', ""),
+            ScheduleTime::At(time) => time
+                .with_timezone(&Utc)
+                .to_rfc3339_opts(SecondsFormat::Millis, true),
+            ScheduleTime::In(delay) => humantime::format_duration(*delay)
+                .to_string()
+                .replace(' ', ""),
         };
-        let headers = headers.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect();
-        ScheduleRequest { channel, key, at, data, headers, reply }
+        let headers = headers
+            .iter()
+            .map(|(key, value)| (key.as_str(), value.as_str()))
+            .collect();
+        ScheduleRequest {
+            channel,
+            key,
+            at,
+            data,
+            headers,
+            reply,
+        }
     }
 }
 
 /// Schedules a message and prints when it will be published.
-pub async fn schedule(globals: &Globals, request: ScheduleRequest<'_>, quiet: bool) -> Result<(), Failure> {
+pub async fn schedule(
+    globals: &Globals,
+    request: ScheduleRequest<'_>,
+    quiet: bool,
+) -> Result<(), Failure> {
     let channel = request.channel;
     let client = globals.connect(OnDisconnect::Exit).await?;
     if quiet {
@@ -80,9 +101,16 @@ pub async fn schedule(globals: &Globals, request: ScheduleRequest<'_>, quiet: bo
     }
     globals
         .run_command_on(client, "schedule", request, |reply: &ScheduleReply, out| {
-            let warning = if reply.in_memory { "; it will be lost if the server restarts" } else { "" };
+            let warning = if reply.in_memory {
+                "; it will be lost if the server restarts"
+            } else {
+                ""
+            };
             let (channel, when) = (escape_text(channel), format_timestamp(&reply.at));
-            out.text(&format!("will be published to {channel} {when} (schedule {}){warning}\n", reply.id))
+            out.text(&format!(
+                "will be published to {channel} {when} (schedule {}){warning}\n",
+                reply.id
+            ))
         })
         .await
 }
@@ -127,10 +155,16 @@ pub async fn schedules(globals: &Globals, args: SchedulesArgs) -> Result<(), Fai
         let params = json!({ "channel": args.pattern, "key": key });
         let confirmation = format!("canceled {}\n", escape_text(&key));
         let client = globals.connect(OnDisconnect::Exit).await?;
-        return globals.run_command_on(client, "cancel", params, |_: &Value, out| out.text(&confirmation)).await;
+        return globals
+            .run_command_on(client, "cancel", params, |_: &Value, out| {
+                out.text(&confirmation)
+            })
+            .await;
     }
 
-    let params = args.pattern.map_or(json!({}), |pattern| json!({ "match": pattern }));
+    let params = args
+        .pattern
+        .map_or(json!({}), |pattern| json!({ "match": pattern }));
     globals
         .run_command("schedules", params, |list: &SchedulesReply, out| {
             let mut table = Table::new(&[
@@ -154,7 +188,13 @@ pub async fn schedules(globals: &Globals, args: SchedulesArgs) -> Result<(), Fai
                     String::from_utf8_lossy(&message).into_owned(),
                 ]);
             }
-            print_list(out, &table.render(out.style), "no scheduled messages", list.truncated, &list.missing)
+            print_list(
+                out,
+                &table.render(out.style),
+                "no scheduled messages",
+                list.truncated,
+                &list.missing,
+            )
         })
         .await
 }
@@ -164,5 +204,12 @@ async fn cancel(globals: &Globals, id: &str) -> Result<(), Failure> {
     let client = globals.connect(OnDisconnect::Exit).await?;
     let _ = globals.login_as_operator(&client).await;
     let confirmation = format!("canceled {}\n", escape_text(id));
-    globals.run_command_on(client, "cancel", json!({ "schedule_id": id }), |_: &Value, out| out.text(&confirmation)).await
+    globals
+        .run_command_on(
+            client,
+            "cancel",
+            json!({ "schedule_id": id }),
+            |_: &Value, out| out.text(&confirmation),
+        )
+        .await
 }

@@ -2,22 +2,21 @@
 //!
 //! Requests beyond the `--parallel` limit wait in the client library's queue.
 
+use crate::commands::messaging::exec::{self, ExecOutput, ShellCommand, describe_status};
+use async_io::Timer;
+use async_signal::{Signal, Signals};
+use clap::Args;
+use futures::future::{Either, pending, select};
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
+use hubbub_client::{Error, IncomingRequest, Requests};
 use hubbub_console::connect::{Globals, OnDisconnect};
-use crate::commands::messaging::exec::{self, describe_status, ExecOutput, ShellCommand};
 use hubbub_console::exit::Failure;
 use hubbub_console::output::{print_notice, raw_payload};
 use hubbub_console::render;
 use hubbub_console::units::parse_positive;
-use async_io::Timer;
-use async_signal::{Signal, Signals};
-use clap::Args;
-use futures::future::{pending, select, Either};
-use futures::stream::FuturesUnordered;
-use futures::{FutureExt, StreamExt};
-use hubbub_client::{Error, IncomingRequest, Requests};
 use hubbub_shared::encoding::escape::escape_text;
-use hubbub_shared::encoding::json;
-use hubbub_shared::encoding::lossy;
+use hubbub_shared::encoding::{json, lossy};
 use hubbub_shared::protocol::limits::{Limits, MAX_REQUEST_TIMEOUT};
 use serde_json::value::RawValue;
 use std::num::NonZeroUsize;
@@ -62,11 +61,19 @@ pub async fn run(globals: &Globals, args: ServeArgs) -> Result<(), Failure> {
         .map_err(|e| Failure::usage(format!("cannot register signal handlers: {e}")))?
         .fuse();
     // `--timeout` applies to the shell command, not to connecting.
-    let connect_globals = Globals { timeout: None, ..globals.clone() };
+    let connect_globals = Globals {
+        timeout: None,
+        ..globals.clone()
+    };
     let client = connect_globals.connect(OnDisconnect::Reconnect).await?;
     let mut events = client.events().fuse();
     let mut requests = client.serve(&args.service, &args.about).await?;
-    print_notice(&format!("serving {} as {} on {}", args.service, client.name(), client.server_info().server));
+    print_notice(&format!(
+        "serving {} as {} on {}",
+        args.service,
+        client.name(),
+        client.server_info().server
+    ));
 
     let processors = std::thread::available_parallelism().unwrap_or(NonZeroUsize::MIN);
     let parallel = args.parallel.unwrap_or(processors).get();
@@ -74,8 +81,11 @@ pub async fn run(globals: &Globals, args: ServeArgs) -> Result<(), Failure> {
     let timeout = globals.timeout.unwrap_or(MAX_REQUEST_TIMEOUT);
     let mut running = FuturesUnordered::new();
     loop {
-        let next =
-            if running.len() < parallel { Either::Left(requests.next()) } else { Either::Right(pending()) };
+        let next = if running.len() < parallel {
+            Either::Left(requests.next())
+        } else {
+            Either::Right(pending())
+        };
         let request = futures::select_biased! {
             _ = signals.next() => break,
             () = running.select_next_some() => continue,
@@ -102,7 +112,9 @@ pub async fn run(globals: &Globals, args: ServeArgs) -> Result<(), Failure> {
     futures::pin_mut!(finish);
     match select(finish, abort).await {
         Either::Left((unserved, _)) => unserved?,
-        Either::Right(_) => return Err(Failure::timeout("shut down with requests still in flight")),
+        Either::Right(_) => {
+            return Err(Failure::timeout("shut down with requests still in flight"));
+        }
     }
     let _ = client.close().await;
     Ok(())
@@ -117,7 +129,11 @@ async fn unserve(requests: Requests) -> Result<(), Failure> {
 }
 
 async fn handle_request(request: IncomingRequest, command: &str, json: bool, timeout: Duration) {
-    let input = if json { json::compact(request.data.get()).into_owned() } else { raw_payload(&request.data) };
+    let input = if json {
+        json::compact(request.data.get()).into_owned()
+    } else {
+        raw_payload(&request.data)
+    };
     let label = format!("{} for {}", request.service, escape_text(&request.from));
     let env = vec![
         ("HUBBUB_SERVICE", request.service.clone()),
@@ -126,9 +142,17 @@ async fn handle_request(request: IncomingRequest, command: &str, json: bool, tim
         ("HUBBUB_DATA", input.clone()),
     ];
     let capture_limit = Some(Limits::default().max_frame);
-    let shell_command = ShellCommand { command, env, input: input.into_bytes(), timeout: Some(timeout), capture_limit };
+    let shell_command = ShellCommand {
+        command,
+        env,
+        input: input.into_bytes(),
+        timeout: Some(timeout),
+        capture_limit,
+    };
 
-    let outcome = exec::run(shell_command).await.map_err(|error| error.to_string());
+    let outcome = exec::run(shell_command)
+        .await
+        .map_err(|error| error.to_string());
     let sent = match outcome.and_then(|output| to_response(output, json)) {
         Ok(Response::Text(text)) => request.respond(text).await,
         Ok(Response::Json(value)) => request.respond(value).await,
@@ -153,7 +177,9 @@ enum Response {
 fn to_response(output: ExecOutput, json: bool) -> Result<Response, String> {
     if !output.status.success() {
         let status = describe_status(output.status);
-        return Err(output.last_error_line.unwrap_or_else(|| format!("the command failed with {status}")));
+        return Err(output
+            .last_error_line
+            .unwrap_or_else(|| format!("the command failed with {status}")));
     }
     let mut text = lossy::decode(&output.stdout).into_owned();
     if json {
@@ -173,9 +199,18 @@ mod tests {
     use std::os::unix::process::ExitStatusExt;
     use std::process::ExitStatus;
 
-    fn respond(code: i32, stdout: &[u8], last_error_line: Option<&str>, json: bool) -> Result<String, String> {
+    fn respond(
+        code: i32,
+        stdout: &[u8],
+        last_error_line: Option<&str>,
+        json: bool,
+    ) -> Result<String, String> {
         let last_error_line = last_error_line.map(str::to_owned);
-        let output = ExecOutput { status: ExitStatus::from_raw(code << 8), stdout: stdout.to_vec(), last_error_line };
+        let output = ExecOutput {
+            status: ExitStatus::from_raw(code << 8),
+            stdout: stdout.to_vec(),
+            last_error_line,
+        };
         to_response(output, json).map(|response| match response {
             Response::Text(text) => text,
             Response::Json(value) => value.get().to_owned(),
@@ -185,9 +220,18 @@ mod tests {
     #[test]
     fn command_output_becomes_response_or_error() {
         assert_eq!(respond(0, b"a\n\n", None, false).as_deref(), Ok("a\n"));
-        assert_eq!(respond(0, b" {\"a\":1}\n", None, true).as_deref(), Ok("{\"a\":1}"));
-        assert_eq!(respond(2, b"a", Some("no such file"), false), Err("no such file".into()));
-        assert_eq!(respond(2, b"a", None, false), Err("the command failed with exit code 2".into()));
+        assert_eq!(
+            respond(0, b" {\"a\":1}\n", None, true).as_deref(),
+            Ok("{\"a\":1}")
+        );
+        assert_eq!(
+            respond(2, b"a", Some("no such file"), false),
+            Err("no such file".into())
+        );
+        assert_eq!(
+            respond(2, b"a", None, false),
+            Err("the command failed with exit code 2".into())
+        );
         assert_eq!(respond(0, b"T\xfcr", None, false).as_deref(), Ok("Tür"));
         assert!(respond(0, b"{", None, true).is_err_and(|e| e.contains("JSON")));
     }

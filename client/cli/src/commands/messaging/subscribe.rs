@@ -3,20 +3,22 @@
 //! After a reconnect, missed messages are replayed. Those that are no longer available are reported
 //! as a gap.
 
-use hubbub_console::connect::{Globals, OnDisconnect};
-use crate::commands::messaging::exec::{self, describe_status, ShellCommand};
-use hubbub_console::exit::Failure;
-use hubbub_console::output::{print_notice, raw_payload, OutputFormat, Output};
-use crate::commands::messaging::checkpoint::{self, Continuity, Checkpoint};
-use hubbub_console::render;
-use hubbub_console::units::parse_positive;
+use crate::commands::messaging::checkpoint::{self, Checkpoint, Continuity};
+use crate::commands::messaging::exec::{self, ShellCommand, describe_status};
 use async_io::Timer;
 use async_signal::{Signal, Signals};
 use clap::Args;
-use futures::future::{pending, Either};
+use futures::future::{Either, pending};
 use futures::stream::{Fuse, FuturesUnordered};
 use futures::{FutureExt, StreamExt};
-use hubbub_client::{Client, Delivery, Event, Events, Gap, Message, Since, Subscription, ConsumerConfig};
+use hubbub_client::{
+    Client, ConsumerConfig, Delivery, Event, Events, Gap, Message, Since, Subscription,
+};
+use hubbub_console::connect::{Globals, OnDisconnect};
+use hubbub_console::exit::Failure;
+use hubbub_console::output::{Output, OutputFormat, print_notice, raw_payload};
+use hubbub_console::render;
+use hubbub_console::units::parse_positive;
 use hubbub_shared::encoding::json;
 use hubbub_shared::encoding::text::quoted_list;
 use hubbub_shared::message::notification::DEFAULT_PRIORITY;
@@ -95,13 +97,22 @@ pub struct SubArgs {
 pub async fn run(globals: &Globals, args: SubArgs) -> Result<(), Failure> {
     let deadline = globals.timeout.map(|limit| Instant::now() + limit);
     // `--timeout` bounds the whole subscription, and may be far too long for connecting.
-    let connect_timeout = globals.timeout.map(|timeout| timeout.min(MAX_CONNECT_TIMEOUT));
+    let connect_timeout = globals
+        .timeout
+        .map(|timeout| timeout.min(MAX_CONNECT_TIMEOUT));
     let mut checkpoint = args.resume.as_deref().map(Checkpoint::open).transpose()?;
-    let connect_globals = Globals { timeout: connect_timeout, ..globals.clone() };
+    let connect_globals = Globals {
+        timeout: connect_timeout,
+        ..globals.clone()
+    };
     // Accept direct messages only when printing, because `--exec` does not pass them to the
     // command.
     let accept_direct = args.exec.is_none();
-    let client = connect_globals.connect_with(OnDisconnect::Reconnect, |options| options.direct_messages(accept_direct)).await?;
+    let client = connect_globals
+        .connect_with(OnDisconnect::Reconnect, |options| {
+            options.direct_messages(accept_direct)
+        })
+        .await?;
     let events = client.events();
 
     let since = match &mut checkpoint {
@@ -110,14 +121,21 @@ pub async fn run(globals: &Globals, args: SubArgs) -> Result<(), Failure> {
     };
     let subscription = match (&args.group, since) {
         (Some(group), _) if args.exec.is_some() && !args.no_ack => {
-            let config = ConsumerConfig { max_in_flight: args.parallel.get(), ..ConsumerConfig::default() };
+            let config = ConsumerConfig {
+                max_in_flight: args.parallel.get(),
+                ..ConsumerConfig::default()
+            };
             client.subscribe_jobs(group, &args.channels, config).await?
         }
         (Some(group), _) => client.subscribe_group(group, &args.channels).await?,
         (None, Some(since)) => client.subscribe_since(&args.channels, since).await?,
         (None, None) => client.subscribe(&args.channels).await?,
     };
-    print_notice(&format!("subscribed to {} on {}", quoted_list(&args.channels), client.server_info().server));
+    print_notice(&format!(
+        "subscribed to {} on {}",
+        quoted_list(&args.channels),
+        client.server_info().server
+    ));
 
     let subscriber = Subscriber {
         subscription: subscription.fuse(),
@@ -142,14 +160,23 @@ pub async fn run(globals: &Globals, args: SubArgs) -> Result<(), Failure> {
 
 /// Returns the position at which to start: the checkpoint, or else `--since` or the current
 /// position.
-async fn start_position(checkpoint: &mut Checkpoint, client: &Client, args: &SubArgs) -> Result<Since, Failure> {
+async fn start_position(
+    checkpoint: &mut Checkpoint,
+    client: &Client,
+    args: &SubArgs,
+) -> Result<Since, Failure> {
     if let Some(since) = checkpoint.since() {
         return Ok(since);
     }
     let since = match args.since {
         Some(since) => since,
         // Only the hub can provide the current position.
-        None => client.subscribe(&args.channels).await?.start_cursor().ok_or_else(checkpoint::unsupported_hub)?.into(),
+        None => client
+            .subscribe(&args.channels)
+            .await?
+            .start_cursor()
+            .ok_or_else(checkpoint::unsupported_hub)?
+            .into(),
     };
     checkpoint.start(since);
     Ok(since)
@@ -244,16 +271,19 @@ impl Subscriber {
 
     fn handle_delivery(&mut self, delivery: Option<Delivery>) -> Result<Option<Item>, Failure> {
         match delivery {
-            Some(Delivery::Message(message)) => {
-                match self.checkpoint.as_mut().map_or(Continuity::InOrder, |checkpoint| checkpoint.check_continuity(&message)) {
-                    Continuity::InOrder => Ok(Some(Item::Message(message))),
-                    Continuity::Duplicate => Ok(None),
-                    Continuity::AfterGap(gap) => {
-                        self.pending_message = Some(message);
-                        Ok(Some(gap_notice(&gap)))
-                    }
+            Some(Delivery::Message(message)) => match self
+                .checkpoint
+                .as_mut()
+                .map_or(Continuity::InOrder, |checkpoint| {
+                    checkpoint.check_continuity(&message)
+                }) {
+                Continuity::InOrder => Ok(Some(Item::Message(message))),
+                Continuity::Duplicate => Ok(None),
+                Continuity::AfterGap(gap) => {
+                    self.pending_message = Some(message);
+                    Ok(Some(gap_notice(&gap)))
                 }
-            }
+            },
             Some(Delivery::Gap(gap)) => Ok(Some(gap_notice(&gap))),
             // These are reported through the event stream, which includes the reason.
             Some(Delivery::Disconnected | Delivery::Reconnected) => Ok(None),
@@ -262,11 +292,15 @@ impl Subscriber {
     }
 
     fn is_expired(&self) -> bool {
-        self.deadline.is_some_and(|deadline| Instant::now() >= deadline)
+        self.deadline
+            .is_some_and(|deadline| Instant::now() >= deadline)
     }
 
     fn timeout_failure(&self) -> Failure {
-        Failure::timeout(format!("timed out after {}", humantime::format_duration(self.timeout)))
+        Failure::timeout(format!(
+            "timed out after {}",
+            humantime::format_duration(self.timeout)
+        ))
     }
 }
 
@@ -280,7 +314,10 @@ fn gap_notice(gap: &Gap) -> Item {
 /// Converts an event to a notice. It has a JSON form only if the event may indicate lost messages.
 fn event_notice(event: &Event) -> Option<Item> {
     let mut object = None;
-    if matches!(event, Event::Disconnected { .. } | Event::Reconnected { .. }) {
+    if matches!(
+        event,
+        Event::Disconnected { .. } | Event::Reconnected { .. }
+    ) {
         let (code, text) = render::event_as_notice(event)?;
         json::push_notice(code, &text, object.insert(Vec::new()));
     }
@@ -390,8 +427,14 @@ async fn execute(
         match item {
             Ok(Item::Message(message)) => {
                 remaining -= 1;
-                let ticket = subscriber.checkpoint.as_mut().map(|checkpoint| checkpoint.begin(&message));
-                running.push(process_message(command, message, subscriber.format, client).map(move |()| ticket));
+                let ticket = subscriber
+                    .checkpoint
+                    .as_mut()
+                    .map(|checkpoint| checkpoint.begin(&message));
+                running.push(
+                    process_message(command, message, subscriber.format, client)
+                        .map(move |()| ticket),
+                );
             }
             Ok(Item::Notice(text, _)) => print_notice(&text),
             Err(failure) => {
@@ -407,7 +450,6 @@ async fn execute(
 
 /// Runs the command for a message and, for a job, sends an ack or a nack.
 async fn process_message(command: &str, message: Message, format: OutputFormat, client: &Client) {
-
     let label = format!("{} {}", message.channel, message.seq);
     if message.delivery.is_none() {
         run_command(command, message, format, &label).await;
@@ -426,10 +468,17 @@ async fn process_message(command: &str, message: Message, format: OutputFormat, 
     let result = if succeeded {
         client.ack(&message).await
     } else {
-        client.nack(&message, INITIAL_RETRY_DELAY * 4u32.saturating_pow(message.attempt.clamp(1, 8) - 1)).await
+        client
+            .nack(
+                &message,
+                INITIAL_RETRY_DELAY * 4u32.saturating_pow(message.attempt.clamp(1, 8) - 1),
+            )
+            .await
     };
     if let Err(error) = result {
-        print_notice(&format!("{label}: the message will be redelivered: {error}"));
+        print_notice(&format!(
+            "{label}: the message will be redelivered: {error}"
+        ));
     }
 }
 
@@ -443,14 +492,26 @@ async fn run_command(command: &str, message: Message, format: OutputFormat, labe
     let priority = notification.priority.unwrap_or(DEFAULT_PRIORITY);
     let optional = [
         ("HUBBUB_TITLE", notification.title.map(String::from)),
-        ("HUBBUB_TAGS", Some(notification.tags.join(",")).filter(|tags| !tags.is_empty())),
+        (
+            "HUBBUB_TAGS",
+            Some(notification.tags.join(",")).filter(|tags| !tags.is_empty()),
+        ),
         ("HUBBUB_CLICK", notification.click.map(String::from)),
         ("HUBBUB_ICON", notification.icon.map(String::from)),
-        ("HUBBUB_ATTACHMENT", notification.attachment.map(|file| file.url)),
-        ("HUBBUB_HEADERS", message.headers.as_json().map(str::to_owned)),
+        (
+            "HUBBUB_ATTACHMENT",
+            notification.attachment.map(|file| file.url),
+        ),
+        (
+            "HUBBUB_HEADERS",
+            message.headers.as_json().map(str::to_owned),
+        ),
         ("HUBBUB_REPLY", message.reply),
         ("HUBBUB_VIA", message.via),
-        ("HUBBUB_ATTEMPT", (message.attempt > 0).then(|| message.attempt.to_string())),
+        (
+            "HUBBUB_ATTEMPT",
+            (message.attempt > 0).then(|| message.attempt.to_string()),
+        ),
     ];
 
     let mut env = vec![
@@ -462,11 +523,24 @@ async fn run_command(command: &str, message: Message, format: OutputFormat, labe
         ("HUBBUB_DATA", data.clone()),
         ("HUBBUB_PRIORITY", priority.to_string()),
     ];
-    env.extend(optional.into_iter().filter_map(|(key, value)| Some((key, value?))));
-    let shell_command = ShellCommand { command, env, input: data.into_bytes(), timeout: None, capture_limit: None };
+    env.extend(
+        optional
+            .into_iter()
+            .filter_map(|(key, value)| Some((key, value?))),
+    );
+    let shell_command = ShellCommand {
+        command,
+        env,
+        input: data.into_bytes(),
+        timeout: None,
+        capture_limit: None,
+    };
     match exec::run(shell_command).await {
         Ok(output) if output.status.success() => return true,
-        Ok(output) => print_notice(&format!("{label}: the command failed with {}", describe_status(output.status))),
+        Ok(output) => print_notice(&format!(
+            "{label}: the command failed with {}",
+            describe_status(output.status)
+        )),
         Err(error) => print_notice(&format!("{label}: {error}")),
     }
     false

@@ -62,7 +62,11 @@ fn evaluate(placeholder: &str, context: &TemplateContext) -> Option<String> {
     let args: Vec<&str> = words.collect();
     let value = match (name, args.as_slice()) {
         ("Count", []) => context.count.to_string(),
-        ("Time", []) => context.now.with_timezone(&Local).format("%H:%M:%S").to_string(),
+        ("Time", []) => context
+            .now
+            .with_timezone(&Local)
+            .format("%H:%M:%S")
+            .to_string(),
         ("TimeStamp", []) => context.now.to_rfc3339_opts(SecondsFormat::Millis, true),
         ("Unix", []) => context.now.timestamp().to_string(),
         ("UnixNano", []) => context.now.timestamp_nanos_opt()?.to_string(),
@@ -73,7 +77,9 @@ fn evaluate(placeholder: &str, context: &TemplateContext) -> Option<String> {
                 return None;
             }
             let length = fastrand::usize(min..=max);
-            std::iter::repeat_with(fastrand::alphanumeric).take(length).collect()
+            std::iter::repeat_with(fastrand::alphanumeric)
+                .take(length)
+                .collect()
         }
         _ => return None,
     };
@@ -86,14 +92,23 @@ mod tests {
 
     fn expanded(text: &str) -> String {
         let now = DateTime::parse_from_rfc3339("2026-05-01T09:30:00.123456789Z").expect("a time");
-        expand(text, &TemplateContext { count: 7, now: now.to_utc() })
+        expand(
+            text,
+            &TemplateContext {
+                count: 7,
+                now: now.to_utc(),
+            },
+        )
     }
 
     #[test]
     fn known_placeholders_are_expanded() {
         assert_eq!(expanded("{{Count}} of {{ Count }}!"), "7 of 7!");
         assert_eq!(expanded("{{TimeStamp}}"), "2026-05-01T09:30:00.123Z");
-        assert_eq!(expanded("{{Unix}} {{UnixNano}}"), "1777627800 1777627800123456789");
+        assert_eq!(
+            expanded("{{Unix}} {{UnixNano}}"),
+            "1777627800 1777627800123456789"
+        );
         assert_eq!(expanded("{{Time}}").len(), "09:30:00".len());
         assert_eq!(expanded("{{ID}}").len(), 36);
         assert_eq!(expanded("{{Random 5 5}}").len(), 5);

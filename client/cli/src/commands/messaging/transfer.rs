@@ -1,21 +1,21 @@
 //! `hubbub history --export` and `hubbub import`, which transfer channel history as JSON Lines.
 
 use crate::progress::Progress;
-use hubbub_console::connect::{Globals, OnDisconnect};
-use hubbub_console::exit::{Exit, Failure};
-use hubbub_console::output::{push_json, Output};
-use hubbub_console::render;
 use chrono::{DateTime, Utc};
 use clap::Args;
-use hubbub_client::reply::{HistoryReply, ImportReply};
 use hubbub_client::Client;
+use hubbub_client::reply::{HistoryReply, ImportReply};
+use hubbub_console::connect::{Globals, OnDisconnect};
+use hubbub_console::exit::{Exit, Failure};
+use hubbub_console::output::{Output, push_json};
+use hubbub_console::render;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::message::id::MessageId;
 use serde_json::json;
 use serde_json::value::RawValue;
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::{stdin, BufRead, BufReader, IsTerminal};
+use std::io::{BufRead, BufReader, IsTerminal, stdin};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -26,11 +26,19 @@ const MAX_BATCH_BYTES: usize = 256 << 10;
 
 async fn connect(globals: &Globals) -> Result<Client, Failure> {
     let timeout = globals.timeout.unwrap_or(DEFAULT_TIMEOUT);
-    globals.connect_with(OnDisconnect::Exit, |options| options.command_timeout(timeout)).await
+    globals
+        .connect_with(OnDisconnect::Exit, |options| {
+            options.command_timeout(timeout)
+        })
+        .await
 }
 
 /// Writes the retained messages of a channel to standard output, oldest first.
-pub async fn export(globals: &Globals, channel: &str, since: Option<String>) -> Result<(), Failure> {
+pub async fn export(
+    globals: &Globals,
+    channel: &str,
+    since: Option<String>,
+) -> Result<(), Failure> {
     let client = connect(globals).await?;
     let mut out = Output::new();
     // Progress output would interleave with the messages on a terminal.
@@ -40,24 +48,32 @@ pub async fn export(globals: &Globals, channel: &str, since: Option<String>) -> 
     let mut missing = BTreeSet::new();
     let mut after = since.unwrap_or_else(|| MessageId::default().to_string());
     loop {
-        let page: HistoryReply =
-            client.command("history", json!({ "channel": channel, "after": after })).await?;
+        let page: HistoryReply = client
+            .command("history", json!({ "channel": channel, "after": after }))
+            .await?;
         let mut lines = Vec::new();
         for message in &page.messages {
             // The message was parsed from JSON, so serializing it cannot fail.
-            push_json(&serde_json::to_string(message).unwrap_or_default(), &mut lines);
+            push_json(
+                &serde_json::to_string(message).unwrap_or_default(),
+                &mut lines,
+            );
             lines.push(b'\n');
         }
         out.bytes(&lines)?;
         count += page.messages.len() as u64;
         missing.extend(page.missing);
 
-        let time = |at: &str| DateTime::parse_from_rfc3339(at).ok().map(|at| at.timestamp_millis() as f64);
+        let time = |at: &str| {
+            DateTime::parse_from_rfc3339(at)
+                .ok()
+                .map(|at| at.timestamp_millis() as f64)
+        };
         let last = page.messages.last().and_then(|message| time(&message.at));
         first = first.or_else(|| page.messages.first().and_then(|message| time(&message.at)));
-        let fraction = first
-            .zip(last)
-            .map(|(first, last)| (last - first) / (Utc::now().timestamp_millis() as f64 - first).max(1.0));
+        let fraction = first.zip(last).map(|(first, last)| {
+            (last - first) / (Utc::now().timestamp_millis() as f64 - first).max(1.0)
+        });
         progress.tick(count, fraction);
         match page.until {
             Some(until) => after = until.to_string(),
@@ -72,7 +88,13 @@ pub async fn export(globals: &Globals, channel: &str, since: Option<String>) -> 
         return Ok(());
     }
     let names: Vec<String> = missing.iter().map(|name| escape_text(name)).collect();
-    Err(Failure::new(Exit::Rejected, format!("no response from {}; the export is incomplete", names.join(", "))))
+    Err(Failure::new(
+        Exit::Rejected,
+        format!(
+            "no response from {}; the export is incomplete",
+            names.join(", ")
+        ),
+    ))
 }
 
 /// Import messages exported with history --export
@@ -94,14 +116,27 @@ pub struct ImportArgs {
 
 /// Runs `hubbub import`.
 pub async fn import(globals: &Globals, args: ImportArgs) -> Result<(), Failure> {
-    let read_error = |source: &str, error: std::io::Error| Failure::usage(format!("cannot read {source}: {error}"));
-    let args = ImportArgs { file: args.file.filter(|file| file.as_os_str() != "-") };
-    let name = args.file.as_ref().map_or("standard input".to_owned(), |path| escape_text(&path.to_string_lossy()));
+    let read_error = |source: &str, error: std::io::Error| {
+        Failure::usage(format!("cannot read {source}: {error}"))
+    };
+    let args = ImportArgs {
+        file: args.file.filter(|file| file.as_os_str() != "-"),
+    };
+    let name = args
+        .file
+        .as_ref()
+        .map_or("standard input".to_owned(), |path| {
+            escape_text(&path.to_string_lossy())
+        });
     let (mut input, length): (Box<dyn BufRead>, _) = match &args.file {
         None => (Box::new(stdin().lock()), None),
         Some(path) => {
             let file = File::open(path).map_err(|error| read_error(&name, error))?;
-            let length = file.metadata().ok().map(|metadata| metadata.len()).filter(|length| *length > 0);
+            let length = file
+                .metadata()
+                .ok()
+                .map(|metadata| metadata.len())
+                .filter(|length| *length > 0);
             (Box::new(BufReader::new(file)), length)
         }
     };
@@ -109,7 +144,12 @@ pub async fn import(globals: &Globals, args: ImportArgs) -> Result<(), Failure> 
     let client = connect(globals).await?;
     globals.login_as_operator(&client).await?;
     let max_batch_bytes = MAX_BATCH_BYTES.min(client.server_info().limits.max_frame / 2);
-    let mut importer = Importer { client, first_line: 1, batch: Vec::new(), added: 0 };
+    let mut importer = Importer {
+        client,
+        first_line: 1,
+        batch: Vec::new(),
+        added: 0,
+    };
     let mut progress = Progress::new(true);
     let mut line = String::new();
     let mut line_number = 0;
@@ -119,12 +159,17 @@ pub async fn import(globals: &Globals, args: ImportArgs) -> Result<(), Failure> 
 
     loop {
         line.clear();
-        let line_length = input.read_line(&mut line).map_err(|error| read_error(&name, error))?;
+        let line_length = input
+            .read_line(&mut line)
+            .map_err(|error| read_error(&name, error))?;
         let is_eof = line_length == 0;
         if batch_bytes + line.len() > max_batch_bytes || is_eof {
             importer.send(line_number).await?;
             batch_bytes = 0;
-            progress.tick(count, length.map(|length| bytes_read as f64 / length as f64));
+            progress.tick(
+                count,
+                length.map(|length| bytes_read as f64 / length as f64),
+            );
         }
         if is_eof {
             break;
@@ -133,8 +178,11 @@ pub async fn import(globals: &Globals, args: ImportArgs) -> Result<(), Failure> 
         line_number += 1;
         bytes_read += line_length;
         if !line.trim().is_empty() {
-            let message: Box<RawValue> = serde_json::from_str(line.trim())
-                .map_err(|error| Failure::usage(format!("line {line_number} of {name} is not valid JSON: {error}")))?;
+            let message: Box<RawValue> = serde_json::from_str(line.trim()).map_err(|error| {
+                Failure::usage(format!(
+                    "line {line_number} of {name} is not valid JSON: {error}"
+                ))
+            })?;
             importer.batch.push(message);
             count += 1;
             batch_bytes += line.len();
@@ -153,7 +201,10 @@ pub async fn import(globals: &Globals, args: ImportArgs) -> Result<(), Failure> 
                 format!("; skipped {skipped} already present or outside the channel's retention")
             }
         };
-        out.text(&format!("imported {}{skipped}\n", render::pluralize(added, "message")))?;
+        out.text(&format!(
+            "imported {}{skipped}\n",
+            render::pluralize(added, "message")
+        ))?;
     }
     out.flush()?;
     let _ = importer.client.close().await;
@@ -183,12 +234,19 @@ impl Importer {
             messages: Vec<Box<RawValue>>,
         }
 
-        let reply: Result<ImportReply, _> = self.client.command("import", Messages { messages: batch }).await;
+        let reply: Result<ImportReply, _> = self
+            .client
+            .command("import", Messages { messages: batch })
+            .await;
         let reply = reply.map_err(|error| {
-            let Failure { exit, mut message } = Failure::from(error);
+            let Failure {
+                exit,
+                mut message,
+            } = Failure::from(error);
             if message.starts_with("too-large") {
                 message +=
-                    "; start the server with a larger --max-frame or --max-queue, and import the file again";
+                    "; start the server with a larger --max-frame or --max-queue, and import the \
+                     file again";
             }
             Failure::new(exit, format!("lines {first} to {last}: {message}"))
         })?;

@@ -3,21 +3,21 @@
 //! Each client sends the four requests of the original benchmark, one per connection, and verifies
 //! the responses. The original server's published results are printed for comparison.
 
-use super::wire::{Framing, Endpoint};
-use crate::commands::bench::report::{per_second, round, Latencies};
+use super::wire::{Endpoint, Framing};
 use crate::commands::bench::common::with_progress;
+use crate::commands::bench::report::{Latencies, per_second, round};
+use crate::legacy::connection::raise_fd_limit;
+use async_process::{Command, Stdio};
+use clap::Args;
+use futures::stream::{FuturesUnordered, StreamExt};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::{Exit, Failure};
-use crate::legacy::connection::raise_fd_limit;
 use hubbub_console::output::Output;
 use hubbub_console::style::Style;
 use hubbub_console::table::{Align, Table};
 use hubbub_console::units::format_count;
-use async_process::{Command, Stdio};
-use clap::Args;
-use futures::stream::{FuturesUnordered, StreamExt};
 use serde::{Deserialize, Serialize};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use std::future::Future;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -29,7 +29,10 @@ const MAX_PROCESSES: u64 = 1_000;
 /// File descriptors per child process: stdout, stderr and exit notification.
 const FDS_PER_PROCESS: u64 = 4;
 /// The original server's published run times in seconds, including client startup.
-const BASELINES: [(&str, f64); 2] = [("the old server at first", 24.059), ("the old server optimised", 0.059)];
+const BASELINES: [(&str, f64); 2] = [
+    ("the old server at first", 24.059),
+    ("the old server optimised", 0.059),
+];
 /// The number of clients in the baseline runs.
 const BASELINE_CLIENTS: u64 = 10;
 const REQUESTS_PER_CLIENT: u64 = 4;
@@ -62,7 +65,12 @@ pub struct BusyArgs {
 const WORKLOAD: [(&str, &str, &str, usize); REQUESTS_PER_CLIENT as usize] = [
     ("{\"factor\": 75757575}", "[3, 5, 5, 73, 101, 137]", "", 23),
     ("{\"palindrome\": \"was it a cat i saw\"}", "true", "", 4),
-    ("{\"fibonacci\": 121212}", "288645624314486011", "156798005827502544", 25_332),
+    (
+        "{\"fibonacci\": 121212}",
+        "288645624314486011",
+        "156798005827502544",
+        25_332,
+    ),
     ("{\"factor\": 757575}", "[3, 3, 5, 5, 7, 13, 37]", "", 23),
 ];
 
@@ -94,7 +102,9 @@ pub async fn run(
     server: impl Future<Output = Result<Endpoint, Failure>>,
 ) -> Result<(), Failure> {
     if args.processes && args.clients > MAX_PROCESSES {
-        return Err(Failure::usage(format!("--processes supports at most {MAX_PROCESSES} clients")));
+        return Err(Failure::usage(format!(
+            "--processes supports at most {MAX_PROCESSES} clients"
+        )));
     }
     let fds_per_client = if args.processes { FDS_PER_PROCESS } else { 1 };
     raise_fd_limit(args.clients * fds_per_client)?;
@@ -107,7 +117,11 @@ pub async fn run(
         let (mut succeeded, mut failures) = (0, Vec::new());
         let mut clients: FuturesUnordered<_> = (0..args.clients)
             .map(|_| async {
-                if args.processes { run_client_process(&server).await } else { run_client(&server).await }
+                if args.processes {
+                    run_client_process(&server).await
+                } else {
+                    run_client(&server).await
+                }
             })
             .collect();
         while let Some(result) = clients.next().await {
@@ -123,9 +137,20 @@ pub async fn run(
     };
 
     let (request_latencies, completion_times, succeeded, failures) =
-        with_progress(run_clients, args.clients, || completed.load(Ordering::Relaxed)).await;
+        with_progress(run_clients, args.clients, || {
+            completed.load(Ordering::Relaxed)
+        })
+        .await;
     let (clients, processes) = (args.clients, args.processes);
-    let report = Report { clients, processes, elapsed: start.elapsed(), request_latencies, completion_times, succeeded, failures };
+    let report = Report {
+        clients,
+        processes,
+        elapsed: start.elapsed(),
+        request_latencies,
+        completion_times,
+        succeeded,
+        failures,
+    };
 
     let mut out = Output::new();
     if globals.json {
@@ -142,7 +167,10 @@ pub async fn run(
 pub async fn run_child(server: &Endpoint) -> Result<(), Failure> {
     let result = run_client(server).await;
     let mut out = Output::new();
-    out.text(&format!("{}\n", serde_json::to_string(&result).expect("the result is serializable")))?;
+    out.text(&format!(
+        "{}\n",
+        serde_json::to_string(&result).expect("the result is serializable")
+    ))?;
     out.flush()
 }
 
@@ -151,16 +179,23 @@ async fn run_client(server: &Endpoint) -> ClientResult {
     let mut result = ClientResult::default();
     for (request, prefix, suffix, length) in WORKLOAD {
         let started = Instant::now();
-        let response = server.request(request).await.map_err(|error| error.into_failure(server.addr));
+        let response = server
+            .request(request)
+            .await
+            .map_err(|error| error.into_failure(server.addr));
         let latency = started.elapsed();
         let checked = response.and_then(|response| {
-            if response.len() == length && response.starts_with(prefix) && response.ends_with(suffix) {
+            if response.len() == length
+                && response.starts_with(prefix)
+                && response.ends_with(suffix)
+            {
                 return Ok(());
             }
             let actual: String = response.chars().take(40).collect();
             let bytes = response.len();
-            let message =
-                format!("{request}: {actual} instead of {prefix}{suffix} ({bytes} bytes, expected {length})");
+            let message = format!(
+                "{request}: {actual} instead of {prefix}{suffix} ({bytes} bytes, expected {length})"
+            );
             Err(Failure::new(Exit::Rejected, message))
         });
         match checked {
@@ -174,20 +209,38 @@ async fn run_client(server: &Endpoint) -> ClientResult {
 /// Runs one client in a child process. If the process fails, all of its requests count as failed.
 async fn run_client_process(server: &Endpoint) -> ClientResult {
     spawn_and_collect(server).await.unwrap_or_else(|message| {
-        let failure = (Exit::Usage as u8, format!("client process failed: {message}"));
-        ClientResult { latencies_us: Vec::new(), failures: vec![failure; REQUESTS_PER_CLIENT as usize] }
+        let failure = (
+            Exit::Usage as u8,
+            format!("client process failed: {message}"),
+        );
+        ClientResult {
+            latencies_us: Vec::new(),
+            failures: vec![failure; REQUESTS_PER_CLIENT as usize],
+        }
     })
 }
 
 async fn spawn_and_collect(server: &Endpoint) -> Result<ClientResult, String> {
     let program = std::env::current_exe().map_err(|error| error.to_string())?;
     let mut command = Command::new(program);
-    command.args(["legacy", "blob", "busy-client", "--at", &server.addr.to_string()]);
-    command.args(["--timeout", &format!("{}ms", server.timeout.as_millis().max(1))]);
+    command.args([
+        "legacy",
+        "blob",
+        "busy-client",
+        "--at",
+        &server.addr.to_string(),
+    ]);
+    command.args([
+        "--timeout",
+        &format!("{}ms", server.timeout.as_millis().max(1)),
+    ]);
     if server.framing == Framing::Bare {
         command.arg("--bare");
     }
-    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    command
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
     let output = command.output().await.map_err(|error| error.to_string())?;
     if !output.status.success() {
         return Err(String::from_utf8_lossy(&output.stderr).trim().to_owned());
@@ -210,12 +263,22 @@ impl Report {
             ("REQUESTS/S", Align::Right),
         ]);
         let rate = |requests: u64, seconds: f64| {
-            let rate = per_second(requests, Duration::try_from_secs_f64(seconds).unwrap_or_default());
+            let rate = per_second(
+                requests,
+                Duration::try_from_secs_f64(seconds).unwrap_or_default(),
+            );
             rate.map_or("-".into(), |rate| format_count(rate.round() as u64))
         };
         let seconds = self.elapsed.as_secs_f64();
         table.add_row([
-            format!("this run, {}", if self.processes { "one process each" } else { "in one process" }),
+            format!(
+                "this run, {}",
+                if self.processes {
+                    "one process each"
+                } else {
+                    "in one process"
+                }
+            ),
             format_count(self.clients),
             format_count(self.clients * REQUESTS_PER_CLIENT),
             format_count(self.failed()),
@@ -241,9 +304,10 @@ impl Report {
             ("P99", Align::Right),
             ("MAX", Align::Right),
         ]);
-        for (label, delays) in
-            [("request, including connect", &self.request_latencies), (self.completion_label(), &self.completion_times)]
-        {
+        for (label, delays) in [
+            ("request, including connect", &self.request_latencies),
+            (self.completion_label(), &self.completion_times),
+        ] {
             let [p50, p90, p99, _, max] = delays.cells();
             table.add_row([label.into(), p50, p90, p99, max]);
         }
@@ -261,9 +325,8 @@ impl Report {
     }
 
     fn json(&self) -> Value {
-        let baselines = BASELINES.map(|(label, seconds)| {
-            json!({ "what": label, "clients": BASELINE_CLIENTS, "requests": BASELINE_CLIENTS * REQUESTS_PER_CLIENT, "seconds": seconds })
-        });
+        let baselines = BASELINES
+            .map(|(label, seconds)| json!({ "what": label, "clients": BASELINE_CLIENTS, "requests": BASELINE_CLIENTS * REQUESTS_PER_CLIENT, "seconds": seconds }));
         json!({
             "clients": self.clients,
             "processes": self.processes,
@@ -288,7 +351,9 @@ impl Report {
             format_count(self.clients * REQUESTS_PER_CLIENT)
         );
         let exits = [Exit::Usage, Exit::NoConnection, Exit::Timeout];
-        let exit = exits.into_iter().find(|exit| self.succeeded == 0 && *exit as u8 == *code);
+        let exit = exits
+            .into_iter()
+            .find(|exit| self.succeeded == 0 && *exit as u8 == *code);
         Some(Failure::new(exit.unwrap_or(Exit::Rejected), message))
     }
 }
@@ -318,17 +383,19 @@ mod tests {
     fn report_includes_baselines() {
         assert_eq!(
             sample_report(400, Vec::new()).text(Style::PLAIN),
-            "                          CLIENTS  REQUESTS  FAILED  SECONDS  REQUESTS/S\n\
-             this run, in one process      100       400       0    0.500         800\n\
-             the old server at first        10        40       0   24.059           2\n\
-             the old server optimised       10        40       0    0.059         678\n\
-             \n\
-                          LATENCY                                    P50      P90      P99     MAX\n\
-                          request, including connect             50.0 ms  90.0 ms  99.0 ms  100 ms\n\
-                          client completion, from start of test  50.0 ms  90.0 ms  99.0 ms  100 ms\n"
+            "                          CLIENTS  REQUESTS  FAILED  SECONDS  REQUESTS/S\nthis run, \
+             in one process      100       400       0    0.500         800\nthe old server at \
+             first        10        40       0   24.059           2\nthe old server \
+             optimised       10        40       0    0.059         \
+             678\n\nLATENCY                                    P50      P90      P99     \
+             MAX\nrequest, including connect             50.0 ms  90.0 ms  99.0 ms  100 \
+             ms\nclient completion, from start of test  50.0 ms  90.0 ms  99.0 ms  100 ms\n"
         );
         let json = sample_report(400, Vec::new()).json();
-        assert_eq!((&json["failed"], &json["requests_per_s"]), (&0.into(), &800.0.into()));
+        assert_eq!(
+            (&json["failed"], &json["requests_per_s"]),
+            (&0.into(), &800.0.into())
+        );
         assert_eq!(json["old"][1]["seconds"], 0.059);
     }
 
@@ -336,10 +403,17 @@ mod tests {
     fn exit_code_distinguishes_partial_from_total_failure() {
         let failures = |code: Exit| vec![(code as u8, "connection reset".to_owned())];
         assert!(sample_report(400, Vec::new()).failure().is_none());
-        let partial = sample_report(399, failures(Exit::NoConnection)).failure().expect("a failure");
+        let partial = sample_report(399, failures(Exit::NoConnection))
+            .failure()
+            .expect("a failure");
         assert_eq!(partial.exit, Exit::Rejected);
-        assert_eq!(partial.message, "1 of 400 requests failed; first error: connection reset");
-        let total = sample_report(0, failures(Exit::NoConnection)).failure().expect("a failure");
+        assert_eq!(
+            partial.message,
+            "1 of 400 requests failed; first error: connection reset"
+        );
+        let total = sample_report(0, failures(Exit::NoConnection))
+            .failure()
+            .expect("a failure");
         assert_eq!(total.exit, Exit::NoConnection);
     }
 }

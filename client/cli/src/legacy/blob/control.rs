@@ -4,18 +4,18 @@
 //! `shutdown` only stops a server that was launched by `hubbub legacy blob start`.
 
 use crate::progress::StatusArea;
-use hubbub_console::connect::Globals;
-use hubbub_console::exit::{Exit, Failure};
-use hubbub_console::output::Output;
-use hubbub_console::local_servers::{run_files, LiveServer};
-use hubbub_console::table::format_seconds;
 use async_io::Timer;
 use chrono::{DateTime, Local};
-use futures::{pin_mut, select_biased, FutureExt};
+use futures::{FutureExt, pin_mut, select_biased};
+use hubbub_console::connect::Globals;
+use hubbub_console::exit::{Exit, Failure};
+use hubbub_console::local_servers::{LiveServer, run_files};
+use hubbub_console::output::Output;
+use hubbub_console::table::format_seconds;
 use hubbub_shared::legacy;
 use hubbub_shared::run_file::RunFile;
-use rustix::process::{kill_process, Pid, Signal};
-use serde_json::{json, Value};
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 use uuid::Uuid;
@@ -56,7 +56,10 @@ impl RunningServer {
 
     /// Returns the start time, taken from the timestamp in the run ID (a UUIDv7).
     fn started_at(&self) -> Option<DateTime<Local>> {
-        let (seconds, _) = Uuid::parse_str(&self.run_file.id).ok()?.get_timestamp()?.to_unix();
+        let (seconds, _) = Uuid::parse_str(&self.run_file.id)
+            .ok()?
+            .get_timestamp()?
+            .to_unix();
         Some(DateTime::from_timestamp(i64::try_from(seconds).ok()?, 0)?.with_timezone(&Local))
     }
 
@@ -69,7 +72,10 @@ impl RunningServer {
             format!("blob server running: {}{since}", self.pid_and_addr())
         } else {
             let name = &self.run_file.ready.name;
-            format!("blob protocol served by the hub {name}: {}{since}", self.pid_and_addr())
+            format!(
+                "blob protocol served by the hub {name}: {}{since}",
+                self.pid_and_addr()
+            )
         }
     }
 
@@ -90,9 +96,14 @@ impl RunningServer {
 
     /// Returns the error message for an attempt to stop a server that `start` did not launch.
     fn unmanaged_message(&self) -> String {
-        let RunFile { cluster, ready: info, .. } = &self.run_file;
+        let RunFile {
+            cluster,
+            ready: info,
+            ..
+        } = &self.run_file;
         format!(
-            "the server at {} is the hub {} (pid {}), which was not started by `hubbub legacy blob start`; stop it with `hubbubd shutdown --name {} --cluster {cluster}`",
+            "the server at {} is the hub {} (pid {}), which was not started by `hubbub legacy \
+             blob start`; stop it with `hubbubd shutdown --name {} --cluster {cluster}`",
             self.addr, info.name, info.pid, info.name
         )
     }
@@ -103,9 +114,16 @@ impl RunningServer {
 pub fn find_servers(globals: &Globals) -> Vec<RunningServer> {
     let to_server = |run_file: RunFile| {
         let addr = *run_file.ready.legacy.get(BLOB)?;
-        Some(RunningServer { addr, process: LiveServer::from_run_file(&run_file)?, run_file })
+        Some(RunningServer {
+            addr,
+            process: LiveServer::from_run_file(&run_file)?,
+            run_file,
+        })
     };
-    let mut servers: Vec<RunningServer> = run_files(&globals.runtime_dir()).into_iter().filter_map(to_server).collect();
+    let mut servers: Vec<RunningServer> = run_files(&globals.runtime_dir())
+        .into_iter()
+        .filter_map(to_server)
+        .collect();
     servers.sort_by_key(|server| !server.is_managed());
     servers
 }
@@ -129,7 +147,9 @@ pub fn status(globals: &Globals, at: Option<SocketAddr>) -> Result<Exit, Failure
     let mut out = Output::new();
     if globals.json {
         let mut entries = servers.iter().map(|server| server.json(now));
-        let mut first = entries.next().unwrap_or_else(|| json!({ "running": false }));
+        let mut first = entries
+            .next()
+            .unwrap_or_else(|| json!({ "running": false }));
         let others: Vec<Value> = entries.collect();
         if !others.is_empty() {
             first["others"] = others.into();
@@ -144,30 +164,49 @@ pub fn status(globals: &Globals, at: Option<SocketAddr>) -> Result<Exit, Failure
         }
     }
     out.flush()?;
-    Ok(if servers.is_empty() { Exit::Rejected } else { Exit::Success })
+    Ok(if servers.is_empty() {
+        Exit::Rejected
+    } else {
+        Exit::Success
+    })
 }
 
 /// Runs `hubbub legacy blob shutdown`.
 pub async fn shutdown(globals: &Globals, at: Option<SocketAddr>) -> Result<(), Failure> {
     let mut servers = find_servers_at(globals, at);
-    let Some(server) = servers.iter().position(RunningServer::is_managed).map(|index| servers.swap_remove(index)) else {
+    let Some(server) = servers
+        .iter()
+        .position(RunningServer::is_managed)
+        .map(|index| servers.swap_remove(index))
+    else {
         let not_running = || format!("the blob server is not running{}", addr_suffix(at));
-        let message = servers.first().map_or_else(not_running, RunningServer::unmanaged_message);
+        let message = servers
+            .first()
+            .map_or_else(not_running, RunningServer::unmanaged_message);
         return Err(Failure::new(Exit::Rejected, message));
     };
 
     let pid = server.run_file.ready.pid;
-    let target = i32::try_from(pid).ok().and_then(Pid::from_raw).expect("a running process has a valid pid");
+    let target = i32::try_from(pid)
+        .ok()
+        .and_then(Pid::from_raw)
+        .expect("a running process has a valid pid");
     // The pid file was locked a moment ago, so the pid still belongs to this server.
     kill_process(target, Signal::TERM).map_err(|error| {
-        Failure::usage(format!("cannot stop the blob server ({}): {error}", server.pid_and_addr()))
+        Failure::usage(format!(
+            "cannot stop the blob server ({}): {error}",
+            server.pid_and_addr()
+        ))
     })?;
     let timeout = globals.timeout.unwrap_or(SHUTDOWN_TIMEOUT);
     wait_for_exit(server.process, pid, timeout).await?;
 
     let mut out = Output::new();
     if globals.json {
-        out.text(&format!("{}\n", json!({ "ended": true, "pid": pid, "address": server.addr })))?;
+        out.text(&format!(
+            "{}\n",
+            json!({ "ended": true, "pid": pid, "address": server.addr })
+        ))?;
     } else {
         out.text(&format!("blob server ended: pid {pid}, {}\n", server.addr))?;
     }
@@ -221,8 +260,16 @@ mod tests {
         std::fs::write(&pid_file, "7").unwrap();
         let lock = File::open(&pid_file).unwrap();
         rustix::fs::flock(&lock, rustix::fs::FlockOperation::LockExclusive).unwrap();
-        let process = LiveServer::from_run_file(&RunFile { pid_file, ..run_file.clone() }).unwrap();
-        RunningServer { addr: run_file.ready.legacy["blob"], run_file, process }
+        let process = LiveServer::from_run_file(&RunFile {
+            pid_file,
+            ..run_file.clone()
+        })
+        .unwrap();
+        RunningServer {
+            addr: run_file.ready.legacy["blob"],
+            run_file,
+            process,
+        }
     }
 
     #[test]
@@ -234,10 +281,21 @@ mod tests {
         let since = managed.started_at().unwrap().format("%Y-%m-%d %H:%M:%S");
         let line = format!("blob server running: pid 7, 127.0.0.1:9500, since {since} (5m 2s)");
         assert_eq!(managed.status_line(now), line);
-        assert_eq!((&managed.json(now)["uptime_s"], &managed.json(now)["own"]), (&302.into(), &true.into()));
+        assert_eq!(
+            (&managed.json(now)["uptime_s"], &managed.json(now)["own"]),
+            (&302.into(), &true.into())
+        );
         let other = server(dir.path(), "alpha", "hubbub");
         assert!(!other.is_managed());
-        assert!(other.status_line(now).starts_with("blob protocol served by the hub alpha: pid 7, "));
-        assert!(other.unmanaged_message().contains("`hubbubd shutdown --name alpha --cluster hubbub`"));
+        assert!(
+            other
+                .status_line(now)
+                .starts_with("blob protocol served by the hub alpha: pid 7, ")
+        );
+        assert!(
+            other
+                .unmanaged_message()
+                .contains("`hubbubd shutdown --name alpha --cluster hubbub`")
+        );
     }
 }

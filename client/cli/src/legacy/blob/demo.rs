@@ -1,11 +1,11 @@
 //! `hubbub legacy blob demo`: sends one request of each kind and logs the traffic in the original
 //! clients' format.
 
-use super::wire::{self, Request, Endpoint};
+use super::wire::{self, Endpoint, Request};
+use chrono::{DateTime, Local};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
 use hubbub_console::output::Output;
-use chrono::{DateTime, Local};
 use hubbub_shared::encoding::escape::escape_text;
 use serde_json::json;
 use serde_json::value::RawValue;
@@ -25,8 +25,14 @@ pub async fn run(globals: &Globals, server: &Endpoint) -> Result<(), Failure> {
     first_error.map_or(Ok(()), Err)
 }
 
-async fn send_logged(server: &Endpoint, request: &str, json: bool, out: &mut Output) -> Result<String, Failure> {
-    let into_failure = |error: crate::legacy::connection::RequestError| error.into_failure(server.addr);
+async fn send_logged(
+    server: &Endpoint,
+    request: &str,
+    json: bool,
+    out: &mut Output,
+) -> Result<String, Failure> {
+    let into_failure =
+        |error: crate::legacy::connection::RequestError| error.into_failure(server.addr);
     let mut connection = server.connect().await.map_err(into_failure)?;
     connection.send(request).await.map_err(into_failure)?;
     // Flush each line so that it appears as the event happens.
@@ -44,7 +50,12 @@ fn log_line(direction: &str, text: &str, time: DateTime<Local>, as_json: bool) -
         let line = json!({ "time": time.to_rfc3339(), "what": direction, "bytes": text.len(), "json": value });
         return format!("{line}\n");
     }
-    format!("{} {direction} {} bytes: {}\n", time.format("%Y-%m-%d %H:%M:%S,%3f"), text.len(), escape_text(text))
+    format!(
+        "{} {direction} {} bytes: {}\n",
+        time.format("%Y-%m-%d %H:%M:%S,%3f"),
+        text.len(),
+        escape_text(text)
+    )
 }
 
 #[cfg(test)]
@@ -54,7 +65,10 @@ mod tests {
 
     #[test]
     fn log_format_matches_original_clients() {
-        let time = Local.with_ymd_and_hms(2026, 5, 1, 9, 30, 0).single().expect("unambiguous local time");
+        let time = Local
+            .with_ymd_and_hms(2026, 5, 1, 9, 30, 0)
+            .single()
+            .expect("unambiguous local time");
         let time = time + chrono::TimeDelta::milliseconds(123);
         assert_eq!(
             log_line("Sent", "{\"factor\": 75}", time, false),
@@ -64,7 +78,8 @@ mod tests {
             log_line("Received", "[3, 5, 5]", time, false),
             "2026-05-01 09:30:00,123 Received 9 bytes: [3, 5, 5]\n"
         );
-        let json: serde_json::Value = serde_json::from_str(&log_line("Received", "144", time, true)).expect("JSON");
+        let json: serde_json::Value =
+            serde_json::from_str(&log_line("Received", "144", time, true)).expect("JSON");
         assert_eq!(
             (&json["what"], &json["bytes"], &json["json"]),
             (&"Received".into(), &3.into(), &144.into())

@@ -2,22 +2,22 @@
 //! commands.
 
 mod busy;
-mod demo;
 mod control;
+mod demo;
 mod start;
 mod wire;
 
 use super::connection::{at_help, select_address};
-use hubbub_console::connect::{with_default_port, Globals};
+use clap::{Args, Subcommand};
+use hubbub_console::connect::{Globals, with_default_port};
 use hubbub_console::exit::{Exit, Failure};
 use hubbub_console::output::Output;
-use clap::{Args, Subcommand};
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::legacy::BLOB;
 use serde_json::value::RawValue;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Duration;
-use wire::{parse_integer, Framing, Request, Endpoint};
+use wire::{Endpoint, Framing, Request, parse_integer};
 
 /// The default `--timeout` for each step of a request. The largest allowed request takes far less,
 /// but may be queued behind many others.
@@ -111,14 +111,30 @@ Examples:
 /// Runs `hubbub legacy blob`.
 pub async fn run(globals: &Globals, args: BlobArgs) -> Result<Exit, Failure> {
     let at = args.at.as_deref();
-    let framing = if args.bare { Framing::Bare } else { Framing::LengthPrefixed };
+    let framing = if args.bare {
+        Framing::Bare
+    } else {
+        Framing::LengthPrefixed
+    };
     let timeout = globals.timeout.unwrap_or(DEFAULT_TIMEOUT);
-    let server = async { Ok(Endpoint { addr: select_address(at, &BLOB, timeout).await?, framing, timeout }) };
+    let server = async {
+        Ok(Endpoint {
+            addr: select_address(at, &BLOB, timeout).await?,
+            framing,
+            timeout,
+        })
+    };
 
     match args.command {
-        BlobCommand::Factor { number } => send_and_print(globals, &server.await?, Request::Factor(number)).await,
-        BlobCommand::Palindrome { text } => send_and_print(globals, &server.await?, Request::Palindrome(text.join(" "))).await,
-        BlobCommand::Fibonacci { index } => send_and_print(globals, &server.await?, Request::Fibonacci(index)).await,
+        BlobCommand::Factor { number } => {
+            send_and_print(globals, &server.await?, Request::Factor(number)).await
+        }
+        BlobCommand::Palindrome { text } => {
+            send_and_print(globals, &server.await?, Request::Palindrome(text.join(" "))).await
+        }
+        BlobCommand::Fibonacci { index } => {
+            send_and_print(globals, &server.await?, Request::Fibonacci(index)).await
+        }
         BlobCommand::Demo => demo::run(globals, &server.await?).await,
         BlobCommand::Busy(args) => busy::run(globals, args, server).await,
         BlobCommand::BusyClient => busy::run_child(&server.await?).await,
@@ -133,20 +149,37 @@ pub async fn run(globals: &Globals, args: BlobArgs) -> Result<Exit, Failure> {
 /// Resolves `--at` without connecting, since the server may not be running. Prefers IPv4, like the
 /// default address.
 fn resolve_listen_addr(at: Option<&str>) -> Result<Option<SocketAddr>, Failure> {
-    let Some(at) = at else { return Ok(None) };
+    let Some(at) = at else {
+        return Ok(None);
+    };
     let port = BLOB.port;
-    let addrs: Vec<SocketAddr> =
-        with_default_port(at, port).to_socket_addrs().map_or_else(|_| Vec::new(), Iterator::collect);
-    let first = addrs.iter().find(|addr| addr.is_ipv4()).or(addrs.first()).copied();
+    let addrs: Vec<SocketAddr> = with_default_port(at, port)
+        .to_socket_addrs()
+        .map_or_else(|_| Vec::new(), Iterator::collect);
+    let first = addrs
+        .iter()
+        .find(|addr| addr.is_ipv4())
+        .or(addrs.first())
+        .copied();
     first.map(Some).ok_or_else(|| {
         let examples = format!("{}, localhost:{port} or {port}", BLOB.addr());
-        Failure::usage(format!("--at: invalid address {}: expected an address such as {examples}", escape_text(at)))
+        Failure::usage(format!(
+            "--at: invalid address {}: expected an address such as {examples}",
+            escape_text(at)
+        ))
     })
 }
 
 /// Sends one request and prints the response verbatim, or compacted with `--json`.
-async fn send_and_print(globals: &Globals, server: &Endpoint, request: Request) -> Result<(), Failure> {
-    let response = server.request(&request.json()).await.map_err(|error| error.into_failure(server.addr))?;
+async fn send_and_print(
+    globals: &Globals,
+    server: &Endpoint,
+    request: Request,
+) -> Result<(), Failure> {
+    let response = server
+        .request(&request.json())
+        .await
+        .map_err(|error| error.into_failure(server.addr))?;
     if let Some(failure) = wire::parse_error(&response) {
         return Err(failure);
     }

@@ -3,17 +3,17 @@
 //! The server runs in a new session so that it outlives this command and its terminal. Only one
 //! instance runs at a time.
 
-use super::control::{find_servers, RunningServer, BLOB};
-use hubbub_console::connect::{default_data_dir, Globals};
-use hubbub_console::exit::{Exit, Failure};
-use crate::legacy::connection::{with_timeout, RequestError};
-use crate::legacy::hubbubd::{path_failure, find_program, wait_until_ready, tail, PROGRAM};
-use hubbub_console::output::{print_notice, Output};
+use super::control::{BLOB, RunningServer, find_servers};
+use crate::legacy::connection::{RequestError, with_timeout};
+use crate::legacy::hubbubd::{PROGRAM, find_program, path_failure, tail, wait_until_ready};
 use async_process::{Command, Stdio};
 use clap::Args;
+use hubbub_console::connect::{Globals, default_data_dir};
+use hubbub_console::exit::{Exit, Failure};
+use hubbub_console::output::{Output, print_notice};
 use hubbub_shared::run_file::ReadyInfo;
-use nix::fcntl::{fcntl, FcntlArg, FdFlag};
-use rustix::fs::{flock, FlockOperation};
+use nix::fcntl::{FcntlArg, FdFlag, fcntl};
+use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use serde_json::json;
 use std::ffi::{OsStr, OsString};
@@ -80,7 +80,11 @@ pub struct SessionArgs {
 }
 
 /// Runs `hubbub legacy blob start`.
-pub async fn run(globals: &Globals, at: Option<SocketAddr>, args: StartArgs) -> Result<(), Failure> {
+pub async fn run(
+    globals: &Globals,
+    at: Option<SocketAddr>,
+    args: StartArgs,
+) -> Result<(), Failure> {
     if let Some(server) = find_servers(globals).first() {
         return Err(already_running(server));
     }
@@ -89,11 +93,14 @@ pub async fn run(globals: &Globals, at: Option<SocketAddr>, args: StartArgs) -> 
     let program = find_program(args.hubbubd.as_deref())?;
     let data_dir = match &globals.data_dir {
         Some(dir) => dir.clone(),
-        None => default_data_dir(|key| std::env::var_os(key)).map(|base| base.join(BLOB)).ok_or_else(|| {
-            Failure::usage("neither XDG_DATA_HOME nor HOME is set; specify the server's data directory with --data-dir")
-        })?,
+        None => default_data_dir(|key| std::env::var_os(key))
+            .map(|base| base.join(BLOB))
+            .ok_or_else(|| Failure::usage(
+                "neither XDG_DATA_HOME nor HOME is set; specify the server's data directory with \
+                 --data-dir"))?,
     };
-    let data_dir = std::path::absolute(&data_dir).map_err(|error| path_failure(&data_dir, error))?;
+    let data_dir =
+        std::path::absolute(&data_dir).map_err(|error| path_failure(&data_dir, error))?;
     DirBuilder::new()
         .recursive(true)
         .mode(0o700)
@@ -107,52 +114,81 @@ pub async fn run(globals: &Globals, at: Option<SocketAddr>, args: StartArgs) -> 
 
     let (ready_file, log_path) = (data_dir.join(READY_FILE), data_dir.join(LOG_FILE));
     match fs::remove_file(&ready_file) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(path_failure(&ready_file, error)),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            return Err(path_failure(&ready_file, error));
+        }
         _ => {}
     }
     let log = rotate_log(&log_path).map_err(|error| path_failure(&log_path, error))?;
 
-    let mut command = detached_command(&program, log).map_err(|error| path_failure(&log_path, error))?;
+    let mut command =
+        detached_command(&program, log).map_err(|error| path_failure(&log_path, error))?;
     let protocol = at.map_or(BLOB.to_owned(), |addr| format!("{BLOB}={addr}"));
     command.args(["--name", BLOB, "--cluster", BLOB, "--legacy", &protocol]);
-    command.args(["--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0", "--log-format", "text"]);
+    command.args([
+        "--listen",
+        "127.0.0.1:0",
+        "--peer-listen",
+        "127.0.0.1:0",
+        "--log-format",
+        "text",
+    ]);
     // The `info` level logs every connection, and this log is never rotated.
     if std::env::var_os("HUBBUB_LOG_LEVEL").is_none() {
         command.args(["--log-level", "warn"]);
     }
-    command.arg("--ready-file").arg(&ready_file).arg("--data-dir").arg(&data_dir);
+    command
+        .arg("--ready-file")
+        .arg(&ready_file)
+        .arg("--data-dir")
+        .arg(&data_dir);
     if let Some(run_dir) = &globals.run_dir {
         let run_dir = std::path::absolute(run_dir).map_err(|error| path_failure(run_dir, error))?;
         command.arg("--run-dir").arg(run_dir);
     }
     command.current_dir(&data_dir);
 
-    let mut child = command.spawn().map_err(|error| path_failure(&program, error))?;
+    let mut child = command
+        .spawn()
+        .map_err(|error| path_failure(&program, error))?;
     let failure = match wait_until_ready(&mut child, &ready_file, timeout).await {
         Ok(info) => return print_started(globals, &info, &log_path),
         Err(Some(status)) => {
             let exit_status = crate::commands::messaging::exec::describe_status(status);
-            Failure::new(Exit::Rejected, format!("{PROGRAM} exited during startup with {exit_status}"))
+            Failure::new(
+                Exit::Rejected,
+                format!("{PROGRAM} exited during startup with {exit_status}"),
+            )
         }
         Err(None) => {
             let _ = child.kill();
             // Reap the child, or the check below would find it as a running server.
             let _ = child.status().await;
             let timeout = humantime::format_duration(timeout);
-            Failure::timeout(format!("{PROGRAM} was not ready after {timeout} and was stopped"))
+            Failure::timeout(format!(
+                "{PROGRAM} was not ready after {timeout} and was stopped"
+            ))
         }
     };
     // The cause may be another server that was started concurrently.
-    Err(find_servers(globals).first().map_or_else(|| with_log_tail(failure, &log_path), already_running))
+    Err(find_servers(globals)
+        .first()
+        .map_or_else(|| with_log_tail(failure, &log_path), already_running))
 }
 
 fn print_started(globals: &Globals, info: &ReadyInfo, log: &Path) -> Result<(), Failure> {
     let Some(addr) = info.legacy.get(BLOB) else {
-        return Err(Failure::new(Exit::Rejected, format!("this {PROGRAM} does not support the blob protocol")));
+        return Err(Failure::new(
+            Exit::Rejected,
+            format!("this {PROGRAM} does not support the blob protocol"),
+        ));
     };
     let mut out = Output::new();
     if globals.json {
-        out.text(&format!("{}\n", json!({ "pid": info.pid, "address": addr, "log": log })))?;
+        out.text(&format!(
+            "{}\n",
+            json!({ "pid": info.pid, "address": addr, "log": log })
+        ))?;
     } else {
         out.text(&format!("blob server started: pid {}, {addr}\n", info.pid))?;
     }
@@ -180,7 +216,11 @@ pub fn exec_in_new_session(args: SessionArgs) -> Failure {
 fn set_cloexec_on_inherited_fds() -> io::Result<()> {
     let names = fs::read_dir("/proc/self/fd")?.map(|entry| Ok(entry?.file_name()));
     for name in names.collect::<io::Result<Vec<_>>>()? {
-        let Some(fd) = name.to_str().and_then(|name| name.parse::<RawFd>().ok()).filter(|fd| *fd > 2) else {
+        let Some(fd) = name
+            .to_str()
+            .and_then(|name| name.parse::<RawFd>().ok())
+            .filter(|fd| *fd > 2)
+        else {
             continue;
         };
         match fcntl(fd, FcntlArg::F_SETFD(FdFlag::FD_CLOEXEC)) {
@@ -194,31 +234,46 @@ fn set_cloexec_on_inherited_fds() -> io::Result<()> {
 
 fn already_running(server: &RunningServer) -> Failure {
     let location = server.pid_and_addr();
-    let suffix =
-        if server.is_managed() { String::new() } else { format!(" (the hub {})", server.run_file.ready.name) };
-    Failure::new(Exit::Rejected, format!("already running: {location}{suffix}"))
+    let suffix = if server.is_managed() {
+        String::new()
+    } else {
+        format!(" (the hub {})", server.run_file.ready.name)
+    };
+    Failure::new(
+        Exit::Rejected,
+        format!("already running: {location}{suffix}"),
+    )
 }
 
 /// Takes an exclusive lock on `path`, waiting for any other `start` command. Closing the returned
 /// file releases the lock.
 async fn acquire_start_lock(path: &Path, timeout: Duration) -> Result<File, Failure> {
-    let opened = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(path);
+    let opened = OpenOptions::new()
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .mode(0o600)
+        .open(path);
     let file = opened.map_err(|error| path_failure(path, error))?;
-    let lock = async_std::task::spawn_blocking(move || loop {
-        match flock(&file, FlockOperation::LockExclusive) {
-            Err(Errno::INTR) => {}
-            result => break result.map(|()| file),
+    let lock = async_std::task::spawn_blocking(move || {
+        loop {
+            match flock(&file, FlockOperation::LockExclusive) {
+                Err(Errno::INTR) => {}
+                result => break result.map(|()| file),
+            }
         }
     });
-    with_timeout(timeout, async { lock.await.map_err(|errno| RequestError::Io(errno.into())) }).await.map_err(|error| {
-        match error {
-            RequestError::Timeout(timeout) => Failure::timeout(format!(
-                "another `hubbub legacy blob start` has held {} for {}",
-                path.display(),
-                humantime::format_duration(timeout)
-            )),
-            error => error.into_failure(path.display()),
-        }
+    with_timeout(timeout, async {
+        lock.await.map_err(|errno| RequestError::Io(errno.into()))
+    })
+    .await
+    .map_err(|error| match error {
+        RequestError::Timeout(timeout) => Failure::timeout(format!(
+            "another `hubbub legacy blob start` has held {} for {}",
+            path.display(),
+            humantime::format_duration(timeout)
+        )),
+        error => error.into_failure(path.display()),
     })
 }
 
@@ -226,11 +281,16 @@ async fn acquire_start_lock(path: &Path, timeout: Duration) -> Result<File, Fail
 /// arguments.
 fn detached_command(program: &Path, log: File) -> io::Result<Command> {
     let mut command = Command::new(std::env::current_exe()?);
-    command.args(["legacy", "blob", "in-session", "--"]).arg(program);
+    command
+        .args(["legacy", "blob", "in-session", "--"])
+        .arg(program);
     for variable in EXCLUDED_ENV_VARS {
         command.env_remove(variable);
     }
-    command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
+    command
+        .stdin(Stdio::null())
+        .stdout(log.try_clone()?)
+        .stderr(log);
     Ok(command)
 }
 
@@ -242,7 +302,11 @@ fn rotate_log(path: &Path) -> io::Result<File> {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    OpenOptions::new().append(true).create_new(true).mode(0o600).open(path)
+    OpenOptions::new()
+        .append(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(path)
 }
 
 /// Prints the tail of the server's log and adds the log's path to the failure message.
@@ -251,8 +315,15 @@ fn with_log_tail(failure: Failure, log: &Path) -> Failure {
     for line in &lines {
         print_notice(line);
     }
-    let note = if lines.is_empty() { "nothing was logged to" } else { "the lines above are from" };
-    Failure { message: format!("{}; {note} {}", failure.message, log.display()), ..failure }
+    let note = if lines.is_empty() {
+        "nothing was logged to"
+    } else {
+        "the lines above are from"
+    };
+    Failure {
+        message: format!("{}; {note} {}", failure.message, log.display()),
+        ..failure
+    }
 }
 
 #[cfg(test)]
@@ -268,6 +339,9 @@ mod tests {
         fs::write(&path, "one run").unwrap();
         drop(rotate_log(&path).unwrap());
         assert_eq!(fs::read_to_string(&path).unwrap(), "");
-        assert_eq!(fs::read_to_string(dir.path().join("hubbubd.log.old")).unwrap(), "one run");
+        assert_eq!(
+            fs::read_to_string(dir.path().join("hubbubd.log.old")).unwrap(),
+            "one run"
+        );
     }
 }

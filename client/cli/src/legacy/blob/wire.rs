@@ -3,10 +3,10 @@
 //! Each connection carries one request and one response. The response decoder performs no I/O;
 //! [`Connection`] owns the socket.
 
-use hubbub_console::exit::{Exit, Failure};
-use crate::legacy::connection::{with_timeout, RequestError};
+use crate::legacy::connection::{RequestError, with_timeout};
 use async_io::Async;
 use futures::{AsyncReadExt, AsyncWriteExt};
+use hubbub_console::exit::{Exit, Failure};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use std::net::{SocketAddr, TcpStream};
@@ -56,12 +56,18 @@ fn quote_ascii(text: &str) -> String {
 
 /// Validates a decimal integer of any size and strips leading zeros, which JSON does not allow.
 pub fn parse_integer(text: &str) -> Result<String, String> {
-    let (sign, digits) = text.strip_prefix('-').map_or(("", text), |digits| ("-", digits));
+    let (sign, digits) = text
+        .strip_prefix('-')
+        .map_or(("", text), |digits| ("-", digits));
     if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
         return Err("expected an integer, such as 75".into());
     }
     let digits = digits.trim_start_matches('0');
-    Ok(if digits.is_empty() { "0".into() } else { format!("{sign}{digits}") })
+    Ok(if digits.is_empty() {
+        "0".into()
+    } else {
+        format!("{sign}{digits}")
+    })
 }
 
 /// How requests and responses are delimited.
@@ -82,7 +88,10 @@ struct ResponseDecoder {
 
 impl ResponseDecoder {
     fn new(framing: Framing) -> Self {
-        ResponseDecoder { framing, bytes: Vec::new() }
+        ResponseDecoder {
+            framing,
+            bytes: Vec::new(),
+        }
     }
 
     /// Appends received bytes and returns the response once it is complete.
@@ -93,11 +102,14 @@ impl ResponseDecoder {
         self.bytes.extend_from_slice(bytes);
         match self.framing {
             Framing::LengthPrefixed => {
-                let Some((head, body)) = self.bytes.split_first_chunk::<4>() else { return Ok(None) };
+                let Some((head, body)) = self.bytes.split_first_chunk::<4>() else {
+                    return Ok(None);
+                };
                 let declared = u32::from_le_bytes(*head) as usize;
                 if declared > MAX_RESPONSE_LEN {
                     return Err(format!(
-                        "response length of {declared} bytes exceeds the limit of {MAX_RESPONSE_LEN}"
+                        "response length of {declared} bytes exceeds the limit of \
+                         {MAX_RESPONSE_LEN}"
                     ));
                 }
                 match body.len() {
@@ -108,9 +120,13 @@ impl ResponseDecoder {
             }
             // Only the new bytes need searching: earlier ones contained no line feed.
             Framing::Bare => match memchr::memchr(b'\n', bytes) {
-                Some(end) if end + 1 == bytes.len() => validate_json(&self.bytes[..offset + end]).map(Some),
+                Some(end) if end + 1 == bytes.len() => {
+                    validate_json(&self.bytes[..offset + end]).map(Some)
+                }
                 Some(_) => Err("trailing data after the response line".into()),
-                None if self.bytes.len() > MAX_RESPONSE_LEN => Err(format!("response is longer than {MAX_RESPONSE_LEN} bytes")),
+                None if self.bytes.len() > MAX_RESPONSE_LEN => {
+                    Err(format!("response is longer than {MAX_RESPONSE_LEN} bytes"))
+                }
                 None => Ok(None),
             },
         }
@@ -121,7 +137,11 @@ impl ResponseDecoder {
         match (self.framing, self.bytes.split_first_chunk::<4>()) {
             (_, None) if self.bytes.is_empty() => "connection closed without a response".into(),
             (Framing::LengthPrefixed, Some((head, body))) => {
-                format!("response truncated after {} of {} bytes", body.len(), u32::from_le_bytes(*head))
+                format!(
+                    "response truncated after {} of {} bytes",
+                    body.len(),
+                    u32::from_le_bytes(*head)
+                )
             }
             _ => format!("response truncated after {} bytes", self.bytes.len()),
         }
@@ -129,7 +149,8 @@ impl ResponseDecoder {
 }
 
 fn validate_json(response: &[u8]) -> Result<String, String> {
-    let text = std::str::from_utf8(response).map_err(|_| "response is not valid UTF-8".to_owned())?;
+    let text =
+        std::str::from_utf8(response).map_err(|_| "response is not valid UTF-8".to_owned())?;
     match serde_json::from_str::<&RawValue>(text) {
         Ok(_) => Ok(text.to_owned()),
         Err(error) => Err(format!("response is not valid JSON: {error}")),
@@ -167,7 +188,10 @@ pub struct Connection {
 impl Endpoint {
     pub async fn connect(&self) -> Result<Connection, RequestError> {
         let connect = async { Ok(Async::<TcpStream>::connect(self.addr).await?) };
-        Ok(Connection { stream: with_timeout(self.timeout, connect).await?, endpoint: *self })
+        Ok(Connection {
+            stream: with_timeout(self.timeout, connect).await?,
+            endpoint: *self,
+        })
     }
 
     /// Sends a request on a new connection and returns the response.
@@ -183,17 +207,23 @@ impl Connection {
     pub async fn send(&mut self, request: &str) -> Result<(), RequestError> {
         let mut bytes = Vec::with_capacity(4 + request.len());
         if self.endpoint.framing == Framing::LengthPrefixed {
-            let length =
-                u32::try_from(request.len()).map_err(|_| RequestError::Protocol("the request is too long".into()))?;
+            let length = u32::try_from(request.len())
+                .map_err(|_| RequestError::Protocol("the request is too long".into()))?;
             bytes.extend_from_slice(&length.to_le_bytes());
         }
         bytes.extend_from_slice(request.as_bytes());
-        with_timeout(self.endpoint.timeout, async { Ok(self.stream.write_all(&bytes).await?) }).await
+        with_timeout(self.endpoint.timeout, async {
+            Ok(self.stream.write_all(&bytes).await?)
+        })
+        .await
     }
 
     /// Reads the response and closes the connection.
     pub async fn receive(self) -> Result<String, RequestError> {
-        let Connection { mut stream, endpoint } = self;
+        let Connection {
+            mut stream,
+            endpoint,
+        } = self;
         let read_response = async {
             let mut decoder = ResponseDecoder::new(endpoint.framing);
             let mut buffer = vec![0; READ_BUFFER_SIZE];
@@ -202,7 +232,10 @@ impl Connection {
                 if read == 0 {
                     return Err(RequestError::Truncated(decoder.truncation_message()));
                 }
-                if let Some(response) = decoder.feed(&buffer[..read]).map_err(RequestError::Protocol)? {
+                if let Some(response) = decoder
+                    .feed(&buffer[..read])
+                    .map_err(RequestError::Protocol)?
+                {
                     return Ok(response);
                 }
             }
@@ -233,12 +266,21 @@ mod tests {
             Request::Palindrome("é \"😀\"\n".into()).json(),
             r#"{"palindrome": "\u00e9 \"\ud83d\ude00\"\n"}"#
         );
-        assert_eq!(Request::Fibonacci("12".into()).json(), "{\"fibonacci\": 12}");
+        assert_eq!(
+            Request::Fibonacci("12".into()).json(),
+            "{\"fibonacci\": 12}"
+        );
     }
 
     #[test]
     fn integers_are_validated_and_normalized() {
-        for (input, expected) in [("75", "75"), ("0075", "75"), ("0", "0"), ("-0", "0"), ("-3", "-3")] {
+        for (input, expected) in [
+            ("75", "75"),
+            ("0075", "75"),
+            ("0", "0"),
+            ("-0", "0"),
+            ("-3", "-3"),
+        ] {
             assert_eq!(parse_integer(input).as_deref(), Ok(expected));
         }
         let long = "9".repeat(100);
@@ -254,7 +296,10 @@ mod tests {
         for split in 0..encoded.len() {
             let mut decoder = ResponseDecoder::new(Framing::LengthPrefixed);
             assert_eq!(decoder.feed(&encoded[..split]), Ok(None));
-            assert_eq!(decoder.feed(&encoded[split..]), Ok(Some("[3, 5, 5]".into())));
+            assert_eq!(
+                decoder.feed(&encoded[split..]),
+                Ok(Some("[3, 5, 5]".into()))
+            );
         }
         let mut bare = ResponseDecoder::new(Framing::Bare);
         assert_eq!(bare.feed(b"[3, 5,"), Ok(None));
@@ -306,10 +351,23 @@ mod tests {
 
     #[test]
     fn malformed_responses_are_rejected() {
-        let error_for = |framing, bytes: &[u8]| ResponseDecoder::new(framing).feed(bytes).expect_err("malformed response");
+        let error_for = |framing, bytes: &[u8]| {
+            ResponseDecoder::new(framing)
+                .feed(bytes)
+                .expect_err("malformed response")
+        };
         let huge = error_for(Framing::LengthPrefixed, &[0xff; 4]);
-        assert!(huge.contains("4294967295") && huge.contains(&MAX_RESPONSE_LEN.to_string()), "{huge}");
-        assert!(error_for(Framing::LengthPrefixed, &[framed(b"1"), vec![b'2']].concat()).contains("trailing data"));
+        assert!(
+            huge.contains("4294967295") && huge.contains(&MAX_RESPONSE_LEN.to_string()),
+            "{huge}"
+        );
+        assert!(
+            error_for(
+                Framing::LengthPrefixed,
+                &[framed(b"1"), vec![b'2']].concat()
+            )
+            .contains("trailing data")
+        );
         assert!(error_for(Framing::LengthPrefixed, &framed(b"[3, 5")).contains("not valid JSON"));
         assert!(error_for(Framing::LengthPrefixed, &framed(b"")).contains("not valid JSON"));
         assert!(error_for(Framing::LengthPrefixed, &framed(b"\xff")).contains("UTF-8"));
@@ -320,9 +378,15 @@ mod tests {
     #[test]
     fn declared_length_is_not_preallocated() {
         let mut decoder = ResponseDecoder::new(Framing::LengthPrefixed);
-        assert_eq!(decoder.feed(&(MAX_RESPONSE_LEN as u32).to_le_bytes()), Ok(None));
+        assert_eq!(
+            decoder.feed(&(MAX_RESPONSE_LEN as u32).to_le_bytes()),
+            Ok(None)
+        );
         assert!(decoder.bytes.capacity() < 1024);
-        assert_eq!(decoder.truncation_message(), format!("response truncated after 0 of {MAX_RESPONSE_LEN} bytes"));
+        assert_eq!(
+            decoder.truncation_message(),
+            format!("response truncated after 0 of {MAX_RESPONSE_LEN} bytes")
+        );
         let message = ResponseDecoder::new(Framing::LengthPrefixed).truncation_message();
         assert_eq!(message, "connection closed without a response");
     }
@@ -330,7 +394,10 @@ mod tests {
     #[test]
     fn only_error_objects_are_failures() {
         let failure = parse_error("{\"error\": \"invalid request\"}").expect("an error response");
-        assert_eq!((failure.exit, failure.message.as_str()), (Exit::Rejected, "invalid request"));
+        assert_eq!(
+            (failure.exit, failure.message.as_str()),
+            (Exit::Rejected, "invalid request")
+        );
         for response in ["[3, 5, 5]", "true", "144", "{\"error\": 1}", "{}"] {
             assert!(parse_error(response).is_none(), "{response}");
         }

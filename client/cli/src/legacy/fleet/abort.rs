@@ -1,10 +1,10 @@
 //! Early termination of fleet commands by an error or a signal.
 
+use async_signal::{Signal, Signals};
+use futures::StreamExt;
+use futures::future::{Either, select};
 use hubbub_console::exit::{Exit, Failure};
 use hubbub_console::output::print_error;
-use async_signal::{Signal, Signals};
-use futures::future::{select, Either};
-use futures::StreamExt;
 use std::future::Future;
 
 /// The reason a command was aborted. Signals are propagated like errors so that cleanup code runs.
@@ -50,7 +50,10 @@ pub fn stop_signals() -> Result<Signals, Failure> {
 }
 
 /// Awaits `future`, unless a signal arrives first.
-pub async fn interruptible<T>(signals: &mut Signals, future: impl Future<Output = T>) -> Result<T, Abort> {
+pub async fn interruptible<T>(
+    signals: &mut Signals,
+    future: impl Future<Output = T>,
+) -> Result<T, Abort> {
     futures::pin_mut!(future);
     match select(signals.next(), future).await {
         Either::Left((Some(Ok(signal)), _)) => Err(Abort::Signal(signal)),

@@ -2,22 +2,22 @@
 //!
 //! A child process writes the files, so a slow disk never delays messages to the coordinator.
 
-use super::abort::{local_error, stop_signals, interruptible, Abort};
-use super::work_dir::{self, WorkDir};
+use super::abort::{Abort, interruptible, local_error, stop_signals};
 use super::monitor::{ProcessMonitor, Sample};
-use super::plan::{Plan, MB};
-use super::writer_process::{hang_error, Progress, WriterProcess, WRITER_GRACE_PERIOD};
+use super::plan::{MB, Plan};
 use super::wire::{Coordinator, Stage};
-use crate::progress::{bar, elapsed_fraction, StatusArea, REFRESH_INTERVAL};
-use hubbub_console::connect::Globals;
-use hubbub_console::exit::Failure;
-use hubbub_console::output::{print_notice, print_error, Output};
-use hubbub_console::units::parse_timeout;
+use super::work_dir::{self, WorkDir};
+use super::writer_process::{Progress, WRITER_GRACE_PERIOD, WriterProcess, hang_error};
+use crate::progress::{REFRESH_INTERVAL, StatusArea, bar, elapsed_fraction};
 use async_io::Timer;
 use async_signal::Signals;
 use clap::Args;
-use futures::future::{select, Either};
-use futures::{select_biased, FutureExt};
+use futures::future::{Either, select};
+use futures::{FutureExt, select_biased};
+use hubbub_console::connect::Globals;
+use hubbub_console::exit::Failure;
+use hubbub_console::output::{Output, print_error, print_notice};
+use hubbub_console::units::parse_timeout;
 use hubbub_shared::encoding::escape::escape_text;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -64,7 +64,8 @@ pub struct ClientArgs {
 }
 
 fn parse_megabytes(text: &str) -> Result<f64, String> {
-    text.parse().map_err(|_| "expected a size in MB, such as 10 or 12.5".to_owned())
+    text.parse()
+        .map_err(|_| "expected a size in MB, such as 10 or 12.5".to_owned())
 }
 
 /// Runs `hubbub legacy fleet client`.
@@ -100,13 +101,17 @@ pub async fn run(globals: &Globals, at: Option<&str>, args: ClientArgs) -> Resul
 /// Creates a temporary directory in `parent` and checks that there is space for two files.
 fn create_work_dir(parent: &std::path::Path, plan: &Plan) -> Result<WorkDir, Abort> {
     let write_error = |error: std::io::Error| {
-        local_error(format!("cannot write in {}: {error}; choose another directory with --dir", parent.display()))
+        local_error(format!(
+            "cannot write in {}: {error}; choose another directory with --dir",
+            parent.display()
+        ))
     };
     let dir = WorkDir::create(parent, work_dir::PREFIX).map_err(write_error)?;
     let free = work_dir::available_space(dir.path()).map_err(write_error)?;
     if free < plan.required_space() {
         return Err(local_error(format!(
-            "not enough disk space: two files need {:.1} MB, and {:.1} MB are free in {}; lower --file-size or choose another directory with --dir",
+            "not enough disk space: two files need {:.1} MB, and {:.1} MB are free in {}; lower \
+             --file-size or choose another directory with --dir",
             plan.required_space() as f64 / MB,
             free as f64 / MB,
             parent.display()
@@ -135,7 +140,8 @@ impl Summary {
     fn text(&self, plan: &Plan) -> String {
         let (cpu, memory) = (self.cpu, self.mean_memory());
         format!(
-            "client {} done: {:.1} s, {} files of {} MB, {:.0} MB total, cpu {cpu:.1} %, memory {memory:.2} %\n",
+            "client {} done: {:.1} s, {} files of {} MB, {:.0} MB total, cpu {cpu:.1} %, memory \
+             {memory:.2} %\n",
             escape_text(&self.id),
             self.elapsed.as_secs_f64(),
             self.files,
@@ -147,7 +153,10 @@ impl Summary {
     fn json(&self) -> serde_json::Value {
         let round = |value: f64| (value * 1000.0).round() / 1000.0;
         // Hubbub assigns numeric ids, but another coordinator might not.
-        let id = self.id.parse::<u64>().map_or_else(|_| self.id.clone().into(), serde_json::Value::from);
+        let id = self
+            .id
+            .parse::<u64>()
+            .map_or_else(|_| self.id.clone().into(), serde_json::Value::from);
         serde_json::json!({
             "id": id, "ran_s": round(self.elapsed.as_secs_f64()), "files": self.files, "bytes": self.bytes,
             "cpu_percent": round(self.cpu), "memory_percent": round(self.mean_memory()),
@@ -204,7 +213,11 @@ impl Session<'_> {
         queue_timeout: Option<Duration>,
     ) -> Result<Summary, Abort> {
         let id = self.request_id(signals, queue_timeout).await?;
-        self.log(&format!("id {} from {}", escape_text(&id), self.coordinator.addr));
+        self.log(&format!(
+            "id {} from {}",
+            escape_text(&id),
+            self.coordinator.addr
+        ));
         let sizes = format!("file_stats:{}:{}", self.plan.chunk_mb, self.plan.file_mb);
         self.coordinator.send(&sizes).await?;
         self.coordinator.send("ready").await?;
@@ -216,12 +229,18 @@ impl Session<'_> {
         let mut monitor = writer.start_writing().await?;
         let started = Instant::now();
         let runtime = humantime::format_duration(self.plan.runtime);
-        self.log(&format!("started: writing to {} for {runtime}", writer.dir.display()));
-        let elapsed = self.supervise_writer(writer, signals, &mut monitor, started).await?;
+        self.log(&format!(
+            "started: writing to {} for {runtime}",
+            writer.dir.display()
+        ));
+        let elapsed = self
+            .supervise_writer(writer, signals, &mut monitor, started)
+            .await?;
 
         // Send a final sample if there has been none yet. Otherwise skip it if it covers less than
         // half an interval, because the coordinator weights all samples equally.
-        if self.memory_samples.is_empty() || monitor.time_since_last_sample() >= STATS_INTERVAL / 2 {
+        if self.memory_samples.is_empty() || monitor.time_since_last_sample() >= STATS_INTERVAL / 2
+        {
             self.send_stats(&mut monitor, started).await?;
         }
         let cpu = monitor.average_cpu(elapsed).map_err(monitor_error)?;
@@ -231,7 +250,14 @@ impl Session<'_> {
         self.wait_for_close(signals, timeout).await?;
         self.log("done");
         let memory_samples = std::mem::take(&mut self.memory_samples);
-        Ok(Summary { id, elapsed, files: self.files, bytes: self.bytes, cpu, memory_samples })
+        Ok(Summary {
+            id,
+            elapsed,
+            files: self.files,
+            bytes: self.bytes,
+            cpu,
+            memory_samples,
+        })
     }
 
     fn log(&mut self, message: &str) {
@@ -243,7 +269,11 @@ impl Session<'_> {
 
     /// Requests an id. If five clients are already running, the response arrives only after one of
     /// them disconnects.
-    async fn request_id(&mut self, signals: &mut Signals, queue_timeout: Option<Duration>) -> Result<String, Abort> {
+    async fn request_id(
+        &mut self,
+        signals: &mut Signals,
+        queue_timeout: Option<Duration>,
+    ) -> Result<String, Abort> {
         self.coordinator.send("get_cid").await?;
         let deadline = queue_timeout.map(|limit| Instant::now() + limit);
         let mut notice_at = Some(Instant::now() + QUEUED_NOTICE_DELAY);
@@ -260,7 +290,10 @@ impl Session<'_> {
                     }
                 }
             };
-            match response.as_deref().map(|line| (line, line.strip_prefix("set_cid:"))) {
+            match response
+                .as_deref()
+                .map(|line| (line, line.strip_prefix("set_cid:")))
+            {
                 Some((_, Some(id))) => {
                     self.coordinator.stage = Stage::IdAssigned;
                     return Ok(id.to_owned());
@@ -280,7 +313,11 @@ impl Session<'_> {
     }
 
     /// Waits for the coordinator's `wait_for_run_tests` line.
-    async fn wait_for_run_tests(&mut self, signals: &mut Signals, timeout: Duration) -> Result<(), Abort> {
+    async fn wait_for_run_tests(
+        &mut self,
+        signals: &mut Signals,
+        timeout: Duration,
+    ) -> Result<(), Abort> {
         let wait = async {
             loop {
                 let line = self.recv_with_heartbeats(signals).await?;
@@ -293,9 +330,10 @@ impl Session<'_> {
         futures::pin_mut!(wait);
         match select(wait, Timer::after(timeout)).await {
             Either::Left((result, _)) => result,
-            Either::Right(_) => {
-                Err(Failure::timeout("the coordinator assigned an id but did not send run_tests").into())
-            }
+            Either::Right(_) => Err(Failure::timeout(
+                "the coordinator assigned an id but did not send run_tests",
+            )
+            .into()),
         }
     }
 
@@ -305,7 +343,8 @@ impl Session<'_> {
             {
                 let line = self.coordinator.recv(signals);
                 futures::pin_mut!(line);
-                if let Either::Left((line, _)) = select(line, Timer::at(self.next_heartbeat)).await {
+                if let Either::Left((line, _)) = select(line, Timer::at(self.next_heartbeat)).await
+                {
                     return line;
                 }
             }
@@ -341,7 +380,9 @@ impl Session<'_> {
             self.heartbeat_if_due().await?;
             if now >= next_stats {
                 // Schedule from the previous deadline, unless a whole interval was missed.
-                next_stats = Some(next_stats + STATS_INTERVAL).filter(|next| *next > now).unwrap_or(now + STATS_INTERVAL);
+                next_stats = Some(next_stats + STATS_INTERVAL)
+                    .filter(|next| *next > now)
+                    .unwrap_or(now + STATS_INTERVAL);
                 self.send_stats(monitor, started).await?;
             }
             if now >= next_redraw {
@@ -349,7 +390,10 @@ impl Session<'_> {
                 self.draw_progress(now - started);
             }
 
-            let due = deadline.min(self.next_heartbeat).min(next_stats).min(next_redraw);
+            let due = deadline
+                .min(self.next_heartbeat)
+                .min(next_stats)
+                .min(next_redraw);
             let event = {
                 select_biased! {
                     line = self.coordinator.recv(signals).fuse() => Event::Coordinator(line?),
@@ -380,12 +424,20 @@ impl Session<'_> {
         }
     }
 
-    async fn send_stats(&mut self, monitor: &mut ProcessMonitor, started: Instant) -> Result<(), Abort> {
+    async fn send_stats(
+        &mut self,
+        monitor: &mut ProcessMonitor,
+        started: Instant,
+    ) -> Result<(), Abort> {
         let Sample { cpu, memory } = monitor.sample().map_err(monitor_error)?;
         self.memory_samples.push(memory);
-        self.coordinator.send(&format!("send_stats:{cpu:.2}:{memory:.3}")).await?;
+        self.coordinator
+            .send(&format!("send_stats:{cpu:.2}:{memory:.3}"))
+            .await?;
         let seconds = started.elapsed().as_secs_f64().round();
-        self.log(&format!("after {seconds} s: cpu {cpu:.1} %, memory {memory:.2} %"));
+        self.log(&format!(
+            "after {seconds} s: cpu {cpu:.1} %, memory {memory:.2} %"
+        ));
         Ok(())
     }
 
@@ -402,7 +454,11 @@ impl Session<'_> {
     }
 
     /// Waits for the coordinator to close the connection after `done`.
-    async fn wait_for_close(&mut self, signals: &mut Signals, timeout: Duration) -> Result<(), Abort> {
+    async fn wait_for_close(
+        &mut self,
+        signals: &mut Signals,
+        timeout: Duration,
+    ) -> Result<(), Abort> {
         let deadline = Instant::now() + timeout;
         loop {
             let line = {

@@ -1,27 +1,27 @@
 //! `hubbub legacy fleet demo`: runs a temporary coordinator and three differently configured
 //! clients, and prints their report.
 
-use super::abort::{local_error, stop_signals, interruptible, Abort};
-use super::work_dir::WorkDir;
+use super::abort::{Abort, interruptible, local_error, stop_signals};
 use super::plan::Plan;
 use super::reports;
-use crate::progress::{bar, elapsed_fraction, StatusArea, REFRESH_INTERVAL};
-use hubbub_console::connect::Globals;
-use hubbub_console::exit::{Exit, Failure};
-use crate::legacy::hubbubd::{find_program, wait_until_ready, tail};
-use hubbub_console::output::{print_notice, print_error, Output};
-use hubbub_console::units::parse_timeout;
+use super::work_dir::WorkDir;
+use crate::legacy::hubbubd::{find_program, tail, wait_until_ready};
+use crate::progress::{REFRESH_INTERVAL, StatusArea, bar, elapsed_fraction};
 use async_io::Timer;
 use async_process::{Child, Command, Stdio};
 use async_signal::Signals;
 use clap::Args;
-use futures::future::{join_all, select, Either};
-use futures::{select_biased, AsyncReadExt, FutureExt, StreamExt};
+use futures::future::{Either, join_all, select};
+use futures::{AsyncReadExt, FutureExt, StreamExt, select_biased};
 use hubbub_client::{Delivery, Options, Subscription};
+use hubbub_console::connect::Globals;
+use hubbub_console::exit::{Exit, Failure};
+use hubbub_console::output::{Output, print_error, print_notice};
+use hubbub_console::units::parse_timeout;
 use hubbub_shared::encoding::escape::escape_text;
-use hubbub_shared::legacy::fleet::{Event, Report, ALL_CHANNELS};
+use hubbub_shared::legacy::fleet::{ALL_CHANNELS, Event, Report};
 use hubbub_shared::run_file::ReadyInfo;
-use rustix::process::{kill_process, Pid, Signal};
+use rustix::process::{Pid, Signal, kill_process};
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -64,9 +64,13 @@ pub async fn run(globals: &Globals, args: DemoArgs) -> Result<(), Abort> {
     let mut signals = stop_signals()?;
     let parent = args.dir.clone().unwrap_or_else(std::env::temp_dir);
     // The path must be absolute because the hub runs with a different working directory.
-    let created = std::path::absolute(&parent).and_then(|absolute| WorkDir::create(&absolute, "hubbub-fleet-demo"));
+    let created = std::path::absolute(&parent)
+        .and_then(|absolute| WorkDir::create(&absolute, "hubbub-fleet-demo"));
     let dir = created.map_err(|error| {
-        local_error(format!("cannot write in {}: {error}; choose another directory with --dir", parent.display()))
+        local_error(format!(
+            "cannot write in {}: {error}; choose another directory with --dir",
+            parent.display()
+        ))
     })?;
 
     let mut children = Vec::new();
@@ -109,22 +113,48 @@ async fn run_demo(
         .to_string();
 
     let options = Options::new(hub.client_addr.to_string()).agent("hubbub legacy fleet demo");
-    let client = options.reconnect(false).follow_redirects(false).connect().await?;
+    let client = options
+        .reconnect(false)
+        .follow_redirects(false)
+        .connect()
+        .await?;
     let events = client.subscribe([ALL_CHANNELS]).await?;
     let hub_addr = hub.client_addr;
-    print_notice(&format!("coordinator listening on {fleet_addr}; follow its events with: hubbub -s {hub_addr} sub '{ALL_CHANNELS}'"));
+    print_notice(&format!(
+        "coordinator listening on {fleet_addr}; follow its events with: hubbub -s {hub_addr} sub \
+         '{ALL_CHANNELS}'"
+    ));
 
-    let mut monitor = RunMonitor { events, rows: Vec::new(), report: None };
+    let mut monitor = RunMonitor {
+        events,
+        rows: Vec::new(),
+        report: None,
+    };
     let mut client_stderrs = Vec::new();
     for (fraction, chunk, file) in CLIENTS {
         let runtime = args.runtime.mul_f64(fraction);
         let mut command = isolated_command("hubbub", std::env::current_exe());
-        let command = command.as_mut().map_err(|failure| local_error(std::mem::take(&mut failure.message)))?;
-        command.args(["legacy", "fleet", "client", "--quiet", "--at", &fleet_addr]).arg("--dir").arg(dir);
+        let command = command
+            .as_mut()
+            .map_err(|failure| local_error(std::mem::take(&mut failure.message)))?;
+        command
+            .args(["legacy", "fleet", "client", "--quiet", "--at", &fleet_addr])
+            .arg("--dir")
+            .arg(dir);
         command.args(["--runtime", &format!("{}ms", runtime.as_millis())]);
-        command.args(["--chunk-size", &chunk.to_string(), "--file-size", &file.to_string()]);
-        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
-        let mut child = command.spawn().map_err(|error| local_error(format!("cannot start a client: {error}")))?;
+        command.args([
+            "--chunk-size",
+            &chunk.to_string(),
+            "--file-size",
+            &file.to_string(),
+        ]);
+        command
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(Stdio::piped());
+        let mut child = command
+            .spawn()
+            .map_err(|error| local_error(format!("cannot start a client: {error}")))?;
         client_stderrs.push(child.stderr.take());
         children.push(child);
     }
@@ -133,10 +163,14 @@ async fn run_demo(
     let mut status_area = StatusArea::new(true);
     let mut last_draw = None;
     let report = loop {
-        let all_exited = children.iter_mut().skip(1).all(|child| matches!(child.try_status(), Ok(Some(_))));
+        let all_exited = children
+            .iter_mut()
+            .skip(1)
+            .all(|child| matches!(child.try_status(), Ok(Some(_))));
         // If a client started late or was rejected, no single report covers all clients.
-        if let Some(report) =
-            monitor.report.take_if(|report| all_exited || report.clients.len() == CLIENTS.len())
+        if let Some(report) = monitor
+            .report
+            .take_if(|report| all_exited || report.clients.len() == CLIENTS.len())
         {
             break Ok(report);
         }
@@ -159,12 +193,17 @@ async fn run_demo(
     status_area.clear();
 
     if !matches!(report, Err(Abort::Signal(_))) {
-        let outputs = join_all(client_stderrs.into_iter().flatten().map(|mut stderr| async move {
-            let mut text = String::new();
-            let read = Box::pin(stderr.read_to_string(&mut text));
-            let _ = select(read, Timer::after(GRACE_PERIOD)).await;
-            text
-        }));
+        let outputs = join_all(
+            client_stderrs
+                .into_iter()
+                .flatten()
+                .map(|mut stderr| async move {
+                    let mut text = String::new();
+                    let read = Box::pin(stderr.read_to_string(&mut text));
+                    let _ = select(read, Timer::after(GRACE_PERIOD)).await;
+                    text
+                }),
+        );
         for line in outputs.await.iter().flat_map(|text| text.lines()) {
             print_error(line.strip_prefix("hubbub: ").unwrap_or(line));
         }
@@ -199,8 +238,15 @@ async fn start_hub(
     let program = find_program(args.hubbubd.as_deref())?;
     let (ready_file, log) = (dir.join("ready.json"), dir.join("log"));
     let mut command = isolated_command("hubbubd", Ok(program.clone()))?;
-    let output = || File::options().create(true).append(true).open(&log).map(Stdio::from);
-    let spawn_error = |error: std::io::Error| local_error(format!("cannot start {}: {error}", program.display()));
+    let output = || {
+        File::options()
+            .create(true)
+            .append(true)
+            .open(&log)
+            .map(Stdio::from)
+    };
+    let spawn_error =
+        |error: std::io::Error| local_error(format!("cannot start {}: {error}", program.display()));
     command.args([
         "--listen",
         "127.0.0.1:0",
@@ -209,21 +255,39 @@ async fn start_hub(
         "--legacy",
         "fleet=127.0.0.1:0",
     ]);
-    command.args(["--name", "demo"]).arg("--run-dir").arg(dir.join("run"));
-    command.arg("--data-dir").arg(dir.join("data")).arg("--ready-file").arg(&ready_file);
+    command
+        .args(["--name", "demo"])
+        .arg("--run-dir")
+        .arg(dir.join("run"));
+    command
+        .arg("--data-dir")
+        .arg(dir.join("data"))
+        .arg("--ready-file")
+        .arg(&ready_file);
     // The pipe closes however this process exits, which stops the hub.
-    command.arg("--until-stdin-ends").current_dir(dir).stdin(Stdio::piped());
-    command.stdout(output().map_err(spawn_error)?).stderr(output().map_err(spawn_error)?);
+    command
+        .arg("--until-stdin-ends")
+        .current_dir(dir)
+        .stdin(Stdio::piped());
+    command
+        .stdout(output().map_err(spawn_error)?)
+        .stderr(output().map_err(spawn_error)?);
     let mut child = command.spawn().map_err(spawn_error)?;
     let startup = interruptible(signals, wait_until_ready(&mut child, &ready_file, TIMEOUT)).await;
     children.push(child);
     startup?.map_err(|exit| {
-        let Some(status) = exit else { return Failure::timeout("timed out waiting for the hub to start").into() };
+        let Some(status) = exit else {
+            return Failure::timeout("timed out waiting for the hub to start").into();
+        };
         let last_line = tail(&log).unwrap_or_default().pop();
-        let last_line = last_line
-            .map_or("its log is empty".to_owned(), |line| format!("last log line: {}", escape_text(&line)));
+        let last_line = last_line.map_or("its log is empty".to_owned(), |line| {
+            format!("last log line: {}", escape_text(&line))
+        });
         let exit_status = crate::commands::messaging::exec::describe_status(status);
-        local_error(format!("the hub {} exited during startup with {exit_status}; {last_line}", program.display()))
+        local_error(format!(
+            "the hub {} exited during startup with {exit_status}; {last_line}",
+            program.display()
+        ))
     })
 }
 
@@ -241,7 +305,10 @@ async fn terminate(child: &mut Child) {
     let exited = {
         let status = child.status();
         futures::pin_mut!(status);
-        matches!(select(status, Timer::after(GRACE_PERIOD)).await, Either::Left(_))
+        matches!(
+            select(status, Timer::after(GRACE_PERIOD)).await,
+            Either::Left(_)
+        )
     };
     if !exited {
         let _ = child.kill();
@@ -277,25 +344,44 @@ impl RunMonitor {
                 Ok(())
             }
             Some(Delivery::Gap(_) | Delivery::Reconnected) => Ok(()),
-            Some(Delivery::Disconnected) | None => {
-                Err(Failure::new(Exit::NoConnection, "lost the connection to the coordinator"))
-            }
+            Some(Delivery::Disconnected) | None => Err(Failure::new(
+                Exit::NoConnection,
+                "lost the connection to the coordinator",
+            )),
         }
     }
 
     fn apply(&mut self, event: Event) {
         match event {
             Event::Joined { id, .. } => {
-                let row = ClientRow { id, chunk: 0, file: 0, started: None, files: 0, cpu: None, status: None };
+                let row = ClientRow {
+                    id,
+                    chunk: 0,
+                    file: 0,
+                    started: None,
+                    files: 0,
+                    cpu: None,
+                    status: None,
+                };
                 self.rows.push(row);
             }
-            Event::FileStats { id, chunk_mb, file_mb } => {
-                self.update_row(id, |row| (row.chunk, row.file) = (chunk_mb as u32, file_mb as u32));
+            Event::FileStats {
+                id,
+                chunk_mb,
+                file_mb,
+            } => {
+                self.update_row(id, |row| {
+                    (row.chunk, row.file) = (chunk_mb as u32, file_mb as u32)
+                });
             }
             Event::Started { id } => self.update_row(id, |row| row.started = Some(Instant::now())),
-            Event::Stats { id, cpu_percent, .. } => self.update_row(id, |row| row.cpu = Some(cpu_percent)),
+            Event::Stats {
+                id, cpu_percent, ..
+            } => self.update_row(id, |row| row.cpu = Some(cpu_percent)),
             Event::FileRoll { id, files } => self.update_row(id, |row| row.files = files),
-            Event::Ended(client) => self.update_row(client.id, |row| row.status = Some(client.status.as_str())),
+            Event::Ended(client) => {
+                self.update_row(client.id, |row| row.status = Some(client.status.as_str()))
+            }
             Event::Report(report) => self.report = Some(report),
             _ => {}
         }
@@ -314,12 +400,24 @@ impl RunMonitor {
 
 impl ClientRow {
     fn render(&self, runtime: Duration) -> String {
-        let fraction = CLIENTS.iter().find(|(_, chunk, file)| (*chunk, *file) == (self.chunk, self.file));
+        let fraction = CLIENTS
+            .iter()
+            .find(|(_, chunk, file)| (*chunk, *file) == (self.chunk, self.file));
         let total = runtime.mul_f64(fraction.map_or(1.0, |(fraction, ..)| *fraction));
-        let elapsed = self.started.map_or(Duration::ZERO, |started| started.elapsed());
-        let progress = if self.status.is_some() { 1.0 } else { elapsed_fraction(elapsed, total).min(0.99) };
-        let cpu = self.cpu.map_or_else(String::new, |cpu| format!(", cpu {cpu:.0} %"));
-        let state = self.status.map_or_else(String::new, |status| format!("  {status}"));
+        let elapsed = self
+            .started
+            .map_or(Duration::ZERO, |started| started.elapsed());
+        let progress = if self.status.is_some() {
+            1.0
+        } else {
+            elapsed_fraction(elapsed, total).min(0.99)
+        };
+        let cpu = self
+            .cpu
+            .map_or_else(String::new, |cpu| format!(", cpu {cpu:.0} %"));
+        let state = self
+            .status
+            .map_or_else(String::new, |status| format!("  {status}"));
         let files = match (self.files, self.file) {
             (_, 0) => String::new(),
             (1, file) => format!("  1 file of {file} MB"),

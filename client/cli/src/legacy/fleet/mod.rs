@@ -1,22 +1,22 @@
 //! `hubbub legacy fleet`: a test client, a demo and run reports for the fleet protocol. The
 //! coordinator is part of the server.
 
+mod abort;
 mod client;
 mod demo;
-mod abort;
-mod work_dir;
 mod monitor;
 mod plan;
-mod writer_process;
 mod reports;
 mod wire;
+mod work_dir;
 mod writer;
+mod writer_process;
 
 use super::connection::at_help;
+use abort::Abort;
+use clap::{Args, Subcommand};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
-use clap::{Args, Subcommand};
-use abort::Abort;
 use hubbub_shared::legacy::FLEET;
 
 /// Run test clients that write files, and print the reports of their runs
@@ -52,11 +52,15 @@ enum FleetCommand {
 pub async fn run(globals: &Globals, args: FleetArgs) -> Result<(), Failure> {
     let hint = match args.command {
         FleetCommand::Demo(_) => Some("fleet demo starts its own coordinator"),
-        FleetCommand::Report(_) | FleetCommand::Runs(_) => Some("fleet report and fleet runs use --server"),
+        FleetCommand::Report(_) | FleetCommand::Runs(_) => {
+            Some("fleet report and fleet runs use --server")
+        }
         FleetCommand::Client(_) | FleetCommand::Writer(_) => None,
     };
     if let (Some(hint), Some(_)) = (hint, &args.at) {
-        return Err(Failure::usage(format!("--at only applies to fleet client; {hint}")));
+        return Err(Failure::usage(format!(
+            "--at only applies to fleet client; {hint}"
+        )));
     }
 
     match args.command {

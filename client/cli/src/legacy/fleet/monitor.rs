@@ -1,8 +1,7 @@
 //! Sampling of a process's CPU and memory usage from `/proc`.
 
-use std::fs;
-use std::io;
 use std::time::{Duration, Instant};
+use std::{fs, io};
 
 /// Samples the resource usage of one process.
 pub struct ProcessMonitor {
@@ -29,13 +28,22 @@ impl ProcessMonitor {
         let info = rustix::system::sysinfo();
         let total_memory = (info.totalram as u64).saturating_mul(u64::from(info.mem_unit));
         let (ticks, _) = read_stat(pid)?;
-        Ok(ProcessMonitor { pid, initial_ticks: ticks, last_ticks: ticks, last_sampled_at: Instant::now(), total_memory })
+        Ok(ProcessMonitor {
+            pid,
+            initial_ticks: ticks,
+            last_ticks: ticks,
+            last_sampled_at: Instant::now(),
+            total_memory,
+        })
     }
 
     /// Returns the CPU time used since monitoring started, in percent of `elapsed`.
     pub fn average_cpu(&self, elapsed: Duration) -> io::Result<f64> {
         let (ticks, _) = read_stat(self.pid)?;
-        Ok(cpu_percent(ticks.saturating_sub(self.initial_ticks), elapsed))
+        Ok(cpu_percent(
+            ticks.saturating_sub(self.initial_ticks),
+            elapsed,
+        ))
     }
 
     pub fn time_since_last_sample(&self) -> Duration {
@@ -46,11 +54,17 @@ impl ProcessMonitor {
     pub fn sample(&mut self) -> io::Result<Sample> {
         let (ticks, pages) = read_stat(self.pid)?;
         let now = Instant::now();
-        let cpu = cpu_percent(ticks.saturating_sub(self.last_ticks), now.saturating_duration_since(self.last_sampled_at));
+        let cpu = cpu_percent(
+            ticks.saturating_sub(self.last_ticks),
+            now.saturating_duration_since(self.last_sampled_at),
+        );
         let bytes = pages as f64 * rustix::param::page_size() as f64;
         self.last_ticks = ticks;
         self.last_sampled_at = now;
-        Ok(Sample { cpu, memory: 100.0 * bytes / self.total_memory.max(1) as f64 })
+        Ok(Sample {
+            cpu,
+            memory: 100.0 * bytes / self.total_memory.max(1) as f64,
+        })
     }
 }
 
@@ -64,7 +78,8 @@ fn cpu_percent(ticks: u64, time: Duration) -> f64 {
 fn read_stat(pid: u32) -> io::Result<(u64, u64)> {
     let path = format!("/proc/{pid}/stat");
     let stat = fs::read_to_string(&path)?;
-    parse_stat(&stat).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, format!("cannot parse {path}")))
+    parse_stat(&stat)
+        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, format!("cannot parse {path}")))
 }
 
 fn parse_stat(stat: &str) -> Option<(u64, u64)> {
@@ -83,7 +98,8 @@ mod tests {
 
     #[test]
     fn stat_is_parsed_with_parentheses_in_name() {
-        let stat = "7 (a b) c) S 1 7 7 0 -1 4194560 100 0 0 0 150 50 0 0 20 0 1 0 5 1000000 321 1844 1 1";
+        let stat =
+            "7 (a b) c) S 1 7 7 0 -1 4194560 100 0 0 0 150 50 0 0 20 0 1 0 5 1000000 321 1844 1 1";
         assert_eq!(parse_stat(stat), Some((200, 321)));
         assert_eq!(parse_stat("7 (x) S 1"), None);
         assert_eq!(parse_stat(""), None);
@@ -95,10 +111,16 @@ mod tests {
         let started = Instant::now();
         // Spin until ticks accumulate; under load, a fixed duration may not yield any.
         while read_stat(monitor.pid).unwrap().0 < monitor.initial_ticks + 6 {
-            assert!(started.elapsed() < Duration::from_secs(60), "the CPU time does not advance");
+            assert!(
+                started.elapsed() < Duration::from_secs(60),
+                "the CPU time does not advance"
+            );
         }
         let sample = monitor.sample().unwrap();
-        assert!(sample.cpu > 0.0 && sample.memory > 0.0 && sample.memory < 100.0, "{sample:?}");
+        assert!(
+            sample.cpu > 0.0 && sample.memory > 0.0 && sample.memory < 100.0,
+            "{sample:?}"
+        );
         let average = monitor.average_cpu(Duration::from_millis(10)).unwrap();
         assert!(average >= sample.cpu / 2.0, "{average} {sample:?}");
         assert!(ProcessMonitor::new(u32::MAX).is_err());

@@ -25,22 +25,31 @@ impl Plan {
     pub fn new(runtime: Duration, chunk_mb: f64, file_mb: f64) -> Result<Plan, String> {
         if !(chunk_mb.is_finite() && chunk_mb >= MIN_CHUNK_MB) {
             return Err(format!(
-                "a chunk of {chunk_mb} MB is too small; --chunk-size must be at least {MIN_CHUNK_MB}"
+                "a chunk of {chunk_mb} MB is too small; --chunk-size must be at least \
+                 {MIN_CHUNK_MB}"
             ));
         }
         if !(file_mb.is_finite() && file_mb <= MAX_FILE_MB) {
-            return Err(format!("a file of {file_mb} MB is too large; --file-size must be at most {MAX_FILE_MB}"));
+            return Err(format!(
+                "a file of {file_mb} MB is too large; --file-size must be at most {MAX_FILE_MB}"
+            ));
         }
         if chunk_mb > file_mb {
             return Err(format!(
-                "a chunk of {chunk_mb} MB is larger than its file of {file_mb} MB; raise --file-size or lower \
-                 --chunk-size"
+                "a chunk of {chunk_mb} MB is larger than its file of {file_mb} MB; raise \
+                 --file-size or lower --chunk-size"
             ));
         }
         if runtime.is_zero() || runtime > MAX_RUNTIME {
-            return Err("--runtime must be positive and at most one week, such as 15 or 2m".to_owned());
+            return Err(
+                "--runtime must be positive and at most one week, such as 15 or 2m".to_owned(),
+            );
         }
-        Ok(Plan { runtime, chunk_mb, file_mb })
+        Ok(Plan {
+            runtime,
+            chunk_mb,
+            file_mb,
+        })
     }
 
     pub fn chunk_bytes(&self) -> u64 {
@@ -70,7 +79,8 @@ impl Plan {
             return Ok(());
         }
         Err(format!(
-            "two files of {} MB do not fit into {}: a trial chunk of {} MB took {:.2} s, so they would take {:.1} s; raise --runtime or lower --file-size",
+            "two files of {} MB do not fit into {}: a trial chunk of {} MB took {:.2} s, so they \
+             would take {:.1} s; raise --runtime or lower --file-size",
             self.file_mb,
             humantime::format_duration(self.runtime),
             self.chunk_mb,
@@ -91,20 +101,33 @@ mod tests {
     #[test]
     fn out_of_range_parameters_are_rejected() {
         assert!(plan(15, 10.0, 50.0).is_ok() && plan(15, 50.0, 50.0).is_ok());
-        assert!(plan(15, 9.9, 50.0).is_err_and(|error| error.contains("--chunk-size must be at least 10")));
+        assert!(
+            plan(15, 9.9, 50.0)
+                .is_err_and(|error| error.contains("--chunk-size must be at least 10"))
+        );
         assert!(plan(15, f64::NAN, 50.0).is_err() && plan(15, 10.0, f64::NAN).is_err());
         assert!(plan(15, 20.0, 10.0).is_err_and(|error| error.contains("larger than its file")));
-        assert!(plan(15, 10.0, 1e7).is_err_and(|error| error.contains("--file-size must be at most")));
+        assert!(
+            plan(15, 10.0, 1e7).is_err_and(|error| error.contains("--file-size must be at most"))
+        );
         assert!(plan(0, 10.0, 50.0).is_err_and(|error| error.contains("--runtime")));
     }
 
     #[test]
     fn two_files_must_fit_into_run_time() {
         let plan = plan(10, 10.0, 50.0).expect("valid plan");
-        assert_eq!((plan.chunk_bytes(), plan.file_bytes(), plan.required_space()), (10_000_000, 50_000_000, 100_000_000));
+        assert_eq!(
+            (plan.chunk_bytes(), plan.file_bytes(), plan.required_space()),
+            (10_000_000, 50_000_000, 100_000_000)
+        );
         assert_eq!(plan.check_feasible(Duration::from_secs(1)), Ok(()));
         assert_eq!(plan.check_feasible(Duration::ZERO), Ok(()));
-        let error = plan.check_feasible(Duration::from_secs(2)).expect_err("20 s");
-        assert!(error.contains("do not fit into 10s") && error.contains("they would take 20.0 s"), "{error}");
+        let error = plan
+            .check_feasible(Duration::from_secs(2))
+            .expect_err("20 s");
+        assert!(
+            error.contains("do not fit into 10s") && error.contains("they would take 20.0 s"),
+            "{error}"
+        );
     }
 }

@@ -1,16 +1,16 @@
 //! `hubbub legacy fleet report` and `runs`, which read the reports of finished runs from the hub's
 //! history.
 
+use clap::Args;
+use hubbub_client::Error;
+use hubbub_client::reply::HistoryReply;
 use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::{Exit, Failure};
-use hubbub_console::output::{print_error, Output};
+use hubbub_console::output::{Output, print_error};
 use hubbub_console::render;
-use hubbub_console::table::{format_seconds, Align, Table};
-use clap::Args;
-use hubbub_client::reply::HistoryReply;
-use hubbub_client::Error;
+use hubbub_console::table::{Align, Table, format_seconds};
 use hubbub_shared::encoding::escape::escape_text;
-use hubbub_shared::legacy::fleet::{Report, REPORTS_CHANNEL};
+use hubbub_shared::legacy::fleet::{REPORTS_CHANNEL, Report};
 use hubbub_shared::protocol::error::Code;
 use serde_json::json;
 use serde_json::value::RawValue;
@@ -40,14 +40,20 @@ pub async fn report(globals: &Globals, args: ReportArgs) -> Result<(), Failure> 
     let reports = fetch_reports(globals).await?;
     let found = match &args.run {
         None => reports.into_iter().next_back(),
-        Some(run) => reports.into_iter().rev().find(|(_, report)| report.run == *run),
+        Some(run) => reports
+            .into_iter()
+            .rev()
+            .find(|(_, report)| report.run == *run),
     };
     let Some((raw, report)) = found else {
         return Err(Failure::new(
             Exit::Rejected,
             match &args.run {
                 Some(run) => {
-                    format!("no report for run {}; list the runs with `hubbub legacy fleet runs`", escape_text(run))
+                    format!(
+                        "no report for run {}; list the runs with `hubbub legacy fleet runs`",
+                        escape_text(run)
+                    )
                 }
                 None => "this hub has no reports of finished fleet runs".to_owned(),
             },
@@ -99,13 +105,19 @@ pub async fn runs(globals: &Globals, _: RunsArgs) -> Result<(), Failure> {
 /// Formats a report for the terminal. Control characters are escaped because any client can publish
 /// to the reports channel.
 pub fn format_report(report: &Report) -> String {
-    report.to_text().lines().map(|line| escape_text(line) + "\n").collect()
+    report
+        .to_text()
+        .lines()
+        .map(|line| escape_text(line) + "\n")
+        .collect()
 }
 
 /// Fetches the reports in the hub's history, oldest first, each as raw JSON and in parsed form.
 async fn fetch_reports(globals: &Globals) -> Result<Vec<(Box<RawValue>, Report)>, Failure> {
     let client = globals.connect(OnDisconnect::Exit).await?;
-    let result: Result<HistoryReply, Error> = client.command("history", json!({ "channel": REPORTS_CHANNEL })).await;
+    let result: Result<HistoryReply, Error> = client
+        .command("history", json!({ "channel": REPORTS_CHANNEL }))
+        .await;
     let _ = client.close().await;
     let history = match result {
         Ok(history) => history,
@@ -119,5 +131,9 @@ async fn fetch_reports(globals: &Globals) -> Result<Vec<(Box<RawValue>, Report)>
         let report = serde_json::from_str(data.get()).ok()?;
         Some((data, report))
     };
-    Ok(history.messages.into_iter().filter_map(|message| parse(message.data)).collect())
+    Ok(history
+        .messages
+        .into_iter()
+        .filter_map(|message| parse(message.data))
+        .collect())
 }

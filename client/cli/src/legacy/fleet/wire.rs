@@ -1,12 +1,12 @@
 //! A test client's line-based connection to the coordinator.
 
-use super::abort::{interruptible, Abort};
-use hubbub_console::connect::with_default_port;
-use hubbub_console::exit::{Exit, Failure};
-use crate::legacy::connection::{resolve, with_timeout, RequestError};
+use super::abort::{Abort, interruptible};
+use crate::legacy::connection::{RequestError, resolve, with_timeout};
 use async_signal::Signals;
 use async_std::net::TcpStream;
 use futures::{AsyncRead, AsyncReadExt, AsyncWriteExt};
+use hubbub_console::connect::with_default_port;
+use hubbub_console::exit::{Exit, Failure};
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::legacy::FLEET;
 use std::io;
@@ -44,9 +44,16 @@ pub struct Coordinator {
 impl Coordinator {
     /// Connects to `at`, or to the default address.
     pub async fn connect(at: Option<&str>, timeout: Duration) -> Result<Coordinator, Failure> {
-        let at = &at.map_or_else(|| FLEET.addr().to_string(), |at| with_default_port(at, FLEET.port));
-        let connect_failure =
-            |reason: String| Failure::new(Exit::NoConnection, format!("no coordinator at {at}: {reason}; {HINT}"));
+        let at = &at.map_or_else(
+            || FLEET.addr().to_string(),
+            |at| with_default_port(at, FLEET.port),
+        );
+        let connect_failure = |reason: String| {
+            Failure::new(
+                Exit::NoConnection,
+                format!("no coordinator at {at}: {reason}; {HINT}"),
+            )
+        };
         let addrs = resolve(at, timeout).await?;
         let connecting = with_timeout(timeout, async { Ok(TcpStream::connect(&*addrs).await?) });
         let stream = connecting.await.map_err(|error| match error {
@@ -55,7 +62,12 @@ impl Coordinator {
         })?;
         // Disable Nagle's algorithm so that heartbeats are not delayed.
         let _ = stream.set_nodelay(true);
-        Ok(Coordinator { addr: at.to_owned(), lines: Lines::new(stream.clone()), stream, stage: Stage::IdRequested })
+        Ok(Coordinator {
+            addr: at.to_owned(),
+            lines: Lines::new(stream.clone()),
+            stream,
+            stage: Stage::IdRequested,
+        })
     }
 
     /// Sends one line.
@@ -76,7 +88,11 @@ impl Coordinator {
     /// Creates the error for an invalid response to `get_cid`, which suggests that the peer is not
     /// a coordinator.
     pub fn not_a_coordinator(&self, response: &str) -> Abort {
-        let message = format!("no coordinator at {}: unexpected response {}; {HINT}", self.addr, escape_text(response));
+        let message = format!(
+            "no coordinator at {}: unexpected response {}; {HINT}",
+            self.addr,
+            escape_text(response)
+        );
         Failure::new(Exit::NoConnection, message).into()
     }
 
@@ -84,14 +100,24 @@ impl Coordinator {
         let addr = &self.addr;
         let message = match self.stage {
             Stage::IdRequested => format!(
-                "no id from {addr} ({reason}), so nothing was written: it is not a coordinator, or its queue is full; {HINT}"
+                "no id from {addr} ({reason}), so nothing was written: it is not a coordinator, \
+                 or its queue is full; {HINT}"
             ),
             Stage::Queued => {
-                format!("the coordinator disconnected while this client was queued ({reason}); nothing was written")
+                format!(
+                    "the coordinator disconnected while this client was queued ({reason}); \
+                     nothing was written"
+                )
             }
-            Stage::IdAssigned => format!("the coordinator disconnected before the test started ({reason}); nothing was written"),
+            Stage::IdAssigned => format!(
+                "the coordinator disconnected before the test started ({reason}); nothing was \
+                 written"
+            ),
             Stage::Writing => {
-                format!("the coordinator disconnected ({reason}); writing was stopped and the files were removed")
+                format!(
+                    "the coordinator disconnected ({reason}); writing was stopped and the files \
+                     were removed"
+                )
             }
         };
         Failure::new(Exit::NoConnection, message).into()
@@ -106,7 +132,10 @@ pub struct Lines<R> {
 
 impl<R: AsyncRead + Unpin> Lines<R> {
     pub fn new(reader: R) -> Self {
-        Lines { reader, buffer: Vec::new() }
+        Lines {
+            reader,
+            buffer: Vec::new(),
+        }
     }
 
     /// Returns the next line without its terminator, or `None` at EOF. An unterminated last line is

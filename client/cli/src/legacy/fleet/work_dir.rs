@@ -53,7 +53,9 @@ impl Drop for WorkDir {
 /// to this user and is empty.
 pub fn is_fresh(path: &Path) -> io::Result<bool> {
     let metadata = fs::symlink_metadata(path)?;
-    let has_prefix = path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(PREFIX));
+    let has_prefix = path
+        .file_name()
+        .is_some_and(|name| name.to_string_lossy().starts_with(PREFIX));
     let is_owned = metadata.is_dir() && metadata.uid() == geteuid().as_raw();
     Ok(has_prefix && is_owned && fs::read_dir(path)?.next().is_none())
 }
@@ -87,7 +89,10 @@ mod tests {
         assert!(is_fresh(dir.path()).unwrap());
         fs::write(dir.path().join("file"), "x").unwrap();
         assert!(!is_fresh(dir.path()).unwrap(), "the directory is not empty");
-        assert!(!is_fresh(parent.path()).unwrap(), "the name lacks the prefix");
+        assert!(
+            !is_fresh(parent.path()).unwrap(),
+            "the name lacks the prefix"
+        );
         assert!(available_space(dir.path()).unwrap() > 0);
         drop(dir);
         assert_eq!(fs::read_dir(parent.path()).unwrap().count(), 0);

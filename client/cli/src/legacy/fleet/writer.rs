@@ -1,10 +1,10 @@
 //! The writer process of a test client.
 //!
-//! It is a separate process so that its CPU and memory usage can be measured in isolation. It writes a
-//! trial chunk, waits for `go` on stdin, and then writes files until its run time has elapsed. Each further
-//! byte on stdin acknowledges one chunk. Only a few chunks may be unacknowledged, so suspending the parent
-//! (Ctrl-Z) also pauses the writer. When stdin closes or the parent dies, the writer removes its directory
-//! and exits.
+//! It is a separate process so that its CPU and memory usage can be measured in isolation. It
+//! writes a trial chunk, waits for `go` on stdin, and then writes files until its run time has
+//! elapsed. Each further byte on stdin acknowledges one chunk. Only a few chunks may be
+//! unacknowledged, so suspending the parent (Ctrl-Z) also pauses the writer. When stdin closes or
+//! the parent dies, the writer removes its directory and exits.
 //!
 //! Progress is reported on stdout:
 //!
@@ -17,15 +17,15 @@
 //! ```
 
 use super::work_dir;
-use hubbub_console::exit::{Exit, Failure};
 use async_signal::{Signal, Signals};
 use clap::Args;
 use futures::StreamExt;
+use hubbub_console::exit::{Exit, Failure};
 use rustix::process::set_parent_process_death_signal;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufRead, ErrorKind, Read, Write};
 use std::path::{Path, PathBuf};
-use std::sync::mpsc::{sync_channel, Receiver, RecvTimeoutError};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::time::{Duration, Instant};
 
 /// Bytes per write call, large enough to make the system call overhead negligible.
@@ -54,7 +54,8 @@ pub struct WriterArgs {
 pub fn run(args: &WriterArgs) -> Result<(), Failure> {
     // The directory is removed recursively on exit, so reject one that may hold other data.
     if !work_dir::is_fresh(&args.dir).unwrap_or(false) {
-        let message = "the writer requires an empty directory created by `hubbub legacy fleet client`";
+        let message =
+            "the writer requires an empty directory created by `hubbub legacy fleet client`";
         return Err(Failure::usage(message));
     }
 
@@ -63,7 +64,8 @@ pub fn run(args: &WriterArgs) -> Result<(), Failure> {
     // The parent's death is detected by this signal or by EOF on stdin, whichever comes first. EOF
     // also covers a parent that has already died.
     let death_signal = set_parent_process_death_signal(Some(rustix::process::Signal::TERM));
-    signal_handler.and(death_signal.map_err(io::Error::from))
+    signal_handler
+        .and(death_signal.map_err(io::Error::from))
         .map_err(|error| Failure::usage(format!("cannot monitor the parent process: {error}")))?;
 
     let mut writer = Writer::new(args);
@@ -135,7 +137,10 @@ fn spawn_ack_reader(dir: PathBuf) -> io::Result<Receiver<()>> {
 }
 
 fn spawn_thread(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
-    std::thread::Builder::new().name(name.to_owned()).spawn(work).map(drop)
+    std::thread::Builder::new()
+        .name(name.to_owned())
+        .spawn(work)
+        .map(drop)
 }
 
 struct Writer<'a> {
@@ -152,7 +157,13 @@ impl<'a> Writer<'a> {
     fn new(args: &'a WriterArgs) -> Self {
         let mut block = vec![0; BLOCK_SIZE];
         fastrand::fill(&mut block);
-        Writer { args, block, current_file: None, completed_files: 0, bytes_written: 0 }
+        Writer {
+            args,
+            block,
+            current_file: None,
+            completed_files: 0,
+            bytes_written: 0,
+        }
     }
 
     fn path(&self, number: u64) -> PathBuf {
@@ -169,16 +180,25 @@ impl<'a> Writer<'a> {
                     Ok(()) => unacked -= 1,
                     Err(RecvTimeoutError::Timeout) => return Ok(()),
                     // Stdin has closed, so the process is about to exit.
-                    Err(RecvTimeoutError::Disconnected) => return Err(ErrorKind::UnexpectedEof.into()),
+                    Err(RecvTimeoutError::Disconnected) => {
+                        return Err(ErrorKind::UnexpectedEof.into());
+                    }
                 }
             }
             unacked += 1;
             let file_len = self.current_file.as_ref().map_or(0, |(_, bytes)| *bytes);
-            if !self.write_chunk(self.args.chunk.min(self.args.file - file_len), Some(deadline))? {
+            if !self.write_chunk(
+                self.args.chunk.min(self.args.file - file_len),
+                Some(deadline),
+            )? {
                 return Ok(());
             }
             report(&format!("wrote {}", self.bytes_written))?;
-            if self.current_file.as_ref().is_some_and(|(_, bytes)| *bytes >= self.args.file) {
+            if self
+                .current_file
+                .as_ref()
+                .is_some_and(|(_, bytes)| *bytes >= self.args.file)
+            {
                 self.current_file = None;
                 self.completed_files += 1;
                 // Keep at most two files on disk: the last complete one and the next.
@@ -194,10 +214,15 @@ impl<'a> Writer<'a> {
     /// complete.
     fn write_chunk(&mut self, bytes: u64, deadline: Option<Instant>) -> io::Result<bool> {
         if self.current_file.is_none() {
-            let file = OpenOptions::new().write(true).create_new(true).open(self.path(self.completed_files))?;
+            let file = OpenOptions::new()
+                .write(true)
+                .create_new(true)
+                .open(self.path(self.completed_files))?;
             self.current_file = Some((file, 0));
         }
-        let Some((file, file_len)) = &mut self.current_file else { return Ok(false) };
+        let Some((file, file_len)) = &mut self.current_file else {
+            return Ok(false);
+        };
         let mut remaining = bytes;
         while remaining > 0 {
             if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
@@ -205,7 +230,8 @@ impl<'a> Writer<'a> {
             }
             let marker = self.bytes_written.to_le_bytes();
             self.block[..marker.len()].copy_from_slice(&marker);
-            let len = usize::try_from(remaining).map_or(BLOCK_SIZE, |remaining| remaining.min(BLOCK_SIZE));
+            let len = usize::try_from(remaining)
+                .map_or(BLOCK_SIZE, |remaining| remaining.min(BLOCK_SIZE));
             file.write_all(&self.block[..len])?;
             remaining -= len as u64;
             *file_len += len as u64;
@@ -224,13 +250,16 @@ impl<'a> Writer<'a> {
 
     fn describe_error(&self, error: &io::Error) -> String {
         let dir = self.args.dir.parent().unwrap_or(&self.args.dir).display();
-        if !matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) {
+        if !matches!(
+            error.kind(),
+            ErrorKind::StorageFull | ErrorKind::QuotaExceeded
+        ) {
             return format!("cannot write in {dir}: {error}");
         }
         let file_len = self.current_file.as_ref().map_or(0, |(_, bytes)| *bytes);
         let mb = |bytes: u64| bytes as f64 / super::plan::MB;
-        let free =
-            work_dir::available_space(&self.args.dir).map_or_else(|e| e.to_string(), |b| format!("{:.1} MB", mb(b)));
+        let free = work_dir::available_space(&self.args.dir)
+            .map_or_else(|e| e.to_string(), |b| format!("{:.1} MB", mb(b)));
         format!(
             "the disk is full: file {} needed {:.1} MB more, and {free} were free in {dir}",
             self.completed_files + 1,

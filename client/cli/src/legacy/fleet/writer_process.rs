@@ -1,16 +1,16 @@
 //! The test client's handle to its writer process.
 
-use super::abort::{local_error, Abort};
-use super::work_dir::WorkDir;
+use super::abort::{Abort, local_error};
 use super::monitor::ProcessMonitor;
 use super::plan::Plan;
 use super::wire::Lines;
+use super::work_dir::WorkDir;
 use super::writer::ACK_BYTE;
-use hubbub_console::output::print_error;
 use async_io::Timer;
 use async_process::{Child, ChildStdin, ChildStdout, Command, Stdio};
-use futures::future::{select, Either};
 use futures::AsyncWriteExt;
+use futures::future::{Either, select};
+use hubbub_console::output::print_error;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -42,21 +42,36 @@ pub struct WriterProcess {
 impl WriterProcess {
     /// Spawns the writer, which immediately writes its trial chunk.
     pub fn spawn(dir: &WorkDir, plan: &Plan) -> Result<WriterProcess, Abort> {
-        let spawn_error = |error: std::io::Error| local_error(format!("cannot start the writer: {error}"));
+        let spawn_error =
+            |error: std::io::Error| local_error(format!("cannot start the writer: {error}"));
         let mut command = std::process::Command::new(std::env::current_exe().map_err(spawn_error)?);
         // Use a separate process group so that only this process receives Ctrl-C.
         std::os::unix::process::CommandExt::process_group(&mut command, 0);
         let mut command = Command::from(command);
         command.args(["legacy", "fleet", "writer"]).arg(dir.path());
-        command.args([plan.chunk_bytes(), plan.file_bytes(), plan.runtime_us()].map(|number| number.to_string()));
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).kill_on_drop(true);
+        command.args(
+            [plan.chunk_bytes(), plan.file_bytes(), plan.runtime_us()]
+                .map(|number| number.to_string()),
+        );
+        command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::null())
+            .kill_on_drop(true);
 
         let mut child = command.spawn().map_err(spawn_error)?;
         let (Some(stdin), Some(stdout)) = (child.stdin.take(), child.stdout.take()) else {
-            return Err(local_error("cannot start the writer: missing stdin or stdout pipe"));
+            return Err(local_error(
+                "cannot start the writer: missing stdin or stdout pipe",
+            ));
         };
         let dir = dir.path().to_owned();
-        Ok(WriterProcess { child, dir, lines: Lines::new(stdout), stdin: Some(stdin) })
+        Ok(WriterProcess {
+            child,
+            dir,
+            lines: Lines::new(stdout),
+            stdin: Some(stdin),
+        })
     }
 
     /// Waits for the trial write and returns its duration.
@@ -70,14 +85,16 @@ impl WriterProcess {
 
     /// Signals the writer to start writing, and returns a monitor for its resource usage.
     pub async fn start_writing(&mut self) -> Result<ProcessMonitor, Abort> {
-        let monitor = ProcessMonitor::new(self.child.id())
-            .map_err(|error| local_error(format!("cannot read the writer's resource usage: {error}")))?;
+        let monitor = ProcessMonitor::new(self.child.id()).map_err(|error| {
+            local_error(format!("cannot read the writer's resource usage: {error}"))
+        })?;
         if let Some(stdin) = &mut self.stdin {
             let sent = async {
                 stdin.write_all(b"go\n").await?;
                 stdin.flush().await
             };
-            sent.await.map_err(|error| local_error(format!("the writer has exited: {error}")))?;
+            sent.await
+                .map_err(|error| local_error(format!("the writer has exited: {error}")))?;
         }
         Ok(monitor)
     }
@@ -86,11 +103,19 @@ impl WriterProcess {
     /// it is stopped.
     pub async fn next_progress(&mut self) -> Result<Progress, Abort> {
         loop {
-            let line = self.lines.next().await.map_err(|error| local_error(format!("cannot read from the writer: {error}")))?;
+            let line =
+                self.lines.next().await.map_err(|error| {
+                    local_error(format!("cannot read from the writer: {error}"))
+                })?;
             let Some(line) = line else {
                 let status = self.child.status().await;
-                let exit_status = status.map_or_else(|e| e.to_string(), crate::commands::messaging::exec::describe_status);
-                return Err(local_error(format!("the writer terminated unexpectedly with {exit_status}")));
+                let exit_status = status.map_or_else(
+                    |e| e.to_string(),
+                    crate::commands::messaging::exec::describe_status,
+                );
+                return Err(local_error(format!(
+                    "the writer terminated unexpectedly with {exit_status}"
+                )));
             };
             let (keyword, argument) = line.split_once(' ').unwrap_or((&line, ""));
             let number = argument.parse().unwrap_or(0);
@@ -120,7 +145,11 @@ impl WriterProcess {
     /// Closes the writer's stdin and waits for it to exit.
     pub async fn finish(&mut self) -> Result<(), Abort> {
         self.stdin = None;
-        if self.wait_for_exit().await? { Ok(()) } else { Err(hang_error("its work was done")) }
+        if self.wait_for_exit().await? {
+            Ok(())
+        } else {
+            Err(hang_error("its work was done"))
+        }
     }
 
     /// Kills the writer and waits for it to exit.
@@ -141,7 +170,9 @@ impl WriterProcess {
         futures::pin_mut!(status);
         match select(status, Timer::after(WRITER_GRACE_PERIOD)).await {
             Either::Left((Ok(_), _)) => Ok(true),
-            Either::Left((Err(error), _)) => Err(local_error(format!("cannot wait for the writer: {error}"))),
+            Either::Left((Err(error), _)) => {
+                Err(local_error(format!("cannot wait for the writer: {error}")))
+            }
             Either::Right(_) => Ok(false),
         }
     }
@@ -150,5 +181,7 @@ impl WriterProcess {
 /// Creates the error for a writer that is still running a grace period after `event`.
 pub fn hang_error(event: &str) -> Abort {
     let seconds = WRITER_GRACE_PERIOD.as_secs();
-    local_error(format!("the writer did not stop within {seconds} s after {event}; the disk may be unresponsive"))
+    local_error(format!(
+        "the writer did not stop within {seconds} s after {event}; the disk may be unresponsive"
+    ))
 }

@@ -2,12 +2,12 @@
 //!
 //! Like the original server, it uses blocking I/O and serves one client at a time.
 
-use hubbub_shared::legacy::points::{encode_response, RANDOM_LEN};
-use rustix::net::{bind, listen, socket_with, sockopt, AddressFamily, SocketFlags, SocketType};
+use hubbub_shared::legacy::points::{RANDOM_LEN, encode_response};
+use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, listen, socket_with, sockopt};
 use std::io::{self, Write};
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, TcpListener, TcpStream};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -30,16 +30,22 @@ impl BlockingServer {
         let addr = listener.local_addr()?;
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = stop.clone();
-        let thread = std::thread::Builder::new().name("blocking".into()).spawn(move || {
-            for client in listener.incoming() {
-                if stopped.load(Ordering::Relaxed) {
-                    return;
+        let thread = std::thread::Builder::new()
+            .name("blocking".into())
+            .spawn(move || {
+                for client in listener.incoming() {
+                    if stopped.load(Ordering::Relaxed) {
+                        return;
+                    }
+                    // Clients report their own failures.
+                    let _ = client.and_then(serve);
                 }
-                // Clients report their own failures.
-                let _ = client.and_then(serve);
-            }
-        })?;
-        Ok(BlockingServer { addr, stop, thread: Some(thread) })
+            })?;
+        Ok(BlockingServer {
+            addr,
+            stop,
+            thread: Some(thread),
+        })
     }
 
     pub fn addr(&self) -> SocketAddr {
@@ -65,7 +71,12 @@ fn serve(mut client: TcpStream) -> io::Result<()> {
 
 /// Binds a listener with an explicit backlog, which `TcpListener::bind` does not support.
 fn listen_with_backlog(backlog: i32) -> io::Result<TcpListener> {
-    let socket = socket_with(AddressFamily::INET, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
+    let socket = socket_with(
+        AddressFamily::INET,
+        SocketType::STREAM,
+        SocketFlags::CLOEXEC,
+        None,
+    )?;
     sockopt::set_socket_reuseaddr(&socket, true)?;
     bind(&socket, &SocketAddrV4::new(Ipv4Addr::LOCALHOST, 0))?;
     listen(&socket, backlog)?;
@@ -82,7 +93,10 @@ mod tests {
         let server = BlockingServer::start().expect("a free port");
         let timeout = Duration::from_secs(20);
         let fetch = |addr| async_io::block_on(fetch_points(addr, timeout));
-        let (first, second) = (fetch(server.addr()).expect("points"), fetch(server.addr()).expect("points"));
+        let (first, second) = (
+            fetch(server.addr()).expect("points"),
+            fetch(server.addr()).expect("points"),
+        );
         assert_ne!(first.bytes, second.bytes);
         let addr = server.addr();
         drop(server);

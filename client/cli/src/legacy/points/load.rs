@@ -3,7 +3,7 @@
 
 use super::response::fetch_points;
 use crate::commands::bench::report::Latencies;
-use crate::legacy::connection::{RequestError, CLOSED_MESSAGE};
+use crate::legacy::connection::{CLOSED_MESSAGE, RequestError};
 use futures::stream::{FuturesUnordered, StreamExt};
 use std::cell::Cell;
 use std::io;
@@ -71,7 +71,11 @@ impl LoadResult {
 
     /// Returns the number of clients that failed with `kind`.
     pub fn failure_count(&self, kind: FailureKind) -> u64 {
-        FAILURE_KINDS.iter().zip(self.failed).find(|((candidate, ..), _)| *candidate == kind).map_or(0, |(_, count)| count)
+        FAILURE_KINDS
+            .iter()
+            .zip(self.failed)
+            .find(|((candidate, ..), _)| *candidate == kind)
+            .map_or(0, |(_, count)| count)
     }
 
     fn record_failure(&mut self, error: RequestError) {
@@ -83,7 +87,9 @@ impl LoadResult {
         }
         self.first_failure.get_or_insert_with(|| match error {
             RequestError::Io(error) => error.to_string(),
-            RequestError::Timeout(timeout) => format!("no response within {}", humantime::format_duration(timeout)),
+            RequestError::Timeout(timeout) => {
+                format!("no response within {}", humantime::format_duration(timeout))
+            }
             RequestError::Closed => CLOSED_MESSAGE.to_owned(),
             RequestError::Truncated(message) | RequestError::Protocol(message) => message,
         });
@@ -97,9 +103,9 @@ fn classify(error: &RequestError) -> FailureKind {
         RequestError::Truncated(_) | RequestError::Protocol(_) => FailureKind::WrongBytes,
         RequestError::Io(error) => match error.kind() {
             io::ErrorKind::ConnectionRefused => FailureKind::Refused,
-            io::ErrorKind::ConnectionReset | io::ErrorKind::ConnectionAborted | io::ErrorKind::BrokenPipe => {
-                FailureKind::Reset
-            }
+            io::ErrorKind::ConnectionReset
+            | io::ErrorKind::ConnectionAborted
+            | io::ErrorKind::BrokenPipe => FailureKind::Reset,
             // The kernel's connect timeout expired.
             io::ErrorKind::TimedOut => FailureKind::TimedOut,
             _ => FailureKind::Other,
@@ -142,7 +148,8 @@ pub async fn run_load(
 
     let mut result = LoadResult::new(clients);
     let start = Instant::now();
-    let mut running: FuturesUnordered<_> = (0..concurrency.min(clients)).map(|_| client()).collect();
+    let mut running: FuturesUnordered<_> =
+        (0..concurrency.min(clients)).map(|_| client()).collect();
     let mut remaining = clients - running.len() as u64;
     while let Some(finished) = running.next().await {
         match finished {
@@ -165,7 +172,7 @@ pub async fn run_load(
 mod tests {
     use super::*;
     use hubbub_shared::legacy::points::encode_response;
-    use rustix::net::{bind, getsockname, socket, AddressFamily, SocketType};
+    use rustix::net::{AddressFamily, SocketType, bind, getsockname, socket};
     use std::io::Write;
     use std::net::{TcpListener, TcpStream};
 
@@ -178,23 +185,44 @@ mod tests {
     }
 
     fn run_test(addr: SocketAddr, clients: u64, concurrency: u64, timeout: Duration) -> LoadResult {
-        async_io::block_on(run_load(addr, clients, concurrency, timeout, &AtomicU64::new(0)))
+        async_io::block_on(run_load(
+            addr,
+            clients,
+            concurrency,
+            timeout,
+            &AtomicU64::new(0),
+        ))
     }
 
     const TIMEOUT: Duration = Duration::from_secs(20);
 
     #[test]
     fn concurrency_limit_is_respected() {
-        let addr = spawn_server(|mut client| client.write_all(&encode_response(&[7; 16])).expect("the client is connected"));
+        let addr = spawn_server(|mut client| {
+            client
+                .write_all(&encode_response(&[7; 16]))
+                .expect("the client is connected")
+        });
         let result = run_test(addr, 50, 7, TIMEOUT);
-        assert_eq!((result.served(), result.failed), (50, [0; FAILURE_KIND_COUNT]));
-        assert!((1..=7).contains(&result.peak_concurrency), "{}", result.peak_concurrency);
+        assert_eq!(
+            (result.served(), result.failed),
+            (50, [0; FAILURE_KIND_COUNT])
+        );
+        assert!(
+            (1..=7).contains(&result.peak_concurrency),
+            "{}",
+            result.peak_concurrency
+        );
         assert!(result.latencies.max() <= result.elapsed && result.first_failure.is_none());
     }
 
     #[test]
     fn requested_concurrency_is_reached() {
-        let addr = spawn_server(|mut client| client.write_all(&encode_response(&[7; 16])).expect("the client is connected"));
+        let addr = spawn_server(|mut client| {
+            client
+                .write_all(&encode_response(&[7; 16]))
+                .expect("the client is connected")
+        });
         let result = run_test(addr, 60, 50, TIMEOUT);
         assert_eq!((result.served(), result.peak_concurrency), (60, 50));
     }
@@ -205,24 +233,54 @@ mod tests {
         // port.
         let reserved = socket(AddressFamily::INET, SocketType::STREAM, None).expect("a socket");
         bind(&reserved, &SocketAddr::from(([127, 0, 0, 1], 0))).expect("a free port");
-        let closed = getsockname(&reserved).ok().and_then(|addr| addr.try_into().ok()).expect("an address");
+        let closed = getsockname(&reserved)
+            .ok()
+            .and_then(|addr| addr.try_into().ok())
+            .expect("an address");
         let refused = run_test(closed, 3, 3, TIMEOUT);
-        assert_eq!((refused.served(), refused.failure_count(FailureKind::Refused)), (0, 3));
-        let truncated = spawn_server(|mut client| client.write_all(&encode_response(&[7; 16])[..80]).expect("the client is connected"));
+        assert_eq!(
+            (
+                refused.served(),
+                refused.failure_count(FailureKind::Refused)
+            ),
+            (0, 3)
+        );
+        let truncated = spawn_server(|mut client| {
+            client
+                .write_all(&encode_response(&[7; 16])[..80])
+                .expect("the client is connected")
+        });
         let truncated = run_test(truncated, 2, 2, TIMEOUT);
         assert_eq!(truncated.failure_count(FailureKind::WrongBytes), 2);
-        assert_eq!(truncated.first_failure.as_deref(), Some("connection closed after 80 of 81 bytes"));
+        assert_eq!(
+            truncated.first_failure.as_deref(),
+            Some("connection closed after 80 of 81 bytes")
+        );
         let full = run_test(spawn_server(drop), 2, 2, TIMEOUT);
         assert_eq!(full.failure_count(FailureKind::Closed), 2);
-        assert_eq!(full.first_failure.as_deref(), Some("connection closed before any data was received"));
+        assert_eq!(
+            full.first_failure.as_deref(),
+            Some("connection closed before any data was received")
+        );
         let connections = std::sync::Mutex::new(Vec::new());
-        let unresponsive = spawn_server(move |client| connections.lock().expect("no panic").push(client));
+        let unresponsive =
+            spawn_server(move |client| connections.lock().expect("no panic").push(client));
         let unresponsive = run_test(unresponsive, 2, 1, Duration::from_millis(50));
-        assert_eq!((unresponsive.failure_count(FailureKind::TimedOut), unresponsive.peak_concurrency), (2, 1));
+        assert_eq!(
+            (
+                unresponsive.failure_count(FailureKind::TimedOut),
+                unresponsive.peak_concurrency
+            ),
+            (2, 1)
+        );
         let reset = spawn_server(|client| {
             // With a zero linger time, closing sends a reset.
-            rustix::net::sockopt::set_socket_linger(&client, Some(Duration::ZERO)).expect("SO_LINGER is supported");
+            rustix::net::sockopt::set_socket_linger(&client, Some(Duration::ZERO))
+                .expect("SO_LINGER is supported");
         });
-        assert_eq!(run_test(reset, 2, 2, TIMEOUT).failure_count(FailureKind::Reset), 2);
+        assert_eq!(
+            run_test(reset, 2, 2, TIMEOUT).failure_count(FailureKind::Reset),
+            2
+        );
     }
 }

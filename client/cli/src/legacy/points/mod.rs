@@ -3,21 +3,21 @@
 //! The load test checks the local port and file descriptor limits first, and compares the results
 //! with a blocking server.
 
-mod response;
 mod blocking;
 mod load;
-mod report;
 mod plot;
+mod report;
+mod response;
 
-use super::connection::{at_help, select_address, raise_fd_limit};
+use super::connection::{at_help, raise_fd_limit, select_address};
 use crate::commands::bench::common::with_progress;
+use blocking::{BACKLOG, BlockingServer};
+use clap::Args;
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
 use hubbub_console::output::Output;
-use blocking::{BlockingServer, BACKLOG};
-use clap::Args;
-use load::{run_load, LoadResult};
 use hubbub_shared::legacy::POINTS;
+use load::{LoadResult, run_load};
 use report::{Report, ServerResult};
 use serde_json::json;
 use std::fs::{File, OpenOptions};
@@ -74,12 +74,21 @@ pub async fn run(globals: &Globals, args: PointsArgs) -> Result<(), Failure> {
 
     let timeout = globals.timeout.unwrap_or(DEFAULT_TIMEOUT);
     let addr = select_address(args.at.as_deref(), &POINTS, timeout).await?;
-    let points = response::fetch_points(addr, timeout).await.map_err(|error| error.into_failure(addr))?;
+    let points = response::fetch_points(addr, timeout)
+        .await
+        .map_err(|error| error.into_failure(addr))?;
 
     let mut out = Output::new();
     if globals.json {
-        let bytes: String = points.bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-        out.text(&format!("{}\n", json!({ "a": points.a, "b": points.b, "bytes": bytes })))?;
+        let bytes: String = points
+            .bytes
+            .iter()
+            .map(|byte| format!("{byte:02x}"))
+            .collect();
+        out.text(&format!(
+            "{}\n",
+            json!({ "a": points.a, "b": points.b, "bytes": bytes })
+        ))?;
     } else {
         out.text(&points.to_string())?;
     }
@@ -89,7 +98,10 @@ pub async fn run(globals: &Globals, args: PointsArgs) -> Result<(), Failure> {
 /// Runs `hubbub legacy points --clients N`.
 async fn load_test(globals: &Globals, args: &PointsArgs, clients: u64) -> Result<(), Failure> {
     let concurrency = args.at_once.unwrap_or(clients).min(clients);
-    check_ports(concurrency, std::fs::read_to_string(PORT_RANGE_PATH).ok().as_deref())?;
+    check_ports(
+        concurrency,
+        std::fs::read_to_string(PORT_RANGE_PATH).ok().as_deref(),
+    )?;
     raise_fd_limit(concurrency)?;
     let timeout = globals.timeout.unwrap_or(LOAD_TEST_TIMEOUT);
     let mut svg = args.svg.as_deref().map(open_plot_file).transpose()?;
@@ -100,15 +112,26 @@ async fn load_test(globals: &Globals, args: &PointsArgs, clients: u64) -> Result
         result: measure(addr, clients, concurrency, timeout).await,
     }];
     if !args.no_comparison {
-        let start_failure = |error| Failure::usage(format!("cannot start the blocking server: {error}"));
+        let start_failure =
+            |error| Failure::usage(format!("cannot start the blocking server: {error}"));
         let blocking = BlockingServer::start().map_err(start_failure)?;
         let result = measure(blocking.addr(), clients, concurrency, timeout).await;
-        servers.push(ServerResult { name: format!("blocking, backlog {BACKLOG}"), result });
+        servers.push(ServerResult {
+            name: format!("blocking, backlog {BACKLOG}"),
+            result,
+        });
     }
 
-    let report = Report { clients, concurrency, timeout, servers };
+    let report = Report {
+        clients,
+        concurrency,
+        timeout,
+        servers,
+    };
     if let (Some(file), Some(path)) = (&mut svg, &args.svg) {
-        let written = file.set_len(0).and_then(|()| file.write_all(plot::draw(&report).as_bytes()));
+        let written = file
+            .set_len(0)
+            .and_then(|()| file.write_all(plot::draw(&report).as_bytes()));
         written.map_err(|error| write_failure(path, error))?;
     }
 
@@ -122,7 +145,12 @@ async fn load_test(globals: &Globals, args: &PointsArgs, clients: u64) -> Result
     report.failure().map_or(Ok(()), Err)
 }
 
-async fn measure(addr: SocketAddr, clients: u64, concurrency: u64, timeout: Duration) -> LoadResult {
+async fn measure(
+    addr: SocketAddr,
+    clients: u64,
+    concurrency: u64,
+    timeout: Duration,
+) -> LoadResult {
     let completed = AtomicU64::new(0);
     let load = run_load(addr, clients, concurrency, timeout, &completed);
     with_progress(load, clients, || completed.load(Ordering::Relaxed)).await
@@ -130,7 +158,11 @@ async fn measure(addr: SocketAddr, clients: u64, concurrency: u64, timeout: Dura
 
 /// Opens the plot file. Call this before the test, so that a bad path does not waste a run.
 fn open_plot_file(path: &Path) -> Result<File, Failure> {
-    let opened = OpenOptions::new().write(true).create(true).truncate(false).open(path);
+    let opened = OpenOptions::new()
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .open(path);
     opened.map_err(|error| write_failure(path, error))
 }
 
@@ -142,7 +174,9 @@ fn write_failure(path: &Path, error: std::io::Error) -> Failure {
 /// needs its own.
 fn check_ports(concurrency: u64, range: Option<&str>) -> Result<(), Failure> {
     let Some((first, last)) = range.and_then(|range| {
-        let mut bounds = range.split_whitespace().map(|bound| bound.parse::<u64>().ok());
+        let mut bounds = range
+            .split_whitespace()
+            .map(|bound| bound.parse::<u64>().ok());
         Some((bounds.next()??, bounds.next()??))
     }) else {
         return Ok(());
@@ -150,9 +184,9 @@ fn check_ports(concurrency: u64, range: Option<&str>) -> Result<(), Failure> {
     let ports = (last + 1).saturating_sub(first);
     if concurrency > ports {
         return Err(Failure::usage(format!(
-            "{concurrency} concurrent connections to one address need as many local ports, but only {ports} are \
-             available ({first} to {last}): widen net.ipv4.ip_local_port_range with sysctl (at most 1024 to \
-             65535), or lower --at-once; --clients can stay as it is"
+            "{concurrency} concurrent connections to one address need as many local ports, but \
+             only {ports} are available ({first} to {last}): widen net.ipv4.ip_local_port_range \
+             with sysctl (at most 1024 to 65535), or lower --at-once; --clients can stay as it is"
         )));
     }
     Ok(())

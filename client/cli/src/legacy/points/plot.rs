@@ -34,14 +34,22 @@ struct TimeAxis {
 
 impl TimeAxis {
     fn covering(servers: &[ServerResult]) -> TimeAxis {
-        let latencies = || servers.iter().flat_map(|server| server.result.latencies.cumulative_counts()).map(|(latency, _)| to_micros(latency));
+        let latencies = || {
+            servers
+                .iter()
+                .flat_map(|server| server.result.latencies.cumulative_counts())
+                .map(|(latency, _)| to_micros(latency))
+        };
         let low = latencies().fold(f64::INFINITY, f64::min);
         let high = latencies().fold(0.0, f64::max);
         if high == 0.0 {
             return TimeAxis { low: 0, high: 1 };
         }
         let low = low.log10().floor() as i32;
-        TimeAxis { low, high: (high.log10().ceil() as i32).max(low + 1) }
+        TimeAxis {
+            low,
+            high: (high.log10().ceil() as i32).max(low + 1),
+        }
     }
 
     fn x(&self, us: f64) -> f64 {
@@ -63,9 +71,10 @@ pub fn draw(report: &Report) -> String {
     let axis = TimeAxis::covering(&report.servers);
     let mut out = format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"{WIDTH}\" height=\"{HEIGHT}\" \
-         viewBox=\"0 0 {WIDTH} {HEIGHT}\" font-family=\"sans-serif\" font-size=\"12\">\n\
-         <style>{STYLE}</style>\n<rect class=\"back\" width=\"100%\" height=\"100%\"/>\n\
-         <text x=\"{MARGIN_LEFT}\" y=\"22\" font-weight=\"bold\">{} clients, {} at once: fraction served over time</text>\n",
+         viewBox=\"0 0 {WIDTH} {HEIGHT}\" font-family=\"sans-serif\" \
+         font-size=\"12\">\n<style>{STYLE}</style>\n<rect class=\"back\" width=\"100%\" \
+         height=\"100%\"/>\n<text x=\"{MARGIN_LEFT}\" y=\"22\" font-weight=\"bold\">{} clients, \
+         {} at once: fraction served over time</text>\n",
         format_count(report.clients),
         format_count(report.concurrency)
     );
@@ -79,7 +88,11 @@ pub fn draw(report: &Report) -> String {
             escape_xml(&server.name),
             format_count(server.result.served())
         );
-        let _ = writeln!(out, "<path class=\"line {class}\" d=\"{}\"/>", cdf_path(server, &axis));
+        let _ = writeln!(
+            out,
+            "<path class=\"line {class}\" d=\"{}\"/>",
+            cdf_path(server, &axis)
+        );
     }
     out.push_str("</svg>\n");
     out
@@ -109,7 +122,8 @@ fn draw_grid(axis: &TimeAxis, out: &mut String) {
     }
     let _ = writeln!(
         out,
-        "<text x=\"{}\" y=\"{}\" text-anchor=\"middle\">time from connect to end of response</text>",
+        "<text x=\"{}\" y=\"{}\" text-anchor=\"middle\">time from connect to end of \
+         response</text>",
         (MARGIN_LEFT + WIDTH - MARGIN_RIGHT) / 2.0,
         HEIGHT - 10.0
     );
@@ -122,7 +136,10 @@ fn cdf_path(server: &ServerResult, axis: &TimeAxis) -> String {
     let steps = server.result.latencies.cumulative_counts().peekable();
     let total_served = server.result.served();
     for (latency, served) in steps {
-        let (x, fraction) = (axis.x(to_micros(latency)), served as f64 / server.result.clients.max(1) as f64);
+        let (x, fraction) = (
+            axis.x(to_micros(latency)),
+            served as f64 / server.result.clients.max(1) as f64,
+        );
         if x - last_x >= MIN_STEP_WIDTH || served == total_served {
             let _ = write!(path, "H{x:.1}V{:.1}", y(fraction));
             last_x = x;
@@ -143,7 +160,9 @@ fn tick_label(us: f64) -> String {
 }
 
 fn escape_xml(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
+    text.replace('&', "&amp;")
+        .replace('<', "&lt;")
+        .replace('>', "&gt;")
 }
 
 #[cfg(test)]
@@ -162,11 +181,24 @@ mod tests {
         for mark in [">10 µs<", ">1 ms<", ">1 s<", ">100 %<"] {
             assert!(svg.contains(mark), "{mark} in {svg}");
         }
-        let ends: Vec<&str> =
-            svg.lines().filter(|line| line.contains(&format!("H{}\"", WIDTH - MARGIN_RIGHT))).collect();
-        let end_of = |class: &str| ends.iter().find(|line| line.contains(class)).copied().unwrap_or("");
-        assert!(end_of("line server").contains(&format!("V{:.1}H", y(1.0))), "{ends:?}");
-        assert!(end_of("line blocking").contains(&format!("V{:.1}H", y(0.995))), "{ends:?}");
+        let ends: Vec<&str> = svg
+            .lines()
+            .filter(|line| line.contains(&format!("H{}\"", WIDTH - MARGIN_RIGHT)))
+            .collect();
+        let end_of = |class: &str| {
+            ends.iter()
+                .find(|line| line.contains(class))
+                .copied()
+                .unwrap_or("")
+        };
+        assert!(
+            end_of("line server").contains(&format!("V{:.1}H", y(1.0))),
+            "{ends:?}"
+        );
+        assert!(
+            end_of("line blocking").contains(&format!("V{:.1}H", y(0.995))),
+            "{ends:?}"
+        );
         assert!(svg.contains("prefers-color-scheme: dark") && svg.len() < 64 << 10);
     }
 
@@ -181,6 +213,9 @@ mod tests {
 
     #[test]
     fn tick_labels_are_compact() {
-        assert_eq!([10.0, 1e3, 1e5, 1e6, 1e7].map(tick_label), ["10 µs", "1 ms", "100 ms", "1 s", "10 s"]);
+        assert_eq!(
+            [10.0, 1e3, 1e5, 1e6, 1e7].map(tick_label),
+            ["10 µs", "1 ms", "100 ms", "1 s", "10 s"]
+        );
     }
 }

@@ -1,13 +1,13 @@
 //! The load test report, as text tables or JSON.
 
 use super::blocking::BACKLOG;
-use super::load::{LoadResult, FailureKind, FAILURE_KINDS};
+use super::load::{FAILURE_KINDS, FailureKind, LoadResult};
 use crate::commands::bench::report::round;
 use hubbub_console::exit::{Exit, Failure};
 use hubbub_console::style::Style;
 use hubbub_console::table::{Align, Table};
 use hubbub_console::units::format_count;
-use serde_json::{json, Map, Value};
+use serde_json::{Map, Value, json};
 use std::time::Duration;
 
 /// The load test result of one server.
@@ -84,10 +84,10 @@ impl Report {
 
         if self.servers.len() > 1 {
             text.push_str(&format!(
-                                "\nThe blocking server serves one client at a time, with a backlog of {BACKLOG}. Further \
-                                 clients are not refused:\nTCP retransmits their SYN after 1, 3, 7 and 15 s. If Linux falls \
-                                 back to SYN cookies, it keeps no\nstate for the connection, so the client appears \
-                                 connected but times out.\n"
+                "\nThe blocking server serves one client at a time, with a backlog of {BACKLOG}. \
+                 Further clients are not refused:\nTCP retransmits their SYN after 1, 3, 7 and 15 \
+                 s. If Linux falls back to SYN cookies, it keeps no\nstate for the connection, so \
+                 the client appears connected but times out.\n"
             ));
         }
         text
@@ -101,8 +101,9 @@ impl Report {
         object.insert("limit_s".into(), self.timeout.as_secs_f64().into());
         for (key, ServerResult { name, result }) in JSON_KEYS.iter().zip(&self.servers) {
             let counts = FAILURE_KINDS.iter().zip(result.failed);
-            let failed: Map<String, Value> =
-                counts.map(|((_, _, key), count)| ((*key).to_owned(), count.into())).collect();
+            let failed: Map<String, Value> = counts
+                .map(|((_, _, key), count)| ((*key).to_owned(), count.into()))
+                .collect();
             let server = json!({
                 "name": name,
                 "served": result.served(),
@@ -136,7 +137,9 @@ impl Report {
         };
         Some(Failure::new(
             exit,
-            format!("{name}: {failed} of {total} clients were not served; first error: {first_error}"),
+            format!(
+                "{name}: {failed} of {total} clients were not served; first error: {first_error}"
+            ),
         ))
     }
 }
@@ -156,9 +159,19 @@ pub mod tests {
             let failed = [0, 0, 0, 1000 - served, 0, 0];
             let first_failure = (served < 1000).then(|| "no response within 30s".to_owned());
             let elapsed = Duration::from_micros(served * scale);
-            LoadResult { clients: 1000, latencies, failed, first_failure, peak_concurrency: 500, elapsed }
+            LoadResult {
+                clients: 1000,
+                latencies,
+                failed,
+                first_failure,
+                peak_concurrency: 500,
+                elapsed,
+            }
         };
-        let server = |name: &str, result| ServerResult { name: name.into(), result };
+        let server = |name: &str, result| ServerResult {
+            name: name.into(),
+            result,
+        };
         Report {
             clients: 1000,
             concurrency: 500,
@@ -176,14 +189,46 @@ pub mod tests {
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines[0], "1,000 clients, 500 at once, 30s timeout");
         let row = |line: usize| {
-            lines[line].split("  ").map(str::trim).filter(|c| !c.is_empty()).collect::<Vec<_>>()
+            lines[line]
+                .split("  ")
+                .map(str::trim)
+                .filter(|c| !c.is_empty())
+                .collect::<Vec<_>>()
         };
         assert_eq!(
             row(3),
-            ["the server at 127.0.0.1:5000", "1,000", "0", "0", "0", "0", "0", "0", "500", "0.010"]
+            [
+                "the server at 127.0.0.1:5000",
+                "1,000",
+                "0",
+                "0",
+                "0",
+                "0",
+                "0",
+                "0",
+                "500",
+                "0.010"
+            ]
         );
-        assert_eq!(row(4), ["blocking, backlog 128", "995", "0", "0", "0", "5", "0", "0", "500", "0.995"]);
-        assert_eq!(row(7)[1..], ["5.0 ms", "9.0 ms", "9.9 ms", "10.0 ms", "10.0 ms"]);
+        assert_eq!(
+            row(4),
+            [
+                "blocking, backlog 128",
+                "995",
+                "0",
+                "0",
+                "0",
+                "5",
+                "0",
+                "0",
+                "500",
+                "0.995"
+            ]
+        );
+        assert_eq!(
+            row(7)[1..],
+            ["5.0 ms", "9.0 ms", "9.9 ms", "10.0 ms", "10.0 ms"]
+        );
         assert!(text.contains("backlog of 128"), "{text}");
     }
 
@@ -191,11 +236,18 @@ pub mod tests {
     fn json_report_has_both_servers() {
         let json = example().json();
         assert_eq!(
-            (&json["door"]["served"], &json["blocking"]["failed"]["timed_out"]),
+            (
+                &json["door"]["served"],
+                &json["blocking"]["failed"]["timed_out"]
+            ),
             (&1000.into(), &5.into())
         );
         assert_eq!(json["blocking"]["backlog"], 128);
-        assert!(json["door"]["delay_us"]["p99_9"].as_f64().is_some_and(|us| us > 9_900.0));
+        assert!(
+            json["door"]["delay_us"]["p99_9"]
+                .as_f64()
+                .is_some_and(|us| us > 9_900.0)
+        );
     }
 
     #[test]
@@ -205,8 +257,17 @@ pub mod tests {
         report.servers.swap(0, 1);
         let failure = report.failure().expect("five were not served");
         assert_eq!(failure.exit, Exit::Rejected);
-        assert!(failure.message.contains("5 of 1,000 clients were not served"), "{}", failure.message);
+        assert!(
+            failure
+                .message
+                .contains("5 of 1,000 clients were not served"),
+            "{}",
+            failure.message
+        );
         report.servers[0].result.failed = [1000, 0, 0, 0, 0, 0];
-        assert_eq!(report.failure().map(|failure| failure.exit), Some(Exit::NoConnection));
+        assert_eq!(
+            report.failure().map(|failure| failure.exit),
+            Some(Exit::NoConnection)
+        );
     }
 }

@@ -1,9 +1,11 @@
 //! Fetching and parsing of a points server's 81-byte response.
 
-use crate::legacy::connection::{with_timeout, RequestError};
+use crate::legacy::connection::{RequestError, with_timeout};
 use async_io::Async;
 use futures::AsyncReadExt;
-use hubbub_shared::legacy::points::{decode_points, PREFIX, SUFFIX, RANDOM_END, RESPONSE_LEN, RANDOM_LEN, RANDOM_START};
+use hubbub_shared::legacy::points::{
+    PREFIX, RANDOM_END, RANDOM_LEN, RANDOM_START, RESPONSE_LEN, SUFFIX, decode_points,
+};
 use std::fmt;
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
@@ -49,21 +51,33 @@ fn parse_response(bytes: &[u8]) -> Result<Points, RequestError> {
             _ => SUFFIX[index - RANDOM_END],
         };
         if *byte != expected {
-            return protocol_error(format!("not a points server: byte {index} is {byte:#04x}, not {expected:#04x}"));
+            return protocol_error(format!(
+                "not a points server: byte {index} is {byte:#04x}, not {expected:#04x}"
+            ));
         }
     }
     match bytes.len() {
         RESPONSE_LEN => {}
         len @ ..RESPONSE_LEN => {
-            return Err(RequestError::Truncated(format!("connection closed after {len} of {RESPONSE_LEN} bytes")))
+            return Err(RequestError::Truncated(format!(
+                "connection closed after {len} of {RESPONSE_LEN} bytes"
+            )));
         }
-        _ => return protocol_error(format!("received more than the {RESPONSE_LEN} bytes of a points response")),
+        _ => {
+            return protocol_error(format!(
+                "received more than the {RESPONSE_LEN} bytes of a points response"
+            ));
+        }
     }
 
     let mut random = [0; RANDOM_LEN];
     random.copy_from_slice(&bytes[RANDOM_START..RANDOM_END]);
     let [a, b] = decode_points(&random);
-    Ok(Points { a, b, bytes: random })
+    Ok(Points {
+        a,
+        b,
+        bytes: random,
+    })
 }
 
 impl fmt::Display for Points {
@@ -103,16 +117,26 @@ mod tests {
         for index in 0..RESPONSE_LEN {
             let mut bytes = valid;
             bytes[index] ^= 0x20;
-            assert_eq!(parse_response(&bytes).is_ok(), (RANDOM_START..RANDOM_END).contains(&index), "{index}");
+            assert_eq!(
+                parse_response(&bytes).is_ok(),
+                (RANDOM_START..RANDOM_END).contains(&index),
+                "{index}"
+            );
         }
         assert!(matches!(parse_response(&[]), Err(RequestError::Closed)));
         for len in 1..RESPONSE_LEN {
             let error = parse_response(&valid[..len]).expect_err("truncated response");
-            assert!(matches!(&error, RequestError::Truncated(message) if message.contains("connection closed")), "{error:?}");
+            assert!(
+                matches!(&error, RequestError::Truncated(message) if message.contains("connection closed")),
+                "{error:?}"
+            );
         }
         let assert_rejected = |bytes: &[u8], expected: &str| {
             let error = parse_response(bytes).expect_err("invalid response");
-            assert!(matches!(&error, RequestError::Protocol(message) if message.contains(expected)), "{error:?}");
+            assert!(
+                matches!(&error, RequestError::Protocol(message) if message.contains(expected)),
+                "{error:?}"
+            );
         };
         assert_rejected(&[&valid[..], b"x"].concat(), "more than the 81 bytes");
         assert_rejected(b"ok 1 hubbub", "byte 0 is 0x6f, not 0x59");

@@ -1,14 +1,14 @@
 //! Submits input lines, runs local commands and displays the results.
 
+use super::{App, Effect, MAX_HISTORY_LINES, Mode, PasswordPrompt, SearchState, SendConfirmation};
 use crate::full::model::conversation::ConversationKind;
-use crate::full::model::entry::{text_payload, EntryKind};
+use crate::full::model::entry::{EntryKind, text_payload};
 use crate::full::text::sanitize::sanitize_line;
-use super::{App, SendConfirmation, Effect, Mode, SearchState, PasswordPrompt, MAX_HISTORY_LINES};
 use crate::history::contains_secret;
-use crate::parser::{needs_password_prompt, Target};
 use crate::local_commands::{LocalCommand, LocalOp};
-use hubbub_shared::protocol::command::Op;
+use crate::parser::{Target, needs_password_prompt};
 use hubbub_shared::encoding::text::split_command;
+use hubbub_shared::protocol::command::Op;
 
 /// The result of executing an input line.
 #[derive(Debug, Default)]
@@ -25,7 +25,9 @@ pub struct LineResult {
 
 /// Splits a slash command into its name and arguments. Returns `None` for message text.
 fn split_slash_command(line: &str) -> Option<(&str, &str)> {
-    let rest = line.strip_prefix('/').filter(|rest| !rest.starts_with('/'))?;
+    let rest = line
+        .strip_prefix('/')
+        .filter(|rest| !rest.starts_with('/'))?;
     let end = rest.find(char::is_whitespace).unwrap_or(rest.len());
     Some((&rest[..end], rest[end..].trim()))
 }
@@ -37,7 +39,9 @@ fn is_message(line: &str) -> bool {
 
 /// Returns the hub operation that `line` invokes, if any.
 fn hub_op(line: &str) -> Option<Op> {
-    split_slash_command(line).and(split_command(line).0).map(|spec| spec.op)
+    split_slash_command(line)
+        .and(split_command(line).0)
+        .map(|spec| spec.op)
 }
 
 impl App {
@@ -65,7 +69,10 @@ impl App {
     pub(super) fn send(&mut self, line: String) {
         if let Some(name) = needs_password_prompt(&line) {
             self.active_mut().draft.take();
-            self.mode = Mode::Password(PasswordPrompt { name: name.to_owned(), password: String::new() });
+            self.mode = Mode::Password(PasswordPrompt {
+                name: name.to_owned(),
+                password: String::new(),
+            });
             return;
         }
         if self.active().kind == ConversationKind::Anonymous && is_message(&line) {
@@ -81,10 +88,11 @@ impl App {
         }
 
         // Local commands need no connection.
-        let local = split_slash_command(&line).and_then(|(word, rest)| Some((LocalCommand::find(word)?, rest)));
-        if let Some((command, rest)) =
-            local.filter(|(command, rest)| command.full_screen_only && !(command.requires_args() && rest.is_empty()))
-        {
+        let local = split_slash_command(&line)
+            .and_then(|(word, rest)| Some((LocalCommand::find(word)?, rest)));
+        if let Some((command, rest)) = local.filter(|(command, rest)| {
+            command.full_screen_only && !(command.requires_args() && rest.is_empty())
+        }) {
             return self.run_local(command.op, rest);
         }
 
@@ -94,22 +102,35 @@ impl App {
         if let Some(Target::User(_)) = target {
             self.active_mut().pinned = true;
         }
-        self.emit(Effect::Execute { line, target, source });
+        self.emit(Effect::Execute {
+            line,
+            target,
+            source,
+        });
     }
 
     /// Fills in implied arguments: the pattern for a bare `/part`, and the server for `/msg NAME`
     /// if that user has a conversation.
     fn expand_arguments(&self, line: String) -> String {
-        let Some((word, rest)) = split_slash_command(&line) else { return line };
+        let Some((word, rest)) = split_slash_command(&line) else {
+            return line;
+        };
         match (hub_op(&line), &self.active().kind) {
             (Some(Op::Unsubscribe), ConversationKind::Channel(pattern)) if rest.is_empty() => {
-                format!("/{word} {}", hubbub_shared::encoding::text::quoted(pattern.as_str()))
+                format!(
+                    "/{word} {}",
+                    hubbub_shared::encoding::text::quoted(pattern.as_str())
+                )
             }
             (Some(Op::Msg), _) => {
                 let (name, text) = rest.split_once(char::is_whitespace).unwrap_or((rest, ""));
-                let target = self.find_direct(name).and_then(|index| self.conversations[index].target());
+                let target = self
+                    .find_direct(name)
+                    .and_then(|index| self.conversations[index].target());
                 match target {
-                    Some(Target::User(qualified_name)) if !text.is_empty() => format!("/{word} {qualified_name} {text}"),
+                    Some(Target::User(qualified_name)) if !text.is_empty() => {
+                        format!("/{word} {qualified_name} {text}")
+                    }
                     _ => line,
                 }
             }
@@ -135,13 +156,21 @@ impl App {
 
     /// Adds unsent text to the in-memory input history, so that it can be recalled.
     pub(super) fn stash_in_history(&mut self, text: &str) {
-        if !text.trim().is_empty() && !contains_secret(text) && !self.input_history.iter().any(|entry| entry == text) {
+        if !text.trim().is_empty()
+            && !contains_secret(text)
+            && !self.input_history.iter().any(|entry| entry == text)
+        {
             self.input_history.push(text.to_owned());
         }
     }
 
     /// Displays the result of `line` in the conversation where it was typed.
-    pub fn handle_line_result(&mut self, source: &ConversationKind, line: &str, result: LineResult) {
+    pub fn handle_line_result(
+        &mut self,
+        source: &ConversationKind,
+        line: &str,
+        result: LineResult,
+    ) {
         let source_index = self.conversations.iter().position(|c| c.kind == *source);
         // Fall back to the hub conversation if the source was closed.
         let index = source_index.unwrap_or(0);
@@ -161,12 +190,16 @@ impl App {
 
         let output = result.output.trim_end_matches('\n');
         // The text encoding ends a reply with an `ok` summary. Display that summary first.
-        let (rows, summary) = output.rsplit_once('\n').map_or(("", output), |(rows, summary)| (rows, summary));
+        let (rows, summary) = output
+            .rsplit_once('\n')
+            .map_or(("", output), |(rows, summary)| (rows, summary));
         let summary = summary.strip_prefix("ok ").unwrap_or(summary);
         let summary = if summary == "ok" { "" } else { summary };
         if !rows.is_empty() {
             let text = format!("{summary}\n{rows}");
-            self.conversations[index].scrollback.push(now, EntryKind::Reply(text.into()));
+            self.conversations[index]
+                .scrollback
+                .push(now, EntryKind::Reply(text.into()));
         } else if !summary.is_empty() {
             self.conversations[index].push_notice(now, summary);
         }
@@ -179,7 +212,9 @@ impl App {
                 (true, false) => format!("{failure}; not sent: {line}"),
                 (false, _) => failure.clone(),
             };
-            self.conversations[index].scrollback.push(now, EntryKind::Error(text.into()));
+            self.conversations[index]
+                .scrollback
+                .push(now, EntryKind::Error(text.into()));
         }
         if !is_text || result.failures.is_empty() {
             return;
@@ -187,7 +222,8 @@ impl App {
 
         self.stash_in_history(line);
         // Restore the draft only if the line was certainly not sent, or Enter could send it twice.
-        if source_index.is_some() && !result.in_doubt && self.conversations[index].draft.is_empty() {
+        if source_index.is_some() && !result.in_doubt && self.conversations[index].draft.is_empty()
+        {
             self.conversations[index].draft.set(line);
         }
     }
@@ -226,7 +262,9 @@ impl App {
         let all = || self.conversations.iter();
         let exact = all().position(|c| c.label() == name || c.name() == name);
         let number = number.filter(|n| *n < self.conversations.len());
-        exact.or_else(|| all().position(|c| c.name().eq_ignore_ascii_case(name))).or(number)
+        exact
+            .or_else(|| all().position(|c| c.name().eq_ignore_ascii_case(name)))
+            .or(number)
     }
 
     fn activate_by_name(&mut self, name: &str) {
@@ -238,24 +276,39 @@ impl App {
                     sanitize_line(name)
                 );
                 let now = self.now;
-                self.active_mut().scrollback.push(now, EntryKind::Error(text.into()));
+                self.active_mut()
+                    .scrollback
+                    .push(now, EntryKind::Error(text.into()));
             }
         }
     }
 
     /// Toggles muting of the named conversation, or of the active one if `name` is empty.
     pub(super) fn toggle_mute(&mut self, name: &str) {
-        let index = if name.is_empty() { Some(self.active_index) } else { self.find_by_name(name) };
-        let Some(index) = index else { return self.activate_by_name(name) };
+        let index = if name.is_empty() {
+            Some(self.active_index)
+        } else {
+            self.find_by_name(name)
+        };
+        let Some(index) = index else {
+            return self.activate_by_name(name);
+        };
         let conversation = &mut self.conversations[index];
         conversation.muted = !conversation.muted;
-        let verb = if conversation.muted { "muted" } else { "unmuted" };
+        let verb = if conversation.muted {
+            "muted"
+        } else {
+            "unmuted"
+        };
         let text = format!("{verb} {}", conversation.name());
         self.flash(text);
     }
 
     pub(super) fn start_search(&mut self) {
         let saved_scroll = self.active().scroll;
-        self.mode = Mode::Search(SearchState { saved_scroll, ..SearchState::default() });
+        self.mode = Mode::Search(SearchState {
+            saved_scroll,
+            ..SearchState::default()
+        });
     }
 }

@@ -1,9 +1,9 @@
 //! Manages the conversation list: lookup, creation, eviction and persistence.
 
+use super::{App, Mode, Query};
 use crate::full::model::conversation::{Conversation, ConversationKind};
 use crate::full::model::entry::{ChatMessage, EntryKind};
-use crate::full::model::saved_state::{recent_messages, SavedMessage, SavedState};
-use super::{App, Mode, Query};
+use crate::full::model::saved_state::{SavedMessage, SavedState, recent_messages};
 use crate::parser::Target;
 use hubbub_shared::names::Pattern;
 use serde_json::value::RawValue;
@@ -59,7 +59,11 @@ impl App {
             _ => false,
         };
         // Consecutive messages usually belong to the same channel.
-        if self.conversations.get(self.last_channel_index).is_some_and(is_exact) {
+        if self
+            .conversations
+            .get(self.last_channel_index)
+            .is_some_and(is_exact)
+        {
             return Some(self.last_channel_index);
         }
         let covers = |conversation: &Conversation| match &conversation.kind {
@@ -77,10 +81,15 @@ impl App {
     pub(super) fn find_direct(&self, name: &str) -> Option<usize> {
         let (bare, server) = split_user(name);
         let is_named = |c: &Conversation, name: &str| {
-            c.kind.user().is_some_and(|user| user.eq_ignore_ascii_case(name))
+            c.kind
+                .user()
+                .is_some_and(|user| user.eq_ignore_ascii_case(name))
         };
-        let has_bare_name =
-            |c: &Conversation| c.kind.user().is_some_and(|p| split_user(p).0.eq_ignore_ascii_case(bare));
+        let has_bare_name = |c: &Conversation| {
+            c.kind
+                .user()
+                .is_some_and(|p| split_user(p).0.eq_ignore_ascii_case(bare))
+        };
         let all = || self.conversations.iter();
         match server {
             None => all().position(|c| is_named(c, bare)),
@@ -97,7 +106,9 @@ impl App {
         let index = match self.find_direct(name) {
             Some(index) => index,
             // The bare name is in use for another server, so keep the qualified name.
-            None if self.find_direct(bare).is_some() => self.add(ConversationKind::Direct(name.to_owned())),
+            None if self.find_direct(bare).is_some() => {
+                self.add(ConversationKind::Direct(name.to_owned()))
+            }
             None => self.add(ConversationKind::Direct(bare.to_owned())),
         };
         if let Some(server) = server {
@@ -118,7 +129,9 @@ impl App {
         }
 
         let Some(server) = server else {
-            return self.find_direct(name).or_else(|| self.reserve_direct_slot().then(|| self.open_direct(name)));
+            return self
+                .find_direct(name)
+                .or_else(|| self.reserve_direct_slot().then(|| self.open_direct(name)));
         };
         let qualified_name = format!("{name}@{server}");
         if let Some(index) = self.find_direct(&qualified_name) {
@@ -132,7 +145,10 @@ impl App {
         // If the previous server is no longer alive, assume that the user has failed over.
         if let Some(index) = self.find_direct(name) {
             let c = &self.conversations[index];
-            let server_is_dead = c.server.as_ref().is_some_and(|previous| !self.connection.live_servers.contains(previous));
+            let server_is_dead = c
+                .server
+                .as_ref()
+                .is_some_and(|previous| !self.connection.live_servers.contains(previous));
             if server_is_dead && c.draft.is_empty() {
                 let (now, text) = (self.now, format!("{name} is now on {server}"));
                 self.conversations[index].push_notice(now, text);
@@ -154,7 +170,10 @@ impl App {
 
     /// Returns the index of the anonymous conversation, creating it if necessary.
     fn open_anonymous(&mut self) -> usize {
-        let existing = self.conversations.iter().position(|c| c.kind == ConversationKind::Anonymous);
+        let existing = self
+            .conversations
+            .iter()
+            .position(|c| c.kind == ConversationKind::Anonymous);
         existing.unwrap_or_else(|| self.add(ConversationKind::Anonymous))
     }
 
@@ -162,9 +181,14 @@ impl App {
     pub fn restore_anonymous(&mut self, messages: &[SavedMessage]) {
         for saved in messages {
             // The file may have been edited.
-            let Ok(data) = RawValue::from_string(saved.data.clone()) else { continue };
+            let Ok(data) = RawValue::from_string(saved.data.clone()) else {
+                continue;
+            };
             let index = self.open_anonymous();
-            self.conversations[index].scrollback.push(saved.at, EntryKind::Message(ChatMessage::new(&*saved.from, data)));
+            self.conversations[index].scrollback.push(
+                saved.at,
+                EntryKind::Message(ChatMessage::new(&*saved.from, data)),
+            );
         }
     }
 
@@ -175,9 +199,15 @@ impl App {
         if self.conversations.iter().filter(|c| is_direct(c)).count() < MAX_DIRECT_CONVERSATIONS {
             return true;
         }
-        let idle = |c: &Conversation| is_direct(c) && c.unread == 0 && c.draft.is_empty() && !c.pinned;
-        let all = self.conversations.iter().enumerate().filter(|(index, c)| idle(c) && *index != self.active_index);
-        let oldest = all.min_by_key(|(_, c)| c.scrollback.last().map_or(0, |entry| entry.timestamp));
+        let idle =
+            |c: &Conversation| is_direct(c) && c.unread == 0 && c.draft.is_empty() && !c.pinned;
+        let all = self
+            .conversations
+            .iter()
+            .enumerate()
+            .filter(|(index, c)| idle(c) && *index != self.active_index);
+        let oldest =
+            all.min_by_key(|(_, c)| c.scrollback.last().map_or(0, |entry| entry.timestamp));
         match oldest.map(|(index, _)| index) {
             Some(index) => self.remove(index),
             None => return false,
@@ -187,10 +217,21 @@ impl App {
 
     pub(super) fn add(&mut self, kind: ConversationKind) -> usize {
         // Channels are listed before direct conversations.
-        let is_channel = |kind: &ConversationKind| matches!(kind, ConversationKind::Hub | ConversationKind::Channel(_));
-        let channels = self.conversations.iter().take_while(|c| is_channel(&c.kind)).count();
-        let index = if is_channel(&kind) { channels } else { self.conversations.len() };
-        self.conversations.insert(index, Conversation::new(kind, self.config.scrollback));
+        let is_channel = |kind: &ConversationKind| {
+            matches!(kind, ConversationKind::Hub | ConversationKind::Channel(_))
+        };
+        let channels = self
+            .conversations
+            .iter()
+            .take_while(|c| is_channel(&c.kind))
+            .count();
+        let index = if is_channel(&kind) {
+            channels
+        } else {
+            self.conversations.len()
+        };
+        self.conversations
+            .insert(index, Conversation::new(kind, self.config.scrollback));
         if index <= self.active_index {
             self.active_index += 1;
         }
@@ -275,9 +316,13 @@ impl App {
             _ => None,
         };
         let anonymous = all().find(|c| c.kind == ConversationKind::Anonymous);
-        let newest_first = anonymous.into_iter().flat_map(|c| c.scrollback.iter().rev());
+        let newest_first = anonymous
+            .into_iter()
+            .flat_map(|c| c.scrollback.iter().rev());
         let messages = newest_first.filter_map(|entry| match &entry.kind {
-            EntryKind::Message(message) => Some((entry.timestamp, &*message.from, message.data.get())),
+            EntryKind::Message(message) => {
+                Some((entry.timestamp, &*message.from, message.data.get()))
+            }
             _ => None,
         });
 
@@ -295,14 +340,23 @@ impl App {
         let size = |c: &Conversation| c.scrollback.bytes();
         let now = self.now;
         while self.conversations.iter().map(size).sum::<usize>() > MAX_TOTAL_BYTES {
-            let inactive = self.conversations.iter_mut().enumerate().filter(|(index, _)| *index != self.active_index);
-            let Some((_, largest)) = inactive.max_by_key(|(_, c)| size(c)) else { return };
+            let inactive = self
+                .conversations
+                .iter_mut()
+                .enumerate()
+                .filter(|(index, _)| *index != self.active_index);
+            let Some((_, largest)) = inactive.max_by_key(|(_, c)| size(c)) else {
+                return;
+            };
             match largest.scrollback.len() {
                 0 => return,
                 1 => largest.clear(),
                 _ => largest.scrollback.trim_to(size(largest) / 2),
             }
-            largest.push_notice(now, "older messages were dropped: the total scrollback is limited to 128 MiB");
+            largest.push_notice(
+                now,
+                "older messages were dropped: the total scrollback is limited to 128 MiB",
+            );
         }
     }
 }

@@ -1,17 +1,17 @@
 //! Routes incoming messages and events to their conversations, and decides when to ring the bell.
 
+use super::{App, Identity, Query};
 use crate::full::config::BellPolicy;
 use crate::full::model::conversation::ConversationKind;
-use crate::full::model::entry::{parse_timestamp, text_payload, ChatMessage, EntryKind};
+use crate::full::model::entry::{ChatMessage, EntryKind, parse_timestamp, text_payload};
 use crate::full::text::mention;
-use super::{App, Identity, Query};
-use hubbub_console::render;
-use hubbub_console::style::Style;
 use crate::inbox::{Incoming, ServiceRequest};
 use hubbub_client::{Event, Gap, Message};
+use hubbub_console::render;
+use hubbub_console::style::Style;
 use hubbub_shared::encoding::json as wire;
-use hubbub_shared::protocol::event::Direct;
 use hubbub_shared::message::notification::DEFAULT_PRIORITY;
+use hubbub_shared::protocol::event::Direct;
 use serde_json::value::RawValue;
 
 /// How long after the last input the user is presumed to be watching, unless the terminal reports
@@ -35,11 +35,14 @@ impl App {
             Incoming::Event(event) => self.handle_event(event),
             Incoming::Request(request) => self.handle_request(&request),
             Incoming::Unsubscribed(pattern) => {
-                let text =
-                    format!("unsubscribed from {pattern}: the hub rejected the subscription; use /join to retry");
+                let text = format!(
+                    "unsubscribed from {pattern}: the hub rejected the subscription; use /join to \
+                     retry"
+                );
                 let now = self.now;
                 self.update_hub_and_active(|c| {
-                    c.scrollback.push(now, EntryKind::Error(text.as_str().into()));
+                    c.scrollback
+                        .push(now, EntryKind::Error(text.as_str().into()));
                 });
             }
             Incoming::Closed => self.closed = true,
@@ -47,13 +50,18 @@ impl App {
     }
 
     fn handle_message(&mut self, message: Message) {
-        let Some(index) = self.find_channel(&message.channel) else { return };
+        let Some(index) = self.find_channel(&message.channel) else {
+            return;
+        };
         self.last_channel_index = index;
 
         let timestamp = parse_timestamp(&message.at);
         let is_wildcard = self.conversations[index].name() != message.channel;
         let channel = is_wildcard.then(|| message.channel.as_str().into());
-        let message = ChatMessage { channel, ..self.prepare_message(message) };
+        let message = ChatMessage {
+            channel,
+            ..self.prepare_message(message)
+        };
         let own = message.own;
         let urgency = match message.priority {
             _ if message.mention => Urgency::Mention,
@@ -75,15 +83,21 @@ impl App {
         let is_mention = |message: &ChatMessage| {
             message.priority > DEFAULT_PRIORITY
                 || self.is_mention(message.data.get())
-                || (!message.prefix.is_empty() && self.is_mention(text_payload(&message.prefix).get()))
+                || (!message.prefix.is_empty()
+                    && self.is_mention(text_payload(&message.prefix).get()))
         };
-        ChatMessage { own, mention: !own && is_mention(&message), ..message }
+        ChatMessage {
+            own,
+            mention: !own && is_mention(&message),
+            ..message
+        }
     }
 
     /// Returns `true` if the payload contains the user's name or a highlight word.
     fn is_mention(&self, raw: &str) -> bool {
         mention::mentions_any(raw, std::slice::from_ref(&self.identity.name))
-            || (!self.config.highlight.is_empty() && mention::mentions_any(raw, &self.config.highlight))
+            || (!self.config.highlight.is_empty()
+                && mention::mentions_any(raw, &self.config.highlight))
     }
 
     fn handle_gap(&mut self, gap: &Gap) {
@@ -92,20 +106,31 @@ impl App {
         if index == 0 {
             return self.conversations[0].push_notice(now, render::gap(gap));
         }
-        self.conversations[index].push_gap(now, format!("{} missed", render::pluralize(gap.missed, "message")));
+        self.conversations[index].push_gap(
+            now,
+            format!("{} missed", render::pluralize(gap.missed, "message")),
+        );
     }
 
     fn handle_direct(&mut self, direct: Direct) {
         // An origin has the form `SERVER-XXXXXX`, with six hex digits.
-        let server = direct.origin.rsplit_once('-').map(|(server, _)| server.to_owned());
+        let server = direct
+            .origin
+            .rsplit_once('-')
+            .map(|(server, _)| server.to_owned());
         let timestamp = parse_timestamp(&direct.at);
         let Some(index) = self.direct_for_sender(&direct.from, server.as_deref()) else {
             let text = wire::parse_string(direct.data.get()).unwrap_or(direct.data.get().into());
-            let from = server.map(|server| format!("{}@{server}", direct.from)).unwrap_or(direct.from);
+            let from = server
+                .map(|server| format!("{}@{server}", direct.from))
+                .unwrap_or(direct.from);
             self.conversations[0].push_notice(timestamp, format!("message from {from}: {text}"));
             return self.notify_hub_conversation();
         };
-        let message = ChatMessage { mention: true, ..ChatMessage::new(direct.from, direct.data) };
+        let message = ChatMessage {
+            mention: true,
+            ..ChatMessage::new(direct.from, direct.data)
+        };
         let is_visible = self.is_visible(index);
         self.conversations[index].push_message(timestamp, message, is_visible);
         self.notify(index, Urgency::Mention);
@@ -130,7 +155,14 @@ impl App {
         let now = self.now;
         let from = self.identity.name.clone();
         self.conversations[index].pinned = true;
-        self.conversations[index].push_message(now, ChatMessage { own: true, ..ChatMessage::new(from, data) }, true);
+        self.conversations[index].push_message(
+            now,
+            ChatMessage {
+                own: true,
+                ..ChatMessage::new(from, data)
+            },
+            true,
+        );
         if index != self.active_index {
             self.flash(format!("sent to {to}"));
         }
@@ -155,7 +187,8 @@ impl App {
             Event::Rejected(error) => {
                 let now = self.now;
                 return self.update_hub_and_active(|c| {
-                    c.scrollback.push(now, EntryKind::Error(error.to_string().into()));
+                    c.scrollback
+                        .push(now, EntryKind::Error(error.to_string().into()));
                 });
             }
             Event::Disconnected { .. } => {
@@ -195,9 +228,17 @@ impl App {
         let seconds = (now - lost_at) as f64 / 1000.0;
 
         // Direct messages cannot be replayed.
-        let is_direct = |c: &&mut super::Conversation| matches!(c.kind, ConversationKind::Direct(_) | ConversationKind::Anonymous);
+        let is_direct = |c: &&mut super::Conversation| {
+            matches!(
+                c.kind,
+                ConversationKind::Direct(_) | ConversationKind::Anonymous
+            )
+        };
         for conversation in self.conversations.iter_mut().filter(is_direct) {
-            conversation.push_gap(now, format!("offline for {seconds:.1} s; messages sent meanwhile were lost"));
+            conversation.push_gap(
+                now,
+                format!("offline for {seconds:.1} s; messages sent meanwhile were lost"),
+            );
         }
 
         self.invalidate_topics();
@@ -219,7 +260,8 @@ impl App {
     /// Returns `true` if this client sent `message`. The previous origin also counts, because its
     /// messages can arrive after a failover.
     pub(super) fn is_own(&self, message: &Message) -> bool {
-        message.from == self.identity.name && (message.origin == self.identity.origin || message.origin == self.previous_origin)
+        message.from == self.identity.name
+            && (message.origin == self.identity.origin || message.origin == self.previous_origin)
     }
 
     fn notify(&mut self, index: usize, urgency: Urgency) {
@@ -227,7 +269,8 @@ impl App {
             return;
         }
         let is_active = index == self.active_index && self.active().scroll.is_following();
-        let is_watching = is_active && self.focused && self.now - self.last_input_at < ATTENTION_WINDOW_MS;
+        let is_watching =
+            is_active && self.focused && self.now - self.last_input_at < ATTENTION_WINDOW_MS;
         let should_ring = match self.config.bell {
             BellPolicy::All => urgency != Urgency::Low,
             BellPolicy::Mentions => urgency == Urgency::Mention,

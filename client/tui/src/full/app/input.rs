@@ -1,11 +1,11 @@
 //! Handles key presses, pastes and mouse events.
 
+use super::{App, DOUBLE_INTERRUPT_WINDOW_MS, Effect, Mode, Selection};
 use crate::full::input::draft::MAX_DRAFT_BYTES;
-use crate::full::input::keys::{KeyContext, KeyAction};
+use crate::full::input::keys::{KeyAction, KeyContext};
 use crate::full::input::picker::Picker;
 use crate::full::model::scroll_position::ScrollPosition;
 use crate::full::text::sanitize::sanitize;
-use super::{App, Selection, Effect, Mode, DOUBLE_INTERRUPT_WINDOW_MS};
 use crossterm::event::{KeyCode, KeyEvent, KeyModifiers, MouseButton, MouseEvent, MouseEventKind};
 use ratatui::layout::Position;
 use ratatui_textarea::CursorMove;
@@ -17,7 +17,10 @@ impl App {
     pub fn handle_key(&mut self, key: &KeyEvent) {
         self.record_activity();
         let action = self.keymap.find(self.key_context(), key);
-        if !matches!(action, Some(KeyAction::Interrupt | KeyAction::DeleteForward)) {
+        if !matches!(
+            action,
+            Some(KeyAction::Interrupt | KeyAction::DeleteForward)
+        ) {
             self.interrupted_at = None;
         }
         if let Mode::Password(_) = self.mode {
@@ -34,7 +37,9 @@ impl App {
 
     fn key_context(&self) -> KeyContext {
         match self.mode {
-            Mode::Typing | Mode::Help(_) | Mode::Confirm(_) | Mode::Password(_) => KeyContext::Typing,
+            Mode::Typing | Mode::Help(_) | Mode::Confirm(_) | Mode::Password(_) => {
+                KeyContext::Typing
+            }
             Mode::Completion(_) | Mode::HistorySearch(_) | Mode::Switcher(_) => KeyContext::List,
             Mode::Search(_) => KeyContext::Search,
             Mode::Copy(_) => KeyContext::Copy,
@@ -43,15 +48,22 @@ impl App {
 
     /// Inserts the character of an unbound key into the focused input.
     fn handle_unbound_key(&mut self, key: &KeyEvent) {
-        let KeyCode::Char(c) = key.code else { return };
-        if key.modifiers.intersects(KeyModifiers::CONTROL | KeyModifiers::ALT) {
+        let KeyCode::Char(c) = key.code else {
+            return;
+        };
+        if key
+            .modifiers
+            .intersects(KeyModifiers::CONTROL | KeyModifiers::ALT)
+        {
             return;
         }
         if let Mode::Completion(_) = self.mode {
             self.close_completion(true);
         }
         match &mut self.mode {
-            Mode::Switcher(picker) | Mode::HistorySearch(picker) => picker.insert(c.encode_utf8(&mut [0; 4])),
+            Mode::Switcher(picker) | Mode::HistorySearch(picker) => {
+                picker.insert(c.encode_utf8(&mut [0; 4]))
+            }
             Mode::Search(_) => self.edit_search(|text| text.push(c)),
             Mode::Typing => self.insert(c.encode_utf8(&mut [0; 4])),
             _ => {}
@@ -60,7 +72,10 @@ impl App {
 
     fn insert(&mut self, text: &str) {
         if !self.active_mut().draft.insert(text) {
-            let message = format!("too long: {} bytes (the limit is {MAX_DRAFT_BYTES})", text.len());
+            let message = format!(
+                "too long: {} bytes (the limit is {MAX_DRAFT_BYTES})",
+                text.len()
+            );
             self.flash(message);
         }
     }
@@ -92,7 +107,9 @@ impl App {
     }
 
     fn handle_password_key(&mut self, action: Option<KeyAction>, key: &KeyEvent) {
-        let Mode::Password(login) = &mut self.mode else { return };
+        let Mode::Password(login) = &mut self.mode else {
+            return;
+        };
         match (action, key.code) {
             (Some(KeyAction::Interrupt), _) | (_, KeyCode::Esc) => self.mode = Mode::Typing,
             (Some(KeyAction::Send), _) => {
@@ -111,7 +128,9 @@ impl App {
     fn handle_popup_key(&mut self, action: Option<KeyAction>, key: &KeyEvent) {
         match (&mut self.mode, action, key.code) {
             (_, Some(KeyAction::Interrupt), _) | (_, _, KeyCode::Esc) => self.mode = Mode::Typing,
-            (Mode::Help(top), Some(KeyAction::Up | KeyAction::ScrollUp), _) => *top = top.saturating_sub(1),
+            (Mode::Help(top), Some(KeyAction::Up | KeyAction::ScrollUp), _) => {
+                *top = top.saturating_sub(1)
+            }
             (Mode::Help(top), Some(KeyAction::Down | KeyAction::ScrollDown), _) => *top += 1,
             (Mode::Help(top), Some(KeyAction::PageUp), _) => *top = top.saturating_sub(10),
             (Mode::Help(top), Some(KeyAction::PageDown), _) => *top += 10,
@@ -204,7 +223,10 @@ impl App {
     /// Handles Ctrl-C: the first press closes the popup or clears the draft, and a second one
     /// quits.
     fn interrupt(&mut self) {
-        if self.interrupted_at.is_some_and(|at| self.now - at < DOUBLE_INTERRUPT_WINDOW_MS) {
+        if self
+            .interrupted_at
+            .is_some_and(|at| self.now - at < DOUBLE_INTERRUPT_WINDOW_MS)
+        {
             return self.emit(Effect::Quit);
         }
         self.interrupted_at = Some(self.now);
@@ -230,24 +252,38 @@ impl App {
     fn activate_next_unread(&mut self) {
         let count = self.conversations.len();
         let following = (1..count).map(|n| (self.active_index + n) % count);
-        let is_unread = |index: &usize| !self.conversations[*index].muted && self.conversations[*index].unread > 0;
-        let has_mention = |index: &usize| is_unread(index) && self.conversations[*index].mentions > 0;
-        match following.clone().find(has_mention).or_else(|| following.clone().find(is_unread)) {
+        let is_unread = |index: &usize| {
+            !self.conversations[*index].muted && self.conversations[*index].unread > 0
+        };
+        let has_mention =
+            |index: &usize| is_unread(index) && self.conversations[*index].mentions > 0;
+        match following
+            .clone()
+            .find(has_mention)
+            .or_else(|| following.clone().find(is_unread))
+        {
             Some(index) => self.activate(index),
             None => self.flash("no unread messages"),
         }
     }
 
     fn page_rows(&self) -> isize {
-        isize::try_from(self.last_frame.messages.height.saturating_sub(2)).unwrap_or(1).max(1)
+        isize::try_from(self.last_frame.messages.height.saturating_sub(2))
+            .unwrap_or(1)
+            .max(1)
     }
 
     /// Scrolls up by `up` rows, or down if negative.
     pub(super) fn scroll(&mut self, up: isize) {
-        let (width, height) = (self.last_frame.messages.width, usize::from(self.last_frame.messages.height));
+        let (width, height) = (
+            self.last_frame.messages.width,
+            usize::from(self.last_frame.messages.height),
+        );
         let active = self.active();
         let options = self.layout_options(usize::from(width));
-        let position = active.scroll.scrolled(up, &active.scrollback, &options, height);
+        let position = active
+            .scroll
+            .scrolled(up, &active.scrollback, &options, height);
         match position {
             ScrollPosition::Newest => self.active_mut().scroll_to_newest(),
             position => self.active_mut().scroll = position,
@@ -255,8 +291,15 @@ impl App {
     }
 
     fn scroll_to_oldest(&mut self) {
-        let (width, height) = (self.last_frame.messages.width, usize::from(self.last_frame.messages.height));
-        let position = ScrollPosition::oldest(&self.active().scrollback, &self.layout_options(usize::from(width)), height);
+        let (width, height) = (
+            self.last_frame.messages.width,
+            usize::from(self.last_frame.messages.height),
+        );
+        let position = ScrollPosition::oldest(
+            &self.active().scrollback,
+            &self.layout_options(usize::from(width)),
+            height,
+        );
         self.active_mut().scroll = position;
     }
 
@@ -335,16 +378,29 @@ impl App {
 
     /// Expands all entries, or folds them if any recent entry is expanded.
     fn toggle_expand_all(&mut self) {
-        let expand = !self.active().scrollback.iter().rev().take(500).any(|entry| entry.expanded);
+        let expand = !self
+            .active()
+            .scrollback
+            .iter()
+            .rev()
+            .take(500)
+            .any(|entry| entry.expanded);
         for entry in self.active_mut().scrollback.iter_mut() {
             entry.expanded = expand;
         }
     }
 
     fn start_copying(&mut self) {
-        let last_visible = self.last_frame.row_entries.iter().rev().find_map(|row| *row);
+        let last_visible = self
+            .last_frame
+            .row_entries
+            .iter()
+            .rev()
+            .find_map(|row| *row);
         let newest = self.active().scrollback.last().map(|entry| entry.id);
-        let Some(cursor) = last_visible.or(newest) else { return self.flash("nothing to copy") };
+        let Some(cursor) = last_visible.or(newest) else {
+            return self.flash("nothing to copy");
+        };
         self.mode = Mode::Copy(Selection { cursor, mark: None });
         // Anchor the view so that new messages do not move it.
         if let Some(id) = newest.filter(|_| self.active().scroll.is_following()) {
@@ -357,17 +413,37 @@ impl App {
     }
 
     fn copy_step(&mut self, down: bool) {
-        let Mode::Copy(selection) = &self.mode else { return };
-        let index = self.active().scrollback.index_of(selection.cursor).unwrap_or(0);
-        self.copy_jump(if down { index + 1 } else { index.saturating_sub(1) });
+        let Mode::Copy(selection) = &self.mode else {
+            return;
+        };
+        let index = self
+            .active()
+            .scrollback
+            .index_of(selection.cursor)
+            .unwrap_or(0);
+        self.copy_jump(if down {
+            index + 1
+        } else {
+            index.saturating_sub(1)
+        });
     }
 
     fn copy_jump(&mut self, index: usize) {
-        let (width, height) = (self.last_frame.messages.width, usize::from(self.last_frame.messages.height));
+        let (width, height) = (
+            self.last_frame.messages.width,
+            usize::from(self.last_frame.messages.height),
+        );
         let scrollback = &self.active().scrollback;
         let last = scrollback.len().saturating_sub(1);
-        let Some(id) = scrollback.get(index.min(last)).map(|entry| entry.id) else { return };
-        let position = ScrollPosition::showing(id, scrollback, &self.layout_options(usize::from(width)), height);
+        let Some(id) = scrollback.get(index.min(last)).map(|entry| entry.id) else {
+            return;
+        };
+        let position = ScrollPosition::showing(
+            id,
+            scrollback,
+            &self.layout_options(usize::from(width)),
+            height,
+        );
         let visible = self.last_frame.row_entries.contains(&Some(id));
         if let Mode::Copy(selection) = &mut self.mode {
             selection.cursor = id;
@@ -379,12 +455,18 @@ impl App {
 
     fn copy_mark(&mut self) {
         if let Mode::Copy(selection) = &mut self.mode {
-            selection.mark = if selection.mark.is_some() { None } else { Some(selection.cursor) };
+            selection.mark = if selection.mark.is_some() {
+                None
+            } else {
+                Some(selection.cursor)
+            };
         }
     }
 
     fn copy_expand(&mut self) {
-        let Mode::Copy(Selection { cursor, .. }) = self.mode else { return };
+        let Mode::Copy(Selection { cursor, .. }) = self.mode else {
+            return;
+        };
         self.toggle_expanded(cursor);
     }
 
@@ -397,7 +479,9 @@ impl App {
     /// Returns the scrollback indices selected in copy mode. `None` in other modes, or if an end of
     /// the selection was evicted.
     pub fn selected_range(&self) -> Option<std::ops::RangeInclusive<usize>> {
-        let Mode::Copy(Selection { cursor, mark }) = self.mode else { return None };
+        let Mode::Copy(Selection { cursor, mark }) = self.mode else {
+            return None;
+        };
         let index = |id| self.active().scrollback.index_of(id);
         let (a, b) = (index(cursor)?, index(mark.unwrap_or(cursor))?);
         Some(a.min(b)..=a.max(b))
@@ -412,10 +496,15 @@ impl App {
         let count = range.clone().count();
         let entries = range.filter_map(|index| self.active().scrollback.get(index));
         // Sanitize the text, because it may be pasted into a shell.
-        let lines: Vec<String> = entries.map(|entry| sanitize(&entry.plain_text()).into_owned()).collect();
+        let lines: Vec<String> = entries
+            .map(|entry| sanitize(&entry.plain_text()).into_owned())
+            .collect();
         self.emit(Effect::Copy(lines.join("\n")));
         self.stop_copying();
-        self.flash(format!("copied {count} message{}", if count == 1 { "" } else { "s" }));
+        self.flash(format!(
+            "copied {count} message{}",
+            if count == 1 { "" } else { "s" }
+        ));
     }
 
     pub fn handle_mouse(&mut self, mouse: MouseEvent) {
@@ -425,7 +514,11 @@ impl App {
             MouseEventKind::ScrollUp => self.scroll(WHEEL_ROWS),
             MouseEventKind::ScrollDown => self.scroll(-WHEEL_ROWS),
             MouseEventKind::Down(MouseButton::Left) => {
-                let row = self.last_frame.list_rows.iter().find(|(area, _)| area.contains(pointer));
+                let row = self
+                    .last_frame
+                    .list_rows
+                    .iter()
+                    .find(|(area, _)| area.contains(pointer));
                 if let Some(&(_, index)) = row {
                     return self.activate(index);
                 }

@@ -3,26 +3,26 @@
 //! Its inputs are terminal events, hub events, query results and the current time. Its outputs are
 //! [`Effect`]s for the event loop to perform. All times are Unix milliseconds.
 
-mod incoming;
-mod queries;
-mod search;
 mod commands;
 mod conversations;
+mod incoming;
 mod input;
+mod queries;
+mod search;
 #[cfg(test)]
 pub mod tests;
 
-use super::input::completion::CompletionMenu;
 use super::config::Config;
-use super::model::conversation::{Conversation, ConversationKind};
-use super::input::keys::{Keymap, KeyAction};
-use super::view::layout::{local_clock, LayoutOptions};
-use super::input::picker::Picker;
-use super::model::scroll_position::ScrollPosition;
 use super::config::theme::Theme;
+use super::input::completion::CompletionMenu;
+use super::input::keys::{KeyAction, Keymap};
+use super::input::picker::Picker;
+use super::model::conversation::{Conversation, ConversationKind};
+use super::model::scroll_position::ScrollPosition;
+use super::view::layout::{LayoutOptions, local_clock};
 use crate::parser::Target;
-pub use queries::{QueryResult, NameCache, Query};
 pub use commands::LineResult;
+pub use queries::{NameCache, Query, QueryResult};
 use ratatui::layout::Rect;
 
 /// Capacity of the input history.
@@ -222,7 +222,12 @@ impl App {
             theme,
             identity,
             previous_origin: String::new(),
-            connection: ConnectionStatus { lost_at: None, latency_us: None, live_servers, ping_pending_since: None },
+            connection: ConnectionStatus {
+                lost_at: None,
+                latency_us: None,
+                live_servers,
+                ping_pending_since: None,
+            },
             conversations: vec![hub],
             active_index: 0,
             mode: Mode::Typing,
@@ -248,7 +253,12 @@ impl App {
 
     /// Switches to the conversation that a command selected or created, unless the user has since
     /// left `source` or started typing.
-    pub fn switch_after_command(&mut self, source: &ConversationKind, target: Option<&Target>, created: Option<usize>) {
+    pub fn switch_after_command(
+        &mut self,
+        source: &ConversationKind,
+        target: Option<&Target>,
+        created: Option<usize>,
+    ) {
         if self.active().kind != *source || !self.active().draft.is_empty() {
             if let Some(index) = created {
                 self.flash(format!("joined {}", self.conversations[index].name()));
@@ -313,7 +323,11 @@ impl App {
 
     /// Returns the display name of the first key bound to `action`.
     pub fn key_name(&self, action: KeyAction) -> String {
-        self.keymap.keys_for(action).into_iter().next().unwrap_or_else(|| "(unbound)".to_owned())
+        self.keymap
+            .keys_for(action)
+            .into_iter()
+            .next()
+            .unwrap_or_else(|| "(unbound)".to_owned())
     }
 
     /// Shows a transient message in the status line.
@@ -337,8 +351,10 @@ impl App {
         let server = &self.identity.server;
         let help_key = self.key_name(KeyAction::Help);
         let quit_key = self.key_name(KeyAction::Interrupt);
-        let text =
-            format!("{server} {version}; /help lists the commands, {help_key} shows the keys, {quit_key} twice quits");
+        let text = format!(
+            "{server} {version}; /help lists the commands, {help_key} shows the keys, {quit_key} \
+             twice quits"
+        );
         self.conversations[0].push_notice(self.now, text);
     }
 
@@ -346,7 +362,11 @@ impl App {
     /// moves with it, because the hub conversation cannot send messages.
     pub fn activate_initial(&mut self, labels: &[String]) {
         let index_of = |label: &String| self.conversations.iter().position(|c| c.label() == *label);
-        let Some(index) = labels.iter().find_map(index_of).filter(|index| *index != self.active_index) else {
+        let Some(index) = labels
+            .iter()
+            .find_map(index_of)
+            .filter(|index| *index != self.active_index)
+        else {
             return;
         };
         let draft = self.active_mut().draft.take();
@@ -356,7 +376,12 @@ impl App {
 
     /// Returns the window title, prefixed with the number of unread mentions.
     pub fn title(&self) -> String {
-        let mentions: u64 = self.conversations.iter().filter(|c| !c.muted).map(|c| c.mentions).sum();
+        let mentions: u64 = self
+            .conversations
+            .iter()
+            .filter(|c| !c.muted)
+            .map(|c| c.mentions)
+            .sum();
         match mentions {
             0 => format!("{} · hubbub", self.active().name()),
             n => format!("({n}) {} · hubbub", self.active().name()),

@@ -1,12 +1,12 @@
 //! Background queries for latency, servers, channel members, topics, history and completion names,
 //! and the away status.
 
+use super::{App, Away};
 use crate::full::input::completion::ArgType;
 use crate::full::model::conversation::{ConversationKind, Member};
-use crate::full::model::entry::{parse_timestamp, EntryKind};
-use super::{App, Away};
-use hubbub_client::reply::TopicReply;
+use crate::full::model::entry::{EntryKind, parse_timestamp};
 use hubbub_client::Message;
+use hubbub_client::reply::TopicReply;
 
 /// Polling interval for the round-trip time and the server list.
 const STATUS_POLL_INTERVAL_MS: i64 = 5_000;
@@ -121,7 +121,10 @@ impl App {
 
         if let Some(idle) = self.config.away_after {
             let idle = i64::try_from(idle.as_millis()).unwrap_or(i64::MAX);
-            if self.away.is_none() && now - self.last_input_at >= idle && self.connection.lost_at.is_none() {
+            if self.away.is_none()
+                && now - self.last_input_at >= idle
+                && self.connection.lost_at.is_none()
+            {
                 let since = (self.clock)(self.last_input_at).format("%H:%M");
                 self.set_away(format!("away since {since}"));
             }
@@ -142,14 +145,20 @@ impl App {
         }
 
         let active = self.active();
-        let interval = if active.members.len() < LARGE_CHANNEL_MEMBERS { MEMBERS_POLL_INTERVAL_MS } else { 10 * MEMBERS_POLL_INTERVAL_MS };
-        let due = now - active.members_polled_at >= interval && self.show_members && self.away.is_none();
+        let interval = if active.members.len() < LARGE_CHANNEL_MEMBERS {
+            MEMBERS_POLL_INTERVAL_MS
+        } else {
+            10 * MEMBERS_POLL_INTERVAL_MS
+        };
+        let due =
+            now - active.members_polled_at >= interval && self.show_members && self.away.is_none();
         if let Some(channel) = active.channel().filter(|_| due) {
             self.active_mut().members_polled_at = now;
             self.send_query(Query::Members(channel));
         }
 
-        let due = now - self.active().topic_polled_at >= TOPIC_POLL_INTERVAL_MS && self.away.is_none();
+        let due =
+            now - self.active().topic_polled_at >= TOPIC_POLL_INTERVAL_MS && self.away.is_none();
         if let Some(channel) = self.active().channel().filter(|_| due) {
             self.active_mut().topic_polled_at = now;
             self.send_query(Query::Topic(channel));
@@ -194,15 +203,25 @@ impl App {
             QueryResult::History(channel, messages) => self.merge_history(&channel, messages),
             QueryResult::HistoryUnavailable(channel) => {
                 let (now, text) = (self.now, "history unavailable: database error");
-                self.update_channel(&channel, |conversation| conversation.push_gap(now, text.to_owned()));
+                self.update_channel(&channel, |conversation| {
+                    conversation.push_gap(now, text.to_owned())
+                });
             }
             QueryResult::Channels(names) => self.name_cache.channels = truncate_names(names),
             QueryResult::Clients(names) => self.name_cache.users = truncate_names(names),
             QueryResult::Services(names) => self.name_cache.services = truncate_names(names),
-            QueryResult::AwaySet { text, previous_welcome } => {
+            QueryResult::AwaySet {
+                text,
+                previous_welcome,
+            } => {
                 // If the user has already returned, restore the welcome text immediately.
                 match &mut self.away {
-                    Some(away) => *away = Away { text, previous_welcome: Some(previous_welcome) },
+                    Some(away) => {
+                        *away = Away {
+                            text,
+                            previous_welcome: Some(previous_welcome),
+                        }
+                    }
                     None => self.send_query(Query::SetWelcome(previous_welcome)),
                 }
             }
@@ -217,7 +236,9 @@ impl App {
     /// Records the server of a direct conversation's user, unless it is already set. The same name
     /// on another server is a different user.
     fn set_user_server(&mut self, name: &str, server: Option<String>) {
-        let Some(index) = self.find_direct(name) else { return };
+        let Some(index) = self.find_direct(name) else {
+            return;
+        };
         let (now, conversation) = (self.now, &mut self.conversations[index]);
         match server {
             Some(server) if conversation.server.is_none() => conversation.server = Some(server),
@@ -229,14 +250,21 @@ impl App {
     }
 
     fn update_channel(&mut self, channel: &str, update: impl FnOnce(&mut super::Conversation)) {
-        let is_channel = |c: &super::Conversation| c.name() == channel && matches!(c.kind, ConversationKind::Channel(_));
+        let is_channel = |c: &super::Conversation| {
+            c.name() == channel && matches!(c.kind, ConversationKind::Channel(_))
+        };
         if let Some(index) = self.conversations.iter().position(is_channel) {
             update(&mut self.conversations[index]);
         }
     }
 
     fn merge_history(&mut self, channel: &str, messages: Vec<Message>) {
-        let to_entry = |message: Message| (parse_timestamp(&message.at), EntryKind::Message(self.prepare_message(message)));
+        let to_entry = |message: Message| {
+            (
+                parse_timestamp(&message.at),
+                EntryKind::Message(self.prepare_message(message)),
+            )
+        };
         let entries: Vec<(i64, EntryKind)> = messages.into_iter().map(to_entry).collect();
         self.update_channel(channel, |conversation| {
             conversation.scrollback.merge_history(entries);
@@ -251,7 +279,9 @@ impl App {
             ArgType::Service => (2, Query::Services),
             _ => return,
         };
-        if self.now - self.name_cache.requested_at[slot] >= NAME_CACHE_TTL_MS && self.connection.lost_at.is_none() {
+        if self.now - self.name_cache.requested_at[slot] >= NAME_CACHE_TTL_MS
+            && self.connection.lost_at.is_none()
+        {
             self.name_cache.requested_at[slot] = self.now;
             self.name_cache.in_flight[slot] = true;
             self.send_query(query);
@@ -274,7 +304,10 @@ impl App {
     /// message.
     pub(super) fn set_away(&mut self, text: String) {
         if self.away.is_none() {
-            self.away = Some(Away { text: text.clone(), previous_welcome: None });
+            self.away = Some(Away {
+                text: text.clone(),
+                previous_welcome: None,
+            });
             self.send_query(Query::SetAway(text));
         }
     }

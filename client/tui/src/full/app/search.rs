@@ -1,12 +1,14 @@
 //! Tab completion, the conversation switcher, history search and scrollback search.
 
-use crate::full::input::completion::{complete, arg_type_at_cursor, CompletionMenu, CompletionSources, CommandInfo};
+use super::{App, Mode};
+use crate::full::input::completion::{
+    CommandInfo, CompletionMenu, CompletionSources, arg_type_at_cursor, complete,
+};
+use crate::full::input::picker::Picker;
 use crate::full::model::conversation::ConversationKind;
 use crate::full::model::entry::EntryKind;
-use crate::full::text::mention::find_ignore_case;
-use crate::full::input::picker::Picker;
 use crate::full::model::scroll_position::ScrollPosition;
-use super::{App, Mode};
+use crate::full::text::mention::find_ignore_case;
 
 impl App {
     /// Completes the word at the cursor, opening the popup if there are several candidates.
@@ -16,7 +18,8 @@ impl App {
         let (line, cursor) = (line.to_owned(), cursor);
         self.fetch_names(arg_type_at_cursor(&line, cursor, &commands));
         let menu = self.build_menu(&line, cursor, &commands);
-        self.name_cache.pending = Some((line, cursor)).filter(|_| menu.is_none() && self.is_fetching_names());
+        self.name_cache.pending =
+            Some((line, cursor)).filter(|_| menu.is_none() && self.is_fetching_names());
         if let Some(mut menu) = menu {
             menu.next();
             let (text, cursor) = menu.apply();
@@ -28,11 +31,21 @@ impl App {
         }
     }
 
-    fn build_menu(&self, line: &str, cursor: usize, commands: &[CommandInfo]) -> Option<CompletionMenu> {
+    fn build_menu(
+        &self,
+        line: &str,
+        cursor: usize,
+        commands: &[CommandInfo],
+    ) -> Option<CompletionMenu> {
         let (channels, users) = (self.channel_names(), self.user_names());
-        let sources =
-            CompletionSources { commands, channels: &channels, users: &users, services: &self.name_cache.services };
-        complete(line, cursor, &sources).map(|completion| CompletionMenu::new(line, cursor, completion))
+        let sources = CompletionSources {
+            commands,
+            channels: &channels,
+            users: &users,
+            services: &self.name_cache.services,
+        };
+        complete(line, cursor, &sources)
+            .map(|completion| CompletionMenu::new(line, cursor, completion))
     }
 
     /// Recomputes the completion after new names have arrived.
@@ -41,7 +54,8 @@ impl App {
             // Retry a Tab press that found no candidates, if the line has not changed since.
             let pending = self.name_cache.pending.take();
             let (line, cursor) = self.active().draft.cursor_line();
-            if matches!(self.mode, Mode::Typing) && pending.is_some_and(|p| (p.0.as_str(), p.1) == (line, cursor))
+            if matches!(self.mode, Mode::Typing)
+                && pending.is_some_and(|p| (p.0.as_str(), p.1) == (line, cursor))
             {
                 self.complete();
             }
@@ -50,10 +64,15 @@ impl App {
 
         let selected = menu.selected().cloned();
         let (line, cursor) = menu.clone().revert();
-        let Some(mut menu) = self.build_menu(&line, cursor, &CommandInfo::all()) else { return };
+        let Some(mut menu) = self.build_menu(&line, cursor, &CommandInfo::all()) else {
+            return;
+        };
         for _ in 0..menu.candidates().len() {
             menu.next();
-            if selected.as_ref().is_none_or(|selected| menu.selected().is_some_and(|c| c.text == selected.text)) {
+            if selected
+                .as_ref()
+                .is_none_or(|selected| menu.selected().is_some_and(|c| c.text == selected.text))
+            {
                 break;
             }
         }
@@ -86,23 +105,44 @@ impl App {
     /// Returns channel names for completion: the active channel, joined channels, then all others.
     fn channel_names(&self) -> Vec<String> {
         let active = self.active().channel();
-        let joined = self.conversations.iter().filter(|c| matches!(c.kind, ConversationKind::Channel(_)));
+        let joined = self
+            .conversations
+            .iter()
+            .filter(|c| matches!(c.kind, ConversationKind::Channel(_)));
         let joined = joined.map(|c| c.name().to_owned());
-        unique(active.into_iter().chain(joined).chain(self.name_cache.channels.iter().cloned()))
+        unique(
+            active
+                .into_iter()
+                .chain(joined)
+                .chain(self.name_cache.channels.iter().cloned()),
+        )
     }
 
     /// Returns user names for completion: recent senders, direct conversations, channel members,
     /// then all connected clients.
     fn user_names(&self) -> Vec<String> {
         let active = self.active();
-        let senders = active.scrollback.iter().rev().take(500).filter_map(|entry| match &entry.kind {
-            EntryKind::Message(message) if !message.own => Some(message.from.to_string()),
-            _ => None,
-        });
+        let senders = active
+            .scrollback
+            .iter()
+            .rev()
+            .take(500)
+            .filter_map(|entry| match &entry.kind {
+                EntryKind::Message(message) if !message.own => Some(message.from.to_string()),
+                _ => None,
+            });
         let members = active.members.iter().map(|member| member.name.clone());
-        let direct = self.conversations.iter().filter_map(|c| c.kind.user()).map(str::to_owned);
+        let direct = self
+            .conversations
+            .iter()
+            .filter_map(|c| c.kind.user())
+            .map(str::to_owned);
         let connected = self.name_cache.users.iter().cloned();
-        let names = senders.chain(direct).chain(members).chain(connected).filter(|name| *name != self.identity.name);
+        let names = senders
+            .chain(direct)
+            .chain(members)
+            .chain(connected)
+            .filter(|name| *name != self.identity.name);
         unique(names)
     }
 
@@ -120,13 +160,18 @@ impl App {
     }
 
     fn switcher_names(&self) -> Vec<String> {
-        let mut order: Vec<usize> = (0..self.conversations.len()).filter(|i| *i != self.active_index).collect();
+        let mut order: Vec<usize> = (0..self.conversations.len())
+            .filter(|i| *i != self.active_index)
+            .collect();
         order.sort_by_key(|&index| {
             let c = &self.conversations[index];
             (std::cmp::Reverse((c.mentions > 0, c.unread > 0)), index)
         });
         order.push(self.active_index);
-        order.iter().map(|&index| self.conversations[index].label()).collect()
+        order
+            .iter()
+            .map(|&index| self.conversations[index].label())
+            .collect()
     }
 
     /// Opens the fuzzy search over the input history.
@@ -157,8 +202,13 @@ impl App {
 
     /// Moves to the next older or newer match and scrolls it into view.
     pub(super) fn find_next(&mut self, older: bool) {
-        let (height, width) = (usize::from(self.last_frame.messages.height), self.last_frame.messages.width);
-        let Mode::Search(search) = &self.mode else { return };
+        let (height, width) = (
+            usize::from(self.last_frame.messages.height),
+            self.last_frame.messages.width,
+        );
+        let Mode::Search(search) = &self.mode else {
+            return;
+        };
         let (text, match_id) = (search.text.clone(), search.match_id);
         if text.is_empty() {
             return;
@@ -167,14 +217,18 @@ impl App {
         let scrollback = &self.active().scrollback;
         let from = match_id.and_then(|id| scrollback.index_of(id));
         let is_hit = |index: &usize| {
-            scrollback.get(*index).is_some_and(|entry| find_ignore_case(&entry.plain_text(), &text, 0).is_some())
+            scrollback
+                .get(*index)
+                .is_some_and(|entry| find_ignore_case(&entry.plain_text(), &text, 0).is_some())
         };
         let hit = match (older, from) {
             (true, from) => (0..from.unwrap_or(scrollback.len())).rev().find(is_hit),
             (false, Some(from)) => (from + 1..scrollback.len()).find(is_hit),
             (false, None) => None,
         };
-        let id = hit.and_then(|index| scrollback.get(index)).map(|entry| entry.id);
+        let id = hit
+            .and_then(|index| scrollback.get(index))
+            .map(|entry| entry.id);
 
         if let Mode::Search(search) = &mut self.mode {
             search.exhausted = id.is_none();
@@ -189,7 +243,9 @@ impl App {
 
     /// Edits the search text and restarts the search from the newest entry.
     pub(super) fn edit_search(&mut self, edit: impl FnOnce(&mut String)) {
-        let Mode::Search(search) = &mut self.mode else { return };
+        let Mode::Search(search) = &mut self.mode else {
+            return;
+        };
         edit(&mut search.text);
         search.match_id = None;
         search.exhausted = false;

@@ -6,18 +6,18 @@
 pub(crate) mod theme;
 mod values;
 
+use crate::full::input::keys::Keymap;
 use hubbub_console::connect::config_dir;
 use hubbub_console::exit::Failure;
-use crate::full::input::keys::Keymap;
 
-use hubbub_shared::names::{closest_match, quote, Pattern};
 use hubbub_shared::config_file;
+use hubbub_shared::names::{Pattern, closest_match, quote};
 use std::io::ErrorKind;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use toml::de::DeValue;
 use toml::Spanned;
+use toml::de::DeValue;
 
 /// A complete configuration file with every default commented out.
 #[cfg(test)]
@@ -105,26 +105,64 @@ type Setter = fn(&mut Config, Value<'_>) -> Result<(), ConfigError>;
 
 /// All top-level keys, including the `[keys]` table.
 const OPTIONS: &[(&str, Setter)] = &[
-    ("name", |config, value| values::name(value).map(|name| config.name = name)),
-    ("theme", |config, value| values::one_of(value, theme::CHOICES).map(|theme| config.theme = theme)),
-    ("join", |config, value| values::patterns(value).map(|join| config.join = join)),
-    ("rejoin", |config, value| values::boolean(value).map(|rejoin| config.rejoin = rejoin)),
-    ("people", |config, value| values::boolean(value).map(|people| config.people = people)),
-    ("conversations", |config, value| values::boolean(value).map(|shown| config.conversations = shown)),
-    ("mouse", |config, value| values::boolean(value).map(|mouse| config.mouse = mouse)),
-    ("scrollback", |config, value| values::integer(value, 100..=1_000_000).map(|n| config.scrollback = n)),
-    ("history", |config, value| values::integer(value, 0..=1000).map(|n| config.history = n)),
-    ("paste-lines", |config, value| values::integer(value, 0..=1000).map(|n| config.paste_lines = n)),
-    ("time", |config, value| values::time(value).map(|time| config.time = time)),
-    ("highlight", |config, value| values::words(value).map(|words| config.highlight = words)),
-    ("away-after", |config, value| values::away_after(value).map(|time| config.away_after = time)),
-    ("bell", |config, value| values::one_of(value, BELL_POLICIES).map(|bell| config.bell = bell)),
-    ("title", |config, value| values::boolean(value).map(|title| config.title = title)),
-    ("frames", |config, value| values::integer(value, 10..=240).map(|n| config.frames = n)),
-    ("keys", |config, value| values::keys(value).map(|keys| config.keys = keys)),
+    ("name", |config, value| {
+        values::name(value).map(|name| config.name = name)
+    }),
+    ("theme", |config, value| {
+        values::one_of(value, theme::CHOICES).map(|theme| config.theme = theme)
+    }),
+    ("join", |config, value| {
+        values::patterns(value).map(|join| config.join = join)
+    }),
+    ("rejoin", |config, value| {
+        values::boolean(value).map(|rejoin| config.rejoin = rejoin)
+    }),
+    ("people", |config, value| {
+        values::boolean(value).map(|people| config.people = people)
+    }),
+    ("conversations", |config, value| {
+        values::boolean(value).map(|shown| config.conversations = shown)
+    }),
+    ("mouse", |config, value| {
+        values::boolean(value).map(|mouse| config.mouse = mouse)
+    }),
+    ("scrollback", |config, value| {
+        values::integer(value, 100..=1_000_000).map(|n| config.scrollback = n)
+    }),
+    ("history", |config, value| {
+        values::integer(value, 0..=1000).map(|n| config.history = n)
+    }),
+    ("paste-lines", |config, value| {
+        values::integer(value, 0..=1000).map(|n| config.paste_lines = n)
+    }),
+    ("time", |config, value| {
+        values::time(value).map(|time| config.time = time)
+    }),
+    ("highlight", |config, value| {
+        values::words(value).map(|words| config.highlight = words)
+    }),
+    ("away-after", |config, value| {
+        values::away_after(value).map(|time| config.away_after = time)
+    }),
+    ("bell", |config, value| {
+        values::one_of(value, BELL_POLICIES).map(|bell| config.bell = bell)
+    }),
+    ("title", |config, value| {
+        values::boolean(value).map(|title| config.title = title)
+    }),
+    ("frames", |config, value| {
+        values::integer(value, 10..=240).map(|n| config.frames = n)
+    }),
+    ("keys", |config, value| {
+        values::keys(value).map(|keys| config.keys = keys)
+    }),
 ];
 
-const BELL_POLICIES: &[(&str, BellPolicy)] = &[("mentions", BellPolicy::Mentions), ("all", BellPolicy::All), ("never", BellPolicy::Never)];
+const BELL_POLICIES: &[(&str, BellPolicy)] = &[
+    ("mentions", BellPolicy::Mentions),
+    ("all", BellPolicy::All),
+    ("never", BellPolicy::Never),
+];
 
 /// An invalid configuration value.
 #[derive(Debug)]
@@ -137,7 +175,11 @@ struct ConfigError {
 
 impl ConfigError {
     fn new(span: Range<usize>, message: impl Into<String>) -> Self {
-        ConfigError { span, message: message.into(), key: None }
+        ConfigError {
+            span,
+            message: message.into(),
+            key: None,
+        }
     }
 }
 
@@ -148,7 +190,9 @@ pub fn load(explicit_path: Option<&Path>) -> Result<Config, Failure> {
         return Ok(Config::default());
     };
     let text = match config_file::read(&path) {
-        Err(e) if e.kind() == ErrorKind::NotFound && explicit_path.is_none() => return Ok(Config::default()),
+        Err(e) if e.kind() == ErrorKind::NotFound && explicit_path.is_none() => {
+            return Ok(Config::default());
+        }
         text => text.map_err(|e| Failure::usage(e.to_string()))?,
     };
     let location = |line, column| format!("{}:{line}:{column}", path.display());
@@ -166,7 +210,10 @@ pub fn parse(text: &str) -> Result<Config, String> {
     parse_with_locations(text, |line, column| format!("line {line}, column {column}"))
 }
 
-fn parse_with_locations(text: &str, location: impl Fn(usize, usize) -> String) -> Result<Config, String> {
+fn parse_with_locations(
+    text: &str,
+    location: impl Fn(usize, usize) -> String,
+) -> Result<Config, String> {
     let mut errors = Vec::new();
     let mut report = |offset: usize, message: String| {
         let (line, column) = config_file::position(text, offset);
@@ -178,13 +225,18 @@ fn parse_with_locations(text: &str, location: impl Fn(usize, usize) -> String) -
         Err((offset, message)) => report(offset, message),
         Ok(table) => {
             for (key, value) in table.iter() {
-                let Some((name, set)) = OPTIONS.iter().find(|(name, _)| *name == key.get_ref().as_ref())
+                let Some((name, set)) = OPTIONS
+                    .iter()
+                    .find(|(name, _)| *name == key.get_ref().as_ref())
                 else {
                     report(key.span().start, unknown_setting(key.get_ref()));
                     continue;
                 };
                 if let Err(ConfigError { span, message, key }) = set(&mut config, value) {
-                    report(span.start, format!("{}: {message}", key.as_deref().unwrap_or(name)));
+                    report(
+                        span.start,
+                        format!("{}: {message}", key.as_deref().unwrap_or(name)),
+                    );
                 }
             }
         }
@@ -194,7 +246,11 @@ fn parse_with_locations(text: &str, location: impl Fn(usize, usize) -> String) -
         return Ok(config);
     }
     errors.sort();
-    Err(errors.into_iter().map(|(_, line)| line).collect::<Vec<_>>().join("\n"))
+    Err(errors
+        .into_iter()
+        .map(|(_, line)| line)
+        .collect::<Vec<_>>()
+        .join("\n"))
 }
 
 fn unknown_setting(key: &str) -> String {

@@ -21,8 +21,12 @@ pub enum ThemeChoice {
 }
 
 /// The name of each choice in the configuration file.
-pub const CHOICES: &[(&str, ThemeChoice)] =
-    &[("auto", ThemeChoice::Auto), ("dark", ThemeChoice::Dark), ("light", ThemeChoice::Light), ("none", ThemeChoice::None)];
+pub const CHOICES: &[(&str, ThemeChoice)] = &[
+    ("auto", ThemeChoice::Auto),
+    ("dark", ThemeChoice::Dark),
+    ("light", ThemeChoice::Light),
+    ("none", ThemeChoice::None),
+];
 
 /// The colors available for user names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -124,7 +128,9 @@ impl Theme {
                 let (color, modifier) = colors[palette_index(name, colors.len())];
                 Style::new().fg(color).add_modifier(modifier)
             }
-            NamePalette::Indexed(colors) => Style::new().fg(Color::Indexed(colors[palette_index(name, colors.len())])),
+            NamePalette::Indexed(colors) => {
+                Style::new().fg(Color::Indexed(colors[palette_index(name, colors.len())]))
+            }
         }
     }
 
@@ -183,7 +189,10 @@ impl Theme {
             notice: on(Color::Blue, Color::Cyan),
             gap: on(Color::Magenta, Color::Yellow),
             error: bright(Color::Red, Color::LightRed).add_modifier(Modifier::BOLD),
-            mention: plain.fg(white).bg(Color::Magenta).add_modifier(Modifier::BOLD),
+            mention: plain
+                .fg(white)
+                .bg(Color::Magenta)
+                .add_modifier(Modifier::BOLD),
             selected: reversed,
             unread: bold,
             mentioned: bright(Color::Magenta, Color::LightMagenta).add_modifier(Modifier::BOLD),
@@ -208,14 +217,25 @@ impl Theme {
 /// Returns `true` if a `COLORFGBG` value, such as `0;15` or `0;default;15`, indicates a light
 /// background.
 fn is_light(variable: &str) -> bool {
-    let background = variable.rsplit(';').next().and_then(|field| field.trim().parse::<u8>().ok());
+    let background = variable
+        .rsplit(';')
+        .next()
+        .and_then(|field| field.trim().parse::<u8>().ok());
     matches!(background, Some(7 | 9..=15))
 }
 
 /// Returns `true` if the terminal supports 256 colors.
 fn supports_256_colors(term: &str, colorterm: &str) -> bool {
     // Terminals that support 256 colors without advertising it in `TERM`.
-    const KNOWN: &[&str] = &["alacritty", "contour", "foot", "ghostty", "iterm", "kitty", "wezterm"];
+    const KNOWN: &[&str] = &[
+        "alacritty",
+        "contour",
+        "foot",
+        "ghostty",
+        "iterm",
+        "kitty",
+        "wezterm",
+    ];
     let is_known = || KNOWN.iter().any(|known| term.contains(known));
     !colorterm.is_empty() || term.contains("256color") || term.ends_with("-direct") || is_known()
 }
@@ -225,7 +245,8 @@ fn supports_256_colors(term: &str, colorterm: &str) -> bool {
 fn palette_index(name: &str, length: usize) -> usize {
     const BASIS: u64 = 0xcbf2_9ce4_8422_2325;
     const PRIME: u64 = 0x0000_0100_0000_01b3;
-    let step = |hash: u64, byte: u8| (hash ^ u64::from(byte.to_ascii_lowercase())).wrapping_mul(PRIME);
+    let step =
+        |hash: u64, byte: u8| (hash ^ u64::from(byte.to_ascii_lowercase())).wrapping_mul(PRIME);
     let hash = name.bytes().fold(BASIS, step);
     // Fold in the high half, because FNV's low bits do not depend on the high bits of the input
     // bytes.
@@ -271,7 +292,10 @@ mod tests {
 
     fn theme_with(choice: ThemeChoice, variables: &[(&str, &str)]) -> Theme {
         Theme::new(choice, |key| {
-            variables.iter().find(|(name, _)| *name == key).map(|(_, value)| (*value).to_owned())
+            variables
+                .iter()
+                .find(|(name, _)| *name == key)
+                .map(|(_, value)| (*value).to_owned())
         })
     }
 
@@ -349,9 +373,16 @@ mod tests {
     /// Returns the RGB value of a color in the 6×6×6 cube, which is the same in all terminals.
     fn rgb(index: u8) -> [u8; 3] {
         const LEVELS: [u8; 6] = [0, 95, 135, 175, 215, 255];
-        assert!((16..232).contains(&index), "{index} is outside the color cube");
+        assert!(
+            (16..232).contains(&index),
+            "{index} is outside the color cube"
+        );
         let offset = usize::from(index - 16);
-        [LEVELS[offset / 36], LEVELS[offset / 6 % 6], LEVELS[offset % 6]]
+        [
+            LEVELS[offset / 36],
+            LEVELS[offset / 6 % 6],
+            LEVELS[offset % 6],
+        ]
     }
 
     #[test]
@@ -373,7 +404,8 @@ mod tests {
         let dark = theme_with(ThemeChoice::Dark, &[("TERM", "xterm-256color")]);
         assert_eq!(dark.name("bob"), dark.name("BOB"));
         // Changing the hash would change every user's color.
-        let golden = ["bob", "alice", "guest-1", "guest-2"].map(|name| palette_index(name, 1 << 16));
+        let golden =
+            ["bob", "alice", "guest-1", "guest-2"].map(|name| palette_index(name, 1 << 16));
         assert_eq!(golden, [20045, 5052, 61776, 64889]);
     }
 
@@ -381,22 +413,44 @@ mod tests {
     fn names_are_distributed_evenly_over_palette() {
         let mut counts: HashMap<usize, usize> = HashMap::new();
         for n in 0..1800 {
-            *counts.entry(palette_index(&format!("guest-{n}"), ON_DARK.len())).or_default() += 1;
+            *counts
+                .entry(palette_index(&format!("guest-{n}"), ON_DARK.len()))
+                .or_default() += 1;
         }
         assert_eq!(counts.len(), ON_DARK.len());
-        assert!(counts.values().all(|count| (50..=200).contains(count)), "{counts:?}");
+        assert!(
+            counts.values().all(|count| (50..=200).contains(count)),
+            "{counts:?}"
+        );
     }
 
     #[test]
     fn monochrome_theme_uses_no_colors() {
         for theme in [
             theme_with(ThemeChoice::None, &[("TERM", "xterm-256color")]),
-            theme_with(ThemeChoice::Dark, &[("NO_COLOR", "1"), ("COLORTERM", "truecolor")]),
+            theme_with(
+                ThemeChoice::Dark,
+                &[("NO_COLOR", "1"), ("COLORTERM", "truecolor")],
+            ),
             theme_with(ThemeChoice::Auto, &[("TERM", "dumb")]),
         ] {
-            assert!(styles(&theme).iter().all(|style| style.fg.is_none() && style.bg.is_none()));
-            let distinct = [theme.text, theme.mention, theme.unread, theme.mentioned, theme.dim, theme.search_match];
-            assert_eq!(distinct.iter().collect::<HashSet<_>>().len(), distinct.len());
+            assert!(
+                styles(&theme)
+                    .iter()
+                    .all(|style| style.fg.is_none() && style.bg.is_none())
+            );
+            let distinct = [
+                theme.text,
+                theme.mention,
+                theme.unread,
+                theme.mentioned,
+                theme.dim,
+                theme.search_match,
+            ];
+            assert_eq!(
+                distinct.iter().collect::<HashSet<_>>().len(),
+                distinct.len()
+            );
         }
         let empty = theme_with(ThemeChoice::Dark, &[("NO_COLOR", ""), ("TERM", "xterm")]);
         assert!(empty.error.fg.is_some(), "an empty NO_COLOR is ignored");
@@ -404,7 +458,12 @@ mod tests {
 
     #[test]
     fn auto_theme_follows_colorfgbg() {
-        let auto = |value| theme_with(ThemeChoice::Auto, &[("TERM", "xterm-256color"), ("COLORFGBG", value)]);
+        let auto = |value| {
+            theme_with(
+                ThemeChoice::Auto,
+                &[("TERM", "xterm-256color"), ("COLORFGBG", value)],
+            )
+        };
         let dark = theme_with(ThemeChoice::Dark, &[("TERM", "xterm-256color")]);
         let light = theme_with(ThemeChoice::Light, &[("TERM", "xterm-256color")]);
         assert_ne!(dark, light);
@@ -414,7 +473,13 @@ mod tests {
         for value in ["", "15;0", "15;default", "7;8", "0;16", "15;", "x"] {
             assert_eq!(auto(value), dark, "{value}");
         }
-        assert_eq!(theme_with(ThemeChoice::Dark, &[("TERM", "xterm-256color"), ("COLORFGBG", "0;15")]), dark);
+        assert_eq!(
+            theme_with(
+                ThemeChoice::Dark,
+                &[("TERM", "xterm-256color"), ("COLORFGBG", "0;15")]
+            ),
+            dark
+        );
     }
 
     #[test]
@@ -424,14 +489,30 @@ mod tests {
             use Color::{Black, Blue, Cyan, Gray, Green, Magenta, Red, Yellow};
             [Black, Red, Green, Yellow, Blue, Magenta, Cyan, Gray]
         };
-        let is_basic = |style: &Style| style.fg.iter().chain(&style.bg).all(|color| EIGHT.contains(color));
+        let is_basic = |style: &Style| {
+            style
+                .fg
+                .iter()
+                .chain(&style.bg)
+                .all(|color| EIGHT.contains(color))
+        };
         for variables in [&[("TERM", "linux")][..], &[("TERM", "xterm")], &[]] {
-            assert!(styles(&theme_with(ThemeChoice::Auto, variables)).iter().all(is_basic), "{variables:?}");
+            assert!(
+                styles(&theme_with(ThemeChoice::Auto, variables))
+                    .iter()
+                    .all(is_basic),
+                "{variables:?}"
+            );
         }
-        for variables in
-            [[("TERM", "tmux-256color")], [("TERM", "xterm-kitty")], [("COLORTERM", "truecolor")]]
-        {
-            assert!(is_indexed(&theme_with(ThemeChoice::Auto, &variables).name("bob")), "{variables:?}");
+        for variables in [
+            [("TERM", "tmux-256color")],
+            [("TERM", "xterm-kitty")],
+            [("COLORTERM", "truecolor")],
+        ] {
+            assert!(
+                is_indexed(&theme_with(ThemeChoice::Auto, &variables).name("bob")),
+                "{variables:?}"
+            );
         }
         // Plain text and popups keep the terminal's default colors.
         let theme = theme_with(ThemeChoice::Light, &[("TERM", "xterm-256color")]);

@@ -3,17 +3,17 @@
 
 use super::{ConfigError, Value};
 use crate::full::input::keys::Keymap;
-use chrono::format::{Item, StrftimeItems};
 use chrono::NaiveDate;
+use chrono::format::{Item, StrftimeItems};
 use hubbub_shared::duration;
 use hubbub_shared::encoding::escape::needs_escape;
-use hubbub_shared::names::{closest_match, quote, ClientName, Pattern};
+use hubbub_shared::names::{ClientName, Pattern, closest_match, quote};
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::ops::RangeInclusive;
 use std::time::Duration;
-use toml::de::DeValue;
 use toml::Spanned;
+use toml::de::DeValue;
 use unicode_width::UnicodeWidthStr;
 
 /// Maximum width of a formatted timestamp: about a third of a narrow terminal.
@@ -27,7 +27,8 @@ const MAX_WORD_CHARS: usize = 100;
 /// Maximum number of channels in `join`.
 const MAX_JOIN: usize = 1000;
 /// The valid range of `away-after`.
-const AWAY_AFTER_RANGE: RangeInclusive<Duration> = Duration::from_secs(10)..=Duration::from_secs(7 * 86_400);
+const AWAY_AFTER_RANGE: RangeInclusive<Duration> =
+    Duration::from_secs(10)..=Duration::from_secs(7 * 86_400);
 
 /// Describes a value in an error message.
 fn describe(value: Value<'_>) -> String {
@@ -44,15 +45,24 @@ fn describe(value: Value<'_>) -> String {
 
 /// Returns an "expected …, found …" error for `value`.
 fn mismatch(value: Value<'_>, expected: impl AsRef<str>) -> ConfigError {
-    ConfigError::new(value.span(), format!("expected {}, found {}", expected.as_ref(), describe(value)))
+    ConfigError::new(
+        value.span(),
+        format!("expected {}, found {}", expected.as_ref(), describe(value)),
+    )
 }
 
 fn string<'a>(value: &'a Spanned<DeValue<'_>>, expected: &str) -> Result<&'a str, ConfigError> {
-    value.get_ref().as_str().ok_or_else(|| mismatch(value, expected))
+    value
+        .get_ref()
+        .as_str()
+        .ok_or_else(|| mismatch(value, expected))
 }
 
 pub fn boolean(value: Value<'_>) -> Result<bool, ConfigError> {
-    value.get_ref().as_bool().ok_or_else(|| mismatch(value, "true or false"))
+    value
+        .get_ref()
+        .as_bool()
+        .ok_or_else(|| mismatch(value, "true or false"))
 }
 
 /// Parses an integer within `bounds`.
@@ -64,15 +74,28 @@ where
         DeValue::Integer(number) => i64::from_str_radix(number.as_str(), number.radix()).ok(),
         _ => None,
     };
-    let number = number.and_then(|number| T::try_from(number).ok()).filter(|number| bounds.contains(number));
-    number.ok_or_else(|| mismatch(value, format!("an integer from {} to {}", bounds.start(), bounds.end())))
+    let number = number
+        .and_then(|number| T::try_from(number).ok())
+        .filter(|number| bounds.contains(number));
+    number.ok_or_else(|| {
+        mismatch(
+            value,
+            format!("an integer from {} to {}", bounds.start(), bounds.end()),
+        )
+    })
 }
 
 /// Parses one of the keywords in `words`, ignoring ASCII case.
 pub fn one_of<T: Copy>(value: Value<'_>, words: &[(&'static str, T)]) -> Result<T, ConfigError> {
-    let all = words.iter().map(|(word, _)| *word).collect::<Vec<_>>().join(", ");
+    let all = words
+        .iter()
+        .map(|(word, _)| *word)
+        .collect::<Vec<_>>()
+        .join(", ");
     let given = string(value, &format!("one of {all}"))?;
-    let word = words.iter().find(|(word, _)| word.eq_ignore_ascii_case(given));
+    let word = words
+        .iter()
+        .find(|(word, _)| word.eq_ignore_ascii_case(given));
     word.map(|(_, value)| *value).ok_or_else(|| {
         let mut error = mismatch(value, format!("one of {all}"));
         if let Some(suggestion) = closest_match(given, words.iter().map(|(word, _)| *word)) {
@@ -85,7 +108,8 @@ pub fn one_of<T: Copy>(value: Value<'_>, words: &[(&'static str, T)]) -> Result<
 /// Parses a client name.
 pub fn name(value: Value<'_>) -> Result<Option<String>, ConfigError> {
     let name = string(value, "a quoted name")?;
-    let name = ClientName::parse(name).map_err(|error| ConfigError::new(value.span(), error.message))?;
+    let name =
+        ClientName::parse(name).map_err(|error| ConfigError::new(value.span(), error.message))?;
     Ok(Some(name.to_string()))
 }
 
@@ -96,12 +120,21 @@ fn list<T>(
     expected: &str,
     check: impl Fn(&str) -> Result<T, String>,
 ) -> Result<Vec<T>, ConfigError> {
-    let items = value.get_ref().as_array().ok_or_else(|| mismatch(value, expected))?;
+    let items = value
+        .get_ref()
+        .as_array()
+        .ok_or_else(|| mismatch(value, expected))?;
     if items.len() > max_len {
-        return Err(ConfigError::new(value.span(), format!("too many items: {} (the limit is {max_len})", items.len())));
+        return Err(ConfigError::new(
+            value.span(),
+            format!("too many items: {} (the limit is {max_len})", items.len()),
+        ));
     }
     let item = |item: &Spanned<DeValue<'_>>| {
-        let text = item.get_ref().as_str().ok_or_else(|| mismatch(item, "a string"))?;
+        let text = item
+            .get_ref()
+            .as_str()
+            .ok_or_else(|| mismatch(item, "a string"))?;
         check(text).map_err(|message| ConfigError::new(item.span(), message))
     };
     items.iter().map(item).collect()
@@ -110,7 +143,12 @@ fn list<T>(
 /// Parses a list of channels and patterns.
 pub fn patterns(value: Value<'_>) -> Result<Vec<Pattern>, ConfigError> {
     let check = |text: &str| Pattern::parse(text).map_err(|error| error.message.into());
-    list(value, MAX_JOIN, "a list of channels, such as [\"ops\", \"build.>\"]", check)
+    list(
+        value,
+        MAX_JOIN,
+        "a list of channels, such as [\"ops\", \"build.>\"]",
+        check,
+    )
 }
 
 /// Parses a list of highlight words.
@@ -120,12 +158,18 @@ pub fn words(value: Value<'_>) -> Result<Vec<String>, ConfigError> {
         text if text.chars().any(needs_escape) => {
             Err(format!("{} contains unprintable characters", quote(text)))
         }
-        text if text.chars().count() > MAX_WORD_CHARS => {
-            Err(format!("{} is too long: at most {MAX_WORD_CHARS} characters", quote(text)))
-        }
+        text if text.chars().count() > MAX_WORD_CHARS => Err(format!(
+            "{} is too long: at most {MAX_WORD_CHARS} characters",
+            quote(text)
+        )),
         text => Ok(text.trim().to_owned()),
     };
-    list(value, MAX_WORDS, "a list of words, such as [\"deploy\", \"outage\"]", check)
+    list(
+        value,
+        MAX_WORDS,
+        "a list of words, such as [\"deploy\", \"outage\"]",
+        check,
+    )
 }
 
 /// Parses an idle duration, or `"never"`.
@@ -135,7 +179,9 @@ pub fn away_after(value: Value<'_>) -> Result<Option<Duration>, ConfigError> {
     if given.eq_ignore_ascii_case("never") {
         return Ok(None);
     }
-    let time = duration::parse(given).ok().filter(|time| AWAY_AFTER_RANGE.contains(time));
+    let time = duration::parse(given)
+        .ok()
+        .filter(|time| AWAY_AFTER_RANGE.contains(time));
     time.map(Some).ok_or_else(|| mismatch(value, expected))
 }
 
@@ -146,9 +192,15 @@ pub fn time(value: Value<'_>) -> Result<String, ConfigError> {
         Ok(columns) if columns <= MAX_TIME_COLUMNS => Ok(format.to_owned()),
         Ok(columns) => Err(ConfigError::new(
             value.span(),
-            format!("{} is up to {columns} columns wide (the limit is {MAX_TIME_COLUMNS})", quote(format)),
+            format!(
+                "{} is up to {columns} columns wide (the limit is {MAX_TIME_COLUMNS})",
+                quote(format)
+            ),
         )),
-        Err(message) => Err(ConfigError::new(value.span(), format!("{} {message}", quote(format)))),
+        Err(message) => Err(ConfigError::new(
+            value.span(),
+            format!("{} {message}", quote(format)),
+        )),
     }
 }
 
@@ -157,10 +209,12 @@ pub fn time(value: Value<'_>) -> Result<String, ConfigError> {
 /// Samples the last nanosecond of a two-digit day for every combination of month and weekday, which
 /// covers everything that affects the width.
 fn max_time_width(format: &str) -> Result<usize, String> {
-    const INVALID: &str =
-        "is not a valid time format: use %H (hour), %M (minute), %S (second), %d (day), %m (month) or %%";
+    const INVALID: &str = "is not a valid time format: use %H (hour), %M (minute), %S (second), %d (day), %m \
+         (month) or %%";
     if format.len() > MAX_TIME_FORMAT_BYTES {
-        return Err(format!("is too long: at most {MAX_TIME_FORMAT_BYTES} bytes"));
+        return Err(format!(
+            "is too long: at most {MAX_TIME_FORMAT_BYTES} bytes"
+        ));
     }
     let items: Vec<Item<'_>> = StrftimeItems::new(format).collect();
     // Formatting an invalid item fails, which would make `to_string` panic.
@@ -172,7 +226,9 @@ fn max_time_width(format: &str) -> Result<usize, String> {
     for (month, day) in (1..=12).flat_map(|month| (22..=28).map(move |day| (month, day))) {
         // Messages are also formatted without a time zone.
         let day = NaiveDate::from_ymd_opt(2025, month, day).ok_or(INVALID)?;
-        let time = day.and_hms_nano_opt(23, 59, 59, 999_999_999).ok_or(INVALID)?;
+        let time = day
+            .and_hms_nano_opt(23, 59, 59, 999_999_999)
+            .ok_or(INVALID)?;
         let mut formatted = String::new();
         write!(formatted, "{}", time.format_with_items(items.iter())).map_err(|_| INVALID)?;
         if formatted.chars().any(needs_escape) {
@@ -186,22 +242,37 @@ fn max_time_width(format: &str) -> Result<usize, String> {
 /// Parses the `[keys]` table, which maps each action to a key or a list of keys.
 pub fn keys(value: Value<'_>) -> Result<Keymap, ConfigError> {
     let DeValue::Table(table) = value.get_ref() else {
-        return Err(mismatch(value, "a [keys] section with entries such as switcher = \"ctrl-k\""));
+        return Err(mismatch(
+            value,
+            "a [keys] section with entries such as switcher = \"ctrl-k\"",
+        ));
     };
-    let with_key = |action: &str, error| ConfigError { key: Some(format!("keys: {}", display_action(action))), ..error };
+    let with_key = |action: &str, error| ConfigError {
+        key: Some(format!("keys: {}", display_action(action))),
+        ..error
+    };
     let mut overrides = BTreeMap::new();
     for (action, value) in table.iter() {
         let keys = match value.get_ref() {
             DeValue::String(key) => Ok(vec![key.to_string()]),
             // Limit the list, because conflict detection is quadratic.
-            _ => list(value, 20, "a key such as \"ctrl-k\", or a list of keys", |key| Ok(key.to_owned())),
+            _ => list(
+                value,
+                20,
+                "a key such as \"ctrl-k\", or a list of keys",
+                |key| Ok(key.to_owned()),
+            ),
         };
-        overrides
-            .insert(action.get_ref().to_string(), keys.map_err(|error| with_key(action.get_ref(), error))?);
+        overrides.insert(
+            action.get_ref().to_string(),
+            keys.map_err(|error| with_key(action.get_ref(), error))?,
+        );
     }
 
     Keymap::with_overrides(&overrides).map_err(|error| {
-        let entry = table.iter().find(|(action, _)| action.get_ref().as_ref() == error.action);
+        let entry = table
+            .iter()
+            .find(|(action, _)| action.get_ref().as_ref() == error.action);
         let span = entry.map_or_else(|| value.span(), |(action, _)| action.span());
         with_key(&error.action, ConfigError::new(span, error.message))
     })
@@ -210,7 +281,10 @@ pub fn keys(value: Value<'_>) -> Result<Keymap, ConfigError> {
 /// Formats an action name for an error message, quoting it unless it is a short identifier.
 fn display_action(action: &str) -> String {
     let bare = !action.is_empty() && action.len() <= 40;
-    let bare = bare && action.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_');
+    let bare = bare
+        && action
+            .bytes()
+            .all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_');
     if bare {
         action.to_owned()
     } else {

@@ -20,7 +20,10 @@ pub struct Draft {
 
 impl Default for Draft {
     fn default() -> Self {
-        Draft { editor: new_editor(Vec::new()), browsing: None }
+        Draft {
+            editor: new_editor(Vec::new()),
+            browsing: None,
+        }
     }
 }
 
@@ -66,11 +69,25 @@ impl Draft {
     /// Inserts `text` at the cursor, stripping control characters. Returns `false` and leaves the
     /// draft unchanged if it would exceed [`MAX_DRAFT_BYTES`].
     pub fn insert(&mut self, text: &str) -> bool {
-        if self.editor.lines().iter().map(|line| line.len() + 1).sum::<usize>() + text.len() > MAX_DRAFT_BYTES {
+        if self
+            .editor
+            .lines()
+            .iter()
+            .map(|line| line.len() + 1)
+            .sum::<usize>()
+            + text.len()
+            > MAX_DRAFT_BYTES
+        {
             return false;
         }
-        let text = text.replace("\r\n", "\n").replace('\r', "\n").replace('\t', "    ");
-        let filtered: String = text.chars().filter(|c| *c == '\n' || !c.is_control()).collect();
+        let text = text
+            .replace("\r\n", "\n")
+            .replace('\r', "\n")
+            .replace('\t', "    ");
+        let filtered: String = text
+            .chars()
+            .filter(|c| *c == '\n' || !c.is_control())
+            .collect();
         self.editor.insert_str(filtered);
         true
     }
@@ -79,7 +96,10 @@ impl Draft {
     pub fn cursor_line(&self) -> (&str, usize) {
         let cursor = self.editor.cursor();
         let line = self.editor.lines().get(cursor.0).map_or("", String::as_str);
-        let offset = line.char_indices().nth(cursor.1).map_or(line.len(), |(offset, _)| offset);
+        let offset = line
+            .char_indices()
+            .nth(cursor.1)
+            .map_or(line.len(), |(offset, _)| offset);
         (line, offset)
     }
 
@@ -90,10 +110,13 @@ impl Draft {
         if let Some(slot) = lines.get_mut(row) {
             *slot = line.to_owned();
         }
-        let column = line.get(..offset).map_or(0, |before| before.chars().count());
+        let column = line
+            .get(..offset)
+            .map_or(0, |before| before.chars().count());
         self.editor = new_editor(lines);
         let to_u16 = |n: usize| u16::try_from(n).unwrap_or(u16::MAX);
-        self.editor.move_cursor(CursorMove::Jump(to_u16(row), to_u16(column)));
+        self.editor
+            .move_cursor(CursorMove::Jump(to_u16(row), to_u16(column)));
     }
 
     /// Returns `true` if the cursor is on the first line (if `first`) or the last line (otherwise).
@@ -120,10 +143,22 @@ impl Draft {
             (Some(index), false) => index - 1,
         };
 
-        let Some(line) = history.len().checked_sub(next + 1).and_then(|n| history.get(n)) else { return };
+        let Some(line) = history
+            .len()
+            .checked_sub(next + 1)
+            .and_then(|n| history.get(n))
+        else {
+            return;
+        };
         let stashed = match self.browsing.take() {
             // Keep the stashed draft, unless the recalled line was edited and so replaces it.
-            Some((index, stashed)) if history.iter().rev().nth(index).is_some_and(|line| *line == self.text()) => {
+            Some((index, stashed))
+                if history
+                    .iter()
+                    .rev()
+                    .nth(index)
+                    .is_some_and(|line| *line == self.text()) =>
+            {
                 stashed
             }
             _ => self.text(),
@@ -137,7 +172,13 @@ impl Draft {
         // Reserve a column for the cursor after the last character.
         let columns = columns.saturating_sub(1);
         let rows = |line: &String| count_rows(&sanitize(line), columns, columns).max(1);
-        self.editor.lines().iter().take(max_rows).map(rows).sum::<usize>().clamp(1, max_rows.max(1))
+        self.editor
+            .lines()
+            .iter()
+            .take(max_rows)
+            .map(rows)
+            .sum::<usize>()
+            .clamp(1, max_rows.max(1))
     }
 }
 
@@ -150,9 +191,14 @@ mod tests {
         let history: Vec<String> = ["one", "two"].map(str::to_owned).into();
         let mut draft = Draft::default();
         draft.insert("begun");
-        for (older, expected) in
-            [(true, "two"), (true, "one"), (true, "one"), (false, "two"), (false, "begun"), (false, "begun")]
-        {
+        for (older, expected) in [
+            (true, "two"),
+            (true, "one"),
+            (true, "one"),
+            (false, "two"),
+            (false, "begun"),
+            (false, "begun"),
+        ] {
             draft.recall(older, &history);
             assert_eq!(draft.text(), expected);
         }

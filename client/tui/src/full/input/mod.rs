@@ -4,4 +4,3 @@ pub mod completion;
 pub(crate) mod draft;
 pub(crate) mod keys;
 pub(crate) mod picker;
-

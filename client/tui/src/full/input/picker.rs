@@ -29,8 +29,11 @@ pub const MAX_QUERY_CHARS: usize = 64;
 /// every item.
 pub fn rank(query: &str, items: &[&str]) -> Vec<usize> {
     let query: Vec<char> = query.chars().map(fold_case).collect();
-    let mut scored: Vec<(i32, usize)> =
-        items.iter().enumerate().filter_map(|(index, item)| Some((score(&query, item)?, index))).collect();
+    let mut scored: Vec<(i32, usize)> = items
+        .iter()
+        .enumerate()
+        .filter_map(|(index, item)| Some((score(&query, item)?, index)))
+        .collect();
     scored.sort_by_key(|(score, index)| (std::cmp::Reverse(*score), *index));
     scored.into_iter().map(|(_, index)| index).collect()
 }
@@ -54,7 +57,9 @@ fn score(query: &[char], item: &str) -> Option<i32> {
         return None;
     }
     let chars: Vec<char> = item.chars().collect();
-    let bonuses: Vec<i32> = (0..chars.len()).map(|index| position_bonus(&chars, index)).collect();
+    let bonuses: Vec<i32> = (0..chars.len())
+        .map(|index| position_bonus(&chars, index))
+        .collect();
     let chars: Vec<char> = chars.into_iter().map(fold_case).collect();
 
     // `ends[i]` is the best score for the query so far with its last character matched at `i`.
@@ -65,18 +70,29 @@ fn score(query: &[char], item: &str) -> Option<i32> {
         for index in 0..chars.len() {
             // Beyond the maximum gap the penalty is constant, so a running maximum suffices and the
             // loop stays linear.
-            if let Some(from) = index.checked_sub(points::MAX_GAP_PENALTY + 1).filter(|_| query_index > 0) {
+            if let Some(from) = index
+                .checked_sub(points::MAX_GAP_PENALTY + 1)
+                .filter(|_| query_index > 0)
+            {
                 best_distant = best_distant.max(ends[from]);
             }
             if chars[index] == *expected {
-                let before = if query_index == 0 { Some(0) } else { best_predecessor(&ends, best_distant, index) };
+                let before = if query_index == 0 {
+                    Some(0)
+                } else {
+                    best_predecessor(&ends, best_distant, index)
+                };
                 next_ends[index] = before.map(|before| before + points::MATCH + bonuses[index]);
             }
         }
         ends = next_ends;
     }
 
-    let best = if query.is_empty() { Some(0) } else { ends.into_iter().flatten().max() };
+    let best = if query.is_empty() {
+        Some(0)
+    } else {
+        ends.into_iter().flatten().max()
+    };
     let exact_bonus = if chars == query { points::EXACT } else { 0 };
     best.map(|best| best + exact_bonus)
 }
@@ -84,9 +100,14 @@ fn score(query: &[char], item: &str) -> Option<i32> {
 /// Returns the best score of a preceding match that can be extended at `index`, including the gap
 /// penalty or consecutive bonus.
 fn best_predecessor(ends: &[Option<i32>], best_distant: Option<i32>, index: usize) -> Option<i32> {
-    let near = ends[index.saturating_sub(points::MAX_GAP_PENALTY)..index].iter().rev().zip(0..);
-    let near = near.filter_map(|(end, gap)| Some((*end)? + if gap == 0 { points::CONSECUTIVE } else { -gap }));
-    near.max().max(best_distant.map(|best_distant| best_distant - points::MAX_GAP_PENALTY as i32))
+    let near = ends[index.saturating_sub(points::MAX_GAP_PENALTY)..index]
+        .iter()
+        .rev()
+        .zip(0..);
+    let near = near
+        .filter_map(|(end, gap)| Some((*end)? + if gap == 0 { points::CONSECUTIVE } else { -gap }));
+    near.max()
+        .max(best_distant.map(|best_distant| best_distant - points::MAX_GAP_PENALTY as i32))
 }
 
 /// Returns the bonus for a match at `index`.
@@ -116,7 +137,10 @@ pub struct Picker {
 impl Picker {
     /// Creates a picker. The order of `items` breaks ties.
     pub fn new(items: Vec<String>) -> Picker {
-        let mut picker = Picker { items, ..Picker::default() };
+        let mut picker = Picker {
+            items,
+            ..Picker::default()
+        };
         picker.refilter();
         picker
     }
@@ -126,7 +150,11 @@ impl Picker {
         let selected = self.selected_item().map(str::to_owned);
         self.items = items;
         self.refilter();
-        let position_of = |selected: &String| self.matches.iter().position(|index| self.items[*index] == *selected);
+        let position_of = |selected: &String| {
+            self.matches
+                .iter()
+                .position(|index| self.items[*index] == *selected)
+        };
         self.selected = selected.as_ref().and_then(position_of).unwrap_or(0);
     }
 
@@ -137,7 +165,11 @@ impl Picker {
     /// Appends `text` to the query, ignoring whitespace and control characters.
     pub fn insert(&mut self, text: &str) {
         let remaining = MAX_QUERY_CHARS.saturating_sub(self.query.chars().count());
-        self.query.extend(text.chars().filter(|c| !c.is_whitespace() && !c.is_control()).take(remaining));
+        self.query.extend(
+            text.chars()
+                .filter(|c| !c.is_whitespace() && !c.is_control())
+                .take(remaining),
+        );
         self.refilter();
     }
 
@@ -155,12 +187,19 @@ impl Picker {
 
     /// Selects the previous match, wrapping around.
     pub fn up(&mut self) {
-        self.selected = self.selected.checked_sub(1).unwrap_or(self.matches.len().saturating_sub(1));
+        self.selected = self
+            .selected
+            .checked_sub(1)
+            .unwrap_or(self.matches.len().saturating_sub(1));
     }
 
     /// Selects the next match, wrapping around.
     pub fn down(&mut self) {
-        self.selected = if self.selected + 1 < self.matches.len() { self.selected + 1 } else { 0 };
+        self.selected = if self.selected + 1 < self.matches.len() {
+            self.selected + 1
+        } else {
+            0
+        };
     }
 
     /// Returns the index of the selected item in the unfiltered list.
@@ -188,8 +227,19 @@ impl Picker {
         // Center the selection, except near either end of the list.
         let last = self.matches.len().saturating_sub(height);
         let first = self.selected.saturating_sub(height / 2).min(last);
-        let row = move |(position, index): (usize, &usize)| (*index, self.items[*index].as_str(), position == self.selected);
-        self.matches.iter().enumerate().skip(first).take(height).map(row)
+        let row = move |(position, index): (usize, &usize)| {
+            (
+                *index,
+                self.items[*index].as_str(),
+                position == self.selected,
+            )
+        };
+        self.matches
+            .iter()
+            .enumerate()
+            .skip(first)
+            .take(height)
+            .map(row)
     }
 
     fn refilter(&mut self) {
@@ -205,7 +255,10 @@ mod tests {
     use proptest::prelude::*;
 
     fn ranked<'a>(query: &str, items: &[&'a str]) -> Vec<&'a str> {
-        rank(query, items).into_iter().map(|index| items[index]).collect()
+        rank(query, items)
+            .into_iter()
+            .map(|index| items[index])
+            .collect()
     }
 
     #[test]
@@ -231,7 +284,10 @@ mod tests {
     #[test]
     fn ties_keep_order_and_empty_query_matches_all() {
         assert_eq!(ranked("", &["c", "a", "b"]), ["c", "a", "b"]);
-        assert_eq!(ranked("o", &["ops", "old", "bob", "oak"]), ["ops", "old", "oak", "bob"]);
+        assert_eq!(
+            ranked("o", &["ops", "old", "bob", "oak"]),
+            ["ops", "old", "oak", "bob"]
+        );
         assert_eq!(ranked("BOB", &["bob", "Bob"]), ["bob", "Bob"]);
         assert_eq!(ranked("x", &["ops", ""]), [""; 0]);
         assert_eq!(ranked("opss", &["ops"]), [""; 0]);
@@ -244,18 +300,33 @@ mod tests {
         let mut picker = Picker::new(items.map(str::to_owned).to_vec());
         assert_eq!((picker.selected_item(), picker.len()), (Some("ops"), 4));
         picker.up();
-        assert_eq!(picker.selected_item(), Some("lobby"), "the selection wraps around");
+        assert_eq!(
+            picker.selected_item(),
+            Some("lobby"),
+            "the selection wraps around"
+        );
         picker.down();
         picker.down();
         assert_eq!(picker.selected_item(), Some("build.ops"));
         picker.insert(" b");
         picker.insert("o\n\u{1b}");
-        assert_eq!((picker.query(), picker.selected_item(), picker.selected()), ("bo", Some("bob"), Some(2)));
+        assert_eq!(
+            (picker.query(), picker.selected_item(), picker.selected()),
+            ("bo", Some("bob"), Some(2))
+        );
         picker.down();
         picker.set_items(vec!["new".into(), "build.ops".into(), "bob".into()]);
-        assert_eq!(picker.selected_item(), Some("build.ops"), "the selection survives an update");
+        assert_eq!(
+            picker.selected_item(),
+            Some("build.ops"),
+            "the selection survives an update"
+        );
         picker.insert("zzz");
-        assert!(picker.is_empty() && picker.selected_item().is_none() && picker.rows(5).next().is_none());
+        assert!(
+            picker.is_empty()
+                && picker.selected_item().is_none()
+                && picker.rows(5).next().is_none()
+        );
         picker.up();
         picker.down();
         assert_eq!(picker.selected(), None);
@@ -281,7 +352,10 @@ mod tests {
         }
         assert_eq!(visible(&picker), [6, 7, 8, 9]);
         assert_eq!(picker.rows(0).count(), 0);
-        assert_eq!(picker.rows(99).filter(|(_, _, selected)| *selected).count(), 1);
+        assert_eq!(
+            picker.rows(99).filter(|(_, _, selected)| *selected).count(),
+            1
+        );
     }
 
     proptest! {

@@ -1,10 +1,10 @@
 //! A conversation: its scrollback, unread counts and draft.
 
-use crate::parser::Target;
-use crate::full::input::draft::Draft;
 use super::entry::{ChatMessage, EntryKind};
 use super::scroll_position::ScrollPosition;
 use super::scrollback::Scrollback;
+use crate::full::input::draft::Draft;
+use crate::parser::Target;
 use hubbub_shared::names::Pattern;
 
 /// The name of the hub conversation. It is not a valid channel or user name.
@@ -37,7 +37,11 @@ pub struct Member {
 
 impl Member {
     pub fn new(name: &str, server: &str) -> Self {
-        Member { sort_key: name.to_lowercase(), name: name.to_owned(), server: server.to_owned() }
+        Member {
+            sort_key: name.to_lowercase(),
+            name: name.to_owned(),
+            server: server.to_owned(),
+        }
     }
 }
 
@@ -119,7 +123,9 @@ impl Conversation {
     /// Returns the channel name, unless this is a wildcard pattern or not a channel.
     pub fn channel(&self) -> Option<String> {
         match &self.kind {
-            ConversationKind::Channel(pattern) => pattern.to_channel().map(|channel| channel.as_str().to_owned()),
+            ConversationKind::Channel(pattern) => pattern
+                .to_channel()
+                .map(|channel| channel.as_str().to_owned()),
             _ => None,
         }
     }
@@ -152,7 +158,8 @@ impl Conversation {
     }
 
     pub fn push_notice(&mut self, timestamp: i64, text: impl Into<Box<str>>) {
-        self.scrollback.push(timestamp, EntryKind::Notice(text.into()));
+        self.scrollback
+            .push(timestamp, EntryKind::Notice(text.into()));
     }
 
     /// Appends a marker for missing messages.

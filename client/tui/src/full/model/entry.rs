@@ -1,12 +1,12 @@
 //! Scrollback entries: messages, notices, errors, command output and gaps.
 
 use crate::full::text::json::{self, HighlightedText};
-use hubbub_console::render;
 use hubbub_client::Message;
+use hubbub_console::render;
 use hubbub_shared::encoding::json as wire;
 use hubbub_shared::message::TRANSIENT_SEQ;
 use hubbub_shared::message::notification::DEFAULT_PRIORITY;
-use serde_json::value::{to_raw_value, RawValue};
+use serde_json::value::{RawValue, to_raw_value};
 use std::borrow::Cow;
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -80,9 +80,15 @@ impl Entry {
         ENTRY_OVERHEAD
             + match &self.kind {
                 EntryKind::Message(message) => {
-                    message.from.len() + message.data.get().len() + message.prefix.len() + message.suffix.len()
+                    message.from.len()
+                        + message.data.get().len()
+                        + message.prefix.len()
+                        + message.suffix.len()
                 }
-                EntryKind::Notice(text) | EntryKind::Error(text) | EntryKind::Reply(text) | EntryKind::Gap(text) => text.len(),
+                EntryKind::Notice(text)
+                | EntryKind::Error(text)
+                | EntryKind::Reply(text)
+                | EntryKind::Gap(text) => text.len(),
             }
     }
 
@@ -93,7 +99,10 @@ impl Entry {
                 let text = message.text();
                 match text.strip_prefix(ACTION_PREFIX) {
                     Some(action) => Cow::Owned(format!("* {} {action}", message.from)),
-                    None => Cow::Owned(format!("{}: {}{text}{}", message.from, message.prefix, message.suffix)),
+                    None => Cow::Owned(format!(
+                        "{}: {}{text}{}",
+                        message.from, message.prefix, message.suffix
+                    )),
                 }
             }
             EntryKind::Notice(text) | EntryKind::Gap(text) => Cow::Owned(format!("* {text}")),
@@ -126,16 +135,26 @@ impl ChatMessage {
     /// Converts a channel message, extracting its title, tags and links.
     pub fn from_message(message: Message) -> ChatMessage {
         let notification = message.notification();
-        let prefix = notification.title.map(|title| format!("{}: ", truncate_affix(&title))).unwrap_or_default();
+        let prefix = notification
+            .title
+            .map(|title| format!("{}: ", truncate_affix(&title)))
+            .unwrap_or_default();
         let tags = notification.tags.iter().map(|tag| format!(" #{tag}"));
-        let file = notification.attachment.iter().map(|file| render::attachment(file, &message));
-        let suffix: String = tags.chain(file).chain(notification.click.map(|url| format!(" {url}"))).collect();
+        let file = notification
+            .attachment
+            .iter()
+            .map(|file| render::attachment(file, &message));
+        let suffix: String = tags
+            .chain(file)
+            .chain(notification.click.map(|url| format!(" {url}")))
+            .collect();
         let summary = render::binary_summary(&message).and_then(|text| to_raw_value(&text).ok());
         ChatMessage {
             priority: notification.priority.unwrap_or(DEFAULT_PRIORITY),
             prefix: prefix.into(),
             suffix: truncate_affix(&suffix).into(),
-            origin_seq: (message.seq != TRANSIENT_SEQ).then(|| (message.origin.into(), message.seq)),
+            origin_seq: (message.seq != TRANSIENT_SEQ)
+                .then(|| (message.origin.into(), message.seq)),
             ..ChatMessage::new(message.from, summary.unwrap_or(message.data))
         }
     }
@@ -143,10 +162,19 @@ impl ChatMessage {
     /// Returns the payload as syntax-highlighted JSON.
     pub fn highlighted_json(&self, expanded: bool) -> Rc<HighlightedText> {
         let raw = self.data.get();
-        if let Some((_, highlighted)) = self.json_cache.borrow().as_ref().filter(|(cached_expanded, _)| *cached_expanded == expanded) {
+        if let Some((_, highlighted)) = self
+            .json_cache
+            .borrow()
+            .as_ref()
+            .filter(|(cached_expanded, _)| *cached_expanded == expanded)
+        {
             return highlighted.clone();
         }
-        let highlighted = Rc::new(if expanded { json::expanded(raw) } else { json::folded(raw) });
+        let highlighted = Rc::new(if expanded {
+            json::expanded(raw)
+        } else {
+            json::folded(raw)
+        });
         if raw.len() >= JSON_CACHE_MIN_BYTES {
             *self.json_cache.borrow_mut() = Some((expanded, highlighted.clone()));
         }
@@ -174,5 +202,7 @@ pub fn text_payload(text: &str) -> Box<RawValue> {
 
 /// Parses an RFC 3339 timestamp into Unix milliseconds, or returns 0 if it is invalid.
 pub fn parse_timestamp(rfc3339: &str) -> i64 {
-    chrono::DateTime::parse_from_rfc3339(rfc3339).map(|time| time.timestamp_millis()).unwrap_or_default()
+    chrono::DateTime::parse_from_rfc3339(rfc3339)
+        .map(|time| time.timestamp_millis())
+        .unwrap_or_default()
 }

@@ -2,7 +2,6 @@
 
 pub(crate) mod conversation;
 pub(crate) mod entry;
-pub(crate) mod scroll_position;
 pub(crate) mod saved_state;
+pub(crate) mod scroll_position;
 pub(crate) mod scrollback;
-

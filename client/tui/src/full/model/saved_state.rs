@@ -4,10 +4,10 @@
 //! terminals update only their own entry, under a file lock. A corrupt file is treated as empty and
 //! renamed before it is replaced.
 
-use hubbub_console::connect::state_dir;
-use hubbub_console::private_file::{open_private, create_private_dir, replace};
 use crate::parser::parse_user;
-use hubbub_shared::names::{migrate_spelling, Pattern};
+use hubbub_console::connect::state_dir;
+use hubbub_console::private_file::{create_private_dir, open_private, replace};
+use hubbub_shared::names::{Pattern, migrate_spelling};
 use serde::{Deserialize, Serialize};
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};
@@ -76,10 +76,25 @@ impl StateStore {
     }
 
     fn open_in(dir: Option<PathBuf>, server: &str) -> (StateStore, SavedState) {
-        let file = dir.as_deref().and_then(|dir| read_file(dir).ok()).flatten().unwrap_or_default();
-        let entry = file.servers.into_iter().find(|entry| entry.server == server);
+        let file = dir
+            .as_deref()
+            .and_then(|dir| read_file(dir).ok())
+            .flatten()
+            .unwrap_or_default();
+        let entry = file
+            .servers
+            .into_iter()
+            .find(|entry| entry.server == server);
         let saved = entry.map(ServerEntry::into_state).unwrap_or_default();
-        (StateStore { dir, server: server.to_owned(), saved: saved.clone(), failure_reported: false }, saved)
+        (
+            StateStore {
+                dir,
+                server: server.to_owned(),
+                saved: saved.clone(),
+                failure_reported: false,
+            },
+            saved,
+        )
     }
 
     /// Saves `state` if it has changed. Of consecutive failures, only the first is returned as an
@@ -143,7 +158,13 @@ impl ServerEntry {
             server: server.to_owned(),
             channels: bounded(state.channels.iter().map(Pattern::to_string)),
             people: state.users.iter().take(MAX_LIST_LEN).cloned().collect(),
-            muted: bounded(state.muted.iter().filter(|name| is_valid_label(name)).cloned()),
+            muted: bounded(
+                state
+                    .muted
+                    .iter()
+                    .filter(|name| is_valid_label(name))
+                    .cloned(),
+            ),
             current: state.active.clone().filter(|name| is_valid_label(name)),
             anonymous: state.anonymous.clone(),
         }
@@ -151,12 +172,23 @@ impl ServerEntry {
 
     /// Converts the entry, dropping invalid names in case the file was edited.
     fn into_state(self) -> SavedState {
-        let channels = self.channels.iter().filter_map(|name| Pattern::parse(&migrate_spelling(name)).ok());
-        let users = self.people.into_iter().filter(|name| parse_user(name).is_ok());
+        let channels = self
+            .channels
+            .iter()
+            .filter_map(|name| Pattern::parse(&migrate_spelling(name)).ok());
+        let users = self
+            .people
+            .into_iter()
+            .filter(|name| parse_user(name).is_ok());
         SavedState {
             channels: channels.take(MAX_LIST_LEN).collect(),
             users: users.take(MAX_LIST_LEN).collect(),
-            muted: self.muted.into_iter().filter(|name| is_valid_label(name)).take(MAX_LIST_LEN).collect(),
+            muted: self
+                .muted
+                .into_iter()
+                .filter(|name| is_valid_label(name))
+                .take(MAX_LIST_LEN)
+                .collect(),
             active: self.current.filter(|name| is_valid_label(name)),
             anonymous: self.anonymous,
         }
@@ -165,7 +197,9 @@ impl ServerEntry {
 
 /// Returns the newest messages that fit the limits, oldest first. `newest_first` yields the
 /// timestamp, sender and payload of each.
-pub fn recent_messages<'a>(newest_first: impl Iterator<Item = (i64, &'a str, &'a str)>) -> Vec<SavedMessage> {
+pub fn recent_messages<'a>(
+    newest_first: impl Iterator<Item = (i64, &'a str, &'a str)>,
+) -> Vec<SavedMessage> {
     let mut budget = MAX_MESSAGES_BYTES;
     // Skip oversized messages instead of stopping at them.
     let fits = |(_, from, data): &(i64, &str, &str)| {
@@ -174,8 +208,13 @@ pub fn recent_messages<'a>(newest_first: impl Iterator<Item = (i64, &'a str, &'a
         remaining.is_some()
     };
     let messages = newest_first.take(MAX_MESSAGES).filter(fits);
-    let mut messages: Vec<SavedMessage> =
-        messages.map(|(at, from, data)| SavedMessage { at, from: from.to_owned(), data: data.to_owned() }).collect();
+    let mut messages: Vec<SavedMessage> = messages
+        .map(|(at, from, data)| SavedMessage {
+            at,
+            from: from.to_owned(),
+            data: data.to_owned(),
+        })
+        .collect();
     messages.reverse();
     messages
 }
@@ -209,7 +248,9 @@ impl StateFile {
         let mut lines = Vec::new();
         for entry in self.servers.iter().rev() {
             let line = serde_json::to_vec(entry)?;
-            let Some(remaining) = budget.checked_sub(line.len() + 2) else { break };
+            let Some(remaining) = budget.checked_sub(line.len() + 2) else {
+                break;
+            };
             budget = remaining;
             lines.push(line);
         }
@@ -281,11 +322,18 @@ mod tests {
 
     fn sample_state(channels: &[&str], users: &[&str]) -> SavedState {
         SavedState {
-            channels: channels.iter().map(|name| Pattern::parse(name).unwrap()).collect(),
+            channels: channels
+                .iter()
+                .map(|name| Pattern::parse(name).unwrap())
+                .collect(),
             users: users.iter().map(|name| name.to_string()).collect(),
             muted: vec!["build.>".into()],
             active: Some("@bob".into()),
-            anonymous: vec![SavedMessage { at: 7, from: "anon-3fa9c1".into(), data: "\"backup done\"".into() }],
+            anonymous: vec![SavedMessage {
+                at: 7,
+                from: "anon-3fa9c1".into(),
+                data: "\"backup done\"".into(),
+            }],
         }
     }
 
@@ -304,10 +352,16 @@ mod tests {
         assert_eq!(open(&dir, "alpha:7411").1, state);
         assert_eq!(open(&dir, "beta:7411").1, SavedState::default());
         for file in ["terminal.json", "terminal.lock"] {
-            let mode = std::fs::metadata(dir.join(file)).unwrap().permissions().mode();
+            let mode = std::fs::metadata(dir.join(file))
+                .unwrap()
+                .permissions()
+                .mode();
             assert_eq!(mode & 0o777, 0o600, "{file}");
         }
-        assert_eq!(std::fs::metadata(&dir).unwrap().permissions().mode() & 0o777, 0o700);
+        assert_eq!(
+            std::fs::metadata(&dir).unwrap().permissions().mode() & 0o777,
+            0o700
+        );
         assert!(!dir.join("terminal.json.new").exists());
     }
 
@@ -318,7 +372,9 @@ mod tests {
             let (mut store, _) = open(dir.path(), server);
             std::thread::spawn(move || {
                 for n in 0..20 {
-                    store.save(&sample_state(&[&format!("{}-{n}", store.server)], &[])).unwrap();
+                    store
+                        .save(&sample_state(&[&format!("{}-{n}", store.server)], &[]))
+                        .unwrap();
                 }
             })
         });
@@ -326,7 +382,10 @@ mod tests {
             terminal.join().unwrap();
         }
         for server in ["alpha", "beta", "gamma", "delta"] {
-            assert_eq!(open(dir.path(), server).1.channels[0].as_str(), format!("{server}-19"));
+            assert_eq!(
+                open(dir.path(), server).1.channels[0].as_str(),
+                format!("{server}-19")
+            );
         }
     }
 
@@ -335,14 +394,22 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join(FILE_NAME);
         let too_long = format!("{{\"servers\":[]}}{}", " ".repeat(MAX_FILE_BYTES));
-        for corrupt in
-            ["", "{", "[]", "{\"servers\":7}", "{\"servers\":[{\"server\":\"a\",\"people\":{}}]}", &too_long]
-        {
+        for corrupt in [
+            "",
+            "{",
+            "[]",
+            "{\"servers\":7}",
+            "{\"servers\":[{\"server\":\"a\",\"people\":{}}]}",
+            &too_long,
+        ] {
             std::fs::write(&path, corrupt).unwrap();
             let (mut store, loaded) = open(dir.path(), "alpha");
             assert_eq!(loaded, SavedState::default());
             store.save(&sample_state(&["ops"], &[])).unwrap();
-            assert_eq!(std::fs::read(dir.path().join("terminal.json.bad")).unwrap(), corrupt.as_bytes());
+            assert_eq!(
+                std::fs::read(dir.path().join("terminal.json.bad")).unwrap(),
+                corrupt.as_bytes()
+            );
             assert_eq!(open(dir.path(), "alpha").1, sample_state(&["ops"], &[]));
         }
     }
@@ -353,7 +420,14 @@ mod tests {
             "people":["bob","b b","eve@beta","@x"],"muted":["","x"]}]}"##;
         let entry = StateFile::parse(text).unwrap().servers.remove(0);
         let state = entry.into_state();
-        assert_eq!(state.channels.iter().map(Pattern::as_str).collect::<Vec<_>>(), ["ops"]);
+        assert_eq!(
+            state
+                .channels
+                .iter()
+                .map(Pattern::as_str)
+                .collect::<Vec<_>>(),
+            ["ops"]
+        );
         assert_eq!(state.users, ["bob", "eve@beta"]);
         assert_eq!((state.muted, state.active), (vec!["x".to_owned()], None));
     }
@@ -362,14 +436,29 @@ mod tests {
     fn limits_evict_oldest_servers_and_truncate_lists() {
         let mut file = StateFile::default();
         for n in 0..MAX_SERVERS + 5 {
-            file.upsert(ServerEntry { server: n.to_string(), ..ServerEntry::default() });
+            file.upsert(ServerEntry {
+                server: n.to_string(),
+                ..ServerEntry::default()
+            });
         }
-        file.upsert(ServerEntry { server: "5".into(), ..ServerEntry::default() });
-        assert_eq!((file.servers.len(), file.servers[0].server.as_str()), (MAX_SERVERS, "6"));
-        assert_eq!(file.servers.last().unwrap().server, "5", "the most recently used entry is last");
+        file.upsert(ServerEntry {
+            server: "5".into(),
+            ..ServerEntry::default()
+        });
+        assert_eq!(
+            (file.servers.len(), file.servers[0].server.as_str()),
+            (MAX_SERVERS, "6")
+        );
+        assert_eq!(
+            file.servers.last().unwrap().server,
+            "5",
+            "the most recently used entry is last"
+        );
 
         let mut many = sample_state(&[], &[]);
-        many.channels = (0..MAX_LIST_LEN + 9).map(|n| Pattern::parse(&format!("c{n}")).unwrap()).collect();
+        many.channels = (0..MAX_LIST_LEN + 9)
+            .map(|n| Pattern::parse(&format!("c{n}")).unwrap())
+            .collect();
         many.muted = vec!["\u{1}".repeat(MAX_LABEL_BYTES); MAX_LIST_LEN + 9];
         let entry = ServerEntry::new("x", &many);
         assert_eq!(
@@ -377,24 +466,40 @@ mod tests {
             (MAX_LIST_LEN, MAX_LIST_BYTES / MAX_LABEL_BYTES)
         );
         for n in 0..MAX_SERVERS {
-            file.upsert(ServerEntry { server: format!("long-{n}"), ..entry.clone() });
+            file.upsert(ServerEntry {
+                server: format!("long-{n}"),
+                ..entry.clone()
+            });
         }
         let text = file.to_bytes().unwrap();
         let remaining = StateFile::parse(&text).unwrap().servers;
         assert!(text.len() <= MAX_FILE_BYTES && (1..MAX_SERVERS).contains(&remaining.len()));
-        assert_eq!(remaining.last().unwrap().server, format!("long-{}", MAX_SERVERS - 1));
+        assert_eq!(
+            remaining.last().unwrap().server,
+            format!("long-{}", MAX_SERVERS - 1)
+        );
     }
 
     #[test]
     fn saved_messages_are_limited_by_count_and_size() {
         let saved_times = |newest_first: Vec<&str>| {
-            let all = newest_first.iter().enumerate().map(|(n, data)| (-(n as i64), "anon-000000", *data));
-            recent_messages(all).iter().map(|message| message.at).collect::<Vec<_>>()
+            let all = newest_first
+                .iter()
+                .enumerate()
+                .map(|(n, data)| (-(n as i64), "anon-000000", *data));
+            recent_messages(all)
+                .iter()
+                .map(|message| message.at)
+                .collect::<Vec<_>>()
         };
         assert_eq!(saved_times(vec!["1"; 3]), [-2, -1, 0]);
         assert_eq!(saved_times(vec!["1"; 2 * MAX_MESSAGES]).len(), MAX_MESSAGES);
         let large = "x".repeat(MAX_MESSAGES_BYTES / 2);
-        assert_eq!(saved_times(vec!["1", &large, &large, "1"]), [-3, -1, 0], "an oversized message is skipped");
+        assert_eq!(
+            saved_times(vec!["1", &large, &large, "1"]),
+            [-3, -1, 0],
+            "an oversized message is skipped"
+        );
     }
 
     #[test]
@@ -412,10 +517,19 @@ mod tests {
         assert_eq!(store.save(&sample_state(&["b"], &[])), Ok(()));
         std::fs::remove_file(&file).unwrap();
         assert_eq!(store.save(&sample_state(&["b"], &[])), Ok(()));
-        assert_eq!(open(&file, "alpha").1, sample_state(&["b"], &[]), "saving resumes after the failure");
+        assert_eq!(
+            open(&file, "alpha").1,
+            sample_state(&["b"], &[]),
+            "saving resumes after the failure"
+        );
 
         let (mut store, _) = StateStore::open_in(None, "alpha");
-        assert!(store.save(&sample_state(&["a"], &[])).unwrap_err().contains("XDG_STATE_HOME"));
+        assert!(
+            store
+                .save(&sample_state(&["a"], &[]))
+                .unwrap_err()
+                .contains("XDG_STATE_HOME")
+        );
         assert_eq!(store.save(&sample_state(&["a"], &[])), Ok(()));
     }
 

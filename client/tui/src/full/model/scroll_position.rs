@@ -1,8 +1,8 @@
 //! The scroll position, anchored to an entry so that it is stable when messages arrive or the
 //! screen is resized.
 
-use crate::full::view::layout::{layout_entry, LayoutOptions, Row};
 use super::scrollback::Scrollback;
+use crate::full::view::layout::{LayoutOptions, Row, layout_entry};
 
 /// Identifies the bottom row of the viewport.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -45,9 +45,18 @@ impl ScrollPosition {
 
     /// Returns the visible rows from top to bottom: `height` of them, unless the scrollback has
     /// fewer.
-    pub fn visible_rows(self, scrollback: &Scrollback, options: &LayoutOptions<'_>, height: usize) -> Vec<Row> {
-        let anchor = self.resolve(scrollback, options).and_then(|anchor| fill_viewport(anchor, scrollback, options, height));
-        let Some(anchor) = anchor else { return Vec::new() };
+    pub fn visible_rows(
+        self,
+        scrollback: &Scrollback,
+        options: &LayoutOptions<'_>,
+        height: usize,
+    ) -> Vec<Row> {
+        let anchor = self
+            .resolve(scrollback, options)
+            .and_then(|anchor| fill_viewport(anchor, scrollback, options, height));
+        let Some(anchor) = anchor else {
+            return Vec::new();
+        };
         let mut visible: Vec<Row> = Vec::new();
         let mut hidden = anchor.below;
         for index in (0..=anchor.index).rev() {
@@ -66,86 +75,161 @@ impl ScrollPosition {
 
     /// Returns the position `up` rows higher (lower if negative), clamped so that the viewport
     /// stays filled.
-    pub fn scrolled(self, up: isize, scrollback: &Scrollback, options: &LayoutOptions<'_>, height: usize) -> ScrollPosition {
-        let Some(anchor) = self.resolve(scrollback, options) else { return ScrollPosition::Newest };
+    pub fn scrolled(
+        self,
+        up: isize,
+        scrollback: &Scrollback,
+        options: &LayoutOptions<'_>,
+        height: usize,
+    ) -> ScrollPosition {
+        let Some(anchor) = self.resolve(scrollback, options) else {
+            return ScrollPosition::Newest;
+        };
         let moved = match up {
             0.. => move_up(anchor, up.unsigned_abs(), scrollback, options),
             _ => move_down(anchor, up.unsigned_abs(), scrollback, options),
         };
-        moved.and_then(|moved| fill_viewport(moved, scrollback, options, height)).map_or(ScrollPosition::Newest, |anchor| {
-            let is_newest = anchor.index + 1 >= scrollback.len() && anchor.below == 0;
-            match scrollback.get(anchor.index) {
-                Some(entry) if !is_newest => ScrollPosition::Anchored { id: entry.id, below: anchor.below },
-                _ => ScrollPosition::Newest,
-            }
-        })
+        moved
+            .and_then(|moved| fill_viewport(moved, scrollback, options, height))
+            .map_or(ScrollPosition::Newest, |anchor| {
+                let is_newest = anchor.index + 1 >= scrollback.len() && anchor.below == 0;
+                match scrollback.get(anchor.index) {
+                    Some(entry) if !is_newest => ScrollPosition::Anchored {
+                        id: entry.id,
+                        below: anchor.below,
+                    },
+                    _ => ScrollPosition::Newest,
+                }
+            })
     }
 
     /// Returns the position that shows the oldest rows.
-    pub fn oldest(scrollback: &Scrollback, options: &LayoutOptions<'_>, height: usize) -> ScrollPosition {
+    pub fn oldest(
+        scrollback: &Scrollback,
+        options: &LayoutOptions<'_>,
+        height: usize,
+    ) -> ScrollPosition {
         match scrollback.get(0) {
-            Some(entry) => ScrollPosition::Anchored { id: entry.id, below: 0 }.scrolled(0, scrollback, options, height),
+            Some(entry) => ScrollPosition::Anchored {
+                id: entry.id,
+                below: 0,
+            }
+            .scrolled(0, scrollback, options, height),
             None => ScrollPosition::Newest,
         }
     }
 
     /// Returns a position that shows entry `id` with about a third of the viewport below it.
-    pub fn showing(id: u64, scrollback: &Scrollback, options: &LayoutOptions<'_>, height: usize) -> ScrollPosition {
+    pub fn showing(
+        id: u64,
+        scrollback: &Scrollback,
+        options: &LayoutOptions<'_>,
+        height: usize,
+    ) -> ScrollPosition {
         let position = ScrollPosition::Anchored { id, below: 0 };
-        position.scrolled(-isize::try_from(height / 3).unwrap_or(0), scrollback, options, height)
+        position.scrolled(
+            -isize::try_from(height / 3).unwrap_or(0),
+            scrollback,
+            options,
+            height,
+        )
     }
 
     fn resolve(self, scrollback: &Scrollback, options: &LayoutOptions<'_>) -> Option<Anchor> {
         let last = scrollback.len().checked_sub(1)?;
         Some(match self {
-            ScrollPosition::Newest => Anchor { index: last, below: 0 },
+            ScrollPosition::Newest => Anchor {
+                index: last,
+                below: 0,
+            },
             ScrollPosition::Anchored { id, below } => {
                 // Fall back to the oldest entry if the anchor was evicted.
                 let index = scrollback.index_of(id).unwrap_or(0);
                 // The entry may have fewer rows after a resize.
                 let max_below = rows_at(scrollback, index, options).len().saturating_sub(1);
-                Anchor { index, below: below.min(max_below) }
+                Anchor {
+                    index,
+                    below: below.min(max_below),
+                }
             }
         })
     }
 }
 
 fn rows_at(scrollback: &Scrollback, index: usize, options: &LayoutOptions<'_>) -> Vec<Row> {
-    let previous = index.checked_sub(1).and_then(|previous| scrollback.get(previous));
-    scrollback.get(index).map(|entry| layout_entry(entry, previous, options)).unwrap_or_default()
+    let previous = index
+        .checked_sub(1)
+        .and_then(|previous| scrollback.get(previous));
+    scrollback
+        .get(index)
+        .map(|entry| layout_entry(entry, previous, options))
+        .unwrap_or_default()
 }
 
-fn move_up(mut anchor: Anchor, mut up: usize, scrollback: &Scrollback, options: &LayoutOptions<'_>) -> Option<Anchor> {
+fn move_up(
+    mut anchor: Anchor,
+    mut up: usize,
+    scrollback: &Scrollback,
+    options: &LayoutOptions<'_>,
+) -> Option<Anchor> {
     loop {
-        let above = rows_at(scrollback, anchor.index, options).len().saturating_sub(anchor.below);
+        let above = rows_at(scrollback, anchor.index, options)
+            .len()
+            .saturating_sub(anchor.below);
         if up < above {
-            return Some(Anchor { below: anchor.below + up, ..anchor });
+            return Some(Anchor {
+                below: anchor.below + up,
+                ..anchor
+            });
         }
         up -= above;
         match anchor.index.checked_sub(1) {
             Some(index) => anchor = Anchor { index, below: 0 },
-            None => return Some(Anchor { index: 0, below: above.saturating_sub(1) + anchor.below }),
+            None => {
+                return Some(Anchor {
+                    index: 0,
+                    below: above.saturating_sub(1) + anchor.below,
+                });
+            }
         }
     }
 }
 
-fn move_down(mut anchor: Anchor, mut down: usize, scrollback: &Scrollback, options: &LayoutOptions<'_>) -> Option<Anchor> {
+fn move_down(
+    mut anchor: Anchor,
+    mut down: usize,
+    scrollback: &Scrollback,
+    options: &LayoutOptions<'_>,
+) -> Option<Anchor> {
     loop {
         if down <= anchor.below {
-            return Some(Anchor { below: anchor.below - down, ..anchor });
+            return Some(Anchor {
+                below: anchor.below - down,
+                ..anchor
+            });
         }
         down -= anchor.below;
         let index = anchor.index + 1;
         if index >= scrollback.len() {
             return Some(Anchor { below: 0, ..anchor });
         }
-        anchor = Anchor { index, below: rows_at(scrollback, index, options).len() };
+        anchor = Anchor {
+            index,
+            below: rows_at(scrollback, index, options).len(),
+        };
     }
 }
 
 /// Moves `anchor` down as far as necessary to fill a viewport of `height` rows.
-fn fill_viewport(anchor: Anchor, scrollback: &Scrollback, options: &LayoutOptions<'_>, height: usize) -> Option<Anchor> {
-    let mut available = rows_at(scrollback, anchor.index, options).len().saturating_sub(anchor.below);
+fn fill_viewport(
+    anchor: Anchor,
+    scrollback: &Scrollback,
+    options: &LayoutOptions<'_>,
+    height: usize,
+) -> Option<Anchor> {
+    let mut available = rows_at(scrollback, anchor.index, options)
+        .len()
+        .saturating_sub(anchor.below);
     let mut index = anchor.index;
     while available < height && index > 0 {
         index -= 1;

@@ -1,6 +1,6 @@
 //! A conversation's entries, bounded in number and size by evicting the oldest.
 
-use super::entry::{Entry, ChatMessage, EntryKind};
+use super::entry::{ChatMessage, Entry, EntryKind};
 use std::collections::{HashMap, HashSet, VecDeque};
 
 /// Size limit of one scrollback: about ten thousand typical messages, or a few of the largest.
@@ -45,8 +45,12 @@ impl Scrollback {
     /// Appends a live message. Returns `false` if it duplicates a message fetched from history.
     pub fn push_live(&mut self, timestamp: i64, message: ChatMessage) -> bool {
         if let Some((origin, seq)) = &message.origin_seq {
-            let is_same = |entry: &Entry| origin_seq(entry).is_some_and(|(o, s)| o == origin && s == seq);
-            let may_be_duplicate = self.max_fetched_seq.get(origin).is_some_and(|max_seq| seq <= max_seq);
+            let is_same =
+                |entry: &Entry| origin_seq(entry).is_some_and(|(o, s)| o == origin && s == seq);
+            let may_be_duplicate = self
+                .max_fetched_seq
+                .get(origin)
+                .is_some_and(|max_seq| seq <= max_seq);
             if may_be_duplicate && self.entries.iter().rev().any(is_same) {
                 return false;
             }
@@ -56,7 +60,12 @@ impl Scrollback {
     }
 
     fn new_entry(&mut self, timestamp: i64, kind: EntryKind) -> Entry {
-        let entry = Entry { id: self.next_id, timestamp, kind, expanded: false };
+        let entry = Entry {
+            id: self.next_id,
+            timestamp,
+            kind,
+            expanded: false,
+        };
         self.next_id += 1;
         self.bytes += entry.size();
         entry
@@ -69,8 +78,12 @@ impl Scrollback {
     /// Evicts the oldest entries until the rest fit in `max_bytes`. Always retains the newest
     /// entry.
     pub fn trim_to(&mut self, max_bytes: usize) {
-        while self.entries.len() > self.max_entries || (self.bytes > max_bytes && self.entries.len() > 1) {
-            let Some(oldest) = self.entries.pop_front() else { break };
+        while self.entries.len() > self.max_entries
+            || (self.bytes > max_bytes && self.entries.len() > 1)
+        {
+            let Some(oldest) = self.entries.pop_front() else {
+                break;
+            };
             self.bytes -= oldest.size();
         }
     }
@@ -78,12 +91,27 @@ impl Scrollback {
     /// Inserts messages fetched from history in chronological order, skipping duplicates. Returns
     /// the number inserted.
     pub fn merge_history(&mut self, history: Vec<(i64, EntryKind)>) -> usize {
-        let existing: HashSet<(Box<str>, u64)> = self.entries.iter().filter_map(origin_seq).cloned().collect();
+        let existing: HashSet<(Box<str>, u64)> = self
+            .entries
+            .iter()
+            .filter_map(origin_seq)
+            .cloned()
+            .collect();
         let mut count = 0;
         for (timestamp, kind) in history {
-            let EntryKind::Message(message) = &kind else { continue };
-            let Some(key) = message.origin_seq.clone().filter(|key| !existing.contains(key)) else { continue };
-            if self.max_fetched_seq.len() >= MAX_ORIGINS && !self.max_fetched_seq.contains_key(&key.0) {
+            let EntryKind::Message(message) = &kind else {
+                continue;
+            };
+            let Some(key) = message
+                .origin_seq
+                .clone()
+                .filter(|key| !existing.contains(key))
+            else {
+                continue;
+            };
+            if self.max_fetched_seq.len() >= MAX_ORIGINS
+                && !self.max_fetched_seq.contains_key(&key.0)
+            {
                 self.max_fetched_seq.clear();
             }
             let max_seq = self.max_fetched_seq.entry(key.0.clone()).or_default();
@@ -92,12 +120,22 @@ impl Scrollback {
             let entry = self.new_entry(timestamp, kind);
             // Compare only with messages, because notices use the local clock rather than the
             // hub's.
-            let is_earlier = |e: &Entry| matches!(e.kind, EntryKind::Message(_)) && e.timestamp <= timestamp;
-            let index = self.entries.iter().rposition(is_earlier).map_or(0, |before| before + 1);
+            let is_earlier =
+                |e: &Entry| matches!(e.kind, EntryKind::Message(_)) && e.timestamp <= timestamp;
+            let index = self
+                .entries
+                .iter()
+                .rposition(is_earlier)
+                .map_or(0, |before| before + 1);
             // Within one origin, order by sequence number, because several messages can share a
             // millisecond.
-            let has_later_seq = |e: &Entry| self::origin_seq(e).is_some_and(|(o, s)| *o == key.0 && *s > key.1);
-            let index = self.entries.iter().position(has_later_seq).map_or(index, |after| index.min(after));
+            let has_later_seq =
+                |e: &Entry| self::origin_seq(e).is_some_and(|(o, s)| *o == key.0 && *s > key.1);
+            let index = self
+                .entries
+                .iter()
+                .position(has_later_seq)
+                .map_or(index, |after| index.min(after));
             self.entries.insert(index, entry);
             count += 1;
         }
@@ -158,7 +196,7 @@ fn origin_seq(entry: &Entry) -> Option<&(Box<str>, u64)> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::entry::{text_payload, ChatMessage};
+    use super::super::entry::{ChatMessage, text_payload};
     use super::*;
 
     fn entry_kind(origin: &str, seq: u64) -> EntryKind {
@@ -166,11 +204,17 @@ mod tests {
     }
 
     fn message(origin: &str, seq: u64) -> ChatMessage {
-        ChatMessage { origin_seq: Some((origin.into(), seq)), ..ChatMessage::new("eve", text_payload(&format!("{origin} {seq}"))) }
+        ChatMessage {
+            origin_seq: Some((origin.into(), seq)),
+            ..ChatMessage::new("eve", text_payload(&format!("{origin} {seq}")))
+        }
     }
 
     fn texts(scrollback: &Scrollback) -> Vec<String> {
-        scrollback.iter().map(|entry| entry.plain_text().into_owned()).collect()
+        scrollback
+            .iter()
+            .map(|entry| entry.plain_text().into_owned())
+            .collect()
     }
 
     #[test]
@@ -188,7 +232,10 @@ mod tests {
         assert_eq!((scrollback.len(), scrollback.bytes > MAX_BYTES), (1, true));
         scrollback.push(0, entry_kind("a", 6));
         assert_eq!(texts(&scrollback), ["eve: a 6"]);
-        assert_eq!(scrollback.bytes, scrollback.iter().map(Entry::size).sum::<usize>());
+        assert_eq!(
+            scrollback.bytes,
+            scrollback.iter().map(Entry::size).sum::<usize>()
+        );
     }
 
     #[test]
@@ -197,11 +244,18 @@ mod tests {
         scrollback.push(50, EntryKind::Notice("joined".into()));
         scrollback.push(30, entry_kind("a", 3));
         scrollback.push(60, entry_kind("a", 6));
-        let history = vec![(10, entry_kind("a", 1)), (20, entry_kind("b", 1)), (30, entry_kind("a", 3)), (40, entry_kind("a", 4))];
+        let history = vec![
+            (10, entry_kind("a", 1)),
+            (20, entry_kind("b", 1)),
+            (30, entry_kind("a", 3)),
+            (40, entry_kind("a", 4)),
+        ];
         assert_eq!(scrollback.merge_history(history), 3);
         assert_eq!(
             texts(&scrollback),
-            ["eve: a 1", "eve: b 1", "* joined", "eve: a 3", "eve: a 4", "eve: a 6"]
+            [
+                "eve: a 1", "eve: b 1", "* joined", "eve: a 3", "eve: a 4", "eve: a 6"
+            ]
         );
     }
 
@@ -209,18 +263,35 @@ mod tests {
     fn live_duplicate_of_fetched_message_is_dropped() {
         let mut scrollback = Scrollback::new(100);
         scrollback.push_live(10, message("a", 50));
-        scrollback.merge_history((1..=51).map(|seq| (seq as i64, entry_kind("a", seq))).collect());
-        assert!(!scrollback.push_live(20, message("a", 51)), "duplicate of a fetched message");
+        scrollback.merge_history(
+            (1..=51)
+                .map(|seq| (seq as i64, entry_kind("a", seq)))
+                .collect(),
+        );
+        assert!(
+            !scrollback.push_live(20, message("a", 51)),
+            "duplicate of a fetched message"
+        );
         assert!(scrollback.push_live(30, message("a", 52)));
         scrollback.clear();
-        assert!(scrollback.push_live(40, message("a", 40)), "no longer a duplicate after clear");
+        assert!(
+            scrollback.push_live(40, message("a", 40)),
+            "no longer a duplicate after clear"
+        );
     }
 
     #[test]
     fn equal_timestamps_are_ordered_by_sequence_number() {
         let mut scrollback = Scrollback::new(100);
         scrollback.push_live(5, message("a", 3));
-        scrollback.merge_history(vec![(5, entry_kind("a", 1)), (5, entry_kind("a", 2)), (5, entry_kind("b", 9))]);
-        assert_eq!(texts(&scrollback), ["eve: a 1", "eve: a 2", "eve: a 3", "eve: b 9"]);
+        scrollback.merge_history(vec![
+            (5, entry_kind("a", 1)),
+            (5, entry_kind("a", 2)),
+            (5, entry_kind("b", 9)),
+        ]);
+        assert_eq!(
+            texts(&scrollback),
+            ["eve: a 1", "eve: a 2", "eve: a 3", "eve: b 9"]
+        );
     }
 }

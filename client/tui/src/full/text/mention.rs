@@ -8,7 +8,10 @@ const MAX_SEARCH_BYTES: usize = 32 << 10;
 /// Returns `true` if the JSON payload `raw` is a string that contains one of `words` as a whole
 /// word, ignoring ASCII case. Names inside structured JSON are data, not mentions.
 pub fn mentions_any(raw: &str, words: &[String]) -> bool {
-    let end = (0..=MAX_SEARCH_BYTES.min(raw.len())).rev().find(|&pos| raw.is_char_boundary(pos)).unwrap_or(0);
+    let end = (0..=MAX_SEARCH_BYTES.min(raw.len()))
+        .rev()
+        .find(|&pos| raw.is_char_boundary(pos))
+        .unwrap_or(0);
     // Truncate long payloads, dropping a trailing backslash that would escape the closing quote.
     let truncated;
     let raw = if end < raw.len() {
@@ -17,13 +20,19 @@ pub fn mentions_any(raw: &str, words: &[String]) -> bool {
     } else {
         raw
     };
-    if !raw.starts_with('"') || !words.iter().any(|word| find_ignore_case(raw, word, 0).is_some()) {
+    if !raw.starts_with('"')
+        || !words
+            .iter()
+            .any(|word| find_ignore_case(raw, word, 0).is_some())
+    {
         return false;
     }
 
     // Unescape before checking word boundaries, because the preceding character may be part of an
     // escape sequence.
-    let Some(text) = wire::parse_string(raw) else { return false };
+    let Some(text) = wire::parse_string(raw) else {
+        return false;
+    };
     words.iter().any(|word| contains_word(&text, word))
 }
 
@@ -37,7 +46,8 @@ fn contains_word(text: &str, word: &str) -> bool {
         // sentence.
         let before = text[..pos].chars().next_back();
         let after = text[end..].chars().next();
-        if !before.is_some_and(|c| is_word_char(c) || c == '.') && !after.is_some_and(is_word_char) {
+        if !before.is_some_and(|c| is_word_char(c) || c == '.') && !after.is_some_and(is_word_char)
+        {
             return true;
         }
         from = pos + text[pos..].chars().next().map_or(1, char::len_utf8);
@@ -51,9 +61,14 @@ pub fn find_ignore_case(text: &str, needle: &str, from: usize) -> Option<usize> 
     if needle.is_empty() || text.len() < needle.len() || from > text.len() - needle.len() {
         return None;
     }
-    let (lower, upper) = (needle[0].to_ascii_lowercase(), needle[0].to_ascii_uppercase());
+    let (lower, upper) = (
+        needle[0].to_ascii_lowercase(),
+        needle[0].to_ascii_uppercase(),
+    );
     let starts = memchr::memchr2_iter(lower, upper, &text[from..=text.len() - needle.len()]);
-    starts.map(|pos| from + pos).find(|&pos| text[pos..pos + needle.len()].eq_ignore_ascii_case(needle))
+    starts
+        .map(|pos| from + pos)
+        .find(|&pos| text[pos..pos + needle.len()].eq_ignore_ascii_case(needle))
 }
 
 #[cfg(test)]
@@ -63,15 +78,26 @@ mod tests {
 
     #[test]
     fn mention_must_be_whole_word_in_string() {
-        let mentions_bob = |raw: &str| mentions_any(raw, &["bob".to_owned(), "deploy failed".to_owned()]);
-        for raw in
-            [r#""bob: hi""#, r#""hi Bob""#, r#""(BOB)""#, r#""thanks,\nbob.""#, r#""a Deploy failed!""#]
-        {
+        let mentions_bob =
+            |raw: &str| mentions_any(raw, &["bob".to_owned(), "deploy failed".to_owned()]);
+        for raw in [
+            r#""bob: hi""#,
+            r#""hi Bob""#,
+            r#""(BOB)""#,
+            r#""thanks,\nbob.""#,
+            r#""a Deploy failed!""#,
+        ] {
             assert!(mentions_bob(raw), "{raw}");
         }
-        for raw in
-            [r#""bobby""#, r#""kebob""#, r#""bob-2""#, r#""b.bob""#, r#"{"user":"bob"}"#, "17", r#""""#]
-        {
+        for raw in [
+            r#""bobby""#,
+            r#""kebob""#,
+            r#""bob-2""#,
+            r#""b.bob""#,
+            r#"{"user":"bob"}"#,
+            "17",
+            r#""""#,
+        ] {
             assert!(!mentions_bob(raw), "{raw}");
         }
     }

@@ -4,4 +4,3 @@ pub(crate) mod json;
 pub(crate) mod mention;
 pub(crate) mod sanitize;
 pub(crate) mod wrap;
-

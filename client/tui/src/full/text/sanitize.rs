@@ -52,7 +52,9 @@ fn classify(ch: char) -> CharClass {
         '\n' => CharClass::Unprintable(Unprintable::LineBreak),
         '\t' => CharClass::Unprintable(Unprintable::Tab),
         '\u{200c}' | '\u{200d}' => CharClass::Joiner,
-        c if needs_escape(c) || is_format(c) || is_noncharacter(c) => CharClass::Unprintable(Unprintable::Control),
+        c if needs_escape(c) || is_format(c) || is_noncharacter(c) => {
+            CharClass::Unprintable(Unprintable::Control)
+        }
         c if is_ignorable(c) => CharClass::Unprintable(Unprintable::Hidden),
         c => match c.width() {
             Some(0) => CharClass::Mark,
@@ -116,11 +118,18 @@ fn push_replacement(ch: char, reason: Unprintable, out: &mut String) {
 
 /// Like [`sanitize_line`], but calls `replace` to append the substitute for each unprintable
 /// character.
-pub fn sanitize_with(text: &str, replace: impl FnMut(char, Unprintable, &mut String)) -> Cow<'_, str> {
+pub fn sanitize_with(
+    text: &str,
+    replace: impl FnMut(char, Unprintable, &mut String),
+) -> Cow<'_, str> {
     replace_unprintable(text, false, replace)
 }
 
-fn replace_unprintable(text: &str, keep_breaks: bool, mut replace: impl FnMut(char, Unprintable, &mut String)) -> Cow<'_, str> {
+fn replace_unprintable(
+    text: &str,
+    keep_breaks: bool,
+    mut replace: impl FnMut(char, Unprintable, &mut String),
+) -> Cow<'_, str> {
     let mut out: Option<String> = None;
     // The current base character and its number of marks. They track the output rather than the
     // input, which makes sanitizing idempotent.
@@ -138,9 +147,12 @@ fn replace_unprintable(text: &str, keep_breaks: bool, mut replace: impl FnMut(ch
                 (!keep_breaks).then_some(Unprintable::LineBreak)
             }
             CharClass::Unprintable(reason) => Some(reason),
-            CharClass::Mark | CharClass::Joiner if base.is_none() || marks == MAX_MARKS => Some(Unprintable::Hidden),
+            CharClass::Mark | CharClass::Joiner if base.is_none() || marks == MAX_MARKS => {
+                Some(Unprintable::Hidden)
+            }
             CharClass::Joiner
-                if !base.is_some_and(is_letter) || !chars.peek().is_some_and(|n| is_letter(n.1)) =>
+                if !base.is_some_and(is_letter)
+                    || !chars.peek().is_some_and(|n| is_letter(n.1)) =>
             {
                 Some(Unprintable::Hidden)
             }
@@ -183,7 +195,9 @@ fn is_letter(ch: char) -> bool {
 /// Returns `true` if `text` has only printable ASCII and line feeds. Like [`is_printable_ascii`],
 /// it has no early exit.
 fn is_ascii_lines(text: &str) -> bool {
-    text.bytes().fold(true, |plain, b| plain & ((0x20..0x7f).contains(&b) | (b == b'\n')))
+    text.bytes().fold(true, |plain, b| {
+        plain & ((0x20..0x7f).contains(&b) | (b == b'\n'))
+    })
 }
 
 /// Returns the width of a sanitized character.
@@ -275,16 +289,32 @@ mod tests {
 
     #[test]
     fn printable_text_is_borrowed_unchanged() {
-        for text in ["", "plain", "two\nlines", "grüße\n日本", "e\u{301}", "⠀ braille"] {
-            assert!(matches!(sanitize(text), Cow::Borrowed(same) if same == text), "{text}");
+        for text in [
+            "",
+            "plain",
+            "two\nlines",
+            "grüße\n日本",
+            "e\u{301}",
+            "⠀ braille",
+        ] {
+            assert!(
+                matches!(sanitize(text), Cow::Borrowed(same) if same == text),
+                "{text}"
+            );
         }
     }
 
     #[test]
     fn control_characters_are_escaped() {
         assert_eq!(sanitize("a\x1b[2Jb\u{7f}\u{9b}"), "a\\x1b[2Jb\\x7f\\u{9b}");
-        assert_eq!(sanitize("\u{202e}evil\u{2066}\u{2028}"), "\\u{202e}evil\\u{2066}\\u{2028}");
-        assert_eq!(sanitize("one\ntwo\r\nthree\rfour\tfive"), "one\ntwo\nthree\\x0dfour    five");
+        assert_eq!(
+            sanitize("\u{202e}evil\u{2066}\u{2028}"),
+            "\\u{202e}evil\\u{2066}\\u{2028}"
+        );
+        assert_eq!(
+            sanitize("one\ntwo\r\nthree\rfour\tfive"),
+            "one\ntwo\nthree\\x0dfour    five"
+        );
         assert_eq!(sanitize_line("one\ntwo\r\nthree"), "one⏎two⏎three");
         assert_eq!(sanitize("\u{fff9}a\u{600}"), "\\u{fff9}a\\u{600}");
     }
@@ -298,14 +328,26 @@ mod tests {
         );
         assert_eq!(sanitize("\u{301}\u{302}a\n\u{303}b"), "a\nb");
         // Conjoining jamo: the vowel and final share the cell of the wide initial consonant.
-        assert_eq!(cells("\u{1112}\u{1161}\u{11ab}").collect::<Vec<_>>(), [("\u{1112}\u{1161}\u{11ab}", 2)]);
-        assert_eq!(sanitize("\u{1112}\u{1161}\u{11ab}"), "\u{1112}\u{1161}\u{11ab}");
+        assert_eq!(
+            cells("\u{1112}\u{1161}\u{11ab}").collect::<Vec<_>>(),
+            [("\u{1112}\u{1161}\u{11ab}", 2)]
+        );
+        assert_eq!(
+            sanitize("\u{1112}\u{1161}\u{11ab}"),
+            "\u{1112}\u{1161}\u{11ab}"
+        );
     }
 
     #[test]
     fn invisible_characters_are_dropped() {
-        assert_eq!(sanitize("a\u{200b}b\u{2060}c\u{feff}d\u{ad}e\u{34f}f"), "abcdef");
-        assert_eq!(sanitize("tag\u{e0001}\u{e0041}s \u{3164}\u{115f}\u{1160}\u{ffa0}!"), "tags !");
+        assert_eq!(
+            sanitize("a\u{200b}b\u{2060}c\u{feff}d\u{ad}e\u{34f}f"),
+            "abcdef"
+        );
+        assert_eq!(
+            sanitize("tag\u{e0001}\u{e0041}s \u{3164}\u{115f}\u{1160}\u{ffa0}!"),
+            "tags !"
+        );
         assert_eq!(sanitize("\u{180e}\u{e0100}\u{fe00}\u{1d173}"), "");
     }
 
@@ -314,14 +356,20 @@ mod tests {
         assert_eq!(sanitize("❤\u{fe0f}"), "❤");
         assert_eq!(sanitize("👨\u{200d}👩\u{200d}👧"), "👨👩👧");
         assert_eq!(cells("👍🏽").collect::<Vec<_>>(), [("👍", 2), ("🏽", 2)]);
-        assert_eq!(cells("🇩🇪").map(|(_, width)| width).collect::<Vec<_>>(), [1, 1]);
+        assert_eq!(
+            cells("🇩🇪").map(|(_, width)| width).collect::<Vec<_>>(),
+            [1, 1]
+        );
     }
 
     #[test]
     fn joiners_are_preserved_only_between_letters() {
         assert_eq!(sanitize("می\u{200c}خواهم"), "می\u{200c}خواهم");
         assert_eq!(sanitize("क\u{94d}\u{200d}ष"), "क\u{94d}\u{200d}ष");
-        assert_eq!(sanitize("a\u{200d} \u{200d}b日\u{200d}本\u{200c}"), "a b日本");
+        assert_eq!(
+            sanitize("a\u{200d} \u{200d}b日\u{200d}本\u{200c}"),
+            "a b日本"
+        );
     }
 
     #[test]
@@ -331,7 +379,10 @@ mod tests {
             for text in [format!("{ch}"), format!("x{ch}")] {
                 let sanitized = sanitize(&text);
                 for (cell, width) in cells(&sanitized).filter(|(cell, _)| *cell != "\n") {
-                    assert!((1..=2).contains(&width), "{ch:?} is {width} wide in {sanitized:?}");
+                    assert!(
+                        (1..=2).contains(&width),
+                        "{ch:?} is {width} wide in {sanitized:?}"
+                    );
                     assert!(cell.len() <= MAX_CELL_BYTES);
                     // Must agree with ratatui, which measures each cell as a whole string.
                     assert_eq!(cell.width(), usize::from(width), "{ch:?} in {sanitized:?}");
@@ -357,14 +408,13 @@ mod tests {
     /// Generates strings that consist mostly of characters with special handling.
     fn tricky_text() -> impl Strategy<Value = String> {
         let ch = prop_oneof![
-            proptest::sample::select(
-                "a x\n\r\t\x1b\u{301}\u{200d}\u{200c}\u{fe0f}日👍🏽🇩ي\u{94d}क\u{1112}\u{1161}\u{202e}\u{200b}\u{e0041}⏎"
-                    .chars()
-                    .collect::<Vec<_>>()
-            ),
+            proptest::sample::select("a x\n\r\t\x1b\u{301}\u{200d}\u{200c}\u{fe0f}日👍🏽🇩ي\u{94d}क\u{1112}\u{1161}\u{202e}\u{200b}\u{e0041}⏎".chars().collect::<Vec<_>>()),
             any::<char>(),
         ];
-        prop_oneof![any::<String>(), proptest::collection::vec(ch, 0..40).prop_map(String::from_iter)]
+        prop_oneof![
+            any::<String>(),
+            proptest::collection::vec(ch, 0..40).prop_map(String::from_iter)
+        ]
     }
 
     proptest! {

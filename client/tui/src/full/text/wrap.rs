@@ -3,7 +3,7 @@
 //! Rows are returned as byte ranges, without copying. The running time is linear in the length of
 //! the text.
 
-use super::sanitize::{cells, Cells};
+use super::sanitize::{Cells, cells};
 use hubbub_shared::encoding::escape::is_printable_ascii;
 use std::ops::Range;
 
@@ -28,7 +28,12 @@ pub fn count_rows(text: &str, first: usize, rest: usize) -> usize {
 
 /// Lazy version of [`wrap`].
 pub fn rows(text: &str, first: usize, rest: usize) -> Rows<'_> {
-    Rows { text, next_start: Some(0), width: first.max(1), rest: rest.max(1) }
+    Rows {
+        text,
+        next_start: Some(0),
+        width: first.max(1),
+        rest: rest.max(1),
+    }
 }
 
 /// The iterator returned by [`rows`].
@@ -48,12 +53,14 @@ impl Iterator for Rows<'_> {
         let start = self.next_start?;
         let width = std::mem::replace(&mut self.width, self.rest);
         // Fast path: the remainder is ASCII and fits in one row.
-        if self.text.len() - start <= width.min(MAX_FAST_PATH_WIDTH) && is_printable_ascii(&self.text.as_bytes()[start..]) {
+        if self.text.len() - start <= width.min(MAX_FAST_PATH_WIDTH)
+            && is_printable_ascii(&self.text.as_bytes()[start..])
+        {
             self.next_start = None;
             return Some(start..self.text.len());
         }
-        let (end, next) =
-            break_ascii_row(self.text, start, width).unwrap_or_else(|| break_row(self.text, start, width));
+        let (end, next) = break_ascii_row(self.text, start, width)
+            .unwrap_or_else(|| break_row(self.text, start, width));
         self.next_start = next;
         Some(start..end)
     }
@@ -73,14 +80,18 @@ fn break_ascii_row(text: &str, start: usize, width: usize) -> Option<(usize, Opt
         return None;
     }
 
-    let words_end = |part: &[u8]| part.iter().rposition(|b| *b != b' ').map(|pos| start + pos + 1);
+    let words_end = |part: &[u8]| {
+        part.iter()
+            .rposition(|b| *b != b' ')
+            .map(|pos| start + pos + 1)
+    };
     let row_end = start + width;
     if overflow == b' ' {
         let next = skip_spaces(text, row_end + 1, cells(&text[row_end + 1..]));
         return Some((words_end(row).unwrap_or(row_end), next));
     }
-    let word_break =
-        memchr::memrchr(b' ', row).and_then(|space| Some((words_end(&row[..space])?, start + space + 1)));
+    let word_break = memchr::memrchr(b' ', row)
+        .and_then(|space| Some((words_end(&row[..space])?, start + space + 1)));
     let (end, next) = word_break.unwrap_or((row_end, row_end));
     Some((end, Some(next)))
 }
@@ -141,13 +152,22 @@ mod tests {
     use std::time::{Duration, Instant};
 
     fn wrapped(text: &str, first: usize, rest: usize) -> Vec<&str> {
-        wrap(text, first, rest).into_iter().map(|row| &text[row]).collect()
+        wrap(text, first, rest)
+            .into_iter()
+            .map(|row| &text[row])
+            .collect()
     }
 
     #[test]
     fn wraps_at_word_boundaries() {
-        assert_eq!(wrapped("the quick brown fox", 10, 10), ["the quick", "brown fox"]);
-        assert_eq!(wrapped("the quick brown fox", 5, 11), ["the", "quick brown", "fox"]);
+        assert_eq!(
+            wrapped("the quick brown fox", 10, 10),
+            ["the quick", "brown fox"]
+        );
+        assert_eq!(
+            wrapped("the quick brown fox", 5, 11),
+            ["the", "quick brown", "fox"]
+        );
         assert_eq!(wrapped("aaa bbb", 7, 7), ["aaa bbb"]);
         assert_eq!(wrapped("aaa    bbb", 5, 5), ["aaa", "bbb"]);
         assert_eq!(wrapped("aaa bbb", 3, 3), ["aaa", "bbb"]);
@@ -173,7 +193,10 @@ mod tests {
     #[test]
     fn overlong_word_is_split() {
         assert_eq!(wrapped("abcdefghijkl", 5, 4), ["abcde", "fghi", "jkl"]);
-        assert_eq!(wrapped("ab abcdefghijkl m", 5, 5), ["ab", "abcde", "fghij", "kl m"]);
+        assert_eq!(
+            wrapped("ab abcdefghijkl m", 5, 5),
+            ["ab", "abcde", "fghij", "kl m"]
+        );
         assert_eq!(wrapped("  abcdefg", 5, 5), ["  abc", "defg"]);
         assert_eq!(wrap(&"x".repeat(10_000), 10, 80).len(), 126);
     }
@@ -182,7 +205,10 @@ mod tests {
     fn wide_characters_and_combining_marks_are_not_split() {
         assert_eq!(wrapped("日本語", 5, 5), ["日本", "語"]);
         assert_eq!(wrapped("日 本\na", 1, 1), ["日", "本", "a"]);
-        assert_eq!(wrapped("e\u{301}e\u{301}e\u{301}", 2, 2), ["e\u{301}e\u{301}", "e\u{301}"]);
+        assert_eq!(
+            wrapped("e\u{301}e\u{301}e\u{301}", 2, 2),
+            ["e\u{301}e\u{301}", "e\u{301}"]
+        );
         assert_eq!(wrapped("ab", 0, 0), ["a", "b"]);
     }
 
@@ -197,12 +223,20 @@ mod tests {
             "a 日",
             "xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx ",
         ] {
-            for (first, rest, length) in [(60, 80, 1 << 20), (1 << 20, 1, 1 << 17), (1, 1 << 20, 1 << 17)] {
+            for (first, rest, length) in [
+                (60, 80, 1 << 20),
+                (1 << 20, 1, 1 << 17),
+                (1, 1 << 20, 1 << 17),
+            ] {
                 let text = text.repeat(length / text.len());
                 let start = Instant::now();
                 assert_ne!(count_rows(&text, first, rest), 0);
                 // A quadratic algorithm would take hours.
-                assert!(start.elapsed() < Duration::from_secs(30), "{:?}", start.elapsed());
+                assert!(
+                    start.elapsed() < Duration::from_secs(30),
+                    "{:?}",
+                    start.elapsed()
+                );
             }
         }
     }
@@ -211,11 +245,20 @@ mod tests {
         let piece = prop_oneof![
             "[a-z]{1,9}",
             " {1,4}",
-            proptest::sample::select(vec!["\n", "日", "日本語", "e\u{301}", "👍🏽", " \u{301}", "\t"])
-                .prop_map(String::from),
+            proptest::sample::select(vec![
+                "\n",
+                "日",
+                "日本語",
+                "e\u{301}",
+                "👍🏽",
+                " \u{301}",
+                "\t"
+            ])
+            .prop_map(String::from),
             any::<String>(),
         ];
-        proptest::collection::vec(piece, 0..20).prop_map(|pieces| sanitize(&pieces.concat()).into_owned())
+        proptest::collection::vec(piece, 0..20)
+            .prop_map(|pieces| sanitize(&pieces.concat()).into_owned())
     }
 
     proptest! {

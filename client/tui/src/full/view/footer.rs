@@ -1,11 +1,11 @@
 //! The status line and the input box.
 
-use crate::full::app::{App, Mode};
-use crate::full::model::conversation::ConversationKind;
-use crate::full::input::keys::KeyAction;
-use super::layout::{draw_segments, fit, Segment};
-use crate::full::text::sanitize::{truncate, sanitize_line, width};
+use super::layout::{Segment, draw_segments, fit};
 use super::sidebars::unread_badge;
+use crate::full::app::{App, Mode};
+use crate::full::input::keys::KeyAction;
+use crate::full::model::conversation::ConversationKind;
+use crate::full::text::sanitize::{sanitize_line, truncate, width};
 use crate::session::display_name;
 use ratatui::buffer::Buffer;
 use ratatui::layout::{Position, Rect};
@@ -22,7 +22,10 @@ pub fn draw_status(app: &App, buffer: &mut Buffer, area: Rect) {
     let plain = app.theme.status;
     let mut segments: Vec<Segment> = Vec::new();
     let content: Vec<Segment> = match (&app.flash, &app.mode) {
-        (Some((text, _)), _) => vec![(format!(" {}", sanitize_line(text)), plain.add_modifier(Modifier::BOLD))],
+        (Some((text, _)), _) => vec![(
+            format!(" {}", sanitize_line(text)),
+            plain.add_modifier(Modifier::BOLD),
+        )],
         (None, Mode::Copy(selection)) => vec![(copy_mode_hint(selection.mark.is_some()), plain)],
         _ => connection_summary(app, columns),
     };
@@ -43,7 +46,11 @@ pub fn draw_status(app: &App, buffer: &mut Buffer, area: Rect) {
 }
 
 fn copy_mode_hint(marked: bool) -> String {
-    let mark = if marked { "Space cancels the range" } else { "Space starts a range" };
+    let mark = if marked {
+        "Space cancels the range"
+    } else {
+        "Space starts a range"
+    };
     format!(" copy: arrows move, {mark}, Enter copies, Esc exits")
 }
 
@@ -53,7 +60,10 @@ fn connection_summary(app: &App, columns: usize) -> Vec<Segment> {
     let mut segments = vec![(
         format!(
             " {}@{}",
-            sanitize_line(&display_name(&app.identity.name, app.identity.account.as_deref())),
+            sanitize_line(&display_name(
+                &app.identity.name,
+                app.identity.account.as_deref()
+            )),
             sanitize_line(&app.identity.server)
         ),
         plain,
@@ -61,17 +71,26 @@ fn connection_summary(app: &App, columns: usize) -> Vec<Segment> {
     match app.connection.lost_at {
         Some(since) => {
             let seconds = (app.now() - since).max(0) / 1_000;
-            segments.push((format!(" · offline for {seconds} s, reconnecting"), app.theme.status_warning));
+            segments.push((
+                format!(" · offline for {seconds} s, reconnecting"),
+                app.theme.status_warning,
+            ));
         }
         None => {
             if let Some(micros) = app.connection.latency_us {
                 // Pad to a fixed width, so that the following text does not shift.
                 segments.push((format!(" · {:>6}", format_latency(micros)), plain));
             }
-            let wait_secs = app.connection.ping_pending_since.map_or(0, |since| (app.now() - since) / 1_000);
+            let wait_secs = app
+                .connection
+                .ping_pending_since
+                .map_or(0, |since| (app.now() - since) / 1_000);
             segments.push(match wait_secs {
                 ..2 => (" · connected".to_owned(), plain),
-                n => (format!(" · no response for {n} s"), app.theme.status_warning),
+                n => (
+                    format!(" · no response for {n} s"),
+                    app.theme.status_warning,
+                ),
             });
         }
     }
@@ -83,11 +102,17 @@ fn connection_summary(app: &App, columns: usize) -> Vec<Segment> {
         segments.push((servers, plain));
     }
     // Show the indicator only for noticeable delays.
-    if app.sending_since.is_some_and(|since| app.now() - since >= 1_000) {
+    if app
+        .sending_since
+        .is_some_and(|since| app.now() - since >= 1_000)
+    {
         segments.push((" · sending".to_owned(), app.theme.status_warning));
     }
     if let Some(away) = &app.away {
-        segments.push((format!(" · {}", sanitize_line(&away.text)), plain.add_modifier(Modifier::BOLD)));
+        segments.push((
+            format!(" · {}", sanitize_line(&away.text)),
+            plain.add_modifier(Modifier::BOLD),
+        ));
     }
     segments
 }
@@ -104,12 +129,19 @@ fn format_latency(micros: u64) -> String {
 /// scrolled.
 fn unread_summary(app: &App) -> Vec<Segment> {
     let mut segments: Vec<Segment> = Vec::new();
-    let unread = app.conversations.iter().enumerate().filter(|(index, c)| *index != app.active_index && c.unread > 0);
+    let unread = app
+        .conversations
+        .iter()
+        .enumerate()
+        .filter(|(index, c)| *index != app.active_index && c.unread > 0);
     for (index, conversation) in unread.filter(|(_, c)| !c.muted) {
         let (count, style) = unread_badge(app, conversation);
         let name = truncate(conversation.name(), 12).into_owned();
         let style = app.theme.status.patch(style);
-        segments.push((format!(" [{}:{}{count}]", index + 1, sanitize_line(&name)), style));
+        segments.push((
+            format!(" [{}:{}{count}]", index + 1, sanitize_line(&name)),
+            style,
+        ));
     }
     segments
 }
@@ -127,7 +159,9 @@ pub fn draw_input(app: &mut App, buffer: &mut Buffer, area: Rect) -> Option<Posi
             _ => "  Enter for older, Down for newer, Esc to close",
         };
         let text = sanitize_line(&search.text).into_owned();
-        let end = area.x.saturating_add(u16::try_from(8 + width(&text)).unwrap_or(0));
+        let end = area
+            .x
+            .saturating_add(u16::try_from(8 + width(&text)).unwrap_or(0));
         let segments = [
             ("search: ".to_owned(), app.theme.dim),
             (text, app.theme.text),
@@ -139,30 +173,61 @@ pub fn draw_input(app: &mut App, buffer: &mut Buffer, area: Rect) -> Option<Posi
 
     if let Mode::Password(login) = &app.mode {
         let prompt = format!("password for {}: ", sanitize_line(&login.name));
-        let end = area.x.saturating_add(u16::try_from(width(&prompt)).unwrap_or(0));
+        let end = area
+            .x
+            .saturating_add(u16::try_from(width(&prompt)).unwrap_or(0));
         let hint = "hidden; Enter to log in, Esc to cancel".to_owned();
-        draw_segments(&[(prompt, app.theme.text), (hint, app.theme.dim)], buffer, (area.x, area.y), area.right());
+        draw_segments(
+            &[(prompt, app.theme.text), (hint, app.theme.dim)],
+            buffer,
+            (area.x, area.y),
+            area.right(),
+        );
         return Some(Position::new(end.min(area.right() - 1), area.y));
     }
 
-    let prompt = if app.connection.lost_at.is_some() { "! " } else { "› " };
-    let style = if app.connection.lost_at.is_some() { app.theme.status_warning } else { app.theme.dim };
-    draw_segments(&[(prompt.to_owned(), style)], buffer, (area.x, area.y), area.right());
+    let prompt = if app.connection.lost_at.is_some() {
+        "! "
+    } else {
+        "› "
+    };
+    let style = if app.connection.lost_at.is_some() {
+        app.theme.status_warning
+    } else {
+        app.theme.dim
+    };
+    draw_segments(
+        &[(prompt.to_owned(), style)],
+        buffer,
+        (area.x, area.y),
+        area.right(),
+    );
     let columns = u16::try_from(PROMPT_WIDTH).unwrap_or(0).min(area.width);
-    let area = Rect { x: area.x + columns, width: area.width - columns, ..area };
+    let area = Rect {
+        x: area.x + columns,
+        width: area.width - columns,
+        ..area
+    };
     if area.width == 0 {
         return None;
     }
 
     let help_key = app.key_name(KeyAction::Help);
     let hint = match app.active().kind {
-        ConversationKind::Hub => format!("/join CHANNEL, /query NAME; {help_key} shows the keys, /help the commands"),
+        ConversationKind::Hub => {
+            format!("/join CHANNEL, /query NAME; {help_key} shows the keys, /help the commands")
+        }
         ConversationKind::Anonymous => "reply with /msg NAME TEXT".to_owned(),
         _ => String::new(),
     };
     let (text_style, dim) = (app.theme.text, app.theme.dim);
     if app.active().draft.is_empty() && !hint.is_empty() {
-        draw_segments(&[(fit(&hint, usize::from(area.width)), dim)], buffer, (area.x, area.y), area.right());
+        draw_segments(
+            &[(fit(&hint, usize::from(area.width)), dim)],
+            buffer,
+            (area.x, area.y),
+            area.right(),
+        );
         return Some(Position::new(area.x, area.y));
     }
 
@@ -173,7 +238,16 @@ pub fn draw_input(app: &mut App, buffer: &mut Buffer, area: Rect) -> Option<Posi
     (&*editor).render(area, buffer);
     let (cursor, top) = (editor.screen_cursor(), editor.scroll_offset());
     let to_u16 = |n: usize| u16::try_from(n).unwrap_or(u16::MAX);
-    let x = area.x.saturating_add(to_u16(cursor.col)).saturating_sub(top.1);
-    let y = area.y.saturating_add(to_u16(cursor.row)).saturating_sub(top.0);
-    Some(Position::new(x.min(area.right() - 1), y.min(area.bottom() - 1)))
+    let x = area
+        .x
+        .saturating_add(to_u16(cursor.col))
+        .saturating_sub(top.1);
+    let y = area
+        .y
+        .saturating_add(to_u16(cursor.row))
+        .saturating_sub(top.0);
+    Some(Position::new(
+        x.min(area.right() - 1),
+        y.min(area.bottom() - 1),
+    ))
 }

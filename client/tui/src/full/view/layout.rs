@@ -2,11 +2,11 @@
 //!
 //! All untrusted text is sanitized here, so the rows can be drawn without further checks.
 
-use crate::full::model::entry::{Entry, ChatMessage, EntryKind, ACTION_PREFIX};
+use crate::full::config::theme::Theme;
+use crate::full::model::entry::{ACTION_PREFIX, ChatMessage, Entry, EntryKind};
 use crate::full::text::json::{self, Highlight};
 use crate::full::text::mention::find_ignore_case;
-use crate::full::text::sanitize::{cells, truncate, sanitize, sanitize_line, width};
-use crate::full::config::theme::Theme;
+use crate::full::text::sanitize::{cells, sanitize, sanitize_line, truncate, width};
 use crate::full::text::wrap::wrap;
 use chrono::{DateTime, Local, NaiveDateTime};
 use hubbub_shared::message::notification::DEFAULT_PRIORITY;
@@ -63,7 +63,11 @@ pub fn local_clock(millis: i64) -> NaiveDateTime {
 }
 
 /// Lays out `entry`, preceded by a date separator unless `previous` is from the same day.
-pub fn layout_entry(entry: &Entry, previous: Option<&Entry>, options: &LayoutOptions<'_>) -> Vec<Row> {
+pub fn layout_entry(
+    entry: &Entry,
+    previous: Option<&Entry>,
+    options: &LayoutOptions<'_>,
+) -> Vec<Row> {
     let mut rows = Vec::new();
     let day = |entry: &Entry| (options.clock)(entry.timestamp).date();
     if previous.is_none_or(|previous| day(previous) != day(entry)) {
@@ -72,11 +76,30 @@ pub fn layout_entry(entry: &Entry, previous: Option<&Entry>, options: &LayoutOpt
     }
     match &entry.kind {
         EntryKind::Message(message) => push_message(message, entry, options, &mut rows),
-        EntryKind::Notice(text) => {
-            push_block(("*", options.theme.notice), text, options.theme.notice, entry, options, &mut rows)
-        }
-        EntryKind::Error(text) => push_block(("!", options.theme.error), text, options.theme.error, entry, options, &mut rows),
-        EntryKind::Reply(text) => push_block(("", options.theme.dim), text, options.theme.text, entry, options, &mut rows),
+        EntryKind::Notice(text) => push_block(
+            ("*", options.theme.notice),
+            text,
+            options.theme.notice,
+            entry,
+            options,
+            &mut rows,
+        ),
+        EntryKind::Error(text) => push_block(
+            ("!", options.theme.error),
+            text,
+            options.theme.error,
+            entry,
+            options,
+            &mut rows,
+        ),
+        EntryKind::Reply(text) => push_block(
+            ("", options.theme.dim),
+            text,
+            options.theme.text,
+            entry,
+            options,
+            &mut rows,
+        ),
         EntryKind::Gap(label) => rows.push(rule(label, options.theme.gap, options.width)),
     }
     for row in &mut rows {
@@ -92,26 +115,48 @@ pub fn rule(label: &str, style: Style, columns: usize) -> Row {
     let mut line = format!("{} {label} ", "─".repeat(left));
     let used = width(&line);
     line.push_str(&"─".repeat(columns.saturating_sub(used)));
-    Row { segments: vec![(truncate(&line, columns).into_owned(), style)], entry_id: None }
+    Row {
+        segments: vec![(truncate(&line, columns).into_owned(), style)],
+        entry_id: None,
+    }
 }
 
-fn push_message(message: &ChatMessage, entry: &Entry, options: &LayoutOptions<'_>, rows: &mut Vec<Row>) {
-    let name_style = if message.own { options.theme.own } else { options.theme.name(&message.from) };
+fn push_message(
+    message: &ChatMessage,
+    entry: &Entry,
+    options: &LayoutOptions<'_>,
+    rows: &mut Vec<Row>,
+) {
+    let name_style = if message.own {
+        options.theme.own
+    } else {
+        options.theme.name(&message.from)
+    };
     let text_style = match message.priority {
         ..=DEFAULT_PRIORITY if message.mention => options.theme.mention,
         priority => options.theme.priority(priority),
     };
 
     let mut body = message_body(message, entry.expanded, options.theme);
-    let mut head = Head { name: sanitize_line(&message.from).into_owned(), name_style };
+    let mut head = Head {
+        name: sanitize_line(&message.from).into_owned(),
+        name_style,
+    };
     if !json::is_structured(message.data.get()) && body.text.starts_with(ACTION_PREFIX) {
-        body.text.replace_range(..ACTION_PREFIX.len(), &format!("{} ", head.name));
+        body.text
+            .replace_range(..ACTION_PREFIX.len(), &format!("{} ", head.name));
         body.spans.insert(0, (0..head.name.len(), name_style));
-        head = Head { name: "*".to_owned(), name_style: options.theme.notice };
+        head = Head {
+            name: "*".to_owned(),
+            name_style: options.theme.notice,
+        };
     }
 
     if !message.prefix.is_empty() {
-        body.prepend(&sanitize_line(&message.prefix), text_style.add_modifier(Modifier::BOLD));
+        body.prepend(
+            &sanitize_line(&message.prefix),
+            text_style.add_modifier(Modifier::BOLD),
+        );
     }
     if let Some(channel) = &message.channel {
         body.prepend(&format!("[{}] ", sanitize_line(channel)), options.theme.dim);
@@ -133,10 +178,21 @@ fn push_block(
     options: &LayoutOptions<'_>,
     rows: &mut Vec<Row>,
 ) {
-    let head = Head { name: marker.to_owned(), name_style: marker_style };
-    let body = Body { text: sanitize(trim_end(text)).into_owned(), spans: Vec::new(), truncated_bytes: 0 };
+    let head = Head {
+        name: marker.to_owned(),
+        name_style: marker_style,
+    };
+    let body = Body {
+        text: sanitize(trim_end(text)).into_owned(),
+        spans: Vec::new(),
+        truncated_bytes: 0,
+    };
     // Notices, errors and command output are never folded.
-    let entry = Entry { expanded: true, kind: EntryKind::Notice("".into()), ..*entry };
+    let entry = Entry {
+        expanded: true,
+        kind: EntryKind::Notice("".into()),
+        ..*entry
+    };
     push_rows(&head, &body, style, &entry, options, rows);
 }
 
@@ -181,48 +237,107 @@ fn message_body(message: &ChatMessage, expanded: bool, theme: &Theme) -> Body {
             Highlight::Punctuation => theme.json_punctuation,
         };
         let end = floor_boundary(&highlighted.text, MAX_EXPANDED_BYTES);
-        let spans = highlighted.spans.iter().take_while(|(range, _)| range.start < end);
-        let spans = spans.map(|(range, token)| (range.clone(), style(*token))).collect();
-        return Body { text: highlighted.text[..end].to_owned(), spans, truncated_bytes: highlighted.text.len() - end };
+        let spans = highlighted
+            .spans
+            .iter()
+            .take_while(|(range, _)| range.start < end);
+        let spans = spans
+            .map(|(range, token)| (range.clone(), style(*token)))
+            .collect();
+        return Body {
+            text: highlighted.text[..end].to_owned(),
+            spans,
+            truncated_bytes: highlighted.text.len() - end,
+        };
     }
 
     let text = message.text();
-    let max_bytes = if expanded { MAX_EXPANDED_BYTES } else { MAX_FOLDED_BYTES };
+    let max_bytes = if expanded {
+        MAX_EXPANDED_BYTES
+    } else {
+        MAX_FOLDED_BYTES
+    };
     let end = floor_boundary(&text, max_bytes);
-    Body { text: sanitize(&text[..end]).into_owned(), spans: Vec::new(), truncated_bytes: text.len() - end }
+    Body {
+        text: sanitize(&text[..end]).into_owned(),
+        spans: Vec::new(),
+        truncated_bytes: text.len() - end,
+    }
 }
 
 fn floor_boundary(text: &str, max_bytes: usize) -> usize {
-    (0..=max_bytes.min(text.len())).rev().find(|&offset| text.is_char_boundary(offset)).unwrap_or(0)
+    (0..=max_bytes.min(text.len()))
+        .rev()
+        .find(|&offset| text.is_char_boundary(offset))
+        .unwrap_or(0)
 }
 
-fn push_rows(head: &Head, body: &Body, style: Style, entry: &Entry, options: &LayoutOptions<'_>, rows: &mut Vec<Row>) {
-    let time = (options.clock)(entry.timestamp).format(options.time_format).to_string();
+fn push_rows(
+    head: &Head,
+    body: &Body,
+    style: Style,
+    entry: &Entry,
+    options: &LayoutOptions<'_>,
+    rows: &mut Vec<Row>,
+) {
+    let time = (options.clock)(entry.timestamp)
+        .format(options.time_format)
+        .to_string();
     let (first, rest) = gutters(head, &time, options);
     let columns = |gutter: &[Segment]| gutter.iter().map(|(text, _)| width(text)).sum::<usize>();
     let available = |gutter: &[Segment]| options.width.saturating_sub(columns(gutter)).max(1);
     let ranges = wrap(&body.text, available(&first), available(&rest));
-    let max_rows = if entry.expanded { MAX_EXPANDED_ROWS } else { MAX_FOLDED_ROWS };
-    let visible = if ranges.len() > max_rows { max_rows - 1 } else { ranges.len() };
+    let max_rows = if entry.expanded {
+        MAX_EXPANDED_ROWS
+    } else {
+        MAX_FOLDED_ROWS
+    };
+    let visible = if ranges.len() > max_rows {
+        max_rows - 1
+    } else {
+        ranges.len()
+    };
     let matches = search_matches(&body.text, options);
 
     for (index, range) in ranges.iter().take(visible).enumerate() {
-        let mut segments = if index == 0 { first.clone() } else { rest.clone() };
-        push_segments(&body.text, range.clone(), style, &body.spans, (&matches, options.theme.search_match), &mut segments);
-        rows.push(Row { segments, entry_id: None });
+        let mut segments = if index == 0 {
+            first.clone()
+        } else {
+            rest.clone()
+        };
+        push_segments(
+            &body.text,
+            range.clone(),
+            style,
+            &body.spans,
+            (&matches, options.theme.search_match),
+            &mut segments,
+        );
+        rows.push(Row {
+            segments,
+            entry_id: None,
+        });
     }
 
     let hidden = ranges.len() - visible;
     if hidden > 0 || body.truncated_bytes > 0 {
         let hint = match (hidden, body.truncated_bytes, entry.expanded) {
             (_, 0, false) => format!("… {hidden} more rows ({} to expand)", options.expand_key),
-            (_, truncated_bytes, false) => format!("… at least {truncated_bytes} more bytes ({} to expand)", options.expand_key),
-            (_, truncated_bytes, true) => format!("… {hidden} more rows and {truncated_bytes} bytes (use copy mode for the full text)"),
+            (_, truncated_bytes, false) => format!(
+                "… at least {truncated_bytes} more bytes ({} to expand)",
+                options.expand_key
+            ),
+            (_, truncated_bytes, true) => format!(
+                "… {hidden} more rows and {truncated_bytes} bytes (use copy mode for the full text)"
+            ),
         };
         let mut segments = rest;
         let available = available(&segments);
         segments.push((truncate(&hint, available).into_owned(), options.theme.dim));
-        rows.push(Row { segments, entry_id: None });
+        rows.push(Row {
+            segments,
+            entry_id: None,
+        });
     }
 }
 
@@ -251,12 +366,17 @@ fn gutters(head: &Head, time: &str, options: &LayoutOptions<'_>) -> (Vec<Segment
         first.push((name, head.name_style));
         first.push((" ".to_owned(), plain));
     }
-    (first, vec![(" ".repeat(INDENT.min(options.width / 4)), plain)])
+    (
+        first,
+        vec![(" ".repeat(INDENT.min(options.width / 4)), plain)],
+    )
 }
 
 /// Returns the byte ranges of `text` that match the search.
 fn search_matches(text: &str, options: &LayoutOptions<'_>) -> Vec<Range<usize>> {
-    let Some(needle) = options.search.filter(|needle| !needle.is_empty()) else { return Vec::new() };
+    let Some(needle) = options.search.filter(|needle| !needle.is_empty()) else {
+        return Vec::new();
+    };
     let (mut ranges, mut from) = (Vec::new(), 0);
     while let Some(start) = find_ignore_case(text, needle, from) {
         from = start + needle.len();
@@ -285,8 +405,16 @@ fn push_segments(
         let mut end = range.end;
         let mut style = base_style;
         if let Some((span, span_style)) = span {
-            end = end.min(if span.start > pos { span.start } else { span.end });
-            style = if span.start <= pos { base_style.patch(*span_style) } else { style };
+            end = end.min(if span.start > pos {
+                span.start
+            } else {
+                span.end
+            });
+            style = if span.start <= pos {
+                base_style.patch(*span_style)
+            } else {
+                style
+            };
         }
         if let Some(hit) = hit {
             end = end.min(if hit.start > pos { hit.start } else { hit.end });
@@ -303,7 +431,12 @@ fn push_segments(
 
 /// Draws `segments` starting at `(x, y)`, clipped at column `end`. Wide characters occupy two
 /// cells.
-pub fn draw_segments(segments: &[Segment], buffer: &mut ratatui::buffer::Buffer, (x, y): (u16, u16), end: u16) {
+pub fn draw_segments(
+    segments: &[Segment],
+    buffer: &mut ratatui::buffer::Buffer,
+    (x, y): (u16, u16),
+    end: u16,
+) {
     let mut x = x;
     for (text, style) in segments {
         for (symbol, columns) in cells(text) {

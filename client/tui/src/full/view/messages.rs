@@ -1,8 +1,8 @@
 //! The title bar and the message pane.
 
+use super::layout::{Row, draw_segments, fit, rule};
 use crate::full::app::{App, Mode};
 use crate::full::model::conversation::{Conversation, ConversationKind};
-use super::layout::{draw_segments, fit, rule, Row};
 use crate::full::text::sanitize::{sanitize_line, width};
 use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
@@ -15,12 +15,17 @@ pub fn draw_title(app: &App, buffer: &mut Buffer, area: Rect) {
     }
     let conversation = app.active();
     let about = match &conversation.kind {
-        ConversationKind::Hub => format!("notices from the hub; connected to {} as {}", app.identity.server, app.identity.name),
+        ConversationKind::Hub => format!(
+            "notices from the hub; connected to {} as {}",
+            app.identity.server, app.identity.name
+        ),
         ConversationKind::Direct(_) => match &conversation.server {
             Some(server) => format!("direct messages (on {server})"),
             None => "direct messages".to_owned(),
         },
-        ConversationKind::Anonymous => "direct messages from unnamed clients, such as scripts".to_owned(),
+        ConversationKind::Anonymous => {
+            "direct messages from unnamed clients, such as scripts".to_owned()
+        }
         ConversationKind::Channel(pattern) if pattern.to_channel().is_none() => {
             "all channels that match this pattern".to_owned()
         }
@@ -31,7 +36,10 @@ pub fn draw_title(app: &App, buffer: &mut Buffer, area: Rect) {
     let name = format!(" {}{muted} ", sanitize_line(conversation.name()));
     let rest = usize::from(area.width).saturating_sub(width(&name));
     let bold = app.theme.title.add_modifier(Modifier::BOLD);
-    let segments = [(name, bold), (fit(&sanitize_line(&about), rest), app.theme.title)];
+    let segments = [
+        (name, bold),
+        (fit(&sanitize_line(&about), rest), app.theme.title),
+    ];
     draw_segments(&segments, buffer, (area.x, area.y), area.right());
 }
 
@@ -44,12 +52,19 @@ pub fn draw_messages(app: &mut App, buffer: &mut Buffer, area: Rect) -> Vec<Opti
     // Clamp the scroll position, because a larger screen may now reach the newest entry.
     if matches!(app.mode, Mode::Typing) && !app.active().scroll.is_following() {
         let options = app.layout_options(usize::from(area.width));
-        let position = app.active().scroll.scrolled(0, &app.active().scrollback, &options, height);
+        let position = app
+            .active()
+            .scroll
+            .scrolled(0, &app.active().scrollback, &options, height);
         app.active_mut().scroll = position;
     }
 
     // Record this frame first, so that the indicator includes the messages it skips.
-    let visible = app.active().scroll.visible_rows(&app.active().scrollback, &app.layout_options(usize::from(area.width)), height);
+    let visible = app.active().scroll.visible_rows(
+        &app.active().scrollback,
+        &app.layout_options(usize::from(area.width)),
+        height,
+    );
     let mut entries: Vec<u64> = visible.iter().filter_map(|row| row.entry_id).collect();
     entries.dedup();
     app.active_mut().record_frame(entries.len());
@@ -67,9 +82,23 @@ pub fn draw_messages(app: &mut App, buffer: &mut Buffer, area: Rect) -> Vec<Opti
     for (offset, row) in rows.iter().enumerate() {
         let y = area.y + u16::try_from(top + offset).unwrap_or(0);
         draw_segments(&row.segments, buffer, (area.x, y), area.right());
-        let index = row.entry_id.filter(|_| selection.is_some()).and_then(|id| conversation.scrollback.index_of(id));
-        if index.is_some_and(|index| selection.as_ref().is_some_and(|selection| selection.contains(&index))) {
-            buffer.set_style(Rect { y, height: 1, ..area }, app.theme.selected);
+        let index = row
+            .entry_id
+            .filter(|_| selection.is_some())
+            .and_then(|id| conversation.scrollback.index_of(id));
+        if index.is_some_and(|index| {
+            selection
+                .as_ref()
+                .is_some_and(|selection| selection.contains(&index))
+        }) {
+            buffer.set_style(
+                Rect {
+                    y,
+                    height: 1,
+                    ..area
+                },
+                app.theme.selected,
+            );
         }
         row_entries.push(row.entry_id);
     }
@@ -91,7 +120,11 @@ pub fn draw_messages(app: &mut App, buffer: &mut Buffer, area: Rect) -> Vec<Opti
 /// Returns the text of the bottom indicator, if messages were skipped or are below the viewport.
 fn scroll_indicator(conversation: &Conversation) -> Option<String> {
     let below = conversation.scroll.entries_below(&conversation.scrollback);
-    match (conversation.scroll.is_following(), conversation.skipped, below) {
+    match (
+        conversation.scroll.is_following(),
+        conversation.skipped,
+        below,
+    ) {
         (true, 0, _) | (false, 0, 0) => None,
         (true, 1, _) => Some("1 message skipped, press End".to_owned()),
         (true, n, _) => Some(format!("{n} messages skipped, press End")),
@@ -101,11 +134,29 @@ fn scroll_indicator(conversation: &Conversation) -> Option<String> {
 }
 
 /// Inserts a "new" separator above the first unread row.
-fn insert_unread_separator(app: &App, conversation: &Conversation, rows: &mut Vec<Row>, area: Rect, height: usize) {
-    let Some(last_read) = conversation.last_read.filter(|_| !matches!(app.mode, Mode::Copy(_))) else { return };
-    let first_new = rows.iter().position(|row| row.entry_id.is_some_and(|id| id > last_read));
-    let Some(index) = first_new.filter(|index| *index > 0) else { return };
-    rows.insert(index, rule("new", app.theme.unread, usize::from(area.width)));
+fn insert_unread_separator(
+    app: &App,
+    conversation: &Conversation,
+    rows: &mut Vec<Row>,
+    area: Rect,
+    height: usize,
+) {
+    let Some(last_read) = conversation
+        .last_read
+        .filter(|_| !matches!(app.mode, Mode::Copy(_)))
+    else {
+        return;
+    };
+    let first_new = rows
+        .iter()
+        .position(|row| row.entry_id.is_some_and(|id| id > last_read));
+    let Some(index) = first_new.filter(|index| *index > 0) else {
+        return;
+    };
+    rows.insert(
+        index,
+        rule("new", app.theme.unread, usize::from(area.width)),
+    );
     if rows.len() > height {
         rows.remove(0);
     }

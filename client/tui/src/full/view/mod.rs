@@ -1,17 +1,17 @@
 //! Renders the application state, with one submodule per region of the screen.
 
-pub(crate) mod layout;
 mod footer;
+pub(crate) mod layout;
 mod messages;
 mod popup;
 mod sidebars;
 #[cfg(test)]
 mod tests;
 
-use super::app::{App, Mode, FrameLayout};
+use super::app::{App, FrameLayout, Mode};
 use super::model::conversation::ConversationKind;
-use ratatui::layout::Rect;
 use ratatui::Frame;
+use ratatui::layout::Rect;
 
 /// Minimum terminal width for showing the conversation list.
 const LIST_MIN_SCREEN_WIDTH: u16 = 64;
@@ -38,25 +38,55 @@ struct Panes {
 fn split_panes(app: &App, area: Rect) -> Panes {
     let is_copying = matches!(app.mode, Mode::Copy(_));
     let is_channel = matches!(app.active().kind, ConversationKind::Channel(_));
-    let list = if app.show_list && !is_copying && area.width >= LIST_MIN_SCREEN_WIDTH { LIST_WIDTH } else { 0 };
-    let members = if app.show_members && !is_copying && is_channel && area.width >= MEMBERS_MIN_SCREEN_WIDTH { MEMBERS_WIDTH } else { 0 };
+    let list = if app.show_list && !is_copying && area.width >= LIST_MIN_SCREEN_WIDTH {
+        LIST_WIDTH
+    } else {
+        0
+    };
+    let members = if app.show_members
+        && !is_copying
+        && is_channel
+        && area.width >= MEMBERS_MIN_SCREEN_WIDTH
+    {
+        MEMBERS_WIDTH
+    } else {
+        0
+    };
 
     let draft_width = usize::from(area.width).saturating_sub(footer::PROMPT_WIDTH);
     let max_rows = usize::from((area.height / 3).clamp(1, MAX_DRAFT_ROWS));
     let draft = u16::try_from(app.active().draft.height(draft_width, max_rows)).unwrap_or(1);
     // The title bar and status line take one row each, and the messages get the rest.
-    let draft = draft.min(area.height.saturating_sub(3)).max(1).min(area.height);
+    let draft = draft
+        .min(area.height.saturating_sub(3))
+        .max(1)
+        .min(area.height);
     let status = u16::from(area.height > draft);
     let topic = u16::from(area.height > draft + status + 1);
     let middle = area.height - draft - status - topic;
 
-    let row = |y: u16, height: u16| Rect { y: area.y + y, height, ..area };
+    let row = |y: u16, height: u16| Rect {
+        y: area.y + y,
+        height,
+        ..area
+    };
     let body = row(topic, middle);
     Panes {
         topic: row(0, topic),
-        list: Rect { width: list, ..body },
-        messages: Rect { x: body.x + list, width: body.width - list - members, ..body },
-        members: Rect { x: body.x + body.width - members, width: members, ..body },
+        list: Rect {
+            width: list,
+            ..body
+        },
+        messages: Rect {
+            x: body.x + list,
+            width: body.width - list - members,
+            ..body
+        },
+        members: Rect {
+            x: body.x + body.width - members,
+            width: members,
+            ..body
+        },
         status: row(topic + middle, status),
         draft: row(topic + middle + status, draft),
     }
@@ -72,7 +102,10 @@ pub fn draw(app: &mut App, frame: &mut Frame<'_>) -> FrameLayout {
 
     let buffer = frame.buffer_mut();
     buffer.set_style(area, app.theme.text);
-    let mut layout = FrameLayout { messages: panes.messages, ..FrameLayout::default() };
+    let mut layout = FrameLayout {
+        messages: panes.messages,
+        ..FrameLayout::default()
+    };
     messages::draw_title(app, buffer, panes.topic);
     layout.list_rows = sidebars::draw_conversations(app, buffer, panes.list);
     sidebars::draw_members(app, buffer, panes.members);

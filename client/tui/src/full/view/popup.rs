@@ -1,11 +1,11 @@
 //! Popups: the completion menu, pickers, key help and send confirmation.
 
-use crate::full::app::{App, SendConfirmation, Mode};
+use super::layout::{Segment, draw_segments, fit};
+use crate::full::app::{App, Mode, SendConfirmation};
 use crate::full::input::completion::Candidate;
 use crate::full::input::keys::KeyContext;
-use super::layout::{draw_segments, fit, Segment};
 use crate::full::input::picker::Picker;
-use crate::full::text::sanitize::{truncate, sanitize_line, width};
+use crate::full::text::sanitize::{sanitize_line, truncate, width};
 use crate::full::text::wrap::wrap;
 use ratatui::buffer::Buffer;
 use ratatui::layout::{Position, Rect};
@@ -29,13 +29,25 @@ pub fn draw(app: &App, buffer: &mut Buffer, area: Rect, bottom: u16) -> Option<P
             let height = MAX_ROWS.min(usize::from(bottom.saturating_sub(area.y)));
             let candidates = menu.candidates();
             let selected = menu.selected_index().unwrap_or(0);
-            let first = selected.saturating_sub(height / 2).min(candidates.len().saturating_sub(height));
+            let first = selected
+                .saturating_sub(height / 2)
+                .min(candidates.len().saturating_sub(height));
             let visible = candidates.iter().enumerate().skip(first).take(height);
             let to_row = |(index, candidate): (usize, &Candidate)| {
                 let text = sanitize_line(candidate.text.trim_end()).into_owned();
-                (vec![text, sanitize_line(&candidate.about).into_owned()], Some(index) == menu.selected_index())
+                (
+                    vec![text, sanitize_line(&candidate.about).into_owned()],
+                    Some(index) == menu.selected_index(),
+                )
             };
-            draw_list(app, buffer, area, bottom, "", &visible.map(to_row).collect::<Vec<_>>());
+            draw_list(
+                app,
+                buffer,
+                area,
+                bottom,
+                "",
+                &visible.map(to_row).collect::<Vec<_>>(),
+            );
             None
         }
         Mode::Switcher(picker) => draw_picker(app, buffer, area, bottom, "go to: ", picker),
@@ -61,12 +73,23 @@ fn draw_picker(
 ) -> Option<Position> {
     let height = MAX_ROWS.min(usize::from(bottom.saturating_sub(area.y)).saturating_sub(1));
     let rows = picker.rows(height);
-    let rows: Vec<_> = rows.map(|(_, text, selected)| (vec![sanitize_line(text).into_owned()], selected)).collect();
+    let rows: Vec<_> = rows
+        .map(|(_, text, selected)| (vec![sanitize_line(text).into_owned()], selected))
+        .collect();
     let query = format!("{title}{}", sanitize_line(picker.query()));
-    let count = if picker.is_empty() { "  no match".to_owned() } else { format!("  {}", picker.len()) };
+    let count = if picker.is_empty() {
+        "  no match".to_owned()
+    } else {
+        format!("  {}", picker.len())
+    };
     let popup = draw_list(app, buffer, area, bottom, &format!("{query}{count}"), &rows)?;
-    let x = popup.x.saturating_add(u16::try_from(1 + width(&query)).unwrap_or(0));
-    Some(Position::new(x.min(popup.right().saturating_sub(1)), popup.y))
+    let x = popup
+        .x
+        .saturating_add(u16::try_from(1 + width(&query)).unwrap_or(0));
+    Some(Position::new(
+        x.min(popup.right().saturating_sub(1)),
+        popup.y,
+    ))
 }
 
 /// Draws a list that ends just above row `bottom` and returns its area. Each row has one or two
@@ -79,32 +102,61 @@ fn draw_list(
     title: &str,
     rows: &[(Vec<String>, bool)],
 ) -> Option<Rect> {
-    let first_width = rows.iter().map(|(columns, _)| columns.first().map_or(0, |c| width(c))).max().unwrap_or(0);
-    let row_width = |columns: &Vec<String>| first_width + columns.get(1).map_or(0, |c| width(c) + 2);
-    let widest = rows.iter().map(|(columns, _)| row_width(columns)).max().unwrap_or(0).max(width(title)).max(20);
+    let first_width = rows
+        .iter()
+        .map(|(columns, _)| columns.first().map_or(0, |c| width(c)))
+        .max()
+        .unwrap_or(0);
+    let row_width =
+        |columns: &Vec<String>| first_width + columns.get(1).map_or(0, |c| width(c) + 2);
+    let widest = rows
+        .iter()
+        .map(|(columns, _)| row_width(columns))
+        .max()
+        .unwrap_or(0)
+        .max(width(title))
+        .max(20);
     // Allow for padding and the right border.
     let columns = (widest + 3).min(usize::from(area.width));
     let height = rows.len() + usize::from(!title.is_empty());
-    let height = u16::try_from(height).unwrap_or(0).min(bottom.saturating_sub(area.y));
+    let height = u16::try_from(height)
+        .unwrap_or(0)
+        .min(bottom.saturating_sub(area.y));
     if height == 0 || columns < 3 {
         return None;
     }
 
-    let popup =
-        Rect { x: area.x, y: bottom - height, width: u16::try_from(columns).unwrap_or(area.width), height };
+    let popup = Rect {
+        x: area.x,
+        y: bottom - height,
+        width: u16::try_from(columns).unwrap_or(area.width),
+        height,
+    };
     clear(buffer, popup, app.theme.popup);
     draw_border(app, buffer, popup.right() - 1, popup);
-    let popup = Rect { width: popup.width - 1, ..popup };
+    let popup = Rect {
+        width: popup.width - 1,
+        ..popup
+    };
     let columns = columns - 1;
 
     let mut y = popup.y;
     if !title.is_empty() {
         let bold = app.theme.popup.add_modifier(Modifier::BOLD);
-        draw_segments(&[(format!(" {title}"), bold)], buffer, (popup.x, y), popup.right());
+        draw_segments(
+            &[(format!(" {title}"), bold)],
+            buffer,
+            (popup.x, y),
+            popup.right(),
+        );
         y += 1;
     }
     for (texts, selected) in rows.iter().take(usize::from(popup.bottom() - y)) {
-        let style = if *selected { app.theme.popup_selected } else { app.theme.popup };
+        let style = if *selected {
+            app.theme.popup_selected
+        } else {
+            app.theme.popup
+        };
         let text = match texts.as_slice() {
             [label] => label.clone(),
             [label, description, ..] => format!("{}  {description}", fit(label, first_width)),
@@ -138,21 +190,29 @@ fn clear(buffer: &mut Buffer, area: Rect, style: Style) {
 fn draw_border(app: &App, buffer: &mut Buffer, x: u16, area: Rect) {
     for y in area.top()..area.bottom() {
         if let Some(cell) = buffer.cell_mut((x, y)) {
-            cell.set_symbol("│").set_style(app.theme.popup.patch(app.theme.border));
+            cell.set_symbol("│")
+                .set_style(app.theme.popup.patch(app.theme.border));
         }
     }
 }
 
 /// Lays out the key help, with one section per context.
 fn help_rows(app: &App, columns: usize) -> Vec<Vec<Segment>> {
-    let (plain, bold) = (app.theme.popup, app.theme.popup.add_modifier(Modifier::BOLD));
+    let (plain, bold) = (
+        app.theme.popup,
+        app.theme.popup.add_modifier(Modifier::BOLD),
+    );
     let mut rows = Vec::new();
     for context in KeyContext::ALL {
         rows.push(vec![(format!(" {}", context.heading()), bold)]);
         for line in app.keymap.help(context) {
             let keys = line.keys.join(", ");
             // On narrow screens the descriptions are below the keys.
-            let indent = if columns >= HELP_TWO_COLUMN_WIDTH { HELP_KEY_COLUMNS + 3 } else { 5 };
+            let indent = if columns >= HELP_TWO_COLUMN_WIDTH {
+                HELP_KEY_COLUMNS + 3
+            } else {
+                5
+            };
             let mut head = fit(&format!("   {keys}"), indent);
             if columns < HELP_TWO_COLUMN_WIDTH || width(&keys) > HELP_KEY_COLUMNS - 2 {
                 rows.push(vec![(format!("   {keys}"), plain)]);
@@ -172,13 +232,22 @@ fn help_rows(app: &App, columns: usize) -> Vec<Vec<Segment>> {
 fn draw_help(app: &App, buffer: &mut Buffer, area: Rect, top: usize) {
     let columns = area.width.min(HELP_COLUMNS);
     let rows = help_rows(app, usize::from(columns));
-    let popup = centered(area, columns, u16::try_from(rows.len() + 1).unwrap_or(u16::MAX));
+    let popup = centered(
+        area,
+        columns,
+        u16::try_from(rows.len() + 1).unwrap_or(u16::MAX),
+    );
     clear(buffer, popup, app.theme.popup);
     let title = fit(
         " Keys: arrows and PageDown scroll, Esc closes; /help lists the commands",
         usize::from(popup.width),
     );
-    draw_segments(&[(title, app.theme.popup_selected)], buffer, (popup.x, popup.y), popup.right());
+    draw_segments(
+        &[(title, app.theme.popup_selected)],
+        buffer,
+        (popup.x, popup.y),
+        popup.right(),
+    );
 
     let height = usize::from(popup.height).saturating_sub(1);
     let top = top.min(rows.len().saturating_sub(height));
@@ -191,8 +260,15 @@ fn draw_help(app: &App, buffer: &mut Buffer, area: Rect, top: usize) {
 fn draw_confirmation(app: &App, buffer: &mut Buffer, area: Rect, confirm: &SendConfirmation) {
     let to = sanitize_line(app.active().name()).into_owned();
     let preview: Vec<&str> = confirm.text.lines().take(3).collect();
-    let mut rows = vec![format!(" Send {} lines to {to} as one message?", confirm.line_count)];
-    rows.extend(preview.iter().map(|line| format!("   {}", sanitize_line(line))));
+    let mut rows = vec![format!(
+        " Send {} lines to {to} as one message?",
+        confirm.line_count
+    )];
+    rows.extend(
+        preview
+            .iter()
+            .map(|line| format!("   {}", sanitize_line(line))),
+    );
     if confirm.line_count > preview.len() {
         rows.push(format!("   … {} more", confirm.line_count - preview.len()));
     }
@@ -202,10 +278,18 @@ fn draw_confirmation(app: &App, buffer: &mut Buffer, area: Rect, confirm: &SendC
     clear(buffer, popup, app.theme.popup);
     draw_border(app, buffer, popup.x, popup);
     draw_border(app, buffer, popup.right() - 1, popup);
-    let popup = Rect { x: popup.x + 1, width: popup.width.saturating_sub(2), ..popup };
+    let popup = Rect {
+        x: popup.x + 1,
+        width: popup.width.saturating_sub(2),
+        ..popup
+    };
     for (offset, row) in rows.iter().take(usize::from(popup.height)).enumerate() {
         let bold = offset == 0 || offset + 1 == rows.len();
-        let style = if bold { app.theme.popup.add_modifier(Modifier::BOLD) } else { app.theme.popup };
+        let style = if bold {
+            app.theme.popup.add_modifier(Modifier::BOLD)
+        } else {
+            app.theme.popup
+        };
         let row = truncate(row, usize::from(popup.width)).into_owned();
         let y = popup.y + u16::try_from(offset).unwrap_or(0);
         draw_segments(&[(row, style)], buffer, (popup.x, y), popup.right());
@@ -215,5 +299,10 @@ fn draw_confirmation(app: &App, buffer: &mut Buffer, area: Rect, confirm: &SendC
 /// Returns a rectangle of the given size, centered in and clamped to `area`.
 fn centered(area: Rect, width: u16, height: u16) -> Rect {
     let (width, height) = (width.min(area.width), height.min(area.height));
-    Rect { x: area.x + (area.width - width) / 2, y: area.y + (area.height - height) / 2, width, height }
+    Rect {
+        x: area.x + (area.width - width) / 2,
+        y: area.y + (area.height - height) / 2,
+        width,
+        height,
+    }
 }

@@ -1,9 +1,9 @@
 //! The conversation list on the left and the member list on the right.
 
+use super::layout::{draw_segments, fit};
 use crate::full::app::App;
 use crate::full::model::conversation::Conversation;
-use super::layout::{draw_segments, fit};
-use crate::full::text::sanitize::{truncate, sanitize_line, width};
+use crate::full::text::sanitize::{sanitize_line, truncate, width};
 use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
 use ratatui::style::{Modifier, Style};
@@ -20,17 +20,29 @@ pub fn draw_conversations(app: &App, buffer: &mut Buffer, area: Rect) -> Vec<(Re
     let visible = app.conversations.iter().enumerate().skip(top).take(height);
     let mut row_areas = Vec::new();
     for (row, (index, conversation)) in visible.enumerate() {
-        let row =
-            Rect { y: area.y + u16::try_from(row).unwrap_or(0), height: 1, width: area.width - 1, ..area };
+        let row = Rect {
+            y: area.y + u16::try_from(row).unwrap_or(0),
+            height: 1,
+            width: area.width - 1,
+            ..area
+        };
         let (count, count_style) = unread_badge(app, conversation);
-        let name_style = if index == app.active_index { app.theme.selected } else { label_style(app, conversation) };
+        let name_style = if index == app.active_index {
+            app.theme.selected
+        } else {
+            label_style(app, conversation)
+        };
         let number = match index {
             0..=8 => format!("{} ", index + 1),
             _ => "  ".to_owned(),
         };
         let name_width = usize::from(row.width).saturating_sub(2 + width(&count));
         let name = fit(&sanitize_line(&conversation.label()), name_width);
-        let segments = [(number, app.theme.dim), (name, name_style), (count, count_style)];
+        let segments = [
+            (number, app.theme.dim),
+            (name, name_style),
+            (count, count_style),
+        ];
         draw_segments(&segments, buffer, (row.x, row.y), row.right());
         row_areas.push((row, index));
     }
@@ -57,12 +69,19 @@ pub fn unread_badge(app: &App, conversation: &Conversation) -> (String, Style) {
         (n, _) if conversation.muted => (format!(" {}", abbreviate(n)), app.theme.muted),
         (n, 0) => (format!(" {}", abbreviate(n)), app.theme.unread),
         (n, m) if n == m => (format!(" {}!", abbreviate(m)), app.theme.mentioned),
-        (n, m) => (format!(" {} {}!", abbreviate(n), abbreviate(m)), app.theme.mentioned),
+        (n, m) => (
+            format!(" {} {}!", abbreviate(n), abbreviate(m)),
+            app.theme.mentioned,
+        ),
     }
 }
 
 fn label_style(app: &App, conversation: &Conversation) -> Style {
-    match (conversation.muted, conversation.unread, conversation.mentions) {
+    match (
+        conversation.muted,
+        conversation.unread,
+        conversation.mentions,
+    ) {
         (true, ..) => app.theme.muted,
         (false, 0, _) => app.theme.text,
         (false, _, 0) => app.theme.unread,
@@ -76,7 +95,11 @@ pub fn draw_members(app: &App, buffer: &mut Buffer, area: Rect) {
         return;
     }
     draw_border(app, buffer, area.x, area);
-    let area = Rect { x: area.x + 1, width: area.width - 1, ..area };
+    let area = Rect {
+        x: area.x + 1,
+        width: area.width - 1,
+        ..area
+    };
     let members = &app.active().members;
     let height = usize::from(area.height);
     let columns = usize::from(area.width);
@@ -90,7 +113,11 @@ pub fn draw_members(app: &App, buffer: &mut Buffer, area: Rect) {
     let mut rows = vec![vec![(fit(&count, columns), app.theme.dim)]];
     for member in members.iter().take(height.saturating_sub(1)) {
         let own = member.name == app.identity.name && member.server == app.identity.server;
-        let style = if own { app.theme.own } else { app.theme.name(&member.name) };
+        let style = if own {
+            app.theme.own
+        } else {
+            app.theme.name(&member.name)
+        };
         let name = truncate(&format!(" {}", sanitize_line(&member.name)), columns).into_owned();
         let mut row = vec![(name.clone(), style)];
         // Show the server of remote members if it fits.
@@ -104,18 +131,27 @@ pub fn draw_members(app: &App, buffer: &mut Buffer, area: Rect) {
     if members.len() + 1 > height {
         let more = members.len() + 2 - height;
         rows.truncate(height.saturating_sub(1));
-        rows.push(vec![(fit(&format!(" and {more} more"), columns), app.theme.dim)]);
+        rows.push(vec![(
+            fit(&format!(" and {more} more"), columns),
+            app.theme.dim,
+        )]);
     }
 
     for (offset, row) in rows.iter().take(height).enumerate() {
-        draw_segments(row, buffer, (area.x, area.y + u16::try_from(offset).unwrap_or(0)), area.right());
+        draw_segments(
+            row,
+            buffer,
+            (area.x, area.y + u16::try_from(offset).unwrap_or(0)),
+            area.right(),
+        );
     }
 }
 
 fn draw_border(app: &App, buffer: &mut Buffer, x: u16, area: Rect) {
     for y in area.top()..area.bottom() {
         if let Some(cell) = buffer.cell_mut((x, y)) {
-            cell.set_symbol("│").set_style(app.theme.border.remove_modifier(Modifier::REVERSED));
+            cell.set_symbol("│")
+                .set_style(app.theme.border.remove_modifier(Modifier::REVERSED));
         }
     }
 }

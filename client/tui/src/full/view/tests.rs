@@ -2,25 +2,31 @@
 
 #![allow(clippy::unwrap_used)]
 
-use crate::full::app::tests::{new_app, receive, join, receive_notification, press, type_text};
-use crate::full::app::{QueryResult, App};
-use crate::full::model::conversation::Member;
 use super::draw;
+use crate::full::app::tests::{join, new_app, press, receive, receive_notification, type_text};
+use crate::full::app::{App, QueryResult};
+use crate::full::model::conversation::Member;
 use crate::inbox::Incoming;
 use hubbub_client::{Event, Gap};
 use proptest::prelude::*;
-use ratatui::backend::TestBackend;
 use ratatui::Terminal;
+use ratatui::backend::TestBackend;
 use serde_json::json;
 
 /// Renders a frame and returns its rows without trailing spaces.
 fn render(app: &mut App, columns: u16, rows: u16) -> Vec<String> {
     let mut terminal = Terminal::new(TestBackend::new(columns, rows)).unwrap();
     let mut layout = None;
-    terminal.draw(|frame| layout = Some(draw(app, frame))).unwrap();
+    terminal
+        .draw(|frame| layout = Some(draw(app, frame)))
+        .unwrap();
     app.last_frame = layout.unwrap();
     let buffer = terminal.backend().buffer();
-    let row = |y| (0..columns).map(|x| buffer[(x, y)].symbol()).collect::<String>();
+    let row = |y| {
+        (0..columns)
+            .map(|x| buffer[(x, y)].symbol())
+            .collect::<String>()
+    };
     (0..rows).map(|y| row(y).trim_end().to_owned()).collect()
 }
 
@@ -29,10 +35,18 @@ fn sample_app() -> App {
     join(&mut app, &["ops", "dev"]);
     app.activate(1);
     let topic = json!({"topic": "deploys and builds", "set_by": null, "set_at": null});
-    app.handle_query_result(QueryResult::Topic("ops".into(), serde_json::from_value(topic).unwrap()));
+    app.handle_query_result(QueryResult::Topic(
+        "ops".into(),
+        serde_json::from_value(topic).unwrap(),
+    ));
     let members = vec![Member::new("eve", "beta"), Member::new("bob", "alpha")];
     app.handle_query_result(QueryResult::Members("ops".into(), members));
-    receive(&mut app, "ops", "eve", json!("Build 512 failed, see the log of the third step"));
+    receive(
+        &mut app,
+        "ops",
+        "eve",
+        json!("Build 512 failed, see the log of the third step"),
+    );
     receive(&mut app, "dev", "eve", json!("bob?"));
     app
 }
@@ -62,7 +76,11 @@ fn message_style_reflects_priority() {
     join(&mut app, &["dev"]);
     app.activate(1);
     let theme = app.theme.clone();
-    for (priority, style) in [("low", theme.dim), ("high", theme.gap), ("max", theme.error)] {
+    for (priority, style) in [
+        ("low", theme.dim),
+        ("high", theme.gap),
+        ("max", theme.error),
+    ] {
         receive_notification(&mut app, json!({"title": "db1", "priority": priority}));
         let mut terminal = Terminal::new(TestBackend::new(60, 8)).unwrap();
         terminal.draw(|frame| drop(draw(&mut app, frame))).unwrap();
@@ -70,14 +88,20 @@ fn message_style_reflects_priority() {
         let row: Vec<_> = (0..60).map(|x| &buffer[(x, 5)]).collect();
         let text: String = row.iter().map(|cell| cell.symbol()).collect();
         let offset = text.find("disk full").unwrap_or_else(|| panic!("{text}"));
-        assert_eq!(row[text[..offset].chars().count()].modifier, style.add_modifier, "{priority}");
+        assert_eq!(
+            row[text[..offset].chars().count()].modifier,
+            style.add_modifier,
+            "{priority}"
+        );
     }
 }
 
 #[test]
 fn narrow_screen_hides_sidebars() {
     let mut app = sample_app();
-    app.handle_incoming(Incoming::Event(Event::Disconnected { reason: "gone".into() }));
+    app.handle_incoming(Incoming::Event(Event::Disconnected {
+        reason: "gone".into(),
+    }));
     assert_eq!(
         render(&mut app, 40, 10),
         [
@@ -104,18 +128,29 @@ fn input_box_grows_up_to_limit() {
     }
     let rows = render(&mut app, 40, 12);
     let draft_rows = rows.iter().filter(|row| row.contains("line")).count();
-    assert!(draft_rows == 3 && rows[10].ends_with("line 19"), "{rows:#?}");
+    assert!(
+        draft_rows == 3 && rows[10].ends_with("line 19"),
+        "{rows:#?}"
+    );
     assert!(rows.iter().any(|row| row.contains("bob@alpha")));
 }
 
 #[test]
 fn popups_render_at_any_size() {
     let mut app = sample_app();
-    for (keys, expected) in
-        [("f1", "Keys:"), ("ctrl-k", "go to:"), ("ctrl-r", "history:"), ("ctrl-f", "search:")]
-    {
+    for (keys, expected) in [
+        ("f1", "Keys:"),
+        ("ctrl-k", "go to:"),
+        ("ctrl-r", "history:"),
+        ("ctrl-f", "search:"),
+    ] {
         press(&mut app, keys);
-        assert!(render(&mut app, 100, 30).iter().any(|row| row.contains(expected)), "{expected}");
+        assert!(
+            render(&mut app, 100, 30)
+                .iter()
+                .any(|row| row.contains(expected)),
+            "{expected}"
+        );
         for size in [(40, 10), (10, 3), (1, 1), (3, 2)] {
             render(&mut app, size.0, size.1);
         }

@@ -5,8 +5,8 @@
 //! Other names are only trimmed and capitalized. A client can replace the service with a better
 //! implementation.
 
-use crate::task::{to_json, Task};
-use hubbub_shared::encoding::{json, Payload};
+use crate::task::{Task, to_json};
+use hubbub_shared::encoding::{Payload, json};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -25,7 +25,8 @@ const MAX_ROUNDS: usize = 32;
 #[serde(rename_all = "lowercase")]
 enum Kind {
     Person,
-    #[serde(rename = "organisation")] Organization,
+    #[serde(rename = "organisation")]
+    Organization,
 }
 
 #[derive(Deserialize)]
@@ -61,13 +62,17 @@ pub(crate) fn handle(task: &Task<'_>) -> Result<String, ProtocolError> {
         Some(r#""person""#) => Some(Kind::Person),
         Some(r#""organisation""#) => Some(Kind::Organization),
         Some(_) => {
-            let message =
-                r#"kind must be "person" or "organisation"; omit it to detect the kind automatically"#;
+            let message = r#"kind must be "person" or "organisation"; omit it to detect the kind automatically"#;
             return Err(ProtocolError::bad_argument(message));
         }
     };
     let (normalized, kind) = normalize(&name, kind)?;
-    serde_json::to_string(&Response { name: request.name, normalized: &normalized, kind }).map_err(|_| usage_error())
+    serde_json::to_string(&Response {
+        name: request.name,
+        normalized: &normalized,
+        kind,
+    })
+    .map_err(|_| usage_error())
 }
 
 /// Returns the canonical form of a name and its kind, enforcing the length limit. Detects the kind
@@ -75,9 +80,10 @@ pub(crate) fn handle(task: &Task<'_>) -> Result<String, ProtocolError> {
 fn normalize(name: &str, kind: Option<Kind>) -> Result<(String, Kind), ProtocolError> {
     let check_length = |name: &str| match name.chars().nth(MAX_NAME_CHARS) {
         None => Ok(()),
-        Some(_) => {
-            Err(ProtocolError::new(Code::TooLarge, format!("a name may have at most {MAX_NAME_CHARS} characters")))
-        }
+        Some(_) => Err(ProtocolError::new(
+            Code::TooLarge,
+            format!("a name may have at most {MAX_NAME_CHARS} characters"),
+        )),
     };
 
     check_length(name)?;
@@ -92,7 +98,11 @@ fn normalize(name: &str, kind: Option<Kind>) -> Result<(String, Kind), ProtocolE
 fn canonicalize(name: &str, kind: Option<Kind>) -> Option<(String, Kind)> {
     let apply_rules = |name: &str| {
         let name = clean(name);
-        let detected = if is_organization(&name) { Kind::Organization } else { Kind::Person };
+        let detected = if is_organization(&name) {
+            Kind::Organization
+        } else {
+            Kind::Person
+        };
         let kind = kind.unwrap_or(detected);
         let name = match kind {
             Kind::Person => normalize_person(&name),
@@ -129,14 +139,22 @@ fn clean(name: &str) -> String {
     };
     // Unify both before and after NFKC: it would turn ´ into a space and an accent, and turns ŉ
     // into an apostrophe and an n.
-    let name: String = name.chars().filter_map(unify).nfkc().filter_map(unify).collect();
+    let name: String = name
+        .chars()
+        .filter_map(unify)
+        .nfkc()
+        .filter_map(unify)
+        .collect();
     trim_punctuation(&name.split_whitespace().collect::<Vec<_>>().join(" ")).to_owned()
 }
 
 /// Removes leading and trailing punctuation, and quotation marks that enclose the whole name.
 fn trim_punctuation(name: &str) -> &str {
     let name = name.trim_matches([' ', ',', ';', '-']);
-    match name.strip_prefix('"').and_then(|name| name.strip_suffix('"')) {
+    match name
+        .strip_prefix('"')
+        .and_then(|name| name.strip_suffix('"'))
+    {
         Some(inner) if !inner.contains('"') => trim_punctuation(inner),
         _ => name,
     }
@@ -146,7 +164,12 @@ fn trim_punctuation(name: &str) -> &str {
 /// `Ph. D.` and `PhD` are equal.
 fn lookup_key(words: &[&str]) -> String {
     let is_significant = |ch: &char| ch.is_alphanumeric() || matches!(ch, '&' | '/');
-    words.concat().to_lowercase().chars().filter(is_significant).collect()
+    words
+        .concat()
+        .to_lowercase()
+        .chars()
+        .filter(is_significant)
+        .collect()
 }
 
 /// Returns `true` if `text` has both upper- and lower-case letters, in which case its
@@ -159,7 +182,10 @@ fn is_mixed_case(text: &str) -> bool {
 /// `O'Neill`.
 fn capitalize(word: &str) -> String {
     let word = word.to_lowercase();
-    if let Some(rest) = word.strip_prefix("mc").filter(|rest| rest.chars().nth(1).is_some()) {
+    if let Some(rest) = word
+        .strip_prefix("mc")
+        .filter(|rest| rest.chars().nth(1).is_some())
+    {
         return format!("Mc{}", capitalize(rest));
     }
 
@@ -182,15 +208,20 @@ fn capitalize(word: &str) -> String {
 
 /// Returns `true` if `word` is a known acronym such as `IBM`, or has no vowels, such as `KPMG`.
 fn is_acronym(word: &str) -> bool {
-    let has_no_vowel =
-        || word.len() > 2 && word.bytes().all(|b| b.is_ascii_alphabetic() && !b"aeiouyAEIOUY".contains(&b));
+    let has_no_vowel = || {
+        word.len() > 2
+            && word
+                .bytes()
+                .all(|b| b.is_ascii_alphabetic() && !b"aeiouyAEIOUY".contains(&b))
+    };
     ACRONYMS.contains(&word.to_uppercase().as_str()) || has_no_vowel()
 }
 
 fn is_title(words: &[&str]) -> bool {
     let (key, text) = (lookup_key(words), words.concat());
     // Initials are not titles: M. R. James is not Mr. James, and H. C. Andersen is not a Dr. h.c.
-    let is_initials = words.len() > 1 && text.chars().filter(|ch| ch.is_alphabetic()).count() == words.len();
+    let is_initials =
+        words.len() > 1 && text.chars().filter(|ch| ch.is_alphabetic()).count() == words.len();
     TITLES.contains(&key.as_str()) && !is_initials
         || key == "hc" && !text.contains(char::is_uppercase)
         || text.contains('.') && DOTTED_TITLES.contains(&key.as_str())
@@ -216,7 +247,10 @@ fn is_organization(name: &str) -> bool {
     let before_comma = name.split(',').next().unwrap_or_default().to_lowercase();
     legal_form(&words).is_some_and(|(at, _)| is_unambiguous(at))
         || (0..words.len()).any(|at| words[at].contains('&') && !is_couple(at))
-        || before_comma.contains(' ') && before_comma.split(' ').any(|word| ORGANIZATION_WORDS.contains(&word))
+        || before_comma.contains(' ')
+            && before_comma
+                .split(' ')
+                .any(|word| ORGANIZATION_WORDS.contains(&word))
         || words.len() == 1 && is_acronym(name)
 }
 
@@ -226,7 +260,10 @@ fn legal_form(words: &[&str]) -> Option<(usize, &'static str)> {
     let start = words.len().saturating_sub(MAX_FORM_WORDS).max(1);
     (start..words.len()).find_map(|at| {
         let key = lookup_key(&words[at..]);
-        LEGAL_FORMS.iter().find(|(_, keys)| keys.contains(&key.as_str())).map(|(form, _)| (at, *form))
+        LEGAL_FORMS
+            .iter()
+            .find(|(_, keys)| keys.contains(&key.as_str()))
+            .map(|(form, _)| (at, *form))
     })
 }
 
@@ -241,7 +278,12 @@ fn normalize_organization(name: &str) -> String {
             _ if is_acronym(word) => word.to_uppercase(),
             _ => capitalize(word),
         };
-        name = name.split(' ').enumerate().map(fix_case).collect::<Vec<_>>().join(" ");
+        name = name
+            .split(' ')
+            .enumerate()
+            .map(fix_case)
+            .collect::<Vec<_>>()
+            .join(" ");
     }
     format!("{name} {form}").trim().to_owned()
 }
@@ -256,7 +298,9 @@ fn normalize_person(name: &str) -> String {
         spaced.push(ch);
     }
 
-    let parts = spaced.split(',').map(|part| part.split_whitespace().collect::<Vec<_>>());
+    let parts = spaced
+        .split(',')
+        .map(|part| part.split_whitespace().collect::<Vec<_>>());
     let parts: Vec<_> = parts.filter(|part| !part.is_empty()).collect();
     let mut generation = None;
     let mut parts = parts.iter().enumerate().map(|(n, part)| {
@@ -275,7 +319,10 @@ fn normalize_person(name: &str) -> String {
         let is_letter = word.chars().nth(1).is_none() && lower != word.to_uppercase();
         let is_lower = is_name_mixed_case && word == lower;
         // Preserve deliberate capitalization, as in "Costa e Silva".
-        if is_mixed_case(word) || is_lower && is_letter || is_name_mixed_case && word.starts_with('(') {
+        if is_mixed_case(word)
+            || is_lower && is_letter
+            || is_name_mixed_case && word.starts_with('(')
+        {
             word.to_owned()
         } else if (n > 0 || is_lower) && PARTICLES.contains(&lower.as_str()) {
             lower
@@ -285,11 +332,19 @@ fn normalize_person(name: &str) -> String {
             capitalize(word)
         }
     };
-    let name = words.iter().enumerate().map(fix_case).collect::<Vec<_>>().join(" ");
+    let name = words
+        .iter()
+        .enumerate()
+        .map(fix_case)
+        .collect::<Vec<_>>()
+        .join(" ");
 
     // Remove a trailing period unless it follows an initial.
     let bare = name.trim_end_matches('.');
-    let ends_with_letter = bare.rsplit([' ', '-']).next().is_some_and(|last| last.chars().nth(1).is_none());
+    let ends_with_letter = bare
+        .rsplit([' ', '-'])
+        .next()
+        .is_some_and(|last| last.chars().nth(1).is_none());
     let name = if ends_with_letter { &name } else { bare };
     generation.map_or(name.to_owned(), |generation| format!("{name} {generation}"))
 }
@@ -305,23 +360,28 @@ fn strip_affixes<'a, 'b>(
     generation: &mut Option<&'static str>,
 ) -> &'a [&'b str] {
     let min_words = usize::from(is_first);
-    while let Some(count) =
-        (1..=MAX_TITLE_WORDS).rev().find(|count| part.len() >= min_words + count && is_title(&part[..*count]))
+    while let Some(count) = (1..=MAX_TITLE_WORDS)
+        .rev()
+        .find(|count| part.len() >= min_words + count && is_title(&part[..*count]))
     {
         part = &part[count..];
     }
 
     let mut is_suffix = |words: &[&str]| {
         let key = lookup_key(words);
-        let suffix = GENERATIONS.iter().find(|(_, keys)| keys.contains(&key.as_str()));
+        let suffix = GENERATIONS
+            .iter()
+            .find(|(_, keys)| keys.contains(&key.as_str()));
         *generation = suffix.map(|(spelling, _)| *spelling).or(*generation);
         let is_unambiguous = !is_first || words.concat().contains('.');
         suffix.is_some()
             || DEGREES.contains(&key.as_str())
-            || is_unambiguous && AMBIGUOUS_DEGREES.contains(&key.as_str()) && !(may_be_initials && words.len() > 1)
+            || is_unambiguous
+                && AMBIGUOUS_DEGREES.contains(&key.as_str())
+                && !(may_be_initials && words.len() > 1)
     };
-    while let Some(at) =
-        (part.len().saturating_sub(MAX_TITLE_WORDS).max(min_words)..part.len()).find(|at| is_suffix(&part[*at..]))
+    while let Some(at) = (part.len().saturating_sub(MAX_TITLE_WORDS).max(min_words)..part.len())
+        .find(|at| is_suffix(&part[*at..]))
     {
         part = &part[..at];
     }
@@ -409,7 +469,10 @@ const LEGAL_FORMS: &[(&str, &[&str])] = &[
     ("Inc.", &["inc", "incorporated"]),
     ("Corp.", &["corp", "corporation"]),
     ("Co.", &["co", "company"]),
-    ("Co., Ltd.", &["coltd", "colimited", "companyltd", "companylimited"]),
+    (
+        "Co., Ltd.",
+        &["coltd", "colimited", "companyltd", "companylimited"],
+    ),
     ("LLC", &["llc"]),
     ("LLP", &["llp"]),
     ("Ltd", &["ltd", "limited"]),
@@ -417,7 +480,10 @@ const LEGAL_FORMS: &[(&str, &[&str])] = &[
     ("Pty Ltd", &["ptyltd", "ptylimited"]),
     ("Pte Ltd", &["pteltd", "ptelimited"]),
     ("Pvt Ltd", &["pvtltd", "pvtlimited", "privatelimited"]),
-    ("GmbH", &["gmbh", "gesmbh", "gesellschaftmitbeschränkterhaftung"]),
+    (
+        "GmbH",
+        &["gmbh", "gesmbh", "gesellschaftmitbeschränkterhaftung"],
+    ),
     ("GmbH & Co. KG", &["gmbh&cokg", "gmbhundcokg"]),
     ("AG", &["ag", "aktiengesellschaft"]),
     ("KG", &["kg"]),

@@ -85,10 +85,13 @@ const ORGANIZATIONS: &[(&str, &str)] = &[
 fn normalizes_example_names() {
     let people = PEOPLE.iter().map(|case| (case, Kind::Person));
     let organizations = ORGANIZATIONS.iter().map(|case| (case, Kind::Organization));
-    let cases = people.chain(organizations).map(|((input, expected), kind)| {
-        let actual = canonicalize(input, None);
-        (actual != Some(((*expected).to_owned(), kind))).then(|| format!("{input:?} became {actual:?}"))
-    });
+    let cases = people
+        .chain(organizations)
+        .map(|((input, expected), kind)| {
+            let actual = canonicalize(input, None);
+            (actual != Some(((*expected).to_owned(), kind)))
+                .then(|| format!("{input:?} became {actual:?}"))
+        });
     let failures: Vec<String> = cases.flatten().collect();
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
@@ -96,10 +99,22 @@ fn normalizes_example_names() {
 #[test]
 fn explicit_kind_overrides_detection() {
     let name = |name, kind| canonicalize(name, Some(kind)).map(|(name, _)| name);
-    assert_eq!(name("MELISSA BANK", Kind::Person).as_deref(), Some("Melissa Bank"));
-    assert_eq!(name("Marks, Spencer", Kind::Organization).as_deref(), Some("Marks, Spencer"));
-    assert_eq!(name("Smith Co", Kind::Organization).as_deref(), Some("Smith Co."));
-    assert_eq!(name("mr. smith", Kind::Organization).as_deref(), Some("Mr. Smith"));
+    assert_eq!(
+        name("MELISSA BANK", Kind::Person).as_deref(),
+        Some("Melissa Bank")
+    );
+    assert_eq!(
+        name("Marks, Spencer", Kind::Organization).as_deref(),
+        Some("Marks, Spencer")
+    );
+    assert_eq!(
+        name("Smith Co", Kind::Organization).as_deref(),
+        Some("Smith Co.")
+    );
+    assert_eq!(
+        name("mr. smith", Kind::Organization).as_deref(),
+        Some("Mr. Smith")
+    );
 }
 
 fn call(payload: Payload<'_>) -> Result<String, Code> {
@@ -111,7 +126,10 @@ fn response_shape_matches_request_shape() {
     for (request, response) in [
         (Payload::Text("  dr. JANE   o’neill "), r#""Jane O'Neill""#),
         (Payload::Json(r#""SMITH, John""#), r#""John Smith""#),
-        (Payload::Json(r#""\u0022Acme\u0022, inc""#), r#""Acme Inc.""#),
+        (
+            Payload::Json(r#""\u0022Acme\u0022, inc""#),
+            r#""Acme Inc.""#,
+        ),
         (
             Payload::Json(r#"{"name":"mr. john smith"}"#),
             r#"{"name":"mr. john smith","normalized":"John Smith","kind":"person"}"#,
@@ -135,25 +153,49 @@ fn response_shape_matches_request_shape() {
 
 #[test]
 fn invalid_requests_are_rejected() {
-    for raw in ["7", "null", "[\"a\"]", "{}", r#"{"name":7}"#, r#"{"name":"a","name":"b"}"#, "true"] {
+    for raw in [
+        "7",
+        "null",
+        "[\"a\"]",
+        "{}",
+        r#"{"name":7}"#,
+        r#"{"name":"a","name":"b"}"#,
+        "true",
+    ] {
         assert_eq!(call(Payload::Json(raw)), Err(Code::BadArgument), "{raw}");
     }
     for raw in [r#"{"name":"a","kind":"robot"}"#, r#"{"name":"a","kind":1}"#] {
         assert_eq!(call(Payload::Json(raw)), Err(Code::BadArgument), "{raw}");
     }
     for blank in ["", "  ", "\u{200b}\u{ad}", " , ;", "\0"] {
-        assert_eq!(call(Payload::Text(blank)), Err(Code::BadArgument), "{blank:?}");
+        assert_eq!(
+            call(Payload::Text(blank)),
+            Err(Code::BadArgument),
+            "{blank:?}"
+        );
     }
     assert!(call(Payload::Text(&"ä".repeat(MAX_NAME_CHARS))).is_ok());
-    assert_eq!(call(Payload::Text(&"ä".repeat(MAX_NAME_CHARS + 1))), Err(Code::TooLarge));
+    assert_eq!(
+        call(Payload::Text(&"ä".repeat(MAX_NAME_CHARS + 1))),
+        Err(Code::TooLarge)
+    );
     // NFKC expands this character to eighteen characters.
-    assert_eq!(call(Payload::Text(&"\u{fdfa}".repeat(900))), Err(Code::TooLarge));
+    assert_eq!(
+        call(Payload::Text(&"\u{fdfa}".repeat(900))),
+        Err(Code::TooLarge)
+    );
 }
 
 fn assert_idempotent(name: &str, kind: Option<Kind>) -> Result<(), TestCaseError> {
     if let Some(normalized) = canonicalize(name, kind) {
         prop_assert!(!normalized.0.is_empty());
-        prop_assert_eq!(canonicalize(&normalized.0, kind), Some(normalized.clone()), "{:?} became {:?}", name, normalized);
+        prop_assert_eq!(
+            canonicalize(&normalized.0, kind),
+            Some(normalized.clone()),
+            "{:?} became {:?}",
+            name,
+            normalized
+        );
     }
     Ok(())
 }
@@ -168,8 +210,9 @@ const FRAGMENTS: &[&str] = &[
 ];
 
 fn arbitrary_name() -> impl Strategy<Value = String> {
-    let input_from =
-        |cases: &'static [(&str, &str)]| prop::sample::select(cases).prop_map(|(input, _)| input.to_owned());
+    let input_from = |cases: &'static [(&str, &str)]| {
+        prop::sample::select(cases).prop_map(|(input, _)| input.to_owned())
+    };
     let fragment = prop_oneof![
         input_from(PEOPLE),
         input_from(ORGANIZATIONS),
@@ -177,7 +220,13 @@ fn arbitrary_name() -> impl Strategy<Value = String> {
         "[a-zA-Z]{1,3}\\.?",
         "\\PC{1,4}",
     ];
-    let fragments = prop::collection::vec((fragment, prop::sample::select(&["", " ", ", ", "-", "."][..])), 1..8);
+    let fragments = prop::collection::vec(
+        (
+            fragment,
+            prop::sample::select(&["", " ", ", ", "-", "."][..]),
+        ),
+        1..8,
+    );
     prop_oneof![
         4 => any::<String>(),
         8 => fragments.prop_map(|fragments| fragments.into_iter().flat_map(|(fragment, separator)| [fragment, separator.to_owned()]).collect()),

@@ -1,14 +1,14 @@
 //! Delivery of committed messages.
 //!
-//! Ungrouped subscribers receive them in the order defined by the [`crate::channel::tail::Tail`]. Groups
-//! receive them immediately from the server that accepted them.
+//! Ungrouped subscribers receive them in the order defined by the [`crate::channel::tail::Tail`].
+//! Groups receive them immediately from the server that accepted them.
 
 use super::{Channel, ChannelRemoved, PUBLISH_COST};
-use crate::turn::TurnContext;
+use crate::message::{MessageBatch, Publisher};
 use crate::routing::fan_out::FanOut;
 use crate::routing::matcher::{Matcher, PatternNode};
-use crate::message::{Publisher, MessageBatch};
 use crate::routing::remote;
+use crate::turn::TurnContext;
 use smallvec::SmallVec;
 use std::sync::Arc;
 
@@ -42,7 +42,10 @@ impl Channel {
         let nodes: &[Arc<PatternNode>] = uncached.as_deref().unwrap_or(&state.matched);
         let exact = state.subscribers.as_deref();
         let ungrouped = exact.map_or(0, |subscribers| subscribers.ungrouped_count())
-            + nodes.iter().map(|node| node.subscribers.read().ungrouped_count()).sum::<usize>();
+            + nodes
+                .iter()
+                .map(|node| node.subscribers.read().ungrouped_count())
+                .sum::<usize>();
 
         let mut fan_out = FanOut::new(batch, publisher, None, turn);
         fan_out.restrict_to_groups();
@@ -53,6 +56,9 @@ impl Channel {
         let wildcard: SmallVec<[_; 4]> = nodes.iter().map(|node| node.remote.read()).collect();
         let interests = exact.chain(wildcard.iter().flat_map(|interests| interests.iter()));
         let is_served = |group: &str| served.as_ref().is_some_and(|served| served.contains(group));
-        Ok((receivers + remote::forward(batch, interests, is_served, turn), ungrouped as u64))
+        Ok((
+            receivers + remote::forward(batch, interests, is_served, turn),
+            ungrouped as u64,
+        ))
     }
 }

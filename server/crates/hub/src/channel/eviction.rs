@@ -15,7 +15,10 @@ pub(crate) struct IdleChannels(HashMap<u64, EvictionQueue, foldhash::fast::Rando
 
 impl IdleChannels {
     /// The tenant for channels created by messages from peers, whose publishers are unknown.
-    pub(crate) const PEERS: Tenant = Tenant { id: 2, tier: Tier::Account };
+    pub(crate) const PEERS: Tenant = Tenant {
+        id: 2,
+        tier: Tier::Account,
+    };
 
     /// Returns the key of a tenant's queue. Anonymous clients share one queue, because addresses
     /// are cheap to obtain.
@@ -29,12 +32,18 @@ impl IdleChannels {
 
     /// Adds the channel to its queue if it is idle, and removes it otherwise.
     pub(crate) fn set(&mut self, channel: &Arc<Channel>, is_idle: bool) {
-        let queue = self.0.entry(channel.eviction_key).or_insert_with(|| EvictionQueue::new(|channel| &channel.idle_ticket));
+        let queue = self
+            .0
+            .entry(channel.eviction_key)
+            .or_insert_with(|| EvictionQueue::new(|channel| &channel.idle_ticket));
         queue.set(channel, is_idle);
     }
 
     /// Removes and returns the next candidate for eviction.
     pub(crate) fn pop(&mut self) -> Option<Arc<Channel>> {
-        self.0.values_mut().max_by_key(|queue| queue.len())?.pop_front()
+        self.0
+            .values_mut()
+            .max_by_key(|queue| queue.len())?
+            .pop_front()
     }
 }

@@ -3,31 +3,32 @@
 //!
 //! Commands never scan all channels, so their latency does not grow with the number of channels.
 
-use crate::turn::TurnContext;
+use crate::channel::eviction::IdleChannels;
+use crate::channel::metadata::{Metadata, MetadataCache};
+use crate::channel::tail::Tail;
 use crate::channel::{Channel, ChannelRemoved, Retention};
 use crate::client::{Client, Subscription};
-use crate::channel::eviction::IdleChannels;
 use crate::groups::group::ConsumerGroup;
 use crate::history::History;
+use crate::message::{Audience, DeliveryScope, Item, MessageBatch, PublishOutcome, Publisher};
+use crate::quota::{Tenant, memory};
 use crate::routing::interest::InterestLog;
 use crate::routing::matcher::{Matcher, PatternNode};
-use crate::quota::memory;
-use crate::message::{Item, PublishOutcome, Publisher, DeliveryScope, MessageBatch, Audience};
-use crate::channel::metadata::{Metadata, MetadataCache};
-use crate::quota::Tenant;
-use crate::routing::remote::{self, Remote, RemoteInterests, Interest};
-use crate::channel::tail::Tail;
+use crate::routing::remote::{self, Interest, Remote, RemoteInterests};
 use crate::time::Now;
+use crate::turn::TurnContext;
 use dashmap::DashMap;
-use hubbub_shared::protocol::limits::{Limits, MAX_GROUPS_PER_CHANNEL, MAX_PERMANENT_CHANNELS};
-use hubbub_shared::names::{validate_channel_name, is_dead_letter_channel, is_system_channel, is_inbox, Pattern};
+use hubbub_shared::names::{
+    Pattern, is_dead_letter_channel, is_inbox, is_system_channel, validate_channel_name,
+};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::{Limits, MAX_GROUPS_PER_CHANNEL, MAX_PERMANENT_CHANNELS};
 use parking_lot::Mutex;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::Bound;
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 /// Maximum number of channels examined per eviction, which bounds the latency of a publish.
 const MAX_SECOND_CHANCES: usize = 64;
@@ -62,7 +63,13 @@ impl SubscriberSet {
     pub fn clients(&self, limit: usize) -> Vec<Arc<Client>> {
         match self {
             SubscriberSet::Channel(channel) => channel.clients(limit),
-            SubscriberSet::Pattern(node) => node.subscribers.read().clients().take(limit).cloned().collect(),
+            SubscriberSet::Pattern(node) => node
+                .subscribers
+                .read()
+                .clients()
+                .take(limit)
+                .cloned()
+                .collect(),
         }
     }
 
@@ -139,7 +146,9 @@ impl ChannelManager {
     }
 
     pub fn find(&self, name: &str) -> Option<Arc<Channel>> {
-        self.by_name.get(name.strip_prefix('#').unwrap_or(name)).map(|c| c.clone())
+        self.by_name
+            .get(name.strip_prefix('#').unwrap_or(name))
+            .map(|c| c.clone())
     }
 
     /// Returns the channel with this name, creating it if necessary.
@@ -148,7 +157,12 @@ impl ChannelManager {
     }
 
     /// Like [`ChannelManager::open`]. For a new channel, `eviction_key` selects the eviction queue.
-    fn open_with_key(&self, name: &str, eviction_key: impl FnOnce() -> u64, now: Now) -> Result<Arc<Channel>, ProtocolError> {
+    fn open_with_key(
+        &self,
+        name: &str,
+        eviction_key: impl FnOnce() -> u64,
+        now: Now,
+    ) -> Result<Arc<Channel>, ProtocolError> {
         // Only new names need validation.
         if let Some(channel) = self.find(name) {
             return Ok(channel);
@@ -162,14 +176,21 @@ impl ChannelManager {
             if !self.evict_one(true) {
                 return Err(ProtocolError::new(
                     Code::TooMany,
-                    format!("this server has reached its limit of {} channels", self.max_channels),
+                    format!(
+                        "this server has reached its limit of {} channels",
+                        self.max_channels
+                    ),
                 ));
             }
         }
 
         let name: Arc<str> = name.into();
         // The interest is read again after insertion, because it may change in between.
-        let remote = self.remote.get(&name).map(|interests| interests.clone()).unwrap_or_default();
+        let remote = self
+            .remote
+            .get(&name)
+            .map(|interests| interests.clone())
+            .unwrap_or_default();
         let mut is_new = false;
         let entry = self.by_name.entry(name.clone()).or_insert_with(|| {
             is_new = true;
@@ -187,7 +208,9 @@ impl ChannelManager {
         drop(entry);
 
         if is_new {
-            self.sorted.lock().insert(channel.name.clone(), channel.clone());
+            self.sorted
+                .lock()
+                .insert(channel.name.clone(), channel.clone());
             self.update_idle(&channel);
             if let Some(interests) = self.remote.get(&channel.name) {
                 // Hold the entry's lock, as `set_remote` does, so that the latest value wins.
@@ -214,7 +237,9 @@ impl ChannelManager {
             return self.open_with_key(name, || IdleChannels::key(tenant()), now);
         }
 
-        let base = self.last_inbox_seq.fetch_add(messages as u64, Ordering::AcqRel);
+        let base = self
+            .last_inbox_seq
+            .fetch_add(messages as u64, Ordering::AcqRel);
         let channel = Channel::unregistered(validate_channel_name(name)?.into(), now.unix_ms, base);
         if let Some(interests) = self.remote.get(bare) {
             channel.set_remote(interests.clone());
@@ -229,7 +254,10 @@ impl ChannelManager {
     /// exhaust the reserve.
     pub fn admit_publish(&self, name: &str) -> Result<(), ProtocolError> {
         let is_new = || !is_inbox(name) && !self.by_name.contains_key(name);
-        if memory::fair_share() == 0 && is_new() && self.history.changed_count() > MAX_UNSAVED_CHANNELS {
+        if memory::fair_share() == 0
+            && is_new()
+            && self.history.changed_count() > MAX_UNSAVED_CHANNELS
+        {
             return Err(memory::exhausted_error());
         }
         Ok(())
@@ -240,12 +268,18 @@ impl ChannelManager {
     pub fn restore(&self, row: RestoredChannel<'_>) -> bool {
         let is_only_deleted = !row.is_permanent && row.messages == 0 && !row.has_stored_messages;
         if is_only_deleted || self.by_name.len() >= self.max_channels || memory::is_low() {
-            self.seq_watermark(row.name).fetch_max(row.last_seq, Ordering::Relaxed);
+            self.seq_watermark(row.name)
+                .fetch_max(row.last_seq, Ordering::Relaxed);
             return is_only_deleted;
         }
 
         let name: Arc<str> = row.name.into();
-        let channel = Arc::new(Channel::new(name.clone(), row.created_ms, row.last_seq, row.messages));
+        let channel = Arc::new(Channel::new(
+            name.clone(),
+            row.created_ms,
+            row.last_seq,
+            row.messages,
+        ));
         channel.clamp_epoch(self.epoch.load(Ordering::Acquire));
         // A new channel cannot have been removed.
         let _ = self.configure(&channel);
@@ -314,7 +348,12 @@ impl ChannelManager {
     /// from the database instead.
     pub fn deliver_durable(&self, batch: &MessageBatch<'_>, turn: &mut TurnContext) -> Option<u64> {
         let mut tail = self.tail.lock();
-        let last_hlc = self.history.observe(batch.first_id.after(batch.items.len().saturating_sub(1)).hlc);
+        let last_hlc = self.history.observe(
+            batch
+                .first_id
+                .after(batch.items.len().saturating_sub(1))
+                .hlc,
+        );
         let Some((delivered, local)) = tail.advance(batch, last_hlc) else {
             self.tail.request_read();
             return None;
@@ -328,21 +367,46 @@ impl ChannelManager {
             echo: local.as_ref().is_none_or(|local| local.echo),
             ..Publisher::named(batch.from, DeliveryScope::Server)
         };
-        let (batch, audience) = (batch.skip(delivered), Audience { ungrouped: true, groups: &[] });
+        let (batch, audience) = (
+            batch.skip(delivered),
+            Audience {
+                ungrouped: true,
+                groups: &[],
+            },
+        );
         // Wildcard subscribers must receive the batch even if the channel cannot be created.
-        self.deliver_as(&batch, &publisher, audience, turn).ok().or_else(|| {
-            let unregistered = Channel::unregistered(batch.channel.into(), turn.now.unix_ms, 0);
-            unregistered.deliver(&batch, &publisher, audience, &self.matcher, turn).ok()
-        })
+        self.deliver_as(&batch, &publisher, audience, turn)
+            .ok()
+            .or_else(|| {
+                let unregistered = Channel::unregistered(batch.channel.into(), turn.now.unix_ms, 0);
+                unregistered
+                    .deliver(&batch, &publisher, audience, &self.matcher, turn)
+                    .ok()
+            })
     }
 
     /// Delivers a batch from a peer to local subscribers, and returns their number.
-    pub fn deliver(&self, batch: &MessageBatch<'_>, audience: Audience<'_>, turn: &mut TurnContext) -> Result<u64, ProtocolError> {
+    pub fn deliver(
+        &self,
+        batch: &MessageBatch<'_>,
+        audience: Audience<'_>,
+        turn: &mut TurnContext,
+    ) -> Result<u64, ProtocolError> {
         if audience.ungrouped && batch.first_id.position().is_some() {
             return Ok(self.deliver_durable(batch, turn).unwrap_or(0));
         }
-        self.history.observe(batch.first_id.after(batch.items.len().saturating_sub(1)).hlc);
-        self.deliver_as(batch, &Publisher::named(batch.from, DeliveryScope::Server), audience, turn)
+        self.history.observe(
+            batch
+                .first_id
+                .after(batch.items.len().saturating_sub(1))
+                .hlc,
+        );
+        self.deliver_as(
+            batch,
+            &Publisher::named(batch.from, DeliveryScope::Server),
+            audience,
+            turn,
+        )
     }
 
     /// Redelivers an unacknowledged batch to one member of `group` on any server, without adding it
@@ -350,8 +414,14 @@ impl ChannelManager {
     ///
     /// # Errors
     /// `too-many` if the channel cannot be created.
-    pub fn redeliver(&self, batch: &MessageBatch<'_>, group: &str, turn: &mut TurnContext) -> Result<bool, ProtocolError> {
-        let mut channel = self.open_for_publish(batch.channel, 0, || IdleChannels::PEERS, turn.now)?;
+    pub fn redeliver(
+        &self,
+        batch: &MessageBatch<'_>,
+        group: &str,
+        turn: &mut TurnContext,
+    ) -> Result<bool, ProtocolError> {
+        let mut channel =
+            self.open_for_publish(batch.channel, 0, || IdleChannels::PEERS, turn.now)?;
         loop {
             match channel.redeliver(batch, group, &self.matcher, turn) {
                 Ok(is_served) => return Ok(is_served),
@@ -367,7 +437,8 @@ impl ChannelManager {
         audience: Audience<'_>,
         turn: &mut TurnContext,
     ) -> Result<u64, ProtocolError> {
-        let mut channel = self.open_for_publish(batch.channel, 0, || IdleChannels::PEERS, turn.now)?;
+        let mut channel =
+            self.open_for_publish(batch.channel, 0, || IdleChannels::PEERS, turn.now)?;
         loop {
             match channel.deliver(batch, publisher, audience, &self.matcher, turn) {
                 Ok(receivers) => return Ok(receivers),
@@ -377,7 +448,12 @@ impl ChannelManager {
     }
 
     /// Records a peer's interest in a channel or pattern.
-    pub fn set_remote(&self, pattern: &Pattern, peer: &Arc<dyn Remote>, interest: Option<Interest>) {
+    pub fn set_remote(
+        &self,
+        pattern: &Pattern,
+        peer: &Arc<dyn Remote>,
+        interest: Option<Interest>,
+    ) {
         if pattern.has_wildcards() {
             return self.matcher.set_remote(pattern, peer, interest);
         }
@@ -392,7 +468,8 @@ impl ChannelManager {
         let is_empty = entry.is_empty();
         drop(entry);
         if is_empty {
-            self.remote.remove_if(&name, |_, interests| interests.is_empty());
+            self.remote
+                .remove_if(&name, |_, interests| interests.is_empty());
         }
     }
 
@@ -401,32 +478,44 @@ impl ChannelManager {
         if pattern.has_wildcards() {
             return self.matcher.interest(pattern);
         }
-        self.find(pattern.as_str()).map(|channel| channel.interest()).unwrap_or_default()
+        self.find(pattern.as_str())
+            .map(|channel| channel.interest())
+            .unwrap_or_default()
     }
 
     /// Returns the number of members of `group` for a channel or pattern, across all servers.
     pub fn member_count(&self, pattern: &Pattern, group: &str) -> u32 {
-        let remote = self.remote.get(pattern.as_str()).map(|interests| interests.clone());
+        let remote = self
+            .remote
+            .get(pattern.as_str())
+            .map(|interests| interests.clone());
         let remote = remote.unwrap_or_else(|| self.matcher.remote(pattern));
         remote
-        .into_iter()
-        .map(|entry| entry.interest)
-        .chain([self.interest(pattern)])
-        .filter_map(|interest| interest.groups.get(group).copied())
-        .sum()
+            .into_iter()
+            .map(|entry| entry.interest)
+            .chain([self.interest(pattern)])
+            .filter_map(|interest| interest.groups.get(group).copied())
+            .sum()
     }
 
     /// Returns `true` if the channel has a non-wildcard subscriber on any server.
     pub fn is_subscribed(&self, name: &str) -> bool {
         self.remote.contains_key(name)
-            || self.find(name).is_some_and(|channel| channel.subscriber_count() > 0)
+            || self
+                .find(name)
+                .is_some_and(|channel| channel.subscriber_count() > 0)
     }
 
     /// Returns the subscriber sets that receive a channel's messages, or `None` if the channel does
     /// not exist locally and no wildcard subscriber matches it.
     pub fn subscriber_sets(&self, name: &str) -> Option<Vec<SubscriberSet>> {
         let channel = self.find(name).map(SubscriberSet::Channel);
-        let patterns = self.matcher.matching(name).nodes.into_iter().map(SubscriberSet::Pattern);
+        let patterns = self
+            .matcher
+            .matching(name)
+            .nodes
+            .into_iter()
+            .map(SubscriberSet::Pattern);
         let sets: Vec<_> = channel.into_iter().chain(patterns).collect();
         let exists = matches!(sets.first(), Some(SubscriberSet::Channel(_)));
         (exists || sets.iter().any(|set| !set.is_empty())).then_some(sets)
@@ -440,7 +529,9 @@ impl ChannelManager {
     /// Returns the retention that the rules assign to a channel when it receives its first durable
     /// message.
     pub fn rule_retention(&self, name: &str) -> Option<Retention> {
-        self.history.rule(name).or_else(|| self.metadata.adopted_rule(name))
+        self.history
+            .rule(name)
+            .or_else(|| self.metadata.adopted_rule(name))
     }
 
     /// Sets the metadata version at which new channels start. Call this before applying the changes
@@ -451,7 +542,7 @@ impl ChannelManager {
         if self.epoch.swap(version, Ordering::AcqRel) > version {
             let channels: Vec<_> = self.by_name.iter().map(|channel| channel.clone()).collect();
             for channel in &channels {
-            channel.clamp_epoch(version);
+                channel.clamp_epoch(version);
             }
         }
     }
@@ -469,7 +560,11 @@ impl ChannelManager {
         }
 
         // If a permanent channel cannot be created now, it is configured when it is next opened.
-        while let Some(channel) = if is_permanent { self.open(name, now).ok() } else { self.find(name) } {
+        while let Some(channel) = if is_permanent {
+            self.open(name, now).ok()
+        } else {
+            self.find(name)
+        } {
             match self.configure(&channel) {
                 Ok(()) => return self.update_idle(&channel),
                 Err(ChannelRemoved) => self.remove(&channel),
@@ -478,7 +573,10 @@ impl ChannelManager {
     }
 
     fn configure(&self, channel: &Channel) -> Result<(), ChannelRemoved> {
-        channel.configure(self.metadata.is_permanent(&channel.name), self.retention(&channel.name).is_some())
+        channel.configure(
+            self.metadata.is_permanent(&channel.name),
+            self.retention(&channel.name).is_some(),
+        )
     }
 
     /// Removes the handler from a client's subscription, if it has one. Delivery is blocked while
@@ -528,8 +626,9 @@ impl ChannelManager {
     ) -> Result<(), ProtocolError> {
         let pattern = new.pattern.clone();
         let limit_error = || {
-            let message =
-                format!("too many subscriptions: the limit is {max} per client; unsubscribe from one first");
+            let message = format!(
+                "too many subscriptions: the limit is {max} per client; unsubscribe from one first"
+            );
             ProtocolError::new(Code::TooMany, message)
         };
 
@@ -543,16 +642,22 @@ impl ChannelManager {
         if let Some(group) = &new.group {
             let groups = self.interest(&pattern).groups;
             if groups.len() >= MAX_GROUPS_PER_CHANNEL && !groups.contains_key(&**group) {
-                let message = format!("too many groups on {pattern}: the limit is {MAX_GROUPS_PER_CHANNEL}");
+                let message =
+                    format!("too many groups on {pattern}: the limit is {MAX_GROUPS_PER_CHANNEL}");
                 return Err(ProtocolError::new(Code::TooMany, message));
             }
         }
 
-        let new = Subscription { leases: client.lease_subscription(&new, bytes)?, ..new };
+        let new = Subscription {
+            leases: client.lease_subscription(&new, bytes)?,
+            ..new
+        };
         // Opening a channel may evict another, so do it before locking the client.
         let literal = pattern.to_channel();
         let eviction_key = || IdleChannels::key(client.tenant());
-        let mut channel = literal.map(|name| self.open_with_key(name.as_str(), eviction_key, now)).transpose()?;
+        let mut channel = literal
+            .map(|name| self.open_with_key(name.as_str(), eviction_key, now))
+            .transpose()?;
 
         let mut failure = None;
         let result = client.subscribe(new, max, |old, new| {
@@ -593,7 +698,11 @@ impl ChannelManager {
     }
 
     /// Removes the first subscription that matches `predicate`. Returns `true` if there was one.
-    pub fn unsubscribe_first(&self, client: &Client, predicate: impl Fn(&Subscription) -> bool) -> bool {
+    pub fn unsubscribe_first(
+        &self,
+        client: &Client,
+        predicate: impl Fn(&Subscription) -> bool,
+    ) -> bool {
         match client.unsubscribe(predicate) {
             Some(subscription) => {
                 self.remove_subscription(client, &subscription);
@@ -625,7 +734,9 @@ impl ChannelManager {
     /// Returns up to `limit` channels in name order, beginning at `start`.
     pub fn list_from(&self, start: Bound<&str>, limit: usize) -> Vec<Arc<Channel>> {
         let channels = self.sorted.lock();
-        let next = channels.range::<str, _>((start, Bound::Unbounded)).take(limit);
+        let next = channels
+            .range::<str, _>((start, Bound::Unbounded))
+            .take(limit);
         next.map(|(_, channel)| channel.clone()).collect()
     }
 
@@ -648,9 +759,13 @@ impl ChannelManager {
     }
 
     fn remove(&self, channel: &Arc<Channel>) {
-        self.by_name.remove_if(&channel.name, |_, c| Arc::ptr_eq(c, channel));
+        self.by_name
+            .remove_if(&channel.name, |_, c| Arc::ptr_eq(c, channel));
         let mut sorted = self.sorted.lock();
-        if sorted.get(&channel.name).is_some_and(|c| Arc::ptr_eq(c, channel)) {
+        if sorted
+            .get(&channel.name)
+            .is_some_and(|c| Arc::ptr_eq(c, channel))
+        {
             sorted.remove(&channel.name);
         }
         drop(sorted);
@@ -677,12 +792,19 @@ impl ChannelManager {
     fn evict_one(&self, discard_history: bool) -> bool {
         for step in 1.. {
             let mut idle = self.idle.lock();
-            let Some(channel) = idle.pop() else { return false };
-            match channel.try_evict(step >= MAX_SECOND_CHANCES, self.seq_watermark(&channel.name)) {
+            let Some(channel) = idle.pop() else {
+                return false;
+            };
+            match channel.try_evict(
+                step >= MAX_SECOND_CHANCES,
+                self.seq_watermark(&channel.name),
+            ) {
                 Some(freed) => {
                     drop(idle);
                     self.history.record_spill(&channel, -(freed as isize));
-                    channel.is_discarded.store(discard_history, Ordering::Relaxed);
+                    channel
+                        .is_discarded
+                        .store(discard_history, Ordering::Relaxed);
                     self.history.record_eviction(&channel);
                     self.remove(&channel);
                     return true;

@@ -6,7 +6,7 @@
 
 use crate::channel::Retention;
 use crate::quota::Lease;
-use hubbub_shared::names::{is_inbox, Pattern};
+use hubbub_shared::names::{Pattern, is_inbox};
 use parking_lot::RwLock;
 use std::collections::{HashMap, HashSet};
 
@@ -57,9 +57,12 @@ impl Entries {
             return true;
         }
         let is_full = self.by_name.len() - self.permanent_count >= self.capacity;
-        let Some(rule) = matching_rule(&self.stored_rules, name).filter(|_| is_full) else { return false };
+        let Some(rule) = matching_rule(&self.stored_rules, name).filter(|_| is_full) else {
+            return false;
+        };
         log::warn!(
-            "adopting the --keep rule for {} from the database: it matches too many channels to cache individually",
+            "adopting the --keep rule for {} from the database: it matches too many channels to \
+             cache individually",
             rule.0
         );
         self.adopted_rules.push(rule.clone());
@@ -67,13 +70,21 @@ impl Entries {
     }
 }
 
-fn matching_rule<'a>(rules: &'a [(Pattern, Retention)], name: &str) -> Option<&'a (Pattern, Retention)> {
-    rules.iter().find(|(pattern, _)| pattern.matches(name) && !is_inbox(name))
+fn matching_rule<'a>(
+    rules: &'a [(Pattern, Retention)],
+    name: &str,
+) -> Option<&'a (Pattern, Retention)> {
+    rules
+        .iter()
+        .find(|(pattern, _)| pattern.matches(name) && !is_inbox(name))
 }
 
 impl MetadataCache {
     pub(crate) fn new(capacity: usize) -> MetadataCache {
-        MetadataCache(RwLock::new(Entries { capacity, ..Entries::default() }))
+        MetadataCache(RwLock::new(Entries {
+            capacity,
+            ..Entries::default()
+        }))
     }
 
     /// Sets the `--keep` rules that servers have stored in the database, newest first.
@@ -82,7 +93,11 @@ impl MetadataCache {
     }
 
     pub fn is_permanent(&self, name: &str) -> bool {
-        self.0.read().by_name.get(name).is_some_and(|metadata| metadata.is_permanent)
+        self.0
+            .read()
+            .by_name
+            .get(name)
+            .is_some_and(|metadata| metadata.is_permanent)
     }
 
     pub fn permanent_count(&self) -> usize {
@@ -101,8 +116,16 @@ impl MetadataCache {
     /// Returns a channel's effective retention. `rule` is the retention from this server's own
     /// rules.
     pub(crate) fn retention(&self, name: &str, rule: Option<Retention>) -> Option<Retention> {
-        let stored = self.0.read().by_name.get(name).map(|metadata| metadata.retention);
-        stored.map_or_else(|| rule.or_else(|| self.adopted_rule(name)), |stored| stored.or(rule))
+        let stored = self
+            .0
+            .read()
+            .by_name
+            .get(name)
+            .map(|metadata| metadata.retention);
+        stored.map_or_else(
+            || rule.or_else(|| self.adopted_rule(name)),
+            |stored| stored.or(rule),
+        )
     }
 
     pub(crate) fn adopted_rule(&self, name: &str) -> Option<Retention> {
@@ -113,8 +136,8 @@ impl MetadataCache {
     pub(crate) fn set(&self, name: &str, metadata: Metadata, rule: Option<Retention>) {
         let entries = &mut *self.0.write();
         // A rule may cover any number of channels, so do not store entries that merely repeat it.
-        let is_needed =
-            metadata.is_permanent || metadata.retention.or(rule) != rule && !entries.try_adopt_rule(name);
+        let is_needed = metadata.is_permanent
+            || metadata.retention.or(rule) != rule && !entries.try_adopt_rule(name);
         entries.permanent_count += usize::from(metadata.is_permanent);
         let old = if is_needed {
             entries.by_name.insert(name.into(), metadata)

@@ -3,28 +3,28 @@
 //! The lock orders messages. Each batch is numbered, encoded and queued while it is held, so
 //! subscribers see every origin's sequence numbers in order. No socket I/O happens under the lock.
 
-pub(crate) mod manager;
+mod durable;
 pub(crate) mod eviction;
+pub(crate) mod manager;
 pub(crate) mod metadata;
 pub mod tail;
-mod durable;
 
-use crate::turn::TurnContext;
 use crate::client::{Client, Subscription};
-use crate::routing::fan_out::FanOut;
 use crate::groups::group::ConsumerGroup;
-use crate::history::{History, RecordBuffer, HistoryIndex, Since, QUIET_CHANNEL_MESSAGES};
+use crate::history::{History, HistoryIndex, QUIET_CHANNEL_MESSAGES, RecordBuffer, Since};
+use crate::message::{Audience, DeliveryScope, Item, MessageBatch, PublishOutcome, Publisher};
+use crate::routing::fan_out::FanOut;
 use crate::routing::matcher::{Matcher, Matches, PatternNode};
-use crate::message::{Item, PublishOutcome, Publisher, DeliveryScope, MessageBatch, Audience};
-use crate::routing::remote::{self, RemoteInterests, Interest};
+use crate::routing::remote::{self, Interest, RemoteInterests};
 use crate::routing::subscribers::Subscribers;
+use crate::turn::TurnContext;
 use hubbub_shared::message::TRANSIENT_SEQ;
 use hubbub_shared::names::is_inbox;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 /// Maximum number of matching patterns cached per channel, to bound memory. Beyond it, every batch
 /// repeats the lookup.
@@ -135,7 +135,12 @@ impl Channel {
     /// server.
     pub fn new(name: Arc<str>, created_ms: i64, base_seq: u64, restored_messages: u64) -> Self {
         let history_index = HistoryIndex::starting_after(base_seq);
-        let state = State { seq: base_seq, epoch: i64::MAX, history_index, ..State::default() };
+        let state = State {
+            seq: base_seq,
+            epoch: i64::MAX,
+            history_index,
+            ..State::default()
+        };
         Channel {
             name,
             created_ms,
@@ -156,7 +161,10 @@ impl Channel {
 
     /// Creates a temporary channel that serves one batch and is not in the channel table.
     pub fn unregistered(name: Arc<str>, now_ms: i64, base_seq: u64) -> Self {
-        Channel { is_removed: AtomicBool::new(true), ..Channel::new(name, now_ms, base_seq, 0) }
+        Channel {
+            is_removed: AtomicBool::new(true),
+            ..Channel::new(name, now_ms, base_seq, 0)
+        }
     }
 
     /// Numbers a batch, delivers it and appends it to the history. Also returns whether the history
@@ -177,7 +185,11 @@ impl Channel {
 
         let is_transient = publisher.scope == DeliveryScope::Transient;
         debug_assert!(!is_transient || items.len() == 1);
-        let first_seq = if is_transient { TRANSIENT_SEQ } else { state.seq + 1 };
+        let first_seq = if is_transient {
+            TRANSIENT_SEQ
+        } else {
+            state.seq + 1
+        };
         state.seq += if is_transient { 0 } else { items.len() as u64 };
         state.recently_used = true;
 
@@ -186,7 +198,10 @@ impl Channel {
         let uncached = state.refresh_matched(&self.name, matcher, turn);
         let state = &mut *state;
         let nodes: &[Arc<PatternNode>] = uncached.as_deref().unwrap_or(&state.matched);
-        let (at, first_id) = (turn.timestamp, history.next_id(turn.now.unix_ms, items.len()));
+        let (at, first_id) = (
+            turn.timestamp,
+            history.next_id(turn.now.unix_ms, items.len()),
+        );
         let batch = MessageBatch {
             channel: &self.name,
             origin,
@@ -206,11 +221,15 @@ impl Channel {
             (receivers, groups) = (fan_out.receivers, fan_out.per_message_load);
         }
 
-        if publisher.scope != DeliveryScope::Server && (state.remote.is_some() || !nodes.is_empty()) {
+        if publisher.scope != DeliveryScope::Server && (state.remote.is_some() || !nodes.is_empty())
+        {
             let exact = state.remote.iter().flat_map(|interests| interests.iter());
             let wildcard: SmallVec<[_; 4]> = nodes.iter().map(|node| node.remote.read()).collect();
             let interests = exact.chain(wildcard.iter().flat_map(|interests| interests.iter()));
-            groups += interests.clone().map(|entry| entry.interest.groups.len()).sum::<usize>();
+            groups += interests
+                .clone()
+                .map(|entry| entry.interest.groups.len())
+                .sum::<usize>();
             receivers += remote::forward(
                 &batch,
                 interests,
@@ -221,7 +240,11 @@ impl Channel {
 
         self.group_count.store(groups, Ordering::Relaxed);
         self.group_count_version.store(version, Ordering::Relaxed);
-        let published = PublishOutcome { first_seq, first_id, receivers };
+        let published = PublishOutcome {
+            first_seq,
+            first_id,
+            receivers,
+        };
         if is_transient {
             return Ok((published, false));
         }
@@ -231,7 +254,10 @@ impl Channel {
             state.unsaved_hlc = first_id.hlc + (items.len() as u64).saturating_sub(1);
             let mut log = history.log.lock();
             let first = (first_seq, first_id.hlc, at.unix_ms());
-            let first_offset = state.history_index.append(&mut log, publisher, items, first, history.limits);
+            let first_offset =
+                state
+                    .history_index
+                    .append(&mut log, publisher, items, first, history.limits);
             if !std::mem::replace(&mut state.history_index.is_registered, true) {
                 log.register(self.clone(), first_offset);
                 history.notify_writer();
@@ -291,8 +317,18 @@ impl Channel {
         matcher: &Matcher,
         turn: &mut TurnContext,
     ) -> Result<bool, ChannelRemoved> {
-        let audience = Audience { ungrouped: false, groups: &[group] };
-        if self.deliver(batch, &Publisher::named(batch.from, DeliveryScope::Server), audience, matcher, turn)? > 0 {
+        let audience = Audience {
+            ungrouped: false,
+            groups: &[group],
+        };
+        if self.deliver(
+            batch,
+            &Publisher::named(batch.from, DeliveryScope::Server),
+            audience,
+            matcher,
+            turn,
+        )? > 0
+        {
             return Ok(true);
         }
 
@@ -306,22 +342,36 @@ impl Channel {
     /// Replaces the peers' interest in this channel.
     pub fn set_remote(&self, interests: RemoteInterests) {
         self.state.lock().remote = (!interests.is_empty()).then(|| Box::new(interests));
-        self.group_count_version.store(UNKNOWN_VERSION, Ordering::Relaxed);
+        self.group_count_version
+            .store(UNKNOWN_VERSION, Ordering::Relaxed);
     }
 
     /// Returns the local subscriber counts, excluding wildcard subscriptions.
     pub fn interest(&self) -> Interest {
-        self.state.lock().subscribers.as_deref().map(Subscribers::interest).unwrap_or_default()
+        self.state
+            .lock()
+            .subscribers
+            .as_deref()
+            .map(Subscribers::interest)
+            .unwrap_or_default()
     }
 
-    pub fn subscribe(&self, client: &Arc<Client>, subscription: &Subscription) -> Result<(), ChannelRemoved> {
+    pub fn subscribe(
+        &self,
+        client: &Arc<Client>,
+        subscription: &Subscription,
+    ) -> Result<(), ChannelRemoved> {
         let mut state = self.state.lock();
         if state.is_removed {
             return Err(ChannelRemoved);
         }
-        state.subscribers.get_or_insert_default().add(client, subscription);
+        state
+            .subscribers
+            .get_or_insert_default()
+            .add(client, subscription);
         if subscription.limits_batch_size() {
-            self.group_count_version.store(UNKNOWN_VERSION, Ordering::Relaxed);
+            self.group_count_version
+                .store(UNKNOWN_VERSION, Ordering::Relaxed);
         }
         Ok(())
     }
@@ -331,8 +381,12 @@ impl Channel {
         if state.is_removed {
             return Err(ChannelRemoved);
         }
-        state.subscribers.get_or_insert_default().attach_group(group);
-        self.group_count_version.store(UNKNOWN_VERSION, Ordering::Relaxed);
+        state
+            .subscribers
+            .get_or_insert_default()
+            .attach_group(group);
+        self.group_count_version
+            .store(UNKNOWN_VERSION, Ordering::Relaxed);
         Ok(())
     }
 
@@ -362,7 +416,12 @@ impl Channel {
     ///
     /// An idle channel is removed if it is an inbox or was never published to. `last_seq` is then
     /// raised to its last sequence number.
-    pub fn unsubscribe(&self, client: &Client, subscription: &Subscription, last_seq: &AtomicU64) -> bool {
+    pub fn unsubscribe(
+        &self,
+        client: &Client,
+        subscription: &Subscription,
+        last_seq: &AtomicU64,
+    ) -> bool {
         let mut state = self.state.lock();
         if let Some(subscribers) = state.subscribers.as_mut() {
             subscribers.remove(client, subscription);
@@ -372,7 +431,8 @@ impl Channel {
         }
 
         let is_disposable =
-            state.seq == self.base_seq && self.restored_messages == 0 && state.durable_seq == 0 || is_inbox(&self.name);
+            state.seq == self.base_seq && self.restored_messages == 0 && state.durable_seq == 0
+                || is_inbox(&self.name);
         if is_disposable && state.is_idle() {
             last_seq.fetch_max(state.seq, Ordering::AcqRel);
             state.is_removed = true;
@@ -381,7 +441,11 @@ impl Channel {
         state.is_removed
     }
 
-    pub(crate) fn configure(&self, is_permanent: bool, is_durable: bool) -> Result<(), ChannelRemoved> {
+    pub(crate) fn configure(
+        &self,
+        is_permanent: bool,
+        is_durable: bool,
+    ) -> Result<(), ChannelRemoved> {
         let mut state = self.state.lock();
         if state.is_removed {
             return Err(ChannelRemoved);
@@ -446,19 +510,31 @@ impl Channel {
     /// Returns up to `limit` subscribers, excluding wildcard subscriptions.
     pub fn clients(&self, limit: usize) -> Vec<Arc<Client>> {
         let state = self.state.lock();
-        state.subscribers.iter().flat_map(|subscribers| subscribers.clients()).take(limit).cloned().collect()
+        state
+            .subscribers
+            .iter()
+            .flat_map(|subscribers| subscribers.clients())
+            .take(limit)
+            .cloned()
+            .collect()
     }
 
     /// Returns the number of subscribers, excluding wildcard subscriptions.
     pub fn subscriber_count(&self) -> usize {
-        self.state.lock().subscribers.as_deref().map_or(0, Subscribers::len)
+        self.state
+            .lock()
+            .subscribers
+            .as_deref()
+            .map_or(0, Subscribers::len)
     }
 
     /// Copies the newest `limit` messages that match `since`, so that a reply can be built without
     /// holding the lock.
     pub fn read_history(&self, since: Since, limit: usize, history: &History) -> RecordBuffer {
         let state = self.state.lock();
-        state.history_index.read(&history.log.lock(), since, limit, state.seq, history.limits)
+        state
+            .history_index
+            .read(&history.log.lock(), since, limit, state.seq, history.limits)
     }
 
     /// Processes the channel after it was checked out from the log, either to drop a segment or to
@@ -468,9 +544,18 @@ impl Channel {
     /// were copied, returns the change in the spill buffer's size in bytes.
     pub fn spill_from_log(self: &Arc<Self>, history: &History, is_saving: bool) -> Option<isize> {
         let mut state = self.state.lock();
-        let State { seq, is_permanent, is_removed, ref mut history_index, .. } = *state;
+        let State {
+            seq,
+            is_permanent,
+            is_removed,
+            ref mut history_index,
+            ..
+        } = *state;
         let mut log = history.log.lock();
-        let (log_only, needed_from) = (history_index.unspilled_count(seq), history_index.needed_from());
+        let (log_only, needed_from) = (
+            history_index.unspilled_count(seq),
+            history_index.needed_from(),
+        );
         let is_still_needed = !is_saving && log_only > 0 && !is_removed;
 
         if is_still_needed && !log.is_in_oldest_segment(needed_from) {
@@ -478,7 +563,11 @@ impl Channel {
             log.register(self.clone(), needed_from);
             return None;
         }
-        if is_still_needed && log.is_under_pressure() && !is_permanent && log_only > QUIET_CHANNEL_MESSAGES {
+        if is_still_needed
+            && log.is_under_pressure()
+            && !is_permanent
+            && log_only > QUIET_CHANNEL_MESSAGES
+        {
             // Spill space is scarce, so reserve it for quiet channels.
             log.check_in(0);
             let end = log.end();
@@ -503,7 +592,8 @@ impl Channel {
         let state = self.state.lock();
         UnsavedState {
             last_seq: state.seq,
-            message_count: self.restored_messages + state.seq - self.base_seq + state.committed_count,
+            message_count: self.restored_messages + state.seq - self.base_seq
+                + state.committed_count,
             epoch: state.epoch,
             records: state.history_index.unsaved(),
             dropped_until: if state.is_removed {
@@ -584,7 +674,11 @@ impl State {
         if self.matched_version == Some(matcher.version()) {
             return None;
         }
-        let Matches { version, nodes, compared } = matcher.matching(name);
+        let Matches {
+            version,
+            nodes,
+            compared,
+        } = matcher.matching(name);
         turn.consume_budget(PATTERN_COMPARE_COST * compared);
         if nodes.len() > MAX_CACHED_MATCHES {
             (self.matched_version, self.matched) = (None, Box::default());

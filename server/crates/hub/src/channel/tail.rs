@@ -63,7 +63,11 @@ impl Tail {
     /// called before any client connects.
     pub fn start(&self, origin: &str, position: u64, hlc: u64) {
         let _ = self.origin.set(origin.into());
-        *self.state.lock() = TailState { position, started_after: hlc, ..TailState::default() };
+        *self.state.lock() = TailState {
+            position,
+            started_after: hlc,
+            ..TailState::default()
+        };
     }
 
     /// Returns the `origin` of all durable messages, or `None` if the servers share no database.
@@ -100,17 +104,26 @@ impl TailState {
         self.position
     }
 
-    /// Returns the position up to which a client has received the durable messages of all its subscriptions.
+    /// Returns the position up to which a client has received the durable messages of all its
+    /// subscriptions.
     pub fn position_of(&self, client: &Client) -> u64 {
-        self.lagging.get(&client.key).map_or(self.position, |(_, position)| *position)
+        self.lagging
+            .get(&client.key)
+            .map_or(self.position, |(_, position)| *position)
     }
 
     /// Returns a position that had already been delivered when this server delivered the
     /// non-durable message at `hlc`, or `None` if that message predates this incarnation.
     pub fn position_at(&self, hlc: u64) -> Option<u64> {
-        let overtaken = self.overtaken.iter().find(|(_, overtaking)| hlc <= *overtaking);
-        (hlc > self.started_after)
-            .then(|| overtaken.map_or(self.position, |(before, _)| *before).min(hlc))
+        let overtaken = self
+            .overtaken
+            .iter()
+            .find(|(_, overtaking)| hlc <= *overtaking);
+        (hlc > self.started_after).then(|| {
+            overtaken
+                .map_or(self.position, |(before, _)| *before)
+                .min(hlc)
+        })
     }
 
     /// Registers the publisher of a batch. Call this before committing, because the batch may be
@@ -122,7 +135,10 @@ impl TailState {
     /// Unregisters the publisher of the batch that starts at `first`, after its transaction has
     /// failed.
     pub fn remove_publisher(&mut self, first: MessageId) {
-        if let Ok(index) = self.publishers.binary_search_by_key(&first.hlc, |publisher| publisher.positions.start) {
+        if let Ok(index) = self
+            .publishers
+            .binary_search_by_key(&first.hlc, |publisher| publisher.positions.start)
+        {
             self.publishers.remove(index);
         }
     }
@@ -134,16 +150,21 @@ impl TailState {
     /// until the client is closed.
     pub fn add_lagging(&mut self, client: &Arc<Client>, position: u64) {
         if self.lagging.len() == self.lagging.capacity() {
-            self.lagging.retain(|_, (client, _)| client.strong_count() > 0);
+            self.lagging
+                .retain(|_, (client, _)| client.strong_count() > 0);
         }
         let position = position.min(self.position_of(client));
-        self.lagging.insert(client.key, (Arc::downgrade(client), position));
+        self.lagging
+            .insert(client.key, (Arc::downgrade(client), position));
     }
 
     /// Returns the lagging clients. Each must be closed and then passed to
     /// [`TailState::remove_lagging`].
     pub fn lagging(&self) -> Vec<(u64, Option<Arc<Client>>)> {
-        self.lagging.iter().map(|(key, (client, _))| (*key, client.upgrade())).collect()
+        self.lagging
+            .iter()
+            .map(|(key, (client, _))| (*key, client.upgrade()))
+            .collect()
     }
 
     pub fn remove_lagging(&mut self, key: u64) {
@@ -187,20 +208,37 @@ impl TailState {
             self.overtaken.push_back((before, last_hlc));
         }
 
-        while self.publishers.pop_front_if(|publisher| publisher.positions.end <= first).is_some() {}
+        while self
+            .publishers
+            .pop_front_if(|publisher| publisher.positions.end <= first)
+            .is_some()
+        {}
         // After a rollback, a peer may have reused the same positions.
-        let matches_batch =
-            |publisher: &&LocalPublisher| publisher.positions.contains(&first) && *publisher.name == *batch.from;
+        let matches_batch = |publisher: &&LocalPublisher| {
+            publisher.positions.contains(&first) && *publisher.name == *batch.from
+        };
         let publisher = self.publishers.front().filter(matches_batch).cloned();
-        while self.publishers.pop_front_if(|publisher| publisher.positions.end <= last + 1).is_some() {}
+        while self
+            .publishers
+            .pop_front_if(|publisher| publisher.positions.end <= last + 1)
+            .is_some()
+        {}
         Some(((before + 1).saturating_sub(first) as usize, publisher))
     }
 
     /// Returns the end of the registered batch that contains `position`, or else the start of the
     /// next registered batch.
     pub fn batch_boundary(&self, position: u64) -> Option<u64> {
-        let next = self.publishers.iter().map(|publisher| &publisher.positions).find(|positions| position < positions.end)?;
-        Some(if position < next.start { next.start } else { next.end })
+        let next = self
+            .publishers
+            .iter()
+            .map(|publisher| &publisher.positions)
+            .find(|positions| position < positions.end)?;
+        Some(if position < next.start {
+            next.start
+        } else {
+            next.end
+        })
     }
 }
 
@@ -211,7 +249,12 @@ mod tests {
     use hubbub_shared::encoding::Payload;
 
     /// Advances past a batch of three messages, and returns how many were already delivered.
-    fn advance(tail: &mut TailState, previous_position: u64, first: u64, last_hlc: u64) -> Option<usize> {
+    fn advance(
+        tail: &mut TailState,
+        previous_position: u64,
+        first: u64,
+        last_hlc: u64,
+    ) -> Option<usize> {
         let items = [(); 3].map(|()| Item::new(Payload::Text("x")));
         let batch = MessageBatch {
             channel: "ops",
@@ -224,7 +267,8 @@ mod tests {
             idempotency_keys: &[],
             previous_position,
         };
-        tail.advance(&batch, last_hlc).map(|(delivered, _)| delivered)
+        tail.advance(&batch, last_hlc)
+            .map(|(delivered, _)| delivered)
     }
 
     #[test]
@@ -236,13 +280,23 @@ mod tests {
 
         // A page read from the database ended in the middle of the next batch.
         assert!(tail.skip(12, 20));
-        assert_eq!((advance(&mut tail, 12, 20, 0), tail.position()), (Some(1), 22));
+        assert_eq!(
+            (advance(&mut tail, 12, 20, 0), tail.position()),
+            (Some(1), 22)
+        );
     }
 
     #[test]
     fn id_maps_to_position_before_overtaken_batches() {
-        let mut tail = TailState { position: 3, started_after: 5, ..TailState::default() };
+        let mut tail = TailState {
+            position: 3,
+            started_after: 5,
+            ..TailState::default()
+        };
         advance(&mut tail, 3, 10, 15);
-        assert_eq!([5, 15, 16].map(|hlc| tail.position_at(hlc)), [None, Some(3), Some(12)]);
+        assert_eq!(
+            [5, 15, 16].map(|hlc| tail.position_at(hlc)),
+            [None, Some(3), Some(12)]
+        );
     }
 }

@@ -2,22 +2,22 @@
 //!
 //! Several connections may share a name if they have the same [`Owner`](crate::Owner).
 
-use crate::client::{ClosedClient, Client};
+use crate::client::{Client, ClosedClient};
 use crate::outbox::format::Format;
 use crate::outbox::stream::Stream;
-use crate::time::{seconds, Now, Timestamp};
-use dashmap::mapref::entry::Entry;
+use crate::time::{Now, Timestamp, seconds};
 use dashmap::DashMap;
-use hubbub_shared::protocol::limits::MAX_CLOSED_CLIENTS;
-use hubbub_shared::names::{fold_case, ClientName};
+use dashmap::mapref::entry::Entry;
+use hubbub_shared::names::{ClientName, fold_case};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::MAX_CLOSED_CLIENTS;
 use hubbub_shared::protocol::reply::ClientInfo;
 use parking_lot::Mutex;
-use smallvec::{smallvec, SmallVec};
+use smallvec::{SmallVec, smallvec};
 use std::collections::VecDeque;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 /// Maximum number of channels recorded per closed connection, to bound the size of that list.
 const MAX_CLOSED_CHANNELS: usize = 16;
@@ -27,7 +27,11 @@ pub const ANONYMOUS_PREFIX: &str = "anon-";
 
 /// Generates a name for a client that has not chosen one. The name may already be in use.
 pub fn random_name() -> Option<ClientName> {
-    ClientName::parse(&format!("{ANONYMOUS_PREFIX}{:06x}", fastrand::u32(..1 << 24))).ok()
+    ClientName::parse(&format!(
+        "{ANONYMOUS_PREFIX}{:06x}",
+        fastrand::u32(..1 << 24)
+    ))
+    .ok()
 }
 
 /// The connections that share a name, in the order in which they claimed it.
@@ -63,9 +67,19 @@ impl ClientManager {
     ) -> Arc<Client> {
         let key = self.next_key.fetch_add(1, Ordering::Relaxed);
         loop {
-            let Some(name) = random_name() else { continue };
+            let Some(name) = random_name() else {
+                continue;
+            };
             if let Entry::Vacant(vacant) = self.by_name.entry(name.folded()) {
-                let client = Arc::new(Client::new(key, name, addr, stream, format, self.max_queue, now));
+                let client = Arc::new(Client::new(
+                    key,
+                    name,
+                    addr,
+                    stream,
+                    format,
+                    self.max_queue,
+                    now,
+                ));
                 vacant.insert(smallvec![client.clone()]);
                 self.count.fetch_add(1, Ordering::Relaxed);
                 return client;
@@ -77,7 +91,15 @@ impl ClientManager {
     /// handlers.
     pub fn detached(&self, name: ClientName, format: &'static Format, now: Now) -> Arc<Client> {
         let key = self.next_key.fetch_add(1, Ordering::Relaxed);
-        Arc::new(Client::new(key, name, SocketAddr::from(([0; 4], 0)), None, format, 0, now))
+        Arc::new(Client::new(
+            key,
+            name,
+            SocketAddr::from(([0; 4], 0)),
+            None,
+            format,
+            0,
+            now,
+        ))
     }
 
     /// Renames a client. If the name `is_reserved` for the client's account, the rename succeeds
@@ -85,18 +107,28 @@ impl ClientManager {
     ///
     /// # Errors
     /// `name-taken` if a client with a different owner uses the name.
-    pub fn rename(&self, client: &Arc<Client>, name: ClientName, is_reserved: bool) -> Result<(), ProtocolError> {
+    pub fn rename(
+        &self,
+        client: &Arc<Client>,
+        name: ClientName,
+        is_reserved: bool,
+    ) -> Result<(), ProtocolError> {
         let old = client.name();
         if old.folded() != name.folded() {
             let owner = client.owner();
             let entry = self.by_name.entry(name.folded());
             let last = match &entry {
                 // Skip closed clients, which are about to be removed.
-                Entry::Occupied(connections) => connections.get().iter().rev().find(|other| !other.is_closed()),
+                Entry::Occupied(connections) => connections
+                    .get()
+                    .iter()
+                    .rev()
+                    .find(|other| !other.is_closed()),
                 Entry::Vacant(_) => None,
             };
             if !is_reserved && last.is_some_and(|last| last.owner() != owner) {
-                let message = format!("{name} is taken by another user on this server; choose another name");
+                let message =
+                    format!("{name} is taken by another user on this server; choose another name");
                 return Err(ProtocolError::new(Code::NameTaken, message));
             }
             entry.or_default().push(client.clone());
@@ -113,7 +145,9 @@ impl ClientManager {
 
     fn unregister_name(&self, client: &Client, name: &ClientName) {
         if let Entry::Occupied(mut connections) = self.by_name.entry(name.folded()) {
-            connections.get_mut().retain(|other| !std::ptr::eq(&**other, client));
+            connections
+                .get_mut()
+                .retain(|other| !std::ptr::eq(&**other, client));
             if connections.get().is_empty() {
                 connections.remove();
             }
@@ -125,8 +159,15 @@ impl ClientManager {
     /// Only connections with the same owner as the first are included, because others may have
     /// switched accounts since.
     pub fn find(&self, name: &str) -> Vec<Arc<Client>> {
-        let Some(connections) = self.by_name.get(&*fold_case(name)) else { return Vec::new() };
-        let mut clients: Vec<_> = connections.iter().rev().filter(|client| !client.is_closed()).cloned().collect();
+        let Some(connections) = self.by_name.get(&*fold_case(name)) else {
+            return Vec::new();
+        };
+        let mut clients: Vec<_> = connections
+            .iter()
+            .rev()
+            .filter(|client| !client.is_closed())
+            .cloned()
+            .collect();
         drop(connections);
         let owner = clients.first().map(|client| client.owner());
         clients.retain(|client| Some(client.owner()) == owner);
@@ -141,7 +182,7 @@ impl ClientManager {
     pub fn all(&self) -> Vec<Arc<Client>> {
         let mut clients = Vec::with_capacity(self.count());
         for connections in self.by_name.iter() {
-        clients.extend(connections.iter().cloned());
+            clients.extend(connections.iter().cloned());
         }
         clients.sort_unstable_by_key(|client| client.key);
         // A client is briefly listed under both names during a rename.
@@ -192,11 +233,14 @@ impl ClientManager {
 mod tests {
     use super::*;
     use crate::client::Login;
-    use crate::outbox::format::TEXT;
     use crate::client::principal::{AccountId, Credential, Principal};
+    use crate::outbox::format::TEXT;
 
     fn manager() -> (ClientManager, SocketAddr) {
-        (ClientManager::new(1000), SocketAddr::from(([127, 0, 0, 1], 9)))
+        (
+            ClientManager::new(1000),
+            SocketAddr::from(([127, 0, 0, 1], 9)),
+        )
     }
 
     fn name(text: &str) -> ClientName {
@@ -214,14 +258,26 @@ mod tests {
         let client = clients.open(addr, None, &TEXT, Now::read());
         login(&client, account);
         let is_reserved = text.eq_ignore_ascii_case("ann");
-        clients.rename(&client, name(text), is_reserved).map_err(|error| error.code).map(|()| client)
+        clients
+            .rename(&client, name(text), is_reserved)
+            .map_err(|error| error.code)
+            .map(|()| client)
     }
 
     fn login(client: &Client, account: Option<&str>) {
         let principal = account.map_or(Principal::Anonymous, |name| {
-            Principal::Account(AccountId { name: name.into(), serial: 1 }, Credential::External)
+            Principal::Account(
+                AccountId {
+                    name: name.into(),
+                    serial: 1,
+                },
+                Credential::External,
+            )
         });
-        client.set_login(Arc::new(Login { number: 1, principal }));
+        client.set_login(Arc::new(Login {
+            number: 1,
+            principal,
+        }));
     }
 
     fn keys(clients: &ClientManager, name: &str) -> Vec<u64> {
@@ -232,16 +288,28 @@ mod tests {
     fn name_has_one_owner_and_many_connections() {
         let (clients, _) = manager();
         let bob = connect(&clients, "127.0.0.1", None, "Bob").expect("name is available");
-        let second = connect(&clients, "::1", None, "bOB").expect("loopback addresses share one owner");
+        let second =
+            connect(&clients, "::1", None, "bOB").expect("loopback addresses share one owner");
         assert_eq!(keys(&clients, "BOB"), [second.key, bob.key]);
-        assert_eq!(connect(&clients, "192.0.2.1", None, "bob").err(), Some(Code::NameTaken));
-        assert_eq!(connect(&clients, "127.0.0.1", Some("eve"), "bob").err(), Some(Code::NameTaken));
-        clients.rename(&bob, name("BOB"), false).expect("only the case differs");
-        clients.rename(&bob, name("carl"), false).expect("name is available");
+        assert_eq!(
+            connect(&clients, "192.0.2.1", None, "bob").err(),
+            Some(Code::NameTaken)
+        );
+        assert_eq!(
+            connect(&clients, "127.0.0.1", Some("eve"), "bob").err(),
+            Some(Code::NameTaken)
+        );
+        clients
+            .rename(&bob, name("BOB"), false)
+            .expect("only the case differs");
+        clients
+            .rename(&bob, name("carl"), false)
+            .expect("name is available");
         assert_eq!(keys(&clients, "bob"), [second.key]);
         clients.close(&second, "test", "alpha", Now::read());
         connect(&clients, "192.0.2.1", None, "bob").expect("name was released");
-        connect(&clients, "::ffff:192.0.2.1", None, "bob").expect("IPv4-mapped address has the same owner");
+        connect(&clients, "::ffff:192.0.2.1", None, "bob")
+            .expect("IPv4-mapped address has the same owner");
         assert_eq!((clients.count(), clients.all().len()), (5, 5));
     }
 
@@ -252,7 +320,10 @@ mod tests {
             connect(&clients, ip, Some("deploy"), "backup").expect("same account");
         }
         assert_eq!(clients.find("backup").len(), 3);
-        assert_eq!(connect(&clients, "192.0.2.1", None, "backup").err(), Some(Code::NameTaken));
+        assert_eq!(
+            connect(&clients, "192.0.2.1", None, "backup").err(),
+            Some(Code::NameTaken)
+        );
     }
 
     #[test]
@@ -260,8 +331,11 @@ mod tests {
         let (clients, addr) = manager();
         // This client claimed the name before the account existed.
         let old = clients.open(addr, None, &TEXT, Now::read());
-        clients.rename(&old, name("ann"), false).expect("name is available");
-        let ann = connect(&clients, "192.0.2.1", Some("Ann"), "ann").expect("name is reserved for the account");
+        clients
+            .rename(&old, name("ann"), false)
+            .expect("name is available");
+        let ann = connect(&clients, "192.0.2.1", Some("Ann"), "ann")
+            .expect("name is reserved for the account");
         assert_eq!(keys(&clients, "ann"), [ann.key]);
         login(&old, Some("Ann"));
         assert_eq!(keys(&clients, "ann"), [ann.key, old.key]);
@@ -270,10 +344,16 @@ mod tests {
     #[test]
     fn close_during_rename_leaks_no_entry() {
         let (clients, _) = manager();
-        let [first, other] = [1, 2].map(|_| connect(&clients, "127.0.0.1", None, "bob").expect("name is available"));
+        let [first, other] =
+            [1, 2].map(|_| connect(&clients, "127.0.0.1", None, "bob").expect("name is available"));
         clients.close(&first, "test", "alpha", Now::read());
-        clients.rename(&first, name("carl"), false).expect("name is available");
-        assert_eq!((keys(&clients, "carl"), keys(&clients, "bob")), (vec![], vec![other.key]));
+        clients
+            .rename(&first, name("carl"), false)
+            .expect("name is available");
+        assert_eq!(
+            (keys(&clients, "carl"), keys(&clients, "bob")),
+            (vec![], vec![other.key])
+        );
         clients.close(&other, "test", "alpha", Now::read());
         assert_eq!((clients.count(), clients.by_name.len()), (0, 0));
     }
@@ -283,11 +363,23 @@ mod tests {
         let (clients, addr) = manager();
         for _ in 0..MAX_CLOSED_CLIENTS + 5 {
             let client = clients.open(addr, None, &TEXT, Now::read());
-            assert!(clients.close(&client, "test", "alpha", Now::read()).is_some());
-            assert!(clients.close(&client, "again", "alpha", Now::read()).is_none());
+            assert!(
+                clients
+                    .close(&client, "test", "alpha", Now::read())
+                    .is_some()
+            );
+            assert!(
+                clients
+                    .close(&client, "again", "alpha", Now::read())
+                    .is_none()
+            );
         }
         let closed = clients.closed();
         assert_eq!((closed.len(), clients.count()), (MAX_CLOSED_CLIENTS, 0));
-        assert!(closed.iter().all(|info| info.reason.as_deref() == Some("test")));
+        assert!(
+            closed
+                .iter()
+                .all(|info| info.reason.as_deref() == Some("test"))
+        );
     }
 }

@@ -4,14 +4,14 @@ pub(crate) mod manager;
 pub(crate) mod pending;
 pub(crate) mod principal;
 
-use crate::turn::TurnContext;
-use crate::outbox::format::Format;
-use crate::outbox::Outbox;
-use crate::outbox::pipe::Pipe;
 use crate::client::principal::Principal;
-use crate::quota::{Admission, Lease, Quota, RateLimiter, Resource, Tenant};
+use crate::outbox::Outbox;
+use crate::outbox::format::Format;
+use crate::outbox::pipe::Pipe;
 use crate::outbox::stream::Stream;
-use crate::time::{seconds, Now, Timestamp};
+use crate::quota::{Admission, Lease, Quota, RateLimiter, Resource, Tenant};
+use crate::time::{Now, Timestamp, seconds};
+use crate::turn::TurnContext;
 use crossbeam_utils::atomic::AtomicCell;
 use futures::task::AtomicWaker;
 use hubbub_shared::encoding::{MessageRef, Outgoing};
@@ -86,15 +86,21 @@ impl State {
     /// Returns the index of the subscription that `new` replaces. Uses a binary search if `new` has
     /// a handler.
     fn find(&self, new: &Subscription) -> Option<usize> {
-        let range =
-            if new.handler.is_some() { self.range_with_number(new.number) } else { 0..self.subscriptions.len() };
-        range.into_iter().find(|index| self.subscriptions[*index].replaces(new))
+        let range = if new.handler.is_some() {
+            self.range_with_number(new.number)
+        } else {
+            0..self.subscriptions.len()
+        };
+        range
+            .into_iter()
+            .find(|index| self.subscriptions[*index].replaces(new))
     }
 
     /// Returns the index range of the subscriptions with the given number.
     fn range_with_number(&self, number: u64) -> Range<usize> {
         let subscriptions = &self.subscriptions;
-        subscriptions.partition_point(|existing| existing.number < number)..subscriptions.partition_point(|existing| existing.number <= number)
+        subscriptions.partition_point(|existing| existing.number < number)
+            ..subscriptions.partition_point(|existing| existing.number <= number)
     }
 
     fn insert(&mut self, new: Subscription) {
@@ -104,7 +110,8 @@ impl State {
         if self.subscriptions.len() < EXACT_GROWTH_LIMIT {
             self.subscriptions.reserve_exact(1);
         }
-        self.subscriptions.insert(self.range_with_number(new.number).end, new);
+        self.subscriptions
+            .insert(self.range_with_number(new.number).end, new);
     }
 }
 
@@ -228,7 +235,8 @@ pub trait Handler: Send + Sync {
     }
 }
 
-/// Restricts a wildcard subscription to the channels that its client may read. It runs under the channel's lock.
+/// Restricts a wildcard subscription to the channels that its client may read. It runs under the
+/// channel's lock.
 pub trait ChannelFilter {
     /// Returns `true` if the subscription may receive messages from `channel`.
     fn passes(&self, channel: &str, turn: &mut TurnContext) -> bool;
@@ -369,7 +377,11 @@ impl Client {
     /// Returns the current output format.
     #[inline]
     pub fn format(&self) -> &'static Format {
-        let format = self.stream_format.load().or(self.format.get().copied()).unwrap_or(self.initial_format);
+        let format = self
+            .stream_format
+            .load()
+            .or(self.format.get().copied())
+            .unwrap_or(self.initial_format);
         match format.with_ids {
             Some(with_ids) if self.wants_ids.load(Ordering::Relaxed) => with_ids,
             _ => format,
@@ -383,7 +395,12 @@ impl Client {
 
     /// Returns the address reported by a proxy, or else the socket's peer address.
     pub fn ip(&self) -> IpAddr {
-        let forwarded = self.state.lock().extra.as_ref().and_then(|extra| extra.forwarded_ip);
+        let forwarded = self
+            .state
+            .lock()
+            .extra
+            .as_ref()
+            .and_then(|extra| extra.forwarded_ip);
         forwarded.unwrap_or_else(|| self.addr.ip())
     }
 
@@ -406,7 +423,8 @@ impl Client {
 
     /// Opts this connection in to or out of direct messages.
     pub fn set_accepts_direct(&self, accepts_direct: bool) {
-        self.direct_disabled.store(!accepts_direct, Ordering::Relaxed);
+        self.direct_disabled
+            .store(!accepts_direct, Ordering::Relaxed);
     }
 
     /// Sets the format once the protocol is detected. Later calls have no effect.
@@ -469,11 +487,23 @@ impl Client {
 
     /// Returns the name of the authenticated account, if any.
     pub fn account(&self) -> Option<Arc<str>> {
-        Some(self.state.lock().login.as_ref()?.principal.account()?.name.as_ref().into())
+        Some(
+            self.state
+                .lock()
+                .login
+                .as_ref()?
+                .principal
+                .account()?
+                .name
+                .as_ref()
+                .into(),
+        )
     }
 
     pub fn principal(&self) -> Principal {
-        self.login().map(|login| login.principal.clone()).unwrap_or_default()
+        self.login()
+            .map(|login| login.principal.clone())
+            .unwrap_or_default()
     }
 
     pub fn owner(&self) -> Owner {
@@ -486,7 +516,12 @@ impl Client {
     }
 
     pub fn tenant(&self) -> Tenant {
-        self.admission.lock().quota.as_ref().map(|quota| quota.tenant).unwrap_or_default()
+        self.admission
+            .lock()
+            .quota
+            .as_ref()
+            .map(|quota| quota.tenant)
+            .unwrap_or_default()
     }
 
     /// Returns the tenant's rate limiter, if a rate limit applies.
@@ -498,19 +533,31 @@ impl Client {
     /// quota.
     pub fn lease_memory(&self, bytes: usize) -> Result<Lease, ProtocolError> {
         let quota = &self.admission.lock().quota;
-        quota.as_ref().map_or(Ok(Lease::default()), |quota| quota.acquire(Resource::Memory, bytes))
+        quota.as_ref().map_or(Ok(Lease::default()), |quota| {
+            quota.acquire(Resource::Memory, bytes)
+        })
     }
 
     /// Charges a channel or filter to the client's quota. Fails with `too-many` if that exceeds the
     /// quota.
-    pub fn lease_shared(&self, resource: Resource, item: impl std::hash::Hash) -> Result<Lease, ProtocolError> {
+    pub fn lease_shared(
+        &self,
+        resource: Resource,
+        item: impl std::hash::Hash,
+    ) -> Result<Lease, ProtocolError> {
         let quota = &self.admission.lock().quota;
-        quota.as_ref().map_or(Ok(Lease::default()), |quota| quota.acquire_shared(resource, item))
+        quota.as_ref().map_or(Ok(Lease::default()), |quota| {
+            quota.acquire_shared(resource, item)
+        })
     }
 
     /// Acquires the leases for a subscription of size `bytes`, reusing those of the subscription it
     /// replaces.
-    pub(crate) fn lease_subscription(&self, new: &Subscription, bytes: usize) -> Result<[Lease; 3], ProtocolError> {
+    pub(crate) fn lease_subscription(
+        &self,
+        new: &Subscription,
+        bytes: usize,
+    ) -> Result<[Lease; 3], ProtocolError> {
         let Some(quota) = self.quota().filter(|quota| quota.tenant.is_limited()) else {
             return Ok(Default::default());
         };
@@ -526,8 +573,13 @@ impl Client {
             return Ok([memory, channel, group]);
         }
 
-        let channel = (!new.pattern.has_wildcards()).then(|| quota.acquire_shared(Resource::Channels, pattern));
-        Ok([quota.acquire(Resource::Memory, bytes)?, channel.transpose()?.unwrap_or_default(), group])
+        let channel = (!new.pattern.has_wildcards())
+            .then(|| quota.acquire_shared(Resource::Channels, pattern));
+        Ok([
+            quota.acquire(Resource::Memory, bytes)?,
+            channel.transpose()?.unwrap_or_default(),
+            group,
+        ])
     }
 
     pub fn is_closed(&self) -> bool {
@@ -544,7 +596,10 @@ impl Client {
         Some(ClosedClient {
             name: state.name.clone(),
             subscriptions: std::mem::take(&mut state.subscriptions),
-            close_frame: state.extra.as_mut().and_then(|extra| extra.close_frame.take()),
+            close_frame: state
+                .extra
+                .as_mut()
+                .and_then(|extra| extra.close_frame.take()),
             trailer: state.extra.as_mut().and_then(|extra| extra.trailer.take()),
         })
     }
@@ -558,7 +613,9 @@ impl Client {
     /// Returns the subscription that `new` would replace.
     pub fn replaced_by(&self, new: &Subscription) -> Option<Subscription> {
         let state = self.state.lock();
-        state.find(new).map(|index| state.subscriptions[index].clone())
+        state
+            .find(new)
+            .map(|index| state.subscriptions[index].clone())
     }
 
     /// Adds or replaces a subscription. Fails with `too-many` if that would exceed `max`
@@ -599,7 +656,9 @@ impl Client {
     /// same lock.
     pub(crate) fn remove_handler(&self, pattern: &Pattern, update: impl FnOnce(&Subscription)) {
         let mut state = self.state.lock();
-        let has_handler = |existing: &&mut Subscription| existing.handler.is_some() && existing.pattern == *pattern;
+        let has_handler = |existing: &&mut Subscription| {
+            existing.handler.is_some() && existing.pattern == *pattern
+        };
         if let Some(subscription) = state.subscriptions.iter_mut().find(has_handler) {
             update(subscription);
             subscription.handler = None;
@@ -672,14 +731,21 @@ impl Client {
             client_id: self.id.to_string(),
             name: state.name.to_string(),
             account,
-            ip: extra.and_then(|extra| extra.forwarded_ip).unwrap_or(self.addr.ip()).to_string(),
+            ip: extra
+                .and_then(|extra| extra.forwarded_ip)
+                .unwrap_or(self.addr.ip())
+                .to_string(),
             port: self.addr.port(),
             connected_at: Timestamp::from_unix_ms(self.connected.unix_ms).to_string(),
             duration_s: seconds(now.since(self.connected)),
             connections: None,
             server: server.to_owned(),
             encoding: self.format().name.to_owned(),
-            channels: state.subscriptions.iter().map(|s| s.pattern.to_string()).collect(),
+            channels: state
+                .subscriptions
+                .iter()
+                .map(|s| s.pattern.to_string())
+                .collect(),
             welcome: extra.and_then(|e| e.welcome.clone()),
             client: extra.and_then(|e| e.agent.clone()),
             closed_at: None,

@@ -38,7 +38,10 @@ impl Drop for Outcome {
 impl CommitReceipt {
     /// Creates a receipt that passes its outcome to `completion`.
     pub fn with_completion(completion: impl Completion) -> CommitReceipt {
-        CommitReceipt(Arc::new(Outcome { failure: OnceLock::new(), completion: Some(Box::new(completion)) }))
+        CommitReceipt(Arc::new(Outcome {
+            failure: OnceLock::new(),
+            completion: Some(Box::new(completion)),
+        }))
     }
 
     /// Returns the receipt's completion, if it is a `T`.
@@ -72,7 +75,10 @@ impl PendingCommand {
     /// Like [`PendingCommand::new`], for a commit that reports its failure to `receipt`.
     pub fn with_receipt(client: &Arc<Client>, receipt: Option<&CommitReceipt>) -> PendingCommand {
         client.pending.fetch_add(1, Ordering::AcqRel);
-        PendingCommand { client: client.clone(), receipt: receipt.cloned() }
+        PendingCommand {
+            client: client.clone(),
+            receipt: receipt.cloned(),
+        }
     }
 
     pub fn client(&self) -> &Arc<Client> {

@@ -64,15 +64,18 @@ impl Principal {
     /// Returns the same account without the restrictions and the lifetime of its credential.
     pub fn without_credential(&self) -> Principal {
         match self {
-            Principal::Account(account, _) => Principal::Account(account.clone(), Credential::External),
+            Principal::Account(account, _) => {
+                Principal::Account(account.clone(), Credential::External)
+            }
             other => other.clone(),
         }
     }
 
-    /// Returns the namespace for identifiers that clients choose, such as idempotency keys and MQTT client ids.
+    /// Returns the namespace for identifiers that clients choose, such as idempotency keys and MQTT
+    /// client ids.
     ///
-    /// All credentials of an account share one namespace, and so do all anonymous clients. Stored keys are derived
-    /// from it, so its format must not change.
+    /// All credentials of an account share one namespace, and so do all anonymous clients. Stored
+    /// keys are derived from it, so its format must not change.
     pub fn namespace(&self) -> String {
         match self {
             Principal::Anonymous => String::new(),

@@ -24,7 +24,11 @@ struct ScopeQueue<K> {
 
 impl<K> Default for ExpiryQueue<K> {
     fn default() -> Self {
-        ExpiryQueue { queues: HashMap::new(), weight: 0, last_sweep: None }
+        ExpiryQueue {
+            queues: HashMap::new(),
+            weight: 0,
+            last_sweep: None,
+        }
     }
 }
 
@@ -37,8 +41,13 @@ impl<K> ExpiryQueue<K> {
 
     /// Appends a key to the queue of its scope.
     pub(crate) fn push(&mut self, scope: &str, key: K, weight: usize, now: Instant) {
-        let queue =
-            self.queues.entry(scope.into()).or_insert_with(|| ScopeQueue { keys: VecDeque::new(), weight: 0 });
+        let queue = self
+            .queues
+            .entry(scope.into())
+            .or_insert_with(|| ScopeQueue {
+                keys: VecDeque::new(),
+                weight: 0,
+            });
         queue.keys.push_back((key, now, weight));
         queue.weight += weight;
         self.weight += weight;
@@ -46,18 +55,34 @@ impl<K> ExpiryQueue<K> {
 
     /// Calls `remove` for keys older than `ttl` (up to a second late), and then for further keys
     /// until the total weight is within `capacity`.
-    pub(crate) fn evict(&mut self, now: Instant, ttl: Duration, capacity: usize, mut remove: impl FnMut(K)) {
+    pub(crate) fn evict(
+        &mut self,
+        now: Instant,
+        ttl: Duration,
+        capacity: usize,
+        mut remove: impl FnMut(K),
+    ) {
         let mut pop = |queue: &mut ScopeQueue<K>| {
-            let (key, _, weight) = queue.keys.pop_front().expect("a queue with weight has a key");
+            let (key, _, weight) = queue
+                .keys
+                .pop_front()
+                .expect("a queue with weight has a key");
             remove(key);
             queue.weight -= weight;
             weight
         };
 
-        if self.last_sweep.is_none_or(|last| now - last >= SWEEP_INTERVAL) {
+        if self
+            .last_sweep
+            .is_none_or(|last| now - last >= SWEEP_INTERVAL)
+        {
             self.last_sweep = Some(now);
             self.queues.retain(|_, queue| {
-                while queue.keys.front().is_some_and(|(_, inserted_at, _)| now - *inserted_at > ttl) {
+                while queue
+                    .keys
+                    .front()
+                    .is_some_and(|(_, inserted_at, _)| now - *inserted_at > ttl)
+                {
                     self.weight -= pop(queue);
                 }
                 !queue.keys.is_empty()
@@ -66,7 +91,9 @@ impl<K> ExpiryQueue<K> {
 
         // Evicting 1/64 of a queue at a time amortizes the search for the heaviest one.
         while self.weight > capacity {
-            let Some(queue) = self.queues.values_mut().max_by_key(|queue| queue.weight) else { return };
+            let Some(queue) = self.queues.values_mut().max_by_key(|queue| queue.weight) else {
+                return;
+            };
             let target = queue.weight - queue.weight.div_ceil(64);
             while queue.weight > target {
                 self.weight -= pop(queue);

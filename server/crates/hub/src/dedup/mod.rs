@@ -10,9 +10,11 @@ pub(crate) mod expiry;
 
 use crate::dedup::expiry::ExpiryQueue;
 use crate::message::PublishOutcome;
-use hubbub_shared::protocol::limits::{MAX_DEDUP_RESPONSE_BYTES, MAX_IDEMPOTENCY_KEY_BYTES, MAX_DEDUP_ENTRIES, DEDUP_WINDOW};
 use hubbub_shared::protocol::error::ProtocolError;
-use smallvec::{smallvec, SmallVec};
+use hubbub_shared::protocol::limits::{
+    DEDUP_WINDOW, MAX_DEDUP_ENTRIES, MAX_DEDUP_RESPONSE_BYTES, MAX_IDEMPOTENCY_KEY_BYTES,
+};
+use smallvec::{SmallVec, smallvec};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasher, RandomState};
@@ -44,9 +46,11 @@ pub struct IdempotencyKeys<'a> {
 impl<'a> IdempotencyKeys<'a> {
     /// Validates and parses the key of the message at `index`.
     pub fn new(key: Cow<'a, str>, index: usize) -> Result<Self, ProtocolError> {
-        if !(1..=MAX_IDEMPOTENCY_KEY_BYTES).contains(&key.len()) || !key.bytes().all(|byte| matches!(byte, b' '..=b'~'))
+        if !(1..=MAX_IDEMPOTENCY_KEY_BYTES).contains(&key.len())
+            || !key.bytes().all(|byte| matches!(byte, b' '..=b'~'))
         {
-            let message = format!("once must be 1 to {MAX_IDEMPOTENCY_KEY_BYTES} printable ASCII characters");
+            let message =
+                format!("once must be 1 to {MAX_IDEMPOTENCY_KEY_BYTES} printable ASCII characters");
             return Err(ProtocolError::bad_argument(message));
         }
         Ok(IdempotencyKeys::split(key, index))
@@ -54,7 +58,12 @@ impl<'a> IdempotencyKeys<'a> {
 
     /// Splits an already validated key, which may include a scope, into prefix and number.
     pub(crate) fn split(key: Cow<'a, str>, index: usize) -> Self {
-        let digits = key.bytes().rev().take(MAX_DIGITS).take_while(u8::is_ascii_digit).count();
+        let digits = key
+            .bytes()
+            .rev()
+            .take(MAX_DIGITS)
+            .take_while(u8::is_ascii_digit)
+            .count();
         let number = key[key.len() - digits..].trim_start_matches('0');
         // Leading zeros belong to the prefix, so that `a1` and `a01` remain distinct.
         let (length, number) = (key.len() - number.len(), number.parse().unwrap_or(0));
@@ -62,11 +71,19 @@ impl<'a> IdempotencyKeys<'a> {
             Cow::Borrowed(key) => Cow::Borrowed(&key[..length]),
             Cow::Owned(key) => Cow::Owned(key[..length].to_owned()),
         };
-        IdempotencyKeys { index, count: 1, prefix, number }
+        IdempotencyKeys {
+            index,
+            count: 1,
+            prefix,
+            number,
+        }
     }
 
     pub fn to_owned(&self) -> IdempotencyKeys<'static> {
-        IdempotencyKeys { prefix: Cow::Owned(self.prefix.to_string()), ..*self }
+        IdempotencyKeys {
+            prefix: Cow::Owned(self.prefix.to_string()),
+            ..*self
+        }
     }
 
     /// Returns the exclusive end of the number range.
@@ -78,7 +95,9 @@ impl<'a> IdempotencyKeys<'a> {
     /// it does.
     #[inline]
     pub fn try_extend(&mut self, next: &IdempotencyKeys<'_>) -> bool {
-        let is_next = next.number == self.end() && next.index == self.index + self.count && next.prefix == self.prefix;
+        let is_next = next.number == self.end()
+            && next.index == self.index + self.count
+            && next.prefix == self.prefix;
         self.count += usize::from(is_next);
         is_next
     }
@@ -90,7 +109,10 @@ impl<'a> IdempotencyKeys<'a> {
 
     /// Returns the keys of the messages in `range`, indexed relative to its start.
     pub fn slice(&self, range: &Range<usize>) -> Option<IdempotencyKeys<'_>> {
-        let (from, to) = (self.index.max(range.start), (self.index + self.count).min(range.end));
+        let (from, to) = (
+            self.index.max(range.start),
+            (self.index + self.count).min(range.end),
+        );
         (from < to).then(|| IdempotencyKeys {
             index: from - range.start,
             count: to - from,
@@ -149,14 +171,20 @@ struct ResponseCache {
 impl ResponseCache {
     /// Evicts responses that have expired or exceed the capacity.
     fn evict(&mut self, now: Instant) {
-        self.expiry.evict(now, DEDUP_WINDOW, MAX_DEDUP_RESPONSE_BYTES, |key| drop(self.by_key.remove(&key)));
+        self.expiry
+            .evict(now, DEDUP_WINDOW, MAX_DEDUP_RESPONSE_BYTES, |key| {
+                drop(self.by_key.remove(&key))
+            });
     }
 }
 
 /// Returns a key's eviction scope: the text before the tab, a character that client keys cannot
 /// contain. Addresses (which start with `@`) are cheap to obtain, so they share one scope.
 fn scope(key: &str) -> &str {
-    key.split_once('\t').map(|(scope, _)| scope).filter(|scope| !scope.starts_with('@')).unwrap_or_default()
+    key.split_once('\t')
+        .map(|(scope, _)| scope)
+        .filter(|scope| !scope.starts_with('@'))
+        .unwrap_or_default()
 }
 
 impl DedupCache {
@@ -174,8 +202,13 @@ impl DedupCache {
         for keys in keys {
             let hash = self.hasher.hash_one((channel, &*keys.prefix));
             let entries = self.entries.range((hash, 0)..(hash, keys.end())).rev();
-            for ((_, number), entry) in entries.take_while(|((_, n), entry)| n + entry.count > keys.number) {
-                let (from, to) = (keys.number.max(*number), keys.end().min(number + entry.count));
+            for ((_, number), entry) in
+                entries.take_while(|((_, n), entry)| n + entry.count > keys.number)
+            {
+                let (from, to) = (
+                    keys.number.max(*number),
+                    keys.end().min(number + entry.count),
+                );
                 let index_of = |number: u64| keys.index + (number - keys.number) as usize;
                 let mut receipt = entry.receipt.clone();
                 receipt.published = receipt.published.advanced_by((from - number) as usize);
@@ -184,34 +217,55 @@ impl DedupCache {
         }
 
         if duplicates.is_empty() {
-            return smallvec![BatchSegment { messages: 0..length, receipt: None }];
+            return smallvec![BatchSegment {
+                messages: 0..length,
+                receipt: None
+            }];
         }
 
         duplicates.sort_by_key(|(messages, _)| messages.start);
         let (mut segments, mut next) = (SmallVec::new(), 0);
         for (messages, receipt) in duplicates {
             if messages.start > next {
-                segments.push(BatchSegment { messages: next..messages.start, receipt: None });
+                segments.push(BatchSegment {
+                    messages: next..messages.start,
+                    receipt: None,
+                });
             }
             next = messages.end;
-            segments.push(BatchSegment { messages, receipt: Some(receipt) });
+            segments.push(BatchSegment {
+                messages,
+                receipt: Some(receipt),
+            });
         }
         if next < length {
-            segments.push(BatchSegment { messages: next..length, receipt: None });
+            segments.push(BatchSegment {
+                messages: next..length,
+                receipt: None,
+            });
         }
         segments
     }
 
     /// Records the keys of newly published messages. `receipt` describes the first message of the
     /// batch.
-    pub fn record(&mut self, channel: &str, keys: &[IdempotencyKeys<'_>], receipt: &PublishReceipt, now: Instant) {
+    pub fn record(
+        &mut self,
+        channel: &str,
+        keys: &[IdempotencyKeys<'_>],
+        receipt: &PublishReceipt,
+        now: Instant,
+    ) {
         for keys in keys {
             let hash = self.hasher.hash_one((channel, &*keys.prefix));
             let (number, count) = (keys.number, keys.count as u64);
             let mut receipt = receipt.clone();
             receipt.published = receipt.published.advanced_by(keys.index);
 
-            let last = self.entries.range_mut((hash, 0)..(hash, number)).next_back();
+            let last = self
+                .entries
+                .range_mut((hash, 0)..(hash, number))
+                .next_back();
             if let Some(((_, first), last)) = last {
                 let continuation = PublishReceipt {
                     published: PublishOutcome {
@@ -231,10 +285,18 @@ impl DedupCache {
             }
 
             let expiry_refs = self.entries.get(&(hash, number)).map(|old| old.expiry_refs);
-            self.entries
-                .insert((hash, number), Entry { count, created_at: now, expiry_refs: expiry_refs.unwrap_or(1), receipt });
+            self.entries.insert(
+                (hash, number),
+                Entry {
+                    count,
+                    created_at: now,
+                    expiry_refs: expiry_refs.unwrap_or(1),
+                    receipt,
+                },
+            );
             if expiry_refs.is_none() {
-                self.expiry.push(scope(&keys.prefix), (hash, number), 1, now);
+                self.expiry
+                    .push(scope(&keys.prefix), (hash, number), 1, now);
             }
         }
     }
@@ -243,7 +305,9 @@ impl DedupCache {
     pub fn renew(&mut self, channel: &str, keys: &IdempotencyKeys<'_>, now: Instant) {
         let hash = self.hasher.hash_one((channel, &*keys.prefix));
         let entries = self.entries.range_mut((hash, 0)..(hash, keys.end())).rev();
-        for (key, entry) in entries.take_while(|((_, first), entry)| first + entry.count > keys.number) {
+        for (key, entry) in
+            entries.take_while(|((_, first), entry)| first + entry.count > keys.number)
+        {
             if now.saturating_duration_since(entry.created_at) >= MERGE_WINDOW {
                 (entry.created_at, entry.expiry_refs) = (now, entry.expiry_refs + 1);
                 self.expiry.push(scope(&keys.prefix), *key, 1, now);
@@ -253,9 +317,17 @@ impl DedupCache {
 
     /// Records keys that a peer has accepted, skipping known ones. `receipt` describes the first
     /// key.
-    pub fn record_remote(&mut self, channel: &str, keys: &IdempotencyKeys<'_>, receipt: &PublishReceipt, now: Instant) {
+    pub fn record_remote(
+        &mut self,
+        channel: &str,
+        keys: &IdempotencyKeys<'_>,
+        receipt: &PublishReceipt,
+        now: Instant,
+    ) {
         for segment in self.partition(channel, std::slice::from_ref(keys), keys.count, now) {
-            let new = keys.slice(&segment.messages).filter(|_| segment.receipt.is_none());
+            let new = keys
+                .slice(&segment.messages)
+                .filter(|_| segment.receipt.is_none());
             let mut receipt = receipt.clone();
             receipt.published = receipt.published.advanced_by(segment.messages.start);
             self.record(channel, new.as_slice(), &receipt, now);
@@ -264,19 +336,37 @@ impl DedupCache {
 
     /// Returns up to `limit` entries that cover `number` or later keys, newest first, as (first
     /// number, count, receipt).
-    pub fn entries_from(&self, channel: &str, prefix: &str, number: u64, limit: usize) -> Vec<(u64, u64, PublishReceipt)> {
+    pub fn entries_from(
+        &self,
+        channel: &str,
+        prefix: &str,
+        number: u64,
+        limit: usize,
+    ) -> Vec<(u64, u64, PublishReceipt)> {
         let hash = self.hasher.hash_one((channel, prefix));
         let entries = self.entries.range((hash, 0)..=(hash, u64::MAX)).rev();
-        let entries = entries.take_while(|((_, first), entry)| first + entry.count > number).take(limit);
-        entries.map(|((_, first), entry)| (*first, entry.count, entry.receipt.clone())).collect()
+        let entries = entries
+            .take_while(|((_, first), entry)| first + entry.count > number)
+            .take(limit);
+        entries
+            .map(|((_, first), entry)| (*first, entry.count, entry.receipt.clone()))
+            .collect()
     }
 
     /// Caches the JSON response to a request.
-    pub fn record_response(&mut self, key: &str, response: Result<&str, &ProtocolError>, now: Instant) {
+    pub fn record_response(
+        &mut self,
+        key: &str,
+        response: Result<&str, &ProtocolError>,
+        now: Instant,
+    ) {
         let ResponseCache { by_key, expiry } = &mut self.responses;
         let key: Arc<str> = key.into();
         let size = RESPONSE_OVERHEAD + 2 * key.len() + response.map_or(0, str::len);
-        if by_key.insert(key.clone(), response.map(Box::from).map_err(Clone::clone)).is_none() {
+        if by_key
+            .insert(key.clone(), response.map(Box::from).map_err(Clone::clone))
+            .is_none()
+        {
             expiry.push(scope(&key), key.clone(), size, now);
         }
         self.responses.evict(now);
@@ -289,13 +379,16 @@ impl DedupCache {
     }
 
     fn evict(&mut self, now: Instant) {
-        self.expiry.evict(now, DEDUP_WINDOW + MERGE_WINDOW, MAX_DEDUP_ENTRIES, |key| {
-            let Some(entry) = self.entries.get_mut(&key) else { return };
-            entry.expiry_refs -= 1;
-            if entry.expiry_refs == 0 {
-                self.entries.remove(&key);
-            }
-        });
+        self.expiry
+            .evict(now, DEDUP_WINDOW + MERGE_WINDOW, MAX_DEDUP_ENTRIES, |key| {
+                let Some(entry) = self.entries.get_mut(&key) else {
+                    return;
+                };
+                entry.expiry_refs -= 1;
+                if entry.expiry_refs == 0 {
+                    self.entries.remove(&key);
+                }
+            });
     }
 }
 
@@ -312,7 +405,11 @@ mod tests {
     fn receipt(first_seq: u64) -> PublishReceipt {
         PublishReceipt {
             origin: None,
-            published: PublishOutcome { first_seq, first_id: MessageId::default(), receivers: 1 },
+            published: PublishOutcome {
+                first_seq,
+                first_id: MessageId::default(),
+                receivers: 1,
+            },
         }
     }
 
@@ -331,13 +428,28 @@ mod tests {
 
     #[test]
     fn key_splits_into_prefix_and_number() {
-        for (text, prefix, number) in
-            [("a17", "a", 17), ("a007", "a00", 7), ("a", "a", 0), ("a0", "a0", 0), ("17", "", 17)]
-        {
-            assert_eq!(key(text, 0), IdempotencyKeys { index: 0, count: 1, prefix: prefix.into(), number });
+        for (text, prefix, number) in [
+            ("a17", "a", 17),
+            ("a007", "a00", 7),
+            ("a", "a", 0),
+            ("a0", "a0", 0),
+            ("17", "", 17),
+        ] {
+            assert_eq!(
+                key(text, 0),
+                IdempotencyKeys {
+                    index: 0,
+                    count: 1,
+                    prefix: prefix.into(),
+                    number
+                }
+            );
         }
         for invalid in ["", "é", "a\n", &"x".repeat(65)] {
-            assert!(IdempotencyKeys::new(invalid.into(), 0).is_err(), "{invalid:?}");
+            assert!(
+                IdempotencyKeys::new(invalid.into(), 0).is_err(),
+                "{invalid:?}"
+            );
         }
     }
 
@@ -353,19 +465,40 @@ mod tests {
         assert_eq!(cache.entries_from("ops", "a", 10, 9), [(8, 4, receipt(5))]);
         assert_eq!(cache.entries_from("ops", "a", 12, 9), []);
         // Only the middle of this batch is a duplicate.
-        let keys_in_batch = IdempotencyKeys { index: 1, count: 6, prefix: "a".into(), number: 7 };
+        let keys_in_batch = IdempotencyKeys {
+            index: 1,
+            count: 6,
+            prefix: "a".into(),
+            number: 7,
+        };
         let segments = cache.partition("ops", std::slice::from_ref(&keys_in_batch), 8, now);
         let segment = |messages, receipt| BatchSegment { messages, receipt };
-        assert_eq!(segments.as_slice(), [segment(0..2, None), segment(2..6, Some(receipt(5))), segment(6..8, None)]);
-        assert_eq!(cache.partition("dev", &[keys_in_batch], 8, now).as_slice(), [segment(0..8, None)]);
+        assert_eq!(
+            segments.as_slice(),
+            [
+                segment(0..2, None),
+                segment(2..6, Some(receipt(5))),
+                segment(6..8, None)
+            ]
+        );
+        assert_eq!(
+            cache.partition("dev", &[keys_in_batch], 8, now).as_slice(),
+            [segment(0..8, None)]
+        );
     }
 
     #[test]
     fn keys_are_evicted_by_age_and_count() {
         let (mut cache, start) = (DedupCache::default(), Instant::now());
         assert_eq!(publish(&mut cache, "a", 1, start), (1, true));
-        assert_eq!(publish(&mut cache, "a", 2, start + DEDUP_WINDOW), (1, false));
-        assert_eq!(publish(&mut cache, "a", 3, start + DEDUP_WINDOW + 2 * MERGE_WINDOW), (3, true));
+        assert_eq!(
+            publish(&mut cache, "a", 2, start + DEDUP_WINDOW),
+            (1, false)
+        );
+        assert_eq!(
+            publish(&mut cache, "a", 3, start + DEDUP_WINDOW + 2 * MERGE_WINDOW),
+            (3, true)
+        );
         for n in 0..MAX_DEDUP_ENTRIES + 10 {
             publish(&mut cache, &format!("{n}x"), 1, start + 2 * DEDUP_WINDOW);
         }
@@ -382,7 +515,10 @@ mod tests {
             assert_eq!(publish(&mut cache, "a1", 2, now), (1, false));
             cache.renew("ops", &key("a1", 0), now);
         }
-        assert_eq!(publish(&mut cache, "a1", 3, now + 2 * DEDUP_WINDOW), (3, true));
+        assert_eq!(
+            publish(&mut cache, "a1", 3, now + 2 * DEDUP_WINDOW),
+            (3, true)
+        );
     }
 
     #[test]
@@ -397,10 +533,20 @@ mod tests {
         let is_cached = |cache: &mut DedupCache, key| cache.response(key, now).is_some();
         assert!(is_cached(&mut cache, "a") && is_cached(&mut cache, "c"));
         cache.record_response("d", Ok(&"x".repeat(1_000)), now);
-        assert!(!is_cached(&mut cache, "a") && !is_cached(&mut cache, "c") && is_cached(&mut cache, "d"));
+        assert!(
+            !is_cached(&mut cache, "a")
+                && !is_cached(&mut cache, "c")
+                && is_cached(&mut cache, "d")
+        );
         // Lookups also evict expired responses.
         assert_eq!(cache.response("d", now + 2 * DEDUP_WINDOW), None);
-        assert_eq!((cache.responses.by_key.len(), cache.responses.expiry.weight()), (0, 0));
+        assert_eq!(
+            (
+                cache.responses.by_key.len(),
+                cache.responses.expiry.weight()
+            ),
+            (0, 0)
+        );
     }
 
     proptest! {
@@ -427,8 +573,18 @@ mod tests {
             cache.record_response(&format!("eve\t{n}x"), Ok(""), now);
         }
 
-        assert!(cache.partition("ops", &keys("bob\tjob".into()), 1, now)[0].receipt.is_some());
-        assert!(cache.partition("ops", &keys("eve\t0x".into()), 1, now)[0].receipt.is_none());
-        assert!(cache.response("bob\tjob", now).is_some() && cache.response("eve\t0x", now).is_none());
+        assert!(
+            cache.partition("ops", &keys("bob\tjob".into()), 1, now)[0]
+                .receipt
+                .is_some()
+        );
+        assert!(
+            cache.partition("ops", &keys("eve\t0x".into()), 1, now)[0]
+                .receipt
+                .is_none()
+        );
+        assert!(
+            cache.response("bob\tjob", now).is_some() && cache.response("eve\t0x", now).is_none()
+        );
     }
 }

@@ -2,9 +2,9 @@
 //! yet to commit.
 
 use super::group::{Activity, ConsumerGroup, GroupId, GroupKey};
-use crate::turn::TurnContext;
 use crate::client::{Client, ConsumerConfig};
 use crate::time::seconds;
+use crate::turn::TurnContext;
 use hubbub_shared::encoding::{MessageRef, Outgoing};
 use hubbub_shared::names::quote;
 use hubbub_shared::protocol::error::ProtocolError;
@@ -99,7 +99,10 @@ struct State {
 
 impl Deliveries {
     pub(super) fn new(activity: Arc<Activity>) -> Deliveries {
-        Deliveries { state: Mutex::default(), activity }
+        Deliveries {
+            state: Mutex::default(),
+            activity,
+        }
     }
 
     pub fn capacity(&self, group: &ConsumerGroup) -> Capacity {
@@ -109,7 +112,10 @@ impl Deliveries {
             is_backpressured |= capacity.is_backpressured;
             capacity.jobs
         });
-        Capacity { jobs, is_backpressured }
+        Capacity {
+            jobs,
+            is_backpressured,
+        }
     }
 
     /// Delivers a job to the next member of its group, or releases the job if no member can accept
@@ -118,7 +124,9 @@ impl Deliveries {
         turn.consume_budget(DELIVERY_COST);
         let mut state = self.state.lock();
         let (group, pattern) = (job.group.id, &job.group.key.0);
-        let member = job.group.next_member(|client, config| state.capacity(group, client, config).jobs > 0);
+        let member = job
+            .group
+            .next_member(|client, config| state.capacity(group, client, config).jobs > 0);
         let id = loop {
             let id = fastrand::u32(..);
             if !state.by_id.contains_key(&id) {
@@ -133,11 +141,18 @@ impl Deliveries {
                 ..*message
             };
             turn.write(client, 1, |out| {
-                client.encode(&Outgoing::Job(&event, &format!("{id:08x}"), job.attempt), out)
+                client.encode(
+                    &Outgoing::Job(&event, &format!("{id:08x}"), job.attempt),
+                    out,
+                )
             })
         });
         let Some((client, config)) = member else {
-            let completion = Completion { job, disposition: Disposition::Release, on_commit: None };
+            let completion = Completion {
+                job,
+                disposition: Disposition::Release,
+                on_commit: None,
+            };
             return state.completions.push_back(completion);
         };
 
@@ -145,7 +160,15 @@ impl Deliveries {
         *state.in_flight.entry((group, client.key)).or_default() += 1;
         state.by_client.insert((client.key, id));
         state.by_deadline.insert((deadline, id));
-        state.by_id.insert(id, Delivery { job, client, config, deadline });
+        state.by_id.insert(
+            id,
+            Delivery {
+                job,
+                client,
+                config,
+                deadline,
+            },
+        );
     }
 
     /// Acknowledges a delivery, or marks the attempt as failed if `retry_after` is set.
@@ -162,7 +185,9 @@ impl Deliveries {
         let mut state = self.state.lock();
         let id = state.find(client, delivery)?;
         state.finish(id, Some(on_commit), |delivery| {
-            retry_after.map_or(Disposition::Ack, |delay| delivery.failure_disposition("rejected by the consumer", delay))
+            retry_after.map_or(Disposition::Ack, |delay| {
+                delivery.failure_disposition("rejected by the consumer", delay)
+            })
         });
         self.activity.event.notify(1);
         Ok(())
@@ -172,7 +197,12 @@ impl Deliveries {
     ///
     /// # Errors
     /// `bad-argument` if the client has no such delivery.
-    pub fn extend_deadline(&self, client: &Client, delivery: &str, now: Instant) -> Result<(), ProtocolError> {
+    pub fn extend_deadline(
+        &self,
+        client: &Client,
+        delivery: &str,
+        now: Instant,
+    ) -> Result<(), ProtocolError> {
         let state = &mut *self.state.lock();
         let id = state.find(client, delivery)?;
         if let Some(delivery) = state.by_id.get_mut(&id) {
@@ -189,20 +219,34 @@ impl Deliveries {
     }
 
     /// Releases the client's jobs in all groups for which `is_denied` returns `true`.
-    pub fn requeue(&self, client: &Client, is_denied: impl Fn(&GroupKey) -> bool, turn: &mut TurnContext) {
+    pub fn requeue(
+        &self,
+        client: &Client,
+        is_denied: impl Fn(&GroupKey) -> bool,
+        turn: &mut TurnContext,
+    ) {
         let state = self.state.lock();
-        let held: Vec<_> =
-            state.ids_for_client(client).map(|id| (id, state.by_id[&id].job.group.clone())).collect();
+        let held: Vec<_> = state
+            .ids_for_client(client)
+            .map(|id| (id, state.by_id[&id].job.group.clone()))
+            .collect();
         // `is_denied` acquires other locks.
         drop(state);
-        let denied = held.iter().filter(|(_, group)| is_denied(&group.key)).map(|(id, _)| *id);
+        let denied = held
+            .iter()
+            .filter(|(_, group)| is_denied(&group.key))
+            .map(|(id, _)| *id);
         self.finish_all(denied.collect(), |_| Disposition::Release, turn);
     }
 
     /// Fails the deliveries of a closed client.
     pub(crate) fn client_closed(&self, client: &Client, turn: &mut TurnContext) {
         let ids = self.state.lock().ids_for_client(client).collect();
-        self.finish_all(ids, |delivery| delivery.failure_disposition("consumer disconnected", Duration::ZERO), turn);
+        self.finish_all(
+            ids,
+            |delivery| delivery.failure_disposition("consumer disconnected", Duration::ZERO),
+            turn,
+        );
     }
 
     /// Fails overdue deliveries until the turn's budget is exhausted. Returns the next deadline, or
@@ -216,7 +260,10 @@ impl Deliveries {
             }
             turn.consume_budget(COMPLETION_COST);
             state.finish(id, None, |delivery| {
-                let reason = format!("not acknowledged within {} s", seconds(delivery.config.ack_timeout));
+                let reason = format!(
+                    "not acknowledged within {} s",
+                    seconds(delivery.config.ack_timeout)
+                );
                 delivery.failure_disposition(&reason, Duration::ZERO)
             });
         }
@@ -224,7 +271,12 @@ impl Deliveries {
 
     /// Returns the ID and fencing token of every job in flight.
     pub fn leases(&self) -> Vec<(i64, i64)> {
-        self.state.lock().by_id.values().map(|delivery| (delivery.job.id, delivery.job.fence)).collect()
+        self.state
+            .lock()
+            .by_id
+            .values()
+            .map(|delivery| (delivery.job.id, delivery.job.fence))
+            .collect()
     }
 
     /// Removes and returns up to `limit` completions, oldest first.
@@ -239,7 +291,12 @@ impl Deliveries {
         self.state.lock().completions.extend(completions);
     }
 
-    fn finish_all(&self, ids: Vec<u32>, disposition: impl Fn(&Delivery) -> Disposition, turn: &mut TurnContext) {
+    fn finish_all(
+        &self,
+        ids: Vec<u32>,
+        disposition: impl Fn(&Delivery) -> Disposition,
+        turn: &mut TurnContext,
+    ) {
         if ids.is_empty() {
             return;
         }
@@ -262,26 +319,39 @@ pub fn unknown_delivery(delivery: &str) -> ProtocolError {
 
 impl State {
     fn ids_for_client(&self, client: &Client) -> impl Iterator<Item = u32> + '_ {
-        self.by_client.range((client.key, 0)..=(client.key, u32::MAX)).map(|(_, id)| *id)
+        self.by_client
+            .range((client.key, 0)..=(client.key, u32::MAX))
+            .map(|(_, id)| *id)
     }
 
     fn find(&self, client: &Client, delivery: &str) -> Result<u32, ProtocolError> {
         let id = u32::from_str_radix(delivery, 16).ok();
-        id.filter(|id| self.by_client.contains(&(client.key, *id))).ok_or_else(|| unknown_delivery(delivery))
+        id.filter(|id| self.by_client.contains(&(client.key, *id)))
+            .ok_or_else(|| unknown_delivery(delivery))
     }
 
     /// Returns a member's free capacity. A backlogged member has none, unless it holds no jobs at
     /// all, so that its other subscriptions cannot starve it.
     fn capacity(&self, group: GroupId, client: &Client, config: &ConsumerConfig) -> Capacity {
-        let jobs =
-            config.max_in_flight.saturating_sub(self.in_flight.get(&(group, client.key)).copied().unwrap_or(0));
+        let jobs = config.max_in_flight.saturating_sub(
+            self.in_flight
+                .get(&(group, client.key))
+                .copied()
+                .unwrap_or(0),
+        );
         if jobs == 0 || !client.outbox.is_open() {
             return Capacity::default();
         }
         if client.outbox.is_backlogged() && self.ids_for_client(client).next().is_some() {
-            return Capacity { jobs: 0, is_backpressured: true };
+            return Capacity {
+                jobs: 0,
+                is_backpressured: true,
+            };
         }
-        Capacity { jobs, is_backpressured: false }
+        Capacity {
+            jobs,
+            is_backpressured: false,
+        }
     }
 
     fn finish(
@@ -290,9 +360,16 @@ impl State {
         on_commit: Option<OnCommit>,
         disposition: impl FnOnce(&Delivery) -> Disposition,
     ) {
-        let Some(delivery) = self.by_id.remove(&id) else { return };
+        let Some(delivery) = self.by_id.remove(&id) else {
+            return;
+        };
         let disposition = disposition(&delivery);
-        let Delivery { job, client, deadline, .. } = delivery;
+        let Delivery {
+            job,
+            client,
+            deadline,
+            ..
+        } = delivery;
         self.by_client.remove(&(client.key, id));
         self.by_deadline.remove(&(deadline, id));
 
@@ -300,6 +377,10 @@ impl State {
         if let Some(count @ 2..) = self.in_flight.remove(&member) {
             self.in_flight.insert(member, count - 1);
         }
-        self.completions.push_back(Completion { job, disposition, on_commit });
+        self.completions.push_back(Completion {
+            job,
+            disposition,
+            on_commit,
+        });
     }
 }

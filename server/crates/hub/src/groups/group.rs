@@ -1,15 +1,15 @@
 //! A consumer group and its local members.
 
-use crate::client::{Client, ConsumerConfig};
 use crate::client::principal::Principal;
+use crate::client::{Client, ConsumerConfig};
 use event_listener::Event;
 use hubbub_shared::names::Pattern;
 use indexmap::IndexMap;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 /// The id of a group, which is also the id of its durable queue. It is never reused.
@@ -57,9 +57,22 @@ pub(super) struct Activity {
 }
 
 impl ConsumerGroup {
-    pub(super) fn new(id: GroupId, key: GroupKey, added_at: Instant, activity: Arc<Activity>) -> ConsumerGroup {
+    pub(super) fn new(
+        id: GroupId,
+        key: GroupKey,
+        added_at: Instant,
+        activity: Arc<Activity>,
+    ) -> ConsumerGroup {
         let (owner, members, was_joined) = Default::default();
-        ConsumerGroup { id, key, added_at, owner, members, was_joined, activity }
+        ConsumerGroup {
+            id,
+            key,
+            added_at,
+            owner,
+            members,
+            was_joined,
+            activity,
+        }
     }
 
     /// Returns the stored owner. Its account may have been deleted since.
@@ -70,7 +83,12 @@ impl ConsumerGroup {
     /// Returns the group's definition, as cached by this server.
     pub fn definition(&self) -> GroupDefinition {
         let (pattern, name) = (self.key.0.to_string(), self.key.1.to_string());
-        GroupDefinition { id: self.id, pattern, name, owner: self.owner() }
+        GroupDefinition {
+            id: self.id,
+            pattern,
+            name,
+            owner: self.owner(),
+        }
     }
 
     /// Returns the number of members on this server.
@@ -80,7 +98,12 @@ impl ConsumerGroup {
 
     /// Returns the members on this server.
     pub fn members(&self) -> Vec<Arc<Client>> {
-        self.members.lock().by_key.values().map(|(client, _)| client.clone()).collect()
+        self.members
+            .lock()
+            .by_key
+            .values()
+            .map(|(client, _)| client.clone())
+            .collect()
     }
 
     /// Returns `true` if the group has had a local member since the last call.
@@ -90,7 +113,10 @@ impl ConsumerGroup {
 
     /// Adds a member, or updates its configuration.
     pub(crate) fn join(&self, client: &Arc<Client>, config: ConsumerConfig) {
-        self.members.lock().by_key.insert(client.key, (client.clone(), config));
+        self.members
+            .lock()
+            .by_key
+            .insert(client.key, (client.clone(), config));
         self.was_joined.store(true, Ordering::Relaxed);
         self.activity.with_new_members.lock().insert(self.id);
         self.activity.event.notify(1);
@@ -101,8 +127,16 @@ impl ConsumerGroup {
     }
 
     /// Sums `capacity` over the members.
-    pub(super) fn capacity(&self, mut capacity: impl FnMut(&Client, &ConsumerConfig) -> usize) -> usize {
-        self.members.lock().by_key.values().map(|(client, config)| capacity(client, config)).sum()
+    pub(super) fn capacity(
+        &self,
+        mut capacity: impl FnMut(&Client, &ConsumerConfig) -> usize,
+    ) -> usize {
+        self.members
+            .lock()
+            .by_key
+            .values()
+            .map(|(client, config)| capacity(client, config))
+            .sum()
     }
 
     /// Returns the next member in round-robin order for which `accepts` returns `true`.

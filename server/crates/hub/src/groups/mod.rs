@@ -7,15 +7,17 @@
 mod deliveries;
 pub(crate) mod group;
 
-pub use deliveries::{unknown_delivery, Capacity, Completion, Deliveries, Disposition, LeasedJob, OnCommit};
+pub use deliveries::{
+    Capacity, Completion, Deliveries, Disposition, LeasedJob, OnCommit, unknown_delivery,
+};
 pub use group::{ConsumerGroup, GroupDefinition, GroupId, GroupKey};
 
-use crate::turn::TurnContext;
 use crate::channel::manager::ChannelManager;
+use crate::turn::TurnContext;
 use event_listener::EventListener;
 use group::Activity;
 use hubbub_shared::encoding::Outgoing;
-use hubbub_shared::names::{validate_client_name, Pattern};
+use hubbub_shared::names::{Pattern, validate_client_name};
 use hubbub_shared::protocol::error::ProtocolError;
 use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -43,7 +45,12 @@ impl Default for Groups {
     fn default() -> Groups {
         let activity = Arc::<Activity>::default();
         let deliveries = Deliveries::new(activity.clone());
-        Groups { deliveries, cache: RwLock::default(), update_lock: Mutex::default(), activity }
+        Groups {
+            deliveries,
+            cache: RwLock::default(),
+            update_lock: Mutex::default(),
+            activity,
+        }
     }
 }
 
@@ -62,7 +69,10 @@ impl Groups {
 
     /// Returns the ID and local member count of each group that has local members.
     pub fn member_counts(&self) -> Vec<(GroupId, usize)> {
-        let counts = self.all().into_iter().map(|group| (group.id, group.member_count()));
+        let counts = self
+            .all()
+            .into_iter()
+            .map(|group| (group.id, group.member_count()));
         counts.filter(|(_, members)| *members > 0).collect()
     }
 
@@ -74,7 +84,10 @@ impl Groups {
     /// Returns the groups that match a channel, and the [`Groups::version`] of that result.
     pub fn matching(&self, channel: &str) -> (Vec<GroupId>, Option<i64>) {
         let cache = self.cache.read();
-        let groups = cache.by_key.values().filter(|group| group.key.0.matches(channel));
+        let groups = cache
+            .by_key
+            .values()
+            .filter(|group| group.key.0.matches(channel));
         (groups.map(|group| group.id).collect(), cache.version)
     }
 
@@ -156,11 +169,19 @@ impl Groups {
 
     fn insert(
         &self,
-        GroupDefinition { id, pattern, name, owner }: GroupDefinition,
+        GroupDefinition {
+            id,
+            pattern,
+            name,
+            owner,
+        }: GroupDefinition,
         channels: &ChannelManager,
         turn: &mut TurnContext,
     ) -> Result<(), ProtocolError> {
-        let key: GroupKey = (Pattern::parse(&pattern)?, validate_client_name(&name)?.into());
+        let key: GroupKey = (
+            Pattern::parse(&pattern)?,
+            validate_client_name(&name)?.into(),
+        );
         match self.find(&key) {
             Some(existing) if existing.id == id => {
                 *existing.owner.lock() = owner;
@@ -171,7 +192,12 @@ impl Groups {
             None => {}
         }
 
-        let group = Arc::new(ConsumerGroup::new(id, key.clone(), Instant::now(), self.activity.clone()));
+        let group = Arc::new(ConsumerGroup::new(
+            id,
+            key.clone(),
+            Instant::now(),
+            self.activity.clone(),
+        ));
         *group.owner.lock() = owner;
         channels.attach_group(&group, turn.now)?;
         let mut cache = self.cache.write();
@@ -191,7 +217,9 @@ impl Groups {
         let pattern = &group.key.0;
         for client in group.members() {
             channels.unsubscribe(&client, pattern);
-            turn.write(&client, 0, |out| client.encode(&Outgoing::SubscriptionRevoked(pattern.as_str()), out));
+            turn.write(&client, 0, |out| {
+                client.encode(&Outgoing::SubscriptionRevoked(pattern.as_str()), out)
+            });
         }
         channels.detach_group(group);
     }

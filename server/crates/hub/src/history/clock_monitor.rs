@@ -17,7 +17,10 @@ pub struct ClockMonitor {
 
 impl ClockMonitor {
     pub fn new(now: Now) -> ClockMonitor {
-        ClockMonitor { last: now, paused_until: None }
+        ClockMonitor {
+            last: now,
+            paused_until: None,
+        }
     }
 
     /// Returns `true` if the wall clock has not jumped within the last hour.
@@ -45,8 +48,14 @@ mod tests {
         };
         let mut monitor = ClockMonitor::new(start);
 
-        let steady = [at(10, 1), at(20, 86_400), at(30, 0), at(3_620, 0), at(3_630, 0)]
-            .map(|now| monitor.is_steady(now));
+        let steady = [
+            at(10, 1),
+            at(20, 86_400),
+            at(30, 0),
+            at(3_620, 0),
+            at(3_630, 0),
+        ]
+        .map(|now| monitor.is_steady(now));
         assert_eq!(steady, [true, false, false, false, true]);
     }
 }

@@ -2,8 +2,8 @@
 
 use crate::channel::Channel;
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Channels in the order in which they are considered for eviction. Callers requeue a channel to
 /// give it a second chance, as in the CLOCK algorithm.
@@ -17,7 +17,11 @@ pub struct EvictionQueue {
 
 impl EvictionQueue {
     pub fn new(ticket_of: fn(&Channel) -> &AtomicU64) -> EvictionQueue {
-        EvictionQueue { by_ticket: BTreeMap::new(), last_ticket: 0, ticket_of }
+        EvictionQueue {
+            by_ticket: BTreeMap::new(),
+            last_ticket: 0,
+            ticket_of,
+        }
     }
 
     /// Appends the channel if `is_member` is set and it is not already queued, or removes it if

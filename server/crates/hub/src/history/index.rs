@@ -1,8 +1,8 @@
 //! Locates one channel's cached messages, in the shared log and in the channel's spill buffer.
 
 use super::log::{Log, LogOffset};
+use super::record::{RawRecord, RecordParts};
 use super::record_buffer::RecordBuffer;
-use super::record::{RecordParts, RawRecord};
 use super::{HistoryLimits, Since};
 use crate::message::{Item, Publisher};
 use std::sync::Arc;
@@ -42,7 +42,12 @@ enum StopReason {
 impl HistoryIndex {
     /// Creates an empty index. Messages up to `last_seq` may be in the database.
     pub fn starting_after(last_seq: u64) -> HistoryIndex {
-        HistoryIndex { spilled_seq: last_seq, saved_seq: last_seq, checkpoint_seq: last_seq, ..HistoryIndex::default() }
+        HistoryIndex {
+            spilled_seq: last_seq,
+            saved_seq: last_seq,
+            checkpoint_seq: last_seq,
+            ..HistoryIndex::default()
+        }
     }
 
     /// Appends messages to the log and returns the offset of the first.
@@ -55,11 +60,17 @@ impl HistoryIndex {
         limits: HistoryLimits,
     ) -> LogOffset {
         let mut first = LogOffset::default();
-        for (n, item) in (0..).zip(items).skip(items.len().saturating_sub(limits.messages)) {
+        for (n, item) in (0..)
+            .zip(items)
+            .skip(items.len().saturating_sub(limits.messages))
+        {
             let (seq, hlc) = (first_seq + n, first_hlc + n);
-            let mut shared = publisher.receive_buffer.and_then(|received| received.share(item.payload.as_bytes()));
+            let mut shared = publisher
+                .receive_buffer
+                .and_then(|received| received.share(item.payload.as_bytes()));
             let mut parts = RecordParts::new(hlc, at_ms, publisher.name, item, shared.is_some());
-            let bytes = parts.content_len() + shared.as_ref().map_or(0, |shared| shared.bytes.len());
+            let bytes =
+                parts.content_len() + shared.as_ref().map_or(0, |shared| shared.bytes.len());
             if bytes > limits.bytes {
                 (parts, shared) = (RecordParts::placeholder(hlc, at_ms), None);
             } else {
@@ -69,7 +80,9 @@ impl HistoryIndex {
             if first == LogOffset::default() {
                 first = self.newest;
             }
-            if seq > self.checkpoint_seq + limits.messages as u64 / 2 || self.bytes_since_checkpoint > limits.bytes {
+            if seq > self.checkpoint_seq + limits.messages as u64 / 2
+                || self.bytes_since_checkpoint > limits.bytes
+            {
                 self.checkpoints = [self.checkpoints[1], self.checkpoints[2], self.newest];
                 (self.checkpoint_seq, self.bytes_since_checkpoint) = (seq, 0);
             }
@@ -92,10 +105,20 @@ impl HistoryIndex {
     pub fn spill(&mut self, log: &Log, last_seq: u64, limits: HistoryLimits) -> usize {
         let count = self.unspilled_count(last_seq);
         let max_records = (count as usize).min(limits.messages);
-        let (records, _) = take_newest(log.records(self.newest), Since::Start, max_records, limits, last_seq);
+        let (records, _) = take_newest(
+            log.records(self.newest),
+            Since::Start,
+            max_records,
+            limits,
+            last_seq,
+        );
         let is_contiguous = records.len() as u64 == count;
         self.spilled_seq = last_seq;
-        match self.spilled.as_mut().filter(|buffer| is_contiguous && buffer.last_seq() == last_seq - count) {
+        match self
+            .spilled
+            .as_mut()
+            .filter(|buffer| is_contiguous && buffer.last_seq() == last_seq - count)
+        {
             Some(buffer) => {
                 let buffer = Arc::make_mut(buffer);
                 buffer.append(&records, last_seq);
@@ -107,17 +130,41 @@ impl HistoryIndex {
     }
 
     /// Returns the newest `limit` messages that match `since`.
-    pub fn read(&self, log: &Log, since: Since, limit: usize, last_seq: u64, limits: HistoryLimits) -> RecordBuffer {
-        let (mut records, mut reason) = take_newest(log.records(self.newest), since, limit, limits, last_seq);
+    pub fn read(
+        &self,
+        log: &Log,
+        since: Since,
+        limit: usize,
+        last_seq: u64,
+        limits: HistoryLimits,
+    ) -> RecordBuffer {
+        let (mut records, mut reason) =
+            take_newest(log.records(self.newest), since, limit, limits, last_seq);
         let next = last_seq - records.len() as u64;
-        let has_next = |spilled: &&RecordBuffer| (spilled.first_seq()..=spilled.last_seq()).contains(&next);
-        if let Some(spilled) = self.spilled.as_deref().filter(|spilled| reason == StopReason::Exhausted && has_next(spilled)) {
-            let mut older: Vec<RawRecord<'_>> =
-                spilled.raw_records().take((next + 1 - spilled.first_seq()) as usize).collect();
+        let has_next =
+            |spilled: &&RecordBuffer| (spilled.first_seq()..=spilled.last_seq()).contains(&next);
+        if let Some(spilled) = self
+            .spilled
+            .as_deref()
+            .filter(|spilled| reason == StopReason::Exhausted && has_next(spilled))
+        {
+            let mut older: Vec<RawRecord<'_>> = spilled
+                .raw_records()
+                .take((next + 1 - spilled.first_seq()) as usize)
+                .collect();
             older.reverse();
             let content_len: usize = records.iter().map(|record| record.content_len()).sum();
-            let remaining = HistoryLimits { messages: limits.messages - records.len(), bytes: limits.bytes - content_len };
-            let (older, older_reason) = take_newest(older.into_iter(), since, limit - records.len(), remaining, next);
+            let remaining = HistoryLimits {
+                messages: limits.messages - records.len(),
+                bytes: limits.bytes - content_len,
+            };
+            let (older, older_reason) = take_newest(
+                older.into_iter(),
+                since,
+                limit - records.len(),
+                remaining,
+                next,
+            );
             records.extend(older);
             reason = older_reason;
         }
@@ -159,7 +206,10 @@ impl HistoryIndex {
 
     pub fn clear(&mut self, last_seq: u64) {
         // The channel may still be registered with the log.
-        *self = HistoryIndex { is_registered: self.is_registered, ..HistoryIndex::starting_after(last_seq) };
+        *self = HistoryIndex {
+            is_registered: self.is_registered,
+            ..HistoryIndex::starting_after(last_seq)
+        };
     }
 
     pub fn drop_spilled(&mut self) {
@@ -199,6 +249,10 @@ fn take_newest<'a>(
             return (selected, StopReason::Complete);
         }
     }
-    let reason = if selected.len() == limits.messages { StopReason::Limit(None) } else { StopReason::Exhausted };
+    let reason = if selected.len() == limits.messages {
+        StopReason::Limit(None)
+    } else {
+        StopReason::Exhausted
+    };
     (selected, reason)
 }

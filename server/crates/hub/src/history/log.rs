@@ -7,9 +7,9 @@
 //! The log consists of segments, and drops the oldest when it is full. Each segment lists the
 //! channels that may still need its records, so that [`super::History`] can spill them first.
 
-use super::record::{self, RecordParts, RawRecord};
-use crate::outbox::buffers::SharedSlice;
+use super::record::{self, RawRecord, RecordParts};
 use crate::channel::Channel;
+use crate::outbox::buffers::SharedSlice;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -97,12 +97,18 @@ impl Log {
     /// Appends a record and returns its offset. `previous` is the offset of the channel's previous
     /// record.
     #[inline]
-    pub fn append(&mut self, previous: LogOffset, record: &RecordParts<'_>, shared: Option<SharedSlice>) -> LogOffset {
+    pub fn append(
+        &mut self,
+        previous: LogOffset,
+        record: &RecordParts<'_>,
+        shared: Option<SharedSlice>,
+    ) -> LogOffset {
         let length = LINK_LEN + record.len();
         let mut number = self.dropped + self.segments.len() as u64;
         let segment = match self.segments.back_mut() {
             Some(last)
-                if last.bytes.capacity() - last.bytes.len() >= length && last.pinned < self.segment_bytes =>
+                if last.bytes.capacity() - last.bytes.len() >= length
+                    && last.pinned < self.segment_bytes =>
             {
                 last
             }
@@ -132,7 +138,10 @@ impl Log {
         let mut bytes = std::mem::take(&mut self.spare);
         bytes.clear();
         bytes.reserve_exact(length.max(self.segment_bytes));
-        self.segments.push_back(Segment { bytes, ..Segment::default() });
+        self.segments.push_back(Segment {
+            bytes,
+            ..Segment::default()
+        });
     }
 
     /// Returns a channel's remaining records, newest first.
@@ -146,10 +155,16 @@ impl Log {
             next = LogOffset(u64::from_le_bytes(*link));
             let bytes = &rest[..record::length(rest)];
             let shared = record::is_shared(bytes).then(|| {
-                let index = segment.shared.binary_search_by_key(&offset, |(offset, _)| *offset).ok()?;
+                let index = segment
+                    .shared
+                    .binary_search_by_key(&offset, |(offset, _)| *offset)
+                    .ok()?;
                 Some(&segment.shared[index].1)
             });
-            Some(RawRecord { bytes, shared: shared.flatten() })
+            Some(RawRecord {
+                bytes,
+                shared: shared.flatten(),
+            })
         })
     }
 
@@ -164,13 +179,19 @@ impl Log {
 
     /// Returns the number of registered channels.
     pub fn registered_count(&self) -> usize {
-        self.segments.iter().map(|segment| segment.channels.len()).sum()
+        self.segments
+            .iter()
+            .map(|segment| segment.channels.len())
+            .sum()
     }
 
     /// Removes a channel from the oldest segment that has one. Call [`Log::check_in`] once it is
     /// spilled or registered again.
     pub fn check_out(&mut self) -> Option<Arc<Channel>> {
-        let channel = self.segments.iter_mut().find_map(|segment| segment.channels.pop())?;
+        let channel = self
+            .segments
+            .iter_mut()
+            .find_map(|segment| segment.channels.pop())?;
         self.checked_out += 1;
         Some(channel)
     }
@@ -181,7 +202,9 @@ impl Log {
         if !self.is_full() {
             return None;
         }
-        if self.spilled_bytes > self.segment_bytes / SPILL_DIVISOR && self.segment_limit < self.max_segments {
+        if self.spilled_bytes > self.segment_bytes / SPILL_DIVISOR
+            && self.segment_limit < self.max_segments
+        {
             // Growing is cheaper than spilling records that will soon be superseded.
             (self.segment_limit, self.spilled_bytes) = (self.segment_limit + 1, 0);
             return None;
@@ -216,12 +239,14 @@ impl Log {
     /// Starts with one minimal segment, so that tests exercise spilling.
     #[cfg(test)]
     pub fn use_minimal_size(&mut self) {
-        (self.segment_bytes, self.segment_limit, self.max_segments) = (MIN_SEGMENT_BYTES, 1, usize::MAX);
+        (self.segment_bytes, self.segment_limit, self.max_segments) =
+            (MIN_SEGMENT_BYTES, 1, usize::MAX);
     }
 
     /// Returns `true` if the log cannot grow and is spilling heavily.
     pub fn is_under_pressure(&self) -> bool {
-        self.segment_limit >= self.max_segments && self.spilled_bytes > self.segment_bytes / SPILL_DIVISOR
+        self.segment_limit >= self.max_segments
+            && self.spilled_bytes > self.segment_bytes / SPILL_DIVISOR
     }
 
     /// Returns `true` if `offset` lies in or before the oldest segment.
@@ -235,19 +260,26 @@ impl Log {
     }
 
     fn drop_oldest(&mut self) {
-        let Some(Segment { bytes, pinned, .. }) = self.segments.pop_front() else { return };
+        let Some(Segment { bytes, pinned, .. }) = self.segments.pop_front() else {
+            return;
+        };
         self.dropped += 1;
         self.pinned -= pinned;
         if bytes.capacity() == self.segment_bytes {
             self.spare = bytes;
         }
-        let is_too_long = self.spilled_bytes == 0 && self.segment_limit > MIN_SEGMENTS || self.segment_limit > self.max_segments;
+        let is_too_long = self.spilled_bytes == 0 && self.segment_limit > MIN_SEGMENTS
+            || self.segment_limit > self.max_segments;
         self.segment_limit -= usize::from(is_too_long && self.segment_limit > 1);
         self.spilled_bytes = 0;
     }
 
     /// Returns the memory used, in bytes.
     pub fn memory(&self) -> usize {
-        self.segments.iter().map(|segment| segment.bytes.len()).sum::<usize>() + self.pinned
+        self.segments
+            .iter()
+            .map(|segment| segment.bytes.len())
+            .sum::<usize>()
+            + self.pinned
     }
 }

@@ -10,25 +10,25 @@
 //! Lock order: channel state, then the log, then the channel queues.
 
 pub(crate) mod clock_monitor;
-mod log;
-mod record_buffer;
-mod record;
-mod index;
 mod eviction_queue;
+mod index;
+mod log;
+mod record;
+mod record_buffer;
 
-pub use log::Log;
-pub use record_buffer::RecordBuffer;
-pub use record::Record;
-pub use index::HistoryIndex;
 pub use eviction_queue::EvictionQueue;
+pub use index::HistoryIndex;
+pub use log::Log;
+pub use record::Record;
+pub use record_buffer::RecordBuffer;
 
 use crate::channel::{Channel, Retention};
 use crate::history::clock_monitor::ClockMonitor;
 use crate::quota::memory;
 use crate::time::Now;
-use hubbub_shared::protocol::limits::{Limits, MAX_DEAD_LETTER_BYTES, CONSUMER_GROUP_TTL};
 use hubbub_shared::message::id::MessageId;
-use hubbub_shared::names::{is_dead_letter_channel, is_inbox, Pattern};
+use hubbub_shared::names::{Pattern, is_dead_letter_channel, is_inbox};
+use hubbub_shared::protocol::limits::{CONSUMER_GROUP_TTL, Limits, MAX_DEAD_LETTER_BYTES};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
@@ -115,7 +115,10 @@ impl History {
         let spill_budget = limits.history_total_bytes / 4;
         History {
             log: Mutex::new(Log::new(limits.history_total_bytes - spill_budget)),
-            limits: HistoryLimits { messages: limits.history_messages, bytes: limits.history_bytes },
+            limits: HistoryLimits {
+                messages: limits.history_messages,
+                bytes: limits.history_bytes,
+            },
             clock: Mutex::new(ClockMonitor::new(Now::read())),
             max_spilled_bytes: isize::try_from(spill_budget).unwrap_or(isize::MAX),
             spilled_channels: Mutex::new(EvictionQueue::new(|channel| &channel.spill_ticket)),
@@ -148,16 +151,20 @@ impl History {
     /// the default.
     pub fn rule(&self, channel: &str) -> Option<Retention> {
         let rules = self.rules.get().filter(|_| !is_inbox(channel))?;
-        let rule =
-            rules.iter().find(|(pattern, _)| pattern.matches(channel)).map(|(_, retention)| *retention);
+        let rule = rules
+            .iter()
+            .find(|(pattern, _)| pattern.matches(channel))
+            .map(|(_, retention)| *retention);
         rule.or_else(|| self.default_retention(channel))
     }
 
     /// Returns the retention of a channel that no rule covers. Only dead-letter channels have one,
     /// and only with a database.
     pub fn default_retention(&self, channel: &str) -> Option<Retention> {
-        let retention =
-            Retention { seconds: Some(CONSUMER_GROUP_TTL.as_secs()), bytes: Some(MAX_DEAD_LETTER_BYTES) };
+        let retention = Retention {
+            seconds: Some(CONSUMER_GROUP_TTL.as_secs()),
+            bytes: Some(MAX_DEAD_LETTER_BYTES),
+        };
         (is_dead_letter_channel(channel) && self.is_persistent()).then_some(retention)
     }
 
@@ -169,7 +176,12 @@ impl History {
         loop {
             let hlc = earliest.max(last + 1);
             let newest = hlc + messages as u64 - 1;
-            match self.last_hlc.compare_exchange_weak(last, newest, Ordering::Relaxed, Ordering::Relaxed) {
+            match self.last_hlc.compare_exchange_weak(
+                last,
+                newest,
+                Ordering::Relaxed,
+                Ordering::Relaxed,
+            ) {
                 Ok(_) => return self.id(hlc),
                 Err(current) => last = current,
             }
@@ -190,7 +202,10 @@ impl History {
 
     /// Returns this server's message ID for an HLC value.
     pub fn id(&self, hlc: u64) -> MessageId {
-        MessageId { hlc, server: self.server.load(Ordering::Relaxed) as u16 }
+        MessageId {
+            hlc,
+            server: self.server.load(Ordering::Relaxed) as u16,
+        }
     }
 
     /// Returns the memory used, in bytes.
@@ -202,7 +217,9 @@ impl History {
     #[cold]
     pub fn reclaim(&self) {
         for _ in 0..RECLAIM_STEPS {
-            let Some(channel) = self.log.lock().reclaim() else { break };
+            let Some(channel) = self.log.lock().reclaim() else {
+                break;
+            };
             self.spill(&channel, false);
         }
         if memory::is_low() {
@@ -226,7 +243,9 @@ impl History {
     /// records if over budget.
     pub fn record_spill(&self, channel: &Arc<Channel>, delta: isize) {
         let total = self.spilled_bytes.fetch_add(delta, Ordering::Relaxed) + delta;
-        self.spilled_channels.lock().set(channel, channel.has_spilled());
+        self.spilled_channels
+            .lock()
+            .set(channel, channel.has_spilled());
         if delta > 0 && (total > self.max_spilled_bytes || memory::is_low()) {
             self.evict_spilled();
         }
@@ -238,14 +257,23 @@ impl History {
         for step in 1..=2 * MAX_SECOND_CHANCES {
             let (channel, count) = {
                 let mut spilled_channels = self.spilled_channels.lock();
-                let Some(channel) = spilled_channels.pop_front() else { return };
+                let Some(channel) = spilled_channels.pop_front() else {
+                    return;
+                };
                 (channel, spilled_channels.len() + 1)
             };
             let average = self.spilled_bytes.load(Ordering::Relaxed).max(0) as usize / count;
-            let threshold = if step >= MAX_SECOND_CHANCES { 0 } else { average };
+            let threshold = if step >= MAX_SECOND_CHANCES {
+                0
+            } else {
+                average
+            };
             match channel.drop_spilled(threshold) {
                 Some(freed) => {
-                    let remaining = self.spilled_bytes.fetch_sub(freed as isize, Ordering::Relaxed) - freed as isize;
+                    let remaining = self
+                        .spilled_bytes
+                        .fetch_sub(freed as isize, Ordering::Relaxed)
+                        - freed as isize;
                     if remaining <= self.max_spilled_bytes && !memory::is_low() {
                         return;
                     }
@@ -269,7 +297,9 @@ impl History {
     pub(crate) fn record_eviction(&self, channel: &Arc<Channel>) {
         let unsaved = channel.unsaved();
         if let Some(hlc) = unsaved.dropped_until.filter(|_| self.is_persistent()) {
-            self.evicted.lock().insert(channel.name.clone(), (unsaved.last_seq, hlc));
+            self.evicted
+                .lock()
+                .insert(channel.name.clone(), (unsaved.last_seq, hlc));
         }
         self.mark_changed(channel);
     }
@@ -290,12 +320,22 @@ impl History {
     /// is only an upper bound.
     pub fn unsaved_evictions(&self, pattern: &Pattern, prefix: &str) -> Option<u64> {
         let evicted = self.evicted.lock();
-        let end = if pattern.has_wildcards() { Bound::Unbounded } else { Bound::Included(prefix) };
+        let end = if pattern.has_wildcards() {
+            Bound::Unbounded
+        } else {
+            Bound::Included(prefix)
+        };
         let candidates = evicted.range::<str, _>((Bound::Included(prefix), end));
         let mut candidates = candidates.take_while(|(name, _)| name.starts_with(prefix));
-        let matching = candidates.by_ref().take(MAX_EXAMINED).filter(|(name, _)| pattern.matches(name));
+        let matching = candidates
+            .by_ref()
+            .take(MAX_EXAMINED)
+            .filter(|(name, _)| pattern.matches(name));
         let hlc = matching.map(|(_, (_, hlc))| *hlc).max();
-        candidates.next().map(|_| self.last_hlc.load(Ordering::Relaxed)).or(hlc)
+        candidates
+            .next()
+            .map(|_| self.last_hlc.load(Ordering::Relaxed))
+            .or(hlc)
     }
 
     /// Sets the callback to run on the first change after [`History::request_notification`].
@@ -312,9 +352,11 @@ impl History {
     /// Wakes the history writer if it is waiting.
     #[inline]
     pub fn notify_writer(&self) {
-        if self.is_writer_waiting.load(Ordering::Relaxed) && self.is_writer_waiting.swap(false, Ordering::AcqRel) {
+        if self.is_writer_waiting.load(Ordering::Relaxed)
+            && self.is_writer_waiting.swap(false, Ordering::AcqRel)
+        {
             if let Some(callback) = self.callback.get() {
-            callback();
+                callback();
             }
         }
     }

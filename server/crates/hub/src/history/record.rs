@@ -3,8 +3,8 @@
 //! The log and [`RecordBuffer`](super::RecordBuffer) share this format, so moving a record between
 //! them is a single copy.
 
-use crate::outbox::buffers::SharedSlice;
 use crate::message::Item;
+use crate::outbox::buffers::SharedSlice;
 use hubbub_shared::encoding::Payload;
 
 /// A decoded history record. Its channel and sequence number are implied by its location.
@@ -59,7 +59,13 @@ impl<'a> RecordParts<'a> {
     /// Prepares a record. If `is_shared` is set, the payload is omitted because it is stored by
     /// reference.
     #[inline]
-    pub fn new(hlc: u64, at_ms: i64, from: &'a str, item: &'a Item<'_>, is_shared: bool) -> RecordParts<'a> {
+    pub fn new(
+        hlc: u64,
+        at_ms: i64,
+        from: &'a str,
+        item: &'a Item<'_>,
+        is_shared: bool,
+    ) -> RecordParts<'a> {
         let (payload, kind) = match item.payload {
             Payload::Text(text) => (text.as_bytes(), 0),
             Payload::Json(raw) => (raw.as_bytes(), IS_JSON),
@@ -72,7 +78,10 @@ impl<'a> RecordParts<'a> {
             item.reply.as_deref().unwrap_or_default().as_bytes(),
         ];
         // Each length fits in 32 bits, because messages are far smaller than 4 GiB.
-        let lengths = parts.iter().rev().fold(0u128, |packed, part| packed << 32 | part.len() as u128);
+        let lengths = parts
+            .iter()
+            .rev()
+            .fold(0u128, |packed, part| packed << 32 | part.len() as u128);
         let mut header = [0; HEADER_LEN];
         header[HLC_OFFSET..TIMESTAMP_OFFSET].copy_from_slice(&hlc.to_le_bytes());
         header[TIMESTAMP_OFFSET..LENGTHS_OFFSET].copy_from_slice(&at_ms.to_le_bytes());
@@ -86,7 +95,10 @@ impl<'a> RecordParts<'a> {
         let item = Item::new(Payload::Text(""));
         let mut record = RecordParts::new(hlc, at_ms, "", &item, false);
         record.header[FLAGS_OFFSET] = IS_PLACEHOLDER;
-        RecordParts { header: record.header, parts: [&[]; 4] }
+        RecordParts {
+            header: record.header,
+            parts: [&[]; 4],
+        }
     }
 
     /// Returns the total length of the fields, excluding the header.
@@ -114,7 +126,11 @@ impl<'a> RecordParts<'a> {
 /// Returns the encoded length of the first record in `bytes`.
 #[inline]
 pub fn length(bytes: &[u8]) -> usize {
-    HEADER_LEN + lengths(bytes).iter().map(|length| *length as usize).sum::<usize>()
+    HEADER_LEN
+        + lengths(bytes)
+            .iter()
+            .map(|length| *length as usize)
+            .sum::<usize>()
 }
 
 /// Returns `true` if the first record in `bytes` stores its payload by reference.
@@ -124,20 +140,32 @@ pub fn is_shared(bytes: &[u8]) -> bool {
 }
 
 fn lengths(bytes: &[u8]) -> [u32; 4] {
-    let packed = u128::from_le_bytes(*bytes[LENGTHS_OFFSET..].first_chunk().expect("a record starts with a header"));
+    let packed = u128::from_le_bytes(
+        *bytes[LENGTHS_OFFSET..]
+            .first_chunk()
+            .expect("a record starts with a header"),
+    );
     [0, 32, 64, 96].map(|shift| (packed >> shift) as u32)
 }
 
 impl<'a> RawRecord<'a> {
     #[inline]
     pub fn hlc(self) -> u64 {
-        u64::from_le_bytes(*self.bytes[HLC_OFFSET..].first_chunk().expect("a record starts with a header"))
+        u64::from_le_bytes(
+            *self.bytes[HLC_OFFSET..]
+                .first_chunk()
+                .expect("a record starts with a header"),
+        )
     }
 
     /// Returns when the message was accepted, in milliseconds since the Unix epoch.
     #[inline]
     pub fn at_ms(self) -> i64 {
-        i64::from_le_bytes(*self.bytes[TIMESTAMP_OFFSET..].first_chunk().expect("a record starts with a header"))
+        i64::from_le_bytes(
+            *self.bytes[TIMESTAMP_OFFSET..]
+                .first_chunk()
+                .expect("a record starts with a header"),
+        )
     }
 
     pub fn is_placeholder(self) -> bool {
@@ -168,7 +196,12 @@ impl<'a> RawRecord<'a> {
             headers: Some(headers).filter(|text| !text.is_empty()),
             reply: Some(reply).filter(|text| !text.is_empty()).map(Into::into),
         };
-        Record { hlc: self.hlc(), at_ms: self.at_ms(), from, item }
+        Record {
+            hlc: self.hlc(),
+            at_ms: self.at_ms(),
+            from,
+            item,
+        }
     }
 }
 

@@ -1,9 +1,9 @@
 //! A contiguous buffer of one channel's records, used for replies, database writes and records
 //! spilled from the log.
 
-use super::record::{self, RecordParts, Record, RawRecord};
-use crate::outbox::buffers::SharedSlice;
+use super::record::{self, RawRecord, Record, RecordParts};
 use crate::message::Item;
+use crate::outbox::buffers::SharedSlice;
 use hubbub_shared::message::id::MessageId;
 
 /// Consecutive messages of one channel.
@@ -24,7 +24,11 @@ pub struct RecordBuffer {
 impl RecordBuffer {
     /// Serializes a batch of messages.
     pub fn pack(from: &str, items: &[Item<'_>], first: MessageId, at_ms: i64) -> RecordBuffer {
-        let mut buffer = RecordBuffer { count: items.len(), last_seq: items.len() as u64, ..RecordBuffer::default() };
+        let mut buffer = RecordBuffer {
+            count: items.len(),
+            last_seq: items.len() as u64,
+            ..RecordBuffer::default()
+        };
         for (n, item) in items.iter().enumerate() {
             let parts = RecordParts::new(first.after(n).hlc, at_ms, from, item, false);
             buffer.content_len += parts.content_len();
@@ -36,7 +40,10 @@ impl RecordBuffer {
     /// Copies records into a new buffer. `last_seq` is the sequence number of the newest.
     pub(super) fn new(newest_first: &[RawRecord<'_>], last_seq: u64) -> RecordBuffer {
         let length = newest_first.iter().map(|record| record.bytes.len()).sum();
-        let mut buffer = RecordBuffer { bytes: Vec::with_capacity(length), ..RecordBuffer::default() };
+        let mut buffer = RecordBuffer {
+            bytes: Vec::with_capacity(length),
+            ..RecordBuffer::default()
+        };
         buffer.append(newest_first, last_seq);
         buffer
     }
@@ -54,7 +61,8 @@ impl RecordBuffer {
 
     /// Drops the oldest messages until both limits are met.
     pub(super) fn trim(&mut self, max_messages: usize, max_bytes: usize) {
-        let (mut dropped_bytes, mut dropped, mut dropped_shared, mut content_len) = (0, 0, 0, self.content_len);
+        let (mut dropped_bytes, mut dropped, mut dropped_shared, mut content_len) =
+            (0, 0, 0, self.content_len);
         for record in self.raw_records() {
             if self.count - dropped <= max_messages && content_len <= max_bytes {
                 break;
@@ -93,7 +101,12 @@ impl RecordBuffer {
 
     /// Returns the memory used, in bytes.
     pub fn memory(&self) -> usize {
-        self.bytes.capacity() + self.shared.iter().map(|shared| shared.pinned).sum::<usize>()
+        self.bytes.capacity()
+            + self
+                .shared
+                .iter()
+                .map(|shared| shared.pinned)
+                .sum::<usize>()
     }
 
     pub(super) fn raw_records(&self) -> impl Iterator<Item = RawRecord<'_>> {
@@ -102,7 +115,11 @@ impl RecordBuffer {
             let length = (!rest.is_empty()).then(|| record::length(rest))?;
             let bytes;
             (bytes, rest) = rest.split_at(length);
-            let shared = if record::is_shared(bytes) { shared.next() } else { None };
+            let shared = if record::is_shared(bytes) {
+                shared.next()
+            } else {
+                None
+            };
             Some(RawRecord { bytes, shared })
         })
     }
@@ -111,6 +128,8 @@ impl RecordBuffer {
     /// messages are skipped.
     pub fn iter(&self) -> impl Iterator<Item = (u64, Record<'_>)> {
         let numbered = (self.first_seq()..).zip(self.raw_records());
-        numbered.filter(|(_, record)| !record.is_placeholder()).map(|(seq, record)| (seq, record.decode()))
+        numbered
+            .filter(|(_, record)| !record.is_placeholder())
+            .map(|(seq, record)| (seq, record.decode()))
     }
 }

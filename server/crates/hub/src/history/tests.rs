@@ -1,5 +1,5 @@
 use super::*;
-use crate::{TurnContext, ChannelManager, Item, Now, Publisher, DeliveryScope};
+use crate::{ChannelManager, DeliveryScope, Item, Now, Publisher, TurnContext};
 use hubbub_shared::encoding::Payload;
 use proptest::prelude::*;
 use std::collections::HashMap;
@@ -17,14 +17,26 @@ fn channel_manager(messages: usize, bytes: usize, total: usize) -> ChannelManage
 fn publish(channels: &ChannelManager, name: &str, texts: &[String]) {
     let mut turn = TurnContext::new(Now::read());
     let channel = channels.open(name, turn.now).expect("a valid name");
-    let items: Vec<Item<'_>> = texts.iter().map(|text| Item::new(Payload::Text(text))).collect();
+    let items: Vec<Item<'_>> = texts
+        .iter()
+        .map(|text| Item::new(Payload::Text(text)))
+        .collect();
     let publisher = Publisher::named("bob", DeliveryScope::Cluster);
-    channels.publish(&channel, &publisher, &items, "alpha-1", &mut turn).expect("publish succeeds");
+    channels
+        .publish(&channel, &publisher, &items, "alpha-1", &mut turn)
+        .expect("publish succeeds");
 }
 
 fn read(channels: &ChannelManager, name: &str, since: Since, limit: usize) -> Vec<(u64, String)> {
-    let buffer = channels.find(name).expect("channel exists").read_history(since, limit, &channels.history);
-    buffer.iter().map(|(seq, record)| (seq, record.item.payload.to_str().into_owned())).collect()
+    let buffer =
+        channels
+            .find(name)
+            .expect("channel exists")
+            .read_history(since, limit, &channels.history);
+    buffer
+        .iter()
+        .map(|(seq, record)| (seq, record.item.payload.to_str().into_owned()))
+        .collect()
 }
 
 fn texts(messages: &[(u64, String)]) -> Vec<&str> {
@@ -35,21 +47,48 @@ fn texts(messages: &[(u64, String)]) -> Vec<&str> {
 fn read_returns_newest_messages_with_sequence_numbers() {
     let channels = channel_manager(3, 100, 1 << 20);
     publish(&channels, "ops", &["a", "b", "c", "d"].map(String::from));
-    assert_eq!(read(&channels, "ops", Since::Start, 2), [(3, "c".into()), (4, "d".into())]);
-    assert_eq!(texts(&read(&channels, "ops", Since::Start, 9)), ["b", "c", "d"]);
+    assert_eq!(
+        read(&channels, "ops", Since::Start, 2),
+        [(3, "c".into()), (4, "d".into())]
+    );
+    assert_eq!(
+        texts(&read(&channels, "ops", Since::Start, 9)),
+        ["b", "c", "d"]
+    );
     assert_eq!(texts(&read(&channels, "ops", Since::AfterSeq(3), 9)), ["d"]);
-    assert_eq!(texts(&read(&channels, "ops", Since::Time(0), 9)), ["b", "c", "d"]);
+    assert_eq!(
+        texts(&read(&channels, "ops", Since::Time(0), 9)),
+        ["b", "c", "d"]
+    );
     assert!(read(&channels, "ops", Since::Time(i64::MAX), 9).is_empty());
-    let buffer = channels.find("ops").expect("channel exists").read_history(Since::Start, 9, &channels.history);
-    let second = buffer.iter().nth(1).map(|(_, record)| channels.history.id(record.hlc)).expect("three messages");
-    assert_eq!(texts(&read(&channels, "ops", Since::AfterId(second), 9)), ["d"]);
+    let buffer = channels.find("ops").expect("channel exists").read_history(
+        Since::Start,
+        9,
+        &channels.history,
+    );
+    let second = buffer
+        .iter()
+        .nth(1)
+        .map(|(_, record)| channels.history.id(record.hlc))
+        .expect("three messages");
+    assert_eq!(
+        texts(&read(&channels, "ops", Since::AfterId(second), 9)),
+        ["d"]
+    );
 }
 
 #[test]
 fn oversized_message_is_skipped() {
     let channels = channel_manager(10, 20, 1 << 20);
-    publish(&channels, "ops", &["small".into(), "x".repeat(30), "later".into()]);
-    assert_eq!(read(&channels, "ops", Since::Start, 9), [(1, "small".into()), (3, "later".into())]);
+    publish(
+        &channels,
+        "ops",
+        &["small".into(), "x".repeat(30), "later".into()],
+    );
+    assert_eq!(
+        read(&channels, "ops", Since::Start, 9),
+        [(1, "small".into()), (3, "later".into())]
+    );
 }
 
 #[test]
@@ -57,13 +96,36 @@ fn busy_channels_do_not_evict_quiet_channels() {
     const TOTAL: usize = 1 << 20;
     let channels = channel_manager(100, 256 << 10, TOTAL);
     publish(&channels, "quiet", &["one".into(), "two".into()]);
-    channels.set_metadata("created", crate::Metadata { is_permanent: true, ..Default::default() }, 0, Now::read());
-    publish(&channels, "created", &(0..50).map(|n| n.to_string()).collect::<Vec<_>>());
+    channels.set_metadata(
+        "created",
+        crate::Metadata {
+            is_permanent: true,
+            ..Default::default()
+        },
+        0,
+        Now::read(),
+    );
+    publish(
+        &channels,
+        "created",
+        &(0..50).map(|n| n.to_string()).collect::<Vec<_>>(),
+    );
     for n in 0..100_000 {
-        publish(&channels, &format!("busy.{}", n % 500), &[format!("{n:0100}")]);
-        assert!(channels.history.memory() < 3 * TOTAL as u64, "{} after {n}", channels.history.memory());
+        publish(
+            &channels,
+            &format!("busy.{}", n % 500),
+            &[format!("{n:0100}")],
+        );
+        assert!(
+            channels.history.memory() < 3 * TOTAL as u64,
+            "{} after {n}",
+            channels.history.memory()
+        );
     }
-    assert_eq!(texts(&read(&channels, "quiet", Since::Start, 9)), ["one", "two"]);
+    assert_eq!(
+        texts(&read(&channels, "quiet", Since::Start, 9)),
+        ["one", "two"]
+    );
     assert_eq!(read(&channels, "created", Since::Start, 100).len(), 50);
     let busy = read(&channels, "busy.0", Since::Start, 100);
     assert_eq!(
@@ -84,13 +146,22 @@ fn saved_messages_leave_spill_buffer() {
         seen.insert(channel.name.to_string(), unsaved.last_seq());
         channels.history.mark_saved(&channel, unsaved.last_seq());
     }
-    assert_eq!((seen.len(), seen["a"], channels.history.changed_count()), (2, 1, 0));
+    assert_eq!(
+        (seen.len(), seen["a"], channels.history.changed_count()),
+        (2, 1, 0)
+    );
     publish(&channels, "a", &["three".into()]);
-    let channel = channels.history.next_changed().expect("channel has changed");
+    let channel = channels
+        .history
+        .next_changed()
+        .expect("channel has changed");
     let unsaved = channel.unsaved().records.expect("a new message");
     assert_eq!((unsaved.first_seq(), unsaved.last_seq()), (2, 2));
     // Saved messages remain readable while they are in the log.
-    assert_eq!(texts(&read(&channels, "a", Since::Start, 9)), ["one", "three"]);
+    assert_eq!(
+        texts(&read(&channels, "a", Since::Start, 9)),
+        ["one", "three"]
+    );
 }
 
 proptest! {

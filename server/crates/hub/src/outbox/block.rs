@@ -18,7 +18,11 @@ pub struct Block {
 
 impl From<Vec<u8>> for Block {
     fn from(bytes: Vec<u8>) -> Self {
-        Block { bytes, inserts: Vec::new(), inserted_len: 0 }
+        Block {
+            bytes,
+            inserts: Vec::new(),
+            inserted_len: 0,
+        }
     }
 }
 
@@ -54,9 +58,20 @@ impl Block {
     /// Returns the contents as a sequence of slices.
     pub fn slices(&self) -> impl Iterator<Item = &[u8]> {
         let starts = std::iter::once(0).chain(self.inserts.iter().map(|(offset, _)| *offset));
-        let ends = self.inserts.iter().map(|(offset, _)| *offset).chain([self.bytes.len()]);
-        let inserts = self.inserts.iter().map(|(_, bytes)| &bytes[..]).chain([[].as_slice()]);
-        starts.zip(ends).zip(inserts).flat_map(|((start, end), insert)| [&self.bytes[start..end], insert])
+        let ends = self
+            .inserts
+            .iter()
+            .map(|(offset, _)| *offset)
+            .chain([self.bytes.len()]);
+        let inserts = self
+            .inserts
+            .iter()
+            .map(|(_, bytes)| &bytes[..])
+            .chain([[].as_slice()]);
+        starts
+            .zip(ends)
+            .zip(inserts)
+            .flat_map(|((start, end), insert)| [&self.bytes[start..end], insert])
     }
 }
 
@@ -94,7 +109,9 @@ impl EncodedBlock {
     pub fn append_to(&self, out: &mut Vec<u8>) {
         match self {
             EncodedBlock::Small(bytes) => out.extend_from_slice(bytes),
-            EncodedBlock::Shared(block) => block.slices().for_each(|slice| out.extend_from_slice(slice)),
+            EncodedBlock::Shared(block) => block
+                .slices()
+                .for_each(|slice| out.extend_from_slice(slice)),
         }
     }
 
@@ -118,7 +135,10 @@ mod tests {
         block.insert(4, Bytes::from_static(b"one"));
         block.buffer_mut().extend(b"[b] \n");
         block.insert(9, Bytes::from_static(b"two"));
-        assert_eq!(block.slices().collect::<Vec<_>>().concat(), b"[a] one\n[b] two\n");
+        assert_eq!(
+            block.slices().collect::<Vec<_>>().concat(),
+            b"[a] one\n[b] two\n"
+        );
         assert_eq!(block.len(), 16);
         let encoded = EncodedBlock::new(block);
         let mut out = b"-".to_vec();

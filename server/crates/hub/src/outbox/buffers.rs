@@ -28,7 +28,10 @@ pub struct SharedSlice {
 
 impl ReceiveBuffer {
     pub fn new(buffer: Vec<u8>) -> Self {
-        ReceiveBuffer { capacity: buffer.capacity(), bytes: buffer.into() }
+        ReceiveBuffer {
+            capacity: buffer.capacity(),
+            bytes: buffer.into(),
+        }
     }
 
     pub fn bytes(&self) -> &[u8] {
@@ -45,8 +48,10 @@ impl ReceiveBuffer {
     /// Returns a shared reference to `slice`, or `None` if it should be copied instead.
     #[inline]
     pub fn share(&self, slice: &[u8]) -> Option<SharedSlice> {
-        self.should_share(slice.len())
-            .then(|| SharedSlice { bytes: self.bytes.slice_ref(slice), pinned: self.capacity })
+        self.should_share(slice.len()).then(|| SharedSlice {
+            bytes: self.bytes.slice_ref(slice),
+            pinned: self.capacity,
+        })
     }
 
     /// Returns the bytes after the first `consumed`, reusing the allocation unless a slice of it is
@@ -106,9 +111,14 @@ mod tests {
             let mut buffer = Vec::with_capacity(capacity);
             buffer.resize(length + 10, b'x');
             let received = ReceiveBuffer::new(buffer);
-            received.share(&received.bytes()[..length]).map(|shared| (shared.bytes.len(), shared.pinned))
+            received
+                .share(&received.bytes()[..length])
+                .map(|shared| (shared.bytes.len(), shared.pinned))
         };
-        assert_eq!(share(MIN_SHARED_LEN + 10, MIN_SHARED_LEN), Some((MIN_SHARED_LEN, MIN_SHARED_LEN + 10)));
+        assert_eq!(
+            share(MIN_SHARED_LEN + 10, MIN_SHARED_LEN),
+            Some((MIN_SHARED_LEN, MIN_SHARED_LEN + 10))
+        );
         assert_eq!(share(MIN_SHARED_LEN + 10, MIN_SHARED_LEN - 1), None);
         assert_eq!(share(7 * MIN_SHARED_LEN, MIN_SHARED_LEN), None);
     }
@@ -119,7 +129,10 @@ mod tests {
         let (first, address_of) = (buffer(), |b: &Vec<u8>| b.as_ptr() as usize);
         let address = address_of(&first);
         let rest = ReceiveBuffer::new(first).into_remainder(MIN_SHARED_LEN);
-        assert_eq!((rest.as_slice(), address_of(&rest)), (b"rest".as_slice(), address));
+        assert_eq!(
+            (rest.as_slice(), address_of(&rest)),
+            (b"rest".as_slice(), address)
+        );
         let received = ReceiveBuffer::new(buffer());
         let shared = received.share(&received.bytes()[..MIN_SHARED_LEN]);
         assert_eq!(received.into_remainder(MIN_SHARED_LEN), b"rest");

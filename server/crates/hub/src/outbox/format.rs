@@ -2,7 +2,7 @@
 //! [`Format`].
 
 use hubbub_shared::encoding::{Encoding, MessageRef, Outgoing};
-use hubbub_shared::message::{push_batch, Item};
+use hubbub_shared::message::{Item, push_batch};
 
 /// The output encoding of one protocol.
 ///
@@ -46,7 +46,10 @@ pub struct ZeroCopyEncoder {
 
 impl Format {
     /// Creates a format for a protocol whose clients receive replies but no messages.
-    pub const fn replies_only(name: &'static str, encode_output: fn(&Outgoing<'_>, &mut Vec<u8>)) -> Format {
+    pub const fn replies_only(
+        name: &'static str,
+        encode_output: fn(&Outgoing<'_>, &mut Vec<u8>),
+    ) -> Format {
         Format {
             name,
             encode_message: |_, _, _| {},
@@ -79,11 +82,19 @@ macro_rules! native {
         Format {
             name: $name,
             encode_message: |message, _, out| Encoding::$encoding.push_message(message, out),
-            encode_batch: Some(|first, items, out| push_batch(Encoding::$encoding, first, items, out)),
+            encode_batch: Some(|first, items, out| {
+                push_batch(Encoding::$encoding, first, items, out)
+            }),
             encode_output: |output, out| Encoding::$encoding.push(output, out),
             zero_copy: Some(ZeroCopyEncoder {
-                payload: |message| Encoding::$encoding.verbatim(message.payload).map(str::as_bytes),
-                encode_envelope: |message, _, length, out| Encoding::$encoding.push_without_payload(message, length, out),
+                payload: |message| {
+                    Encoding::$encoding
+                        .verbatim(message.payload)
+                        .map(str::as_bytes)
+                },
+                encode_envelope: |message, _, length, out| {
+                    Encoding::$encoding.push_without_payload(message, length, out)
+                },
             }),
             filter: None,
             receives_messages: true,

@@ -17,7 +17,7 @@ use crate::quota::memory;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 use std::io::IoSlice;
-use std::panic::{catch_unwind, resume_unwind, AssertUnwindSafe};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 
 /// Minimum size of a block that is queued by reference behind a non-empty tail. Higher than
@@ -83,13 +83,19 @@ impl Chunk {
 
     /// Returns all slices, including any that were already written.
     pub fn all_slices(&self) -> Vec<&[u8]> {
-        self.blocks.iter().flat_map(|block| block.slices()).chain([self.tail.as_slice()]).collect()
+        self.blocks
+            .iter()
+            .flat_map(|block| block.slices())
+            .chain([self.tail.as_slice()])
+            .collect()
     }
 
     /// Returns the slices for the next vectored write, and their total length.
     pub fn slices(&self) -> (SmallVec<[IoSlice<'_>; 4]>, usize) {
         let (mut slices, mut length, mut skip) = (SmallVec::new(), 0, self.offset);
-        let blocks = self.blocks[self.blocks_written..].iter().flat_map(|block| block.slices());
+        let blocks = self.blocks[self.blocks_written..]
+            .iter()
+            .flat_map(|block| block.slices());
         for slice in blocks.chain([self.tail.as_slice()]) {
             let skipped = skip.min(slice.len());
             skip -= skipped;
@@ -108,7 +114,11 @@ impl Chunk {
     pub fn advance(&mut self, bytes: usize) {
         self.remaining -= bytes;
         self.offset += bytes;
-        while let Some(block) = self.blocks.get(self.blocks_written).filter(|block| block.len() <= self.offset) {
+        while let Some(block) = self
+            .blocks
+            .get(self.blocks_written)
+            .filter(|block| block.len() <= self.offset)
+        {
             self.offset -= block.len();
             self.blocks_written += 1;
         }
@@ -181,7 +191,9 @@ impl Outbox {
             messages: 0,
             max,
         };
-        Outbox { queue: Mutex::new(queue) }
+        Outbox {
+            queue: Mutex::new(queue),
+        }
     }
 
     /// Returns the size limit in bytes.
@@ -200,7 +212,9 @@ impl Outbox {
         let push = queue.admit(encoded.len(), messages, congested);
         match encoded {
             _ if !push.is_queued() => {}
-            EncodedBlock::Shared(block) if queue.tail.is_empty() || block.len() >= SEAL_THRESHOLD => {
+            EncodedBlock::Shared(block)
+                if queue.tail.is_empty() || block.len() >= SEAL_THRESHOLD =>
+            {
                 queue.seal();
                 queue.blocks.push(block.clone());
             }
@@ -212,7 +226,12 @@ impl Outbox {
     /// Queues the bytes that `write` appends, counting them as `messages` messages. Sets
     /// `congested` if the queue is more than half full.
     #[inline]
-    pub fn push_with(&self, messages: u64, congested: &mut bool, write: impl FnOnce(&mut Vec<u8>)) -> PushResult {
+    pub fn push_with(
+        &self,
+        messages: u64,
+        congested: &mut bool,
+        write: impl FnOnce(&mut Vec<u8>),
+    ) -> PushResult {
         let mut queue = self.queue.lock();
         if !queue.open {
             return PushResult::Closed;
@@ -273,12 +292,25 @@ impl Outbox {
         if queue.length == 0 {
             queue.in_flight = 0;
             queue.writer = WriterState::Idle;
-            return if queue.ended { NextWrite::Ended } else { NextWrite::Idle };
+            return if queue.ended {
+                NextWrite::Ended
+            } else {
+                NextWrite::Idle
+            };
         }
 
-        let (blocks, tail) = (std::mem::take(&mut queue.blocks), std::mem::take(&mut queue.tail));
+        let (blocks, tail) = (
+            std::mem::take(&mut queue.blocks),
+            std::mem::take(&mut queue.tail),
+        );
         queue.in_flight = std::mem::take(&mut queue.length);
-        NextWrite::Chunk(Chunk { blocks, blocks_written: 0, tail, offset: 0, remaining: queue.in_flight })
+        NextWrite::Chunk(Chunk {
+            blocks,
+            blocks_written: 0,
+            tail,
+            offset: 0,
+            remaining: queue.in_flight,
+        })
     }
 
     /// Discards all data and closes the outbox after a connection failure.
@@ -329,7 +361,11 @@ impl Outbox {
     /// of its fair share of memory.
     pub fn is_backlogged(&self) -> bool {
         let queue = self.queue.lock();
-        let share = if queue.respects_memory_limit { memory::fair_share() } else { usize::MAX };
+        let share = if queue.respects_memory_limit {
+            memory::fair_share()
+        } else {
+            usize::MAX
+        };
         queue.open && queue.length + queue.in_flight > (queue.max / 4).min(share / 2)
     }
 
@@ -350,7 +386,9 @@ impl Queue {
         let total = self.length + self.in_flight + bytes;
         // Check the memory limit only when the size crosses a multiple of the interval.
         let crossed_interval = (total ^ (total - bytes)) >= MEMORY_CHECK_INTERVAL;
-        if total > self.max || crossed_interval && self.respects_memory_limit && !memory::may_hold(total) {
+        if total > self.max
+            || crossed_interval && self.respects_memory_limit && !memory::may_hold(total)
+        {
             self.open = false;
             self.overflowed = true;
             return PushResult::Overflow;
@@ -381,7 +419,8 @@ impl Queue {
     /// Converts the tail into a block, so that another block can follow it.
     fn seal(&mut self) {
         if !self.tail.is_empty() {
-            self.blocks.push(Block::from(std::mem::take(&mut self.tail)).into_shared());
+            self.blocks
+                .push(Block::from(std::mem::take(&mut self.tail)).into_shared());
         }
     }
 
@@ -410,24 +449,47 @@ mod tests {
     }
 
     fn text(chunk: &Chunk) -> Vec<u8> {
-        chunk.slices().0.iter().flat_map(|slice| slice.to_vec()).collect()
+        chunk
+            .slices()
+            .0
+            .iter()
+            .flat_map(|slice| slice.to_vec())
+            .collect()
     }
 
     #[test]
     fn single_writer_preserves_order() {
         let (outbox, mut congested) = (Outbox::new(100_000), false);
-        assert_eq!(outbox.push(&block(MIN_SHARED_LEN), 1, &mut congested), PushResult::Flush);
-        assert_eq!(outbox.push_with(1, &mut congested, |out| out.extend(b"own")), PushResult::Queued);
+        assert_eq!(
+            outbox.push(&block(MIN_SHARED_LEN), 1, &mut congested),
+            PushResult::Flush
+        );
+        assert_eq!(
+            outbox.push_with(1, &mut congested, |out| out.extend(b"own")),
+            PushResult::Queued
+        );
         let mut chunk = next(&outbox, Chunk::default()).expect("queued data");
-        assert_eq!(outbox.push(&block(3), 2, &mut congested), PushResult::Queued);
-        assert_eq!(text(&chunk), [vec![b'x'; MIN_SHARED_LEN], b"own".to_vec()].concat());
+        assert_eq!(
+            outbox.push(&block(3), 2, &mut congested),
+            PushResult::Queued
+        );
+        assert_eq!(
+            text(&chunk),
+            [vec![b'x'; MIN_SHARED_LEN], b"own".to_vec()].concat()
+        );
         chunk.advance(MIN_SHARED_LEN + 1);
         assert_eq!(text(&chunk), b"wn");
         let chunk = next(&outbox, chunk).expect("data queued during the write");
         assert_eq!(text(&chunk), b"xxx");
         assert!(next(&outbox, chunk).is_none());
-        assert_eq!((outbox.messages(), outbox.queued(), congested), (4, 0, false));
-        assert_eq!(outbox.push_with(0, &mut congested, |out| out.push(b'a')), PushResult::Flush);
+        assert_eq!(
+            (outbox.messages(), outbox.queued(), congested),
+            (4, 0, false)
+        );
+        assert_eq!(
+            outbox.push_with(0, &mut congested, |out| out.push(b'a')),
+            PushResult::Flush
+        );
     }
 
     #[test]
@@ -438,16 +500,31 @@ mod tests {
         assert!(!congested);
         outbox.push(&block(4_000), 1, &mut congested);
         assert!(congested);
-        assert_eq!(outbox.push(&block(4_000), 1, &mut congested), PushResult::Overflow);
-        assert_eq!(outbox.push(&block(1), 1, &mut congested), PushResult::Closed);
+        assert_eq!(
+            outbox.push(&block(4_000), 1, &mut congested),
+            PushResult::Overflow
+        );
+        assert_eq!(
+            outbox.push(&block(1), 1, &mut congested),
+            PushResult::Closed
+        );
         // The writer may finish before the close reason is queued.
         let drained_outbox = Outbox::new(1_000);
         drained_outbox.push(&block(600), 1, &mut congested);
         let sent = next(&drained_outbox, Chunk::default()).expect("queued data");
-        assert_eq!(drained_outbox.push(&block(600), 1, &mut congested), PushResult::Overflow);
+        assert_eq!(
+            drained_outbox.push(&block(600), 1, &mut congested),
+            PushResult::Overflow
+        );
         assert!(matches!(drained_outbox.next_chunk(sent), NextWrite::Idle));
-        assert_eq!(drained_outbox.close(true, |out| out.extend(b"bye")), PushResult::Flush);
-        assert_eq!(outbox.close(true, |out| out.extend(b"bye")), PushResult::Queued);
+        assert_eq!(
+            drained_outbox.close(true, |out| out.extend(b"bye")),
+            PushResult::Flush
+        );
+        assert_eq!(
+            outbox.close(true, |out| out.extend(b"bye")),
+            PushResult::Queued
+        );
         let chunk = next(&outbox, chunk).expect("final message");
         assert_eq!(text(&chunk), b"bye");
         assert!(matches!(outbox.next_chunk(chunk), NextWrite::Ended) && outbox.is_overflowed());
@@ -465,7 +542,16 @@ mod tests {
         outbox.push_with(0, &mut congested, |out| out.extend(b"more"));
         let mut chunk = next(&outbox, Chunk::default()).expect("queued data");
         let lengths: Vec<_> = chunk.slices().0.iter().map(|slice| slice.len()).collect();
-        assert_eq!(lengths, [MIN_SHARED_LEN, MIN_SHARED_LEN, 3 + MIN_SHARED_LEN, SEAL_THRESHOLD, 4]);
+        assert_eq!(
+            lengths,
+            [
+                MIN_SHARED_LEN,
+                MIN_SHARED_LEN,
+                3 + MIN_SHARED_LEN,
+                SEAL_THRESHOLD,
+                4
+            ]
+        );
         // All bytes are written once and in order, however the writes are split.
         let (whole, mut written) = (text(&chunk), Vec::new());
         for step in (1..).map(|n| n * 777) {
@@ -483,8 +569,14 @@ mod tests {
     #[test]
     fn empty_reply_schedules_no_flush() {
         let (outbox, mut congested) = (Outbox::new(10), false);
-        assert_eq!(outbox.push_with(0, &mut congested, |_| {}), PushResult::Queued);
-        assert_eq!(outbox.push_with(0, &mut congested, |out| out.extend([0; 11])), PushResult::Overflow);
+        assert_eq!(
+            outbox.push_with(0, &mut congested, |_| {}),
+            PushResult::Queued
+        );
+        assert_eq!(
+            outbox.push_with(0, &mut congested, |out| out.extend([0; 11])),
+            PushResult::Overflow
+        );
         assert_eq!(outbox.queued(), 0);
     }
 }

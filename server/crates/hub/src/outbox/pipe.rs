@@ -1,7 +1,7 @@
 //! A buffer between an outbox and a protocol library that owns the socket.
 
-use crate::quota::memory;
 use crate::outbox::stream::Stream;
+use crate::quota::memory;
 use parking_lot::Mutex;
 use std::io::{self, ErrorKind, IoSlice};
 use std::net::Shutdown;
@@ -13,7 +13,8 @@ const CAPACITY: usize = 128 << 10;
 /// Capacity under memory pressure. Unlike outboxes, pipes cannot share bytes.
 const SMALL_CAPACITY: usize = 8 << 10;
 
-/// Receives a client's output in place of its socket. See [`Client::redirect`](crate::Client::redirect).
+/// Receives a client's output in place of its socket. See
+/// [`Client::redirect`](crate::Client::redirect).
 ///
 /// The writer treats it as a [`Stream`], so ordering, backpressure and slow-consumer handling work
 /// as on any connection.
@@ -132,7 +133,9 @@ impl Stream for Pipe {
         if state.shutdown.is_some() {
             return Err(ErrorKind::BrokenPipe.into());
         }
-        let accepted = state.free_capacity().min(slices.iter().map(|slice| slice.len()).sum());
+        let accepted = state
+            .free_capacity()
+            .min(slices.iter().map(|slice| slice.len()).sum());
         if accepted == 0 {
             return Err(ErrorKind::WouldBlock.into());
         }
@@ -187,7 +190,9 @@ mod tests {
 
     fn take(pipe: &Pipe) -> Poll<Option<Result<usize, ErrorKind>>> {
         let result = pipe.poll_take(&Context::from_waker(Waker::noop()));
-        result.map_ok(|bytes| bytes.len()).map_err(|error| error.kind())
+        result
+            .map_ok(|bytes| bytes.len())
+            .map_err(|error| error.kind())
     }
 
     #[test]
@@ -202,15 +207,26 @@ mod tests {
     #[test]
     fn full_pipe_accepts_writes_after_read() {
         let (pipe, half) = (Pipe::default(), vec![b'x'; CAPACITY / 2 + 1]);
-        let write =
-            || pipe.try_write(&[IoSlice::new(&half), IoSlice::new(&half)]).map_err(|error| error.kind());
+        let write = || {
+            pipe.try_write(&[IoSlice::new(&half), IoSlice::new(&half)])
+                .map_err(|error| error.kind())
+        };
         pipe.set_flow(FlowControl::Bounded);
-        assert_eq!([write(), write()], [Ok(CAPACITY), Err(ErrorKind::WouldBlock)]);
-        assert_eq!([take(&pipe), take(&pipe)], [Poll::Ready(Some(Ok(CAPACITY))), Poll::Pending]);
+        assert_eq!(
+            [write(), write()],
+            [Ok(CAPACITY), Err(ErrorKind::WouldBlock)]
+        );
+        assert_eq!(
+            [take(&pipe), take(&pipe)],
+            [Poll::Ready(Some(Ok(CAPACITY))), Poll::Pending]
+        );
 
         write().unwrap();
         pipe.shutdown(Shutdown::Write);
-        assert_eq!([take(&pipe), take(&pipe)], [Poll::Ready(Some(Ok(CAPACITY))), Poll::Ready(None)]);
+        assert_eq!(
+            [take(&pipe), take(&pipe)],
+            [Poll::Ready(Some(Ok(CAPACITY))), Poll::Ready(None)]
+        );
         pipe.shutdown(Shutdown::Both);
         assert_eq!(take(&pipe), Poll::Ready(Some(Err(ErrorKind::BrokenPipe))));
     }

@@ -4,10 +4,10 @@
 //! disconnect its receivers.
 
 use crate::quota::memory;
-use hubbub_shared::encoding::escape::{is_printable_ascii, needs_escape};
 use hubbub_shared::encoding::Payload;
-use hubbub_shared::protocol::limits::Limits;
+use hubbub_shared::encoding::escape::{is_printable_ascii, needs_escape};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::Limits;
 
 /// Worst-case expansion factor of escaping: a control character becomes `\u0001`.
 const MAX_EXPANSION: usize = 6;
@@ -23,14 +23,22 @@ const MAX_UNCHECKED_BYTES: usize = 16 << 10;
 /// `too-large` above [`Limits::max_message`] or [`Limits::max_binary_message`], and `too-many` if
 /// there is not enough free memory to queue the message.
 #[inline]
-pub fn check_size(payload: Payload<'_>, headers: Option<&str>, limits: &Limits) -> Result<(), ProtocolError> {
+pub fn check_size(
+    payload: Payload<'_>,
+    headers: Option<&str>,
+    limits: &Limits,
+) -> Result<(), ProtocolError> {
     let (headers, max) = (headers.unwrap_or_default(), limits.max_message());
     if (payload.len() + headers.len()) * MAX_EXPANSION <= max.min(MAX_UNCHECKED_BYTES) {
         return Ok(());
     }
     match payload {
         Payload::Text(text) | Payload::Json(text) => check_large([text, headers], 0, max),
-        Payload::Bytes(bytes) => check_large(["", headers], base64_len(bytes), limits.max_binary_message()),
+        Payload::Bytes(bytes) => check_large(
+            ["", headers],
+            base64_len(bytes),
+            limits.max_binary_message(),
+        ),
     }
 }
 
@@ -38,21 +46,29 @@ pub fn check_size(payload: Payload<'_>, headers: Option<&str>, limits: &Limits) 
 /// escaping.
 fn check_large(parts: [&str; 2], unescaped_bytes: usize, max: usize) -> Result<(), ProtocolError> {
     // Leave a margin, because encoding allocates too before the message is queued.
-    let fits = |bytes: usize| bytes <= max && (bytes <= MAX_UNCHECKED_BYTES || memory::may_hold(bytes + bytes / 2));
+    let fits = |bytes: usize| {
+        bytes <= max && (bytes <= MAX_UNCHECKED_BYTES || memory::may_hold(bytes + bytes / 2))
+    };
     let length = parts[0].len() + parts[1].len();
     if fits(unescaped_bytes + length * MAX_EXPANSION)
-        || fits(unescaped_bytes + length * MAX_PLAIN_EXPANSION) && parts.iter().all(|part| is_printable_ascii(part.as_bytes()))
+        || fits(unescaped_bytes + length * MAX_PLAIN_EXPANSION)
+            && parts.iter().all(|part| is_printable_ascii(part.as_bytes()))
     {
         return Ok(());
     }
 
     let bytes = unescaped_bytes + parts.into_iter().map(escaped_len).sum::<usize>();
     if bytes > max {
-        let message =
-            format!("message too large: {bytes} bytes including headers and escapes, limit is {max}");
+        let message = format!(
+            "message too large: {bytes} bytes including headers and escapes, limit is {max}"
+        );
         return Err(ProtocolError::new(Code::TooLarge, message));
     }
-    if fits(bytes) { Ok(()) } else { Err(memory::exhausted_error()) }
+    if fits(bytes) {
+        Ok(())
+    } else {
+        Err(memory::exhausted_error())
+    }
 }
 
 fn base64_len(bytes: &[u8]) -> usize {

@@ -55,7 +55,8 @@ pub trait Stream: Send + Sync {
         false
     }
 
-    /// Returns the name in the peer's verified certificate, and the start of its validity in seconds since the Unix epoch.
+    /// Returns the name in the peer's verified certificate, and the start of its validity in
+    /// seconds since the Unix epoch.
     fn peer_identity(&self) -> Option<(String, u64)> {
         None
     }

@@ -24,13 +24,21 @@ impl Default for LogLimit {
 impl LogLimit {
     /// Creates a limiter that allows bursts of `seconds` seconds' worth of lines.
     pub fn with_burst(seconds: u32) -> LogLimit {
-        LogLimit { burst: seconds, window_start: None, logged: 0, suppressed: 0 }
+        LogLimit {
+            burst: seconds,
+            window_start: None,
+            logged: 0,
+            suppressed: 0,
+        }
     }
 
     /// Returns `None` if the line must be suppressed, or else the number of lines suppressed since
     /// the last one logged.
     pub fn try_acquire(&mut self, now: Instant) -> Option<u64> {
-        if self.window_start.is_none_or(|start| now.saturating_duration_since(start) >= WINDOW * self.burst) {
+        if self
+            .window_start
+            .is_none_or(|start| now.saturating_duration_since(start) >= WINDOW * self.burst)
+        {
             self.window_start = Some(now);
             self.logged = 0;
         }
@@ -50,7 +58,9 @@ mod tests {
     #[test]
     fn excess_lines_are_suppressed_and_counted() {
         let (mut limit, now) = (LogLimit::default(), Instant::now());
-        let logged = (0..1000).filter(|_| limit.try_acquire(now).is_some()).count();
+        let logged = (0..1000)
+            .filter(|_| limit.try_acquire(now).is_some())
+            .count();
         assert_eq!(logged, LINES_PER_WINDOW as usize);
         assert_eq!(limit.try_acquire(now + WINDOW), Some(990));
         assert_eq!(limit.try_acquire(now + WINDOW), Some(0));

@@ -37,7 +37,10 @@ const MIN_FREE_BYTES: usize = 256 << 10;
 
 /// Sets the memory limit of the whole process.
 pub fn set_limit(bytes: usize) {
-    LIMIT.store(bytes.saturating_sub(BASELINE_BYTES) / 8 * USABLE_EIGHTHS, Ordering::Relaxed);
+    LIMIT.store(
+        bytes.saturating_sub(BASELINE_BYTES) / 8 * USABLE_EIGHTHS,
+        Ordering::Relaxed,
+    );
 }
 
 /// Returns the number of bytes currently allocated.
@@ -62,7 +65,8 @@ pub fn fair_share() -> usize {
 /// Returns `true` if one consumer may hold a total of `bytes`.
 #[inline]
 pub fn may_hold(bytes: usize) -> bool {
-    bytes <= SMALL_USAGE_BYTES && free() > LIMIT.load(Ordering::Relaxed) / EMERGENCY_RESERVE_DIVISOR || bytes <= fair_share()
+    bytes <= SMALL_USAGE_BYTES && free() > LIMIT.load(Ordering::Relaxed) / EMERGENCY_RESERVE_DIVISOR
+        || bytes <= fair_share()
 }
 
 /// Returns `true` if too little memory is free to accept another client.
@@ -72,5 +76,8 @@ pub fn is_exhausted() -> bool {
 
 /// Returns the error for a request that is rejected for lack of memory.
 pub fn exhausted_error() -> ProtocolError {
-    ProtocolError::new(Code::TooMany, "this server is short of memory; reduce your usage or try again later")
+    ProtocolError::new(
+        Code::TooMany,
+        "this server is short of memory; reduce your usage or try again later",
+    )
 }

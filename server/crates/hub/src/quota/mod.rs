@@ -1,7 +1,9 @@
-//! Per-tenant quotas. A connection's [`Quota`] issues a [`Lease`] for each shared resource that the connection uses,
-//! and dropping the lease releases the resource. Stored data outlives leases, so it records its [`Tenant`] instead.
+//! Per-tenant quotas. A connection's [`Quota`] issues a [`Lease`] for each shared resource that the
+//! connection uses, and dropping the lease releases the resource. Stored data outlives leases, so
+//! it records its [`Tenant`] instead.
 //!
-//! The server decides which tenant a connection belongs to; this module only counts. Its locks are innermost.
+//! The server decides which tenant a connection belongs to; this module only counts. Its locks are
+//! innermost.
 
 pub(crate) mod log_limit;
 pub mod memory;
@@ -11,12 +13,12 @@ mod tenant;
 mod window;
 
 pub use provisional::{ProvisionalConnections, Registration};
-pub use rate::{TenantLimits, RateLimiter};
-pub use tenant::{network, Tenant, Tier};
+pub use rate::{RateLimiter, TenantLimits};
+pub use tenant::{Tenant, Tier, network};
 pub use window::WindowQuota;
 
-use hubbub_shared::protocol::limits::{Limits, MAX_GROUPS_PER_CHANNEL, MAX_STREAM_FILTERS};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::{Limits, MAX_GROUPS_PER_CHANNEL, MAX_STREAM_FILTERS};
 use parking_lot::Mutex;
 use std::collections::hash_map::{Entry, HashMap, RandomState};
 use std::hash::{BuildHasher, Hash};
@@ -57,7 +59,13 @@ impl Quotas {
         let hasher = RandomState::default();
         let ledger = Mutex::default();
         let rates = Mutex::default();
-        Arc::new(Quotas { limits, tenant_limits, hasher, ledger, rates })
+        Arc::new(Quotas {
+            limits,
+            tenant_limits,
+            hasher,
+            ledger,
+            rates,
+        })
     }
 
     /// Returns the handle through which `tenant` is charged.
@@ -71,39 +79,74 @@ impl Quotas {
                 let live = rates.len();
                 rates.reserve(live);
             }
-            rates.entry(tenant.id).or_insert_with(|| RateLimiter::new(self.tenant_limits, now).into()).clone()
+            rates
+                .entry(tenant.id)
+                .or_insert_with(|| RateLimiter::new(self.tenant_limits, now).into())
+                .clone()
         });
-        Quota { tenant, rate, quotas: self.clone() }
+        Quota {
+            tenant,
+            rate,
+            quotas: self.clone(),
+        }
     }
 
-    /// Leases a shared item that was granted earlier, possibly by another server, even if that exceeds the quota.
-    pub fn record_shared(self: &Arc<Self>, tenant: Tenant, resource: Resource, item: impl Hash) -> Lease {
+    /// Leases a shared item that was granted earlier, possibly by another server, even if that
+    /// exceeds the quota.
+    pub fn record_shared(
+        self: &Arc<Self>,
+        tenant: Tenant,
+        resource: Resource,
+        item: impl Hash,
+    ) -> Lease {
         if !tenant.is_limited() {
             return Lease::default();
         }
         let item = Some(self.hasher.hash_one(item));
-        Charge { quotas: self.clone(), tenant: tenant.id, resource, amount: 1, item }
-            .apply(&mut self.ledger.lock())
+        Charge {
+            quotas: self.clone(),
+            tenant: tenant.id,
+            resource,
+            amount: 1,
+            item,
+        }
+        .apply(&mut self.ledger.lock())
     }
 
-    fn check(&self, tenant: Tenant, resource: Resource, requested: usize, used: usize) -> Result<(), ProtocolError> {
-        let Limits { max_clients, max_channels, max_memory, .. } = self.limits;
+    fn check(
+        &self,
+        tenant: Tenant,
+        resource: Resource,
+        requested: usize,
+        used: usize,
+    ) -> Result<(), ProtocolError> {
+        let Limits {
+            max_clients,
+            max_channels,
+            max_memory,
+            ..
+        } = self.limits;
         let connections = self.tenant_limits.connections as usize;
-        let sockets = max_clients - max_clients.div_ceil(RESERVED_SOCKETS_DIVISOR).min(max_clients / 2);
+        let sockets = max_clients
+            - max_clients
+                .div_ceil(RESERVED_SOCKETS_DIVISOR)
+                .min(max_clients / 2);
         let fits = |capacity| tenant.may_hold(requested, used, capacity);
         let (is_allowed, description) = match resource {
             Resource::Connections => (requested <= connections, "connections"),
             // An explicit limit replaces the fair share, so that one account can run a whole fleet.
-            Resource::Sockets if connections > 0 && tenant.is_limited() => {
-                (used < tenant.usable_capacity(sockets) && requested <= connections + sockets / 4, "connections")
-            }
+            Resource::Sockets if connections > 0 && tenant.is_limited() => (
+                used < tenant.usable_capacity(sockets) && requested <= connections + sockets / 4,
+                "connections",
+            ),
             Resource::Sockets => (fits(sockets), "connections"),
             Resource::Channels => (fits(max_channels), "channels"),
             Resource::Groups(_) => (fits(MAX_GROUPS_PER_CHANNEL), "groups on this channel"),
             Resource::Filters => (fits(MAX_STREAM_FILTERS), "stream filters"),
-            Resource::Memory => {
-                (fits(max_memory / 2), "memory for subscriptions, services, requests and input")
-            }
+            Resource::Memory => (
+                fits(max_memory / 2),
+                "memory for subscriptions, services, requests and input",
+            ),
         };
         if is_allowed {
             return Ok(());
@@ -114,7 +157,10 @@ impl Quotas {
 
 /// Returns the `too-many` error for an exhausted quota.
 pub fn exceeded(description: &str) -> ProtocolError {
-    ProtocolError::new(Code::TooMany, format!("quota exceeded for {description}; release some or contact an admin"))
+    ProtocolError::new(
+        Code::TooMany,
+        format!("quota exceeded for {description}; release some or contact an admin"),
+    )
 }
 
 /// One tenant's handle to the ledger.
@@ -135,19 +181,33 @@ impl Quota {
 
     /// Leases an item that counts only once, however many leases it has. Fails with `too-many` if
     /// that exceeds the quota.
-    pub fn acquire_shared(&self, resource: Resource, item: impl Hash) -> Result<Lease, ProtocolError> {
+    pub fn acquire_shared(
+        &self,
+        resource: Resource,
+        item: impl Hash,
+    ) -> Result<Lease, ProtocolError> {
         self.charge(resource, 1, Some(self.quotas.hasher.hash_one(item)))
     }
 
     /// Leases one of the groups of a pattern. Fails with `too-many` if that exceeds the quota.
     pub fn acquire_group(&self, pattern: &str, group: &str) -> Result<Lease, ProtocolError> {
-        self.acquire_shared(Resource::Groups(self.quotas.hasher.hash_one(pattern)), group)
+        self.acquire_shared(
+            Resource::Groups(self.quotas.hasher.hash_one(pattern)),
+            group,
+        )
     }
 
-    fn charge(&self, resource: Resource, amount: usize, item: Option<u64>) -> Result<Lease, ProtocolError> {
+    fn charge(
+        &self,
+        resource: Resource,
+        amount: usize,
+        item: Option<u64>,
+    ) -> Result<Lease, ProtocolError> {
         let (quotas, tenant) = (&self.quotas, self.tenant);
         let is_counted = match resource {
-            Resource::Connections => quotas.tenant_limits.connections > 0 && tenant != Tenant::default(),
+            Resource::Connections => {
+                quotas.tenant_limits.connections > 0 && tenant != Tenant::default()
+            }
             Resource::Sockets | Resource::Filters => true,
             Resource::Channels | Resource::Groups(_) | Resource::Memory => tenant.is_limited(),
         };
@@ -160,10 +220,26 @@ impl Quota {
         let has_item = |holder| item.is_some() && ledger.get((holder, resource, item)) > 0;
         if !has_item(own) {
             // Sharing another tenant's item needs no free capacity.
-            let used = if has_item(total) { 0 } else { ledger.get((total, resource, None)) };
-            quotas.check(tenant, resource, ledger.get((own, resource, None)) + amount, used)?;
+            let used = if has_item(total) {
+                0
+            } else {
+                ledger.get((total, resource, None))
+            };
+            quotas.check(
+                tenant,
+                resource,
+                ledger.get((own, resource, None)) + amount,
+                used,
+            )?;
         }
-        Ok(Charge { quotas: quotas.clone(), tenant: tenant.id, resource, amount, item }.apply(&mut ledger))
+        Ok(Charge {
+            quotas: quotas.clone(),
+            tenant: tenant.id,
+            resource,
+            amount,
+            item,
+        }
+        .apply(&mut ledger))
     }
 }
 
@@ -215,7 +291,9 @@ impl Charge {
                 ledger.add((holder, self.resource, None), self.amount);
             }
         }
-        Lease { _charge: Some(Arc::new(self)) }
+        Lease {
+            _charge: Some(Arc::new(self)),
+        }
     }
 }
 
@@ -243,11 +321,17 @@ impl Ledger {
     }
 
     fn add(&mut self, key: LedgerKey, amount: usize) -> usize {
-        *self.0.entry(key).and_modify(|count| *count += amount).or_insert(amount)
+        *self
+            .0
+            .entry(key)
+            .and_modify(|count| *count += amount)
+            .or_insert(amount)
     }
 
     fn subtract(&mut self, key: LedgerKey, amount: usize) -> usize {
-        let Entry::Occupied(mut entry) = self.0.entry(key) else { return 0 };
+        let Entry::Occupied(mut entry) = self.0.entry(key) else {
+            return 0;
+        };
         *entry.get_mut() -= amount;
         match *entry.get() {
             0 => entry.remove(),
@@ -261,12 +345,20 @@ mod tests {
     use super::*;
 
     fn quotas() -> Arc<Quotas> {
-        Quotas::new(Limits { max_channels: 64, ..Limits::default() }, TenantLimits::default())
+        Quotas::new(
+            Limits {
+                max_channels: 64,
+                ..Limits::default()
+            },
+            TenantLimits::default(),
+        )
     }
 
     fn exhaust(quotas: &Arc<Quotas>, id: u64, tier: Tier) -> Vec<Lease> {
         let quota = quotas.for_tenant(Tenant { id, tier }, Instant::now());
-        (0..100).map_while(|n| quota.acquire_shared(Resource::Channels, (id, n)).ok()).collect()
+        (0..100)
+            .map_while(|n| quota.acquire_shared(Resource::Channels, (id, n)).ok())
+            .collect()
     }
 
     #[test]
@@ -274,7 +366,11 @@ mod tests {
         let quotas = quotas();
         let held = [1, 2, 3].map(|id| exhaust(&quotas, id, Tier::Account));
         assert_eq!(held.each_ref().map(Vec::len), [32, 16, 8]);
-        assert_eq!(exhaust(&quotas, 1, Tier::Account).len(), 32, "the same items count once");
+        assert_eq!(
+            exhaust(&quotas, 1, Tier::Account).len(),
+            32,
+            "the same items count once"
+        );
         assert_eq!(exhaust(&quotas, 4, Tier::Unlimited).len(), 100);
         drop(held);
         assert!(quotas.ledger.lock().0.is_empty());
@@ -283,7 +379,12 @@ mod tests {
     #[test]
     fn anonymous_tenants_leave_capacity_for_accounts() {
         let quotas = quotas();
-        let held: Vec<_> = (1..100).flat_map(|id| exhaust(&quotas, id, Tier::Anonymous)).collect();
-        assert_eq!((held.len(), exhaust(&quotas, 100, Tier::Account).len()), (48, 8));
+        let held: Vec<_> = (1..100)
+            .flat_map(|id| exhaust(&quotas, id, Tier::Anonymous))
+            .collect();
+        assert_eq!(
+            (held.len(), exhaust(&quotas, 100, Tier::Account).len()),
+            (48, 8)
+        );
     }
 }

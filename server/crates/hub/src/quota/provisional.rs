@@ -38,8 +38,15 @@ impl Drop for Registration {
 
 impl<T> Default for ProvisionalConnections<T> {
     fn default() -> Self {
-        let state = State { last_id: 0, by_network: HashMap::new(), ranking: BTreeSet::new() };
-        ProvisionalConnections { state: Arc::new(Mutex::new(state)), added: Event::new() }
+        let state = State {
+            last_id: 0,
+            by_network: HashMap::new(),
+            ranking: BTreeSet::new(),
+        };
+        ProvisionalConnections {
+            state: Arc::new(Mutex::new(state)),
+            added: Event::new(),
+        }
     }
 }
 
@@ -49,11 +56,19 @@ impl<T: Send + Sync + 'static> ProvisionalConnections<T> {
         let mut state = self.state.lock();
         state.last_id += 1;
         let (id, shared) = (state.last_id, self.state.clone());
-        state.update(network, |connections| connections.insert(id, Arc::downgrade(connection)));
+        state.update(network, |connections| {
+            connections.insert(id, Arc::downgrade(connection))
+        });
         self.added.notify(1);
         Registration {
             since,
-            remove: Box::new(move || drop(shared.lock().update(network, |connections| connections.remove(&id)))),
+            remove: Box::new(move || {
+                drop(
+                    shared
+                        .lock()
+                        .update(network, |connections| connections.remove(&id)),
+                )
+            }),
         }
     }
 
@@ -71,13 +86,29 @@ impl<T: Send + Sync + 'static> ProvisionalConnections<T> {
 
     /// Returns all registered connections.
     pub fn connections(&self) -> Vec<Arc<T>> {
-        self.state.lock().by_network.values().flat_map(BTreeMap::values).filter_map(Weak::upgrade).collect()
+        self.state
+            .lock()
+            .by_network
+            .values()
+            .flat_map(BTreeMap::values)
+            .filter_map(Weak::upgrade)
+            .collect()
     }
 }
 
 impl<T> State<T> {
-    fn update<R>(&mut self, network: IpAddr, change: impl FnOnce(&mut BTreeMap<u64, Weak<T>>) -> R) -> R {
-        let rank = |connections: &BTreeMap<u64, Weak<T>>| Some((connections.len(), Reverse(*connections.keys().next()?), network));
+    fn update<R>(
+        &mut self,
+        network: IpAddr,
+        change: impl FnOnce(&mut BTreeMap<u64, Weak<T>>) -> R,
+    ) -> R {
+        let rank = |connections: &BTreeMap<u64, Weak<T>>| {
+            Some((
+                connections.len(),
+                Reverse(*connections.keys().next()?),
+                network,
+            ))
+        };
         let mut connections = self.by_network.remove(&network).unwrap_or_default();
         if let Some(old) = rank(&connections) {
             self.ranking.remove(&old);
@@ -102,7 +133,9 @@ mod tests {
         let register = |n: &Arc<u8>| registry.register(n, [10, 0, 0, **n / 10].into(), now);
         let mut entries: Vec<_> = connections.iter().map(register).collect();
         entries.pop();
-        let victims: Vec<u8> = std::iter::from_fn(|| registry.pop_victim()).map(|n| *n).collect();
+        let victims: Vec<u8> = std::iter::from_fn(|| registry.pop_victim())
+            .map(|n| *n)
+            .collect();
         assert_eq!(victims, [20, 21, 10, 22]);
     }
 }

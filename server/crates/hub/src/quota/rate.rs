@@ -32,7 +32,12 @@ pub struct RateLimiter {
 impl RateLimiter {
     /// Creates a limiter with the full burst available.
     pub fn new(limits: TenantLimits, now: Instant) -> RateLimiter {
-        RateLimiter { limits, created_at: now, messages_due: AtomicU64::new(0), bytes_due: AtomicU64::new(0) }
+        RateLimiter {
+            limits,
+            created_at: now,
+            messages_due: AtomicU64::new(0),
+            bytes_due: AtomicU64::new(0),
+        }
     }
 
     /// Returns the maximum number of messages per call to [`try_acquire`](Self::try_acquire).
@@ -53,25 +58,41 @@ impl RateLimiter {
 
     /// Charges for messages that are about to be sent. Fails with `rate-limited` if the burst is
     /// already exhausted.
-    pub fn try_acquire(&self, messages: u64, bytes: u64, now: Instant) -> Result<(), ProtocolError> {
+    pub fn try_acquire(
+        &self,
+        messages: u64,
+        bytes: u64,
+        now: Instant,
+    ) -> Result<(), ProtocolError> {
         let now = self.elapsed(now);
-        let TenantLimits { messages: max_messages, bytes: max_bytes, .. } = self.limits;
-        for (due, max, unit) in
-            [(&self.messages_due, max_messages, "messages"), (&self.bytes_due, max_bytes, "bytes")]
-        {
-            let wait = due.load(Ordering::Relaxed).saturating_sub(now + BURST.as_nanos() as u64);
+        let TenantLimits {
+            messages: max_messages,
+            bytes: max_bytes,
+            ..
+        } = self.limits;
+        for (due, max, unit) in [
+            (&self.messages_due, max_messages, "messages"),
+            (&self.bytes_due, max_bytes, "bytes"),
+        ] {
+            let wait = due
+                .load(Ordering::Relaxed)
+                .saturating_sub(now + BURST.as_nanos() as u64);
             if max > 0 && wait > 0 {
                 let wait = Duration::from_nanos(wait);
-                let message = format!("rate limit of {max} {unit} per second exceeded; retry in {wait:.1?}");
+                let message =
+                    format!("rate limit of {max} {unit} per second exceeded; retry in {wait:.1?}");
                 return Err(ProtocolError::new(Code::RateLimited, message).retry_after(wait));
             }
         }
 
-        for (due, max, amount) in [(&self.messages_due, max_messages, messages), (&self.bytes_due, max_bytes, bytes)]
-        {
+        for (due, max, amount) in [
+            (&self.messages_due, max_messages, messages),
+            (&self.bytes_due, max_bytes, bytes),
+        ] {
             if let Some(cost) = amount.saturating_mul(1_000_000_000).checked_div(max) {
-                let _ =
-                    due.fetch_update(Ordering::AcqRel, Ordering::Relaxed, |due| Some(due.max(now) + cost));
+                let _ = due.fetch_update(Ordering::AcqRel, Ordering::Relaxed, |due| {
+                    Some(due.max(now) + cost)
+                });
             }
         }
         Ok(())
@@ -89,14 +110,27 @@ mod tests {
     #[test]
     fn burst_is_followed_by_steady_rate() {
         let start = Instant::now();
-        let limiter = RateLimiter::new(TenantLimits { messages: 10, ..TenantLimits::default() }, start);
-        let sent = |from: Instant| (0..1_000).take_while(|_| limiter.try_acquire(1, 1_000_000, from).is_ok()).count();
+        let limiter = RateLimiter::new(
+            TenantLimits {
+                messages: 10,
+                ..TenantLimits::default()
+            },
+            start,
+        );
+        let sent = |from: Instant| {
+            (0..1_000)
+                .take_while(|_| limiter.try_acquire(1, 1_000_000, from).is_ok())
+                .count()
+        };
         assert_eq!(sent(start), 51);
-        let error = limiter.try_acquire(1, 1, start).expect_err("burst is exhausted");
+        let error = limiter
+            .try_acquire(1, 1, start)
+            .expect_err("burst is exhausted");
         assert_eq!((error.code, error.retry_ms), (Code::RateLimited, Some(100)));
         assert_eq!(sent(start + Duration::from_secs(1)), 10);
         assert!(
-            !limiter.is_idle(start + Duration::from_secs(1)) && limiter.is_idle(start + Duration::from_secs(60))
+            !limiter.is_idle(start + Duration::from_secs(1))
+                && limiter.is_idle(start + Duration::from_secs(60))
         );
     }
 }

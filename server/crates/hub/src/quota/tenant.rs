@@ -60,7 +60,10 @@ impl Tenant {
             "n" => Tier::Anonymous,
             _ => return None,
         };
-        Some(Tenant { id: u64::from_str_radix(id, 16).ok()?, tier })
+        Some(Tenant {
+            id: u64::from_str_radix(id, 16).ok()?,
+            tier,
+        })
     }
 }
 
@@ -75,7 +78,8 @@ impl fmt::Display for Tenant {
     }
 }
 
-/// Maps an IPv6 address to its /64, which a single host usually controls. IPv4 addresses are unchanged.
+/// Maps an IPv6 address to its /64, which a single host usually controls. IPv4 addresses are
+/// unchanged.
 pub fn network(addr: IpAddr) -> IpAddr {
     match addr.to_canonical() {
         IpAddr::V6(addr) => Ipv6Addr::from(u128::from(addr) >> 64 << 64).into(),

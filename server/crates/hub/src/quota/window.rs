@@ -15,10 +15,15 @@ pub struct WindowQuota {
 impl WindowQuota {
     /// Creates a quota of `limit` units per `window`.
     pub fn new(limit: u64, window: Duration) -> WindowQuota {
-        WindowQuota { limit, window, used: Mutex::default() }
+        WindowQuota {
+            limit,
+            window,
+            used: Mutex::default(),
+        }
     }
 
-    /// Consumes `amount` units for `account`. Returns false, and consumes nothing, if that would exceed the limit.
+    /// Consumes `amount` units for `account`. Returns false, and consumes nothing, if that would
+    /// exceed the limit.
     pub fn consume(&self, account: &str, amount: u64, now: Instant) -> bool {
         let mut accounts = self.used.lock();
         let (start, used) = accounts.entry(account.to_owned()).or_insert((now, 0));
@@ -54,7 +59,10 @@ mod tests {
             [true, false, true, false]
         );
         quota.refund("eve", 1);
-        assert_eq!([1, 1].map(|amount| quota.consume("eve", amount, start)), [true, false]);
+        assert_eq!(
+            [1, 1].map(|amount| quota.consume("eve", amount, start)),
+            [true, false]
+        );
         assert!(quota.consume("bob", 10, start));
         assert!(quota.consume("eve", 10, start + window));
     }

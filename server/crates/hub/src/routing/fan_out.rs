@@ -3,13 +3,13 @@
 //! The batch is encoded once per encoding group and queued once per subscriber. See
 //! [`crate::routing::remote`] for delivery to peers.
 
-use crate::turn::TurnContext;
-use crate::outbox::block::{Block, EncodedBlock, MIN_SHARED_LEN};
 use crate::client::{Client, Handler, HandlerAction};
+use crate::message::{Audience, DeliveryScope, Item, MessageBatch, Publisher};
+use crate::outbox::block::{Block, EncodedBlock, MIN_SHARED_LEN};
 use crate::outbox::format::{Format, TEXT};
 use crate::routing::matcher::PatternNode;
-use crate::message::{Item, Publisher, DeliveryScope, MessageBatch, Audience};
-use crate::routing::subscribers::{select_member, Group, EncodingGroup, Member, Subscribers};
+use crate::routing::subscribers::{EncodingGroup, Group, Member, Subscribers, select_member};
+use crate::turn::TurnContext;
 use bytes::Bytes;
 use hubbub_shared::encoding::{MessageRef, Payload};
 use indexmap::IndexMap;
@@ -45,23 +45,43 @@ impl<'a> BatchHeader<'a> {
     /// Returns the message at index `n`.
     #[inline]
     fn message(&self, n: usize, item: &'a Item<'_>, format: &Format) -> MessageRef<'a> {
-        item.in_batch(&MessageRef { id: self.0.id.filter(|_| format.has_ids), ..self.0 }, n)
+        item.in_batch(
+            &MessageRef {
+                id: self.0.id.filter(|_| format.has_ids),
+                ..self.0
+            },
+            n,
+        )
     }
 
     /// Encodes `items[range]` into `out`.
-    fn encode(&self, items: &'a [Item<'_>], range: Range<usize>, format: &Format, out: &mut Vec<u8>) {
+    fn encode(
+        &self,
+        items: &'a [Item<'_>],
+        range: Range<usize>,
+        format: &Format,
+        out: &mut Vec<u8>,
+    ) {
         match format.encode_batch {
             Some(encode_batch) if range.len() > 1 => {
-                encode_batch(&self.message(range.start, &items[range.start], format), &items[range], out);
+                encode_batch(
+                    &self.message(range.start, &items[range.start], format),
+                    &items[range],
+                    out,
+                );
             }
-            _ => range.for_each(|n| (format.encode_message)(&self.message(n, &items[n], format), self.1, out)),
+            _ => range.for_each(|n| {
+                (format.encode_message)(&self.message(n, &items[n], format), self.1, out)
+            }),
         }
     }
 }
 
 /// Returns `true` if the payload and headers of any message add up to at least `bytes`.
 fn has_message_at_least(items: &[Item<'_>], bytes: usize) -> bool {
-    items.iter().any(|item| item.payload.len() + item.headers.map_or(0, str::len) >= bytes)
+    items
+        .iter()
+        .any(|item| item.payload.len() + item.headers.map_or(0, str::len) >= bytes)
 }
 
 /// The state of one batch's fan-out.
@@ -152,7 +172,11 @@ impl<'a, 'b> FanOut<'a, 'b> {
     /// Delivers the batch to the channel's own subscribers (`exact`) and to those of the matching
     /// patterns (`nodes`).
     #[inline]
-    pub fn deliver_local(&mut self, exact: Option<&Subscribers>, nodes: &'a [Arc<PatternNode>]) -> ServedGroups {
+    pub fn deliver_local(
+        &mut self,
+        exact: Option<&Subscribers>,
+        nodes: &'a [Arc<PatternNode>],
+    ) -> ServedGroups {
         let served = if !nodes.is_empty() {
             self.deliver_overlapping(exact, nodes)
         } else if let Some(exact) = exact {
@@ -174,7 +198,9 @@ impl<'a, 'b> FanOut<'a, 'b> {
     }
 
     fn is_cached(&self, key: &EncodingKey<'a>) -> bool {
-        self.cached.as_ref().is_some_and(|(cached_key, _)| cached_key == key)
+        self.cached
+            .as_ref()
+            .is_some_and(|(cached_key, _)| cached_key == key)
     }
 
     /// Encodes a range of messages into the cache, unless it is already there. Large payloads are
@@ -192,20 +218,35 @@ impl<'a, 'b> FanOut<'a, 'b> {
         let mut block = self.turn.new_block();
         let mut remaining = key.range.clone();
         if self.publisher.receive_buffer.is_none() {
-            header.encode(self.items, std::mem::take(&mut remaining), key.format, block.buffer_mut());
+            header.encode(
+                self.items,
+                std::mem::take(&mut remaining),
+                key.format,
+                block.buffer_mut(),
+            );
         }
         for n in remaining {
             let message = header.message(n, &self.items[n], key.format);
             // Check the length first, because checking whether the payload needs escaping is more
             // expensive.
-            let buffer = self.publisher.receive_buffer.filter(|r| r.should_share(message.payload.len()));
-            let shared = buffer.zip(key.format.zero_copy).and_then(|(buffer, zero_copy)| {
-                let payload = (zero_copy.payload)(&message)?;
-                Some((zero_copy, payload, buffer.share(payload)?))
-            });
+            let buffer = self
+                .publisher
+                .receive_buffer
+                .filter(|r| r.should_share(message.payload.len()));
+            let shared = buffer
+                .zip(key.format.zero_copy)
+                .and_then(|(buffer, zero_copy)| {
+                    let payload = (zero_copy.payload)(&message)?;
+                    Some((zero_copy, payload, buffer.share(payload)?))
+                });
             match shared {
                 Some((zero_copy, payload, shared)) => {
-                    let offset = (zero_copy.encode_envelope)(&message, header.1, payload.len(), block.buffer_mut());
+                    let offset = (zero_copy.encode_envelope)(
+                        &message,
+                        header.1,
+                        payload.len(),
+                        block.buffer_mut(),
+                    );
                     block.insert(offset, shared.bytes);
                 }
                 None => (key.format.encode_message)(&message, header.1, block.buffer_mut()),
@@ -219,16 +260,18 @@ impl<'a, 'b> FanOut<'a, 'b> {
     /// Queues the cached encoding to a client.
     #[inline]
     fn deliver_cached(&mut self, client: &Arc<Client>, messages: u64) -> bool {
-        let Some((_, encoded)) = &self.cached else { return false };
+        let Some((_, encoded)) = &self.cached else {
+            return false;
+        };
         self.turn.deliver(client, encoded, messages)
     }
 
     /// Encodes the batch directly into the outbox of an encoding group's only subscriber.
     fn deliver_unshared(&mut self, client: &Arc<Client>, format: &Format, header: BatchHeader<'_>) {
         let items = self.items;
-        let queued = self
-            .turn
-            .write(client, items.len() as u64, |out| header.encode(items, 0..items.len(), format, out));
+        let queued = self.turn.write(client, items.len() as u64, |out| {
+            header.encode(items, 0..items.len(), format, out)
+        });
         self.receivers += u64::from(queued);
         self.encodings += usize::from(format.filter.is_some());
     }
@@ -245,8 +288,16 @@ impl<'a, 'b> FanOut<'a, 'b> {
         let (header, items) = (self.header, self.items);
         for (n, item) in items.iter().enumerate() {
             for &(format, number, client) in &streams {
-                if format.filter.is_some_and(|passes| passes(number, &header.message(n, item, format))) {
-                    self.encode(EncodingKey { format, number: 0, via, range: n..n + 1 });
+                if format
+                    .filter
+                    .is_some_and(|passes| passes(number, &header.message(n, item, format)))
+                {
+                    self.encode(EncodingKey {
+                        format,
+                        number: 0,
+                        via,
+                        range: n..n + 1,
+                    });
                     self.deliver_cached(client, 1);
                 }
             }
@@ -266,7 +317,11 @@ impl<'a, 'b> FanOut<'a, 'b> {
         is_unshared: bool,
     ) -> Option<bool> {
         let items = self.items;
-        if is_unshared || !*self.needs_templates.get_or_insert_with(|| has_message_at_least(items, TEMPLATE_MESSAGE_BYTES)) {
+        if is_unshared
+            || !*self
+                .needs_templates
+                .get_or_insert_with(|| has_message_at_least(items, TEMPLATE_MESSAGE_BYTES))
+        {
             return None;
         }
         let (count, number) = handler.accept_templates(range.len())?;
@@ -276,12 +331,19 @@ impl<'a, 'b> FanOut<'a, 'b> {
 
         let (format, mut block) = (client.format(), Block::default());
         for n in range.take(count) {
-            let template = self.templates.entry((format, number, n)).or_insert_with(|| {
-                let mut encoded = Vec::new();
-                (format.encode_message)(&self.header.message(n, &items[n], format), number, &mut encoded);
-                self.turn.consume_budget(encoded.len());
-                encoded.into_boxed_slice().into()
-            });
+            let template = self
+                .templates
+                .entry((format, number, n))
+                .or_insert_with(|| {
+                    let mut encoded = Vec::new();
+                    (format.encode_message)(
+                        &self.header.message(n, &items[n], format),
+                        number,
+                        &mut encoded,
+                    );
+                    self.turn.consume_budget(encoded.len());
+                    encoded.into_boxed_slice().into()
+                });
             let rest = template.slice(handler.rewrite_head(template, block.buffer_mut())..);
             if rest.len() < MIN_SHARED_LEN {
                 block.buffer_mut().extend_from_slice(&rest);
@@ -291,30 +353,48 @@ impl<'a, 'b> FanOut<'a, 'b> {
             }
         }
         self.turn.consume_budget(block.buffer_mut().len());
-        Some(self.turn.deliver(client, &EncodedBlock::new(block), count as u64))
+        Some(
+            self.turn
+                .deliver(client, &EncodedBlock::new(block), count as u64),
+        )
     }
 
     /// Delivers a range of messages to one member, through its handler if it has one. Returns
     /// `true` if any were queued.
     ///
     /// `is_unshared` hints that no other member is likely to need the same bytes.
-    fn deliver_to_member(&mut self, member: &Member, mut range: Range<usize>, is_unshared: bool) -> bool {
+    fn deliver_to_member(
+        &mut self,
+        member: &Member,
+        mut range: Range<usize>,
+        is_unshared: bool,
+    ) -> bool {
         let (client, format, mut number) = (&member.client, member.client.format(), member.number);
         let (header, items) = (self.header, self.items);
         let message = |n| header.message(n, &items[n], format);
         if let Some(handler) = &member.handler {
             let publisher = self.publisher.client.map(|publisher| publisher.key);
             self.turn.consume_budget(SKIP_COST);
-            if handler.filter().is_some_and(|filter| !filter.passes(header.0.channel, self.turn)) {
+            if handler
+                .filter()
+                .is_some_and(|filter| !filter.passes(header.0.channel, self.turn))
+            {
                 return false;
             }
-            if let Some(is_queued) = self.deliver_templates(client, &**handler, range.clone(), is_unshared) {
+            if let Some(is_queued) =
+                self.deliver_templates(client, &**handler, range.clone(), is_unshared)
+            {
                 return is_queued;
             }
-            let with_id = |n| MessageRef { id: header.0.id.map(|first| first.after(n)), ..message(n) };
+            let with_id = |n| MessageRef {
+                id: header.0.id.map(|first| first.after(n)),
+                ..message(n)
+            };
             match handler.on_messages(&mut range.clone().map(with_id), publisher, self.turn) {
                 HandlerAction::QueueFirst(0, _) => return false,
-                HandlerAction::QueueFirst(count, handler_number) => (range.end, number) = (range.end.min(range.start + count), handler_number),
+                HandlerAction::QueueFirst(count, handler_number) => {
+                    (range.end, number) = (range.end.min(range.start + count), handler_number)
+                }
                 HandlerAction::Handled => {
                     self.per_message_load += usize::from(range.start == 0);
                     return true;
@@ -324,12 +404,19 @@ impl<'a, 'b> FanOut<'a, 'b> {
 
         let count = range.len() as u64;
         if is_unshared && self.cached.is_none() && self.publisher.receive_buffer.is_none() {
-            return self
-                .turn
-                .write(client, count, |out| header.for_subscription(None, number).encode(items, range, format, out));
+            return self.turn.write(client, count, |out| {
+                header
+                    .for_subscription(None, number)
+                    .encode(items, range, format, out)
+            });
         }
 
-        let key = EncodingKey { format, number, via: None, range };
+        let key = EncodingKey {
+            format,
+            number,
+            via: None,
+            range,
+        };
         // Avoid encoding for a closed outbox. A client with many subscriptions overflows after a
         // few copies of a large message.
         if !self.is_cached(&key) && !client.outbox.is_open() {
@@ -351,8 +438,12 @@ impl<'a, 'b> FanOut<'a, 'b> {
             return;
         }
         if self.groups_only {
-            for client in subscribers.encoding_groups().iter().flat_map(|group| group.clients.values()) {
-            needs_copy(client);
+            for client in subscribers
+                .encoding_groups()
+                .iter()
+                .flat_map(|group| group.clients.values())
+            {
+                needs_copy(client);
             }
             return;
         }
@@ -360,15 +451,25 @@ impl<'a, 'b> FanOut<'a, 'b> {
         let members = subscribers.with_handler();
         let is_unshared = members.len() == 1;
         for member in members {
-            let queued =
-                !self.is_suppressed_echo(&member.client) && self.deliver_to_member(member, 0..self.items.len(), is_unshared);
+            let queued = !self.is_suppressed_echo(&member.client)
+                && self.deliver_to_member(member, 0..self.items.len(), is_unshared);
             self.receivers += u64::from(queued);
         }
 
         let (items, mut filtered) = (self.items, Vec::new());
-        for &EncodingGroup { format, number, ref clients } in subscribers.encoding_groups() {
-            if number != 0 && format.filter.is_some() && has_message_at_least(items, LARGE_MESSAGE_BYTES) {
-                let clients = clients.values().filter(|client| !self.is_suppressed_echo(client) && needs_copy(client));
+        for &EncodingGroup {
+            format,
+            number,
+            ref clients,
+        } in subscribers.encoding_groups()
+        {
+            if number != 0
+                && format.filter.is_some()
+                && has_message_at_least(items, LARGE_MESSAGE_BYTES)
+            {
+                let clients = clients
+                    .values()
+                    .filter(|client| !self.is_suppressed_echo(client) && needs_copy(client));
                 filtered.extend(clients.map(|client| (format, number, client)));
                 continue;
             }
@@ -381,10 +482,19 @@ impl<'a, 'b> FanOut<'a, 'b> {
                 if self.is_suppressed_echo(client) || !needs_copy(client) {
                     self.turn.consume_budget(SKIP_COST);
                 } else if clients.len() == 1 && self.publisher.receive_buffer.is_none() {
-                    self.deliver_unshared(client, format, self.header.for_subscription(via, number));
+                    self.deliver_unshared(
+                        client,
+                        format,
+                        self.header.for_subscription(via, number),
+                    );
                 } else {
                     if !std::mem::replace(&mut is_encoded, true) {
-                        self.encode(EncodingKey { format, number, via, range: 0..self.items.len() });
+                        self.encode(EncodingKey {
+                            format,
+                            number,
+                            via,
+                            range: 0..self.items.len(),
+                        });
                     }
                     let queued = self.deliver_cached(client, self.items.len() as u64);
                     self.receivers += u64::from(queued);
@@ -400,33 +510,51 @@ impl<'a, 'b> FanOut<'a, 'b> {
     /// of its subscriptions match.
     ///
     /// The channel's own subscribers are served first, so their copy has no `via`.
-    fn deliver_overlapping(&mut self, exact: Option<&Subscribers>, nodes: &'a [Arc<PatternNode>]) -> ServedGroups {
+    fn deliver_overlapping(
+        &mut self,
+        exact: Option<&Subscribers>,
+        nodes: &'a [Arc<PatternNode>],
+    ) -> ServedGroups {
         if let Some(exact) = exact {
             self.deliver_ungrouped(exact, None, |_| true);
         }
 
         let guards: Vec<_> = nodes.iter().map(|node| node.subscribers.read()).collect();
         self.turn.consume_budget(SKIP_COST * guards.len());
-        let sources: SmallVec<[&Subscribers; 4]> =
-            exact.into_iter().chain(guards.iter().map(|g| &**g)).collect();
-        let has_groups = sources.iter().any(|subscribers| !subscribers.groups().is_empty());
+        let sources: SmallVec<[&Subscribers; 4]> = exact
+            .into_iter()
+            .chain(guards.iter().map(|g| &**g))
+            .collect();
+        let has_groups = sources
+            .iter()
+            .any(|subscribers| !subscribers.groups().is_empty());
         let is_exact = |client: &Client| exact.is_some_and(|exact| exact.contains(client));
 
         let mut seen = ClientKeys::default();
         for (node, subscribers) in nodes.iter().zip(&guards) {
             let skip_dedup = nodes.len() == 1 && !has_groups;
-            let needs_copy = |client: &Client| !is_exact(client) && (skip_dedup || seen.insert(client.key));
+            let needs_copy =
+                |client: &Client| !is_exact(client) && (skip_dedup || seen.insert(client.key));
             self.deliver_ungrouped(subscribers, Some(node.pattern.as_str()), needs_copy);
         }
-        self.deliver_to_groups(&sources, |client| is_exact(client) || seen.contains(&client.key))
+        self.deliver_to_groups(&sources, |client| {
+            is_exact(client) || seen.contains(&client.key)
+        })
     }
 
     /// Delivers each message to one member of each group, skipping clients that already receive it.
     ///
     /// Groups with the same name count as one, even if their members subscribed to different
     /// patterns.
-    fn deliver_to_groups(&mut self, sources: &[&Subscribers], already_receives: impl Fn(&Client) -> bool) -> ServedGroups {
-        if sources.iter().all(|subscribers| subscribers.groups().is_empty()) {
+    fn deliver_to_groups(
+        &mut self,
+        sources: &[&Subscribers],
+        already_receives: impl Fn(&Client) -> bool,
+    ) -> ServedGroups {
+        if sources
+            .iter()
+            .all(|subscribers| subscribers.groups().is_empty())
+        {
             return None;
         }
 
@@ -454,9 +582,15 @@ impl<'a, 'b> FanOut<'a, 'b> {
                 if *is_unserved {
                     continue;
                 }
-                let skip = |Member { client, handler, .. }: &Member| {
-                    let is_saturated =
-                        || handler.as_ref().map_or_else(|| already_receives(client), |handler| !handler.has_capacity());
+                let skip = |Member {
+                                client, handler, ..
+                            }: &Member| {
+                    let is_saturated = || {
+                        handler.as_ref().map_or_else(
+                            || already_receives(client),
+                            |handler| !handler.has_capacity(),
+                        )
+                    };
                     let acl = handler.as_ref().and_then(|handler| handler.filter());
                     let skip = self.is_suppressed_echo(client)
                         || !client.outbox.is_open()
@@ -469,14 +603,17 @@ impl<'a, 'b> FanOut<'a, 'b> {
                     *is_unserved = true;
                     continue;
                 };
-                if self.deliver_to_member(member, n..n + 1, by_name.len() == 1) && !served.contains(&groups[0].name) {
+                if self.deliver_to_member(member, n..n + 1, by_name.len() == 1)
+                    && !served.contains(&groups[0].name)
+                {
                     served.insert(groups[0].name.clone());
                 }
             }
         }
 
         self.turn.consume_budget(SKIP_COST * skipped.get());
-        self.per_message_load += by_name.len() + skipped.get() / SKIPS_PER_DELIVERY / self.items.len().max(1);
+        self.per_message_load +=
+            by_name.len() + skipped.get() / SKIPS_PER_DELIVERY / self.items.len().max(1);
         self.receivers += served.len() as u64;
         Some(served)
     }

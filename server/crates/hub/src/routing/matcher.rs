@@ -5,13 +5,13 @@
 
 use crate::client::{Client, Subscription};
 use crate::groups::group::ConsumerGroup;
-use crate::routing::remote::{self, Remote, RemoteInterests, Interest};
+use crate::routing::remote::{self, Interest, Remote, RemoteInterests};
 use crate::routing::subscribers::Subscribers;
 use hubbub_shared::names::Pattern;
 use parking_lot::RwLock;
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// A wildcard pattern and its subscribers.
 pub struct PatternNode {
@@ -78,13 +78,22 @@ impl Matcher {
 
     pub fn subscribe(&self, client: &Arc<Client>, subscription: &Subscription) {
         let mut tree = self.tree.write();
-        self.get_or_insert(&mut tree, &subscription.pattern).subscribers.write().add(client, subscription);
-        self.group_version.fetch_add(u64::from(subscription.limits_batch_size()), Ordering::Relaxed);
+        self.get_or_insert(&mut tree, &subscription.pattern)
+            .subscribers
+            .write()
+            .add(client, subscription);
+        self.group_version.fetch_add(
+            u64::from(subscription.limits_batch_size()),
+            Ordering::Relaxed,
+        );
     }
 
     pub fn attach_group(&self, group: &Arc<ConsumerGroup>) {
         let mut tree = self.tree.write();
-        self.get_or_insert(&mut tree, &group.key.0).subscribers.write().attach_group(group);
+        self.get_or_insert(&mut tree, &group.key.0)
+            .subscribers
+            .write()
+            .attach_group(group);
         self.group_version.fetch_add(1, Ordering::Relaxed);
     }
 
@@ -97,19 +106,35 @@ impl Matcher {
     }
 
     /// Removes a subscription's handler. Delivery to its pattern is blocked while `flush` runs.
-    pub fn remove_handler(&self, client: &Arc<Client>, subscription: &Subscription, flush: impl FnOnce()) {
+    pub fn remove_handler(
+        &self,
+        client: &Arc<Client>,
+        subscription: &Subscription,
+        flush: impl FnOnce(),
+    ) {
         let node = self.tree.read().find(&subscription.pattern);
         if let Some(node) = node {
-            node.subscribers.write().remove_handler(client, subscription, flush);
+            node.subscribers
+                .write()
+                .remove_handler(client, subscription, flush);
         }
     }
 
     /// Records a peer's interest in a pattern.
-    pub fn set_remote(&self, pattern: &Pattern, peer: &Arc<dyn Remote>, interest: Option<Interest>) {
+    pub fn set_remote(
+        &self,
+        pattern: &Pattern,
+        peer: &Arc<dyn Remote>,
+        interest: Option<Interest>,
+    ) {
         let mut tree = self.tree.write();
         self.group_version.fetch_add(1, Ordering::Relaxed);
         if interest.is_some() {
-            remote::set_interest(&mut self.get_or_insert(&mut tree, pattern).remote.write(), peer, interest);
+            remote::set_interest(
+                &mut self.get_or_insert(&mut tree, pattern).remote.write(),
+                peer,
+                interest,
+            );
         } else if let Some(node) = tree.find(pattern) {
             remote::set_interest(&mut node.remote.write(), peer, None);
             self.prune(&mut tree, &node);
@@ -119,13 +144,15 @@ impl Matcher {
     /// Returns the local subscriber counts for a pattern.
     pub fn interest(&self, pattern: &Pattern) -> Interest {
         let node = self.tree.read().find(pattern);
-        node.map(|node| node.subscribers.read().interest()).unwrap_or_default()
+        node.map(|node| node.subscribers.read().interest())
+            .unwrap_or_default()
     }
 
     /// Returns the peers' interest in a pattern.
     pub fn remote(&self, pattern: &Pattern) -> RemoteInterests {
         let node = self.tree.read().find(pattern);
-        node.map(|node| node.remote.read().clone()).unwrap_or_default()
+        node.map(|node| node.remote.read().clone())
+            .unwrap_or_default()
     }
 
     pub fn patterns(&self) -> Vec<Pattern> {
@@ -158,7 +185,9 @@ impl Matcher {
 
     pub fn unsubscribe(&self, client: &Client, subscription: &Subscription) {
         let mut tree = self.tree.write();
-        let Some(node) = tree.find(&subscription.pattern) else { return };
+        let Some(node) = tree.find(&subscription.pattern) else {
+            return;
+        };
         node.subscribers.write().remove(client, subscription);
         self.prune(&mut tree, &node);
     }
@@ -168,7 +197,11 @@ impl Matcher {
         let tree = self.tree.read();
         let mut nodes = Vec::new();
         let compared = tree.for_each_match(channel, &mut |node| nodes.push(node.clone()));
-        Matches { version: self.version(), nodes, compared }
+        Matches {
+            version: self.version(),
+            nodes,
+            compared,
+        }
     }
 }
 
@@ -185,12 +218,19 @@ pub struct Matches {
 /// Returns the token that selects a pattern's branch at `depth`, or `None` if the pattern ends or
 /// has `>` there.
 fn branch_token(pattern: &Pattern, depth: usize) -> Option<&str> {
-    pattern.as_str().split('.').nth(depth).filter(|token| *token != ">")
+    pattern
+        .as_str()
+        .split('.')
+        .nth(depth)
+        .filter(|token| *token != ">")
 }
 
 impl<T> Default for PatternTree<T> {
     fn default() -> Self {
-        PatternTree { list: Vec::new(), branches: HashMap::default() }
+        PatternTree {
+            list: Vec::new(),
+            branches: HashMap::default(),
+        }
     }
 }
 
@@ -230,13 +270,21 @@ impl<T: AsRef<Pattern>> PatternTree<T> {
 
     fn insert_at(&mut self, node: &Arc<T>, depth: usize) {
         match branch_token(T::as_ref(node), depth).filter(|_| !self.branches.is_empty()) {
-            Some(token) => self.branches.entry(token.into()).or_default().insert_at(node, depth + 1),
+            Some(token) => self
+                .branches
+                .entry(token.into())
+                .or_default()
+                .insert_at(node, depth + 1),
             None => self.list.push(node.clone()),
         }
         if self.list.len() > MAX_LIST_LEN {
             for node in std::mem::take(&mut self.list) {
                 match branch_token(T::as_ref(&node), depth) {
-                    Some(token) => self.branches.entry(token.into()).or_default().insert_at(&node, depth + 1),
+                    Some(token) => self
+                        .branches
+                        .entry(token.into())
+                        .or_default()
+                        .insert_at(&node, depth + 1),
                     None => self.list.push(node),
                 }
             }
@@ -249,8 +297,12 @@ impl<T: AsRef<Pattern>> PatternTree<T> {
             self.list.shrink_to_fit();
             return;
         }
-        let Some(token) = branch_token(pattern, depth) else { return };
-        let Some(branch) = self.branches.get_mut(token) else { return };
+        let Some(token) = branch_token(pattern, depth) else {
+            return;
+        };
+        let Some(branch) = self.branches.get_mut(token) else {
+            return;
+        };
         branch.remove_at(pattern, depth + 1);
         if branch.is_empty() {
             self.branches.remove(token);
@@ -263,18 +315,35 @@ impl<T: AsRef<Pattern>> PatternTree<T> {
     fn collect_patterns(&self, patterns: &mut Vec<Pattern>) {
         patterns.extend(self.list.iter().map(|node| T::as_ref(node).clone()));
         for branch in self.branches.values() {
-        branch.collect_patterns(patterns);
+            branch.collect_patterns(patterns);
         }
     }
 
     /// `path` is the remainder of the channel name at this depth. Recursion is bounded by the limit
     /// of 16 tokens per name.
-    fn visit(&self, channel: &str, path: Option<&str>, callback: &mut impl FnMut(&Arc<T>)) -> usize {
-        self.list.iter().filter(|node| T::as_ref(node).matches(channel)).for_each(&mut *callback);
-        let Some(path) = path.filter(|_| !self.branches.is_empty()) else { return self.list.len() };
-        let (token, rest) = path.split_once('.').map_or((path, None), |(token, rest)| (token, Some(rest)));
-        let branches = [token, "*"].into_iter().filter_map(|token| self.branches.get(token));
-        self.list.len() + branches.map(|branch| branch.visit(channel, rest, callback)).sum::<usize>()
+    fn visit(
+        &self,
+        channel: &str,
+        path: Option<&str>,
+        callback: &mut impl FnMut(&Arc<T>),
+    ) -> usize {
+        self.list
+            .iter()
+            .filter(|node| T::as_ref(node).matches(channel))
+            .for_each(&mut *callback);
+        let Some(path) = path.filter(|_| !self.branches.is_empty()) else {
+            return self.list.len();
+        };
+        let (token, rest) = path
+            .split_once('.')
+            .map_or((path, None), |(token, rest)| (token, Some(rest)));
+        let branches = [token, "*"]
+            .into_iter()
+            .filter_map(|token| self.branches.get(token));
+        self.list.len()
+            + branches
+                .map(|branch| branch.visit(channel, rest, callback))
+                .sum::<usize>()
     }
 }
 
@@ -288,12 +357,21 @@ mod tests {
     use std::net::SocketAddr;
 
     fn client() -> Arc<Client> {
-        ClientManager::new(1000).open(SocketAddr::from(([127, 0, 0, 1], 9)), None, &TEXT, Now::read())
+        ClientManager::new(1000).open(
+            SocketAddr::from(([127, 0, 0, 1], 9)),
+            None,
+            &TEXT,
+            Now::read(),
+        )
     }
 
     fn matching_patterns(matcher: &Matcher, channel: &str) -> Vec<String> {
-        let mut names: Vec<_> =
-            matcher.matching(channel).nodes.iter().map(|n| n.pattern.to_string()).collect();
+        let mut names: Vec<_> = matcher
+            .matching(channel)
+            .nodes
+            .iter()
+            .map(|n| n.pattern.to_string())
+            .collect();
         names.sort();
         names
     }
@@ -343,7 +421,10 @@ mod tests {
         let ungrouped = Subscription::new(pattern.clone());
         matcher.subscribe(&one, &ungrouped);
         let version = matcher.version();
-        let in_group = Subscription { group: Some("g".into()), ..Subscription::new(pattern) };
+        let in_group = Subscription {
+            group: Some("g".into()),
+            ..Subscription::new(pattern)
+        };
         matcher.subscribe(&two, &in_group);
         matcher.unsubscribe(&two, &in_group);
         assert_eq!(matcher.version(), version);

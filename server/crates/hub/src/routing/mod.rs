@@ -5,4 +5,3 @@ pub(crate) mod interest;
 pub(crate) mod matcher;
 pub(crate) mod remote;
 pub(crate) mod subscribers;
-

@@ -3,11 +3,11 @@
 //! A batch is queued once per peer, however many subscribers the peer has. Batches received from
 //! peers never pass through this module, which prevents forwarding loops.
 
-use crate::turn::TurnContext;
-use crate::outbox::block::EncodedBlock;
-use crate::message::{MessageBatch, Audience};
+use crate::message::{Audience, MessageBatch};
 use crate::outbox::Outbox;
+use crate::outbox::block::EncodedBlock;
 use crate::outbox::stream::Stream;
+use crate::turn::TurnContext;
 use hubbub_shared::message::TRANSIENT_SEQ;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
@@ -56,11 +56,18 @@ pub struct RemoteInterest {
 pub type RemoteInterests = Vec<RemoteInterest>;
 
 /// Replaces the entry for `peer`, or removes it if `interest` is `None` or empty.
-pub fn set_interest(interests: &mut RemoteInterests, peer: &Arc<dyn Remote>, interest: Option<Interest>) {
+pub fn set_interest(
+    interests: &mut RemoteInterests,
+    peer: &Arc<dyn Remote>,
+    interest: Option<Interest>,
+) {
     let index = interests.iter().position(|s| s.peer.key() == peer.key());
     match (index, interest.filter(|interest| !interest.is_empty())) {
         (Some(index), Some(interest)) => interests[index].interest = interest,
-        (None, Some(interest)) => interests.push(RemoteInterest { peer: peer.clone(), interest }),
+        (None, Some(interest)) => interests.push(RemoteInterest {
+            peer: peer.clone(),
+            interest,
+        }),
         (Some(index), None) => drop(interests.remove(index)),
         (None, None) => {}
     }
@@ -80,10 +87,18 @@ struct Targets<'a>(SmallVec<[Target<'a>; 4]>);
 
 impl<'a> Targets<'a> {
     fn get_or_insert(&mut self, peer: &'a Arc<dyn Remote>) -> &mut Target<'a> {
-        let index = self.0.iter().position(|target| target.peer.key() == peer.key()).unwrap_or_else(|| {
-            self.0.push(Target { peer, ungrouped: false, groups: SmallVec::new() });
-            self.0.len() - 1
-        });
+        let index = self
+            .0
+            .iter()
+            .position(|target| target.peer.key() == peer.key())
+            .unwrap_or_else(|| {
+                self.0.push(Target {
+                    peer,
+                    ungrouped: false,
+                    groups: SmallVec::new(),
+                });
+                self.0.len() - 1
+            });
         &mut self.0[index]
     }
 
@@ -117,7 +132,11 @@ pub fn forward<'a>(
             if is_served(group) || targets.serves(group) {
                 continue;
             }
-            let rotation = if batch.first_seq == TRANSIENT_SEQ { fastrand::u64(..) } else { batch.first_seq };
+            let rotation = if batch.first_seq == TRANSIENT_SEQ {
+                fastrand::u64(..)
+            } else {
+                batch.first_seq
+            };
             if let Some(peer) = select_peer(interests.clone(), group, rotation) {
                 targets.get_or_insert(peer).groups.push(group);
                 receivers += 1;
@@ -137,14 +156,27 @@ pub fn forward_to_group<'a>(
     group: &'a str,
     turn: &mut TurnContext,
 ) -> bool {
-    let Some(peer) = select_peer(interests, group, batch.first_id.hlc) else { return false };
-    enqueue(batch, &[Target { peer, ungrouped: false, groups: SmallVec::from_slice(&[group]) }], turn);
+    let Some(peer) = select_peer(interests, group, batch.first_id.hlc) else {
+        return false;
+    };
+    enqueue(
+        batch,
+        &[Target {
+            peer,
+            ungrouped: false,
+            groups: SmallVec::from_slice(&[group]),
+        }],
+        turn,
+    );
     true
 }
 
 fn enqueue(batch: &MessageBatch<'_>, targets: &[Target<'_>], turn: &mut TurnContext) {
     let encode = |target: &Target<'_>, out: &mut Vec<u8>| {
-        let audience = Audience { ungrouped: target.ungrouped, groups: &target.groups };
+        let audience = Audience {
+            ungrouped: target.ungrouped,
+            groups: &target.groups,
+        };
         target.peer.encode_batch(batch, audience, out);
     };
 
@@ -174,8 +206,12 @@ fn select_peer<'a>(
     rotation: u64,
 ) -> Option<&'a Arc<dyn Remote>> {
     let candidates = || {
-        let members = |s: &RemoteInterest| s.interest.groups.get(group).copied().map_or(0, u64::from);
-        interests.clone().filter(|s| s.peer.outbox().is_open()).map(move |s| (s, members(s)))
+        let members =
+            |s: &RemoteInterest| s.interest.groups.get(group).copied().map_or(0, u64::from);
+        interests
+            .clone()
+            .filter(|s| s.peer.outbox().is_open())
+            .map(move |s| (s, members(s)))
     };
     let total: u64 = candidates().map(|(_, members)| members).sum();
     let mut rotation = rotation.checked_rem(total)?;

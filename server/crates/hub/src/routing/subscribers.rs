@@ -5,13 +5,13 @@
 //! member.
 
 use crate::client::{Client, Handler, Subscription};
-use crate::outbox::format::Format;
 use crate::groups::group::ConsumerGroup;
+use crate::outbox::format::Format;
 use crate::routing::remote::Interest;
 use indexmap::IndexMap;
 use smallvec::SmallVec;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Clients by key, with constant-time updates and lookups, and array-like iteration.
 pub type Clients = IndexMap<u64, Arc<Client>, foldhash::fast::RandomState>;
@@ -57,7 +57,11 @@ pub struct Group {
 impl Subscribers {
     pub fn add(&mut self, client: &Arc<Client>, subscription: &Subscription) {
         let number = subscription.number;
-        let member = || Member { client: client.clone(), number, handler: subscription.handler.clone() };
+        let member = || Member {
+            client: client.clone(),
+            number,
+            handler: subscription.handler.clone(),
+        };
         if let Some(name) = &subscription.group {
             let found = self.find_group(name, subscription.consumer_config.is_some());
             if found.is_none() && subscription.consumer_config.is_some() {
@@ -73,28 +77,46 @@ impl Subscribers {
                 handler.set_group(name);
             }
             group.members.insert((client.key, number), member());
-            if let (Some(consumer_group), Some(config)) = (&group.consumer_group, subscription.consumer_config) {
+            if let (Some(consumer_group), Some(config)) =
+                (&group.consumer_group, subscription.consumer_config)
+            {
                 consumer_group.join(client, config);
             }
             return;
         }
 
         if subscription.handler.is_some() {
-            self.with_handler.get_or_insert_default().insert((client.key, number), member());
+            self.with_handler
+                .get_or_insert_default()
+                .insert((client.key, number), member());
             return;
         }
 
         let format = client.format();
         let is_same = |group: &EncodingGroup| group.number == number && group.format == format;
-        let index = self.encoding_groups.iter().position(is_same).unwrap_or_else(|| {
-            self.encoding_groups.push(EncodingGroup { format, number, clients: Clients::default() });
-            self.encoding_groups.len() - 1
-        });
-        self.encoding_groups[index].clients.insert(client.key, client.clone());
+        let index = self
+            .encoding_groups
+            .iter()
+            .position(is_same)
+            .unwrap_or_else(|| {
+                self.encoding_groups.push(EncodingGroup {
+                    format,
+                    number,
+                    clients: Clients::default(),
+                });
+                self.encoding_groups.len() - 1
+            });
+        self.encoding_groups[index]
+            .clients
+            .insert(client.key, client.clone());
     }
 
     pub fn ungrouped_count(&self) -> usize {
-        self.encoding_groups.iter().map(|group| group.clients.len()).sum::<usize>() + self.with_handler().len()
+        self.encoding_groups
+            .iter()
+            .map(|group| group.clients.len())
+            .sum::<usize>()
+            + self.with_handler().len()
     }
 
     /// Removes a subscription that was previously passed to [`Subscribers::add`].
@@ -105,7 +127,10 @@ impl Subscribers {
                     members.swap_remove(&(client.key, subscription.number));
                     members.is_empty()
                 });
-            } else if let Some(index) = self.encoding_groups.iter().position(|group| group.clients.contains_key(&client.key))
+            } else if let Some(index) = self
+                .encoding_groups
+                .iter()
+                .position(|group| group.clients.contains_key(&client.key))
             {
                 let clients = &mut self.encoding_groups[index].clients;
                 clients.swap_remove(&client.key);
@@ -120,7 +145,11 @@ impl Subscribers {
         };
 
         if let Some(index) = self.find_group(name, subscription.consumer_config.is_some()) {
-            let Group { members, consumer_group, .. } = &mut self.groups[index];
+            let Group {
+                members,
+                consumer_group,
+                ..
+            } = &mut self.groups[index];
             members.swap_remove(&(client.key, subscription.number));
             if let Some(consumer_group) = consumer_group {
                 consumer_group.leave(client);
@@ -131,15 +160,25 @@ impl Subscribers {
     }
 
     fn find_group(&self, group: &str, is_durable: bool) -> Option<usize> {
-        self.groups.iter().position(|existing| *existing.name == *group && existing.consumer_group.is_some() == is_durable)
+        self.groups.iter().position(|existing| {
+            *existing.name == *group && existing.consumer_group.is_some() == is_durable
+        })
     }
 
     pub fn attach_group(&mut self, consumer_group: &Arc<ConsumerGroup>) {
-        self.groups.push(Group::new(&consumer_group.key.1, Some(consumer_group.clone())));
+        self.groups.push(Group::new(
+            &consumer_group.key.1,
+            Some(consumer_group.clone()),
+        ));
     }
 
     pub fn detach_group(&mut self, consumer_group: &ConsumerGroup) {
-        self.groups.retain(|group| group.consumer_group.as_ref().is_none_or(|existing| existing.key != consumer_group.key));
+        self.groups.retain(|group| {
+            group
+                .consumer_group
+                .as_ref()
+                .is_none_or(|existing| existing.key != consumer_group.key)
+        });
     }
 
     /// Calls `flush`, then removes the subscription's handler, which moves it into an encoding
@@ -152,7 +191,13 @@ impl Subscribers {
     ) {
         flush();
         self.remove(client, subscription);
-        self.add(client, &Subscription { handler: None, ..subscription.clone() });
+        self.add(
+            client,
+            &Subscription {
+                handler: None,
+                ..subscription.clone()
+            },
+        );
     }
 
     pub fn is_empty(&self) -> bool {
@@ -167,12 +212,17 @@ impl Subscribers {
     /// Returns the ungrouped subscriptions that have a handler.
     #[inline]
     pub fn with_handler(&self) -> impl ExactSizeIterator<Item = &Member> {
-        self.with_handler.as_deref().map(Members::values).unwrap_or_default()
+        self.with_handler
+            .as_deref()
+            .map(Members::values)
+            .unwrap_or_default()
     }
 
     /// Returns `true` if the client is in an encoding group.
     pub fn contains(&self, client: &Client) -> bool {
-        self.encoding_groups.iter().any(|group| group.clients.contains_key(&client.key))
+        self.encoding_groups
+            .iter()
+            .any(|group| group.clients.contains_key(&client.key))
     }
 
     pub fn groups(&self) -> &[Group] {
@@ -195,7 +245,12 @@ impl Subscribers {
 
     /// Returns the number of subscribers, including group members.
     pub fn len(&self) -> usize {
-        self.ungrouped_count() + self.groups.iter().map(|group| group.members.len()).sum::<usize>()
+        self.ungrouped_count()
+            + self
+                .groups
+                .iter()
+                .map(|group| group.members.len())
+                .sum::<usize>()
     }
 
     /// Returns all subscribers, including group members.
@@ -206,19 +261,30 @@ impl Subscribers {
             .flat_map(|g| g.members.values())
             .chain(self.with_handler())
             .map(|member| &member.client);
-        self.encoding_groups.iter().flat_map(|group| group.clients.values()).chain(members)
+        self.encoding_groups
+            .iter()
+            .flat_map(|group| group.clients.values())
+            .chain(members)
     }
 }
 
 impl Group {
     fn new(name: &Arc<str>, consumer_group: Option<Arc<ConsumerGroup>>) -> Group {
-        Group { name: name.clone(), consumer_group, members: IndexMap::default(), next: AtomicUsize::new(0) }
+        Group {
+            name: name.clone(),
+            consumer_group,
+            members: IndexMap::default(),
+            next: AtomicUsize::new(0),
+        }
     }
 }
 
 /// Selects the next member by round-robin across `groups`, which share a name. Ignores members for
 /// which `skip` returns `true`.
-pub fn select_member<'a>(groups: &[&'a Group], mut skip: impl FnMut(&Member) -> bool) -> Option<&'a Member> {
+pub fn select_member<'a>(
+    groups: &[&'a Group],
+    mut skip: impl FnMut(&Member) -> bool,
+) -> Option<&'a Member> {
     let start = groups.first()?.next.fetch_add(1, Ordering::Relaxed);
     let count: usize = groups.iter().map(|group| group.members.len()).sum();
     let member = |mut n: usize| {
@@ -228,5 +294,7 @@ pub fn select_member<'a>(groups: &[&'a Group], mut skip: impl FnMut(&Member) -> 
             member.map(|(_, member)| member)
         })
     };
-    (0..count).filter_map(|n| member(start.wrapping_add(n) % count)).find(|member| !skip(member))
+    (0..count)
+        .filter_map(|n| member(start.wrapping_add(n) % count))
+        .find(|member| !skip(member))
 }

@@ -1,8 +1,9 @@
 //! Columnar row buffers. Each column is sent as one array parameter, so that thousands of rows need
 //! a single statement.
 //!
-//! `(SELECT $1)` hides the length of an array from the planner. Otherwise a plan for one row looks cheaper than the cached
-//! generic plan, and PostgreSQL plans the statement again for each commit, which takes longer than running it.
+//! `(SELECT $1)` hides the length of an array from the planner. Otherwise a plan for one row looks
+//! cheaper than the cached generic plan, and PostgreSQL plans the statement again for each commit,
+//! which takes longer than running it.
 
 use super::connection::Values;
 

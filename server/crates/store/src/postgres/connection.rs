@@ -3,18 +3,18 @@
 //! Every operation has a timeout, so an unresponsive server is treated like an unreachable one. A
 //! connection that is lost or times out is never reused.
 
-use super::url::{PostgresUrl, Host};
 use super::socket::Socket;
+use super::url::{Host, PostgresUrl};
 use super::{dialect, tls};
 use crate::{Error, ErrorKind, Param, Sql, ToParam};
+use futures::StreamExt;
 use futures::future::poll_fn;
 use futures::stream::FuturesOrdered;
-use futures::StreamExt;
 use std::collections::HashMap;
 use std::future::Future;
 use std::io;
 use std::pin::pin;
-use std::task::{ready, Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio_postgres::config::SslMode;
 use tokio_postgres::error::{Severity, SqlState};
@@ -34,13 +34,15 @@ const STATEMENT_TIMEOUT: Duration = Duration::from_secs(10);
 ///   delivered.
 /// - Index scans are preferred, because a cached plan made for an empty table must also suit a full
 ///   one.
-const SETTINGS: &str = "SET idle_in_transaction_session_timeout = '5s'; SET lock_timeout = '8s';
+const SETTINGS: &str =
+    "SET idle_in_transaction_session_timeout = '5s'; SET lock_timeout = '8s';
     SET tcp_keepalives_idle = 5; SET tcp_keepalives_interval = 2; SET tcp_keepalives_count = 3; SET tcp_user_timeout = 11000;
     SET statement_timeout = 0; SET client_min_messages = warning; SET default_transaction_isolation = 'read committed';
     SET enable_seqscan = off; SET enable_bitmapscan = off; SET jit = off; SET search_path = hubbub";
 
 /// Polls the connection's I/O. Yields `None` once the connection is closed.
-type Driver = Box<dyn FnMut(&mut Context<'_>) -> Poll<Option<Result<AsyncMessage, PgError>>> + Send>;
+type Driver =
+    Box<dyn FnMut(&mut Context<'_>) -> Poll<Option<Result<AsyncMessage, PgError>>> + Send>;
 /// The owned parameters of a statement.
 pub type Values = Vec<Box<dyn ToSql + Sync + Send>>;
 
@@ -73,9 +75,9 @@ impl Connection {
         let is_notified = listener.wait_for_notification(STATEMENT_TIMEOUT / 2)?;
         listener.execute_batch("UNLISTEN hubbub_probe")?;
         if !is_notified {
-        let message = "LISTEN does not work on this connection, as with PgBouncer in transaction mode; connect to \
-                       PostgreSQL directly or use session pooling";
-        return Err(Error::new(ErrorKind::Other, message));
+            let message = "LISTEN does not work on this connection, as with PgBouncer in transaction mode; \
+                 connect to PostgreSQL directly or use session pooling";
+            return Err(Error::new(ErrorKind::Other, message));
         }
         Ok(())
     }
@@ -89,18 +91,22 @@ impl Connection {
                 Err(error) => {
                     errors.push(format!("{host}: {error}"));
                     if error.kind != ErrorKind::Unavailable {
-                    kind = error.kind;
+                        kind = error.kind;
                     }
                 }
             }
         }
-        Err(Error::new(kind, format!("cannot connect to PostgreSQL ({})", errors.join("; "))))
+        Err(Error::new(
+            kind,
+            format!("cannot connect to PostgreSQL ({})", errors.join("; ")),
+        ))
     }
 
     fn connect_host(url: &PostgresUrl, host: &Host) -> Result<Connection, Error> {
-        let tls = tls::connector(url, host).map_err(|message| Error::new(ErrorKind::Other, message))?;
-        let socket =
-            Socket::connect(host, CONNECT_TIMEOUT).map_err(|error| Error::new(ErrorKind::Unavailable, error.to_string()))?;
+        let tls =
+            tls::connector(url, host).map_err(|message| Error::new(ErrorKind::Other, message))?;
+        let socket = Socket::connect(host, CONNECT_TIMEOUT)
+            .map_err(|error| Error::new(ErrorKind::Unavailable, error.to_string()))?;
 
         let handshake = async {
             let mut config = url.config.clone();
@@ -128,7 +134,8 @@ impl Connection {
             is_closed: false,
         };
 
-        let select = "SELECT current_setting('transaction_read_only'), current_setting('server_encoding')";
+        let select =
+            "SELECT current_setting('transaction_read_only'), current_setting('server_encoding')";
         let response = connection.run(CONNECT_TIMEOUT, |client| client.simple_query(select))?;
         let state = response.iter().find_map(|message| match message {
             SimpleQueryMessage::Row(row) => row.get(0).zip(row.get(1)),
@@ -137,18 +144,29 @@ impl Connection {
         match state {
             Some(("off", "UTF8")) => Ok(connection),
             Some(("off", encoding)) => {
-                let message =
-                    format!("the database has the encoding {encoding}; create it with ENCODING 'UTF8'");
+                let message = format!(
+                    "the database has the encoding {encoding}; create it with ENCODING 'UTF8'"
+                );
                 Err(Error::new(ErrorKind::Other, message))
             }
-            _ => Err(Error::new(ErrorKind::Unavailable, "the server is a replica or read-only")),
+            _ => Err(Error::new(
+                ErrorKind::Unavailable,
+                "the server is a replica or read-only",
+            )),
         }
     }
 
     /// Returns `true` if the connection is usable. Detects whether the server closed it while it
     /// was idle.
     pub fn is_open(&mut self) -> bool {
-        let Connection { socket, driver, warning, is_notified, is_closed, .. } = self;
+        let Connection {
+            socket,
+            driver,
+            warning,
+            is_notified,
+            is_closed,
+            ..
+        } = self;
         let closed = poll_fn(|context| {
             while let Some(Ok(message)) = ready!(driver(context)) {
                 handle_async_message(message, warning, is_notified);
@@ -165,9 +183,20 @@ impl Connection {
         timeout: Duration,
         work: impl FnOnce(&'c Client) -> W,
     ) -> Result<T, Error> {
-        let Connection { socket, client, driver, warning, is_notified, is_closed, .. } = self;
+        let Connection {
+            socket,
+            client,
+            driver,
+            warning,
+            is_notified,
+            is_closed,
+            ..
+        } = self;
         if *is_closed {
-            return Err(Error::new(ErrorKind::Unavailable, "the connection to PostgreSQL was lost"));
+            return Err(Error::new(
+                ErrorKind::Unavailable,
+                "the connection to PostgreSQL was lost",
+            ));
         }
 
         let mut work = pin!(work(client));
@@ -181,7 +210,9 @@ impl Connection {
                         return Poll::Ready(Some(result));
                     }
                     match driver(context) {
-                        Poll::Ready(Some(Ok(message))) => handle_async_message(message, warning, is_notified),
+                        Poll::Ready(Some(Ok(message))) => {
+                            handle_async_message(message, warning, is_notified)
+                        }
                         Poll::Ready(Some(Err(error))) => return Poll::Ready(Some(Err(error))),
                         Poll::Ready(None) => return Poll::Ready(None),
                         Poll::Pending => return Poll::Pending,
@@ -195,7 +226,10 @@ impl Connection {
             Some(Some(Err(error))) => convert_error(&error),
             Some(None) => Error::new(ErrorKind::Unavailable, "PostgreSQL closed the connection"),
             None => {
-                let message = format!("PostgreSQL did not respond within {} seconds", timeout.as_secs());
+                let message = format!(
+                    "PostgreSQL did not respond within {} seconds",
+                    timeout.as_secs()
+                );
                 Error::new(ErrorKind::Unavailable, message)
             }
         };
@@ -214,21 +248,38 @@ impl Connection {
     }
 
     /// Runs a statement and returns its rows.
-    pub fn fetch_all(&mut self, sql: &'static str, values: &[&(dyn ToSql + Sync)]) -> Result<Vec<Row>, Error> {
+    pub fn fetch_all(
+        &mut self,
+        sql: &'static str,
+        values: &[&(dyn ToSql + Sync)],
+    ) -> Result<Vec<Row>, Error> {
         let statement = self.prepare(sql)?;
-        self.run(STATEMENT_TIMEOUT, |client| async move { client.query(&statement, values).await })
+        self.run(STATEMENT_TIMEOUT, |client| async move {
+            client.query(&statement, values).await
+        })
     }
 
     /// Runs a statement that must return a row.
-    pub fn fetch_one(&mut self, sql: &'static str, values: &[&(dyn ToSql + Sync)]) -> Result<Row, Error> {
+    pub fn fetch_one(
+        &mut self,
+        sql: &'static str,
+        values: &[&(dyn ToSql + Sync)],
+    ) -> Result<Row, Error> {
         let mut rows = self.fetch_all(sql, values)?;
-        rows.pop().ok_or_else(|| Error::new(ErrorKind::Other, "the query returned no rows"))
+        rows.pop()
+            .ok_or_else(|| Error::new(ErrorKind::Other, "the query returned no rows"))
     }
 
     /// Runs a statement and returns the number of affected rows.
-    pub fn execute(&mut self, sql: &'static str, values: &[&(dyn ToSql + Sync)]) -> Result<u64, Error> {
+    pub fn execute(
+        &mut self,
+        sql: &'static str,
+        values: &[&(dyn ToSql + Sync)],
+    ) -> Result<u64, Error> {
         let statement = self.prepare(sql)?;
-        self.run(STATEMENT_TIMEOUT, |client| async move { client.execute(&statement, values).await })
+        self.run(STATEMENT_TIMEOUT, |client| async move {
+            client.execute(&statement, values).await
+        })
     }
 
     /// Runs one or more statements without parameters.
@@ -238,10 +289,14 @@ impl Connection {
 
     /// Pipelines several statements in one round trip and returns the rows of each, or the first
     /// error.
-    pub fn pipeline(&mut self, statements: &[(&'static str, Values)]) -> Result<Vec<Vec<Row>>, Error> {
+    pub fn pipeline(
+        &mut self,
+        statements: &[(&'static str, Values)],
+    ) -> Result<Vec<Vec<Row>>, Error> {
         let mut prepared = Vec::with_capacity(statements.len());
         for (sql, values) in statements {
-            let values: Vec<&(dyn ToSql + Sync)> = values.iter().map(|value| &**value as _).collect();
+            let values: Vec<&(dyn ToSql + Sync)> =
+                values.iter().map(|value| &**value as _).collect();
             prepared.push((self.prepare(sql)?, values));
         }
         self.run(STATEMENT_TIMEOUT, |client| {
@@ -274,19 +329,33 @@ impl Connection {
         if std::mem::take(&mut self.is_notified) {
             return Ok(true);
         }
-        let Connection { socket, driver, warning, is_notified, .. } = self;
+        let Connection {
+            socket,
+            driver,
+            warning,
+            is_notified,
+            ..
+        } = self;
         let result = socket.block_on(
             timeout,
-            poll_fn(|context| loop {
-                match driver(context) {
-                    Poll::Ready(Some(Ok(message))) => handle_async_message(message, warning, is_notified),
-                    Poll::Ready(Some(Err(error))) => return Poll::Ready(Err(convert_error(&error))),
-                    Poll::Ready(None) => {
-                        let message = "PostgreSQL closed the connection";
-                        return Poll::Ready(Err(Error::new(ErrorKind::Unavailable, message)));
+            poll_fn(|context| {
+                loop {
+                    match driver(context) {
+                        Poll::Ready(Some(Ok(message))) => {
+                            handle_async_message(message, warning, is_notified)
+                        }
+                        Poll::Ready(Some(Err(error))) => {
+                            return Poll::Ready(Err(convert_error(&error)));
+                        }
+                        Poll::Ready(None) => {
+                            let message = "PostgreSQL closed the connection";
+                            return Poll::Ready(Err(Error::new(ErrorKind::Unavailable, message)));
+                        }
+                        Poll::Pending if std::mem::take(is_notified) => {
+                            return Poll::Ready(Ok(true));
+                        }
+                        Poll::Pending => return Poll::Pending,
                     }
-                    Poll::Pending if std::mem::take(is_notified) => return Poll::Ready(Ok(true)),
-                    Poll::Pending => return Poll::Pending,
                 }
             }),
         );
@@ -296,10 +365,17 @@ impl Connection {
 }
 
 impl Sql for Connection {
-    fn query(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<Vec<crate::Row>, Error> {
+    fn query(
+        &mut self,
+        sql: &'static str,
+        params: &[&dyn ToParam],
+    ) -> Result<Vec<crate::Row>, Error> {
         let params: Vec<Param<'_>> = params.iter().map(|param| param.to_param()).collect();
         let params: Vec<&(dyn ToSql + Sync)> = params.iter().map(|param| param as _).collect();
-        self.fetch_all(sql, &params)?.iter().map(dialect::decode).collect()
+        self.fetch_all(sql, &params)?
+            .iter()
+            .map(dialect::decode)
+            .collect()
     }
 
     fn execute(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<u64, Error> {
@@ -307,18 +383,28 @@ impl Sql for Connection {
         Ok(self.execute_many(sql, &[params])?.into_iter().sum())
     }
 
-    fn execute_many(&mut self, sql: &'static str, rows: &[Vec<Param<'_>>]) -> Result<Vec<u64>, Error> {
+    fn execute_many(
+        &mut self,
+        sql: &'static str,
+        rows: &[Vec<Param<'_>>],
+    ) -> Result<Vec<u64>, Error> {
         let statement = &self.prepare(sql)?;
         self.run(STATEMENT_TIMEOUT, |client| async move {
             // Each request is sent when it is first polled, and `FuturesOrdered` polls in order.
-            let requests: FuturesOrdered<_> =
-                rows.iter().map(|row| client.execute_raw(statement, row)).collect();
+            let requests: FuturesOrdered<_> = rows
+                .iter()
+                .map(|row| client.execute_raw(statement, row))
+                .collect();
             requests.collect::<Vec<_>>().await.into_iter().collect()
         })
     }
 }
 
-fn handle_async_message(message: AsyncMessage, warning: &mut Option<String>, is_notified: &mut bool) {
+fn handle_async_message(
+    message: AsyncMessage,
+    warning: &mut Option<String>,
+    is_notified: &mut bool,
+) {
     match message {
         AsyncMessage::Notice(notice) if notice.parsed_severity() == Some(Severity::Warning) => {
             warning.get_or_insert_with(|| notice.message().to_owned());
@@ -332,7 +418,9 @@ fn handle_async_message(message: AsyncMessage, warning: &mut Option<String>, is_
 fn error_message(error: &PgError) -> String {
     match error.as_db_error() {
         Some(db_error) => db_error.message().to_owned(),
-        None => std::error::Error::source(error).map_or_else(|| error.to_string(), ToString::to_string),
+        None => {
+            std::error::Error::source(error).map_or_else(|| error.to_string(), ToString::to_string)
+        }
     }
 }
 
@@ -342,34 +430,48 @@ fn has_source<E: std::error::Error + 'static>(error: &PgError) -> bool {
 
 /// Classifies a PostgreSQL error by its SQLSTATE.
 fn convert_error(error: &PgError) -> Error {
-    let severity = error.as_db_error().and_then(|db_error| db_error.parsed_severity());
-    let is_in_class =
-        |code: &SqlState, classes: &[&str]| classes.iter().any(|class| code.code().starts_with(class));
+    let severity = error
+        .as_db_error()
+        .and_then(|db_error| db_error.parsed_severity());
+    let is_in_class = |code: &SqlState, classes: &[&str]| {
+        classes.iter().any(|class| code.code().starts_with(class))
+    };
     let (kind, summary) = match error.code() {
         // Authentication failures, unknown databases and invalid statements are not transient.
-        Some(code) if is_in_class(code, &["28", "3D", "42"]) => (ErrorKind::Other, "PostgreSQL rejected the request"),
-        _ if matches!(severity, Some(Severity::Fatal | Severity::Panic)) => {
-            (ErrorKind::Unavailable, "PostgreSQL terminated the connection")
+        Some(code) if is_in_class(code, &["28", "3D", "42"]) => {
+            (ErrorKind::Other, "PostgreSQL rejected the request")
         }
-        Some(&SqlState::LOCK_NOT_AVAILABLE) => {
-            (ErrorKind::Unavailable, "timed out waiting for a lock in PostgreSQL")
-        }
+        _ if matches!(severity, Some(Severity::Fatal | Severity::Panic)) => (
+            ErrorKind::Unavailable,
+            "PostgreSQL terminated the connection",
+        ),
+        Some(&SqlState::LOCK_NOT_AVAILABLE) => (
+            ErrorKind::Unavailable,
+            "timed out waiting for a lock in PostgreSQL",
+        ),
         Some(&SqlState::DISK_FULL) => (ErrorKind::Full, "the PostgreSQL disk is full"),
         Some(code)
-            if *code == SqlState::T_R_DEADLOCK_DETECTED || *code == SqlState::T_R_SERIALIZATION_FAILURE =>
+            if *code == SqlState::T_R_DEADLOCK_DETECTED
+                || *code == SqlState::T_R_SERIALIZATION_FAILURE =>
         {
-            (ErrorKind::InUse, "the transaction conflicted with another server")
+            (
+                ErrorKind::InUse,
+                "the transaction conflicted with another server",
+            )
         }
         Some(code) if *code == SqlState::READ_ONLY_SQL_TRANSACTION => {
             (ErrorKind::Unavailable, "PostgreSQL has become read-only")
         }
         // 57P is operator intervention such as a shutdown, 08 a connection exception, and 53
         // insufficient resources.
-        Some(code) if is_in_class(code, &["57P", "08", "53"]) => (ErrorKind::Unavailable, "PostgreSQL is unavailable"),
-        Some(_) => (ErrorKind::Other, "PostgreSQL rejected the request"),
-        None if error.is_closed() || has_source::<io::Error>(error) => {
-            (ErrorKind::Unavailable, "the connection to PostgreSQL was lost")
+        Some(code) if is_in_class(code, &["57P", "08", "53"]) => {
+            (ErrorKind::Unavailable, "PostgreSQL is unavailable")
         }
+        Some(_) => (ErrorKind::Other, "PostgreSQL rejected the request"),
+        None if error.is_closed() || has_source::<io::Error>(error) => (
+            ErrorKind::Unavailable,
+            "the connection to PostgreSQL was lost",
+        ),
         None => (ErrorKind::Other, "PostgreSQL client error"),
     };
     Error::new(kind, format!("{summary}: {}", error_message(error)))

@@ -3,7 +3,7 @@
 use crate::{Error, ErrorKind, Param, Row, Value};
 use bytes::BytesMut;
 use std::borrow::Cow;
-use tokio_postgres::types::{to_sql_checked, FromSql, IsNull, ToSql, Type};
+use tokio_postgres::types::{FromSql, IsNull, ToSql, Type, to_sql_checked};
 
 type ConversionResult<T> = Result<T, Box<dyn std::error::Error + Sync + Send>>;
 
@@ -17,9 +17,11 @@ impl ToSql for Param<'_> {
             Param::Text(text) => without_nul(text).to_sql_checked(ty, out),
             Param::Bytes(bytes) => bytes.to_sql_checked(ty, out),
             Param::Ints(list) => list.to_sql_checked(ty, out),
-            Param::Texts(list) => {
-                list.iter().map(|text| without_nul(text)).collect::<Vec<_>>().to_sql_checked(ty, out)
-            }
+            Param::Texts(list) => list
+                .iter()
+                .map(|text| without_nul(text))
+                .collect::<Vec<_>>()
+                .to_sql_checked(ty, out),
         }
     }
 
@@ -48,7 +50,11 @@ impl<'a> FromSql<'a> for Value {
             Type::INT8 => Value::Int(i64::from_sql(ty, raw)?),
             Type::TEXT | Type::NAME => Value::Text(String::from_sql(ty, raw)?),
             Type::BYTEA => Value::Bytes(raw.to_vec()),
-            _ => return Err(format!("the type {ty} is not supported; cast it to BIGINT or TEXT").into()),
+            _ => {
+                return Err(
+                    format!("the type {ty} is not supported; cast it to BIGINT or TEXT").into(),
+                );
+            }
         })
     }
 
@@ -64,7 +70,9 @@ impl<'a> FromSql<'a> for Value {
 pub(super) fn decode(row: &tokio_postgres::Row) -> Result<Row, Error> {
     let values: Result<_, _> = (0..row.len()).map(|index| row.try_get(index)).collect();
     values.map(Row).map_err(|error| {
-        let source = std::error::Error::source(&error).map(ToString::to_string).unwrap_or_default();
+        let source = std::error::Error::source(&error)
+            .map(ToString::to_string)
+            .unwrap_or_default();
         Error::new(ErrorKind::Other, format!("{error}: {source}"))
     })
 }

@@ -8,7 +8,6 @@
 //! its server number. Lock -1 guards schema migrations, -2 cleanup, and -3 the processing of
 //! messages published through SQL.
 
-mod url;
 mod columns;
 mod connection;
 mod dialect;
@@ -17,12 +16,15 @@ mod schema;
 mod socket;
 mod tls;
 mod transaction;
+mod url;
 mod watch;
 
 pub use url::PostgresUrl;
 
 use crate::repository::retention::Cleaner;
-use crate::{WriteIntent, Budget, Database, Durability, Error, Expiry, ErrorKind, Reader, Transaction, Watch};
+use crate::{
+    Budget, Database, Durability, Error, ErrorKind, Expiry, Reader, Transaction, Watch, WriteIntent,
+};
 use connection::Connection;
 use reader::PostgresReader;
 use std::collections::HashMap;
@@ -63,7 +65,8 @@ impl Postgres {
         connection.execute_batch("SET synchronous_commit = local")?;
         schema::upgrade(&mut connection)?;
 
-        let insert = "INSERT INTO hubbub.server (number, name)
+        let insert =
+            "INSERT INTO hubbub.server (number, name)
             SELECT number, $1 FROM (
                 SELECT 1 + (random() * 65534)::integer AS number, n
                 FROM generate_series(1, 100) AS n) AS candidate
@@ -74,23 +77,38 @@ impl Postgres {
 
         // Remove stopped servers from the registry. A server that is only reconnecting registers
         // again.
-        let delete_stopped = "DELETE FROM peer WHERE name NOT IN (SELECT name FROM server JOIN pg_locks
+        let delete_stopped =
+            "DELETE FROM peer WHERE name NOT IN (SELECT name FROM server JOIN pg_locks
             ON locktype = 'advisory' AND classid = 7411 AND objid = number::oid
             AND database = (SELECT oid FROM pg_database WHERE datname = current_database()))";
         connection.execute_batch(delete_stopped)?;
         connection.execute_batch("RESET synchronous_commit")?;
 
-        let select = "SELECT number, (SELECT origin FROM hubbub.hub),
+        let select =
+            "SELECT number, (SELECT origin FROM hubbub.hub),
             (SELECT coalesce(max(last_place), 0) FROM hubbub.channel) FROM hubbub.server WHERE name = $1";
         let row = connection.fetch_one(select, &[&name])?;
         let (server, origin, last_hlc) = (row.get(0), row.get(1), row.get::<_, i64>(2) as u64);
         let Some(backend_pid) = try_lock_server(&mut connection, server)? else {
-            let message =
-                format!("a server called {name} is already using this database; stop it or choose a different --name");
+            let message = format!(
+                "a server called {name} is already using this database; stop it or choose a \
+                 different --name"
+            );
             return Err(Error::new(ErrorKind::InUse, message));
         };
-        let session = Some(Session { connection, origins: HashMap::new() });
-        Ok(Postgres { url, session, server, backend_pid, last_hlc, origin, cleaner: Cleaner::default() })
+        let session = Some(Session {
+            connection,
+            origins: HashMap::new(),
+        });
+        Ok(Postgres {
+            url,
+            session,
+            server,
+            backend_pid,
+            last_hlc,
+            origin,
+            cleaner: Cleaner::default(),
+        })
     }
 
     /// Like [`Postgres::open`], but fails with [`ErrorKind::Corrupt`] instead of creating the
@@ -98,17 +116,24 @@ impl Postgres {
     pub fn open_existing(url: PostgresUrl, name: &str) -> Result<Postgres, Error> {
         Connection::check_direct(&url)?;
         if !schema::exists(&mut Connection::open(&url)?)? {
-            return Err(Error::new(ErrorKind::Corrupt, "the schema hubbub is missing or empty"));
+            return Err(Error::new(
+                ErrorKind::Corrupt,
+                "the schema hubbub is missing or empty",
+            ));
         }
         Postgres::open(url, name)
     }
 
     /// Returns the current session, reconnecting if necessary.
     fn session(&mut self) -> Result<&mut Session, Error> {
-        self.session.take_if(|session| !session.connection.is_open());
+        self.session
+            .take_if(|session| !session.connection.is_open());
         let session = match self.session.take() {
             Some(session) => session,
-            None => Session { connection: self.reconnect()?, origins: HashMap::new() },
+            None => Session {
+                connection: self.reconnect()?,
+                origins: HashMap::new(),
+            },
         };
         Ok(self.session.insert(session))
     }
@@ -120,12 +145,15 @@ impl Postgres {
     /// would then receive unreplicated messages.
     fn reconnect(&mut self) -> Result<Connection, Error> {
         let mut connection = Connection::open(&self.url)?;
-        let terminate = "SELECT pg_terminate_backend(pid, 2000) FROM pg_locks JOIN pg_stat_activity USING (pid)
+        let terminate =
+            "SELECT pg_terminate_backend(pid, 2000) FROM pg_locks JOIN pg_stat_activity USING (pid)
             WHERE pid = $1 AND locktype = 'advisory' AND classid = 7411 AND objid = $2::integer::oid
             AND wait_event_type IN ('Client', 'Lock')";
         connection.fetch_all(terminate, &[&self.backend_pid, &self.server])?;
-        let message = "PostgreSQL is still processing the previous commit, or another server with this name is connected";
-        self.backend_pid = try_lock_server(&mut connection, self.server)?.ok_or_else(|| Error::new(ErrorKind::Unavailable, message))?;
+        let message = "PostgreSQL is still processing the previous commit, or another server with this name \
+             is connected";
+        self.backend_pid = try_lock_server(&mut connection, self.server)?
+            .ok_or_else(|| Error::new(ErrorKind::Unavailable, message))?;
         Ok(connection)
     }
 }
@@ -133,16 +161,22 @@ impl Postgres {
 /// Waits, for at most `lock_timeout`, until no session holds this server's advisory lock. A session
 /// can briefly outlive its client process.
 fn wait_for_previous_session(connection: &mut Connection, name: &str) -> Result<(), Error> {
-    let server: i32 = connection.fetch_one("SELECT number FROM hubbub.server WHERE name = $1", &[&name])?.get(0);
+    let server: i32 = connection
+        .fetch_one("SELECT number FROM hubbub.server WHERE name = $1", &[&name])?
+        .get(0);
     connection.execute_batch(&format!(
-        "DO $$ BEGIN PERFORM pg_advisory_xact_lock(7411, {server}); EXCEPTION WHEN lock_not_available THEN NULL; END $$"
+        "DO $$ BEGIN PERFORM pg_advisory_xact_lock(7411, {server}); EXCEPTION WHEN \
+         lock_not_available THEN NULL; END $$"
     ))
 }
 
 /// Acquires the advisory lock that marks a server as running for the lifetime of the connection.
 /// Returns the backend pid, or `None` if another session holds the lock.
 fn try_lock_server(connection: &mut Connection, server: i32) -> Result<Option<i32>, Error> {
-    let rows = connection.fetch_all("SELECT pg_backend_pid() WHERE pg_try_advisory_lock(7411, $1)", &[&server])?;
+    let rows = connection.fetch_all(
+        "SELECT pg_backend_pid() WHERE pg_try_advisory_lock(7411, $1)",
+        &[&server],
+    )?;
     Ok(rows.first().map(|row| row.get(0)))
 }
 
@@ -173,7 +207,12 @@ impl Database for Postgres {
         intents: &[WriteIntent],
     ) -> Result<Box<dyn Transaction + 'a>, Error> {
         let server = self.server;
-        Ok(Box::new(PostgresTransaction::begin(self.session()?, server, durability, intents)?))
+        Ok(Box::new(PostgresTransaction::begin(
+            self.session()?,
+            server,
+            durability,
+            intents,
+        )?))
     }
 
     fn sync(&mut self) -> Result<(), Error> {
@@ -181,7 +220,12 @@ impl Database for Postgres {
         Ok(())
     }
 
-    fn clean(&mut self, expiry: Expiry, budget: Option<Budget>, limit: usize) -> Result<bool, Error> {
+    fn clean(
+        &mut self,
+        expiry: Expiry,
+        budget: Option<Budget>,
+        limit: usize,
+    ) -> Result<bool, Error> {
         // Take the cleaner so that an error discards its plan.
         let mut cleaner = std::mem::take(&mut self.cleaner);
         let server = self.server;
@@ -190,14 +234,24 @@ impl Database for Postgres {
         let connection = &mut self.session()?.connection;
         let mut clean = || {
             connection.execute_batch("BEGIN; SET LOCAL synchronous_commit = off")?;
-            connection.execute("UPDATE hubbub.server SET seen = now() WHERE number = $1", &[&server])?;
+            connection.execute(
+                "UPDATE hubbub.server SET seen = now() WHERE number = $1",
+                &[&server],
+            )?;
             // Skip this round if another server is already cleaning.
-            let is_locked: bool = connection.fetch_one("SELECT pg_try_advisory_xact_lock(7411, -2)", &[])?.get(0);
-            Ok(is_locked && cleaner.clean(connection, expiry, limit.saturating_mul(CLEAN_BATCH_FACTOR))?)
+            let is_locked: bool = connection
+                .fetch_one("SELECT pg_try_advisory_xact_lock(7411, -2)", &[])?
+                .get(0);
+            Ok(is_locked
+                && cleaner.clean(connection, expiry, limit.saturating_mul(CLEAN_BATCH_FACTOR))?)
         };
 
         let clean_result: Result<bool, Error> = clean();
-        let end_result = connection.execute_batch(if clean_result.is_ok() { "COMMIT" } else { "ROLLBACK" });
+        let end_result = connection.execute_batch(if clean_result.is_ok() {
+            "COMMIT"
+        } else {
+            "ROLLBACK"
+        });
         let has_more = clean_result.and_then(|has_more| end_result.map(|()| has_more))?;
         self.cleaner = cleaner;
         Ok(has_more)

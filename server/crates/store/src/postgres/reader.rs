@@ -1,8 +1,8 @@
 //! The PostgreSQL reader, which connects lazily.
 
-use super::url::PostgresUrl;
 use super::connection::Connection;
-use crate::{ChannelRow, Error, Expiry, RetentionLimits, ErrorKind, Reader, Row, Sql, ToParam};
+use super::url::PostgresUrl;
+use crate::{ChannelRow, Error, ErrorKind, Expiry, Reader, RetentionLimits, Row, Sql, ToParam};
 use std::time::{Duration, Instant};
 
 /// How long reads fail fast after a failed connect. Otherwise, each queued read would block for
@@ -32,12 +32,20 @@ impl PostgresReader {
 
     fn connection(&mut self) -> Result<&mut Connection, Error> {
         self.connection.take_if(|connection| !connection.is_open());
-        if self.connection.is_none() && self.failed_at.is_none_or(|at| at.elapsed() > RECONNECT_DELAY) {
-            self.connection =
-                Some(Connection::open(&self.url).inspect_err(|_| self.failed_at = Some(Instant::now()))?);
+        if self.connection.is_none()
+            && self
+                .failed_at
+                .is_none_or(|at| at.elapsed() > RECONNECT_DELAY)
+        {
+            self.connection = Some(
+                Connection::open(&self.url)
+                    .inspect_err(|_| self.failed_at = Some(Instant::now()))?,
+            );
             self.generation += 1;
         }
-        self.connection.as_mut().ok_or_else(|| Error::new(ErrorKind::Unavailable, "not connected to PostgreSQL"))
+        self.connection
+            .as_mut()
+            .ok_or_else(|| Error::new(ErrorKind::Unavailable, "not connected to PostgreSQL"))
     }
 }
 
@@ -52,7 +60,10 @@ impl Sql for PostgresReader {
 }
 
 impl Reader for PostgresReader {
-    fn snapshot(&mut self, work: &mut dyn FnMut(&mut dyn Sql) -> Result<(), Error>) -> Result<(), Error> {
+    fn snapshot(
+        &mut self,
+        work: &mut dyn FnMut(&mut dyn Sql) -> Result<(), Error>,
+    ) -> Result<(), Error> {
         let connection = self.connection()?;
         connection.execute_batch("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")?;
         let result = work(connection);
@@ -72,19 +83,26 @@ impl Reader for PostgresReader {
     }
 
     fn channels(&mut self, visit: &mut dyn FnMut(ChannelRow<'_>)) -> Result<(), Error> {
-        let select = "SELECT name, created_ms, coalesce(counted.last_seq, 0), coalesce(published, 0), stays, kept, keep_ms,
+        let select =
+            "SELECT name, created_ms, coalesce(counted.last_seq, 0), coalesce(published, 0), stays, kept, keep_ms,
             keep_bytes, messages > 0
             FROM hubbub.channel LEFT JOIN hubbub.counted ON counted.channel = id AND server = $1 WHERE name IS NOT NULL";
         let server = self.server;
         for row in self.connection()?.fetch_all(select, &[&server])? {
-            let number = |column| row.get::<_, Option<i64>>(column).map(|number| number as u64);
+            let number = |column| {
+                row.get::<_, Option<i64>>(column)
+                    .map(|number| number as u64)
+            };
             visit(ChannelRow {
                 name: row.get(0),
                 created_ms: row.get(1),
                 last_seq: number(2).unwrap_or_default(),
                 published: number(3).unwrap_or_default(),
                 is_permanent: row.get(4),
-                retention: row.get::<_, bool>(5).then(|| RetentionLimits { max_age_ms: number(6), max_bytes: number(7) }),
+                retention: row.get::<_, bool>(5).then(|| RetentionLimits {
+                    max_age_ms: number(6),
+                    max_bytes: number(7),
+                }),
                 has_messages: row.get(8),
             });
         }

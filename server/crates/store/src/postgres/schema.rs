@@ -1,7 +1,7 @@
 //! PostgreSQL schema creation and migration. All tables are in the `hubbub` schema.
 
 use super::connection::Connection;
-use crate::{migrations, name_migration, Error, ErrorKind};
+use crate::{Error, ErrorKind, migrations, name_migration};
 
 /// The PostgreSQL-specific migrations, which run before [`migrations::SHARED`].
 const POSTGRES_MIGRATIONS: &[&str] = &[
@@ -23,23 +23,31 @@ pub fn upgrade(connection: &mut Connection) -> Result<(), Error> {
 
 /// Returns `true` if any version of the schema exists.
 pub fn exists(connection: &mut Connection) -> Result<bool, Error> {
-    let select = "SELECT count(*) > 0 FROM pg_tables WHERE schemaname = 'hubbub' AND tablename = 'hub'";
+    let select =
+        "SELECT count(*) > 0 FROM pg_tables WHERE schemaname = 'hubbub' AND tablename = 'hub'";
     Ok(connection.fetch_one(select, &[])?.get(0))
 }
 
 fn apply_migrations(connection: &mut Connection) -> Result<(), Error> {
     connection.execute_batch(LOCK)?;
     let version = if exists(connection)? {
-    connection.fetch_one("SELECT version FROM hubbub.hub", &[])?.get::<_, i32>(0) as usize
+        connection
+            .fetch_one("SELECT version FROM hubbub.hub", &[])?
+            .get::<_, i32>(0) as usize
     } else {
-    connection.execute_batch("CREATE SCHEMA IF NOT EXISTS hubbub")?;
-    0
+        connection.execute_batch("CREATE SCHEMA IF NOT EXISTS hubbub")?;
+        0
     };
 
-    let steps: Vec<_> = POSTGRES_MIGRATIONS.iter().map(|&sql| sql.to_owned()).chain(migrations::shared("postgres")).collect();
+    let steps: Vec<_> = POSTGRES_MIGRATIONS
+        .iter()
+        .map(|&sql| sql.to_owned())
+        .chain(migrations::shared("postgres"))
+        .collect();
     if version > steps.len() {
         let message = format!(
-            "the database was written by a newer version of Hubbub (schema version {version}, this server supports up to {}); upgrade the server",
+            "the database was written by a newer version of Hubbub (schema version {version}, \
+             this server supports up to {}); upgrade the server",
             steps.len()
         );
         return Err(Error::new(ErrorKind::Other, message));

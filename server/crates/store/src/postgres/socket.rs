@@ -9,10 +9,11 @@ use socket2::{Domain, SockAddr, TcpKeepalive, Type};
 use std::future::Future;
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpStream, ToSocketAddrs};
-use std::pin::{pin, Pin};
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::task::{ready, Context, Poll, Wake, Waker};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::task::{Context, Poll, Wake, Waker, ready};
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
@@ -54,7 +55,12 @@ impl Socket {
             Host::Tcp(name, port) => connect_tcp(name, *port, timeout)?,
         };
         let [wants_read, wants_write, is_woken] = [false; 3].map(AtomicBool::new);
-        Ok(Socket(Arc::new(State { socket, wants_read, wants_write, is_woken })))
+        Ok(Socket(Arc::new(State {
+            socket,
+            wants_read,
+            wants_write,
+            is_woken,
+        })))
     }
 
     /// Runs a future that waits only on this socket. Returns `None` if it is not ready after
@@ -72,15 +78,22 @@ impl Socket {
         }
     }
 
-    /// Waits until a blocked read or write may succeed. Returns `false` if the deadline comes first.
+    /// Waits until a blocked read or write may succeed. Returns `false` if the deadline comes
+    /// first.
     fn wait(&self, deadline: Instant) -> bool {
-        let State { socket, wants_read, wants_write, .. } = &*self.0;
+        let State {
+            socket,
+            wants_read,
+            wants_write,
+            ..
+        } = &*self.0;
         let mut interest = PollFlags::empty();
         interest.set(PollFlags::IN, wants_read.load(Relaxed));
         interest.set(PollFlags::OUT, wants_write.load(Relaxed));
 
         let timeout = Timespec::try_from(deadline.saturating_duration_since(Instant::now())).ok();
-        if interest.is_empty() || event::poll(&mut [PollFd::new(socket, interest)], timeout.as_ref()) == Ok(0)
+        if interest.is_empty()
+            || event::poll(&mut [PollFd::new(socket, interest)], timeout.as_ref()) == Ok(0)
         {
             return false;
         }
@@ -92,15 +105,23 @@ impl Socket {
 }
 
 fn connect_tcp(name: &str, port: u16, timeout: Duration) -> io::Result<socket2::Socket> {
-    let mut connected = Err(io::Error::new(io::ErrorKind::NotFound, "the host has no address"));
+    let mut connected = Err(io::Error::new(
+        io::ErrorKind::NotFound,
+        "the host has no address",
+    ));
     let addrs: Vec<_> = (name, port).to_socket_addrs()?.collect();
     for addr in &addrs {
-        connected = connected.or_else(|_| TcpStream::connect_timeout(addr, timeout / addrs.len() as u32));
+        connected =
+            connected.or_else(|_| TcpStream::connect_timeout(addr, timeout / addrs.len() as u32));
     }
     let socket = socket2::Socket::from(connected?);
     socket.set_nonblocking(true)?;
     socket.set_tcp_nodelay(true)?;
-    socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE / 3))?;
+    socket.set_tcp_keepalive(
+        &TcpKeepalive::new()
+            .with_time(KEEPALIVE)
+            .with_interval(KEEPALIVE / 3),
+    )?;
     Ok(socket)
 }
 
@@ -127,15 +148,19 @@ impl AsyncRead for Socket {
         _: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let read =
-            ready!(attempt(&self.0.wants_read, || (&self.0.socket).read(buffer.initialize_unfilled())))?;
+        let read = ready!(attempt(&self.0.wants_read, || (&self.0.socket)
+            .read(buffer.initialize_unfilled())))?;
         buffer.advance(read);
         Poll::Ready(Ok(()))
     }
 }
 
 impl AsyncWrite for Socket {
-    fn poll_write(self: Pin<&mut Self>, _: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         attempt(&self.0.wants_write, || (&self.0.socket).write(bytes))
     }
 

@@ -1,7 +1,7 @@
 //! A rustls adapter for `tokio_postgres`.
 
-use super::url::{PostgresUrl, Host, TlsVerification};
 use super::socket::Socket;
+use super::url::{Host, PostgresUrl, TlsVerification};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{self, CryptoProvider};
 use rustls::pki_types::pem::PemObject;
@@ -31,7 +31,10 @@ pub fn connector(url: &PostgresUrl, host: &Host) -> Result<Connector, String> {
     let config = match &url.verification {
         TlsVerification::Disabled => {
             let verifier = Arc::new(AcceptAnyCertificate(provider));
-            builder.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth()
+            builder
+                .dangerous()
+                .with_custom_certificate_verifier(verifier)
+                .with_no_client_auth()
         }
         TlsVerification::Full(file) => {
             let mut roots = RootCertStore::empty();
@@ -46,9 +49,16 @@ pub fn connector(url: &PostgresUrl, host: &Host) -> Result<Connector, String> {
         }
     };
     // Unix sockets do not use TLS, so the name is a placeholder.
-    let name = if let Host::Tcp(name, _) = host { name.clone() } else { "localhost".to_owned() };
+    let name = if let Host::Tcp(name, _) = host {
+        name.clone()
+    } else {
+        "localhost".to_owned()
+    };
     let name = ServerName::try_from(name).map_err(|error| error.to_string())?;
-    Ok(Connector { tls: TlsConnector::from(Arc::new(config)), name })
+    Ok(Connector {
+        tls: TlsConnector::from(Arc::new(config)),
+        name,
+    })
 }
 
 /// A verifier that accepts any certificate, as `psql` does by default.

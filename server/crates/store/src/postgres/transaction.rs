@@ -4,19 +4,20 @@
 //! in memory and pipelined with the commit, so a transaction takes two round trips regardless of
 //! its size.
 
-use super::columns::{CounterRows, DedupRows, MessageRows, DedupLookups, INSERT_NEW_MESSAGES};
-use super::connection::{Connection, Values};
 use super::Session;
+use super::columns::{CounterRows, DedupLookups, DedupRows, INSERT_NEW_MESSAGES, MessageRows};
+use super::connection::{Connection, Values};
 use crate::page::{from_columns, to_columns};
 use crate::repository::queue::{NewJob, QueueId};
 use crate::{
-    WriteIntent, ChannelState, Durability, Error, ErrorKind, Param, Payload, Record, Sql, DedupRecord, ToParam, Transaction,
+    ChannelState, DedupRecord, Durability, Error, ErrorKind, Param, Payload, Record, Sql, ToParam,
+    Transaction, WriteIntent,
 };
 use hubbub_shared::message::id::MessageId;
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
-use tokio_postgres::types::ToSql;
 use tokio_postgres::Row;
+use tokio_postgres::types::ToSql;
 
 /// A PostgreSQL write transaction. Rolled back if it is dropped.
 pub struct PostgresTransaction<'a> {
@@ -70,9 +71,10 @@ const LOCK_CHANNELS: &str =
     "SELECT name, id, last_seq, last_place, messages, bytes, kept, deleted_version FROM hubbub.channel
     WHERE name = ANY((SELECT $1::text[])::text[]) ORDER BY id + 0 FOR UPDATE";
 const LOCK_POSITION: &str = "SELECT position FROM hubbub.durable_position FOR UPDATE";
-const SELECT_VERSIONS: &str =
-    "SELECT groups_version, coalesce((SELECT version FROM hubbub.mqtt_feed WHERE name = 'sessions'), 0) FROM hubbub.hub";
-const CREATE_CHANNELS: &str = "INSERT INTO hubbub.channel (name, created_ms)
+const SELECT_VERSIONS: &str = "SELECT groups_version, coalesce((SELECT version FROM hubbub.mqtt_feed WHERE name = \
+     'sessions'), 0) FROM hubbub.hub";
+const CREATE_CHANNELS: &str =
+    "INSERT INTO hubbub.channel (name, created_ms)
     SELECT name, extract(epoch FROM now()) * 1000 FROM unnest($1::text[]) AS name ON CONFLICT (name) DO NOTHING";
 const ASYNC_COMMIT: &str = "SET LOCAL synchronous_commit = off";
 /// Locks the position if `$1`, and makes the commit synchronous if `$2`. Preserves the stronger
@@ -84,7 +86,10 @@ const SET_UP: &str =
 
 impl<'a> PostgresTransaction<'a> {
     pub fn begin(
-        Session { connection, origins }: &'a mut Session,
+        Session {
+            connection,
+            origins,
+        }: &'a mut Session,
         server: i32,
         durability: Durability,
         intents: &[WriteIntent],
@@ -124,20 +129,35 @@ impl<'a> PostgresTransaction<'a> {
 
     /// Begins the transaction, locks the channels and prefetches their idempotency keys. Returns
     /// the channels that have no row yet.
-    fn lock(&mut self, durability: Durability, intents: &[WriteIntent]) -> Result<Vec<String>, Error> {
+    fn lock(
+        &mut self,
+        durability: Durability,
+        intents: &[WriteIntent],
+    ) -> Result<Vec<String>, Error> {
         let names: BTreeSet<&String> = intents.iter().map(|intent| &intent.channel).collect();
         let mut names: Vec<String> = names.into_iter().cloned().collect();
         let mut lookups = DedupLookups::default();
         for WriteIntent { channel, keys } in intents {
             for (prefix, numbers) in keys {
-                lookups.push(channel.clone(), prefix.clone(), numbers.start as i64, numbers.end as i64);
+                lookups.push(
+                    channel.clone(),
+                    prefix.clone(),
+                    numbers.start as i64,
+                    numbers.end as i64,
+                );
             }
         }
 
         let is_synchronous = durability == Durability::Sync;
         let mut statements: Vec<(&'static str, Values)> = vec![
             ("BEGIN", Vec::new()),
-            (SET_UP, vec![Box::new(is_synchronous && !names.is_empty()), Box::new(is_synchronous)]),
+            (
+                SET_UP,
+                vec![
+                    Box::new(is_synchronous && !names.is_empty()),
+                    Box::new(is_synchronous),
+                ],
+            ),
             (LOCK_CHANNELS, vec![Box::new(names.clone())]),
             (SELECT_VERSIONS, Vec::new()),
         ];
@@ -146,12 +166,17 @@ impl<'a> PostgresTransaction<'a> {
 
         self.channels.clear();
         self.dedup_records.clear();
-        let position = results.next().unwrap_or_default().first().and_then(|row| row.get::<_, Option<i64>>(0));
+        let position = results
+            .next()
+            .unwrap_or_default()
+            .first()
+            .and_then(|row| row.get::<_, Option<i64>>(0));
         self.position = position.map(|position| (position as u64, false));
         self.cache_channels(&results.next().unwrap_or_default());
         let versions = results.next().unwrap_or_default();
-        (self.groups_version, self.sessions_version) =
-            versions.first().map_or((-1, -1), |row| (row.get::<_, i32>(0).into(), row.get(1)));
+        (self.groups_version, self.sessions_version) = versions
+            .first()
+            .map_or((-1, -1), |row| (row.get::<_, i32>(0).into(), row.get(1)));
 
         for row in results.next().unwrap_or_default() {
             let number = |column| row.get::<_, i64>(column) as u64;
@@ -191,12 +216,19 @@ impl<'a> PostgresTransaction<'a> {
     fn channel(&mut self, name: &str) -> Result<&mut LockedChannel, Error> {
         if !self.channels.contains_key(name) {
             let names = || -> Values { vec![Box::new(vec![name.to_owned()])] };
-            let results = self.connection.pipeline(&[(CREATE_CHANNELS, names()), (LOCK_CHANNELS, names())])?;
+            let results = self
+                .connection
+                .pipeline(&[(CREATE_CHANNELS, names()), (LOCK_CHANNELS, names())])?;
             for rows in &results {
-            self.cache_channels(rows);
+                self.cache_channels(rows);
             }
         }
-        self.channels.get_mut(name).ok_or_else(|| Error::new(ErrorKind::InUse, format!("channel {name} was deleted concurrently")))
+        self.channels.get_mut(name).ok_or_else(|| {
+            Error::new(
+                ErrorKind::InUse,
+                format!("channel {name} was deleted concurrently"),
+            )
+        })
     }
 
     fn origin_id(&mut self, name: &str) -> Result<i32, Error> {
@@ -204,15 +236,19 @@ impl<'a> PostgresTransaction<'a> {
             return Ok(*id);
         }
 
-        let insert = "WITH new AS (INSERT INTO hubbub.origin (name) VALUES ($1) ON CONFLICT (name) DO NOTHING RETURNING id)
+        let insert =
+            "WITH new AS (INSERT INTO hubbub.origin (name) VALUES ($1) ON CONFLICT (name) DO NOTHING RETURNING id)
             SELECT id FROM new UNION ALL SELECT id FROM hubbub.origin WHERE name = $1 LIMIT 1";
         let mut rows = self.connection.fetch_all(insert, &[&name])?;
         if rows.is_empty() {
             // Another transaction inserted it after this statement's snapshot was taken.
-            rows = self.connection.fetch_all("SELECT id FROM hubbub.origin WHERE name = $1", &[&name])?;
+            rows = self
+                .connection
+                .fetch_all("SELECT id FROM hubbub.origin WHERE name = $1", &[&name])?;
         }
         let id = rows.first().map(|row| row.get(0));
-        let id = id.ok_or_else(|| Error::new(ErrorKind::Other, "cannot assign an id to the origin"))?;
+        let id =
+            id.ok_or_else(|| Error::new(ErrorKind::Other, "cannot assign an id to the origin"))?;
         self.origins.insert(name.into(), id);
         Ok(id)
     }
@@ -221,16 +257,36 @@ impl<'a> PostgresTransaction<'a> {
     fn flush_and_query(&mut self, sql: &'static str, values: Values) -> Result<Vec<Row>, Error> {
         let mut statements = self.take_buffered();
         statements.push((sql, values));
-        Ok(self.connection.pipeline(&statements)?.pop().unwrap_or_default())
+        Ok(self
+            .connection
+            .pipeline(&statements)?
+            .pop()
+            .unwrap_or_default())
     }
 
     fn take_buffered(&mut self) -> Vec<(&'static str, Values)> {
-        let BufferedRows { mut messages, may_conflict, mut keys, mut counts } = std::mem::take(&mut self.rows);
-        let messages = messages
-            .take()
-            .map(|(sql, values)| (if may_conflict { sql } else { INSERT_NEW_MESSAGES }, values));
+        let BufferedRows {
+            mut messages,
+            may_conflict,
+            mut keys,
+            mut counts,
+        } = std::mem::take(&mut self.rows);
+        let messages = messages.take().map(|(sql, values)| {
+            (
+                if may_conflict {
+                    sql
+                } else {
+                    INSERT_NEW_MESSAGES
+                },
+                values,
+            )
+        });
         let inserts = [messages, keys.take(), counts.take()];
-        inserts.into_iter().flatten().chain(self.deferred.drain(..)).collect()
+        inserts
+            .into_iter()
+            .flatten()
+            .chain(self.deferred.drain(..))
+            .collect()
     }
 
     /// Sends the buffered statements, so that the next one sees their effect.
@@ -244,7 +300,11 @@ impl<'a> PostgresTransaction<'a> {
 }
 
 impl Sql for PostgresTransaction<'_> {
-    fn query(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<Vec<crate::Row>, Error> {
+    fn query(
+        &mut self,
+        sql: &'static str,
+        params: &[&dyn ToParam],
+    ) -> Result<Vec<crate::Row>, Error> {
         self.flush()?.query(sql, params)
     }
 
@@ -252,7 +312,11 @@ impl Sql for PostgresTransaction<'_> {
         self.flush()?.execute(sql, params)
     }
 
-    fn execute_many(&mut self, sql: &'static str, rows: &[Vec<Param<'_>>]) -> Result<Vec<u64>, Error> {
+    fn execute_many(
+        &mut self,
+        sql: &'static str,
+        rows: &[Vec<Param<'_>>],
+    ) -> Result<Vec<u64>, Error> {
         self.flush()?.execute_many(sql, rows)
     }
 }
@@ -270,7 +334,8 @@ impl Transaction for PostgresTransaction<'_> {
     fn init_durable_seq(&mut self, channel: &str, seq: u64) -> Result<(), Error> {
         let id = self.channel(channel)?.id;
         let update = "UPDATE hubbub.channel SET last_seq = $2 WHERE id = $1 AND last_seq = 0";
-        self.deferred.push((update, vec![Box::new(id), Box::new(seq as i64)]));
+        self.deferred
+            .push((update, vec![Box::new(id), Box::new(seq as i64)]));
         Ok(())
     }
 
@@ -293,7 +358,8 @@ impl Transaction for PostgresTransaction<'_> {
         if groups.is_empty() || jobs.is_empty() {
             return Ok(());
         }
-        let insert = "INSERT INTO hubbub.job (queue, key, owner, channel, created_ms, due_ms, attempts, bytes, metadata, payload)
+        let insert =
+            "INSERT INTO hubbub.job (queue, key, owner, channel, created_ms, due_ms, attempts, bytes, metadata, payload)
             SELECT id, key, owner, channel, now_ms(), coalesce(due_ms, now_ms()), attempts, bytes, metadata, payload
             FROM hubbub.queue, unnest($2::text[], $3::text[], $4::text[], $5::bigint[], $6::bigint[], $7::bigint[], $8::text[],
                 $9::bytea[]) WITH ORDINALITY AS new (key, owner, channel, due_ms, attempts, bytes, metadata, payload, n)
@@ -343,8 +409,16 @@ impl Transaction for PostgresTransaction<'_> {
         locked.messages += 1;
         locked.bytes += i64::from(bytes);
 
-        let (id, seq, at_ms, from) = (locked.id, record.seq as i64, record.at_ms, record.from.to_owned());
-        let (headers, reply) = (record.headers.map(str::to_owned), record.reply.map(str::to_owned));
+        let (id, seq, at_ms, from) = (
+            locked.id,
+            record.seq as i64,
+            record.at_ms,
+            record.from.to_owned(),
+        );
+        let (headers, reply) = (
+            record.headers.map(str::to_owned),
+            record.reply.map(str::to_owned),
+        );
         self.rows.messages.push(
             id,
             hlc,
@@ -363,9 +437,17 @@ impl Transaction for PostgresTransaction<'_> {
         Ok(())
     }
 
-    fn update_counters(&mut self, channel: &str, last_seq: u64, published: u64, _: i64) -> Result<(), Error> {
+    fn update_counters(
+        &mut self,
+        channel: &str,
+        last_seq: u64,
+        published: u64,
+        _: i64,
+    ) -> Result<(), Error> {
         let id = self.channel(channel)?.id;
-        self.rows.counts.push(id, self.server, last_seq as i64, published as i64);
+        self.rows
+            .counts
+            .push(id, self.server, last_seq as i64, published as i64);
         Ok(())
     }
 
@@ -388,35 +470,68 @@ impl Transaction for PostgresTransaction<'_> {
     fn reset_channel(&mut self, name: &str) -> Result<(), Error> {
         let id = self.channel(name)?.id;
         self.flush_channel(name)?;
-        self.execute("UPDATE channel SET name = NULL, kept = false WHERE id = $1", &[&id])?;
+        self.execute(
+            "UPDATE channel SET name = NULL, kept = false WHERE id = $1",
+            &[&id],
+        )?;
         let insert = "INSERT INTO channel (name, created_ms, last_seq, last_place)
             SELECT $1, now_ms(), last_seq, last_place FROM channel WHERE id = $2";
         self.execute(insert, &[&name, &id]).map(drop)
     }
 
     fn evict_channel(&mut self, name: &str) -> Result<u64, Error> {
-        let update = "WITH own AS (DELETE FROM hubbub.counted WHERE channel = $1 AND server = $2)
+        let update =
+            "WITH own AS (DELETE FROM hubbub.counted WHERE channel = $1 AND server = $2)
             UPDATE hubbub.channel SET name = NULL WHERE id = $1 AND NOT stays AND NOT kept AND last_seq = 0
             AND deleted_ms IS NULL AND NOT EXISTS (SELECT FROM hubbub.counted WHERE channel = $1 AND server <> $2)";
         let id = self.channel(name)?.id;
-        self.deferred.push((update, vec![Box::new(id), Box::new(self.server)]));
+        self.deferred
+            .push((update, vec![Box::new(id), Box::new(self.server)]));
         self.last_hlc_of(name)
     }
 
-    fn find_dedup_records(&mut self, channel: &str, prefix: &str, numbers: Range<u64>) -> Result<Vec<DedupRecord>, Error> {
-        let records = self.dedup_records.get(&(channel.into(), prefix.into())).map(Vec::as_slice).unwrap_or_default();
-        let overlaps =
-            |record: &&DedupRecord| record.number < numbers.end && record.number + record.count > numbers.start;
+    fn find_dedup_records(
+        &mut self,
+        channel: &str,
+        prefix: &str,
+        numbers: Range<u64>,
+    ) -> Result<Vec<DedupRecord>, Error> {
+        let records = self
+            .dedup_records
+            .get(&(channel.into(), prefix.into()))
+            .map(Vec::as_slice)
+            .unwrap_or_default();
+        let overlaps = |record: &&DedupRecord| {
+            record.number < numbers.end && record.number + record.count > numbers.start
+        };
         Ok(records.iter().filter(overlaps).copied().collect())
     }
 
-    fn save_dedup_record(&mut self, channel: &str, prefix: &str, record: &DedupRecord, now_ms: i64) -> Result<(), Error> {
+    fn save_dedup_record(
+        &mut self,
+        channel: &str,
+        prefix: &str,
+        record: &DedupRecord,
+        now_ms: i64,
+    ) -> Result<(), Error> {
         let id = self.channel(channel)?.id;
         let server = record.server.map_or(self.server, i32::from);
         let [number, count, seq, hlc] =
             [record.number, record.count, record.seq, record.hlc].map(|n| n as i64);
-        self.rows.keys.push(id, prefix.to_owned(), number, count, seq, hlc, server, now_ms);
-        self.dedup_records.entry((channel.into(), prefix.into())).or_default().push(*record);
+        self.rows.keys.push(
+            id,
+            prefix.to_owned(),
+            number,
+            count,
+            seq,
+            hlc,
+            server,
+            now_ms,
+        );
+        self.dedup_records
+            .entry((channel.into(), prefix.into()))
+            .or_default()
+            .push(*record);
         Ok(())
     }
 
@@ -427,23 +542,37 @@ impl Transaction for PostgresTransaction<'_> {
         max_bytes: usize,
         visit: &mut dyn FnMut(&str, Record<'_>),
     ) -> Result<(), Error> {
-        let dequeue = "WITH first AS (
+        let dequeue =
+            "WITH first AS (
                 SELECT id, sum(bytes) OVER (ORDER BY id) - bytes AS earlier FROM (
                     SELECT id, octet_length(payload) + coalesce(octet_length(headers), 0) AS bytes FROM hubbub.incoming
                     WHERE channel = ANY($1) ORDER BY id LIMIT $2) AS first
             ), taken AS (DELETE FROM hubbub.incoming WHERE id = ANY (ARRAY(SELECT id FROM first WHERE earlier < $3)) RETURNING *)
             SELECT channel, sender, headers, reply, is_json, payload FROM taken ORDER BY id";
-        for row in self.connection.fetch_all(dequeue, &[&channels, &(max_messages as i64), &(max_bytes as i64)])? {
+        for row in self.connection.fetch_all(
+            dequeue,
+            &[&channels, &(max_messages as i64), &(max_bytes as i64)],
+        )? {
             let payload = from_columns(row.get(4), row.get(5), None);
             let (from, headers, reply) = (row.get(1), row.get(2), row.get(3));
-            visit(row.get(0), Record { from, headers, reply, payload, ..Record::default() });
+            visit(
+                row.get(0),
+                Record {
+                    from,
+                    headers,
+                    reply,
+                    payload,
+                    ..Record::default()
+                },
+            );
         }
         Ok(())
     }
 
     fn advance_sequences(&mut self) -> Result<(), Error> {
         self.flush()?;
-        let select = "SELECT table_name::text FROM information_schema.columns
+        let select =
+            "SELECT table_name::text FROM information_schema.columns
             WHERE table_schema = 'hubbub' AND column_name = 'id' AND column_default LIKE 'nextval%'";
         for row in self.connection.fetch_all(select, &[])? {
             let table: &str = row.get(0);
@@ -456,8 +585,10 @@ impl Transaction for PostgresTransaction<'_> {
 
     fn commit(mut self: Box<Self>) -> Result<(), Error> {
         if let Some((position, true)) = self.position {
-            self.deferred
-                .push(("UPDATE hubbub.durable_position SET position = $1", vec![Box::new(position as i64)]));
+            self.deferred.push((
+                "UPDATE hubbub.durable_position SET position = $1",
+                vec![Box::new(position as i64)],
+            ));
         }
 
         let result = self.flush_and_query("COMMIT", Vec::new());
@@ -471,7 +602,9 @@ impl Transaction for PostgresTransaction<'_> {
         }
         self.is_committed = true;
         // After a warning, the commit succeeded but may not have been replicated.
-        self.connection.take_warning().map_or(Ok(()), |warning| in_doubt(&warning))
+        self.connection
+            .take_warning()
+            .map_or(Ok(()), |warning| in_doubt(&warning))
     }
 }
 
@@ -488,7 +621,9 @@ impl Drop for PostgresTransaction<'_> {
 /// text is stored as a JSON string.
 fn to_owned_columns(payload: Payload<'_>) -> (bool, String, Option<Vec<u8>>) {
     match to_columns(payload) {
-        (false, text, None) if text.contains('\0') => (true, serde_json::Value::from(text).to_string(), None),
+        (false, text, None) if text.contains('\0') => {
+            (true, serde_json::Value::from(text).to_string(), None)
+        }
         (is_json, text, bytes) => (is_json, text.to_owned(), bytes.map(<[u8]>::to_vec)),
     }
 }

@@ -4,8 +4,8 @@
 use std::fmt;
 use std::path::PathBuf;
 use std::str::FromStr;
-use tokio_postgres::config::{Host as ConfigHost, SslMode};
 use tokio_postgres::Config;
+use tokio_postgres::config::{Host as ConfigHost, SslMode};
 
 const DEFAULT_PORT: u16 = 5432;
 
@@ -56,12 +56,24 @@ impl PostgresUrl {
     /// Returns the hosts in the order in which they are tried.
     pub fn hosts(&self) -> Vec<Host> {
         let ports = self.config.get_ports();
-        let port = |n: usize| ports.get(n).or(ports.first()).copied().unwrap_or(DEFAULT_PORT);
+        let port = |n: usize| {
+            ports
+                .get(n)
+                .or(ports.first())
+                .copied()
+                .unwrap_or(DEFAULT_PORT)
+        };
         let host = |(n, config_host): (usize, &ConfigHost)| match config_host {
             ConfigHost::Tcp(name) => Host::Tcp(name.clone(), port(n)),
             ConfigHost::Unix(dir) => Host::Unix(dir.clone(), port(n)),
         };
-        let hosts: Vec<Host> = self.config.get_hosts().iter().enumerate().map(host).collect();
+        let hosts: Vec<Host> = self
+            .config
+            .get_hosts()
+            .iter()
+            .enumerate()
+            .map(host)
+            .collect();
         if hosts.is_empty() {
             return vec![Host::Tcp("localhost".to_owned(), port(0))];
         }
@@ -77,13 +89,17 @@ impl FromStr for PostgresUrl {
             return Err("expected a URL such as postgres://USER@HOST/DATABASE".to_owned());
         }
         // Otherwise, part of the password would be displayed as the host.
-        if text.matches('@').count() > 1 || text.split_once('@').is_some_and(|(login, _)| login.contains('?'))
+        if text.matches('@').count() > 1
+            || text
+                .split_once('@')
+                .is_some_and(|(login, _)| login.contains('?'))
         {
             return Err("encode @ as %40 and ? as %3F in user names and passwords".to_owned());
         }
 
         let (base, query) = text.split_once('?').unwrap_or((text, ""));
-        let (mut verification, mut root_cert, mut params) = (TlsVerification::Disabled, None, Vec::new());
+        let (mut verification, mut root_cert, mut params) =
+            (TlsVerification::Disabled, None, Vec::new());
         for pair in query.split('&').filter(|pair| !pair.is_empty()) {
             match pair {
                 "sslmode=verify-full" | "sslmode=verify-ca" => {
@@ -97,10 +113,15 @@ impl FromStr for PostgresUrl {
             }
         }
         if let Some(root_cert) = root_cert {
-            verification = TlsVerification::Full(Some(root_cert).filter(|file| file.as_os_str() != "system"));
+            verification =
+                TlsVerification::Full(Some(root_cert).filter(|file| file.as_os_str() != "system"));
         }
 
-        let url = if params.is_empty() { base.to_owned() } else { format!("{base}?{}", params.join("&")) };
+        let url = if params.is_empty() {
+            base.to_owned()
+        } else {
+            format!("{base}?{}", params.join("&"))
+        };
         let mut config: Config = url.parse().map_err(|error: tokio_postgres::Error| {
             std::error::Error::source(&error).map_or_else(|| error.to_string(), ToString::to_string)
         })?;
@@ -116,20 +137,36 @@ impl FromStr for PostgresUrl {
         if config.get_ssl_mode() == SslMode::Disable {
             verification = TlsVerification::Disabled;
         }
-        Ok(PostgresUrl { config, verification, redacted: redact_password(text) })
+        Ok(PostgresUrl {
+            config,
+            verification,
+            redacted: redact_password(text),
+        })
     }
 }
 
 /// Replaces the password in a URL with `***`.
 fn redact_password(text: &str) -> String {
-    let Some((scheme, rest)) = text.split_once("://") else { return text.to_owned() };
-    let rest = match rest.split_once('@').and_then(|(login, location)| Some((login.split_once(':')?.0, location))) {
+    let Some((scheme, rest)) = text.split_once("://") else {
+        return text.to_owned();
+    };
+    let rest = match rest
+        .split_once('@')
+        .and_then(|(login, location)| Some((login.split_once(':')?.0, location)))
+    {
         Some((user, location)) => format!("{user}:***@{location}"),
         None => rest.to_owned(),
     };
-    let Some((base, query)) = rest.split_once('?') else { return format!("{scheme}://{rest}") };
-    let pairs =
-        query.split('&').map(|pair| if pair.starts_with("password=") { "password=***" } else { pair });
+    let Some((base, query)) = rest.split_once('?') else {
+        return format!("{scheme}://{rest}");
+    };
+    let pairs = query.split('&').map(|pair| {
+        if pair.starts_with("password=") {
+            "password=***"
+        } else {
+            pair
+        }
+    });
     format!("{scheme}://{base}?{}", pairs.collect::<Vec<_>>().join("&"))
 }
 
@@ -148,21 +185,63 @@ mod tests {
     #[test]
     fn parses_psql_urls_and_redacts_passwords() {
         for (text, hosts, displayed) in [
-            ("postgres://hub@db/hubbub", "db:5432", "postgres://hub@db/hubbub"),
-            ("postgresql://hub:s:3@a:1,b:2/x", "a:1 b:2", "postgresql://hub:***@a:1,b:2/x"),
-            ("postgres://hub:s/3@db/x", "db:5432", "postgres://hub:***@db/x"),
-            ("postgres://db/x?user=hub&password=s3", "db:5432", "postgres://db/x?user=hub&password=***"),
-            ("postgres:///x?host=/run/postgresql", "/run/postgresql", "postgres:///x?host=/run/postgresql"),
-            ("postgres://h/x?sslmode=verify-full", "h:5432", "postgres://h/x?sslmode=verify-full"),
+            (
+                "postgres://hub@db/hubbub",
+                "db:5432",
+                "postgres://hub@db/hubbub",
+            ),
+            (
+                "postgresql://hub:s:3@a:1,b:2/x",
+                "a:1 b:2",
+                "postgresql://hub:***@a:1,b:2/x",
+            ),
+            (
+                "postgres://hub:s/3@db/x",
+                "db:5432",
+                "postgres://hub:***@db/x",
+            ),
+            (
+                "postgres://db/x?user=hub&password=s3",
+                "db:5432",
+                "postgres://db/x?user=hub&password=***",
+            ),
+            (
+                "postgres:///x?host=/run/postgresql",
+                "/run/postgresql",
+                "postgres:///x?host=/run/postgresql",
+            ),
+            (
+                "postgres://h/x?sslmode=verify-full",
+                "h:5432",
+                "postgres://h/x?sslmode=verify-full",
+            ),
         ] {
             let url: PostgresUrl = text.parse().unwrap();
             let actual_hosts: Vec<String> = url.hosts().iter().map(ToString::to_string).collect();
-            assert_eq!((actual_hosts.join(" ").as_str(), url.to_string().as_str()), (hosts, displayed));
+            assert_eq!(
+                (actual_hosts.join(" ").as_str(), url.to_string().as_str()),
+                (hosts, displayed)
+            );
         }
-        let url: PostgresUrl = "postgres://h/x?sslmode=verify-full&sslrootcert=/ca.pem".parse().unwrap();
-        assert_eq!(url.verification, TlsVerification::Full(Some("/ca.pem".into())));
-        assert!("postgres://hub:s@3@db/x".parse::<PostgresUrl>().unwrap_err().contains("%40"));
+        let url: PostgresUrl = "postgres://h/x?sslmode=verify-full&sslrootcert=/ca.pem"
+            .parse()
+            .unwrap();
+        assert_eq!(
+            url.verification,
+            TlsVerification::Full(Some("/ca.pem".into()))
+        );
+        assert!(
+            "postgres://hub:s@3@db/x"
+                .parse::<PostgresUrl>()
+                .unwrap_err()
+                .contains("%40")
+        );
         assert!("mysql://h/x".parse::<PostgresUrl>().is_err());
-        assert!("postgres://h/x?colour=red".parse::<PostgresUrl>().unwrap_err().contains("colour"));
+        assert!(
+            "postgres://h/x?colour=red"
+                .parse::<PostgresUrl>()
+                .unwrap_err()
+                .contains("colour")
+        );
     }
 }

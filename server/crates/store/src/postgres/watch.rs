@@ -2,8 +2,8 @@
 //!
 //! Uses a dedicated connection that never writes, so it stays responsive while commits are blocked.
 
-use super::url::PostgresUrl;
 use super::connection::Connection;
+use super::url::PostgresUrl;
 use crate::{Error, Replication, Watch};
 use std::time::Duration;
 
@@ -18,7 +18,11 @@ pub struct PostgresWatch {
 
 impl PostgresWatch {
     pub fn new(url: PostgresUrl) -> PostgresWatch {
-        PostgresWatch { url, connection: None, is_leader: false }
+        PostgresWatch {
+            url,
+            connection: None,
+            is_leader: false,
+        }
     }
 
     fn connection(&mut self) -> Result<&mut Connection, Error> {
@@ -43,20 +47,27 @@ impl Watch for PostgresWatch {
 
     fn incoming(&mut self, limit: usize) -> Result<Vec<String>, Error> {
         if !self.is_leader {
-            self.is_leader = self.connection()?.fetch_one("SELECT pg_try_advisory_lock(7411, -3)", &[])?.get(0);
+            self.is_leader = self
+                .connection()?
+                .fetch_one("SELECT pg_try_advisory_lock(7411, -3)", &[])?
+                .get(0);
         }
         // Other servers pick up messages that are older than two seconds, in case the leader hangs.
-        let select = "SELECT DISTINCT channel FROM (SELECT channel, at FROM hubbub.incoming ORDER BY id LIMIT $1) AS first
+        let select =
+            "SELECT DISTINCT channel FROM (SELECT channel, at FROM hubbub.incoming ORDER BY id LIMIT $1) AS first
             WHERE $2 OR at < now() - interval '2 seconds'";
         let is_leader = self.is_leader;
-        let rows = self.connection()?.fetch_all(select, &[&(limit as i64), &is_leader])?;
+        let rows = self
+            .connection()?
+            .fetch_all(select, &[&(limit as i64), &is_leader])?;
         Ok(rows.iter().map(|row| row.get(0)).collect())
     }
 
     fn replication(&mut self) -> Result<Replication, Error> {
         // Without the `pg_monitor` role, the state columns are null. Commits still wait for the
         // right replica.
-        let select = "SELECT current_setting('synchronous_standby_names') <> '',
+        let select =
+            "SELECT current_setting('synchronous_standby_names') <> '',
                 count(*) FILTER (WHERE coalesce(sync_state, 'sync') IN ('sync', 'quorum')) > 0, count(*) > 0
             FROM pg_stat_replication WHERE coalesce(state = 'streaming', application_name <> 'pg_basebackup')
                 AND application_name <> 'pg_receivewal'
@@ -64,10 +75,10 @@ impl Watch for PostgresWatch {
         let row = self.connection()?.fetch_one(select, &[])?;
         let (requires_sync, has_sync_replica, has_replica) = (row.get(0), row.get(1), row.get(2));
         Ok(match (requires_sync, has_sync_replica, has_replica) {
-        (true, true, _) => Replication::Sync,
-        (true, false, _) => Replication::ReplicaDown,
-        (false, _, true) => Replication::Async,
-        (false, _, false) => Replication::Standalone,
+            (true, true, _) => Replication::Sync,
+            (true, false, _) => Replication::ReplicaDown,
+            (false, _, true) => Replication::Async,
+            (false, _, false) => Replication::Standalone,
         })
     }
 }

@@ -60,8 +60,11 @@ pub fn lock_usage(sql: &mut dyn Sql) -> Result<usize, Error> {
 
 /// Returns the charged bytes of an owner's attachments.
 pub fn usage(sql: &mut dyn Sql, owner: &str) -> Result<usize, Error> {
-    sql.query_opt("SELECT bytes FROM attachment_usage WHERE owner = $1", &[&owner])?
-        .map_or(Ok(0), |row| row.get(0))
+    sql.query_opt(
+        "SELECT bytes FROM attachment_usage WHERE owner = $1",
+        &[&owner],
+    )?
+    .map_or(Ok(0), |row| row.get(0))
 }
 
 /// Returns the charged bytes of all attachments, without locking them.
@@ -72,18 +75,42 @@ pub fn total_usage(sql: &mut dyn Sql) -> Result<usize, Error> {
 fn charge(sql: &mut dyn Sql, owner: &str, bytes: usize) -> Result<(), Error> {
     let upsert = "INSERT INTO attachment_usage (owner, bytes) VALUES ($1, $2)
         ON CONFLICT (owner) DO UPDATE SET bytes = attachment_usage.bytes + excluded.bytes";
-    sql.execute_many(upsert, &[TOTAL, owner].map(|owner| vec![Param::Text(owner), Param::Int(bytes as i64)]))
-        .map(drop)
+    sql.execute_many(
+        upsert,
+        &[TOTAL, owner].map(|owner| vec![Param::Text(owner), Param::Int(bytes as i64)]),
+    )
+    .map(drop)
 }
 
 /// Creates an incomplete attachment without checking quotas, and returns its id.
 pub fn create(sql: &mut dyn Sql, new: NewAttachment<'_>) -> Result<i64, Error> {
-    let NewAttachment { name, filename, channel, owner, created_ms, size, charged } = new;
+    let NewAttachment {
+        name,
+        filename,
+        channel,
+        owner,
+        created_ms,
+        size,
+        charged,
+    } = new;
     charge(sql, owner, charged)?;
 
-    let insert = "INSERT INTO attachment (name, channel, owner, created_ms, size, charged, filename)
+    let insert =
+        "INSERT INTO attachment (name, channel, owner, created_ms, size, charged, filename)
         VALUES ($1, $2, $3, $4, $5, $6, $7) RETURNING id";
-    sql.query_one(insert, &[&name, &channel, &owner, &created_ms, &size, &charged, &filename])?.get(0)
+    sql.query_one(
+        insert,
+        &[
+            &name,
+            &channel,
+            &owner,
+            &created_ms,
+            &size,
+            &charged,
+            &filename,
+        ],
+    )?
+    .get(0)
 }
 
 /// Writes up to [`CHUNK_BYTES`] at `offset`, which must be a multiple of the chunk size. Returns
@@ -96,7 +123,11 @@ pub fn write_chunk(sql: &mut dyn Sql, id: i64, offset: usize, data: &[u8]) -> Re
 
 /// Resets the timeout after which an incomplete upload is considered abandoned.
 pub fn touch(sql: &mut dyn Sql, id: i64) -> Result<(), Error> {
-    sql.execute("UPDATE attachment SET created_ms = now_ms() WHERE id = $1 AND state = 0", &[&id]).map(drop)
+    sql.execute(
+        "UPDATE attachment SET created_ms = now_ms() WHERE id = $1 AND state = 0",
+        &[&id],
+    )
+    .map(drop)
 }
 
 /// Makes an attachment visible and charges its owner, without checking quotas. It must have been
@@ -104,11 +135,18 @@ pub fn touch(sql: &mut dyn Sql, id: i64) -> Result<(), Error> {
 ///
 /// Returns the new creation time, or `None` if the attachment was deleted or is missing a chunk.
 /// Chunks are committed without an fsync, so a database crash can lose the latest ones.
-pub fn complete(sql: &mut dyn Sql, id: i64, size: usize, charged: usize) -> Result<Option<i64>, Error> {
-    let update = "UPDATE attachment SET state = 1, size = $2, charged = $3, created_ms = now_ms()
+pub fn complete(
+    sql: &mut dyn Sql,
+    id: i64,
+    size: usize,
+    charged: usize,
+) -> Result<Option<i64>, Error> {
+    let update =
+        "UPDATE attachment SET state = 1, size = $2, charged = $3, created_ms = now_ms()
         WHERE id = $1 AND state = 0 AND (SELECT count(*) FROM attachment_chunk WHERE attachment = $1) = $4
         RETURNING owner, created_ms";
-    let Some(row) = sql.query_opt(update, &[&id, &size, &charged, &size.div_ceil(CHUNK_BYTES)])? else {
+    let Some(row) = sql.query_opt(update, &[&id, &size, &charged, &size.div_ceil(CHUNK_BYTES)])?
+    else {
         return Ok(None);
     };
     charge(sql, row.get(0)?, charged)?;
@@ -116,40 +154,68 @@ pub fn complete(sql: &mut dyn Sql, id: i64, size: usize, charged: usize) -> Resu
 }
 
 /// Returns a complete attachment that is younger than `max_age_ms`.
-pub fn find(sql: &mut dyn Sql, name: &str, max_age_ms: i64) -> Result<Option<StoredAttachment>, Error> {
-    let select =
-        "SELECT id, size, filename FROM attachment WHERE name = $1 AND state = 1 AND created_ms > now_ms() - $2";
+pub fn find(
+    sql: &mut dyn Sql,
+    name: &str,
+    max_age_ms: i64,
+) -> Result<Option<StoredAttachment>, Error> {
+    let select = "SELECT id, size, filename FROM attachment WHERE name = $1 AND state = 1 AND created_ms > \
+         now_ms() - $2";
     sql.query_opt(select, &[&name, &max_age_ms])?
-        .map(|row| Ok(StoredAttachment { id: row.get(0)?, size: row.get(1)?, filename: row.get(2)? }))
+        .map(|row| {
+            Ok(StoredAttachment {
+                id: row.get(0)?,
+                size: row.get(1)?,
+                filename: row.get(2)?,
+            })
+        })
         .transpose()
 }
 
 /// Returns the chunk that starts at an offset, unless it was purged.
 pub fn read_chunk(sql: &mut dyn Sql, id: i64, offset: usize) -> Result<Option<Vec<u8>>, Error> {
     let select = "SELECT data FROM attachment_chunk WHERE attachment = $1 AND start = $2";
-    sql.query_opt(select, &[&id, &offset])?.map(|row| row.get(0)).transpose()
+    sql.query_opt(select, &[&id, &offset])?
+        .map(|row| row.get(0))
+        .transpose()
 }
 
 /// Returns the next page of `owner`'s charged attachments after a [`Candidate::cursor`], oldest
 /// first.
-pub fn oldest_of(sql: &mut dyn Sql, owner: &str, after: (i64, i64)) -> Result<Vec<Candidate>, Error> {
+pub fn oldest_of(
+    sql: &mut dyn Sql,
+    owner: &str,
+    after: (i64, i64),
+) -> Result<Vec<Candidate>, Error> {
     let select = "SELECT created_ms, id, charged FROM attachment
         WHERE owner = $1 AND state < 2 AND charged > 0 AND (created_ms, id) > ($2, $3)
         ORDER BY created_ms, id LIMIT 64";
-    sql.query(select, &[&owner, &after.0, &after.1])?.iter().map(decode_candidate).collect()
+    sql.query(select, &[&owner, &after.0, &after.1])?
+        .iter()
+        .map(decode_candidate)
+        .collect()
 }
 
 /// Like [`oldest_of`], for the complete attachments of all other owners.
-pub fn oldest_of_others(sql: &mut dyn Sql, owner: &str, after: (i64, i64)) -> Result<Vec<Candidate>, Error> {
-    let select = "SELECT created_ms, id, charged FROM attachment
+pub fn oldest_of_others(
+    sql: &mut dyn Sql,
+    owner: &str,
+    after: (i64, i64),
+) -> Result<Vec<Candidate>, Error> {
+    let select =
+        "SELECT created_ms, id, charged FROM attachment
         WHERE state = 1 AND owner <> $1 AND (created_ms, id) > ($2, $3) ORDER BY created_ms, id LIMIT 64";
-    sql.query(select, &[&owner, &after.0, &after.1])?.iter().map(decode_candidate).collect()
+    sql.query(select, &[&owner, &after.0, &after.1])?
+        .iter()
+        .map(decode_candidate)
+        .collect()
 }
 
 /// Returns the ids of up to 500 attachments that are older than `max_age_ms`, or are incomplete and
 /// have been idle for `max_upload_ms`.
 pub fn expired(sql: &mut dyn Sql, max_age_ms: i64, max_upload_ms: i64) -> Result<Vec<i64>, Error> {
-    let select = "SELECT id FROM attachment WHERE state = 0 AND created_ms <= now_ms() - $2
+    let select =
+        "SELECT id FROM attachment WHERE state = 0 AND created_ms <= now_ms() - $2
         UNION ALL SELECT id FROM attachment WHERE state = 1 AND created_ms <= now_ms() - $1 LIMIT 500";
     decode_ids(sql.query(select, &[&max_age_ms, &max_upload_ms])?)
 }
@@ -160,8 +226,8 @@ pub fn delete(sql: &mut dyn Sql, ids: &[i64]) -> Result<(), Error> {
         return Ok(());
     }
     lock_usage(sql)?;
-    let update =
-        "UPDATE attachment SET state = 2, name = NULL WHERE id = ANY($1) AND state <> 2 RETURNING owner, charged";
+    let update = "UPDATE attachment SET state = 2, name = NULL WHERE id = ANY($1) AND state <> 2 RETURNING \
+         owner, charged";
     let rows = sql.query(update, &[&ids])?;
     let mut released = BTreeMap::<&str, i64>::new();
     for row in &rows {
@@ -171,11 +237,20 @@ pub fn delete(sql: &mut dyn Sql, ids: &[i64]) -> Result<(), Error> {
     }
 
     let release = "UPDATE attachment_usage SET bytes = bytes - $2 WHERE owner = $1";
-    let params = released.iter().map(|(owner, bytes)| vec![Param::Text(owner), Param::Int(*bytes)]);
+    let params = released
+        .iter()
+        .map(|(owner, bytes)| vec![Param::Text(owner), Param::Int(*bytes)]);
     sql.execute_many(release, &params.collect::<Vec<_>>())?;
-    let owners: Vec<String> =
-        released.into_keys().filter(|owner| *owner != TOTAL).map(str::to_owned).collect();
-    sql.execute("DELETE FROM attachment_usage WHERE owner = ANY($1) AND bytes <= 0", &[&owners]).map(drop)
+    let owners: Vec<String> = released
+        .into_keys()
+        .filter(|owner| *owner != TOTAL)
+        .map(str::to_owned)
+        .collect();
+    sql.execute(
+        "DELETE FROM attachment_usage WHERE owner = ANY($1) AND bytes <= 0",
+        &[&owners],
+    )
+    .map(drop)
 }
 
 /// Deletes the attachment with this name, if there is one.
@@ -185,19 +260,24 @@ pub fn delete_by_name(sql: &mut dyn Sql, name: &str) -> Result<(), Error> {
 }
 
 pub(super) fn delete_by_channel(sql: &mut dyn Sql, channel: &str) -> Result<(), Error> {
-    let ids = decode_ids(sql.query("SELECT id FROM attachment WHERE channel = $1 AND state < 2", &[&channel])?)?;
+    let ids = decode_ids(sql.query(
+        "SELECT id FROM attachment WHERE channel = $1 AND state < 2",
+        &[&channel],
+    )?)?;
     delete(sql, &ids)
 }
 
 /// Returns whether [`purge`] has work.
 pub fn needs_purge(sql: &mut dyn Sql) -> Result<bool, Error> {
-    Ok(sql.query_opt("SELECT id FROM attachment WHERE state = 2 LIMIT 1", &[])?.is_some())
+    Ok(sql
+        .query_opt("SELECT id FROM attachment WHERE state = 2 LIMIT 1", &[])?
+        .is_some())
 }
 
 /// Removes at most 4 MiB of deleted attachments. Returns whether there may be more.
 pub fn purge(sql: &mut dyn Sql) -> Result<bool, Error> {
-    let select =
-        "SELECT id FROM attachment WHERE state = 2 ORDER BY created_ms, id LIMIT 16 FOR UPDATE SKIP LOCKED";
+    let select = "SELECT id FROM attachment WHERE state = 2 ORDER BY created_ms, id LIMIT 16 FOR UPDATE \
+         SKIP LOCKED";
     let ids = decode_ids(sql.query(select, &[])?)?;
     if ids.is_empty() {
         return Ok(false);
@@ -206,7 +286,8 @@ pub fn purge(sql: &mut dyn Sql) -> Result<bool, Error> {
     let chunks = "DELETE FROM attachment_chunk WHERE (attachment, start) IN
         (SELECT attachment, start FROM attachment_chunk WHERE attachment = ANY($1) LIMIT 16)";
     sql.execute(chunks, &[&ids])?;
-    let empty = "DELETE FROM attachment WHERE id = ANY($1)
+    let empty =
+        "DELETE FROM attachment WHERE id = ANY($1)
         AND NOT EXISTS (SELECT 1 FROM attachment_chunk WHERE attachment_chunk.attachment = attachment.id)";
     sql.execute(empty, &[&ids])?;
     Ok(true)
@@ -215,13 +296,16 @@ pub fn purge(sql: &mut dyn Sql) -> Result<bool, Error> {
 /// Returns `true` if this file from an earlier version has been imported, even if its attachment
 /// has since been deleted.
 pub fn is_imported(sql: &mut dyn Sql, name: &str) -> Result<bool, Error> {
-    Ok(sql.query_opt("SELECT name FROM imported_file WHERE name = $1", &[&name])?.is_some())
+    Ok(sql
+        .query_opt("SELECT name FROM imported_file WHERE name = $1", &[&name])?
+        .is_some())
 }
 
 /// Like [`complete`], for a file from an earlier version. Backdates the attachment and records the
 /// import.
 pub fn complete_import(sql: &mut dyn Sql, id: i64, created_ms: i64) -> Result<bool, Error> {
-    let record = "INSERT INTO imported_file (name) SELECT name FROM attachment WHERE id = $1 AND state = 0
+    let record =
+        "INSERT INTO imported_file (name) SELECT name FROM attachment WHERE id = $1 AND state = 0
         ON CONFLICT DO NOTHING";
     sql.execute(record, &[&id])?;
     let update = "UPDATE attachment SET state = 1, created_ms = $2 WHERE id = $1 AND state = 0";
@@ -233,5 +317,8 @@ fn decode_ids(rows: Vec<Row>) -> Result<Vec<i64>, Error> {
 }
 
 fn decode_candidate(row: &Row) -> Result<Candidate, Error> {
-    Ok(Candidate { cursor: (row.get(0)?, row.get(1)?), charged: row.get(2)? })
+    Ok(Candidate {
+        cursor: (row.get(0)?, row.get(1)?),
+        charged: row.get(2)?,
+    })
 }

@@ -4,9 +4,9 @@
 //! leaves an empty row as a tombstone, so the feed needs no deletion log. A transaction must
 //! declare a [`crate::WriteIntent`] for each channel that it changes, which locks the row.
 
-use super::{attachment, feed, queue, FeedCursor};
 use super::mqtt::{retained, session_queue};
-use crate::{Error, RetentionLimits, Param, Reader, Row, Sql, ToParam, Transaction};
+use super::{FeedCursor, attachment, feed, queue};
+use crate::{Error, Param, Reader, RetentionLimits, Row, Sql, ToParam, Transaction};
 
 const FEED: &str = "channels";
 /// Rows per page in [`for_each`] and [`with_messages`]. A topic is at most a kilobyte.
@@ -89,7 +89,10 @@ pub fn cursor(sql: &mut dyn Reader) -> Result<FeedCursor, Error> {
 pub fn get(sql: &mut dyn Sql, name: &str) -> Result<StoredChannel, Error> {
     match sql.query_opt(select!("name = $1"), &[&name])? {
         Some(row) => decode(&row),
-        None => Ok(StoredChannel { name: name.to_owned(), ..StoredChannel::default() }),
+        None => Ok(StoredChannel {
+            name: name.to_owned(),
+            ..StoredChannel::default()
+        }),
     }
 }
 
@@ -107,19 +110,28 @@ pub fn with_messages(sql: &mut dyn Sql, prefix: &str, after: &str) -> Result<Vec
         Ok(Summary {
             name: row.get(0)?,
             topic: row.get(1)?,
-            retention: row.get::<bool>(2)?.then_some(RetentionLimits { max_age_ms: row.get(3)?, max_bytes: row.get(4)? }),
+            retention: row.get::<bool>(2)?.then_some(RetentionLimits {
+                max_age_ms: row.get(3)?,
+                max_bytes: row.get(4)?,
+            }),
             messages: row.get(5)?,
             created_ms: row.get(6)?,
         })
     };
-    sql.query(select, &[&start, &end, &after, &PAGE_ROWS])?.iter().map(decode).collect()
+    sql.query(select, &[&start, &end, &after, &PAGE_ROWS])?
+        .iter()
+        .map(decode)
+        .collect()
 }
 
 /// Returns the channels that were changed or deleted after a version.
 pub fn changed_after(sql: &mut dyn Sql, version: i64) -> Result<Vec<StoredChannel>, Error> {
     // `<> 0` matches the partial index. With `> 0`, SQLite would scan from 0 instead of from
     // `version`.
-    sql.query(select!("version <> 0 AND version > $1"), &[&version])?.iter().map(decode).collect()
+    sql.query(select!("version <> 0 AND version > $1"), &[&version])?
+        .iter()
+        .map(decode)
+        .collect()
 }
 
 /// Calls `visit` for every permanent, durable or deleted channel.
@@ -130,7 +142,9 @@ pub fn for_each(sql: &mut dyn Sql, mut visit: impl FnMut(StoredChannel)) -> Resu
             select!("(stays OR kept OR deleted_version > 0) AND id > $1 ORDER BY id LIMIT $2"),
             &[&after, &PAGE_ROWS],
         )?;
-        let Some(last) = rows.last() else { return Ok(()) };
+        let Some(last) = rows.last() else {
+            return Ok(());
+        };
         after = last.get(12)?;
         for row in &rows {
             visit(decode(row)?);
@@ -149,14 +163,19 @@ pub fn usage(sql: &mut dyn Sql, tenant: &str, owner: &str) -> Result<(usize, usi
 /// Returns the names of an owner's channels, in alphabetical order.
 pub fn owned_by(sql: &mut dyn Sql, owner: &str) -> Result<Vec<String>, Error> {
     // Every channel with an owner also has a tenant, and only `tenant` is indexed.
-    let select = "SELECT name FROM channel WHERE tenant IS NOT NULL AND owner = $1 AND name IS NOT NULL";
-    let mut names: Vec<String> =
-        sql.query(select, &[&owner])?.iter().map(|row| row.get(0)).collect::<Result<_, _>>()?;
+    let select =
+        "SELECT name FROM channel WHERE tenant IS NOT NULL AND owner = $1 AND name IS NOT NULL";
+    let mut names: Vec<String> = sql
+        .query(select, &[&owner])?
+        .iter()
+        .map(|row| row.get(0))
+        .collect::<Result<_, _>>()?;
     names.sort_unstable();
     Ok(names)
 }
 
-/// Returns whether a channel has jobs, such as schedules and queued messages, or a retained message.
+/// Returns whether a channel has jobs, such as schedules and queued messages, or a retained
+/// message.
 pub fn has_pending_work(sql: &mut dyn Sql, name: &str) -> Result<bool, Error> {
     let select = "SELECT EXISTS (SELECT 1 FROM job WHERE channel = $1)
         OR EXISTS (SELECT 1 FROM mqtt_retained WHERE channel = $1)";
@@ -168,11 +187,22 @@ pub fn put(sql: &mut dyn Transaction, name: &str, metadata: &Metadata) -> Result
     sql.flush_channel(name)?;
     let version = feed::advance(sql, FEED)?.number;
 
-    let Metadata { is_permanent, topic, retention, owner, tenant } = metadata;
+    let Metadata {
+        is_permanent,
+        topic,
+        retention,
+        owner,
+        tenant,
+    } = metadata;
     let topic = topic.as_ref();
     let [ms, bytes] = retention_params(retention.unwrap_or_default());
-    let (text, by, at_ms) = (topic.map(|topic| &topic.text), topic.map(|topic| &topic.by), topic.map(|topic| topic.at_ms));
-    let upsert = "INSERT INTO channel
+    let (text, by, at_ms) = (
+        topic.map(|topic| &topic.text),
+        topic.map(|topic| &topic.by),
+        topic.map(|topic| topic.at_ms),
+    );
+    let upsert =
+        "INSERT INTO channel
             (name, version, stays, topic, topic_by, topic_at_ms, kept, keep_ms, keep_bytes, owner, tenant, created_ms)
         VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, now_ms())
         ON CONFLICT (name) DO UPDATE SET version = $2, stays = $3, topic = $4, topic_by = $5, topic_at_ms = $6, kept = $7,
@@ -180,7 +210,19 @@ pub fn put(sql: &mut dyn Transaction, name: &str, metadata: &Metadata) -> Result
     let is_durable = retention.is_some();
     sql.execute(
         upsert,
-        &[&name, &version, is_permanent, &text, &by, &at_ms, &is_durable, &ms, &bytes, owner, tenant],
+        &[
+            &name,
+            &version,
+            is_permanent,
+            &text,
+            &by,
+            &at_ms,
+            &is_durable,
+            &ms,
+            &bytes,
+            owner,
+            tenant,
+        ],
     )?;
     Ok(())
 }
@@ -191,7 +233,9 @@ pub fn set_retention(
     channels: &[(&str, RetentionLimits)],
     read_at: i64,
 ) -> Result<(), Error> {
-    channels.iter().try_for_each(|(name, _)| sql.flush_channel(name))?;
+    channels
+        .iter()
+        .try_for_each(|(name, _)| sql.flush_channel(name))?;
     let version = feed::advance(sql, FEED)?.number;
 
     let upsert = "INSERT INTO channel (name, version, kept, keep_ms, keep_bytes, created_ms)
@@ -200,17 +244,26 @@ pub fn set_retention(
         WHERE channel.version <= $5";
     let rows = channels.iter().map(|(name, retention)| {
         let [ms, bytes] = retention_params(*retention);
-        vec![Param::Text(name), Param::Int(version), ms, bytes, Param::Int(read_at)]
+        vec![
+            Param::Text(name),
+            Param::Int(version),
+            ms,
+            bytes,
+            Param::Int(read_at),
+        ]
     });
-    sql.execute_many(upsert, &rows.collect::<Vec<_>>()).map(drop)
+    sql.execute_many(upsert, &rows.collect::<Vec<_>>())
+        .map(drop)
 }
 
-/// Deletes a channel with its settings, messages, jobs, retained message and attachments. Its sequence numbers continue.
+/// Deletes a channel with its settings, messages, jobs, retained message and attachments. Its
+/// sequence numbers continue.
 pub fn delete(sql: &mut dyn Transaction, name: &str) -> Result<(), Error> {
     sql.reset_channel(name)?;
     let version = feed::advance(sql, FEED)?;
     // The timestamps are used to purge the tombstone and to merge databases from earlier releases.
-    let update = "UPDATE channel SET version = $2, deleted_version = $2, deleted_ms = $3, cleared_ms = $3 WHERE name = $1";
+    let update = "UPDATE channel SET version = $2, deleted_version = $2, deleted_ms = $3, cleared_ms = $3 \
+         WHERE name = $1";
     sql.execute(update, &[&name, &version.number, &version.now_ms])?;
 
     retained::delete(sql, name)?;
@@ -220,27 +273,51 @@ pub fn delete(sql: &mut dyn Transaction, name: &str) -> Result<(), Error> {
 }
 
 /// Copies the metadata of a channel to its row in another database.
-pub(crate) fn copy(source: &mut dyn Sql, target: &mut dyn Transaction, name: &str) -> Result<(), Error> {
-    let select = "SELECT name, created_ms, stays, topic, topic_by, topic_at_ms, kept, keep_ms, keep_bytes, owner, tenant,
+pub(crate) fn copy(
+    source: &mut dyn Sql,
+    target: &mut dyn Transaction,
+    name: &str,
+) -> Result<(), Error> {
+    let select =
+        "SELECT name, created_ms, stays, topic, topic_by, topic_at_ms, kept, keep_ms, keep_bytes, owner, tenant,
         deleted_ms, cleared_ms FROM channel WHERE name = $1";
-    let update = "UPDATE channel SET created_ms = $2, stays = $3, topic = $4, topic_by = $5, topic_at_ms = $6, kept = $7,
+    let update =
+        "UPDATE channel SET created_ms = $2, stays = $3, topic = $4, topic_by = $5, topic_at_ms = $6, kept = $7,
         keep_ms = $8, keep_bytes = $9, owner = $10, tenant = $11, deleted_ms = $12, cleared_ms = $13 WHERE name = $1";
     let row = source.query_one(select, &[&name])?;
     target.flush_channel(name)?;
-    target.execute_many(update, &[row.0.iter().map(ToParam::to_param).collect()]).map(drop)
+    target
+        .execute_many(update, &[row.0.iter().map(ToParam::to_param).collect()])
+        .map(drop)
 }
 
-fn retention_params(RetentionLimits { max_age_ms, max_bytes }: RetentionLimits) -> [Param<'static>; 2] {
-    [max_age_ms, max_bytes].map(|limit| limit.map_or(Param::Null, |limit| Param::Int(limit.min(MAX_LIMIT) as i64)))
+fn retention_params(
+    RetentionLimits {
+        max_age_ms,
+        max_bytes,
+    }: RetentionLimits,
+) -> [Param<'static>; 2] {
+    [max_age_ms, max_bytes]
+        .map(|limit| limit.map_or(Param::Null, |limit| Param::Int(limit.min(MAX_LIMIT) as i64)))
 }
 
 fn decode(row: &Row) -> Result<StoredChannel, Error> {
     // Earlier releases stored a removed topic as an empty string.
-    let topic = match row.get::<Option<String>>(2)?.filter(|text| !text.is_empty()) {
-        Some(text) => Some(Topic { text, by: row.get(3)?, at_ms: row.get(4)? }),
+    let topic = match row
+        .get::<Option<String>>(2)?
+        .filter(|text| !text.is_empty())
+    {
+        Some(text) => Some(Topic {
+            text,
+            by: row.get(3)?,
+            at_ms: row.get(4)?,
+        }),
         None => None,
     };
-    let retention = row.get::<bool>(5)?.then_some(RetentionLimits { max_age_ms: row.get(6)?, max_bytes: row.get(7)? });
+    let retention = row.get::<bool>(5)?.then_some(RetentionLimits {
+        max_age_ms: row.get(6)?,
+        max_bytes: row.get(7)?,
+    });
     Ok(StoredChannel {
         name: row.get(0)?,
         metadata: Metadata {

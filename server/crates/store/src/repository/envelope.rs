@@ -29,14 +29,27 @@ struct Metadata<'a, T> {
 impl<T: DeserializeOwned> Metadata<'_, T> {
     fn parse(json: &str) -> serde_json::Result<Self> {
         let metadata: Self = serde_json::from_str(json)?;
-        Ok(Metadata { kind: if metadata.is_json { PayloadKind::Json } else { metadata.kind }, ..metadata })
+        Ok(Metadata {
+            kind: if metadata.is_json {
+                PayloadKind::Json
+            } else {
+                metadata.kind
+            },
+            ..metadata
+        })
     }
 }
 
 /// Encodes the job metadata for a message. `envelope` must serialize to a JSON object.
 pub fn encode(envelope: &impl Serialize, item: Item<'_>) -> String {
     let (kind, headers) = (item.payload.kind(), item.headers.map(Into::into));
-    let metadata = Metadata { envelope, kind, is_json: false, headers, reply: item.reply };
+    let metadata = Metadata {
+        envelope,
+        kind,
+        is_json: false,
+        headers,
+        reply: item.reply,
+    };
     serde_json::to_string(&metadata).expect("an envelope serializes to a JSON object")
 }
 
@@ -53,10 +66,27 @@ pub fn update<T: Serialize + DeserializeOwned>(
 
 /// Decodes a job's envelope and message. Fails with [`ErrorKind::Corrupt`] if the job is malformed.
 pub fn decode<T: DeserializeOwned>(job: &Job) -> Result<(T, Message<'_>), Error> {
-    let corrupt =
-        |reason: String| Error::new(ErrorKind::Corrupt, format!("job {} is unreadable: {reason}", job.lease.job));
-    let Metadata { envelope, kind, headers, reply, .. } =
-        Metadata::parse(&job.metadata).map_err(|error| corrupt(error.to_string()))?;
-    let payload = Payload::new(kind, &job.payload).ok_or_else(|| corrupt("the text payload is not valid UTF-8".into()))?;
-    Ok((envelope, Message { payload: payload.into(), headers: Headers::trusted(headers), reply }))
+    let corrupt = |reason: String| {
+        Error::new(
+            ErrorKind::Corrupt,
+            format!("job {} is unreadable: {reason}", job.lease.job),
+        )
+    };
+    let Metadata {
+        envelope,
+        kind,
+        headers,
+        reply,
+        ..
+    } = Metadata::parse(&job.metadata).map_err(|error| corrupt(error.to_string()))?;
+    let payload = Payload::new(kind, &job.payload)
+        .ok_or_else(|| corrupt("the text payload is not valid UTF-8".into()))?;
+    Ok((
+        envelope,
+        Message {
+            payload: payload.into(),
+            headers: Headers::trusted(headers),
+            reply,
+        },
+    ))
 }

@@ -46,8 +46,18 @@ pub struct Changes<T> {
 impl<T> Changes<T> {
     /// Converts the rows.
     pub fn map<U>(self, convert: impl FnMut(T) -> U) -> Changes<U> {
-        let Changes { cursor, is_snapshot, deleted, rows } = self;
-        Changes { cursor, is_snapshot, deleted, rows: rows.into_iter().map(convert).collect() }
+        let Changes {
+            cursor,
+            is_snapshot,
+            deleted,
+            rows,
+        } = self;
+        Changes {
+            cursor,
+            is_snapshot,
+            deleted,
+            rows: rows.into_iter().map(convert).collect(),
+        }
     }
 }
 
@@ -64,27 +74,43 @@ pub(super) struct Version {
 pub(super) fn advance(sql: &mut dyn Sql, feed: &'static str) -> Result<Version, Error> {
     // All feeds share one lock, because a group commit could acquire per-feed locks in any order.
     lock_hub(sql)?;
-    let upsert = "INSERT INTO mqtt_feed (name, version, horizon) VALUES ($1, 1, 0)
+    let upsert =
+        "INSERT INTO mqtt_feed (name, version, horizon) VALUES ($1, 1, 0)
         ON CONFLICT (name) DO UPDATE SET version = mqtt_feed.version + 1 RETURNING version, now_ms()";
     let row = sql.query_one(upsert, &[&feed])?;
-    Ok(Version { feed, number: row.get(0)?, now_ms: row.get(1)? })
+    Ok(Version {
+        feed,
+        number: row.get(0)?,
+        now_ms: row.get(1)?,
+    })
 }
 
 impl Version {
     /// Logs the deleted keys with their deletion times, and prunes old log entries.
-    pub(super) fn log_deletions(self, sql: &mut dyn Sql, keys: &[(&str, i64)]) -> Result<(), Error> {
+    pub(super) fn log_deletions(
+        self,
+        sql: &mut dyn Sql,
+        keys: &[(&str, i64)],
+    ) -> Result<(), Error> {
         if keys.is_empty() {
             return Ok(());
         }
-        let upsert = "INSERT INTO mqtt_deletion (feed, key, version, deleted_ms) VALUES ($1, $2, $3, $4)
+        let upsert =
+            "INSERT INTO mqtt_deletion (feed, key, version, deleted_ms) VALUES ($1, $2, $3, $4)
             ON CONFLICT (feed, key) DO UPDATE SET version = excluded.version, deleted_ms = excluded.deleted_ms";
         let rows = keys.iter().map(|(key, at_ms)| {
-            vec![Param::Text(self.feed), Param::Text(key), Param::Int(self.number), Param::Int(*at_ms)]
+            vec![
+                Param::Text(self.feed),
+                Param::Text(key),
+                Param::Int(self.number),
+                Param::Int(*at_ms),
+            ]
         });
         sql.execute_many(upsert, &rows.collect::<Vec<_>>())?;
 
         // A single version can have many deletions, so bound the number of entries too.
-        let nth = "SELECT version FROM mqtt_deletion WHERE feed = $1 ORDER BY version DESC LIMIT 1 OFFSET $2";
+        let nth = "SELECT version FROM mqtt_deletion WHERE feed = $1 ORDER BY version DESC LIMIT 1 \
+             OFFSET $2";
         let mut horizon = self.number - DELETION_LOG_VERSIONS;
         if keys.len() > 1 {
             let nth = sql.query_opt(nth, &[&self.feed, &(5 * DELETION_LOG_VERSIONS)])?;
@@ -92,13 +118,17 @@ impl Version {
         }
         let prune = "DELETE FROM mqtt_deletion WHERE feed = $1 AND version <= $2";
         if sql.execute(prune, &[&self.feed, &horizon])? > 0 {
-            sql.execute("UPDATE mqtt_feed SET horizon = $2 WHERE name = $1", &[&self.feed, &horizon])?;
+            sql.execute(
+                "UPDATE mqtt_feed SET horizon = $2 WHERE name = $1",
+                &[&self.feed, &horizon],
+            )?;
         }
         Ok(())
     }
 }
 
-/// Returns the changes after `since`. `rows_after` reads the rows whose version exceeds its argument.
+/// Returns the changes after `since`. `rows_after` reads the rows whose version exceeds its
+/// argument.
 pub(super) fn changes<T>(
     sql: &mut dyn Reader,
     feed: &str,
@@ -107,7 +137,12 @@ pub(super) fn changes<T>(
 ) -> Result<Changes<T>, Error> {
     let (cursor, horizon) = cursor(sql, feed)?;
     if cursor == since {
-        return Ok(Changes { cursor, is_snapshot: false, deleted: Vec::new(), rows: Vec::new() });
+        return Ok(Changes {
+            cursor,
+            is_snapshot: false,
+            deleted: Vec::new(),
+            rows: Vec::new(),
+        });
     }
 
     if cursor.continues(since) && horizon <= since.version {
@@ -115,7 +150,10 @@ pub(super) fn changes<T>(
         let keys = sql.query(select, &[&feed, &since.version])?;
         // The horizon may have moved meanwhile.
         if head(sql, feed)?.1 <= since.version {
-            let deleted = keys.iter().map(|row| row.get(0)).collect::<Result<_, _>>()?;
+            let deleted = keys
+                .iter()
+                .map(|row| row.get(0))
+                .collect::<Result<_, _>>()?;
             return Ok(Changes {
                 cursor,
                 is_snapshot: false,
@@ -124,18 +162,32 @@ pub(super) fn changes<T>(
             });
         }
     }
-    Ok(Changes { cursor, is_snapshot: true, deleted: Vec::new(), rows: rows_after(sql, 0)? })
+    Ok(Changes {
+        cursor,
+        is_snapshot: true,
+        deleted: Vec::new(),
+        rows: rows_after(sql, 0)?,
+    })
 }
 
 /// Returns the cursor at the end of a feed and the feed's horizon.
 pub(super) fn cursor(sql: &mut dyn Reader, feed: &str) -> Result<(FeedCursor, i64), Error> {
     let (version, horizon) = head(sql, feed)?;
-    Ok((FeedCursor { generation: sql.generation(), version }, horizon))
+    Ok((
+        FeedCursor {
+            generation: sql.generation(),
+            version,
+        },
+        horizon,
+    ))
 }
 
 /// Returns a feed's latest version and its horizon, the version up to which the deletion log has
 /// been pruned.
 pub(super) fn head(sql: &mut dyn Sql, feed: &str) -> Result<(i64, i64), Error> {
-    let row = sql.query_opt("SELECT version, horizon FROM mqtt_feed WHERE name = $1", &[&feed])?;
+    let row = sql.query_opt(
+        "SELECT version, horizon FROM mqtt_feed WHERE name = $1",
+        &[&feed],
+    )?;
     row.map_or(Ok((0, 0)), |row| Ok((row.get(0)?, row.get(1)?)))
 }

@@ -54,11 +54,15 @@ pub fn version(sql: &mut dyn Sql) -> Result<i64, Error> {
 
 /// Returns the version, and whether there is background work.
 pub fn status(sql: &mut dyn Sql) -> Result<Status, Error> {
-    let select = "SELECT groups_version,
+    let select =
+        "SELECT groups_version,
             EXISTS (SELECT 1 FROM group_backfill) OR EXISTS (SELECT 1 FROM consumer_group WHERE name IS NULL)
         FROM hub";
     let row = sql.query_one(select, &[])?;
-    Ok(Status { version: row.get(0)?, needs_maintenance: row.get(1)? })
+    Ok(Status {
+        version: row.get(0)?,
+        needs_maintenance: row.get(1)?,
+    })
 }
 
 /// Returns all groups.
@@ -76,14 +80,18 @@ pub fn candidates(sql: &mut dyn Sql, channel: &str) -> Result<Vec<Group>, Error>
 
 /// Returns the group with this name and pattern.
 pub fn find(sql: &mut dyn Sql, name: &str, pattern: &str) -> Result<Option<Group>, Error> {
-    let select = "SELECT queue, name, pattern, owner FROM consumer_group WHERE name = $1 AND pattern = $2";
-    sql.query_opt(select, &[&name, &pattern])?.as_ref().map(decode).transpose()
+    let select =
+        "SELECT queue, name, pattern, owner FROM consumer_group WHERE name = $1 AND pattern = $2";
+    sql.query_opt(select, &[&name, &pattern])?
+        .as_ref()
+        .map(decode)
+        .transpose()
 }
 
 /// Returns the total number of groups and the number owned by `owner`.
 pub fn count(sql: &mut dyn Sql, owner: Option<&str>) -> Result<(usize, usize), Error> {
-    let select =
-        "SELECT count(*), count(CASE WHEN owner = $1 THEN 1 END) FROM consumer_group WHERE name IS NOT NULL";
+    let select = "SELECT count(*), count(CASE WHEN owner = $1 THEN 1 END) FROM consumer_group WHERE name \
+         IS NOT NULL";
     let row = sql.query_one(select, &[&owner])?;
     Ok((row.get(0)?, row.get(1)?))
 }
@@ -102,28 +110,47 @@ pub fn create(
     let insert = "INSERT INTO consumer_group (queue, name, pattern, owner, used_ms, retried_place)
         VALUES ($1, $2, $3, $4, now_ms(), $5)";
     sql.execute(insert, &[&queue, &name, &pattern, &owner, &hlc])?;
-    Ok(Group { queue, name: name.to_owned(), pattern: pattern.to_owned(), owner: owner.map(str::to_owned) })
+    Ok(Group {
+        queue,
+        name: name.to_owned(),
+        pattern: pattern.to_owned(),
+        owner: owner.map(str::to_owned),
+    })
 }
 
 /// Sets the owner of a group.
 pub fn set_owner(sql: &mut dyn Sql, group: QueueId, owner: Option<&str>) -> Result<(), Error> {
     bump_version(sql)?;
-    sql.execute("UPDATE consumer_group SET owner = $2 WHERE queue = $1", &[&group, &owner]).map(drop)
+    sql.execute(
+        "UPDATE consumer_group SET owner = $2 WHERE queue = $1",
+        &[&group, &owner],
+    )
+    .map(drop)
 }
 
 /// Deletes a group, and frees its name. Its jobs are left to [`purge`].
 pub fn delete(sql: &mut dyn Sql, group: QueueId) -> Result<(), Error> {
     bump_version(sql)?;
-    sql.execute("UPDATE consumer_group SET name = NULL WHERE queue = $1", &[&group])?;
-    sql.execute("UPDATE queue SET name = $2 WHERE id = $1", &[&group, &format!("deleted-group/{group}")])?;
-    sql.execute("DELETE FROM group_backfill WHERE queue = $1", &[&group]).map(drop)
+    sql.execute(
+        "UPDATE consumer_group SET name = NULL WHERE queue = $1",
+        &[&group],
+    )?;
+    sql.execute(
+        "UPDATE queue SET name = $2 WHERE id = $1",
+        &[&group, &format!("deleted-group/{group}")],
+    )?;
+    sql.execute("DELETE FROM group_backfill WHERE queue = $1", &[&group])
+        .map(drop)
 }
 
 /// Deletes up to `limit` jobs of a deleted group, and its queue once empty. Returns `false` if
 /// there was no group to purge.
 pub fn purge(sql: &mut dyn Sql, limit: usize) -> Result<bool, Error> {
-    let select = "SELECT queue FROM consumer_group WHERE name IS NULL LIMIT 1 FOR UPDATE SKIP LOCKED";
-    let Some(row) = sql.query_opt(select, &[])? else { return Ok(false) };
+    let select =
+        "SELECT queue FROM consumer_group WHERE name IS NULL LIMIT 1 FOR UPDATE SKIP LOCKED";
+    let Some(row) = sql.query_opt(select, &[])? else {
+        return Ok(false);
+    };
     let group: QueueId = row.get(0)?;
     let delete = "DELETE FROM job WHERE id IN (SELECT id FROM job WHERE queue = $1 LIMIT $2)";
     if sql.execute(delete, &[&group, &limit])? < limit as u64 {
@@ -134,7 +161,11 @@ pub fn purge(sql: &mut dyn Sql, limit: usize) -> Result<bool, Error> {
 
 /// Records that the groups currently have members, which postpones their expiry.
 pub fn touch(sql: &mut dyn Sql, groups: &[QueueId]) -> Result<(), Error> {
-    sql.execute("UPDATE consumer_group SET used_ms = now_ms() WHERE queue = ANY($1)", &[&groups]).map(drop)
+    sql.execute(
+        "UPDATE consumer_group SET used_ms = now_ms() WHERE queue = ANY($1)",
+        &[&groups],
+    )
+    .map(drop)
 }
 
 /// Deletes groups that have been unused for `lifetime`, and dead letter quotas of that age. Returns
@@ -142,11 +173,18 @@ pub fn touch(sql: &mut dyn Sql, groups: &[QueueId]) -> Result<(), Error> {
 pub fn expire(sql: &mut dyn Sql, lifetime: Duration) -> Result<Vec<Group>, Error> {
     let lifetime = lifetime.as_millis() as i64;
     super::lock_hub(sql)?;
-    sql.execute("DELETE FROM dead_letter_usage WHERE since_ms < now_ms() - $1", &[&lifetime])?;
+    sql.execute(
+        "DELETE FROM dead_letter_usage WHERE since_ms < now_ms() - $1",
+        &[&lifetime],
+    )?;
 
     let select = "SELECT queue, name, pattern, owner FROM consumer_group
         WHERE name IS NOT NULL AND used_ms < now_ms() - $1 FOR UPDATE";
-    let expired = sql.query(select, &[&lifetime])?.iter().map(decode).collect::<Result<Vec<_>, _>>()?;
+    let expired = sql
+        .query(select, &[&lifetime])?
+        .iter()
+        .map(decode)
+        .collect::<Result<Vec<_>, _>>()?;
     for group in &expired {
         delete(sql, group.queue)?;
     }
@@ -166,7 +204,8 @@ pub fn count_jobs(sql: &mut dyn Sql, group: QueueId) -> Result<(u64, u64), Error
 /// A job's sort key within its queue: the due time and the id.
 pub type JobOrder = (i64, i64);
 
-/// Returns the last `limit` jobs of a group before `before`, in descending order, with their sizes in bytes.
+/// Returns the last `limit` jobs of a group before `before`, in descending order, with their sizes
+/// in bytes.
 pub fn job_sizes(
     sql: &mut dyn Sql,
     group: QueueId,
@@ -176,7 +215,9 @@ pub fn job_sizes(
     let select = "SELECT due_ms, id, bytes FROM job WHERE queue = $1 AND (due_ms, id) < ($2, $3)
         ORDER BY due_ms DESC, id DESC LIMIT $4";
     let rows = sql.query(select, &[&group, &before.0, &before.1, &limit])?;
-    rows.iter().map(|row| Ok(((row.get(0)?, row.get(1)?), row.get(2)?))).collect()
+    rows.iter()
+        .map(|row| Ok(((row.get(0)?, row.get(1)?), row.get(2)?)))
+        .collect()
 }
 
 /// Locks a group's first `limit` unleased jobs up to `until`. Returns their leases and attempt
@@ -191,14 +232,28 @@ pub fn lock_waiting(
         WHERE queue = $1 AND (due_ms, id) <= ($2, $3) AND NOT (is_leased AND due_ms > now_ms())
         ORDER BY due_ms, id LIMIT $4 FOR UPDATE SKIP LOCKED";
     let rows = sql.query(select, &[&group, &until.0, &until.1, &limit])?;
-    rows.iter().map(|row| Ok((Lease { job: row.get(0)?, fence: row.get(1)? }, row.get(2)?))).collect()
+    rows.iter()
+        .map(|row| {
+            Ok((
+                Lease {
+                    job: row.get(0)?,
+                    fence: row.get(1)?,
+                },
+                row.get(2)?,
+            ))
+        })
+        .collect()
 }
 
 /// Returns the subset of `groups` that have a due job.
 pub fn with_due_jobs(sql: &mut dyn Sql, groups: &[QueueId]) -> Result<Vec<QueueId>, Error> {
-    let select = "SELECT id FROM queue
+    let select =
+        "SELECT id FROM queue
         WHERE id = ANY($1) AND (SELECT min(due_ms) FROM job WHERE job.queue = queue.id) <= now_ms()";
-    sql.query(select, &[&groups])?.iter().map(|row| row.get(0)).collect()
+    sql.query(select, &[&groups])?
+        .iter()
+        .map(|row| row.get(0))
+        .collect()
 }
 
 /// Adds jobs to each group, skipping keys that the group already has. See
@@ -213,7 +268,13 @@ pub(crate) fn enqueue(
         SELECT id, $2, $3, $4, now_ms(), coalesce($5, now_ms()), $6, $7, $8, $9 FROM queue WHERE id = $1
         ON CONFLICT DO NOTHING";
     for group in groups {
-        sql.execute_many(insert, &jobs.iter().map(|job| job.params(*group)).collect::<Vec<_>>())?;
+        sql.execute_many(
+            insert,
+            &jobs
+                .iter()
+                .map(|job| job.params(*group))
+                .collect::<Vec<_>>(),
+        )?;
     }
     Ok(())
 }
@@ -222,10 +283,12 @@ pub(crate) fn enqueue(
 pub fn shorten_leases(sql: &mut dyn Sql, amount: Duration) -> Result<(), Error> {
     let update = "UPDATE job SET due_ms = due_ms - $1
         WHERE queue IN (SELECT queue FROM consumer_group) AND due_ms > now_ms() AND is_leased";
-    sql.execute(update, &[&(amount.as_millis() as i64)]).map(drop)
+    sql.execute(update, &[&(amount.as_millis() as i64)])
+        .map(drop)
 }
 
-/// Locks a leased job, and returns its metadata and its size in bytes. Returns `None` if the lease is invalid.
+/// Locks a leased job, and returns its metadata and its size in bytes. Returns `None` if the lease
+/// is invalid.
 pub fn lock_job(sql: &mut dyn Sql, lease: Lease) -> Result<Option<(String, u64)>, Error> {
     let select = "SELECT metadata, bytes FROM job WHERE id = $1 AND fence = $2 FOR UPDATE";
     let row = sql.query_opt(select, &[&lease.job, &lease.fence])?;
@@ -235,16 +298,25 @@ pub fn lock_job(sql: &mut dyn Sql, lease: Lease) -> Result<Option<(String, u64)>
 /// Moves a locked job to [`DEAD_LETTER_QUEUE`], with new metadata.
 pub fn dead_letter(sql: &mut dyn Sql, job: i64, metadata: &str) -> Result<(), Error> {
     let queue = queue::open(sql, DEAD_LETTER_QUEUE)?;
-    let update = "UPDATE job SET queue = $2, metadata = $3, key = NULL, due_ms = now_ms(), is_leased = false,
+    let update =
+        "UPDATE job SET queue = $2, metadata = $3, key = NULL, due_ms = now_ms(), is_leased = false,
         fence = fence + 1 WHERE id = $1";
     sql.execute(update, &[&job, &queue, &metadata]).map(drop)
 }
 
-/// Charges a dead letter to a quota of `limit` bytes. Returns false, and charges nothing, if it does not fit.
-pub fn charge_dead_letter(sql: &mut dyn Sql, scope: &str, bytes: u64, limit: u64) -> Result<bool, Error> {
-    let insert = "INSERT INTO dead_letter_usage VALUES ($1, now_ms(), 0) ON CONFLICT (scope) DO NOTHING";
+/// Charges a dead letter to a quota of `limit` bytes. Returns false, and charges nothing, if it
+/// does not fit.
+pub fn charge_dead_letter(
+    sql: &mut dyn Sql,
+    scope: &str,
+    bytes: u64,
+    limit: u64,
+) -> Result<bool, Error> {
+    let insert =
+        "INSERT INTO dead_letter_usage VALUES ($1, now_ms(), 0) ON CONFLICT (scope) DO NOTHING";
     sql.execute(insert, &[&scope])?;
-    let update = "UPDATE dead_letter_usage SET bytes = bytes + $2 WHERE scope = $1 AND bytes + $2 <= $3";
+    let update =
+        "UPDATE dead_letter_usage SET bytes = bytes + $2 WHERE scope = $1 AND bytes + $2 <= $3";
     Ok(sql.execute(update, &[&scope, &bytes, &limit])? > 0)
 }
 
@@ -252,12 +324,20 @@ pub fn charge_dead_letter(sql: &mut dyn Sql, scope: &str, bytes: u64, limit: u64
 /// group was deleted.
 pub fn retried_hlc(sql: &mut dyn Sql, group: QueueId) -> Result<Option<u64>, Error> {
     let select = "SELECT retried_place FROM consumer_group WHERE queue = $1 AND name IS NOT NULL";
-    sql.query_opt(select, &[&group])?.map(|row| row.get(0)).transpose()
+    sql.query_opt(select, &[&group])?
+        .map(|row| row.get(0))
+        .transpose()
 }
 
 /// Sets [`retried_hlc`] to `to` if it still equals `from`. Returns whether it was updated.
-pub fn advance_retried_hlc(sql: &mut dyn Sql, group: QueueId, from: u64, to: u64) -> Result<bool, Error> {
-    let update = "UPDATE consumer_group SET retried_place = $3 WHERE queue = $1 AND retried_place = $2";
+pub fn advance_retried_hlc(
+    sql: &mut dyn Sql,
+    group: QueueId,
+    from: u64,
+    to: u64,
+) -> Result<bool, Error> {
+    let update =
+        "UPDATE consumer_group SET retried_place = $3 WHERE queue = $1 AND retried_place = $2";
     Ok(sql.execute(update, &[&group, &from, &to])? > 0)
 }
 
@@ -271,8 +351,17 @@ pub fn add_backfill(
 ) -> Result<Backfill, Error> {
     let insert = "INSERT INTO group_backfill (queue, server, after_place, until_place)
         VALUES ($1, $2, $3, $4) RETURNING id";
-    let id = sql.query_one(insert, &[&group.queue, &server, &after, &until])?.get(0)?;
-    Ok(Backfill { id, queue: group.queue, pattern: group.pattern.clone(), server, after, until })
+    let id = sql
+        .query_one(insert, &[&group.queue, &server, &after, &until])?
+        .get(0)?;
+    Ok(Backfill {
+        id,
+        queue: group.queue,
+        pattern: group.pattern.clone(),
+        server,
+        after,
+        until,
+    })
 }
 
 /// Returns the unfinished backfills whose range ends before `hlc`.
@@ -294,7 +383,11 @@ pub fn backfills(sql: &mut dyn Sql, hlc: u64) -> Result<Vec<Backfill>, Error> {
 
 /// Advances a backfill to the HLC value `after`, or completes it if that is `None`. Returns `false`
 /// if another server has already advanced it.
-pub fn advance_backfill(sql: &mut dyn Sql, backfill: &Backfill, after: Option<u64>) -> Result<bool, Error> {
+pub fn advance_backfill(
+    sql: &mut dyn Sql,
+    backfill: &Backfill,
+    after: Option<u64>,
+) -> Result<bool, Error> {
     let changed = match after {
         Some(after) => sql.execute(
             "UPDATE group_backfill SET after_place = $3 WHERE id = $1 AND after_place = $2",
@@ -311,9 +404,18 @@ pub fn advance_backfill(sql: &mut dyn Sql, backfill: &Backfill, after: Option<u6
 fn bump_version(sql: &mut dyn Sql) -> Result<(), Error> {
     // Add the time instead of incrementing, so that versions lost in a failover are not reused for
     // different groups.
-    sql.execute("UPDATE hub SET groups_version = (groups_version + now_ms()) % 2000000000 + 1", &[]).map(drop)
+    sql.execute(
+        "UPDATE hub SET groups_version = (groups_version + now_ms()) % 2000000000 + 1",
+        &[],
+    )
+    .map(drop)
 }
 
 fn decode(row: &Row) -> Result<Group, Error> {
-    Ok(Group { queue: row.get(0)?, name: row.get(1)?, pattern: row.get(2)?, owner: row.get(3)? })
+    Ok(Group {
+        queue: row.get(0)?,
+        name: row.get(1)?,
+        pattern: row.get(2)?,
+        owner: row.get(3)?,
+    })
 }

@@ -6,7 +6,7 @@
 //! empty table also suits a full one.
 
 use crate::page::{is_live, select_messages};
-use crate::{Error, Expiry, Page, HlcRange, Reader, Record, Sql, ToParam, Transaction};
+use crate::{Error, Expiry, HlcRange, Page, Reader, Record, Sql, ToParam, Transaction};
 use hubbub_shared::message::id::MessageId;
 use std::collections::HashSet;
 
@@ -40,7 +40,8 @@ pub struct Query<'a> {
 /// Returns the position of the last committed durable message. Later commits have greater
 /// positions.
 pub fn last_position(sql: &mut dyn Sql) -> Result<u64, Error> {
-    sql.query_opt("SELECT position FROM durable_position", &[])?.map_or(Ok(0), |row| row.get(0))
+    sql.query_opt("SELECT position FROM durable_position", &[])?
+        .map_or(Ok(0), |row| row.get(0))
 }
 
 /// Imports a historical message and returns `true` if it was stored. If a different message has the
@@ -57,18 +58,29 @@ pub fn import(
 ) -> Result<bool, Error> {
     if record.hlc <= sql.last_hlc_of(channel)? {
         let state = sql.channel_state(channel)?;
-        let is_full = |(messages, bytes)| state.messages >= messages || state.bytes + record.bytes() > bytes;
-        let is_oldest = "SELECT coalesce(min(place), 0) > $2 FROM message WHERE channel = (SELECT id FROM channel WHERE name = $1)";
-        if limits.is_some_and(is_full) && sql.query_one(is_oldest, &[&channel, &record.hlc])?.get(0)? {
+        let is_full =
+            |(messages, bytes)| state.messages >= messages || state.bytes + record.bytes() > bytes;
+        let is_oldest = "SELECT coalesce(min(place), 0) > $2 FROM message WHERE channel = (SELECT id FROM \
+             channel WHERE name = $1)";
+        if limits.is_some_and(is_full)
+            && sql.query_one(is_oldest, &[&channel, &record.hlc])?.get(0)?
+        {
             return Ok(false);
         }
 
         let is_same =
             "SELECT seq = $4 AND (SELECT name FROM origin WHERE id = message.origin) = $5 FROM message
             WHERE channel = (SELECT id FROM channel WHERE name = $1) AND place = $2 AND server = $3";
-        while let Some(row) =
-            sql.query_opt(is_same, &[&channel, &record.hlc, &record.server, &record.seq, &record.origin])?
-        {
+        while let Some(row) = sql.query_opt(
+            is_same,
+            &[
+                &channel,
+                &record.hlc,
+                &record.server,
+                &record.seq,
+                &record.origin,
+            ],
+        )? {
             if row.get(0)? {
                 return Ok(false);
             }
@@ -92,13 +104,22 @@ pub fn record_eviction(sql: &mut dyn Sql, channel: &str, hlc: u64) -> Result<(),
 ///
 /// A channel that still has a row has lost only its unsaved messages. The shared watermark covers
 /// those too, in case the row is deleted later.
-pub fn record_evicted_channels(sql: &mut dyn Sql, channels: &[(&str, u64, u64)]) -> Result<(), Error> {
+pub fn record_evicted_channels(
+    sql: &mut dyn Sql,
+    channels: &[(&str, u64, u64)],
+) -> Result<(), Error> {
     if channels.is_empty() {
         return Ok(());
     }
-    let names: Vec<String> = channels.iter().map(|(name, ..)| (*name).to_owned()).collect();
+    let names: Vec<String> = channels
+        .iter()
+        .map(|(name, ..)| (*name).to_owned())
+        .collect();
     let rows = sql.query("SELECT name FROM channel WHERE name = ANY($1)", &[&names])?;
-    let remaining: HashSet<&str> = rows.iter().map(|row| row.get(0)).collect::<Result<_, _>>()?;
+    let remaining: HashSet<&str> = rows
+        .iter()
+        .map(|row| row.get(0))
+        .collect::<Result<_, _>>()?;
 
     let mut watermark = 0;
     for &(name, unsaved, stored) in channels {
@@ -118,7 +139,8 @@ pub(super) fn raise_watermark(sql: &mut dyn Sql, hlc: u64) -> Result<(), Error> 
     if hlc == 0 {
         return Ok(());
     }
-    let upsert = "INSERT INTO eviction_watermark (id, place) VALUES (1, $1)
+    let upsert =
+        "INSERT INTO eviction_watermark (id, place) VALUES (1, $1)
         ON CONFLICT (id) DO UPDATE SET place = excluded.place WHERE eviction_watermark.place < excluded.place";
     sql.execute(upsert, &[&hlc]).map(drop)
 }
@@ -133,25 +155,46 @@ pub fn possible_evictions<'a>(
     patterns: impl Iterator<Item = &'a str>,
     after: u64,
 ) -> Result<Vec<(String, MessageId)>, Error> {
-    let Some(row) = sql.query_opt("SELECT place FROM eviction_watermark WHERE place > $1", &[&after])? else {
+    let Some(row) = sql.query_opt(
+        "SELECT place FROM eviction_watermark WHERE place > $1",
+        &[&after],
+    )?
+    else {
         return Ok(Vec::new());
     };
-    let id = MessageId { hlc: row.get(0)?, server: u16::MAX };
+    let id = MessageId {
+        hlc: row.get(0)?,
+        server: u16::MAX,
+    };
 
     let mut patterns: Vec<String> = patterns.map(str::to_owned).collect();
-    let select = "SELECT name FROM channel WHERE name = ANY($1) AND ((stays OR kept) AND created_ms < $3
+    let select =
+        "SELECT name FROM channel WHERE name = ANY($1) AND ((stays OR kept) AND created_ms < $3
         OR (SELECT min(place) FROM message WHERE message.channel = channel.id) <= $2)";
     // Add one, because a read may start just before its cursor.
-    let rows = sql.query(select, &[&patterns, &(after + 1), &MessageId { hlc: after, ..id }.unix_ms()])?;
-    let intact: HashSet<&str> = rows.iter().map(|row| row.get(0)).collect::<Result<_, _>>()?;
+    let rows = sql.query(
+        select,
+        &[
+            &patterns,
+            &(after + 1),
+            &MessageId { hlc: after, ..id }.unix_ms(),
+        ],
+    )?;
+    let intact: HashSet<&str> = rows
+        .iter()
+        .map(|row| row.get(0))
+        .collect::<Result<_, _>>()?;
     patterns.retain(|pattern| !intact.contains(pattern.as_str()));
     Ok(patterns.into_iter().map(|pattern| (pattern, id)).collect())
 }
 
 /// Returns the HLC value up to which a channel has lost messages, or 0.
 pub fn evicted_hlc(sql: &mut dyn Sql, channel: &str) -> Result<u64, Error> {
-    sql.query_opt("SELECT evicted_place FROM channel WHERE name = $1", &[&channel])?
-        .map_or(Ok(0), |row| row.get(0))
+    sql.query_opt(
+        "SELECT evicted_place FROM channel WHERE name = $1",
+        &[&channel],
+    )?
+    .map_or(Ok(0), |row| row.get(0))
 }
 
 /// Returns the matching channels that have lost messages after the query's start, each with the id
@@ -163,22 +206,34 @@ pub fn evictions(sql: &mut dyn Sql, query: &Query<'_>) -> Result<Vec<(String, Me
     let rows = match query.names {
         Some(names) => {
             let select = "SELECT name, evicted_place, kept FROM channel WHERE name = ANY($1)";
-            sql.query(select, &[&names.iter().map(|&name| name.to_owned()).collect::<Vec<_>>()])?
+            sql.query(
+                select,
+                &[&names
+                    .iter()
+                    .map(|&name| name.to_owned())
+                    .collect::<Vec<_>>()],
+            )?
         }
         None => {
             // The constant condition selects the partial index.
             let select =
                 "SELECT name, evicted_place, kept FROM channel WHERE evicted_place > 0 AND evicted_place > $1
                 AND evicted_place > CASE WHEN kept THEN $2 ELSE CAST($3 AS BIGINT) END AND name IS NOT NULL";
-            sql.query(select, &[&after.min(query.position), &query.position, &after])?
+            sql.query(
+                select,
+                &[&after.min(query.position), &query.position, &after],
+            )?
         }
     };
 
     let mut evicted = Vec::new();
     for row in rows {
         let (name, hlc, is_durable) = (row.get(0)?, row.get(1)?, row.get(2)?);
-        let (start, server) =
-            if is_durable { (query.position, MessageId::DURABLE) } else { (after, u16::MAX) };
+        let (start, server) = if is_durable {
+            (query.position, MessageId::DURABLE)
+        } else {
+            (after, u16::MAX)
+        };
         if hlc > start && (query.accept)(name) {
             evicted.push((name.to_owned(), MessageId { hlc, server }));
         }
@@ -219,12 +274,27 @@ pub fn newest(
 
     let select = from_both!(
         "SELECT * FROM (SELECT place, message.bytes FROM ",
-        concat!(" AND ", is_live!(), " ORDER BY place DESC LIMIT $6) AS newest")
+        concat!(
+            " AND ",
+            is_live!(),
+            " ORDER BY place DESC LIMIT $6) AS newest"
+        )
     );
-    let rows =
-        reader.query(select, &[&channel, &now_ms, &max_age_ms, &range.after, &range.before, &(max_messages + 1)])?;
-    let mut keys: Vec<(u64, usize)> =
-        rows.iter().map(|row| Ok((row.get(0)?, row.get(1)?))).collect::<Result<_, Error>>()?;
+    let rows = reader.query(
+        select,
+        &[
+            &channel,
+            &now_ms,
+            &max_age_ms,
+            &range.after,
+            &range.before,
+            &(max_messages + 1),
+        ],
+    )?;
+    let mut keys: Vec<(u64, usize)> = rows
+        .iter()
+        .map(|row| Ok((row.get(0)?, row.get(1)?)))
+        .collect::<Result<_, Error>>()?;
     keys.sort_unstable_by(|a, b| b.cmp(a));
     let count = count_fitting(keys.iter().map(|(_, size)| *size), max_messages, max_bytes);
 
@@ -248,16 +318,28 @@ pub fn newest(
 /// percent of all messages.
 pub fn read(reader: &mut dyn Reader, query: &Query<'_>) -> Result<Page, Error> {
     // Live delivery, which reads only durable messages, ignores retention.
-    let expiry = if query.after.is_some() { reader.expiry() } else { Expiry::NEVER };
+    let expiry = if query.after.is_some() {
+        reader.expiry()
+    } else {
+        Expiry::NEVER
+    };
     let names: Option<HashSet<&str>> = query.names.map(|names| names.iter().copied().collect());
-    let accept =
-        &|name: &str| names.as_ref().map_or_else(|| (query.accept)(name), |names| names.contains(name));
+    let accept = &|name: &str| {
+        names
+            .as_ref()
+            .map_or_else(|| (query.accept)(name), |names| names.contains(name))
+    };
     let query = &Query { accept, ..*query };
     let mut page = Page::default();
 
     // Without a snapshot, a later statement could see a commit that an earlier one missed.
     reader.snapshot(&mut |sql| {
-        let mut search = Search { sql, query, keys: Vec::new(), end: None };
+        let mut search = Search {
+            sql,
+            query,
+            keys: Vec::new(),
+            end: None,
+        };
         search.find_durable()?;
         if let Some(after) = query.after {
             search.find_write_behind(after)?;
@@ -269,13 +351,21 @@ pub fn read(reader: &mut dyn Reader, query: &Query<'_>) -> Result<Page, Error> {
 }
 
 /// Returns how many messages with these sizes fit in a page. The first may exceed `max_bytes`.
-fn count_fitting(sizes: impl Iterator<Item = usize>, max_messages: usize, max_bytes: usize) -> usize {
+fn count_fitting(
+    sizes: impl Iterator<Item = usize>,
+    max_messages: usize,
+    max_bytes: usize,
+) -> usize {
     let mut total = 0;
     let fits = |(index, size): &(usize, usize)| {
         total += size;
         total <= max_bytes || *index == 0
     };
-    sizes.take(max_messages).enumerate().take_while(fits).count()
+    sizes
+        .take(max_messages)
+        .enumerate()
+        .take_while(fits)
+        .count()
 }
 
 /// The index or table in which a message is looked up by HLC value.
@@ -290,7 +380,8 @@ enum Source {
 macro_rules! select_keys {
     ($from_where:literal) => {
         concat!(
-            "SELECT place, message.bytes, (SELECT name FROM channel WHERE id = message.channel) FROM ",
+            "SELECT place, message.bytes, (SELECT name FROM channel WHERE id = message.channel) \
+             FROM ",
             $from_where,
             " AND place > $1 AND place <= $2 ORDER BY place LIMIT $3"
         )
@@ -309,10 +400,16 @@ struct Search<'a> {
 
 impl Search<'_> {
     fn find_durable(&mut self) -> Result<(), Error> {
-        let Query { position, names, .. } = *self.query;
+        let Query {
+            position, names, ..
+        } = *self.query;
         let Some(names) = names.filter(|names| names.len() <= MAX_INDEXED_CHANNELS) else {
-            let end =
-                self.scan_all(Source::Durable, select_keys!("message WHERE server = 0"), position, &[])?;
+            let end = self.scan_all(
+                Source::Durable,
+                select_keys!("message WHERE server = 0"),
+                position,
+                &[],
+            )?;
             self.stop_at(end);
             return Ok(());
         };
@@ -329,17 +426,32 @@ impl Search<'_> {
     }
 
     fn find_write_behind(&mut self, after: u64) -> Result<(), Error> {
-        let names =
-            self.query.names.map(|names| names.iter().map(|&name| name.to_owned()).collect::<Vec<_>>());
+        let names = self.query.names.map(|names| {
+            names
+                .iter()
+                .map(|&name| name.to_owned())
+                .collect::<Vec<_>>()
+        });
         if let Some(names) = &names {
             let select = "SELECT id FROM channel WHERE name = ANY($1) AND write_behind_place > $2";
             let ids = self.sql.query(select, &[names, &after])?;
-            self.scan_channels(after, &ids.iter().map(|row| row.get(0)).collect::<Result<Vec<_>, _>>()?)?;
+            self.scan_channels(
+                after,
+                &ids.iter()
+                    .map(|row| row.get(0))
+                    .collect::<Result<Vec<_>, _>>()?,
+            )?;
         } else {
             let previous_len = self.keys.len();
-            let end =
-                self.scan_all(Source::WriteBehind, select_keys!("message WHERE server <> 0"), after, &[])?;
-            if end.is_none() || self.keys.len() - previous_len > SCAN_FACTOR + self.query.max_messages / 16 {
+            let end = self.scan_all(
+                Source::WriteBehind,
+                select_keys!("message WHERE server <> 0"),
+                after,
+                &[],
+            )?;
+            if end.is_none()
+                || self.keys.len() - previous_len > SCAN_FACTOR + self.query.max_messages / 16
+            {
                 self.stop_at(end);
             } else {
                 self.keys.truncate(previous_len);
@@ -349,10 +461,15 @@ impl Search<'_> {
         }
 
         let select = select_keys!(
-            "staged_message AS message WHERE id > $1 AND ($4 OR channel IN (SELECT id FROM channel WHERE name = ANY($5)))"
+            "staged_message AS message WHERE id > $1 AND ($4 OR channel IN (SELECT id FROM \
+             channel WHERE name = ANY($5)))"
         );
-        let end =
-            self.scan_all(Source::Staged, select, after, &[&names.is_none(), &names.unwrap_or_default()])?;
+        let end = self.scan_all(
+            Source::Staged,
+            select,
+            after,
+            &[&names.is_none(), &names.unwrap_or_default()],
+        )?;
         self.stop_at(end);
         Ok(())
     }
@@ -422,7 +539,9 @@ impl Search<'_> {
     ) -> Result<Option<u64>, Error> {
         let target_len = self.keys.len() + self.query.max_messages;
         for _ in 0..SCAN_FACTOR {
-            let Some(last) = self.scan(source, select, after, params)? else { return Ok(None) };
+            let Some(last) = self.scan(source, select, after, params)? else {
+                return Ok(None);
+            };
             after = last;
             if self.keys.len() > target_len {
                 break;
@@ -441,7 +560,10 @@ impl Search<'_> {
         params: &[&dyn ToParam],
     ) -> Result<Option<u64>, Error> {
         let (until, limit) = (self.end.unwrap_or(u64::MAX), self.query.max_messages + 1);
-        let rows = self.sql.query(select, &[&[&after as &dyn ToParam, &until, &limit], params].concat())?;
+        let rows = self.sql.query(
+            select,
+            &[&[&after as &dyn ToParam, &until, &limit], params].concat(),
+        )?;
         for (count, row) in (1..).zip(&rows) {
             if row.get::<Option<&str>>(2)?.is_some_and(self.query.accept) {
                 self.keys.push((row.get(0)?, row.get(1)?, source));
@@ -459,24 +581,50 @@ impl Search<'_> {
 
     /// Fetches the earliest messages found, as many as fit in a page.
     fn fetch(mut self, Expiry { now_ms, max_age_ms }: Expiry) -> Result<Page, Error> {
-        let Query { accept, max_messages, max_bytes, .. } = *self.query;
+        let Query {
+            accept,
+            max_messages,
+            max_bytes,
+            ..
+        } = *self.query;
         self.keys.sort_unstable();
-        let count = count_fitting(self.keys.iter().map(|(_, size, _)| *size), max_messages.max(1), max_bytes);
+        let count = count_fitting(
+            self.keys.iter().map(|(_, size, _)| *size),
+            max_messages.max(1),
+            max_bytes,
+        );
         if count < self.keys.len() {
             self.stop_at(Some(self.keys[count - 1].0));
         }
 
         let mut page = Page::default();
         for (source, select) in [
-            (Source::Durable, concat!(select_messages!(), "message WHERE server = 0 AND place = ANY($1)")),
+            (
+                Source::Durable,
+                concat!(
+                    select_messages!(),
+                    "message WHERE server = 0 AND place = ANY($1)"
+                ),
+            ),
             (
                 Source::WriteBehind,
-                concat!(select_messages!(), "message WHERE server <> 0 AND place = ANY($1)"),
+                concat!(
+                    select_messages!(),
+                    "message WHERE server <> 0 AND place = ANY($1)"
+                ),
             ),
-            (Source::Staged, concat!(select_messages!(), "staged_message AS message WHERE place = ANY($1)")),
+            (
+                Source::Staged,
+                concat!(
+                    select_messages!(),
+                    "staged_message AS message WHERE place = ANY($1)"
+                ),
+            ),
         ] {
-            let keys =
-                self.keys.iter().filter(|key| key.2 == source && self.end.is_none_or(|end| key.0 <= end));
+            let keys = self
+                .keys
+                .iter()
+                .filter(|key| key.2 == source && self.end.is_none_or(|end| key.0 <= end));
             let hlcs: Vec<i64> = keys.map(|key| key.0 as i64).collect();
             if hlcs.is_empty() {
                 continue;

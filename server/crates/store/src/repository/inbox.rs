@@ -37,8 +37,11 @@ pub struct Usage {
 /// Returns the inbox of the account with this name and serial number, if it has ever received a
 /// message.
 pub fn find(sql: &mut dyn Sql, account: &str, serial: u64) -> Result<Option<QueueId>, Error> {
-    let select = "SELECT queue FROM inbox JOIN account ON key = inbox.account WHERE key = $1 AND serial = $2";
-    sql.query_opt(select, &[&account, &(serial as i64)])?.map(|row| row.get(0)).transpose()
+    let select = "SELECT queue FROM inbox JOIN account ON key = inbox.account WHERE key = $1 AND serial = \
+         $2";
+    sql.query_opt(select, &[&account, &(serial as i64)])?
+        .map(|row| row.get(0))
+        .transpose()
 }
 
 /// Like [`find`], but creates the inbox if necessary. Returns `None` if the account does not exist.
@@ -48,12 +51,18 @@ pub fn open(sql: &mut dyn Sql, account: &str, serial: u64) -> Result<Option<Queu
         return Ok(Some(id));
     }
     let select = "SELECT key FROM account WHERE key = $1 AND serial = $2";
-    if sql.query_opt(select, &[&account, &(serial as i64)])?.is_none() {
+    if sql
+        .query_opt(select, &[&account, &(serial as i64)])?
+        .is_none()
+    {
         return Ok(None);
     }
 
     let id = queue::open(sql, &format!("inbox/{account}"))?;
-    sql.execute("INSERT INTO inbox (account, queue) VALUES ($1, $2)", &[&account, &id])?;
+    sql.execute(
+        "INSERT INTO inbox (account, queue) VALUES ($1, $2)",
+        &[&account, &id],
+    )?;
     Ok(Some(id))
 }
 
@@ -67,14 +76,21 @@ pub fn push(
 ) -> Result<(), Error> {
     let (owner, metadata) = (owner(sender), &envelope::encode(envelope, message.item()));
     let payload = message.payload.get().as_bytes();
-    let job = NewJob { key, owner: Some(&owner), metadata, payload, ..NewJob::default() };
+    let job = NewJob {
+        key,
+        owner: Some(&owner),
+        metadata,
+        payload,
+        ..NewJob::default()
+    };
     queue::enqueue(sql, inbox, &[job])
 }
 
 /// Measures all inboxes. The cost is linear in the number of messages.
 pub fn usage(sql: &mut dyn Sql, inbox: QueueId, sender: u64) -> Result<Usage, Error> {
     // `CROSS JOIN` keeps SQLite from scanning the jobs of other queues.
-    let select = "SELECT owner = $1, inbox.queue = $2, count(*), CAST(sum(length(payload)) AS BIGINT)
+    let select =
+        "SELECT owner = $1, inbox.queue = $2, count(*), CAST(sum(length(payload)) AS BIGINT)
         FROM inbox CROSS JOIN job WHERE job.queue = inbox.queue GROUP BY 1, 2";
     let mut usage = Usage::default();
     for row in sql.query(select, &[&owner(sender), &inbox])? {
@@ -98,8 +114,11 @@ pub fn usage(sql: &mut dyn Sql, inbox: QueueId, sender: u64) -> Result<Usage, Er
 
 /// Deletes an account's inbox with its messages.
 pub fn delete(sql: &mut dyn Sql, account: &str) -> Result<(), Error> {
-    sql.execute("DELETE FROM queue WHERE id IN (SELECT queue FROM inbox WHERE account = $1)", &[&account])
-        .map(drop)
+    sql.execute(
+        "DELETE FROM queue WHERE id IN (SELECT queue FROM inbox WHERE account = $1)",
+        &[&account],
+    )
+    .map(drop)
 }
 
 /// Returns the job owner for a sender. It differs from the owner of the account's own jobs, because

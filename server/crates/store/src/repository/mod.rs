@@ -1,7 +1,6 @@
 //! Typed queries on the tables common to both backends. Each module is a set of functions over
 //! [`Sql`].
 
-pub mod mqtt;
 pub mod attachment;
 pub mod channels;
 pub mod envelope;
@@ -9,6 +8,7 @@ mod feed;
 pub mod groups;
 pub mod history;
 pub mod inbox;
+pub mod mqtt;
 pub mod peers;
 pub mod queue;
 pub mod retention;
@@ -20,13 +20,15 @@ use crate::{Database, Error, Sql};
 
 /// Acquires the hub-wide lock, which is held until the transaction ends.
 pub fn lock_hub(sql: &mut dyn Sql) -> Result<(), Error> {
-    sql.query_one("SELECT origin FROM hub FOR UPDATE", &[]).map(drop)
+    sql.query_one("SELECT origin FROM hub FOR UPDATE", &[])
+        .map(drop)
 }
 
 /// Returns `true` if the database has ever contained an account, ACL rule or ban, including any
 /// that await import.
 pub fn has_acl(database: &dyn Database) -> Result<bool, Error> {
-    let select = "SELECT EXISTS (SELECT 1 FROM acl_state WHERE had_acl) OR EXISTS (SELECT 1 FROM access
+    let select =
+        "SELECT EXISTS (SELECT 1 FROM acl_state WHERE had_acl) OR EXISTS (SELECT 1 FROM access
         WHERE (key LIKE 'account/%' OR key LIKE 'rule/%' OR key LIKE 'ban/%') AND coalesce(entry, '?') NOT IN ('', '-'))";
     database.reader()?.query_one(select, &[])?.get(0)
 }

@@ -31,17 +31,23 @@ pub struct Peer {
 pub fn register(sql: &mut dyn Sql, peer: &Peer) -> Result<(), Error> {
     let upsert = "INSERT INTO peer (id, name, address, renewed_ms) VALUES ($1, $2, $3, now_ms())
         ON CONFLICT (id) DO UPDATE SET renewed_ms = excluded.renewed_ms";
-    sql.execute(upsert, &[&peer.id, &peer.name, &peer.address]).map(drop)
+    sql.execute(upsert, &[&peer.id, &peer.name, &peer.address])
+        .map(drop)
 }
 
 /// Deletes a server's row.
 pub fn unregister(sql: &mut dyn Sql, id: &str) -> Result<(), Error> {
-    sql.execute("DELETE FROM peer WHERE id = $1", &[&id]).map(drop)
+    sql.execute("DELETE FROM peer WHERE id = $1", &[&id])
+        .map(drop)
 }
 
 /// Deletes the rows that have not been renewed for five minutes.
 pub fn expire(sql: &mut dyn Sql) -> Result<(), Error> {
-    sql.execute("DELETE FROM peer WHERE renewed_ms < now_ms() - $1", &[&EXPIRY_MS]).map(drop)
+    sql.execute(
+        "DELETE FROM peer WHERE renewed_ms < now_ms() - $1",
+        &[&EXPIRY_MS],
+    )
+    .map(drop)
 }
 
 /// Returns all registered servers.
@@ -49,25 +55,38 @@ pub fn list(sql: &mut dyn Sql) -> Result<Vec<Peer>, Error> {
     let rows = sql.query("SELECT id, name, address, renewed_ms FROM peer", &[])?;
     rows.iter()
         .map(|row| {
-            Ok(Peer { id: row.get(0)?, name: row.get(1)?, address: row.get(2)?, renewed_ms: row.get(3)? })
+            Ok(Peer {
+                id: row.get(0)?,
+                name: row.get(1)?,
+                address: row.get(2)?,
+                renewed_ms: row.get(3)?,
+            })
         })
         .collect()
 }
 
 /// Returns the currently valid secrets, starting with the one to use for new links.
 pub fn secrets(sql: &mut dyn Sql) -> Result<Vec<String>, Error> {
-    let select = "SELECT secret FROM cluster_secret
+    let select =
+        "SELECT secret FROM cluster_secret
         WHERE active_ms >= (SELECT coalesce(max(active_ms), 0) FROM cluster_secret WHERE active_ms <= now_ms() - $1)
         ORDER BY active_ms <= now_ms() DESC, active_ms DESC";
     let overlap = ROTATION_OVERLAP.as_millis() as i64;
-    sql.query(select, &[&overlap])?.iter().map(|row| row.get(0)).collect()
+    sql.query(select, &[&overlap])?
+        .iter()
+        .map(|row| row.get(0))
+        .collect()
 }
 
 /// Starts rotating to a new secret, which completes after [`ROTATION_DELAY`] plus
 /// [`ROTATION_OVERLAP`].
 pub fn rotate_secret(sql: &mut dyn Sql, secret: &str) -> Result<(), Error> {
     let accepted = secrets(sql)?;
-    sql.execute("DELETE FROM cluster_secret WHERE NOT (secret = ANY($1))", &[&accepted])?;
+    sql.execute(
+        "DELETE FROM cluster_secret WHERE NOT (secret = ANY($1))",
+        &[&accepted],
+    )?;
     let insert = "INSERT INTO cluster_secret (secret, active_ms) VALUES ($1, now_ms() + $2)";
-    sql.execute(insert, &[&secret, &(ROTATION_DELAY.as_millis() as i64)]).map(drop)
+    sql.execute(insert, &[&secret, &(ROTATION_DELAY.as_millis() as i64)])
+        .map(drop)
 }

@@ -116,14 +116,16 @@ pub fn open(sql: &mut dyn Sql, name: &str) -> Result<QueueId, Error> {
     if let Some(id) = find(sql, name)? {
         return Ok(id);
     }
-    let insert =
-        "INSERT INTO queue (name) VALUES ($1) ON CONFLICT (name) DO UPDATE SET name = $1 RETURNING id";
+    let insert = "INSERT INTO queue (name) VALUES ($1) ON CONFLICT (name) DO UPDATE SET name = $1 \
+         RETURNING id";
     sql.query_one(insert, &[&name])?.get(0)
 }
 
 /// Returns the queue with this name, if it exists.
 pub fn find(sql: &mut dyn Sql, name: &str) -> Result<Option<QueueId>, Error> {
-    sql.query_opt("SELECT id FROM queue WHERE name = $1", &[&name])?.map(|row| row.get(0)).transpose()
+    sql.query_opt("SELECT id FROM queue WHERE name = $1", &[&name])?
+        .map(|row| row.get(0))
+        .transpose()
 }
 
 /// Deletes a queue with its jobs. Returns whether it existed.
@@ -141,7 +143,8 @@ pub fn enqueue(sql: &mut dyn Sql, queue: QueueId, jobs: &[NewJob<'_>]) -> Result
             due_ms = excluded.due_ms, is_leased = false, fence = job.fence + 1, attempts = excluded.attempts,
             bytes = excluded.bytes, metadata = excluded.metadata, payload = excluded.payload";
     let rows = jobs.iter().map(|job| job.params(queue));
-    sql.execute_many(insert, &rows.collect::<Vec<_>>()).map(drop)
+    sql.execute_many(insert, &rows.collect::<Vec<_>>())
+        .map(drop)
 }
 
 /// Leases the due jobs with the earliest due times, and returns them in that order.
@@ -173,7 +176,12 @@ pub fn claim(sql: &mut dyn Sql, queue: QueueId, claim: Claim) -> Result<Vec<Job>
 
 /// Deletes completed jobs. Returns for each lease whether it was still valid.
 pub fn ack(sql: &mut dyn Sql, leases: &[Lease]) -> Result<Vec<bool>, Error> {
-    execute_per_lease(sql, "DELETE FROM job WHERE id = $1 AND fence = $2", leases, None)
+    execute_per_lease(
+        sql,
+        "DELETE FROM job WHERE id = $1 AND fence = $2",
+        leases,
+        None,
+    )
 }
 
 /// Ends leases after a failed attempt. The jobs become due after `delay`, or return to their
@@ -193,72 +201,111 @@ pub fn release(sql: &mut dyn Sql, leases: &[Lease]) -> Result<Vec<bool>, Error> 
     execute_per_lease(sql, update, leases, None)
 }
 
-/// Renews leases for `duration` from now, with one statement per distinct fencing token. Returns how many were still valid.
+/// Renews leases for `duration` from now, with one statement per distinct fencing token. Returns
+/// how many were still valid.
 pub fn extend(sql: &mut dyn Sql, leases: &[Lease], duration: Duration) -> Result<u64, Error> {
     let mut by_fence = BTreeMap::<i64, Vec<i64>>::new();
     for lease in leases {
         by_fence.entry(lease.fence).or_default().push(lease.job);
     }
     let update = "UPDATE job SET due_ms = now_ms() + $3 WHERE id = ANY($1) AND fence = $2";
-    by_fence.iter().map(|(fence, jobs)| sql.execute(update, &[jobs, fence, &millis(duration)])).sum()
+    by_fence
+        .iter()
+        .map(|(fence, jobs)| sql.execute(update, &[jobs, fence, &millis(duration)]))
+        .sum()
 }
 
 /// Returns the job with this key.
 pub fn get(sql: &mut dyn Sql, queue: QueueId, key: &str) -> Result<Option<Job>, Error> {
-    let select = concat!("SELECT ", columns!(), " FROM job WHERE queue = $1 AND key = $2");
-    sql.query_opt(select, &[&queue, &key])?.as_ref().map(decode).transpose()
+    let select = concat!(
+        "SELECT ",
+        columns!(),
+        " FROM job WHERE queue = $1 AND key = $2"
+    );
+    sql.query_opt(select, &[&queue, &key])?
+        .as_ref()
+        .map(decode)
+        .transpose()
 }
 
 /// Deletes the job with this key, even if it is leased. Returns whether it existed.
 pub fn cancel(sql: &mut dyn Sql, queue: QueueId, key: &str) -> Result<bool, Error> {
-    Ok(sql.execute("DELETE FROM job WHERE queue = $1 AND key = $2", &[&queue, &key])? > 0)
+    Ok(sql.execute(
+        "DELETE FROM job WHERE queue = $1 AND key = $2",
+        &[&queue, &key],
+    )? > 0)
 }
 
-/// Like [`cancel`], unless a consumer holds an unexpired lease on the job. Returns whether it was deleted.
+/// Like [`cancel`], unless a consumer holds an unexpired lease on the job. Returns whether it was
+/// deleted.
 pub fn cancel_unleased(sql: &mut dyn Sql, queue: QueueId, key: &str) -> Result<bool, Error> {
-    let delete = "DELETE FROM job WHERE queue = $1 AND key = $2 AND NOT (is_leased AND due_ms > now_ms())";
+    let delete =
+        "DELETE FROM job WHERE queue = $1 AND key = $2 AND NOT (is_leased AND due_ms > now_ms())";
     Ok(sql.execute(delete, &[&queue, &key])? > 0)
 }
 
 /// Returns the jobs with these ids, in the order of their due times.
 pub fn load(sql: &mut dyn Sql, ids: &[i64]) -> Result<Vec<Job>, Error> {
-    let select = concat!("SELECT ", columns!(), " FROM job WHERE id = ANY($1) ORDER BY due_ms, id");
+    let select = concat!(
+        "SELECT ",
+        columns!(),
+        " FROM job WHERE id = ANY($1) ORDER BY due_ms, id"
+    );
     sql.query(select, &[&ids])?.iter().map(decode).collect()
 }
 
 /// Blocks other transactions from locking this queue or adding jobs to it, until this transaction
 /// ends.
 pub fn lock(sql: &mut dyn Sql, queue: QueueId) -> Result<(), Error> {
-    sql.query("SELECT id FROM queue WHERE id = $1 FOR UPDATE", &[&queue]).map(drop)
+    sql.query("SELECT id FROM queue WHERE id = $1 FOR UPDATE", &[&queue])
+        .map(drop)
 }
 
 /// Returns at most `limit` jobs in the order of their due times, after the cursor `(due_ms, id)`.
-pub fn list(sql: &mut dyn Sql, queue: QueueId, after: (i64, i64), limit: usize) -> Result<Vec<Job>, Error> {
+pub fn list(
+    sql: &mut dyn Sql,
+    queue: QueueId,
+    after: (i64, i64),
+    limit: usize,
+) -> Result<Vec<Job>, Error> {
     let select = concat!(
         "SELECT ",
         columns!(),
         " FROM job WHERE queue = $1 AND (due_ms, id) > ($2, $3) ORDER BY due_ms, id LIMIT $4"
     );
-    sql.query(select, &[&queue, &after.0, &after.1, &limit])?.iter().map(decode).collect()
+    sql.query(select, &[&queue, &after.0, &after.1, &limit])?
+        .iter()
+        .map(decode)
+        .collect()
 }
 
-/// Returns the time until the next job is due: zero if one is due now, and `None` if the queue is empty.
+/// Returns the time until the next job is due: zero if one is due now, and `None` if the queue is
+/// empty.
 pub fn next_due(sql: &mut dyn Sql, queue: QueueId) -> Result<Option<Duration>, Error> {
-    let row = sql.query_one("SELECT min(due_ms) - now_ms() FROM job WHERE queue = $1", &[&queue])?;
-    Ok(row.get::<Option<i64>>(0)?.map(|ms| Duration::from_millis(ms.max(0) as u64)))
+    let row = sql.query_one(
+        "SELECT min(due_ms) - now_ms() FROM job WHERE queue = $1",
+        &[&queue],
+    )?;
+    Ok(row
+        .get::<Option<i64>>(0)?
+        .map(|ms| Duration::from_millis(ms.max(0) as u64)))
 }
 
 /// Returns the size of an owner's jobs in a queue. The cost is linear in their number.
 pub fn usage(sql: &mut dyn Sql, queue: QueueId, owner: &str) -> Result<Usage, Error> {
-    let select =
-        "SELECT count(*), CAST(coalesce(sum(bytes), 0) AS BIGINT) FROM job WHERE owner = $1 AND queue = $2";
+    let select = "SELECT count(*), CAST(coalesce(sum(bytes), 0) AS BIGINT) FROM job WHERE owner = $1 AND \
+         queue = $2";
     let row = sql.query_one(select, &[&owner, &queue])?;
-    Ok(Usage { jobs: row.get(0)?, bytes: row.get(1)? })
+    Ok(Usage {
+        jobs: row.get(0)?,
+        bytes: row.get(1)?,
+    })
 }
 
 /// Counts the jobs of all queues whose names match a `LIKE` pattern, up to `limit`.
 pub fn depth(sql: &mut dyn Sql, names: &str, limit: usize) -> Result<u64, Error> {
-    let select = "SELECT count(*) FROM
+    let select =
+        "SELECT count(*) FROM
         (SELECT 1 FROM queue JOIN job ON job.queue = queue.id WHERE queue.name LIKE $1 LIMIT $2) AS counted";
     sql.query_one(select, &[&names, &limit])?.get(0)
 }
@@ -279,7 +326,11 @@ fn execute_per_lease(
     duration: Option<Duration>,
 ) -> Result<Vec<bool>, Error> {
     let params = |lease: &Lease| {
-        [lease.job, lease.fence].into_iter().chain(duration.map(millis)).map(Param::Int).collect()
+        [lease.job, lease.fence]
+            .into_iter()
+            .chain(duration.map(millis))
+            .map(Param::Int)
+            .collect()
     };
     let changed = sql.execute_many(statement, &leases.iter().map(params).collect::<Vec<_>>())?;
     Ok(changed.into_iter().map(|rows| rows > 0).collect())
@@ -292,7 +343,10 @@ fn millis(duration: Duration) -> i64 {
 
 fn decode(row: &Row) -> Result<Job, Error> {
     Ok(Job {
-        lease: Lease { job: row.get(0)?, fence: row.get(1)? },
+        lease: Lease {
+            job: row.get(0)?,
+            fence: row.get(1)?,
+        },
         key: row.get(2)?,
         owner: row.get(3)?,
         channel: row.get(4)?,

@@ -48,7 +48,11 @@ impl SizeMetric {
 /// Selects the columns that [`LockedChannel::decode`] expects.
 macro_rules! select_channel {
     ($condition:literal) => {
-        concat!("SELECT id, name IS NULL, kept, keep_ms, keep_bytes, messages, bytes, oldest_ms FROM channel WHERE ", $condition)
+        concat!(
+            "SELECT id, name IS NULL, kept, keep_ms, keep_bytes, messages, bytes, oldest_ms FROM \
+             channel WHERE ",
+            $condition
+        )
     };
 }
 
@@ -64,7 +68,10 @@ pub struct Expiry {
 
 impl Expiry {
     /// Disables expiry.
-    pub const NEVER: Expiry = Expiry { now_ms: 0, max_age_ms: i64::MAX };
+    pub const NEVER: Expiry = Expiry {
+        now_ms: 0,
+        max_age_ms: i64::MAX,
+    };
 }
 
 /// The combined limits for all non-durable channels.
@@ -78,13 +85,17 @@ pub struct Budget {
 }
 
 impl Budget {
-    pub const UNLIMITED: Budget = Budget { bytes: u64::MAX, channels: usize::MAX };
+    pub const UNLIMITED: Budget = Budget {
+        bytes: u64::MAX,
+        channels: usize::MAX,
+    };
 }
 
 /// Returns `true` if the database has more than `max` channel rows.
 pub fn exceeds_channels(sql: &mut dyn Sql, max: usize) -> Result<bool, Error> {
     // Counting is slow, so check the greatest id first, which is an upper bound.
-    let select = "SELECT CASE WHEN (SELECT max(id) FROM channel) > $1 THEN (SELECT count(*) FROM channel) > $1 ELSE false END";
+    let select = "SELECT CASE WHEN (SELECT max(id) FROM channel) > $1 THEN (SELECT count(*) FROM channel) \
+         > $1 ELSE false END";
     sql.query_one(select, &[&max])?.get(0)
 }
 
@@ -102,16 +113,26 @@ pub fn trim(sql: &mut dyn Transaction, name: &str, limits: (u64, u64)) -> Result
 }
 
 pub(crate) fn needs_trim(channel: ChannelState, (messages, bytes): (u64, u64)) -> bool {
-    !channel.is_durable && (channel.messages > messages + messages / 4 || channel.bytes > bytes + bytes / 4)
+    !channel.is_durable
+        && (channel.messages > messages + messages / 4 || channel.bytes > bytes + bytes / 4)
 }
 
 /// Like [`trim`], but without the 25% slack. The transaction must not have a cached copy of the
 /// channel's row.
-pub(crate) fn trim_now(sql: &mut dyn Sql, name: &str, (messages, bytes): (u64, u64)) -> Result<(), Error> {
+pub(crate) fn trim_now(
+    sql: &mut dyn Sql,
+    name: &str,
+    (messages, bytes): (u64, u64),
+) -> Result<(), Error> {
     let select = select_channel!("name = $1 AND NOT kept AND (messages > $2 OR bytes > $3)");
-    let Some(row) = sql.query_opt(select, &[&name, &messages, &bytes])? else { return Ok(()) };
+    let Some(row) = sql.query_opt(select, &[&name, &messages, &bytes])? else {
+        return Ok(());
+    };
     let mut channel = LockedChannel::decode(&row)?;
-    let mut deleter = Deleter { sql, remaining: MAX_TRIMMED };
+    let mut deleter = Deleter {
+        sql,
+        remaining: MAX_TRIMMED,
+    };
     deleter.shrink(&mut channel, MESSAGES, messages as i64)?;
     deleter.shrink(&mut channel, BYTES, bytes as i64)?;
     channel.store(sql)
@@ -134,14 +155,26 @@ pub(crate) struct Cleaner {
 impl Cleaner {
     /// Deletes about `limit` idempotency keys and about `limit` messages, or fewer if they are
     /// large. Returns `true` if work remains.
-    pub fn clean(&mut self, sql: &mut dyn Sql, expiry: Expiry, limit: usize) -> Result<bool, Error> {
-        let delete = "DELETE FROM once
+    pub fn clean(
+        &mut self,
+        sql: &mut dyn Sql,
+        expiry: Expiry,
+        limit: usize,
+    ) -> Result<bool, Error> {
+        let delete =
+            "DELETE FROM once
             WHERE at_ms <= (SELECT max(at_ms) FROM (SELECT at_ms FROM once WHERE at_ms < $1 ORDER BY at_ms LIMIT $2) AS oldest)";
-        let deleted_keys = sql.execute(delete, &[&self.key_expiry.cutoff_ms(expiry.now_ms), &limit])?;
+        let deleted_keys =
+            sql.execute(delete, &[&self.key_expiry.cutoff_ms(expiry.now_ms), &limit])?;
         Ok(self.clean_messages(sql, expiry, limit)? || deleted_keys >= limit as u64)
     }
 
-    fn clean_messages(&mut self, sql: &mut dyn Sql, expiry: Expiry, limit: usize) -> Result<bool, Error> {
+    fn clean_messages(
+        &mut self,
+        sql: &mut dyn Sql,
+        expiry: Expiry,
+        limit: usize,
+    ) -> Result<bool, Error> {
         let is_idle = self.oversized.is_empty();
         if let Some(budget) = self.sweep.take_if(|_| is_idle) {
             let evicted_hlc = purge_channels(sql, expiry.now_ms, budget.channels)?;
@@ -154,13 +187,17 @@ impl Cleaner {
 
         let step_ms = (expiry.max_age_ms / EXPIRY_STEPS).max(1);
         let default_cutoff = expiry.now_ms.saturating_sub(expiry.max_age_ms) / step_ms * step_ms;
-        let due = "SELECT id FROM (SELECT id FROM channel WHERE name IS NULL LIMIT $3) AS deleted
+        let due =
+            "SELECT id FROM (SELECT id FROM channel WHERE name IS NULL LIMIT $3) AS deleted
             UNION ALL SELECT id FROM (
                 SELECT id FROM channel WHERE kept AND oldest_ms + keep_ms < $1 ORDER BY oldest_ms + keep_ms LIMIT $3) AS durable
             UNION ALL SELECT id FROM (
                 SELECT id FROM channel WHERE NOT kept AND oldest_ms < $2 ORDER BY oldest_ms LIMIT $3) AS others";
         let mut ids: Vec<i64> = self.oversized.iter().copied().take(MAX_CHANNELS).collect();
-        for row in sql.query(due, &[&expiry.now_ms, &default_cutoff, &(MAX_CHANNELS - ids.len())])? {
+        for row in sql.query(
+            due,
+            &[&expiry.now_ms, &default_cutoff, &(MAX_CHANNELS - ids.len())],
+        )? {
             ids.push(row.get(0)?);
         }
         ids.truncate(MAX_CHANNELS);
@@ -169,11 +206,17 @@ impl Cleaner {
         }
 
         let mut channels = HashMap::new();
-        for row in sql.query(select_channel!("id = ANY($1) ORDER BY id FOR UPDATE"), &[&ids])? {
+        for row in sql.query(
+            select_channel!("id = ANY($1) ORDER BY id FOR UPDATE"),
+            &[&ids],
+        )? {
             channels.insert(row.get::<i64>(0)?, LockedChannel::decode(&row)?);
         }
 
-        let mut deleter = Deleter { sql, remaining: limit };
+        let mut deleter = Deleter {
+            sql,
+            remaining: limit,
+        };
         for id in &ids {
             if let Some(channel) = channels.remove(id) {
                 let cutoff_ms = if channel.is_durable {
@@ -193,19 +236,26 @@ impl Cleaner {
     /// Scans all channels and selects the oversized ones.
     fn plan(&mut self, sql: &mut dyn Sql, budget: Budget) -> Result<(), Error> {
         let durable = "SELECT id FROM channel WHERE kept AND bytes > keep_bytes LIMIT $1";
-        self.oversized =
-            sql.query(durable, &[&MAX_SWEPT])?.iter().map(|row| row.get(0)).collect::<Result<_, _>>()?;
+        self.oversized = sql
+            .query(durable, &[&MAX_SWEPT])?
+            .iter()
+            .map(|row| row.get(0))
+            .collect::<Result<_, _>>()?;
 
         let total = "SELECT CAST(coalesce(sum(bytes + $1 * messages), 0) AS BIGINT) FROM channel
             WHERE NOT kept AND name IS NOT NULL";
-        self.excess = sql.query_one(total, &[&DISK.1])?.get::<u64>(0)?.saturating_sub(budget.bytes) as i64;
+        self.excess = sql
+            .query_one(total, &[&DISK.1])?
+            .get::<u64>(0)?
+            .saturating_sub(budget.bytes) as i64;
         if self.excess == 0 {
             return Ok(());
         }
 
         // Water-filling: add channels in descending size until cutting them all down to a common
         // level frees `excess` bytes.
-        let largest = "SELECT id, bytes + $1 * messages AS size FROM channel
+        let largest =
+            "SELECT id, bytes + $1 * messages AS size FROM channel
             WHERE NOT kept AND name IS NOT NULL AND messages > 0 ORDER BY size DESC, last_place LIMIT $2";
         let mut sum = 0;
         self.level = 0;
@@ -234,13 +284,17 @@ impl Cleaner {
         if channel.is_deleted {
             let is_done = deleter.expire(&mut channel, i64::MAX)?;
             if is_done {
-                deleter.sql.execute("DELETE FROM channel WHERE id = $1", &[&channel.id])?;
+                deleter
+                    .sql
+                    .execute("DELETE FROM channel WHERE id = $1", &[&channel.id])?;
             }
             return Ok(is_done);
         }
 
         let mut is_done = true;
-        if let Some(cutoff_ms) = cutoff_ms.filter(|cutoff| channel.oldest_ms.is_some_and(|ms| ms < *cutoff)) {
+        if let Some(cutoff_ms) =
+            cutoff_ms.filter(|cutoff| channel.oldest_ms.is_some_and(|ms| ms < *cutoff))
+        {
             is_done = deleter.expire(&mut channel, cutoff_ms)?;
             if is_done {
                 channel.oldest_ms = oldest_ms(deleter.sql, channel.id, cutoff_ms)?;
@@ -267,8 +321,12 @@ fn purge_channels(sql: &mut dyn Sql, now_ms: i64, max: usize) -> Result<u64, Err
     let max = max - max / 4;
     let mut evicted_hlc = 0;
     if exceeds_channels(sql, max)? {
-        let excess = sql.query_one("SELECT count(*) FROM channel", &[])?.get::<usize>(0)?.saturating_sub(max);
-        let delete = "DELETE FROM channel WHERE id IN (
+        let excess = sql
+            .query_one("SELECT count(*) FROM channel", &[])?
+            .get::<usize>(0)?
+            .saturating_sub(max);
+        let delete =
+            "DELETE FROM channel WHERE id IN (
             SELECT id FROM channel WHERE messages = 0 AND NOT stays AND NOT kept AND deleted_ms IS NULL
                 AND id NOT IN (SELECT channel FROM staged_message)
             ORDER BY last_place LIMIT $1 FOR UPDATE SKIP LOCKED) RETURNING evicted_place";
@@ -277,9 +335,11 @@ fn purge_channels(sql: &mut dyn Sql, now_ms: i64, max: usize) -> Result<u64, Err
         }
     }
 
-    let delete = "DELETE FROM channel WHERE deleted_ms < $1 AND last_place >> 13 < $1 AND evicted_place = 0
+    let delete =
+        "DELETE FROM channel WHERE deleted_ms < $1 AND last_place >> 13 < $1 AND evicted_place = 0
         AND messages = 0 AND NOT stays AND NOT kept";
-    sql.execute(delete, &[&(now_ms - TOMBSTONE_TTL_MS)]).map(|_| evicted_hlc)
+    sql.execute(delete, &[&(now_ms - TOMBSTONE_TTL_MS)])
+        .map(|_| evicted_hlc)
 }
 
 /// The locked row of a channel.
@@ -312,10 +372,20 @@ impl LockedChannel {
     }
 
     fn store(&self, sql: &mut dyn Sql) -> Result<(), Error> {
-        let update = "UPDATE channel SET messages = $2, bytes = $3, oldest_ms = $4,
+        let update =
+            "UPDATE channel SET messages = $2, bytes = $3, oldest_ms = $4,
             evicted_place = CASE WHEN evicted_place < $5 THEN $5 ELSE evicted_place END WHERE id = $1";
-        sql.execute(update, &[&self.id, &self.messages, &self.bytes, &self.oldest_ms, &self.evicted_hlc])
-            .map(drop)
+        sql.execute(
+            update,
+            &[
+                &self.id,
+                &self.messages,
+                &self.bytes,
+                &self.oldest_ms,
+                &self.evicted_hlc,
+            ],
+        )
+        .map(drop)
     }
 
     fn size(&self, metric: SizeMetric) -> i64 {
@@ -333,30 +403,43 @@ struct Deleter<'a> {
 
 /// Selects the oldest `$4` messages of channel `$1` with an HLC value below `$2` and a timestamp
 /// before `$3`.
-const SELECT_OLDEST: &str =
-    "SELECT place, message.bytes FROM message WHERE channel = $1 AND place < $2 AND at_ms < $3 ORDER BY place LIMIT $4";
+const SELECT_OLDEST: &str = "SELECT place, message.bytes FROM message WHERE channel = $1 AND place < $2 AND at_ms < $3 \
+     ORDER BY place LIMIT $4";
 
 impl Deleter<'_> {
     /// Deletes the messages with a timestamp before `cutoff_ms`.
     fn expire(&mut self, channel: &mut LockedChannel, cutoff_ms: i64) -> Result<bool, Error> {
-        let select_skewed = "SELECT place, message.bytes FROM message
+        let select_skewed =
+            "SELECT place, message.bytes FROM message
             WHERE channel = $1 AND abs(at_ms - (place >> 13)) > 2000 AND at_ms < $2 ORDER BY at_ms LIMIT $3";
         let before = MessageId::hlc_at(cutoff_ms.saturating_add(MAX_SKEW_MS));
 
-        let oldest = self.sql.query(SELECT_OLDEST, &[&channel.id, &before, &cutoff_ms, &self.remaining])?;
+        let oldest = self.sql.query(
+            SELECT_OLDEST,
+            &[&channel.id, &before, &cutoff_ms, &self.remaining],
+        )?;
         self.delete(channel, &oldest, cutoff_ms)?;
-        let skewed = self.sql.query(select_skewed, &[&channel.id, &cutoff_ms, &self.remaining])?;
+        let skewed = self
+            .sql
+            .query(select_skewed, &[&channel.id, &cutoff_ms, &self.remaining])?;
         self.delete(channel, &skewed, cutoff_ms)?;
         Ok(self.remaining > 0)
     }
 
     /// Deletes the oldest messages until the channel's size is at most `max`.
-    fn shrink(&mut self, channel: &mut LockedChannel, metric: SizeMetric, max: i64) -> Result<bool, Error> {
+    fn shrink(
+        &mut self,
+        channel: &mut LockedChannel,
+        metric: SizeMetric,
+        max: i64,
+    ) -> Result<bool, Error> {
         while channel.size(metric) > max && self.remaining > 0 {
             let mut excess = channel.size(metric) - max;
             let average = (channel.size(metric) / channel.messages.max(1)).max(1);
             let limit = self.remaining.min((excess / average) as usize + 1);
-            let mut oldest = self.sql.query(SELECT_OLDEST, &[&channel.id, &i64::MAX, &i64::MAX, &limit])?;
+            let mut oldest = self
+                .sql
+                .query(SELECT_OLDEST, &[&channel.id, &i64::MAX, &i64::MAX, &limit])?;
             if oldest.is_empty() {
                 // The counters are stale because rows were deleted manually.
                 (channel.messages, channel.bytes) = (0, 0);
@@ -374,12 +457,19 @@ impl Deleter<'_> {
     }
 
     /// Deletes the messages in `rows` (HLC value and size), as far as the budget allows.
-    fn delete(&mut self, channel: &mut LockedChannel, rows: &[Row], cutoff_ms: i64) -> Result<(), Error> {
+    fn delete(
+        &mut self,
+        channel: &mut LockedChannel,
+        rows: &[Row],
+        cutoff_ms: i64,
+    ) -> Result<(), Error> {
         let mut hlcs: Vec<i64> = Vec::new();
         for row in rows {
             if self.remaining > 0 {
                 hlcs.push(row.get(0)?);
-                self.remaining = self.remaining.saturating_sub(1 + (row.get::<i64>(1)? / PAGE_BYTES) as usize);
+                self.remaining = self
+                    .remaining
+                    .saturating_sub(1 + (row.get::<i64>(1)? / PAGE_BYTES) as usize);
             }
         }
         if hlcs.is_empty() {
@@ -387,7 +477,8 @@ impl Deleter<'_> {
         }
 
         // Messages from different servers can have the same HLC value.
-        let delete = "DELETE FROM message WHERE channel = $1 AND place = ANY($2) AND at_ms < $3 RETURNING message.bytes";
+        let delete = "DELETE FROM message WHERE channel = $1 AND place = ANY($2) AND at_ms < $3 RETURNING \
+             message.bytes";
         for row in self.sql.query(delete, &[&channel.id, &hlcs, &cutoff_ms])? {
             channel.messages = (channel.messages - 1).max(0);
             channel.bytes = (channel.bytes - row.get::<i64>(0)?).max(0);
@@ -403,7 +494,12 @@ fn oldest_ms(sql: &mut dyn Sql, channel: i64, cutoff_ms: i64) -> Result<Option<i
     let select =
         "SELECT (SELECT place >> 13 FROM message WHERE channel = $1 AND place >= $2 ORDER BY place LIMIT 1),
         (SELECT min(at_ms) FROM message WHERE channel = $1 AND abs(at_ms - (place >> 13)) > 2000)";
-    let row = sql.query_one(select, &[&channel, &MessageId::hlc_at(cutoff_ms - MAX_SKEW_MS)])?;
-    let by_hlc = row.get::<Option<i64>>(0)?.map(|ms| (ms - MAX_SKEW_MS).max(cutoff_ms));
+    let row = sql.query_one(
+        select,
+        &[&channel, &MessageId::hlc_at(cutoff_ms - MAX_SKEW_MS)],
+    )?;
+    let by_hlc = row
+        .get::<Option<i64>>(0)?
+        .map(|ms| (ms - MAX_SKEW_MS).max(cutoff_ms));
     Ok([by_hlc, row.get(1)?].into_iter().flatten().min())
 }

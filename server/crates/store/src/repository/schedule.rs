@@ -18,17 +18,27 @@ pub struct Summary {
 }
 
 /// Stores a schedule, replacing any whose job has the same key.
-pub fn put(sql: &mut dyn Sql, queue: QueueId, id: &str, sender: &str, job: NewJob<'_>) -> Result<(), Error> {
+pub fn put(
+    sql: &mut dyn Sql,
+    queue: QueueId,
+    id: &str,
+    sender: &str,
+    job: NewJob<'_>,
+) -> Result<(), Error> {
     queue::enqueue(sql, queue, &[job])?;
-    let insert = "INSERT INTO schedule (job, id, sender, bytes)
+    let insert =
+        "INSERT INTO schedule (job, id, sender, bytes)
         SELECT id, $3, $4, bytes FROM job WHERE queue = $1 AND key = $2
         ON CONFLICT (job) DO UPDATE SET id = excluded.id, sender = excluded.sender, bytes = excluded.bytes";
-    sql.execute(insert, &[&queue, &job.key, &id, &sender]).map(drop)
+    sql.execute(insert, &[&queue, &job.key, &id, &sender])
+        .map(drop)
 }
 
 /// Returns the job of the schedule with this id.
 pub fn get(sql: &mut dyn Sql, id: &str) -> Result<Option<Job>, Error> {
-    let Some(row) = sql.query_opt("SELECT job FROM schedule WHERE id = $1", &[&id])? else { return Ok(None) };
+    let Some(row) = sql.query_opt("SELECT job FROM schedule WHERE id = $1", &[&id])? else {
+        return Ok(None);
+    };
     Ok(queue::load(sql, &[row.get(0)?])?.pop())
 }
 
@@ -40,29 +50,49 @@ pub fn summaries(
     after: (i64, i64),
     limit: usize,
 ) -> Result<Vec<Summary>, Error> {
-    let select = "SELECT due_ms, id, channel, bytes FROM job WHERE queue = $1 AND (due_ms, id) > ($2, $3)
+    let select =
+        "SELECT due_ms, id, channel, bytes FROM job WHERE queue = $1 AND (due_ms, id) > ($2, $3)
         AND NOT (is_leased AND due_ms > now_ms()) ORDER BY due_ms, id LIMIT $4";
     let decode = |row: &Row| {
-        Ok(Summary { cursor: (row.get(0)?, row.get(1)?), channel: row.get(2)?, bytes: row.get(3)? })
+        Ok(Summary {
+            cursor: (row.get(0)?, row.get(1)?),
+            channel: row.get(2)?,
+            bytes: row.get(3)?,
+        })
     };
-    sql.query(select, &[&queue, &after.0, &after.1, &limit])?.iter().map(decode).collect()
+    sql.query(select, &[&queue, &after.0, &after.1, &limit])?
+        .iter()
+        .map(decode)
+        .collect()
 }
 
 /// Returns the size of all schedules in bytes. The cost is linear in their number.
 pub fn total_bytes(sql: &mut dyn Sql) -> Result<usize, Error> {
-    sql.query_one("SELECT CAST(coalesce(sum(bytes), 0) AS BIGINT) FROM schedule", &[])?.get(0)
+    sql.query_one(
+        "SELECT CAST(coalesce(sum(bytes), 0) AS BIGINT) FROM schedule",
+        &[],
+    )?
+    .get(0)
 }
 
-/// Returns the distinct senders. This is a loose index scan, so the cost does not depend on the number of schedules.
+/// Returns the distinct senders. This is a loose index scan, so the cost does not depend on the
+/// number of schedules.
 pub fn senders(sql: &mut dyn Sql) -> Result<Vec<String>, Error> {
-    let select = "WITH RECURSIVE found (name) AS (
+    let select =
+        "WITH RECURSIVE found (name) AS (
             SELECT min(sender) FROM schedule
             UNION ALL SELECT (SELECT min(sender) FROM schedule WHERE sender > name) FROM found WHERE name IS NOT NULL
         ) SELECT name FROM found WHERE name IS NOT NULL";
-    sql.query(select, &[])?.iter().map(|row| row.get(0)).collect()
+    sql.query(select, &[])?
+        .iter()
+        .map(|row| row.get(0))
+        .collect()
 }
 
 /// Deletes the schedules of these senders, and returns their number.
 pub fn delete_by_senders(sql: &mut dyn Sql, senders: &[String]) -> Result<u64, Error> {
-    sql.execute("DELETE FROM job WHERE id IN (SELECT job FROM schedule WHERE sender = ANY($1))", &[&senders])
+    sql.execute(
+        "DELETE FROM job WHERE id IN (SELECT job FROM schedule WHERE sender = ANY($1))",
+        &[&senders],
+    )
 }

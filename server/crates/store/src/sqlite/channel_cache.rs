@@ -2,7 +2,7 @@
 //! are written once, at commit.
 
 use crate::ChannelState;
-use rusqlite::{params, params_from_iter, Connection, OptionalExtension, Result};
+use rusqlite::{Connection, OptionalExtension, Result, params, params_from_iter};
 use std::collections::HashMap;
 
 /// The cache is cleared when it exceeds this many channels. That is up to 3 MB, which cannot be
@@ -38,8 +38,19 @@ pub struct CachedChannel {
 
 impl CachedChannel {
     pub fn state(&self) -> ChannelState {
-        let CachedChannel { is_durable, deleted_version, messages, bytes, .. } = *self;
-        ChannelState { is_durable, deleted_version, messages, bytes }
+        let CachedChannel {
+            is_durable,
+            deleted_version,
+            messages,
+            bytes,
+            ..
+        } = *self;
+        ChannelState {
+            is_durable,
+            deleted_version,
+            messages,
+            bytes,
+        }
     }
 
     fn counters(&self) -> [u64; 7] {
@@ -86,7 +97,11 @@ impl ChannelCache {
 
     /// Returns a channel's entry for modification, loading it if necessary, or `None` if the
     /// channel does not exist.
-    pub fn find(&mut self, connection: &Connection, name: &str) -> Result<Option<&mut CachedChannel>> {
+    pub fn find(
+        &mut self,
+        connection: &Connection,
+        name: &str,
+    ) -> Result<Option<&mut CachedChannel>> {
         let index = match self.by_name.get(name) {
             Some(index) => *index,
             None => match load(connection, name)? {
@@ -98,7 +113,12 @@ impl ChannelCache {
     }
 
     /// Like [`ChannelCache::find`], but creates the channel if it does not exist.
-    pub fn find_or_create(&mut self, connection: &Connection, name: &str, now_ms: i64) -> Result<&mut CachedChannel> {
+    pub fn find_or_create(
+        &mut self,
+        connection: &Connection,
+        name: &str,
+        now_ms: i64,
+    ) -> Result<&mut CachedChannel> {
         let index = match self.by_name.get(name) {
             Some(index) => *index,
             None => {
@@ -106,8 +126,13 @@ impl ChannelCache {
                     Some(channel) => channel,
                     None => {
                         let insert = "INSERT INTO channel (name, created_ms) VALUES (?1, ?2)";
-                        connection.prepare_cached(insert)?.execute(params![name, now_ms])?;
-                        CachedChannel { id: connection.last_insert_rowid(), ..CachedChannel::default() }
+                        connection
+                            .prepare_cached(insert)?
+                            .execute(params![name, now_ms])?;
+                        CachedChannel {
+                            id: connection.last_insert_rowid(),
+                            ..CachedChannel::default()
+                        }
                     }
                 };
                 self.add(name, channel)
@@ -146,7 +171,9 @@ impl ChannelCache {
             }
             channel.stored_counters = counters;
             update.execute(params_from_iter(
-                [channel.id].into_iter().chain(counters.map(|number| number as i64)),
+                [channel.id]
+                    .into_iter()
+                    .chain(counters.map(|number| number as i64)),
             ))?;
         }
         Ok(())
@@ -176,5 +203,8 @@ fn load(connection: &Connection, name: &str) -> Result<Option<CachedChannel>> {
         channel.stored_counters = channel.counters();
         Ok(channel)
     };
-    connection.prepare_cached(select)?.query_row([name], decode).optional()
+    connection
+        .prepare_cached(select)?
+        .query_row([name], decode)
+        .optional()
 }

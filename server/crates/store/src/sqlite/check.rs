@@ -1,10 +1,10 @@
 //! The integrity check behind `hubbubd check --database`. Safe to run while a server is using the
 //! database.
 
+use super::SqliteReader;
 use super::database::check_consistency;
 use super::files::Files;
 use super::transaction::MESSAGE_BYTES_SQL;
-use super::SqliteReader;
 use crate::{Error, ErrorKind};
 use hubbub_shared::message::id::MessageId;
 use rusqlite::Connection;
@@ -62,7 +62,11 @@ fn scan(connection: &Connection, report: &mut CheckReport) -> rusqlite::Result<(
 
     // The file may be from an earlier version.
     let has_bytes = connection.column_exists(None, "message", "payload_bytes")?;
-    let size = if has_bytes { MESSAGE_BYTES_SQL.to_owned() } else { MESSAGE_BYTES_SQL.replace("payload_bytes", "NULL") };
+    let size = if has_bytes {
+        MESSAGE_BYTES_SQL.to_owned()
+    } else {
+        MESSAGE_BYTES_SQL.replace("payload_bytes", "NULL")
+    };
     connection.execute_batch(&format!(
         "CREATE TEMP TABLE found AS
          SELECT channel, count(*) AS found, sum({size}) AS size, min(place) AS oldest, max(place) AS newest
@@ -70,15 +74,20 @@ fn scan(connection: &Connection, report: &mut CheckReport) -> rusqlite::Result<(
          CREATE INDEX temp.found_channel ON found (channel);"
     ))?;
 
-    let select = "SELECT count(*), ifnull(sum(found), 0), ifnull(sum(size), 0), min(oldest), max(newest)
+    let select =
+        "SELECT count(*), ifnull(sum(found), 0), ifnull(sum(size), 0), min(oldest), max(newest)
         FROM channel LEFT JOIN temp.found ON channel.id = found.channel
         WHERE name IS NOT NULL AND (stays OR published OR found)";
     connection.query_row(select, [], |row| {
         let time = |column| {
             let hlc = row.get::<_, Option<i64>>(column)?;
-            Ok::<_, rusqlite::Error>(
-                hlc.map(|hlc| MessageId { hlc: hlc as u64, server: 0 }.unix_ms()),
-            )
+            Ok::<_, rusqlite::Error>(hlc.map(|hlc| {
+                MessageId {
+                    hlc: hlc as u64,
+                    server: 0,
+                }
+                .unix_ms()
+            }))
         };
         report.channels = row.get::<_, i64>(0)? as u64;
         report.messages = row.get::<_, i64>(1)? as u64;
@@ -88,7 +97,9 @@ fn scan(connection: &Connection, report: &mut CheckReport) -> rusqlite::Result<(
     })?;
 
     if connection.table_exists(None, "staged_message")? {
-        let select = format!("SELECT count(*), ifnull(sum({size}), 0), max(place) >> 13 FROM staged_message");
+        let select = format!(
+            "SELECT count(*), ifnull(sum({size}), 0), max(place) >> 13 FROM staged_message"
+        );
         let (messages, bytes, newest_ms): (i64, i64, _) =
             connection.query_row(&select, [], |row| row.try_into())?;
         report.messages += messages as u64;
@@ -97,12 +108,18 @@ fn scan(connection: &Connection, report: &mut CheckReport) -> rusqlite::Result<(
     }
 
     for select in CONSISTENCY_CHECKS {
-        report.inconsistencies.extend(query_strings(connection, select)?);
+        report
+            .inconsistencies
+            .extend(query_strings(connection, select)?);
     }
     Ok(())
 }
 
 /// Returns the first column of up to 100 rows.
 fn query_strings(connection: &Connection, select: &str) -> rusqlite::Result<Vec<String>> {
-    connection.prepare(select)?.query_map([], |row| row.get(0))?.take(100).collect()
+    connection
+        .prepare(select)?
+        .query_map([], |row| row.get(0))?
+        .take(100)
+        .collect()
 }

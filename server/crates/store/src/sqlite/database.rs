@@ -6,9 +6,11 @@ use super::lock::{Slot, WriteGuard, WriteLock};
 use super::schema::{self, APPLICATION_ID, LATEST_VERSION};
 use super::space::Purpose;
 use super::transaction::WriterState;
-use super::{staging, SqliteReader, SqliteTransaction};
+use super::{SqliteReader, SqliteTransaction, staging};
 use crate::repository::retention::Cleaner;
-use crate::{WriteIntent, Budget, Database, Durability, Error, Expiry, ErrorKind, Reader, Transaction, Watch};
+use crate::{
+    Budget, Database, Durability, Error, ErrorKind, Expiry, Reader, Transaction, Watch, WriteIntent,
+};
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, OpenFlags, OptionalExtension};
 use std::path::Path;
@@ -93,9 +95,15 @@ impl Sqlite {
     /// [`ErrorKind::InUse`] if a server has it open.
     pub fn lock_exclusive(dir: &Path) -> Result<impl Sized, Error> {
         let files = Files::new(dir);
-        let in_use =
-            || Error::new(ErrorKind::InUse, format!("{} is in use by a running server", files.database.display()));
-        let guard = WriteLock::open(&files)?.acquire(Duration::ZERO).map_err(|_| in_use())?;
+        let in_use = || {
+            Error::new(
+                ErrorKind::InUse,
+                format!("{} is in use by a running server", files.database.display()),
+            )
+        };
+        let guard = WriteLock::open(&files)?
+            .acquire(Duration::ZERO)
+            .map_err(|_| in_use())?;
         let slot = Slot::acquire(&files, &guard)?;
         if !slot.is_alone(&files, &guard) {
             return Err(in_use());
@@ -106,7 +114,9 @@ impl Sqlite {
     /// Returns `true` if no other process has the database open. Fails with
     /// [`ErrorKind::Unavailable`] if the write lock times out.
     pub fn is_alone(&mut self) -> Result<bool, Error> {
-        let Some((lock, slot)) = &mut self.locks else { return Ok(true) };
+        let Some((lock, slot)) = &mut self.locks else {
+            return Ok(true);
+        };
         Ok(slot.is_alone(&self.writer.files, &lock.acquire(BUSY_TIMEOUT)?))
     }
 
@@ -134,9 +144,14 @@ impl Sqlite {
         Ok(database)
     }
 
-    fn from_connection(connection: Connection, files: Files, locks: Option<(WriteLock, Slot)>) -> Result<Sqlite, Error> {
+    fn from_connection(
+        connection: Connection,
+        files: Files,
+        locks: Option<(WriteLock, Slot)>,
+    ) -> Result<Sqlite, Error> {
         let slot = locks.as_ref().map_or(0, |(_, slot)| slot.index);
-        let select = "SELECT number, origin,
+        let select =
+            "SELECT number, origin,
             max((SELECT max(last_place) FROM server), (SELECT ifnull(max(last_place), 0) FROM channel),
                 (SELECT ifnull(max(place), 0) FROM staged_message))
             FROM server, hub WHERE slot = ?1";
@@ -144,7 +159,9 @@ impl Sqlite {
             "INSERT INTO server SELECT number, 0, ?1 FROM (SELECT random() & 65535 AS number LIMIT 1)
             WHERE number <> 0 AND number NOT IN (SELECT number FROM server UNION SELECT server FROM merged_file)";
         loop {
-            let decode = |row: &rusqlite::Row<'_>| Ok((row.get(0)?, row.get(1)?, row.get::<_, i64>(2)? as u64));
+            let decode = |row: &rusqlite::Row<'_>| {
+                Ok((row.get(0)?, row.get(1)?, row.get::<_, i64>(2)? as u64))
+            };
             let row = connection
                 .query_row(select, [slot], decode)
                 .optional()
@@ -160,7 +177,9 @@ impl Sqlite {
                     locks,
                 });
             }
-            connection.execute(insert, [slot]).map_err(|error| files.convert_error(error))?;
+            connection
+                .execute(insert, [slot])
+                .map_err(|error| files.convert_error(error))?;
         }
     }
 
@@ -169,7 +188,11 @@ impl Sqlite {
         durability: Durability,
         purpose: Purpose,
     ) -> Result<SqliteTransaction<'_>, Error> {
-        let guard = self.locks.as_mut().map(|(lock, _)| lock.acquire(BUSY_TIMEOUT)).transpose()?;
+        let guard = self
+            .locks
+            .as_mut()
+            .map(|(lock, _)| lock.acquire(BUSY_TIMEOUT))
+            .transpose()?;
         let files = self.writer.files.clone();
         let result = self
             .prepare_write(durability)
@@ -185,10 +208,12 @@ impl Sqlite {
     /// example on a full disk, they remain readable.
     fn merge_staged(&mut self, expiry: Option<Expiry>) {
         if staging::needs_merge(&self.connection, expiry) == Ok(true) {
-            let result = self.begin_write(Durability::Relaxed, Purpose::Messages).and_then(|mut transaction| {
-                transaction.run(|transaction| transaction.merge_staged(None))?;
-                Box::new(transaction).commit()
-            });
+            let result = self
+                .begin_write(Durability::Relaxed, Purpose::Messages)
+                .and_then(|mut transaction| {
+                    transaction.run(|transaction| transaction.merge_staged(None))?;
+                    Box::new(transaction).commit()
+                });
             if let Err(error) = result {
                 log::debug!("cannot merge staged messages: {error}");
             }
@@ -205,15 +230,24 @@ impl Sqlite {
             let is_busy: bool = self.connection.query_row(restart, [], |row| row.get(0))?;
             if is_busy && durability == Durability::Sync {
                 let busy = rusqlite::ffi::Error::new(rusqlite::ffi::SQLITE_BUSY);
-                let message = "a long-running read is blocking write-ahead log recovery after an I/O error";
-                return Err(rusqlite::Error::SqliteFailure(busy, Some(message.to_owned())));
+                let message =
+                    "a long-running read is blocking write-ahead log recovery after an I/O error";
+                return Err(rusqlite::Error::SqliteFailure(
+                    busy,
+                    Some(message.to_owned()),
+                ));
             }
             self.writer.needs_wal_reset = is_busy;
         }
 
         if self.durability != durability {
-            let synchronous = if durability == Durability::Sync { "FULL" } else { "NORMAL" };
-            self.connection.pragma_update(None, "synchronous", synchronous)?;
+            let synchronous = if durability == Durability::Sync {
+                "FULL"
+            } else {
+                "NORMAL"
+            };
+            self.connection
+                .pragma_update(None, "synchronous", synchronous)?;
             self.durability = durability;
         }
         Ok(())
@@ -230,7 +264,10 @@ impl Database for Sqlite {
     }
 
     fn reader(&self) -> Result<Box<dyn Reader>, Error> {
-        Ok(Box::new(SqliteReader::connect(self.writer.files.clone(), Some(self.writer.server))?))
+        Ok(Box::new(SqliteReader::connect(
+            self.writer.files.clone(),
+            Some(self.writer.server),
+        )?))
     }
 
     fn origin(&self) -> &str {
@@ -238,7 +275,10 @@ impl Database for Sqlite {
     }
 
     fn watch(&self) -> Result<Box<dyn Watch>, Error> {
-        Ok(Box::new(SqliteReader::connect(self.writer.files.clone(), None)?))
+        Ok(Box::new(SqliteReader::connect(
+            self.writer.files.clone(),
+            None,
+        )?))
     }
 
     fn begin<'a>(
@@ -246,7 +286,11 @@ impl Database for Sqlite {
         durability: Durability,
         intents: &[WriteIntent],
     ) -> Result<Box<dyn Transaction + 'a>, Error> {
-        let purpose = if intents.is_empty() { Purpose::Other } else { Purpose::Messages };
+        let purpose = if intents.is_empty() {
+            Purpose::Other
+        } else {
+            Purpose::Messages
+        };
         Ok(Box::new(self.begin_write(durability, purpose)?))
     }
 
@@ -258,11 +302,16 @@ impl Database for Sqlite {
     }
 
     fn is_nearly_full(&self) -> bool {
-        self.writer.space.is_reached(&self.connection).unwrap_or(false)
+        self.writer
+            .space
+            .is_reached(&self.connection)
+            .unwrap_or(false)
     }
 
     fn checkpoint(&mut self) -> Result<(), Error> {
-        let result = self.connection.query_row("PRAGMA wal_checkpoint(PASSIVE)", [], |_| Ok(()));
+        let result = self
+            .connection
+            .query_row("PRAGMA wal_checkpoint(PASSIVE)", [], |_| Ok(()));
         result.map_err(|error| self.writer.files.convert_error(error))
     }
 
@@ -271,11 +320,18 @@ impl Database for Sqlite {
         if !self.is_alone()? {
             return self.checkpoint();
         }
-        let result = self.connection.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |_| Ok(()));
+        let result = self
+            .connection
+            .query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |_| Ok(()));
         result.map_err(|error| self.writer.files.convert_error(error))
     }
 
-    fn clean(&mut self, expiry: Expiry, budget: Option<Budget>, limit: usize) -> Result<bool, Error> {
+    fn clean(
+        &mut self,
+        expiry: Expiry,
+        budget: Option<Budget>,
+        limit: usize,
+    ) -> Result<bool, Error> {
         self.merge_staged(Some(expiry));
 
         // Take the cleaner so that an error discards its plan.
@@ -300,7 +356,10 @@ fn connect(files: &Files, may_create: bool, guard: WriteGuard) -> Result<Connect
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let connection = Connection::open_with_flags(&files.database, flags)?;
     if connection.is_readonly("main")? {
-        let message = format!("permission denied: cannot write to {}", files.database.display());
+        let message = format!(
+            "permission denied: cannot write to {}",
+            files.database.display()
+        );
         return Err(Error::new(ErrorKind::Io, message));
     }
     connection.busy_timeout(BUSY_TIMEOUT)?;
@@ -331,7 +390,15 @@ fn connect(files: &Files, may_create: bool, guard: WriteGuard) -> Result<Connect
     connection.pragma_update(None, "temp_store", "MEMORY")?;
 
     // Corruption in these tables must never grant access.
-    for table in ["access", "account_name", "account", "token", "acl_rule", "ban", "acl_state"] {
+    for table in [
+        "access",
+        "account_name",
+        "account",
+        "token",
+        "acl_rule",
+        "ban",
+        "acl_state",
+    ] {
         check_integrity(&connection, &format!("PRAGMA integrity_check({table})"))?;
     }
     check_consistency(&connection)?;
@@ -340,7 +407,10 @@ fn connect(files: &Files, may_create: bool, guard: WriteGuard) -> Result<Connect
 }
 
 fn missing_error(files: &Files) -> Error {
-    Error::new(ErrorKind::Corrupt, format!("{} is missing or empty", files.database.display()))
+    Error::new(
+        ErrorKind::Corrupt,
+        format!("{} is missing or empty", files.database.display()),
+    )
 }
 
 /// Fails with [`ErrorKind::Corrupt`] and repair instructions if required rows are missing, for
@@ -353,18 +423,22 @@ pub(super) fn check_consistency(connection: &Connection) -> Result<(), Error> {
         ] {
             let select = format!("SELECT EXISTS (SELECT * FROM {table})");
             if !connection.query_row(&select, [], |row| row.get::<_, bool>(0))? {
-                let message = format!("the table {table} is empty; repair it with INSERT INTO {table} {row}");
+                let message =
+                    format!("the table {table} is empty; repair it with INSERT INTO {table} {row}");
                 return Err(Error::new(ErrorKind::Corrupt, message));
             }
         }
     }
 
     // A new channel would reuse the id that orphaned messages refer to, and expose their contents.
-    let select = "SELECT count(*) FROM message WHERE channel > ifnull((SELECT max(id) FROM channel), 0)";
+    let select =
+        "SELECT count(*) FROM message WHERE channel > ifnull((SELECT max(id) FROM channel), 0)";
     let orphans: i64 = connection.query_row(select, [], |row| row.get(0))?;
     if orphans > 0 {
         let message = format!(
-            "at least {orphans} messages belong to channels that no longer exist; copy what you need from the table message, then discard them permanently with DELETE FROM message WHERE channel NOT IN (SELECT id FROM channel)"
+            "at least {orphans} messages belong to channels that no longer exist; copy what you \
+             need from the table message, then discard them permanently with DELETE FROM message \
+             WHERE channel NOT IN (SELECT id FROM channel)"
         );
         return Err(Error::new(ErrorKind::Corrupt, message));
     }
@@ -374,7 +448,10 @@ pub(super) fn check_consistency(connection: &Connection) -> Result<(), Error> {
 fn check_integrity(connection: &Connection, pragma: &str) -> Result<(), Error> {
     let result: String = connection.query_row(pragma, [], |row| row.get(0))?;
     if result != "ok" {
-        return Err(Error::new(ErrorKind::Corrupt, format!("the database is corrupt: {result}")));
+        return Err(Error::new(
+            ErrorKind::Corrupt,
+            format!("the database is corrupt: {result}"),
+        ));
     }
     Ok(())
 }
@@ -385,14 +462,18 @@ pub(crate) fn check_compatibility(connection: &Connection, files: &Files) -> Res
     let path = files.database.display();
     let version = schema::version(connection)?;
     let application: i32 = connection.query_row("PRAGMA application_id", [], |row| row.get(0))?;
-    let tables: i64 = connection.query_row("SELECT count(*) FROM sqlite_schema", [], |row| row.get(0))?;
+    let tables: i64 =
+        connection.query_row("SELECT count(*) FROM sqlite_schema", [], |row| row.get(0))?;
     if application != APPLICATION_ID && (application != 0 || version != 0 || tables != 0) {
-        let message = format!("{path} belongs to another program; move it or choose a different data directory");
+        let message = format!(
+            "{path} belongs to another program; move it or choose a different data directory"
+        );
         return Err(Error::new(ErrorKind::Other, message));
     }
     if version > LATEST_VERSION {
         let message = format!(
-            "{path} was written by a newer version of Hubbub (schema version {version}, this server supports up to {}); upgrade the server",
+            "{path} was written by a newer version of Hubbub (schema version {version}, this \
+             server supports up to {}); upgrade the server",
             LATEST_VERSION
         );
         return Err(Error::new(ErrorKind::Other, message));

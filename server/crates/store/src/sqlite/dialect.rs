@@ -10,7 +10,11 @@ use std::collections::HashMap;
 /// this crate.
 pub(super) const CACHED_STATEMENTS: usize = 256;
 
-pub(super) fn query(connection: &Connection, sql: &'static str, params: &[&dyn ToParam]) -> Result<Vec<Row>> {
+pub(super) fn query(
+    connection: &Connection,
+    sql: &'static str,
+    params: &[&dyn ToParam],
+) -> Result<Vec<Row>> {
     let mut statement = bind(connection, sql, params)?;
     let columns = statement.column_count();
     let decode = |row: &rusqlite::Row<'_>| {
@@ -28,7 +32,11 @@ pub(super) fn query(connection: &Connection, sql: &'static str, params: &[&dyn T
     rows
 }
 
-pub(super) fn execute(connection: &Connection, sql: &'static str, params: &[&dyn ToParam]) -> Result<u64> {
+pub(super) fn execute(
+    connection: &Connection,
+    sql: &'static str,
+    params: &[&dyn ToParam],
+) -> Result<u64> {
     Ok(bind(connection, sql, params)?.raw_execute()? as u64)
 }
 
@@ -61,8 +69,9 @@ fn bind<'c>(
 /// Prepares a shared statement, caching its translation per thread.
 fn prepare<'c>(connection: &'c Connection, sql: &'static str) -> Result<CachedStatement<'c>> {
     thread_local!(static TRANSLATED: RefCell<HashMap<*const str, String>> = RefCell::default());
-    TRANSLATED
-        .with_borrow_mut(|cache| connection.prepare_cached(cache.entry(sql).or_insert_with(|| translate(sql))))
+    TRANSLATED.with_borrow_mut(|cache| {
+        connection.prepare_cached(cache.entry(sql).or_insert_with(|| translate(sql)))
+    })
 }
 
 fn set_params<'a>(
@@ -75,8 +84,12 @@ fn set_params<'a>(
             Param::Int(number) => statement.raw_bind_parameter(index, number),
             Param::Text(text) => statement.raw_bind_parameter(index, text),
             Param::Bytes(bytes) => statement.raw_bind_parameter(index, bytes),
-            Param::Ints(list) => statement.raw_bind_parameter(index, serde_json::json!(list).to_string()),
-            Param::Texts(list) => statement.raw_bind_parameter(index, serde_json::json!(list).to_string()),
+            Param::Ints(list) => {
+                statement.raw_bind_parameter(index, serde_json::json!(list).to_string())
+            }
+            Param::Texts(list) => {
+                statement.raw_bind_parameter(index, serde_json::json!(list).to_string())
+            }
         }?;
     }
     Ok(())
@@ -118,7 +131,11 @@ pub(super) fn translate_migration(sql: &str) -> String {
             line.to_owned()
         }
     };
-    translate(&sql.split_inclusive('\n').map(translate_column).collect::<String>())
-        .replace("BIGSERIAL PRIMARY KEY", "INTEGER PRIMARY KEY AUTOINCREMENT")
-        .replace("BYTEA", "BLOB")
+    translate(
+        &sql.split_inclusive('\n')
+            .map(translate_column)
+            .collect::<String>(),
+    )
+    .replace("BIGSERIAL PRIMARY KEY", "INTEGER PRIMARY KEY AUTOINCREMENT")
+    .replace("BYTEA", "BLOB")
 }

@@ -20,14 +20,22 @@ pub struct Files {
 
 impl Files {
     pub fn new(dir: &Path) -> Files {
-        Files { database: dir.join("hubbub.db") }
+        Files {
+            database: dir.join("hubbub.db"),
+        }
     }
 
     /// Returns a unique URI for an in-memory database that all connections in this process can
     /// open.
     pub fn in_memory() -> Files {
         static NEXT: AtomicU64 = AtomicU64::new(0);
-        Files { database: format!("file:/hubbub-{}?vfs=memdb", NEXT.fetch_add(1, Ordering::Relaxed)).into() }
+        Files {
+            database: format!(
+                "file:/hubbub-{}?vfs=memdb",
+                NEXT.fetch_add(1, Ordering::Relaxed)
+            )
+            .into(),
+        }
     }
 
     /// Returns the database path with `suffix` appended.
@@ -66,11 +74,15 @@ impl Files {
         let _ = fs::remove_file(self.companion(".suspect"));
     }
 
-    /// Creates an empty database file unless it exists. SQLite copies its permissions to the `-wal` and `-shm` files.
+    /// Creates an empty database file unless it exists. SQLite copies its permissions to the `-wal`
+    /// and `-shm` files.
     pub fn create(&self) -> Result<(), Error> {
         if !self.database.exists() {
-            let create_error = |error| Error::io(format!("cannot create {}", self.database.display()), error);
-            private_file_options().open(&self.database).map_err(create_error)?;
+            let create_error =
+                |error| Error::io(format!("cannot create {}", self.database.display()), error);
+            private_file_options()
+                .open(&self.database)
+                .map_err(create_error)?;
         }
         Ok(())
     }

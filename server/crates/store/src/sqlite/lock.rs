@@ -4,7 +4,7 @@
 //! SQLite's own busy handler polls, which can starve a writer for up to a second. Writers therefore
 //! queue in the kernel, using `flock` on a separate file.
 
-use super::files::{private_file_options, Files};
+use super::files::{Files, private_file_options};
 use crate::{Error, ErrorKind};
 use std::fs::{self, File, TryLockError};
 use std::io;
@@ -53,15 +53,25 @@ impl Drop for WriteGuard {
 impl WriteLock {
     pub(super) fn open(files: &Files) -> Result<WriteLock, Error> {
         let path = files.companion(".lock");
-        let file = private_file_options().open(&path).map_err(|error| lock_error(&path, error))?;
-        let shared = Arc::new(Shared { file, waiter: Mutex::new(Waiter::Idle), acquired: Condvar::new() });
+        let file = private_file_options()
+            .open(&path)
+            .map_err(|error| lock_error(&path, error))?;
+        let shared = Arc::new(Shared {
+            file,
+            waiter: Mutex::new(Waiter::Idle),
+            acquired: Condvar::new(),
+        });
         Ok(WriteLock { path, shared })
     }
 
     /// Acquires the lock. After `timeout`, fails with [`ErrorKind::Unavailable`] and an error that
     /// names the holder's pid.
     pub(super) fn acquire(&mut self, timeout: Duration) -> Result<WriteGuard, Error> {
-        let mut waiter = self.shared.waiter.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiter = self
+            .shared
+            .waiter
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         if matches!(*waiter, Waiter::Idle) {
             match self.shared.file.try_lock() {
                 Ok(()) => return Ok(WriteGuard(self.shared.clone())),
@@ -70,12 +80,16 @@ impl WriteLock {
             }
             let shared = self.shared.clone();
             let thread = std::thread::Builder::new().name("lock".to_owned());
-            thread.spawn(move || shared.wait_for_lock()).map_err(|error| lock_error(&self.path, error))?;
+            thread
+                .spawn(move || shared.wait_for_lock())
+                .map_err(|error| lock_error(&self.path, error))?;
         }
         *waiter = Waiter::Waiting;
 
-        let wait_result =
-            self.shared.acquired.wait_timeout_while(waiter, timeout, |state| matches!(state, Waiter::Waiting));
+        let wait_result = self
+            .shared
+            .acquired
+            .wait_timeout_while(waiter, timeout, |state| matches!(state, Waiter::Waiting));
         let (mut waiter, _) = wait_result.unwrap_or_else(PoisonError::into_inner);
         if let Waiter::Done(result) = std::mem::replace(&mut *waiter, Waiter::Abandoned) {
             *waiter = Waiter::Idle;
@@ -84,10 +98,13 @@ impl WriteLock {
                 .map_err(|error| lock_error(&self.path, error));
         }
 
-        let holder =
-            self.holder().map_or_else(|| "another process".to_owned(), |pid| format!("process {pid}"));
+        let holder = self.holder().map_or_else(
+            || "another process".to_owned(),
+            |pid| format!("process {pid}"),
+        );
         let message = format!(
-            "{holder} has held the write lock {} for {} s; it may be suspended or an older version, so resume or stop it",
+            "{holder} has held the write lock {} for {} s; it may be suspended or an older \
+             version, so resume or stop it",
             self.path.display(),
             timeout.as_secs()
         );
@@ -98,12 +115,15 @@ impl WriteLock {
     /// WRITE PID MAJOR:MINOR:INODE 0 EOF` (see proc_locks(5)).
     fn holder(&self) -> Option<u32> {
         let inode = format!(":{}", self.shared.file.metadata().ok()?.ino());
-        fs::read_to_string("/proc/locks").ok()?.lines().find_map(|line| {
-            match line.split_whitespace().collect::<Vec<_>>()[..] {
-                [_, "FLOCK", _, _, pid, file, ..] if file.ends_with(&inode) => pid.parse().ok(),
-                _ => None,
-            }
-        })
+        fs::read_to_string("/proc/locks")
+            .ok()?
+            .lines()
+            .find_map(
+                |line| match line.split_whitespace().collect::<Vec<_>>()[..] {
+                    [_, "FLOCK", _, _, pid, file, ..] if file.ends_with(&inode) => pid.parse().ok(),
+                    _ => None,
+                },
+            )
     }
 }
 
@@ -139,7 +159,12 @@ impl Slot {
     /// Acquires the lowest free slot.
     pub(super) fn acquire(files: &Files, _: &WriteGuard) -> Result<Slot, Error> {
         let free = (0..MAX_SLOTS).find_map(|index| Slot::try_acquire(files, index).transpose());
-        free.unwrap_or_else(|| Err(Error::new(ErrorKind::InUse, format!("too many servers are using this database (at most {MAX_SLOTS})"))))
+        free.unwrap_or_else(|| {
+            Err(Error::new(
+                ErrorKind::InUse,
+                format!("too many servers are using this database (at most {MAX_SLOTS})"),
+            ))
+        })
     }
 
     /// Returns `true` if all other slots are free. Requires the write lock, because probing briefly
@@ -152,7 +177,9 @@ impl Slot {
 
     fn try_acquire(files: &Files, index: u16) -> Result<Option<Slot>, Error> {
         let path = slot_path(files, index);
-        let file = private_file_options().open(&path).map_err(|error| lock_error(&path, error))?;
+        let file = private_file_options()
+            .open(&path)
+            .map_err(|error| lock_error(&path, error))?;
         match file.try_lock() {
             Ok(()) => Ok(Some(Slot { index, file })),
             Err(TryLockError::WouldBlock) => Ok(None),
@@ -192,7 +219,12 @@ mod tests {
         let guard = first.acquire(TIMEOUT).unwrap();
 
         let error = second.acquire(Duration::from_millis(10)).unwrap_err();
-        assert!(error.message.starts_with(&format!("process {} ", std::process::id())), "{error}");
+        assert!(
+            error
+                .message
+                .starts_with(&format!("process {} ", std::process::id())),
+            "{error}"
+        );
 
         drop(guard);
         drop(first.acquire(TIMEOUT).unwrap());
@@ -210,6 +242,9 @@ mod tests {
         let _inherited = first.file.try_clone().unwrap();
         drop(first);
         assert!(second.is_alone(&files, &guard));
-        assert_eq!((Slot::acquire(&files, &guard).unwrap().index, second.index), (0, 1));
+        assert_eq!(
+            (Slot::acquire(&files, &guard).unwrap().index, second.index),
+            (0, 1)
+        );
     }
 }

@@ -39,25 +39,38 @@ impl Sqlite {
         SqliteReader::open(source)?.backup(&file)?;
         let copy = Sqlite::open_existing(scratch)?;
         for table in TABLES.iter().filter(|table| !ALWAYS_USED.contains(table)) {
-            if copy.connection.prepare(&format!("SELECT * FROM {table}"))?.exists([])? {
+            if copy
+                .connection
+                .prepare(&format!("SELECT * FROM {table}"))?
+                .exists([])?
+            {
                 let message = format!(
-                    "the source was already upgraded and has rows in the table {table}, which cannot be merged; make it the target with --data-dir, or merge a backup from before the upgrade"
+                    "the source was already upgraded and has rows in the table {table}, which \
+                     cannot be merged; make it the target with --data-dir, or merge a backup from \
+                     before the upgrade"
                 );
                 return Err(Error::new(ErrorKind::Other, message));
             }
         }
         drop(copy);
 
-        self.connection.execute("ATTACH ?1 AS source", [file.to_string_lossy()])?;
+        self.connection
+            .execute("ATTACH ?1 AS source", [file.to_string_lossy()])?;
         let mut transaction = self.begin_write(Durability::Sync, Purpose::Other)?;
         let path = &*source.to_string_lossy();
-        let merged_from = "SELECT path FROM source.server JOIN main.merged_file ON merged_file.server = number WHERE slot = 0";
+        let merged_from = "SELECT path FROM source.server JOIN main.merged_file ON merged_file.server = number \
+             WHERE slot = 0";
         if let Some(row) = transaction.query_opt(merged_from, &[])? {
-            let Some(earlier) = row.get::<Option<&str>>(0)?.filter(|earlier| *earlier != path) else {
+            let Some(earlier) = row
+                .get::<Option<&str>>(0)?
+                .filter(|earlier| *earlier != path)
+            else {
                 return Ok(false);
             };
             let message = format!(
-                "the source has the same server number as the database from {earlier} and is probably a copy, so message ids would collide; move its channels with `hubbub history --export` and `hubbub import`"
+                "the source has the same server number as the database from {earlier} and is \
+                 probably a copy, so message ids would collide; move its channels with `hubbub \
+                 history --export` and `hubbub import`"
             );
             return Err(Error::new(ErrorKind::Other, message));
         }

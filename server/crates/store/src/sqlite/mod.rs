@@ -1,7 +1,7 @@
 //! The SQLite backend: a single file, `hubbub.db`, shared by the servers on one machine.
 
-mod check;
 mod channel_cache;
+mod check;
 mod database;
 mod dialect;
 mod files;
@@ -14,7 +14,7 @@ mod staging;
 mod transaction;
 mod watch;
 
-pub use check::{check, CheckReport};
+pub use check::{CheckReport, check};
 pub use database::Sqlite;
 pub use reader::SqliteReader;
 pub use transaction::SqliteTransaction;

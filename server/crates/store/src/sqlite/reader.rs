@@ -1,9 +1,9 @@
 //! Read-only SQLite connections.
 
-use super::database::{check_compatibility, BUSY_TIMEOUT};
+use super::database::{BUSY_TIMEOUT, check_compatibility};
 use super::dialect::{self, CACHED_STATEMENTS};
 use super::files::Files;
-use crate::{ChannelRow, Error, Expiry, RetentionLimits, ErrorKind, Reader, Sql, ToParam};
+use crate::{ChannelRow, Error, ErrorKind, Expiry, Reader, RetentionLimits, Sql, ToParam};
 use rusqlite::{Connection, OpenFlags, Result as SqliteResult};
 use std::fs::File;
 use std::os::unix::fs::OpenOptionsExt;
@@ -24,26 +24,41 @@ impl SqliteReader {
     pub fn open(dir: &Path) -> Result<SqliteReader, Error> {
         let reader = SqliteReader::connect(Files::new(dir), None)?;
         if check_compatibility(&reader.connection, &reader.files)? == 0 {
-            return Err(Error::new(ErrorKind::Other, format!("{} is empty", reader.files.database.display())));
+            return Err(Error::new(
+                ErrorKind::Other,
+                format!("{} is empty", reader.files.database.display()),
+            ));
         }
         Ok(reader)
     }
 
     pub(crate) fn connect(files: Files, server: Option<u16>) -> Result<SqliteReader, Error> {
-        let flags =
-            OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_URI | OpenFlags::SQLITE_OPEN_NO_MUTEX;
+        let flags = OpenFlags::SQLITE_OPEN_READ_ONLY
+            | OpenFlags::SQLITE_OPEN_URI
+            | OpenFlags::SQLITE_OPEN_NO_MUTEX;
         let connection = Connection::open_with_flags(&files.database, flags).map_err(|error| {
             let path = files.database.display();
-            Error::new(Error::from(error).kind, format!("cannot open {path}: is this the data directory?"))
+            Error::new(
+                Error::from(error).kind,
+                format!("cannot open {path}: is this the data directory?"),
+            )
         })?;
         connection.busy_timeout(BUSY_TIMEOUT)?;
         connection.pragma_update(None, "mmap_size", 0)?;
         connection.set_prepared_statement_cache_capacity(CACHED_STATEMENTS);
-        Ok(SqliteReader { connection, files, server, expiry: Expiry::NEVER })
+        Ok(SqliteReader {
+            connection,
+            files,
+            server,
+            expiry: Expiry::NEVER,
+        })
     }
 
     /// Runs `work` on a consistent snapshot.
-    pub(crate) fn read<T>(&self, work: impl FnOnce(&Connection) -> SqliteResult<T>) -> Result<T, Error> {
+    pub(crate) fn read<T>(
+        &self,
+        work: impl FnOnce(&Connection) -> SqliteResult<T>,
+    ) -> Result<T, Error> {
         let work = || {
             // The transaction is read-only, so rolling it back on drop is harmless.
             let transaction = self.connection.unchecked_transaction()?;
@@ -58,11 +73,22 @@ impl SqliteReader {
         let write_error = |error| Error::io(format!("cannot write {}", target.display()), error);
         // Create the file first to make it private to its owner. `VACUUM INTO` accepts an empty
         // file.
-        File::options().write(true).create_new(true).mode(0o600).open(target).map_err(write_error)?;
+        File::options()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(target)
+            .map_err(write_error)?;
         let result = (|| {
-            let path = target.to_str().ok_or_else(|| Error::new(ErrorKind::Other, "the path is not UTF-8"))?;
-            self.connection.execute("VACUUM INTO ?1", [path]).map_err(|error| self.files.convert_error(error))?;
-            File::open(target).and_then(|file| file.sync_all()).map_err(write_error)
+            let path = target
+                .to_str()
+                .ok_or_else(|| Error::new(ErrorKind::Other, "the path is not UTF-8"))?;
+            self.connection
+                .execute("VACUUM INTO ?1", [path])
+                .map_err(|error| self.files.convert_error(error))?;
+            File::open(target)
+                .and_then(|file| file.sync_all())
+                .map_err(write_error)
         })();
         if result.is_err() {
             // Remove the incomplete copy.
@@ -73,17 +99,26 @@ impl SqliteReader {
 }
 
 impl Sql for SqliteReader {
-    fn query(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<Vec<crate::Row>, Error> {
-        dialect::query(&self.connection, sql, params).map_err(|error| self.files.convert_error(error))
+    fn query(
+        &mut self,
+        sql: &'static str,
+        params: &[&dyn ToParam],
+    ) -> Result<Vec<crate::Row>, Error> {
+        dialect::query(&self.connection, sql, params)
+            .map_err(|error| self.files.convert_error(error))
     }
 
     fn execute(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<u64, Error> {
-        dialect::execute(&self.connection, sql, params).map_err(|error| self.files.convert_error(error))
+        dialect::execute(&self.connection, sql, params)
+            .map_err(|error| self.files.convert_error(error))
     }
 }
 
 impl Reader for SqliteReader {
-    fn snapshot(&mut self, work: &mut dyn FnMut(&mut dyn Sql) -> Result<(), Error>) -> Result<(), Error> {
+    fn snapshot(
+        &mut self,
+        work: &mut dyn FnMut(&mut dyn Sql) -> Result<(), Error>,
+    ) -> Result<(), Error> {
         self.execute("BEGIN", &[])?;
         let result = work(self);
         result.and(self.execute("ROLLBACK", &[]).map(drop))
@@ -98,7 +133,8 @@ impl Reader for SqliteReader {
     }
 
     fn channels(&mut self, visit: &mut dyn FnMut(ChannelRow<'_>)) -> Result<(), Error> {
-        let select = "SELECT name, created_ms, last_seq,
+        let select =
+            "SELECT name, created_ms, last_seq,
                 CASE WHEN EXISTS (SELECT 1 FROM server WHERE number = ?1 AND slot > 0) THEN 0 ELSE published END,
                 stays, kept, keep_ms, keep_bytes, messages > 0
             FROM channel WHERE name IS NOT NULL";
@@ -107,9 +143,13 @@ impl Reader for SqliteReader {
             let mut rows = select.query([self.server])?;
             while let Some(row) = rows.next()? {
                 let number = |column| {
-                    row.get::<_, Option<i64>>(column).map(|number| number.map(|number| number as u64))
+                    row.get::<_, Option<i64>>(column)
+                        .map(|number| number.map(|number| number as u64))
                 };
-                let retention = RetentionLimits { max_age_ms: number(6)?, max_bytes: number(7)? };
+                let retention = RetentionLimits {
+                    max_age_ms: number(6)?,
+                    max_bytes: number(7)?,
+                };
                 visit(ChannelRow {
                     name: row.get_ref(0)?.as_str()?,
                     created_ms: row.get(1)?,

@@ -1,8 +1,8 @@
 //! SQLite schema creation and migration.
 
 use super::dialect::{self, translate_migration};
-use crate::migrations::{needs_name_conversion, shared, SHARED};
-use crate::{name_migration, Error, Row, Sql, ToParam};
+use crate::migrations::{SHARED, needs_name_conversion, shared};
+use crate::{Error, Row, Sql, ToParam, name_migration};
 use rusqlite::{Connection, Result};
 
 /// Identifies a Hubbub database in the file header: `Hubb` in ASCII.
@@ -25,7 +25,8 @@ pub const LATEST_VERSION: usize = SQLITE_MIGRATIONS.len() + SHARED.len();
 
 /// Returns all migrations, in order.
 pub fn migrations() -> Vec<String> {
-    SQLITE_MIGRATIONS.iter()
+    SQLITE_MIGRATIONS
+        .iter()
         .map(|&sql| sql.to_owned())
         .chain(shared("sqlite").map(|sql| translate_migration(&sql)))
         .collect()
@@ -79,13 +80,20 @@ mod tests {
 
     fn messages(connection: &Connection) -> Vec<String> {
         let mut select = connection.prepare("SELECT message FROM history").unwrap();
-        select.query_map([], |row| row.get(0)).unwrap().map(Result::unwrap).collect()
+        select
+            .query_map([], |row| row.get(0))
+            .unwrap()
+            .map(Result::unwrap)
+            .collect()
     }
 
     #[test]
     fn delayed_wills_move_to_dedicated_queue() {
         let (connection, steps) = (Connection::open_in_memory().unwrap(), migrations());
-        let with_sessions = steps.iter().position(|step| step.contains("CREATE TABLE mqtt_session")).unwrap();
+        let with_sessions = steps
+            .iter()
+            .position(|step| step.contains("CREATE TABLE mqtt_session"))
+            .unwrap();
         upgrade(&connection, &steps[..=with_sessions]).unwrap();
         let old = "INSERT INTO queue (id, name) VALUES (70, 'mqtt/timers');
             INSERT INTO job (queue, key, created_ms, due_ms, bytes, metadata, payload)
@@ -102,13 +110,25 @@ mod tests {
     #[test]
     fn colliding_channel_names_stay_distinct_and_protected() {
         let (connection, steps) = (Connection::open_in_memory().unwrap(), migrations());
-        upgrade(&connection, &steps[..steps.iter().position(|step| needs_name_conversion(step)).unwrap()]).unwrap();
+        upgrade(
+            &connection,
+            &steps[..steps
+                .iter()
+                .position(|step| needs_name_conversion(step))
+                .unwrap()],
+        )
+        .unwrap();
         let old = "INSERT INTO channel (name, created_ms) VALUES ('50%', 0), ('50%25', 0);
             INSERT INTO acl_rule VALUES ('everyone', '50%25', 'none', NULL);";
         connection.execute_batch(old).unwrap();
         upgrade(&connection, &steps).unwrap();
-        for select in ["name ORDER BY name) FROM channel", "subject ORDER BY subject) FROM acl_rule"] {
-            let names = connection.query_row(&format!("SELECT group_concat({select}"), [], |row| row.get(0));
+        for select in [
+            "name ORDER BY name) FROM channel",
+            "subject ORDER BY subject) FROM acl_rule",
+        ] {
+            let names = connection.query_row(&format!("SELECT group_concat({select}"), [], |row| {
+                row.get(0)
+            });
             assert_eq!(names, Ok("50%,50~%".to_owned()));
         }
     }
@@ -134,8 +154,15 @@ mod tests {
     fn failed_migration_is_rolled_back() {
         let connection = Connection::open_in_memory().unwrap();
         upgrade(&connection, &migrations()).unwrap();
-        let steps = [migrations(), vec!["DROP VIEW history; DROP TABLE absent".to_owned()]].concat();
+        let steps = [
+            migrations(),
+            vec!["DROP VIEW history; DROP TABLE absent".to_owned()],
+        ]
+        .concat();
         assert!(upgrade(&connection, &steps).is_err());
-        assert_eq!((version(&connection), messages(&connection)), (Ok(LATEST_VERSION), vec![]));
+        assert_eq!(
+            (version(&connection), messages(&connection)),
+            (Ok(LATEST_VERSION), vec![])
+        );
     }
 }

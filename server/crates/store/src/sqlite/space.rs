@@ -42,7 +42,11 @@ pub(super) struct SpaceLimit {
 impl SpaceLimit {
     /// Recomputes the limit from the free disk space. In-memory databases are unlimited.
     pub(super) fn measure(&mut self, files: &Files) {
-        if self.pages.is_none() && self.measured_at.is_some_and(|at| at.elapsed() < RECHECK_INTERVAL) {
+        if self.pages.is_none()
+            && self
+                .measured_at
+                .is_some_and(|at| at.elapsed() < RECHECK_INTERVAL)
+        {
             return;
         }
         self.measured_at = Some(Instant::now());
@@ -53,9 +57,13 @@ impl SpaceLimit {
             // Some file systems report no size.
             (free < AMPLE_FREE_BYTES && total > 0).then(|| {
                 let reserve = MAX_RESERVE.min(total / 4);
-                let usable =
-                    length(files.database.clone()) + length(files.companion("-wal")).min(reserve / 2) + free;
-                (usable.saturating_sub(reserve) / PAGE_BYTES, reserve / PAGE_BYTES)
+                let usable = length(files.database.clone())
+                    + length(files.companion("-wal")).min(reserve / 2)
+                    + free;
+                (
+                    usable.saturating_sub(reserve) / PAGE_BYTES,
+                    reserve / PAGE_BYTES,
+                )
             })
         });
     }
@@ -81,12 +89,17 @@ impl SpaceLimit {
 
     /// Returns `true` if almost no space is left for messages.
     pub(super) fn is_reached(&self, connection: &Connection) -> Result<bool> {
-        let Some((pages, _)) = self.pages else { return Ok(false) };
+        let Some((pages, _)) = self.pages else {
+            return Ok(false);
+        };
         let unused = pages.saturating_sub(page_count(connection, "PRAGMA page_count")?);
         Ok(unused + page_count(connection, "PRAGMA freelist_count")? < MIN_FREE_PAGES)
     }
 }
 
 fn page_count(connection: &Connection, pragma: &str) -> Result<u64> {
-    connection.prepare_cached(pragma)?.query_row([], |row| row.get::<_, u32>(0)).map(u64::from)
+    connection
+        .prepare_cached(pragma)?
+        .query_row([], |row| row.get::<_, u32>(0))
+        .map(u64::from)
 }

@@ -6,12 +6,12 @@
 //! `message` thousands at a time. Until then, readers scan them, and the channel's counters exclude
 //! them.
 
-use super::transaction::MESSAGE_BYTES_SQL;
 use super::SqliteTransaction;
+use super::transaction::MESSAGE_BYTES_SQL;
 use crate::page::to_columns;
 use crate::repository::retention::{needs_trim, trim_now};
 use crate::{Error, Expiry, Record, Sql};
-use rusqlite::{params, Connection, OptionalExtension, Result};
+use rusqlite::{Connection, OptionalExtension, Result, params};
 
 /// The row count that triggers a merge. With 200 channels, a merge of this size was measured to
 /// write about 1 kB per row.
@@ -26,8 +26,14 @@ const MAX_AGE_MS: i64 = 86_400_000;
 /// Returns `true` if any rows are staged. With an `expiry`, the oldest row must also have been
 /// staged for too long.
 pub(super) fn needs_merge(connection: &Connection, expiry: Option<Expiry>) -> Result<bool> {
-    let mut select = connection.prepare_cached("SELECT at_ms FROM staged_message ORDER BY id LIMIT 1")?;
-    let Some(at_ms) = select.query_row([], |row| row.get::<_, i64>(0)).optional()? else { return Ok(false) };
+    let mut select =
+        connection.prepare_cached("SELECT at_ms FROM staged_message ORDER BY id LIMIT 1")?;
+    let Some(at_ms) = select
+        .query_row([], |row| row.get::<_, i64>(0))
+        .optional()?
+    else {
+        return Ok(false);
+    };
     // The timestamp may be from a clock that was ahead.
     let is_old = |expiry: Expiry| (expiry.now_ms - at_ms).abs() > expiry.max_age_ms.min(MAX_AGE_MS);
     Ok(expiry.is_none_or(|expiry| expiry != Expiry::NEVER && is_old(expiry)))
@@ -43,14 +49,24 @@ impl SqliteTransaction<'_> {
         limits @ (max_messages, max_bytes): (u64, u64),
     ) -> Result<bool, Error> {
         let bytes: u64 = records.iter().map(Record::bytes).sum();
-        let Some(last) = records.last().filter(|_| bytes <= MAX_BYTES) else { return Ok(false) };
-        let cached = self.run(|this| Ok(this.writer.channels.find(this.connection, channel)?.cloned()))?;
-        let Some(cached) = cached else { return Ok(false) };
+        let Some(last) = records.last().filter(|_| bytes <= MAX_BYTES) else {
+            return Ok(false);
+        };
+        let cached = self.run(|this| {
+            Ok(this
+                .writer
+                .channels
+                .find(this.connection, channel)?
+                .cloned())
+        })?;
+        let Some(cached) = cached else {
+            return Ok(false);
+        };
 
         // The channel's row must keep showing that it has messages, so a stored message must
         // outlive the next merge.
-        let is_current =
-            cached.messages > 0 && last.hlc.saturating_sub(cached.last_hlc) >> 13 < MAX_AGE_MS as u64;
+        let is_current = cached.messages > 0
+            && last.hlc.saturating_sub(cached.last_hlc) >> 13 < MAX_AGE_MS as u64;
         if cached.is_durable || !is_current || needs_trim(cached.state(), limits) {
             return Ok(false);
         }
@@ -59,7 +75,10 @@ impl SqliteTransaction<'_> {
         let capacity = max_messages.min(max_bytes / last.bytes().max(1)) / 4;
         let is_channel_full = last.seq.saturating_sub(cached.last_seq) > capacity;
         if is_channel_full
-            || self.query_one("SELECT count(*) FROM staged_message", &[])?.get::<i64>(0)? >= MAX_ROWS
+            || self
+                .query_one("SELECT count(*) FROM staged_message", &[])?
+                .get::<i64>(0)?
+                >= MAX_ROWS
         {
             // Merge all channels together, because they share the pages of the HLC index.
             for name in self.run(|this| this.merge_staged(None))? {
@@ -73,15 +92,32 @@ impl SqliteTransaction<'_> {
         Ok(true)
     }
 
-    fn insert_staged(&mut self, channel_id: i64, records: &[Record<'_>], published: u64) -> Result<()> {
+    fn insert_staged(
+        &mut self,
+        channel_id: i64,
+        records: &[Record<'_>],
+        published: u64,
+    ) -> Result<()> {
         let mut insert = self.connection.prepare_cached(
             "INSERT INTO staged_message
                 (id, published, channel, place, server, seq, origin, at_ms, sender, headers, reply, is_json, payload, payload_bytes)
             VALUES (max(?3, (SELECT ifnull(max(id), 0) + 1 FROM staged_message)), ?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?13)",
         )?;
-        let published = if self.writer.stores_counts { published as i64 } else { 0 };
+        let published = if self.writer.stores_counts {
+            published as i64
+        } else {
+            0
+        };
         for record in records {
-            let Record { hlc, seq, at_ms, from, headers, reply, .. } = *record;
+            let Record {
+                hlc,
+                seq,
+                at_ms,
+                from,
+                headers,
+                reply,
+                ..
+            } = *record;
             let origin = self.writer.origin_id(self.connection, record.origin)?;
             let server = record.server.unwrap_or(self.writer.server);
             let (is_json, payload, payload_bytes) = to_columns(record.payload);
@@ -113,7 +149,8 @@ impl SqliteTransaction<'_> {
         }
         self.writer.channels.flush(self.connection)?;
 
-        let staged = "staged_message WHERE ?1 IS NULL OR channel = (SELECT id FROM channel WHERE name = ?1)";
+        let staged =
+            "staged_message WHERE ?1 IS NULL OR channel = (SELECT id FROM channel WHERE name = ?1)";
         let update = format!(
             "UPDATE channel SET messages = messages + new.count, bytes = bytes + new.size, last_seq = max(last_seq, new.seq),
                 published = max(published, new.total), last_place = max(last_place, new.place),
@@ -125,17 +162,27 @@ impl SqliteTransaction<'_> {
             ) AS new WHERE id = new.channel RETURNING name"
         );
         let mut update = self.connection.prepare_cached(&update)?;
-        let names: Vec<String> = update.query_map([channel], |row| row.get(0))?.collect::<Result<_>>()?;
+        let names: Vec<String> = update
+            .query_map([channel], |row| row.get(0))?
+            .collect::<Result<_>>()?;
         if names.is_empty() {
             return Ok(names);
         }
 
         // Sorted, so that the rows of a channel share their pages.
-        let columns = "channel, place, server, seq, origin, at_ms, sender, headers, reply, is_json, payload, payload_bytes";
-        let insert = format!("INSERT OR IGNORE INTO message ({columns}) SELECT {columns} FROM {staged} ORDER BY channel, place");
-        self.connection.prepare_cached(&insert)?.execute([channel])?;
+        let columns = "channel, place, server, seq, origin, at_ms, sender, headers, reply, is_json, \
+             payload, payload_bytes";
+        let insert = format!(
+            "INSERT OR IGNORE INTO message ({columns}) SELECT {columns} FROM {staged} ORDER BY \
+             channel, place"
+        );
+        self.connection
+            .prepare_cached(&insert)?
+            .execute([channel])?;
         match channel {
-            Some(name) => self.connection.execute(&format!("DELETE FROM {staged}"), [name])?,
+            Some(name) => self
+                .connection
+                .execute(&format!("DELETE FROM {staged}"), [name])?,
             // Without a condition, SQLite frees the pages instead of rewriting them.
             None => self.connection.execute("DELETE FROM staged_message", [])?,
         };

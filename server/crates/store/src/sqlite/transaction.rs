@@ -1,14 +1,16 @@
 //! SQLite write transactions, and the state that the writer caches between them.
 
-use super::channel_cache::{ChannelCache, CachedChannel};
+use super::channel_cache::{CachedChannel, ChannelCache};
 use super::dialect;
 use super::files::Files;
 use super::lock::WriteGuard;
 use super::space::{Purpose, SpaceLimit};
 use crate::page::to_columns;
-use crate::{ChannelState, Error, ErrorKind, Param, Record, Row, Sql, DedupRecord, ToParam, Transaction};
+use crate::{
+    ChannelState, DedupRecord, Error, ErrorKind, Param, Record, Row, Sql, ToParam, Transaction,
+};
 use hubbub_shared::message::id::MessageId;
-use rusqlite::{params, CachedStatement, Connection, OptionalExtension, Result as SqliteResult};
+use rusqlite::{CachedStatement, Connection, OptionalExtension, Result as SqliteResult, params};
 use std::ops::Range;
 
 /// The writer's state that outlives a transaction.
@@ -61,13 +63,23 @@ impl WriterState {
 
     /// Returns the id of an origin, inserting it if necessary.
     pub(super) fn origin_id(&mut self, connection: &Connection, name: &str) -> SqliteResult<i64> {
-        if let Some((_, id)) = self.last_origin.as_ref().filter(|(last, _)| **last == *name) {
+        if let Some((_, id)) = self
+            .last_origin
+            .as_ref()
+            .filter(|(last, _)| **last == *name)
+        {
             return Ok(*id);
         }
         let select = "SELECT id FROM origin WHERE name = ?1";
-        let id = match connection.prepare_cached(select)?.query_row([name], |row| row.get(0)).optional()? {
+        let id = match connection
+            .prepare_cached(select)?
+            .query_row([name], |row| row.get(0))
+            .optional()?
+        {
             Some(id) => id,
-            None => connection.prepare_cached("INSERT INTO origin (name) VALUES (?1)")?.insert([name])?,
+            None => connection
+                .prepare_cached("INSERT INTO origin (name) VALUES (?1)")?
+                .insert([name])?,
         };
         self.last_origin = Some((name.into(), id));
         Ok(id)
@@ -107,11 +119,18 @@ impl<'a> SqliteTransaction<'a> {
         )?;
         connection.prepare_cached("BEGIN IMMEDIATE")?.execute([])?;
         let last_hlc = writer.last_hlc;
-        let transaction =
-            SqliteTransaction { connection, writer, insert, last_hlc, state: State::Open, _guard: guard };
+        let transaction = SqliteTransaction {
+            connection,
+            writer,
+            insert,
+            last_hlc,
+            state: State::Open,
+            _guard: guard,
+        };
 
-        let data_version =
-            connection.prepare_cached("PRAGMA data_version")?.query_row([], |row| row.get(0))?;
+        let data_version = connection
+            .prepare_cached("PRAGMA data_version")?
+            .query_row([], |row| row.get(0))?;
         if std::mem::replace(&mut transaction.writer.data_version, data_version) != data_version {
             transaction.writer.channels.clear();
             transaction.writer.versions = None;
@@ -120,9 +139,15 @@ impl<'a> SqliteTransaction<'a> {
     }
 
     /// Runs `work` unless the transaction has failed, and marks the transaction as failed on error.
-    pub(crate) fn run<T>(&mut self, work: impl FnOnce(&mut Self) -> SqliteResult<T>) -> Result<T, Error> {
+    pub(crate) fn run<T>(
+        &mut self,
+        work: impl FnOnce(&mut Self) -> SqliteResult<T>,
+    ) -> Result<T, Error> {
         if self.state == State::Failed {
-            return Err(Error::new(ErrorKind::Other, "the transaction was aborted by an earlier error"));
+            return Err(Error::new(
+                ErrorKind::Other,
+                "the transaction was aborted by an earlier error",
+            ));
         }
         work(self).map_err(|error| {
             self.state = State::Failed;
@@ -143,11 +168,19 @@ impl<'a> SqliteTransaction<'a> {
         self.run(|this| {
             let origin = this.writer.origin_id(this.connection, record.origin)?;
             let server = record.server.unwrap_or(this.writer.server);
-            if let Some(versions) = this.writer.versions.as_mut().filter(|_| server == MessageId::DURABLE) {
+            if let Some(versions) = this
+                .writer
+                .versions
+                .as_mut()
+                .filter(|_| server == MessageId::DURABLE)
+            {
                 versions.position = versions.position.max(record.hlc);
             }
 
-            let cached = this.writer.channels.find_or_create(this.connection, channel, record.at_ms)?;
+            let cached =
+                this.writer
+                    .channels
+                    .find_or_create(this.connection, channel, record.at_ms)?;
             if let Some(seq) = find_seq(this.connection, cached, record.hlc, server)? {
                 return Ok(seq);
             }
@@ -174,10 +207,15 @@ impl<'a> SqliteTransaction<'a> {
             if server != 0 {
                 cached.write_behind_hlc = cached.write_behind_hlc.max(record.hlc);
             }
-            if cached.oldest_ms.is_none_or(|oldest_ms| record.at_ms < oldest_ms) {
+            if cached
+                .oldest_ms
+                .is_none_or(|oldest_ms| record.at_ms < oldest_ms)
+            {
                 cached.oldest_ms = Some(record.at_ms);
                 let update = "UPDATE channel SET oldest_ms = ?2 WHERE id = ?1";
-                this.connection.prepare_cached(update)?.execute([cached.id, record.at_ms])?;
+                this.connection
+                    .prepare_cached(update)?
+                    .execute([cached.id, record.at_ms])?;
             }
             cached.messages += 1;
             cached.bytes += record.bytes();
@@ -189,8 +227,17 @@ impl<'a> SqliteTransaction<'a> {
     /// Unlinks a channel from its name, which hides its messages until `clean` deletes them.
     /// Returns the last sequence number and the last durable sequence number.
     fn unlink_channel(&mut self, name: &str) -> SqliteResult<(u64, u64)> {
-        let Some(cached) = self.writer.channels.find(self.connection, name)? else { return Ok((0, 0)) };
-        let CachedChannel { id, last_seq, durable_seq, messages, last_hlc, .. } = *cached;
+        let Some(cached) = self.writer.channels.find(self.connection, name)? else {
+            return Ok((0, 0));
+        };
+        let CachedChannel {
+            id,
+            last_seq,
+            durable_seq,
+            messages,
+            last_hlc,
+            ..
+        } = *cached;
         self.writer.channels.remove(name);
 
         let statement = match messages {
@@ -200,7 +247,9 @@ impl<'a> SqliteTransaction<'a> {
         self.connection.prepare_cached(statement)?.execute([id])?;
 
         let update = "UPDATE server SET last_place = max(last_place, ?1)";
-        self.connection.prepare_cached(update)?.execute([last_hlc as i64])?;
+        self.connection
+            .prepare_cached(update)?
+            .execute([last_hlc as i64])?;
         Ok((last_seq, durable_seq))
     }
 
@@ -208,17 +257,24 @@ impl<'a> SqliteTransaction<'a> {
         if let Some(versions) = self.writer.versions {
             return Ok(versions);
         }
-        let select = "SELECT position, groups_version, coalesce((SELECT version FROM mqtt_feed WHERE name = 'sessions'), 0)
+        let select =
+            "SELECT position, groups_version, coalesce((SELECT version FROM mqtt_feed WHERE name = 'sessions'), 0)
             FROM durable_position, hub";
         let row = self.query_one(select, &[])?;
-        let versions = Versions { position: row.get(0)?, groups: row.get(1)?, sessions: row.get(2)? };
+        let versions = Versions {
+            position: row.get(0)?,
+            groups: row.get(1)?,
+            sessions: row.get(2)?,
+        };
         Ok(*self.writer.versions.insert(versions))
     }
 
     /// Performs a no-op update so that the commit syncs to disk.
     pub(crate) fn touch(&mut self) -> Result<(), Error> {
         self.run(|this| {
-            this.connection.prepare_cached("UPDATE server SET last_place = last_place")?.execute([])?;
+            this.connection
+                .prepare_cached("UPDATE server SET last_place = last_place")?
+                .execute([])?;
             Ok(())
         })
     }
@@ -235,7 +291,11 @@ impl Sql for SqliteTransaction<'_> {
         self.run(|this| dialect::execute(this.connection, sql, params))
     }
 
-    fn execute_many(&mut self, sql: &'static str, rows: &[Vec<Param<'_>>]) -> Result<Vec<u64>, Error> {
+    fn execute_many(
+        &mut self,
+        sql: &'static str,
+        rows: &[Vec<Param<'_>>],
+    ) -> Result<Vec<u64>, Error> {
         self.writer.versions = None;
         self.run(|this| dialect::execute_many(this.connection, sql, rows))
     }
@@ -247,7 +307,11 @@ impl Transaction for SqliteTransaction<'_> {
         self.insert_message(channel, record, |cached| {
             cached.published += u64::from(stores_counts);
             // A channel that becomes durable continues its sequence numbers.
-            let last = if cached.durable_seq == 0 { cached.last_seq } else { cached.durable_seq };
+            let last = if cached.durable_seq == 0 {
+                cached.last_seq
+            } else {
+                cached.durable_seq
+            };
             cached.durable_seq = last.max(floor) + 1;
             cached.durable_seq
         })
@@ -276,11 +340,18 @@ impl Transaction for SqliteTransaction<'_> {
     }
 
     fn last_hlc_of(&mut self, channel: &str) -> Result<u64, Error> {
-        self.run(|this| Ok(this.writer.channels.find(this.connection, channel)?.map_or(0, |cached| cached.last_hlc)))
+        self.run(|this| {
+            Ok(this
+                .writer
+                .channels
+                .find(this.connection, channel)?
+                .map_or(0, |cached| cached.last_hlc))
+        })
     }
 
     fn save(&mut self, channel: &str, record: &Record<'_>) -> Result<(), Error> {
-        self.insert_message(channel, record, |_| record.seq).map(drop)
+        self.insert_message(channel, record, |_| record.seq)
+            .map(drop)
     }
 
     fn stage(
@@ -293,9 +364,18 @@ impl Transaction for SqliteTransaction<'_> {
         self.try_stage(channel, records, published, limits)
     }
 
-    fn update_counters(&mut self, channel: &str, last_seq: u64, published: u64, now_ms: i64) -> Result<(), Error> {
+    fn update_counters(
+        &mut self,
+        channel: &str,
+        last_seq: u64,
+        published: u64,
+        now_ms: i64,
+    ) -> Result<(), Error> {
         self.run(|this| {
-            let cached = this.writer.channels.find_or_create(this.connection, channel, now_ms)?;
+            let cached = this
+                .writer
+                .channels
+                .find_or_create(this.connection, channel, now_ms)?;
             cached.last_seq = cached.last_seq.max(last_seq);
             if this.writer.stores_counts {
                 cached.published = cached.published.max(published);
@@ -313,7 +393,11 @@ impl Transaction for SqliteTransaction<'_> {
 
     fn flush_channel(&mut self, name: &str) -> Result<(), Error> {
         let is_non_durable = self.run(|this| {
-        Ok(this.writer.channels.find(this.connection, name)?.is_some_and(|cached| !cached.is_durable))
+            Ok(this
+                .writer
+                .channels
+                .find(this.connection, name)?
+                .is_some_and(|cached| !cached.is_durable))
         })?;
         if is_non_durable {
             self.run(|this| this.merge_staged(Some(name)))?;
@@ -327,15 +411,17 @@ impl Transaction for SqliteTransaction<'_> {
         self.run(|this| this.writer.space.apply(this.connection, Purpose::Deletion))?;
         self.run(|this| this.merge_staged(Some(name)))?;
         let (last_seq, durable_seq) = self.run(|this| this.unlink_channel(name))?;
-        let insert =
-            "INSERT INTO channel (name, created_ms, last_seq, durable_seq) VALUES ($1, now_ms(), $2, $3)";
-        self.execute(insert, &[&name, &last_seq, &durable_seq]).map(drop)
+        let insert = "INSERT INTO channel (name, created_ms, last_seq, durable_seq) VALUES ($1, now_ms(), \
+             $2, $3)";
+        self.execute(insert, &[&name, &last_seq, &durable_seq])
+            .map(drop)
     }
 
     fn evict_channel(&mut self, name: &str) -> Result<u64, Error> {
         // Merge all channels, because evictions come in the thousands.
         self.run(|this| this.merge_staged(None))?;
-        let is_used = "SELECT 1 FROM channel WHERE name = $1 AND (stays OR kept OR deleted_ms IS NOT NULL
+        let is_used =
+            "SELECT 1 FROM channel WHERE name = $1 AND (stays OR kept OR deleted_ms IS NOT NULL
             OR EXISTS (SELECT * FROM message WHERE channel = channel.id AND server <> $2))";
         let server = self.writer.server;
         if self.query_opt(is_used, &[&name, &server])?.is_some() {
@@ -345,7 +431,12 @@ impl Transaction for SqliteTransaction<'_> {
         self.run(|this| this.unlink_channel(name).map(|_| last_hlc))
     }
 
-    fn find_dedup_records(&mut self, channel: &str, prefix: &str, numbers: Range<u64>) -> Result<Vec<DedupRecord>, Error> {
+    fn find_dedup_records(
+        &mut self,
+        channel: &str,
+        prefix: &str,
+        numbers: Range<u64>,
+    ) -> Result<Vec<DedupRecord>, Error> {
         self.run(|this| {
             let Some(cached) = this.writer.channels.find(this.connection, channel)? else {
                 return Ok(Vec::new());
@@ -357,7 +448,8 @@ impl Transaction for SqliteTransaction<'_> {
 
             let mut records = Vec::new();
             while let Some(row) = rows.next()? {
-                let [number, count, seq, hlc] = [0, 1, 2, 3].map(|column| row.get::<_, i64>(column));
+                let [number, count, seq, hlc] =
+                    [0, 1, 2, 3].map(|column| row.get::<_, i64>(column));
                 let record = DedupRecord {
                     number: number? as u64,
                     count: count? as u64,
@@ -374,24 +466,27 @@ impl Transaction for SqliteTransaction<'_> {
         })
     }
 
-    fn save_dedup_record(&mut self, channel: &str, prefix: &str, record: &DedupRecord, now_ms: i64) -> Result<(), Error> {
-        let DedupRecord { number, count, seq, hlc, .. } = *record;
+    fn save_dedup_record(
+        &mut self,
+        channel: &str,
+        prefix: &str,
+        record: &DedupRecord,
+        now_ms: i64,
+    ) -> Result<(), Error> {
+        let DedupRecord {
+            number,
+            count,
+            seq,
+            hlc,
+            ..
+        } = *record;
         self.run(|this| {
             let id = this.writer.channels.find_or_create(this.connection, channel, now_ms)?.id;
             let insert =
                 "INSERT OR REPLACE INTO once (channel, stem, number, count, seq, place, at_ms, server)
                           VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8)";
             let mut insert = this.connection.prepare_cached(insert)?;
-            insert.execute(params![
-                id,
-                prefix,
-                number as i64,
-                count as i64,
-                seq as i64,
-                hlc as i64,
-                now_ms,
-                record.server.unwrap_or(this.writer.server)
-            ])?;
+            insert.execute(params![id, prefix, number as i64, count as i64, seq as i64, hlc as i64, now_ms, record.server.unwrap_or(this.writer.server)])?;
             Ok(())
         })
     }
@@ -427,7 +522,12 @@ impl Drop for SqliteTransaction<'_> {
 
 /// Returns the sequence number of the stored message with this id, if any. Skips the query for a
 /// new message.
-fn find_seq(connection: &Connection, cached: &CachedChannel, hlc: u64, server: u16) -> SqliteResult<Option<u64>> {
+fn find_seq(
+    connection: &Connection,
+    cached: &CachedChannel,
+    hlc: u64,
+    server: u16,
+) -> SqliteResult<Option<u64>> {
     if hlc > cached.last_hlc {
         return Ok(None);
     }

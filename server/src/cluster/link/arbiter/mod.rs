@@ -1,10 +1,10 @@
 //! Link arbitration: a sans-I/O state machine that selects one active link per pair of servers.
 //!
-//! Either server may dial, but **the one with the lower run ID decides**. It dials immediately, and adopts a
-//! link by sending an `Adopt` frame right after the handshake. The other server activates a link only when it
-//! receives that frame, and then closes any others. It also dials after [`FALLBACK_DIAL_DELAY`] without a link,
-//! in case connections work in only one direction, and [`REDIAL_DELAY`] after losing a link, to find out
-//! whether the peer's process is still alive.
+//! Either server may dial, but **the one with the lower run ID decides**. It dials immediately, and
+//! adopts a link by sending an `Adopt` frame right after the handshake. The other server activates
+//! a link only when it receives that frame, and then closes any others. It also dials after
+//! [`FALLBACK_DIAL_DELAY`] without a link, in case connections work in only one direction, and
+//! [`REDIAL_DELAY`] after losing a link, to find out whether the peer's process is still alive.
 //!
 //! The caller must:
 //!
@@ -72,38 +72,21 @@ pub enum LinkCloseReason {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
     /// Connect to a peer and perform the handshake.
-    Dial {
-        peer: Uuid,
-        addr: SocketAddr,
-    },
+    Dial { peer: Uuid, addr: SocketAddr },
     /// Send an `Adopt` frame. Always followed by [`Action::Activate`].
-    Adopt {
-        link: u64,
-    },
+    Adopt { link: u64 },
     /// Start routing traffic over a link. No other link to the peer is active at this point.
-    Activate {
-        link: u64,
-        peer: Uuid,
-    },
+    Activate { link: u64, peer: Uuid },
     /// Close a link.
-    Close {
-        link: u64,
-        reason: LinkCloseReason,
-    },
+    Close { link: u64, reason: LinkCloseReason },
     /// The active link to a peer was lost. Also emitted before a replacement is activated, because
     /// messages in flight may be lost.
-    Lost {
-        peer: Uuid,
-    },
+    Lost { peer: Uuid },
     /// The peer's process is dead: its address refuses connections or belongs to another process.
     /// Emitted once per outage.
-    Dead {
-        peer: Uuid,
-    },
+    Dead { peer: Uuid },
     /// The peer may be dead. Emitted once per outage.
-    Suspect {
-        peer: Uuid,
-    },
+    Suspect { peer: Uuid },
     /// The peer rejects this server for a reason that requires an operator. Emitted again only if
     /// the reason changes.
     Conflict {
@@ -158,7 +141,12 @@ pub struct LinkArbiter {
 impl LinkArbiter {
     /// Creates an arbiter for the server with the run ID `me`.
     pub fn new(me: Uuid) -> Self {
-        LinkArbiter { me, peers: BTreeMap::new(), links: BTreeMap::new(), actions: VecDeque::new() }
+        LinkArbiter {
+            me,
+            peers: BTreeMap::new(),
+            links: BTreeMap::new(),
+            actions: VecDeque::new(),
+        }
     }
 
     /// Returns `true` if this server selects the link to `peer`.
@@ -173,7 +161,11 @@ impl LinkArbiter {
             return;
         }
 
-        let first_dial = if self.is_decider(id) { now } else { now + FALLBACK_DIAL_DELAY };
+        let first_dial = if self.is_decider(id) {
+            now
+        } else {
+            now + FALLBACK_DIAL_DELAY
+        };
         let new_state = |is_dialing| PeerState {
             addr: member.peer_addr,
             is_member: true,
@@ -198,15 +190,26 @@ impl LinkArbiter {
 
     /// Closes all links to a peer and stops dialing it.
     pub fn remove_peer(&mut self, _now: Instant, id: Uuid) {
-        let Some(peer) = self.peers.get_mut(&id) else { return };
+        let Some(peer) = self.peers.get_mut(&id) else {
+            return;
+        };
         peer.is_member = false;
         if let Some((link, _)) = peer.active.take() {
             self.links.remove(&link);
-            self.actions.extend([Action::Lost { peer: id }, Action::Close { link, reason: LinkCloseReason::NotMember }]);
+            self.actions.extend([
+                Action::Lost { peer: id },
+                Action::Close {
+                    link,
+                    reason: LinkCloseReason::NotMember,
+                },
+            ]);
         }
         for (link, _) in std::mem::take(&mut peer.pending) {
             self.links.remove(&link);
-            self.actions.push_back(Action::Close { link, reason: LinkCloseReason::NotMember });
+            self.actions.push_back(Action::Close {
+                link,
+                reason: LinkCloseReason::NotMember,
+            });
         }
         if !peer.is_dialing {
             self.peers.remove(&id);
@@ -220,7 +223,10 @@ impl LinkArbiter {
         }
         let is_decider = self.is_decider(id);
         let Some(peer) = self.peers.get_mut(&id).filter(|peer| peer.is_member) else {
-            self.actions.push_back(Action::Close { link, reason: LinkCloseReason::NotMember });
+            self.actions.push_back(Action::Close {
+                link,
+                reason: LinkCloseReason::NotMember,
+            });
             if outbound {
                 self.peers.remove(&id);
             }
@@ -233,8 +239,14 @@ impl LinkArbiter {
                 // This server only dials while it has no link, so an outbound link that finds one
                 // active lost a race. An inbound link means that the peer lost the active one,
                 // unless both sides dialed simultaneously.
-                Some((_, since)) if outbound || now.saturating_duration_since(since) < SIMULTANEOUS_DIAL_WINDOW => {
-                    self.actions.push_back(Action::Close { link, reason: LinkCloseReason::Redundant });
+                Some((_, since))
+                    if outbound
+                        || now.saturating_duration_since(since) < SIMULTANEOUS_DIAL_WINDOW =>
+                {
+                    self.actions.push_back(Action::Close {
+                        link,
+                        reason: LinkCloseReason::Redundant,
+                    });
                 }
                 _ => {
                     self.links.insert(link, id);
@@ -247,18 +259,30 @@ impl LinkArbiter {
             if peer.pending.len() > MAX_PENDING_LINKS {
                 let (oldest, _) = peer.pending.remove(0);
                 self.links.remove(&oldest);
-                self.actions.push_back(Action::Close { link: oldest, reason: LinkCloseReason::NotAdopted });
+                self.actions.push_back(Action::Close {
+                    link: oldest,
+                    reason: LinkCloseReason::NotAdopted,
+                });
             }
         }
     }
 
     /// Handles an `Adopt` frame received on `link`.
     pub fn on_adopted(&mut self, now: Instant, link: u64) {
-        let Some(&id) = self.links.get(&link) else { return };
+        let Some(&id) = self.links.get(&link) else {
+            return;
+        };
         if self.is_decider(id) {
             self.on_link_lost(now, link);
-            self.actions.push_back(Action::Close { link, reason: LinkCloseReason::UnexpectedAdopt });
-        } else if self.peers.get(&id).is_some_and(|peer| peer.active.is_none_or(|(active, _)| active != link)) {
+            self.actions.push_back(Action::Close {
+                link,
+                reason: LinkCloseReason::UnexpectedAdopt,
+            });
+        } else if self
+            .peers
+            .get(&id)
+            .is_some_and(|peer| peer.active.is_none_or(|(active, _)| active != link))
+        {
             self.activate(now, link, id);
         }
     }
@@ -266,7 +290,9 @@ impl LinkArbiter {
     /// Activates `link` and closes all other links to the peer.
     fn activate(&mut self, now: Instant, link: u64, id: Uuid) {
         let is_decider = self.is_decider(id);
-        let Some(peer) = self.peers.get_mut(&id) else { return };
+        let Some(peer) = self.peers.get_mut(&id) else {
+            return;
+        };
         let old = peer.active.replace((link, now));
         if old.is_some() {
             self.actions.push_back(Action::Lost { peer: id });
@@ -274,7 +300,10 @@ impl LinkArbiter {
         let others = old.into_iter().chain(std::mem::take(&mut peer.pending));
         for (other, _) in others.filter(|(other, _)| *other != link) {
             self.links.remove(&other);
-            self.actions.push_back(Action::Close { link: other, reason: LinkCloseReason::Replaced });
+            self.actions.push_back(Action::Close {
+                link: other,
+                reason: LinkCloseReason::Replaced,
+            });
         }
 
         peer.reported_dead = false;
@@ -289,7 +318,9 @@ impl LinkArbiter {
     /// Handles a failed [`Action::Dial`].
     pub fn on_dial_failed(&mut self, now: Instant, id: Uuid, error: DialError) {
         let earliest = self.earliest_dial(now, id);
-        let Some(peer) = self.peers.get_mut(&id) else { return };
+        let Some(peer) = self.peers.get_mut(&id) else {
+            return;
+        };
         peer.is_dialing = false;
         if !peer.is_member {
             self.peers.remove(&id);
@@ -307,12 +338,20 @@ impl LinkArbiter {
                     self.actions.push_back(Action::Dead { peer: id });
                 }
             }
-            DialError::Unreachable | DialError::Rejected(RejectCode::Draining, _) => self.report_suspect(id),
+            DialError::Unreachable | DialError::Rejected(RejectCode::Draining, _) => {
+                self.report_suspect(id)
+            }
             DialError::Rejected(code, message) => {
                 peer.next_dial = NextDial::At(now + MAX_BACKOFF);
                 let previous = peer.reported_conflict.replace((code, message.clone()));
-                if previous.is_none_or(|(old_code, old_message)| old_code != code || old_message != message) {
-                    self.actions.push_back(Action::Conflict { peer: id, code, message });
+                if previous.is_none_or(|(old_code, old_message)| {
+                    old_code != code || old_message != message
+                }) {
+                    self.actions.push_back(Action::Conflict {
+                        peer: id,
+                        code,
+                        message,
+                    });
                 }
             }
         }
@@ -320,10 +359,18 @@ impl LinkArbiter {
 
     /// Handles a link that broke or was closed by the peer.
     pub fn on_link_lost(&mut self, now: Instant, link: u64) {
-        let Some(id) = self.links.remove(&link) else { return };
-        let delay = if self.is_decider(id) { Duration::ZERO } else { REDIAL_DELAY };
+        let Some(id) = self.links.remove(&link) else {
+            return;
+        };
+        let delay = if self.is_decider(id) {
+            Duration::ZERO
+        } else {
+            REDIAL_DELAY
+        };
         let earliest = self.earliest_dial(now, id);
-        let Some(peer) = self.peers.get_mut(&id) else { return };
+        let Some(peer) = self.peers.get_mut(&id) else {
+            return;
+        };
         match peer.active.take_if(|(active, _)| *active == link) {
             Some((_, since)) => {
                 peer.dial_not_before = now + delay;
@@ -362,7 +409,9 @@ impl LinkArbiter {
 
     /// Returns `true` if there is an active link to the peer.
     pub fn is_linked(&self, id: Uuid) -> bool {
-        self.peers.get(&id).is_some_and(|peer| peer.active.is_some())
+        self.peers
+            .get(&id)
+            .is_some_and(|peer| peer.active.is_some())
     }
 
     /// Returns when [`LinkArbiter::handle_timeout`] must next be called. The time may be in the
@@ -382,11 +431,20 @@ impl LinkArbiter {
             .collect();
         for id in due {
             let earliest = self.earliest_dial(now, id);
-            let Some(peer) = self.peers.get_mut(&id) else { continue };
-            let stale = peer.pending.iter().take_while(|(_, since)| *since + ADOPTION_TIMEOUT <= now).count();
+            let Some(peer) = self.peers.get_mut(&id) else {
+                continue;
+            };
+            let stale = peer
+                .pending
+                .iter()
+                .take_while(|(_, since)| *since + ADOPTION_TIMEOUT <= now)
+                .count();
             for (link, _) in peer.pending.drain(..stale) {
                 self.links.remove(&link);
-                self.actions.push_back(Action::Close { link, reason: LinkCloseReason::NotAdopted });
+                self.actions.push_back(Action::Close {
+                    link,
+                    reason: LinkCloseReason::NotAdopted,
+                });
             }
             if stale > 0 {
                 peer.back_off(now, earliest);
@@ -397,10 +455,15 @@ impl LinkArbiter {
     }
 
     fn dial_if_due(&mut self, now: Instant, id: Uuid) {
-        let Some(peer) = self.peers.get_mut(&id) else { return };
+        let Some(peer) = self.peers.get_mut(&id) else {
+            return;
+        };
         if peer.needs_dial() && matches!(peer.next_dial, NextDial::At(at) if at <= now) {
             peer.is_dialing = true;
-            self.actions.push_back(Action::Dial { peer: id, addr: peer.addr });
+            self.actions.push_back(Action::Dial {
+                peer: id,
+                addr: peer.addr,
+            });
         }
     }
 
@@ -417,19 +480,31 @@ impl PeerState {
 
     /// Records a failure and schedules the next dial with exponential backoff.
     fn back_off(&mut self, now: Instant, earliest: Instant) {
-        let backoff = INITIAL_BACKOFF.saturating_mul(1 << self.failures.min(16)).min(MAX_BACKOFF);
+        let backoff = INITIAL_BACKOFF
+            .saturating_mul(1 << self.failures.min(16))
+            .min(MAX_BACKOFF);
         self.failures = self.failures.saturating_add(1);
-        self.next_dial = NextDial::Backoff { since: now, backoff, earliest };
+        self.next_dial = NextDial::Backoff {
+            since: now,
+            backoff,
+            earliest,
+        };
     }
 
     /// Picks a delay between half and all of the backoff. Mixing in the peer's ID spreads out peers
     /// that failed together.
     fn apply_jitter(&mut self, id: Uuid, jitter: f64) {
-        if let NextDial::Backoff { since, backoff, earliest } = self.next_dial {
+        if let NextDial::Backoff {
+            since,
+            backoff,
+            earliest,
+        } = self.next_dial
+        {
             let offset = (id.as_u128() % 1009) as f64 / 1009.0;
             let fraction = (jitter + offset).rem_euclid(1.0);
             let fraction = if fraction.is_finite() { fraction } else { 0.5 };
-            self.next_dial = NextDial::At(earliest.max(since + backoff.mul_f64(0.5 + fraction / 2.0)));
+            self.next_dial =
+                NextDial::At(earliest.max(since + backoff.mul_f64(0.5 + fraction / 2.0)));
         }
     }
 
@@ -438,7 +513,10 @@ impl PeerState {
             NextDial::At(at) => at,
             NextDial::Backoff { since, .. } => since,
         });
-        let adoption = self.pending.first().map(|(_, since)| *since + ADOPTION_TIMEOUT);
+        let adoption = self
+            .pending
+            .first()
+            .map(|(_, since)| *since + ADOPTION_TIMEOUT);
         dial.into_iter().chain(adoption).min()
     }
 }

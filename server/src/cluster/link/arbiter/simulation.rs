@@ -19,13 +19,34 @@ const HEARTBEAT_MS: u64 = 2_000;
 
 #[derive(Debug, Clone)]
 enum Event {
-    Timeout { server: usize, run_id: Uuid },
-    MembershipChange { server: usize, run_id: Uuid, is_live: bool },
-    Syn { link: usize },
-    DialFailed { link: usize, error: DialError },
-    HandshakeDone { link: usize, end: usize },
-    Adopted { link: usize, end: usize },
-    Lost { link: usize, end: usize },
+    Timeout {
+        server: usize,
+        run_id: Uuid,
+    },
+    MembershipChange {
+        server: usize,
+        run_id: Uuid,
+        is_live: bool,
+    },
+    Syn {
+        link: usize,
+    },
+    DialFailed {
+        link: usize,
+        error: DialError,
+    },
+    HandshakeDone {
+        link: usize,
+        end: usize,
+    },
+    Adopted {
+        link: usize,
+        end: usize,
+    },
+    Lost {
+        link: usize,
+        end: usize,
+    },
     InjectFault,
 }
 
@@ -116,8 +137,24 @@ impl World {
         let run_id = self.servers[server].member.id;
         for other in (0..self.servers.len()).filter(|other| *other != server) {
             let other_run_id = self.servers[other].member.id;
-            self.schedule_within(0, 1_000, Event::MembershipChange { server, run_id: other_run_id, is_live: true });
-            self.schedule_within(0, 1_000, Event::MembershipChange { server: other, run_id, is_live: true });
+            self.schedule_within(
+                0,
+                1_000,
+                Event::MembershipChange {
+                    server,
+                    run_id: other_run_id,
+                    is_live: true,
+                },
+            );
+            self.schedule_within(
+                0,
+                1_000,
+                Event::MembershipChange {
+                    server: other,
+                    run_id,
+                    is_live: true,
+                },
+            );
         }
     }
 
@@ -170,15 +207,20 @@ impl World {
             1 | 2 if a != b => {
                 if !self.partitions.remove(&(a.min(b), a.max(b))) {
                     self.partitions.insert((a.min(b), a.max(b)));
-                    let between = |l: &Link| !l.is_broken && l.ends.iter().all(|(s, _)| *s == a || *s == b);
-                    let dead: Vec<_> = (0..self.links.len()).filter(|l| between(&self.links[*l])).collect();
+                    let between =
+                        |l: &Link| !l.is_broken && l.ends.iter().all(|(s, _)| *s == a || *s == b);
+                    let dead: Vec<_> = (0..self.links.len())
+                        .filter(|l| between(&self.links[*l]))
+                        .collect();
                     for link in dead {
                         self.break_link(link);
                     }
                 }
             }
             _ => {
-                let live: Vec<_> = (0..self.links.len()).filter(|l| !self.links[*l].is_broken).collect();
+                let live: Vec<_> = (0..self.links.len())
+                    .filter(|l| !self.links[*l].is_broken)
+                    .collect();
                 if let Some(link) = self.rng.choice(live) {
                     self.break_link(link);
                 }
@@ -190,16 +232,29 @@ impl World {
 
     fn restart(&mut self, server: usize) {
         let member = self.new_member(server);
-        let old = std::mem::replace(&mut self.servers[server], Server::new(member)).member.id;
-        self.server_by_run_id.insert(self.servers[server].member.id, server);
-        let live: Vec<_> = (0..self.links.len()).filter(|l| !self.links[*l].is_broken).collect();
+        let old = std::mem::replace(&mut self.servers[server], Server::new(member))
+            .member
+            .id;
+        self.server_by_run_id
+            .insert(self.servers[server].member.id, server);
+        let live: Vec<_> = (0..self.links.len())
+            .filter(|l| !self.links[*l].is_broken)
+            .collect();
         for link in live {
             if self.links[link].ends.contains(&(server, old)) {
                 self.break_link(link);
             }
         }
         for other in (0..self.servers.len()).filter(|other| *other != server) {
-            self.schedule_within(0, 3_000, Event::MembershipChange { server: other, run_id: old, is_live: false });
+            self.schedule_within(
+                0,
+                3_000,
+                Event::MembershipChange {
+                    server: other,
+                    run_id: old,
+                    is_live: false,
+                },
+            );
         }
         self.introduce(server);
     }
@@ -208,13 +263,30 @@ impl World {
         let to = self.server_by_run_id[&peer];
         let link = self.links.len();
         let ends = [(server, self.servers[server].member.id), (to, peer)];
-        self.links.push(Link { ends, is_open: [false; 2], is_broken: false, last_arrival: [0; 2] });
+        self.links.push(Link {
+            ends,
+            is_open: [false; 2],
+            is_broken: false,
+            last_arrival: [0; 2],
+        });
         let conflict = DialError::Rejected(RejectCode::NameTaken, "taken".to_owned());
         match self.rng.u8(..20) {
-            0 if !self.faults_ended() => {
-                self.schedule_within(1, DIAL_MS, Event::DialFailed { link, error: DialError::Unreachable })
-            }
-            1 if !self.faults_ended() => self.schedule_within(1, 200, Event::DialFailed { link, error: conflict }),
+            0 if !self.faults_ended() => self.schedule_within(
+                1,
+                DIAL_MS,
+                Event::DialFailed {
+                    link,
+                    error: DialError::Unreachable,
+                },
+            ),
+            1 if !self.faults_ended() => self.schedule_within(
+                1,
+                200,
+                Event::DialFailed {
+                    link,
+                    error: conflict,
+                },
+            ),
             _ => self.send(link, 1, Event::Syn { link }),
         }
     }
@@ -223,7 +295,9 @@ impl World {
         let now = self.start + Duration::from_millis(self.now);
         let server = match event {
             Event::Timeout { server, run_id } => {
-                if !self.is_running((server, run_id)) || self.servers[server].timeout_at != Some(self.now) {
+                if !self.is_running((server, run_id))
+                    || self.servers[server].timeout_at != Some(self.now)
+                {
                     return;
                 }
                 self.servers[server].timeout_at = None;
@@ -231,7 +305,11 @@ impl World {
                 self.servers[server].arbiter.handle_timeout(now, jitter);
                 server
             }
-            Event::MembershipChange { server, run_id, is_live } => {
+            Event::MembershipChange {
+                server,
+                run_id,
+                is_live,
+            } => {
                 let member = &self.servers[self.server_by_run_id[&run_id]].member;
                 let (is_current, member) = (member.id == run_id, member.clone());
                 let arbiter = &mut self.servers[server].arbiter;
@@ -245,10 +323,22 @@ impl World {
             Event::Syn { link } => {
                 let [(a, _), remote] = self.links[link].ends;
                 if self.is_partitioned(a, remote.0) || self.one_way.contains(&(a, remote.0)) {
-                    self.schedule_within(DIAL_MS, DIAL_MS, Event::DialFailed { link, error: DialError::Unreachable });
+                    self.schedule_within(
+                        DIAL_MS,
+                        DIAL_MS,
+                        Event::DialFailed {
+                            link,
+                            error: DialError::Unreachable,
+                        },
+                    );
                 } else if !self.is_running(remote) {
-                    let wrong_run_id = DialError::Rejected(RejectCode::WrongRunId, "another".to_owned());
-                    let error = if self.rng.bool() { DialError::ConnectionRefused } else { wrong_run_id };
+                    let wrong_run_id =
+                        DialError::Rejected(RejectCode::WrongRunId, "another".to_owned());
+                    let error = if self.rng.bool() {
+                        DialError::ConnectionRefused
+                    } else {
+                        wrong_run_id
+                    };
                     self.send(link, 0, Event::DialFailed { link, error });
                 } else {
                     self.send(link, 0, Event::HandshakeDone { link, end: 0 });
@@ -261,11 +351,14 @@ impl World {
                     return;
                 }
                 assert!(self.servers[local.0].dialing.remove(&peer));
-                self.servers[local.0].arbiter.on_dial_failed(now, peer, error);
+                self.servers[local.0]
+                    .arbiter
+                    .on_dial_failed(now, peer, error);
                 local.0
             }
             Event::HandshakeDone { link, end } => {
-                let (local, (remote, peer)) = (self.links[link].ends[end], self.links[link].ends[1 - end]);
+                let (local, (remote, peer)) =
+                    (self.links[link].ends[end], self.links[link].ends[1 - end]);
                 if !self.is_running(local) {
                     return;
                 }
@@ -284,7 +377,9 @@ impl World {
                     let member = self.servers[remote].member.clone();
                     self.servers[local.0].arbiter.add_peer(now, &member);
                 }
-                self.servers[local.0].arbiter.on_handshake(now, link as u64, peer, end == 0);
+                self.servers[local.0]
+                    .arbiter
+                    .on_handshake(now, link as u64, peer, end == 0);
                 local.0
             }
             Event::Adopted { link, end } => {
@@ -322,18 +417,31 @@ impl World {
                 Action::Adopt { link } => {
                     let link = link as usize;
                     let end = usize::from(self.links[link].ends[1] == (server, run_id));
-                    assert!(run_id < self.links[link].ends[1 - end].1, "the higher id adopted a link");
+                    assert!(
+                        run_id < self.links[link].ends[1 - end].1,
+                        "the higher id adopted a link"
+                    );
                     self.send(link, 1 - end, Event::Adopted { link, end: 1 - end });
                 }
                 Action::Activate { link, peer } => {
-                    assert_eq!(state.active.insert(peer, link), None, "two links in use with {peer}");
+                    assert_eq!(
+                        state.active.insert(peer, link),
+                        None,
+                        "two links in use with {peer}"
+                    );
                     state.reported.retain(|(id, _)| *id != peer);
                     let connection = &self.links[link as usize];
                     let end = usize::from(connection.ends[1] == (server, run_id));
-                    assert!(connection.is_open[end] && connection.ends[1 - end].1 == peer, "unknown link");
+                    assert!(
+                        connection.is_open[end] && connection.ends[1 - end].1 == peer,
+                        "unknown link"
+                    );
                 }
                 Action::Close { link, .. } => {
-                    assert!(state.active.values().all(|active| *active != link), "closed a link in use");
+                    assert!(
+                        state.active.values().all(|active| *active != link),
+                        "closed a link in use"
+                    );
                     let link = link as usize;
                     let end = usize::from(self.links[link].ends[1] == (server, run_id));
                     self.links[link].is_open[end] = false;
@@ -341,9 +449,15 @@ impl World {
                         self.send(link, 1 - end, Event::Lost { link, end: 1 - end });
                     }
                 }
-                Action::Lost { peer } => assert!(state.active.remove(&peer).is_some(), "no link was in use"),
-                Action::Dead { peer } => assert!(state.reported.insert((peer, "gone")), "reported twice"),
-                Action::Suspect { peer } => assert!(state.reported.insert((peer, "suspect")), "reported twice"),
+                Action::Lost { peer } => {
+                    assert!(state.active.remove(&peer).is_some(), "no link was in use")
+                }
+                Action::Dead { peer } => {
+                    assert!(state.reported.insert((peer, "gone")), "reported twice")
+                }
+                Action::Suspect { peer } => {
+                    assert!(state.reported.insert((peer, "suspect")), "reported twice")
+                }
                 Action::Conflict { .. } => (),
             }
         }
@@ -352,13 +466,20 @@ impl World {
         // Timers may fire late, but never early.
         let timeout = deadline.map(|d| self.now.max(d.as_nanos().div_ceil(1_000_000) as u64));
         if timeout.is_some() && timeout != self.servers[server].timeout_at {
-            self.schedule_at(timeout.unwrap_or_default(), Event::Timeout { server, run_id });
+            self.schedule_at(
+                timeout.unwrap_or_default(),
+                Event::Timeout { server, run_id },
+            );
         }
         self.servers[server].timeout_at = timeout;
     }
 
     fn run_until(&mut self, until: u64) {
-        while let Some(next) = self.events.first_entry().filter(|next| next.key().0 <= until) {
+        while let Some(next) = self
+            .events
+            .first_entry()
+            .filter(|next| next.key().0 <= until)
+        {
             self.now = next.key().0;
             let event = next.remove();
             self.handle(event);
@@ -371,12 +492,22 @@ impl World {
         for a in &self.servers {
             for b in self.servers.iter().filter(|b| b.member.id > a.member.id) {
                 let (link_a, link_b) = (a.active.get(&b.member.id), b.active.get(&a.member.id));
-                assert_eq!(link_a, link_b, "{} and {} use two links", a.member.name, b.member.name);
+                assert_eq!(
+                    link_a, link_b,
+                    "{} and {} use two links",
+                    a.member.name, b.member.name
+                );
                 links.push(
-                    *link_a.unwrap_or_else(|| panic!("{} and {}: no link", a.member.name, b.member.name)),
+                    *link_a.unwrap_or_else(|| {
+                        panic!("{} and {}: no link", a.member.name, b.member.name)
+                    }),
                 );
             }
-            assert_eq!(a.active.len(), self.servers.len() - 1, "a link to a dead process is still active");
+            assert_eq!(
+                a.active.len(),
+                self.servers.len() - 1,
+                "a link to a dead process is still active"
+            );
         }
         links
     }
@@ -412,7 +543,11 @@ fn simulate(seed: u64, count: usize) -> Vec<(u64, usize, Action)> {
     world.run_until(CONVERGED_BY_MS);
     let links = world.active_links();
     world.run_until(END_MS);
-    assert_eq!(world.active_links(), links, "links changed after the network recovered");
+    assert_eq!(
+        world.active_links(),
+        links,
+        "links changed after the network recovered"
+    );
     world.trace
 }
 
@@ -420,7 +555,10 @@ fn simulate_seeds(seeds: std::ops::Range<u64>, count: usize) {
     for seed in seeds {
         let trace = simulate(seed, count);
         let _seed = SeedGuard(seed, count);
-        assert!(trace == simulate(seed, count), "the same seed produced a different trace");
+        assert!(
+            trace == simulate(seed, count),
+            "the same seed produced a different trace"
+        );
     }
 }
 

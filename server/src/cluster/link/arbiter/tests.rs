@@ -29,11 +29,17 @@ fn member(server: u128) -> Member {
 }
 
 fn dial(server: u128) -> Action {
-    Action::Dial { peer: id(server), addr: addr(server) }
+    Action::Dial {
+        peer: id(server),
+        addr: addr(server),
+    }
 }
 
 fn activate(link: u64, server: u128) -> Action {
-    Action::Activate { link, peer: id(server) }
+    Action::Activate {
+        link,
+        peer: id(server),
+    }
 }
 
 fn close(link: u64, reason: LinkCloseReason) -> Action {
@@ -50,7 +56,10 @@ fn suspect(server: u128) -> Action {
 
 impl Fixture {
     fn new() -> Self {
-        Fixture { start: Instant::now(), arbiter: LinkArbiter::new(id(2)) }
+        Fixture {
+            start: Instant::now(),
+            arbiter: LinkArbiter::new(id(2)),
+        }
     }
 
     /// Applies `event` at `ms` milliseconds after the start, and returns the resulting actions.
@@ -70,7 +79,10 @@ impl Fixture {
     /// Returns a fixture that has dialed server 3 and adopted link 1 at 0 ms.
     fn linked_with_three() -> Self {
         let mut fixture = Fixture::new();
-        assert_eq!(fixture.at(0, |s, now| s.add_peer(now, &member(3))), [dial(3)]);
+        assert_eq!(
+            fixture.at(0, |s, now| s.add_peer(now, &member(3))),
+            [dial(3)]
+        );
         let adopted = fixture.at(0, |s, now| s.on_handshake(now, 1, id(3), true));
         assert_eq!(adopted, [Action::Adopt { link: 1 }, activate(1, 3)]);
         fixture
@@ -81,17 +93,35 @@ impl Fixture {
 fn lower_id_dials_immediately_and_adopts() {
     let mut fixture = Fixture::linked_with_three();
     assert_eq!(fixture.arbiter.deadline(), None);
-    assert_eq!(fixture.at(9, |s, now| s.add_peer(now, &member(3))), [], "already known");
-    assert_eq!(fixture.at(9, |s, now| s.add_peer(now, &member(2))), [], "own ID is ignored");
+    assert_eq!(
+        fixture.at(9, |s, now| s.add_peer(now, &member(3))),
+        [],
+        "already known"
+    );
+    assert_eq!(
+        fixture.at(9, |s, now| s.add_peer(now, &member(2))),
+        [],
+        "own ID is ignored"
+    );
 }
 
 #[test]
 fn higher_id_waits_for_dial_and_adoption() {
     let mut fixture = Fixture::new();
     assert_eq!(fixture.at(0, |s, now| s.add_peer(now, &member(1))), []);
-    assert_eq!(fixture.at(100, |s, now| s.on_handshake(now, 1, id(1), false)), []);
-    assert_eq!(fixture.at(200, |s, now| s.on_adopted(now, 1)), [activate(1, 1)]);
-    assert_eq!(fixture.at(300, |s, now| s.on_adopted(now, 1)), [], "adopted twice");
+    assert_eq!(
+        fixture.at(100, |s, now| s.on_handshake(now, 1, id(1), false)),
+        []
+    );
+    assert_eq!(
+        fixture.at(200, |s, now| s.on_adopted(now, 1)),
+        [activate(1, 1)]
+    );
+    assert_eq!(
+        fixture.at(300, |s, now| s.on_adopted(now, 1)),
+        [],
+        "adopted twice"
+    );
     assert_eq!(fixture.arbiter.deadline(), None);
 }
 
@@ -100,10 +130,19 @@ fn higher_id_dials_after_fallback_delay() {
     let mut fixture = Fixture::new();
     fixture.at(0, |s, now| s.add_peer(now, &member(1)));
     assert_eq!(fixture.next_deadline(2_999), Some(3_000));
-    assert_eq!(fixture.at(3_000, |s, now| s.handle_timeout(now, 0.5)), [dial(1)]);
-    assert_eq!(fixture.at(3_100, |s, now| s.on_handshake(now, 1, id(1), true)), []);
+    assert_eq!(
+        fixture.at(3_000, |s, now| s.handle_timeout(now, 0.5)),
+        [dial(1)]
+    );
+    assert_eq!(
+        fixture.at(3_100, |s, now| s.on_handshake(now, 1, id(1), true)),
+        []
+    );
     assert_eq!(fixture.next_deadline(3_100), Some(8_100));
-    assert_eq!(fixture.at(8_100, |s, now| s.handle_timeout(now, 0.5)), [close(1, LinkCloseReason::NotAdopted)]);
+    assert_eq!(
+        fixture.at(8_100, |s, now| s.handle_timeout(now, 0.5)),
+        [close(1, LinkCloseReason::NotAdopted)]
+    );
     assert!(fixture.next_deadline(8_100) > Some(8_100));
 }
 
@@ -112,56 +151,111 @@ fn higher_id_switches_to_newly_adopted_link() {
     let mut fixture = Fixture::new();
     fixture.at(0, |s, now| s.add_peer(now, &member(1)));
     for link in 1..=3 {
-        assert_eq!(fixture.at(10, |s, now| s.on_handshake(now, link, id(1), false)), []);
+        assert_eq!(
+            fixture.at(10, |s, now| s.on_handshake(now, link, id(1), false)),
+            []
+        );
     }
     assert_eq!(
         fixture.at(20, |s, now| s.on_adopted(now, 2)),
-        [close(1, LinkCloseReason::Replaced), close(3, LinkCloseReason::Replaced), activate(2, 1)]
+        [
+            close(1, LinkCloseReason::Replaced),
+            close(3, LinkCloseReason::Replaced),
+            activate(2, 1)
+        ]
     );
-    assert_eq!(fixture.at(30, |s, now| s.on_adopted(now, 1)), [], "already closed");
+    assert_eq!(
+        fixture.at(30, |s, now| s.on_adopted(now, 1)),
+        [],
+        "already closed"
+    );
     fixture.at(40, |s, now| s.on_handshake(now, 4, id(1), false));
-    assert_eq!(fixture.at(50, |s, now| s.on_adopted(now, 4)), [lost(1), close(2, LinkCloseReason::Replaced), activate(4, 1)]);
+    assert_eq!(
+        fixture.at(50, |s, now| s.on_adopted(now, 4)),
+        [lost(1), close(2, LinkCloseReason::Replaced), activate(4, 1)]
+    );
 }
 
 #[test]
 fn simultaneous_dial_keeps_first_link() {
     let mut fixture = Fixture::linked_with_three();
-    assert_eq!(fixture.at(1_999, |s, now| s.on_handshake(now, 2, id(3), false)), [close(2, LinkCloseReason::Redundant)]);
+    assert_eq!(
+        fixture.at(1_999, |s, now| s.on_handshake(now, 2, id(3), false)),
+        [close(2, LinkCloseReason::Redundant)]
+    );
     let newer = fixture.at(2_000, |s, now| s.on_handshake(now, 3, id(3), false));
-    assert_eq!(newer, [lost(3), close(1, LinkCloseReason::Replaced), Action::Adopt { link: 3 }, activate(3, 3)]);
+    assert_eq!(
+        newer,
+        [
+            lost(3),
+            close(1, LinkCloseReason::Replaced),
+            Action::Adopt { link: 3 },
+            activate(3, 3)
+        ]
+    );
 }
 
 #[test]
 fn late_outbound_link_is_closed_as_redundant() {
     let mut fixture = Fixture::new();
-    assert_eq!(fixture.at(0, |s, now| s.add_peer(now, &member(3))), [dial(3)]);
+    assert_eq!(
+        fixture.at(0, |s, now| s.add_peer(now, &member(3))),
+        [dial(3)]
+    );
     fixture.at(10, |s, now| s.on_handshake(now, 1, id(3), false));
-    assert_eq!(fixture.at(2_900, |s, now| s.on_handshake(now, 2, id(3), true)), [close(2, LinkCloseReason::Redundant)]);
+    assert_eq!(
+        fixture.at(2_900, |s, now| s.on_handshake(now, 2, id(3), true)),
+        [close(2, LinkCloseReason::Redundant)]
+    );
 }
 
 #[test]
 fn only_stable_link_is_redialed_without_backoff() {
     let mut fixture = Fixture::linked_with_three();
-    assert_eq!(fixture.at(10_000, |s, now| s.on_link_lost(now, 1)), [lost(3), suspect(3), dial(3)]);
+    assert_eq!(
+        fixture.at(10_000, |s, now| s.on_link_lost(now, 1)),
+        [lost(3), suspect(3), dial(3)]
+    );
     fixture.at(10_000, |s, now| s.on_handshake(now, 2, id(3), true));
-    assert_eq!(fixture.at(19_999, |s, now| s.on_link_lost(now, 2)), [lost(3), suspect(3)]);
+    assert_eq!(
+        fixture.at(19_999, |s, now| s.on_link_lost(now, 2)),
+        [lost(3), suspect(3)]
+    );
     let due = fixture.next_deadline(19_999).expect("a dial is scheduled");
     assert!((20_049..=20_099).contains(&due), "{due}");
-    assert_eq!(fixture.at(due + 1, |s, now| s.handle_timeout(now, 0.0)), [dial(3)]);
+    assert_eq!(
+        fixture.at(due + 1, |s, now| s.handle_timeout(now, 0.0)),
+        [dial(3)]
+    );
 }
 
 #[test]
 fn backoff_doubles_up_to_five_seconds() {
     let mut fixture = Fixture::new();
     let (mut now_ms, mut backoff) = (0, 100);
-    assert_eq!(fixture.at(0, |s, now| s.add_peer(now, &member(3))), [dial(3)]);
+    assert_eq!(
+        fixture.at(0, |s, now| s.add_peer(now, &member(3))),
+        [dial(3)]
+    );
     for round in 0..100 {
-        let actions = fixture.at(now_ms, |s, now| s.on_dial_failed(now, id(3), DialError::Unreachable));
-        assert_eq!(actions.len(), usize::from(round == 0), "suspected only once");
+        let actions = fixture.at(now_ms, |s, now| {
+            s.on_dial_failed(now, id(3), DialError::Unreachable)
+        });
+        assert_eq!(
+            actions.len(),
+            usize::from(round == 0),
+            "suspected only once"
+        );
         let due = fixture.next_deadline(now_ms).expect("a dial is scheduled");
-        assert!((now_ms + backoff / 2..=now_ms + backoff).contains(&due), "{due}");
+        assert!(
+            (now_ms + backoff / 2..=now_ms + backoff).contains(&due),
+            "{due}"
+        );
         (now_ms, backoff) = (due + 1, (backoff * 2).min(5_000));
-        assert_eq!(fixture.at(now_ms, |s, now| s.handle_timeout(now, 0.9)), [dial(3)]);
+        assert_eq!(
+            fixture.at(now_ms, |s, now| s.handle_timeout(now, 0.9)),
+            [dial(3)]
+        );
     }
 }
 
@@ -169,13 +263,22 @@ fn backoff_doubles_up_to_five_seconds() {
 fn dead_process_is_reported_once_per_outage() {
     let mut fixture = Fixture::linked_with_three();
     for (link, ms) in [(1, 20_000), (2, 40_000)] {
-        assert_eq!(fixture.at(ms, |s, now| s.on_link_lost(now, link)), [lost(3), suspect(3), dial(3)]);
-        let refused = |s: &mut LinkArbiter, now| s.on_dial_failed(now, id(3), DialError::ConnectionRefused);
+        assert_eq!(
+            fixture.at(ms, |s, now| s.on_link_lost(now, link)),
+            [lost(3), suspect(3), dial(3)]
+        );
+        let refused =
+            |s: &mut LinkArbiter, now| s.on_dial_failed(now, id(3), DialError::ConnectionRefused);
         assert_eq!(fixture.at(ms, refused), [Action::Dead { peer: id(3) }]);
         fixture.next_deadline(ms);
-        assert_eq!(fixture.at(ms + 200, |s, now| s.handle_timeout(now, 0.0)), [dial(3)]);
+        assert_eq!(
+            fixture.at(ms + 200, |s, now| s.handle_timeout(now, 0.0)),
+            [dial(3)]
+        );
         assert_eq!(fixture.at(ms + 200, refused), []);
-        fixture.at(ms + 300, |s, now| s.on_handshake(now, link + 1, id(3), false));
+        fixture.at(ms + 300, |s, now| {
+            s.on_handshake(now, link + 1, id(3), false)
+        });
     }
 }
 
@@ -185,17 +288,36 @@ fn conflict_is_reported_once_and_retried_periodically() {
     fixture.at(0, |s, now| s.add_peer(now, &member(3)));
     let reject = |text: &'static str| {
         move |s: &mut LinkArbiter, now| {
-            s.on_dial_failed(now, id(3), DialError::Rejected(RejectCode::NameTaken, text.to_owned()))
+            s.on_dial_failed(
+                now,
+                id(3),
+                DialError::Rejected(RejectCode::NameTaken, text.to_owned()),
+            )
         }
     };
-    let conflict =
-        |message: &str| Action::Conflict { peer: id(3), code: RejectCode::NameTaken, message: message.to_owned() };
-    assert_eq!(fixture.at(0, reject("s2 is taken")), [conflict("s2 is taken")]);
+    let conflict = |message: &str| Action::Conflict {
+        peer: id(3),
+        code: RejectCode::NameTaken,
+        message: message.to_owned(),
+    };
+    assert_eq!(
+        fixture.at(0, reject("s2 is taken")),
+        [conflict("s2 is taken")]
+    );
     assert_eq!(fixture.next_deadline(0), Some(5_000));
-    assert_eq!(fixture.at(5_000, |s, now| s.handle_timeout(now, 0.0)), [dial(3)]);
+    assert_eq!(
+        fixture.at(5_000, |s, now| s.handle_timeout(now, 0.0)),
+        [dial(3)]
+    );
     assert_eq!(fixture.at(5_000, reject("s2 is taken")), []);
-    assert_eq!(fixture.at(10_000, |s, now| s.handle_timeout(now, 0.0)), [dial(3)]);
-    assert_eq!(fixture.at(10_000, reject("s2 is taken by s9")), [conflict("s2 is taken by s9")]);
+    assert_eq!(
+        fixture.at(10_000, |s, now| s.handle_timeout(now, 0.0)),
+        [dial(3)]
+    );
+    assert_eq!(
+        fixture.at(10_000, reject("s2 is taken by s9")),
+        [conflict("s2 is taken by s9")]
+    );
 }
 
 #[test]
@@ -203,10 +325,20 @@ fn removing_peer_closes_links_without_duplicating_dials() {
     let mut fixture = Fixture::linked_with_three();
     let actions = fixture.at(5, |s, now| s.remove_peer(now, id(3)));
     assert_eq!(actions, [lost(3), close(1, LinkCloseReason::NotMember)]);
-    assert_eq!(fixture.at(6, |s, now| s.on_handshake(now, 2, id(3), false)), [close(2, LinkCloseReason::NotMember)]);
-    assert_eq!(fixture.at(7, |s, now| s.add_peer(now, &member(3))), [dial(3)]);
+    assert_eq!(
+        fixture.at(6, |s, now| s.on_handshake(now, 2, id(3), false)),
+        [close(2, LinkCloseReason::NotMember)]
+    );
+    assert_eq!(
+        fixture.at(7, |s, now| s.add_peer(now, &member(3))),
+        [dial(3)]
+    );
     assert_eq!(fixture.at(8, |s, now| s.remove_peer(now, id(3))), []);
-    assert_eq!(fixture.at(9, |s, now| s.add_peer(now, &member(3))), [], "a dial is in progress");
+    assert_eq!(
+        fixture.at(9, |s, now| s.add_peer(now, &member(3))),
+        [],
+        "a dial is in progress"
+    );
     let adopted = fixture.at(10, |s, now| s.on_handshake(now, 3, id(3), true));
     assert_eq!(adopted, [Action::Adopt { link: 3 }, activate(3, 3)]);
 }
@@ -214,10 +346,23 @@ fn removing_peer_closes_links_without_duplicating_dials() {
 #[test]
 fn unexpected_adopt_and_excess_links_are_closed() {
     let mut fixture = Fixture::linked_with_three();
-    assert_eq!(fixture.at(1, |s, now| s.on_adopted(now, 1)), [lost(3), suspect(3), close(1, LinkCloseReason::UnexpectedAdopt)]);
+    assert_eq!(
+        fixture.at(1, |s, now| s.on_adopted(now, 1)),
+        [
+            lost(3),
+            suspect(3),
+            close(1, LinkCloseReason::UnexpectedAdopt)
+        ]
+    );
     fixture.at(2, |s, now| s.add_peer(now, &member(1)));
     for link in 10..10 + MAX_PENDING_LINKS as u64 {
-        assert_eq!(fixture.at(3, |s, now| s.on_handshake(now, link, id(1), false)), []);
+        assert_eq!(
+            fixture.at(3, |s, now| s.on_handshake(now, link, id(1), false)),
+            []
+        );
     }
-    assert_eq!(fixture.at(4, |s, now| s.on_handshake(now, 99, id(1), false)), [close(10, LinkCloseReason::NotAdopted)]);
+    assert_eq!(
+        fixture.at(4, |s, now| s.on_handshake(now, 99, id(1), false)),
+        [close(10, LinkCloseReason::NotAdopted)]
+    );
 }

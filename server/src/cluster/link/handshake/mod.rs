@@ -7,12 +7,13 @@
 //! 2. The responder sends its identity or a rejection.
 //! 3. The initiator sends an empty record, which proves that it could decrypt the response.
 //!
-//! Each message has a big-endian `u16` length prefix. Session keys are derived from the secret and from
-//! ephemeral keys, which provides forward secrecy. An initiator without the secret receives no response. It
-//! can replay a recorded first message, but can neither decrypt the response nor produce the third message.
+//! Each message has a big-endian `u16` length prefix. Session keys are derived from the secret and
+//! from ephemeral keys, which provides forward secrecy. An initiator without the secret receives no
+//! response. It can replay a recorded first message, but can neither decrypt the response nor
+//! produce the third message.
 
-use crate::cluster::crypto::KeyRing;
 use crate::cluster::Member;
+use crate::cluster::crypto::KeyRing;
 use hubbub_shared::fingerprint::Fingerprint;
 use hubbub_shared::names::ClientName;
 use serde::de::DeserializeOwned;
@@ -60,9 +61,11 @@ pub enum RejectCode {
     /// Another server in the cluster has this name.
     NameTaken,
     /// The servers have no link protocol version in common.
-    #[serde(rename = "other-version")] VersionMismatch,
+    #[serde(rename = "other-version")]
+    VersionMismatch,
     /// The responder does not have the run ID that the initiator expected.
-    #[serde(rename = "not-me")] WrongRunId,
+    #[serde(rename = "not-me")]
+    WrongRunId,
     /// The server is shutting down.
     Draining,
     /// The peer's name or version string is invalid.
@@ -79,7 +82,9 @@ pub enum HandshakeError {
     #[error("handshake message of {0} bytes exceeds the limit of {MAX_MESSAGE}")]
     TooLong(usize),
     /// No key decrypts the message.
-    #[error("authentication failed: different secret, cluster name or protocol, or a corrupted message")]
+    #[error(
+        "authentication failed: different secret, cluster name or protocol, or a corrupted message"
+    )]
     Unauthenticated,
     /// The message decrypts but cannot be parsed.
     #[error("unexpected message: {0}")]
@@ -121,24 +126,42 @@ struct Hello {
 
 impl Hello {
     fn new(config: HandshakeConfig, to: Uuid) -> Hello {
-        let HandshakeConfig { me, is_local, tls, .. } = config;
-        Hello { from: me.clone(), to, protocol: PROTOCOL_VERSIONS, is_local, tls }
+        let HandshakeConfig {
+            me, is_local, tls, ..
+        } = config;
+        Hello {
+            from: me.clone(),
+            to,
+            protocol: PROTOCOL_VERSIONS,
+            is_local,
+            tls,
+        }
     }
 
     fn validate(&self, me: &Member) -> Result<(), (RejectCode, String)> {
         let [oldest, newest] = PROTOCOL_VERSIONS;
         if self.protocol[0] > newest || self.protocol[1] < oldest {
             let supported = format!("supports link protocol versions {oldest} to {newest}");
-            return Err((RejectCode::VersionMismatch, format!("{} ({}) {supported}", me.name, me.version)));
+            return Err((
+                RejectCode::VersionMismatch,
+                format!("{} ({}) {supported}", me.name, me.version),
+            ));
         }
         if self.to != me.id {
-            return Err((RejectCode::WrongRunId, format!("this is {} with run ID {}", me.name, me.id)));
+            return Err((
+                RejectCode::WrongRunId,
+                format!("this is {} with run ID {}", me.name, me.id),
+            ));
         }
 
         // The name and version are displayed to users and embedded in messages.
-        ClientName::parse(&self.from.name).map_err(|error| (RejectCode::BadMember, error.to_string()))?;
+        ClientName::parse(&self.from.name)
+            .map_err(|error| (RejectCode::BadMember, error.to_string()))?;
         let version = self.from.version.as_bytes();
-        if version.is_empty() || version.len() > MAX_VERSION || !version.iter().all(u8::is_ascii_graphic) {
+        if version.is_empty()
+            || version.len() > MAX_VERSION
+            || !version.iter().all(u8::is_ascii_graphic)
+        {
             let message = format!("version must be 1 to {MAX_VERSION} printable ASCII characters");
             return Err((RejectCode::BadMember, message));
         }
@@ -146,10 +169,27 @@ impl Hello {
     }
 
     fn into_session(self, config: HandshakeConfig, noise: HandshakeState) -> Session {
-        let keys = Arc::new(noise.into_stateless_transport_mode().expect("handshake is complete"));
-        let encryptor = Encryptor { keys: keys.clone(), next_nonce: 0, plaintext: Vec::new() };
+        let keys = Arc::new(
+            noise
+                .into_stateless_transport_mode()
+                .expect("handshake is complete"),
+        );
+        let encryptor = Encryptor {
+            keys: keys.clone(),
+            next_nonce: 0,
+            plaintext: Vec::new(),
+        };
         let is_plaintext = self.is_local && config.is_local;
-        Session { peer: self.from, tls: self.tls, is_plaintext, encryptor, decryptor: Decryptor { keys, next_nonce: 0 } }
+        Session {
+            peer: self.from,
+            tls: self.tls,
+            is_plaintext,
+            encryptor,
+            decryptor: Decryptor {
+                keys,
+                next_nonce: 0,
+            },
+        }
     }
 }
 
@@ -163,8 +203,14 @@ pub struct Initiator<'a> {
 impl<'a> Initiator<'a> {
     /// Starts a handshake with the server whose run ID is `to`. Also returns the first message.
     pub fn new(config: HandshakeConfig<'a>, to: Uuid) -> Result<(Self, Vec<u8>), HandshakeError> {
-        let key = config.keys.derive(KEY_LABEL).next().expect("a key ring is never empty");
-        let mut noise = builder(&key).build_initiator().expect("the pattern requires only a PSK");
+        let key = config
+            .keys
+            .derive(KEY_LABEL)
+            .next()
+            .expect("a key ring is never empty");
+        let mut noise = builder(&key)
+            .build_initiator()
+            .expect("the pattern requires only a PSK");
         let hello = write(&mut noise, &Hello::new(config, to))?;
         Ok((Initiator { config, to, noise }, hello))
     }
@@ -176,7 +222,10 @@ impl<'a> Initiator<'a> {
         let hello = response.and_then(|hello| hello.validate(self.config.me).map(|()| hello));
         let hello = hello.map_err(|(code, message)| HandshakeError::Rejected(code, message))?;
         if hello.from.id != self.to {
-            return Err(HandshakeError::Rejected(RejectCode::WrongRunId, format!("unexpected responder with run ID {}", hello.from.id)));
+            return Err(HandshakeError::Rejected(
+                RejectCode::WrongRunId,
+                format!("unexpected responder with run ID {}", hello.from.id),
+            ));
         }
         let mut session = hello.into_session(self.config, self.noise);
         let mut proof = Vec::new();
@@ -202,42 +251,60 @@ impl Responder {
         // An unauthenticated client costs only a few hashes per secret. The expensive key exchange
         // happens when the response is written.
         let mut attempts = config.keys.derive(KEY_LABEL).map(|key| {
-            let mut noise = builder(&key).build_responder().expect("the pattern requires only a PSK");
+            let mut noise = builder(&key)
+                .build_responder()
+                .expect("the pattern requires only a PSK");
             read::<Hello>(&mut noise, hello).map(|hello| (noise, hello))
         });
-        let attempt = attempts.find(|attempt| !matches!(attempt, Err(HandshakeError::Unauthenticated)));
+        let attempt =
+            attempts.find(|attempt| !matches!(attempt, Err(HandshakeError::Unauthenticated)));
         let (mut noise, hello) = attempt.unwrap_or(Err(HandshakeError::Unauthenticated))?;
 
         let verdict = hello.validate(config.me).and_then(|()| admit(&hello.from));
-        *response = write(&mut noise, &verdict.as_ref().map(|()| Hello::new(config, hello.from.id)))?;
+        *response = write(
+            &mut noise,
+            &verdict.as_ref().map(|()| Hello::new(config, hello.from.id)),
+        )?;
         verdict.map_err(|(code, message)| HandshakeError::Rejected(code, message))?;
         Ok(Responder(hello.into_session(config, noise)))
     }
 
     /// Verifies the third message and completes the handshake.
     pub fn finish(mut self, proof: &[u8]) -> Result<Session, HandshakeError> {
-        self.0.decryptor.decrypt_record(proof, &mut Vec::new()).map_err(|_| HandshakeError::Unauthenticated)?;
+        self.0
+            .decryptor
+            .decrypt_record(proof, &mut Vec::new())
+            .map_err(|_| HandshakeError::Unauthenticated)?;
         Ok(self.0)
     }
 }
 
 fn builder(key: &[u8; 32]) -> Builder<'_> {
     let pattern = NOISE_PATTERN.parse().expect("snow supports the pattern");
-    Builder::new(pattern).psk(0, key).expect("PSK slot 0 is unset")
+    Builder::new(pattern)
+        .psk(0, key)
+        .expect("PSK slot 0 is unset")
 }
 
 fn write(noise: &mut HandshakeState, body: &impl Serialize) -> Result<Vec<u8>, HandshakeError> {
     let (body, mut message) = (serde_json::to_vec(body)?, vec![0; PREFIX_LEN + MAX_MESSAGE]);
     // Fails only if the OS cannot supply random bytes.
-    let length = noise.write_message(&body, &mut message[PREFIX_LEN..]).map_err(io::Error::other)?;
+    let length = noise
+        .write_message(&body, &mut message[PREFIX_LEN..])
+        .map_err(io::Error::other)?;
     message.truncate(PREFIX_LEN + length);
     put_length(&mut message);
     Ok(message)
 }
 
-fn read<T: DeserializeOwned>(noise: &mut HandshakeState, message: &[u8]) -> Result<T, HandshakeError> {
+fn read<T: DeserializeOwned>(
+    noise: &mut HandshakeState,
+    message: &[u8],
+) -> Result<T, HandshakeError> {
     let mut body = vec![0; message.len()];
-    let length = noise.read_message(message, &mut body).map_err(|_| HandshakeError::Unauthenticated)?;
+    let length = noise
+        .read_message(message, &mut body)
+        .map_err(|_| HandshakeError::Unauthenticated)?;
     Ok(serde_json::from_slice(&body[..length])?)
 }
 
@@ -249,16 +316,21 @@ fn put_length(message: &mut [u8]) {
 
 /// Returns the length prefix at the start of `bytes`, if it is complete.
 fn peek_length(bytes: &[u8]) -> Option<usize> {
-    bytes.first_chunk().map(|length| u16::from_be_bytes(*length).into())
+    bytes
+        .first_chunk()
+        .map(|length| u16::from_be_bytes(*length).into())
 }
 
 /// Removes the next handshake message from `received`, if it is complete.
 pub fn take_message(received: &mut Vec<u8>) -> Result<Option<Vec<u8>>, HandshakeError> {
     match peek_length(received) {
         Some(length) if length > MAX_MESSAGE => Err(HandshakeError::TooLong(length)),
-        Some(length) if received.len() >= PREFIX_LEN + length => {
-            Ok(Some(received.drain(..PREFIX_LEN + length).skip(PREFIX_LEN).collect()))
-        }
+        Some(length) if received.len() >= PREFIX_LEN + length => Ok(Some(
+            received
+                .drain(..PREFIX_LEN + length)
+                .skip(PREFIX_LEN)
+                .collect(),
+        )),
         _ => Ok(None),
     }
 }
@@ -278,7 +350,8 @@ impl Encryptor {
     pub fn encrypt(&mut self, plaintext: &[&[u8]], out: &mut Vec<u8>) {
         for mut piece in plaintext.iter().copied() {
             while !piece.is_empty() {
-                let (head, tail) = piece.split_at(piece.len().min(MAX_PLAINTEXT - self.plaintext.len()));
+                let (head, tail) =
+                    piece.split_at(piece.len().min(MAX_PLAINTEXT - self.plaintext.len()));
                 self.plaintext.extend_from_slice(head);
                 piece = tail;
                 if self.plaintext.len() == MAX_PLAINTEXT {
@@ -294,7 +367,11 @@ impl Encryptor {
     fn finish_record(&mut self, out: &mut Vec<u8>) {
         let start = out.len();
         out.resize(start + PREFIX_LEN + self.plaintext.len() + TAG_LEN, 0);
-        let result = self.keys.write_message(self.next_nonce, &self.plaintext, &mut out[start + PREFIX_LEN..]);
+        let result = self.keys.write_message(
+            self.next_nonce,
+            &self.plaintext,
+            &mut out[start + PREFIX_LEN..],
+        );
         result.expect("the buffer is large enough and the nonce cannot overflow");
         put_length(&mut out[start..]);
         self.next_nonce += 1;
@@ -312,10 +389,17 @@ pub struct Decryptor {
 impl Decryptor {
     /// Removes all complete records from `received` and appends their plaintext to `out`. Any error
     /// is fatal for the link.
-    pub fn decrypt(&mut self, received: &mut Vec<u8>, out: &mut Vec<u8>) -> Result<(), HandshakeError> {
+    pub fn decrypt(
+        &mut self,
+        received: &mut Vec<u8>,
+        out: &mut Vec<u8>,
+    ) -> Result<(), HandshakeError> {
         let mut consumed = 0;
         while let Some(length) = peek_length(&received[consumed..]) {
-            let Some(record) = received.get(consumed + PREFIX_LEN..consumed + PREFIX_LEN + length) else { break };
+            let Some(record) = received.get(consumed + PREFIX_LEN..consumed + PREFIX_LEN + length)
+            else {
+                break;
+            };
             self.decrypt_record(record, out)?;
             consumed += PREFIX_LEN + length;
         }
@@ -326,7 +410,9 @@ impl Decryptor {
     fn decrypt_record(&mut self, record: &[u8], out: &mut Vec<u8>) -> Result<(), HandshakeError> {
         let start = out.len();
         out.resize(start + record.len(), 0);
-        let result = self.keys.read_message(self.next_nonce, record, &mut out[start..]);
+        let result = self
+            .keys
+            .read_message(self.next_nonce, record, &mut out[start..]);
         out.truncate(start + result.as_ref().map_or(0, |length| *length));
         result.map_err(|_| HandshakeError::BadRecord(self.next_nonce))?;
         self.next_nonce += 1;

@@ -22,11 +22,20 @@ impl Server {
             version: "0.1.0".to_owned(),
         };
         let secrets: Vec<String> = secrets.iter().map(|secret| (*secret).to_owned()).collect();
-        Server { me, keys: KeyRing::new(cluster, &secrets), is_local: false }
+        Server {
+            me,
+            keys: KeyRing::new(cluster, &secrets),
+            is_local: false,
+        }
     }
 
     fn config(&self) -> HandshakeConfig<'_> {
-        HandshakeConfig { keys: &self.keys, me: &self.me, is_local: self.is_local, tls: None }
+        HandshakeConfig {
+            keys: &self.keys,
+            me: &self.me,
+            is_local: self.is_local,
+            tls: None,
+        }
     }
 
     fn initiate(&self, to: &Server) -> (Initiator<'_>, Vec<u8>) {
@@ -37,13 +46,19 @@ impl Server {
     fn respond(&self, hello: Vec<u8>) -> Result<(Responder, Vec<u8>), HandshakeError> {
         let mut response = Vec::new();
         let responder = Responder::new(self.config(), &unframe(hello)?, |_| Ok(()), &mut response);
-        assert!(response.is_empty() || !matches!(responder, Err(HandshakeError::Unauthenticated)), "unauthenticated peers must get no response");
+        assert!(
+            response.is_empty() || !matches!(responder, Err(HandshakeError::Unauthenticated)),
+            "unauthenticated peers must get no response"
+        );
         Ok((responder?, response))
     }
 }
 
 fn pair() -> (Server, Server) {
-    (Server::new("a", 1, "dev", &["secret"]), Server::new("b", 2, "dev", &["secret"]))
+    (
+        Server::new("a", 1, "dev", &["secret"]),
+        Server::new("b", 2, "dev", &["secret"]),
+    )
 }
 
 /// Strips the length prefix from a handshake message. An incomplete message is reported as a
@@ -53,7 +68,11 @@ fn unframe(mut bytes: Vec<u8>) -> Result<Vec<u8>, HandshakeError> {
 }
 
 /// Runs a full handshake, passing each message and its number to `tamper`.
-fn handshake(a: &Server, b: &Server, mut tamper: impl FnMut(u8, &mut Vec<u8>)) -> Result<(Session, Session), HandshakeError> {
+fn handshake(
+    a: &Server,
+    b: &Server,
+    mut tamper: impl FnMut(u8, &mut Vec<u8>),
+) -> Result<(Session, Session), HandshakeError> {
     let (initiator, mut hello) = a.initiate(b);
     tamper(1, &mut hello);
     let (responder, mut response) = b.respond(hello)?;
@@ -72,10 +91,15 @@ fn record_pair() -> (Encryptor, Decryptor) {
 
 /// Asserts that a message decrypts in each direction.
 fn assert_round_trip(mut a: Session, mut b: Session) {
-    for (encryptor, decryptor) in [(&mut a.encryptor, &mut b.decryptor), (&mut b.encryptor, &mut a.decryptor)] {
+    for (encryptor, decryptor) in [
+        (&mut a.encryptor, &mut b.decryptor),
+        (&mut b.encryptor, &mut a.decryptor),
+    ] {
         let (mut wire, mut plaintext) = (Vec::new(), Vec::new());
         encryptor.encrypt(&[b"hel", b"lo"], &mut wire);
-        decryptor.decrypt(&mut wire, &mut plaintext).expect("both ends have the keys");
+        decryptor
+            .decrypt(&mut wire, &mut plaintext)
+            .expect("both ends have the keys");
         assert_eq!(plaintext, b"hello");
     }
 }
@@ -103,34 +127,61 @@ fn link_is_plaintext_only_if_both_ends_are_local() {
         (a.is_local, b.is_local) = (a_is_local, b_is_local);
         let (session_a, session_b) = handshake(&a, &b, |_, _| ()).expect("handshake succeeds");
         let is_plaintext = a_is_local && b_is_local;
-        assert_eq!((session_a.is_plaintext, session_b.is_plaintext), (is_plaintext, is_plaintext));
+        assert_eq!(
+            (session_a.is_plaintext, session_b.is_plaintext),
+            (is_plaintext, is_plaintext)
+        );
     }
 }
 
 #[test]
 fn handshake_succeeds_during_secret_rotation() {
     let step = |secrets: &[&str]| Server::new("a", 1, "dev", secrets);
-    let steps = [step(&["old"]), step(&["old", "new"]), step(&["new", "old"]), step(&["new"])];
+    let steps = [
+        step(&["old"]),
+        step(&["old", "new"]),
+        step(&["new", "old"]),
+        step(&["new"]),
+    ];
     for pair in steps.windows(2) {
         for (a, b) in [(&pair[0], &pair[1]), (&pair[1], &pair[0])] {
-            let (session_a, session_b) = handshake(a, b, |_, _| ()).expect("adjacent steps share a secret");
+            let (session_a, session_b) =
+                handshake(a, b, |_, _| ()).expect("adjacent steps share a secret");
             assert_round_trip(session_a, session_b);
         }
     }
-    assert!(matches!(handshake(&steps[0], &steps[3], |_, _| ()), Err(HandshakeError::Unauthenticated)));
+    assert!(matches!(
+        handshake(&steps[0], &steps[3], |_, _| ()),
+        Err(HandshakeError::Unauthenticated)
+    ));
 }
 
 #[test]
 fn unauthenticated_peer_gets_no_response() {
     let (a, b) = pair();
-    for outsider in [Server::new("a", 1, "dev", &["guess"]), Server::new("a", 1, "prod", &["secret"])] {
-        assert!(matches!(b.respond(outsider.initiate(&b).1), Err(HandshakeError::Unauthenticated)));
+    for outsider in [
+        Server::new("a", 1, "dev", &["guess"]),
+        Server::new("a", 1, "prod", &["secret"]),
+    ] {
+        assert!(matches!(
+            b.respond(outsider.initiate(&b).1),
+            Err(HandshakeError::Unauthenticated)
+        ));
     }
-    assert!(matches!(b.respond(b"GET / HTTP/1.1\r\n\r\n".to_vec()), Err(HandshakeError::TooLong(0x4745))));
-    assert!(matches!(b.respond(vec![0; 2]), Err(HandshakeError::Unauthenticated)));
+    assert!(matches!(
+        b.respond(b"GET / HTTP/1.1\r\n\r\n".to_vec()),
+        Err(HandshakeError::TooLong(0x4745))
+    ));
+    assert!(matches!(
+        b.respond(vec![0; 2]),
+        Err(HandshakeError::Unauthenticated)
+    ));
     let (_, mut hello) = a.initiate(&b);
     hello.pop();
-    assert!(matches!(b.respond(hello), Err(HandshakeError::Io(_))), "an incomplete message times out");
+    assert!(
+        matches!(b.respond(hello), Err(HandshakeError::Io(_))),
+        "an incomplete message times out"
+    );
 }
 
 #[test]
@@ -139,9 +190,14 @@ fn replayed_hello_cannot_complete_handshake() {
     let (initiator, hello) = a.initiate(&b);
     let (first, response) = b.respond(hello.clone()).expect("hello is accepted");
     let (replayed, _) = b.respond(hello).expect("a replayed hello is accepted");
-    let (_, proof) = initiator.finish(&unframe(response).expect("message is complete")).expect("handshake succeeds");
+    let (_, proof) = initiator
+        .finish(&unframe(response).expect("message is complete"))
+        .expect("handshake succeeds");
     let proof = unframe(proof).expect("message is complete");
-    assert!(matches!(replayed.finish(&proof), Err(HandshakeError::Unauthenticated)));
+    assert!(matches!(
+        replayed.finish(&proof),
+        Err(HandshakeError::Unauthenticated)
+    ));
     first.finish(&proof).expect("handshake succeeds");
 }
 
@@ -149,34 +205,60 @@ fn replayed_hello_cannot_complete_handshake() {
 fn reflected_and_stale_responses_are_rejected() {
     let (a, b) = pair();
     let (initiator, hello) = a.initiate(&b);
-    assert!(matches!(initiator.finish(&unframe(hello.clone()).expect("message is complete")), Err(HandshakeError::Unauthenticated)));
+    assert!(matches!(
+        initiator.finish(&unframe(hello.clone()).expect("message is complete")),
+        Err(HandshakeError::Unauthenticated)
+    ));
     let (_, response) = b.respond(hello).expect("hello is accepted");
     let (second, _) = a.initiate(&b);
-    assert!(matches!(second.finish(&unframe(response).expect("message is complete")), Err(HandshakeError::Unauthenticated)));
+    assert!(matches!(
+        second.finish(&unframe(response).expect("message is complete")),
+        Err(HandshakeError::Unauthenticated)
+    ));
 }
 
 #[test]
 fn rejection_reason_reaches_both_ends() {
     let (a, b) = pair();
-    let name_taken = (RejectCode::NameTaken, "another server is called a".to_owned());
-    let wrong_run_id = (RejectCode::WrongRunId, format!("this is b with run ID {}", b.me.id));
-    for (to, verdict, expected) in [(&b, Err(name_taken.clone()), name_taken), (&a, Ok(()), wrong_run_id)] {
+    let name_taken = (
+        RejectCode::NameTaken,
+        "another server is called a".to_owned(),
+    );
+    let wrong_run_id = (
+        RejectCode::WrongRunId,
+        format!("this is b with run ID {}", b.me.id),
+    );
+    for (to, verdict, expected) in [
+        (&b, Err(name_taken.clone()), name_taken),
+        (&a, Ok(()), wrong_run_id),
+    ] {
         let ((initiator, hello), mut response) = (a.initiate(to), Vec::new());
         let hello = unframe(hello).expect("message is complete");
         let responder = Responder::new(b.config(), &hello, |_| verdict, &mut response);
         assert_eq!(expect_rejection(responder), expected, "on the responder");
-        assert_eq!(expect_rejection(initiator.finish(&unframe(response).expect("message is complete"))), expected);
+        assert_eq!(
+            expect_rejection(initiator.finish(&unframe(response).expect("message is complete"))),
+            expected
+        );
     }
 }
 
 #[test]
 fn invalid_names_and_versions_are_rejected() {
-    for (name, version) in
-        [("two words", "1"), ("", "1"), ("a", ""), ("a", "1\u{1b}[2J"), ("a", &*"1".repeat(33))]
-    {
+    for (name, version) in [
+        ("two words", "1"),
+        ("", "1"),
+        ("a", ""),
+        ("a", "1\u{1b}[2J"),
+        ("a", &*"1".repeat(33)),
+    ] {
         let (mut a, b) = pair();
         (a.me.name, a.me.version) = (name.to_owned(), version.to_owned());
-        assert_eq!(expect_rejection(handshake(&a, &b, |_, _| ())).0, RejectCode::BadMember, "{name:?} {version:?}");
+        assert_eq!(
+            expect_rejection(handshake(&a, &b, |_, _| ())).0,
+            RejectCode::BadMember,
+            "{name:?} {version:?}"
+        );
         assert_eq!(
             expect_rejection(handshake(&b, &a, |_, _| ())).0,
             RejectCode::BadMember,
@@ -194,8 +276,15 @@ fn protocol_version_ranges_must_overlap() {
         ([4, 5], Some(RejectCode::VersionMismatch)),
         ([1, 2], Some(RejectCode::VersionMismatch)),
     ] {
-        let hello = Hello { protocol: range, ..Hello::new(a.config(), b.me.id) };
-        assert_eq!(hello.validate(&b.me).map_err(|(code, _)| code).err(), code, "{range:?}");
+        let hello = Hello {
+            protocol: range,
+            ..Hello::new(a.config(), b.me.id)
+        };
+        assert_eq!(
+            hello.validate(&b.me).map_err(|(code, _)| code).err(),
+            code,
+            "{range:?}"
+        );
     }
 }
 
@@ -205,7 +294,8 @@ fn unknown_fields_and_codes_are_tolerated() {
     let mut hello = serde_json::to_value(Hello::new(a.config(), b.me.id)).expect("JSON");
     hello["mood"] = "fine".into();
     serde_json::from_value::<Hello>(hello).expect("unknown fields are ignored");
-    let code: RejectCode = serde_json::from_str("\"full-moon\"").expect("unknown codes are accepted");
+    let code: RejectCode =
+        serde_json::from_str("\"full-moon\"").expect("unknown codes are accepted");
     assert_eq!(code, RejectCode::Unknown);
 }
 
@@ -213,7 +303,9 @@ fn unknown_fields_and_codes_are_tolerated() {
 fn largest_member_fits_into_message() {
     let (mut a, b) = pair();
     (a.me.name, a.me.version) = ("n".repeat(32), "v".repeat(32));
-    a.me.client_addr = "[1111:2222:3333:4444:5555:6666:7777:8888]:65535".parse().expect("valid address");
+    a.me.client_addr = "[1111:2222:3333:4444:5555:6666:7777:8888]:65535"
+        .parse()
+        .expect("valid address");
     let (_, hello) = a.initiate(&b);
     assert!(hello.len() < 1024, "{}", hello.len());
     b.respond(hello).expect("hello is accepted");
@@ -226,12 +318,22 @@ fn pieces_are_packed_into_few_records() {
     let (mut wire, mut plaintext) = (Vec::new(), Vec::new());
     encryptor.encrypt(&pieces.each_ref().map(Vec::as_slice), &mut wire);
     assert_eq!(wire.len(), 200_000 + 4 * (PREFIX_LEN + TAG_LEN));
-    decryptor.decrypt(&mut wire, &mut plaintext).expect("data is intact");
+    decryptor
+        .decrypt(&mut wire, &mut plaintext)
+        .expect("data is intact");
     assert_eq!((plaintext, wire.len()), (pieces.concat(), 0));
     encryptor.encrypt(&[&[0; MAX_PLAINTEXT]], &mut wire);
-    assert_eq!(wire.len(), PREFIX_LEN + MAX_PLAINTEXT + TAG_LEN, "nothing follows a full record");
+    assert_eq!(
+        wire.len(),
+        PREFIX_LEN + MAX_PLAINTEXT + TAG_LEN,
+        "nothing follows a full record"
+    );
     encryptor.encrypt(&[&[]], &mut wire);
-    assert_eq!(wire.len(), PREFIX_LEN + MAX_PLAINTEXT + TAG_LEN, "empty input produces no record");
+    assert_eq!(
+        wire.len(),
+        PREFIX_LEN + MAX_PLAINTEXT + TAG_LEN,
+        "empty input produces no record"
+    );
 }
 
 /// Encrypts each message into its own record. Also returns the matching decryptor.

@@ -3,22 +3,22 @@
 //! Downloads require no authentication because attachment URLs are unguessable. Storage is
 //! implemented in [`crate::engine::attachments`].
 
+use crate::auth::random_secret;
+use crate::engine::attachments::{Attachments, CHUNK_BYTES, MAX_UPLOAD_MS, StoredAttachment};
+use crate::net::connection_handler::wait_until;
 use crate::protocols::http::body::{self, Body};
 use crate::protocols::http::error::HttpError;
 use crate::protocols::http::request::Request;
 use crate::protocols::http::response::{self, Response, ResponseExt};
 use crate::protocols::http::session::Session;
-use crate::auth::random_secret;
-use crate::engine::attachments::{Attachments, StoredAttachment, CHUNK_BYTES, MAX_UPLOAD_MS};
-use crate::net::connection_handler::wait_until;
 use crate::rt;
 use hubbub_hub::Now;
-use hubbub_shared::protocol::access::{SubjectKind, Permission};
-use hubbub_shared::protocol::limits::MAX_ATTACHMENT_BYTES;
-use hubbub_shared::names::is_system_channel;
 use hubbub_shared::message::notification::Attachment;
-use hyper::{header, StatusCode};
-use percent_encoding::{utf8_percent_encode, NON_ALPHANUMERIC};
+use hubbub_shared::names::is_system_channel;
+use hubbub_shared::protocol::access::{Permission, SubjectKind};
+use hubbub_shared::protocol::limits::MAX_ATTACHMENT_BYTES;
+use hyper::{StatusCode, header};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::sync::Arc;
@@ -52,11 +52,15 @@ pub struct NewFile<'a> {
 impl Session {
     /// Checks that the caller may store a file for the given channel or user.
     pub(crate) fn authorize_file(&self, kind: SubjectKind, name: &str) -> Result<(), HttpError> {
-        self.caller.authorize(Permission::Write, kind, name, &self.shared.server.access)?;
+        self.caller
+            .authorize(Permission::Write, kind, name, &self.shared.server.access)?;
         // Replying to an inbox requires no write permission, so it must not be a way to store
         // files.
         if is_system_channel(name) {
-            return Err(HttpError::new(40301, "files cannot be sent to inboxes; publish to a channel"));
+            return Err(HttpError::new(
+                40301,
+                "files cannot be sent to inboxes; publish to a channel",
+            ));
         }
         Ok(())
     }
@@ -72,19 +76,34 @@ impl Session {
         request: &Request<'_>,
         body: &mut Body,
     ) -> Result<Attachment, HttpError> {
-        let NewFile { name, kind, subject, message_bytes } = file;
+        let NewFile {
+            name,
+            kind,
+            subject,
+            message_bytes,
+        } = file;
         let shared = self.shared.clone();
         let tenant = self.client.tenant();
         self.authorize_file(kind, subject)?;
         shared.server.engine()?;
-        let files = shared.files.as_ref().ok_or_else(|| HttpError::new(40014, "attachments are disabled on this server"))?;
+        let files = shared
+            .files
+            .as_ref()
+            .ok_or_else(|| HttpError::new(40014, "attachments are disabled on this server"))?;
         let max = MAX_ATTACHMENT_BYTES.max(shared.server.hub.limits.max_frame);
         let mut charged = body.known_length();
         body::check_length(charged, max)?;
         if charged > files.budget {
-            return Err(HttpError::new(41301, format!("file exceeds this server's attachment storage of {} bytes", files.budget)));
+            return Err(HttpError::new(
+                41301,
+                format!(
+                    "file exceeds this server's attachment storage of {} bytes",
+                    files.budget
+                ),
+            ));
         }
-        self.caller.charge_rate_limit(1, || name.len() + charged + message_bytes, Now::read())?;
+        self.caller
+            .charge_rate_limit(1, || name.len() + charged + message_bytes, Now::read())?;
         self.wait_for(files.check_quota(tenant, charged)).await?;
 
         let first_chunk = body.peek(CHUNK_BYTES).await?;
@@ -96,7 +115,9 @@ impl Session {
                 .replace(char::is_control, "")
         });
         let channel = (kind == SubjectKind::Channel).then(|| subject.to_owned());
-        let mut upload = self.wait_for(files.begin(stored_name, filename, channel, tenant)).await?;
+        let mut upload = self
+            .wait_for(files.begin(stored_name, filename, channel, tenant))
+            .await?;
 
         let mut size = 0;
         let expires_ms = loop {
@@ -109,7 +130,8 @@ impl Session {
             size += chunk.len();
             body::check_length(size, max)?;
             if size > charged {
-                self.throttle(size - std::mem::replace(&mut charged, size)).await?;
+                self.throttle(size - std::mem::replace(&mut charged, size))
+                    .await?;
             }
 
             self.require_open()?;
@@ -122,7 +144,11 @@ impl Session {
         };
 
         Ok(Attachment {
-            name: if name.is_empty() { format!("attachment.{extension}") } else { name.to_owned() },
+            name: if name.is_empty() {
+                format!("attachment.{extension}")
+            } else {
+                name.to_owned()
+            },
             url,
             media_type: Some(media_type.to_owned()),
             size: Some(size as u64),
@@ -132,7 +158,8 @@ impl Session {
 
     /// Deletes a file whose message was rejected.
     pub(crate) fn discard_file(&self, file: &Attachment) {
-        if let Some((files, (_, name))) = self.shared.files.as_ref().zip(file.url.rsplit_once('/')) {
+        if let Some((files, (_, name))) = self.shared.files.as_ref().zip(file.url.rsplit_once('/'))
+        {
             files.discard(name.to_owned());
         }
     }
@@ -143,7 +170,8 @@ impl Session {
         while let Err(error) = self.caller.charge_rate_limit(0, || bytes, Now::read()) {
             let wait = Duration::from_millis(error.retry_ms.unwrap_or_default().max(1));
             let closed = wait_until(&self.client, || false);
-            self.wait_for(rt::timeout_at(Instant::now() + wait, closed)).await;
+            self.wait_for(rt::timeout_at(Instant::now() + wait, closed))
+                .await;
             self.require_open()?;
         }
         Ok(())
@@ -178,16 +206,24 @@ pub fn download(
 ) -> Result<Response, HttpError> {
     let StoredAttachment { id, size, filename } = file;
     // The content at a URL never changes, so any `If-Range` condition holds.
-    let requested_range = request.header("range").and_then(|range| parse_byte_range(range, size));
+    let requested_range = request
+        .header("range")
+        .and_then(|range| parse_byte_range(range, size));
     if requested_range.as_ref().is_some_and(Range::is_empty) {
-        let error =
-            HttpError::new(41600, format!("range not satisfiable: the file has {size} bytes"));
-        return Ok(response::error(&error).with_header_value(header::CONTENT_RANGE, format!("bytes */{size}")));
+        let error = HttpError::new(
+            41600,
+            format!("range not satisfiable: the file has {size} bytes"),
+        );
+        return Ok(response::error(&error)
+            .with_header_value(header::CONTENT_RANGE, format!("bytes */{size}")));
     }
 
     let Range { start, end } = requested_range.clone().unwrap_or(0..size);
     let client = session.client.clone();
-    let guards = (body::lease_buffer(&client, CHUNK_BYTES.min(size))?, session.begin_download());
+    let guards = (
+        body::lease_buffer(&client, CHUNK_BYTES.min(size))?,
+        session.begin_download(),
+    );
     let chunks = futures::stream::try_unfold(start, move |offset| {
         let _owned = &guards;
         let (attachments, client) = (attachments.clone(), client.clone());
@@ -196,9 +232,14 @@ pub fn download(
                 return Ok(None);
             }
             // The client detects a failure because the body is shorter than `Content-Length`.
-            let chunk = attachments.read(id, offset, client.tenant().id).await.ok().flatten();
-            let mut chunk =
-                chunk.filter(|_| client.outbox.is_open()).ok_or(io::Error::from(ErrorKind::NotFound))?;
+            let chunk = attachments
+                .read(id, offset, client.tenant().id)
+                .await
+                .ok()
+                .flatten();
+            let mut chunk = chunk
+                .filter(|_| client.outbox.is_open())
+                .ok_or(io::Error::from(ErrorKind::NotFound))?;
             chunk.truncate(end - offset);
             let next = offset + chunk.len();
             Ok(Some((chunk, next)))
@@ -212,13 +253,21 @@ pub fn download(
         .with_header_value(header::ETAG, format!("\"{name}\""))
         .with_header(header::CACHE_CONTROL, "private, max-age=604800, immutable")
         // An uploaded HTML page must not run with the hub's origin.
-        .with_header(header::CONTENT_SECURITY_POLICY, "default-src 'none'; sandbox");
+        .with_header(
+            header::CONTENT_SECURITY_POLICY,
+            "default-src 'none'; sandbox",
+        );
     if let Some(filename) = filename {
-        response = response.with_header_value(header::CONTENT_DISPOSITION, content_disposition(&filename, media_type));
+        response = response.with_header_value(
+            header::CONTENT_DISPOSITION,
+            content_disposition(&filename, media_type),
+        );
     }
     if requested_range.is_some() {
         let range = format!("bytes {start}-{}/{size}", end - 1);
-        response = response.with_status(StatusCode::PARTIAL_CONTENT).with_header_value(header::CONTENT_RANGE, range);
+        response = response
+            .with_status(StatusCode::PARTIAL_CONTENT)
+            .with_header_value(header::CONTENT_RANGE, range);
     }
     Ok(response)
 }
@@ -242,8 +291,15 @@ fn parse_byte_range(header: &str, size: usize) -> Option<Range<usize>> {
 
 /// Builds a `Content-Disposition` value (RFC 6266), with an ASCII fallback for the file name.
 fn content_disposition(filename: &str, media_type: &str) -> String {
-    let kind = if media_type == UNKNOWN_TYPE { "attachment" } else { "inline" };
-    let ascii = filename.replace(|c: char| !c.is_ascii() || matches!(c, '"' | '\\' | '/' | '%'), "_");
+    let kind = if media_type == UNKNOWN_TYPE {
+        "attachment"
+    } else {
+        "inline"
+    };
+    let ascii = filename.replace(
+        |c: char| !c.is_ascii() || matches!(c, '"' | '\\' | '/' | '%'),
+        "_",
+    );
     if ascii == filename {
         return format!("{kind}; filename=\"{ascii}\"");
     }
@@ -255,7 +311,10 @@ fn content_disposition(filename: &str, media_type: &str) -> String {
 
 fn media_type(name: &str) -> &'static str {
     let extension = name.rsplit('.').next().unwrap_or_default();
-    INLINE_MEDIA_TYPES.iter().find(|(candidate, _)| *candidate == extension).map_or(UNKNOWN_TYPE, |(_, media_type)| media_type)
+    INLINE_MEDIA_TYPES
+        .iter()
+        .find(|(candidate, _)| *candidate == extension)
+        .map_or(UNKNOWN_TYPE, |(_, media_type)| media_type)
 }
 
 /// Media types that browsers display inline, by file extension. All other files are served as

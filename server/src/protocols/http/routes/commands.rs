@@ -3,9 +3,11 @@
 
 use crate::protocols::http::error::HttpError;
 use crate::protocols::http::request::Request;
-use hubbub_shared::protocol::command::{Command, ArgKind, Encodings, Value, CommandSpec, MAX_ARGS, COMMANDS};
-use hubbub_shared::encoding::{json, lossy};
 use hubbub_shared::Op;
+use hubbub_shared::encoding::{json, lossy};
+use hubbub_shared::protocol::command::{
+    ArgKind, COMMANDS, Command, CommandSpec, Encodings, MAX_ARGS, Value,
+};
 use std::borrow::Cow;
 
 /// Commands that depend on per-connection state and are therefore unavailable over plain HTTP.
@@ -51,7 +53,9 @@ const READ_ONLY_OPS: &[Op] = &[
 
 /// Returns the commands that are available under `/v1`.
 pub fn supported_commands() -> impl Iterator<Item = &'static CommandSpec> {
-    COMMANDS.iter().filter(|spec| spec.encodings != Encodings::TextOnly && !CONNECTION_SCOPED_OPS.contains(&spec.op))
+    COMMANDS.iter().filter(|spec| {
+        spec.encodings != Encodings::TextOnly && !CONNECTION_SCOPED_OPS.contains(&spec.op)
+    })
 }
 
 /// Returns `true` if the command may be sent as a `GET` request.
@@ -64,13 +68,23 @@ pub fn find(name: &str) -> Result<&'static CommandSpec, HttpError> {
     if let Some(spec) = supported_commands().find(|spec| spec.name == name) {
         return Ok(spec);
     }
-    Err(match COMMANDS.iter().find(|spec| spec.name == name && spec.encodings != Encodings::TextOnly) {
-        Some(_) => HttpError::new(
-            40000,
-            format!("{name} requires a persistent connection; use the WebSocket at /v1/connect"),
-        ),
-        None => HttpError::new(40401, format!("unknown endpoint /v1/{name}; see /openapi.json")),
-    })
+    Err(
+        match COMMANDS
+            .iter()
+            .find(|spec| spec.name == name && spec.encodings != Encodings::TextOnly)
+        {
+            Some(_) => HttpError::new(
+                40000,
+                format!(
+                    "{name} requires a persistent connection; use the WebSocket at /v1/connect"
+                ),
+            ),
+            None => HttpError::new(
+                40401,
+                format!("unknown endpoint /v1/{name}; see /openapi.json"),
+            ),
+        },
+    )
 }
 
 /// The arguments of a request, from which a [`Command`] borrows.
@@ -84,26 +98,47 @@ pub enum Arguments<'a> {
 
 impl<'a> Arguments<'a> {
     /// Extracts the arguments from the JSON body, or from the query string if the body is empty.
-    pub fn parse(spec: &'static CommandSpec, request: &Request<'a>, body: &[u8]) -> Result<Arguments<'a>, HttpError> {
-        if !matches!(request.method, "GET" | "POST" | "PUT") || request.method == "GET" && !is_read_only(spec)
+    pub fn parse(
+        spec: &'static CommandSpec,
+        request: &Request<'a>,
+        body: &[u8],
+    ) -> Result<Arguments<'a>, HttpError> {
+        if !matches!(request.method, "GET" | "POST" | "PUT")
+            || request.method == "GET" && !is_read_only(spec)
         {
-            return Err(HttpError::new(40500, format!("send a POST request to /v1/{}", spec.name)));
+            return Err(HttpError::new(
+                40500,
+                format!("send a POST request to /v1/{}", spec.name),
+            ));
         }
 
         if body.trim_ascii().is_empty() {
             let mut query_values: [Option<Cow<'a, str>>; MAX_ARGS] = Default::default();
             for (name, value) in request.query_pairs().filter(|(name, _)| name != "auth") {
-                let index = spec.args.iter().position(|arg| arg.name == name).ok_or_else(|| {
-                    let names: Vec<_> = spec.args.iter().map(|arg| arg.name).collect();
-                    let message =
-                        format!("unknown argument {name:?} for {}; expected one of: {}", spec.name, names.join(", "));
-                    HttpError::new(40000, message)
-                })?;
+                let index = spec
+                    .args
+                    .iter()
+                    .position(|arg| arg.name == name)
+                    .ok_or_else(|| {
+                        let names: Vec<_> = spec.args.iter().map(|arg| arg.name).collect();
+                        let message = format!(
+                            "unknown argument {name:?} for {}; expected one of: {}",
+                            spec.name,
+                            names.join(", ")
+                        );
+                        HttpError::new(40000, message)
+                    })?;
                 query_values[index] = Some(value);
             }
             // With a second argument, these commands modify state.
-            if request.method == "GET" && matches!(spec.op, Op::Topic | Op::Welcome) && query_values[1].is_some() {
-                return Err(HttpError::new(40500, format!("send a POST request to change the {}", spec.name)));
+            if request.method == "GET"
+                && matches!(spec.op, Op::Topic | Op::Welcome)
+                && query_values[1].is_some()
+            {
+                return Err(HttpError::new(
+                    40500,
+                    format!("send a POST request to change the {}", spec.name),
+                ));
             }
             return Ok(Arguments::Query(query_values));
         }
@@ -111,33 +146,59 @@ impl<'a> Arguments<'a> {
         let body = if spec.args.iter().any(|arg| arg.kind == ArgKind::Data) {
             lossy::decode(body)
         } else {
-            std::str::from_utf8(body).map_err(|_| HttpError::new(40011, "the body is not UTF-8"))?.into()
+            std::str::from_utf8(body)
+                .map_err(|_| HttpError::new(40011, "the body is not UTF-8"))?
+                .into()
         };
         let Some(rest) = body.trim().strip_prefix('{') else {
-            return Err(HttpError::new(40024, "the body must be a JSON object with the arguments"));
+            return Err(HttpError::new(
+                40024,
+                "the body must be a JSON object with the arguments",
+            ));
         };
-        let comma = if rest.trim_start().starts_with('}') { "" } else { "," };
-        Ok(Arguments::Json(format!(r#"{{"op":"{}"{comma}{rest}"#, spec.name)))
+        let comma = if rest.trim_start().starts_with('}') {
+            ""
+        } else {
+            ","
+        };
+        Ok(Arguments::Json(format!(
+            r#"{{"op":"{}"{comma}{rest}"#,
+            spec.name
+        )))
     }
 
     /// Builds the command. It needs no id, because the HTTP response carries the reply.
     pub fn to_command(&self, spec: &'static CommandSpec) -> Result<Command<'_>, HttpError> {
         match self {
             Arguments::Json(text) => {
-                let command = json::parse(text).map_err(|failure| HttpError::from(failure.error))?;
-                Ok(Command { id: None, ..command })
+                let command =
+                    json::parse(text).map_err(|failure| HttpError::from(failure.error))?;
+                Ok(Command {
+                    id: None,
+                    ..command
+                })
             }
             Arguments::Query(query_values) => {
                 let mut values = [None; MAX_ARGS];
                 for (value, query_value) in values.iter_mut().zip(query_values) {
                     *value = query_value.as_deref().map(Value::Text);
                 }
-                let missing =
-                    spec.args.iter().zip(&values).find(|(arg, value)| arg.required && value.is_none());
+                let missing = spec
+                    .args
+                    .iter()
+                    .zip(&values)
+                    .find(|(arg, value)| arg.required && value.is_none());
                 if let Some((arg, _)) = missing {
-                    return Err(HttpError::new(40000, format!("{} requires the argument {}", spec.name, arg.name)));
+                    return Err(HttpError::new(
+                        40000,
+                        format!("{} requires the argument {}", spec.name, arg.name),
+                    ));
                 }
-                Ok(Command { spec, id: None, values })
+                Ok(Command {
+                    spec,
+                    id: None,
+                    values,
+                })
             }
         }
     }

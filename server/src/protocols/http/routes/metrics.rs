@@ -14,15 +14,19 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::Registry;
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 pub const MEDIA_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// The kinds of durable queues, each with an SQL `LIKE` pattern for its queue names.
-const QUEUES: [(&str, &str); 4] =
-    [("group", "group/%"), ("schedule", schedule::QUEUE), ("inbox", "inbox/%"), ("mqtt", "mqtt/session/%")];
+const QUEUES: [(&str, &str); 4] = [
+    ("group", "group/%"),
+    ("schedule", schedule::QUEUE),
+    ("inbox", "inbox/%"),
+    ("mqtt", "mqtt/session/%"),
+];
 /// The maximum number of jobs counted per kind of queue. Estimated to occupy the database reader
 /// for 10 ms.
 const MAX_COUNTED_JOBS: usize = 100_000;
@@ -35,28 +39,76 @@ type Label = [(&'static str, &'static str); 1];
 type StatsMetric = (&'static str, bool, &'static str, fn(&StatsReply) -> f64);
 
 const STATS_METRICS: &[StatsMetric] = &[
-    ("uptime_seconds", false, "Seconds since the server started.", |s| s.uptime_s),
+    (
+        "uptime_seconds",
+        false,
+        "Seconds since the server started.",
+        |s| s.uptime_s,
+    ),
     ("clients", false, "Connected clients.", |s| s.clients as f64),
-    ("connections", true, "Connections accepted.", |s| s.clients_total as f64),
-    ("clients_refused", true, "Connections rejected because the server was full.", |s| {
-        s.clients_refused as f64
+    ("connections", true, "Connections accepted.", |s| {
+        s.clients_total as f64
     }),
-    ("channels", false, "Current number of channels.", |s| s.channels as f64),
-    ("subscriptions", false, "Current number of subscriptions.", |s| s.subscriptions as f64),
-    ("messages_received", true, "Messages published by clients.", |s| s.messages_in as f64),
-    ("messages_sent", true, "Messages queued to clients.", |s| s.messages_out as f64),
+    (
+        "clients_refused",
+        true,
+        "Connections rejected because the server was full.",
+        |s| s.clients_refused as f64,
+    ),
+    ("channels", false, "Current number of channels.", |s| {
+        s.channels as f64
+    }),
+    (
+        "subscriptions",
+        false,
+        "Current number of subscriptions.",
+        |s| s.subscriptions as f64,
+    ),
+    (
+        "messages_received",
+        true,
+        "Messages published by clients.",
+        |s| s.messages_in as f64,
+    ),
+    ("messages_sent", true, "Messages queued to clients.", |s| {
+        s.messages_out as f64
+    }),
     ("received_bytes", true, "Bytes read.", |s| s.bytes_in as f64),
     ("sent_bytes", true, "Bytes written.", |s| s.bytes_out as f64),
-    ("slow_consumers", true, "Clients disconnected for reading too slowly.", |s| s.slow_consumers as f64),
-    ("refusals", true, "Commands rejected.", |s| s.refusals as f64),
-    ("services", false, "Registered services.", |s| s.services as f64),
-    ("requests_open", false, "Requests awaiting a reply.", |s| s.requests_open as f64),
-    ("requests", true, "Requests to services.", |s| s.requests_total as f64),
-    ("history_bytes", false, "Size of the history cache in bytes.", |s| s.history_bytes as f64),
-    ("memory_bytes", false, "Allocated memory in bytes.", |s| s.memory_bytes as f64),
+    (
+        "slow_consumers",
+        true,
+        "Clients disconnected for reading too slowly.",
+        |s| s.slow_consumers as f64,
+    ),
+    ("refusals", true, "Commands rejected.", |s| {
+        s.refusals as f64
+    }),
+    ("services", false, "Registered services.", |s| {
+        s.services as f64
+    }),
+    ("requests_open", false, "Requests awaiting a reply.", |s| {
+        s.requests_open as f64
+    }),
+    ("requests", true, "Requests to services.", |s| {
+        s.requests_total as f64
+    }),
+    (
+        "history_bytes",
+        false,
+        "Size of the history cache in bytes.",
+        |s| s.history_bytes as f64,
+    ),
+    ("memory_bytes", false, "Allocated memory in bytes.", |s| {
+        s.memory_bytes as f64
+    }),
     ("peers", false, "Linked peers.", |s| s.peers as f64),
-    ("link_received_bytes", true, "Bytes read from peers.", |s| s.link_bytes_in as f64),
-    ("link_sent_bytes", true, "Bytes written to peers.", |s| s.link_bytes_out as f64),
+    ("link_received_bytes", true, "Bytes read from peers.", |s| {
+        s.link_bytes_in as f64
+    }),
+    ("link_sent_bytes", true, "Bytes written to peers.", |s| {
+        s.link_bytes_out as f64
+    }),
 ];
 
 /// State retained between scrapes.
@@ -85,9 +137,21 @@ impl Metrics {
         let version = gauges("version", [(env!("CARGO_PKG_VERSION"), 1)]);
         registry.register("build_info", "The version, as a label", version);
         let help = "Time from reading client input until all resulting output is written";
-        registry.register("delivery_seconds", help, server.hub.counters.delivery_latency.0.clone());
-        registry.register("logins", "Logins by method and result", audit::LOGINS.clone());
-        self.register_protocols(server.hub.clone(), registry.sub_registry_with_prefix("protocol")).await;
+        registry.register(
+            "delivery_seconds",
+            help,
+            server.hub.counters.delivery_latency.0.clone(),
+        );
+        registry.register(
+            "logins",
+            "Logins by method and result",
+            audit::LOGINS.clone(),
+        );
+        self.register_protocols(
+            server.hub.clone(),
+            registry.sub_registry_with_prefix("protocol"),
+        )
+        .await;
         register_store(server, tenant, &mut registry).await;
 
         let mut encoded = String::new();
@@ -102,15 +166,20 @@ impl Metrics {
             let mut connected = BTreeMap::new();
             for client in hub.clients.all() {
                 let name = client.format().name;
-                traffic.entry(name)
-                    .or_default()
-                    .add(client.messages_in.load(Ordering::Relaxed), client.outbox.messages());
+                traffic.entry(name).or_default().add(
+                    client.messages_in.load(Ordering::Relaxed),
+                    client.outbox.messages(),
+                );
                 *connected.entry(name).or_default() += 1;
             }
             (traffic, connected)
         };
         let (traffic, connected) = rt::unblock(count).await;
-        registry.register("clients", "Connected clients", gauges("protocol", connected));
+        registry.register(
+            "clients",
+            "Connected clients",
+            gauges("protocol", connected),
+        );
 
         let mut totals = self.totals.lock();
         for (name, current) in traffic {
@@ -120,36 +189,70 @@ impl Metrics {
         }
         let [received, sent] = [(); 2].map(|()| Family::<Label, Counter>::default());
         for (name, total) in totals.iter() {
-            received.get_or_create(&[("protocol", name)]).inc_by(total.messages_in);
-            sent.get_or_create(&[("protocol", name)]).inc_by(total.messages_out);
+            received
+                .get_or_create(&[("protocol", name)])
+                .inc_by(total.messages_in);
+            sent.get_or_create(&[("protocol", name)])
+                .inc_by(total.messages_out);
         }
-        registry.register("messages_received", "Messages published by clients", received);
+        registry.register(
+            "messages_received",
+            "Messages published by clients",
+            received,
+        );
         registry.register("messages_sent", "Messages queued to clients", sent);
     }
 }
 
 async fn register_store(server: &Server, tenant: u64, registry: &mut Registry) {
-    let Some(store) = &server.store else { return };
+    let Some(store) = &server.store else {
+        return;
+    };
     let counters = &server.hub.counters;
     let in_flight = server.hub.groups.deliveries.leases().len();
-    registry.register("store_commit_seconds", "Transaction duration", counters.commit_latency.0.clone());
+    registry.register(
+        "store_commit_seconds",
+        "Transaction duration",
+        counters.commit_latency.0.clone(),
+    );
     let failures = ConstCounter::new(counters.failed_commits.get());
     registry.register("store_commit_failures", "Failed transactions", failures);
     let queued = ConstGauge::new(store.queued_bytes() as i64);
-    registry.register("store_queued_bytes", "Bytes waiting to be committed", queued);
-    let is_writable = ConstGauge::new(i64::from(store.health().is_none_or(|health| health.writable)));
-    registry.register("store_writable", "Whether the database accepts commits", is_writable);
+    registry.register(
+        "store_queued_bytes",
+        "Bytes waiting to be committed",
+        queued,
+    );
+    let is_writable = ConstGauge::new(i64::from(
+        store.health().is_none_or(|health| health.writable),
+    ));
+    registry.register(
+        "store_writable",
+        "Whether the database accepts commits",
+        is_writable,
+    );
     let in_flight = ConstGauge::new(in_flight as i64);
-    registry.register("queue_jobs_in_flight", "Jobs being processed by clients of this server", in_flight);
+    registry.register(
+        "queue_jobs_in_flight",
+        "Jobs being processed by clients of this server",
+        in_flight,
+    );
 
     let depths = store.query(tenant, |sql| {
-        let depth = |(kind, pattern)| Ok((kind, queue::depth(sql, pattern, MAX_COUNTED_JOBS)? as i64));
+        let depth =
+            |(kind, pattern)| Ok((kind, queue::depth(sql, pattern, MAX_COUNTED_JOBS)? as i64));
         QUEUES.into_iter().map(depth).collect::<Result<Vec<_>, _>>()
     });
     // The series are omitted while the database is unavailable.
-    let depths = rt::timeout_at(Instant::now() + DATABASE_TIMEOUT, depths).await.and_then(Result::ok);
+    let depths = rt::timeout_at(Instant::now() + DATABASE_TIMEOUT, depths)
+        .await
+        .and_then(Result::ok);
     let help = "Jobs in the cluster's durable queues, counted up to 100,000 per kind";
-    registry.register("queue_jobs", help, gauges("kind", depths.unwrap_or_default()));
+    registry.register(
+        "queue_jobs",
+        help,
+        gauges("kind", depths.unwrap_or_default()),
+    );
 }
 
 fn gauges(

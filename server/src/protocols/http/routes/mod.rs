@@ -1,40 +1,40 @@
 //! Request routing and handlers.
 
-pub(crate) mod commands;
-pub(crate) mod websocket;
 pub(crate) mod attachments;
+pub(crate) mod commands;
 pub(crate) mod metrics;
 pub(crate) mod openapi;
+pub(crate) mod websocket;
 
-use super::body::Body;
-use self::commands::Arguments;
-use self::websocket::{upgrade, WebSocketTunnel};
 use self::attachments::NewFile;
-use crate::protocols::ntfy::publication::{self, Draft, Publication, MAX_TEXT};
-use crate::protocols::ntfy::stream::{self, StreamRequest};
-use crate::protocols::ntfy::{account, message};
+use self::commands::Arguments;
+use self::websocket::{WebSocketTunnel, upgrade};
+use super::body::Body;
 use super::error::HttpError;
-use super::request::{Request, MAX_HEAD};
-use super::response::{self, Response, ResponseExt, JSON, REPLIES, TEXT};
-use super::session::{Session, HttpContext};
+use super::request::{MAX_HEAD, Request};
+use super::response::{self, JSON, REPLIES, Response, ResponseExt, TEXT};
+use super::session::{HttpContext, Session};
 use super::web;
 use crate::engine::attachments::RETENTION_MS;
-use crate::net::connection_handler::{wait_until, Protocol};
-use crate::operations::{self, RequestContext, Call, Outcome, BlockingTask};
+use crate::net::connection_handler::{Protocol, wait_until};
+use crate::operations::{self, BlockingTask, Call, Outcome, RequestContext};
+use crate::protocols::ntfy::publication::{self, Draft, MAX_TEXT, Publication};
+use crate::protocols::ntfy::stream::{self, StreamRequest};
+use crate::protocols::ntfy::{account, message};
 use crate::rt;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
-use hubbub_hub::{TurnContext, Now, DeliveryScope};
-use hubbub_shared::protocol::access::{SubjectKind, Permission, Subject};
-use hubbub_shared::protocol::command::{Command, Value, CommandSpec, MAX_ARGS, COMMANDS};
+use hubbub_hub::{DeliveryScope, Now, TurnContext};
+use hubbub_shared::Op;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::Headers;
 use hubbub_shared::names::validate_channel_name;
+use hubbub_shared::protocol::access::{Permission, Subject, SubjectKind};
+use hubbub_shared::protocol::command::{COMMANDS, Command, CommandSpec, MAX_ARGS, Value};
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::reply::{Reply, StatsReply};
-use hubbub_shared::Op;
 use hyper::body::Incoming;
-use hyper::{header, StatusCode};
+use hyper::{StatusCode, header};
 use serde_json::json;
 
 /// The size from which parsing a body counts as long-running work. Estimated to take 0.1 ms.
@@ -82,7 +82,11 @@ impl Session {
     }
 
     /// Authorizes a request and dispatches it to its handler.
-    async fn dispatch(&mut self, request: &Request<'_>, body: &mut Body) -> Result<Response, HttpError> {
+    async fn dispatch(
+        &mut self,
+        request: &Request<'_>,
+        body: &mut Body,
+    ) -> Result<Response, HttpError> {
         self.authorize_head(request)?;
         let path: Vec<&str> = request.path.iter().map(|segment| &**segment).collect();
         let (topic, sequence) = match (request.method, &path[..]) {
@@ -109,7 +113,9 @@ impl Session {
         draft.set_body(bytes.as_deref());
         let mut publication = self.finish_draft(draft).await?;
         if let Some(sequence) = sequence {
-            publication.headers.set("sequence", publication::check_sequence(sequence)?);
+            publication
+                .headers
+                .set("sequence", publication::check_sequence(sequence)?);
         }
         self.publish(publication, request, body).await
     }
@@ -155,7 +161,12 @@ impl Session {
             (_, Some("_matrix"), _) if request.path.len() == 4 => {}
             ("PUT" | "POST" | "DELETE", Some(topic), _)
             | ("GET", Some(topic), Some("publish" | "send" | "trigger")) => {
-                self.caller.authorize(Permission::Write, SubjectKind::Channel, validate_channel_name(topic)?, &server.access)?;
+                self.caller.authorize(
+                    Permission::Write,
+                    SubjectKind::Channel,
+                    validate_channel_name(topic)?,
+                    &server.access,
+                )?;
             }
             (_, Some(topics), _) => {
                 operations::check_channel_count(
@@ -170,15 +181,35 @@ impl Session {
 
     /// Stores a file for the channel or user given in the query string, without publishing a
     /// message.
-    async fn upload(&mut self, request: &Request<'_>, body: &mut Body) -> Result<Response, HttpError> {
-        let usage = || ProtocolError::bad_argument("missing or invalid recipient: expected ?for=CHANNEL or ?for=person:NAME");
-        let Subject { kind, pattern } = request.query_parameter(&["for"]).ok_or_else(usage)?.parse()?;
+    async fn upload(
+        &mut self,
+        request: &Request<'_>,
+        body: &mut Body,
+    ) -> Result<Response, HttpError> {
+        let usage = || {
+            ProtocolError::bad_argument(
+                "missing or invalid recipient: expected ?for=CHANNEL or ?for=person:NAME",
+            )
+        };
+        let Subject { kind, pattern } = request
+            .query_parameter(&["for"])
+            .ok_or_else(usage)?
+            .parse()?;
         if kind == SubjectKind::Service {
             return Err(usage().into());
         }
-        let name = request.parameter(publication::parameter_names("filename")).unwrap_or_default();
-        let file = NewFile { name: &name, kind, subject: &pattern, message_bytes: 0 };
-        Ok(response::json(&attachments::UploadResponse { attachment: self.store_file(file, request, body).await? }))
+        let name = request
+            .parameter(publication::parameter_names("filename"))
+            .unwrap_or_default();
+        let file = NewFile {
+            name: &name,
+            kind,
+            subject: &pattern,
+            message_bytes: 0,
+        };
+        Ok(response::json(&attachments::UploadResponse {
+            attachment: self.store_file(file, request, body).await?,
+        }))
     }
 
     /// Routes a request whose body cannot be a file upload.
@@ -201,14 +232,21 @@ impl Session {
             }
             ("OPTIONS", _) => {
                 return Ok(response::empty(StatusCode::OK)
-                    .with_header(header::ACCESS_CONTROL_ALLOW_METHODS, "GET, PUT, POST, PATCH, DELETE")
+                    .with_header(
+                        header::ACCESS_CONTROL_ALLOW_METHODS,
+                        "GET, PUT, POST, PATCH, DELETE",
+                    )
                     .with_header(header::ACCESS_CONTROL_ALLOW_HEADERS, "*, Authorization")
-                    .with_header(header::ACCESS_CONTROL_MAX_AGE, "86400"))
+                    .with_header(header::ACCESS_CONTROL_MAX_AGE, "86400"));
             }
             (_, ["v1", rest @ ..]) if request.method != "GET" || !rest.is_empty() => {
-                return Box::pin(self.route_api(rest, request, body)).await
+                return Box::pin(self.route_api(rest, request, body)).await;
             }
-            ("GET", _) => return Box::pin(self.route_get(&shared, path, request)).await?.ok_or_else(not_found),
+            ("GET", _) => {
+                return Box::pin(self.route_get(&shared, path, request))
+                    .await?
+                    .ok_or_else(not_found);
+            }
             ("PUT" | "POST", [topic, sequence, "clear" | "read"]) => {
                 publication::control_message(topic, "message_clear", sequence)?
             }
@@ -231,19 +269,25 @@ impl Session {
                 let response = upgrade(request, None)?;
                 self.switch_protocol(true, |Session { shared, client, .. }, turn| {
                     let inner = (shared.native_protocol)(client, turn);
-                    Ok(Box::new(WebSocketTunnel::native(shared.server.clone(), client, inner)))
+                    Ok(Box::new(WebSocketTunnel::native(
+                        shared.server.clone(),
+                        client,
+                        inner,
+                    )))
                 })
                 .await?;
                 Ok(response)
             }
             ("GET", ["health"]) => Ok(response::json(&account::Health::new(&self.shared.server))),
             ("GET", ["version"]) => Ok(response::json(&account::VERSION)),
-            ("GET", ["account"]) => {
-                Ok(response::json(&account::Account::new(&self.caller, &self.shared.server)))
-            }
+            ("GET", ["account"]) => Ok(response::json(&account::Account::new(
+                &self.caller,
+                &self.shared.server,
+            ))),
             ("POST", ["account", "token"]) => {
                 let arguments = account::token_arguments(&self.caller, body)?;
-                self.run_command(command_spec(Op::Token), request, arguments.as_bytes()).await
+                self.run_command(command_spec(Op::Token), request, arguments.as_bytes())
+                    .await
             }
             (_, [name]) => self.run_command(commands::find(name)?, request, body).await,
             _ => Err(HttpError::new(40401, "page not found")),
@@ -262,14 +306,23 @@ impl Session {
             [] | [_] if request.is_websocket_upgrade() => {
                 // Many clients are configured with only a host and port, so the root path selects
                 // the first protocol.
-                let found =
-                    shared.websocket_protocols.iter().find(|(name, _)| path.first().is_none_or(|path| path == name));
+                let found = shared
+                    .websocket_protocols
+                    .iter()
+                    .find(|(name, _)| path.first().is_none_or(|path| path == name));
                 let (name, factory) = found.ok_or_else(|| {
-                    HttpError::new(40401, "unknown WebSocket endpoint; subscribe to a channel at /CHANNEL/ws")
+                    HttpError::new(
+                        40401,
+                        "unknown WebSocket endpoint; subscribe to a channel at /CHANNEL/ws",
+                    )
                 })?;
                 let response = upgrade(request, Some(name))?;
                 self.switch_protocol(true, |Session { client, .. }, turn| {
-                    Ok(Box::new(WebSocketTunnel::byte_stream(server.clone(), client, factory(client, turn))))
+                    Ok(Box::new(WebSocketTunnel::byte_stream(
+                        server.clone(),
+                        client,
+                        factory(client, turn),
+                    )))
                 })
                 .await?;
                 response
@@ -277,15 +330,21 @@ impl Session {
             ["openapi.json"] => response::ok(JSON, openapi::document().await),
             ["metrics"] => {
                 let stats = self.stats().await?;
-                let scrape = shared.metrics.scrape(server, &stats, self.client.tenant().id);
+                let scrape = shared
+                    .metrics
+                    .scrape(server, &stats, self.client.tenant().id);
                 response::ok(metrics::MEDIA_TYPE, self.wait_for(scrape).await)
             }
             [_] if request.is_enabled(&["up", "unifiedpush"]) => {
                 response::ok(JSON, "{\"unifiedpush\":{\"version\":1}}\n")
             }
             // Browsers get the web client, both at the root and at any channel path.
-            [] | [_] if request.header("accept").is_some_and(|types| types.contains("text/html")) => {
-                return Ok(web::respond("index.html", request).await)
+            [] | [_]
+                if request
+                    .header("accept")
+                    .is_some_and(|types| types.contains("text/html")) =>
+            {
+                return Ok(web::respond("index.html", request).await);
             }
             [] | [_] => response::ok(TEXT, format!("{WELCOME}{}\n", server.hub.name)),
             ["static", file @ ..] => return Ok(web::respond(&file.join("/"), request).await),
@@ -293,16 +352,24 @@ impl Session {
                 response::ok(JSON, "{\"unifiedpush\":{\"gateway\":\"matrix\"}}\n")
             }
             ["file", name] => {
-                let files =
-                    shared.files.clone().ok_or_else(|| HttpError::new(40401, "attachments are disabled on this server"))?;
+                let files = shared.files.clone().ok_or_else(|| {
+                    HttpError::new(40401, "attachments are disabled on this server")
+                })?;
                 server.admit_public(&self.client, Now::read().instant)?;
-                let file = self.wait_for(files.find((*name).to_owned(), self.client.tenant().id)).await?;
+                let file = self
+                    .wait_for(files.find((*name).to_owned(), self.client.tenant().id))
+                    .await?;
                 let file = file.ok_or_else(|| HttpError::new(40401, "file not found"))?;
                 attachments::download(files, name, file, request, self)?
             }
             [topics, "auth"] => {
                 for topic in topics.split(',') {
-                    self.caller.authorize(Permission::Read, SubjectKind::Channel, topic, &server.access)?;
+                    self.caller.authorize(
+                        Permission::Read,
+                        SubjectKind::Channel,
+                        topic,
+                        &server.access,
+                    )?;
                 }
                 response::json(&account::Authorized { success: true })
             }
@@ -323,22 +390,34 @@ impl Session {
         request: &Request<'_>,
     ) -> Result<Response, HttpError> {
         let server = self.shared.server.clone();
-        let upgrade = (kind.name == "ws").then(|| upgrade(request, None)).transpose()?;
-        let mut stream_request = StreamRequest::parse(&server, &self.client, kind, topics, request)?;
+        let upgrade = (kind.name == "ws")
+            .then(|| upgrade(request, None))
+            .transpose()?;
+        let mut stream_request =
+            StreamRequest::parse(&server, &self.client, kind, topics, request)?;
         if stream_request.reads_history_only() {
             // Check up front, because an HTTP status is the only error signal that all clients
             // understand.
-            self.wait_for(operations::check_database(&server, &self.caller)).await?;
+            self.wait_for(operations::check_database(&server, &self.caller))
+                .await?;
         }
         if let Some(patterns) = stream_request.scheduled_patterns(request) {
             stream_request.add_scheduled(
-                &self.wait_for(operations::list_scheduled(&server, &self.caller, patterns)).await?,
+                &self
+                    .wait_for(operations::list_scheduled(&server, &self.caller, patterns))
+                    .await?,
             );
         }
 
         let is_poll = stream_request.is_poll();
-        let start = |session: &mut Session, turn: &mut TurnContext| -> Result<Box<dyn Protocol>, HttpError> {
-            Ok(Box::new(stream_request.start(&server, &session.client, turn)?))
+        let start = |session: &mut Session,
+                     turn: &mut TurnContext|
+         -> Result<Box<dyn Protocol>, HttpError> {
+            Ok(Box::new(stream_request.start(
+                &server,
+                &session.client,
+                turn,
+            )?))
         };
         if let Some(response) = upgrade {
             self.switch_protocol(true, start).await?;
@@ -346,24 +425,39 @@ impl Session {
         }
 
         let pipe = self.pipe.clone();
-        let body = futures::stream::poll_fn(move |context| pipe.poll_take(context)).map_ok(Bytes::from);
+        let body =
+            futures::stream::poll_fn(move |context| pipe.poll_take(context)).map_ok(Bytes::from);
         let response = if request.is_head {
             response::stream(kind.media_type, body)
         } else if is_poll {
-            response::stream(kind.media_type, body.take_until(self.begin_poll(start).await?))
+            response::stream(
+                kind.media_type,
+                body.take_until(self.begin_poll(start).await?),
+            )
         } else {
             self.switch_protocol(false, start).await?;
             response::stream(kind.media_type, body)
         };
         // `X-Accel-Buffering` stops nginx from buffering the stream.
-        Ok(response.with_header(header::CACHE_CONTROL, "no-cache").with_header("x-accel-buffering", "no"))
+        Ok(response
+            .with_header(header::CACHE_CONTROL, "no-cache")
+            .with_header("x-accel-buffering", "no"))
     }
 
     /// Returns the server's statistics, if the caller is permitted to read them.
     async fn stats(&mut self) -> Result<StatsReply, HttpError> {
-        let command = Command { spec: command_spec(Op::Stats), id: None, values: [None; MAX_ARGS] };
+        let command = Command {
+            spec: command_spec(Op::Stats),
+            id: None,
+            values: [None; MAX_ARGS],
+        };
         self.run_turn(|Session { shared, caller, .. }, turn| {
-            match operations::run(Call { server: &shared.server, caller, command: &command, turn })? {
+            match operations::run(Call {
+                server: &shared.server,
+                caller,
+                command: &command,
+                turn,
+            })? {
                 Outcome::Reply(Reply::Stats(stats)) => Ok(*stats),
                 _ => Err(HttpError::new(50001, "statistics are unavailable")),
             }
@@ -372,15 +466,25 @@ impl Session {
     }
 
     /// Renders the draft's templates on the worker thread and validates the result.
-    async fn finish_draft<'a>(&self, mut draft: Draft<'_, 'a>) -> Result<Publication<'a>, HttpError> {
+    async fn finish_draft<'a>(
+        &self,
+        mut draft: Draft<'_, 'a>,
+    ) -> Result<Publication<'a>, HttpError> {
         if let Some(job) = draft.take_template() {
             let server = &self.shared.server;
             // A JSON body specifies its own channel, which `authorize_head` has not checked.
-            self.caller.authorize(Permission::Write, SubjectKind::Channel, validate_channel_name(&draft.channel)?, &server.access)?;
-            let rendering = BlockingTask::start(&server.templates, &self.client, move || job.render())?;
+            self.caller.authorize(
+                Permission::Write,
+                SubjectKind::Channel,
+                validate_channel_name(&draft.channel)?,
+                &server.access,
+            )?;
+            let rendering =
+                BlockingTask::start(&server.templates, &self.client, move || job.render())?;
             wait_until(&self.client, || !self.client.is_waiting()).await;
-            let rendered =
-                rendering.take().ok_or_else(|| HttpError::new(50001, "template rendering failed"))?;
+            let rendered = rendering
+                .take()
+                .ok_or_else(|| HttpError::new(50001, "template rendering failed"))?;
             draft.set_rendered(rendered?);
         }
         draft.finish()
@@ -394,25 +498,55 @@ impl Session {
         request: &Request<'_>,
         body: &mut Body,
     ) -> Result<Response, HttpError> {
-        let Publication { channel, text, mut headers, due, is_transient, filename, reply } = publication;
-        let scope = if is_transient { DeliveryScope::Transient } else { DeliveryScope::Cluster };
+        let Publication {
+            channel,
+            text,
+            mut headers,
+            due,
+            is_transient,
+            filename,
+            reply,
+        } = publication;
+        let scope = if is_transient {
+            DeliveryScope::Transient
+        } else {
+            DeliveryScope::Cluster
+        };
         let mut file = None;
         if let Some(name) = &filename {
-            if due.as_ref().is_some_and(|due| due.at_ms >= Now::read().unix_ms + RETENTION_MS) {
+            if due
+                .as_ref()
+                .is_some_and(|due| due.at_ms >= Now::read().unix_ms + RETENTION_MS)
+            {
                 return Err(HttpError::new(
                     40015,
-                    "the attachment would expire before the message is published; attachments expire after 7 days",
+                    "the attachment would expire before the message is published; attachments \
+                     expire after 7 days",
                 ));
             }
-            let grant = self.shared.server.authorize_publish(&self.caller, &channel, Now::read())?;
+            let grant =
+                self.shared
+                    .server
+                    .authorize_publish(&self.caller, &channel, Now::read())?;
             let message_bytes = text.len() + headers.bytes();
-            let new_file = NewFile { name, kind: SubjectKind::Channel, subject: grant.name(), message_bytes };
+            let new_file = NewFile {
+                name,
+                kind: SubjectKind::Channel,
+                subject: grant.name(),
+                message_bytes,
+            };
             let stored = file.insert(Box::pin(self.store_file(new_file, request, body)).await?);
-            headers.set("attachment", &serde_json::to_string(stored).unwrap_or_default());
+            headers.set(
+                "attachment",
+                &serde_json::to_string(stored).unwrap_or_default(),
+            );
         }
 
         let key = headers.get("sequence");
-        let response_fields = reply.map_or_else(|| encode_response_fields(&channel, &headers, &text), str::to_owned);
+        let response_fields = reply.map_or_else(
+            || encode_response_fields(&channel, &headers, &text),
+            str::to_owned,
+        );
 
         let published = self.execute(Some(&response_fields), |server, caller, turn| {
             let arguments = [
@@ -421,16 +555,29 @@ impl Session {
                 ("data", Some(Value::Text(&text))),
                 ("headers", headers.as_json().map(Value::Json)),
             ];
-            let command =
-                ntfy_command(if due.is_some() { Op::Schedule } else { Op::Publish }, &response_fields, &arguments);
+            let command = ntfy_command(
+                if due.is_some() {
+                    Op::Schedule
+                } else {
+                    Op::Publish
+                },
+                &response_fields,
+                &arguments,
+            );
             if file.is_some() {
                 // The rate limit was charged before the upload. The next turn restores the limiter.
                 caller.rate = None;
             }
             match due {
-                Some(due) => {
-                    operations::schedule_notification(Call { server, caller, command: &command, turn }, due)
-                }
+                Some(due) => operations::schedule_notification(
+                    Call {
+                        server,
+                        caller,
+                        command: &command,
+                        turn,
+                    },
+                    due,
+                ),
                 None => operations::publish_one(server, caller, &command, scope, turn),
             }
         });
@@ -438,8 +585,9 @@ impl Session {
 
         // Discard the file only on a 4xx status. After any other failure, the message may have been
         // delivered.
-        let status =
-            result.as_ref().map_or_else(HttpError::status, |response| response.status().as_u16().into());
+        let status = result.as_ref().map_or_else(HttpError::status, |response| {
+            response.status().as_u16().into()
+        });
         if let Some(file) = file.filter(|_| (400..500).contains(&status)) {
             self.discard_file(&file);
         }
@@ -449,8 +597,12 @@ impl Session {
     /// Cancels any scheduled message with the given sequence id, and publishes an event that
     /// removes the notification from subscribers.
     async fn delete(&mut self, topic: &str, sequence: &str) -> Result<Response, HttpError> {
-        let Publication { channel, text, headers, .. } =
-            publication::control_message(topic, "message_delete", sequence)?;
+        let Publication {
+            channel,
+            text,
+            headers,
+            ..
+        } = publication::control_message(topic, "message_delete", sequence)?;
         let response_fields = encode_response_fields(&channel, &headers, &text);
         let publish = move |context: RequestContext<'_>, was_only_scheduled| {
             if was_only_scheduled {
@@ -462,12 +614,28 @@ impl Session {
                 ("headers", headers.as_json().map(Value::Json)),
             ];
             let command = ntfy_command(Op::Publish, context.id.unwrap_or_default(), &arguments);
-            operations::publish_one(context.server, context.caller, &command, DeliveryScope::Cluster, context.turn)
+            operations::publish_one(
+                context.server,
+                context.caller,
+                &command,
+                DeliveryScope::Cluster,
+                context.turn,
+            )
         };
 
         let id = Some(response_fields.as_str());
         self.execute(id, |server, caller, turn| {
-            operations::cancel_notification(RequestContext { server, caller, id, turn }, topic, sequence, publish)
+            operations::cancel_notification(
+                RequestContext {
+                    server,
+                    caller,
+                    id,
+                    turn,
+                },
+                topic,
+                sequence,
+                publish,
+            )
         })
         .await
     }
@@ -477,7 +645,10 @@ impl Session {
         if let Some(url) = &self.shared.web.base_url {
             return url.clone();
         }
-        let is_encrypted = self.client.stream().is_some_and(|stream| stream.is_encrypted())
+        let is_encrypted = self
+            .client
+            .stream()
+            .is_some_and(|stream| stream.is_encrypted())
             || request.header("x-forwarded-proto") == Some("https");
         let scheme = if is_encrypted { "https" } else { "http" };
         format!("{scheme}://{}", request.header("host").unwrap_or_default())
@@ -493,8 +664,15 @@ impl Session {
         let arguments = Arguments::parse(spec, request, body)?;
         let command = &arguments.to_command(spec)?;
         self.execute(None, |server, caller, turn| match spec.op {
-            Op::Publish => operations::publish_one(server, caller, command, DeliveryScope::Cluster, turn),
-            _ => operations::run(Call { server, caller, command, turn }),
+            Op::Publish => {
+                operations::publish_one(server, caller, command, DeliveryScope::Cluster, turn)
+            }
+            _ => operations::run(Call {
+                server,
+                caller,
+                command,
+                turn,
+            }),
         })
         .await
     }
@@ -507,13 +685,24 @@ const WELCOME: &str = "This is a Hubbub hub.\n\n  \
     curl HOST/v1/channels             run a command; see /openapi.json\n\nName: ";
 
 fn command_spec(op: Op) -> &'static CommandSpec {
-    COMMANDS.iter().find(|spec| spec.op == op).expect("every command is in the table")
+    COMMANDS
+        .iter()
+        .find(|spec| spec.op == op)
+        .expect("every command is in the table")
 }
 
 /// Builds a command, ignoring any `arguments` that it does not accept. `response_fields` comes from
 /// [`encode_response_fields`].
-fn ntfy_command<'a>(op: Op, response_fields: &'a str, arguments: &[(&str, Option<Value<'a>>)]) -> Command<'a> {
-    let mut command = Command { spec: command_spec(op), id: Some(response_fields), values: [None; MAX_ARGS] };
+fn ntfy_command<'a>(
+    op: Op,
+    response_fields: &'a str,
+    arguments: &[(&str, Option<Value<'a>>)],
+) -> Command<'a> {
+    let mut command = Command {
+        spec: command_spec(op),
+        id: Some(response_fields),
+        values: [None; MAX_ARGS],
+    };
     for (name, value) in arguments {
         if let Some(index) = command.spec.args.iter().position(|arg| arg.name == *name) {
             command.values[index] = *value;

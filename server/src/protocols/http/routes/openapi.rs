@@ -3,20 +3,20 @@
 //! Request schemas are derived from the command table, and response schemas from the serialized
 //! types, whose doc comments become the descriptions.
 
-use super::commands::{is_read_only, supported_commands};
 use super::attachments::UploadResponse;
+use super::commands::{is_read_only, supported_commands};
+use crate::protocols::http::error::ErrorBody;
+use crate::protocols::http::response::JSON;
 use crate::protocols::ntfy::account::{Account, Authorized, Health, Stats, Version};
 use crate::protocols::ntfy::message::JsonEvent;
 use crate::protocols::ntfy::stream::{self, STREAM_KINDS};
-use crate::protocols::http::error::ErrorBody;
-use crate::protocols::http::response::JSON;
 use crate::rt;
+use hubbub_shared::Op;
 use hubbub_shared::protocol::command::{Arg, ArgKind, CommandSpec};
 use hubbub_shared::protocol::reply;
-use hubbub_shared::Op;
 use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, SchemaGenerator};
-use serde_json::{json, Map, Value};
+use serde_json::{Map, Value, json};
 use std::sync::OnceLock;
 
 /// Returns the document as JSON. The first call generates it on the blocking pool.
@@ -32,7 +32,10 @@ fn generate() -> Value {
     let settings = SchemaSettings::draft2020_12()
         .for_serialize()
         .with(|settings| settings.definitions_path = "/components/schemas".into());
-    let mut api = Builder { schemas: settings.into_generator(), paths: json!({}) };
+    let mut api = Builder {
+        schemas: settings.into_generator(),
+        paths: json!({}),
+    };
     for spec in supported_commands() {
         api.add_command(spec);
     }
@@ -79,10 +82,10 @@ impl Builder {
     /// `route` has the form `METHOD PATH`.
     fn add(&mut self, route: &str, id: &str, summary: &str, mut responses: Value) -> &mut Value {
         let (method, path) = route.split_once(' ').expect("a route has a method");
-        let names = path.split('/').filter_map(|segment| segment.strip_prefix('{')?.strip_suffix('}'));
-        self.paths[path]["parameters"] = names
-            .map(|name| json!({"name": name, "in": "path", "required": true, "schema": {"type": "string"}}))
-            .collect();
+        let names = path
+            .split('/')
+            .filter_map(|segment| segment.strip_prefix('{')?.strip_suffix('}'));
+        self.paths[path]["parameters"] = names.map(|name| json!({"name": name, "in": "path", "required": true, "schema": {"type": "string"}})).collect();
 
         responses["default"] = json!({"$ref": "#/components/responses/Error"});
         let operation = &mut self.paths[path][method.to_lowercase()];
@@ -98,19 +101,40 @@ impl Builder {
 
     fn add_command(&mut self, spec: &'static CommandSpec) {
         let (name, reply) = (spec.name, self.reply_schema(spec.op));
-        let properties: Map<_, _> =
-            spec.args.iter().map(|arg| (arg.name.to_owned(), argument_schema(arg))).collect();
-        let required: Vec<_> = spec.args.iter().filter(|arg| arg.required).map(|arg| arg.name).collect();
+        let properties: Map<_, _> = spec
+            .args
+            .iter()
+            .map(|arg| (arg.name.to_owned(), argument_schema(arg)))
+            .collect();
+        let required: Vec<_> = spec
+            .args
+            .iter()
+            .filter(|arg| arg.required)
+            .map(|arg| arg.name)
+            .collect();
         let object = json!({"type": "object", "properties": properties, "required": required});
-        self.add(&format!("POST /v1/{name}"), name, spec.about, success(reply.clone()))["requestBody"] =
+        self.add(
+            &format!("POST /v1/{name}"),
+            name,
+            spec.about,
+            success(reply.clone()),
+        )["requestBody"] =
             json!({"required": !required.is_empty(), "content": {JSON: {"schema": object}}});
 
         if is_read_only(spec) {
             // `GET /v1/stats` is also an ntfy endpoint, so its response has additional fields.
-            let reply = if spec.op == Op::Stats { self.schema::<Stats>() } else { reply };
+            let reply = if spec.op == Op::Stats {
+                self.schema::<Stats>()
+            } else {
+                reply
+            };
             let parameter = |arg: &Arg| json!({"name": arg.name, "in": "query", "required": arg.required, "schema": {"type": "string"}});
-            self.add(&format!("GET /v1/{name}"), &format!("{name}_get"), spec.about, success(reply))
-                ["parameters"] = spec.args.iter().map(parameter).collect();
+            self.add(
+                &format!("GET /v1/{name}"),
+                &format!("{name}_get"),
+                spec.about,
+                success(reply),
+            )["parameters"] = spec.args.iter().map(parameter).collect();
         }
     }
 
@@ -148,10 +172,18 @@ impl Builder {
     }
 
     fn add_server_info(&mut self) {
-        self.add_json::<Health>("GET /v1/health", "health", "check the server and its database");
+        self.add_json::<Health>(
+            "GET /v1/health",
+            "health",
+            "check the server and its database",
+        );
         self.add_json::<Version>("GET /v1/version", "version", "show the server's version");
         self.add_json::<Account<'_>>("GET /v1/account", "account_get", "show your account");
-        self.add_json::<Authorized>("GET /{channel}/auth", "auth", "check that you may read channels");
+        self.add_json::<Authorized>(
+            "GET /{channel}/auth",
+            "auth",
+            "check that you may read channels",
+        );
         self.add_json::<reply::TokenReply>(
             "POST /v1/account/token",
             "account_token",
@@ -162,23 +194,51 @@ impl Builder {
     fn add_publishing(&mut self) {
         let headers = json!([
             parameter("header", "Title", "The notification's title."),
-            parameter("header", "Priority", "1 to 5, or min, low, default, high, max."),
+            parameter(
+                "header",
+                "Priority",
+                "1 to 5, or min, low, default, high, max."
+            ),
             parameter("header", "Tags", "Tags, separated by commas."),
-            parameter("header", "Click", "The URL to open when the notification is clicked."),
-            parameter("header", "At", "When to publish the message: a time, or a delay."),
+            parameter(
+                "header",
+                "Click",
+                "The URL to open when the notification is clicked."
+            ),
+            parameter(
+                "header",
+                "At",
+                "When to publish the message: a time, or a delay."
+            ),
         ]);
         for (route, id, summary) in [
-            ("PUT /{channel}", "put", "publish a message (ntfy-compatible)"),
-            ("POST /{channel}", "post", "publish a message (ntfy-compatible)"),
-            ("PUT /{channel}/{sequence_id}", "replace", "publish a message that replaces a notification"),
+            (
+                "PUT /{channel}",
+                "put",
+                "publish a message (ntfy-compatible)",
+            ),
+            (
+                "POST /{channel}",
+                "post",
+                "publish a message (ntfy-compatible)",
+            ),
+            (
+                "PUT /{channel}/{sequence_id}",
+                "replace",
+                "publish a message that replaces a notification",
+            ),
         ] {
             let operation = self.add_json::<JsonEvent<'_>>(route, id, summary);
             operation["parameters"] = headers.clone();
-            operation["requestBody"] = json!({"content": {"text/plain": {"schema": {"type": "string"}}}});
+            operation["requestBody"] =
+                json!({"content": {"text/plain": {"schema": {"type": "string"}}}});
         }
 
-        self.add_json::<JsonEvent<'_>>("POST /", "post_json", "publish a message from a JSON body")
-            ["requestBody"] = json_object("`topic`, `message`, and the other fields of ntfy's API.");
+        self.add_json::<JsonEvent<'_>>(
+            "POST /",
+            "post_json",
+            "publish a message from a JSON body",
+        )["requestBody"] = json_object("`topic`, `message`, and the other fields of ntfy's API.");
         self.add_json::<JsonEvent<'_>>(
             "GET /{channel}/publish",
             "trigger",
@@ -189,20 +249,35 @@ impl Builder {
             "clear",
             "mark a notification as read",
         );
-        self.add_json::<JsonEvent<'_>>("DELETE /{channel}/{sequence_id}", "retract", "delete a notification");
+        self.add_json::<JsonEvent<'_>>(
+            "DELETE /{channel}/{sequence_id}",
+            "retract",
+            "delete a notification",
+        );
     }
 
     fn add_files(&mut self) {
-        let mut target =
-            parameter("query", "for", "The channel, or person:NAME, that the file will be sent to.");
+        let mut target = parameter(
+            "query",
+            "for",
+            "The channel, or person:NAME, that the file will be sent to.",
+        );
         target["required"] = true.into();
-        let upload =
-            self.add_json::<UploadResponse>("PUT /v1/file", "upload", "store a file without publishing a message");
+        let upload = self.add_json::<UploadResponse>(
+            "PUT /v1/file",
+            "upload",
+            "store a file without publishing a message",
+        );
         upload["parameters"] = json!([target, parameter("query", "filename", "The file's name.")]);
         upload["requestBody"] = json!({"content": {"application/octet-stream": {}}});
 
         let file = json!({"200": {"description": "The file.", "content": {"*/*": {}}}});
-        self.add("GET /file/{name}", "download", "download an attachment", file);
+        self.add(
+            "GET /file/{name}",
+            "download",
+            "download an attachment",
+            file,
+        );
     }
 
     /// Adds a subscription endpoint. OpenAPI 3.1 cannot describe streams, so the schema describes a
@@ -211,8 +286,18 @@ impl Builder {
         let media_type = kind.media_type.split(';').next().unwrap_or_default();
         let event = self.schema::<JsonEvent<'_>>();
         let (status, description, media_type, schema) = match kind.name {
-            "ws" => ("101", "A WebSocket with one event in each message.", JSON, event),
-            "sse" => ("200", "Server-sent events, with one event in each `data` field.", media_type, event),
+            "ws" => (
+                "101",
+                "A WebSocket with one event in each message.",
+                JSON,
+                event,
+            ),
+            "sse" => (
+                "200",
+                "Server-sent events, with one event in each `data` field.",
+                media_type,
+                event,
+            ),
             "raw" => (
                 "200",
                 "One payload per line. Other events are empty lines.",
@@ -221,19 +306,30 @@ impl Builder {
             ),
             _ => ("200", "One event per line.", media_type, event),
         };
-        let responses =
-            json!({status: {"description": description, "content": {media_type: {"schema": schema}}}});
+        let responses = json!({status: {"description": description, "content": {media_type: {"schema": schema}}}});
 
-        let (route, id) = (format!("GET /{{channel}}/{}", kind.name), format!("subscribe_{}", kind.name));
+        let (route, id) = (
+            format!("GET /{{channel}}/{}", kind.name),
+            format!("subscribe_{}", kind.name),
+        );
         let summary = "receive the messages of one or more channels, separated by commas";
         self.add(&route, &id, summary, responses)["parameters"] = json!([
             parameter(
                 "query",
                 "since",
-                "Where to start: all, none, a message id, a Unix time in seconds, or a duration such as 10m."
+                "Where to start: all, none, a message id, a Unix time in seconds, or a duration \
+                 such as 10m."
             ),
-            parameter("query", "poll", "Set to 1 to return stored messages and then close the stream."),
-            parameter("query", "scheduled", "Set to 1 to include scheduled messages that are not yet due."),
+            parameter(
+                "query",
+                "poll",
+                "Set to 1 to return stored messages and then close the stream."
+            ),
+            parameter(
+                "query",
+                "scheduled",
+                "Set to 1 to include scheduled messages that are not yet due."
+            ),
         ]);
     }
 }

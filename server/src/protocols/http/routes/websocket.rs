@@ -3,18 +3,17 @@
 //! For the native protocol, each WebSocket message carries one JSON object. Other protocols receive
 //! the concatenated message payloads as a byte stream.
 
+use crate::net::connection_handler::{CLOSED_BY_CLIENT, Input, Protocol};
+use crate::net::websocket::{Close, Decoded, Decoder, push_pong, push_text};
+use crate::operations::{Caller, Server};
 use crate::protocols::http::error::HttpError;
 use crate::protocols::http::request::Request;
 use crate::protocols::http::response::{self, Response, ResponseExt};
-use crate::net::connection_handler::{Input, Protocol, CLOSED_BY_CLIENT};
-use crate::net::websocket::{push_pong, push_text, Close, Decoder, Decoded};
-use crate::operations::{Caller, Server};
-use hubbub_hub::quota::Lease;
-use hubbub_hub::quota::memory;
-use hubbub_hub::{TurnContext, Client, CloseReason, Format};
+use hubbub_hub::quota::{Lease, memory};
+use hubbub_hub::{Client, CloseReason, Format, TurnContext};
 use hubbub_shared::encoding::{Encoding, Outgoing};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
-use hyper::{header, StatusCode};
+use hyper::{StatusCode, header};
 use std::sync::Arc;
 use std::time::Instant;
 use tungstenite::handshake::derive_accept_key;
@@ -28,9 +27,15 @@ macro_rules! json_format {
         Format {
             name: "websocket",
             encode_message: |message, _, out| {
-                push_text(out, |out| without_newline(out, |out| Encoding::Json.push_message(message, out)))
+                push_text(out, |out| {
+                    without_newline(out, |out| Encoding::Json.push_message(message, out))
+                })
             },
-            encode_output: |outgoing, out| push_text(out, |out| without_newline(out, |out| Encoding::Json.push(outgoing, out))),
+            encode_output: |outgoing, out| {
+                push_text(out, |out| {
+                    without_newline(out, |out| Encoding::Json.push(outgoing, out))
+                })
+            },
             encode_batch: None,
             zero_copy: None,
             filter: None,
@@ -56,20 +61,36 @@ fn without_newline(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
 pub fn upgrade(request: &Request<'_>, protocol: Option<&str>) -> Result<Response, HttpError> {
     let is_handshake = request.is_websocket_upgrade() && !request.is_head && !request.is_http_10;
     let key = request.header("sec-websocket-key").filter(|_| is_handshake);
-    let key = key.ok_or_else(|| HttpError::new(40016, "this endpoint requires a WebSocket handshake"))?;
-    if request.header("sec-websocket-version").is_some_and(|version| version != "13") {
-        return Err(HttpError::new(42600, "unsupported WebSocket version; expected 13"));
+    let key =
+        key.ok_or_else(|| HttpError::new(40016, "this endpoint requires a WebSocket handshake"))?;
+    if request
+        .header("sec-websocket-version")
+        .is_some_and(|version| version != "13")
+    {
+        return Err(HttpError::new(
+            42600,
+            "unsupported WebSocket version; expected 13",
+        ));
     }
 
     let response = response::empty(StatusCode::SWITCHING_PROTOCOLS)
         .with_header(header::UPGRADE, "websocket")
         .with_header(header::CONNECTION, "Upgrade")
-        .with_header_value(header::SEC_WEBSOCKET_ACCEPT, derive_accept_key(key.as_bytes()));
-    let mut offered = request.header("sec-websocket-protocol").unwrap_or_default().split(',').map(str::trim);
-    Ok(match protocol.and_then(|name| offered.find(|offered| offered.starts_with(name))) {
-        Some(selected) => response.with_header_value(header::SEC_WEBSOCKET_PROTOCOL, selected),
-        None => response,
-    })
+        .with_header_value(
+            header::SEC_WEBSOCKET_ACCEPT,
+            derive_accept_key(key.as_bytes()),
+        );
+    let mut offered = request
+        .header("sec-websocket-protocol")
+        .unwrap_or_default()
+        .split(',')
+        .map(str::trim);
+    Ok(
+        match protocol.and_then(|name| offered.find(|offered| offered.starts_with(name))) {
+            Some(selected) => response.with_header_value(header::SEC_WEBSOCKET_PROTOCOL, selected),
+            None => response,
+        },
+    )
 }
 
 /// An adapter that runs another [`Protocol`] inside WebSocket frames.
@@ -94,13 +115,24 @@ pub struct WebSocketTunnel {
 
 impl WebSocketTunnel {
     /// Creates a tunnel for the native protocol, with one JSON object per message.
-    pub fn native(server: Arc<Server>, client: &Arc<Client>, inner: Box<dyn Protocol>) -> WebSocketTunnel {
+    pub fn native(
+        server: Arc<Server>,
+        client: &Arc<Client>,
+        inner: Box<dyn Protocol>,
+    ) -> WebSocketTunnel {
         client.begin_stream(&JSON);
-        WebSocketTunnel { is_native: true, ..WebSocketTunnel::byte_stream(server, client, inner) }
+        WebSocketTunnel {
+            is_native: true,
+            ..WebSocketTunnel::byte_stream(server, client, inner)
+        }
     }
 
     /// Creates a tunnel that passes message payloads to `inner` as a byte stream.
-    pub fn byte_stream(server: Arc<Server>, client: &Arc<Client>, inner: Box<dyn Protocol>) -> WebSocketTunnel {
+    pub fn byte_stream(
+        server: Arc<Server>,
+        client: &Arc<Client>,
+        inner: Box<dyn Protocol>,
+    ) -> WebSocketTunnel {
         client.set_trailer(|error, out| error.map_or(Close::NORMAL, Close::from).push(out));
         WebSocketTunnel {
             server,
@@ -124,8 +156,10 @@ impl WebSocketTunnel {
             self.inner = next;
             return self.process_pending(turn);
         }
-        let has_stopped =
-            self.is_native || turn.should_yield() || self.inner.is_blocked() || self.inner.has_work();
+        let has_stopped = self.is_native
+            || turn.should_yield()
+            || self.inner.is_blocked()
+            || self.inner.has_work();
         self.has_commands = has_stopped && !self.pending.is_empty();
     }
 
@@ -159,7 +193,9 @@ impl WebSocketTunnel {
             self.process_pending(turn);
             let message = r#"expected one JSON object per message, such as {"op":"help","id":1}"#;
             let error = ProtocolError::new(Code::BadJson, message);
-            self.server.hub.send(&self.client, &Outgoing::Error(None, &error), 0, turn);
+            self.server
+                .hub
+                .send(&self.client, &Outgoing::Error(None, &error), 0, turn);
             return;
         }
 
@@ -168,7 +204,11 @@ impl WebSocketTunnel {
         // Line breaks between JSON tokens are whitespace, so they can be replaced to fit the object
         // on one line.
         for byte in &mut self.pending[start..] {
-            *byte = if matches!(byte, b'\n' | b'\r') { b' ' } else { *byte };
+            *byte = if matches!(byte, b'\n' | b'\r') {
+                b' '
+            } else {
+                *byte
+            };
         }
         self.pending.push(b'\n');
         self.has_commands = true;
@@ -192,11 +232,17 @@ impl Protocol for WebSocketTunnel {
             let limits = self.server.limits_for(&self.caller);
             // One WebSocket message may hold several MQTT packets, so a small `max_packet` must not
             // lower the limit.
-            let max = if self.is_native { limits.max_frame } else { limits.max_frame.max(limits.max_packet) };
+            let max = if self.is_native {
+                limits.max_frame
+            } else {
+                limits.max_frame.max(limits.max_packet)
+            };
             // Execute consecutive messages together, so that publishes to the same channel form one
             // batch.
             while used - batch_start < MAX_BATCH_BYTES && !self.is_closing {
-                let Some((decoded, length)) = self.decoder.next(&unread[used..], max) else { break };
+                let Some((decoded, length)) = self.decoder.next(&unread[used..], max) else {
+                    break;
+                };
                 match decoded {
                     Decoded::Pending => {}
                     Decoded::Message(_, message) => self.push_message(&message, turn),
@@ -219,7 +265,9 @@ impl Protocol for WebSocketTunnel {
 
         self.pending.shrink_to(2 * self.pending.len());
         if let Err(error) = self.charge_buffers() {
-            self.server.hub.close(&self.client, CloseReason::Error(error), turn);
+            self.server
+                .hub
+                .close(&self.client, CloseReason::Error(error), turn);
         }
         used
     }
@@ -239,7 +287,9 @@ impl Protocol for WebSocketTunnel {
     fn on_disconnect(&mut self, reason: &'static str, turn: &mut TurnContext) {
         self.inner.on_disconnect(reason, turn);
         if self.is_closing {
-            self.server.hub.close(&self.client, CloseReason::ByClient(CLOSED_BY_CLIENT), turn);
+            self.server
+                .hub
+                .close(&self.client, CloseReason::ByClient(CLOSED_BY_CLIENT), turn);
         }
     }
 

@@ -1,12 +1,12 @@
 //! Finite streamed responses: polls and downloads. The next request on the connection waits until
 //! they complete.
 
-use crate::protocols::http::error::HttpError;
 use super::Session;
-use crate::net::connection_handler::{wait_until, Input, Protocol};
+use crate::net::connection_handler::{Input, Protocol, wait_until};
+use crate::protocols::http::error::HttpError;
 use futures::channel::oneshot;
 use futures::future::BoxFuture;
-use hubbub_hub::{TurnContext, FlowControl, Stream};
+use hubbub_hub::{FlowControl, Stream, TurnContext};
 use std::net::Shutdown;
 
 /// Work that continues after a handler returns, while hyper sends the response body.
@@ -28,7 +28,10 @@ impl Session {
         start: impl FnOnce(&mut Session, &mut TurnContext) -> Result<Box<dyn Protocol>, HttpError>,
     ) -> Result<BoxFuture<'static, ()>, HttpError> {
         let (sender, sent) = oneshot::channel();
-        self.completion = Some(Completion::Poll(self.start_protocol(FlowControl::Bounded, start).await?, sender));
+        self.completion = Some(Completion::Poll(
+            self.start_protocol(FlowControl::Bounded, start).await?,
+            sender,
+        ));
         Ok(Box::pin(async {
             if sent.await.is_err() {
                 // The hub closed the client, so the body ends when the pipe closes.
@@ -69,7 +72,8 @@ impl Session {
     async fn run_to_end(&mut self, protocol: &mut dyn Protocol) -> Result<(), HttpError> {
         while !protocol.is_finished() {
             wait_until(&self.client, || !protocol.is_blocked()).await;
-            self.run_turn(|_, turn| Ok(protocol.on_data(turn, Input::Borrowed(&[])))).await?;
+            self.run_turn(|_, turn| Ok(protocol.on_data(turn, Input::Borrowed(&[]))))
+                .await?;
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! Extracts credentials from the `Authorization` header or the `auth` query parameter.
 
 use crate::protocols::http::request::Request;
-use base64::prelude::{Engine, BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD};
+use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD, Engine};
 
 /// A user name and password, or a token.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -19,13 +19,18 @@ impl Credentials {
     /// Unknown schemes are ignored, since UnifiedPush application servers send their own.
     pub fn from_request(request: &Request<'_>) -> Option<Credentials> {
         let from_query = request.query_parameter(&["auth"]).and_then(|text| {
-            let bytes = BASE64_URL_SAFE_NO_PAD.decode(text.trim_end_matches('=')).ok()?;
+            let bytes = BASE64_URL_SAFE_NO_PAD
+                .decode(text.trim_end_matches('='))
+                .ok()?;
             String::from_utf8(bytes).ok()
         });
         let text = from_query.or_else(|| request.header("authorization").map(str::to_owned))?;
         let (scheme, value) = text.trim().split_once(' ')?;
         if scheme.eq_ignore_ascii_case("bearer") {
-            return Some(Credentials { name: None, secret: value.trim().to_owned() });
+            return Some(Credentials {
+                name: None,
+                secret: value.trim().to_owned(),
+            });
         }
         if !scheme.eq_ignore_ascii_case("basic") {
             return None;
@@ -52,12 +57,28 @@ mod tests {
     #[test]
     fn credentials_are_read_from_header_or_query() {
         let ann = Some((Some("ann".to_owned()), "a:b".to_owned()));
-        assert_eq!(parse("/ HTTP/1.1\r\nAuthorization: Basic YW5uOmE6Yg=="), ann);
+        assert_eq!(
+            parse("/ HTTP/1.1\r\nAuthorization: Basic YW5uOmE6Yg=="),
+            ann
+        );
         // The Base64 encoding of `Basic YW5uOmE6Yg==`.
-        assert_eq!(parse("/?auth=QmFzaWMgWVc1dU9tRTZZZz09 HTTP/1.1\r\nAuthorization: Bearer x"), ann);
-        assert_eq!(parse("/ HTTP/1.1\r\nAuthorization: bearer tk_1"), Some((None, "tk_1".to_owned())));
-        assert_eq!(parse("/ HTTP/1.1\r\nAuthorization: Basic OnRrXzE="), Some((None, "tk_1".to_owned())));
-        for header in ["", "\r\nAuthorization: vapid t=1, k=2", "\r\nAuthorization: Basic ?"] {
+        assert_eq!(
+            parse("/?auth=QmFzaWMgWVc1dU9tRTZZZz09 HTTP/1.1\r\nAuthorization: Bearer x"),
+            ann
+        );
+        assert_eq!(
+            parse("/ HTTP/1.1\r\nAuthorization: bearer tk_1"),
+            Some((None, "tk_1".to_owned()))
+        );
+        assert_eq!(
+            parse("/ HTTP/1.1\r\nAuthorization: Basic OnRrXzE="),
+            Some((None, "tk_1".to_owned()))
+        );
+        for header in [
+            "",
+            "\r\nAuthorization: vapid t=1, k=2",
+            "\r\nAuthorization: Basic ?",
+        ] {
             assert_eq!(parse(&format!("/ HTTP/1.1{header}")), None);
         }
     }

@@ -7,27 +7,27 @@ pub(crate) mod proxy;
 
 use self::completion::Completion;
 use self::credentials::Credentials;
-use super::routes::metrics::Metrics;
 use super::error::HttpError;
 use super::request::Request;
 use super::response::{self, Response};
+use super::routes::metrics::Metrics;
 use super::transport::Activity;
 
 use crate::config::WebConfig;
 use crate::engine::attachments::Attachments;
-use crate::net::connection_handler::{wait_until, Protocol, PUBLISHER_PAUSE};
+use crate::net::connection_handler::{PUBLISHER_PAUSE, Protocol, wait_until};
 use crate::net::listener::ProtocolFactory;
 use crate::net::writer::Writer;
-use crate::operations::{Caller, PendingLogin, CommandSlot, Outcome, Server};
+use crate::operations::{Caller, CommandSlot, Outcome, PendingLogin, Server};
 use crate::rt;
-use hubbub_hub::{TurnContext, Client, FlowControl, Now, PendingCommand, Pipe, ANONYMOUS_PREFIX};
+use hubbub_hub::{ANONYMOUS_PREFIX, Client, FlowControl, Now, PendingCommand, Pipe, TurnContext};
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::error::ProtocolError;
 use parking_lot::Mutex;
-use std::future::{poll_fn, Future};
+use std::future::{Future, poll_fn};
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// State shared by all HTTP connections.
 pub struct HttpContext {
@@ -117,13 +117,19 @@ impl Session {
     /// connection's previous one.
     pub fn count_request(&mut self) -> bool {
         let count = self.shared.request_count.fetch_add(1, Ordering::Relaxed);
-        self.last_request.replace(count).is_some_and(|last| last + 1 < count)
+        self.last_request
+            .replace(count)
+            .is_some_and(|last| last + 1 < count)
     }
 
     /// Fails with 503 if the hub has closed the client. A closed client no longer receives
     /// permission updates.
     pub fn require_open(&self) -> Result<(), HttpError> {
-        if self.client.outbox.is_open() { Ok(()) } else { Err(closed_error()) }
+        if self.client.outbox.is_open() {
+            Ok(())
+        } else {
+            Err(closed_error())
+        }
     }
 
     /// Runs `work` in a turn and waits until the output it queued for other clients has been
@@ -195,7 +201,11 @@ impl Session {
 
         let mut received = Vec::new();
         while let Some(Ok(bytes)) = poll_fn(|context| self.pipe.poll_take(context)).await {
-            received = if received.is_empty() { bytes } else { [received, bytes].concat() };
+            received = if received.is_empty() {
+                bytes
+            } else {
+                [received, bytes].concat()
+            };
             if let Some(response) = response::decode_reply(&mut received) {
                 // The next request must not overtake work still pending from this one.
                 wait_until(&client, || !client.is_waiting()).await;
@@ -222,10 +232,21 @@ impl Session {
         is_upgrade: bool,
         start: impl FnOnce(&mut Session, &mut TurnContext) -> Result<Box<dyn Protocol>, HttpError>,
     ) -> Result<(), HttpError> {
-        let protocol =
-            self.start_protocol(if is_upgrade { FlowControl::Paused } else { FlowControl::Bounded }, start).await?;
-        *self.successor.lock() =
-            Some(if is_upgrade { Successor::Upgrade(protocol) } else { Successor::Body(protocol) });
+        let protocol = self
+            .start_protocol(
+                if is_upgrade {
+                    FlowControl::Paused
+                } else {
+                    FlowControl::Bounded
+                },
+                start,
+            )
+            .await?;
+        *self.successor.lock() = Some(if is_upgrade {
+            Successor::Upgrade(protocol)
+        } else {
+            Successor::Body(protocol)
+        });
         Ok(())
     }
 
@@ -236,7 +257,9 @@ impl Session {
         start: impl FnOnce(&mut Session, &mut TurnContext) -> Result<Box<dyn Protocol>, HttpError>,
     ) -> Result<Box<dyn Protocol>, HttpError> {
         self.pipe.set_flow(flow);
-        self.run_turn(start).await.inspect_err(|_| self.pipe.set_flow(FlowControl::Unbounded))
+        self.run_turn(start)
+            .await
+            .inspect_err(|_| self.pipe.set_flow(FlowControl::Unbounded))
     }
 
     /// Authenticates a request and checks the sender's quota and origin.
@@ -261,7 +284,9 @@ impl Session {
         if let Some((mut pending_login, credentials)) = login {
             loop {
                 wait_until(&self.client, || !self.client.is_waiting()).await;
-                let polled = self.run_turn(|session, turn| Ok(pending_login.poll(server, &session.client, turn)));
+                let polled = self.run_turn(|session, turn| {
+                    Ok(pending_login.poll(server, &session.client, turn))
+                });
                 if let Some(result) = polled.await? {
                     break self.finish_login(result, credentials, server)?;
                 }
@@ -269,11 +294,19 @@ impl Session {
         }
 
         if self.is_forwarded {
-            server.assign_tenant(&self.client, self.caller.login.as_deref(), Now::read().instant)?;
+            server.assign_tenant(
+                &self.client,
+                self.caller.login.as_deref(),
+                Now::read().instant,
+            )?;
             self.caller.refresh();
         }
         server.require_admitted(Some(&self.client))?;
-        let is_authenticated = self.caller.login.as_ref().is_some_and(|login| login.is_authenticated());
+        let is_authenticated = self
+            .caller
+            .login
+            .as_ref()
+            .is_some_and(|login| login.is_authenticated());
         if !is_authenticated && !origin::is_public(request) {
             origin::check(web, request, server.access.has_any_permission(None, None))?;
         }
@@ -319,7 +352,10 @@ impl Session {
 
     /// Renames the client if `name` is valid and available.
     fn try_set_name(&mut self, name: &str, server: &Server, turn: &mut TurnContext) {
-        if let Some(name) = ClientName::parse(name).ok().filter(|name| *name != self.client.name()) {
+        if let Some(name) = ClientName::parse(name)
+            .ok()
+            .filter(|name| *name != self.client.name())
+        {
             let _ = server.rename(&mut self.caller, name, turn);
         }
     }
@@ -327,7 +363,8 @@ impl Session {
     /// Returns `true` if the credentials match the last login and need no reverification.
     fn is_logged_in_with(&self, credentials: &Option<Credentials>) -> bool {
         *credentials == self.credentials
-            && (credentials.is_none() || self.acl_version == self.shared.server.access.acl_version(None))
+            && (credentials.is_none()
+                || self.acl_version == self.shared.server.access.acl_version(None))
     }
 
     /// Logs in with a request's credentials, unless they match the previous request. Returns the
@@ -341,7 +378,10 @@ impl Session {
         if !server.access.has_accounts() {
             // Without accounts there is nothing to verify, but the user name still becomes the
             // client name.
-            match credentials.take_if(|credentials| credentials.name.is_some()).and_then(|credentials| credentials.name) {
+            match credentials
+                .take_if(|credentials| credentials.name.is_some())
+                .and_then(|credentials| credentials.name)
+            {
                 Some(name) => self.try_set_name(&name, server, turn),
                 // The previous request may have come from a different user.
                 None if self.is_named => {
@@ -360,10 +400,19 @@ impl Session {
             server.log_out(&self.client, turn);
             self.caller.refresh();
         }
-        let Some(credentials) = credentials else { return Ok(None) };
-        match server.log_in(&self.client, credentials.name.as_deref(), &credentials.secret, turn) {
+        let Some(credentials) = credentials else {
+            return Ok(None);
+        };
+        match server.log_in(
+            &self.client,
+            credentials.name.as_deref(),
+            &credentials.secret,
+            turn,
+        ) {
             Ok(Some(pending_login)) => Ok(Some((pending_login, credentials))),
-            result => self.finish_login(result.map(drop), credentials, server).map(|()| None),
+            result => self
+                .finish_login(result.map(drop), credentials, server)
+                .map(|()| None),
         }
     }
 
@@ -383,7 +432,10 @@ impl Session {
             Err(_) if !server.access.has_accounts() => {}
             Err(rejection) => {
                 let error = HttpError::from(rejection);
-                return Err(HttpError { code: if error.status() == 429 { 42909 } else { 40101 }, ..error });
+                return Err(HttpError {
+                    code: if error.status() == 429 { 42909 } else { 40101 },
+                    ..error
+                });
             }
         }
         Ok(())

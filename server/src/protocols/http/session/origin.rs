@@ -4,16 +4,20 @@
 //! Unauthenticated requests must therefore come from an allowed origin or from a non-browser
 //! client.
 
+use crate::config::WebConfig;
 use crate::protocols::http::error::HttpError;
 use crate::protocols::http::request::Request;
-use crate::config::WebConfig;
 use std::net::IpAddr;
 
 /// Rejects an unauthenticated request that may originate from a foreign web page.
 ///
 /// The `Host` header is only validated if `allows_anonymous` is set, that is, if anonymous clients
 /// have any permission.
-pub fn check(web: &WebConfig, request: &Request<'_>, allows_anonymous: bool) -> Result<(), HttpError> {
+pub fn check(
+    web: &WebConfig,
+    request: &Request<'_>,
+    allows_anonymous: bool,
+) -> Result<(), HttpError> {
     let host = request.header("host").unwrap_or_default();
     // An attacker can point their own domain at this machine (DNS rebinding), but cannot do so with
     // an IP literal.
@@ -25,7 +29,9 @@ pub fn check(web: &WebConfig, request: &Request<'_>, allows_anonymous: bool) -> 
     }
 
     let is_allowed = |origin: &str| {
-        let is_same = origin.split_once("://").is_some_and(|(_, authority)| authority.eq_ignore_ascii_case(host));
+        let is_same = origin
+            .split_once("://")
+            .is_some_and(|(_, authority)| authority.eq_ignore_ascii_case(host));
         let is_listed = |allowed: &String| allowed == "*" || allowed.eq_ignore_ascii_case(origin);
         is_same || web.allow_origin.iter().chain(&web.base_url).any(is_listed)
     };
@@ -36,10 +42,13 @@ pub fn check(web: &WebConfig, request: &Request<'_>, allows_anonymous: bool) -> 
         (None, Some("cross-site" | "same-site")) => "another site",
         // Browsers omit Fetch Metadata on plain HTTP, and send `Origin` with every method except
         // GET.
-        (None, None) if is_publish_path(request) && is_browser(request) => "an unidentified web page",
+        (None, None) if is_publish_path(request) && is_browser(request) => {
+            "an unidentified web page"
+        }
         _ => return Ok(()),
     };
-    let message = format!("requests from {source} require a login, or --allow-origin ORIGIN on the server");
+    let message =
+        format!("requests from {source} require a login, or --allow-origin ORIGIN on the server");
     Err(HttpError::new(40301, message))
 }
 
@@ -76,7 +85,9 @@ fn is_caused_by_markup(request: &Request<'_>) -> bool {
         // Browsers omit Fetch Metadata on plain HTTP, except to loopback.
         [None, None, None] => {
             request.header("upgrade-insecure-requests").is_some()
-                || request.header("accept").is_some_and(|types| types.starts_with("image/"))
+                || request
+                    .header("accept")
+                    .is_some_and(|types| types.starts_with("image/"))
         }
         _ => true,
     }
@@ -104,18 +115,24 @@ fn is_trusted_host(web: &WebConfig, host: &str) -> bool {
         _ => host,
     };
     let tld = name.rsplit('.').next().unwrap_or_default();
-    let is_local = ["localhost", "local", "internal"].iter().any(|local_tld| tld.eq_ignore_ascii_case(local_tld));
+    let is_local = ["localhost", "local", "internal"]
+        .iter()
+        .any(|local_tld| tld.eq_ignore_ascii_case(local_tld));
     let urls = web.base_url.iter().chain(&web.allow_origin);
     let mut hosts = urls.filter_map(|url| url.split_once("://").map(|(_, host)| host));
     name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
         || is_local
         || tld == name
-        || hosts.any(|allowed| allowed.eq_ignore_ascii_case(host) || allowed.eq_ignore_ascii_case(name))
+        || hosts
+            .any(|allowed| allowed.eq_ignore_ascii_case(host) || allowed.eq_ignore_ascii_case(name))
 }
 
 /// Returns `true` if the path ends in one of the segments that publish on `GET`.
 fn is_publish_path(request: &Request<'_>) -> bool {
-    matches!(request.path.last().map(|last| &**last), Some("publish" | "send" | "trigger"))
+    matches!(
+        request.path.last().map(|last| &**last),
+        Some("publish" | "send" | "trigger")
+    )
 }
 
 /// Returns `true` if the request may come from a browser.
@@ -124,7 +141,9 @@ fn is_publish_path(request: &Request<'_>) -> bool {
 /// `Accept-Language`. A page cannot override `User-Agent` without CORS, which adds `Origin`.
 fn is_browser(request: &Request<'_>) -> bool {
     let agent = request.header("user-agent").unwrap_or_default();
-    let has_engine = ["AppleWebKit/", "Gecko", "Trident/"].iter().any(|engine| agent.contains(engine));
+    let has_engine = ["AppleWebKit/", "Gecko", "Trident/"]
+        .iter()
+        .any(|engine| agent.contains(engine));
     agent.starts_with("Mozilla/") && (has_engine || request.header("accept-language").is_some())
 }
 
@@ -150,7 +169,8 @@ mod tests {
             "Host: 127.0.0.1:7411\r\nOrigin: http://127.0.0.1:7411",
             "Host: [::1]:7411\r\nOrigin: http://[::1]:7411\r\nSec-Fetch-Site: same-origin",
             "Host: nas.local\r\nSec-Fetch-Site: none\r\nUser-Agent: Mozilla/5.0",
-            "Host: nas.local\r\nUser-Agent: Mozilla/5.0 (Windows NT 10.0; en-GB) WindowsPowerShell/5.1",
+            "Host: nas.local\r\nUser-Agent: Mozilla/5.0 (Windows NT 10.0; en-GB) \
+             WindowsPowerShell/5.1",
             "Host: hub.example.org\r\nOrigin: https://hub.example.org",
             "Host: 192.168.1.5\r\nOrigin: http://dashboard.example.org",
         ] {
@@ -162,8 +182,14 @@ mod tests {
             ("Host: localhost:7411\r\nOrigin: http://localhost:8080", 403),
             ("Host: localhost:7411\r\nOrigin: null", 403),
             ("Host: localhost:7411\r\nSec-Fetch-Site: cross-site", 403),
-            ("Host: 192.168.1.5\r\nUser-Agent: Mozilla/5.0\r\nAccept-Language: en", 403),
-            ("Host: 192.168.1.5\r\nUser-Agent: Mozilla/5.0 (X11) Gecko/20100101 Firefox/140.0", 403),
+            (
+                "Host: 192.168.1.5\r\nUser-Agent: Mozilla/5.0\r\nAccept-Language: en",
+                403,
+            ),
+            (
+                "Host: 192.168.1.5\r\nUser-Agent: Mozilla/5.0 (X11) Gecko/20100101 Firefox/140.0",
+                403,
+            ),
         ] {
             assert_eq!(status_for(&web, headers), status, "{headers}");
         }

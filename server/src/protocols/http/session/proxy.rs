@@ -10,7 +10,9 @@ use std::net::{IpAddr, SocketAddr};
 /// read from the right, up to the first untrusted address.
 pub fn forwarded_for(trusted: &[IpNet], request: &Request<'_>, peer: IpAddr) -> Option<IpAddr> {
     let is_trusted = |addr: IpAddr| trusted.iter().any(|network| network.contains(&addr));
-    let header = request.last_header("x-forwarded-for").filter(|_| is_trusted(peer.to_canonical()))?;
+    let header = request
+        .last_header("x-forwarded-for")
+        .filter(|_| is_trusted(peer.to_canonical()))?;
     let mut client_addr = None;
     for addr in header.rsplit(',').map_while(parse) {
         client_addr = Some(addr);
@@ -26,5 +28,7 @@ pub fn forwarded_for(trusted: &[IpNet], request: &Request<'_>, peer: IpAddr) -> 
 fn parse(entry: &str) -> Option<IpAddr> {
     let entry = entry.trim();
     let addr = entry.parse::<SocketAddr>().map(|addr| addr.ip());
-    addr.or_else(|_| entry.trim_matches(['[', ']']).parse()).ok().map(|addr| addr.to_canonical())
+    addr.or_else(|_| entry.trim_matches(['[', ']']).parse())
+        .ok()
+        .map(|addr| addr.to_canonical())
 }

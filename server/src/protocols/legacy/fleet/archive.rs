@@ -6,9 +6,8 @@
 
 use crate::files;
 use hubbub_shared::legacy::fleet::Report;
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 /// The number of reports to retain, matching the default history length of a channel.
 const MAX_REPORTS: usize = 100;
@@ -20,32 +19,48 @@ const MAX_SCANNED_ENTRIES: usize = 10_000;
 pub fn write(data_dir: &Path, report: &Report) -> io::Result<PathBuf> {
     let dir = data_dir.join("fleet");
     let cannot_write = |path: &Path, error: io::Error| {
-        io::Error::new(error.kind(), format!("cannot write {}: {error}", path.display()))
+        io::Error::new(
+            error.kind(),
+            format!("cannot write {}: {error}", path.display()),
+        )
     };
     files::create_private_dir(&dir).map_err(|error| cannot_write(&dir, error))?;
-    let (text, json) = (dir.join(format!("{}.txt", report.run)), dir.join(format!("{}.json", report.run)));
+    let (text, json) = (
+        dir.join(format!("{}.txt", report.run)),
+        dir.join(format!("{}.json", report.run)),
+    );
     files::write_atomic(&json, (report.to_json() + "\n").as_bytes(), 0o600)
         .map_err(|e| cannot_write(&json, e))?;
-    files::write_atomic(&text, report.to_text().as_bytes(), 0o600).map_err(|e| cannot_write(&text, e))?;
+    files::write_atomic(&text, report.to_text().as_bytes(), 0o600)
+        .map_err(|e| cannot_write(&text, e))?;
     prune(&dir);
     Ok(text)
 }
 
 /// Removes the oldest reports. Failures are ignored, because the next report retries.
 fn prune(dir: &Path) {
-    let Ok(entries) = fs::read_dir(dir) else { return };
+    let Ok(entries) = fs::read_dir(dir) else {
+        return;
+    };
     let mut reports = Vec::new();
     for entry in entries.take(MAX_SCANNED_ENTRIES).flatten() {
         let path = entry.path();
         let stem = path.file_stem().and_then(|stem| stem.to_str());
-        if path.extension().is_some_and(|extension| extension == "json") && stem.is_some_and(is_run_name) {
+        if path
+            .extension()
+            .is_some_and(|extension| extension == "json")
+            && stem.is_some_and(is_run_name)
+        {
             if let Ok(modified) = entry.metadata().and_then(|metadata| metadata.modified()) {
                 reports.push((modified, path));
             }
         }
     }
     reports.sort();
-    for (_, json) in reports.iter().take(reports.len().saturating_sub(MAX_REPORTS)) {
+    for (_, json) in reports
+        .iter()
+        .take(reports.len().saturating_sub(MAX_REPORTS))
+    {
         let _ = fs::remove_file(json.with_extension("txt"));
         let _ = fs::remove_file(json);
     }
@@ -61,7 +76,9 @@ fn is_run_name(stem: &str) -> bool {
     let mut parts = stem.rsplit('-');
     match parts.next() {
         Some(last) if is_timestamp(last) => true,
-        Some(number) if number.bytes().all(|b| b.is_ascii_digit()) => parts.next().is_some_and(is_timestamp),
+        Some(number) if number.bytes().all(|b| b.is_ascii_digit()) => {
+            parts.next().is_some_and(is_timestamp)
+        }
         _ => false,
     }
 }
@@ -89,14 +106,22 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         for n in 0..MAX_REPORTS + 3 {
             let path = write(dir.path(), &report(format!("alpha-20260501T{n:06}Z"))).unwrap();
-            assert!(fs::read_to_string(&path).unwrap().starts_with("Fleet run alpha-20260501T"));
+            assert!(
+                fs::read_to_string(&path)
+                    .unwrap()
+                    .starts_with("Fleet run alpha-20260501T")
+            );
             // Files with equal modification times are ordered by name.
             fs::write(dir.path().join("fleet/notes.json"), "mine").unwrap();
         }
         let remaining = fs::read_dir(dir.path().join("fleet")).unwrap().count();
         assert_eq!(remaining, 2 * MAX_REPORTS + 1);
         assert!(!dir.path().join("fleet/alpha-20260501T000002Z.txt").exists());
-        assert!(dir.path().join("fleet/alpha-20260501T000003Z.json").exists());
+        assert!(
+            dir.path()
+                .join("fleet/alpha-20260501T000003Z.json")
+                .exists()
+        );
     }
 
     #[test]
@@ -112,7 +137,14 @@ mod tests {
         for run in ["alpha-20260501T093000Z", "a-b-20260501T093000Z-2"] {
             assert!(is_run_name(run), "{run}");
         }
-        for other in ["notes", "alpha", "alpha-2", "alpha-20260501T0930Z", "20260501-093000", ""] {
+        for other in [
+            "notes",
+            "alpha",
+            "alpha-2",
+            "alpha-20260501T0930Z",
+            "20260501-093000",
+            "",
+        ] {
             assert!(!is_run_name(other), "{other}");
         }
     }

@@ -9,19 +9,13 @@ pub enum Line {
     /// `ready`: requests permission to run.
     Ready,
     /// `file_stats:CHUNK:FILE`, both in MB.
-    FileStats {
-        chunk_mb: f64,
-        file_mb: f64,
-    },
+    FileStats { chunk_mb: f64, file_mb: f64 },
     /// `start`: the client has started writing.
     Start,
     /// `hb`: a heartbeat.
     Heartbeat,
     /// `send_stats:CPU:MEM`, both in percent.
-    Stats {
-        cpu: f64,
-        memory: f64,
-    },
+    Stats { cpu: f64, memory: f64 },
     /// `file_roll`: the client has completed a file.
     FileRoll,
     /// `done`: the client has finished.
@@ -44,7 +38,8 @@ impl Line {
             Some((command, arguments)) => (command, Some(arguments)),
             None => (line, None),
         };
-        let without_arguments = |line| arguments.map_or(Ok(line), |_| Err("this command takes no arguments"));
+        let without_arguments =
+            |line| arguments.map_or(Ok(line), |_| Err("this command takes no arguments"));
         let two_arguments = || arguments.and_then(|arguments| arguments.split_once(':'));
         match command {
             "get_cid" => without_arguments(Line::GetCid),
@@ -57,25 +52,41 @@ impl Line {
                 let size = |text| parse_number(text).filter(|mb| (MIN_MB..=MAX_MB).contains(mb));
                 two_arguments()
                     .and_then(|(chunk, file)| {
-                        Some(Line::FileStats { chunk_mb: size(chunk)?, file_mb: size(file)? })
+                        Some(Line::FileStats {
+                            chunk_mb: size(chunk)?,
+                            file_mb: size(file)?,
+                        })
                     })
                     .ok_or("expected file_stats:CHUNK:FILE with sizes of at least 0.001 MB")
             }
             "send_stats" => {
-                let percentage = |text| parse_number(text).filter(|percent| *percent <= MAX_PERCENT);
+                let percentage =
+                    |text| parse_number(text).filter(|percent| *percent <= MAX_PERCENT);
                 two_arguments()
-                    .and_then(|(cpu, memory)| Some(Line::Stats { cpu: percentage(cpu)?, memory: percentage(memory)? }))
+                    .and_then(|(cpu, memory)| {
+                        Some(Line::Stats {
+                            cpu: percentage(cpu)?,
+                            memory: percentage(memory)?,
+                        })
+                    })
                     .ok_or("expected send_stats:CPU:MEM with two percentages")
             }
-            _ => Err("expected one of get_cid, ready, file_stats, start, hb, send_stats, file_roll, done"),
+            _ => Err(
+                "expected one of get_cid, ready, file_stats, start, hb, send_stats, file_roll, \
+                 done",
+            ),
         }
     }
 }
 
 /// Parses a finite, non-negative decimal number such as `10`, `0.25` or `1e-05`.
 fn parse_number(text: &str) -> Option<f64> {
-    let is_decimal = text.bytes().all(|b| b.is_ascii_digit() || b".eE+-".contains(&b));
-    text.parse().ok().filter(|number: &f64| is_decimal && number.is_finite() && *number >= 0.0)
+    let is_decimal = text
+        .bytes()
+        .all(|b| b.is_ascii_digit() || b".eE+-".contains(&b));
+    text.parse()
+        .ok()
+        .filter(|number: &f64| is_decimal && number.is_finite() && *number >= 0.0)
 }
 
 #[cfg(test)]
@@ -89,29 +100,72 @@ mod tests {
             (b"get_cid", Line::GetCid),
             (b"ready", Line::Ready),
             (b"ready\r", Line::Ready),
-            (b"file_stats:10:50", Line::FileStats { chunk_mb: 10.0, file_mb: 50.0 }),
-            (b"file_stats:10.5:100.25", Line::FileStats { chunk_mb: 10.5, file_mb: 100.25 }),
+            (
+                b"file_stats:10:50",
+                Line::FileStats {
+                    chunk_mb: 10.0,
+                    file_mb: 50.0,
+                },
+            ),
+            (
+                b"file_stats:10.5:100.25",
+                Line::FileStats {
+                    chunk_mb: 10.5,
+                    file_mb: 100.25,
+                },
+            ),
             (b"start", Line::Start),
             (b"hb", Line::Heartbeat),
-            (b"send_stats:12.5:0.1", Line::Stats { cpu: 12.5, memory: 0.1 }),
-            (b"send_stats:0:1e-05", Line::Stats { cpu: 0.0, memory: 1e-5 }),
+            (
+                b"send_stats:12.5:0.1",
+                Line::Stats {
+                    cpu: 12.5,
+                    memory: 0.1,
+                },
+            ),
+            (
+                b"send_stats:0:1e-05",
+                Line::Stats {
+                    cpu: 0.0,
+                    memory: 1e-5,
+                },
+            ),
             (b"file_roll", Line::FileRoll),
             (b"done", Line::Done),
         ];
         for (line, expected) in table {
-            assert_eq!(Line::parse(line), Ok(expected), "{}", String::from_utf8_lossy(line));
+            assert_eq!(
+                Line::parse(line),
+                Ok(expected),
+                "{}",
+                String::from_utf8_lossy(line)
+            );
         }
     }
 
     #[test]
     fn errors_describe_expected_form() {
-        let unknown: [&[u8]; 7] = [b"", b"GET_CID", b" hb", b"hb ", b"get_cid\0", b"set_cid:1", b"\r\r"];
+        let unknown: [&[u8]; 7] = [
+            b"",
+            b"GET_CID",
+            b" hb",
+            b"hb ",
+            b"get_cid\0",
+            b"set_cid:1",
+            b"\r\r",
+        ];
         for line in unknown {
-            assert!(Line::parse(line).is_err_and(|reason| reason.contains("expected one of get_cid")), "{line:?}");
+            assert!(
+                Line::parse(line).is_err_and(|reason| reason.contains("expected one of get_cid")),
+                "{line:?}"
+            );
         }
         assert_eq!(Line::parse(b"\xff\xfe"), Err("invalid UTF-8"));
         assert_eq!(Line::parse(b"hb:1"), Err("this command takes no arguments"));
-        assert_eq!(Line::parse(b"done:"), Err("this command takes no arguments"));
+        assert_eq!(
+            Line::parse(b"done:"),
+            Err("this command takes no arguments")
+        );
         let sizes: [&[u8]; 9] = [
             b"file_stats",
             b"file_stats:10",
@@ -124,10 +178,21 @@ mod tests {
             b"file_stats:10:1e300",
         ];
         for line in sizes {
-            assert!(Line::parse(line).is_err_and(|reason| reason.contains("file_stats:CHUNK:FILE")), "{line:?}");
+            assert!(
+                Line::parse(line).is_err_and(|reason| reason.contains("file_stats:CHUNK:FILE")),
+                "{line:?}"
+            );
         }
-        for line in [&b"send_stats:1"[..], b"send_stats:nan:1", b"send_stats:1:-1", b"send_stats: 1:1"] {
-            assert!(Line::parse(line).is_err_and(|reason| reason.contains("send_stats:CPU:MEM")), "{line:?}");
+        for line in [
+            &b"send_stats:1"[..],
+            b"send_stats:nan:1",
+            b"send_stats:1:-1",
+            b"send_stats: 1:1",
+        ] {
+            assert!(
+                Line::parse(line).is_err_and(|reason| reason.contains("send_stats:CPU:MEM")),
+                "{line:?}"
+            );
         }
     }
 

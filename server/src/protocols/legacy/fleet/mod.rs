@@ -14,7 +14,7 @@ pub use shared::Fleet;
 
 use crate::net::connection_handler::{Input, Protocol};
 use coordinator::LineOutcome;
-use hubbub_hub::{TurnContext, Client, CloseReason, Format};
+use hubbub_hub::{Client, CloseReason, Format, TurnContext};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use line::Line;
 use shared::Member;
@@ -44,14 +44,25 @@ pub struct FleetConnection {
 impl FleetConnection {
     pub fn new(fleet: &Arc<Fleet>, client: &Arc<Client>) -> FleetConnection {
         let member = Arc::new(Member::new(client.clone()));
-        FleetConnection { fleet: fleet.clone(), member, last_activity: None, has_seen_id: false, has_pending_line: false, is_closed: false }
+        FleetConnection {
+            fleet: fleet.clone(),
+            member,
+            last_activity: None,
+            has_seen_id: false,
+            has_pending_line: false,
+            is_closed: false,
+        }
     }
 
     fn handle_line(&mut self, line: &[u8], turn: &mut TurnContext) {
         turn.consume_budget(LINE_COST);
         self.last_activity = Some(turn.now.instant);
         if let Err(error) = self.fleet.authorize(&self.member) {
-            return self.close(CloseReason::Error(error), "not authorized to publish reports", turn);
+            return self.close(
+                CloseReason::Error(error),
+                "not authorized to publish reports",
+                turn,
+            );
         }
         let outcome = match Line::parse(line) {
             Ok(line) => self.fleet.handle_line(&self.member, line, turn),
@@ -59,9 +70,16 @@ impl FleetConnection {
         };
         match outcome {
             LineOutcome::Accepted => {}
-            LineOutcome::QueueFull => self.close(CloseReason::ByClient("the queue is full"), "the queue is full", turn),
+            LineOutcome::QueueFull => self.close(
+                CloseReason::ByClient("the queue is full"),
+                "the queue is full",
+                turn,
+            ),
             LineOutcome::Done => self.close(CloseReason::ByClient("done"), "done", turn),
-            LineOutcome::Invalid(reason) => self.fleet.handle_invalid_line(&self.member, line, reason, turn),
+            LineOutcome::Invalid(reason) => {
+                self.fleet
+                    .handle_invalid_line(&self.member, line, reason, turn)
+            }
         }
     }
 
@@ -81,7 +99,10 @@ impl FleetConnection {
     fn close(&mut self, close_reason: CloseReason, reason: &str, turn: &mut TurnContext) {
         if !std::mem::replace(&mut self.is_closed, true) {
             self.fleet.handle_disconnect(&self.member, reason, turn);
-            self.fleet.server.hub.close(&self.member.client, close_reason, turn);
+            self.fleet
+                .server
+                .hub
+                .close(&self.member.client, close_reason, turn);
         }
     }
 }
@@ -106,7 +127,8 @@ impl Protocol for FleetConnection {
                 None if rest.len() <= max => break,
                 _ => {
                     let message = format!("line exceeds the limit of {max} bytes");
-                    self.fleet.handle_invalid_line(&self.member, rest, &message, turn);
+                    self.fleet
+                        .handle_invalid_line(&self.member, rest, &message, turn);
                     let error = ProtocolError::new(Code::TooLarge, message);
                     self.close(CloseReason::Error(error), "line too long", turn);
                 }
@@ -114,11 +136,7 @@ impl Protocol for FleetConnection {
         }
         self.check_id_assigned(turn.now.instant);
         // Discard any input that follows the close.
-        if self.is_closed {
-            unread.len()
-        } else {
-            used
-        }
+        if self.is_closed { unread.len() } else { used }
     }
 
     fn is_finished(&self) -> bool {
@@ -142,24 +160,38 @@ impl Protocol for FleetConnection {
 
     fn deadline(&self) -> Option<Instant> {
         let is_exempt = self.is_closed || self.member.is_queued();
-        let since = self.last_activity.unwrap_or(self.member.client.connected.instant);
+        let since = self
+            .last_activity
+            .unwrap_or(self.member.client.connected.instant);
         (!is_exempt).then(|| since + self.idle_timeout())
     }
 
     fn on_deadline(&mut self, turn: &mut TurnContext) {
-        let message = format!("no line received within {} s", self.idle_timeout().as_secs());
+        let message = format!(
+            "no line received within {} s",
+            self.idle_timeout().as_secs()
+        );
         let reason = message.clone();
-        self.close(CloseReason::Error(ProtocolError::new(Code::Timeout, message)), &reason, turn);
+        self.close(
+            CloseReason::Error(ProtocolError::new(Code::Timeout, message)),
+            &reason,
+            turn,
+        );
     }
 
     fn on_eof(&mut self, unread: &[u8], turn: &mut TurnContext) {
         if !self.is_closed && !unread.trim_ascii().is_empty() {
-            self.fleet.handle_invalid_line(&self.member, unread, "unterminated line", turn);
+            self.fleet
+                .handle_invalid_line(&self.member, unread, "unterminated line", turn);
         }
     }
 
     fn on_disconnect(&mut self, reason: &'static str, turn: &mut TurnContext) {
-        let reason = if self.fleet.server.hub.is_draining() { "the server stopped" } else { reason };
+        let reason = if self.fleet.server.hub.is_draining() {
+            "the server stopped"
+        } else {
+            reason
+        };
         self.close(CloseReason::ByClient(reason), reason, turn);
     }
 }

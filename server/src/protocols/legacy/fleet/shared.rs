@@ -4,21 +4,21 @@
 //! lock.
 
 use super::archive;
-use super::coordinator::{Coordinator, Effect, LineOutcome, ClientIdentity};
+use super::coordinator::{ClientIdentity, Coordinator, Effect, LineOutcome};
 use super::line::Line;
 use crate::operations::{Caller, ChannelUpdate, Messages, Server};
 use crate::rt;
-use hubbub_hub::{TurnContext, Client, Item, LogLimit};
-use hubbub_shared::protocol::access::{SubjectKind, Permission};
+use hubbub_hub::{Client, Item, LogLimit, TurnContext};
 use hubbub_shared::encoding::Payload;
-use hubbub_shared::legacy::fleet::{Report, REPORTS_CHANNEL};
+use hubbub_shared::legacy::fleet::{REPORTS_CHANNEL, Report};
 use hubbub_shared::names::quote;
+use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::error::ProtocolError;
 use parking_lot::Mutex;
 use std::collections::{HashMap, VecDeque};
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, Ordering};
 
 /// The length to which an invalid line is truncated in logs and events.
 const MAX_REPORTED_LINE_BYTES: usize = 200;
@@ -40,8 +40,16 @@ const HAS_ID: u8 = 2;
 
 impl Member {
     pub fn new(client: Arc<Client>) -> Member {
-        let identity = ClientIdentity { client: client.name().to_string(), addr: client.addr.to_string() };
-        Member { caller: Caller::new(client.clone()), client, identity, status: AtomicU8::new(NEW) }
+        let identity = ClientIdentity {
+            client: client.name().to_string(),
+            addr: client.addr.to_string(),
+        };
+        Member {
+            caller: Caller::new(client.clone()),
+            client,
+            identity,
+            status: AtomicU8::new(NEW),
+        }
     }
 
     /// Returns `true` if the client is queued, and therefore exempt from the idle timeout.
@@ -85,23 +93,40 @@ impl Fleet {
             is_performing_effects: false,
             log_limit: LogLimit::default(),
         };
-        Arc::new(Fleet { server, data_dir, state: Mutex::new(state) })
+        Arc::new(Fleet {
+            server,
+            data_dir,
+            state: Mutex::new(state),
+        })
     }
 
     /// Checks that a client may participate, which requires write access to the reports channel.
     pub fn authorize(&self, member: &Member) -> Result<(), ProtocolError> {
-        member.caller.authorize(Permission::Write, SubjectKind::Channel, REPORTS_CHANNEL, &self.server.access)
+        member.caller.authorize(
+            Permission::Write,
+            SubjectKind::Channel,
+            REPORTS_CHANNEL,
+            &self.server.access,
+        )
     }
 
     /// Handles a valid line.
-    pub fn handle_line(&self, member: &Arc<Member>, line: Line, turn: &mut TurnContext) -> LineOutcome {
+    pub fn handle_line(
+        &self,
+        member: &Arc<Member>,
+        line: Line,
+        turn: &mut TurnContext,
+    ) -> LineOutcome {
         let key = member.client.key;
         let outcome = {
             let mut state = self.state.lock();
             if line == Line::GetCid {
                 state.members.entry(key).or_insert_with(|| member.clone());
             }
-            let outcome = state.coordinator.handle_line(key, line, || member.identity.clone(), turn.now);
+            let outcome =
+                state
+                    .coordinator
+                    .handle_line(key, line, || member.identity.clone(), turn.now);
             if state.coordinator.is_queued(key) {
                 member.status.store(QUEUED, Ordering::Release);
             }
@@ -116,9 +141,18 @@ impl Fleet {
     }
 
     /// Logs an invalid line and publishes an event for it, subject to a rate limit.
-    pub fn handle_invalid_line(&self, member: &Member, line: &[u8], reason: &str, turn: &mut TurnContext) {
-        let Some(left_out) = self.state.lock().log_limit.try_acquire(turn.now.instant) else { return };
-        let line = String::from_utf8_lossy(&line[..line.len().min(MAX_REPORTED_LINE_BYTES)]).into_owned();
+    pub fn handle_invalid_line(
+        &self,
+        member: &Member,
+        line: &[u8],
+        reason: &str,
+        turn: &mut TurnContext,
+    ) {
+        let Some(left_out) = self.state.lock().log_limit.try_acquire(turn.now.instant) else {
+            return;
+        };
+        let line =
+            String::from_utf8_lossy(&line[..line.len().min(MAX_REPORTED_LINE_BYTES)]).into_owned();
         log::warn!(
             client = member.identity.client.as_str(), addr = member.identity.addr.as_str(), line = quote(&line).as_str(),
             left_out;
@@ -126,7 +160,9 @@ impl Fleet {
         );
         {
             let mut state = self.state.lock();
-            state.coordinator.report_invalid_line(member.client.key, line, reason);
+            state
+                .coordinator
+                .report_invalid_line(member.client.key, line, reason);
             state.collect_effects();
         }
         self.perform_effects(turn);
@@ -135,7 +171,9 @@ impl Fleet {
     pub fn handle_disconnect(&self, member: &Member, reason: &str, turn: &mut TurnContext) {
         {
             let mut state = self.state.lock();
-            state.coordinator.handle_disconnect(member.client.key, reason, turn.now);
+            state
+                .coordinator
+                .handle_disconnect(member.client.key, reason, turn.now);
             state.collect_effects();
             state.members.remove(&member.client.key);
         }
@@ -163,7 +201,9 @@ impl Fleet {
     fn perform(&self, member: Arc<Member>, effect: Effect, turn: &mut TurnContext) {
         match effect {
             Effect::Send(_, line) => {
-                turn.write(&member.client, 0, |out| out.extend_from_slice(line.as_bytes()));
+                turn.write(&member.client, 0, |out| {
+                    out.extend_from_slice(line.as_bytes())
+                });
             }
             // Wake the client's task so that it starts the idle timeout.
             Effect::Activate(_) => {
@@ -171,8 +211,8 @@ impl Fleet {
                 member.client.waker.wake();
             }
             Effect::Publish(_, channel, event) => {
-                let event =
-                    serde_json::to_string(&event).expect("events have string keys and finite numbers");
+                let event = serde_json::to_string(&event)
+                    .expect("events have string keys and finite numbers");
                 self.publish(&member, &channel, &event, turn);
             }
             Effect::Report(_, report) => self.publish_report(member, *report, turn),
@@ -191,12 +231,21 @@ impl Fleet {
         }
 
         // Make the channel permanent so that its history retains recent reports.
-        let created = (!self.server.hub.channels.metadata.is_permanent(REPORTS_CHANNEL)).then(|| {
+        let created = (!self
+            .server
+            .hub
+            .channels
+            .metadata
+            .is_permanent(REPORTS_CHANNEL))
+        .then(|| {
             let topic = Some("the reports of test fleets".to_owned());
             self.server.update_channel(
                 None,
                 REPORTS_CHANNEL,
-                ChannelUpdate { topic, ..Default::default() },
+                ChannelUpdate {
+                    topic,
+                    ..Default::default()
+                },
                 turn.now,
             )
         });
@@ -208,7 +257,9 @@ impl Fleet {
         rt::spawn(async move {
             let run = report.run.clone();
             match rt::unblock(move || archive::write(&data_dir, &report)).await {
-                Ok(path) => log::info!(run = run.as_str(), path:% = path.display(); "report written"),
+                Ok(path) => {
+                    log::info!(run = run.as_str(), path:% = path.display(); "report written")
+                }
                 Err(error) => log::warn!(
                     run = run.as_str();
                     "report published to {REPORTS_CHANNEL} but not written to disk: {error}"
@@ -228,7 +279,9 @@ impl Fleet {
         let (server, caller, item) = (&self.server, &member.caller, Item::new(Payload::Json(data)));
         let published = server
             .authorize_publish(caller, channel, turn.now)
-            .and_then(|grant| server.publish(caller, &grant, Messages::new(&[item]), Vec::new, turn));
+            .and_then(|grant| {
+                server.publish(caller, &grant, Messages::new(&[item]), Vec::new, turn)
+            });
         if let Err(error) = published {
             // For example, the channel limit was reached. The run continues regardless.
             log::debug!(channel; "cannot publish fleet event: {error}");

@@ -1,9 +1,9 @@
 //! Decodes and validates the packets of MQTT 3.1, 3.1.1 and 5 clients, without copying payloads.
 
-use crate::protocols::mqtt::filter::{self, NO_LOCAL};
 use super::packet::property::*;
 use super::packet::reason::{MALFORMED, PROTOCOL_ERROR, TOO_LARGE, UNSUPPORTED_VERSION};
 use super::packet::*;
+use crate::protocols::mqtt::filter::{self, NO_LOCAL};
 use crate::translate::is_printable;
 
 type Result<T> = std::result::Result<T, MqttError>;
@@ -110,8 +110,15 @@ pub enum Version {
 impl Version {
     /// Returns the protocol version of the `CONNECT` at the start of `bytes`, defaulting to 3.1.1.
     pub fn detect(bytes: &[u8]) -> Version {
-        let mut reader = Reader { rest: bytes.get(1..).unwrap_or_default(), version: Version::V311 };
-        match reader.read_varint().and_then(|_| reader.read_binary()).and_then(|_| reader.read_u8()) {
+        let mut reader = Reader {
+            rest: bytes.get(1..).unwrap_or_default(),
+            version: Version::V311,
+        };
+        match reader
+            .read_varint()
+            .and_then(|_| reader.read_binary())
+            .and_then(|_| reader.read_u8())
+        {
             Ok(3 | 0x83) => Version::V31,
             Ok(5) => Version::V5,
             _ => Version::V311,
@@ -122,8 +129,14 @@ impl Version {
 /// Decodes the first packet in `bytes` and returns it with its length, or `None` if it is
 /// incomplete.
 #[inline]
-pub fn decode(bytes: &[u8], version: Version, max_len: usize) -> Result<Option<(Packet<'_>, usize)>> {
-    let Some((&kind, rest)) = bytes.split_first() else { return Ok(None) };
+pub fn decode(
+    bytes: &[u8],
+    version: Version,
+    max_len: usize,
+) -> Result<Option<(Packet<'_>, usize)>> {
+    let Some((&kind, rest)) = bytes.split_first() else {
+        return Ok(None);
+    };
     if rest.len() < 4 && rest.iter().all(|byte| byte & 0x80 != 0) {
         return Ok(None);
     }
@@ -132,21 +145,41 @@ pub fn decode(bytes: &[u8], version: Version, max_len: usize) -> Result<Option<(
     let length = reader.read_varint()? as usize;
     let total = bytes.len() - reader.rest.len() + length;
     if total > max_len {
-        return Err(MqttError(TOO_LARGE, format!("a packet may have at most {max_len} bytes, not {total}").into()));
+        return Err(MqttError(
+            TOO_LARGE,
+            format!("a packet may have at most {max_len} bytes, not {total}").into(),
+        ));
     }
 
-    let Some(rest) = reader.rest.get(..length) else { return Ok(None) };
+    let Some(rest) = reader.rest.get(..length) else {
+        return Ok(None);
+    };
     reader.rest = rest;
-    let packet = if kind & 0xf0 == PUBLISH { reader.publish(kind)? } else { reader.control_packet(kind)? };
-    ensure(reader.rest.is_empty(), MALFORMED, "unexpected bytes after the last field of a packet")?;
+    let packet = if kind & 0xf0 == PUBLISH {
+        reader.publish(kind)?
+    } else {
+        reader.control_packet(kind)?
+    };
+    ensure(
+        reader.rest.is_empty(),
+        MALFORMED,
+        "unexpected bytes after the last field of a packet",
+    )?;
     Ok(Some((packet, total)))
 }
 
 /// Validates the topic name of a published message.
 #[inline]
 pub fn validate_topic(topic: &str) -> Result<()> {
-    let is_valid = !topic.is_empty() && topic.chars().all(|c| c != '+' && c != '#' && is_printable(c));
-    ensure(is_valid, MALFORMED, "a topic must be non-empty, without wildcards or control characters")
+    let is_valid = !topic.is_empty()
+        && topic
+            .chars()
+            .all(|c| c != '+' && c != '#' && is_printable(c));
+    ensure(
+        is_valid,
+        MALFORMED,
+        "a topic must be non-empty, without wildcards or control characters",
+    )
 }
 
 struct Reader<'a> {
@@ -164,12 +197,22 @@ impl<'a> Reader<'a> {
     fn publish(&mut self, flags: u8) -> Result<Packet<'a>> {
         let (qos, retain) = (flags >> 1 & 3, flags & 1 != 0);
         ensure(qos < 3, MALFORMED, "QoS must be 0, 1 or 2")?;
-        ensure(qos > 0 || flags & DUP == 0, MALFORMED, "a message with QoS 0 must not have the DUP flag")?;
+        ensure(
+            qos > 0 || flags & DUP == 0,
+            MALFORMED,
+            "a message with QoS 0 must not have the DUP flag",
+        )?;
         let topic = self.read_utf8()?;
         let packet_id = if qos > 0 { self.read_packet_id()? } else { 0 };
         let properties = self.message_properties(TOPIC_ALIAS)?;
         Ok(Packet::Publish(
-            ApplicationMessage { topic, qos, retain, properties, payload: std::mem::take(&mut self.rest) },
+            ApplicationMessage {
+                topic,
+                qos,
+                retain,
+                properties,
+                payload: std::mem::take(&mut self.rest),
+            },
             packet_id,
         ))
     }
@@ -185,7 +228,11 @@ impl<'a> Reader<'a> {
             PUBACK | PUBREC | PUBREL | PUBCOMP => {
                 let packet_id = self.read_packet_id()?;
                 let (code, _) = self.reason(&[REASON_STRING])?;
-                let codes = if matches!(kind, PUBACK | PUBREC) { PUBACK_CODES } else { PUBREL_CODES };
+                let codes = if matches!(kind, PUBACK | PUBREC) {
+                    PUBACK_CODES
+                } else {
+                    PUBREL_CODES
+                };
                 ensure(
                     codes.contains(&code),
                     PROTOCOL_ERROR,
@@ -198,9 +245,11 @@ impl<'a> Reader<'a> {
                 let id = self.properties(&[SUBSCRIPTION_ID])?.number(SUBSCRIPTION_ID);
                 let filters = self.filters(|reader| {
                     let (filter, options) = (reader.filter()?, reader.read_u8()?);
-                    let is_valid = options & 3 < 3 && options < if reader.is_v5() { 0x30 } else { 3 };
+                    let is_valid =
+                        options & 3 < 3 && options < if reader.is_v5() { 0x30 } else { 3 };
                     ensure(is_valid, MALFORMED, "invalid subscription options")?;
-                    let is_valid = options & NO_LOCAL == 0 || filter::split_share(filter).0.is_none();
+                    let is_valid =
+                        options & NO_LOCAL == 0 || filter::split_share(filter).0.is_none();
                     ensure(
                         is_valid,
                         PROTOCOL_ERROR,
@@ -217,22 +266,37 @@ impl<'a> Reader<'a> {
             }
             PINGREQ => Packet::Ping,
             DISCONNECT => {
-                let (reason, properties) = self.reason(&[SESSION_EXPIRY, REASON_STRING, SERVER_REFERENCE])?;
+                let (reason, properties) =
+                    self.reason(&[SESSION_EXPIRY, REASON_STRING, SERVER_REFERENCE])?;
                 Packet::Disconnect(reason, properties.number(SESSION_EXPIRY))
             }
             _ => {
                 // Either clients may not send this packet type, or its flags are invalid.
                 let is_client_packet = matches!(kind >> 4, 1 | 3..=8 | 10 | 12 | 14);
-                let reason = if is_client_packet { MALFORMED } else { PROTOCOL_ERROR };
-                return Err(MqttError(reason, format!("invalid packet type or flags {kind:#04x}").into()));
+                let reason = if is_client_packet {
+                    MALFORMED
+                } else {
+                    PROTOCOL_ERROR
+                };
+                return Err(MqttError(
+                    reason,
+                    format!("invalid packet type or flags {kind:#04x}").into(),
+                ));
             }
         })
     }
 
     fn connect(&mut self) -> Result<Connect<'a>> {
         let (name, level) = (self.read_binary()?, self.read_u8()?);
-        let is_supported = matches!((name, level), (b"MQIsdp", 3 | 0x83) | (b"MQTT", 4 | 0x84 | 5));
-        ensure(is_supported, UNSUPPORTED_VERSION, "unsupported protocol version: expected MQTT 3.1, 3.1.1 or 5")?;
+        let is_supported = matches!(
+            (name, level),
+            (b"MQIsdp", 3 | 0x83) | (b"MQTT", 4 | 0x84 | 5)
+        );
+        ensure(
+            is_supported,
+            UNSUPPORTED_VERSION,
+            "unsupported protocol version: expected MQTT 3.1, 3.1.1 or 5",
+        )?;
 
         let (flags, keep_alive_s) = (self.read_u8()?, self.read_u16()?);
         let flag = |bit: u8| flags & 1 << bit != 0;
@@ -258,13 +322,27 @@ impl<'a> Reader<'a> {
             PROTOCOL_ERROR,
             "authentication data requires an authentication method",
         )?;
-        ensure(self.is_v5() || flag(7) || !flag(6), MALFORMED, "before MQTT 5, a password requires a user name")?;
+        ensure(
+            self.is_v5() || flag(7) || !flag(6),
+            MALFORMED,
+            "before MQTT 5, a password requires a user name",
+        )?;
 
         let client_id = self.read_string()?;
         let mut will = None;
         if flag(2) {
-            let (properties, topic, payload) = (self.message_properties(WILL_DELAY)?, self.read_utf8()?, self.read_binary()?);
-            will = Some(ApplicationMessage { topic, qos, retain: flag(5), properties, payload });
+            let (properties, topic, payload) = (
+                self.message_properties(WILL_DELAY)?,
+                self.read_utf8()?,
+                self.read_binary()?,
+            );
+            will = Some(ApplicationMessage {
+                topic,
+                qos,
+                retain: flag(5),
+                properties,
+                payload,
+            });
         }
         let user = if flag(7) { self.read_string()? } else { "" };
         let password = if flag(6) { self.read_binary()? } else { &[] };
@@ -284,15 +362,27 @@ impl<'a> Reader<'a> {
 
     fn filter(&mut self) -> Result<&'a str> {
         let text = self.read_string()?;
-        ensure(text.chars().all(is_printable), MALFORMED, "a filter must not contain control characters")?;
-        ensure(filter::is_well_formed(text), MALFORMED, "invalid filter: expected a form such as a/+/c, a/# or $share/GROUP/a")?;
+        ensure(
+            text.chars().all(is_printable),
+            MALFORMED,
+            "a filter must not contain control characters",
+        )?;
+        ensure(
+            filter::is_well_formed(text),
+            MALFORMED,
+            "invalid filter: expected a form such as a/+/c, a/# or $share/GROUP/a",
+        )?;
         Ok(text)
     }
 
     fn filters<T>(&mut self, read_one: impl Fn(&mut Self) -> Result<T>) -> Result<Vec<T>> {
         let mut filters = vec![read_one(self)?];
         while !self.rest.is_empty() {
-            ensure(filters.len() < MAX_FILTERS, TOO_LARGE, "a packet may have at most 10000 filters")?;
+            ensure(
+                filters.len() < MAX_FILTERS,
+                TOO_LARGE,
+                "a packet may have at most 10000 filters",
+            )?;
             filters.push(read_one(self)?);
         }
         Ok(filters)
@@ -300,8 +390,19 @@ impl<'a> Reader<'a> {
 
     /// Reads a reason code and properties. A packet may omit the properties, or both.
     fn reason(&mut self, allowed: &[u8]) -> Result<(u8, Properties<'a>)> {
-        let reason = if self.is_v5() && !self.rest.is_empty() { self.read_u8()? } else { 0 };
-        Ok((reason, if self.rest.is_empty() { Properties::default() } else { self.properties(allowed)? }))
+        let reason = if self.is_v5() && !self.rest.is_empty() {
+            self.read_u8()?
+        } else {
+            0
+        };
+        Ok((
+            reason,
+            if self.rest.is_empty() {
+                Properties::default()
+            } else {
+                self.properties(allowed)?
+            },
+        ))
     }
 
     /// Reads the properties common to messages and wills, also allowing `extra_id`.
@@ -322,7 +423,10 @@ impl<'a> Reader<'a> {
     #[inline]
     fn properties(&mut self, allowed: &[u8]) -> Result<Properties<'a>> {
         let length = if self.is_v5() { self.read_varint()? } else { 0 };
-        let mut reader = Reader { rest: self.take(length as usize)?, version: Version::V5 };
+        let mut reader = Reader {
+            rest: self.take(length as usize)?,
+            version: Version::V5,
+        };
         let mut properties = Properties::default();
         while !reader.rest.is_empty() {
             let id = reader.read_u8()?;
@@ -331,8 +435,16 @@ impl<'a> Reader<'a> {
                 MALFORMED,
                 "property not allowed in this packet type",
             )?;
-            ensure(id == USER_PROPERTY || !properties.contains(id), PROTOCOL_ERROR, "a property may appear only once")?;
-            ensure(properties.0.len() < MAX_PROPERTIES, TOO_LARGE, "a packet may have at most 256 properties")?;
+            ensure(
+                id == USER_PROPERTY || !properties.contains(id),
+                PROTOCOL_ERROR,
+                "a property may appear only once",
+            )?;
+            ensure(
+                properties.0.len() < MAX_PROPERTIES,
+                TOO_LARGE,
+                "a packet may have at most 256 properties",
+            )?;
             properties.0.push((id, reader.value(id)?));
         }
         Ok(properties)
@@ -344,11 +456,15 @@ impl<'a> Reader<'a> {
             RESPONSE_TOPIC => {
                 let topic = self.read_string()?;
                 let is_valid = !topic.is_empty() && !topic.contains(['+', '#']);
-                ensure(is_valid, PROTOCOL_ERROR, "a response topic must be non-empty, without wildcards")?;
+                ensure(
+                    is_valid,
+                    PROTOCOL_ERROR,
+                    "a response topic must be non-empty, without wildcards",
+                )?;
                 return Ok(Value::Text(topic));
             }
             CONTENT_TYPE | REASON_STRING | SERVER_REFERENCE | AUTHENTICATION_METHOD => {
-                return self.read_string().map(Value::Text)
+                return self.read_string().map(Value::Text);
             }
             CORRELATION_DATA | AUTHENTICATION_DATA => return self.read_binary().map(Value::Bytes),
             PAYLOAD_FORMAT | REQUEST_PROBLEM_INFORMATION | REQUEST_RESPONSE_INFORMATION => {
@@ -360,7 +476,11 @@ impl<'a> Reader<'a> {
             MAXIMUM_PACKET_SIZE => (self.read_u32()?, 1..=u32::MAX),
             _ => (self.read_u32()?, 0..=u32::MAX),
         };
-        ensure(range.contains(&number), PROTOCOL_ERROR, "property value out of range")?;
+        ensure(
+            range.contains(&number),
+            PROTOCOL_ERROR,
+            "property value out of range",
+        )?;
         Ok(Value::Number(number))
     }
 
@@ -393,7 +513,8 @@ impl<'a> Reader<'a> {
     /// Reads the packet ID of a `SUBSCRIBE` or `UNSUBSCRIBE`. As in Mosquitto, an ID of 0 makes
     /// these packets malformed.
     fn read_subscribe_packet_id(&mut self) -> Result<u16> {
-        self.read_packet_id().map_err(|MqttError(_, message)| MqttError(MALFORMED, message))
+        self.read_packet_id()
+            .map_err(|MqttError(_, message)| MqttError(MALFORMED, message))
     }
 
     #[inline]
@@ -412,7 +533,10 @@ impl<'a> Reader<'a> {
                 return Ok(number);
             }
         }
-        Err(MqttError(MALFORMED, "a length must not exceed four bytes".into()))
+        Err(MqttError(
+            MALFORMED,
+            "a length must not exceed four bytes".into(),
+        ))
     }
 
     #[inline]
@@ -423,12 +547,18 @@ impl<'a> Reader<'a> {
 
     #[inline]
     fn read_utf8(&mut self) -> Result<&'a str> {
-        std::str::from_utf8(self.read_binary()?).map_err(|_| MqttError(MALFORMED, "strings must be UTF-8".into()))
+        std::str::from_utf8(self.read_binary()?)
+            .map_err(|_| MqttError(MALFORMED, "strings must be UTF-8".into()))
     }
 
     fn read_string(&mut self) -> Result<&'a str> {
         let text = self.read_utf8()?;
-        ensure(!text.contains('\0'), MALFORMED, "strings must not contain U+0000").map(|()| text)
+        ensure(
+            !text.contains('\0'),
+            MALFORMED,
+            "strings must not contain U+0000",
+        )
+        .map(|()| text)
     }
 }
 

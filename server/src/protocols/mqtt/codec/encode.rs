@@ -1,6 +1,6 @@
 //! Encoding of the packets sent to MQTT clients.
 
-use super::packet::{property, reason, CONNACK, DISCONNECT};
+use super::packet::{CONNACK, DISCONNECT, property, reason};
 use crate::net::websocket::push_binary;
 use crate::translate::is_printable;
 
@@ -34,7 +34,14 @@ impl WireFormat {
     }
 
     /// Appends a packet whose body consists of `head`, the properties and `tail`.
-    pub fn push_packet(self, kind: u8, head: &[u8], properties: &[u8], tail: &[u8], out: &mut Vec<u8>) {
+    pub fn push_packet(
+        self,
+        kind: u8,
+        head: &[u8],
+        properties: &[u8],
+        tail: &[u8],
+        out: &mut Vec<u8>,
+    ) {
         let mut encoded_properties = Vec::new();
         self.push_properties(properties, &mut encoded_properties);
         out.push(kind);
@@ -48,7 +55,11 @@ impl WireFormat {
     pub fn push_ack(self, kind: u8, packet_id: u16, reason: u8, out: &mut Vec<u8>) {
         let [high, low] = packet_id.to_be_bytes();
         let reason = Some(reason).filter(|reason| self.is_v5 && *reason > 0);
-        out.extend([kind, 2 + u8::from(reason.is_some()), high, low].into_iter().chain(reason));
+        out.extend(
+            [kind, 2 + u8::from(reason.is_some()), high, low]
+                .into_iter()
+                .chain(reason),
+        );
     }
 
     /// Appends a `CONNACK` that rejects the connection. Before MQTT 5, appends nothing if `code`
@@ -62,16 +73,31 @@ impl WireFormat {
             reason::NOT_AUTHORIZED => 5,
             _ => return,
         };
-        self.push_packet(CONNACK, &[0, code], &text_property(property::REASON_STRING, message), &[], out);
+        self.push_packet(
+            CONNACK,
+            &[0, code],
+            &text_property(property::REASON_STRING, message),
+            &[],
+            out,
+        );
     }
 
     /// Appends a `DISCONNECT` that lists `alternatives` as server references. Before MQTT 5,
     /// servers do not send `DISCONNECT`.
-    pub fn push_disconnect(self, code: u8, message: &str, alternatives: &[String], out: &mut Vec<u8>) {
+    pub fn push_disconnect(
+        self,
+        code: u8,
+        message: &str,
+        alternatives: &[String],
+        out: &mut Vec<u8>,
+    ) {
         if self.is_v5 {
             let mut properties = text_property(property::REASON_STRING, message);
             if !alternatives.is_empty() {
-                properties.extend(text_property(property::SERVER_REFERENCE, &alternatives.join(" ")));
+                properties.extend(text_property(
+                    property::SERVER_REFERENCE,
+                    &alternatives.join(" "),
+                ));
             }
             self.push_packet(DISCONNECT, &[code], &properties, &[], out);
         }

@@ -2,16 +2,16 @@
 //!
 //! Properties are stored as headers, except for the response topic, which becomes `reply`.
 
-use super::packet::property::*;
-use super::packet::{reason_code, PUBLISH};
 use super::decode::{self, Value};
-use super::encode::{u32_property, push_bytes, push_text, push_varint, text_property, WireFormat};
-use crate::translate::{original_header_name, HeadersBuilder, TOPICS};
-use base64::prelude::{Engine, BASE64_STANDARD};
+use super::encode::{WireFormat, push_bytes, push_text, push_varint, text_property, u32_property};
+use super::packet::property::*;
+use super::packet::{PUBLISH, reason_code};
+use crate::translate::{HeadersBuilder, TOPICS, original_header_name};
+use base64::prelude::{BASE64_STANDARD, Engine};
 use hubbub_hub::outbox::format::ZeroCopyEncoder;
 use hubbub_hub::{Format, Item, Now};
 use hubbub_shared::encoding::{MessageRef, Outgoing, Payload};
-use hubbub_shared::message::{unpack, Headers, Message, TRANSIENT_SEQ};
+use hubbub_shared::message::{Headers, Message, TRANSIENT_SEQ, unpack};
 use hubbub_shared::protocol::error::ProtocolError;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
@@ -30,13 +30,26 @@ const CONTENT_TYPE_HEADER: &str = "content-type";
 
 /// The serialized headers of a message without properties, indexed by QoS. This common case skips
 /// building and parsing JSON.
-const QOS_ONLY_HEADERS: [&str; 3] = [r#"{"mqtt-qos":"0"}"#, r#"{"mqtt-qos":"1"}"#, r#"{"mqtt-qos":"2"}"#];
+const QOS_ONLY_HEADERS: [&str; 3] = [
+    r#"{"mqtt-qos":"0"}"#,
+    r#"{"mqtt-qos":"1"}"#,
+    r#"{"mqtt-qos":"2"}"#,
+];
 
 /// Converts a client's message to a hub message. The expiry interval is ignored if `now_ms` is
 /// `None`.
 #[inline]
-pub fn to_hub_message<'a>(incoming: &decode::ApplicationMessage<'a>, now_ms: Option<i64>) -> Result<Message<'a>, ProtocolError> {
-    if incoming.properties.0.iter().all(|(id, _)| *id == TOPIC_ALIAS) && !incoming.retain {
+pub fn to_hub_message<'a>(
+    incoming: &decode::ApplicationMessage<'a>,
+    now_ms: Option<i64>,
+) -> Result<Message<'a>, ProtocolError> {
+    if incoming
+        .properties
+        .0
+        .iter()
+        .all(|(id, _)| *id == TOPIC_ALIAS)
+        && !incoming.retain
+    {
         if let Ok(text) = simdutf8::basic::from_utf8(incoming.payload) {
             return Ok(Message {
                 payload: Payload::Text(text).into(),
@@ -55,7 +68,9 @@ pub fn to_hub_message<'a>(incoming: &decode::ApplicationMessage<'a>, now_ms: Opt
     }
     for property in &incoming.properties.0 {
         match *property {
-            (PAYLOAD_FORMAT, Value::Number(format)) => headers.set(UTF8_HEADER, &format.to_string()),
+            (PAYLOAD_FORMAT, Value::Number(format)) => {
+                headers.set(UTF8_HEADER, &format.to_string())
+            }
             (CONTENT_TYPE, Value::Text(text)) => headers.set(CONTENT_TYPE_HEADER, text),
             (RESPONSE_TOPIC, Value::Text(topic)) => reply = Some(TOPICS.valid_channel(topic)?),
             (CORRELATION_DATA, Value::Bytes(bytes)) => {
@@ -68,7 +83,11 @@ pub fn to_hub_message<'a>(incoming: &decode::ApplicationMessage<'a>, now_ms: Opt
 
     let mut message = Message::from_bytes(incoming.payload, headers.headers, reply);
     if let Some(now_ms) = now_ms {
-        set_expiry(&mut message, incoming.properties.number(MESSAGE_EXPIRY), now_ms);
+        set_expiry(
+            &mut message,
+            incoming.properties.number(MESSAGE_EXPIRY),
+            now_ms,
+        );
     }
     Ok(message)
 }
@@ -76,13 +95,18 @@ pub fn to_hub_message<'a>(incoming: &decode::ApplicationMessage<'a>, now_ms: Opt
 /// Sets a message to expire `seconds` after `now_ms`. As in Mosquitto, 0 means never.
 pub fn set_expiry(message: &mut Message<'_>, seconds: Option<u32>, now_ms: i64) {
     if let Some(seconds @ 1..) = seconds {
-        message.headers.append(EXPIRES_HEADER, &(now_ms + 1000 * i64::from(seconds)).to_string());
+        message.headers.append(
+            EXPIRES_HEADER,
+            &(now_ms + 1000 * i64::from(seconds)).to_string(),
+        );
     }
 }
 
 /// Marks a message as a redelivery and records its number of failed attempts.
 pub fn set_attempts(message: &mut Message<'_>, attempts: u8) {
-    message.headers.set(ATTEMPTS_HEADER, itoa::Buffer::new().format(attempts));
+    message
+        .headers
+        .set(ATTEMPTS_HEADER, itoa::Buffer::new().format(attempts));
 }
 
 /// The MQTT delivery attributes stored in a message's headers.
@@ -102,9 +126,19 @@ pub struct MessageAttributes {
 impl MessageAttributes {
     #[inline]
     pub fn from_headers(headers: Option<&str>) -> MessageAttributes {
-        let mut attrs = MessageAttributes { qos: 2, retain: false, expires_ms: i64::MAX, attempts: None };
-        let Some(headers) = headers else { return attrs };
-        match QOS_ONLY_HEADERS.iter().position(|candidate| *candidate == headers) {
+        let mut attrs = MessageAttributes {
+            qos: 2,
+            retain: false,
+            expires_ms: i64::MAX,
+            attempts: None,
+        };
+        let Some(headers) = headers else {
+            return attrs;
+        };
+        match QOS_ONLY_HEADERS
+            .iter()
+            .position(|candidate| *candidate == headers)
+        {
             Some(qos) => attrs.qos = qos as u8,
             None => Headers::trusted(Some(headers)).for_each(|name, value| match name {
                 QOS_HEADER => attrs.qos = value.parse().unwrap_or(2),
@@ -131,9 +165,11 @@ pub struct Delivery {
     pub qos: u8,
     pub retain: bool,
     /// The subscription identifier, or 0 for none.
-    #[serde(rename = "id")] pub subscription_id: u32,
+    #[serde(rename = "id")]
+    pub subscription_id: u32,
     /// The packet ID, or 0 if none is assigned yet.
-    #[serde(rename = "packet")] pub packet_id: u16,
+    #[serde(rename = "packet")]
+    pub packet_id: u16,
     /// Whether this is a retransmission.
     #[serde(skip)]
     pub is_dup: bool,
@@ -149,16 +185,29 @@ impl Delivery {
 
     /// Appends a `PUBLISH` up to its payload, and returns the payload.
     #[inline]
-    fn push_head<'a>(self, channel: &str, item: &Item<'a>, wire: WireFormat, out: &mut Vec<u8>) -> Cow<'a, [u8]> {
+    fn push_head<'a>(
+        self,
+        channel: &str,
+        item: &Item<'a>,
+        wire: WireFormat,
+        out: &mut Vec<u8>,
+    ) -> Cow<'a, [u8]> {
         let mut properties = Vec::new();
-        let payload =
-            unpack(item.payload, item.headers.filter(|headers| !QOS_ONLY_HEADERS.contains(headers)), |name, value| {
+        let payload = unpack(
+            item.payload,
+            item.headers
+                .filter(|headers| !QOS_ONLY_HEADERS.contains(headers)),
+            |name, value| {
                 if wire.is_v5 {
                     push_property(name, value, &mut properties);
                 }
-            });
+            },
+        );
         if let Some(reply) = item.reply.as_ref().filter(|_| wire.is_v5) {
-            properties.extend(text_property(RESPONSE_TOPIC, &TOPICS.name(reply.trim_start_matches('#'))));
+            properties.extend(text_property(
+                RESPONSE_TOPIC,
+                &TOPICS.name(reply.trim_start_matches('#')),
+            ));
         }
         if self.subscription_id > 0 {
             properties.push(SUBSCRIPTION_ID);
@@ -189,8 +238,15 @@ fn push_property(name: &str, value: &str, out: &mut Vec<u8>) {
         (CONTENT_TYPE_HEADER, _) => out.extend(text_property(CONTENT_TYPE, value)),
         (UTF8_HEADER, _) => out.extend([PAYLOAD_FORMAT, u8::from(value == "1")]),
         (EXPIRES_HEADER, _) => {
-            let remaining_ms = value.parse().unwrap_or(i64::MAX).saturating_sub(Now::read().unix_ms).max(0) as u64;
-            out.extend(u32_property(MESSAGE_EXPIRY, remaining_ms.div_ceil(1000).try_into().unwrap_or(u32::MAX)));
+            let remaining_ms = value
+                .parse()
+                .unwrap_or(i64::MAX)
+                .saturating_sub(Now::read().unix_ms)
+                .max(0) as u64;
+            out.extend(u32_property(
+                MESSAGE_EXPIRY,
+                remaining_ms.div_ceil(1000).try_into().unwrap_or(u32::MAX),
+            ));
         }
         (CORRELATION_HEADER, _) => {
             out.push(CORRELATION_DATA);
@@ -207,7 +263,11 @@ fn push_property(name: &str, value: &str, out: &mut Vec<u8>) {
 /// Extracts the payload, headers and reply channel of a message.
 #[inline]
 pub fn to_item<'a>(message: &MessageRef<'a>) -> Item<'a> {
-    Item { payload: message.payload, headers: message.headers, reply: message.reply.map(Cow::Borrowed) }
+    Item {
+        payload: message.payload,
+        headers: message.headers,
+        reply: message.reply.map(Cow::Borrowed),
+    }
 }
 
 /// Packs the subscription options that affect the encoding of a QoS 0 message. Subscribers with
@@ -228,18 +288,30 @@ fn delivery_for_key(message: &MessageRef<'_>, key: u64) -> Delivery {
 const fn format_of<const IS_V5: bool, const IS_WEBSOCKET: bool>() -> Format {
     macro_rules! wire {
         () => {
-            WireFormat { is_v5: IS_V5, is_websocket: IS_WEBSOCKET }
+            WireFormat {
+                is_v5: IS_V5,
+                is_websocket: IS_WEBSOCKET,
+            }
         };
     }
     Format {
         encode_message: |message, key, out| {
-            wire!()
-                .push_framed(out, |out| delivery_for_key(message, key).push_publish(message.channel, &to_item(message), wire!(), out));
+            wire!().push_framed(out, |out| {
+                delivery_for_key(message, key).push_publish(
+                    message.channel,
+                    &to_item(message),
+                    wire!(),
+                    out,
+                )
+            });
         },
         zero_copy: Some(ZeroCopyEncoder {
             payload: |message| match message.payload {
                 Payload::Text(text)
-                    if !IS_WEBSOCKET && message.headers.is_none_or(|headers| QOS_ONLY_HEADERS.contains(&headers)) =>
+                    if !IS_WEBSOCKET
+                        && message
+                            .headers
+                            .is_none_or(|headers| QOS_ONLY_HEADERS.contains(&headers)) =>
                 {
                     Some(text.as_bytes())
                 }
@@ -247,15 +319,26 @@ const fn format_of<const IS_V5: bool, const IS_WEBSOCKET: bool>() -> Format {
                 _ => None,
             },
             encode_envelope: |message, key, _, out| {
-                delivery_for_key(message, key).push_head(message.channel, &to_item(message), wire!(), out);
+                delivery_for_key(message, key).push_head(
+                    message.channel,
+                    &to_item(message),
+                    wire!(),
+                    out,
+                );
                 out.len()
             },
         }),
         has_ids: true,
         ..Format::replies_only("mqtt", |outgoing, out| {
             if let Outgoing::Closing(error, _, alternatives) = outgoing {
-                wire!()
-                    .push_framed(out, |out| wire!().push_disconnect(reason_code(error.code), &error.message, alternatives, out));
+                wire!().push_framed(out, |out| {
+                    wire!().push_disconnect(
+                        reason_code(error.code),
+                        &error.message,
+                        alternatives,
+                        out,
+                    )
+                });
             }
         })
     }

@@ -92,7 +92,9 @@ pub fn reason_code(code: Code) -> u8 {
         Code::NameTaken => reason::TAKEN_OVER,
         Code::Timeout => reason::KEEP_ALIVE_TIMEOUT,
         Code::Draining => reason::SHUTTING_DOWN,
-        Code::TooMany | Code::TooLarge | Code::RateLimited | Code::SlowConsumer => reason::QUOTA_EXCEEDED,
+        Code::TooMany | Code::TooLarge | Code::RateLimited | Code::SlowConsumer => {
+            reason::QUOTA_EXCEEDED
+        }
         _ => reason::UNSPECIFIED,
     }
 }

@@ -1,21 +1,23 @@
 //! The MQTT handshake: authenticates a `CONNECT`, validates its will and opens its session.
 
 use super::{Connection, MAX_TOPIC_ALIASES};
+use crate::net::connection_handler::{Input, Protocol};
+use crate::operations::{Caller, ClientTask, PendingLogin};
+use crate::protocols::mqtt::codec::decode::{
+    self, ApplicationMessage, Connect, Packet, Version, validate_topic,
+};
+use crate::protocols::mqtt::codec::encode::{WireFormat, text_property, u32_property};
 use crate::protocols::mqtt::codec::message::{self, output_format};
 use crate::protocols::mqtt::codec::packet::property::*;
-use crate::protocols::mqtt::codec::packet::{ensure, reason, MqttError, CONNACK, CONNECT};
-use crate::protocols::mqtt::codec::decode::{self, validate_topic, Connect, ApplicationMessage, Packet, Version};
-use crate::protocols::mqtt::sessions::record::{SessionKey, Will};
+use crate::protocols::mqtt::codec::packet::{CONNACK, CONNECT, MqttError, ensure, reason};
 use crate::protocols::mqtt::session::Outbound;
+use crate::protocols::mqtt::sessions::record::{SessionKey, Will};
 use crate::protocols::mqtt::sessions::{Mqtt, OpenedSession, SessionRequest};
-use crate::protocols::mqtt::codec::encode::{u32_property, text_property, WireFormat};
-use crate::net::connection_handler::{Input, Protocol};
-use crate::operations::{Caller, PendingLogin, ClientTask};
 use crate::translate::TOPICS;
-use hubbub_hub::{TurnContext, Client, CloseReason};
-use hubbub_shared::protocol::access::{SubjectKind, Permission};
-use hubbub_shared::protocol::limits::MAX_SESSION_EXPIRY_S;
+use hubbub_hub::{Client, CloseReason, TurnContext};
+use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_shared::protocol::limits::MAX_SESSION_EXPIRY_S;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -49,7 +51,10 @@ impl Handshake {
         Handshake {
             mqtt: mqtt.clone(),
             client: client.clone(),
-            wire: WireFormat { is_v5: false, is_websocket },
+            wire: WireFormat {
+                is_v5: false,
+                is_websocket,
+            },
             started_at: Instant::now(),
             pending_login: None,
             opening: None,
@@ -59,7 +64,11 @@ impl Handshake {
 
     /// Advances the handshake. Returns the length of the `CONNECT` once it is accepted, and 0 until
     /// then.
-    fn process_connect(&mut self, bytes: &[u8], turn: &mut TurnContext) -> Result<usize, MqttError> {
+    fn process_connect(
+        &mut self,
+        bytes: &[u8],
+        turn: &mut TurnContext,
+    ) -> Result<usize, MqttError> {
         let (server, client) = (&self.mqtt.server, &self.client);
         ensure(
             bytes.first().is_none_or(|first| *first == CONNECT),
@@ -70,12 +79,17 @@ impl Handshake {
         let version = Version::detect(bytes);
         self.wire.is_v5 = version == Version::V5;
         let mut caller = Caller::new(client.clone());
-        let max = (server.limits_for(&caller).max_frame + MAX_WILL_BYTES).min(server.hub.limits.max_packet);
+        let max = (server.limits_for(&caller).max_frame + MAX_WILL_BYTES)
+            .min(server.hub.limits.max_packet);
         let decoded = decode::decode(bytes, version, max)?;
-        let Some((Packet::Connect(connect), length)) = decoded else { return Ok(0) };
+        let Some((Packet::Connect(connect), length)) = decoded else {
+            return Ok(0);
+        };
 
         if let Some(opening) = &self.opening {
-            let Some(opened) = opening.task.take() else { return Ok(0) };
+            let Some(opened) = opening.task.take() else {
+                return Ok(0);
+            };
             self.accept(&connect, opened?, turn);
             return Ok(length);
         }
@@ -87,21 +101,34 @@ impl Handshake {
             reason::BAD_AUTHENTICATION_METHOD,
             "enhanced authentication is not supported; use a password, a token or a certificate",
         )?;
-        let is_valid_id =
-            !connect.client_id.is_empty() || self.wire.is_v5 || connect.clean_start && version != Version::V31;
-        ensure(is_valid_id, reason::BAD_CLIENT_ID, "MQTT 3.1 and persistent sessions require a client ID")?;
+        let is_valid_id = !connect.client_id.is_empty()
+            || self.wire.is_v5
+            || connect.clean_start && version != Version::V31;
+        ensure(
+            is_valid_id,
+            reason::BAD_CLIENT_ID,
+            "MQTT 3.1 and persistent sessions require a client ID",
+        )?;
 
         if self.pending_login.is_none() {
-            self.pending_login =
-                server.authenticate(client, connect.user, &String::from_utf8_lossy(connect.password), turn)?;
+            self.pending_login = server.authenticate(
+                client,
+                connect.user,
+                &String::from_utf8_lossy(connect.password),
+                turn,
+            )?;
         }
         if let Some(login) = &mut self.pending_login {
-            let Some(result) = login.poll(server, client, turn) else { return Ok(0) };
+            let Some(result) = login.poll(server, client, turn) else {
+                return Ok(0);
+            };
             result?;
         }
 
         server.finish_connect(&mut caller, connect.client_id, turn)?;
-        let Some(opened) = self.open_session(&connect, &caller, turn)? else { return Ok(0) };
+        let Some(opened) = self.open_session(&connect, &caller, turn)? else {
+            return Ok(0);
+        };
         self.accept(&connect, opened, turn);
         Ok(length)
     }
@@ -120,16 +147,27 @@ impl Handshake {
         // Many libraries set a will automatically, so an unauthorized will is dropped instead of
         // rejecting the client.
         let will = will.filter(|will| {
-            let allowed = caller.authorize(Permission::Write, SubjectKind::Channel, &will.channel, &self.mqtt.server.access);
-            allowed.inspect_err(|error| self.mqtt.log_rejection(caller.name.as_str(), error, turn)).is_ok()
+            let allowed = caller.authorize(
+                Permission::Write,
+                SubjectKind::Channel,
+                &will.channel,
+                &self.mqtt.server.access,
+            );
+            allowed
+                .inspect_err(|error| self.mqtt.log_rejection(caller.name.as_str(), error, turn))
+                .is_ok()
         });
         if let Some(will) = &will {
             caller.charge_rate_limit(1, || will.message.bytes(), turn.now)?;
         }
 
-        let client_id = self.assigned_id(connect).unwrap_or_else(|| connect.client_id.to_owned());
+        let client_id = self
+            .assigned_id(connect)
+            .unwrap_or_else(|| connect.client_id.to_owned());
         let key = SessionKey::new(&caller.principal().namespace(), &client_id);
-        let window = number(RECEIVE_MAXIMUM).unwrap_or(MAX_IN_FLIGHT).min(MAX_IN_FLIGHT) as usize;
+        let window = number(RECEIVE_MAXIMUM)
+            .unwrap_or(MAX_IN_FLIGHT)
+            .min(MAX_IN_FLIGHT) as usize;
         let max_packet = number(MAXIMUM_PACKET_SIZE).map_or(usize::MAX, |max| max as usize);
         let mut request = SessionRequest {
             outbound: Outbound::new(&client, self.wire, window, max_packet),
@@ -155,30 +193,54 @@ impl Handshake {
     fn accept(&mut self, connect: &Connect<'_>, opened: OpenedSession, turn: &mut TurnContext) {
         let (client, wire) = (&self.client, self.wire);
         let mut properties = vec![TOPIC_ALIAS_MAXIMUM, 0, MAX_TOPIC_ALIASES];
-        properties.extend(u32_property(MAXIMUM_PACKET_SIZE, self.mqtt.server.hub.limits.max_packet as u32));
-        properties
-            .extend(self.assigned_id(connect).iter().flat_map(|id| text_property(ASSIGNED_CLIENT_ID, id)));
+        properties.extend(u32_property(
+            MAXIMUM_PACKET_SIZE,
+            self.mqtt.server.hub.limits.max_packet as u32,
+        ));
+        properties.extend(
+            self.assigned_id(connect)
+                .iter()
+                .flat_map(|id| text_property(ASSIGNED_CLIENT_ID, id)),
+        );
         if self.requested_expiry_s(connect) > MAX_SESSION_EXPIRY_S {
             properties.extend(u32_property(SESSION_EXPIRY, MAX_SESSION_EXPIRY_S));
         }
 
         // The Session Present flag is reserved in MQTT 3.1.
-        let head = [u8::from(opened.is_resumed && connect.version != Version::V31), reason::SUCCESS];
+        let head = [
+            u8::from(opened.is_resumed && connect.version != Version::V31),
+            reason::SUCCESS,
+        ];
         turn.write(client, 0, |out| {
-            wire.push_framed(out, |out| wire.push_packet(CONNACK, &head, &properties, &[], out))
+            wire.push_framed(out, |out| {
+                wire.push_packet(CONNACK, &head, &properties, &[], out)
+            })
         });
 
         let session = self.mqtt.start_delivery(opened, turn);
-        self.successor =
-            Some(Box::new(Connection::new(&self.mqtt, client, session, wire, connect, turn.now.instant)));
+        self.successor = Some(Box::new(Connection::new(
+            &self.mqtt,
+            client,
+            session,
+            wire,
+            connect,
+            turn.now.instant,
+        )));
     }
 
     fn assigned_id(&self, connect: &Connect<'_>) -> Option<String> {
-        connect.client_id.is_empty().then(|| self.client.id.to_string())
+        connect
+            .client_id
+            .is_empty()
+            .then(|| self.client.id.to_string())
     }
 
     fn requested_expiry_s(&self, connect: &Connect<'_>) -> u32 {
-        let default = if self.wire.is_v5 || connect.clean_start { 0 } else { u32::MAX };
+        let default = if self.wire.is_v5 || connect.clean_start {
+            0
+        } else {
+            u32::MAX
+        };
         connect.properties.number(SESSION_EXPIRY).unwrap_or(default)
     }
 
@@ -187,18 +249,26 @@ impl Handshake {
         let channel = TOPICS.valid_channel(will.topic)?.into_owned();
         let delay_s = will.properties.number(WILL_DELAY).unwrap_or(0);
         let expiry_s = will.properties.number(MESSAGE_EXPIRY);
-        Ok(Box::new(Will { channel, message: message::to_hub_message(will, None)?.into_owned(), delay_s, expiry_s }))
+        Ok(Box::new(Will {
+            channel,
+            message: message::to_hub_message(will, None)?.into_owned(),
+            delay_s,
+            expiry_s,
+        }))
     }
 }
 
 impl Protocol for Handshake {
     fn on_data(&mut self, turn: &mut TurnContext, input: Input<'_>) -> usize {
-        self.process_connect(input.unread(), turn).unwrap_or_else(|error| {
-            let mut close_frame = Vec::new();
-            self.wire.push_framed(&mut close_frame, |out| self.wire.push_connack_error(error.0, &error.1, out));
-            super::close(&self.mqtt, &self.client, error, close_frame, turn);
-            input.unread().len()
-        })
+        self.process_connect(input.unread(), turn)
+            .unwrap_or_else(|error| {
+                let mut close_frame = Vec::new();
+                self.wire.push_framed(&mut close_frame, |out| {
+                    self.wire.push_connack_error(error.0, &error.1, out)
+                });
+                super::close(&self.mqtt, &self.client, error, close_frame, turn);
+                input.unread().len()
+            })
     }
 
     fn successor(&mut self) -> Option<Box<dyn Protocol>> {
@@ -214,7 +284,11 @@ impl Protocol for Handshake {
     }
 
     fn has_work(&self) -> bool {
-        self.opening.as_ref().map_or(self.pending_login.is_some(), |opening| opening.task.is_ready())
+        self.opening
+            .as_ref()
+            .map_or(self.pending_login.is_some(), |opening| {
+                opening.task.is_ready()
+            })
     }
 
     fn deadline(&self) -> Option<Instant> {
@@ -223,12 +297,19 @@ impl Protocol for Handshake {
 
     fn on_disconnect(&mut self, reason: &'static str, turn: &mut TurnContext) {
         if let Some(opening) = &self.opening {
-            self.mqtt.server.hub.close(&self.client, CloseReason::ByClient(reason), turn);
+            self.mqtt
+                .server
+                .hub
+                .close(&self.client, CloseReason::ByClient(reason), turn);
             self.mqtt.disconnect(opening.key, &self.client, turn);
         }
     }
 
     fn on_deadline(&mut self, turn: &mut TurnContext) {
-        self.mqtt.server.hub.close(&self.client, CloseReason::ByClient("timed out waiting for CONNECT"), turn);
+        self.mqtt.server.hub.close(
+            &self.client,
+            CloseReason::ByClient("timed out waiting for CONNECT"),
+            turn,
+        );
     }
 }

@@ -6,25 +6,25 @@
 pub(crate) mod handshake;
 mod publish;
 
-use super::sessions::buffer::SessionWrite;
-use super::filter::{TopicFilter, RETAIN_AS_PUBLISHED, NO_LOCAL};
-use super::sessions::index::filter_bytes;
+use super::codec::decode::{self, Connect, Packet, Version};
+use super::codec::encode::WireFormat;
 use super::codec::packet::reason::*;
 use super::codec::packet::*;
-use super::codec::decode::{self, Connect, Packet, Version};
+use super::filter::{NO_LOCAL, RETAIN_AS_PUBLISHED, TopicFilter};
 use super::retained::scan::{RetainedScan, ScanStep};
 use super::session::Session;
 use super::sessions::Mqtt;
-use super::codec::encode::WireFormat;
-use crate::net::connection_handler::{Input, Protocol, LARGE_FRAME_THRESHOLD};
+use super::sessions::buffer::SessionWrite;
+use super::sessions::index::filter_bytes;
+use crate::net::connection_handler::{Input, LARGE_FRAME_THRESHOLD, Protocol};
 use crate::operations::{Caller, PublishBatch, Server};
-use hubbub_hub::{TurnContext, Client, CommitReceipt, CloseReason, PendingCommand, MAX_WORK};
-use hubbub_shared::protocol::limits::{MAX_PENDING_COMMANDS, MAX_SESSION_EXPIRY_S};
+use hubbub_hub::{Client, CloseReason, CommitReceipt, MAX_WORK, PendingCommand, TurnContext};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::{MAX_PENDING_COMMANDS, MAX_SESSION_EXPIRY_S};
 use hubbub_store::repository::mqtt::sessions::Change;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 /// The maximum number of topic aliases per client. Mosquitto allows 10.
@@ -114,7 +114,11 @@ pub fn close(
         _ => Code::BadCommand,
     };
     client.set_close_frame(close_frame.into());
-    mqtt.server.hub.close(client, CloseReason::Error(ProtocolError::new(code, message)), turn);
+    mqtt.server.hub.close(
+        client,
+        CloseReason::Error(ProtocolError::new(code, message)),
+        turn,
+    );
 }
 
 /// Consecutive messages to one topic, and the acknowledgments that they require.
@@ -136,7 +140,14 @@ impl Connection {
         connect: &Connect<'_>,
         now: Instant,
     ) -> Connection {
-        let scans: VecDeque<_> = session.state.lock().filters.iter().cloned().filter_map(RetainedScan::new).collect();
+        let scans: VecDeque<_> = session
+            .state
+            .lock()
+            .filters
+            .iter()
+            .cloned()
+            .filter_map(RetainedScan::new)
+            .collect();
         Connection {
             mqtt: mqtt.clone(),
             client: client.clone(),
@@ -144,7 +155,11 @@ impl Connection {
             session,
             wire,
             version: connect.version,
-            implied_options: if connect.is_bridge { NO_LOCAL | RETAIN_AS_PUBLISHED } else { 0 },
+            implied_options: if connect.is_bridge {
+                NO_LOCAL | RETAIN_AS_PUBLISHED
+            } else {
+                0
+            },
             keep_alive_s: connect.keep_alive_s,
             last_activity: now,
             aliases: BTreeMap::new(),
@@ -187,11 +202,14 @@ impl Connection {
                 return Ok(true);
             }
 
-            let Some((packet, length)) = decode::decode(unread, self.version, server.hub.limits.max_packet)?
+            let Some((packet, length)) =
+                decode::decode(unread, self.version, server.hub.limits.max_packet)?
             else {
                 break;
             };
-            if !is_index_current && matches!(&packet, Packet::Publish(message, _) if message.qos > 0) {
+            if !is_index_current
+                && matches!(&packet, Packet::Publish(message, _) if message.qos > 0)
+            {
                 self.has_awaited_index = self.mqtt.await_index(&self.client);
                 if self.has_awaited_index {
                     return Ok(true);
@@ -223,10 +241,14 @@ impl Connection {
         Ok(false)
     }
 
-    fn handle_packet(&mut self, packet: Packet<'_>, turn: &mut TurnContext) -> Result<(), MqttError> {
+    fn handle_packet(
+        &mut self,
+        packet: Packet<'_>,
+        turn: &mut TurnContext,
+    ) -> Result<(), MqttError> {
         let response = match packet {
             Packet::Connect(_) | Packet::Publish(..) => {
-                return ensure(false, PROTOCOL_ERROR, "CONNECT may be sent only once")
+                return ensure(false, PROTOCOL_ERROR, "CONNECT may be sent only once");
             }
             Packet::Ping => Response::PingResp,
             Packet::Ack(PUBREL, packet_id, _) => {
@@ -249,8 +271,9 @@ impl Connection {
             }
             Packet::Subscribe(packet_id, subscription_id, filters) => {
                 let implied_options = self.implied_options;
-                let filters =
-                    filters.into_iter().map(|(text, options)| TopicFilter::new(text, options | implied_options, subscription_id));
+                let filters = filters.into_iter().map(|(text, options)| {
+                    TopicFilter::new(text, options | implied_options, subscription_id)
+                });
                 self.begin_request(SUBACK, packet_id, filters.collect());
                 return Ok(());
             }
@@ -258,7 +281,10 @@ impl Connection {
                 self.begin_request(
                     UNSUBACK,
                     packet_id,
-                    filters.into_iter().map(|text| TopicFilter::new(text, 0, 0)).collect(),
+                    filters
+                        .into_iter()
+                        .map(|text| TopicFilter::new(text, 0, 0))
+                        .collect(),
                 );
                 return Ok(());
             }
@@ -282,8 +308,12 @@ impl Connection {
     }
 
     fn begin_request(&mut self, ack_type: u8, packet_id: u16, filters: Vec<TopicFilter>) {
-        self.filter_request =
-            Some(Box::new(FilterRequest { ack_type, packet_id, filters: filters.into_iter(), codes: Vec::new() }));
+        self.filter_request = Some(Box::new(FilterRequest {
+            ack_type,
+            packet_id,
+            filters: filters.into_iter(),
+            codes: Vec::new(),
+        }));
     }
 
     /// Applies filters until the turn must yield. Returns `true` if that completes a `SUBSCRIBE`.
@@ -306,13 +336,19 @@ impl Connection {
         }
 
         self.needs_subscription_sync |= is_subscribe;
-        self.responses.push(Response::FilterAck(request.ack_type, request.packet_id, request.codes.into()));
+        self.responses.push(Response::FilterAck(
+            request.ack_type,
+            request.packet_id,
+            request.codes.into(),
+        ));
         is_subscribe
     }
 
     /// Removes a subscription and returns its `UNSUBACK` reason code.
     fn unsubscribe(&mut self, text: &str, turn: &mut TurnContext) -> u8 {
-        let Some(number) = self.session.unsubscribe(text, turn) else { return NO_SUBSCRIPTION };
+        let Some(number) = self.session.unsubscribe(text, turn) else {
+            return NO_SUBSCRIPTION;
+        };
         self.scans.retain(|scan| scan.filter.number != number);
         self.record_change(|| Change::Unsubscribe(number));
         SUCCESS
@@ -322,21 +358,26 @@ impl Connection {
     fn subscribe(&mut self, filter: TopicFilter, turn: &mut TurnContext) -> u8 {
         // The index does not account for unacknowledged filters yet.
         let bytes = self.unsaved_bytes + filter_bytes(&filter.text);
-        let admit =
-            || self.session.fence.map_or(Ok(()), |_| self.mqtt.check_growth(self.client.tenant(), bytes));
+        let admit = || {
+            self.session.fence.map_or(Ok(()), |_| {
+                self.mqtt.check_growth(self.client.tenant(), bytes)
+            })
+        };
         match self.session.subscribe(filter, admit, turn) {
             Ok(filter) => {
                 let qos = filter.qos();
                 self.unsaved_bytes = bytes;
                 self.record_change(|| Change::Subscribe((&filter).into()));
                 if filter.retained_pending {
-                    self.scans.retain(|scan| scan.filter.number != filter.number);
+                    self.scans
+                        .retain(|scan| scan.filter.number != filter.number);
                     self.scans.extend(RetainedScan::new(filter));
                 }
                 qos
             }
             Err(error) => {
-                self.mqtt.log_rejection(self.caller.name.as_str(), &error, turn);
+                self.mqtt
+                    .log_rejection(self.caller.name.as_str(), &error, turn);
                 match error.code {
                     _ if !self.wire.is_v5 => UNSPECIFIED,
                     Code::BadChannel => BAD_FILTER,
@@ -349,7 +390,11 @@ impl Connection {
     /// Releases a QoS 2 packet ID, so that its next use is treated as a new message. Returns `true`
     /// if it was in use.
     fn release_packet_id(&self, packet_id: u16) -> bool {
-        self.session.state.lock().unreleased_packet_ids.remove(&packet_id)
+        self.session
+            .state
+            .lock()
+            .unreleased_packet_ids
+            .remove(&packet_id)
     }
 
     /// Records a change for the database if the session is persistent.
@@ -363,14 +408,19 @@ impl Connection {
     /// committed.
     fn submit_changes(&mut self, turn: &TurnContext) {
         if self.filter_request.is_some() && self.responses.is_empty() {
-            // Each commit costs an fsync and a refresh on every server, so a packet's filters are saved together.
+            // Each commit costs an fsync and a refresh on every server, so a packet's filters are
+            // saved together.
             return;
         }
         if let Some(fence) = self.session.fence.filter(|_| !self.changes.is_empty()) {
-            let (changes, hold) = (std::mem::take(&mut self.changes), PendingCommand::new(&self.client));
-            self.session
-                .buffer
-                .push(SessionWrite::Change(self.session.key, fence, changes, Some(hold)), turn.now.instant);
+            let (changes, hold) = (
+                std::mem::take(&mut self.changes),
+                PendingCommand::new(&self.client),
+            );
+            self.session.buffer.push(
+                SessionWrite::Change(self.session.key, fence, changes, Some(hold)),
+                turn.now.instant,
+            );
         }
     }
 
@@ -410,7 +460,8 @@ impl Connection {
                     }
                 }
                 _ if must_disconnect => {}
-                Response::Ack(kind, packet_id, code) | Response::Accepted(kind, packet_id, code, _) => {
+                Response::Ack(kind, packet_id, code)
+                | Response::Accepted(kind, packet_id, code, _) => {
                     wire.push_ack(kind, packet_id, code, &mut packets)
                 }
                 Response::FilterAck(kind, packet_id, codes) => {
@@ -425,10 +476,16 @@ impl Connection {
             self.unsaved_bytes = 0;
         }
         if !packets.is_empty() {
-            turn.write(&self.client, 0, |out| wire.push_framed(out, |out| out.extend(packets)));
+            turn.write(&self.client, 0, |out| {
+                wire.push_framed(out, |out| out.extend(packets))
+            });
         }
 
-        ensure(!must_disconnect, UNSPECIFIED, "the database could not store a message")?;
+        ensure(
+            !must_disconnect,
+            UNSPECIFIED,
+            "the database could not store a message",
+        )?;
         self.advance_scans(turn);
         Ok(())
     }
@@ -474,15 +531,24 @@ impl Connection {
         turn: &mut TurnContext,
     ) -> Result<(), MqttError> {
         let server = self.mqtt.server.clone();
-        let mut pending = PendingPublishes { batch: PublishBatch::new(input.received()), acks: Vec::new(), receipt: None };
+        let mut pending = PendingPublishes {
+            batch: PublishBatch::new(input.received()),
+            acks: Vec::new(),
+            receipt: None,
+        };
         self.send_responses(turn)?;
         while self.reads_left != Some(0) {
             let processed = self.process_packets(unread, &mut pending, &server, turn);
             let flushed = self.flush(&mut pending, &server, turn);
             self.submit_changes(turn);
             let must_respond = flushed.and(self.send_responses(turn)).and(processed)?;
-            self.reads_left =
-                self.reads_left.map(|reads| if must_respond || self.is_closing { 0 } else { reads - 1 });
+            self.reads_left = self.reads_left.map(|reads| {
+                if must_respond || self.is_closing {
+                    0
+                } else {
+                    reads - 1
+                }
+            });
             if !must_respond {
                 break;
             }
@@ -498,7 +564,9 @@ impl Protocol for Connection {
         self.last_activity = turn.now.instant;
         if let Err(error) = self.process_input(&mut unread, input, turn) {
             let mut close_frame = Vec::new();
-            self.wire.push_framed(&mut close_frame, |out| self.wire.push_disconnect(error.0, &error.1, &[], out));
+            self.wire.push_framed(&mut close_frame, |out| {
+                self.wire.push_disconnect(error.0, &error.1, &[], out)
+            });
             close(&self.mqtt, &self.client, error, close_frame, turn);
             self.is_closing = true;
             self.reads_left = None;
@@ -526,26 +594,41 @@ impl Protocol for Connection {
         if self.can_scan() {
             return Some(self.next_scan);
         }
-        (self.keep_alive_s > 0)
-            .then(|| self.last_activity + Duration::from_millis(1500 * u64::from(self.keep_alive_s)))
+        (self.keep_alive_s > 0).then(|| {
+            self.last_activity + Duration::from_millis(1500 * u64::from(self.keep_alive_s))
+        })
     }
 
     fn on_deadline(&mut self, turn: &mut TurnContext) {
-        if self.can_scan() || self.deadline().is_none_or(|deadline| deadline > turn.now.instant) {
+        if self.can_scan()
+            || self
+                .deadline()
+                .is_none_or(|deadline| deadline > turn.now.instant)
+        {
             return self.advance_scans(turn);
         }
         let error = ProtocolError::new(
             Code::Timeout,
-            format!("no packet received within the keep-alive interval of {} s", self.keep_alive_s),
+            format!(
+                "no packet received within the keep-alive interval of {} s",
+                self.keep_alive_s
+            ),
         );
-        self.mqtt.server.hub.close(&self.client, CloseReason::Error(error), turn);
+        self.mqtt
+            .server
+            .hub
+            .close(&self.client, CloseReason::Error(error), turn);
     }
 
     fn on_disconnect(&mut self, reason: &'static str, turn: &mut TurnContext) {
         // Close first, so that the client does not receive its own will.
         self.mqtt.server.hub.close(
             &self.client,
-            CloseReason::ByClient(if self.is_closing { "closed by client" } else { reason }),
+            CloseReason::ByClient(if self.is_closing {
+                "closed by client"
+            } else {
+                reason
+            }),
             turn,
         );
         self.mqtt.disconnect(self.session.key, &self.client, turn);

@@ -1,7 +1,7 @@
 //! The retained message cache: the database's contents, overlaid with unsaved updates.
 
-use crate::protocols::mqtt::codec::message::MessageAttributes;
 use super::super::quota::Usage;
+use crate::protocols::mqtt::codec::message::MessageAttributes;
 use hubbub_hub::quota::Tenant;
 use hubbub_shared::message::Message;
 use hubbub_store::repository::mqtt::retained::Retained;
@@ -90,22 +90,45 @@ struct Unsaved {
 impl Cache {
     /// Returns each channel that has buffered updates, with its updates from oldest to newest.
     pub fn unsaved(&self) -> impl ExactSizeIterator<Item = (&Arc<str>, &[BufferedUpdate])> {
-        self.unsaved.iter().map(|(channel, unsaved)| (channel, &unsaved.updates[..]))
+        self.unsaved
+            .iter()
+            .map(|(channel, unsaved)| (channel, &unsaved.updates[..]))
     }
 
     /// Applies an update that may be rolled back, and returns its number.
-    pub fn push(&mut self, channel: &Arc<str>, message: Option<Arc<RetainedMessage>>, at: Instant) -> u64 {
+    pub fn push(
+        &mut self,
+        channel: &Arc<str>,
+        message: Option<Arc<RetainedMessage>>,
+        at: Instant,
+    ) -> u64 {
         self.last_number += 1;
-        let update =
-            BufferedUpdate { number: self.last_number, message: message.clone(), at, not_before_ms: self.saved_ms };
+        let update = BufferedUpdate {
+            number: self.last_number,
+            message: message.clone(),
+            at,
+            not_before_ms: self.saved_ms,
+        };
         let stored = self.put(channel, message);
-        let create = || Unsaved { stored, updates: Vec::with_capacity(1) };
-        self.unsaved.entry(channel.clone()).or_insert_with(create).updates.push(update);
+        let create = || Unsaved {
+            stored,
+            updates: Vec::with_capacity(1),
+        };
+        self.unsaved
+            .entry(channel.clone())
+            .or_insert_with(create)
+            .updates
+            .push(update);
         self.last_number
     }
 
     /// Applies an update that cannot be rolled back, discarding all earlier states.
-    pub fn replace(&mut self, channel: &Arc<str>, message: Option<Arc<RetainedMessage>>, at: Instant) {
+    pub fn replace(
+        &mut self,
+        channel: &Arc<str>,
+        message: Option<Arc<RetainedMessage>>,
+        at: Instant,
+    ) {
         self.unsaved.remove(channel);
         self.put(channel, None);
         self.push(channel, message, at);
@@ -115,7 +138,9 @@ impl Cache {
     /// are ordered after it.
     pub fn commit(&mut self, channel: &Arc<str>, number: u64, published_ms: i64) {
         self.remove_updates(channel, |unsaved| {
-            let count = unsaved.updates.partition_point(|update| update.number <= number);
+            let count = unsaved
+                .updates
+                .partition_point(|update| update.number <= number);
             if let Some(saved) = unsaved.updates.drain(..count).next_back() {
                 unsaved.stored = saved.message;
             }
@@ -126,7 +151,9 @@ impl Cache {
     }
 
     pub fn roll_back(&mut self, channel: &Arc<str>, number: u64) {
-        self.remove_updates(channel, |unsaved| unsaved.updates.retain(|update| update.number != number));
+        self.remove_updates(channel, |unsaved| {
+            unsaved.updates.retain(|update| update.number != number)
+        });
     }
 
     /// Applies a database row. Any buffered updates of the channel still take precedence.
@@ -140,16 +167,27 @@ impl Cache {
     /// Drops the messages that have expired by `now_ms`. Returns whether there were any.
     pub fn expire(&mut self, now_ms: i64) -> bool {
         let count = self.expiries.len();
-        while let Some((_, channel)) = self.expiries.first().filter(|first| first.0 <= now_ms).cloned() {
+        while let Some((_, channel)) = self
+            .expiries
+            .first()
+            .filter(|first| first.0 <= now_ms)
+            .cloned()
+        {
             self.put(&channel, None);
         }
         self.expiries.len() < count
     }
 
     fn remove_updates(&mut self, channel: &Arc<str>, remove: impl FnOnce(&mut Unsaved)) {
-        let Some(unsaved) = self.unsaved.get_mut(channel) else { return };
+        let Some(unsaved) = self.unsaved.get_mut(channel) else {
+            return;
+        };
         remove(unsaved);
-        let latest = unsaved.updates.last().map_or(&unsaved.stored, |update| &update.message).clone();
+        let latest = unsaved
+            .updates
+            .last()
+            .map_or(&unsaved.stored, |update| &update.message)
+            .clone();
         if unsaved.updates.is_empty() {
             self.unsaved.remove(channel);
         }
@@ -159,15 +197,21 @@ impl Cache {
     }
 
     /// Sets the latest state of a channel, and returns the previous one.
-    fn put(&mut self, channel: &Arc<str>, message: Option<Arc<RetainedMessage>>) -> Option<Arc<RetainedMessage>> {
+    fn put(
+        &mut self,
+        channel: &Arc<str>,
+        message: Option<Arc<RetainedMessage>>,
+    ) -> Option<Arc<RetainedMessage>> {
         let old = self.messages.remove(channel);
         if let Some(old) = &old {
-            self.usage.remove(old.owner, charged_bytes(channel, &old.content));
+            self.usage
+                .remove(old.owner, charged_bytes(channel, &old.content));
             self.expiries.remove(&(old.expires_ms, channel.clone()));
         }
         if let Some(new) = message {
             self.last_seen_at = self.last_seen_at.max(Some(new.seen_at));
-            self.usage.add(new.owner, charged_bytes(channel, &new.content));
+            self.usage
+                .add(new.owner, charged_bytes(channel, &new.content));
             if new.expires_ms < i64::MAX {
                 self.expiries.insert((new.expires_ms, channel.clone()));
             }
@@ -183,7 +227,10 @@ mod tests {
     use hubbub_shared::message::Headers;
 
     fn message(text: &'static str) -> Option<Arc<RetainedMessage>> {
-        Some(RetainedMessage::new(Message::from_bytes(text.as_bytes(), Headers::default(), None), Tenant::default()))
+        Some(RetainedMessage::new(
+            Message::from_bytes(text.as_bytes(), Headers::default(), None),
+            Tenant::default(),
+        ))
     }
 
     #[test]
@@ -201,7 +248,8 @@ mod tests {
         cache.roll_back(&channel, first);
         assert_eq!(latest(&cache), b"stored");
 
-        let [first, second, third] = ["1", "2", "3"].map(|text| cache.push(&channel, message(text), now));
+        let [first, second, third] =
+            ["1", "2", "3"].map(|text| cache.push(&channel, message(text), now));
         cache.commit(&channel, second, 0);
         cache.commit(&channel, first, 0);
         assert_eq!(latest(&cache), b"3");

@@ -11,20 +11,20 @@
 //! once all of these paths have been drained. Only then can a scan determine whether its
 //! subscription receives the live copy instead.
 
-pub(crate) mod scan;
 mod cache;
+pub(crate) mod scan;
 #[cfg(test)]
 mod tests;
 
 pub use cache::RetainedMessage;
 
-use super::sessions::packet_ids::PacketIds;
 use super::quota;
-use crate::engine::{Barrier, Engine, Hint, Poller, POLL_INTERVAL};
+use super::sessions::packet_ids::PacketIds;
+use crate::engine::{Barrier, Engine, Hint, POLL_INTERVAL, Poller};
 use crate::net::writer::Writer;
 use crate::operations::Server;
 use crate::rt;
-use cache::{charged_bytes, Cache};
+use cache::{Cache, charged_bytes};
 use event_listener::Event;
 use futures::channel::oneshot;
 use hubbub_hub::quota::Tenant;
@@ -32,9 +32,9 @@ use hubbub_hub::{Client, CommitReceipt, Completion, Now, PendingCommand};
 use hubbub_shared::message::Message;
 use hubbub_shared::names::is_system_channel;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_store::repository::FeedCursor;
 use hubbub_store::repository::mqtt::retained::{self, Update};
 use hubbub_store::repository::mqtt::sessions;
-use hubbub_store::repository::FeedCursor;
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, HashSet};
 use std::future::Future;
@@ -153,7 +153,11 @@ impl RetainedStore {
     }
 
     /// Loads the cache and starts its task. Fails with `storage` if the database cannot be read.
-    pub async fn start(self: &Arc<Self>, engine: &Engine, writer: &Arc<Writer>) -> Result<(), ProtocolError> {
+    pub async fn start(
+        self: &Arc<Self>,
+        engine: &Engine,
+        writer: &Arc<Writer>,
+    ) -> Result<(), ProtocolError> {
         let mut task = SyncTask {
             retained: self.clone(),
             engine: engine.clone(),
@@ -164,7 +168,12 @@ impl RetainedStore {
 
         let this = self.clone();
         let flush = move || this.clone().flush_staged();
-        let _ = self.barrier.set(Barrier::start("mqtt-retained", &self.server.cluster, writer, flush));
+        let _ = self.barrier.set(Barrier::start(
+            "mqtt-retained",
+            &self.server.cluster,
+            writer,
+            flush,
+        ));
         rt::spawn(task.run());
         Ok(())
     }
@@ -172,8 +181,13 @@ impl RetainedStore {
     /// Returns the first message whose channel sorts at or after `from`.
     pub fn first_from(&self, from: &str) -> Option<(Arc<str>, Arc<RetainedMessage>)> {
         let state = self.state.lock();
-        let mut range = state.cache.messages.range::<str, _>((Bound::Included(from), Bound::Unbounded));
-        range.next().map(|(channel, message)| (channel.clone(), message.clone()))
+        let mut range = state
+            .cache
+            .messages
+            .range::<str, _>((Bound::Included(from), Bound::Unbounded));
+        range
+            .next()
+            .map(|(channel, message)| (channel.clone(), message.clone()))
     }
 
     /// Returns `true` if the live copy of `message` has reached every local subscription that will
@@ -186,20 +200,36 @@ impl RetainedStore {
     ///
     /// # Errors
     /// Returns `not-allowed` for an inbox, and `too-many` if the quota would be exceeded.
-    pub fn check(&self, owner: Tenant, channel: &str, message: &Message<'_>) -> Result<(), ProtocolError> {
+    pub fn check(
+        &self,
+        owner: Tenant,
+        channel: &str,
+        message: &Message<'_>,
+    ) -> Result<(), ProtocolError> {
         // Even read-only clients may publish to inboxes, which must not let them store data.
         if is_system_channel(channel) {
-            return Err(ProtocolError::new(Code::NotAllowed, "messages to $inbox cannot be retained"));
+            return Err(ProtocolError::new(
+                Code::NotAllowed,
+                "messages to $inbox cannot be retained",
+            ));
         }
 
         let state = self.state.lock();
-        let replaced = state.cache.messages.get(channel).filter(|old| old.owner == owner);
-        let growth = charged_bytes(channel, message).saturating_sub(replaced.map_or(0, |old| charged_bytes(channel, &old.content)));
+        let replaced = state
+            .cache
+            .messages
+            .get(channel)
+            .filter(|old| old.owner == owner);
+        let growth = charged_bytes(channel, message)
+            .saturating_sub(replaced.map_or(0, |old| charged_bytes(channel, &old.content)));
         if growth == 0 || message.payload.get().is_empty() {
             return Ok(());
         }
         let capacity = quota::capacity(&self.server.hub.limits) / 100 * CAPACITY_PERCENT;
-        state.cache.usage.check(owner, growth, capacity, "retained messages")
+        state
+            .cache
+            .usage
+            .check(owner, growth, capacity, "retained messages")
     }
 
     /// Retains a message that has passed [`RetainedStore::check`], saving it in the background. An
@@ -234,7 +264,14 @@ impl RetainedStore {
         let mut state = self.state.lock();
         let number = state.cache.push(&channel, message, Instant::now());
         state.staged.insert(number);
-        CommitReceipt::with_completion(StagedUpdate(self.clone(), AwaitedUpdate { channel, number, publisher }))
+        CommitReceipt::with_completion(StagedUpdate(
+            self.clone(),
+            AwaitedUpdate {
+                channel,
+                number,
+                publisher,
+            },
+        ))
     }
 
     /// Blocks a client's acknowledgments until every update accepted so far by any server is cached
@@ -244,8 +281,14 @@ impl RetainedStore {
     /// or receive one twice. The wait times out if the database or a peer is unavailable.
     /// `stored_messages` must complete once the live copies routed through the database have been
     /// delivered.
-    pub fn catch_up(self: &Arc<Self>, client: &Arc<Client>, stored_messages: impl Future + Send + 'static) {
-        let Some(barrier) = self.barrier.get().cloned() else { return };
+    pub fn catch_up(
+        self: &Arc<Self>,
+        client: &Arc<Client>,
+        stored_messages: impl Future + Send + 'static,
+    ) {
+        let Some(barrier) = self.barrier.get().cloned() else {
+            return;
+        };
         if self.state.lock().reads_failing {
             return;
         }
@@ -261,7 +304,10 @@ impl RetainedStore {
 
             let refreshed = this.state.lock().add_waiter();
             this.wake.notify(1);
-            if rt::timeout_at(Instant::now() + REFRESH_TIMEOUT, refreshed).await.is_none() {
+            if rt::timeout_at(Instant::now() + REFRESH_TIMEOUT, refreshed)
+                .await
+                .is_none()
+            {
                 this.state.lock().reads_failing = true;
             }
 
@@ -273,7 +319,11 @@ impl RetainedStore {
                 // Links are ordered, so each peer's reply follows the messages it sent earlier.
                 barrier.wait(timeout).await;
             }
-            rt::timeout_at(Instant::now() + timeout.max(REFRESH_TIMEOUT), stored_messages).await;
+            rt::timeout_at(
+                Instant::now() + timeout.max(REFRESH_TIMEOUT),
+                stored_messages,
+            )
+            .await;
             let mut state = this.state.lock();
             state.settled_at = state.settled_at.max(Some(start));
         });
@@ -297,7 +347,13 @@ impl RetainedStore {
         let last = self.state.lock().staged.last().copied();
         loop {
             let unstaged = self.unstaged.listen();
-            if self.state.lock().staged.first().is_none_or(|first| Some(*first) > last) {
+            if self
+                .state
+                .lock()
+                .staged
+                .first()
+                .is_none_or(|first| Some(*first) > last)
+            {
                 break;
             }
             unstaged.await;
@@ -332,7 +388,9 @@ impl SyncTask {
             let (waiters, is_due) = {
                 let mut state = retained.state.lock();
                 let is_awaited = !state.waiters.is_empty() && !state.writes_failing;
-                let is_due = state.save_at.is_some_and(|at| is_awaited || at <= now.instant);
+                let is_due = state
+                    .save_at
+                    .is_some_and(|at| is_awaited || at <= now.instant);
                 (std::mem::take(&mut state.waiters), is_due)
             };
 
@@ -367,13 +425,20 @@ impl SyncTask {
             let state = &mut *retained.state.lock();
             state.save_at = None;
             let updates = state.cache.unsaved().filter_map(|(channel, updates)| {
-                let latest = updates.iter().rfind(|update| !state.staged.contains(&update.number))?;
+                let latest = updates
+                    .iter()
+                    .rfind(|update| !state.staged.contains(&update.number))?;
                 Some((channel.clone(), latest.clone()))
             });
-            (updates.collect::<Arc<[_]>>(), std::mem::take(&mut state.awaited))
+            (
+                updates.collect::<Arc<[_]>>(),
+                std::mem::take(&mut state.awaited),
+            )
         };
 
-        let packet_ids = awaited.iter().filter_map(|update| PacketIds::from_receipt(update.publisher.receipt()));
+        let packet_ids = awaited
+            .iter()
+            .filter_map(|update| PacketIds::from_receipt(update.publisher.receipt()));
         let packet_ids: Vec<_> = packet_ids.map(PacketIds::claim).collect();
 
         let has_expired = self.has_expired && store.may_expire();
@@ -393,8 +458,11 @@ impl SyncTask {
             });
             retained::save(sql, &updates.collect::<Vec<_>>())
         };
-        let saved =
-            if awaited.is_empty() { store.transact_relaxed(work).await } else { store.transact(work).await };
+        let saved = if awaited.is_empty() {
+            store.transact_relaxed(work).await
+        } else {
+            store.transact(work).await
+        };
 
         let mut state = retained.state.lock();
         state.writes_failing = saved.is_err();
@@ -404,7 +472,9 @@ impl SyncTask {
                     state.cache.commit(channel, update.number, published_ms);
                 }
                 for (channel, winner) in saved.superseded {
-                    state.cache.put_stored(&channel.into(), winner.map(RetainedMessage::from_row));
+                    state
+                        .cache
+                        .put_stored(&channel.into(), winner.map(RetainedMessage::from_row));
                 }
                 if saved.versions.start == self.cursor.version {
                     self.cursor.version = saved.versions.end;
@@ -426,7 +496,9 @@ impl SyncTask {
     async fn refresh(&mut self) -> Result<(), ProtocolError> {
         let since = self.cursor;
         let changes = self.engine.store.query(Tenant::default().id, move |sql| {
-            let convert = |(channel, row): (String, _)| (Arc::<str>::from(channel), RetainedMessage::from_row(row));
+            let convert = |(channel, row): (String, _)| {
+                (Arc::<str>::from(channel), RetainedMessage::from_row(row))
+            };
             Ok(retained::changes(sql, since)?.map(convert))
         });
         let changes = changes.await?;
@@ -434,15 +506,28 @@ impl SyncTask {
         let deleted: Vec<Arc<str>> = if changes.is_snapshot {
             let stored: HashSet<_> = changes.rows.iter().map(|(channel, _)| channel).collect();
             let cache = &self.retained.state.lock().cache;
-            let cached = cache.messages.keys().chain(cache.unsaved().map(|(channel, _)| channel));
-            cached.filter(|cached| !stored.contains(cached)).cloned().collect()
+            let cached = cache
+                .messages
+                .keys()
+                .chain(cache.unsaved().map(|(channel, _)| channel));
+            cached
+                .filter(|cached| !stored.contains(cached))
+                .cloned()
+                .collect()
         } else {
             changes.deleted.into_iter().map(Arc::from).collect()
         };
         let deletions = deleted.into_iter().map(|channel| (channel, None));
-        let rows = changes.rows.into_iter().map(|(channel, message)| (channel, Some(message)));
+        let rows = changes
+            .rows
+            .into_iter()
+            .map(|(channel, message)| (channel, Some(message)));
         for (count, (channel, message)) in (1..).zip(deletions.chain(rows)) {
-            self.retained.state.lock().cache.put_stored(&channel, message);
+            self.retained
+                .state
+                .lock()
+                .cache
+                .put_stored(&channel, message);
             if count % ROWS_PER_TURN == 0 {
                 rt::acquire_time_slice().await;
             }

@@ -3,11 +3,11 @@
 //! A scan advances only as fast as the client receives, and reads each message from the cache when
 //! it is sent. The session defers live messages until all of its scans are complete.
 
-use crate::protocols::mqtt::filter::{TopicFilter, ParsedFilter};
-use crate::protocols::mqtt::codec::message::{Delivery, MessageAttributes};
-use crate::protocols::mqtt::queue::QueueEntry;
 use super::{RetainedMessage, RetainedStore};
-use crate::protocols::mqtt::session::{Session, MESSAGE_COST};
+use crate::protocols::mqtt::codec::message::{Delivery, MessageAttributes};
+use crate::protocols::mqtt::filter::{ParsedFilter, TopicFilter};
+use crate::protocols::mqtt::queue::QueueEntry;
+use crate::protocols::mqtt::session::{MESSAGE_COST, Session};
 use hubbub_hub::TurnContext;
 use std::sync::Arc;
 
@@ -36,17 +36,38 @@ impl RetainedScan {
     /// Starts a scan. Returns `None` if the subscription has no retained messages pending.
     pub fn new(filter: TopicFilter) -> Option<RetainedScan> {
         let parsed = filter.retained_pending.then(|| filter.parse())?.ok()?;
-        let literal = parsed.pattern.as_str().split('.').take_while(|level| !matches!(*level, "*" | ">"));
-        Some(RetainedScan { cursor: literal.collect::<Vec<_>>().join("."), filter, parsed, unsettled: None })
+        let literal = parsed
+            .pattern
+            .as_str()
+            .split('.')
+            .take_while(|level| !matches!(*level, "*" | ">"));
+        Some(RetainedScan {
+            cursor: literal.collect::<Vec<_>>().join("."),
+            filter,
+            parsed,
+            unsettled: None,
+        })
     }
 
     /// Examines the next message, and sends it if it matches.
-    pub fn step(&mut self, retained: &RetainedStore, session: &Session, turn: &mut TurnContext) -> ScanStep {
-        let Some((channel, mut message)) = retained.first_from(&self.cursor) else { return ScanStep::Done };
+    pub fn step(
+        &mut self,
+        retained: &RetainedStore,
+        session: &Session,
+        turn: &mut TurnContext,
+    ) -> ScanStep {
+        let Some((channel, mut message)) = retained.first_from(&self.cursor) else {
+            return ScanStep::Done;
+        };
         let awaited = self.unsettled.take().filter(|_| *channel == *self.cursor);
         let number = self.filter.number;
         turn.consume_budget(MESSAGE_COST / 4);
-        if self.parsed.parent.iter().chain([&self.parsed.pattern]).any(|pattern| pattern.matches(&channel))
+        if self
+            .parsed
+            .parent
+            .iter()
+            .chain([&self.parsed.pattern])
+            .any(|pattern| pattern.matches(&channel))
             && !self.filter.excludes(&channel)
             && session.can_read(&channel)
         {
@@ -68,15 +89,35 @@ impl RetainedScan {
 
             if should_send && message.expires_ms > turn.now.unix_ms {
                 turn.consume_budget(MESSAGE_COST + message.content.bytes());
-                let id = (session.server.hub.channels.history.next_id(turn.now.unix_ms, 1), number);
-                let delivery = self.filter.delivery(&MessageAttributes::from_headers(message.content.headers.as_json()));
-                let entry = QueueEntry::new(id, Delivery { retain: true, ..delivery });
+                let id = (
+                    session
+                        .server
+                        .hub
+                        .channels
+                        .history
+                        .next_id(turn.now.unix_ms, 1),
+                    number,
+                );
+                let delivery = self.filter.delivery(&MessageAttributes::from_headers(
+                    message.content.headers.as_json(),
+                ));
+                let entry = QueueEntry::new(
+                    id,
+                    Delivery {
+                        retain: true,
+                        ..delivery
+                    },
+                );
                 session.deliver_now(&mut state, entry, &channel, &message.content.item(), turn);
             }
         }
 
         let pattern = &self.parsed.pattern;
-        let Some(cursor) = pattern.has_wildcards().then(|| seek(pattern.as_str(), &channel)).flatten() else {
+        let Some(cursor) = pattern
+            .has_wildcards()
+            .then(|| seek(pattern.as_str(), &channel))
+            .flatten()
+        else {
             return ScanStep::Done;
         };
         self.cursor = cursor;
@@ -101,8 +142,12 @@ fn seek(pattern: &str, channel: &str) -> Option<String> {
             Some(literal) if literal == "*" || literal == level => start += level.len() + 1,
             Some(literal) => {
                 let candidates = [literal.to_owned(), format!("{literal}.")];
-                let next = candidates.into_iter().find(|candidate| rest < candidate.as_str());
-                return next.map(|next| format!("{prefix}{next}")).or_else(|| after_subtree(prefix));
+                let next = candidates
+                    .into_iter()
+                    .find(|candidate| rest < candidate.as_str());
+                return next
+                    .map(|next| format!("{prefix}{next}"))
+                    .or_else(|| after_subtree(prefix));
             }
         }
     }
@@ -123,7 +168,9 @@ mod tests {
 
     #[test]
     fn seek_skips_subtrees_that_cannot_match() {
-        let channels = (0..5_000).map(|n| format!("kind{}.device{n}.config", n % 5)).collect();
+        let channels = (0..5_000)
+            .map(|n| format!("kind{}.device{n}.config", n % 5))
+            .collect();
         assert!(visited("*.device77.>", &channels).len() <= 3 * 5);
     }
 

@@ -16,20 +16,38 @@ const CHANNEL: &str = "a";
 
 /// Returns a task that saves only when the test calls it.
 fn task() -> SyncTask {
-    let (services, access) = (Arc::<Services>::default(), AccessControl::allow_all().into());
-    let cluster = ServerManager::new("alpha", uuid::Uuid::now_v7(), Now::read(), services.clone(), access);
+    let (services, access) = (
+        Arc::<Services>::default(),
+        AccessControl::allow_all().into(),
+    );
+    let cluster = ServerManager::new(
+        "alpha",
+        uuid::Uuid::now_v7(),
+        Now::read(),
+        services.clone(),
+        access,
+    );
     let hub = Arc::new(Hub::new("alpha", "alpha-1", Default::default(), Vec::new()));
-    let store = Arc::new(Store::start(Box::new(Sqlite::in_memory(1 << 24).unwrap()), None, &hub).unwrap());
+    let store =
+        Arc::new(Store::start(Box::new(Sqlite::in_memory(1 << 24).unwrap()), None, &hub).unwrap());
     let completions = crate::engine::run_store_callbacks(store.clone(), Writer::start(hub.clone()));
     std::thread::spawn(|| block_on(completions));
 
     let server = Arc::new(Server::new(hub, services, cluster.into(), Some(store)));
     let engine = server.engine().unwrap().clone();
-    SyncTask { retained: RetainedStore::new(&server), engine, cursor: FeedCursor::default(), has_expired: false }
+    SyncTask {
+        retained: RetainedStore::new(&server),
+        engine,
+        cursor: FeedCursor::default(),
+        has_expired: false,
+    }
 }
 
 fn message(text: &'static str) -> Option<Arc<RetainedMessage>> {
-    to_retained(Message::from_bytes(text.as_bytes(), Headers::default(), None), Tenant::default())
+    to_retained(
+        Message::from_bytes(text.as_bytes(), Headers::default(), None),
+        Tenant::default(),
+    )
 }
 
 /// Stages an update that was published `age_s` seconds ago, and returns its number.
@@ -47,10 +65,13 @@ fn save(task: &mut SyncTask, number: u64) -> String {
     block_on(task.save());
     assert!(!task.retained.state.lock().writes_failing);
 
-    let changes =
-        task.engine.store.query(Tenant::default().id, |sql| retained::changes(sql, FeedCursor::default()));
+    let changes = task.engine.store.query(Tenant::default().id, |sql| {
+        retained::changes(sql, FeedCursor::default())
+    });
     let rows = block_on(changes).unwrap().rows;
-    rows.iter().map(|(_, row)| String::from_utf8(row.message.to_bytes().into_owned()).unwrap()).collect()
+    rows.iter()
+        .map(|(_, row)| String::from_utf8(row.message.to_bytes().into_owned()).unwrap())
+        .collect()
 }
 
 #[test]
@@ -60,7 +81,15 @@ fn staged_update_does_not_overwrite_newer_peer_update() {
         let staged = [stage(&task, "first", 60), stage(&task, "second", 60)];
         let peer_update = task.engine.store.transact(move |sql| {
             let message = message(later).as_deref().map(RetainedMessage::to_row);
-            retained::save(sql, &[Update { channel: CHANNEL, message, at: Instant::now(), not_before_ms: 0 }])
+            retained::save(
+                sql,
+                &[Update {
+                    channel: CHANNEL,
+                    message,
+                    at: Instant::now(),
+                    not_before_ms: 0,
+                }],
+            )
         });
         block_on(peer_update).unwrap();
 

@@ -5,21 +5,20 @@
 
 use super::hold::AckHold;
 use super::index::Target;
-use crate::protocols::mqtt::codec::message::MessageAttributes;
-use crate::protocols::mqtt::queue::{QueueEntry, EntryId};
 use super::record::SessionKey;
+use crate::protocols::mqtt::codec::message::MessageAttributes;
+use crate::protocols::mqtt::queue::{EntryId, QueueEntry};
 use event_listener::{Event, EventListener};
 use futures::channel::oneshot;
 use hubbub_hub::quota::Tenant;
-use hubbub_hub::Login;
-use hubbub_hub::{Item, PendingCommand};
+use hubbub_hub::{Item, Login, PendingCommand};
 use hubbub_shared::message::Message;
 use hubbub_shared::message::id::MessageId;
 use hubbub_store::repository::mqtt::sessions::{Change, Fence};
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, VecDeque};
-use std::sync::atomic::AtomicUsize;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::time::Instant;
 
 /// The number of rows after which a new transaction is started: roughly ten milliseconds of work.
@@ -72,8 +71,17 @@ impl EnqueueBatch {
         targets: Vec<Target>,
         hold: Option<AckHold>,
     ) -> EnqueueBatch {
-        let messages = messages.iter().map(|(id, attrs, item)| (*id, *attrs, item.to_message())).collect();
-        EnqueueBatch { channel: channel.to_owned(), messages, targets, hold, packet_ids: None }
+        let messages = messages
+            .iter()
+            .map(|(id, attrs, item)| (*id, *attrs, item.to_message()))
+            .collect();
+        EnqueueBatch {
+            channel: channel.to_owned(),
+            messages,
+            targets,
+            hold,
+            packet_ids: None,
+        }
     }
 }
 
@@ -112,13 +120,21 @@ impl SessionWrite {
     fn bytes(&self) -> usize {
         match self {
             SessionWrite::Enqueue(batch) => {
-                let messages = batch.messages.iter().map(|(.., message)| OVERHEAD_BYTES + message.bytes());
+                let messages = batch
+                    .messages
+                    .iter()
+                    .map(|(.., message)| OVERHEAD_BYTES + message.bytes());
                 messages.sum::<usize>() + OVERHEAD_BYTES * batch.targets.len()
             }
-            SessionWrite::Progress(_, progress) => {
-                progress.add.iter().chain(&progress.update).map(QueueEntry::bytes).sum()
+            SessionWrite::Progress(_, progress) => progress
+                .add
+                .iter()
+                .chain(&progress.update)
+                .map(QueueEntry::bytes)
+                .sum(),
+            SessionWrite::Redeliver(Redelivery { entries, .. }) => {
+                entries.iter().map(QueueEntry::bytes).sum()
             }
-            SessionWrite::Redeliver(Redelivery { entries, .. }) => entries.iter().map(QueueEntry::bytes).sum(),
             SessionWrite::Change(..) => 0,
         }
     }
@@ -143,7 +159,10 @@ struct State {
 
 impl State {
     fn deadline(&self) -> Option<Instant> {
-        self.write_at.into_iter().chain(self.dirty.first().map(|(at, _)| *at)).min()
+        self.write_at
+            .into_iter()
+            .chain(self.dirty.first().map(|(at, _)| *at))
+            .min()
     }
 }
 
@@ -205,7 +224,11 @@ impl WriteBuffer {
     pub fn take_writes(&self, now: Option<Instant>) -> VecDeque<Vec<SessionWrite>> {
         let writes = {
             let mut state = self.state.lock();
-            if state.write_at.take_if(|at| now.is_none_or(|now| *at <= now)).is_none() {
+            if state
+                .write_at
+                .take_if(|at| now.is_none_or(|now| *at <= now))
+                .is_none()
+            {
                 return VecDeque::new();
             }
             state.bytes = 0;
@@ -220,7 +243,10 @@ impl WriteBuffer {
                 rows = 0;
             }
             rows += write.rows();
-            transactions.back_mut().expect("the first write starts a transaction").push(write);
+            transactions
+                .back_mut()
+                .expect("the first write starts a transaction")
+                .push(write);
         }
         transactions
     }

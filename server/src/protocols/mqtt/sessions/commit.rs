@@ -1,9 +1,9 @@
 //! Applies buffered session writes to the database, enforcing the queue quotas.
 
-use super::buffer::{QueueProgress, Redelivery, EnqueueBatch, SessionWrite};
-use super::index::Target;
 use super::super::quota;
-use super::record::{job_key, EncodedJob};
+use super::buffer::{EnqueueBatch, QueueProgress, Redelivery, SessionWrite};
+use super::index::Target;
+use super::record::{EncodedJob, job_key};
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Login, Principal};
 use hubbub_shared::protocol::limits::{Limits, MAX_SESSION_MESSAGES};
@@ -23,12 +23,20 @@ const LONG_QUEUE_BYTES: usize = 64 << 10;
 
 /// Applies `writes` and returns the fencing tokens that turned out to be stale. Runs on the store's
 /// writer thread.
-pub fn commit(sql: &mut dyn Sql, writes: &[SessionWrite], limits: &Limits) -> Result<HashSet<i64>, Error> {
+pub fn commit(
+    sql: &mut dyn Sql,
+    writes: &[SessionWrite],
+    limits: &Limits,
+) -> Result<HashSet<i64>, Error> {
     let (mut stale_tokens, mut full) = (HashSet::new(), HashSet::new());
     let mut queues = BTreeMap::<SessionId, Writes<'_>>::new();
     // Each payload is decoded once for all its targets.
     let payloads = writes.iter().map(|write| match write {
-        SessionWrite::Enqueue(batch) => batch.messages.iter().map(|(.., message)| message.to_bytes()).collect(),
+        SessionWrite::Enqueue(batch) => batch
+            .messages
+            .iter()
+            .map(|(.., message)| message.to_bytes())
+            .collect(),
         _ => Vec::new(),
     });
     let payloads: Vec<Vec<Cow<'_, [u8]>>> = payloads.collect();
@@ -53,21 +61,41 @@ pub fn commit(sql: &mut dyn Sql, writes: &[SessionWrite], limits: &Limits) -> Re
                 }
             }
             SessionWrite::Progress(fence, progress) => {
-                let encode = |entry| (fence.session, EncodedJob::from_entry(entry, Some(fence.token)));
+                let encode = |entry| {
+                    (
+                        fence.session,
+                        EncodedJob::from_entry(entry, Some(fence.token)),
+                    )
+                };
                 added.extend(progress.add.iter().map(encode));
                 updated.extend(progress.update.iter().map(encode));
                 let removed = progress.remove.iter().map(|id| job_key(*id));
-                queues.entry(fence.session).or_default().remove.extend(removed);
+                queues
+                    .entry(fence.session)
+                    .or_default()
+                    .remove
+                    .extend(removed);
             }
-            SessionWrite::Redeliver(Redelivery { entries, principal, owner, dropped }) => {
-                let encoded: Vec<_> = entries.iter().map(|entry| EncodedJob::from_entry(entry, None)).collect();
+            SessionWrite::Redeliver(Redelivery {
+                entries,
+                principal,
+                owner,
+                dropped,
+            }) => {
+                let encoded: Vec<_> = entries
+                    .iter()
+                    .map(|entry| EncodedJob::from_entry(entry, None))
+                    .collect();
                 let jobs: Vec<_> = encoded.iter().map(EncodedJob::as_new_job).collect();
-                let admit = |occupancy: &Occupancy<'_>, bytes| is_within_quota(occupancy, bytes, limits);
+                let admit =
+                    |occupancy: &Occupancy<'_>, bytes| is_within_quota(occupancy, bytes, limits);
                 let added = redeliveries::add(sql, owner, principal, &jobs, admit)?;
                 dropped.store(jobs.len() - added, Ordering::Relaxed);
             }
             // Deleting a session redelivers its remaining jobs, so its queue is updated first.
-            SessionWrite::Change(_, fence, changes, _) if changes.iter().any(Change::is_deletion) => {
+            SessionWrite::Change(_, fence, changes, _)
+                if changes.iter().any(Change::is_deletion) =>
+            {
                 deletions.push((*fence, changes));
             }
             SessionWrite::Change(_, fence, changes, _) => {
@@ -79,10 +107,18 @@ pub fn commit(sql: &mut dyn Sql, writes: &[SessionWrite], limits: &Limits) -> Re
     }
 
     for (session, encoded) in &added {
-        queues.entry(*session).or_default().add.push(encoded.as_new_job());
+        queues
+            .entry(*session)
+            .or_default()
+            .add
+            .push(encoded.as_new_job());
     }
     for (session, encoded) in &updated {
-        queues.entry(*session).or_default().update.push((&encoded.key, &encoded.metadata));
+        queues
+            .entry(*session)
+            .or_default()
+            .update
+            .push((&encoded.key, &encoded.metadata));
     }
 
     let deleted = session_queue::write(sql, &queues, |session, occupancy, job| {
@@ -115,10 +151,20 @@ fn encode_batch<'a>(
     target: &'a Target,
 ) -> impl Iterator<Item = EncodedJob<'a>> {
     let (filter, group) = (&target.route().filter, target.group.as_deref());
-    batch.messages.iter().zip(payloads).map(move |((id, attrs, message), payload)| {
-        let content = Some((&*batch.channel, message, Cow::Borrowed(&**payload)));
-        EncodedJob::new((*id, filter.number), filter.delivery(attrs), content, group, None)
-    })
+    batch
+        .messages
+        .iter()
+        .zip(payloads)
+        .map(move |((id, attrs, message), payload)| {
+            let content = Some((&*batch.channel, message, Cow::Borrowed(&**payload)));
+            EncodedJob::new(
+                (*id, filter.number),
+                filter.delivery(attrs),
+                content,
+                group,
+                None,
+            )
+        })
 }
 
 /// Queues for redelivery the shared-subscription messages addressed to `deleted` sessions.
@@ -148,23 +194,33 @@ fn redeliver_orphans(
 
     for (write, payloads) in writes.iter().zip(payloads) {
         match write {
-            SessionWrite::Progress(fence, QueueProgress { add: entries, member: Some((login, owner)), .. })
-                if deleted.contains(&fence.session) =>
-            {
+            SessionWrite::Progress(
+                fence,
+                QueueProgress {
+                    add: entries,
+                    member: Some((login, owner)),
+                    ..
+                },
+            ) if deleted.contains(&fence.session) => {
                 add(
                     login.as_deref(),
                     *owner,
-                    entries.iter().map(|entry| EncodedJob::from_entry(entry, None)).collect(),
+                    entries
+                        .iter()
+                        .map(|entry| EncodedJob::from_entry(entry, None))
+                        .collect(),
                 )?;
             }
             SessionWrite::Enqueue(batch) => {
-                for target in batch
-                    .targets
-                    .iter()
-                    .filter(|target| target.group.is_some() && deleted.contains(&target.session.fence.session))
-                {
+                for target in batch.targets.iter().filter(|target| {
+                    target.group.is_some() && deleted.contains(&target.session.fence.session)
+                }) {
                     let encoded = encode_batch(batch, payloads, target);
-                    add(Some(&target.session.login), target.session.owner, encoded.collect())?;
+                    add(
+                        Some(&target.session.login),
+                        target.session.owner,
+                        encoded.collect(),
+                    )?;
                 }
             }
             _ => {}
@@ -176,10 +232,20 @@ fn redeliver_orphans(
 /// Records that the queues in `full` have dropped messages.
 ///
 /// A connected client is then disconnected. The warning is logged once per offline period.
-fn report_dropped(sql: &mut dyn Sql, writes: &[SessionWrite], mut full: HashSet<SessionId>) -> Result<(), Error> {
+fn report_dropped(
+    sql: &mut dyn Sql,
+    writes: &[SessionWrite],
+    mut full: HashSet<SessionId>,
+) -> Result<(), Error> {
     for write in writes {
-        let SessionWrite::Enqueue(batch) = write else { continue };
-        for Target { session, .. } in batch.targets.iter().filter(|target| full.remove(&target.session.fence.session)) {
+        let SessionWrite::Enqueue(batch) = write else {
+            continue;
+        };
+        for Target { session, .. } in batch
+            .targets
+            .iter()
+            .filter(|target| full.remove(&target.session.fence.session))
+        {
             session_queue::record_overflow(sql, session.fence.session)?;
             if !session.has_warned.swap(true, Ordering::Relaxed) {
                 log::warn!(client = &*session.name; "MQTT session queue is full; dropping new messages");
@@ -207,8 +273,17 @@ fn has_capacity(occupancy: &Occupancy<'_>, bytes: usize, limits: &Limits) -> boo
 /// Returns `true` if `bytes` more fit within both the total queue capacity and the owner's share of
 /// it.
 fn is_within_quota(occupancy: &Occupancy<'_>, bytes: usize, limits: &Limits) -> bool {
-    let quarters = if occupancy.is_attached || occupancy.queue.bytes + bytes < LONG_QUEUE_BYTES { 3 } else { 2 };
+    let quarters = if occupancy.is_attached || occupancy.queue.bytes + bytes < LONG_QUEUE_BYTES {
+        3
+    } else {
+        2
+    };
     let capacity = quota::capacity(limits) / 4 * quarters;
     let owner = Tenant::parse(occupancy.owner).unwrap_or_default();
-    occupancy.total_bytes + bytes <= capacity && owner.may_hold(occupancy.owner_bytes + bytes, occupancy.total_bytes, capacity)
+    occupancy.total_bytes + bytes <= capacity
+        && owner.may_hold(
+            occupancy.owner_bytes + bytes,
+            occupancy.total_bytes,
+            capacity,
+        )
 }

@@ -1,29 +1,32 @@
 //! Dispatches the messages that this server accepts to matching persistent sessions.
 
-use super::buffer::{EnqueueBatch, SessionWrite};
 use super::super::filter::NO_LOCAL;
-use super::hold::{AckHold, AckWaiter};
-use super::index::{SessionIndex, StoredSession, Target};
-use crate::protocols::mqtt::codec::message::MessageAttributes;
-use super::packet_ids::PacketIds;
 use super::super::queue::{QueueEntry, SharedGroup};
 use super::super::quota;
-use super::record::SessionKey;
-use super::super::session::{is_live_only, MESSAGE_COST};
-use super::commit::commit;
+use super::super::session::{MESSAGE_COST, is_live_only};
 use super::Mqtt;
+use super::buffer::{EnqueueBatch, SessionWrite};
+use super::commit::commit;
+use super::hold::{AckHold, AckWaiter};
+use super::index::{SessionIndex, StoredSession, Target};
+use super::packet_ids::PacketIds;
+use super::record::SessionKey;
 use crate::engine::{CommitHook, Hint, WriteOp};
+use crate::protocols::mqtt::codec::message::MessageAttributes;
 use hubbub_hub::quota::memory;
-use hubbub_hub::{AcceptedBatch, TurnContext, Client, Handler, Item, Now, PendingCommand, PublishHook, Subscription, HandlerAction, Audience};
-use hubbub_shared::protocol::access::SubjectKind;
+use hubbub_hub::{
+    AcceptedBatch, Audience, Client, Handler, HandlerAction, Item, Now, PendingCommand,
+    PublishHook, Subscription, TurnContext,
+};
 use hubbub_shared::encoding::MessageRef;
 use hubbub_shared::message::id::MessageId;
+use hubbub_shared::protocol::access::SubjectKind;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_store::repository::mqtt::sessions;
 use hubbub_store::{Error, Transaction};
 use std::collections::HashMap;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// How long messages for offline clients are buffered when no publisher is waiting for them.
@@ -45,7 +48,9 @@ impl PublishHook for Mqtt {
         for Target { session, .. } in
             targets.extract_if(.., |target| is_durable && target.route().group.is_none())
         {
-            let is_local = self.connected_session_by_id(session.key, session.fence.session).is_some();
+            let is_local = self
+                .connected_session_by_id(session.key, session.fence.session)
+                .is_some();
             offline += u64::from(!is_local && !self.is_connected_to_peer(&session));
             has_holder |= is_local || session.holder.is_some();
         }
@@ -55,29 +60,63 @@ impl PublishHook for Mqtt {
         offline + self.dispatch(batch, targets, None, turn)
     }
 
-    fn on_forwarded(&self, batch: &hubbub_hub::MessageBatch<'_>, Audience { ungrouped, groups }: Audience<'_>, turn: &mut TurnContext) {
+    fn on_forwarded(
+        &self,
+        batch: &hubbub_hub::MessageBatch<'_>,
+        Audience { ungrouped, groups }: Audience<'_>,
+        turn: &mut TurnContext,
+    ) {
         // Without a shared database, the sending peer has no record of this server's sessions.
         let ungrouped = ungrouped && !self.has_shared_database;
         if !self.has_targets.load(Ordering::Acquire) || !ungrouped && groups.is_empty() {
             return;
         }
-        let hubbub_hub::MessageBatch { channel, first_seq, first_id, items, .. } = *batch;
-        if items.first().is_some_and(|item| MessageAttributes::from_headers(item.headers).is_transient(first_seq)) {
+        let hubbub_hub::MessageBatch {
+            channel,
+            first_seq,
+            first_id,
+            items,
+            ..
+        } = *batch;
+        if items.first().is_some_and(|item| {
+            MessageAttributes::from_headers(item.headers).is_transient(first_seq)
+        }) {
             return;
         }
 
         // The last local member may have disconnected while the batch was in transit.
         let is_served = |target: &Target, group: &str| {
             !groups.contains(&group)
-                || self.server.hub.channels.interest(&target.route().pattern).groups.contains_key(group)
+                || self
+                    .server
+                    .hub
+                    .channels
+                    .interest(&target.route().pattern)
+                    .groups
+                    .contains_key(group)
         };
-        let batch = AcceptedBatch { channel, first_id, items, publisher: None, receipt: None };
-        self.dispatch(&batch, self.select_targets(channel, ungrouped, is_served, turn), None, turn);
+        let batch = AcceptedBatch {
+            channel,
+            first_id,
+            items,
+            publisher: None,
+            receipt: None,
+        };
+        self.dispatch(
+            &batch,
+            self.select_targets(channel, ungrouped, is_served, turn),
+            None,
+            turn,
+        );
     }
 }
 
 impl CommitHook for Mqtt {
-    fn write(&self, transaction: &mut dyn Transaction, jobs: &[Box<dyn WriteOp>]) -> Result<(), Error> {
+    fn write(
+        &self,
+        transaction: &mut dyn Transaction,
+        jobs: &[Box<dyn WriteOp>],
+    ) -> Result<(), Error> {
         if !jobs.iter().any(|job| has_batches(&**job)) {
             return Ok(());
         }
@@ -93,9 +132,16 @@ impl CommitHook for Mqtt {
             if !is_live_only(batch.channel) {
                 unindexed.overlay(batch.channel, &mut targets);
             }
-            targets.retain(|target| self.can_receive(target, batch.channel) && !self.is_suppressed_echo(batch, target));
+            targets.retain(|target| {
+                self.can_receive(target, batch.channel) && !self.is_suppressed_echo(batch, target)
+            });
             if !targets.is_empty() {
-                writes.push(SessionWrite::Enqueue(EnqueueBatch::new(batch.channel, &queueable_messages(batch), targets, None)));
+                writes.push(SessionWrite::Enqueue(EnqueueBatch::new(
+                    batch.channel,
+                    &queueable_messages(batch),
+                    targets,
+                    None,
+                )));
             }
         };
         for job in jobs {
@@ -108,15 +154,22 @@ impl CommitHook for Mqtt {
 impl Mqtt {
     /// Reads the sessions that have changed since the last index refresh. Runs no query if there
     /// are none.
-    fn read_unindexed(&self, transaction: &mut dyn Transaction, turn: &mut TurnContext) -> Result<SessionIndex, Error> {
+    fn read_unindexed(
+        &self,
+        transaction: &mut dyn Transaction,
+        turn: &mut TurnContext,
+    ) -> Result<SessionIndex, Error> {
         let (stored, indexed) = (transaction.sessions_version()?, self.index.read().version());
         let mut unindexed = SessionIndex::default();
         if stored == indexed {
             return Ok(unindexed);
         }
-        // The index may be ahead because it has just been refreshed, or because the database has lost commits.
+        // The index may be ahead because it has just been refreshed, or because the database has
+        // lost commits.
         for row in sessions::changed_after(transaction, indexed.min(stored))? {
-            let Some(key) = SessionKey::parse(&row.identity.key) else { continue };
+            let Some(key) = SessionKey::parse(&row.identity.key) else {
+                continue;
+            };
             unindexed.put(key, Some(Arc::new(self.decode_session(key, row, turn))));
         }
         Ok(unindexed)
@@ -141,7 +194,10 @@ impl Mqtt {
 
         let mut targets = Vec::new();
         let mut groups = HashMap::<Arc<str>, Option<Target>>::new();
-        for mut target in matching.into_iter().filter(|target| self.can_receive(target, channel)) {
+        for mut target in matching
+            .into_iter()
+            .filter(|target| self.can_receive(target, channel))
+        {
             let route = target.route();
             let Some(name) = &route.group else {
                 if ungrouped {
@@ -149,14 +205,25 @@ impl Mqtt {
                 }
                 continue;
             };
-            let group = self.server.queue_group_name(Some(&target.session.login), &route.pattern, name);
-            target.group =
-                Some(Box::new(SharedGroup { name: Box::from(&*group), filter: route.filter.text.clone() }));
-            let chosen = groups.entry(group.clone()).or_insert_with(|| Some(target.clone()));
-            let rank = |candidate: &Target| (candidate.session.disconnected_ms.unwrap_or(i64::MAX), candidate.session.fence.token);
+            let group =
+                self.server
+                    .queue_group_name(Some(&target.session.login), &route.pattern, name);
+            target.group = Some(Box::new(SharedGroup {
+                name: Box::from(&*group),
+                filter: route.filter.text.clone(),
+            }));
+            let chosen = groups
+                .entry(group.clone())
+                .or_insert_with(|| Some(target.clone()));
+            let rank = |candidate: &Target| {
+                (
+                    candidate.session.disconnected_ms.unwrap_or(i64::MAX),
+                    candidate.session.fence.token,
+                )
+            };
             if let Some(best) = chosen {
-                *chosen =
-                    (!is_served(&target, &group)).then(|| std::cmp::max_by_key(best.clone(), target, rank));
+                *chosen = (!is_served(&target, &group))
+                    .then(|| std::cmp::max_by_key(best.clone(), target, rank));
             }
         }
         targets.extend(groups.into_values().flatten());
@@ -165,7 +232,12 @@ impl Mqtt {
 
     /// Like [`Mqtt::select_targets`], for a locally accepted message. A group counts as served if
     /// it has a member on any server.
-    fn select_accepted(&self, channel: &str, ungrouped: bool, turn: &mut TurnContext) -> Vec<Target> {
+    fn select_accepted(
+        &self,
+        channel: &str,
+        ungrouped: bool,
+        turn: &mut TurnContext,
+    ) -> Vec<Target> {
         let channels = &self.server.hub.channels;
         self.select_targets(
             channel,
@@ -197,20 +269,29 @@ impl Mqtt {
     /// Returns `true` if `channel` has a shared subscription whose members are all offline.
     ///
     /// Such a group's copy of a durable message is queued in a separate, later commit.
-    pub(in super::super) fn has_offline_group(&self, channel: &str, turn: &mut TurnContext) -> bool {
+    pub(in super::super) fn has_offline_group(
+        &self,
+        channel: &str,
+        turn: &mut TurnContext,
+    ) -> bool {
         !self.select_accepted(channel, false, turn).is_empty()
     }
 
     /// Returns `true` if the target's session has read permission for `channel`.
     fn can_receive(&self, target: &Target, channel: &str) -> bool {
-        self.server.access.can_see(Some(&target.session.login), SubjectKind::Channel, channel)
+        self.server
+            .access
+            .can_see(Some(&target.session.login), SubjectKind::Channel, channel)
     }
 
     /// Returns `true` if the target has No Local set and published the batch itself.
     fn is_suppressed_echo(&self, batch: &AcceptedBatch<'_>, target: &Target) -> bool {
-        let publisher = batch.publisher.filter(|_| target.route().filter.has_option(NO_LOCAL));
+        let publisher = batch
+            .publisher
+            .filter(|_| target.route().filter.has_option(NO_LOCAL));
         publisher.is_some_and(|client| {
-            self.connected_session(target.session.key).is_some_and(|session| session.client.key == client.key)
+            self.connected_session(target.session.key)
+                .is_some_and(|session| session.client.key == client.key)
         })
     }
 
@@ -232,7 +313,9 @@ impl Mqtt {
         let messages = queueable_messages(batch);
         // Only MQTT publishers have a receipt, because other protocols give no guarantees about
         // sessions.
-        let publisher = batch.publisher.filter(|_| !messages.is_empty() && batch.receipt.is_some());
+        let publisher = batch
+            .publisher
+            .filter(|_| !messages.is_empty() && batch.receipt.is_some());
         let pending = publisher.map(|client| PendingCommand::with_receipt(client, batch.receipt));
         let waiter = waiter.or(pending.map(AckWaiter::Publisher)).map(Arc::new);
         let deadline = turn.now.instant + self.timeout();
@@ -245,7 +328,10 @@ impl Mqtt {
 
         targets.retain(|target| {
             let (stored, filter) = (&target.session, &target.route().filter);
-            let Some(session) = self.connected_session_by_id(stored.key, stored.fence.session) else { return true };
+            let Some(session) = self.connected_session_by_id(stored.key, stored.fence.session)
+            else {
+                return true;
+            };
             let is_echo = self.is_suppressed_echo(batch, target);
             let mut state = session.state.lock();
             if state.outbound.is_none() {
@@ -254,7 +340,11 @@ impl Mqtt {
             if state.has_filter(filter) && !is_echo {
                 for (id, attrs, item) in &messages {
                     let entry = QueueEntry::new((*id, filter.number), filter.delivery(attrs));
-                    let entry = QueueEntry { hold: hold(), group: target.group.clone(), ..entry };
+                    let entry = QueueEntry {
+                        hold: hold(),
+                        group: target.group.clone(),
+                        ..entry
+                    };
                     session.deliver(&mut state, entry, batch.channel, item, turn);
                 }
                 if packet_ids().is_some() {
@@ -264,24 +354,42 @@ impl Mqtt {
             false
         });
 
-        let offline = targets.iter().filter(|target| !self.is_connected_to_peer(&target.session)).count();
+        let offline = targets
+            .iter()
+            .filter(|target| !self.is_connected_to_peer(&target.session))
+            .count();
         // Copies that were sent immediately are usually acknowledged before they need to be stored.
-        let must_store = !targets.is_empty() || connected.iter().any(|session| session.is_backed_up());
+        let must_store =
+            !targets.is_empty() || connected.iter().any(|session| session.is_backed_up());
         if !must_store || messages.is_empty() {
             return offline as u64;
         }
 
         let hold = hold();
-        let (buffered, capacity) = (self.buffer.bytes(), quota::capacity(&self.server.hub.limits));
+        let (buffered, capacity) = (
+            self.buffer.bytes(),
+            quota::capacity(&self.server.hub.limits),
+        );
         turn.congested |= buffered > capacity / 16;
         if buffered > capacity / 2 || !memory::may_hold(buffered) {
-            let error =
-                ProtocolError::new(Code::Storage, "the database cannot keep up with persistent sessions");
-            self.log_rejection(targets.first().map_or("", |target| &target.session.name), &error, turn);
+            let error = ProtocolError::new(
+                Code::Storage,
+                "the database cannot keep up with persistent sessions",
+            );
+            self.log_rejection(
+                targets.first().map_or("", |target| &target.session.name),
+                &error,
+                turn,
+            );
             return 0;
         }
 
-        turn.consume_budget(messages.iter().map(|(.., item)| MESSAGE_COST / 4 + item.payload.len()).sum());
+        turn.consume_budget(
+            messages
+                .iter()
+                .map(|(.., item)| MESSAGE_COST / 4 + item.payload.len())
+                .sum(),
+        );
         let is_urgent = hold.is_some() || offline < targets.len();
         // A retransmission is dropped once its packet ID is stored, so the in-memory copies must be
         // committed no later than the ID.
@@ -289,14 +397,23 @@ impl Mqtt {
             session.save_all(turn);
         }
         let packet_ids = packet_ids().map(PacketIds::claim);
-        let write = SessionWrite::Enqueue(EnqueueBatch { packet_ids, ..EnqueueBatch::new(batch.channel, &messages, targets, hold) });
-        self.buffer.push(write, turn.now.instant + if is_urgent { Duration::ZERO } else { LINGER });
+        let write = SessionWrite::Enqueue(EnqueueBatch {
+            packet_ids,
+            ..EnqueueBatch::new(batch.channel, &messages, targets, hold)
+        });
+        self.buffer.push(
+            write,
+            turn.now.instant + if is_urgent { Duration::ZERO } else { LINGER },
+        );
         offline as u64
     }
 
     /// Returns `true` if the session is connected to a linked peer.
     pub(super) fn is_connected_to_peer(&self, session: &StoredSession) -> bool {
-        session.holder.as_ref().is_some_and(|holder| self.server.cluster.peers.is_linked(holder))
+        session
+            .holder
+            .as_ref()
+            .is_some_and(|holder| self.server.cluster.peers.is_linked(holder))
     }
 
     /// Subscribes a session's proxy, so that peers without a shared database forward matching
@@ -307,12 +424,22 @@ impl Mqtt {
         targets: impl IntoIterator<Item = Target>,
         turn: &mut TurnContext,
     ) {
-        for target in targets.into_iter().filter(|target| target.route().group.is_none()) {
+        for target in targets
+            .into_iter()
+            .filter(|target| target.route().group.is_none())
+        {
             turn.consume_budget(MESSAGE_COST);
             let (number, pattern) = (target.route().filter.number, target.route().pattern.clone());
-            let subscription =
-                Subscription { number, handler: Some(Arc::new(Discard)), ..Subscription::new(pattern) };
-            let _ = self.server.hub.channels.subscribe(proxy, subscription, usize::MAX, turn.now);
+            let subscription = Subscription {
+                number,
+                handler: Some(Arc::new(Discard)),
+                ..Subscription::new(pattern)
+            };
+            let _ = self
+                .server
+                .hub
+                .channels
+                .subscribe(proxy, subscription, usize::MAX, turn.now);
         }
     }
 }
@@ -325,9 +452,16 @@ fn has_batches(job: &dyn WriteOp) -> bool {
 }
 
 /// Returns the QoS 1 and 2 messages of a batch, which are the only ones that sessions queue.
-fn queueable_messages<'a>(batch: &AcceptedBatch<'a>) -> Vec<(MessageId, MessageAttributes, &'a Item<'a>)> {
-    let all =
-        batch.items.iter().enumerate().map(|(n, item)| (batch.first_id.after(n), MessageAttributes::from_headers(item.headers), item));
+fn queueable_messages<'a>(
+    batch: &AcceptedBatch<'a>,
+) -> Vec<(MessageId, MessageAttributes, &'a Item<'a>)> {
+    let all = batch.items.iter().enumerate().map(|(n, item)| {
+        (
+            batch.first_id.after(n),
+            MessageAttributes::from_headers(item.headers),
+            item,
+        )
+    });
     all.filter(|(_, attrs, _)| attrs.qos > 0).collect()
 }
 

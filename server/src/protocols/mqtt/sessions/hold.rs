@@ -34,13 +34,20 @@ struct Shared {
 impl AckHold {
     /// Creates a hold. `deadline` bounds the wait during a database outage.
     pub fn new(waiter: &Arc<AckWaiter>, deadline: Instant) -> AckHold {
-        AckHold(Arc::new(Shared { waiter: Mutex::new(Some(waiter.clone())), deadline }))
+        AckHold(Arc::new(Shared {
+            waiter: Mutex::new(Some(waiter.clone())),
+            deadline,
+        }))
     }
 
     /// Creates an independent hold on the same batch. Returns `None` if this one has been released
     /// or has failed.
     pub fn fork(&self) -> Option<AckHold> {
-        self.0.waiter.lock().as_ref().map(|waiter| AckHold::new(waiter, self.0.deadline))
+        self.0
+            .waiter
+            .lock()
+            .as_ref()
+            .map(|waiter| AckHold::new(waiter, self.0.deadline))
     }
 
     /// Releases the hold, because the copy is committed, acknowledged, or not owed to its session.
@@ -60,11 +67,14 @@ impl AckHold {
 
 impl Shared {
     fn fail(&self) {
-        let Some(waiter) = self.waiter.lock().take() else { return };
+        let Some(waiter) = self.waiter.lock().take() else {
+            return;
+        };
         match &*waiter {
-            AckWaiter::Publisher(pending) => {
-                pending.fail(&ProtocolError::new(Code::Storage, "a persistent session could not store the message"))
-            }
+            AckWaiter::Publisher(pending) => pending.fail(&ProtocolError::new(
+                Code::Storage,
+                "a persistent session could not store the message",
+            )),
             AckWaiter::Task(failures) => drop(failures.try_send(())),
         }
     }

@@ -2,18 +2,18 @@
 //!
 //! The server that accepts a message uses it to find the sessions that must receive the message.
 
-use crate::protocols::mqtt::filter::{TopicFilter, ParsedFilter};
+use super::record::SessionKey;
+use crate::protocols::mqtt::filter::{ParsedFilter, TopicFilter};
 use crate::protocols::mqtt::queue::SharedGroup;
 use crate::protocols::mqtt::quota::Usage;
-use super::record::SessionKey;
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Client, Login, PatternTree};
 use hubbub_shared::names::Pattern;
 use hubbub_store::repository::mqtt::sessions::{self, Fence, Identity, SessionId};
 use parking_lot::RwLock;
 use std::collections::{BTreeMap, HashMap};
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
 /// The estimated memory of a cached session, excluding its subscriptions.
 pub const SESSION_BYTES: usize = 512;
@@ -60,24 +60,53 @@ pub struct StoredSession {
 impl StoredSession {
     /// Returns the bytes charged for this session.
     pub fn bytes(&self) -> usize {
-        let filters: usize = self.subscriptions.read().values().map(StoredSubscription::bytes).sum();
+        let filters: usize = self
+            .subscriptions
+            .read()
+            .values()
+            .map(StoredSubscription::bytes)
+            .sum();
         SESSION_BYTES + self.extra_bytes + filters
     }
 
     pub fn filters(&self) -> Vec<TopicFilter> {
-        self.subscriptions.read().values().map(|subscription| subscription.filter.clone()).collect()
+        self.subscriptions
+            .read()
+            .values()
+            .map(|subscription| subscription.filter.clone())
+            .collect()
     }
 
     /// Returns a target for each route that can queue messages.
     pub fn targets(self: &Arc<Self>) -> Vec<Target> {
-        self.subscriptions.read().values().flat_map(|subscription| subscription.targets(self)).collect()
+        self.subscriptions
+            .read()
+            .values()
+            .flat_map(|subscription| subscription.targets(self))
+            .collect()
     }
 
     /// Returns `true` if `row` differs from this session only in its subscriptions.
     pub fn has_same_state(&self, row: &sessions::Session) -> bool {
-        let Identity { holder, expiry_s, extra_bytes, .. } = &row.identity;
-        (self.fence, self.disconnected_ms, self.holder.as_deref(), self.expiry_s, self.extra_bytes)
-            == (row.fence, row.left_ms, holder.as_deref(), *expiry_s, *extra_bytes)
+        let Identity {
+            holder,
+            expiry_s,
+            extra_bytes,
+            ..
+        } = &row.identity;
+        (
+            self.fence,
+            self.disconnected_ms,
+            self.holder.as_deref(),
+            self.expiry_s,
+            self.extra_bytes,
+        ) == (
+            row.fence,
+            row.left_ms,
+            holder.as_deref(),
+            *expiry_s,
+            *extra_bytes,
+        )
     }
 
     /// Converts the session to a row, filling in only the fields that an index needs.
@@ -114,17 +143,34 @@ impl StoredSubscription {
     pub fn new(row: sessions::Subscription) -> StoredSubscription {
         let filter = TopicFilter::from(row);
         let mut routes = Vec::new();
-        if let Some(Ok(ParsedFilter { group, pattern, parent })) = (filter.qos() > 0).then(|| filter.parse()) {
-            let route =
-                |pattern| Arc::new(StoredRoute { filter: filter.clone(), pattern, group: group.clone() });
+        if let Some(Ok(ParsedFilter {
+            group,
+            pattern,
+            parent,
+        })) = (filter.qos() > 0).then(|| filter.parse())
+        {
+            let route = |pattern| {
+                Arc::new(StoredRoute {
+                    filter: filter.clone(),
+                    pattern,
+                    group: group.clone(),
+                })
+            };
             routes.extend([pattern].into_iter().chain(parent).map(route));
         }
         StoredSubscription { filter, routes }
     }
 
     /// Pairs each route with `session`.
-    pub fn targets<'a>(&'a self, session: &'a Arc<StoredSession>) -> impl Iterator<Item = Target> + 'a {
-        self.routes.iter().map(|route| Target { session: session.clone(), route: route.clone(), group: None })
+    pub fn targets<'a>(
+        &'a self,
+        session: &'a Arc<StoredSession>,
+    ) -> impl Iterator<Item = Target> + 'a {
+        self.routes.iter().map(|route| Target {
+            session: session.clone(),
+            route: route.clone(),
+            group: None,
+        })
     }
 
     fn bytes(&self) -> usize {
@@ -199,7 +245,10 @@ impl SessionIndex {
 
     /// Returns the origin of each server that has connected sessions, with their count.
     pub fn holders(&self) -> Vec<(Arc<str>, usize)> {
-        self.holders.iter().map(|(origin, count)| (origin.clone(), *count)).collect()
+        self.holders
+            .iter()
+            .map(|(origin, count)| (origin.clone(), *count))
+            .collect()
     }
 
     /// Returns whether any subscription may queue messages.
@@ -210,7 +259,9 @@ impl SessionIndex {
     /// Returns the QoS 1 and 2 subscriptions that match `channel`.
     pub fn matching(&self, channel: &str) -> Vec<Target> {
         let mut found = Vec::new();
-        self.tree.for_each_match(channel, &mut |node| found.extend(node.targets.read().values().cloned()));
+        self.tree.for_each_match(channel, &mut |node| {
+            found.extend(node.targets.read().values().cloned())
+        });
         found.retain(|target| !target.route().filter.excludes(channel));
         if let Some(pushed) = &self.pushed {
             pushed.overlay(channel, &mut found);
@@ -221,8 +272,14 @@ impl SessionIndex {
     /// Updates the `targets` that an older index found for `channel`. For each session in this
     /// index, its non-shared subscriptions replace the older ones.
     pub fn overlay(&self, channel: &str, targets: &mut Vec<Target>) {
-        targets.retain(|target| target.route().group.is_some() || self.get(target.session.key).is_none());
-        targets.extend(self.matching(channel).into_iter().filter(|target| target.route().group.is_none()));
+        targets.retain(|target| {
+            target.route().group.is_some() || self.get(target.session.key).is_none()
+        });
+        targets.extend(
+            self.matching(channel)
+                .into_iter()
+                .filter(|target| target.route().group.is_none()),
+        );
     }
 
     /// Returns the table version up to which all changes have been applied.
@@ -245,21 +302,35 @@ impl SessionIndex {
     /// Adds a session pushed by a peer, unless a newer version is known. It is visible only to
     /// [`SessionIndex::matching`].
     pub fn push(&mut self, session: Arc<StoredSession>) {
-        let existing = self.pushed.as_ref().and_then(|pushed| pushed.get(session.key));
+        let existing = self
+            .pushed
+            .as_ref()
+            .and_then(|pushed| pushed.get(session.key));
         let version = |session: &Arc<StoredSession>| session.version.load(Ordering::Relaxed);
         if version(&session) > existing.map_or(self.version, version) {
-            self.pushed.get_or_insert_default().put(session.key, Some(session));
+            self.pushed
+                .get_or_insert_default()
+                .put(session.key, Some(session));
         }
     }
 
     /// Replaces or removes a session, and returns the old one.
-    pub fn put(&mut self, key: SessionKey, new: Option<Arc<StoredSession>>) -> Option<Arc<StoredSession>> {
+    pub fn put(
+        &mut self,
+        key: SessionKey,
+        new: Option<Arc<StoredSession>>,
+    ) -> Option<Arc<StoredSession>> {
         let old = self.sessions.remove(&key);
         if let Some(old) = &old {
             self.usage.remove(old.owner, old.bytes());
             self.counts.remove(old.owner, 1);
-            if let Some((holder, count)) = old.holder.as_ref().and_then(|holder| self.holders.remove_entry(holder)) {
-                self.holders.extend((count > 1).then(|| (holder, count - 1)));
+            if let Some((holder, count)) = old
+                .holder
+                .as_ref()
+                .and_then(|holder| self.holders.remove_entry(holder))
+            {
+                self.holders
+                    .extend((count > 1).then(|| (holder, count - 1)));
             }
             for target in old.targets() {
                 self.remove_target(&target);
@@ -288,7 +359,10 @@ impl SessionIndex {
         new: Vec<StoredSubscription>,
     ) {
         let mut subscriptions = session.subscriptions.write();
-        for old in numbers.iter().filter_map(|number| subscriptions.remove(number)) {
+        for old in numbers
+            .iter()
+            .filter_map(|number| subscriptions.remove(number))
+        {
             self.usage.remove(session.owner, old.bytes());
             for target in old.targets(session) {
                 self.remove_target(&target);
@@ -305,13 +379,21 @@ impl SessionIndex {
 
     fn add_target(&mut self, target: Target) {
         let pattern = &target.route().pattern;
-        let create = || Subscribers { pattern: pattern.clone(), targets: RwLock::default() };
-        let node = self.tree.find(pattern).unwrap_or_else(|| self.tree.insert(create()));
+        let create = || Subscribers {
+            pattern: pattern.clone(),
+            targets: RwLock::default(),
+        };
+        let node = self
+            .tree
+            .find(pattern)
+            .unwrap_or_else(|| self.tree.insert(create()));
         node.targets.write().insert(target.key(), target);
     }
 
     fn remove_target(&mut self, target: &Target) {
-        let Some(node) = self.tree.find(&target.route().pattern) else { return };
+        let Some(node) = self.tree.find(&target.route().pattern) else {
+            return;
+        };
         let mut targets = node.targets.write();
         targets.remove(&target.key());
         if targets.is_empty() {

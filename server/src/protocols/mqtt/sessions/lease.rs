@@ -23,14 +23,20 @@ impl Mqtt {
     /// A peer that fails or times out is sent the `changed` sessions directly. Otherwise, it would
     /// acknowledge messages without delivering them to those sessions.
     pub(super) async fn await_peers(&self, changed: &[Arc<StoredSession>]) {
-        let (Runtime { sync_rpc, push_rpc, .. }, expiry) = (self.runtime(), Instant::now() + INDEX_LEASE);
+        let (
+            Runtime {
+                sync_rpc, push_rpc, ..
+            },
+            expiry,
+        ) = (self.runtime(), Instant::now() + INDEX_LEASE);
         let update = |peer: Arc<str>| async move {
             if sync_rpc.call(peer.clone(), (), self.timeout()).await || !self.has_shared_database {
                 return;
             }
             // A push does not need the database, so any live peer replies promptly.
-            let pushes =
-                changed.iter().map(|session| push_rpc.call(peer.clone(), session.to_row(), self.timeout() / 4));
+            let pushes = changed
+                .iter()
+                .map(|session| push_rpc.call(peer.clone(), session.to_row(), self.timeout() / 4));
             if join_all(pushes).await.contains(&false) {
                 rt::sleep(expiry.saturating_duration_since(Instant::now())).await;
             }
@@ -45,13 +51,23 @@ impl Mqtt {
     pub(in super::super) fn await_index(self: &Arc<Self>, client: &Arc<Client>) -> bool {
         // Read the clock, because the process may have been suspended between the start of the turn
         // and the socket read.
-        let Some(expiry) = self.index_expiry.lock().filter(|expiry| *expiry <= Instant::now()) else {
+        let Some(expiry) = self
+            .index_expiry
+            .lock()
+            .filter(|expiry| *expiry <= Instant::now())
+        else {
             return false;
         };
-        let (this, pending, refreshed) = (self.clone(), PendingCommand::new(client), self.buffer.sync());
+        let (this, pending, refreshed) = (
+            self.clone(),
+            PendingCommand::new(client),
+            self.buffer.sync(),
+        );
         rt::spawn(async move {
             if rt::timeout_at(Instant::now() + this.timeout(), refreshed).await != Some(Ok(())) {
-                this.index_expiry.lock().take_if(|current| *current == expiry);
+                this.index_expiry
+                    .lock()
+                    .take_if(|current| *current == expiry);
             }
             drop(pending);
         });

@@ -8,37 +8,39 @@
 //! commits them.
 
 pub(crate) mod buffer;
-pub(crate) mod hold;
-pub(crate) mod index;
-pub(crate) mod packet_ids;
-pub(crate) mod record;
 mod commit;
 mod dispatch;
+pub(crate) mod hold;
+pub(crate) mod index;
 mod lease;
+pub(crate) mod packet_ids;
+pub(crate) mod record;
 mod redelivery;
 mod relay;
 mod sync;
 mod timers;
 
-use self::buffer::{WriteBuffer, SessionWrite};
+use self::buffer::{SessionWrite, WriteBuffer};
+use self::index::{SESSION_BYTES, SessionIndex, StoredSession};
+use self::record::{PendingWill, SessionKey, Will};
 use super::filter::TopicFilter;
-use self::index::{SessionIndex, StoredSession, SESSION_BYTES};
 use super::queue::QueueEntry;
 use super::quota;
-use self::record::{SessionKey, PendingWill, Will};
 use super::retained::RetainedStore;
-use super::session::{Outbound, Session, SessionState, MESSAGE_COST};
-use crate::engine::{await_commits, Engine, Hint, Rpc};
+use super::session::{MESSAGE_COST, Outbound, Session, SessionState};
+use crate::engine::{Engine, Hint, Rpc, await_commits};
 use crate::net::writer::Writer;
 use crate::operations::Server;
 use crate::rt;
-use futures::future::{ready, FutureExt};
-use hubbub_hub::quota::{exceeded, Tenant, Tier};
-use hubbub_hub::{TurnContext, Client, CloseReason, LogLimit, Now};
+use futures::future::{FutureExt, ready};
+use hubbub_hub::quota::{Tenant, Tier, exceeded};
+use hubbub_hub::{Client, CloseReason, LogLimit, Now, TurnContext};
 use hubbub_shared::protocol::access::SubjectKind;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_store::repository::mqtt::session_queue;
-use hubbub_store::repository::mqtt::sessions::{self, AttachRequest, AttachOutcome, Change, Fence, Identity, SessionId};
+use hubbub_store::repository::mqtt::sessions::{
+    self, AttachOutcome, AttachRequest, Change, Fence, Identity, SessionId,
+};
 use hubbub_store::{Error, Sql};
 use parking_lot::{Mutex, RwLock};
 use std::collections::HashMap;
@@ -132,8 +134,13 @@ impl Mqtt {
     /// # Errors
     /// Returns a `storage` error if the database cannot be read.
     pub async fn start(self: &Arc<Self>, writer: &Arc<Writer>) -> Result<(), ProtocolError> {
-        let Some(store) = self.server.store.clone() else { return Ok(()) };
-        let engine = Engine { store, hints: self.server.cluster.peers.hints.clone() };
+        let Some(store) = self.server.store.clone() else {
+            return Ok(());
+        };
+        let engine = Engine {
+            store,
+            hints: self.server.cluster.peers.hints.clone(),
+        };
         self.retained.start(&engine, writer).await?;
 
         let cluster = &self.server.cluster;
@@ -163,7 +170,9 @@ impl Mqtt {
     /// Catches up with the cluster and starts processing delayed wills and redeliveries. Call this
     /// after linking to the peers.
     pub async fn on_linked(self: &Arc<Self>) {
-        let Some(runtime) = self.runtime.get() else { return };
+        let Some(runtime) = self.runtime.get() else {
+            return;
+        };
         // Invalidation hints sent before the links came up were missed.
         let _ = self.buffer.sync().await;
         self.start_timers(runtime);
@@ -172,7 +181,9 @@ impl Mqtt {
 
     /// Detaches all connected sessions and flushes the write-behind buffers.
     pub async fn flush(&self) {
-        let Some(Runtime { writer, .. }) = self.runtime.get() else { return };
+        let Some(Runtime { writer, .. }) = self.runtime.get() else {
+            return;
+        };
         let mut turn = TurnContext::new(Now::read());
         let connected: Vec<_> = self.connected.lock().values().cloned().collect();
         for session in connected {
@@ -186,7 +197,12 @@ impl Mqtt {
 
     /// Logs a rejected packet. Before MQTT 5, clients receive no reason, so the log is the only
     /// record of it.
-    pub(super) fn log_rejection(&self, client: &str, error: &ProtocolError, turn: &mut TurnContext) {
+    pub(super) fn log_rejection(
+        &self,
+        client: &str,
+        error: &ProtocolError,
+        turn: &mut TurnContext,
+    ) {
         turn.consume_budget(MESSAGE_COST);
         self.server.hub.counters.errors.add(1);
         if let Some(left_out) = self.log_limit.lock().try_acquire(turn.now.instant) {
@@ -197,8 +213,15 @@ impl Mqtt {
     /// Authorizes a request and closes any local connection to the same session.
     ///
     /// Returns `true` if opening the session requires the database.
-    pub(super) fn admit(&self, request: &mut SessionRequest, turn: &mut TurnContext) -> Result<bool, ProtocolError> {
-        let (old, stored) = (self.connected_session(request.key), self.stored_session(request.key));
+    pub(super) fn admit(
+        &self,
+        request: &mut SessionRequest,
+        turn: &mut TurnContext,
+    ) -> Result<bool, ProtocolError> {
+        let (old, stored) = (
+            self.connected_session(request.key),
+            self.stored_session(request.key),
+        );
         self.check_takeover(&request.client, old.as_deref(), stored.as_deref())?;
         if request.expiry_s > 0 {
             self.check_session_quota(request, stored.as_deref())?;
@@ -206,7 +229,11 @@ impl Mqtt {
 
         if let Some(old) = &old {
             // As in Mosquitto, a client that resumes its session does not trigger its will.
-            let will = old.state.lock().will.take_if(|_| old.fence.is_some() && !request.clean_start);
+            let will = old
+                .state
+                .lock()
+                .will
+                .take_if(|_| old.fence.is_some() && !request.clean_start);
             request.replaced = will.map(|will| (old.clone(), will));
             self.close_taken_over(old, turn);
         }
@@ -215,7 +242,11 @@ impl Mqtt {
     }
 
     /// Opens a session that ends with its connection.
-    pub(super) fn open_clean(&self, request: SessionRequest, turn: &mut TurnContext) -> OpenedSession {
+    pub(super) fn open_clean(
+        &self,
+        request: SessionRequest,
+        turn: &mut TurnContext,
+    ) -> OpenedSession {
         self.register(request, AttachOutcome::default(), turn)
     }
 
@@ -224,7 +255,10 @@ impl Mqtt {
     /// # Errors
     /// Returns a `storage` error if the database is unavailable or another connection wins the
     /// session, and `not-allowed` if the takeover is denied.
-    pub(super) async fn open_stored(&self, mut request: SessionRequest) -> Result<OpenedSession, ProtocolError> {
+    pub(super) async fn open_stored(
+        &self,
+        mut request: SessionRequest,
+    ) -> Result<OpenedSession, ProtocolError> {
         let runtime = self.runtime();
         self.opening.fetch_add(1, Ordering::Relaxed);
         let attached = self.attach(&request).await;
@@ -240,7 +274,11 @@ impl Mqtt {
 
         let opened = attached.map(|mut attached| {
             let mut turn = TurnContext::new(Now::read());
-            if let Some(will) = attached.will.take().and_then(|will| serde_json::from_str(&will).ok()) {
+            if let Some(will) = attached
+                .will
+                .take()
+                .and_then(|will| serde_json::from_str(&will).ok())
+            {
                 drop(self.publish_will(will, None, &mut turn));
             }
             let opened = self.register(request, attached, &mut turn);
@@ -257,22 +295,44 @@ impl Mqtt {
         // The previous connection's server closes it and commits its queue before confirming.
         runtime.engine.hints.announce(Hint::Sessions);
         let _ = futures::join!(self.buffer.sync(), self.await_peers(&[]));
-        let current = self.stored_session(opened.session.key).map(|stored| stored.fence.token);
-        if opened.session.fence.is_some_and(|fence| Some(fence.token) < current) {
-            return Err(ProtocolError::new(Code::Storage, "another connection has taken over this client ID"));
+        let current = self
+            .stored_session(opened.session.key)
+            .map(|stored| stored.fence.token);
+        if opened
+            .session
+            .fence
+            .is_some_and(|fence| Some(fence.token) < current)
+        {
+            return Err(ProtocolError::new(
+                Code::Storage,
+                "another connection has taken over this client ID",
+            ));
         }
 
         if let Some(fence) = opened.session.fence.filter(|_| opened.is_resumed) {
             let tenant = opened.session.client.tenant().id;
-            (opened.backlog, opened.position) =
-                runtime.engine.store.query(tenant, move |sql| read_queue(sql, fence, 0)).await?;
+            (opened.backlog, opened.position) = runtime
+                .engine
+                .store
+                .query(tenant, move |sql| read_queue(sql, fence, 0))
+                .await?;
         }
         Ok(opened)
     }
 
     /// Starts delivering messages. Call this after sending `CONNACK`.
-    pub(super) fn start_delivery(&self, opened: OpenedSession, turn: &mut TurnContext) -> Arc<Session> {
-        let OpenedSession { session, will, backlog, position, .. } = opened;
+    pub(super) fn start_delivery(
+        &self,
+        opened: OpenedSession,
+        turn: &mut TurnContext,
+    ) -> Arc<Session> {
+        let OpenedSession {
+            session,
+            will,
+            backlog,
+            position,
+            ..
+        } = opened;
         session.state.lock().will = will;
         session.load(backlog, position, turn);
         session.route_all(turn);
@@ -285,14 +345,18 @@ impl Mqtt {
 
     /// Detaches a closed connection from its session, unless another connection has taken it over.
     pub(super) fn disconnect(&self, key: SessionKey, client: &Client, turn: &mut TurnContext) {
-        if let Some(session) = self.connected_session(key).filter(|session| session.client.key == client.key) {
+        if let Some(session) = self
+            .connected_session(key)
+            .filter(|session| session.client.key == client.key)
+        {
             self.detach(&session, turn);
         }
     }
 
     /// See [`RetainedStore::catch_up`].
     pub(super) fn catch_up(self: &Arc<Self>, client: &Arc<Client>) {
-        self.retained.catch_up(client, self.clone().await_stored_messages());
+        self.retained
+            .catch_up(client, self.clone().await_stored_messages());
     }
 
     /// Waits until messages routed through the database have reached local subscriptions.
@@ -312,11 +376,16 @@ impl Mqtt {
     /// Checks that a tenant's sessions may grow by `bytes`. Fails with `too-many`.
     pub(super) fn check_growth(&self, owner: Tenant, bytes: usize) -> Result<(), ProtocolError> {
         let capacity = quota::capacity(&self.server.hub.limits) / 2;
-        self.index.read().usage.check(owner, bytes, capacity, "persistent sessions")
+        self.index
+            .read()
+            .usage
+            .check(owner, bytes, capacity, "persistent sessions")
     }
 
     fn runtime(&self) -> &Runtime {
-        self.runtime.get().expect("stored sessions require a started server")
+        self.runtime
+            .get()
+            .expect("stored sessions require a started server")
     }
 
     fn connected_session(&self, key: SessionKey) -> Option<Arc<Session>> {
@@ -325,7 +394,8 @@ impl Mqtt {
 
     /// Returns the session connected to this server, if it is the stored session `id`.
     fn connected_session_by_id(&self, key: SessionKey, id: SessionId) -> Option<Arc<Session>> {
-        self.connected_session(key).filter(|session| session.fence.is_some_and(|fence| fence.session == id))
+        self.connected_session(key)
+            .filter(|session| session.fence.is_some_and(|fence| fence.session == id))
     }
 
     fn stored_session(&self, key: SessionKey) -> Option<Arc<StoredSession>> {
@@ -356,7 +426,10 @@ impl Mqtt {
             let stored = self.stored_session(*key);
             self.check_takeover(client, None, stored.as_deref())?;
             let is_revoked = |old: &Arc<StoredSession>| {
-                self.server.access.check_not_revoked(&old.login.principal, Now::read().unix_ms).is_err()
+                self.server
+                    .access
+                    .check_not_revoked(&old.login.principal, Now::read().unix_ms)
+                    .is_err()
             };
             let store = &self.runtime().engine.store;
             let claim = AttachRequest {
@@ -365,18 +438,41 @@ impl Mqtt {
                 expected: stored.map(|old| old.fence),
                 may_expire: store.may_expire(),
             };
-            if let Some(attached) = store.transact(move |sql| sessions::attach(sql, &claim)).await? {
+            if let Some(attached) = store
+                .transact(move |sql| sessions::attach(sql, &claim))
+                .await?
+            {
                 return Ok(attached);
             }
         }
-        Err(ProtocolError::new(Code::Storage, "other connections keep taking over this client ID; try again"))
+        Err(ProtocolError::new(
+            Code::Storage,
+            "other connections keep taking over this client ID; try again",
+        ))
     }
 
-    fn register(&self, request: SessionRequest, attached: AttachOutcome, turn: &mut TurnContext) -> OpenedSession {
-        let SessionRequest { client, key, expiry_s, will, outbound, replaced, .. } = request;
+    fn register(
+        &self,
+        request: SessionRequest,
+        attached: AttachOutcome,
+        turn: &mut TurnContext,
+    ) -> OpenedSession {
+        let SessionRequest {
+            client,
+            key,
+            expiry_s,
+            will,
+            outbound,
+            replaced,
+            ..
+        } = request;
         let state = SessionState {
             outbound: Some(outbound),
-            filters: attached.subscriptions.into_iter().map(TopicFilter::from).collect(),
+            filters: attached
+                .subscriptions
+                .into_iter()
+                .map(TopicFilter::from)
+                .collect(),
             unreleased_packet_ids: attached.received.into_iter().collect(),
             expiry_s,
             // The previous connection's will applies until `CONNACK` is sent.
@@ -397,21 +493,40 @@ impl Mqtt {
         if let Some(old) = old {
             self.close_taken_over(&old, turn);
         }
-        OpenedSession { session, is_resumed: attached.is_resumed, will, backlog: Vec::new(), position: 0 }
+        OpenedSession {
+            session,
+            is_resumed: attached.is_resumed,
+            will,
+            backlog: Vec::new(),
+            position: 0,
+        }
     }
 
-    fn check_session_quota(&self, request: &SessionRequest, old: Option<&StoredSession>) -> Result<(), ProtocolError> {
+    fn check_session_quota(
+        &self,
+        request: &SessionRequest,
+        old: Option<&StoredSession>,
+    ) -> Result<(), ProtocolError> {
         let owner = request.client.tenant();
         if old.is_some_and(|old| old.owner == owner) {
             // A client over quota may still resume its session, but may not add a large will.
             let is_small = extra_bytes(request) <= SESSION_BYTES;
-            return if is_small { Ok(()) } else { self.check_growth(owner, extra_bytes(request)) };
+            return if is_small {
+                Ok(())
+            } else {
+                self.check_growth(owner, extra_bytes(request))
+            };
         }
         let max = self.server.access.quota.connections as usize;
-        if owner.tier == Tier::Anonymous && (1..=self.index.read().counts.held(owner)).contains(&max) {
+        if owner.tier == Tier::Anonymous
+            && (1..=self.index.read().counts.held(owner)).contains(&max)
+        {
             return Err(exceeded("persistent sessions"));
         }
-        self.check_growth(owner, SESSION_BYTES + extra_bytes(request) + old.map_or(0, |old| old.bytes()))
+        self.check_growth(
+            owner,
+            SESSION_BYTES + extra_bytes(request) + old.map_or(0, |old| old.bytes()),
+        )
     }
 
     /// Checks that a restricted token may take over a session.
@@ -429,25 +544,36 @@ impl Mqtt {
             return Ok(());
         }
         let (principal, filters) = match (connected, stored) {
-            (Some(session), _) => (session.client.principal(), session.state.lock().filters.clone()),
+            (Some(session), _) => (
+                session.client.principal(),
+                session.state.lock().filters.clone(),
+            ),
             (None, Some(stored)) => (stored.login.principal.clone(), stored.filters()),
             (None, None) => return Ok(()),
         };
 
-        let mut patterns = filters.iter().filter_map(|filter| Some(filter.parse().ok()?.pattern));
+        let mut patterns = filters
+            .iter()
+            .filter_map(|filter| Some(filter.parse().ok()?.pattern));
         if principal == client.principal()
-            || patterns.all(|pattern| access.can_see(login.as_deref(), SubjectKind::Channel, pattern.as_str()))
+            || patterns.all(|pattern| {
+                access.can_see(login.as_deref(), SubjectKind::Channel, pattern.as_str())
+            })
         {
             return Ok(());
         }
-        let message = "this client ID has a session that your token may not read; choose another client ID";
+        let message =
+            "this client ID has a session that your token may not read; choose another client ID";
         Err(ProtocolError::new(Code::NotAllowed, message))
     }
 
     /// Closes a connection whose client ID was claimed by a new one.
     fn close_taken_over(&self, session: &Arc<Session>, turn: &mut TurnContext) {
-        let error = ProtocolError::new(Code::NameTaken, "another connection has the same client ID");
-        self.server.hub.close(&session.client, CloseReason::Error(error), turn);
+        let error =
+            ProtocolError::new(Code::NameTaken, "another connection has the same client ID");
+        self.server
+            .hub
+            .close(&session.client, CloseReason::Error(error), turn);
         self.detach(session, turn);
     }
 
@@ -468,7 +594,10 @@ impl Mqtt {
         drop(state);
 
         let mut connected = self.connected.lock();
-        if connected.get(&session.key).is_some_and(|current| Arc::ptr_eq(current, session)) {
+        if connected
+            .get(&session.key)
+            .is_some_and(|current| Arc::ptr_eq(current, session))
+        {
             connected.remove(&session.key);
         }
         drop(connected);
@@ -491,13 +620,32 @@ impl Mqtt {
 
     /// Buffers the write that detaches a persistent session. A delayed will is taken from `will`
     /// and stored with it.
-    fn push_detach(&self, session: &Session, expiry_s: u32, will: &mut Option<PendingWill>, turn: &TurnContext) {
-        let Some(fence) = session.fence else { return };
-        let delayed = will.take_if(|pending| pending.will.delay_s > 0 && expiry_s > 0).map(|pending| {
-            (pending.will.delay_s, serde_json::to_string(&pending).expect("a will serializes to JSON"))
-        });
-        let detach = Change::Detach { expiry_s, will: delayed };
-        self.buffer.push(SessionWrite::Change(session.key, fence, vec![detach], None), turn.now.instant);
+    fn push_detach(
+        &self,
+        session: &Session,
+        expiry_s: u32,
+        will: &mut Option<PendingWill>,
+        turn: &TurnContext,
+    ) {
+        let Some(fence) = session.fence else {
+            return;
+        };
+        let delayed = will
+            .take_if(|pending| pending.will.delay_s > 0 && expiry_s > 0)
+            .map(|pending| {
+                (
+                    pending.will.delay_s,
+                    serde_json::to_string(&pending).expect("a will serializes to JSON"),
+                )
+            });
+        let detach = Change::Detach {
+            expiry_s,
+            will: delayed,
+        };
+        self.buffer.push(
+            SessionWrite::Change(session.key, fence, vec![detach], None),
+            turn.now.instant,
+        );
     }
 }
 
@@ -508,8 +656,17 @@ fn extra_bytes(request: &SessionRequest) -> usize {
 
 /// Reads a session's queue after position `after`. Returns the entries that are not already in
 /// memory, and the last position.
-fn read_queue(sql: &mut dyn Sql, fence: Fence, after: i64) -> Result<(Vec<QueueEntry>, i64), Error> {
+fn read_queue(
+    sql: &mut dyn Sql,
+    fence: Fence,
+    after: i64,
+) -> Result<(Vec<QueueEntry>, i64), Error> {
     let jobs = session_queue::read(sql, fence.session, after)?;
     let position = jobs.last().map_or(after, |job| job.due_ms);
-    Ok((jobs.into_iter().filter_map(|job| record::decode(job, fence.token)).collect(), position))
+    Ok((
+        jobs.into_iter()
+            .filter_map(|job| record::decode(job, fence.token))
+            .collect(),
+        position,
+    ))
 }

@@ -5,14 +5,14 @@
 //! Unclaimed IDs are written after the last commit, so a failure can duplicate a message but never
 //! lose it.
 
-use super::buffer::{WriteBuffer, SessionWrite};
+use super::buffer::{SessionWrite, WriteBuffer};
 use super::record::SessionKey;
 use crate::protocols::mqtt::session::Session;
 use hubbub_hub::{CommitReceipt, Completion, PendingCommand};
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_store::repository::mqtt::sessions::{Change, Fence};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 /// The QoS 2 packet IDs of one batch.
@@ -37,7 +37,9 @@ impl PacketIds {
         receipt: &CommitReceipt,
     ) -> CommitReceipt {
         let mut ids = ids.peekable();
-        let Some(fence) = session.fence.filter(|_| ids.peek().is_some()) else { return receipt.clone() };
+        let Some(fence) = session.fence.filter(|_| ids.peek().is_some()) else {
+            return receipt.clone();
+        };
         CommitReceipt::with_completion(PacketIds {
             key: session.key,
             fence,
@@ -52,20 +54,33 @@ impl PacketIds {
     /// Returns the IDs attached to a receipt by [`PacketIds::track`], unless the batch has failed.
     #[inline]
     pub fn from_receipt(receipt: Option<&CommitReceipt>) -> Option<&PacketIds> {
-        receipt.filter(|receipt| receipt.failure().is_none())?.completion()
+        receipt
+            .filter(|receipt| receipt.failure().is_none())?
+            .completion()
     }
 
     /// Returns the changes that persist the IDs. The caller must either commit them or fail the
     /// receipt.
     pub fn claim(&self) -> (Fence, Vec<Change>) {
         self.is_claimed.store(true, Ordering::Relaxed);
-        (self.fence, self.ids.iter().copied().map(Change::Receive).collect())
+        (
+            self.fence,
+            self.ids.iter().copied().map(Change::Receive).collect(),
+        )
     }
 }
 
 impl Completion for PacketIds {
     fn complete(self: Box<Self>, failure: Option<&ProtocolError>) {
-        let PacketIds { key, fence, buffer, ids, is_claimed, is_v5, publisher } = *self;
+        let PacketIds {
+            key,
+            fence,
+            buffer,
+            ids,
+            is_claimed,
+            is_v5,
+            publisher,
+        } = *self;
         if let Some(error) = failure {
             publisher.fail(error);
         }
@@ -78,6 +93,9 @@ impl Completion for PacketIds {
             _ => return,
         };
         let changes = ids.into_iter().map(change).collect();
-        buffer.push(SessionWrite::Change(key, fence, changes, Some(publisher)), Instant::now());
+        buffer.push(
+            SessionWrite::Change(key, fence, changes, Some(publisher)),
+            Instant::now(),
+        );
     }
 }

@@ -1,12 +1,12 @@
 //! The stored representation of session keys, subscriptions, wills and queued messages.
 
-use crate::protocols::mqtt::filter::TopicFilter;
 use crate::protocols::mqtt::codec::message::Delivery;
-use crate::protocols::mqtt::queue::{QueueEntry, EntryId, SharedGroup};
+use crate::protocols::mqtt::filter::TopicFilter;
+use crate::protocols::mqtt::queue::{EntryId, QueueEntry, SharedGroup};
 use hubbub_hub::Principal;
 use hubbub_shared::message::{Headers, Message};
-use hubbub_store::repository::queue::{Job, NewJob};
 use hubbub_store::repository::mqtt::sessions::Subscription;
+use hubbub_store::repository::queue::{Job, NewJob};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::borrow::Cow;
@@ -25,7 +25,11 @@ impl SessionKey {
             .chain_update(account.to_ascii_lowercase())
             .chain_update("/")
             .chain_update(client_id);
-        SessionKey(hash.finalize().iter().fold(0, |key, byte| key << 8 | u128::from(*byte)))
+        SessionKey(
+            hash.finalize()
+                .iter()
+                .fold(0, |key, byte| key << 8 | u128::from(*byte)),
+        )
     }
 
     /// Parses the [`Display`](fmt::Display) form.
@@ -44,7 +48,8 @@ impl fmt::Display for SessionKey {
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Will {
     pub channel: String,
-    #[serde(rename = "draft")] pub message: Message<'static>,
+    #[serde(rename = "draft")]
+    pub message: Message<'static>,
     /// The will delay interval in seconds.
     pub delay_s: u32,
     /// The message expiry interval in seconds.
@@ -139,8 +144,12 @@ impl<'a> EncodedJob<'a> {
             principal: None,
             delivery,
             is_released: message.is_none(),
-            headers: message.and_then(|message| message.headers.as_json()).map(Cow::Borrowed),
-            reply: message.and_then(|message| message.reply.as_deref()).map(Cow::Borrowed),
+            headers: message
+                .and_then(|message| message.headers.as_json())
+                .map(Cow::Borrowed),
+            reply: message
+                .and_then(|message| message.reply.as_deref())
+                .map(Cow::Borrowed),
             token,
         };
         EncodedJob {
@@ -153,13 +162,33 @@ impl<'a> EncodedJob<'a> {
 
     /// Encodes an entry that is held in memory by the connection with fencing token `token`.
     pub fn from_entry(entry: &'a QueueEntry, token: Option<i64>) -> EncodedJob<'a> {
-        let content = entry.message.as_deref().map(|(channel, message)| (&**channel, message, message.to_bytes()));
-        EncodedJob::new(entry.id, entry.delivery, content, entry.redelivery_group(), token)
+        let content = entry
+            .message
+            .as_deref()
+            .map(|(channel, message)| (&**channel, message, message.to_bytes()));
+        EncodedJob::new(
+            entry.id,
+            entry.delivery,
+            content,
+            entry.redelivery_group(),
+            token,
+        )
     }
 
     pub fn as_new_job(&self) -> NewJob<'_> {
-        let EncodedJob { key, metadata, channel, payload } = self;
-        NewJob { key: Some(key), channel: *channel, metadata, payload, ..NewJob::default() }
+        let EncodedJob {
+            key,
+            metadata,
+            channel,
+            payload,
+        } = self;
+        NewJob {
+            key: Some(key),
+            channel: *channel,
+            metadata,
+            payload,
+            ..NewJob::default()
+        }
     }
 }
 
@@ -177,7 +206,10 @@ pub fn decode(job: Job, token: i64) -> Option<QueueEntry> {
     }
     let (message, subscription) = job.key.as_deref()?.split_once('/')?;
     let id = (message.parse().ok()?, subscription.parse().ok()?);
-    Some(QueueEntry { id, ..decode_entry(&job, metadata)? })
+    Some(QueueEntry {
+        id,
+        ..decode_entry(&job, metadata)?
+    })
 }
 
 /// Decodes a job from the redelivery queue, along with the principal of its terminated session. The
@@ -189,10 +221,28 @@ pub fn decode_redelivery(job: &Job) -> Option<(QueueEntry, Principal)> {
 }
 
 fn decode_entry(job: &Job, metadata: JobMetadata<'_>) -> Option<QueueEntry> {
-    let JobMetadata { group, filter, delivery, is_released, headers, reply, .. } = metadata;
-    let group =
-        group.map(|name| Box::new(SharedGroup { name: name.into(), filter: filter.unwrap_or_default().into() }));
-    let mut entry = QueueEntry { delivery, group, is_released, is_stored: true, ..QueueEntry::default() };
+    let JobMetadata {
+        group,
+        filter,
+        delivery,
+        is_released,
+        headers,
+        reply,
+        ..
+    } = metadata;
+    let group = group.map(|name| {
+        Box::new(SharedGroup {
+            name: name.into(),
+            filter: filter.unwrap_or_default().into(),
+        })
+    });
+    let mut entry = QueueEntry {
+        delivery,
+        group,
+        is_released,
+        is_stored: true,
+        ..QueueEntry::default()
+    };
     if !is_released {
         let message = Message::from_bytes(&job.payload, Headers::trusted(headers), reply);
         entry.message = Some(Box::new((job.channel.clone()?, message.into_owned())));

@@ -5,23 +5,22 @@
 //! session's messages move there in the transaction that deletes it. Those of other sessions go
 //! through the write-behind buffer.
 
-use super::buffer::{Redelivery, SessionWrite};
-use super::super::filter::{TopicFilter, ParsedFilter};
-use crate::protocols::mqtt::codec::message::{self, MessageAttributes};
+use super::super::filter::{ParsedFilter, TopicFilter};
 use super::super::queue::{QueueEntry, SharedGroup};
-use super::super::session::{Session, MESSAGE_COST};
 use super::super::quota;
-use super::record;
+use super::super::session::{MESSAGE_COST, Session};
+use super::buffer::{Redelivery, SessionWrite};
 use super::timers::CLAIM;
-use super::{Mqtt, Runtime};
+use super::{Mqtt, Runtime, record};
 use crate::engine::Hint;
+use crate::protocols::mqtt::codec::message::{self, MessageAttributes};
 use crate::rt;
-use hubbub_hub::{AcceptedBatch, TurnContext, Item, Now, Principal, MessageBatch};
+use hubbub_hub::{AcceptedBatch, Item, MessageBatch, Now, Principal, TurnContext};
 use hubbub_shared::protocol::limits::MAX_SHARED_ATTEMPTS;
-use hubbub_store::repository::queue::Job;
 use hubbub_store::repository::mqtt::redeliveries;
-use std::sync::atomic::AtomicUsize;
+use hubbub_store::repository::queue::Job;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::time::{Duration, Instant};
 
 /// The pause after redeliveries have half filled a member's queue, so that one slow member's
@@ -62,7 +61,8 @@ impl Mqtt {
             owner: client.tenant().to_string(),
             dropped: AtomicUsize::new(0),
         };
-        self.buffer.push(SessionWrite::Redeliver(redelivery), turn.now.instant);
+        self.buffer
+            .push(SessionWrite::Redeliver(redelivery), turn.now.instant);
     }
 
     /// Logs that `messages` were dropped instead of redelivered. Does nothing if the count is zero.
@@ -77,7 +77,10 @@ impl Mqtt {
 
     /// Wakes the local consumer of the redelivery queue ahead of its next poll.
     pub(super) fn wake_redelivery(&self) {
-        self.runtime().engine.hints.notify_local(&Hint::NamedQueue(redeliveries::QUEUE.to_owned()));
+        self.runtime()
+            .engine
+            .hints
+            .notify_local(&Hint::NamedQueue(redeliveries::QUEUE.to_owned()));
     }
 
     /// Consumes the redelivery queue until the server drains.
@@ -126,7 +129,10 @@ impl Mqtt {
             self.log_dropped(abandoned, "no member is reachable");
 
             // If these fail, the jobs are claimed again when their leases expire.
-            let _ = engine.store.transact_relaxed(move |sql| redeliveries::ack(sql, &done)).await;
+            let _ = engine
+                .store
+                .transact_relaxed(move |sql| redeliveries::ack(sql, &done))
+                .await;
             let _ = consumer.nack(failed, RETRY_DELAY).await;
             if is_congested {
                 rt::sleep(BACKPRESSURE_DELAY).await;
@@ -135,9 +141,13 @@ impl Mqtt {
     }
 
     fn redeliver_job(&self, job: &Job, turn: &mut TurnContext) -> Outcome {
-        let Some((entry, principal)) = record::decode_redelivery(job) else { return Outcome::Done };
+        let Some((entry, principal)) = record::decode_redelivery(job) else {
+            return Outcome::Done;
+        };
         turn.consume_budget(MESSAGE_COST + entry.bytes());
-        let (Some(group), Some(content)) = (entry.group, entry.message) else { return Outcome::Done };
+        let (Some(group), Some(content)) = (entry.group, entry.message) else {
+            return Outcome::Done;
+        };
         let (channel, mut message) = *content;
         let attrs = MessageAttributes::from_headers(message.headers.as_json());
         if attrs.expires_ms <= turn.now.unix_ms {
@@ -145,7 +155,10 @@ impl Mqtt {
         }
 
         // Count an attempt only if the message was actually sent.
-        let attempts = attrs.attempts.unwrap_or(0).saturating_add(u8::from(entry.delivery.packet_id != 0));
+        let attempts = attrs
+            .attempts
+            .unwrap_or(0)
+            .saturating_add(u8::from(entry.delivery.packet_id != 0));
         if attempts >= MAX_SHARED_ATTEMPTS {
             self.log_dropped(1, "too many members failed to acknowledge it");
             return Outcome::Done;
@@ -155,23 +168,46 @@ impl Mqtt {
         // Try the original group name first. If permissions have changed, the members may have
         // moved to a group with a new name.
         let items = [message.item()];
-        let outcome = self.deliver_to_group(&channel, &items, &group.name, turn).or_else(|| {
-            let name = self.current_group_name(&group, principal, &channel).filter(|name| **name != *group.name)?;
-            self.deliver_to_group(&channel, &items, &name, turn)
-        });
+        let outcome = self
+            .deliver_to_group(&channel, &items, &group.name, turn)
+            .or_else(|| {
+                let name = self
+                    .current_group_name(&group, principal, &channel)
+                    .filter(|name| **name != *group.name)?;
+                self.deliver_to_group(&channel, &items, &name, turn)
+            });
         match outcome {
             Some(outcome) => outcome,
-            None if self.has_shared_database && self.server.cluster.may_have_unknown_interest(turn.now) => Outcome::Unreachable,
+            None if self.has_shared_database
+                && self.server.cluster.may_have_unknown_interest(turn.now) =>
+            {
+                Outcome::Unreachable
+            }
             // The group no longer exists.
             None => Outcome::Done,
         }
     }
 
     /// Returns the internal name of `group` under the current permissions of `principal`.
-    fn current_group_name(&self, group: &SharedGroup, principal: Principal, channel: &str) -> Option<Arc<str>> {
-        let ParsedFilter { group: name, pattern, parent } = TopicFilter::new(&group.filter, 0, 0).parse().ok()?;
-        let pattern = parent.filter(|parent| parent.as_str() == channel).unwrap_or(pattern);
-        Some(self.server.queue_group_name(Some(&self.server.access.login(principal)), &pattern, &name?))
+    fn current_group_name(
+        &self,
+        group: &SharedGroup,
+        principal: Principal,
+        channel: &str,
+    ) -> Option<Arc<str>> {
+        let ParsedFilter {
+            group: name,
+            pattern,
+            parent,
+        } = TopicFilter::new(&group.filter, 0, 0).parse().ok()?;
+        let pattern = parent
+            .filter(|parent| parent.as_str() == channel)
+            .unwrap_or(pattern);
+        Some(self.server.queue_group_name(
+            Some(&self.server.access.login(principal)),
+            &pattern,
+            &name?,
+        ))
     }
 
     /// Delivers a message to a connected member, or else queues it for an offline one. Returns
@@ -201,8 +237,15 @@ impl Mqtt {
         match hub.channels.redeliver(&batch, group, turn) {
             Ok(true) => Some(Outcome::Done),
             Ok(false) => {
-                let batch = AcceptedBatch { channel, first_id, items, publisher: None, receipt: None };
-                self.dispatch_to_offline_member(&batch, group, turn).map(Outcome::Storing)
+                let batch = AcceptedBatch {
+                    channel,
+                    first_id,
+                    items,
+                    publisher: None,
+                    receipt: None,
+                };
+                self.dispatch_to_offline_member(&batch, group, turn)
+                    .map(Outcome::Storing)
             }
             Err(_) => Some(Outcome::Unreachable),
         }

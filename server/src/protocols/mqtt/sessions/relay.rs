@@ -3,11 +3,11 @@
 //! The accepting server sends the messages over the cluster link. The publisher waits for the
 //! peer's reply, which is sent once the peer's holds are released or have failed.
 
-use super::buffer::{QueueProgress, EnqueueBatch, SessionWrite};
-use super::hold::{AckHold, AckWaiter};
 use super::super::queue::QueueEntry;
-use super::record::SessionKey;
 use super::Mqtt;
+use super::buffer::{EnqueueBatch, QueueProgress, SessionWrite};
+use super::hold::{AckHold, AckWaiter};
+use super::record::SessionKey;
 use crate::rt;
 use hubbub_hub::TurnContext;
 use hubbub_store::repository::mqtt::sessions::{Fence, SessionId};
@@ -28,15 +28,32 @@ pub(super) struct RelayRequest {
 impl Mqtt {
     /// Sends a batch that failed to commit to the peers its targets are connected to, and removes
     /// those targets from it.
-    pub(super) fn relay(&self, EnqueueBatch { channel, messages, targets, hold, .. }: &mut EnqueueBatch) {
+    pub(super) fn relay(
+        &self,
+        EnqueueBatch {
+            channel,
+            messages,
+            targets,
+            hold,
+            ..
+        }: &mut EnqueueBatch,
+    ) {
         targets.retain(|target| {
             let (session, filter) = (&target.session, &target.route().filter);
-            let Some(holder) = session.holder.clone().filter(|_| self.is_connected_to_peer(session)) else {
+            let Some(holder) = session
+                .holder
+                .clone()
+                .filter(|_| self.is_connected_to_peer(session))
+            else {
                 return true;
             };
             let entries = messages.iter().map(|(id, attrs, message)| {
                 let entry = QueueEntry::new((*id, filter.number), filter.delivery(attrs));
-                QueueEntry { group: target.group.clone(), ..entry }.with_message(channel, &message.item())
+                QueueEntry {
+                    group: target.group.clone(),
+                    ..entry
+                }
+                .with_message(channel, &message.item())
             });
             let request = RelayRequest {
                 key: session.key.to_string(),
@@ -44,7 +61,10 @@ impl Mqtt {
                 entries: entries.collect(),
                 is_held: hold.is_some(),
             };
-            let reply = self.runtime().relay_rpc.call(holder, request, self.timeout());
+            let reply = self
+                .runtime()
+                .relay_rpc
+                .call(holder, request, self.timeout());
             let hold = hold.as_ref().and_then(AckHold::fork);
             rt::spawn(async move {
                 if let (true, Some(hold)) = (reply.await, hold) {
@@ -57,14 +77,25 @@ impl Mqtt {
 
     /// Delivers relayed messages. The future resolves to `true` if all of their holds were
     /// released.
-    pub(super) fn receive_relayed(&self, request: RelayRequest, turn: &mut TurnContext) -> impl Future<Output = bool> {
-        let RelayRequest { key, session: id, entries, is_held } = request;
+    pub(super) fn receive_relayed(
+        &self,
+        request: RelayRequest,
+        turn: &mut TurnContext,
+    ) -> impl Future<Output = bool> {
+        let RelayRequest {
+            key,
+            session: id,
+            entries,
+            is_held,
+        } = request;
         let (sender, failures) = async_channel::bounded(1);
         let now = turn.now.instant;
         let waiter = Arc::new(AckWaiter::Task(sender));
         let hold = || is_held.then(|| AckHold::new(&waiter, now + self.timeout()));
 
-        if let Some(session) = SessionKey::parse(&key).and_then(|key| self.connected_session_by_id(key, id)) {
+        if let Some(session) =
+            SessionKey::parse(&key).and_then(|key| self.connected_session_by_id(key, id))
+        {
             let mut state = session.state.lock();
             for mut entry in entries {
                 entry.hold = hold();
@@ -77,8 +108,20 @@ impl Mqtt {
             // retransmits.
             drop(hold);
         } else {
-            let progress = QueueProgress { add: entries, ..QueueProgress::default() };
-            self.buffer.push(SessionWrite::Progress(Fence { session: id, token: 0 }, progress), now);
+            let progress = QueueProgress {
+                add: entries,
+                ..QueueProgress::default()
+            };
+            self.buffer.push(
+                SessionWrite::Progress(
+                    Fence {
+                        session: id,
+                        token: 0,
+                    },
+                    progress,
+                ),
+                now,
+            );
         }
         async move { failures.recv().await.is_err() }
     }

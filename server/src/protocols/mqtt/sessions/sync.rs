@@ -1,32 +1,32 @@
 //! The task that commits the write-behind buffer, refreshes the session index, and tails the queues
 //! of connected sessions.
 
+use super::super::queue::QueueEntry;
+use super::super::session::MESSAGE_COST;
 use super::buffer::{QueueProgress, Redelivery, SessionWrite};
+use super::commit::commit;
 use super::hold::AckHold;
 use super::index::{SessionIndex, StoredSession, StoredSubscription, Target};
-use crate::protocols::mqtt::codec::message::output_format;
-use super::super::queue::QueueEntry;
-use super::record::SessionKey;
-use super::super::session::MESSAGE_COST;
-use crate::protocols::mqtt::codec::encode::WireFormat;
-use super::commit::commit;
 use super::lease::INDEX_LEASE;
-use super::{read_queue, Mqtt};
-use crate::engine::{Hint, Poller, RefreshTrigger, POLL_INTERVAL};
+use super::record::SessionKey;
+use super::{Mqtt, read_queue};
+use crate::engine::{Hint, POLL_INTERVAL, Poller, RefreshTrigger};
+use crate::protocols::mqtt::codec::encode::WireFormat;
+use crate::protocols::mqtt::codec::message::output_format;
 use crate::rt;
 use futures::future::select;
 use hubbub_hub::quota::Tenant;
-use hubbub_hub::{TurnContext, CloseReason, Login, Now, PendingCommand, Principal};
+use hubbub_hub::{CloseReason, Login, Now, PendingCommand, Principal, TurnContext};
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_store::Transaction;
+use hubbub_store::repository::FeedCursor;
 use hubbub_store::repository::mqtt::session_queue::{self, Backlog};
 use hubbub_store::repository::mqtt::sessions::{self, Change, SessionUpdate};
-use hubbub_store::repository::FeedCursor;
-use hubbub_store::Transaction;
 use parking_lot::{Mutex, RwLock};
 use std::collections::{HashMap, HashSet};
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::{Duration, Instant};
 
 /// How long a server or a principal must be unknown before its sessions are detached or deleted.
@@ -54,7 +54,9 @@ impl Mqtt {
 
     /// Routes messages to a session pushed by a peer, until the index catches up.
     pub(super) fn receive_session(&self, row: sessions::Session, turn: &mut TurnContext) {
-        let Some(key) = SessionKey::parse(&row.identity.key) else { return };
+        let Some(key) = SessionKey::parse(&row.identity.key) else {
+            return;
+        };
         let session = Arc::new(self.decode_session(key, row, turn));
         self.update_index(|index| index.push(session));
     }
@@ -62,16 +64,24 @@ impl Mqtt {
     fn update_index<T>(&self, update: impl FnOnce(&mut SessionIndex) -> T) -> T {
         let mut index = self.index.write();
         let result = update(&mut index);
-        self.has_targets.store(index.has_targets(), Ordering::Release);
+        self.has_targets
+            .store(index.has_targets(), Ordering::Release);
         result
     }
 
     /// Decodes a session row, without creating a proxy.
-    pub(super) fn decode_session(&self, key: SessionKey, row: sessions::Session, turn: &mut TurnContext) -> StoredSession {
+    pub(super) fn decode_session(
+        &self,
+        key: SessionKey,
+        row: sessions::Session,
+        turn: &mut TurnContext,
+    ) -> StoredSession {
         let (server, identity) = (&self.server, row.identity);
         turn.consume_budget(2 * MESSAGE_COST * (1 + row.subscriptions.len()));
-        let subscriptions =
-            row.subscriptions.into_iter().map(|row| (row.number, StoredSubscription::new(row)));
+        let subscriptions = row
+            .subscriptions
+            .into_iter()
+            .map(|row| (row.number, StoredSubscription::new(row)));
         let principal: Principal = serde_json::from_str(&identity.principal).unwrap_or_default();
         let login: Arc<Login> = server.access.login(principal).into();
         StoredSession {
@@ -155,7 +165,11 @@ impl SyncTask {
                 self.detach_orphans();
             }
 
-            let deadline = if self.is_stale { Some(now) } else { buffer.deadline() };
+            let deadline = if self.is_stale {
+                Some(now)
+            } else {
+                buffer.deadline()
+            };
             trigger = poller.wait(deadline, woken).await;
         }
     }
@@ -171,7 +185,8 @@ impl SyncTask {
             let needs_fsync = writes.iter().any(|write| match write {
                 SessionWrite::Enqueue(batch) => {
                     let is_offline = |target: &Target| !mqtt.is_connected_to_peer(&target.session);
-                    batch.packet_ids.is_some() || batch.hold.is_some() && batch.targets.iter().any(is_offline)
+                    batch.packet_ids.is_some()
+                        || batch.hold.is_some() && batch.targets.iter().any(is_offline)
                 }
                 SessionWrite::Progress(..) | SessionWrite::Redeliver(_) => false,
                 SessionWrite::Change(.., hold) => hold.is_some(),
@@ -181,16 +196,21 @@ impl SyncTask {
             let (shared, hub) = (writes.clone(), mqtt.server.hub.clone());
             let work = move |sql: &mut dyn Transaction| commit(sql, &shared.lock(), &hub.limits);
             let store = &engine.store;
-            let result =
-                if needs_fsync { store.transact(work).await } else { store.transact_relaxed(work).await };
+            let result = if needs_fsync {
+                store.transact(work).await
+            } else {
+                store.transact_relaxed(work).await
+            };
 
             let writes = std::mem::take(&mut *writes.lock());
             self.is_failing = false;
             match result {
                 Ok(stale_tokens) => self.on_committed(writes, &stale_tokens),
                 Err(error) => {
-                    return self
-                        .on_commit_failed(writes.into_iter().chain(transactions.into_iter().flatten()), &error)
+                    return self.on_commit_failed(
+                        writes.into_iter().chain(transactions.into_iter().flatten()),
+                        &error,
+                    );
                 }
             }
         }
@@ -202,15 +222,28 @@ impl SyncTask {
         for write in writes {
             match write {
                 SessionWrite::Enqueue(batch) => {
-                    if batch.packet_ids.is_none_or(|(fence, _)| !stale_tokens.contains(&fence.token)) {
+                    if batch
+                        .packet_ids
+                        .is_none_or(|(fence, _)| !stale_tokens.contains(&fence.token))
+                    {
                         batch.hold.inspect(AckHold::release);
                     }
-                    should_announce |= batch.targets.iter().any(|target| target.session.holder.is_some());
+                    should_announce |= batch
+                        .targets
+                        .iter()
+                        .any(|target| target.session.holder.is_some());
                 }
-                SessionWrite::Progress(_, progress) => progress.add.iter().for_each(QueueEntry::release_hold),
-                SessionWrite::Redeliver(Redelivery { entries, dropped, .. }) => {
+                SessionWrite::Progress(_, progress) => {
+                    progress.add.iter().for_each(QueueEntry::release_hold)
+                }
+                SessionWrite::Redeliver(Redelivery {
+                    entries, dropped, ..
+                }) => {
                     entries.iter().for_each(QueueEntry::release_hold);
-                    self.mqtt.log_dropped(dropped.into_inner(), "the quota for queued messages is exhausted");
+                    self.mqtt.log_dropped(
+                        dropped.into_inner(),
+                        "the quota for queued messages is exhausted",
+                    );
                     self.mqtt.wake_redelivery();
                 }
                 SessionWrite::Change(key, fence, changes, hold) => {
@@ -237,7 +270,11 @@ impl SyncTask {
 
     /// Handles a failed commit: relays messages for sessions connected to peers, fails other
     /// awaited writes, and requeues the rest.
-    fn on_commit_failed(&mut self, writes: impl Iterator<Item = SessionWrite>, error: &ProtocolError) {
+    fn on_commit_failed(
+        &mut self,
+        writes: impl Iterator<Item = SessionWrite>,
+        error: &ProtocolError,
+    ) {
         let (mqtt, mut turn) = (&self.mqtt, TurnContext::new(Now::read()));
         let retries = writes.filter_map(|mut write| {
             let should_retry = match &mut write {
@@ -258,7 +295,11 @@ impl SyncTask {
                     true
                 }
                 SessionWrite::Change(.., Some(hold)) => {
-                    mqtt.server.hub.close(hold.client(), CloseReason::Error(error.clone()), &mut turn);
+                    mqtt.server.hub.close(
+                        hold.client(),
+                        CloseReason::Error(error.clone()),
+                        &mut turn,
+                    );
                     false
                 }
                 SessionWrite::Change(.., None) => true,
@@ -276,7 +317,11 @@ impl SyncTask {
     fn confirm_subscriptions(&mut self) {
         if !self.unconfirmed.is_empty() && !self.is_stale {
             let (mqtt, holds) = (self.mqtt.clone(), std::mem::take(&mut self.unconfirmed));
-            let changed: Vec<_> = self.changed.drain().filter_map(|key| mqtt.stored_session(key)).collect();
+            let changed: Vec<_> = self
+                .changed
+                .drain()
+                .filter_map(|key| mqtt.stored_session(key))
+                .collect();
             rt::spawn(async move {
                 mqtt.await_peers(&changed).await;
                 drop(holds);
@@ -290,7 +335,10 @@ impl SyncTask {
         let mut turn = TurnContext::new(Now::read());
         self.changed.clear();
         for hold in self.unconfirmed.drain(..) {
-            self.mqtt.server.hub.close(hold.client(), CloseReason::Error(error.clone()), &mut turn);
+            self.mqtt
+                .server
+                .hub
+                .close(hold.client(), CloseReason::Error(error.clone()), &mut turn);
         }
         let _ = self.mqtt.runtime().writer.submit(turn);
     }
@@ -299,40 +347,74 @@ impl SyncTask {
     /// sessions.
     async fn refresh(&mut self) -> Result<(), ProtocolError> {
         let mqtt = self.mqtt.clone();
-        let (runtime, since, origin) = (mqtt.runtime(), self.cursor, mqtt.server.hub.origin.clone());
-        let expiry = mqtt.has_shared_database.then(|| Instant::now() + INDEX_LEASE);
-        let read = runtime.engine.store.query(Tenant::default().id, move |sql| {
-            Ok((sessions::changes(sql, since)?, session_queue::backlogs(sql, &origin)?))
-        });
-        let (changes, backlogs) = read.await.inspect_err(|error| self.reject_subscriptions(error))?;
+        let (runtime, since, origin) =
+            (mqtt.runtime(), self.cursor, mqtt.server.hub.origin.clone());
+        let expiry = mqtt
+            .has_shared_database
+            .then(|| Instant::now() + INDEX_LEASE);
+        let read = runtime
+            .engine
+            .store
+            .query(Tenant::default().id, move |sql| {
+                Ok((
+                    sessions::changes(sql, since)?,
+                    session_queue::backlogs(sql, &origin)?,
+                ))
+            });
+        let (changes, backlogs) = read
+            .await
+            .inspect_err(|error| self.reject_subscriptions(error))?;
 
         let mut turn = TurnContext::new(Now::read());
-        let present: HashSet<_> =
-            changes.rows.iter().filter_map(|row| SessionKey::parse(&row.session.identity.key)).collect();
+        let present: HashSet<_> = changes
+            .rows
+            .iter()
+            .filter_map(|row| SessionKey::parse(&row.session.identity.key))
+            .collect();
         let deleted: Vec<SessionKey> = if changes.is_snapshot {
-            mqtt.index.read().all().iter().map(|session| session.key).collect()
+            mqtt.index
+                .read()
+                .all()
+                .iter()
+                .map(|session| session.key)
+                .collect()
         } else {
-            changes.deleted.iter().filter_map(|key| SessionKey::parse(key)).collect()
+            changes
+                .deleted
+                .iter()
+                .filter_map(|key| SessionKey::parse(key))
+                .collect()
         };
         for key in deleted.into_iter().filter(|key| !present.contains(key)) {
             self.apply(key, None, changes.cursor.version, &mut turn);
             runtime.writer.yield_if_needed(&mut turn).await;
         }
-        for SessionUpdate { session: mut row, unsubscribed } in changes.rows {
-            let Some(key) = SessionKey::parse(&row.identity.key) else { continue };
+        for SessionUpdate {
+            session: mut row,
+            unsubscribed,
+        } in changes.rows
+        {
+            let Some(key) = SessionKey::parse(&row.identity.key) else {
+                continue;
+            };
             match (mqtt.stored_session(key), unsubscribed) {
                 (Some(cached), Some(unsubscribed)) if cached.has_same_state(&row) => {
                     self.update_subscriptions(&cached, unsubscribed, row, &mut turn);
                 }
                 (Some(cached), None)
-                    if !changes.is_snapshot && cached.version.load(Ordering::Relaxed) == row.version => {}
+                    if !changes.is_snapshot
+                        && cached.version.load(Ordering::Relaxed) == row.version => {}
                 (cached, unsubscribed) => {
                     if let Some((cached, unsubscribed)) = cached.zip(unsubscribed) {
                         let mut filters = cached.filters();
                         let unsubscribed = HashSet::<u64>::from_iter(unsubscribed);
                         filters.retain(|filter| !unsubscribed.contains(&filter.number));
                         // If two subscriptions have the same number, the later one wins.
-                        row.subscriptions = filters.iter().map(Into::into).chain(row.subscriptions).collect();
+                        row.subscriptions = filters
+                            .iter()
+                            .map(Into::into)
+                            .chain(row.subscriptions)
+                            .collect();
                     }
                     let stored = self.decode_with_proxy(key, row, &mut turn);
                     self.apply(key, Some(stored), changes.cursor.version, &mut turn);
@@ -345,26 +427,48 @@ impl SyncTask {
         mqtt.update_index(|index| index.advance(changes.cursor.version, changes.is_snapshot));
         *mqtt.index_expiry.lock() = expiry;
 
-        for Backlog { key, overflow_token, .. } in &backlogs {
+        for Backlog {
+            key,
+            overflow_token,
+            ..
+        } in &backlogs
+        {
             let session = SessionKey::parse(key).and_then(|key| mqtt.connected_session(key));
-            if let Some(session) =
-                session.filter(|session| session.fence.is_some_and(|fence| fence.token == *overflow_token))
-            {
+            if let Some(session) = session.filter(|session| {
+                session
+                    .fence
+                    .is_some_and(|fence| fence.token == *overflow_token)
+            }) {
                 turn.record_push(&session.client, session.client.outbox.overflow());
             }
         }
         let _ = runtime.writer.submit(turn);
 
-        let lagging = backlogs.into_iter().filter_map(|Backlog { key, last_position: last, .. }| {
-            let session = mqtt.connected_session(SessionKey::parse(&key)?)?;
-            let cursor = session.state.lock().outbound.as_ref()?.cursor.filter(|cursor| *cursor < last)?;
-            let (fence, tenant) = (session.fence?, session.client.tenant().id);
-            Some((
-                runtime.engine.store.query(tenant, move |sql| read_queue(sql, fence, cursor)),
-                session,
-                last,
-            ))
-        });
+        let lagging = backlogs.into_iter().filter_map(
+            |Backlog {
+                 key,
+                 last_position: last,
+                 ..
+             }| {
+                let session = mqtt.connected_session(SessionKey::parse(&key)?)?;
+                let cursor = session
+                    .state
+                    .lock()
+                    .outbound
+                    .as_ref()?
+                    .cursor
+                    .filter(|cursor| *cursor < last)?;
+                let (fence, tenant) = (session.fence?, session.client.tenant().id);
+                Some((
+                    runtime
+                        .engine
+                        .store
+                        .query(tenant, move |sql| read_queue(sql, fence, cursor)),
+                    session,
+                    last,
+                ))
+            },
+        );
         for (read, session, last) in lagging.collect::<Vec<_>>() {
             let (entries, position) = read.await?;
             let mut turn = TurnContext::new(Now::read());
@@ -383,35 +487,71 @@ impl SyncTask {
         row: sessions::Session,
         turn: &mut TurnContext,
     ) {
-        numbers.extend(row.subscriptions.iter().map(|subscription| subscription.number));
+        numbers.extend(
+            row.subscriptions
+                .iter()
+                .map(|subscription| subscription.number),
+        );
         turn.consume_budget(2 * MESSAGE_COST * numbers.len());
-        let new: Vec<_> = row.subscriptions.into_iter().map(StoredSubscription::new).collect();
+        let new: Vec<_> = row
+            .subscriptions
+            .into_iter()
+            .map(StoredSubscription::new)
+            .collect();
         if let Some(proxy) = &session.proxy {
             for number in &numbers {
-                self.mqtt.server.hub.channels.unsubscribe_number(proxy, *number);
+                self.mqtt
+                    .server
+                    .hub
+                    .channels
+                    .unsubscribe_number(proxy, *number);
             }
-            self.mqtt.announce_interest(proxy, new.iter().flat_map(|new| new.targets(session)), turn);
+            self.mqtt.announce_interest(
+                proxy,
+                new.iter().flat_map(|new| new.targets(session)),
+                turn,
+            );
         }
-        self.mqtt.update_index(|index| index.replace_subscriptions(session, &numbers, new));
+        self.mqtt
+            .update_index(|index| index.replace_subscriptions(session, &numbers, new));
         session.version.store(row.version, Ordering::Relaxed);
     }
 
     /// Decodes a session row for the index, creating a proxy if the database is not shared.
-    fn decode_with_proxy(&self, key: SessionKey, row: sessions::Session, turn: &mut TurnContext) -> Arc<StoredSession> {
+    fn decode_with_proxy(
+        &self,
+        key: SessionKey,
+        row: sessions::Session,
+        turn: &mut TurnContext,
+    ) -> Arc<StoredSession> {
         let mut stored = self.mqtt.decode_session(key, row, turn);
-        stored.proxy = ClientName::parse(&stored.name).ok().filter(|_| !self.mqtt.has_shared_database).map(|name| {
-            let proxy = self.mqtt.server.hub.clients.detached(name, output_format(WireFormat::default()), turn.now);
-            proxy.set_login(stored.login.clone());
-            proxy
-        });
+        stored.proxy = ClientName::parse(&stored.name)
+            .ok()
+            .filter(|_| !self.mqtt.has_shared_database)
+            .map(|name| {
+                let proxy = self.mqtt.server.hub.clients.detached(
+                    name,
+                    output_format(WireFormat::default()),
+                    turn.now,
+                );
+                proxy.set_login(stored.login.clone());
+                proxy
+            });
         // At startup, the access cache is newer than any disconnected session.
-        stored.was_valid = AtomicBool::new(self.acl_version.is_none() && stored.disconnected_ms.is_some());
+        stored.was_valid =
+            AtomicBool::new(self.acl_version.is_none() && stored.disconnected_ms.is_some());
         Arc::new(stored)
     }
 
     /// Replaces a session in the index with its state at `version`, and evicts a connection that no
     /// longer owns it.
-    fn apply(&mut self, key: SessionKey, new: Option<Arc<StoredSession>>, version: i64, turn: &mut TurnContext) {
+    fn apply(
+        &mut self,
+        key: SessionKey,
+        new: Option<Arc<StoredSession>>,
+        version: i64,
+        turn: &mut TurnContext,
+    ) {
         let mqtt = self.mqtt.clone();
         let old = mqtt.update_index(|index| index.put(key, new.clone()));
         if let Some(new) = &new {
@@ -421,22 +561,43 @@ impl SyncTask {
             self.check_principal(new, turn.now);
         }
         if let Some(proxy) = old.as_ref().and_then(|old| old.proxy.as_ref()) {
-            for subscription in proxy.mark_closed().iter().flat_map(|closed| &closed.subscriptions) {
+            for subscription in proxy
+                .mark_closed()
+                .iter()
+                .flat_map(|closed| &closed.subscriptions)
+            {
                 turn.consume_budget(MESSAGE_COST);
-                mqtt.server.hub.channels.remove_subscription(proxy, subscription);
+                mqtt.server
+                    .hub
+                    .channels
+                    .remove_subscription(proxy, subscription);
             }
         }
 
         let id = new.as_ref().map(|new| new.fence.session);
-        let is_member = |old: Arc<StoredSession>| old.targets().iter().any(|target| target.route().group.is_some());
-        if old.filter(|old| Some(old.fence.session) != id).is_some_and(is_member) {
+        let is_member = |old: Arc<StoredSession>| {
+            old.targets()
+                .iter()
+                .any(|target| target.route().group.is_some())
+        };
+        if old
+            .filter(|old| Some(old.fence.session) != id)
+            .is_some_and(is_member)
+        {
             mqtt.wake_redelivery();
         }
 
         // Fencing tokens are table versions, so a connection with a token newer than `version` is
         // unaffected.
-        let Some((fence, session)) = mqtt.connected_session(key).and_then(|session| Some((session.fence?, session))) else { return };
-        if Some(fence.session) != id && new.as_ref().map_or(version, |new| new.fence.token) >= fence.token {
+        let Some((fence, session)) = mqtt
+            .connected_session(key)
+            .and_then(|session| Some((session.fence?, session)))
+        else {
+            return;
+        };
+        if Some(fence.session) != id
+            && new.as_ref().map_or(version, |new| new.fence.token) >= fence.token
+        {
             // Deleting the session redelivered its stored messages, but not those that are only in
             // memory.
             mqtt.queue_redelivery(&session, turn);
@@ -445,7 +606,10 @@ impl SyncTask {
             Some(new) if new.fence.token > fence.token => self.evict(key, fence.token, turn),
             Some(new) if new.fence == fence && new.holder.is_none() => {
                 let reattach = Change::Reattach(mqtt.server.hub.origin.clone());
-                mqtt.buffer.push(SessionWrite::Change(key, fence, vec![reattach], None), turn.now.instant);
+                mqtt.buffer.push(
+                    SessionWrite::Change(key, fence, vec![reattach], None),
+                    turn.now.instant,
+                );
             }
             None if fence.token <= version => self.evict(key, fence.token, turn),
             _ => {}
@@ -455,14 +619,24 @@ impl SyncTask {
     /// Closes the connection that holds a stale fencing token. Its will is discarded, because the
     /// client did not fail.
     fn evict(&self, key: SessionKey, token: i64, turn: &mut TurnContext) {
-        let session = self.mqtt.connected_session(key).filter(|session| session.fence.is_some_and(|fence| fence.token == token));
-        let Some(session) = session else { return };
+        let session = self
+            .mqtt
+            .connected_session(key)
+            .filter(|session| session.fence.is_some_and(|fence| fence.token == token));
+        let Some(session) = session else {
+            return;
+        };
         session.state.lock().will = None;
         // If the principal was revoked, report that as the close reason.
         self.mqtt.server.enforce_acl(&session.client, turn);
-        let error =
-            ProtocolError::new(Code::NameTaken, "the session was taken over by another connection, or deleted");
-        self.mqtt.server.hub.close(&session.client, CloseReason::Error(error), turn);
+        let error = ProtocolError::new(
+            Code::NameTaken,
+            "the session was taken over by another connection, or deleted",
+        );
+        self.mqtt
+            .server
+            .hub
+            .close(&session.client, CloseReason::Error(error), turn);
         self.mqtt.detach(&session, turn);
     }
 
@@ -470,10 +644,18 @@ impl SyncTask {
     async fn check_principals(&mut self) {
         let acl_version = Some(self.mqtt.server.access.acl_version(None));
         let sessions = if std::mem::replace(&mut self.acl_version, acl_version) == acl_version {
-            let due = self.unverified_principals.iter().filter(|(_, since)| since.elapsed() >= GRACE_PERIOD).map(|(key, _)| *key);
+            let due = self
+                .unverified_principals
+                .iter()
+                .filter(|(_, since)| since.elapsed() >= GRACE_PERIOD)
+                .map(|(key, _)| *key);
             let due: Vec<SessionKey> = due.collect();
-            let sessions: Vec<_> = due.iter().filter_map(|key| self.mqtt.stored_session(*key)).collect();
-            self.unverified_principals.retain(|key, _| self.mqtt.stored_session(*key).is_some());
+            let sessions: Vec<_> = due
+                .iter()
+                .filter_map(|key| self.mqtt.stored_session(*key))
+                .collect();
+            self.unverified_principals
+                .retain(|key, _| self.mqtt.stored_session(*key).is_some());
             sessions
         } else {
             self.mqtt.index.read().all()
@@ -489,12 +671,24 @@ impl SyncTask {
     }
 
     fn check_principal(&mut self, session: &StoredSession, now: Now) {
-        if self.mqtt.server.access.check_not_revoked(&session.login.principal, now.unix_ms).is_ok() {
+        if self
+            .mqtt
+            .server
+            .access
+            .check_not_revoked(&session.login.principal, now.unix_ms)
+            .is_ok()
+        {
             session.was_valid.store(true, Ordering::Relaxed);
         } else if session.was_valid.load(Ordering::Relaxed)
-            || self.unverified_principals.entry(session.key).or_insert(now.instant).elapsed() >= GRACE_PERIOD
+            || self
+                .unverified_principals
+                .entry(session.key)
+                .or_insert(now.instant)
+                .elapsed()
+                >= GRACE_PERIOD
         {
-            let delete = SessionWrite::Change(session.key, session.fence, vec![Change::Delete], None);
+            let delete =
+                SessionWrite::Change(session.key, session.fence, vec![Change::Delete], None);
             self.mqtt.buffer.push(delete, now.instant);
         } else {
             return;
@@ -513,7 +707,12 @@ impl SyncTask {
             if **holder != **own_origin {
                 return !peers.is_linked(holder);
             }
-            let connected = mqtt.connected.lock().values().filter(|session| session.fence.is_some()).count();
+            let connected = mqtt
+                .connected
+                .lock()
+                .values()
+                .filter(|session| session.fence.is_some())
+                .count();
             *count > connected && mqtt.opening.load(Ordering::Relaxed) == 0
         };
 
@@ -521,21 +720,41 @@ impl SyncTask {
             let since = self.missing_holders.get(&holder).copied().unwrap_or(now);
             (holder, since)
         };
-        self.missing_holders = holders.into_iter().filter(is_missing).map(with_since).collect();
-        if self.is_failing || self.missing_holders.values().all(|since| now - *since < GRACE_PERIOD) {
+        self.missing_holders = holders
+            .into_iter()
+            .filter(is_missing)
+            .map(with_since)
+            .collect();
+        if self.is_failing
+            || self
+                .missing_holders
+                .values()
+                .all(|since| now - *since < GRACE_PERIOD)
+        {
             return;
         }
 
         let sessions = mqtt.index.read().all();
         for session in sessions {
-            let since = session.holder.as_ref().and_then(|holder| self.missing_holders.get(holder));
-            let is_local = mqtt.connected_session(session.key).is_some_and(|local| local.fence == Some(session.fence));
+            let since = session
+                .holder
+                .as_ref()
+                .and_then(|holder| self.missing_holders.get(holder));
+            let is_local = mqtt
+                .connected_session(session.key)
+                .is_some_and(|local| local.fence == Some(session.fence));
             if since.is_some_and(|since| now - *since >= GRACE_PERIOD) && !is_local {
-                let detach =
-                    Change::Detach { expiry_s: session.expiry_s.max(GRACE_PERIOD.as_secs() as u32), will: None };
-                mqtt.buffer.push(SessionWrite::Change(session.key, session.fence, vec![detach], None), now);
+                let detach = Change::Detach {
+                    expiry_s: session.expiry_s.max(GRACE_PERIOD.as_secs() as u32),
+                    will: None,
+                };
+                mqtt.buffer.push(
+                    SessionWrite::Change(session.key, session.fence, vec![detach], None),
+                    now,
+                );
             }
         }
-        self.missing_holders.retain(|_, since| now - *since < GRACE_PERIOD);
+        self.missing_holders
+            .retain(|_, since| now - *since < GRACE_PERIOD);
     }
 }

@@ -1,25 +1,29 @@
 //! Will publication, and the durable timers for delayed wills and session expiry. Any server can
 //! claim a timer.
 
-use crate::protocols::mqtt::codec::message::{self, MessageAttributes};
 use super::record::{PendingWill, Will};
 use super::{Mqtt, Runtime};
 use crate::engine::{Engine, Hint};
 use crate::operations::{Caller, PublishFuture};
+use crate::protocols::mqtt::codec::message::{self, MessageAttributes};
 use crate::rt;
 use futures::future::join_all;
 use hubbub_hub::quota::Tenant;
-use hubbub_hub::{TurnContext, Now};
+use hubbub_hub::{Now, TurnContext};
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::error::ProtocolError;
-use hubbub_store::repository::queue::{Claim, Lease};
 use hubbub_store::repository::mqtt::sessions;
+use hubbub_store::repository::queue::{Claim, Lease};
 use std::sync::Arc;
 use std::time::Duration;
 
 /// The limits for each claim of jobs. The lease is the longest outage that should not duplicate a
 /// will or a message.
-pub(super) const CLAIM: Claim = Claim { jobs: 128, bytes: 1 << 20, lease: Duration::from_secs(30) };
+pub(super) const CLAIM: Claim = Claim {
+    jobs: 128,
+    bytes: 1 << 20,
+    lease: Duration::from_secs(30),
+};
 
 impl Mqtt {
     pub(super) fn start_timers(self: &Arc<Self>, runtime: &Runtime) {
@@ -34,7 +38,9 @@ impl Mqtt {
             let jobs = consumer.claim(CLAIM).await;
             // Links may already be closed, so leave these jobs to another server.
             if writer.hub.is_draining() {
-                let _ = consumer.nack(jobs.iter().map(|job| job.lease).collect(), Duration::ZERO).await;
+                let _ = consumer
+                    .nack(jobs.iter().map(|job| job.lease).collect(), Duration::ZERO)
+                    .await;
                 return;
             }
 
@@ -65,8 +71,19 @@ impl Mqtt {
         timer: Option<Lease>,
         turn: &mut TurnContext,
     ) -> Option<PublishFuture> {
-        let PendingWill { will, name, principal, ip, owner } = pending;
-        let Will { channel, mut message, expiry_s, .. } = *will;
+        let PendingWill {
+            will,
+            name,
+            principal,
+            ip,
+            owner,
+        } = pending;
+        let Will {
+            channel,
+            mut message,
+            expiry_s,
+            ..
+        } = *will;
         let server = &self.server;
         let now_ms = turn.now.unix_ms;
         let owner = Tenant::parse(&owner).unwrap_or_default();
@@ -76,13 +93,16 @@ impl Mqtt {
         let publish = || -> Result<PublishFuture, ProtocolError> {
             let login = Arc::new(server.access.login(principal));
             server.access.validate_login(&login, ip, now_ms)?;
-            let caller = Caller::deferred(ClientName::parse(&name)?, login, &server.access, now_ms)?;
+            let caller =
+                Caller::deferred(ClientName::parse(&name)?, login, &server.access, now_ms)?;
             if is_retained {
                 self.retained.check(owner, &channel, &message)?;
             }
             server.publish_message(&caller, &channel, &message, timer, turn)
         };
-        let receipt = publish().inspect_err(|error| self.log_rejection(&name, error, turn)).ok()?;
+        let receipt = publish()
+            .inspect_err(|error| self.log_rejection(&name, error, turn))
+            .ok()?;
         if is_retained {
             self.retained.set(owner, &channel, message);
         }
@@ -94,14 +114,16 @@ async fn expire_sessions(engine: Engine) {
     let consumer = engine.queue(sessions::EXPIRIES).expiry_consumer();
     loop {
         let jobs = consumer.claim(CLAIM).await;
-        let expire = engine
-            .store
-            .transact_relaxed(move |sql| jobs.iter().try_for_each(|job| sessions::expire(sql, job)));
+        let expire = engine.store.transact_relaxed(move |sql| {
+            jobs.iter().try_for_each(|job| sessions::expire(sql, job))
+        });
         // After a failure, the timers are claimed again when their leases expire.
         if expire.await.is_ok() {
             engine.hints.announce(Hint::Sessions);
             // Deleting a session makes its delayed will due immediately.
-            engine.hints.notify_local(&Hint::NamedQueue(sessions::WILLS.to_owned()));
+            engine
+                .hints
+                .notify_local(&Hint::NamedQueue(sessions::WILLS.to_owned()));
         }
     }
 }
@@ -114,18 +136,34 @@ mod tests {
     use crate::net::writer::Writer;
     use crate::store::Store;
     use hubbub_hub::Hub;
-    use hubbub_store::repository::mqtt::sessions::{AttachRequest, Change, Identity};
     use hubbub_store::Sqlite;
+    use hubbub_store::repository::mqtt::sessions::{AttachRequest, Change, Identity};
 
     #[test]
     fn clock_jump_pauses_session_expiry_but_not_wills() {
         let hub = Arc::new(Hub::new("alpha", "alpha-1", Default::default(), Vec::new()));
-        let store =
-            Arc::new(Store::start(Box::new(Sqlite::in_memory(1 << 24).unwrap()), None, &hub).unwrap());
-        rt::spawn(engine::run_store_callbacks(store.clone(), Writer::start(hub)));
-        let engine = Engine { store: store.clone(), hints: Arc::default() };
-        let identity = Identity { key: "app".into(), expiry_s: 60, ..Identity::default() };
-        let first = AttachRequest { identity, expected: None, is_clean: false, may_expire: false };
+        let store = Arc::new(
+            Store::start(Box::new(Sqlite::in_memory(1 << 24).unwrap()), None, &hub).unwrap(),
+        );
+        rt::spawn(engine::run_store_callbacks(
+            store.clone(),
+            Writer::start(hub),
+        ));
+        let engine = Engine {
+            store: store.clone(),
+            hints: Arc::default(),
+        };
+        let identity = Identity {
+            key: "app".into(),
+            expiry_s: 60,
+            ..Identity::default()
+        };
+        let first = AttachRequest {
+            identity,
+            expected: None,
+            is_clean: false,
+            may_expire: false,
+        };
         let resume = first.clone();
 
         rt::run(async move {
@@ -134,20 +172,37 @@ mod tests {
                 sessions::apply(
                     sql,
                     fence,
-                    &[Change::Detach { expiry_s: 60, will: Some((1, "{}".into())) }],
+                    &[Change::Detach {
+                        expiry_s: 60,
+                        will: Some((1, "{}".into())),
+                    }],
                 )?;
                 sessions::backdate(sql, fence.session, "app", 86_400_000).map(|()| fence)
             });
-            let resume = AttachRequest { expected: Some(overdue.await.unwrap()), ..resume };
+            let resume = AttachRequest {
+                expected: Some(overdue.await.unwrap()),
+                ..resume
+            };
             store.simulate_clock_jump();
 
             let is_due = |claimed: Result<_, _>| matches!(claimed.unwrap(), ClaimOutcome::Jobs(_));
             let expiries = engine.queue(sessions::EXPIRIES);
             assert!(!is_due(expiries.expiry_consumer().try_claim(CLAIM).await));
             assert!(is_due(expiries.consumer().try_claim(CLAIM).await));
-            assert!(is_due(engine.queue(sessions::WILLS).consumer().try_claim(CLAIM).await));
+            assert!(is_due(
+                engine
+                    .queue(sessions::WILLS)
+                    .consumer()
+                    .try_claim(CLAIM)
+                    .await
+            ));
             assert!(
-                store.transact(move |sql| sessions::attach(sql, &resume)).await.unwrap().unwrap().is_resumed
+                store
+                    .transact(move |sql| sessions::attach(sql, &resume))
+                    .await
+                    .unwrap()
+                    .unwrap()
+                    .is_resumed
             );
         });
     }

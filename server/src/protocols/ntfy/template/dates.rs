@@ -2,10 +2,12 @@
 //!
 //! gtmpl has no time type, so a time is represented as a string in Go's default format.
 
-use super::functions::{error, exact_args, integer, text, Result};
+use super::functions::{Result, error, exact_args, integer, text};
 use super::sandbox::{charge, check_deadline};
-use chrono::format::{parse_and_remainder, Parsed, StrftimeItems};
-use chrono::{DateTime, Datelike, FixedOffset, Local, NaiveDate, TimeDelta, TimeZone, Timelike, Utc};
+use chrono::format::{Parsed, StrftimeItems, parse_and_remainder};
+use chrono::{
+    DateTime, Datelike, FixedOffset, Local, NaiveDate, TimeDelta, TimeZone, Timelike, Utc,
+};
 use gtmpl_ng::{Func, Value};
 use hubbub_shared::duration;
 
@@ -20,23 +22,45 @@ const ISO_DATE: &str = "2006-01-02";
 const MAX_GROWTH: usize = 2;
 
 pub const FUNCTIONS: &[(&str, Func)] = &[
-    ("now", |args| exact_args::<0>(args).and_then(|_| time_to_value(now()))),
-    ("date", |args| exact_args(args).and_then(|[layout, time]| format_in(&text(layout), time, "Local"))),
+    ("now", |args| {
+        exact_args::<0>(args).and_then(|_| time_to_value(now()))
+    }),
+    ("date", |args| {
+        exact_args(args).and_then(|[layout, time]| format_in(&text(layout), time, "Local"))
+    }),
     ("dateInZone", date_in_zone),
-    ("htmlDate", |args| exact_args(args).and_then(|[time]| format_in(ISO_DATE, time, "Local"))),
-    ("htmlDateInZone", |args| exact_args(args).and_then(|[time, zone]| format_in(ISO_DATE, time, &text(zone)))),
-    ("unixEpoch", |args| exact_args(args).and_then(|[time]| Ok(require_time(time)?.timestamp().to_string().into()))),
-    ("dateModify", |args| modify(args)?.map_or_else(|| Ok(args[1].clone()), time_to_value)),
+    ("htmlDate", |args| {
+        exact_args(args).and_then(|[time]| format_in(ISO_DATE, time, "Local"))
+    }),
+    ("htmlDateInZone", |args| {
+        exact_args(args).and_then(|[time, zone]| format_in(ISO_DATE, time, &text(zone)))
+    }),
+    ("unixEpoch", |args| {
+        exact_args(args).and_then(|[time]| Ok(require_time(time)?.timestamp().to_string().into()))
+    }),
+    ("dateModify", |args| {
+        modify(args)?.map_or_else(|| Ok(args[1].clone()), time_to_value)
+    }),
     // The spelling of an example in ntfy's documentation.
-    ("date_modify", |args| modify(args)?.map_or_else(|| Ok(args[1].clone()), time_to_value)),
+    ("date_modify", |args| {
+        modify(args)?.map_or_else(|| Ok(args[1].clone()), time_to_value)
+    }),
     ("mustDateModify", must_modify),
-    ("toDate", |args| to_date(args)?.map_or_else(|| Ok(ZERO_TIME.into()), time_to_value)),
-    ("mustToDate", |args| time_to_value(to_date(args)?.ok_or_else(|| error("the date does not match the layout"))?)),
-    ("ago", |args| exact_args(args).and_then(|[time]| Ok(ago(time_or_now(time)?).into()))),
+    ("toDate", |args| {
+        to_date(args)?.map_or_else(|| Ok(ZERO_TIME.into()), time_to_value)
+    }),
+    ("mustToDate", |args| {
+        time_to_value(to_date(args)?.ok_or_else(|| error("the date does not match the layout"))?)
+    }),
+    ("ago", |args| {
+        exact_args(args).and_then(|[time]| Ok(ago(time_or_now(time)?).into()))
+    }),
     ("duration", |args| {
         exact_args(args).map(|[seconds]| format_seconds(text(seconds).parse().unwrap_or(0)).into())
     }),
-    ("durationRound", |args| exact_args(args).map(|[value]| round_duration(value).into())),
+    ("durationRound", |args| {
+        exact_args(args).map(|[value]| round_duration(value).into())
+    }),
 ];
 
 /// An element of a layout.
@@ -79,7 +103,12 @@ const FIELDS: [(&str, &str); 21] = [
     ("PM", "%p"),
     ("pm", "%P"),
 ];
-const OFFSETS: [(&str, &str); 4] = [("07:00:00", "%::z"), ("07:00", "%:z"), ("0700", "%z"), ("07", "%:::z")];
+const OFFSETS: [(&str, &str); 4] = [
+    ("07:00:00", "%::z"),
+    ("07:00", "%:z"),
+    ("0700", "%z"),
+    ("07", "%:::z"),
+];
 
 /// Splits a layout into its elements.
 fn elements(mut layout: &str) -> impl Iterator<Item = Element> + '_ {
@@ -103,7 +132,10 @@ fn first_element(layout: &str) -> Option<(Element, usize)> {
             let after = rest.trim_start_matches(digit);
             let digits = rest.len() - after.len();
             let is_fraction = digits > 0 && !after.starts_with(|c: char| c.is_ascii_digit());
-            is_fraction.then_some((Element::Fraction(first, digits.min(9), digit == '9'), 1 + digits))
+            is_fraction.then_some((
+                Element::Fraction(first, digits.min(9), digit == '9'),
+                1 + digits,
+            ))
         }),
         'M' if rest.starts_with("ST") => Some((Element::Zone, 3)),
         '_' if rest.starts_with("2006") => Some((Element::Literal('_'), 1)),
@@ -114,10 +146,14 @@ fn first_element(layout: &str) -> Option<(Element, usize)> {
         ["Jan", "Mon"].contains(&name) && layout[3..].starts_with(|c: char| c.is_ascii_lowercase())
     };
     let field = || {
-        let (name, specifier) = FIELDS.iter().find(|(name, _)| layout.starts_with(name) && !is_word(name))?;
+        let (name, specifier) = FIELDS
+            .iter()
+            .find(|(name, _)| layout.starts_with(name) && !is_word(name))?;
         Some((Element::Field(specifier), name.len()))
     };
-    special.or_else(field).or(Some((Element::Literal(first), first.len_utf8())))
+    special
+        .or_else(field)
+        .or(Some((Element::Literal(first), first.len_utf8())))
 }
 
 fn format(layout: &str, time: Time) -> Result {
@@ -165,7 +201,9 @@ fn parse(layout: &str, mut text: &str) -> Option<Time> {
                 let digits = text
                     .strip_prefix(separator)
                     .filter(|rest| rest.starts_with(|c: char| c.is_ascii_digit()));
-                text = digits.map_or(text, |digits| digits.trim_start_matches(|c: char| c.is_ascii_digit()));
+                text = digits.map_or(text, |digits| {
+                    digits.trim_start_matches(|c: char| c.is_ascii_digit())
+                });
                 continue;
             }
             Element::Zone if text.starts_with(['+', '-']) => "%#z",
@@ -183,11 +221,15 @@ fn parse(layout: &str, mut text: &str) -> Option<Time> {
         text = parse_and_remainder(&mut parsed, text, StrftimeItems::new(specifier)).ok()?;
     }
 
-    let short_year = parsed.year_mod_100().map(|year| year + if year < 69 { 2000 } else { 1900 });
+    let short_year = parsed
+        .year_mod_100()
+        .map(|year| year + if year < 69 { 2000 } else { 1900 });
     let year = parsed.year().or(short_year).unwrap_or(0);
     let date = match parsed.ordinal() {
         Some(day) => NaiveDate::from_yo_opt(year, day),
-        None => NaiveDate::from_ymd_opt(year, parsed.month().unwrap_or(1), parsed.day().unwrap_or(1)),
+        None => {
+            NaiveDate::from_ymd_opt(year, parsed.month().unwrap_or(1), parsed.day().unwrap_or(1))
+        }
     };
     let hour = 12 * parsed.hour_div_12().unwrap_or(0) + parsed.hour_mod_12().unwrap_or(0);
     let [minute, second, nanosecond] =
@@ -195,8 +237,13 @@ fn parse(layout: &str, mut text: &str) -> Option<Time> {
     let date = date.filter(|_| text.is_empty() && (0..=9999).contains(&year))?;
     let naive = date.and_hms_nano_opt(hour, minute, second, nanosecond)?;
     match parsed.offset() {
-        Some(seconds) => FixedOffset::east_opt(seconds)?.from_local_datetime(&naive).single(),
-        None => Local.from_local_datetime(&naive).earliest().map(|time| time.fixed_offset()),
+        Some(seconds) => FixedOffset::east_opt(seconds)?
+            .from_local_datetime(&naive)
+            .single(),
+        None => Local
+            .from_local_datetime(&naive)
+            .earliest()
+            .map(|time| time.fixed_offset()),
     }
 }
 
@@ -220,7 +267,9 @@ fn require_time(value: &Value) -> Result<Time> {
 
 /// Converts a time or Unix seconds. As in Sprig, any other value yields the current time.
 fn time_or_now(value: &Value) -> Result<Time> {
-    let Value::Number(_) = value else { return Ok(require_time(value).unwrap_or_else(|_| now())) };
+    let Value::Number(_) = value else {
+        return Ok(require_time(value).unwrap_or_else(|_| now()));
+    };
     let time = DateTime::from_timestamp(integer(value), 0);
     time.filter(|time| (0..=9999).contains(&time.year()))
         .map(|time| time.fixed_offset())
@@ -232,7 +281,9 @@ fn format_in(layout: &str, time: &Value, zone: &str) -> Result {
     match zone {
         "Local" => format(layout, time.with_timezone(&Local).fixed_offset()),
         "UTC" | "" => format(layout, time.with_timezone(&Utc).fixed_offset()),
-        _ => Err(error("unsupported time zone: expected UTC or Local (the server's TZ)")),
+        _ => Err(error(
+            "unsupported time zone: expected UTC or Local (the server's TZ)",
+        )),
     }
 }
 
@@ -249,8 +300,13 @@ fn to_date(args: &[Value]) -> Result<Option<Time>> {
 /// Parses a duration such as `-1.5h`.
 fn parse_signed_duration(text: &str) -> Option<TimeDelta> {
     let magnitude =
-        TimeDelta::from_std(duration::parse(text.strip_prefix(['-', '+']).unwrap_or(text)).ok()?).ok()?;
-    Some(if text.starts_with('-') { -magnitude } else { magnitude })
+        TimeDelta::from_std(duration::parse(text.strip_prefix(['-', '+']).unwrap_or(text)).ok()?)
+            .ok()?;
+    Some(if text.starts_with('-') {
+        -magnitude
+    } else {
+        magnitude
+    })
 }
 
 /// Adds a duration to a time. Returns `None` if the duration is invalid.
@@ -283,15 +339,23 @@ fn format_seconds(seconds: i64) -> String {
 /// that it exceeds.
 fn round_duration(value: &Value) -> String {
     const DAY: i64 = 86_400;
-    const UNITS: [(i64, &str); 6] =
-        [(365 * DAY, "y"), (30 * DAY, "mo"), (DAY, "d"), (3600, "h"), (60, "m"), (1, "s")];
+    const UNITS: [(i64, &str); 6] = [
+        (365 * DAY, "y"),
+        (30 * DAY, "mo"),
+        (DAY, "d"),
+        (3600, "h"),
+        (60, "m"),
+        (1, "s"),
+    ];
     let elapsed = match (value, require_time(value)) {
         (Value::Number(_), _) => TimeDelta::nanoseconds(integer(value)),
         (_, Ok(time)) => now() - time,
         _ => parse_signed_duration(&text(value)).unwrap_or_default(),
     }
     .abs();
-    let unit = UNITS.iter().find(|(seconds, _)| elapsed > TimeDelta::seconds(*seconds));
+    let unit = UNITS
+        .iter()
+        .find(|(seconds, _)| elapsed > TimeDelta::seconds(*seconds));
     unit.map_or_else(
         || "0s".to_owned(),
         |(seconds, name)| format!("{}{name}", elapsed.num_seconds() / seconds),

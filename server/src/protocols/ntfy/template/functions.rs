@@ -4,8 +4,8 @@
 //! before allocating.
 
 use super::sandbox::{charge, estimated_size};
-use base64::prelude::{Engine, BASE64_STANDARD};
-use gtmpl_ng::{funcs, Func, FuncError, Number, NumberKind, Value};
+use base64::prelude::{BASE64_STANDARD, Engine};
+use gtmpl_ng::{Func, FuncError, Number, NumberKind, Value, funcs};
 use serde_json::Value as Json;
 use sha1::Sha1;
 use sha2::{Digest, Sha256, Sha512};
@@ -28,21 +28,60 @@ pub const FUNCTIONS: &[(&str, Func)] = &[
     ("urlquery", |args| call_expanding(args, funcs::urlquery)),
     // Strings.
     ("toString", |args| call_with_strings(args, |[text]| text)),
-    ("upper", |args| call_with_strings(args, |[text]| text.to_uppercase())),
-    ("lower", |args| call_with_strings(args, |[text]| text.to_lowercase())),
-    ("title", |args| call_with_strings(args, |[text]| title(&text))),
-    ("quote", |args| call_with_strings(args, |[text]| Json::from(text).to_string())),
-    ("trim", |args| call_with_strings(args, |[text]| text.trim().to_owned())),
-    ("trimPrefix", |args| call_with_strings(args, |[prefix, text]| text.strip_prefix(&prefix).unwrap_or(&text).to_owned())),
-    ("trimSuffix", |args| call_with_strings(args, |[suffix, text]| text.strip_suffix(&suffix).unwrap_or(&text).to_owned())),
-    ("contains", |args| call_with_strings(args, |[part, text]| text.contains(&part))),
-    ("hasPrefix", |args| call_with_strings(args, |[part, text]| text.starts_with(&part))),
-    ("hasSuffix", |args| call_with_strings(args, |[part, text]| text.ends_with(&part))),
-    ("squote", |args| call_with_strings(args, |[text]| format!("'{text}'"))),
-    ("trimAll", |args| call_with_strings(args, |[cutset, text]| trim_all(&cutset, &text))),
-    ("cat", |args| call_expanding(args, |args| Ok(args.iter().map(text).collect::<Vec<_>>().join(" ").into()))),
+    ("upper", |args| {
+        call_with_strings(args, |[text]| text.to_uppercase())
+    }),
+    ("lower", |args| {
+        call_with_strings(args, |[text]| text.to_lowercase())
+    }),
+    ("title", |args| {
+        call_with_strings(args, |[text]| title(&text))
+    }),
+    ("quote", |args| {
+        call_with_strings(args, |[text]| Json::from(text).to_string())
+    }),
+    ("trim", |args| {
+        call_with_strings(args, |[text]| text.trim().to_owned())
+    }),
+    ("trimPrefix", |args| {
+        call_with_strings(args, |[prefix, text]| {
+            text.strip_prefix(&prefix).unwrap_or(&text).to_owned()
+        })
+    }),
+    ("trimSuffix", |args| {
+        call_with_strings(args, |[suffix, text]| {
+            text.strip_suffix(&suffix).unwrap_or(&text).to_owned()
+        })
+    }),
+    ("contains", |args| {
+        call_with_strings(args, |[part, text]| text.contains(&part))
+    }),
+    ("hasPrefix", |args| {
+        call_with_strings(args, |[part, text]| text.starts_with(&part))
+    }),
+    ("hasSuffix", |args| {
+        call_with_strings(args, |[part, text]| text.ends_with(&part))
+    }),
+    ("squote", |args| {
+        call_with_strings(args, |[text]| format!("'{text}'"))
+    }),
+    ("trimAll", |args| {
+        call_with_strings(args, |[cutset, text]| trim_all(&cutset, &text))
+    }),
+    ("cat", |args| {
+        call_expanding(args, |args| {
+            Ok(args.iter().map(text).collect::<Vec<_>>().join(" ").into())
+        })
+    }),
     ("plural", |args| {
-        exact_args(args).map(|[singular, plural, count]| if integer(count) == 1 { singular } else { plural }.clone())
+        exact_args(args).map(|[singular, plural, count]| {
+            if integer(count) == 1 {
+                singular
+            } else {
+                plural
+            }
+            .clone()
+        })
     }),
     ("indent", |args| indent(args, "")),
     ("nindent", |args| indent(args, "\n")),
@@ -52,45 +91,106 @@ pub const FUNCTIONS: &[(&str, Func)] = &[
     ("replace", replace),
     ("splitList", split_list),
     ("join", join),
-    ("toJSON", |args| call_expanding(args, |args| Ok(format!("{}", to_json(&exact_args::<1>(args)?[0])).into()))),
+    ("toJSON", |args| {
+        call_expanding(args, |args| {
+            Ok(format!("{}", to_json(&exact_args::<1>(args)?[0])).into())
+        })
+    }),
     ("toPrettyJSON", pretty_json),
     // Hashes and encodings.
-    ("sha1sum", |args| call_with_strings(args, |[text]| hex(&Sha1::digest(text)))),
-    ("sha256sum", |args| call_with_strings(args, |[text]| hex(&Sha256::digest(text)))),
-    ("sha512sum", |args| call_with_strings(args, |[text]| hex(&Sha512::digest(text)))),
-    ("adler32sum", |args| call_with_strings(args, |[text]| adler2::adler32_slice(text.as_bytes()).to_string())),
-    ("b64enc", |args| call_with_strings(args, |[text]| BASE64_STANDARD.encode(text))),
-    ("b64dec", |args| call_with_strings(args, |[text]| decode_base64(&text))),
+    ("sha1sum", |args| {
+        call_with_strings(args, |[text]| hex(&Sha1::digest(text)))
+    }),
+    ("sha256sum", |args| {
+        call_with_strings(args, |[text]| hex(&Sha256::digest(text)))
+    }),
+    ("sha512sum", |args| {
+        call_with_strings(args, |[text]| hex(&Sha512::digest(text)))
+    }),
+    ("adler32sum", |args| {
+        call_with_strings(args, |[text]| {
+            adler2::adler32_slice(text.as_bytes()).to_string()
+        })
+    }),
+    ("b64enc", |args| {
+        call_with_strings(args, |[text]| BASE64_STANDARD.encode(text))
+    }),
+    ("b64dec", |args| {
+        call_with_strings(args, |[text]| decode_base64(&text))
+    }),
     // Conditions.
-    ("default", |args| funcs::or(&args.iter().rev().cloned().collect::<Vec<_>>())),
+    ("default", |args| {
+        funcs::or(&args.iter().rev().cloned().collect::<Vec<_>>())
+    }),
     ("coalesce", funcs::or),
     ("empty", funcs::not),
     ("ternary", |args| {
-        exact_args(args).map(|[if_true, if_false, condition]| if *condition == Value::Bool(true) { if_true } else { if_false }.clone())
+        exact_args(args).map(|[if_true, if_false, condition]| {
+            if *condition == Value::Bool(true) {
+                if_true
+            } else {
+                if_false
+            }
+            .clone()
+        })
     }),
     // Lists and maps.
     ("list", |args| Ok(Value::Array(args.to_vec()))),
-    ("first", |args| Ok(items(&exact_args::<1>(args)?[0])?.first().cloned().unwrap_or(Value::Nil))),
-    ("last", |args| Ok(items(&exact_args::<1>(args)?[0])?.last().cloned().unwrap_or(Value::Nil))),
-    ("has", |args| exact_args(args).and_then(|[item, list]| Ok(items(list)?.contains(item).into()))),
-    ("rest", |args| transform_list(args, |items| drop(items.drain(..items.len().min(1))))),
-    ("initial", |args| transform_list(args, |items| drop(items.pop()))),
-    ("reverse", |args| transform_list(args, |items| items.reverse())),
-    ("sortAlpha", |args| transform_list(args, |items| items.sort_by_cached_key(text))),
+    ("first", |args| {
+        Ok(items(&exact_args::<1>(args)?[0])?
+            .first()
+            .cloned()
+            .unwrap_or(Value::Nil))
+    }),
+    ("last", |args| {
+        Ok(items(&exact_args::<1>(args)?[0])?
+            .last()
+            .cloned()
+            .unwrap_or(Value::Nil))
+    }),
+    ("has", |args| {
+        exact_args(args).and_then(|[item, list]| Ok(items(list)?.contains(item).into()))
+    }),
+    ("rest", |args| {
+        transform_list(args, |items| drop(items.drain(..items.len().min(1))))
+    }),
+    ("initial", |args| {
+        transform_list(args, |items| drop(items.pop()))
+    }),
+    ("reverse", |args| {
+        transform_list(args, |items| items.reverse())
+    }),
+    ("sortAlpha", |args| {
+        transform_list(args, |items| items.sort_by_cached_key(text))
+    }),
     ("uniq", |args| transform_list(args, deduplicate)),
     ("until", until),
     ("dict", dictionary),
     ("get", |args| {
-        exact_args(args)
-            .and_then(|[map, key]| Ok(entries(map)?.get(&text(key)).cloned().unwrap_or_else(|| "".into())))
+        exact_args(args).and_then(|[map, key]| {
+            Ok(entries(map)?
+                .get(&text(key))
+                .cloned()
+                .unwrap_or_else(|| "".into()))
+        })
     }),
-    ("keys", |args| exact_args(args).and_then(|[map]| Ok(sorted_keys(entries(map)?).into()))),
+    ("keys", |args| {
+        exact_args(args).and_then(|[map]| Ok(sorted_keys(entries(map)?).into()))
+    }),
     ("hasKey", has_key),
     // Numbers. As in Sprig, arithmetic drops fractions.
-    ("int", |args| exact_args(args).map(|[value]| integer(value).into())),
-    ("float64", |args| exact_args(args).map(|[value]| float(value).into())),
-    ("atoi", |args| call_with_strings(args, |[text]| text.parse::<i64>().unwrap_or(0))),
-    ("add1", |args| exact_args(args).map(|[value]| integer(value).saturating_add(1).into())),
+    ("int", |args| {
+        exact_args(args).map(|[value]| integer(value).into())
+    }),
+    ("float64", |args| {
+        exact_args(args).map(|[value]| float(value).into())
+    }),
+    ("atoi", |args| {
+        call_with_strings(args, |[text]| text.parse::<i64>().unwrap_or(0))
+    }),
+    ("add1", |args| {
+        exact_args(args).map(|[value]| integer(value).saturating_add(1).into())
+    }),
     ("add", |args| fold_integers(args, i64::checked_add)),
     ("sub", |args| fold_integers(args, i64::checked_sub)),
     ("mul", |args| fold_integers(args, i64::checked_mul)),
@@ -98,32 +198,46 @@ pub const FUNCTIONS: &[(&str, Func)] = &[
     ("mod", |args| fold_integers(args, i64::checked_rem)),
     ("max", |args| fold_integers(args, |a, b| Some(a.max(b)))),
     ("min", |args| fold_integers(args, |a, b| Some(a.min(b)))),
-    ("floor", |args| exact_args(args).map(|[value]| float(value).floor().into())),
-    ("ceil", |args| exact_args(args).map(|[value]| float(value).ceil().into())),
+    ("floor", |args| {
+        exact_args(args).map(|[value]| float(value).floor().into())
+    }),
+    ("ceil", |args| {
+        exact_args(args).map(|[value]| float(value).ceil().into())
+    }),
     ("round", round),
 ];
 
-/// Converts JSON. Unlike in ntfy, integers stay integers, so that an id is not printed as `1.234567e+06`.
+/// Converts JSON. Unlike in ntfy, integers stay integers, so that an id is not printed as
+/// `1.234567e+06`.
 pub fn from_json(json: Json) -> Value {
     match json {
         Json::Null => Value::Nil,
         Json::Bool(value) => value.into(),
-        Json::Number(number) => {
-            number.as_i64().map_or_else(|| number.as_f64().unwrap_or(0.0).into(), Into::into)
-        }
+        Json::Number(number) => number
+            .as_i64()
+            .map_or_else(|| number.as_f64().unwrap_or(0.0).into(), Into::into),
         Json::String(text) => text.into(),
         Json::Array(items) => Value::Array(items.into_iter().map(from_json).collect()),
-        Json::Object(map) => Value::Map(map.into_iter().map(|(key, item)| (key, from_json(item))).collect()),
+        Json::Object(map) => Value::Map(
+            map.into_iter()
+                .map(|(key, item)| (key, from_json(item)))
+                .collect(),
+        ),
     }
 }
 
 fn to_json(value: &Value) -> Json {
     match value {
         Value::Bool(value) => (*value).into(),
-        Value::Number(number) => number.as_i64().map_or_else(|| float(value).into(), Into::into),
+        Value::Number(number) => number
+            .as_i64()
+            .map_or_else(|| float(value).into(), Into::into),
         Value::String(text) => text.as_str().into(),
         Value::Array(items) => items.iter().map(to_json).collect(),
-        Value::Map(map) => map.iter().map(|(key, item)| (key.clone(), to_json(item))).collect(),
+        Value::Map(map) => map
+            .iter()
+            .map(|(key, item)| (key.clone(), to_json(item)))
+            .collect(),
         _ => Json::Null,
     }
 }
@@ -133,7 +247,8 @@ pub fn error(message: &str) -> FuncError {
 }
 
 pub fn exact_args<const N: usize>(args: &[Value]) -> Result<&[Value; N]> {
-    args.try_into().map_err(|_| FuncError::ExactlyXArgs("the function".to_owned(), N))
+    args.try_into()
+        .map_err(|_| FuncError::ExactlyXArgs("the function".to_owned(), N))
 }
 
 /// Charges for and calls a function whose result is at most [`MAX_EXPANSION`] times the size of its
@@ -144,14 +259,23 @@ fn call_expanding(args: &[Value], function: impl FnOnce(&[Value]) -> Result) -> 
 }
 
 /// Calls `function` with exactly `N` arguments converted to strings.
-pub fn call_with_strings<const N: usize, T: Into<Value>>(args: &[Value], function: fn([String; N]) -> T) -> Result {
-    call_expanding(args, |args| Ok(function(exact_args(args)?.each_ref().map(text)).into()))
+pub fn call_with_strings<const N: usize, T: Into<Value>>(
+    args: &[Value],
+    function: fn([String; N]) -> T,
+) -> Result {
+    call_expanding(args, |args| {
+        Ok(function(exact_args(args)?.each_ref().map(text)).into())
+    })
 }
 
 fn fold_integers(args: &[Value], operation: fn(i64, i64) -> Option<i64>) -> Result {
-    let (first, rest) = args.split_first().ok_or_else(|| error("expected at least one number"))?;
+    let (first, rest) = args
+        .split_first()
+        .ok_or_else(|| error("expected at least one number"))?;
     let result = rest.iter().map(integer).try_fold(integer(first), operation);
-    result.map(Into::into).ok_or_else(|| error("integer overflow or division by zero"))
+    result
+        .map(Into::into)
+        .ok_or_else(|| error("integer overflow or division by zero"))
 }
 
 pub fn text(value: &Value) -> String {
@@ -174,7 +298,11 @@ fn float(value: &Value) -> f64 {
 }
 
 pub fn integer(value: &Value) -> i64 {
-    let exact = if let Value::Number(number) = value { number.as_i64() } else { None };
+    let exact = if let Value::Number(number) = value {
+        number.as_i64()
+    } else {
+        None
+    };
     exact.unwrap_or_else(|| float(value) as i64)
 }
 
@@ -189,24 +317,34 @@ fn items(value: &Value) -> Result<&[Value]> {
 /// Implements Go's `printf` with bounded padding. `%f` also accepts integers, because JSON does not
 /// distinguish `20` from `20.0`.
 fn printf(args: &[Value]) -> Result {
-    let Some(Value::String(format)) = args.first() else { return funcs::printf(args) };
+    let Some(Value::String(format)) = args.first() else {
+        return funcs::printf(args);
+    };
     let mut args = args.to_vec();
     let mut rest = format.as_str();
     let mut operands = args.iter_mut().skip(1);
     while let Some((_, after)) = rest.split_once('%') {
-        let mut tail = after.trim_start_matches(|c: char| "#+- .".contains(c) || c.is_ascii_digit()).chars();
+        let mut tail = after
+            .trim_start_matches(|c: char| "#+- .".contains(c) || c.is_ascii_digit())
+            .chars();
         let flags = &after[..after.len() - tail.as_str().len()];
         let verb = tail.next();
         rest = tail.as_str();
 
-        let mut numbers = flags.split(|c: char| !c.is_ascii_digit()).filter(|digits| !digits.is_empty());
+        let mut numbers = flags
+            .split(|c: char| !c.is_ascii_digit())
+            .filter(|digits| !digits.is_empty());
         if matches!(verb, Some('*' | '['))
             || numbers.any(|digits| !digits.parse().is_ok_and(|n: usize| n <= MAX_WIDTH))
         {
-            return Err(error("printf supports widths up to 999, and does not support * or [n]"));
+            return Err(error(
+                "printf supports widths up to 999, and does not support * or [n]",
+            ));
         }
         charge(2 * MAX_WIDTH)?;
-        let Some(operand) = (verb != Some('%')).then(|| operands.next()).flatten() else { continue };
+        let Some(operand) = (verb != Some('%')).then(|| operands.next()).flatten() else {
+            continue;
+        };
         match operand {
             // Go would pad each element.
             Value::Array(_) | Value::Map(_) => *operand = operand.to_string().into(),
@@ -233,17 +371,25 @@ fn hex(bytes: &[u8]) -> String {
 
 /// Decodes Base64. As in Sprig, invalid input yields the error message.
 fn decode_base64(text: &str) -> String {
-    BASE64_STANDARD
-        .decode(text)
-        .map_or_else(|cause| cause.to_string(), |bytes| String::from_utf8_lossy(&bytes).into_owned())
+    BASE64_STANDARD.decode(text).map_or_else(
+        |cause| cause.to_string(),
+        |bytes| String::from_utf8_lossy(&bytes).into_owned(),
+    )
 }
 
 fn title(text: &str) -> String {
     let capitalize = |word: &str| {
         let mut chars = word.chars();
-        chars.next().into_iter().flat_map(char::to_uppercase).chain(chars).collect::<String>()
+        chars
+            .next()
+            .into_iter()
+            .flat_map(char::to_uppercase)
+            .chain(chars)
+            .collect::<String>()
     };
-    text.split_inclusive(|c: char| c.is_whitespace() || c == '-').map(capitalize).collect()
+    text.split_inclusive(|c: char| c.is_whitespace() || c == '-')
+        .map(capitalize)
+        .collect()
 }
 
 /// Keeps the first `count` characters, or the last ones if `count` is negative.
@@ -251,8 +397,17 @@ fn trunc(args: &[Value]) -> Result {
     let [count, value] = exact_args(args)?;
     let (count, text) = (integer(count), text(value));
     let length = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
-    let skipped = if count < 0 { text.chars().count().saturating_sub(length) } else { 0 };
-    Ok(text.chars().skip(skipped).take(length).collect::<String>().into())
+    let skipped = if count < 0 {
+        text.chars().count().saturating_sub(length)
+    } else {
+        0
+    };
+    Ok(text
+        .chars()
+        .skip(skipped)
+        .take(length)
+        .collect::<String>()
+        .into())
 }
 
 /// Returns the characters from `start` up to `end`. A negative `end` means the end of the string.
@@ -260,7 +415,12 @@ fn substring(args: &[Value]) -> Result {
     let [start, end, value] = exact_args(args)?;
     let start = usize::try_from(integer(start)).unwrap_or(0);
     let end = usize::try_from(integer(end)).unwrap_or(usize::MAX);
-    Ok(text(value).chars().take(end).skip(start).collect::<String>().into())
+    Ok(text(value)
+        .chars()
+        .take(end)
+        .skip(start)
+        .collect::<String>()
+        .into())
 }
 
 fn trim_all(cutset: &str, text: &str) -> String {
@@ -272,7 +432,10 @@ fn indent(args: &[Value], prefix: &str) -> Result {
     let [count, value] = exact_args(args)?;
     let (count, text) = (usize::try_from(integer(count)).unwrap_or(0), text(value));
     charge(count.saturating_mul(text.split('\n').count()))?;
-    let lines: Vec<_> = text.split('\n').map(|line| " ".repeat(count) + line).collect();
+    let lines: Vec<_> = text
+        .split('\n')
+        .map(|line| " ".repeat(count) + line)
+        .collect();
     Ok(format!("{prefix}{}", lines.join("\n")).into())
 }
 
@@ -294,7 +457,8 @@ fn pretty_json(args: &[Value]) -> Result {
 
     let [value] = exact_args(args)?;
     let mut out = ChargingWriter(Vec::new());
-    serde_json::to_writer_pretty(&mut out, &to_json(value)).map_err(|cause| error(&cause.to_string()))?;
+    serde_json::to_writer_pretty(&mut out, &to_json(value))
+        .map_err(|cause| error(&cause.to_string()))?;
     Ok(String::from_utf8_lossy(&out.0).into_owned().into())
 }
 
@@ -313,13 +477,24 @@ fn deduplicate(items: &mut Vec<Value>) {
 
 fn until(args: &[Value]) -> Result {
     let [count] = exact_args(args)?.each_ref().map(integer);
-    charge(usize::try_from(count).unwrap_or(0).saturating_mul(size_of::<Value>()))?;
+    charge(
+        usize::try_from(count)
+            .unwrap_or(0)
+            .saturating_mul(size_of::<Value>()),
+    )?;
     Ok(Value::Array((0..count).map(Into::into).collect()))
 }
 
 fn dictionary(args: &[Value]) -> Result {
-    let entry = |pair: &[Value]| (text(&pair[0]), pair.get(1).cloned().unwrap_or_else(|| "".into()));
-    call_expanding(args, |args| Ok(Value::Map(args.chunks(2).map(entry).collect())))
+    let entry = |pair: &[Value]| {
+        (
+            text(&pair[0]),
+            pair.get(1).cloned().unwrap_or_else(|| "".into()),
+        )
+    };
+    call_expanding(args, |args| {
+        Ok(Value::Map(args.chunks(2).map(entry).collect()))
+    })
 }
 
 fn entries(value: &Value) -> Result<&HashMap<String, Value>> {
@@ -351,14 +526,21 @@ fn replace(args: &[Value]) -> Result {
 fn split_list(args: &[Value]) -> Result {
     let [separator, text] = exact_args(args)?.each_ref().map(text);
     charge(text.split(&separator).count() * size_of::<Value>())?;
-    Ok(Value::Array(text.split(&separator).map(Into::into).collect()))
+    Ok(Value::Array(
+        text.split(&separator).map(Into::into).collect(),
+    ))
 }
 
 fn join(args: &[Value]) -> Result {
     let [separator, list] = exact_args(args)?;
     let (separator, items) = (text(separator), items(list)?);
     charge(items.len().saturating_mul(separator.len()))?;
-    Ok(items.iter().map(text).collect::<Vec<_>>().join(&separator).into())
+    Ok(items
+        .iter()
+        .map(text)
+        .collect::<Vec<_>>()
+        .join(&separator)
+        .into())
 }
 
 fn has_key(args: &[Value]) -> Result {

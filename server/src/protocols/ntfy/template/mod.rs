@@ -8,15 +8,17 @@ mod regex;
 mod sandbox;
 mod webhooks;
 
+use super::json;
 use crate::protocols::http::error::HttpError;
 use crate::protocols::http::request::{check_json_size, is_truthy};
-use super::json;
 use sandbox::Sandbox;
 use std::collections::BTreeMap;
 
 /// The fields that may be templates.
-pub const FIELDS: [&str; 10] =
-    ["title", "message", "priority", "tags", "click", "icon", "actions", "attach", "filename", "delay"];
+pub const FIELDS: [&str; 10] = [
+    "title", "message", "priority", "tags", "click", "icon", "actions", "attach", "filename",
+    "delay",
+];
 
 /// Message field values by JSON key.
 pub type Fields = BTreeMap<&'static str, String>;
@@ -40,8 +42,9 @@ impl RenderJob {
     /// exceeds a limit, and with 413 if the data has too many values.
     pub fn render(self) -> Result<Fields, HttpError> {
         check_json_size(&self.data)?;
-        let data = json::parse(&self.data)
-            .map_err(|error| HttpError::new(40042, format!("templates require a JSON body: {error}")))?;
+        let data = json::parse(&self.data).map_err(|error| {
+            HttpError::new(40042, format!("templates require a JSON body: {error}"))
+        })?;
         let mut rendered = match self.name.as_str() {
             "alertmanager" => webhooks::alertmanager(&data),
             "grafana" => webhooks::grafana(&data),
@@ -49,14 +52,20 @@ impl RenderJob {
             name if is_truthy(name) => Fields::new(),
             name => {
                 let expected = "expected yes, grafana, alertmanager or github";
-                return Err(HttpError::new(40047, format!("unknown template {name:?}: {expected}")));
+                return Err(HttpError::new(
+                    40047,
+                    format!("unknown template {name:?}: {expected}"),
+                ));
             }
         };
 
         let sandbox = Sandbox::new(data);
         for (field, template) in self.fields {
             let text = sandbox.render(&template).map_err(|error| {
-                HttpError::new(error.code, format!("in the template for {field}: {}", error.message))
+                HttpError::new(
+                    error.code,
+                    format!("in the template for {field}: {}", error.message),
+                )
             })?;
             rendered.insert(field, text);
         }

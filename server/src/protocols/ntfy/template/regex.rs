@@ -3,7 +3,7 @@
 //! Search time is proportional to the haystack size times the compiled program size, so that
 //! product is limited. The sandbox deadline is checked between searches.
 
-use super::functions::{error, exact_args, integer, call_with_strings, text, Result};
+use super::functions::{Result, call_with_strings, error, exact_args, integer, text};
 use super::sandbox::{charge, check_deadline};
 use gtmpl_ng::{Func, Value};
 use regex_lite::{Regex, RegexBuilder};
@@ -29,10 +29,14 @@ pub const FUNCTIONS: &[(&str, Func)] = &[
     ("regexReplaceAll", |args| replace_all(args, true)),
     ("mustRegexReplaceAll", |args| replace_all(args, true)),
     ("regexReplaceAllLiteral", |args| replace_all(args, false)),
-    ("mustRegexReplaceAllLiteral", |args| replace_all(args, false)),
+    ("mustRegexReplaceAllLiteral", |args| {
+        replace_all(args, false)
+    }),
     ("regexSplit", split),
     ("mustRegexSplit", split),
-    ("regexQuoteMeta", |args| call_with_strings(args, |[text]| quote_meta(&text))),
+    ("regexQuoteMeta", |args| {
+        call_with_strings(args, |[text]| quote_meta(&text))
+    }),
 ];
 
 /// Compiles `pattern` for searching `haystack`. The outer error reports an exceeded limit, and the
@@ -44,11 +48,14 @@ fn compile(pattern: &str, haystack: &str) -> Result<Result<Regex>> {
     }
     let build = |size| RegexBuilder::new(pattern).size_limit(size).build();
     let [smaller @ .., largest] = PROGRAM_SIZES;
-    let fitting = smaller.into_iter().find_map(|size| Some((build(size).ok()?, size)));
-    let (regex, size) = match fitting.map_or_else(|| build(largest).map(|regex| (regex, largest)), Ok) {
-        Ok(compiled) => compiled,
-        Err(cause) => return Ok(Err(error(&format!("invalid regular expression: {cause}")))),
-    };
+    let fitting = smaller
+        .into_iter()
+        .find_map(|size| Some((build(size).ok()?, size)));
+    let (regex, size) =
+        match fitting.map_or_else(|| build(largest).map(|regex| (regex, largest)), Ok) {
+            Ok(compiled) => compiled,
+            Err(cause) => return Ok(Err(error(&format!("invalid regular expression: {cause}")))),
+        };
     if regex.captures_len() > MAX_GROUPS + 1 || haystack.len().saturating_mul(size) > MAX_SEARCH {
         return Err(error("the regular expression is too complex for this text"));
     }
@@ -58,7 +65,9 @@ fn compile(pattern: &str, haystack: &str) -> Result<Result<Regex>> {
 /// Implements `regexMatch`, for which an invalid pattern matches nothing.
 fn is_match(args: &[Value]) -> Result {
     let [pattern, haystack] = exact_args(args)?.each_ref().map(text);
-    Ok(compile(&pattern, &haystack)?.is_ok_and(|regex| regex.is_match(&haystack)).into())
+    Ok(compile(&pattern, &haystack)?
+        .is_ok_and(|regex| regex.is_match(&haystack))
+        .into())
 }
 
 fn must_match(args: &[Value]) -> Result {
@@ -68,7 +77,10 @@ fn must_match(args: &[Value]) -> Result {
 
 fn find(args: &[Value]) -> Result {
     let [pattern, haystack] = exact_args(args)?.each_ref().map(text);
-    Ok(compile(&pattern, &haystack)??.find(&haystack).map_or("", |found| found.as_str()).into())
+    Ok(compile(&pattern, &haystack)??
+        .find(&haystack)
+        .map_or("", |found| found.as_str())
+        .into())
 }
 
 /// Returns the regex, the haystack and the maximum number of results. A negative count means no
@@ -91,8 +103,11 @@ fn list_item(part: &str) -> Result {
 
 fn find_all(args: &[Value]) -> Result {
     let (regex, haystack, count) = parse_counted_args(args)?;
-    let items: Result<_> =
-        regex.find_iter(&haystack).take(count).map(|found| list_item(found.as_str())).collect();
+    let items: Result<_> = regex
+        .find_iter(&haystack)
+        .take(count)
+        .map(|found| list_item(found.as_str()))
+        .collect();
     items.map(Value::Array)
 }
 
@@ -100,8 +115,12 @@ fn find_all(args: &[Value]) -> Result {
 /// separator.
 fn split(args: &[Value]) -> Result {
     let (regex, haystack, count) = parse_counted_args(args)?;
-    let Some(max_splits) = count.checked_sub(1) else { return Ok(Value::Array(Vec::new())) };
-    let separators = regex.find_iter(&haystack).filter(|found| found.end() > 0 && found.start() < haystack.len());
+    let Some(max_splits) = count.checked_sub(1) else {
+        return Ok(Value::Array(Vec::new()));
+    };
+    let separators = regex
+        .find_iter(&haystack)
+        .filter(|found| found.end() > 0 && found.start() < haystack.len());
 
     let (mut parts, mut start) = (Vec::new(), 0);
     for found in separators.take(max_splits) {
@@ -121,7 +140,11 @@ fn replace_all(args: &[Value], expand_groups: bool) -> Result {
     if expand_groups && replacement.len() > MAX_PATTERN {
         return Err(error("the replacement is too long"));
     }
-    let references = if expand_groups { replacement.matches('$').count() } else { 0 };
+    let references = if expand_groups {
+        replacement.matches('$').count()
+    } else {
+        0
+    };
 
     let (mut replaced, mut start) = (String::new(), 0);
     for groups in regex.captures_iter(&haystack) {
@@ -140,5 +163,13 @@ fn replace_all(args: &[Value], expand_groups: bool) -> Result {
 }
 
 fn quote_meta(text: &str) -> String {
-    text.chars().flat_map(|c| r"\.+*?()|[]{}^$".contains(c).then_some('\\').into_iter().chain([c])).collect()
+    text.chars()
+        .flat_map(|c| {
+            r"\.+*?()|[]{}^$"
+                .contains(c)
+                .then_some('\\')
+                .into_iter()
+                .chain([c])
+        })
+        .collect()
 }

@@ -5,9 +5,9 @@
 //! checks the nesting depth first, and routes every data reference through a function that charges
 //! the copy to a budget.
 
+use super::{dates, functions, regex};
 use crate::protocols::http::error::HttpError;
 use crate::protocols::ntfy::publication::MAX_TEXT;
-use super::{dates, functions, regex};
 use gtmpl_ng::{Context, FuncError, Limits, Template, Value};
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -47,7 +47,9 @@ impl Sandbox {
     pub fn new(data: serde_json::Value) -> Sandbox {
         BUDGET.set(MAX_COPIED);
         DEADLINE.set(Instant::now() + MAX_TIME);
-        Sandbox { data: Context::from(functions::from_json(data)) }
+        Sandbox {
+            data: Context::from(functions::from_json(data)),
+        }
     }
 
     /// Renders a template. Errors carry ntfy's error codes.
@@ -65,13 +67,18 @@ impl Sandbox {
             template.add_funcs(functions);
         }
         template.add_func(METER, meter);
-        template.parse(instrument(source)?).map_err(|error| template_error(40043, &error))?;
+        template
+            .parse(instrument(source)?)
+            .map_err(|error| template_error(40043, &error))?;
 
         let mut buffer = vec![0; MAX_TEXT + 1];
         let mut free = &mut buffer[..];
         let result = template.execute(&mut free, &self.data);
         if free.is_empty() {
-            return Err(HttpError::new(40041, format!("output exceeds the limit of {MAX_TEXT} bytes")));
+            return Err(HttpError::new(
+                40041,
+                format!("output exceeds the limit of {MAX_TEXT} bytes"),
+            ));
         }
         let length = MAX_TEXT + 1 - free.len();
         result.map_err(|error| template_error(40045, &error))?;
@@ -82,7 +89,10 @@ impl Sandbox {
 /// Deducts `bytes` from the memory budget, or fails if the budget is insufficient.
 pub fn charge(bytes: usize) -> Result<(), FuncError> {
     let remaining = BUDGET.get().checked_sub(bytes);
-    BUDGET.set(remaining.ok_or_else(|| FuncError::Generic("the template uses too much memory".to_owned()))?);
+    BUDGET.set(
+        remaining
+            .ok_or_else(|| FuncError::Generic("the template uses too much memory".to_owned()))?,
+    );
     Ok(())
 }
 
@@ -100,16 +110,19 @@ pub fn estimated_size(value: &Value) -> usize {
         Value::String(text) => text.len(),
         Value::Array(items) => items.iter().map(estimated_size).sum(),
         // A hash table is up to half empty, and has at least four slots.
-        Value::Map(map) => {
-            map.iter().map(|(key, item)| 2 * size_of::<Value>() + key.len() + estimated_size(item)).sum()
-        }
+        Value::Map(map) => map
+            .iter()
+            .map(|(key, item)| 2 * size_of::<Value>() + key.len() + estimated_size(item))
+            .sum(),
         _ => 0,
     };
     size_of::<Value>() + heap
 }
 
 fn meter(args: &[Value]) -> Result<Value, FuncError> {
-    let [value] = args else { return Err(FuncError::ExactlyXArgs(METER.to_owned(), 1)) };
+    let [value] = args else {
+        return Err(FuncError::ExactlyXArgs(METER.to_owned(), 1));
+    };
     charge(estimated_size(value))?;
     Ok(value.clone())
 }
@@ -121,7 +134,10 @@ fn meter(args: &[Value]) -> Result<Value, FuncError> {
 fn template_error(code: u32, error: &impl ToString) -> HttpError {
     let text = error.to_string();
     let mut detail = text.split("\n  caused by: ").next().unwrap_or_default();
-    while let Some(rest) = detail.strip_prefix("template: ").and_then(|rest| rest.splitn(5, ':').nth(4)) {
+    while let Some(rest) = detail
+        .strip_prefix("template: ")
+        .and_then(|rest| rest.splitn(5, ':').nth(4))
+    {
         detail = rest.trim_start();
     }
 
@@ -158,7 +174,14 @@ fn instrument(mut rest: &str) -> Result<String, HttpError> {
                     return Err(HttpError::new(40044, format!("{token} is not allowed")));
                 }
                 // The `end` of the enclosing block also ends an `else if`.
-                "if" | "with" if out.trim_end().strip_suffix("else").is_some_and(starts_action) => depth += 1,
+                "if" | "with"
+                    if out
+                        .trim_end()
+                        .strip_suffix("else")
+                        .is_some_and(starts_action) =>
+                {
+                    depth += 1
+                }
                 "if" | "with" | "range" | "(" => {
                     outer.push(depth);
                     depth += 1;
@@ -167,10 +190,17 @@ fn instrument(mut rest: &str) -> Result<String, HttpError> {
                 _ => {}
             }
             if depth > MAX_DEPTH {
-                return Err(HttpError::new(40043, format!("nesting exceeds the limit of {MAX_DEPTH} levels")));
+                return Err(HttpError::new(
+                    40043,
+                    format!("nesting exceeds the limit of {MAX_DEPTH} levels"),
+                ));
             }
 
-            let is_declared = || [":=", "=", ","].iter().any(|operator| after.trim_start().starts_with(operator));
+            let is_declared = || {
+                [":=", "=", ","]
+                    .iter()
+                    .any(|operator| after.trim_start().starts_with(operator))
+            };
             let is_reference = match token.as_bytes() {
                 [b'$', ..] => !is_declared(),
                 [b'.', b'0'..=b'9', ..] => false,
@@ -181,37 +211,50 @@ fn instrument(mut rest: &str) -> Result<String, HttpError> {
             if is_reference {
                 out.extend(["(", METER, " ", token, ")"]);
             } else if token.starts_with(['"', '\'', '`']) {
-                let literal =
-                    requote(token).ok_or_else(|| HttpError::new(40043, "malformed quoted literal"))?;
+                let literal = requote(token)
+                    .ok_or_else(|| HttpError::new(40043, "malformed quoted literal"))?;
                 out.push_str(&literal);
             } else {
-                out.push_str(if token.starts_with("/*") { "/**/" } else { token });
+                out.push_str(if token.starts_with("/*") {
+                    "/**/"
+                } else {
+                    token
+                });
             }
         }
     }
     Ok(out + rest)
 }
 
-/// Rewrites a quoted literal in the subset of Go's syntax that gtmpl reads correctly. Returns `None` if it is malformed.
+/// Rewrites a quoted literal in the subset of Go's syntax that gtmpl reads correctly. Returns
+/// `None` if it is malformed.
 ///
 /// gtmpl 1.0 misreads `\\"` as an escaped quote, which would hide code from [`instrument`], and
 /// loops forever on `"\x"`.
 fn requote(literal: &str) -> Option<String> {
     let (quote, rest) = literal.split_at(1);
     let body = rest.strip_suffix(quote)?;
-    let text = if quote == "`" { body.to_owned() } else { unescape(body)? };
+    let text = if quote == "`" {
+        body.to_owned()
+    } else {
+        unescape(body)?
+    };
     if quote == "'" {
         return text.parse::<char>().ok().map(|c| u32::from(c).to_string());
     }
 
-    let escaped = text.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n");
+    let escaped = text
+        .replace('\\', r"\\")
+        .replace('"', "\\\"")
+        .replace('\n', r"\n");
     Some(match escaped.strip_suffix(r"\\") {
         Some(start) => format!(r#""{start}\x5c""#),
         None => format!(r#""{escaped}""#),
     })
 }
 
-/// Decodes the escapes of a Go string, except octal ones and the control characters `\a`, `\b`, `\f` and `\v`.
+/// Decodes the escapes of a Go string, except octal ones and the control characters `\a`, `\b`,
+/// `\f` and `\v`.
 fn unescape(mut rest: &str) -> Option<String> {
     let mut bytes = Vec::new();
     while let Some((plain, escape)) = rest.split_once('\\') {
@@ -248,7 +291,9 @@ fn starts_action(text: &str) -> bool {
 fn token_length(text: &str) -> usize {
     let is_name = |c: char| c.is_alphanumeric() || c == '_';
     let mut chars = text.char_indices();
-    let Some((_, first)) = chars.next() else { return 0 };
+    let Some((_, first)) = chars.next() else {
+        return 0;
+    };
     let end = match first {
         '"' | '\'' | '`' => {
             let mut is_escaped = false;
@@ -260,7 +305,9 @@ fn token_length(text: &str) -> usize {
             closing.map(|(at, _)| at + 1)
         }
         '/' if text.starts_with("/*") => text[2..].find("*/").map(|at| at + 4),
-        '.' | '$' | '0'..='9' => chars.find(|&(_, c)| !is_name(c) && c != '.').map(|(at, _)| at),
+        '.' | '$' | '0'..='9' => chars
+            .find(|&(_, c)| !is_name(c) && c != '.')
+            .map(|(at, _)| at),
         _ if is_name(first) => chars.find(|&(_, c)| !is_name(c)).map(|(at, _)| at),
         _ => Some(first.len_utf8()),
     };
@@ -274,18 +321,28 @@ mod tests {
     use serde_json::json;
 
     fn render(source: &str) -> Result<String, HttpError> {
-        Sandbox::new(json!({"a": {"b": "x"}, "list": [1, 2], "big": "y".repeat(1 << 20)})).render(source)
+        Sandbox::new(json!({"a": {"b": "x"}, "list": [1, 2], "big": "y".repeat(1 << 20)}))
+            .render(source)
     }
 
     #[test]
     fn instrumentation_preserves_output() {
         for (source, expected) in [
             ("{{.a.b}} . $ {{$.a.b}}{{(.a).b}}", "x . $ xx"),
-            (r#"{{"}} .a \" $"}}{{`\`}}{{'"'}}{{.a.b}}"#, r#"}} .a " $\34x"#),
+            (
+                r#"{{"}} .a \" $"}}{{`\`}}{{'"'}}{{.a.b}}"#,
+                r#"}} .a " $\34x"#,
+            ),
             (r#"{{"\\"}}{{"\\\"\u00fc!\xc3\xa9\n"}}"#, "\\\\\"ü!é\n"),
             ("{{/* \" }} */}}{{- .a.b -}} {{.5}}", "x0.5"),
-            ("{{$n := 0}}{{range $i, $v := .list}}{{$n = add $n $v $i}}{{end}}{{$n}}", "4"),
-            ("{{if .none}}1{{else if .a}}{{with .a}}{{.b | upper}}{{end}}{{end}}", "X"),
+            (
+                "{{$n := 0}}{{range $i, $v := .list}}{{$n = add $n $v $i}}{{end}}{{$n}}",
+                "4",
+            ),
+            (
+                "{{if .none}}1{{else if .a}}{{with .a}}{{.b | upper}}{{end}}{{end}}",
+                "X",
+            ),
         ] {
             assert_eq!(render(source).as_deref(), Ok(expected), "{source}");
         }
@@ -295,7 +352,10 @@ mod tests {
     fn errors_omit_gtmpl_positions() {
         let message = |source| render(source).expect_err(source).message;
         assert_eq!(message("{{missing .a}}"), "function missing not defined");
-        assert_eq!(message("{{print (div 1 0)}}"), "integer overflow or division by zero");
+        assert_eq!(
+            message("{{print (div 1 0)}}"),
+            "integer overflow or division by zero"
+        );
     }
 
     #[test]
@@ -314,7 +374,10 @@ mod tests {
             r#"{{regexReplaceAll "y+" (trunc 99999 .big) (repeat 999 "$0")}}"#.to_owned(),
         ] {
             let error = render(&source).expect_err(&source);
-            assert!(error.message.contains("too much memory"), "{source:.40}: {error:?}");
+            assert!(
+                error.message.contains("too much memory"),
+                "{source:.40}: {error:?}"
+            );
         }
     }
 
@@ -322,12 +385,18 @@ mod tests {
     fn loops_output_and_nesting_are_bounded() {
         let nested = |open: &str, close: &str, n| format!("{}1{}", open.repeat(n), close.repeat(n));
         for (source, code) in [
-            ("{{range 9999}}{{range 9999}}{{end}}{{end}}".to_owned(), 40045),
+            (
+                "{{range 9999}}{{range 9999}}{{end}}{{end}}".to_owned(),
+                40045,
+            ),
             (r#"{{printf "%999999d" .list}}"#.to_owned(), 40045),
             ("{{.big}}".to_owned(), 40041),
             (r#"{{regexFind "(y{999}){999}" "y"}}"#.to_owned(), 40045),
             (r#"{{regexFind "y{500}z" .big}}"#.to_owned(), 40045),
-            (r#"{{regexReplaceAll "^" "" (repeat 9999 "${") | len}}"#.to_owned(), 40045),
+            (
+                r#"{{regexReplaceAll "^" "" (repeat 9999 "${") | len}}"#.to_owned(),
+                40045,
+            ),
             ("{{$a := ($b := 1)}}".to_owned(), 40043),
             (r#"{{date "2006" 9000000000000000000}}"#.to_owned(), 40045),
             (r#"{{dateInZone "15" 0 "Europe/Berlin"}}"#.to_owned(), 40045),
@@ -335,14 +404,30 @@ mod tests {
             ("{{print (1).(1).}}".to_owned(), 40043),
             ("{{print 1..}}".to_owned(), 40043),
             (format!("{{{{{}}}}}", nested("(", ")", 8000)), 40043),
-            (format!("{{{{if 0}}}}{}{{{{end}}}}", "{{else if 0}}".repeat(4000)), 40043),
+            (
+                format!("{{{{if 0}}}}{}{{{{end}}}}", "{{else if 0}}".repeat(4000)),
+                40043,
+            ),
             (r#"{{define "a"}}{{template "a"}}{{end}}"#.to_owned(), 40044),
         ] {
-            assert_eq!(render(&source).expect_err(&source).code, code, "{source:.40}");
+            assert_eq!(
+                render(&source).expect_err(&source).code,
+                code,
+                "{source:.40}"
+            );
         }
-        assert_eq!(render(&nested("{{range 1}}", "{{end}}", MAX_DEPTH)).as_deref(), Ok("1"));
-        assert_eq!(render(&format!("{{{{{}}}}}", nested("(add ", ")", MAX_DEPTH))).as_deref(), Ok("1"));
-        assert_eq!(render(&"{{if 0}}{{else if 0}}{{end}}".repeat(100)).as_deref(), Ok(""));
+        assert_eq!(
+            render(&nested("{{range 1}}", "{{end}}", MAX_DEPTH)).as_deref(),
+            Ok("1")
+        );
+        assert_eq!(
+            render(&format!("{{{{{}}}}}", nested("(add ", ")", MAX_DEPTH))).as_deref(),
+            Ok("1")
+        );
+        assert_eq!(
+            render(&"{{if 0}}{{else if 0}}{{end}}".repeat(100)).as_deref(),
+            Ok("")
+        );
     }
 
     proptest! {

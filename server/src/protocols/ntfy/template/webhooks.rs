@@ -1,8 +1,8 @@
 //! Built-in formats for Alertmanager, Grafana and GitHub webhooks. Truncated messages state how
 //! much was omitted.
 
-use crate::protocols::ntfy::publication::MAX_TITLE;
 use super::Fields;
+use crate::protocols::ntfy::publication::MAX_TITLE;
 use serde_json::Value;
 
 /// The maximum length of a message in bytes. Push services accept up to 4 KiB.
@@ -31,7 +31,10 @@ const SUBJECTS: [(&str, &str); 9] = [
 /// Formats a Prometheus Alertmanager notification.
 pub fn alertmanager(json: &Value) -> Fields {
     let alerts = list(&json["alerts"]);
-    let mut names: Vec<&str> = alerts.iter().map(|alert| text(&alert["labels"]["alertname"])).collect();
+    let mut names: Vec<&str> = alerts
+        .iter()
+        .map(|alert| text(&alert["labels"]["alertname"]))
+        .collect();
     names.sort_unstable();
     names.dedup();
 
@@ -44,30 +47,56 @@ pub fn alertmanager(json: &Value) -> Fields {
         (false, _) if resolved == 0 => format!("🚨 {total} alerts"),
         (false, _) => format!("🚨 {} firing, {resolved} resolved", total - resolved),
     };
-    build_fields(&format!("{state}: {}", names.join(", ")), &format_alerts(json), text(&json["externalURL"]))
+    build_fields(
+        &format!("{state}: {}", names.join(", ")),
+        &format_alerts(json),
+        text(&json["externalURL"]),
+    )
 }
 
 /// Formats a Grafana notification from unified or legacy alerting.
 pub fn grafana(json: &Value) -> Fields {
-    let emoji = if is_resolved(json) || json["state"] == "ok" { "✅" } else { "🚨" };
+    let emoji = if is_resolved(json) || json["state"] == "ok" {
+        "✅"
+    } else {
+        "🚨"
+    };
     // Grafana's message describes every alert in full. If it is too long, the compact list fits
     // more alerts.
     let original = text(&json["message"]);
     let has_alerts = !list(&json["alerts"]).is_empty();
     let is_complete = (1..=MAX_MESSAGE).contains(&original.len()) && truncated_alerts(json) == 0;
-    let message = if has_alerts && !is_complete { format_alerts(json) } else { original.to_owned() };
+    let message = if has_alerts && !is_complete {
+        format_alerts(json)
+    } else {
+        original.to_owned()
+    };
 
     let alert = &json["alerts"][0];
-    let click = first_non_empty([&alert["panelURL"], &alert["generatorURL"], &json["ruleUrl"], &json["externalURL"]]);
-    build_fields(&format!("{emoji} {}", text(&json["title"])), &message, click)
+    let click = first_non_empty([
+        &alert["panelURL"],
+        &alert["generatorURL"],
+        &json["ruleUrl"],
+        &json["externalURL"],
+    ]);
+    build_fields(
+        &format!("{emoji} {}", text(&json["title"])),
+        &message,
+        click,
+    )
 }
 
 /// Formats a GitHub event. `event` is the value of the `X-GitHub-Event` header.
 pub fn github(json: &Value, event: Option<&str>) -> Fields {
     let (repository, comment, review) = (&json["repository"], &json["comment"], &json["review"]);
     let (action, reference) = (text(&json["action"]), text(&json["ref"]));
-    let reference = reference.trim_start_matches("refs/heads/").trim_start_matches("refs/tags/");
-    let (key, noun) = SUBJECTS.into_iter().find(|(key, _)| json[key].is_object()).unwrap_or_default();
+    let reference = reference
+        .trim_start_matches("refs/heads/")
+        .trim_start_matches("refs/tags/");
+    let (key, noun) = SUBJECTS
+        .into_iter()
+        .find(|(key, _)| json[key].is_object())
+        .unwrap_or_default();
     let subject = &json[key];
 
     let mut details = first_non_empty([&comment["body"], &review["body"]]).to_owned();
@@ -78,31 +107,63 @@ pub fn github(json: &Value, event: Option<&str>) -> Fields {
             }
             describe_github_action(json, subject, noun)
         }
-        _ if json["commits"].is_array() && json["deleted"] == true => format!("deleted {reference}"),
+        _ if json["commits"].is_array() && json["deleted"] == true => {
+            format!("deleted {reference}")
+        }
         _ if json["commits"].is_array() => {
             let commits = list(&json["commits"]);
             details = format_commits(commits);
-            let verb = if json["forced"] == true { "force-pushed" } else { "pushed" };
-            format!("{verb} {} to {reference}", pluralize(commits.len(), "commit"))
+            let verb = if json["forced"] == true {
+                "force-pushed"
+            } else {
+                "pushed"
+            };
+            format!(
+                "{verb} {} to {reference}",
+                pluralize(commits.len(), "commit")
+            )
         }
-        _ if json.get("starred_at").is_some() && action == "deleted" => "removed their star".to_owned(),
+        _ if json.get("starred_at").is_some() && action == "deleted" => {
+            "removed their star".to_owned()
+        }
         _ if json.get("starred_at").is_some() => "starred the repository".to_owned(),
         // Despite its name, GitHub sends this event for a star.
         "watch" => "starred the repository".to_owned(),
-        "fork" => format!("forked the repository to {}", text(&json["forkee"]["full_name"])),
+        "fork" => format!(
+            "forked the repository to {}",
+            text(&json["forkee"]["full_name"])
+        ),
         "ping" => "set up this webhook".to_owned(),
-        event @ ("create" | "delete") => format!("{event}d the {} {reference}", text(&json["ref_type"])),
+        event @ ("create" | "delete") => {
+            format!("{event}d the {} {reference}", text(&json["ref_type"]))
+        }
         event => {
             let event = if event.is_empty() { "unknown" } else { event };
-            let state = first_non_empty([&json["deployment_status"]["state"], &json["state"], &json["action"]]);
+            let state = first_non_empty([
+                &json["deployment_status"]["state"],
+                &json["state"],
+                &json["action"],
+            ]);
             format!("caused the event {} {state}", event.replace('_', " "))
         }
     };
 
-    let message = format!("{} {}\n{details}", text(&json["sender"]["login"]), summary.trim_end());
+    let message = format!(
+        "{} {}\n{details}",
+        text(&json["sender"]["login"]),
+        summary.trim_end()
+    );
     let pages = [comment, review, subject].map(|object| &object["html_url"]);
-    let click = first_non_empty(pages.into_iter().chain([&json["compare"], &repository["html_url"]]));
-    build_fields(first_non_empty([&repository["full_name"], &json["organization"]["login"]]), &message, click)
+    let click = first_non_empty(
+        pages
+            .into_iter()
+            .chain([&json["compare"], &repository["html_url"]]),
+    );
+    build_fields(
+        first_non_empty([&repository["full_name"], &json["organization"]["login"]]),
+        &message,
+        click,
+    )
 }
 
 /// Describes what the sender did to a subject, such as `merged the pull request #7 Faster`.
@@ -120,19 +181,37 @@ fn describe_github_action(json: &Value, subject: &Value, noun: &str) -> String {
         ("in_progress", _) => "started".to_owned(),
         _ => action.replace('_', " "),
     };
-    let number = subject["number"].as_u64().map(|number| format!("#{number} ")).unwrap_or_default();
+    let number = subject["number"]
+        .as_u64()
+        .map(|number| format!("#{number} "))
+        .unwrap_or_default();
     let advisory = &subject["security_advisory"]["summary"];
-    let name = first_non_empty([&subject["title"], &subject["name"], &subject["tag_name"], advisory]);
-    let result = subject["conclusion"].as_str().map(|result| format!(": {result}")).unwrap_or_default();
+    let name = first_non_empty([
+        &subject["title"],
+        &subject["name"],
+        &subject["tag_name"],
+        advisory,
+    ]);
+    let result = subject["conclusion"]
+        .as_str()
+        .map(|result| format!(": {result}"))
+        .unwrap_or_default();
     format!("{verb} the {noun} {number}{name}{result}")
 }
 
 fn format_commits(commits: &[Value]) -> String {
-    let line =
-        |commit: &Value| format!("- {}\n", text(&commit["message"]).lines().next().unwrap_or_default());
+    let line = |commit: &Value| {
+        format!(
+            "- {}\n",
+            text(&commit["message"]).lines().next().unwrap_or_default()
+        )
+    };
     let mut out: String = commits.iter().take(MAX_COMMITS).map(line).collect();
     if commits.len() > MAX_COMMITS {
-        out += &format!("… and {}", pluralize(commits.len() - MAX_COMMITS, "more commit"));
+        out += &format!(
+            "… and {}",
+            pluralize(commits.len() - MAX_COMMITS, "more commit")
+        );
     }
     out
 }
@@ -155,14 +234,35 @@ fn format_alerts(json: &Value) -> String {
                 lines.push("✅ Resolved:".to_owned());
             }
             let leading_keys = ["summary", "description"];
-            lines.extend(leading_keys.iter().filter_map(|key| heading.1[key].as_str()).map(str::to_owned));
-            lines.extend(pairs(heading.1).filter(|(key, _)| !leading_keys.contains(key)).map(|(_, line)| line));
+            lines.extend(
+                leading_keys
+                    .iter()
+                    .filter_map(|key| heading.1[key].as_str())
+                    .map(str::to_owned),
+            );
+            lines.extend(
+                pairs(heading.1)
+                    .filter(|(key, _)| !leading_keys.contains(key))
+                    .map(|(_, line)| line),
+            );
         }
         // The labels identify the alert, so long annotations must not displace them.
-        let annotations =
-            truncate(&lines.iter().map(|line| format!("{line}\n")).collect::<String>(), MAX_ALERT);
-        let labels = pairs(&alert["labels"]).map(|(_, pair)| pair).collect::<Vec<_>>().join(", ");
-        let separator = if annotations.is_empty() || annotations.ends_with('\n') { "" } else { "\n" };
+        let annotations = truncate(
+            &lines
+                .iter()
+                .map(|line| format!("{line}\n"))
+                .collect::<String>(),
+            MAX_ALERT,
+        );
+        let labels = pairs(&alert["labels"])
+            .map(|(_, pair)| pair)
+            .collect::<Vec<_>>()
+            .join(", ");
+        let separator = if annotations.is_empty() || annotations.ends_with('\n') {
+            ""
+        } else {
+            "\n"
+        };
         let entry = format!("{annotations}{separator}{}\n", truncate(&labels, MAX_ALERT));
         if out.len() + entry.len() > MAX_MESSAGE - TRUNCATION_NOTE_BYTES {
             break;
@@ -202,15 +302,24 @@ fn pluralize(number: usize, noun: &str) -> String {
 
 /// Returns each key of an object together with its `key: value` line.
 fn pairs(object: &Value) -> impl Iterator<Item = (&str, String)> {
-    object.as_object().into_iter().flatten().map(|(key, value)| {
-        let value = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-        (key.as_str(), format!("{key}: {value}"))
-    })
+    object
+        .as_object()
+        .into_iter()
+        .flatten()
+        .map(|(key, value)| {
+            let value = value
+                .as_str()
+                .map_or_else(|| value.to_string(), str::to_owned);
+            (key.as_str(), format!("{key}: {value}"))
+        })
 }
 
 /// Returns the number of alerts that the sender omitted because of its `max_alerts` setting.
 fn truncated_alerts(json: &Value) -> usize {
-    json["truncatedAlerts"].as_u64().and_then(|count| count.try_into().ok()).unwrap_or(0)
+    json["truncatedAlerts"]
+        .as_u64()
+        .and_then(|count| count.try_into().ok())
+        .unwrap_or(0)
 }
 
 fn is_resolved(json: &Value) -> bool {
@@ -226,7 +335,11 @@ fn list(value: &Value) -> &[Value] {
 }
 
 fn first_non_empty<'a>(values: impl IntoIterator<Item = &'a Value>) -> &'a str {
-    values.into_iter().map(text).find(|text| !text.is_empty()).unwrap_or_default()
+    values
+        .into_iter()
+        .map(text)
+        .find(|text| !text.is_empty())
+        .unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -235,7 +348,8 @@ mod tests {
     use serde_json::json;
 
     fn alert(n: usize, status: &str) -> Value {
-        let annotations = json!({"summary": "Too hot", "description": "312 °C", "runbook_url": "https://r"});
+        let annotations =
+            json!({"summary": "Too hot", "description": "312 °C", "runbook_url": "https://r"});
         json!({"status": status, "labels": {"alertname": "Hot", "oven": n.to_string()}, "annotations": annotations})
     }
 
@@ -254,12 +368,14 @@ mod tests {
     #[test]
     fn every_alert_is_listed_or_counted() {
         let alerts: Vec<_> = (0..500).map(|n| alert(n, "firing")).collect();
-        let group =
-            json!({"status": "firing", "alerts": alerts, "truncatedAlerts": 7, "message": "x".repeat(9000)});
+        let group = json!({"status": "firing", "alerts": alerts, "truncatedAlerts": 7, "message": "x".repeat(9000)});
         for fields in [alertmanager(&group), grafana(&group)] {
             let message = &fields["message"];
             let omitted = 507 - message.matches("oven:").count();
-            assert!(message.ends_with(&format!("… and {omitted} more alerts")), "{message}");
+            assert!(
+                message.ends_with(&format!("… and {omitted} more alerts")),
+                "{message}"
+            );
             assert!(message.len() <= MAX_MESSAGE && omitted < 400);
         }
     }
@@ -281,8 +397,16 @@ mod tests {
     fn github_messages_describe_event() {
         let pull = json!({"number": 7, "title": "Faster", "merged": true});
         for (event, mut body, expected) in [
-            ("star", json!({"action": "created", "starred_at": "2026"}), "starred the repository"),
-            ("star", json!({"action": "deleted", "starred_at": null}), "removed their star"),
+            (
+                "star",
+                json!({"action": "created", "starred_at": "2026"}),
+                "starred the repository",
+            ),
+            (
+                "star",
+                json!({"action": "deleted", "starred_at": null}),
+                "removed their star",
+            ),
             (
                 "pull_request",
                 json!({"action": "closed", "pull_request": pull}),
@@ -303,11 +427,22 @@ mod tests {
                 json!({"ref": "refs/heads/main", "commits": [{"message": "Fix\n\nWhy"}]}),
                 "pushed 1 commit to main\n- Fix",
             ),
-            ("create", json!({"ref": "v1", "ref_type": "tag"}), "created the tag v1"),
-            ("deploy_key", json!({"action": "created"}), "caused the event deploy key created"),
+            (
+                "create",
+                json!({"ref": "v1", "ref_type": "tag"}),
+                "created the tag v1",
+            ),
+            (
+                "deploy_key",
+                json!({"action": "created"}),
+                "caused the event deploy key created",
+            ),
         ] {
             body["sender"] = json!({"login": "ann"});
-            assert_eq!(github(&body, Some(event))["message"], format!("ann {expected}"));
+            assert_eq!(
+                github(&body, Some(event))["message"],
+                format!("ann {expected}")
+            );
         }
     }
 }

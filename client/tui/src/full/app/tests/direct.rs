@@ -12,17 +12,40 @@ fn direct_conversation_follows_user_across_servers() {
     press(&mut app, "alt-a");
     type_text(&mut app, "yes?");
     press(&mut app, "enter");
-    assert_eq!(submitted_lines(&mut app), [("yes?".into(), user("eve@beta"))], "the reply goes to the sender's server");
+    assert_eq!(
+        submitted_lines(&mut app),
+        [("yes?".into(), user("eve@beta"))],
+        "the reply goes to the sender's server"
+    );
     let sent_direct = Some(("eve@beta".into(), "yes?".into()));
     let source = app.active().kind.clone();
-    app.handle_line_result(&source, "yes?", LineResult { sent_direct, ..LineResult::default() });
+    app.handle_line_result(
+        &source,
+        "yes?",
+        LineResult {
+            sent_direct,
+            ..LineResult::default()
+        },
+    );
     set_live_servers(&mut app, &["alpha", "gamma"]);
     receive_direct(&mut app, "eve", "gamma-5678cd", "I moved");
-    assert_eq!(entry_texts(&app), ["eve: psst", "bob: yes?", "* eve is now on gamma", "eve: I moved"]);
+    assert_eq!(
+        entry_texts(&app),
+        [
+            "eve: psst",
+            "bob: yes?",
+            "* eve is now on gamma",
+            "eve: I moved"
+        ]
+    );
     assert_eq!(app.active().target(), user("eve@gamma"));
     type_text(&mut app, "/msg eve hi");
     press(&mut app, "enter");
-    assert_eq!(submitted_lines(&mut app)[0].0, "/msg eve@gamma hi", "the conversation's server is added");
+    assert_eq!(
+        submitted_lines(&mut app)[0].0,
+        "/msg eve@gamma hi",
+        "the conversation's server is added"
+    );
     app.close_direct("eve");
     assert_eq!(names(&app), ["(hub)", "ops", "dev"]);
 }
@@ -40,7 +63,10 @@ fn draft_never_reaches_other_user_with_same_name() {
     set_live_servers(&mut app, &["alpha", "gamma", "delta"]);
     receive_direct(&mut app, "eve", "delta-1234ab", "me too");
     press(&mut app, "enter");
-    assert_eq!(submitted_lines(&mut app), [("my secret is".into(), user("eve@beta"))]);
+    assert_eq!(
+        submitted_lines(&mut app),
+        [("my secret is".into(), user("eve@beta"))]
+    );
     assert_eq!(names(&app)[3..], ["eve", "Eve@gamma", "eve@delta"]);
     receive_direct(&mut app, "eve", "gamma-1234ab", "hm");
     assert_eq!(unread_counts(&app, "Eve@gamma"), (2, 2));
@@ -50,23 +76,42 @@ fn draft_never_reaches_other_user_with_same_name() {
 fn anonymous_senders_share_one_saved_conversation() {
     let mut app = app_in_ops();
     for (n, server) in ["alpha", "beta", "beta", "gamma"].into_iter().enumerate() {
-        receive_direct(&mut app, &format!("anon-00000{n}"), &format!("{server}-1234ab"), &format!("backup {n} done"));
+        receive_direct(
+            &mut app,
+            &format!("anon-00000{n}"),
+            &format!("{server}-1234ab"),
+            &format!("backup {n} done"),
+        );
     }
     receive_direct(&mut app, "anon-y", "beta-1234ab", "I chose that name");
-    assert_eq!(names(&app), ["(hub)", "ops", "dev", "(anonymous)", "anon-y"]);
+    assert_eq!(
+        names(&app),
+        ["(hub)", "ops", "dev", "(anonymous)", "anon-y"]
+    );
     assert_eq!(unread_counts(&app, "(anonymous)"), (4, 4));
     press(&mut app, "alt-4");
     let all = [0, 1, 2, 3].map(|n| format!("anon-00000{n}: backup {n} done"));
     assert_eq!(entry_texts(&app), all);
     type_text(&mut app, "thanks");
     press(&mut app, "enter");
-    assert_eq!(submitted_lines(&mut app), [], "there is no single recipient");
+    assert_eq!(
+        submitted_lines(&mut app),
+        [],
+        "there is no single recipient"
+    );
     assert_eq!(app.active().draft.text(), "thanks");
     assert!(app.flash.as_ref().unwrap().0.contains("/msg NAME TEXT"));
 
     // Replying to an anonymous sender creates a separate conversation, which is not saved.
     let sent_direct = Some(("anon-000002@beta".into(), "thanks".into()));
-    app.handle_line_result(&ConversationKind::Hub, "/msg anon-000002@beta thanks", LineResult { sent_direct, ..LineResult::default() });
+    app.handle_line_result(
+        &ConversationKind::Hub,
+        "/msg anon-000002@beta thanks",
+        LineResult {
+            sent_direct,
+            ..LineResult::default()
+        },
+    );
     receive_direct(&mut app, "anon-000002", "beta-1234ab", "you are welcome");
     assert_eq!(unread_counts(&app, "anon-000002"), (1, 1));
 
@@ -76,7 +121,10 @@ fn anonymous_senders_share_one_saved_conversation() {
     restored.restore_anonymous(&saved.anonymous);
     restored.restore(&saved);
     restored.activate_initial(&[saved.active.unwrap()]);
-    assert_eq!((names(&restored), entry_texts(&restored)), (vec!["(hub)", "(anonymous)"], all.to_vec()));
+    assert_eq!(
+        (names(&restored), entry_texts(&restored)),
+        (vec!["(hub)", "(anonymous)"], all.to_vec())
+    );
     assert_eq!(restored.saved_state().anonymous, saved.anonymous);
     type_text(&mut restored, "/part");
     press(&mut restored, "enter");
@@ -93,13 +141,30 @@ fn message_to_disconnected_user_fails_without_redirect() {
     app.take_effects();
     let failures = vec!["no-such-client: nobody is called eve@beta".to_owned()];
     let source = app.active().kind.clone();
-    app.handle_line_result(&source, "still there?", LineResult { failures, ..LineResult::default() });
+    app.handle_line_result(
+        &source,
+        "still there?",
+        LineResult {
+            failures,
+            ..LineResult::default()
+        },
+    );
     assert_eq!(submitted_lines(&mut app), []);
-    assert_eq!(entry_texts(&app)[1..], ["! no-such-client: nobody is called eve@beta; not sent: still there?"]);
-    assert_eq!(app.active().draft.text(), "still there?", "the draft is restored");
+    assert_eq!(
+        entry_texts(&app)[1..],
+        ["! no-such-client: nobody is called eve@beta; not sent: still there?"]
+    );
+    assert_eq!(
+        app.active().draft.text(),
+        "still there?",
+        "the draft is restored"
+    );
     // A bare name is resolved again.
     app.activate_target(&Target::User("eve".into()));
-    assert!(app.take_effects().contains(&Effect::Query(Query::UserServer("eve".into()))));
+    assert!(
+        app.take_effects()
+            .contains(&Effect::Query(Query::UserServer("eve".into())))
+    );
     app.handle_query_result(QueryResult::UserServer("eve".into(), Some("gamma".into())));
     assert_eq!(app.active().target(), user("eve@gamma"));
 }
@@ -117,8 +182,15 @@ fn flood_of_senders_does_not_evict_pinned_conversation() {
     assert_eq!(app.conversations.len(), 3 + 500);
     let boss = app.find_direct("boss@beta").unwrap();
     assert_eq!(app.conversations[boss].draft.text(), "half a sen");
-    assert!(app.conversations[0].mentions >= 100, "the overflow goes to the hub conversation");
-    assert_eq!(app.saved_state().users, ["boss@beta"], "only pinned conversations are saved");
+    assert!(
+        app.conversations[0].mentions >= 100,
+        "the overflow goes to the hub conversation"
+    );
+    assert_eq!(
+        app.saved_state().users,
+        ["boss@beta"],
+        "only pinned conversations are saved"
+    );
 }
 
 #[test]
@@ -134,6 +206,10 @@ fn total_scrollback_size_is_bounded() {
     }
     app.tick();
     let total_bytes: usize = app.conversations.iter().map(|c| c.scrollback.bytes()).sum();
-    assert!(total_bytes <= 128 << 20 && app.conversations.len() <= 3 + 500, "{total_bytes} {}", app.conversations.len());
+    assert!(
+        total_bytes <= 128 << 20 && app.conversations.len() <= 3 + 500,
+        "{total_bytes} {}",
+        app.conversations.len()
+    );
     assert_eq!(entry_texts(&app), ["eve: not evicted"]);
 }

@@ -6,12 +6,12 @@
 mod direct;
 mod typing;
 
-use crate::full::config::{parse, Config};
+use super::{App, Effect, Identity, LineResult, Mode, Query, QueryResult};
+use crate::full::config::theme::Theme;
+use crate::full::config::{Config, parse};
+use crate::full::input::keys::parse_key;
 use crate::full::model::conversation::ConversationKind;
 use crate::full::model::entry::EntryKind;
-use crate::full::input::keys::parse_key;
-use crate::full::config::theme::Theme;
-use super::{QueryResult, App, LineResult, Effect, Identity, Mode, Query};
 use crate::inbox::Incoming;
 use crate::parser::Target;
 use chrono::DateTime;
@@ -28,15 +28,27 @@ pub const NOON: i64 = 1_777_550_400_000;
 pub fn new_app(config: &str) -> App {
     let config: Config = parse(config).unwrap();
     let theme = Theme::new(crate::full::config::theme::ThemeChoice::None, |_| None);
-    let identity = Identity { name: "bob".into(), server: "alpha".into(), origin: "alpha-0000aa".into(), account: None };
+    let identity = Identity {
+        name: "bob".into(),
+        server: "alpha".into(),
+        origin: "alpha-0000aa".into(),
+        account: None,
+    };
     let mut app = App::new(config, theme, identity, NOON);
-    app.clock = |timestamp| DateTime::from_timestamp_millis(timestamp).unwrap().naive_utc();
+    app.clock = |timestamp| {
+        DateTime::from_timestamp_millis(timestamp)
+            .unwrap()
+            .naive_utc()
+    };
     app.last_frame.messages = Rect::new(0, 0, 60, 10);
     app
 }
 
 pub fn join(app: &mut App, channels: &[&str]) {
-    let patterns: Vec<Pattern> = channels.iter().map(|c| Pattern::parse(c).unwrap()).collect();
+    let patterns: Vec<Pattern> = channels
+        .iter()
+        .map(|c| Pattern::parse(c).unwrap())
+        .collect();
     app.sync_channels(&patterns);
 }
 
@@ -67,8 +79,17 @@ pub fn receive(app: &mut App, channel: &str, from: &str, data: serde_json::Value
     receive_with_seq(app, channel, from, "beta-0000bb", seq.unsigned_abs(), data);
 }
 
-fn receive_with_seq(app: &mut App, channel: &str, from: &str, origin: &str, seq: u64, data: serde_json::Value) {
-    let timestamp = DateTime::from_timestamp_millis(app.now()).unwrap().to_rfc3339();
+fn receive_with_seq(
+    app: &mut App,
+    channel: &str,
+    from: &str,
+    origin: &str,
+    seq: u64,
+    data: serde_json::Value,
+) {
+    let timestamp = DateTime::from_timestamp_millis(app.now())
+        .unwrap()
+        .to_rfc3339();
     let message = json!({
         "channel": channel, "from": from, "seq": seq, "origin": origin, "at": timestamp, "data": data,
     });
@@ -85,9 +106,13 @@ pub fn receive_notification(app: &mut App, headers: serde_json::Value) {
 }
 
 fn receive_direct(app: &mut App, from: &str, origin: &str, text: &str) {
-    let timestamp = DateTime::from_timestamp_millis(app.now()).unwrap().to_rfc3339();
+    let timestamp = DateTime::from_timestamp_millis(app.now())
+        .unwrap()
+        .to_rfc3339();
     let direct = json!({ "from": from, "origin": origin, "at": timestamp, "data": text });
-    app.handle_incoming(Incoming::Event(Event::Direct(serde_json::from_value(direct).unwrap())));
+    app.handle_incoming(Incoming::Event(Event::Direct(
+        serde_json::from_value(direct).unwrap(),
+    )));
 }
 
 /// Drains the effects and returns the submitted lines with their targets.
@@ -108,7 +133,11 @@ fn user(name: &str) -> Option<Target> {
 }
 
 fn entry_texts(app: &App) -> Vec<String> {
-    app.active().scrollback.iter().map(|entry| entry.plain_text().into_owned()).collect()
+    app.active()
+        .scrollback
+        .iter()
+        .map(|entry| entry.plain_text().into_owned())
+        .collect()
 }
 
 fn names(app: &App) -> Vec<&str> {
@@ -127,7 +156,9 @@ fn advance(app: &mut App, ms: i64) {
 
 /// Reports `servers` as the live servers.
 fn set_live_servers(app: &mut App, servers: &[&str]) {
-    app.handle_query_result(QueryResult::Servers(servers.iter().map(|name| name.to_string()).collect()));
+    app.handle_query_result(QueryResult::Servers(
+        servers.iter().map(|name| name.to_string()).collect(),
+    ));
 }
 
 #[test]
@@ -143,9 +174,16 @@ fn draft_and_scroll_position_are_per_conversation() {
     press(&mut app, "alt-down");
     type_text(&mut app, "for dev");
     press(&mut app, "alt-up");
-    assert_eq!((app.active().draft.text().as_str(), app.active().scroll), ("half a sen", position));
+    assert_eq!(
+        (app.active().draft.text().as_str(), app.active().scroll),
+        ("half a sen", position)
+    );
     receive(&mut app, "ops", "eve", json!("one more"));
-    assert_eq!(app.active().scroll, position, "new messages must not move the view");
+    assert_eq!(
+        app.active().scroll,
+        position,
+        "new messages must not move the view"
+    );
     app.last_frame.messages = Rect::new(0, 0, 30, 5);
     press(&mut app, "shift-up shift-down");
     press(&mut app, "end");
@@ -161,10 +199,16 @@ fn unread_counts_reset_on_activation() {
     receive(&mut app, "dev", "eve", json!("one"));
     receive(&mut app, "dev", "eve", json!("two, Bob?"));
     receive(&mut app, "dev", "eve", json!({"user": "bob"}));
-    assert_eq!((unread_counts(&app, "ops"), unread_counts(&app, "dev")), ((0, 0), (3, 1)));
+    assert_eq!(
+        (unread_counts(&app, "ops"), unread_counts(&app, "dev")),
+        ((0, 0), (3, 1))
+    );
     assert_eq!(app.title(), "(1) ops · hubbub");
     press(&mut app, "alt-a");
-    assert_eq!((app.active().name(), unread_counts(&app, "dev")), ("dev", (0, 0)));
+    assert_eq!(
+        (app.active().name(), unread_counts(&app, "dev")),
+        ("dev", (0, 0))
+    );
     assert_eq!(app.title(), "dev · hubbub");
     press(&mut app, "alt-a");
     assert_eq!(app.flash.as_ref().unwrap().0, "no unread messages");
@@ -185,7 +229,11 @@ fn skipped_messages_are_counted_until_end_is_pressed() {
     type_text(&mut app, "ab");
     press(&mut app, "home end");
     type_text(&mut app, "c");
-    assert_eq!(app.active().draft.text(), "abc", "without skipped messages, End moves to the end of the line");
+    assert_eq!(
+        app.active().draft.text(),
+        "abc",
+        "without skipped messages, End moves to the end of the line"
+    );
 }
 
 #[test]
@@ -215,7 +263,10 @@ fn view_survives_eviction_of_its_anchor() {
         receive(&mut app, "ops", "eve", json!(n));
     }
     assert_eq!(app.active().scrollback.len(), 100);
-    let view = app.active().scroll.visible_rows(&app.active().scrollback, &app.layout_options(60), 10);
+    let view =
+        app.active()
+            .scroll
+            .visible_rows(&app.active().scrollback, &app.layout_options(60), 10);
     assert!(!view.is_empty());
     press(&mut app, "page-down page-up ctrl-end");
     assert!(app.active().scroll.is_following());
@@ -248,7 +299,11 @@ fn bell_rings_for_mentions_unless_watching_or_muted() {
     press(&mut app, "alt-3 alt-m alt-2");
     receive(&mut app, "dev", "eve", json!("bob!"));
     assert!(!rings(&mut app), "dev is muted");
-    assert_eq!((unread_counts(&app, "dev"), app.title().as_str()), ((1, 1), "(2) ops · hubbub"), "only the two direct messages count");
+    assert_eq!(
+        (unread_counts(&app, "dev"), app.title().as_str()),
+        ((1, 1), "(2) ops · hubbub"),
+        "only the two direct messages count"
+    );
 
     let mut all = new_app("bell = \"all\"");
     join(&mut all, &["ops"]);
@@ -270,18 +325,33 @@ fn notification_shows_metadata_and_rings_by_priority() {
         app.take_effects().contains(&Effect::Bell)
     };
     let mut app = app_in_ops();
-    for (priority, rang) in [("min", false), ("default", false), ("high", true), ("5", true)] {
-        assert_eq!(rings(&mut app, json!({ "priority": priority })), rang, "{priority}");
+    for (priority, rang) in [
+        ("min", false),
+        ("default", false),
+        ("high", true),
+        ("5", true),
+    ] {
+        assert_eq!(
+            rings(&mut app, json!({ "priority": priority })),
+            rang,
+            "{priority}"
+        );
     }
     assert_eq!(unread_counts(&app, "dev"), (4, 2));
-    assert!(rings(&mut app, json!({"title": "Bob's db1"})), "a title can contain a mention");
+    assert!(
+        rings(&mut app, json!({"title": "Bob's db1"})),
+        "a title can contain a mention"
+    );
     let file = json!({"name": "df.txt", "url": "https://hub/file/1"}).to_string();
     receive_notification(
         &mut app,
         json!({"title": "db1", "tags": "disk, eu-1", "click": "https://db1", "attachment": file}),
     );
     app.activate(2);
-    assert_eq!(entry_texts(&app)[5], "eve: db1: disk full #disk #eu-1 df.txt https://hub/file/1 https://db1");
+    assert_eq!(
+        entry_texts(&app)[5],
+        "eve: db1: disk full #disk #eu-1 df.txt https://hub/file/1 https://db1"
+    );
     let mut all = new_app("bell = \"all\"");
     join(&mut all, &["dev"]);
     assert!(rings(&mut all, json!({})) && !rings(&mut all, json!({"priority": "low"})));
@@ -293,11 +363,21 @@ fn disconnect_and_missed_messages_are_reported() {
     receive_direct(&mut app, "eve", "beta-1234ab", "psst");
     receive_with_seq(&mut app, "ops", "eve", "beta-0000bb", 1, json!("one"));
     type_text(&mut app, "half");
-    app.handle_incoming(Incoming::Event(Event::Disconnected { reason: "it went away".into() }));
+    app.handle_incoming(Incoming::Event(Event::Disconnected {
+        reason: "it went away".into(),
+    }));
     app.take_effects();
     advance(&mut app, 2_500);
-    assert_eq!((app.connection.lost_at, app.take_effects()), (Some(NOON), vec![]), "no queries while disconnected");
-    app.handle_incoming(Incoming::Gap(Gap { channel: "ops".into(), origin: "beta-0000bb".into(), missed: 2 }));
+    assert_eq!(
+        (app.connection.lost_at, app.take_effects()),
+        (Some(NOON), vec![]),
+        "no queries while disconnected"
+    );
+    app.handle_incoming(Incoming::Gap(Gap {
+        channel: "ops".into(),
+        origin: "beta-0000bb".into(),
+        missed: 2,
+    }));
     receive_with_seq(&mut app, "ops", "eve", "beta-0000bb", 4, json!("four"));
     app.handle_incoming(Incoming::Event(Event::Reconnected {
         name: "bob".into(),
@@ -317,7 +397,10 @@ fn disconnect_and_missed_messages_are_reported() {
     );
     assert_eq!(app.active().draft.text(), "half");
     app.activate_target(&Target::User("eve".into()));
-    assert_eq!(entry_texts(&app)[1], "* offline for 2.5 s; messages sent meanwhile were lost");
+    assert_eq!(
+        entry_texts(&app)[1],
+        "* offline for 2.5 s; messages sent meanwhile were lost"
+    );
 }
 
 #[test]
@@ -327,17 +410,32 @@ fn idle_sets_away_and_input_restores_welcome() {
     assert!(app.away.is_none());
     advance(&mut app, 2_000);
     let text = "away since 12:00".to_owned();
-    assert!(app.take_effects().contains(&Effect::Query(Query::SetAway(text.clone()))));
-    app.handle_query_result(QueryResult::AwaySet { text, previous_welcome: "hi, I am bob".into() });
+    assert!(
+        app.take_effects()
+            .contains(&Effect::Query(Query::SetAway(text.clone())))
+    );
+    app.handle_query_result(QueryResult::AwaySet {
+        text,
+        previous_welcome: "hi, I am bob".into(),
+    });
     type_text(&mut app, "x");
-    assert_eq!(app.take_effects(), [Effect::Query(Query::SetWelcome("hi, I am bob".into()))]);
+    assert_eq!(
+        app.take_effects(),
+        [Effect::Query(Query::SetWelcome("hi, I am bob".into()))]
+    );
     assert!(app.away.is_none());
     // The user returns before the hub has replied.
     app.run_local(crate::local_commands::LocalOp::Away, "at lunch");
     type_text(&mut app, "x");
     app.take_effects();
-    app.handle_query_result(QueryResult::AwaySet { text: "at lunch".into(), previous_welcome: "hi, I am bob".into() });
-    assert_eq!(app.take_effects(), [Effect::Query(Query::SetWelcome("hi, I am bob".into()))]);
+    app.handle_query_result(QueryResult::AwaySet {
+        text: "at lunch".into(),
+        previous_welcome: "hi, I am bob".into(),
+    });
+    assert_eq!(
+        app.take_effects(),
+        [Effect::Query(Query::SetWelcome("hi, I am bob".into()))]
+    );
 }
 
 #[test]
@@ -346,13 +444,22 @@ fn exact_channel_takes_precedence_over_pattern() {
     join(&mut app, &["ops.>", "ops.db"]);
     receive(&mut app, "ops.db", "eve", json!("to the channel"));
     receive(&mut app, "ops.web", "eve", json!("to the pattern"));
-    assert_eq!((unread_counts(&app, "ops.db"), unread_counts(&app, "ops.>")), ((1, 0), (1, 0)));
+    assert_eq!(
+        (unread_counts(&app, "ops.db"), unread_counts(&app, "ops.>")),
+        ((1, 0), (1, 0))
+    );
     app.activate(1);
     let entry = app.active().scrollback.last().unwrap();
-    assert!(matches!(&entry.kind, EntryKind::Message(message) if message.channel.as_deref() == Some("ops.web")));
+    assert!(
+        matches!(&entry.kind, EntryKind::Message(message) if message.channel.as_deref() == Some("ops.web"))
+    );
     type_text(&mut app, "hi");
     press(&mut app, "enter");
-    assert_eq!(submitted_lines(&mut app), [("hi".into(), None)], "a pattern is not a valid target");
+    assert_eq!(
+        submitted_lines(&mut app),
+        [("hi".into(), None)],
+        "a pattern is not a valid target"
+    );
     type_text(&mut app, "/part");
     press(&mut app, "enter");
     assert_eq!(submitted_lines(&mut app)[0].0, "/part ops.>");
@@ -373,7 +480,17 @@ fn saved_state_restores_conversations() {
     restored.restore(&saved);
     restored.activate_initial(&[saved.active.clone().unwrap()]);
     assert_eq!(names(&restored), ["(hub)", "ops", "dev", "eve"]);
-    assert_eq!(restored.conversations[3].target(), user("eve@beta"), "the server is restored too");
-    assert_eq!((restored.active().name(), restored.active().muted), ("dev", true));
-    assert!(matches!(restored.active().kind, ConversationKind::Channel(_)));
+    assert_eq!(
+        restored.conversations[3].target(),
+        user("eve@beta"),
+        "the server is restored too"
+    );
+    assert_eq!(
+        (restored.active().name(), restored.active().muted),
+        ("dev", true)
+    );
+    assert!(matches!(
+        restored.active().kind,
+        ConversationKind::Channel(_)
+    ));
 }

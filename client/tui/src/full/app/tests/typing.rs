@@ -15,7 +15,11 @@ fn input_targets_active_conversation() {
     press(&mut app, "enter");
     assert_eq!(
         submitted_lines(&mut app),
-        [("hello".into(), channel("ops")), ("/who".into(), channel("dev")), ("/list".into(), None)]
+        [
+            ("hello".into(), channel("ops")),
+            ("/who".into(), channel("dev")),
+            ("/list".into(), None)
+        ]
     );
 }
 
@@ -24,17 +28,36 @@ fn long_paste_requires_confirmation() {
     let mut app = app_in_ops();
     app.handle_paste("one\r\ntwo\nthree");
     press(&mut app, "enter");
-    assert_eq!(submitted_lines(&mut app), [("one\ntwo\nthree".into(), channel("ops"))]);
+    assert_eq!(
+        submitted_lines(&mut app),
+        [("one\ntwo\nthree".into(), channel("ops"))]
+    );
     app.handle_paste("1\n2\n3\n4\n5\n6");
     press(&mut app, "enter");
-    let Mode::Confirm(confirm) = &app.mode else { panic!("expected a confirmation") };
+    let Mode::Confirm(confirm) = &app.mode else {
+        panic!("expected a confirmation")
+    };
     assert_eq!(confirm.line_count, 6);
     press(&mut app, "esc");
-    assert_eq!((submitted_lines(&mut app), app.active().draft.lines().len()), (vec![], 6));
+    assert_eq!(
+        (submitted_lines(&mut app), app.active().draft.lines().len()),
+        (vec![], 6)
+    );
     press(&mut app, "enter enter");
-    assert_eq!(submitted_lines(&mut app), [("1\n2\n3\n4\n5\n6".into(), channel("ops"))]);
+    assert_eq!(
+        submitted_lines(&mut app),
+        [("1\n2\n3\n4\n5\n6".into(), channel("ops"))]
+    );
     app.handle_paste(&"x".repeat(600_000));
-    assert!(app.active().draft.is_empty() && app.flash.as_ref().unwrap().0.starts_with("too long: 600000"));
+    assert!(
+        app.active().draft.is_empty()
+            && app
+                .flash
+                .as_ref()
+                .unwrap()
+                .0
+                .starts_with("too long: 600000")
+    );
 }
 
 #[test]
@@ -45,9 +68,16 @@ fn double_ctrl_c_quits() {
     assert_eq!(app.flash.as_ref().unwrap().0, "press Ctrl-C again to quit");
     assert!(app.active().draft.is_empty() && !app.take_effects().contains(&Effect::Quit));
     press(&mut app, "up");
-    assert_eq!(app.active().draft.text(), "not to be sent", "the cleared draft can be recalled");
+    assert_eq!(
+        app.active().draft.text(),
+        "not to be sent",
+        "the cleared draft can be recalled"
+    );
     press(&mut app, "ctrl-c");
-    assert!(!app.take_effects().contains(&Effect::Quit), "another key resets the double press");
+    assert!(
+        !app.take_effects().contains(&Effect::Quit),
+        "another key resets the double press"
+    );
     press(&mut app, "ctrl-c");
     assert!(app.take_effects().contains(&Effect::Quit));
 }
@@ -55,7 +85,9 @@ fn double_ctrl_c_quits() {
 #[test]
 fn history_is_recalled_by_arrows_and_search() {
     let mut app = app_in_ops();
-    app.input_history = ["/join ops", "deploy starts", "/whois eve"].map(str::to_owned).into();
+    app.input_history = ["/join ops", "deploy starts", "/whois eve"]
+        .map(str::to_owned)
+        .into();
     press(&mut app, "up up");
     assert_eq!(app.active().draft.text(), "deploy starts");
     press(&mut app, "down down");
@@ -63,12 +95,22 @@ fn history_is_recalled_by_arrows_and_search() {
     press(&mut app, "ctrl-r");
     type_text(&mut app, "depl");
     press(&mut app, "enter");
-    assert_eq!((app.active().draft.text().as_str(), submitted_lines(&mut app)), ("deploy starts", vec![]));
+    assert_eq!(
+        (
+            app.active().draft.text().as_str(),
+            submitted_lines(&mut app)
+        ),
+        ("deploy starts", vec![])
+    );
     press(&mut app, "ctrl-u");
     type_text(&mut app, "/operator s3cret");
     press(&mut app, "enter");
     assert!(!app.input_history.iter().any(|line| line.contains("s3cret")));
-    assert!(!app.take_effects().iter().any(|e| matches!(e, Effect::SaveHistory(line) if line.contains("s3cret"))));
+    assert!(
+        !app.take_effects()
+            .iter()
+            .any(|e| matches!(e, Effect::SaveHistory(line) if line.contains("s3cret")))
+    );
 }
 
 #[test]
@@ -77,8 +119,14 @@ fn switcher_selects_conversation_by_fuzzy_match() {
     join(&mut app, &["ops.deploy", "ops.db", "dev"]);
     receive(&mut app, "dev", "eve", json!("bob?"));
     press(&mut app, "ctrl-k");
-    let Mode::Switcher(picker) = &app.mode else { panic!("expected the switcher") };
-    assert_eq!(picker.selected_item(), Some("dev"), "conversations with mentions come first");
+    let Mode::Switcher(picker) = &app.mode else {
+        panic!("expected the switcher")
+    };
+    assert_eq!(
+        picker.selected_item(),
+        Some("dev"),
+        "conversations with mentions come first"
+    );
     type_text(&mut app, "odb");
     press(&mut app, "enter");
     assert_eq!(app.active().name(), "ops.db");
@@ -94,9 +142,21 @@ fn tab_completes_and_fetches_names() {
     type_text(&mut app, "/query e");
     press(&mut app, "tab");
     assert!(app.take_effects().contains(&Effect::Query(Query::Clients)));
-    assert_eq!(app.active().draft.text(), "/query e", "no names are cached yet");
-    app.handle_query_result(QueryResult::Clients(vec!["eve".into(), "bob".into(), "erin".into()]));
-    assert_eq!(app.active().draft.text(), "/query eve ", "the pending completion is applied");
+    assert_eq!(
+        app.active().draft.text(),
+        "/query e",
+        "no names are cached yet"
+    );
+    app.handle_query_result(QueryResult::Clients(vec![
+        "eve".into(),
+        "bob".into(),
+        "erin".into(),
+    ]));
+    assert_eq!(
+        app.active().draft.text(),
+        "/query eve ",
+        "the pending completion is applied"
+    );
     press(&mut app, "tab");
     assert_eq!(app.active().draft.text(), "/query erin ");
     press(&mut app, "esc");
@@ -121,13 +181,34 @@ fn unsent_line_is_restored_to_draft() {
     press(&mut app, "enter");
     let source = app.active().kind.clone();
     let failures = vec!["no answer to publish within 5s".to_owned()];
-    app.handle_line_result(&source, "precious words", LineResult { failures, ..LineResult::default() });
+    app.handle_line_result(
+        &source,
+        "precious words",
+        LineResult {
+            failures,
+            ..LineResult::default()
+        },
+    );
     assert_eq!(app.active().draft.text(), "precious words");
-    assert_eq!(entry_texts(&app), ["! no answer to publish within 5s; not sent: precious words"]);
+    assert_eq!(
+        entry_texts(&app),
+        ["! no answer to publish within 5s; not sent: precious words"]
+    );
     app.active_mut().draft.take();
     let failures = vec!["publish took longer than 5s".to_owned()];
-    app.handle_line_result(&source, "perhaps", LineResult { failures, in_doubt: true, ..LineResult::default() });
-    assert!(app.active().draft.is_empty(), "restoring the draft could send a duplicate");
+    app.handle_line_result(
+        &source,
+        "perhaps",
+        LineResult {
+            failures,
+            in_doubt: true,
+            ..LineResult::default()
+        },
+    );
+    assert!(
+        app.active().draft.is_empty(),
+        "restoring the draft could send a duplicate"
+    );
     assert!(entry_texts(&app)[1].ends_with("may not have been sent: perhaps"));
     press(&mut app, "up");
     assert_eq!(app.active().draft.text(), "perhaps");
@@ -136,21 +217,31 @@ fn unsent_line_is_restored_to_draft() {
 #[test]
 fn reply_appears_in_source_conversation_with_summary_first() {
     let mut app = app_in_ops();
-    let result = |lines: &str| LineResult { output: lines.into(), ..LineResult::default() };
+    let result = |lines: &str| LineResult {
+        output: lines.into(),
+        ..LineResult::default()
+    };
     let ops = app.active().kind.clone();
     press(&mut app, "alt-3");
     app.handle_line_result(&ops, "/who", result("  bob\n  eve\nok 2 clients\n"));
     app.handle_line_result(&ops, "/create x", result("ok created x\n"));
     app.handle_line_result(&ops, "/msg eve x", result(""));
     press(&mut app, "alt-2");
-    assert_eq!(entry_texts(&app), ["2 clients\n  bob\n  eve", "* created x"]);
+    assert_eq!(
+        entry_texts(&app),
+        ["2 clients\n  bob\n  eve", "* created x"]
+    );
 }
 
 #[test]
 fn search_steps_through_matches() {
     let mut app = app_in_ops();
     for n in 0..200 {
-        let text = if n % 50 == 10 { format!("Needle {n}") } else { format!("hay {n}") };
+        let text = if n % 50 == 10 {
+            format!("Needle {n}")
+        } else {
+            format!("hay {n}")
+        };
         receive(&mut app, "ops", "eve", json!(text));
     }
     press(&mut app, "ctrl-f");
@@ -170,11 +261,22 @@ fn search_steps_through_matches() {
     assert_eq!(current_match(&app).as_deref(), Some("eve: Needle 60"));
     press(&mut app, "down");
     assert_eq!(current_match(&app).as_deref(), Some("eve: Needle 110"));
-    let rows = app.active().scroll.visible_rows(&app.active().scrollback, &app.layout_options(60), 10);
-    let text: Vec<String> = rows.iter().map(|r| r.segments.iter().map(|(t, _)| t.as_str()).collect()).collect();
-    assert!(text.iter().any(|row| row.contains("Needle 110")), "{text:?}");
+    let rows =
+        app.active()
+            .scroll
+            .visible_rows(&app.active().scrollback, &app.layout_options(60), 10);
+    let text: Vec<String> = rows
+        .iter()
+        .map(|r| r.segments.iter().map(|(t, _)| t.as_str()).collect())
+        .collect();
+    assert!(
+        text.iter().any(|row| row.contains("Needle 110")),
+        "{text:?}"
+    );
     type_text(&mut app, "x");
-    assert!(matches!(&app.mode, Mode::Search(search) if search.exhausted && search.match_id.is_none()));
+    assert!(
+        matches!(&app.mode, Mode::Search(search) if search.exhausted && search.match_id.is_none())
+    );
     press(&mut app, "esc end");
     assert!(app.active().scroll.is_following());
 }
@@ -188,19 +290,36 @@ fn messages_are_copied_as_plain_text() {
     receive(&mut app, "ops", "eve", json!({"a": 1}));
     press(&mut app, "alt-c up space up enter");
     let effects = app.take_effects();
-    assert!(effects.contains(&Effect::Copy("eve: two\neve: three".into())), "{effects:?}");
+    assert!(
+        effects.contains(&Effect::Copy("eve: two\neve: three".into())),
+        "{effects:?}"
+    );
     press(&mut app, "alt-c enter");
-    assert!(app.take_effects().contains(&Effect::Copy("eve: {\"a\":1}".into())));
+    assert!(
+        app.take_effects()
+            .contains(&Effect::Copy("eve: {\"a\":1}".into()))
+    );
 }
 
 #[test]
 fn expand_key_toggles_json_folding() {
     let mut app = app_in_ops();
-    receive(&mut app, "ops", "eve", json!({"state": "failed", "steps": [1, 2]}));
+    receive(
+        &mut app,
+        "ops",
+        "eve",
+        json!({"state": "failed", "steps": [1, 2]}),
+    );
     let rows = |app: &App| {
-        let rows = app.active().scroll.visible_rows(&app.active().scrollback, &app.layout_options(60), 10);
+        let rows =
+            app.active()
+                .scroll
+                .visible_rows(&app.active().scrollback, &app.layout_options(60), 10);
         let text = |r: &crate::full::view::layout::Row| {
-            r.segments.iter().map(|(t, _)| t.as_str()).collect::<String>()
+            r.segments
+                .iter()
+                .map(|(t, _)| t.as_str())
+                .collect::<String>()
         };
         rows.iter()
             .skip(1)
@@ -209,7 +328,10 @@ fn expand_key_toggles_json_folding() {
     };
     assert_eq!(rows(&app), [" {state: \"failed\", steps: [1, 2]}"]);
     press(&mut app, "alt-e");
-    assert_eq!(rows(&app)[..3], [" {", "   \"state\": \"failed\",", "   \"steps\": ["]);
+    assert_eq!(
+        rows(&app)[..3],
+        [" {", "   \"state\": \"failed\",", "   \"steps\": ["]
+    );
     press(&mut app, "alt-e");
     assert_eq!(rows(&app).len(), 1);
 }
@@ -223,7 +345,10 @@ fn late_join_does_not_interrupt_typing() {
     assert_eq!(app.active().name(), "ops");
     press(&mut app, "ctrl-u alt-1");
     app.switch_after_command(&source, channel("dev").as_ref(), Some(2));
-    assert_eq!((app.active().name(), app.flash.as_ref().unwrap().0.as_str()), ("(hub)", "joined dev"));
+    assert_eq!(
+        (app.active().name(), app.flash.as_ref().unwrap().0.as_str()),
+        ("(hub)", "joined dev")
+    );
     press(&mut app, "alt-2");
     app.switch_after_command(&source, channel("dev").as_ref(), None);
     assert_eq!(app.active().name(), "dev");
@@ -236,18 +361,29 @@ fn copy_mode_anchors_view_and_restores_mouse_capture() {
     app.activate(1);
     receive(&mut app, "ops", "eve", json!("to be copied"));
     press(&mut app, "alt-c");
-    assert!(app.take_effects().contains(&Effect::CaptureMouse(false)) && !app.active().scroll.is_following());
+    assert!(
+        app.take_effects().contains(&Effect::CaptureMouse(false))
+            && !app.active().scroll.is_following()
+    );
     for n in 0..150 {
         receive(&mut app, "ops", "eve", json!(n));
     }
     press(&mut app, "enter");
     let effects = app.take_effects();
-    assert!(!effects.iter().any(|effect| matches!(effect, Effect::Copy(_))), "the selection was evicted: {effects:?}");
+    assert!(
+        !effects
+            .iter()
+            .any(|effect| matches!(effect, Effect::Copy(_))),
+        "the selection was evicted: {effects:?}"
+    );
     assert!(effects.contains(&Effect::CaptureMouse(true)));
     press(&mut app, "alt-c alt-3");
     app.take_effects();
     press(&mut app, "alt-2 alt-c f1 esc");
-    assert!(app.take_effects().contains(&Effect::CaptureMouse(true)) || matches!(app.mode, Mode::Typing));
+    assert!(
+        app.take_effects().contains(&Effect::CaptureMouse(true))
+            || matches!(app.mode, Mode::Typing)
+    );
 }
 
 #[test]
@@ -280,10 +416,15 @@ fn disconnect_cancels_pending_queries() {
     advance(&mut app, 10_000);
     type_text(&mut app, "/query e");
     press(&mut app, "tab");
-    app.handle_incoming(Incoming::Event(Event::Disconnected { reason: "it went away".into() }));
+    app.handle_incoming(Incoming::Event(Event::Disconnected {
+        reason: "it went away".into(),
+    }));
     assert!(app.take_effects().contains(&Effect::CancelQueries) && !app.is_fetching_names());
     // A response that was already in flight is still applied.
     app.handle_query_result(QueryResult::Clients(vec!["eve".into()]));
     assert_eq!(app.active().draft.text(), "/query eve ");
-    assert!(matches!(app.mode, Mode::Typing), "a single candidate opens no popup");
+    assert!(
+        matches!(app.mode, Mode::Typing),
+        "a single candidate opens no popup"
+    );
 }

@@ -1,8 +1,8 @@
 //! Tab completion for commands, their arguments and names in message text.
 
-use crate::local_commands::{LocalCommand, LOCAL_COMMANDS};
-use hubbub_shared::protocol::command::{Arg, ArgKind, Op, Encodings, CommandSpec, COMMANDS};
+use crate::local_commands::{LOCAL_COMMANDS, LocalCommand};
 use hubbub_shared::encoding::text;
+use hubbub_shared::protocol::command::{Arg, ArgKind, COMMANDS, CommandSpec, Encodings, Op};
 
 /// Maximum number of candidates. With more than this, typing another letter is faster than
 /// scrolling.
@@ -55,9 +55,18 @@ impl CommandInfo<'static> {
             aliases: spec.aliases,
             usage: spec.usage,
             about: spec.about,
-            arg_types: (0..positional(spec).count()).map(|index| spec_arg_type(spec, index)).collect(),
-            repeats: positional(spec).last().is_some_and(|arg| arg.kind == ArgKind::Words),
-            flags: spec.args.iter().filter(|arg| arg.kind == ArgKind::Flag).map(|arg| arg.name).collect(),
+            arg_types: (0..positional(spec).count())
+                .map(|index| spec_arg_type(spec, index))
+                .collect(),
+            repeats: positional(spec)
+                .last()
+                .is_some_and(|arg| arg.kind == ArgKind::Words),
+            flags: spec
+                .args
+                .iter()
+                .filter(|arg| arg.kind == ArgKind::Flag)
+                .map(|arg| arg.name)
+                .collect(),
         }
     }
 
@@ -74,14 +83,19 @@ impl CommandInfo<'static> {
 
     /// Returns all commands that can be typed.
     pub fn all() -> Vec<Self> {
-        let hub = COMMANDS.iter().filter(|spec| spec.encodings != Encodings::JsonOnly).map(CommandInfo::from_spec);
-        hub.chain(LOCAL_COMMANDS.iter().map(CommandInfo::from_local)).collect()
+        let hub = COMMANDS
+            .iter()
+            .filter(|spec| spec.encodings != Encodings::JsonOnly)
+            .map(CommandInfo::from_spec);
+        hub.chain(LOCAL_COMMANDS.iter().map(CommandInfo::from_local))
+            .collect()
     }
 }
 
 impl CommandInfo<'_> {
     fn has_name(&self, word: &str) -> bool {
-        self.name.eq_ignore_ascii_case(word) || self.aliases.iter().any(|a| a.eq_ignore_ascii_case(word))
+        self.name.eq_ignore_ascii_case(word)
+            || self.aliases.iter().any(|a| a.eq_ignore_ascii_case(word))
     }
 
     fn arg_type(&self, index: usize) -> ArgType {
@@ -94,20 +108,29 @@ impl CommandInfo<'_> {
     }
 
     fn is_flag(&self, word: &str) -> bool {
-        word.split_once('=').is_some_and(|(name, _)| self.flags.iter().any(|f| f.eq_ignore_ascii_case(name)))
+        word.split_once('=')
+            .is_some_and(|(name, _)| self.flags.iter().any(|f| f.eq_ignore_ascii_case(name)))
     }
 }
 
 /// Returns the positional arguments of a hub command.
 fn positional(spec: &CommandSpec) -> impl Iterator<Item = &Arg> {
-    spec.args.iter().filter(|arg| !matches!(arg.kind, ArgKind::Flag | ArgKind::JsonOnly))
+    spec.args
+        .iter()
+        .filter(|arg| !matches!(arg.kind, ArgKind::Flag | ArgKind::JsonOnly))
 }
 
 /// Returns the type of a hub command's positional argument at `index`.
 pub fn spec_arg_type(spec: &CommandSpec, index: usize) -> ArgType {
-    let repeated =
-        positional(spec).last().filter(|arg| matches!(arg.kind, ArgKind::Words | ArgKind::RestOfLine | ArgKind::Data));
-    let Some(arg) = positional(spec).nth(index).or(repeated) else { return ArgType::Other };
+    let repeated = positional(spec).last().filter(|arg| {
+        matches!(
+            arg.kind,
+            ArgKind::Words | ArgKind::RestOfLine | ArgKind::Data
+        )
+    });
+    let Some(arg) = positional(spec).nth(index).or(repeated) else {
+        return ArgType::Other;
+    };
     match (arg.kind, arg.name, spec.op) {
         (ArgKind::Choice(choices), ..) => ArgType::Choice(choices),
         (.., Op::Help) if index == 0 => ArgType::Command,
@@ -175,7 +198,9 @@ impl<'a> Word<'a> {
             .rev()
             .find(|(_, c)| c.is_whitespace())
             .map_or(0, |(pos, c)| pos + c.len_utf8());
-        let end = after.find(char::is_whitespace).map_or(line.len(), |pos| cursor + pos);
+        let end = after
+            .find(char::is_whitespace)
+            .map_or(line.len(), |pos| cursor + pos);
 
         let is_command = line.starts_with('/') && !line.starts_with("//");
         let context = if !is_command {
@@ -188,7 +213,12 @@ impl<'a> Word<'a> {
                 arg_type => WordContext::Argument(arg_type),
             }
         };
-        Word { start, end, prefix: &before[start..], context }
+        Word {
+            start,
+            end,
+            prefix: &before[start..],
+            context,
+        }
     }
 }
 
@@ -197,7 +227,9 @@ fn next_arg_type(before: &str, commands: &[CommandInfo<'_>]) -> ArgType {
     let mut words = text::split_arguments(&before[1..]);
     // The name must directly follow the slash.
     let name = words.next().filter(|name| before[1..].starts_with(name));
-    let Some(command) = name.and_then(|name| commands.iter().find(|command| command.has_name(name))) else {
+    let Some(command) =
+        name.and_then(|name| commands.iter().find(|command| command.has_name(name)))
+    else {
         return ArgType::Other;
     };
     command.arg_type(words.filter(|word| !command.is_flag(word)).count())
@@ -224,9 +256,18 @@ pub fn arg_type_at_cursor(line: &str, cursor: usize, commands: &[CommandInfo<'_>
 /// The part before the cursor is matched, and the whole word is replaced. A cursor that is out of
 /// range or inside a character is rounded down.
 pub fn complete(line: &str, cursor: usize, sources: &CompletionSources<'_>) -> Option<Completion> {
-    let Word { start, mut end, prefix, context } = Word::at_cursor(line, cursor, sources.commands);
+    let Word {
+        start,
+        mut end,
+        prefix,
+        context,
+    } = Word::at_cursor(line, cursor, sources.commands);
     let mut candidates = match context {
-        WordContext::CommandName => command_candidates(prefix.strip_prefix('/').unwrap_or(prefix), sources.commands, "/"),
+        WordContext::CommandName => command_candidates(
+            prefix.strip_prefix('/').unwrap_or(prefix),
+            sources.commands,
+            "/",
+        ),
         WordContext::Argument(arg_type) => argument_candidates(arg_type, prefix, sources),
         WordContext::Text => text_candidates(prefix, line[..start].trim().is_empty(), sources),
     };
@@ -240,10 +281,18 @@ pub fn complete(line: &str, cursor: usize, sources: &CompletionSources<'_>) -> O
     if line[end..].starts_with(' ') && candidates.iter().all(|c| c.text.ends_with(' ')) {
         end += 1;
     }
-    (!candidates.is_empty()).then_some(Completion { start, end, candidates })
+    (!candidates.is_empty()).then_some(Completion {
+        start,
+        end,
+        candidates,
+    })
 }
 
-fn argument_candidates(arg_type: ArgType, prefix: &str, sources: &CompletionSources<'_>) -> Vec<Candidate> {
+fn argument_candidates(
+    arg_type: ArgType,
+    prefix: &str,
+    sources: &CompletionSources<'_>,
+) -> Vec<Candidate> {
     // Drop a leading sigil, because the hub expects bare names.
     let name = prefix.trim_start_matches(match arg_type {
         ArgType::Channel => &['#', '"'][..],
@@ -260,7 +309,11 @@ fn argument_candidates(arg_type: ArgType, prefix: &str, sources: &CompletionSour
     }
 }
 
-fn text_candidates(prefix: &str, is_first_word: bool, sources: &CompletionSources<'_>) -> Vec<Candidate> {
+fn text_candidates(
+    prefix: &str,
+    is_first_word: bool,
+    sources: &CompletionSources<'_>,
+) -> Vec<Candidate> {
     match (prefix.chars().next(), is_first_word) {
         (None, _) => Vec::new(),
         (Some('@'), _) => name_candidates(&prefix[1..], sources.users, "@", ""),
@@ -271,12 +324,22 @@ fn text_candidates(prefix: &str, is_first_word: bool, sources: &CompletionSource
     }
 }
 
-fn name_candidates(prefix: &str, list: &[impl AsRef<str>], sigil: &str, suffix: &str) -> Vec<Candidate> {
-    let mut best: Vec<&str> = best_matches(list.iter().map(AsRef::as_ref), |name| rank(prefix, name));
+fn name_candidates(
+    prefix: &str,
+    list: &[impl AsRef<str>],
+    sigil: &str,
+    suffix: &str,
+) -> Vec<Candidate> {
+    let mut best: Vec<&str> =
+        best_matches(list.iter().map(AsRef::as_ref), |name| rank(prefix, name));
     // Sort an exact match first and generated names last.
-    best.sort_by_key(|name| (!name.eq_ignore_ascii_case(prefix), name.starts_with("anon-")));
-    best
-        .into_iter()
+    best.sort_by_key(|name| {
+        (
+            !name.eq_ignore_ascii_case(prefix),
+            name.starts_with("anon-"),
+        )
+    });
+    best.into_iter()
         .map(|name| Candidate {
             text: format!("{sigil}{}{suffix}", text::quoted(name)),
             about: String::new(),
@@ -288,14 +351,20 @@ fn name_candidates(prefix: &str, list: &[impl AsRef<str>], sigil: &str, suffix: 
 /// name.
 fn command_candidates(prefix: &str, commands: &[CommandInfo<'_>], sigil: &str) -> Vec<Candidate> {
     let alias = |command: &CommandInfo<'_>| {
-        let matching = command.aliases.iter().copied().filter(|alias| rank(prefix, alias) == Some(0));
+        let matching = command
+            .aliases
+            .iter()
+            .copied()
+            .filter(|alias| rank(prefix, alias) == Some(0));
         matching.min_by_key(|alias| alias.len())
     };
-    let mut found = best_matches(commands.iter(), |command| match (rank(prefix, command.name), alias(command)) {
-        (Some(0), _) => Some(0),
-        (_, Some(_)) => Some(1),
-        (Some(class), None) => Some(class + 1),
-        (None, None) => None,
+    let mut found = best_matches(commands.iter(), |command| {
+        match (rank(prefix, command.name), alias(command)) {
+            (Some(0), _) => Some(0),
+            (_, Some(_)) => Some(1),
+            (Some(class), None) => Some(class + 1),
+            (None, None) => None,
+        }
     });
     found.sort_by_key(|command| !command.has_name(prefix));
 
@@ -308,8 +377,11 @@ fn command_candidates(prefix: &str, commands: &[CommandInfo<'_>], sigil: &str) -
             Some(_) => format!("= {}{space}{}", command.name, command.usage),
             None => command.usage.to_string(),
         };
-        let about =
-            if usage.is_empty() { command.about.to_string() } else { format!("{usage} · {}", command.about) };
+        let about = if usage.is_empty() {
+            command.about.to_string()
+        } else {
+            format!("{usage} · {}", command.about)
+        };
         candidates.push(Candidate { text, about });
     }
     candidates
@@ -319,10 +391,15 @@ fn command_candidates(prefix: &str, commands: &[CommandInfo<'_>], sigil: &str) -
 const RANK_CLASSES: usize = 4;
 
 /// Returns up to [`MAX_CANDIDATES`] distinct matches, stably sorted by rank.
-fn best_matches<T: PartialEq + Copy>(list: impl Iterator<Item = T>, rank: impl Fn(T) -> Option<usize>) -> Vec<T> {
+fn best_matches<T: PartialEq + Copy>(
+    list: impl Iterator<Item = T>,
+    rank: impl Fn(T) -> Option<usize>,
+) -> Vec<T> {
     let mut classes: [Vec<T>; RANK_CLASSES] = Default::default();
     for item in list {
-        let Some(class) = rank(item).and_then(|class| classes.get_mut(class)) else { continue };
+        let Some(class) = rank(item).and_then(|class| classes.get_mut(class)) else {
+            continue;
+        };
         if class.len() < MAX_CANDIDATES && !class.contains(&item) {
             class.push(item);
         }
@@ -346,7 +423,9 @@ fn rank(prefix: &str, name: &str) -> Option<usize> {
         }
         match pos.checked_sub(1).map(|before| name[before]) {
             None => return Some(0),
-            Some(separator) if separator.is_ascii() && !separator.is_ascii_alphanumeric() => return Some(1),
+            Some(separator) if separator.is_ascii() && !separator.is_ascii_alphanumeric() => {
+                return Some(1);
+            }
             Some(_) if prefix.len() >= MIN_SUBSTRING_LEN => substring_rank = Some(2),
             Some(_) => {}
         }
@@ -367,7 +446,12 @@ pub struct CompletionMenu {
 impl CompletionMenu {
     /// Creates a menu with no selection.
     pub fn new(line: &str, cursor: usize, completion: Completion) -> Self {
-        CompletionMenu { line: line.to_string(), cursor: line.floor_char_boundary(cursor), completion, selected: None }
+        CompletionMenu {
+            line: line.to_string(),
+            cursor: line.floor_char_boundary(cursor),
+            completion,
+            selected: None,
+        }
     }
 
     pub fn candidates(&self) -> &[Candidate] {
@@ -385,14 +469,21 @@ impl CompletionMenu {
     /// Selects the next candidate, wrapping around.
     pub fn next(&mut self) -> Option<&Candidate> {
         let count = self.candidates().len();
-        self.selected = self.selected.map_or(0, |index| index + 1).checked_rem(count);
+        self.selected = self
+            .selected
+            .map_or(0, |index| index + 1)
+            .checked_rem(count);
         self.selected()
     }
 
     /// Selects the previous candidate, wrapping around.
     pub fn previous(&mut self) -> Option<&Candidate> {
         let count = self.candidates().len();
-        self.selected = self.selected.filter(|index| *index > 0).unwrap_or(count).checked_sub(1);
+        self.selected = self
+            .selected
+            .filter(|index| *index > 0)
+            .unwrap_or(count)
+            .checked_sub(1);
         self.selected()
     }
 
@@ -400,10 +491,15 @@ impl CompletionMenu {
     /// original line and cursor if nothing is selected.
     pub fn apply(&self) -> (String, usize) {
         let Completion { start, end, .. } = self.completion;
-        match (self.selected(), self.line.get(..start), self.line.get(end..)) {
-            (Some(candidate), Some(before), Some(after)) => {
-                (format!("{before}{}{after}", candidate.text), start + candidate.text.len())
-            }
+        match (
+            self.selected(),
+            self.line.get(..start),
+            self.line.get(end..),
+        ) {
+            (Some(candidate), Some(before), Some(after)) => (
+                format!("{before}{}{after}", candidate.text),
+                start + candidate.text.len(),
+            ),
             _ => (self.line.clone(), self.cursor),
         }
     }

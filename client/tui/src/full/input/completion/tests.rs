@@ -9,7 +9,9 @@ fn strings(words: &[&str]) -> Vec<String> {
 
 /// Completes `line` at the cursor marker `|`, using a fixed set of names.
 fn tab(line: &str) -> Option<Completion> {
-    let cursor = line.find('|').expect("the line must contain a cursor marker");
+    let cursor = line
+        .find('|')
+        .expect("the line must contain a cursor marker");
     let line = line.replacen('|', "", 1);
     let commands = CommandInfo::all();
     let sources = CompletionSources {
@@ -23,13 +25,19 @@ fn tab(line: &str) -> Option<Completion> {
 
 /// Returns the candidates for `line`.
 fn candidates(line: &str) -> Vec<String> {
-    tab(line).map_or(Vec::new(), |completion| completion.candidates.into_iter().map(|c| c.text).collect())
+    tab(line).map_or(Vec::new(), |completion| {
+        completion.candidates.into_iter().map(|c| c.text).collect()
+    })
 }
 
 /// Returns `line` after one press of Tab.
 fn after_tab(line: &str) -> String {
     let completion = tab(line).expect("expected a candidate");
-    let mut menu = CompletionMenu::new(&line.replacen('|', "", 1), line.find('|').unwrap_or(0), completion);
+    let mut menu = CompletionMenu::new(
+        &line.replacen('|', "", 1),
+        line.find('|').unwrap_or(0),
+        completion,
+    );
     menu.next();
     let (mut line, cursor) = menu.apply();
     line.insert(cursor, '|');
@@ -39,24 +47,40 @@ fn after_tab(line: &str) -> String {
 #[test]
 fn slash_completes_commands() {
     assert_eq!(candidates("/wh|"), ["/whoami", "/whois ", "/who "]);
-    assert_eq!(candidates("/who|"), ["/who ", "/whoami", "/whois "], "an exact match comes first");
+    assert_eq!(
+        candidates("/who|"),
+        ["/who ", "/whoami", "/whois "],
+        "an exact match comes first"
+    );
     assert_eq!(candidates("/WHOI|"), ["/whois "]);
     assert_eq!(after_tab("/subs|"), "/subscribe |");
     assert_eq!(after_tab("/quie|"), "/quiet |");
     assert_eq!(after_tab("/clos|"), "/close|");
     assert!(candidates("/|").len() > 20);
-    assert!(!candidates("/hel|").contains(&"/hello ".to_string()), "JSON-only commands are not offered");
+    assert!(
+        !candidates("/hel|").contains(&"/hello ".to_string()),
+        "JSON-only commands are not offered"
+    );
     assert_eq!(candidates("//wh|"), [] as [&str; 0]);
 }
 
 #[test]
 fn aliases_are_offered_on_prefix_match() {
     assert_eq!(candidates("/jo|"), ["/join "]);
-    let join = tab("/jo|").map(|completion| completion.candidates[0].about.clone()).unwrap_or_default();
-    assert!(join.starts_with("= subscribe CHANNEL… [group=NAME"), "{join}");
+    let join = tab("/jo|")
+        .map(|completion| completion.candidates[0].about.clone())
+        .unwrap_or_default();
+    assert!(
+        join.starts_with("= subscribe CHANNEL… [group=NAME"),
+        "{join}"
+    );
     assert_eq!(candidates("/nick|"), ["/nick "]);
     assert_eq!(candidates("/pub|"), ["/publish "]);
-    assert_eq!(candidates("/bye|"), ["/bye "], "a complete word gets a trailing space");
+    assert_eq!(
+        candidates("/bye|"),
+        ["/bye "],
+        "a complete word gets a trailing space"
+    );
     // Name prefixes rank first, then aliases, then substrings.
     assert_eq!(candidates("/lea|"), ["/leave ", "/clear"]);
     assert_eq!(candidates("/scribe|"), ["/subscribe ", "/unsubscribe "]);
@@ -67,7 +91,10 @@ fn arguments_are_completed_by_type() {
     assert_eq!(candidates("/join op|"), ["ops.db ", "ops "]);
     assert_eq!(candidates("/join lobby group=x op|"), ["ops.db ", "ops "]);
     assert_eq!(candidates("/join #lo|"), ["lobby "]);
-    assert_eq!(candidates("/whois |"), ["steve ", "eve ", "Evan ", "bob ", "bob.eve "]);
+    assert_eq!(
+        candidates("/whois |"),
+        ["steve ", "eve ", "Evan ", "bob ", "bob.eve "]
+    );
     assert_eq!(candidates("/msg @bo|"), ["bob ", "bob.eve "]);
     assert_eq!(candidates("/call re|"), ["resize ", "reverse.text "]);
     assert_eq!(candidates("/help whoa|"), ["whoami"]);
@@ -88,7 +115,10 @@ fn names_are_completed_in_message_text() {
     assert_eq!(after_tab("see #lo|"), "see #lobby|");
     assert_eq!(after_tab("/msg bob tell ev|"), "/msg bob tell eve |");
     assert_eq!(after_tab("/me greets ev|"), "/me greets eve |");
-    assert_eq!(after_tab("/publish ops hello #lob|"), "/publish ops hello #lobby|");
+    assert_eq!(
+        after_tab("/publish ops hello #lob|"),
+        "/publish ops hello #lobby|"
+    );
     assert_eq!(after_tab("//tell ev|"), "//tell eve |");
     assert_eq!(candidates("|"), [] as [&str; 0]);
     assert_eq!(candidates("hello |"), [] as [&str; 0]);
@@ -103,7 +133,12 @@ fn candidates_are_ranked_and_limited() {
     assert_eq!(candidates("/whois eve|"), ["eve ", "bob.eve ", "steve "]);
     let many: Vec<String> = (0..1000).map(|n| format!("room{n}")).collect();
     let commands = CommandInfo::all();
-    let sources = CompletionSources { commands: &commands, channels: &many, users: &[], services: &[] };
+    let sources = CompletionSources {
+        commands: &commands,
+        channels: &many,
+        users: &[],
+        services: &[],
+    };
     let completion = complete("/who room", 9, &sources).expect("expected candidates");
     assert_eq!(completion.candidates.len(), MAX_CANDIDATES);
     assert_eq!(completion.candidates[49].text, "room49 ");
@@ -113,7 +148,10 @@ fn candidates_are_ranked_and_limited() {
 fn completed_word_gets_exactly_one_space() {
     assert_eq!(after_tab("@Evan|"), "@Evan |");
     assert_eq!(after_tab("see #lobby|"), "see #lobby |");
-    assert_eq!(after_tab("/whois Evan| x"), "/whois Evan | x".replace(" | ", " |"));
+    assert_eq!(
+        after_tab("/whois Evan| x"),
+        "/whois Evan | x".replace(" | ", " |")
+    );
     assert_eq!(after_tab("ev| hello"), "eve: |hello");
     assert_eq!(after_tab("Evan:|"), "Evan: |");
 }
@@ -149,12 +187,23 @@ fn argument_types_match_command_table() {
     for spec in COMMANDS {
         let command = CommandInfo::from_spec(spec);
         for (index, arg) in positional(spec).enumerate() {
-            assert_eq!(command.arg_type(index), spec_arg_type(spec, index), "{} {}", spec.name, arg.name);
+            assert_eq!(
+                command.arg_type(index),
+                spec_arg_type(spec, index),
+                "{} {}",
+                spec.name,
+                arg.name
+            );
             if matches!(arg.name, "channel" | "channels") {
                 assert_eq!(spec_arg_type(spec, index), ArgType::Channel);
             }
         }
-        assert_eq!(command.arg_type(99), spec_arg_type(spec, 99), "{}", spec.name);
+        assert_eq!(
+            command.arg_type(99),
+            spec_arg_type(spec, 99),
+            "{}",
+            spec.name
+        );
     }
 }
 
@@ -162,7 +211,10 @@ fn argument_types_match_command_table() {
 fn menu_cycles_and_reverts() {
     let completion = tab("say @ev| now").expect("expected candidates");
     let mut menu = CompletionMenu::new("say @ev now", 7, completion);
-    assert_eq!((menu.selected_index(), menu.apply()), (None, ("say @ev now".into(), 7)));
+    assert_eq!(
+        (menu.selected_index(), menu.apply()),
+        (None, ("say @ev now".into(), 7))
+    );
     let mut seen = Vec::new();
     for _ in 0..5 {
         seen.extend(menu.next().map(|candidate| candidate.text.clone()));
@@ -172,8 +224,23 @@ fn menu_cycles_and_reverts() {
     assert_eq!(menu.apply(), ("say @steve now".into(), 10));
     assert_eq!(menu.revert(), ("say @ev now".into(), 7));
     assert_eq!(menu.previous().map(|c| c.text.as_str()), Some("@steve"));
-    let mut empty_menu = CompletionMenu::new("é", 1, Completion { start: 0, end: 99, candidates: Vec::new() });
-    assert_eq!((empty_menu.next().cloned(), empty_menu.previous().cloned(), empty_menu.apply()), (None, None, ("é".into(), 0)));
+    let mut empty_menu = CompletionMenu::new(
+        "é",
+        1,
+        Completion {
+            start: 0,
+            end: 99,
+            candidates: Vec::new(),
+        },
+    );
+    assert_eq!(
+        (
+            empty_menu.next().cloned(),
+            empty_menu.previous().cloned(),
+            empty_menu.apply()
+        ),
+        (None, None, ("é".into(), 0))
+    );
 }
 
 proptest! {

@@ -9,8 +9,11 @@ pub type Chord = (KeyCode, KeyModifiers);
 /// The highest function key number.
 const MAX_FUNCTION_KEY: u8 = 24;
 
-const MODIFIERS: &[(&str, KeyModifiers)] =
-    &[("ctrl", KeyModifiers::CONTROL), ("alt", KeyModifiers::ALT), ("shift", KeyModifiers::SHIFT)];
+const MODIFIERS: &[(&str, KeyModifiers)] = &[
+    ("ctrl", KeyModifiers::CONTROL),
+    ("alt", KeyModifiers::ALT),
+    ("shift", KeyModifiers::SHIFT),
+];
 
 /// Named keys. If a key has several names, the first is used for display.
 const NAMES: &[(&str, KeyCode)] = &[
@@ -70,7 +73,14 @@ pub fn normalize(code: KeyCode, modifiers: KeyModifiers) -> Chord {
 /// lowercase letter, because a symbol already reflects it.
 fn normalize_symbol(c: char, modifiers: KeyModifiers) -> Chord {
     let keep_shift = upper(c).is_some();
-    (KeyCode::Char(c), if keep_shift { modifiers } else { modifiers - KeyModifiers::SHIFT })
+    (
+        KeyCode::Char(c),
+        if keep_shift {
+            modifiers
+        } else {
+            modifiers - KeyModifiers::SHIFT
+        },
+    )
 }
 
 /// Returns the lowercase form of an uppercase letter, if the case mapping is one-to-one.
@@ -93,7 +103,8 @@ fn single_char(mut chars: impl Iterator<Item = char>) -> Option<char> {
 pub fn parse_key(text: &str) -> Result<Chord, String> {
     let invalid = || {
         format!(
-            "invalid key {}: expected a key such as ctrl-k, alt-1, alt-up, shift-tab, shift-g, page-up, f1, enter, esc or space",
+            "invalid key {}: expected a key such as ctrl-k, alt-1, alt-up, shift-tab, shift-g, \
+             page-up, f1, enter, esc or space",
             quote(text)
         )
     };
@@ -107,7 +118,10 @@ pub fn parse_key(text: &str) -> Result<Chord, String> {
         rest = tail;
     }
 
-    let named = NAMES.iter().find(|(name, _)| name.eq_ignore_ascii_case(rest)).map(|(_, code)| *code);
+    let named = NAMES
+        .iter()
+        .find(|(name, _)| name.eq_ignore_ascii_case(rest))
+        .map(|(_, code)| *code);
     if let Some(code) = named {
         return Ok(normalize(code, modifiers));
     }
@@ -116,18 +130,33 @@ pub fn parse_key(text: &str) -> Result<Chord, String> {
             return Err(invalid());
         }
         // With a modifier, case is ignored: `Ctrl-K` means `ctrl-k`.
-        let c = if modifiers.is_empty() { c } else { lower(c).unwrap_or(c) };
-        let shifted = if modifiers == KeyModifiers::SHIFT { upper(c) } else { None };
+        let c = if modifiers.is_empty() {
+            c
+        } else {
+            lower(c).unwrap_or(c)
+        };
+        let shifted = if modifiers == KeyModifiers::SHIFT {
+            upper(c)
+        } else {
+            None
+        };
         // Terminals never report `shift-1`; they send a layout-dependent symbol instead.
         if modifiers.contains(KeyModifiers::SHIFT) && upper(c).is_none() {
-            return Err(format!("invalid key {}: use the shifted character instead of shift-", quote(text)));
+            return Err(format!(
+                "invalid key {}: use the shifted character instead of shift-",
+                quote(text)
+            ));
         }
         return Ok(normalize(KeyCode::Char(shifted.unwrap_or(c)), modifiers));
     }
 
-    let number = rest.strip_prefix(['f', 'F']).filter(|digits| !digits.starts_with(['0', '+']));
+    let number = rest
+        .strip_prefix(['f', 'F'])
+        .filter(|digits| !digits.starts_with(['0', '+']));
     match number.and_then(|digits| digits.parse().ok()) {
-        Some(number) if (1..=MAX_FUNCTION_KEY).contains(&number) => Ok(normalize(KeyCode::F(number), modifiers)),
+        Some(number) if (1..=MAX_FUNCTION_KEY).contains(&number) => {
+            Ok(normalize(KeyCode::F(number), modifiers))
+        }
         _ => Err(invalid()),
     }
 }
@@ -135,8 +164,12 @@ pub fn parse_key(text: &str) -> Result<Chord, String> {
 /// Splits a leading modifier such as `ctrl-` from the non-empty remainder.
 fn strip_modifier(text: &str) -> Option<(KeyModifiers, &str)> {
     MODIFIERS.iter().find_map(|(name, modifier)| {
-        let front = text.get(..name.len()).filter(|front| front.eq_ignore_ascii_case(name))?;
-        let tail = text[front.len()..].strip_prefix('-').filter(|tail| !tail.is_empty())?;
+        let front = text
+            .get(..name.len())
+            .filter(|front| front.eq_ignore_ascii_case(name))?;
+        let tail = text[front.len()..]
+            .strip_prefix('-')
+            .filter(|tail| !tail.is_empty())?;
         Some((*modifier, tail))
     })
 }

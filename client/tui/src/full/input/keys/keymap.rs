@@ -1,7 +1,7 @@
 //! Maps keys to actions by applying the configured overrides to the default bindings.
 
-use super::chord::{normalize, parse_key, pretty_key, format_key, Chord};
-use super::{KeyContext, KeyAction, Binding, BINDINGS};
+use super::chord::{Chord, format_key, normalize, parse_key, pretty_key};
+use super::{BINDINGS, Binding, KeyAction, KeyContext};
 use crossterm::event::{KeyCode, KeyEvent, KeyEventKind, KeyModifiers};
 use hubbub_shared::names::{closest_match, quote};
 use std::collections::{BTreeMap, HashMap};
@@ -44,42 +44,67 @@ impl Keymap {
     /// list unbinds an action.
     ///
     /// Fails on an unknown action, an invalid key or conflicting bindings.
-    pub fn with_overrides(overrides: &BTreeMap<String, Vec<String>>) -> Result<Keymap, KeymapError> {
+    pub fn with_overrides(
+        overrides: &BTreeMap<String, Vec<String>>,
+    ) -> Result<Keymap, KeymapError> {
         for action in overrides.keys() {
             if !BINDINGS.iter().any(|binding| binding.name == action) {
-                let message = match closest_match(action, BINDINGS.iter().map(|binding| binding.name)) {
-                    Some(suggestion) => format!("unknown action; did you mean {suggestion}?"),
-                    None => "unknown action; see the terminal guide for the list".to_owned(),
-                };
-                return Err(KeymapError { action: action.clone(), message });
+                let message =
+                    match closest_match(action, BINDINGS.iter().map(|binding| binding.name)) {
+                        Some(suggestion) => format!("unknown action; did you mean {suggestion}?"),
+                        None => "unknown action; see the terminal guide for the list".to_owned(),
+                    };
+                return Err(KeymapError {
+                    action: action.clone(),
+                    message,
+                });
             }
         }
 
-        let chords_by_binding: Result<Vec<_>, _> = BINDINGS.iter().map(|binding| resolve_chords(binding, overrides.get(binding.name))).collect();
+        let chords_by_binding: Result<Vec<_>, _> = BINDINGS
+            .iter()
+            .map(|binding| resolve_chords(binding, overrides.get(binding.name)))
+            .collect();
         let chords_by_binding = chords_by_binding?;
 
         for (second, binding) in BINDINGS.iter().enumerate() {
             for (first, other) in BINDINGS.iter().enumerate().take(second) {
-                let conflict = chords_by_binding[second].iter().find(|chord| chords_by_binding[first].contains(chord));
-                if let Some(conflict) = conflict.filter(|_| binding.context.overlaps(other.context)) {
+                let conflict = chords_by_binding[second]
+                    .iter()
+                    .find(|chord| chords_by_binding[first].contains(chord));
+                if let Some(conflict) = conflict.filter(|_| binding.context.overlaps(other.context))
+                {
                     // Report the conflict on the overridden action.
-                    let (reported, conflicting) =
-                        if overrides.contains_key(binding.name) { (binding, other) } else { (other, binding) };
+                    let (reported, conflicting) = if overrides.contains_key(binding.name) {
+                        (binding, other)
+                    } else {
+                        (other, binding)
+                    };
                     let message = format!(
                         "{} is already bound to {}",
                         format_key(*conflict),
                         conflicting.name
                     );
-                    return Err(KeymapError { action: reported.name.to_owned(), message });
+                    return Err(KeymapError {
+                        action: reported.name.to_owned(),
+                        message,
+                    });
                 }
             }
         }
 
         let mut actions = HashMap::new();
         for (binding, chords) in BINDINGS.iter().zip(&chords_by_binding) {
-            actions.extend(chords.iter().map(|(code, modifiers)| ((binding.context, *code, *modifiers), binding.action)));
+            actions.extend(
+                chords.iter().map(|(code, modifiers)| {
+                    ((binding.context, *code, *modifiers), binding.action)
+                }),
+            );
         }
-        Ok(Keymap { chords_by_binding, actions })
+        Ok(Keymap {
+            chords_by_binding,
+            actions,
+        })
     }
 
     /// Returns the action bound to `key` in `context` or globally. Key releases are ignored.
@@ -90,28 +115,51 @@ impl Keymap {
         let (code, modifiers) = normalize(key.code, key.modifiers);
         let lookup = |modifiers| {
             let specific = self.actions.get(&(context, code, modifiers));
-            specific.or_else(|| self.actions.get(&(KeyContext::Anywhere, code, modifiers))).copied()
+            specific
+                .or_else(|| self.actions.get(&(KeyContext::Anywhere, code, modifiers)))
+                .copied()
         };
         // With Alt, an uppercase letter is more likely due to Caps Lock than to Shift.
-        let may_be_caps_lock = modifiers.contains(KeyModifiers::ALT) && matches!(code, KeyCode::Char(_));
-        lookup(modifiers).or_else(|| may_be_caps_lock.then(|| lookup(modifiers - KeyModifiers::SHIFT)).flatten())
+        let may_be_caps_lock =
+            modifiers.contains(KeyModifiers::ALT) && matches!(code, KeyCode::Char(_));
+        lookup(modifiers).or_else(|| {
+            may_be_caps_lock
+                .then(|| lookup(modifiers - KeyModifiers::SHIFT))
+                .flatten()
+        })
     }
 
     /// Returns the display names of the keys bound to `action`.
     pub fn keys_for(&self, action: KeyAction) -> Vec<String> {
-        let bindings = BINDINGS.iter().zip(&self.chords_by_binding).filter(|(binding, _)| binding.action == action);
-        bindings.flat_map(|(_, chords)| chords).map(|chord| pretty_key(*chord)).collect()
+        let bindings = BINDINGS
+            .iter()
+            .zip(&self.chords_by_binding)
+            .filter(|(binding, _)| binding.action == action);
+        bindings
+            .flat_map(|(_, chords)| chords)
+            .map(|chord| pretty_key(*chord))
+            .collect()
     }
 
     /// Returns the help rows for `context`, omitting unbound actions. The nine conversation
     /// shortcuts share one row unless any of them was rebound.
     pub fn help(&self, context: KeyContext) -> Vec<HelpLine> {
         let is_numbered = |binding: &Binding| matches!(binding.action, KeyAction::Conversation(_));
-        let is_default = |(binding, chords): (&Binding, &Vec<Chord>)| default_chords(binding).as_ref() == Ok(chords);
-        let collapse = BINDINGS.iter().zip(&self.chords_by_binding).filter(|(binding, _)| is_numbered(binding)).all(is_default);
+        let is_default = |(binding, chords): (&Binding, &Vec<Chord>)| {
+            default_chords(binding).as_ref() == Ok(chords)
+        };
+        let collapse = BINDINGS
+            .iter()
+            .zip(&self.chords_by_binding)
+            .filter(|(binding, _)| is_numbered(binding))
+            .all(is_default);
 
         let mut lines = Vec::new();
-        for (binding, chords) in BINDINGS.iter().zip(&self.chords_by_binding).filter(|(binding, _)| binding.context == context) {
+        for (binding, chords) in BINDINGS
+            .iter()
+            .zip(&self.chords_by_binding)
+            .filter(|(binding, _)| binding.context == context)
+        {
             let mut keys: Vec<String> = chords.iter().map(|chord| pretty_key(*chord)).collect();
             let mut name = binding.name;
             if collapse && is_numbered(binding) {
@@ -122,7 +170,11 @@ impl Keymap {
                 name = "conversation-1…9";
             }
             if !keys.is_empty() {
-                lines.push(HelpLine { keys, about: binding.about, name });
+                lines.push(HelpLine {
+                    keys,
+                    about: binding.about,
+                    name,
+                });
             }
         }
         lines
@@ -134,17 +186,27 @@ fn default_chords(binding: &Binding) -> Result<Vec<Chord>, String> {
 }
 
 /// Returns the chords of `binding`: the configured ones if given, otherwise the defaults.
-fn resolve_chords(binding: &Binding, configured: Option<&Vec<String>>) -> Result<Vec<Chord>, KeymapError> {
-    let error = |message: String| KeymapError { action: binding.name.to_owned(), message };
+fn resolve_chords(
+    binding: &Binding,
+    configured: Option<&Vec<String>>,
+) -> Result<Vec<Chord>, KeymapError> {
+    let error = |message: String| KeymapError {
+        action: binding.name.to_owned(),
+        message,
+    };
     let Some(keys) = configured else {
         return default_chords(binding).map_err(error);
     };
     let mut chords = Vec::with_capacity(keys.len());
     for key in keys {
         let chord = parse_key(key).map_err(error)?;
-        let is_character = matches!(chord.0, KeyCode::Char(_)) && (chord.1 - KeyModifiers::SHIFT).is_empty();
+        let is_character =
+            matches!(chord.0, KeyCode::Char(_)) && (chord.1 - KeyModifiers::SHIFT).is_empty();
         if is_character && binding.context.accepts_text() {
-            let message = format!("cannot bind {}, which is needed for typing; add ctrl- or alt-", quote(key));
+            let message = format!(
+                "cannot bind {}, which is needed for typing; add ctrl- or alt-",
+                quote(key)
+            );
             return Err(error(message));
         }
         if !chords.contains(&chord) {

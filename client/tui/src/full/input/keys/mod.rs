@@ -8,7 +8,7 @@ mod chord;
 mod keymap;
 
 #[allow(unused_imports)] // some of these are used only by tests
-pub use chord::{parse_key, pretty_key, format_key, Chord};
+pub use chord::{Chord, format_key, parse_key, pretty_key};
 #[allow(unused_imports)]
 pub use keymap::{HelpLine, Keymap, KeymapError};
 
@@ -103,7 +103,13 @@ pub enum KeyContext {
 
 impl KeyContext {
     /// All contexts, in the order in which the help lists them.
-    pub const ALL: [KeyContext; 5] = [KeyContext::Anywhere, KeyContext::Typing, KeyContext::List, KeyContext::Search, KeyContext::Copy];
+    pub const ALL: [KeyContext; 5] = [
+        KeyContext::Anywhere,
+        KeyContext::Typing,
+        KeyContext::List,
+        KeyContext::Search,
+        KeyContext::Copy,
+    ];
 
     /// Returns the section heading for the help.
     pub fn heading(self) -> &'static str {
@@ -148,11 +154,23 @@ const fn row(
     keys: &'static [&'static str],
     about: &'static str,
 ) -> Binding {
-    Binding { action, name, context, keys, about }
+    Binding {
+        action,
+        name,
+        context,
+        keys,
+        about,
+    }
 }
 
 const fn conversation(number: u8, name: &'static str, keys: &'static [&'static str]) -> Binding {
-    row(KeyContext::Anywhere, KeyAction::Conversation(number), name, keys, "Switch to the conversation with this number")
+    row(
+        KeyContext::Anywhere,
+        KeyAction::Conversation(number),
+        name,
+        keys,
+        "Switch to the conversation with this number",
+    )
 }
 
 /// All actions, in the order in which the help lists them.
@@ -243,10 +261,18 @@ pub fn markdown() -> String {
     let keymap = Keymap::default();
     let mut out = String::new();
     for context in KeyContext::ALL {
-        out.push_str(&format!("### {}\n\n| Keys | Description | Action |\n|---|---|---|\n", context.heading()));
+        out.push_str(&format!(
+            "### {}\n\n| Keys | Description | Action |\n|---|---|---|\n",
+            context.heading()
+        ));
         for line in keymap.help(context) {
             let keys: Vec<String> = line.keys.iter().map(|key| format!("`{key}`")).collect();
-            out.push_str(&format!("| {} | {} | `{}` |\n", keys.join(", "), line.about, line.name));
+            out.push_str(&format!(
+                "| {} | {} | `{}` |\n",
+                keys.join(", "),
+                line.about,
+                line.name
+            ));
         }
         out.push('\n');
     }

@@ -17,38 +17,66 @@ fn event(code: KeyCode, modifiers: KeyModifiers) -> KeyEvent {
 fn rebind(overrides: &str) -> Result<Keymap, String> {
     let row = |row: &str| {
         let (action, keys) = row.split_once('=').unwrap();
-        (action.trim().to_owned(), keys.split_whitespace().map(str::to_owned).collect())
+        (
+            action.trim().to_owned(),
+            keys.split_whitespace().map(str::to_owned).collect(),
+        )
     };
     let overrides: BTreeMap<String, Vec<String>> = overrides.split(';').map(row).collect();
-    Keymap::with_overrides(&overrides).map_err(|error| format!("{}: {}", error.action, error.message))
+    Keymap::with_overrides(&overrides)
+        .map_err(|error| format!("{}: {}", error.action, error.message))
 }
 
 #[test]
 fn default_bindings_are_valid() {
     let names: HashSet<_> = BINDINGS.iter().map(|row| row.name).collect();
     let actions: HashSet<_> = BINDINGS.iter().map(|row| row.action).collect();
-    assert_eq!((names.len(), actions.len()), (BINDINGS.len(), BINDINGS.len()), "names and actions must be unique");
+    assert_eq!(
+        (names.len(), actions.len()),
+        (BINDINGS.len(), BINDINGS.len()),
+        "names and actions must be unique"
+    );
     assert!(Keymap::with_overrides(&BTreeMap::new()).is_ok());
     for row in BINDINGS {
         assert!(
-            row.name.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-'),
+            row.name
+                .bytes()
+                .all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-'),
             "{row:?}"
         );
-        assert!(!row.keys.is_empty() && !row.about.is_empty() && !row.about.ends_with('.'), "{row:?}");
+        assert!(
+            !row.keys.is_empty() && !row.about.is_empty() && !row.about.ends_with('.'),
+            "{row:?}"
+        );
         for key in row.keys {
-            assert_eq!(format_key(parse_key(key).unwrap()), *key, "default keys must be in canonical form");
+            assert_eq!(
+                format_key(parse_key(key).unwrap()),
+                *key,
+                "default keys must be in canonical form"
+            );
             let (code, modifiers) = parse_key(key).unwrap();
-            assert_eq!(Keymap::default().find(row.context, &event(code, modifiers)), Some(row.action), "{key}");
+            assert_eq!(
+                Keymap::default().find(row.context, &event(code, modifiers)),
+                Some(row.action),
+                "{key}"
+            );
             // The default keys must also be valid as overrides.
-            assert!(rebind(&format!("{} = {}", row.name, row.keys.join(" "))).is_ok(), "{row:?}");
+            assert!(
+                rebind(&format!("{} = {}", row.name, row.keys.join(" "))).is_ok(),
+                "{row:?}"
+            );
         }
     }
 }
 
 #[test]
 fn keys_are_parsed_and_formatted() {
-    let (none, ctrl, alt, shift) =
-        (KeyModifiers::NONE, KeyModifiers::CONTROL, KeyModifiers::ALT, KeyModifiers::SHIFT);
+    let (none, ctrl, alt, shift) = (
+        KeyModifiers::NONE,
+        KeyModifiers::CONTROL,
+        KeyModifiers::ALT,
+        KeyModifiers::SHIFT,
+    );
     for (text, code, modifiers, shown) in [
         ("ctrl-k", KeyCode::Char('k'), ctrl, "Ctrl-K"),
         ("Ctrl-K", KeyCode::Char('k'), ctrl, "Ctrl-K"),
@@ -65,7 +93,12 @@ fn keys_are_parsed_and_formatted() {
         ("shift-g", KeyCode::Char('g'), shift, "Shift-G"),
         ("G", KeyCode::Char('g'), shift, "Shift-G"),
         ("g", KeyCode::Char('g'), none, "g"),
-        ("shift-alt-ctrl-x", KeyCode::Char('x'), ctrl | alt | shift, "Ctrl-Alt-Shift-X"),
+        (
+            "shift-alt-ctrl-x",
+            KeyCode::Char('x'),
+            ctrl | alt | shift,
+            "Ctrl-Alt-Shift-X",
+        ),
         ("-", KeyCode::Char('-'), none, "-"),
         ("ctrl--", KeyCode::Char('-'), ctrl, "Ctrl--"),
         ("ctrl-/", KeyCode::Char('_'), ctrl, "Ctrl-_"),
@@ -76,51 +109,178 @@ fn keys_are_parsed_and_formatted() {
         assert_eq!(pretty_key((code, modifiers)), shown, "{text}");
         assert_eq!(parse_key(shown), Ok((code, modifiers)), "{shown}");
     }
-    for text in
-        ["", "ctrl", "ctrl-", "hyper-k", "ctrl-ctrl-k", "kk", "f0", "f25", "f01", "f+1", "ctrl+k", "^K"]
-    {
-        assert!(parse_key(text).unwrap_err().contains("expected a key such as ctrl-k, alt-1"), "{text}");
+    for text in [
+        "",
+        "ctrl",
+        "ctrl-",
+        "hyper-k",
+        "ctrl-ctrl-k",
+        "kk",
+        "f0",
+        "f25",
+        "f01",
+        "f+1",
+        "ctrl+k",
+        "^K",
+    ] {
+        assert!(
+            parse_key(text)
+                .unwrap_err()
+                .contains("expected a key such as ctrl-k, alt-1"),
+            "{text}"
+        );
     }
-    assert!(parse_key("shift-1").unwrap_err().contains("use the shifted character"));
+    assert!(
+        parse_key("shift-1")
+            .unwrap_err()
+            .contains("use the shifted character")
+    );
 }
 
 #[test]
 fn equivalent_key_events_map_to_same_action() {
     let keymap = Keymap::default();
-    let (none, ctrl, alt, shift) =
-        (KeyModifiers::NONE, KeyModifiers::CONTROL, KeyModifiers::ALT, KeyModifiers::SHIFT);
+    let (none, ctrl, alt, shift) = (
+        KeyModifiers::NONE,
+        KeyModifiers::CONTROL,
+        KeyModifiers::ALT,
+        KeyModifiers::SHIFT,
+    );
     for (context, code, modifiers, action) in [
-        (KeyContext::Copy, KeyCode::Char('G'), none, Some(KeyAction::CopyBottom)),
-        (KeyContext::Copy, KeyCode::Char('G'), shift, Some(KeyAction::CopyBottom)),
-        (KeyContext::Copy, KeyCode::Char('g'), shift, Some(KeyAction::CopyBottom)),
-        (KeyContext::Copy, KeyCode::Char('g'), none, Some(KeyAction::CopyTop)),
-        (KeyContext::Copy, KeyCode::Char(' '), shift, Some(KeyAction::CopyMark)),
-        (KeyContext::Typing, KeyCode::BackTab, none, Some(KeyAction::CompleteBack)),
-        (KeyContext::Typing, KeyCode::BackTab, shift, Some(KeyAction::CompleteBack)),
-        (KeyContext::Typing, KeyCode::Tab, shift, Some(KeyAction::CompleteBack)),
-        (KeyContext::Typing, KeyCode::Char('K'), ctrl, Some(KeyAction::Switcher)),
+        (
+            KeyContext::Copy,
+            KeyCode::Char('G'),
+            none,
+            Some(KeyAction::CopyBottom),
+        ),
+        (
+            KeyContext::Copy,
+            KeyCode::Char('G'),
+            shift,
+            Some(KeyAction::CopyBottom),
+        ),
+        (
+            KeyContext::Copy,
+            KeyCode::Char('g'),
+            shift,
+            Some(KeyAction::CopyBottom),
+        ),
+        (
+            KeyContext::Copy,
+            KeyCode::Char('g'),
+            none,
+            Some(KeyAction::CopyTop),
+        ),
+        (
+            KeyContext::Copy,
+            KeyCode::Char(' '),
+            shift,
+            Some(KeyAction::CopyMark),
+        ),
+        (
+            KeyContext::Typing,
+            KeyCode::BackTab,
+            none,
+            Some(KeyAction::CompleteBack),
+        ),
+        (
+            KeyContext::Typing,
+            KeyCode::BackTab,
+            shift,
+            Some(KeyAction::CompleteBack),
+        ),
+        (
+            KeyContext::Typing,
+            KeyCode::Tab,
+            shift,
+            Some(KeyAction::CompleteBack),
+        ),
+        (
+            KeyContext::Typing,
+            KeyCode::Char('K'),
+            ctrl,
+            Some(KeyAction::Switcher),
+        ),
         (KeyContext::Typing, KeyCode::Char('k'), ctrl | shift, None),
-        (KeyContext::Typing, KeyCode::Char('A'), alt | shift, Some(KeyAction::NextUnread)),
-        (KeyContext::Typing, KeyCode::Char('7'), ctrl, Some(KeyAction::Undo)),
-        (KeyContext::Typing, KeyCode::Char('_'), ctrl | shift, Some(KeyAction::Undo)),
-        (KeyContext::Typing, KeyCode::Char('3'), alt, Some(KeyAction::Conversation(3))),
-        (KeyContext::Typing, KeyCode::Char('m'), ctrl, Some(KeyAction::Send)),
-        (KeyContext::Typing, KeyCode::Char('j'), ctrl, Some(KeyAction::NewLine)),
+        (
+            KeyContext::Typing,
+            KeyCode::Char('A'),
+            alt | shift,
+            Some(KeyAction::NextUnread),
+        ),
+        (
+            KeyContext::Typing,
+            KeyCode::Char('7'),
+            ctrl,
+            Some(KeyAction::Undo),
+        ),
+        (
+            KeyContext::Typing,
+            KeyCode::Char('_'),
+            ctrl | shift,
+            Some(KeyAction::Undo),
+        ),
+        (
+            KeyContext::Typing,
+            KeyCode::Char('3'),
+            alt,
+            Some(KeyAction::Conversation(3)),
+        ),
+        (
+            KeyContext::Typing,
+            KeyCode::Char('m'),
+            ctrl,
+            Some(KeyAction::Send),
+        ),
+        (
+            KeyContext::Typing,
+            KeyCode::Char('j'),
+            ctrl,
+            Some(KeyAction::NewLine),
+        ),
         (KeyContext::Typing, KeyCode::Char('a'), none, None),
         (KeyContext::Typing, KeyCode::Char('A'), shift, None),
-        (KeyContext::List, KeyCode::Char('p'), ctrl, Some(KeyAction::ListUp)),
-        (KeyContext::Typing, KeyCode::Char('p'), ctrl, Some(KeyAction::HistoryEarlier)),
-        (KeyContext::Copy, KeyCode::PageUp, none, Some(KeyAction::PageUp)),
-        (KeyContext::Anywhere, KeyCode::F(1), none, Some(KeyAction::Help)),
+        (
+            KeyContext::List,
+            KeyCode::Char('p'),
+            ctrl,
+            Some(KeyAction::ListUp),
+        ),
+        (
+            KeyContext::Typing,
+            KeyCode::Char('p'),
+            ctrl,
+            Some(KeyAction::HistoryEarlier),
+        ),
+        (
+            KeyContext::Copy,
+            KeyCode::PageUp,
+            none,
+            Some(KeyAction::PageUp),
+        ),
+        (
+            KeyContext::Anywhere,
+            KeyCode::F(1),
+            none,
+            Some(KeyAction::Help),
+        ),
         (KeyContext::Anywhere, KeyCode::Enter, none, None),
     ] {
-        assert_eq!(keymap.find(context, &event(code, modifiers)), action, "{context:?} {code:?} {modifiers:?}");
+        assert_eq!(
+            keymap.find(context, &event(code, modifiers)),
+            action,
+            "{context:?} {code:?} {modifiers:?}"
+        );
     }
     let mut key = event(KeyCode::Enter, none);
     key.kind = KeyEventKind::Repeat;
     assert_eq!(keymap.find(KeyContext::Typing, &key), Some(KeyAction::Send));
     key.kind = KeyEventKind::Release;
-    assert_eq!(keymap.find(KeyContext::Typing, &key), None, "key releases are ignored");
+    assert_eq!(
+        keymap.find(KeyContext::Typing, &key),
+        None,
+        "key releases are ignored"
+    );
 }
 
 #[test]
@@ -130,11 +290,22 @@ fn actions_can_be_rebound_and_unbound() {
         let (code, modifiers) = parse_key(key).unwrap();
         keymap.find(KeyContext::Typing, &event(code, modifiers))
     };
-    assert_eq!((find("alt-g"), find("ctrl-g")), (Some(KeyAction::Switcher), Some(KeyAction::Switcher)));
-    assert_eq!((find("ctrl-k"), find("alt-z"), find("ctrl-_")), (None, None, None));
+    assert_eq!(
+        (find("alt-g"), find("ctrl-g")),
+        (Some(KeyAction::Switcher), Some(KeyAction::Switcher))
+    );
+    assert_eq!(
+        (find("ctrl-k"), find("alt-z"), find("ctrl-_")),
+        (None, None, None)
+    );
     assert_eq!(keymap.keys_for(KeyAction::Switcher), ["Alt-G", "Ctrl-G"]);
     assert!(keymap.keys_for(KeyAction::Undo).is_empty());
-    assert!(keymap.help(KeyContext::Typing).iter().all(|line| line.name != "undo"));
+    assert!(
+        keymap
+            .help(KeyContext::Typing)
+            .iter()
+            .all(|line| line.name != "undo")
+    );
     // Rebinding an action frees its default key.
     assert!(rebind("switcher = ctrl-f; search = ctrl-k").is_ok());
     assert!(rebind("copy-mark = x").is_ok());
@@ -143,16 +314,40 @@ fn actions_can_be_rebound_and_unbound() {
 #[test]
 fn invalid_overrides_produce_helpful_errors() {
     for (overrides, expected) in [
-        ("swicher = ctrl-k", "swicher: unknown action; did you mean switcher?"),
-        ("zzz = ctrl-k", "zzz: unknown action; see the terminal guide for the list"),
-        ("undo = ctrl+z", "undo: invalid key \"ctrl+z\": expected a key such as ctrl-k"),
-        ("undo = ctrl-w", "undo: ctrl-w is already bound to delete-word"),
-        ("delete-word = ctrl-_", "delete-word: ctrl-_ is already bound to undo"),
+        (
+            "swicher = ctrl-k",
+            "swicher: unknown action; did you mean switcher?",
+        ),
+        (
+            "zzz = ctrl-k",
+            "zzz: unknown action; see the terminal guide for the list",
+        ),
+        (
+            "undo = ctrl+z",
+            "undo: invalid key \"ctrl+z\": expected a key such as ctrl-k",
+        ),
+        (
+            "undo = ctrl-w",
+            "undo: ctrl-w is already bound to delete-word",
+        ),
+        (
+            "delete-word = ctrl-_",
+            "delete-word: ctrl-_ is already bound to undo",
+        ),
         ("undo = ctrl-z", "undo: ctrl-z is already bound to suspend"),
         ("help = esc", "help: esc is already bound to cancel"),
-        ("help = x", "help: cannot bind \"x\", which is needed for typing; add ctrl- or alt-"),
-        ("list-up = X", "list-up: cannot bind \"X\", which is needed for typing"),
-        ("send = space", "send: cannot bind \"space\", which is needed for typing"),
+        (
+            "help = x",
+            "help: cannot bind \"x\", which is needed for typing; add ctrl- or alt-",
+        ),
+        (
+            "list-up = X",
+            "list-up: cannot bind \"X\", which is needed for typing",
+        ),
+        (
+            "send = space",
+            "send: cannot bind \"space\", which is needed for typing",
+        ),
         ("copy-up = y", "copy-up: y is already bound to copy-take"),
     ] {
         let error = rebind(overrides).unwrap_err();
@@ -163,9 +358,16 @@ fn invalid_overrides_produce_helpful_errors() {
 #[test]
 fn help_collapses_conversation_shortcuts_unless_rebound() {
     let line = |keymap: &Keymap, name: &str| {
-        keymap.help(KeyContext::Anywhere).into_iter().find(|line| line.name == name).map(|line| line.keys)
+        keymap
+            .help(KeyContext::Anywhere)
+            .into_iter()
+            .find(|line| line.name == name)
+            .map(|line| line.keys)
     };
-    assert_eq!(line(&Keymap::default(), "conversation-1…9").unwrap(), ["Alt-1…9"]);
+    assert_eq!(
+        line(&Keymap::default(), "conversation-1…9").unwrap(),
+        ["Alt-1…9"]
+    );
     assert_eq!(line(&Keymap::default(), "conversation-2"), None);
     let keymap = rebind("conversation-2 = f2").unwrap();
     assert_eq!(line(&keymap, "conversation-2").unwrap(), ["F2"]);

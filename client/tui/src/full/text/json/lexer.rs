@@ -1,7 +1,7 @@
 //! A JSON tokenizer, and conversion of string tokens for display.
 
-use crate::full::text::sanitize::{truncate, sanitize_with, width, Unprintable};
 use super::Highlight;
+use crate::full::text::sanitize::{Unprintable, sanitize_with, truncate, width};
 use hubbub_shared::encoding::escape::needs_escape;
 use std::borrow::Cow;
 
@@ -24,7 +24,9 @@ pub enum TokenKind {
 impl TokenKind {
     pub fn highlight(self) -> Highlight {
         match self {
-            TokenKind::Open | TokenKind::Close | TokenKind::Comma | TokenKind::Colon => Highlight::Punctuation,
+            TokenKind::Open | TokenKind::Close | TokenKind::Comma | TokenKind::Colon => {
+                Highlight::Punctuation
+            }
             TokenKind::String => Highlight::String,
             TokenKind::Number => Highlight::Number,
             TokenKind::Literal => Highlight::Literal,
@@ -131,10 +133,14 @@ pub fn readable(token: &str, max_columns: usize) -> (String, bool) {
     let mut rest = inner;
     // Also bound the number of characters, because combining marks have no width.
     for _ in 0..4 * max_columns {
-        let Some(ch) = rest.chars().next() else { break };
+        let Some(ch) = rest.chars().next() else {
+            break;
+        };
         let (resolved, len) = match ch {
             '\\' => match decode_escape(rest) {
-                (Some(ch), len) if !needs_escape(ch) && !matches!(ch, '"' | '\\') => (Some(ch), len),
+                (Some(ch), len) if !needs_escape(ch) && !matches!(ch, '"' | '\\') => {
+                    (Some(ch), len)
+                }
                 (_, len) => (None, len),
             },
             _ => (Some(ch), ch.len_utf8()),
@@ -157,7 +163,10 @@ pub fn readable(token: &str, max_columns: usize) -> (String, bool) {
     if !rest.is_empty() {
         sanitized.push('…');
     }
-    (format!("{}\"", truncate(&sanitized, max_columns.saturating_sub(1))), true)
+    (
+        format!("{}\"", truncate(&sanitized, max_columns.saturating_sub(1))),
+        true,
+    )
 }
 
 /// Decodes the escape at the start of `text`, returning the character and the escape's length. The
@@ -172,7 +181,9 @@ fn decode_escape(text: &str) -> (Option<char>, usize) {
         Some('u') => {
             let units = [unit(0), unit(6)];
             let single = char::decode_utf16(units[0]).next().and_then(Result::ok);
-            let pair = char::decode_utf16(units.into_iter().flatten()).next().and_then(Result::ok);
+            let pair = char::decode_utf16(units.into_iter().flatten())
+                .next()
+                .and_then(Result::ok);
             match (units[0], single, pair) {
                 (None, ..) => (None, 1),
                 (_, Some(single), _) => (Some(single), 6),

@@ -6,8 +6,8 @@
 
 mod lexer;
 
-use super::sanitize::{truncate, sanitize, sanitize_line, width};
-use lexer::{verbatim, is_space, readable, TokenKind, Lexer};
+use super::sanitize::{sanitize, sanitize_line, truncate, width};
+use lexer::{Lexer, TokenKind, is_space, readable, verbatim};
 use serde_json::value::RawValue;
 use std::ops::Range;
 
@@ -75,10 +75,20 @@ fn is_valid(raw: &str) -> bool {
 /// `{state: "failed", b: […12], …7 more}`. Invalid JSON is treated as plain text.
 pub fn folded(raw: &str) -> HighlightedText {
     if !is_valid(raw) {
-        let end = raw.char_indices().nth(4 * MAX_FOLDED_COLUMNS).map_or(raw.len(), |(pos, _)| pos);
-        return HighlightedText { text: truncate(&sanitize_line(&raw[..end]), MAX_FOLDED_COLUMNS).into_owned(), spans: Vec::new() };
+        let end = raw
+            .char_indices()
+            .nth(4 * MAX_FOLDED_COLUMNS)
+            .map_or(raw.len(), |(pos, _)| pos);
+        return HighlightedText {
+            text: truncate(&sanitize_line(&raw[..end]), MAX_FOLDED_COLUMNS).into_owned(),
+            spans: Vec::new(),
+        };
     }
-    let mut writer = FoldWriter { raw, out: HighlightedText::default(), columns: 0 };
+    let mut writer = FoldWriter {
+        raw,
+        out: HighlightedText::default(),
+        columns: 0,
+    };
     if writer.try_write_full(0, MAX_FOLDED_COLUMNS).is_none() {
         writer.write_abbreviated(0, MAX_FOLDED_COLUMNS);
     }
@@ -95,7 +105,10 @@ pub fn expanded(raw: &str) -> HighlightedText {
     if !is_valid(raw) {
         let text = sanitize(raw);
         lines = text.split('\n').count();
-        let end = text.match_indices('\n').nth(MAX_EXPANDED_LINES - 1).map_or(text.len(), |(pos, _)| pos);
+        let end = text
+            .match_indices('\n')
+            .nth(MAX_EXPANDED_LINES - 1)
+            .map_or(text.len(), |(pos, _)| pos);
         out.text = text[..end].to_string();
     } else {
         let mut lexer = Lexer { raw, pos: 0 };
@@ -131,9 +144,15 @@ pub fn expanded(raw: &str) -> HighlightedText {
         }
     }
 
-    if let Some(more) = lines.checked_sub(MAX_EXPANDED_LINES).filter(|more| *more > 0) {
+    if let Some(more) = lines
+        .checked_sub(MAX_EXPANDED_LINES)
+        .filter(|more| *more > 0)
+    {
         out.text.push('\n');
-        out.push(&format!("… {more} more line{}", if more == 1 { "" } else { "s" }), Highlight::Punctuation);
+        out.push(
+            &format!("… {more} more line{}", if more == 1 { "" } else { "s" }),
+            Highlight::Punctuation,
+        );
     }
     out
 }
@@ -148,7 +167,9 @@ fn string_highlight(lexer: &Lexer<'_>) -> Highlight {
 /// Returns `true` if `key` can be displayed without quotes.
 fn is_identifier(key: &str) -> bool {
     key.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
-        && key.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'-'))
+        && key
+            .bytes()
+            .all(|b| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'-'))
 }
 
 /// Writes a payload on one line, tracking its width. Each `limit` is an absolute column.
@@ -197,7 +218,9 @@ impl<'a> FoldWriter<'a> {
         while let Some((kind, token)) = lexer.next() {
             let remaining = limit.saturating_sub(self.columns);
             let fits = match kind {
-                TokenKind::String if lexer.peek() == Some(TokenKind::Colon) => self.write_key(token, remaining),
+                TokenKind::String if lexer.peek() == Some(TokenKind::Colon) => {
+                    self.write_key(token, remaining)
+                }
                 TokenKind::String => {
                     let (text, truncated) = readable(token, remaining);
                     self.write(&text, Highlight::String);
@@ -206,7 +229,10 @@ impl<'a> FoldWriter<'a> {
                 // Reject oversized numbers without measuring their width.
                 _ if token.len() > remaining => false,
                 TokenKind::Comma | TokenKind::Colon => {
-                    self.write(if kind == TokenKind::Comma { ", " } else { ": " }, Highlight::Punctuation);
+                    self.write(
+                        if kind == TokenKind::Comma { ", " } else { ": " },
+                        Highlight::Punctuation,
+                    );
                     true
                 }
                 _ => {
@@ -259,17 +285,26 @@ impl<'a> FoldWriter<'a> {
             if written > 0 {
                 self.write(", ", Highlight::Punctuation);
             }
-            let Some(end) = self.write_member(pos, limit.saturating_sub(TAIL_COLUMNS), depth) else {
+            let Some(end) = self.write_member(pos, limit.saturating_sub(TAIL_COLUMNS), depth)
+            else {
                 self.rollback(checkpoint);
                 let mut lexer = Lexer { raw: self.raw, pos };
                 let omitted = lexer.skip_members();
-                let tail =
-                    if written > 0 { format!(", …{omitted} more{close}") } else { format!("…{omitted}{close}") };
+                let tail = if written > 0 {
+                    format!(", …{omitted} more{close}")
+                } else {
+                    format!("…{omitted}{close}")
+                };
                 self.write(&tail, Highlight::Punctuation);
                 return lexer.pos;
             };
-            let mut lexer = Lexer { raw: self.raw, pos: end };
-            let more = lexer.next().is_some_and(|(kind, _)| kind == TokenKind::Comma);
+            let mut lexer = Lexer {
+                raw: self.raw,
+                pos: end,
+            };
+            let more = lexer
+                .next()
+                .is_some_and(|(kind, _)| kind == TokenKind::Comma);
             pos = lexer.pos;
             if !more {
                 break;
@@ -308,9 +343,18 @@ impl<'a> FoldWriter<'a> {
         let contents_start = lexer.pos;
         let members = lexer.skip_members();
         // Unless this is the last member, leave half of the remaining width for those that follow.
-        let budget = if lexer.peek() == Some(TokenKind::Close) { remaining } else { remaining / 2 };
+        let budget = if lexer.peek() == Some(TokenKind::Close) {
+            remaining
+        } else {
+            remaining / 2
+        };
         if depth < MAX_FOLDED_DEPTH && budget > TAIL_COLUMNS {
-            return Some(self.write_container(token, contents_start, self.columns + budget, depth + 1));
+            return Some(self.write_container(
+                token,
+                contents_start,
+                self.columns + budget,
+                depth + 1,
+            ));
         }
 
         let piece = format!("{token}…{members}{}", if token == "{" { "}" } else { "]" });

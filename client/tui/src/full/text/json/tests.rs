@@ -2,7 +2,7 @@
 
 use super::*;
 use proptest::prelude::*;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
 fn fold(raw: &str) -> String {
@@ -11,20 +11,32 @@ fn fold(raw: &str) -> String {
 
 #[test]
 fn small_payload_is_folded_without_truncation() {
-    assert_eq!(fold("{ \"state\" : \"failed\",\n \"took_s\": 81.40 }"), "{state: \"failed\", took_s: 81.40}");
+    assert_eq!(
+        fold("{ \"state\" : \"failed\",\n \"took_s\": 81.40 }"),
+        "{state: \"failed\", took_s: 81.40}"
+    );
     assert_eq!(
         fold(r#"[1e3, -0, true, null, {}, [], {"a b": [[]]}]"#),
         r#"[1e3, -0, true, null, {}, [], {"a b": [[]]}]"#
     );
     assert_eq!(fold(r#" "text" "#), r#""text""#);
-    assert_eq!(fold(r#"{"z":1,"a":2,"z":3,"":4,"1a":5}"#), r#"{z: 1, a: 2, z: 3, "": 4, "1a": 5}"#);
+    assert_eq!(
+        fold(r#"{"z":1,"a":2,"z":3,"":4,"1a":5}"#),
+        r#"{z: 1, a: 2, z: 3, "": 4, "1a": 5}"#
+    );
 }
 
 #[test]
 fn strings_are_readable_when_folded_and_exact_when_expanded() {
     let raw = r#"["gr\u00fc\u00dfe \ud83d\ude00 a\/b \"q\" \\ \n \u001b[2J \u202e \ud83d"]"#;
-    assert_eq!(fold(raw), r#"["grüße 😀 a/b \"q\" \\ \n \u001b[2J \u202e \ud83d"]"#);
-    assert_eq!(expanded(raw).text, format!("[\n  {}\n]", &raw[1..raw.len() - 1]));
+    assert_eq!(
+        fold(raw),
+        r#"["grüße 😀 a/b \"q\" \\ \n \u001b[2J \u202e \ud83d"]"#
+    );
+    assert_eq!(
+        expanded(raw).text,
+        format!("[\n  {}\n]", &raw[1..raw.len() - 1])
+    );
     let raw = "\"\u{202e}\u{7f}👨\u{200d}👩 e\u{301}\"";
     assert_eq!(fold(raw), "\"\\u202e\\u007f👨👩 e\u{301}\"");
     assert_eq!(expanded(raw).text, "\"\\u202e\\u007f👨\\u200d👩 e\u{301}\"");
@@ -37,13 +49,17 @@ fn long_payload_reports_omitted_members() {
     let text = fold(&json!(numbers).to_string());
     assert!(text.starts_with("[1000, 1001, 1002"), "{text}");
     assert!(text.ends_with(", …970 more]"), "{text}");
-    let text = fold(&json!({"a": 1, "b": numbers, "c": {"d": "x".repeat(500)}, "e": 2}).to_string());
+    let text =
+        fold(&json!({"a": 1, "b": numbers, "c": {"d": "x".repeat(500)}, "e": 2}).to_string());
     assert!(text.starts_with("{a: 1, b: [1000, "), "{text}");
     assert!(text.contains(" more], c: {d: \"xxxx"), "{text}");
     assert!(text.ends_with("…\"}, e: 2}"), "{text}");
     let text = fold(&json!({"a": {"a": {"a": {"a": numbers}}}}).to_string());
     assert_eq!(text, "{a: {a: {a: {a: […1000]}}}}");
-    assert_eq!(width(&fold(&json!("日".repeat(1000)).to_string())), MAX_FOLDED_COLUMNS - 1);
+    assert_eq!(
+        width(&fold(&json!("日".repeat(1000)).to_string())),
+        MAX_FOLDED_COLUMNS - 1
+    );
 }
 
 #[test]
@@ -68,7 +84,10 @@ fn expanded_payload_is_truncated_with_line_count() {
 #[test]
 fn tokens_are_highlighted() {
     let HighlightedText { text, spans } = folded(r#"{"a":["b",1,true]}"#);
-    let parts: Vec<_> = spans.into_iter().map(|(range, token)| (&text[range], token)).collect();
+    let parts: Vec<_> = spans
+        .into_iter()
+        .map(|(range, token)| (&text[range], token))
+        .collect();
     use Highlight::*;
     assert_eq!(
         parts,
@@ -90,12 +109,30 @@ fn tokens_are_highlighted() {
 
 #[test]
 fn invalid_json_is_shown_as_text() {
-    for raw in ["", "hello", "{\"a\":", "\"\\", "\"", "[1,]", "\u{1b}[2J\n{", "{\"日\\本", "1 2"] {
+    for raw in [
+        "",
+        "hello",
+        "{\"a\":",
+        "\"\\",
+        "\"",
+        "[1,]",
+        "\u{1b}[2J\n{",
+        "{\"日\\本",
+        "1 2",
+    ] {
         assert_eq!(fold(raw), sanitize_line(raw));
         assert_eq!(expanded(raw).text, sanitize(raw));
     }
-    assert!(is_structured(" \n{") && is_structured("[") && !is_structured("\"{\"") && !is_structured(""));
-    assert_eq!(expanded(&"x\n".repeat(1000)).text.lines().count(), MAX_EXPANDED_LINES + 1);
+    assert!(
+        is_structured(" \n{")
+            && is_structured("[")
+            && !is_structured("\"{\"")
+            && !is_structured("")
+    );
+    assert_eq!(
+        expanded(&"x\n".repeat(1000)).text.lines().count(),
+        MAX_EXPANDED_LINES + 1
+    );
 }
 
 #[test]
@@ -108,12 +145,25 @@ fn deep_and_large_payloads_stay_bounded() {
     let many = json!(vec![1; 1 << 17]).to_string();
     let quotes = json!("\"".repeat(1 << 18)).to_string();
     let marks = json!({"\u{301}".repeat(1 << 18): "\u{301}".repeat(1 << 18)}).to_string();
-    for raw in [deep, deep_objects, long, digits, spaces, many, quotes, marks] {
+    for raw in [
+        deep,
+        deep_objects,
+        long,
+        digits,
+        spaces,
+        many,
+        quotes,
+        marks,
+    ] {
         let start = Instant::now();
         assert!(width(&folded(&raw).text) <= MAX_FOLDED_COLUMNS);
         assert!(expanded(&raw).text.lines().count() <= MAX_EXPANDED_LINES + 1);
         // A quadratic algorithm would take hours.
-        assert!(start.elapsed() < Duration::from_secs(30), "{:?}", start.elapsed());
+        assert!(
+            start.elapsed() < Duration::from_secs(30),
+            "{:?}",
+            start.elapsed()
+        );
     }
 }
 
@@ -139,7 +189,9 @@ fn check_spans(highlighted: &HighlightedText) -> Result<(), TestCaseError> {
     let mut pos = 0;
     for (range, _) in &highlighted.spans {
         prop_assert!(
-            pos <= range.start && range.start <= range.end && highlighted.text.get(range.clone()).is_some()
+            pos <= range.start
+                && range.start <= range.end
+                && highlighted.text.get(range.clone()).is_some()
         );
         pos = range.end;
     }

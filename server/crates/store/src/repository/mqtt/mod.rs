@@ -4,4 +4,3 @@ pub mod redeliveries;
 pub mod retained;
 pub mod session_queue;
 pub mod sessions;
-

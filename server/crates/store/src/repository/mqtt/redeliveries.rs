@@ -5,10 +5,10 @@
 //! completed with [`ack`]. Each job has the metadata of the original session job, plus a
 //! `principal` field from the session.
 
+use super::session_queue::{Occupancy, charge};
+use super::sessions::SessionId;
 use crate::repository::lock_hub;
 use crate::repository::queue::{self, Lease, NewJob, Usage};
-use super::session_queue::{charge, Occupancy};
-use super::sessions::SessionId;
 use crate::{Error, Sql};
 use std::collections::HashMap;
 
@@ -31,13 +31,27 @@ pub fn add(
         CAST(coalesce(sum(bytes), 0) AS BIGINT) FROM mqtt_usage";
     let row = sql.query_one(select, &[&owner])?;
     let (owner_bytes, total_bytes) = (row.get(0)?, row.get(1)?);
-    let mut occupancy = Occupancy { owner, is_attached: false, queue: Usage::default(), owner_bytes, total_bytes };
+    let mut occupancy = Occupancy {
+        owner,
+        is_attached: false,
+        queue: Usage::default(),
+        owner_bytes,
+        total_bytes,
+    };
 
     let prefix = prefix(principal);
-    let metadata: Vec<_> = jobs.iter().map(|job| job.metadata.replacen('{', &prefix, 1)).collect();
+    let metadata: Vec<_> = jobs
+        .iter()
+        .map(|job| job.metadata.replacen('{', &prefix, 1))
+        .collect();
     let mut admitted = Vec::new();
     for (job, metadata) in jobs.iter().zip(&metadata) {
-        let job = NewJob { key: None, owner: Some(owner), metadata, ..*job };
+        let job = NewJob {
+            key: None,
+            owner: Some(owner),
+            metadata,
+            ..*job
+        };
         if admit(&occupancy, job.bytes()) {
             occupancy.grow(job.bytes());
             admitted.push(job);
@@ -67,7 +81,9 @@ pub fn ack(sql: &mut dyn Sql, leases: &[Lease]) -> Result<(), Error> {
             }
         }
     }
-    freed.iter().try_for_each(|(owner, bytes)| charge(sql, owner, -bytes))
+    freed
+        .iter()
+        .try_for_each(|(owner, bytes)| charge(sql, owner, -bytes))
 }
 
 /// Moves a session's [`REDELIVERABLE`] jobs to this queue and returns their size in bytes, which
@@ -82,8 +98,16 @@ pub(crate) fn move_from_session(
             metadata = CAST($4 AS TEXT) || substr(metadata, 2)
         WHERE queue = $1 AND metadata LIKE $5 RETURNING bytes";
     let id = queue::open(sql, QUEUE)?;
-    let moved =
-        sql.query(update, &[&session, &id, &owner, &prefix(principal), &format!("{REDELIVERABLE}%")])?;
+    let moved = sql.query(
+        update,
+        &[
+            &session,
+            &id,
+            &owner,
+            &prefix(principal),
+            &format!("{REDELIVERABLE}%"),
+        ],
+    )?;
     moved.iter().map(|row| row.get::<i64>(0)).sum()
 }
 

@@ -70,10 +70,15 @@ pub fn save(sql: &mut dyn Sql, updates: &[Update<'_>]) -> Result<SaveOutcome, Er
     // Ages come from the monotonic clock, so the servers' wall clocks do not matter.
     let published_ms = |update: &Update<'_>| {
         let age_ms = now.saturating_duration_since(update.at).as_millis() as i64;
-        (version.now_ms - age_ms).max(update.not_before_ms).min(version.now_ms)
+        (version.now_ms - age_ms)
+            .max(update.not_before_ms)
+            .min(version.now_ms)
     };
 
-    let channels: Vec<String> = updates.iter().map(|update| update.channel.to_owned()).collect();
+    let channels: Vec<String> = updates
+        .iter()
+        .map(|update| update.channel.to_owned())
+        .collect();
     let last_updated = last_updates(sql, &channels)?;
     // A time in the future means that the database clock was set back.
     let (superseded, current): (Vec<_>, Vec<_>) = updates.iter().partition(|update| {
@@ -81,27 +86,47 @@ pub fn save(sql: &mut dyn Sql, updates: &[Update<'_>]) -> Result<SaveOutcome, Er
             .get(update.channel)
             .is_some_and(|at_ms| (published_ms(update) + 1..=version.now_ms).contains(at_ms))
     });
-    let current =
-        current.iter().map(|update| (update.channel, update.message.as_ref(), published_ms(update)));
+    let current = current.iter().map(|update| {
+        (
+            update.channel,
+            update.message.as_ref(),
+            published_ms(update),
+        )
+    });
     write(sql, version, &current.collect::<Vec<_>>())?;
 
-    let select = "SELECT owner, expires_ms, headers, reply, payload FROM mqtt_retained WHERE channel = $1";
+    let select =
+        "SELECT owner, expires_ms, headers, reply, payload FROM mqtt_retained WHERE channel = $1";
     let winner = |update: &Update<'_>| {
         let row = sql.query_opt(select, &[&update.channel])?;
-        Ok((update.channel.to_owned(), row.as_ref().map(decode).transpose()?))
+        Ok((
+            update.channel.to_owned(),
+            row.as_ref().map(decode).transpose()?,
+        ))
     };
     Ok(SaveOutcome {
         versions: version.number - 1..version.number,
         now_ms: version.now_ms,
         published_ms: updates.iter().map(published_ms).collect(),
-        superseded: superseded.into_iter().map(winner).collect::<Result<_, Error>>()?,
+        superseded: superseded
+            .into_iter()
+            .map(winner)
+            .collect::<Result<_, Error>>()?,
     })
 }
 
 /// Applies the state that a channel had at `at_ms`, unless a later one is stored.
-pub fn import(sql: &mut dyn Sql, channel: &str, message: Option<&Retained>, at_ms: i64) -> Result<(), Error> {
+pub fn import(
+    sql: &mut dyn Sql,
+    channel: &str,
+    message: Option<&Retained>,
+    at_ms: i64,
+) -> Result<(), Error> {
     let version = feed::advance(sql, FEED)?;
-    if last_updates(sql, &[channel.to_owned()])?.get(channel).is_some_and(|stored_ms| *stored_ms > at_ms) {
+    if last_updates(sql, &[channel.to_owned()])?
+        .get(channel)
+        .is_some_and(|stored_ms| *stored_ms > at_ms)
+    {
         return Ok(());
     }
     write(sql, version, &[(channel, message, at_ms)])
@@ -119,21 +144,32 @@ pub fn delete(sql: &mut dyn Sql, channel: &str) -> Result<bool, Error> {
 /// copies.
 pub fn delete_expired(sql: &mut dyn Sql) -> Result<(), Error> {
     lock_hub(sql)?;
-    sql.execute("DELETE FROM mqtt_retained WHERE expires_ms <= now_ms()", &[]).map(drop)
+    sql.execute(
+        "DELETE FROM mqtt_retained WHERE expires_ms <= now_ms()",
+        &[],
+    )
+    .map(drop)
 }
 
 /// Returns the changes after a cursor, with the channel of each message.
-pub fn changes(sql: &mut dyn Reader, since: FeedCursor) -> Result<Changes<(String, Retained)>, Error> {
+pub fn changes(
+    sql: &mut dyn Reader,
+    since: FeedCursor,
+) -> Result<Changes<(String, Retained)>, Error> {
     feed::changes(sql, FEED, since, |sql, after| {
-        let select =
-            "SELECT owner, expires_ms, headers, reply, payload, channel FROM mqtt_retained WHERE version > $1";
-        sql.query(select, &[&after])?.into_iter().map(|row| Ok((row.get(5)?, decode(&row)?))).collect()
+        let select = "SELECT owner, expires_ms, headers, reply, payload, channel FROM mqtt_retained WHERE \
+             version > $1";
+        sql.query(select, &[&after])?
+            .into_iter()
+            .map(|row| Ok((row.get(5)?, decode(&row)?)))
+            .collect()
     })
 }
 
 /// Lists up to `limit` unexpired messages in channel order, starting after the channel `after`.
 pub fn list(sql: &mut dyn Sql, after: &str, limit: usize) -> Result<Vec<Summary>, Error> {
-    let select = "SELECT channel, CAST(length(payload) AS BIGINT), updated_ms, expires_ms FROM mqtt_retained
+    let select =
+        "SELECT channel, CAST(length(payload) AS BIGINT), updated_ms, expires_ms FROM mqtt_retained
         WHERE channel > $1 AND (expires_ms IS NULL OR expires_ms > now_ms()) ORDER BY channel LIMIT $2";
     let summary = |row: &Row| {
         Ok(Summary {
@@ -143,14 +179,20 @@ pub fn list(sql: &mut dyn Sql, after: &str, limit: usize) -> Result<Vec<Summary>
             expires_ms: row.get(3)?,
         })
     };
-    sql.query(select, &[&after, &limit])?.iter().map(summary).collect()
+    sql.query(select, &[&after, &limit])?
+        .iter()
+        .map(summary)
+        .collect()
 }
 
 /// Returns the time of each channel's last update or logged deletion.
 fn last_updates(sql: &mut dyn Sql, channels: &[String]) -> Result<HashMap<String, i64>, Error> {
     let select = "SELECT key, deleted_ms FROM mqtt_deletion WHERE feed = $2 AND key = ANY($1)
         UNION ALL SELECT channel, updated_ms FROM mqtt_retained WHERE channel = ANY($1) ORDER BY 2";
-    sql.query(select, &[&channels, &FEED])?.iter().map(|row| Ok((row.get(0)?, row.get(1)?))).collect()
+    sql.query(select, &[&channels, &FEED])?
+        .iter()
+        .map(|row| Ok((row.get(0)?, row.get(1)?)))
+        .collect()
 }
 
 fn write(
@@ -159,10 +201,20 @@ fn write(
     updates: &[(&str, Option<&Retained>, i64)],
 ) -> Result<(), Error> {
     let (mut rows, mut deleted) = (Vec::new(), Vec::new());
-    let payloads: Vec<_> = updates.iter().map(|(_, row, _)| row.map(|row| row.message.to_bytes())).collect();
+    let payloads: Vec<_> = updates
+        .iter()
+        .map(|(_, row, _)| row.map(|row| row.message.to_bytes()))
+        .collect();
     for (&(channel, row, at_ms), payload) in updates.iter().zip(&payloads) {
         match row.zip(payload.as_deref()) {
-            Some((Retained { owner, expires_ms, message }, payload)) => rows.push(vec![
+            Some((
+                Retained {
+                    owner,
+                    expires_ms,
+                    message,
+                },
+                payload,
+            )) => rows.push(vec![
                 Param::Text(channel),
                 Param::Int(version.number),
                 Param::Int(at_ms),
@@ -183,13 +235,24 @@ fn write(
             expires_ms = excluded.expires_ms, headers = excluded.headers, reply = excluded.reply,
             payload = excluded.payload";
     sql.execute_many(upsert, &rows)?;
-    let keys: Vec<_> = deleted.iter().map(|(channel, _)| vec![Param::Text(channel)]).collect();
+    let keys: Vec<_> = deleted
+        .iter()
+        .map(|(channel, _)| vec![Param::Text(channel)])
+        .collect();
     sql.execute_many("DELETE FROM mqtt_retained WHERE channel = $1", &keys)?;
     version.log_deletions(sql, &deleted)
 }
 
 fn decode(row: &Row) -> Result<Retained, Error> {
     let (headers, reply): (Option<&str>, Option<&str>) = (row.get(2)?, row.get(3)?);
-    let message = Message::from_bytes(row.get(4)?, Headers::trusted(headers), reply.map(Into::into));
-    Ok(Retained { owner: row.get(0)?, expires_ms: row.get(1)?, message: message.into_owned() })
+    let message = Message::from_bytes(
+        row.get(4)?,
+        Headers::trusted(headers),
+        reply.map(Into::into),
+    );
+    Ok(Retained {
+        owner: row.get(0)?,
+        expires_ms: row.get(1)?,
+        message: message.into_owned(),
+    })
 }

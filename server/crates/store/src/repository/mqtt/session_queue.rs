@@ -9,9 +9,9 @@
 //! are therefore derived from the database clock, so that the positions of lost jobs are never
 //! reused.
 
-use crate::repository::queue::{self, Job, NewJob, QueueId, Usage};
-use crate::repository::lock_hub;
 use super::redeliveries;
+use crate::repository::lock_hub;
+use crate::repository::queue::{self, Job, NewJob, QueueId, Usage};
 use crate::{Error, Param, Row, Sql};
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -48,7 +48,10 @@ pub struct Occupancy<'a> {
 impl Occupancy<'_> {
     /// Accounts for an additional job of the given size.
     pub(crate) fn grow(&mut self, bytes: usize) {
-        self.queue = Usage { jobs: self.queue.jobs + 1, bytes: self.queue.bytes + bytes };
+        self.queue = Usage {
+            jobs: self.queue.jobs + 1,
+            bytes: self.queue.bytes + bytes,
+        };
         self.owner_bytes += bytes;
         self.total_bytes += bytes;
     }
@@ -68,7 +71,8 @@ pub fn write(
         return Ok(missing);
     }
     lock_hub(sql)?;
-    let select = "SELECT id, mqtt_session.owner, holder IS NOT NULL, queued, queued_bytes, last_position,
+    let select =
+        "SELECT id, mqtt_session.owner, holder IS NOT NULL, queued, queued_bytes, last_position,
             coalesce(bytes, 0), (SELECT CAST(coalesce(sum(bytes), 0) AS BIGINT) FROM mqtt_usage), now_ms()
         FROM mqtt_session LEFT JOIN mqtt_usage ON mqtt_usage.owner = mqtt_session.owner WHERE id = ANY($1)";
     let sessions = sql.query(select, &[&writes.keys().copied().collect::<Vec<_>>()])?;
@@ -79,9 +83,16 @@ pub fn write(
     for row in &sessions {
         let (id, owner, mut position): (i64, &str, i64) = (row.get(0)?, row.get(1)?, row.get(5)?);
         missing.remove(&id);
-        let Writes { add, update, remove } = &writes[&id];
+        let Writes {
+            add,
+            update,
+            remove,
+        } = &writes[&id];
         let owner_growth = growth.entry(owner).or_default();
-        let before = Usage { jobs: row.get(3)?, bytes: row.get(4)? };
+        let before = Usage {
+            jobs: row.get(3)?,
+            bytes: row.get(4)?,
+        };
         let mut occupancy = Occupancy {
             owner,
             is_attached: row.get(2)?,
@@ -96,7 +107,10 @@ pub fn write(
             if admit(id, &occupancy, job) {
                 position = floor.max(position + 1);
                 occupancy.grow(job.bytes());
-                jobs.push(NewJob { due_ms: Some(position), ..*job });
+                jobs.push(NewJob {
+                    due_ms: Some(position),
+                    ..*job
+                });
             }
         }
         if jobs.is_empty() && update.is_empty() && remove.is_empty() {
@@ -104,7 +118,9 @@ pub fn write(
         }
         queue::enqueue(sql, id, &jobs)?;
 
-        let rows = update.iter().map(|(key, text)| vec![Param::Int(id), Param::Text(key), Param::Text(text)]);
+        let rows = update
+            .iter()
+            .map(|(key, text)| vec![Param::Int(id), Param::Text(key), Param::Text(text)]);
         sql.execute_many(
             "UPDATE job SET metadata = $3 WHERE queue = $1 AND key = $2",
             &rows.collect::<Vec<_>>(),
@@ -121,12 +137,19 @@ pub fn write(
         let bytes = bytes.max(0);
         *owner_growth += bytes - before.bytes as i64;
         total_growth += bytes - before.bytes as i64;
-        counters.push([id, queued.max(0), bytes, position].map(Param::Int).to_vec());
+        counters.push(
+            [id, queued.max(0), bytes, position]
+                .map(Param::Int)
+                .to_vec(),
+        );
     }
 
-    let update = "UPDATE mqtt_session SET queued = $2, queued_bytes = $3, last_position = $4 WHERE id = $1";
+    let update =
+        "UPDATE mqtt_session SET queued = $2, queued_bytes = $3, last_position = $4 WHERE id = $1";
     sql.execute_many(update, &counters)?;
-    growth.into_iter().try_for_each(|(owner, bytes)| charge(sql, owner, bytes))?;
+    growth
+        .into_iter()
+        .try_for_each(|(owner, bytes)| charge(sql, owner, bytes))?;
     Ok(missing)
 }
 
@@ -152,15 +175,21 @@ pub struct Backlog {
 pub fn backlogs(sql: &mut dyn Sql, holder: &str) -> Result<Vec<Backlog>, Error> {
     let select = "SELECT key, last_position, overflow_token FROM mqtt_session
         WHERE holder = $1 AND (queued > 0 OR overflow_token = token)";
-    let backlog =
-        |row: &Row| Ok(Backlog { key: row.get(0)?, last_position: row.get(1)?, overflow_token: row.get(2)? });
+    let backlog = |row: &Row| {
+        Ok(Backlog {
+            key: row.get(0)?,
+            last_position: row.get(1)?,
+            overflow_token: row.get(2)?,
+        })
+    };
     sql.query(select, &[&holder])?.iter().map(backlog).collect()
 }
 
 /// Records that the session's current connection, if any, missed a message because the queue was
 /// full.
 pub fn record_overflow(sql: &mut dyn Sql, session: QueueId) -> Result<(), Error> {
-    let update = "UPDATE mqtt_session SET overflow_token = token WHERE id = $1 AND holder IS NOT NULL";
+    let update =
+        "UPDATE mqtt_session SET overflow_token = token WHERE id = $1 AND holder IS NOT NULL";
     sql.execute(update, &[&session]).map(drop)
 }
 
@@ -171,8 +200,8 @@ pub(crate) fn release_channel_usage(sql: &mut dyn Sql, channel: &str) -> Result<
         FROM job JOIN mqtt_session ON mqtt_session.id = job.queue WHERE channel = $1
         GROUP BY mqtt_session.id, mqtt_session.owner";
     for row in sql.query(select, &[&channel])? {
-        let update =
-            "UPDATE mqtt_session SET queued = queued - $2, queued_bytes = queued_bytes - $3 WHERE id = $1";
+        let update = "UPDATE mqtt_session SET queued = queued - $2, queued_bytes = queued_bytes - $3 WHERE \
+             id = $1";
         sql.execute(update, &[&row.0[0], &row.0[2], &row.0[3]])?;
         charge(sql, row.get(1)?, -row.get::<i64>(3)?)?;
     }
@@ -182,9 +211,13 @@ pub(crate) fn release_channel_usage(sql: &mut dyn Sql, channel: &str) -> Result<
 /// Recomputes a session's queue usage and charges it to `owner`. This corrects the double counting
 /// of writes that were retried after an in-doubt commit.
 pub(crate) fn recount(sql: &mut dyn Sql, session: QueueId, owner: &str) -> Result<(), Error> {
-    let old = sql.query_one("SELECT owner, queued_bytes FROM mqtt_session WHERE id = $1", &[&session])?;
+    let old = sql.query_one(
+        "SELECT owner, queued_bytes FROM mqtt_session WHERE id = $1",
+        &[&session],
+    )?;
     charge(sql, old.get(0)?, -old.get::<i64>(1)?)?;
-    let update = "UPDATE mqtt_session SET queued = (SELECT count(*) FROM job WHERE queue = $1),
+    let update =
+        "UPDATE mqtt_session SET queued = (SELECT count(*) FROM job WHERE queue = $1),
             queued_bytes = (SELECT CAST(coalesce(sum(bytes), 0) AS BIGINT) FROM job WHERE queue = $1)
         WHERE id = $1 RETURNING queued_bytes";
     let bytes = sql.query_one(update, &[&session])?.get(0)?;

@@ -3,10 +3,10 @@
 //!
 //! Each connection gets a fencing token, which invalidates the writes of earlier connections.
 
-use crate::repository::feed::{self, Changes, FeedCursor, Version};
-use crate::repository::queue::{self, NewJob, QueueId};
-use crate::repository::lock_hub;
 use super::{redeliveries, session_queue};
+use crate::repository::feed::{self, Changes, FeedCursor, Version};
+use crate::repository::lock_hub;
+use crate::repository::queue::{self, NewJob, QueueId};
 use crate::{Error, Reader, Row, Sql};
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
@@ -124,7 +124,10 @@ impl Change {
     /// Returns `true` if the change affects state that servers cache. Packet ids are not cached, so
     /// QoS 2 writes only one small row.
     pub fn is_cached(&self) -> bool {
-        !matches!(self, Change::Receive(_) | Change::Release(_) | Change::RetainedSent)
+        !matches!(
+            self,
+            Change::Receive(_) | Change::Release(_) | Change::RetainedSent
+        )
     }
 
     /// Returns `true` if the change deletes the session.
@@ -174,22 +177,36 @@ pub fn attach(sql: &mut dyn Sql, request: &AttachRequest) -> Result<Option<Attac
     }
 
     let starts_fresh = request.is_clean
-        || row.map_or(Ok(true), |row| row.get(2).map(|is_due: bool| is_due && request.may_expire))?;
+        || row.map_or(Ok(true), |row| {
+            row.get(2).map(|is_due: bool| is_due && request.may_expire)
+        })?;
     let wills = queue::open(sql, WILLS)?;
     let will = queue::get(sql, wills, &identity.key)?;
     queue::cancel(sql, wills, &identity.key)?;
-    let mut outcome =
-        AttachOutcome { will: will.filter(|_| starts_fresh).map(|job| job.metadata), ..AttachOutcome::default() };
+    let mut outcome = AttachOutcome {
+        will: will.filter(|_| starts_fresh).map(|job| job.metadata),
+        ..AttachOutcome::default()
+    };
 
     let id = match stored.filter(|_| !starts_fresh) {
         Some(Fence { session, .. }) => {
             cancel_expiry(sql, session)?;
-            let select = "SELECT number, filter, options, identifier, lacks_retained FROM mqtt_subscription
+            let select =
+                "SELECT number, filter, options, identifier, lacks_retained FROM mqtt_subscription
                 WHERE session = $1 ORDER BY number";
-            outcome.subscriptions =
-                sql.query(select, &[&session])?.iter().map(decode_subscription).collect::<Result<_, _>>()?;
-            let received = sql.query("SELECT packet FROM mqtt_received WHERE session = $1", &[&session])?;
-            outcome.received = received.iter().map(|row| row.get(0)).collect::<Result<_, _>>()?;
+            outcome.subscriptions = sql
+                .query(select, &[&session])?
+                .iter()
+                .map(decode_subscription)
+                .collect::<Result<_, _>>()?;
+            let received = sql.query(
+                "SELECT packet FROM mqtt_received WHERE session = $1",
+                &[&session],
+            )?;
+            outcome.received = received
+                .iter()
+                .map(|row| row.get(0))
+                .collect::<Result<_, _>>()?;
             outcome.is_resumed = true;
             session_queue::recount(sql, session, &identity.owner)?;
             session
@@ -205,19 +222,43 @@ pub fn attach(sql: &mut dyn Sql, request: &AttachRequest) -> Result<Option<Attac
         }
     };
 
-    let upsert = "INSERT INTO mqtt_session
+    let upsert =
+        "INSERT INTO mqtt_session
             (id, key, version, token, client_id, name, principal, owner, extra_bytes, holder, expiry_s)
         VALUES ($1, $2, $3, $3, $4, $5, $6, $7, $8, $9, $10) ON CONFLICT (id) DO UPDATE
         SET version = $3, token = $3, client_id = $4, name = $5, principal = $6, owner = $7, extra_bytes = $8,
             holder = $9, expiry_s = $10, left_ms = NULL";
-    let Identity { key, client_id, name, principal, owner, extra_bytes, holder, expiry_s } = identity;
+    let Identity {
+        key,
+        client_id,
+        name,
+        principal,
+        owner,
+        extra_bytes,
+        holder,
+        expiry_s,
+    } = identity;
     let extra_bytes = extra_bytes + PACKET_BYTES * outcome.received.len();
     let number = version.number;
     sql.execute(
         upsert,
-        &[&id, key, &number, client_id, name, principal, owner, &extra_bytes, holder, expiry_s],
+        &[
+            &id,
+            key,
+            &number,
+            client_id,
+            name,
+            principal,
+            owner,
+            &extra_bytes,
+            holder,
+            expiry_s,
+        ],
     )?;
-    outcome.fence = Some(Fence { session: id, token: number });
+    outcome.fence = Some(Fence {
+        session: id,
+        token: number,
+    });
     Ok(Some(outcome))
 }
 
@@ -227,29 +268,62 @@ pub fn apply(sql: &mut dyn Sql, fence: Fence, changes: &[Change]) -> Result<bool
     lock_hub(sql)?;
     let id = fence.session;
     let select = "SELECT key FROM mqtt_session WHERE id = $1 AND token = $2";
-    let Some(row) = sql.query_opt(select, &[&id, &fence.token])? else { return Ok(false) };
+    let Some(row) = sql.query_opt(select, &[&id, &fence.token])? else {
+        return Ok(false);
+    };
 
-    let version = changes.iter().any(Change::is_cached).then(|| feed::advance(sql, FEED)).transpose()?;
+    let version = changes
+        .iter()
+        .any(Change::is_cached)
+        .then(|| feed::advance(sql, FEED))
+        .transpose()?;
     if let Some(version) = version {
-        sql.execute("UPDATE mqtt_session SET version = $2 WHERE id = $1", &[&id, &version.number])?;
+        sql.execute(
+            "UPDATE mqtt_session SET version = $2 WHERE id = $1",
+            &[&id, &version.number],
+        )?;
         let key: &str = row.get(0)?;
         let unsubscribed = changes.iter().filter_map(|change| match change {
             Change::Unsubscribe(number) => Some(format!("{key}/{number}")),
             _ => None,
         });
         let keys: Vec<String> = unsubscribed.collect();
-        version.log_deletions(sql, &keys.iter().map(|key| (&**key, version.now_ms)).collect::<Vec<_>>())?;
+        version.log_deletions(
+            sql,
+            &keys
+                .iter()
+                .map(|key| (&**key, version.now_ms))
+                .collect::<Vec<_>>(),
+        )?;
     }
 
     for change in changes {
         match change {
-            Change::Subscribe(Subscription { number, filter, options, identifier, lacks_retained }) => {
-                let upsert = "INSERT INTO mqtt_subscription
+            Change::Subscribe(Subscription {
+                number,
+                filter,
+                options,
+                identifier,
+                lacks_retained,
+            }) => {
+                let upsert =
+                    "INSERT INTO mqtt_subscription
                         (session, number, filter, options, identifier, lacks_retained, version)
                     VALUES ($1, $2, $3, $4, $5, $6, $7) ON CONFLICT (session, number) DO UPDATE
                     SET filter = $3, options = $4, identifier = $5, lacks_retained = $6, version = $7";
                 let version = version.map_or(0, |version| version.number);
-                sql.execute(upsert, &[&id, number, filter, options, identifier, lacks_retained, &version])?;
+                sql.execute(
+                    upsert,
+                    &[
+                        &id,
+                        number,
+                        filter,
+                        options,
+                        identifier,
+                        lacks_retained,
+                        &version,
+                    ],
+                )?;
             }
             Change::Unsubscribe(number) => {
                 sql.execute(
@@ -258,22 +332,27 @@ pub fn apply(sql: &mut dyn Sql, fence: Fence, changes: &[Change]) -> Result<bool
                 )?;
             }
             Change::RetainedSent => {
-                let update =
-                    "UPDATE mqtt_subscription SET lacks_retained = false WHERE session = $1 AND lacks_retained";
+                let update = "UPDATE mqtt_subscription SET lacks_retained = false WHERE session = $1 AND \
+                     lacks_retained";
                 sql.execute(update, &[&id])?;
             }
             Change::Receive(packet) => {
-                let insert =
-                    "INSERT INTO mqtt_received (session, packet) VALUES ($1, $2) ON CONFLICT DO NOTHING";
+                let insert = "INSERT INTO mqtt_received (session, packet) VALUES ($1, $2) ON CONFLICT DO \
+                     NOTHING";
                 sql.execute(insert, &[&id, packet])?;
             }
             Change::Release(packet) => {
-                sql.execute("DELETE FROM mqtt_received WHERE session = $1 AND packet = $2", &[&id, packet])?;
+                sql.execute(
+                    "DELETE FROM mqtt_received WHERE session = $1 AND packet = $2",
+                    &[&id, packet],
+                )?;
             }
             Change::Detach { expiry_s: 0, .. } | Change::Delete => {
                 return version.map_or(Ok(false), |version| remove(sql, version, id));
             }
-            Change::Detach { expiry_s, will } => detach(sql, id, row.get(0)?, *expiry_s, will.as_ref())?,
+            Change::Detach { expiry_s, will } => {
+                detach(sql, id, row.get(0)?, *expiry_s, will.as_ref())?
+            }
             Change::Reattach(holder) => {
                 sql.execute(
                     "UPDATE mqtt_session SET holder = $2, left_ms = NULL WHERE id = $1",
@@ -290,7 +369,10 @@ pub fn apply(sql: &mut dyn Sql, fence: Fence, changes: &[Change]) -> Result<bool
 /// meantime.
 pub fn expire(sql: &mut dyn Sql, job: &queue::Job) -> Result<(), Error> {
     lock_hub(sql)?;
-    let session = job.key.as_deref().and_then(|key| key.strip_prefix("expiry/")?.parse().ok());
+    let session = job
+        .key
+        .as_deref()
+        .and_then(|key| key.strip_prefix("expiry/")?.parse().ok());
     if let ([true], Some(session)) = (&queue::ack(sql, &[job.lease])?[..], session) {
         delete(sql, session)?;
     }
@@ -305,13 +387,20 @@ pub fn delete(sql: &mut dyn Sql, session: SessionId) -> Result<bool, Error> {
 
 /// Returns the fence and last disconnect time of the session with this key.
 pub fn find(sql: &mut dyn Sql, key: &str) -> Result<Option<(Fence, Option<i64>)>, Error> {
-    let row = sql.query_opt("SELECT id, token, left_ms FROM mqtt_session WHERE key = $1", &[&key])?;
-    row.map(|row| Ok((decode_fence(&row)?, row.get(2)?))).transpose()
+    let row = sql.query_opt(
+        "SELECT id, token, left_ms FROM mqtt_session WHERE key = $1",
+        &[&key],
+    )?;
+    row.map(|row| Ok((decode_fence(&row)?, row.get(2)?)))
+        .transpose()
 }
 
 /// Moves a detached session's disconnect time and timers `by_ms` milliseconds into the past.
 pub fn backdate(sql: &mut dyn Sql, session: SessionId, key: &str, by_ms: i64) -> Result<(), Error> {
-    sql.execute("UPDATE mqtt_session SET left_ms = left_ms - $2 WHERE id = $1", &[&session, &by_ms])?;
+    sql.execute(
+        "UPDATE mqtt_session SET left_ms = left_ms - $2 WHERE id = $1",
+        &[&session, &by_ms],
+    )?;
     for (name, key) in [(EXPIRIES, &*expiry_key(session)), (WILLS, key)] {
         let timers = queue::open(sql, name)?;
         sql.execute(
@@ -340,22 +429,40 @@ macro_rules! select_sessions {
 pub fn changes(sql: &mut dyn Reader, since: FeedCursor) -> Result<Changes<SessionUpdate>, Error> {
     let mut changes = feed::changes(sql, FEED, since, |sql, after| {
         let rows = sql.query(select_sessions!("WHERE version > $1"), &[&after])?;
-        let (updated, reattached): (Vec<_>, Vec<_>) =
-            rows.into_iter().partition(|row| decode_fence(row).is_ok_and(|fence| fence.token <= after));
-        let partial = with_subscriptions(sql, &updated, after)?.into_iter().map(|session| (session, Some(Vec::new())));
-        let full = with_subscriptions(sql, &reattached, ALL_VERSIONS)?.into_iter().map(|session| (session, None));
-        Ok(partial.chain(full).map(|(session, unsubscribed)| SessionUpdate { session, unsubscribed }).collect())
+        let (updated, reattached): (Vec<_>, Vec<_>) = rows
+            .into_iter()
+            .partition(|row| decode_fence(row).is_ok_and(|fence| fence.token <= after));
+        let partial = with_subscriptions(sql, &updated, after)?
+            .into_iter()
+            .map(|session| (session, Some(Vec::new())));
+        let full = with_subscriptions(sql, &reattached, ALL_VERSIONS)?
+            .into_iter()
+            .map(|session| (session, None));
+        Ok(partial
+            .chain(full)
+            .map(|(session, unsubscribed)| SessionUpdate {
+                session,
+                unsubscribed,
+            })
+            .collect())
     })?;
 
     let mut unsubscribed = HashMap::<String, Vec<u64>>::new();
     changes.deleted.retain(|key| {
-        let Some((key, number)) = key.split_once('/') else { return true };
-        unsubscribed.entry(key.to_owned()).or_default().extend(number.parse::<u64>());
+        let Some((key, number)) = key.split_once('/') else {
+            return true;
+        };
+        unsubscribed
+            .entry(key.to_owned())
+            .or_default()
+            .extend(number.parse::<u64>());
         false
     });
     for row in &mut changes.rows {
         if let Some(numbers) = &mut row.unsubscribed {
-            *numbers = unsubscribed.remove(&row.session.identity.key).unwrap_or_default();
+            *numbers = unsubscribed
+                .remove(&row.session.identity.key)
+                .unwrap_or_default();
         }
     }
     Ok(changes)
@@ -387,30 +494,47 @@ fn detach(
             extra_bytes = $3 + $4 * (SELECT count(*) FROM mqtt_received WHERE session = $1)
         WHERE id = $1 RETURNING left_ms";
     let will_bytes = will.map_or(0, |(_, will)| will.len());
-    let left_ms: i64 = sql.query_one(update, &[&id, &expiry_s, &will_bytes, &PACKET_BYTES])?.get(0)?;
+    let left_ms: i64 = sql
+        .query_one(update, &[&id, &expiry_s, &will_bytes, &PACKET_BYTES])?
+        .get(0)?;
 
     let mut set_timer = |name, key, seconds: u32, metadata| {
         let due_ms = Some(left_ms + 1000 * i64::from(seconds.min(expiry_s)));
         let timers = queue::open(sql, name)?;
-        queue::enqueue(sql, timers, &[NewJob { key: Some(key), due_ms, metadata, ..NewJob::default() }])
+        queue::enqueue(
+            sql,
+            timers,
+            &[NewJob {
+                key: Some(key),
+                due_ms,
+                metadata,
+                ..NewJob::default()
+            }],
+        )
     };
     let expiry_key = expiry_key(id);
     set_timer(EXPIRIES, &expiry_key, expiry_s, "")?;
-    will.map_or(Ok(()), |(delay_s, will)| set_timer(WILLS, key, *delay_s, will))
+    will.map_or(Ok(()), |(delay_s, will)| {
+        set_timer(WILLS, key, *delay_s, will)
+    })
 }
 
 /// Deletes a session and its queue. Its delayed will becomes due (MQTT 5.0 §3.1.3.2.2), and its
 /// shared-subscription messages are queued for redelivery to other members (§4.8.2).
 fn remove(sql: &mut dyn Sql, version: Version, id: SessionId) -> Result<bool, Error> {
-    let delete = "DELETE FROM mqtt_session WHERE id = $1 RETURNING key, owner, queued_bytes, principal";
-    let Some(row) = sql.query_opt(delete, &[&id])? else { return Ok(false) };
+    let delete =
+        "DELETE FROM mqtt_session WHERE id = $1 RETURNING key, owner, queued_bytes, principal";
+    let Some(row) = sql.query_opt(delete, &[&id])? else {
+        return Ok(false);
+    };
     let key: &str = row.get(0)?;
     let moved = redeliveries::move_from_session(sql, id, row.get(1)?, row.get(3)?)?;
     session_queue::charge(sql, row.get(1)?, moved - row.get::<i64>(2)?)?;
     queue::delete(sql, id)?;
 
     cancel_expiry(sql, id)?;
-    let make_due = "UPDATE job SET due_ms = now_ms() WHERE queue = $1 AND key = $2 AND NOT is_leased";
+    let make_due =
+        "UPDATE job SET due_ms = now_ms() WHERE queue = $1 AND key = $2 AND NOT is_leased";
     let wills = queue::open(sql, WILLS)?;
     sql.execute(make_due, &[&wills, &key])?;
     version.log_deletions(sql, &[(key, version.now_ms)])?;
@@ -422,17 +546,24 @@ fn with_subscriptions(sql: &mut dyn Sql, rows: &[Row], after: i64) -> Result<Vec
     if rows.is_empty() {
         return Ok(Vec::new());
     }
-    let ids = rows.iter().map(|row| row.get(0)).collect::<Result<Vec<i64>, _>>()?;
-    let select = "SELECT number, filter, options, identifier, lacks_retained, session FROM mqtt_subscription
+    let ids = rows
+        .iter()
+        .map(|row| row.get(0))
+        .collect::<Result<Vec<i64>, _>>()?;
+    let select =
+        "SELECT number, filter, options, identifier, lacks_retained, session FROM mqtt_subscription
         WHERE session = ANY($1) AND version > $2";
     let mut subscriptions = HashMap::<i64, Vec<Subscription>>::new();
     for row in sql.query(select, &[&ids, &after])? {
-        subscriptions.entry(row.get(5)?).or_default().push(decode_subscription(&row)?);
+        subscriptions
+            .entry(row.get(5)?)
+            .or_default()
+            .push(decode_subscription(&row)?);
     }
     // Sort here, because `ORDER BY` could make the planner choose the primary key and read every
     // subscription.
     for list in subscriptions.values_mut() {
-    list.sort_by_key(|subscription| subscription.number);
+        list.sort_by_key(|subscription| subscription.number);
     }
 
     let session = |row: &Row| {
@@ -451,14 +582,19 @@ fn with_subscriptions(sql: &mut dyn Sql, rows: &[Row], after: i64) -> Result<Vec
             },
             left_ms: row.get(11)?,
             queued: row.get(12)?,
-            subscriptions: subscriptions.remove(&row.get::<i64>(0)?).unwrap_or_default(),
+            subscriptions: subscriptions
+                .remove(&row.get::<i64>(0)?)
+                .unwrap_or_default(),
         })
     };
     rows.iter().map(session).collect()
 }
 
 fn decode_fence(row: &Row) -> Result<Fence, Error> {
-    Ok(Fence { session: row.get(0)?, token: row.get(1)? })
+    Ok(Fence {
+        session: row.get(0)?,
+        token: row.get(1)?,
+    })
 }
 
 fn decode_subscription(row: &Row) -> Result<Subscription, Error> {

@@ -5,7 +5,7 @@
 //! active or queued. Client ids start at 100 in each run.
 
 use super::line::Line;
-use hubbub_hub::{seconds, Now, Timestamp};
+use hubbub_hub::{Now, Timestamp, seconds};
 use hubbub_shared::legacy::fleet::{ClientReport, Event, Report, Status};
 use std::collections::{HashSet, VecDeque};
 use std::time::Instant;
@@ -149,7 +149,13 @@ impl Coordinator {
     }
 
     /// Handles a line from a client.
-    pub fn handle_line(&mut self, key: u64, line: Line, identity: impl FnOnce() -> ClientIdentity, now: Now) -> LineOutcome {
+    pub fn handle_line(
+        &mut self,
+        key: u64,
+        line: Line,
+        identity: impl FnOnce() -> ClientIdentity,
+        now: Now,
+    ) -> LineOutcome {
         if self.is_queued(key) {
             return LineOutcome::Invalid("no commands are allowed while waiting for an id");
         }
@@ -170,13 +176,18 @@ impl Coordinator {
                     return LineOutcome::Invalid("ready is only allowed once, before start");
                 }
                 active.phase = Phase::Ready;
-                self.effects.push_back(Effect::Send(key, "run_tests\n".to_owned()));
+                self.effects
+                    .push_back(Effect::Send(key, "run_tests\n".to_owned()));
                 Event::Ready { id }
             }
             Line::FileStats { chunk_mb, file_mb } => {
                 active.report.chunk_mb = Some(chunk_mb);
                 active.report.file_mb = Some(file_mb);
-                Event::FileStats { id, chunk_mb, file_mb }
+                Event::FileStats {
+                    id,
+                    chunk_mb,
+                    file_mb,
+                }
             }
             Line::Start => {
                 if let Phase::Started(_) = active.phase {
@@ -195,11 +206,18 @@ impl Coordinator {
             Line::Stats { cpu, memory } => {
                 active.cpu.add(cpu);
                 active.memory.add(memory);
-                Event::Stats { id, cpu_percent: cpu, memory_percent: memory }
+                Event::Stats {
+                    id,
+                    cpu_percent: cpu,
+                    memory_percent: memory,
+                }
             }
             Line::FileRoll => {
                 active.report.files += 1;
-                Event::FileRoll { id, files: active.report.files }
+                Event::FileRoll {
+                    id,
+                    files: active.report.files,
+                }
             }
             Line::Done => {
                 self.finish_client(key, Status::Pass, "done", now);
@@ -213,18 +231,29 @@ impl Coordinator {
     /// Publishes an event about an invalid line, if the client is active.
     pub fn report_invalid_line(&mut self, key: u64, line: String, reason: &str) {
         if let Some(id) = self.id(key) {
-            self.publish_event(key, Event::InvalidLine { id, line, reason: reason.to_owned() });
+            self.publish_event(
+                key,
+                Event::InvalidLine {
+                    id,
+                    line,
+                    reason: reason.to_owned(),
+                },
+            );
         }
     }
 
     /// Handles a disconnect. Does nothing if the client has already sent `done` or never joined.
     pub fn handle_disconnect(&mut self, key: u64, reason: &str, now: Now) {
         if self.queued_keys.remove(&key) {
-            let Some(index) = self.queue.iter().position(|queued| queued.key == key) else { return };
+            let Some(index) = self.queue.iter().position(|queued| queued.key == key) else {
+                return;
+            };
             let queued = self.queue.remove(index);
             if let (Some(queued), Some(run)) = (queued, &self.run) {
                 let channel = queue_channel(run);
-                let event = Event::LeftQueue { client: queued.identity.client };
+                let event = Event::LeftQueue {
+                    client: queued.identity.client,
+                };
                 self.effects.push_back(Effect::Publish(key, channel, event));
             }
         } else if self.id(key).is_some() {
@@ -234,7 +263,12 @@ impl Coordinator {
 
     /// Returns the id of an active client.
     fn id(&self, key: u64) -> Option<u64> {
-        let active = self.run.as_ref()?.active.iter().find(|active| active.key == key)?;
+        let active = self
+            .run
+            .as_ref()?
+            .active
+            .iter()
+            .find(|active| active.key == key)?;
         Some(active.report.id)
     }
 
@@ -244,11 +278,21 @@ impl Coordinator {
         }
         self.ensure_run(now);
         self.queued_keys.insert(key);
-        self.queue.push_back(QueuedClient { key, identity, queued_at: now.instant });
+        self.queue.push_back(QueuedClient {
+            key,
+            identity,
+            queued_at: now.instant,
+        });
         self.activate_queued(now);
-        if let (Some(queued), Some(run)) = (self.queue.back().filter(|last| last.key == key), &self.run) {
-            let event = Event::Waiting { client: queued.identity.client.clone(), position: self.queue.len() };
-            self.effects.push_back(Effect::Publish(key, queue_channel(run), event));
+        if let (Some(queued), Some(run)) =
+            (self.queue.back().filter(|last| last.key == key), &self.run)
+        {
+            let event = Event::Waiting {
+                client: queued.identity.client.clone(),
+                position: self.queue.len(),
+            };
+            self.effects
+                .push_back(Effect::Publish(key, queue_channel(run), event));
         }
         LineOutcome::Accepted
     }
@@ -256,19 +300,40 @@ impl Coordinator {
     fn ensure_run(&mut self, now: Now) {
         if self.run.is_none() {
             let name = self.next_run_name(now);
-            self.run =
-                Some(TestRun { name, started_at: now, next_id: FIRST_ID, active: Vec::new(), ended: Vec::new() });
+            self.run = Some(TestRun {
+                name,
+                started_at: now,
+                next_id: FIRST_ID,
+                active: Vec::new(),
+                ended: Vec::new(),
+            });
         }
     }
 
     /// Generates a run name of the form `SERVER-20260501T093000Z`, with a numeric suffix if several
     /// runs start in the same second. Characters that are invalid in channel names are replaced.
     fn next_run_name(&mut self, now: Now) -> String {
-        let sanitize = |ch: char| if ch.is_ascii_alphanumeric() || ch == '_' { ch } else { '-' };
+        let sanitize = |ch: char| {
+            if ch.is_ascii_alphanumeric() || ch == '_' {
+                ch
+            } else {
+                '-'
+            }
+        };
         let server: String = self.server.chars().map(sanitize).collect();
-        let timestamp: String = now.timestamp().as_str().chars().take(19).filter(|ch| !"-:".contains(*ch)).collect();
+        let timestamp: String = now
+            .timestamp()
+            .as_str()
+            .chars()
+            .take(19)
+            .filter(|ch| !"-:".contains(*ch))
+            .collect();
         let name = format!("{server}-{timestamp}Z");
-        let number = if self.last_run_name.0 == name { self.last_run_name.1 + 1 } else { 1 };
+        let number = if self.last_run_name.0 == name {
+            self.last_run_name.1 + 1
+        } else {
+            1
+        };
         self.last_run_name = (name.clone(), number);
         if number == 1 {
             name
@@ -279,9 +344,18 @@ impl Coordinator {
 
     /// Assigns ids to queued clients while capacity remains.
     fn activate_queued(&mut self, now: Now) {
-        let Some(run) = &mut self.run else { return };
+        let Some(run) = &mut self.run else {
+            return;
+        };
         while run.active.len() < MAX_ACTIVE && run.next_id < FIRST_ID + MAX_CLIENTS_PER_RUN {
-            let Some(QueuedClient { key, identity, queued_at }) = self.queue.pop_front() else { return };
+            let Some(QueuedClient {
+                key,
+                identity,
+                queued_at,
+            }) = self.queue.pop_front()
+            else {
+                return;
+            };
             self.queued_keys.remove(&key);
             let id = run.next_id;
             run.next_id += 1;
@@ -312,22 +386,40 @@ impl Coordinator {
                 memory: Mean::default(),
             });
             self.effects.push_back(Effect::Activate(key));
-            self.effects.push_back(Effect::Send(key, format!("set_cid:{id}\n")));
-            self.effects.push_back(Effect::Publish(key, client_channel(run, id), event));
+            self.effects
+                .push_back(Effect::Send(key, format!("set_cid:{id}\n")));
+            self.effects
+                .push_back(Effect::Publish(key, client_channel(run, id), event));
         }
     }
 
     fn publish_event(&mut self, key: u64, event: Event) {
-        let Some(run) = &self.run else { return };
+        let Some(run) = &self.run else {
+            return;
+        };
         if let Some(active) = run.active.iter().find(|active| active.key == key) {
-            self.effects.push_back(Effect::Publish(key, client_channel(run, active.report.id), event));
+            self.effects.push_back(Effect::Publish(
+                key,
+                client_channel(run, active.report.id),
+                event,
+            ));
         }
     }
 
     fn finish_client(&mut self, key: u64, status: Status, reason: &str, now: Now) {
-        let Some(run) = &mut self.run else { return };
-        let Some(index) = run.active.iter().position(|active| active.key == key) else { return };
-        let ActiveClient { phase, mut report, cpu, memory, .. } = run.active.remove(index);
+        let Some(run) = &mut self.run else {
+            return;
+        };
+        let Some(index) = run.active.iter().position(|active| active.key == key) else {
+            return;
+        };
+        let ActiveClient {
+            phase,
+            mut report,
+            cpu,
+            memory,
+            ..
+        } = run.active.remove(index);
         if let Phase::Started(started_at) = phase {
             report.ran_s = seconds(now.instant.saturating_duration_since(started_at));
         }
@@ -351,9 +443,20 @@ impl Coordinator {
     }
 
     fn finish_run(&mut self, key: u64, now: Now) {
-        let Some(TestRun { name, started_at, mut ended, .. }) = self.run.take() else { return };
+        let Some(TestRun {
+            name,
+            started_at,
+            mut ended,
+            ..
+        }) = self.run.take()
+        else {
+            return;
+        };
         ended.sort_by_key(|client| client.id);
-        let passed = ended.iter().filter(|client| client.status == Status::Pass).count() as u64;
+        let passed = ended
+            .iter()
+            .filter(|client| client.status == Status::Pass)
+            .count() as u64;
         let report = Report {
             server: self.server.clone(),
             started_at: started_at.timestamp().to_string(),
@@ -365,10 +468,14 @@ impl Coordinator {
             clients: ended,
             run: name,
         };
-        let effect =
-            Effect::Publish(key, format!("fleet.{}.report", report.run), Event::Report(report.clone()));
+        let effect = Effect::Publish(
+            key,
+            format!("fleet.{}.report", report.run),
+            Event::Report(report.clone()),
+        );
         self.effects.push_back(effect);
-        self.effects.push_back(Effect::Report(key, Box::new(report)));
+        self.effects
+            .push_back(Effect::Report(key, Box::new(report)));
     }
 }
 
