@@ -85,9 +85,6 @@ fn start(loaded: LoadedConfig, reloader: Reloader) -> anyhow::Result<()> {
         temporary_dir,
         ..
     } = loaded;
-    // async-std reads this on first use. It must be set before any thread starts, because `set_var`
-    // is not thread-safe.
-    std::env::set_var("ASYNC_STD_THREAD_COUNT", config.threads.to_string());
     let sockets = systemd::take_listeners().context("cannot use the sockets passed by systemd")?;
     preallocate_fd_table(config.limits.max_clients);
 

@@ -23,6 +23,18 @@ pub type DatagramSocket = async_io::Async<UdpSocket>;
 /// A fair mutex that may be held across an `await`.
 pub type Mutex<T> = async_std::sync::Mutex<T>;
 
+/// Starts the executor with `threads` worker threads.
+///
+/// Has no effect once a task has been spawned.
+pub fn init(threads: usize) {
+    let config = async_global_executor::GlobalExecutorConfig::default()
+        // No variable has an empty name, so the environment cannot override `threads`.
+        .with_env_var("")
+        .with_min_threads(threads)
+        .with_thread_name_fn(|| "async-std/runtime".to_owned());
+    async_global_executor::init_with_config(config);
+}
+
 /// Starts a detached task.
 pub fn spawn(future: impl Future<Output = ()> + Send + 'static) {
     // Dropping the handle detaches the task.

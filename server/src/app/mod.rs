@@ -61,6 +61,7 @@ pub fn run(config: Config, sockets: Vec<TcpListener>, reloader: Reloader) -> any
     supervisor::install();
     memory::set_limit(config.limits.max_memory);
     let bound = startup::start(&config, sockets, now)?;
+    rt::init(config.threads);
     rt::run(serve(config, bound, reloader, now))
 }
 
