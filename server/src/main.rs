@@ -1,19 +1,26 @@
 //! The `hubbubd` binary: parses the command line, then runs the server or a subcommand.
 
 use anyhow::Context;
+use cap::Cap;
 use clap::ArgMatches;
+use hubbub_hub::quota::memory;
 use hubbub_server::app::reload::Reloader;
 use hubbub_server::app::{self, systemd};
 use hubbub_server::config::{self, HostInfo, LoadedConfig, RESERVED_FDS};
 use hubbub_server::{control, files, logging};
 use log::LevelFilter;
 use rustix::process::{Resource, Rlimit, getrlimit, getuid, setrlimit};
+use std::alloc::System;
 use std::io::{self, IsTerminal, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
+
+/// Counts allocations, so that `--max-memory` can be enforced.
+#[global_allocator]
+static ALLOCATOR: Cap<System> = Cap::new(System, usize::MAX);
 
 /// The server failed to start or stopped with an error.
 const EXIT_FAILURE: u8 = 1;
@@ -85,6 +92,7 @@ fn start(loaded: LoadedConfig, reloader: Reloader) -> anyhow::Result<()> {
         temporary_dir,
         ..
     } = loaded;
+    memory::init(config.limits.max_memory, || ALLOCATOR.allocated());
     let sockets = systemd::take_listeners().context("cannot use the sockets passed by systemd")?;
     preallocate_fd_table(config.limits.max_clients);
 

@@ -32,7 +32,6 @@ use anyhow::Context;
 use async_signal::{Signal, Signals};
 use futures::StreamExt;
 use futures::future::{Either, join_all, select};
-use hubbub_hub::quota::memory;
 use hubbub_hub::{Hub, Now, SysEvent, TurnContext};
 use hubbub_shared::fingerprint::Fingerprint;
 use sd_notify::NotifyState;
@@ -59,7 +58,6 @@ const MAX_SLEEP: Duration = Duration::from_secs(60);
 pub fn run(config: Config, sockets: Vec<TcpListener>, reloader: Reloader) -> anyhow::Result<()> {
     let now = Now::read();
     supervisor::install();
-    memory::set_limit(config.limits.max_memory);
     let bound = startup::start(&config, sockets, now)?;
     rt::init(config.threads);
     rt::run(serve(config, bound, reloader, now))

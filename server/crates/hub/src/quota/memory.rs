@@ -4,15 +4,14 @@
 //! therefore reach their limit first, light ones can always be served, and no limit depends on the
 //! number of clients.
 
-use cap::Cap;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
-use std::alloc::System;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-#[global_allocator]
-static ALLOCATOR: Cap<System> = Cap::new(System, usize::MAX);
+/// Reads the number of allocated bytes from the global allocator, which the binary installs.
+static ALLOCATED: OnceLock<fn() -> usize> = OnceLock::new();
 
-/// The allocation limit in bytes. Unlimited until [`set_limit`] is called.
+/// The allocation limit in bytes. Unlimited until [`init`] is called.
 static LIMIT: AtomicUsize = AtomicUsize::new(usize::MAX);
 
 /// Measured footprint of an idle process: code and thread stacks.
@@ -35,17 +34,20 @@ const EMERGENCY_RESERVE_DIVISOR: usize = 32;
 /// New clients are rejected when fewer bytes than this are free.
 const MIN_FREE_BYTES: usize = 256 << 10;
 
-/// Sets the memory limit of the whole process.
-pub fn set_limit(bytes: usize) {
+/// Limits the whole process to `bytes` of memory.
+///
+/// `allocated` must return the number of bytes currently allocated on the heap.
+pub fn init(bytes: usize, allocated: fn() -> usize) {
+    ALLOCATED.get_or_init(|| allocated);
     LIMIT.store(
         bytes.saturating_sub(BASELINE_BYTES) / 8 * USABLE_EIGHTHS,
         Ordering::Relaxed,
     );
 }
 
-/// Returns the number of bytes currently allocated.
+/// Returns the number of bytes currently allocated, or 0 before [`init`].
 pub fn used() -> usize {
-    ALLOCATOR.allocated()
+    ALLOCATED.get().map_or(0, |allocated| allocated())
 }
 
 fn free() -> usize {
