@@ -129,7 +129,7 @@ impl ChannelSync {
     pub fn refresh(
         self: &Arc<Self>,
         engine: &Engine,
-    ) -> impl Future<Output = Result<(), ProtocolError>> + Send + 'static {
+    ) -> impl Future<Output = Result<(), ProtocolError>> + Send + use<> {
         let this = self.clone();
         engine
             .store

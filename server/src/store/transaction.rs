@@ -22,7 +22,7 @@ impl Store {
     pub fn transact<T, W>(
         &self,
         work: W,
-    ) -> impl Future<Output = Result<T, ProtocolError>> + Send + 'static
+    ) -> impl Future<Output = Result<T, ProtocolError>> + Send + use<T, W>
     where
         T: Send + 'static,
         W: FnMut(&mut dyn Transaction) -> Result<T, Error> + Send + 'static,
@@ -35,7 +35,7 @@ impl Store {
         &self,
         channels: Vec<String>,
         work: W,
-    ) -> impl Future<Output = Result<T, ProtocolError>> + Send + 'static
+    ) -> impl Future<Output = Result<T, ProtocolError>> + Send + use<T, W>
     where
         T: Send + 'static,
         W: FnMut(&mut dyn Transaction) -> Result<T, Error> + Send + 'static,
@@ -49,7 +49,7 @@ impl Store {
         &self,
         work: W,
         writes_acl: fn(&T) -> bool,
-    ) -> impl Future<Output = Result<T, ProtocolError>> + Send + 'static
+    ) -> impl Future<Output = Result<T, ProtocolError>> + Send + use<T, W>
     where
         T: Send + 'static,
         W: FnMut(&mut dyn Transaction) -> Result<T, Error> + Send + 'static,
@@ -62,7 +62,7 @@ impl Store {
     pub fn transact_relaxed<T, W>(
         &self,
         work: W,
-    ) -> impl Future<Output = Result<T, ProtocolError>> + Send + 'static
+    ) -> impl Future<Output = Result<T, ProtocolError>> + Send + use<T, W>
     where
         T: Send + 'static,
         W: FnMut(&mut dyn Transaction) -> Result<T, Error> + Send + 'static,
@@ -82,7 +82,7 @@ impl Store {
         &self,
         tenant: u64,
         work: W,
-    ) -> impl Future<Output = Result<T, ProtocolError>> + Send + 'static
+    ) -> impl Future<Output = Result<T, ProtocolError>> + Send + use<T, W>
     where
         T: Send + 'static,
         W: FnOnce(&mut dyn Reader) -> Result<T, Error> + Send + 'static,
@@ -107,7 +107,7 @@ impl Store {
         channels: Vec<String>,
         work: W,
         writes_acl: fn(&T) -> bool,
-    ) -> impl Future<Output = Result<T, ProtocolError>> + Send + 'static
+    ) -> impl Future<Output = Result<T, ProtocolError>> + Send + use<T, W>
     where
         T: Send + 'static,
         W: FnMut(&mut dyn Transaction) -> Result<T, Error> + Send + 'static,

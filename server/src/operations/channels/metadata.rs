@@ -169,7 +169,7 @@ impl Server {
         name: &str,
         update: ChannelUpdate,
         now: Now,
-    ) -> Result<impl Future<Output = Result<StoredChannel>> + Send + 'static> {
+    ) -> Result<impl Future<Output = Result<StoredChannel>> + Send + use<>> {
         let (engine, channels) = (self.engine()?.clone(), &self.hub.channels);
         let tenant = caller
             .map(|caller| self.tenant_of(caller))

@@ -222,7 +222,7 @@ impl Ledger {
                 }
             }
             Fact::JobProcessed(id) | Fact::MqttReceived(id) => {
-                drop(self.item(*id)?.observers.insert(0))
+                self.item(*id)?.observers.insert(0);
             }
             Fact::SessionLost => return Some(SESSION),
             Fact::Uploaded { id, path } => {

@@ -93,7 +93,7 @@ impl Sqlite {
     /// # Errors
     ///
     /// [`ErrorKind::InUse`] if a server has it open.
-    pub fn lock_exclusive(dir: &Path) -> Result<impl Sized, Error> {
+    pub fn lock_exclusive(dir: &Path) -> Result<impl Sized + use<>, Error> {
         let files = Files::new(dir);
         let in_use = || {
             Error::new(

@@ -81,7 +81,7 @@ impl Mqtt {
         &self,
         request: RelayRequest,
         turn: &mut TurnContext,
-    ) -> impl Future<Output = bool> {
+    ) -> impl Future<Output = bool> + use<> {
         let RelayRequest {
             key,
             session: id,
