@@ -52,6 +52,8 @@
 //! Background tasks run on async-std's global executor. The returned futures and streams can be
 //! polled from any executor.
 
+#![warn(missing_docs)]
+
 mod client;
 mod connection;
 mod error;

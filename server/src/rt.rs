@@ -14,19 +14,19 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 /// A non-blocking TCP connection.
-pub type Socket = async_io::Async<TcpStream>;
+pub(crate) type Socket = async_io::Async<TcpStream>;
 /// A non-blocking listening socket.
-pub type Acceptor = async_io::Async<TcpListener>;
+pub(crate) type Acceptor = async_io::Async<TcpListener>;
 /// A non-blocking UDP socket.
-pub type DatagramSocket = async_io::Async<UdpSocket>;
+pub(crate) type DatagramSocket = async_io::Async<UdpSocket>;
 
 /// A fair mutex that may be held across an `await`.
-pub type Mutex<T> = async_std::sync::Mutex<T>;
+pub(crate) type Mutex<T> = async_std::sync::Mutex<T>;
 
 /// Starts the executor with `threads` worker threads.
 ///
 /// Has no effect once a task has been spawned.
-pub fn init(threads: usize) {
+pub(crate) fn init(threads: usize) {
     let config = async_global_executor::GlobalExecutorConfig::default()
         // No variable has an empty name, so the environment cannot override `threads`.
         .with_env_var("")
@@ -36,7 +36,7 @@ pub fn init(threads: usize) {
 }
 
 /// Starts a detached task.
-pub fn spawn(future: impl Future<Output = ()> + Send + 'static) {
+pub(crate) fn spawn(future: impl Future<Output = ()> + Send + 'static) {
     // Dropping the handle detaches the task.
     drop(async_std::task::spawn(future));
 }
@@ -45,31 +45,31 @@ pub fn spawn(future: impl Future<Output = ()> + Send + 'static) {
 ///
 /// The future is spawned rather than polled here. Otherwise the calling thread would drive the
 /// reactor and have to hand every readiness event to another thread.
-pub fn run<T: Send + 'static>(future: impl Future<Output = T> + Send + 'static) -> T {
+pub(crate) fn run<T: Send + 'static>(future: impl Future<Output = T> + Send + 'static) -> T {
     futures::executor::block_on(async_std::task::spawn(future))
 }
 
 /// Opens a TCP connection.
-pub async fn connect(addr: SocketAddr) -> io::Result<Socket> {
+pub(crate) async fn connect(addr: SocketAddr) -> io::Result<Socket> {
     Socket::connect(addr).await
 }
 
 /// Resolves a host and port.
-pub async fn resolve(host_and_port: String) -> io::Result<Vec<SocketAddr>> {
+pub(crate) async fn resolve(host_and_port: String) -> io::Result<Vec<SocketAddr>> {
     unblock(move || host_and_port.to_socket_addrs().map(Iterator::collect)).await
 }
 
 /// Runs `work` on the blocking pool.
-pub async fn unblock<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+pub(crate) async fn unblock<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     async_std::task::spawn_blocking(work).await
 }
 
 /// Drops a large value on the blocking pool.
-pub fn drop_in_background(value: impl Send + 'static) {
+pub(crate) fn drop_in_background(value: impl Send + 'static) {
     drop(async_std::task::spawn_blocking(move || drop(value)));
 }
 
-pub async fn sleep(duration: Duration) {
+pub(crate) async fn sleep(duration: Duration) {
     async_io::Timer::after(duration).await;
 }
 
@@ -77,7 +77,7 @@ pub async fn sleep(duration: Duration) {
 ///
 /// Waits on a socket that is always readable, which takes one iteration of the reactor. A plain
 /// yield only runs tasks that are already awake, and a zero-length timer does not yield at all.
-pub async fn yield_now() {
+pub(crate) async fn yield_now() {
     type Pair = (async_io::Async<UnixStream>, UnixStream);
     static ALWAYS_READABLE: OnceLock<Option<Pair>> = OnceLock::new();
     let pair = ALWAYS_READABLE.get_or_init(|| {
@@ -95,7 +95,7 @@ pub async fn yield_now() {
 ///
 /// All long-running tasks share one queue, which periodically yields to the other tasks. The
 /// latency that they add is therefore bounded regardless of their number.
-pub async fn acquire_time_slice() {
+pub(crate) async fn acquire_time_slice() {
     /// How long slices may run back to back, delaying all other tasks.
     const YIELD_INTERVAL: Duration = Duration::from_millis(5);
     static LAST_YIELD: OnceLock<async_std::sync::Mutex<Instant>> = OnceLock::new();
@@ -112,11 +112,15 @@ pub async fn acquire_time_slice() {
 /// Arming a timer wakes the reactor, so the inner timer is only re-armed when it has fired early or
 /// would fire late.
 #[derive(Default)]
-pub struct LazyTimer(Option<Box<(Instant, async_io::Timer)>>);
+pub(crate) struct LazyTimer(Option<Box<(Instant, async_io::Timer)>>);
 
 impl LazyTimer {
     /// Returns `Poll::Ready` once `deadline` has passed. `None` disarms the timer.
-    pub fn poll(&mut self, deadline: Option<Instant>, context: &mut Context<'_>) -> Poll<()> {
+    pub(crate) fn poll(
+        &mut self,
+        deadline: Option<Instant>,
+        context: &mut Context<'_>,
+    ) -> Poll<()> {
         let Some(deadline) = deadline else {
             self.0 = None;
             return Poll::Pending;
@@ -137,7 +141,7 @@ impl LazyTimer {
 }
 
 /// Awaits `future`, or returns `None` if `deadline` passes first.
-pub async fn timeout_at<T>(deadline: Instant, future: impl Future<Output = T>) -> Option<T> {
+pub(crate) async fn timeout_at<T>(deadline: Instant, future: impl Future<Output = T>) -> Option<T> {
     let future = std::pin::pin!(future);
     match futures::future::select(future, async_io::Timer::at(deadline)).await {
         futures::future::Either::Left((value, _)) => Some(value),

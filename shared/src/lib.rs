@@ -4,6 +4,8 @@
 //! This crate opens no sockets, reads no clocks and spawns no tasks. Input is decoded into a
 //! [`Command`], and replies and events are encoded by an [`Encoding`].
 
+#![warn(missing_docs)]
+
 pub mod config_file;
 pub mod datetime;
 pub mod duration;

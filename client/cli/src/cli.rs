@@ -32,7 +32,7 @@ Examples:
 #[command(name = "hubbub", version, help_template = help_template())]
 #[command(after_long_help = long_help())]
 #[command(args_conflicts_with_subcommands = false, max_term_width = 100)]
-pub struct Cli {
+pub(crate) struct Cli {
     // Must come first: the help heading of `Globals` applies to all later fields.
     #[command(flatten)]
     pub terminal: hubbub_tui::TerminalArgs,
@@ -49,7 +49,7 @@ fn long_help() -> String {
 /// The subcommands, in the order in which `--help` lists them.
 #[derive(Debug, Subcommand)]
 #[command(mut_subcommands(hide_legacy_aliases))]
-pub enum Command {
+pub(crate) enum Command {
     /// Publish a message, or each line of standard input
     #[command(alias = "publish")]
     Pub(Box<publish::PubArgs>),
@@ -184,7 +184,7 @@ Examples:
 
 /// The protocol's `list …` aliases.
 #[derive(Debug, Subcommand)]
-pub enum List {
+pub(crate) enum List {
     Clients(lists::ClientsArgs),
     Servers(lists::ServersArgs),
     Channels(lists::ChannelsArgs),
@@ -195,7 +195,7 @@ pub enum List {
 
 /// The protocol's `get …` and `set …` aliases.
 #[derive(Debug, Subcommand)]
-pub enum Property {
+pub(crate) enum Property {
     Name(properties::NameArgs),
     Welcome(properties::WelcomeArgs),
 }
@@ -274,7 +274,7 @@ fn hide_legacy_aliases(command: clap::Command) -> clap::Command {
 }
 
 /// Runs the parsed command, adding a hint to permission errors.
-pub async fn run(cli: Cli) -> Result<Exit, Failure> {
+pub(crate) async fn run(cli: Cli) -> Result<Exit, Failure> {
     let globals = cli.globals.clone();
     dispatch(&globals, cli)
         .await
@@ -358,7 +358,7 @@ async fn dispatch(globals: &Globals, cli: Cli) -> Result<Exit, Failure> {
 ///
 /// For `--help` and `--version`, prints the output and returns a silent [`Failure`] with exit code 0.
 /// Usage errors are condensed to one line.
-pub fn parse() -> Result<Cli, Failure> {
+pub(crate) fn parse() -> Result<Cli, Failure> {
     parse_from(text_args::reorder(Cli::command(), std::env::args_os())).map_err(|error| match error
         .kind()
     {

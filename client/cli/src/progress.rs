@@ -4,14 +4,14 @@ use std::io::{IsTerminal, Write};
 use std::time::{Duration, Instant};
 use unicode_width::UnicodeWidthChar;
 
-pub const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
+pub(crate) const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
 /// The width of a progress bar, in columns.
 const BAR_WIDTH: usize = 24;
 /// The rows and columns to assume if the terminal size is unknown.
 const DEFAULT_TERMINAL_SIZE: (u16, u16) = (24, 80);
 
 /// A block of status lines that is redrawn in place.
-pub struct StatusArea {
+pub(crate) struct StatusArea {
     enabled: bool,
     drawn: bool,
 }
@@ -19,7 +19,7 @@ pub struct StatusArea {
 impl StatusArea {
     /// Creates an empty area. Drawing has no effect unless `enabled` is set and standard error is a
     /// terminal.
-    pub fn new(enabled: bool) -> StatusArea {
+    pub(crate) fn new(enabled: bool) -> StatusArea {
         StatusArea {
             enabled: enabled && std::io::stderr().is_terminal(),
             drawn: false,
@@ -27,7 +27,7 @@ impl StatusArea {
     }
 
     /// Replaces the displayed rows, truncating them to the current terminal size.
-    pub fn draw(&mut self, rows: &[String]) {
+    pub(crate) fn draw(&mut self, rows: &[String]) {
         if self.enabled {
             self.drawn = true;
             // Progress output is best effort.
@@ -36,7 +36,7 @@ impl StatusArea {
     }
 
     /// Erases the displayed rows.
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         if std::mem::take(&mut self.drawn) {
             let _ = std::io::stderr().write_all(ERASE.as_bytes());
         }
@@ -44,7 +44,7 @@ impl StatusArea {
 }
 
 /// A message counter that appears once an operation has run for a second.
-pub struct Progress {
+pub(crate) struct Progress {
     status: StatusArea,
     started: Instant,
     last_drawn: Option<Instant>,
@@ -53,7 +53,7 @@ pub struct Progress {
 impl Progress {
     const INITIAL_DELAY: Duration = Duration::from_secs(1);
 
-    pub fn new(enabled: bool) -> Self {
+    pub(crate) fn new(enabled: bool) -> Self {
         Progress {
             status: StatusArea::new(enabled),
             started: Instant::now(),
@@ -62,7 +62,7 @@ impl Progress {
     }
 
     /// Redraws the counter if a refresh is due, with a bar if the completed `fraction` is known.
-    pub fn tick(&mut self, messages: u64, fraction: Option<f64>) {
+    pub(crate) fn tick(&mut self, messages: u64, fraction: Option<f64>) {
         let now = Instant::now();
         let elapsed = now - self.started;
         if elapsed < Self::INITIAL_DELAY
@@ -83,7 +83,7 @@ impl Progress {
     }
 
     /// Erases the counter.
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.last_drawn = None;
         self.status.clear();
     }
@@ -137,7 +137,7 @@ fn terminal_size() -> (u16, u16) {
 }
 
 /// Renders a fraction between 0 and 1 as `[######......]  50 %`.
-pub fn bar(fraction: f64) -> String {
+pub(crate) fn bar(fraction: f64) -> String {
     let fraction = if fraction.is_finite() {
         fraction.clamp(0.0, 1.0)
     } else {
@@ -153,7 +153,7 @@ pub fn bar(fraction: f64) -> String {
 }
 
 /// Returns `elapsed / total`, avoiding a division by zero.
-pub fn elapsed_fraction(elapsed: Duration, total: Duration) -> f64 {
+pub(crate) fn elapsed_fraction(elapsed: Duration, total: Duration) -> f64 {
     elapsed.as_secs_f64() / total.as_secs_f64().max(1e-9)
 }
 

@@ -9,7 +9,7 @@ use hubbub_shared::encoding::lossy;
 use std::ffi::OsString;
 
 /// Returns the parser for free-text arguments, which accepts invalid UTF-8 ([`lossy::decode`]).
-pub fn free_text() -> impl TypedValueParser<Value = String> {
+pub(crate) fn free_text() -> impl TypedValueParser<Value = String> {
     OsStringValueParser::new().map(|word| lossy::decode(word.as_encoded_bytes()).into_owned())
 }
 
@@ -17,7 +17,10 @@ pub fn free_text() -> impl TypedValueParser<Value = String> {
 ///
 /// This applies only to subcommands that accept free text, that is, have a positional argument that
 /// allows hyphens.
-pub fn reorder(mut root: Command, args: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
+pub(crate) fn reorder(
+    mut root: Command,
+    args: impl IntoIterator<Item = OsString>,
+) -> Vec<OsString> {
     root.build();
     let mut args = args.into_iter();
     let mut reordered: Vec<OsString> = args.next().into_iter().collect();

@@ -9,7 +9,12 @@ use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::{Payload, json, text};
 
 /// Appends `incoming` to `out` as lines of text or JSON.
-pub fn push_incoming(incoming: &Incoming, format: OutputFormat, style: Style, out: &mut Vec<u8>) {
+pub(crate) fn push_incoming(
+    incoming: &Incoming,
+    format: OutputFormat,
+    style: Style,
+    out: &mut Vec<u8>,
+) {
     match incoming {
         Incoming::Message(message) => render::push_message(message, format, style, out),
         Incoming::Gap(gap) => push_notice("gap", &render::gap(gap), format, style, out),

@@ -15,13 +15,13 @@ const MAX_LINES: usize = 1000;
 const MAX_BYTES: u64 = 1 << 20;
 
 /// Append handle to the history file. Discards lines if the file is unusable.
-pub struct History {
+pub(crate) struct History {
     file: Option<File>,
 }
 
 impl History {
     /// Opens the history file and returns the lines saved in it.
-    pub fn open() -> (History, Vec<String>) {
+    pub(crate) fn open() -> (History, Vec<String>) {
         match state_dir().map(|dir| open_in(&dir)) {
             Some(Ok((file, lines))) => (History { file: Some(file) }, lines),
             _ => (History { file: None }, Vec::new()),
@@ -29,7 +29,7 @@ impl History {
     }
 
     /// Appends `line`, unless it is blank or contains a secret.
-    pub fn add(&mut self, line: &str) {
+    pub(crate) fn add(&mut self, line: &str) {
         if line.trim().is_empty() || contains_secret(line) {
             return;
         }
@@ -46,7 +46,7 @@ impl History {
 }
 
 /// Returns `true` if `line` is a command that may contain a password or token.
-pub fn contains_secret(line: &str) -> bool {
+pub(crate) fn contains_secret(line: &str) -> bool {
     let word = line
         .trim_start()
         .trim_start_matches('/')

@@ -20,7 +20,7 @@ const MAX_BURST: usize = 256;
 
 /// An item yielded by the [`Inbox`].
 #[derive(Debug)]
-pub enum Incoming {
+pub(crate) enum Incoming {
     /// A channel message, yielded once even if several subscriptions match it.
     Message(Message),
     /// Messages of a channel were lost.
@@ -37,7 +37,7 @@ pub enum Incoming {
 
 /// The displayable fields of an incoming request.
 #[derive(Debug)]
-pub struct ServiceRequest {
+pub(crate) struct ServiceRequest {
     /// The ID to pass to `/respond`.
     pub request_id: String,
     pub service: String,
@@ -48,7 +48,7 @@ pub struct ServiceRequest {
 }
 
 /// A merged stream of everything that a session receives.
-pub struct Inbox {
+pub(crate) struct Inbox {
     events: Events,
     subscriptions: Vec<JoinedPattern>,
     /// The index of the subscription being read, and the number of consecutive messages read from
@@ -71,7 +71,7 @@ struct JoinedPattern {
 }
 
 impl Inbox {
-    pub fn new(client: &Client) -> Self {
+    pub(crate) fn new(client: &Client) -> Self {
         Inbox {
             events: client.events(),
             subscriptions: Vec::new(),
@@ -85,12 +85,12 @@ impl Inbox {
     }
 
     /// Returns `true` if the connection is permanently closed.
-    pub fn is_closed(&self) -> bool {
+    pub(crate) fn is_closed(&self) -> bool {
         self.closed
     }
 
     /// Returns the error to report once the connection has closed.
-    pub fn close_error(&self) -> Failure {
+    pub(crate) fn close_error(&self) -> Failure {
         let reason = self
             .last_error
             .as_ref()
@@ -100,17 +100,17 @@ impl Inbox {
     }
 
     /// Returns `true` if the session is subscribed to exactly this pattern.
-    pub fn is_joined(&self, pattern: &str) -> bool {
+    pub(crate) fn is_joined(&self, pattern: &str) -> bool {
         self.joined().any(|joined| joined.as_str() == pattern)
     }
 
     /// Returns the subscribed patterns, oldest first.
-    pub fn joined(&self) -> impl DoubleEndedIterator<Item = &Pattern> {
+    pub(crate) fn joined(&self) -> impl DoubleEndedIterator<Item = &Pattern> {
         self.subscriptions.iter().map(|joined| &joined.pattern)
     }
 
     /// Adds a subscription.
-    pub fn join(&mut self, pattern: Pattern, subscription: Subscription) {
+    pub(crate) fn join(&mut self, pattern: Pattern, subscription: Subscription) {
         self.subscriptions.push(JoinedPattern {
             pattern,
             subscription,
@@ -118,7 +118,7 @@ impl Inbox {
     }
 
     /// Removes a subscription.
-    pub fn leave(&mut self, pattern: &Pattern) -> Option<Subscription> {
+    pub(crate) fn leave(&mut self, pattern: &Pattern) -> Option<Subscription> {
         let index = self
             .subscriptions
             .iter()
@@ -127,18 +127,18 @@ impl Inbox {
     }
 
     /// Adds a service.
-    pub fn serve(&mut self, service: String, requests: Requests) {
+    pub(crate) fn serve(&mut self, service: String, requests: Requests) {
         self.services.push((service, requests));
     }
 
     /// Removes a service.
-    pub fn unserve(&mut self, service: &str) -> Option<Requests> {
+    pub(crate) fn unserve(&mut self, service: &str) -> Option<Requests> {
         let index = self.services.iter().position(|(name, _)| name == service)?;
         Some(self.services.remove(index).1)
     }
 
     /// Removes and returns an unanswered request.
-    pub fn take_request(&mut self, request_id: &str) -> Option<IncomingRequest> {
+    pub(crate) fn take_request(&mut self, request_id: &str) -> Option<IncomingRequest> {
         let index = self
             .requests
             .iter()
@@ -147,12 +147,12 @@ impl Inbox {
     }
 
     /// Waits for the next item. Stays pending forever after yielding [`Incoming::Closed`].
-    pub async fn next(&mut self) -> Incoming {
+    pub(crate) async fn next(&mut self) -> Incoming {
         poll_fn(|cx| self.poll(cx)).await
     }
 
     /// Polls for the next item.
-    pub fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Incoming> {
+    pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Incoming> {
         if self.closed {
             return Poll::Pending;
         }

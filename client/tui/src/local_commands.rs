@@ -5,7 +5,7 @@ use crate::full::input::completion::ArgType;
 
 /// Identifies a [`LocalCommand`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LocalOp {
+pub(crate) enum LocalOp {
     /// Sends an IRC-style action.
     Me,
     /// Starts a direct conversation.
@@ -26,7 +26,7 @@ pub enum LocalOp {
 
 /// The specification of a local command.
 #[derive(Debug)]
-pub struct LocalCommand {
+pub(crate) struct LocalCommand {
     pub op: LocalOp,
     pub name: &'static str,
     pub aliases: &'static [&'static str],
@@ -60,7 +60,7 @@ const fn row(
 }
 
 #[rustfmt::skip]
-pub const LOCAL_COMMANDS: &[LocalCommand] = &[
+pub(crate) const LOCAL_COMMANDS: &[LocalCommand] = &[
     row(LocalOp::Me, "me", &["action"], "TEXT…", "send an action: /me waves", &[ArgType::Text], false),
     row(LocalOp::Query, "query", &["dm"], "NAME [TEXT…]", "start a direct conversation", &[ArgType::User, ArgType::Text], false),
     row(LocalOp::Go, "go", &["window", "buffer"], "NAME", "switch to a conversation", &[ArgType::Channel], true),
@@ -75,7 +75,7 @@ pub const LOCAL_COMMANDS: &[LocalCommand] = &[
 
 impl LocalCommand {
     /// Looks up a command by name or alias, ignoring ASCII case.
-    pub fn find(word: &str) -> Option<&'static LocalCommand> {
+    pub(crate) fn find(word: &str) -> Option<&'static LocalCommand> {
         let matches_word = |name: &&str| name.eq_ignore_ascii_case(word);
         LOCAL_COMMANDS
             .iter()
@@ -83,12 +83,12 @@ impl LocalCommand {
     }
 
     /// Returns `true` if the command has a required argument.
-    pub fn requires_args(&self) -> bool {
+    pub(crate) fn requires_args(&self) -> bool {
         self.usage.starts_with(|c: char| c.is_ascii_uppercase())
     }
 
     /// Returns the name followed by the argument synopsis.
-    pub fn usage_line(&self) -> String {
+    pub(crate) fn usage_line(&self) -> String {
         format!("{} {}", self.name, self.usage)
             .trim_end()
             .to_owned()

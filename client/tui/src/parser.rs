@@ -13,7 +13,7 @@ use serde_json::{Map, Value};
 
 /// Determines how commands are distinguished from message text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum InputMode {
+pub(crate) enum InputMode {
     /// Only lines with a leading `/` are commands.
     Interactive,
     /// Lines that start with `/` or with a command name are commands.
@@ -22,7 +22,7 @@ pub enum InputMode {
 
 /// The recipient of message text.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub enum Target {
+pub(crate) enum Target {
     /// A channel, by name.
     Channel(String),
     /// A single user, as `NAME` or `NAME@SERVER`.
@@ -31,7 +31,7 @@ pub enum Target {
 
 /// The session state that affects how a line is parsed.
 #[derive(Debug, Clone, Copy)]
-pub struct ParseContext<'a> {
+pub(crate) struct ParseContext<'a> {
     /// The recipient of lines that are not commands.
     pub target: Option<&'a Target>,
     pub mode: InputMode,
@@ -50,7 +50,7 @@ impl<'a> ParseContext<'a> {
 
 /// A parsed input line.
 #[derive(Debug, PartialEq)]
-pub enum Action {
+pub(crate) enum Action {
     /// A blank line.
     Empty,
     /// Publishes text to a channel.
@@ -101,7 +101,7 @@ pub enum Action {
 
 /// A command to forward to the hub.
 #[derive(Debug, PartialEq)]
-pub struct HubCommand {
+pub(crate) struct HubCommand {
     pub op: Op,
     /// The command name on the wire.
     pub name: &'static str,
@@ -112,7 +112,7 @@ pub struct HubCommand {
 
 impl HubCommand {
     /// Returns a string argument, or `""` if it is absent.
-    pub fn text(&self, name: &str) -> &str {
+    pub(crate) fn text(&self, name: &str) -> &str {
         self.args
             .get(name)
             .and_then(Value::as_str)
@@ -121,7 +121,7 @@ impl HubCommand {
 }
 
 /// Parses one line of input.
-pub fn parse_line(line: &str, context: ParseContext<'_>) -> Result<Action, ProtocolError> {
+pub(crate) fn parse_line(line: &str, context: ParseContext<'_>) -> Result<Action, ProtocolError> {
     if line.trim().is_empty() {
         return Ok(Action::Empty);
     }
@@ -167,7 +167,7 @@ pub fn parse_line(line: &str, context: ParseContext<'_>) -> Result<Action, Proto
 
 /// Returns the account name if `line` is `/login NAME` without a password, so that the caller can
 /// prompt for it.
-pub fn needs_password_prompt(line: &str) -> Option<&str> {
+pub(crate) fn needs_password_prompt(line: &str) -> Option<&str> {
     let mut words = line.strip_prefix('/')?.split_ascii_whitespace();
     let (command, name) = (words.next()?, words.next()?);
     let is_bare_login = words.next().is_none() && command_op(command) == Some(Op::Login);
@@ -225,7 +225,7 @@ fn send_to_target(text: &str, context: ParseContext<'_>) -> Result<Action, Proto
 }
 
 /// Returns the action that sends `text` to `target`.
-pub fn send_action(target: &Target, text: &str) -> Result<Action, ProtocolError> {
+pub(crate) fn send_action(target: &Target, text: &str) -> Result<Action, ProtocolError> {
     Ok(match target {
         Target::Channel(channel) => Action::Publish {
             channel: channel.clone(),
@@ -273,7 +273,7 @@ fn local_action(
 }
 
 /// Validates a user name of the form `NAME` or `NAME@SERVER`.
-pub fn parse_user(name: &str) -> Result<String, ProtocolError> {
+pub(crate) fn parse_user(name: &str) -> Result<String, ProtocolError> {
     let (client, server) = name.split_once('@').unwrap_or((name, ""));
     ClientName::parse(client)?;
     let is_valid_server = server.is_empty() || server.bytes().all(|b| b.is_ascii_graphic());
@@ -390,7 +390,7 @@ fn patterns(command: &Command<'_>) -> Result<Vec<Pattern>, ProtocolError> {
 }
 
 /// Returns the last pattern that has no wildcards, as a channel name.
-pub fn last_channel(patterns: &[Pattern]) -> Option<ChannelName> {
+pub(crate) fn last_channel(patterns: &[Pattern]) -> Option<ChannelName> {
     patterns.iter().rev().find_map(Pattern::to_channel)
 }
 

@@ -31,7 +31,7 @@ const DOUBLE_INTERRUPT_WINDOW: Duration = Duration::from_secs(2);
 type CommandFuture = LocalBoxFuture<'static, (bool, Outcome)>;
 
 /// Runs until the user quits.
-pub async fn run(globals: &Globals, join: &[String]) -> Result<Exit, Failure> {
+pub(crate) async fn run(globals: &Globals, join: &[String]) -> Result<Exit, Failure> {
     let configure = |options: hubbub_client::Options| {
         options
             .direct_messages(true)

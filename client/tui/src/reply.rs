@@ -7,7 +7,7 @@ use hubbub_shared::protocol::command::{CommandSpec, Encodings, Op};
 use serde_json::value::RawValue;
 
 /// Appends the text form of `raw`, the reply to `command`.
-pub fn push_reply(
+pub(crate) fn push_reply(
     command: &HubCommand,
     raw: &RawValue,
     out: &mut Vec<u8>,
@@ -26,7 +26,7 @@ pub fn push_reply(
 }
 
 /// Appends an `ok` line for a command that was handled locally.
-pub fn push_done(summary: impl Into<String>, out: &mut Vec<u8>) {
+pub(crate) fn push_done(summary: impl Into<String>, out: &mut Vec<u8>) {
     text::push_ok(
         &Reply::Done(Done {
             summary: summary.into(),
@@ -129,7 +129,7 @@ fn parse_reply(command: &HubCommand, raw: &RawValue) -> Result<Reply, serde_json
 }
 
 /// Removes the JSON-only commands, which cannot be typed, from a command list.
-pub fn without_json_only(mut help: HelpReply) -> HelpReply {
+pub(crate) fn without_json_only(mut help: HelpReply) -> HelpReply {
     if help.commands.len() > 1 {
         let json_only = |name: &str| {
             CommandSpec::find(name).is_some_and(|spec| spec.encodings == Encodings::JsonOnly)

@@ -44,10 +44,10 @@ const MAX_BATCH_BYTES: usize = 64 << 10;
 
 /// Inactivity after which an interactive connection is considered dead. Users should notice an
 /// outage within 15 s, and a busy hub still answers a ping sooner.
-pub const IDLE_TIMEOUT: Duration = Duration::from_secs(12);
+pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// A connection to the hub with its subscriptions and current target.
-pub struct Session {
+pub(crate) struct Session {
     client: Client,
     globals: Globals,
     mode: InputMode,
@@ -64,7 +64,7 @@ pub struct Session {
 
 /// The result of executing a line.
 #[derive(Default)]
-pub struct Outcome {
+pub(crate) struct Outcome {
     /// Output to display.
     pub lines: Vec<u8>,
     /// Errors to display.
@@ -85,7 +85,7 @@ enum Change {
 }
 
 /// A started command.
-pub enum Execution {
+pub(crate) enum Execution {
     /// Later lines must wait for this future.
     Exclusive(LocalBoxFuture<'static, Outcome>),
     /// Later lines may run concurrently with this future.
@@ -94,7 +94,7 @@ pub enum Execution {
 }
 
 impl Session {
-    pub fn new(client: Client, globals: &Globals, mode: InputMode, style: Style) -> Self {
+    pub(crate) fn new(client: Client, globals: &Globals, mode: InputMode, style: Style) -> Self {
         let format = globals.output_format(false);
         Session {
             inbox: Inbox::new(&client),
@@ -112,7 +112,7 @@ impl Session {
     }
 
     /// Creates a session for the full-screen interface.
-    pub fn new_full_screen(client: Client, globals: &Globals) -> Self {
+    pub(crate) fn new_full_screen(client: Client, globals: &Globals) -> Self {
         let session = Session::new(client, globals, InputMode::Interactive, Style::PLAIN);
         Session {
             full_screen: true,
@@ -121,12 +121,12 @@ impl Session {
         }
     }
 
-    pub fn client(&self) -> &Client {
+    pub(crate) fn client(&self) -> &Client {
         &self.client
     }
 
     /// Returns the prompt, such as `bob@ops> ` or `bob to eve> `.
-    pub fn prompt(&self) -> String {
+    pub(crate) fn prompt(&self) -> String {
         let name = escape_text(&display_name(
             &self.client.name(),
             self.client.account().as_deref(),
@@ -139,16 +139,16 @@ impl Session {
     }
 
     /// Returns the recipient of lines that are not commands.
-    pub fn target(&self) -> Option<&Target> {
+    pub(crate) fn target(&self) -> Option<&Target> {
         self.target.as_ref()
     }
 
-    pub fn set_target(&mut self, target: Option<Target>) {
+    pub(crate) fn set_target(&mut self, target: Option<Target>) {
         self.target = target;
     }
 
     /// Returns `true` if this session has requested a drain or shutdown.
-    pub fn is_draining(&self) -> bool {
+    pub(crate) fn is_draining(&self) -> bool {
         self.draining
     }
 
@@ -159,7 +159,7 @@ impl Session {
     }
 
     /// Parses `line` and starts executing it.
-    pub fn start(&mut self, line: &str) -> Execution {
+    pub(crate) fn start(&mut self, line: &str) -> Execution {
         let joined: Vec<String> = self.inbox.joined().map(Pattern::to_string).collect();
         let context = ParseContext {
             target: self.target.as_ref(),
@@ -177,7 +177,7 @@ impl Session {
     }
 
     /// Starts subscribing to `channels`.
-    pub fn join(&mut self, channels: &[String]) -> LocalBoxFuture<'static, Outcome> {
+    pub(crate) fn join(&mut self, channels: &[String]) -> LocalBoxFuture<'static, Outcome> {
         match channels.iter().map(|c| Pattern::parse(c)).collect() {
             Ok(patterns) => self.perform(Action::Join {
                 patterns,
@@ -484,7 +484,7 @@ impl Session {
     }
 
     /// Applies the state changes in `outcome`. The caller displays its `lines` and `failures`.
-    pub fn apply(&mut self, outcome: &mut Outcome) {
+    pub(crate) fn apply(&mut self, outcome: &mut Outcome) {
         for change in outcome.changes.drain(..) {
             match change {
                 Change::Joined(pattern, subscription) => {
@@ -515,12 +515,12 @@ impl Session {
 
     /// Waits for incoming items and returns them formatted, up to about [`MAX_BATCH_BYTES`]. Stays
     /// pending forever after reporting that the connection has closed.
-    pub async fn next_lines(&mut self) -> Vec<u8> {
+    pub(crate) async fn next_lines(&mut self) -> Vec<u8> {
         poll_fn(|cx| self.poll_lines(cx)).await
     }
 
     /// Like [`Self::next_lines`], but returns immediately.
-    pub fn ready_lines(&mut self) -> Vec<u8> {
+    pub(crate) fn ready_lines(&mut self) -> Vec<u8> {
         self.next_lines().now_or_never().unwrap_or_default()
     }
 
@@ -559,19 +559,19 @@ impl Session {
     }
 
     /// Waits until the hub has processed all previous commands, and their echoes have arrived.
-    pub async fn flush(&self) -> Result<(), Failure> {
+    pub(crate) async fn flush(&self) -> Result<(), Failure> {
         Ok(self.client.flush().await?)
     }
 
     /// Closes the connection gracefully.
-    pub async fn close(self) {
+    pub(crate) async fn close(self) {
         let _ = self.client.close().await;
     }
 }
 
 impl Outcome {
     /// Returns the most severe exit code among the failures.
-    pub fn exit(&self) -> Exit {
+    pub(crate) fn exit(&self) -> Exit {
         self.failures
             .iter()
             .map(|failure| failure.exit)
@@ -624,7 +624,7 @@ fn ok_line(format: OutputFormat, summary: String) -> Vec<u8> {
 }
 
 /// Returns `name`, followed by the account in parentheses if it differs.
-pub fn display_name(name: &str, account: Option<&str>) -> String {
+pub(crate) fn display_name(name: &str, account: Option<&str>) -> String {
     match account.filter(|account| !account.eq_ignore_ascii_case(name)) {
         Some(account) => format!("{name} ({account})"),
         None => name.to_owned(),

@@ -20,7 +20,7 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Asserts that `docs/guides/terminal.md` contains `expected` between `<!-- name -->` and
 /// `<!-- /name -->`. With `UPDATE_DOCS=1`, rewrites that section instead.
-pub fn check_guide_section(name: &str, expected: &str) {
+pub(crate) fn check_guide_section(name: &str, expected: &str) {
     /// Serializes the tests that rewrite sections of the file.
     static GUIDE_LOCK: Mutex<()> = Mutex::new(());
     let _guard = GUIDE_LOCK

@@ -15,7 +15,11 @@ const REPLICATION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// Spawns the watcher thread, which exits when the server starts draining.
-pub fn start(watch: Box<dyn Watch>, store: &Arc<Store>, hub: &Arc<Hub>) -> std::io::Result<()> {
+pub(crate) fn start(
+    watch: Box<dyn Watch>,
+    store: &Arc<Store>,
+    hub: &Arc<Hub>,
+) -> std::io::Result<()> {
     let mut watcher = Watcher {
         watch,
         store: store.clone(),

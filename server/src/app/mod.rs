@@ -1,7 +1,7 @@
 //! Server lifecycle: wires the components together, starts their tasks, and shuts them down in
 //! order.
 
-pub mod database_watcher;
+pub(crate) mod database_watcher;
 pub mod reload;
 pub(crate) mod scheduler;
 pub(crate) mod startup;

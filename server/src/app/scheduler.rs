@@ -37,7 +37,7 @@ const RETRY_WHEN_FULL: Duration = Duration::from_secs(60);
 const RETRY_AFTER_FAILURE: Duration = Duration::from_secs(5);
 
 /// Publishes messages when they are due, until `stop` completes.
-pub async fn publish_due(server: Arc<Server>, writer: Arc<Writer>, stop: impl Future) {
+pub(crate) async fn publish_due(server: Arc<Server>, writer: Arc<Writer>, stop: impl Future) {
     let Ok(schedules) = server.schedules() else {
         return;
     };
@@ -62,7 +62,7 @@ pub async fn publish_due(server: Arc<Server>, writer: Arc<Writer>, stop: impl Fu
 
 /// Deletes the schedules of revoked senders, and retries until that succeeds. Drops `waiters` after
 /// the first attempt.
-pub async fn delete_revoked(server: Arc<Server>, waiters: impl Send) {
+pub(crate) async fn delete_revoked(server: Arc<Server>, waiters: impl Send) {
     let mut result = server.delete_revoked_schedules().await;
     drop(waiters);
     while result.is_err() {

@@ -5,14 +5,14 @@
 //! Until access control is configured, a hub that listens on loopback allows everything.
 
 mod cache;
-pub mod operator;
+pub(crate) mod operator;
 mod principals;
 mod read_filter;
 pub mod records;
 mod reserved_names;
-pub mod rules;
+pub(crate) mod rules;
 mod secrets;
-pub mod throttle;
+pub(crate) mod throttle;
 mod visibility;
 
 pub use cache::{AclCache, TokenUsage};

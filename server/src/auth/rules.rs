@@ -20,12 +20,12 @@ fn precedence(subject: &Subject) -> impl Ord + '_ {
 }
 
 /// Sorts the rules of one account by precedence.
-pub fn sort(rules: &mut [Rule]) {
+pub(crate) fn sort(rules: &mut [Rule]) {
     rules.sort_by(|a, b| precedence(&a.subject).cmp(&precedence(&b.subject)));
 }
 
 /// Inserts or replaces a rule in a sorted list, or removes it if `access` is `None`.
-pub fn set(rules: &mut Vec<Rule>, subject: Subject, access: Option<Access>) {
+pub(crate) fn set(rules: &mut Vec<Rule>, subject: Subject, access: Option<Access>) {
     let found = rules.binary_search_by(|rule| precedence(&rule.subject).cmp(&precedence(&subject)));
     match (found, access) {
         (Ok(index), Some(access)) => rules[index].access = access,
@@ -40,7 +40,7 @@ pub fn set(rules: &mut Vec<Rule>, subject: Subject, access: Option<Access>) {
 ///
 /// A pattern must be allowed in its entirety, because a subscriber to `team.>` could not detect
 /// that some channels are omitted.
-pub fn evaluate<'a>(
+pub(crate) fn evaluate<'a>(
     rules: impl Iterator<Item = &'a Rule>,
     permission: Permission,
     subject: &Subject,
@@ -69,7 +69,7 @@ pub fn evaluate<'a>(
 
 /// Returns `true` if a rule grants `permission` on part of `subject` before another rule denies all
 /// of it.
-pub fn grants_subset<'a>(
+pub(crate) fn grants_subset<'a>(
     rules: impl Iterator<Item = &'a Rule>,
     permission: Permission,
     subject: &Subject,
@@ -81,7 +81,7 @@ pub fn grants_subset<'a>(
 }
 
 /// Returns the widest allowed subset of `subject`, as a suggestion for error messages.
-pub fn widest_allowed<'a>(
+pub(crate) fn widest_allowed<'a>(
     rules: impl Iterator<Item = &'a Rule> + Clone,
     permission: Permission,
     subject: &Subject,

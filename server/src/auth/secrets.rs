@@ -30,7 +30,7 @@ pub fn random_secret() -> Result<String, ProtocolError> {
 }
 
 /// Returns the SHA-256 hash of a token, in hexadecimal.
-pub fn hash_token(token: &str) -> String {
+pub(super) fn hash_token(token: &str) -> String {
     Sha256::digest(token)
         .iter()
         .map(|byte| format!("{byte:02x}"))
@@ -51,7 +51,7 @@ pub fn digest(parts: &[&str]) -> String {
 }
 
 /// Returns the id of the token with this hash.
-pub fn token_id(hash: &str) -> &str {
+pub(super) fn token_id(hash: &str) -> &str {
     &hash[..ID_LEN.min(hash.len())]
 }
 
@@ -62,7 +62,7 @@ pub fn token_id_and_hash(token: &str) -> (String, String) {
 }
 
 /// Compares hashes in constant time.
-pub fn constant_time_eq(left: &str, right: &str) -> bool {
+pub(super) fn constant_time_eq(left: &str, right: &str) -> bool {
     let difference = left
         .bytes()
         .zip(right.bytes())

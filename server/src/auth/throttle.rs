@@ -32,7 +32,7 @@ const CACHE_TTL: Duration = Duration::from_secs(600);
 const MAX_ENTRIES: usize = 50_000;
 
 /// One attempt to log in with a password.
-pub struct Attempt {
+pub(crate) struct Attempt {
     network: IpAddr,
     name: String,
     /// Digests of the account's password hash, and of the attempted password salted with that hash.
@@ -42,7 +42,7 @@ pub struct Attempt {
 
 impl Attempt {
     /// Describes an attempt. `hash` is the account's password hash, if it has one.
-    pub fn new(addr: IpAddr, name: &str, password: &str, hash: Option<&str>) -> Attempt {
+    pub(crate) fn new(addr: IpAddr, name: &str, password: &str, hash: Option<&str>) -> Attempt {
         let hash = hash.unwrap_or_default();
         Attempt {
             network: network(addr),
@@ -88,7 +88,7 @@ struct Verified {
 
 /// The failure counters and the cache of verified passwords of one server.
 #[derive(Default)]
-pub struct Throttle {
+pub(crate) struct Throttle {
     hasher: RandomState,
     failures: HashMap<u64, Bucket>,
     verified: HashMap<u64, Verified>,
@@ -101,7 +101,7 @@ impl Throttle {
     /// Fails with `rate-limited` during a backoff. A mismatch with the cache is counted
     /// immediately, because the absence of an instant reply reveals the result even if the client
     /// disconnects.
-    pub fn begin(
+    pub(crate) fn begin(
         &mut self,
         attempt: &Attempt,
         now: Instant,
@@ -123,7 +123,7 @@ impl Throttle {
 
     /// Records the result of hashing. Fails with `rate-limited` if parallel attempts have started a
     /// backoff in the meantime; the result must then be withheld.
-    pub fn finish(
+    pub(crate) fn finish(
         &mut self,
         attempt: &Attempt,
         is_correct: bool,
@@ -149,7 +149,7 @@ impl Throttle {
 
     /// Returns `true` if the account is under a distributed attack and has not logged in from this
     /// address before.
-    pub fn is_suspect(&self, attempt: &Attempt, now: Instant) -> bool {
+    pub(crate) fn is_suspect(&self, attempt: &Attempt, now: Instant) -> bool {
         !self.is_known_address(attempt)
             && self.failure_count(Scope::Name, attempt, now) >= Scope::Name.policy().0
     }

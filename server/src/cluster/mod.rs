@@ -6,16 +6,16 @@
 //! machines; `driver` connects them to sockets and timers. The rest of the server queries the
 //! cluster through [`ServerManager`].
 
-pub mod balancer;
+pub(crate) mod balancer;
 pub mod crypto;
-pub mod discovery;
+pub(crate) mod discovery;
 pub mod driver;
 pub mod link;
 pub mod membership;
 pub mod node;
-pub mod peer_port;
+pub(crate) mod peer_port;
 pub mod peers;
-pub mod rpc;
+pub(crate) mod rpc;
 pub mod server_manager;
 
 pub use membership::member::{Load, Member};

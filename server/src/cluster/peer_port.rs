@@ -19,7 +19,7 @@ const MAX_EPHEMERAL_ATTEMPTS: usize = 64;
 
 /// The bound sockets of the peer port, both non-blocking.
 #[derive(Debug)]
-pub struct PeerPort {
+pub(crate) struct PeerPort {
     /// The listener for links.
     pub tcp: TcpListener,
     /// The gossip socket.
@@ -30,7 +30,7 @@ pub struct PeerPort {
 
 impl PeerPort {
     /// Binds both sockets. Port 0 picks a number that is free for both.
-    pub fn bind(addr: SocketAddr) -> io::Result<PeerPort> {
+    pub(crate) fn bind(addr: SocketAddr) -> io::Result<PeerPort> {
         let mut tries = if addr.port() == 0 {
             MAX_EPHEMERAL_ATTEMPTS
         } else {
@@ -71,7 +71,7 @@ fn bind(addr: SocketAddr, kind: Type, protocol: Protocol) -> io::Result<Socket> 
 
 /// Binds the configured address, falling back to the next free port if it is a default. Also
 /// returns the ports that were skipped.
-pub fn bind_choice<T>(
+pub(crate) fn bind_choice<T>(
     choice: &MaybeDefault<SocketAddr>,
     bind: impl Fn(SocketAddr) -> io::Result<T>,
 ) -> io::Result<(T, Vec<u16>)> {
@@ -97,14 +97,14 @@ pub fn bind_choice<T>(
 
 /// A stand-in for an arbitrary remote host in route lookups. Reserved for documentation (RFC 5737),
 /// and never sent to.
-pub const ROUTE_PROBE_ADDR: SocketAddr =
+pub(crate) const ROUTE_PROBE_ADDR: SocketAddr =
     SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 9);
 
 /// Returns the address that other hosts should use to reach a socket bound to `bound`.
 ///
 /// An unspecified IP address is replaced by the source address of the route to `destination`, or by
 /// loopback if there is no route.
-pub fn advertised(bound: SocketAddr, destination: Option<SocketAddr>) -> SocketAddr {
+pub(crate) fn advertised(bound: SocketAddr, destination: Option<SocketAddr>) -> SocketAddr {
     if !bound.ip().is_unspecified() {
         return bound;
     }
@@ -116,7 +116,7 @@ pub fn advertised(bound: SocketAddr, destination: Option<SocketAddr>) -> SocketA
 }
 
 /// Replaces an unspecified IP address with loopback, for connecting from the same host.
-pub fn on_loopback(addr: SocketAddr) -> SocketAddr {
+pub(crate) fn on_loopback(addr: SocketAddr) -> SocketAddr {
     let ip = match addr.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
         IpAddr::V6(ip) if ip.is_unspecified() => Ipv6Addr::LOCALHOST.into(),

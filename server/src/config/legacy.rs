@@ -7,7 +7,7 @@ use hubbub_shared::names::quote;
 use std::net::{Ipv4Addr, SocketAddr};
 
 /// The enabled legacy protocols and their listen addresses.
-pub type Listeners = Vec<(&'static LegacyProtocol, SocketAddr)>;
+pub(super) type Listeners = Vec<(&'static LegacyProtocol, SocketAddr)>;
 
 impl Resolver {
     pub(super) fn legacy(&mut self, insecure: bool) -> Listeners {

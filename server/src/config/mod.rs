@@ -9,7 +9,7 @@ mod legacy;
 mod options;
 mod paths;
 mod ports;
-pub mod retention;
+pub(crate) mod retention;
 mod sources;
 mod store;
 mod tls;

@@ -34,15 +34,15 @@ impl OptionSpec {
 }
 
 /// Returns the name of the environment variable for the option `name`.
-pub fn env_var(name: &str) -> String {
+pub(super) fn env_var(name: &str) -> String {
     format!("HUBBUB_{}", name.to_ascii_uppercase().replace('-', "_"))
 }
 
 /// Renamed options, as pairs of current name and former name. Former names are still accepted.
-pub const FORMER_NAMES: &[(&str, &str)] = &[("legacy", "door"), ("legacy", "doors")];
+pub(super) const FORMER_NAMES: &[(&str, &str)] = &[("legacy", "door"), ("legacy", "doors")];
 
 /// The option that names the configuration file. It cannot be set in the file itself.
-pub const CONFIG: &str = "config";
+pub(super) const CONFIG: &str = "config";
 
 /// The heading of the legacy options in `--help` and in the example configuration.
 const LEGACY_HEADING: &str = "Legacy options";

@@ -43,14 +43,14 @@ impl fmt::Display for Source {
 
 /// An option value before parsing.
 #[derive(Debug, Clone, PartialEq)]
-pub struct RawValue {
+pub(super) struct RawValue {
     pub text: String,
     pub source: Source,
 }
 
 impl RawValue {
     /// Describes where the option `name` was set, as a prefix for error messages.
-    pub fn location(&self, name: &str) -> String {
+    pub(super) fn location(&self, name: &str) -> String {
         match &self.source {
             Source::Flag => format!("--{name}"),
             Source::Environment => env_var(name),
@@ -62,7 +62,7 @@ impl RawValue {
 
 /// The unparsed values of all options that are set.
 #[derive(Debug, Default)]
-pub struct RawConfig {
+pub(super) struct RawConfig {
     /// Keyed by option name.
     pub values: BTreeMap<&'static str, RawValue>,
     pub warnings: Vec<String>,
@@ -70,7 +70,7 @@ pub struct RawConfig {
 
 /// Collects the raw values. Flags take precedence over the environment, and the environment over
 /// the file. On failure, returns all errors.
-pub fn collect(
+pub(super) fn collect(
     matches: &ArgMatches,
     environment: &[(OsString, OsString)],
 ) -> Result<RawConfig, Vec<String>> {

@@ -11,10 +11,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 /// A parsed value, or an error message for the user.
-pub type ParseResult<T> = Result<T, String>;
+pub(super) type ParseResult<T> = Result<T, String>;
 
 /// Returns a parser for integers within `bounds`.
-pub fn count(bounds: RangeInclusive<usize>) -> impl Fn(&str) -> ParseResult<usize> {
+pub(super) fn count(bounds: RangeInclusive<usize>) -> impl Fn(&str) -> ParseResult<usize> {
     move |text| {
         let invalid = || {
             format!(
@@ -33,7 +33,7 @@ pub fn count(bounds: RangeInclusive<usize>) -> impl Fn(&str) -> ParseResult<usiz
 }
 
 /// Returns a parser for byte sizes within `bounds`, such as `65536`, `64KiB` or `64 kB`.
-pub fn bytes(bounds: RangeInclusive<usize>) -> impl Fn(&str) -> ParseResult<usize> {
+pub(super) fn bytes(bounds: RangeInclusive<usize>) -> impl Fn(&str) -> ParseResult<usize> {
     move |text| {
         let expected = || {
             let (min, max) = (format_bytes(bounds.start()), format_bytes(bounds.end()));
@@ -54,7 +54,7 @@ pub fn bytes(bounds: RangeInclusive<usize>) -> impl Fn(&str) -> ParseResult<usiz
 }
 
 /// Returns a parser for durations within `bounds`, such as `10s`, `500ms` or `1h 30m`.
-pub fn duration(bounds: RangeInclusive<Duration>) -> impl Fn(&str) -> ParseResult<Duration> {
+pub(super) fn duration(bounds: RangeInclusive<Duration>) -> impl Fn(&str) -> ParseResult<Duration> {
     move |text| {
         let time = unbounded_duration(text)?;
         if bounds.contains(&time) {
@@ -72,7 +72,7 @@ pub fn duration(bounds: RangeInclusive<Duration>) -> impl Fn(&str) -> ParseResul
 }
 
 /// Returns a parser for durations of whole seconds within `bounds`.
-pub fn seconds(bounds: RangeInclusive<u64>) -> impl Fn(&str) -> ParseResult<u64> {
+pub(super) fn seconds(bounds: RangeInclusive<u64>) -> impl Fn(&str) -> ParseResult<u64> {
     let parse = duration(Duration::from_secs(*bounds.start())..=Duration::from_secs(*bounds.end()));
     move |text| {
         let time = parse(text)?;
@@ -87,7 +87,7 @@ pub fn seconds(bounds: RangeInclusive<u64>) -> impl Fn(&str) -> ParseResult<u64>
     }
 }
 
-pub fn unbounded_duration(text: &str) -> ParseResult<Duration> {
+pub(super) fn unbounded_duration(text: &str) -> ParseResult<Duration> {
     duration::parse(text.trim()).map_err(|_| {
         let hint = match text.trim().parse::<u64>() {
             Ok(number) => format!("a duration needs a unit, such as {number}s or {number}ms"),
@@ -100,7 +100,7 @@ pub fn unbounded_duration(text: &str) -> ParseResult<Duration> {
 /// Returns a parser for listen addresses. Errors use `example_port` in their examples.
 ///
 /// Host names other than `localhost` are rejected, because they may resolve to several addresses.
-pub fn listen(example_port: u16) -> impl Fn(&str) -> ParseResult<SocketAddr> {
+pub(super) fn listen(example_port: u16) -> impl Fn(&str) -> ParseResult<SocketAddr> {
     move |text| {
         let text = text.trim();
         let local = text
@@ -124,14 +124,14 @@ pub fn listen(example_port: u16) -> impl Fn(&str) -> ParseResult<SocketAddr> {
 }
 
 /// Parses a server name, which follows the rules for client names.
-pub fn name(text: &str) -> ParseResult<String> {
+pub(super) fn name(text: &str) -> ParseResult<String> {
     ClientName::parse(text)
         .map(|name| name.to_string())
         .map_err(|error| error.message.into())
 }
 
 /// Parses a path. Does not expand `~`, which is left to the shell.
-pub fn path(text: &str) -> ParseResult<PathBuf> {
+pub(super) fn path(text: &str) -> ParseResult<PathBuf> {
     if text.starts_with("~/") {
         return Err(format!(
             "{}: ~ is not expanded here; use the full path",
@@ -145,7 +145,7 @@ pub fn path(text: &str) -> ParseResult<PathBuf> {
 }
 
 /// Parses `true`, `yes`, `on` or `1`, or their opposites, ignoring case.
-pub fn boolean(text: &str) -> ParseResult<bool> {
+pub(super) fn boolean(text: &str) -> ParseResult<bool> {
     match text.trim().to_ascii_lowercase().as_str() {
         "true" | "yes" | "on" | "1" => Ok(true),
         "false" | "no" | "off" | "0" => Ok(false),
@@ -154,7 +154,9 @@ pub fn boolean(text: &str) -> ParseResult<bool> {
 }
 
 /// Returns a case-insensitive parser for a fixed set of keywords.
-pub fn one_of<T: Copy>(words: &'static [(&'static str, T)]) -> impl Fn(&str) -> ParseResult<T> {
+pub(super) fn one_of<T: Copy>(
+    words: &'static [(&'static str, T)],
+) -> impl Fn(&str) -> ParseResult<T> {
     move |text| {
         let input = text.trim();
         words
@@ -177,7 +179,7 @@ pub fn one_of<T: Copy>(words: &'static [(&'static str, T)]) -> impl Fn(&str) -> 
 }
 
 /// Formats a size in the largest unit that represents it exactly.
-pub fn format_bytes(bytes: &usize) -> String {
+pub(super) fn format_bytes(bytes: &usize) -> String {
     let units = [(1usize << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")];
     match units
         .iter()
@@ -189,7 +191,7 @@ pub fn format_bytes(bytes: &usize) -> String {
 }
 
 /// Formats a duration in the syntax that [`duration()`] accepts.
-pub fn format_duration(time: &Duration) -> String {
+pub(super) fn format_duration(time: &Duration) -> String {
     humantime::format_duration(*time).to_string()
 }
 

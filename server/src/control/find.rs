@@ -12,11 +12,11 @@ use hubbub_shared::run_file::{ReadyInfo, RunFile, SERVICE_DATA_DIR};
 use std::path::{Path, PathBuf};
 
 /// The error for a database subcommand on a hub that has no database file.
-pub const IN_MEMORY_ERROR: &str = "a hub with --store memory has no database file, and reads its secret from \
+pub(super) const IN_MEMORY_ERROR: &str = "a hub with --store memory has no database file, and reads its secret from \
      --cluster-secret-file";
 
 /// The result of [`find`].
-pub enum Target {
+pub(super) enum Target {
     /// A single server, identified by its pid file. It may not be running.
     PidFile(PathBuf),
     /// More than one running server matches.
@@ -24,7 +24,7 @@ pub enum Target {
 }
 
 /// Finds the servers that match `selector`.
-pub fn find(selector: &ServerSelector) -> anyhow::Result<Target> {
+pub(super) fn find(selector: &ServerSelector) -> anyhow::Result<Target> {
     let has_filter =
         selector.name.is_some() || selector.cluster.is_some() || !selector.run_dir.is_default;
     let default_target = || {
@@ -75,7 +75,7 @@ pub fn find(selector: &ServerSelector) -> anyhow::Result<Target> {
 ///
 /// # Errors
 /// Fails if the matching servers use different databases, or if the hub runs with `--store memory`.
-pub fn database_dir(selector: &ServerSelector) -> anyhow::Result<PathBuf> {
+pub(super) fn database_dir(selector: &ServerSelector) -> anyhow::Result<PathBuf> {
     let directory = |server: &RunFile| {
         let file = Path::new(server.ready.database.as_deref().unwrap_or_default());
         file.parent()
@@ -122,7 +122,7 @@ pub fn database_dir(selector: &ServerSelector) -> anyhow::Result<PathBuf> {
 
 /// Returns all servers registered in the runtime directory. Failure to open it is ignored if
 /// `--pid-file` or `--data-dir` is set.
-pub fn running_servers(selector: &ServerSelector) -> anyhow::Result<Vec<RunFile>> {
+pub(super) fn running_servers(selector: &ServerSelector) -> anyhow::Result<Vec<RunFile>> {
     Ok(match RuntimeDir::open_existing(&selector.run_dir.value) {
         Ok(Some(run_dir)) => run_dir.running()?,
         Err(error) if !selector.is_exact => return Err(error.into()),
@@ -131,7 +131,7 @@ pub fn running_servers(selector: &ServerSelector) -> anyhow::Result<Vec<RunFile>
 }
 
 /// Returns the error message for a command that needs one server when several match.
-pub fn ambiguity_message(running: &[RunFile], selector: &ServerSelector) -> String {
+pub(super) fn ambiguity_message(running: &[RunFile], selector: &ServerSelector) -> String {
     let names: Vec<String> = running
         .iter()
         .map(|server| {

@@ -35,7 +35,7 @@ mod tests {
     use std::collections::BTreeMap;
     use std::fs;
 
-    pub fn example() -> ReadyInfo {
+    pub(super) fn example() -> ReadyInfo {
         ReadyInfo {
             pid: std::process::id(),
             name: "alpha".into(),

@@ -36,7 +36,7 @@ pub struct PidFile {
 
 /// The result of [`probe`].
 #[allow(clippy::large_enum_variant)] // only one short-lived value exists
-pub enum PidFileState {
+pub(super) enum PidFileState {
     /// No server holds the lock.
     NotRunning {
         /// Whether a crashed server has left the file behind.
@@ -47,7 +47,7 @@ pub enum PidFileState {
 }
 
 /// The running server that holds a pid file.
-pub struct Holder {
+pub(super) struct Holder {
     pub pid: u32,
     /// The user ID of the pid file's owner.
     pub owner: u32,
@@ -134,7 +134,7 @@ impl Drop for PidFile {
 }
 
 /// Checks whether a server holds the pid file.
-pub fn probe(path: &Path) -> io::Result<PidFileState> {
+pub(super) fn probe(path: &Path) -> io::Result<PidFileState> {
     let deadline = Instant::now() + PROBE_TIMEOUT;
     loop {
         let mut file = match File::open(path) {
@@ -173,7 +173,7 @@ pub fn probe(path: &Path) -> io::Result<PidFileState> {
 impl Holder {
     /// Waits for the process to exit, calling `tick` every `interval`. Returns `false` if it is
     /// still running after `timeout`.
-    pub fn wait_for_exit(
+    pub(super) fn wait_for_exit(
         self,
         timeout: Duration,
         interval: Duration,

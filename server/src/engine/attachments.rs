@@ -17,20 +17,20 @@ use std::collections::hash_map::{Entry, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-pub use hubbub_store::repository::attachment::{CHUNK_BYTES, StoredAttachment};
+pub(crate) use hubbub_store::repository::attachment::{CHUNK_BYTES, StoredAttachment};
 
 /// How long an attachment is stored unless it is evicted, in milliseconds.
-pub const RETENTION_MS: i64 = 7 * 86_400_000;
+pub(crate) const RETENTION_MS: i64 = 7 * 86_400_000;
 /// Minimum quota charge per attachment, in bytes (one database page).
-pub const MIN_CHARGE: usize = 4 << 10;
+pub(crate) const MIN_CHARGE: usize = 4 << 10;
 /// Time without a new chunk after which an incomplete upload is considered abandoned, in
 /// milliseconds. This implies a minimum rate of 437 bytes per second.
-pub const MAX_UPLOAD_MS: i64 = 10 * 60_000;
+pub(crate) const MAX_UPLOAD_MS: i64 = 10 * 60_000;
 /// Interval between scans for expired attachments.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The hub's attachment store. All methods fail with `storage` if the database is unavailable.
-pub struct Attachments {
+pub(crate) struct Attachments {
     /// Maximum total size of all attachments, in bytes.
     pub budget: usize,
     store: Arc<Store>,
@@ -44,7 +44,7 @@ pub struct Attachments {
 /// An upload in progress. It is deleted if dropped before completion, and expires after a crash.
 ///
 /// Eviction happens only on completion, so an aborted upload never displaces another file.
-pub struct Upload {
+pub(crate) struct Upload {
     attachments: Arc<Attachments>,
     name: String,
     tenant: Tenant,
@@ -56,7 +56,7 @@ pub struct Upload {
 
 impl Attachments {
     /// Creates an attachment store of at most `budget` bytes in the engine's database.
-    pub fn new(engine: &Engine, budget: usize) -> Attachments {
+    pub(crate) fn new(engine: &Engine, budget: usize) -> Attachments {
         Attachments {
             budget,
             store: engine.store.clone(),
@@ -67,7 +67,11 @@ impl Attachments {
 
     /// Fails with `too-large` if an attachment of `size` bytes would exceed the tenant's quota,
     /// even after evictions.
-    pub async fn check_quota(&self, tenant: Tenant, size: usize) -> Result<(), ProtocolError> {
+    pub(crate) async fn check_quota(
+        &self,
+        tenant: Tenant,
+        size: usize,
+    ) -> Result<(), ProtocolError> {
         let budget = self.budget;
         let fits = self.store.query(tenant.id, move |sql| {
             let total_bytes = attachment::total_usage(sql)?;
@@ -77,7 +81,7 @@ impl Attachments {
     }
 
     /// Starts an upload. `name` must be unique.
-    pub async fn begin(
+    pub(crate) async fn begin(
         self: &Arc<Self>,
         name: String,
         filename: Option<String>,
@@ -119,7 +123,7 @@ impl Attachments {
     }
 
     /// Deletes an attachment in the background. If that fails, the attachment expires.
-    pub fn discard(self: &Arc<Self>, name: String) {
+    pub(crate) fn discard(self: &Arc<Self>, name: String) {
         let deleted = self
             .store
             .transact_relaxed(move |sql| attachment::delete_by_name(sql, &name));
@@ -132,7 +136,7 @@ impl Attachments {
     }
 
     /// Looks up an attachment by name. The query is charged to `tenant`.
-    pub async fn find(
+    pub(crate) async fn find(
         &self,
         name: String,
         tenant: u64,
@@ -146,7 +150,7 @@ impl Attachments {
 
     /// Reads from `offset` to the end of the chunk that contains it. Returns `None` if `offset` is
     /// past the end. The query is charged to `tenant`.
-    pub async fn read(
+    pub(crate) async fn read(
         &self,
         id: i64,
         offset: usize,
@@ -166,7 +170,7 @@ impl Attachments {
 
     /// Periodically removes expired, abandoned and deleted attachments. Performs no writes if there
     /// are none. Never returns.
-    pub async fn run_cleanup(&self) {
+    pub(crate) async fn run_cleanup(&self) {
         let mut clock = None;
         loop {
             let read = self.store.query(Tenant::default().id, |sql| {
@@ -228,7 +232,7 @@ impl Upload {
     ///
     /// Fails with `too-large` if the attachment exceeds the tenant's quota, and with `too-many` if
     /// concurrent uploads exceed their limit.
-    pub async fn write(&mut self, chunk: Bytes) -> Result<(), ProtocolError> {
+    pub(crate) async fn write(&mut self, chunk: Bytes) -> Result<(), ProtocolError> {
         debug_assert_eq!(chunk.len(), CHUNK_BYTES);
         let Upload {
             id,
@@ -264,7 +268,7 @@ impl Upload {
     /// # Errors
     ///
     /// Fails with `too-large` if the attachment exceeds the tenant's quota.
-    pub async fn finish(mut self, last_chunk: Bytes) -> Result<i64, ProtocolError> {
+    pub(crate) async fn finish(mut self, last_chunk: Bytes) -> Result<i64, ProtocolError> {
         let Upload {
             id,
             tenant,
@@ -378,7 +382,7 @@ fn upload_deleted_error() -> ProtocolError {
 }
 
 /// Returns the owner that a tenant's attachments are charged to. All unlimited tenants share one.
-pub fn owner(tenant: Tenant) -> String {
+pub(crate) fn owner(tenant: Tenant) -> String {
     if tenant.is_limited() {
         tenant
     } else {

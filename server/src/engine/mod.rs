@@ -1,12 +1,12 @@
 //! The typed, asynchronous interface to durable state, independent of client connections.
 
 mod acl_sync;
-pub mod attachments;
+pub(crate) mod attachments;
 mod barrier;
 mod channel_sync;
 mod history;
 mod inbox;
-pub mod peer_registry;
+pub(crate) mod peer_registry;
 mod poller;
 mod queue;
 pub mod schedules;

@@ -27,7 +27,7 @@ const RENEW_INTERVAL: Duration = Duration::from_secs(20);
 const GRACE_PERIOD: Duration = Duration::from_secs(600);
 
 /// This server's registration and its view of the registered peers.
-pub struct PeerRegistry {
+pub(crate) struct PeerRegistry {
     store: Arc<Store>,
     keys: KeyRing,
     local: Peer,
@@ -45,7 +45,7 @@ impl PeerRegistry {
     ///
     /// Fails with `storage` if the database cannot be read. A failed registration is retried by
     /// [`PeerRegistry::run`].
-    pub async fn join(
+    pub(crate) async fn join(
         store: Arc<Store>,
         cluster: &str,
         member: &Member,
@@ -75,17 +75,17 @@ impl PeerRegistry {
     }
 
     /// Returns the key ring, which is kept in sync with the database.
-    pub fn keys(&self) -> KeyRing {
+    pub(crate) fn keys(&self) -> KeyRing {
         self.keys.clone()
     }
 
     /// Returns the run IDs of the other registered servers.
-    pub fn peer_run_ids(&self) -> Vec<String> {
+    pub(crate) fn peer_run_ids(&self) -> Vec<String> {
         self.peers.iter().map(|peer| peer.id.clone()).collect()
     }
 
     /// Contacts the registered servers and keeps the registration alive, until the server drains.
-    pub async fn run(mut self, driver: Arc<Driver>) {
+    pub(crate) async fn run(mut self, driver: Arc<Driver>) {
         let mut next_renewal = Instant::now() + RENEW_INTERVAL;
         let mut unregistered = driver.unregistered_peer.listen();
         while !driver.hub.is_draining() {
@@ -181,6 +181,6 @@ impl PeerRegistry {
 }
 
 /// Queues the deletion of a server's registration. Call it after the server has left the cluster.
-pub fn unregister(store: &Store, run_id: Uuid) {
+pub(crate) fn unregister(store: &Store, run_id: Uuid) {
     drop(store.transact_relaxed(move |sql| peers::unregister(sql, &run_id.to_string())));
 }

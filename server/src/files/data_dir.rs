@@ -12,7 +12,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 /// The file name of the SQLite database, and the prefix of its companion files.
-pub const SQLITE_FILE: &str = "hubbub.db";
+pub(crate) const SQLITE_FILE: &str = "hubbub.db";
 const MARKER_FILE: &str = "store";
 
 /// The database that a data directory belongs to.
@@ -28,7 +28,7 @@ pub enum Location {
 }
 
 /// Returns whether a directory has, or once had, an SQLite file of its own.
-pub fn has_own_database(data_dir: &Path) -> io::Result<bool> {
+pub(crate) fn has_own_database(data_dir: &Path) -> io::Result<bool> {
     let exists = |suffix| data_dir.join(format!("{SQLITE_FILE}{suffix}")).exists();
     Ok(Marker::new(data_dir).location()?.map_or_else(
         || ["", "-wal", ".lock"].into_iter().any(exists),
@@ -38,7 +38,7 @@ pub fn has_own_database(data_dir: &Path) -> io::Result<bool> {
 
 /// Follows [`Location::Shared`] references from `data_dir` and returns the directory that contains
 /// the SQLite file.
-pub fn resolve(data_dir: &Path) -> io::Result<PathBuf> {
+pub(crate) fn resolve(data_dir: &Path) -> io::Result<PathBuf> {
     let mut visited = Vec::new();
     let mut directory = data_dir.to_owned();
     while let Some(Location::Shared(next)) = Marker::new(&directory).location()? {
@@ -56,7 +56,7 @@ pub fn resolve(data_dir: &Path) -> io::Result<PathBuf> {
 /// Locks a data directory until the returned file is dropped.
 ///
 /// Servers may share a database but not a data directory, which holds each server's operator token.
-pub fn lock(data_dir: &Path) -> anyhow::Result<File> {
+pub(crate) fn lock(data_dir: &Path) -> anyhow::Result<File> {
     let context = || format!("cannot lock {}", data_dir.display());
     let directory = File::open(data_dir).with_context(context)?;
     if let Err(fs::TryLockError::WouldBlock) = directory.try_lock() {
@@ -165,7 +165,7 @@ impl Marker {
 ///
 /// The directory itself and unrelated files are left unchanged, because the directory may be shared
 /// with other programs.
-pub fn restrict_permissions(data_dir: &Path) -> io::Result<()> {
+pub(crate) fn restrict_permissions(data_dir: &Path) -> io::Result<()> {
     for entry in fs::read_dir(data_dir)? {
         let path = entry?.path();
         let name = path

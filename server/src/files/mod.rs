@@ -1,6 +1,6 @@
 //! File system helpers: atomic writes and private directories.
 
-pub mod data_dir;
+pub(crate) mod data_dir;
 
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder, File, OpenOptions};

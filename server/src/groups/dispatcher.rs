@@ -82,7 +82,7 @@ struct RoundResult {
 }
 
 impl Dispatcher {
-    pub fn new(server: Arc<Server>, writer: Arc<Writer>, engine: Engine) -> Dispatcher {
+    pub(super) fn new(server: Arc<Server>, writer: Arc<Writer>, engine: Engine) -> Dispatcher {
         let hints = engine
             .hints
             .subscribe(|hint| matches!(hint, Hint::Queue(_)));
@@ -98,7 +98,7 @@ impl Dispatcher {
     }
 
     /// Runs until `stop` is closed and all completions are committed, or a commit fails after that.
-    pub async fn run(mut self, stop: async_channel::Receiver<()>) {
+    pub(super) async fn run(mut self, stop: async_channel::Receiver<()>) {
         let hub = self.server.hub.clone();
         loop {
             let activity = hub.groups.listen();

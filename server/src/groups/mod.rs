@@ -38,7 +38,7 @@ const DEAD_LETTER_CLAIM: Claim = Claim {
 };
 
 /// A handle to the running tasks.
-pub struct GroupTasks {
+pub(crate) struct GroupTasks {
     context: TaskContext,
     stop: async_channel::Sender<()>,
     stopped: oneshot::Receiver<()>,
@@ -57,7 +57,10 @@ impl GroupTasks {
     ///
     /// # Errors
     /// Fails with `storage` if the groups cannot be read.
-    pub async fn start(server: &Arc<Server>, writer: &Arc<Writer>) -> Result<Option<GroupTasks>> {
+    pub(crate) async fn start(
+        server: &Arc<Server>,
+        writer: &Arc<Writer>,
+    ) -> Result<Option<GroupTasks>> {
         let Ok(engine) = server.engine() else {
             return Ok(None);
         };
@@ -89,7 +92,7 @@ impl GroupTasks {
 
     /// Catches up with the cluster. Call it after this server is linked and before it accepts
     /// clients.
-    pub async fn on_linked(&self) {
+    pub(crate) async fn on_linked(&self) {
         let TaskContext { server, engine, .. } = &self.context;
         // Hints sent before linking were missed. On error, the next poll reloads instead.
         let _ = self.context.reload().await;
@@ -114,7 +117,7 @@ impl GroupTasks {
 
     /// Commits the outcomes of the remaining deliveries and publishes their dead letters. Call it
     /// after all clients are closed.
-    pub async fn stop(self) {
+    pub(crate) async fn stop(self) {
         self.stop.close();
         let _ = self.stopped.await;
         if self.context.server.hub.groups.all().is_empty() {

@@ -17,17 +17,18 @@ const BURST_S: u32 = 60;
 static LIMITS: Mutex<BTreeMap<(&str, bool), LogLimit>> = Mutex::new(BTreeMap::new());
 
 /// Login counters, labeled by `method` and `result`.
-pub static LOGINS: LazyLock<Family<[(&str, &str); 2], Counter>> = LazyLock::new(Family::default);
+pub(crate) static LOGINS: LazyLock<Family<[(&str, &str); 2], Counter>> =
+    LazyLock::new(Family::default);
 
 /// Counts a successful login. `method` is as for [`login_failed`].
-pub fn login_succeeded(method: &'static str) {
+pub(crate) fn login_succeeded(method: &'static str) {
     LOGINS
         .get_or_create(&[("method", method), ("result", "accepted")])
         .inc();
 }
 
 /// Logs a failed login, rate-limited. `method` is `password`, `token` or `certificate`.
-pub fn login_failed(
+pub(crate) fn login_failed(
     client: &Client,
     method: &'static str,
     account: Option<&str>,
@@ -56,7 +57,7 @@ pub fn login_failed(
 
 /// Logs a change that `client` made to an account, token, rule, ban or connection. Not
 /// rate-limited.
-pub fn access_changed(client: &Client, object: &str, change: &str) {
+pub(crate) fn access_changed(client: &Client, object: &str, change: &str) {
     let account = client.account();
     log::info!(by = account.as_deref().unwrap_or("$operator"), addr:% = client.ip(), object, change; "access changed");
 }

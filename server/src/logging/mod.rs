@@ -12,7 +12,7 @@
 //! The reader thread never blocks on the queue. Lines that cannot be queued or written are dropped,
 //! and their count is logged later.
 
-pub mod audit;
+pub(crate) mod audit;
 mod render;
 
 pub use render::LogFormat;

@@ -22,7 +22,7 @@ pub enum LogFormat {
 
 /// Rendering options.
 #[derive(Debug, Clone, Copy)]
-pub struct Style {
+pub(super) struct Style {
     pub format: LogFormat,
     /// Whether to use ANSI colors. Applies only to [`LogFormat::Text`].
     pub color: bool,
@@ -30,7 +30,7 @@ pub struct Style {
 
 /// A log event, as parsed from femme's JSON output.
 #[derive(Debug, PartialEq)]
-pub struct Event {
+pub(super) struct Event {
     time_ms: i64,
     level: Level,
     message: String,
@@ -38,8 +38,7 @@ pub struct Event {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
-#[allow(missing_docs)] // mirrors `log::Level`
-pub enum Level {
+pub(super) enum Level {
     Trace,
     Debug,
     Info,
@@ -77,7 +76,12 @@ const DIM: &str = "\x1b[2m";
 const RESERVED_KEYS: [&str; 3] = ["time", "level", "msg"];
 
 impl Event {
-    pub fn new(now_ms: i64, level: Level, message: String, fields: Vec<(String, Value)>) -> Event {
+    pub(super) fn new(
+        now_ms: i64,
+        level: Level,
+        message: String,
+        fields: Vec<(String, Value)>,
+    ) -> Event {
         Event {
             time_ms: now_ms,
             level,
@@ -87,7 +91,7 @@ impl Event {
     }
 
     /// Parses a line of femme's output. Any other line becomes the message of an info event.
-    pub fn parse(line: &[u8], now_ms: i64) -> Event {
+    pub(super) fn parse(line: &[u8], now_ms: i64) -> Event {
         Self::parse_femme(line).unwrap_or_else(|| {
             let message = String::from_utf8_lossy(line).trim_end().to_owned();
             Event {
@@ -124,7 +128,7 @@ impl Event {
     }
 
     /// Renders the event as one line, including the trailing newline.
-    pub fn render(&self, style: Style) -> String {
+    pub(super) fn render(&self, style: Style) -> String {
         let mut line = match style.format {
             LogFormat::Json => self.render_json(),
             LogFormat::Text => self.render_text(style.color),

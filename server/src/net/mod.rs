@@ -4,7 +4,7 @@
 
 pub mod connection_handler;
 pub mod listener;
-pub mod tcp;
-pub mod tls;
+pub(crate) mod tcp;
+pub(crate) mod tls;
 pub mod websocket;
 pub mod writer;

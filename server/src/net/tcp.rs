@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll};
 
 /// A TCP connection.
-pub struct Tcp {
+pub(crate) struct Tcp {
     // Field order matters: the socket must be closed before it is counted as closed.
     socket: Socket,
     _guard: Option<SocketGuard>,
@@ -21,7 +21,7 @@ pub struct Tcp {
 
 impl Tcp {
     /// Wraps a socket. `guard` is held until the connection is dropped.
-    pub fn new(socket: Socket, guard: Option<SocketGuard>) -> Tcp {
+    pub(crate) fn new(socket: Socket, guard: Option<SocketGuard>) -> Tcp {
         Tcp {
             socket,
             _guard: guard,
@@ -30,14 +30,14 @@ impl Tcp {
     }
 
     /// Returns the next byte without consuming it, or `None` at EOF.
-    pub fn peek(&self) -> io::Result<Option<u8>> {
+    pub(crate) fn peek(&self) -> io::Result<Option<u8>> {
         let mut first = [0];
         let length = self.socket.get_ref().peek(&mut first)?;
         Ok((length > 0).then_some(first[0]))
     }
 
     /// Returns the local address of the connection.
-    pub fn local_addr(&self) -> io::Result<SocketAddr> {
+    pub(crate) fn local_addr(&self) -> io::Result<SocketAddr> {
         self.socket.get_ref().local_addr()
     }
 

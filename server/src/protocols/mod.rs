@@ -3,11 +3,11 @@
 //! Each protocol translates between its wire format and operations. Protocols never import each
 //! other.
 
-pub mod http;
-pub mod legacy;
-pub mod mqtt;
+pub(crate) mod http;
+pub(crate) mod legacy;
+pub(crate) mod mqtt;
 pub mod native;
-pub mod nats;
+pub(crate) mod nats;
 pub(crate) mod ntfy;
 
 use crate::config::WebConfig;

@@ -53,7 +53,7 @@ pub(super) struct Dispatcher {
 
 impl Dispatcher {
     /// Checks that `client` still has `permission` on the service of a pending request.
-    pub fn reauthorize(
+    pub(super) fn reauthorize(
         &self,
         client: &Client,
         permission: Permission,
@@ -70,7 +70,7 @@ impl Dispatcher {
 
     /// Routes an unanswered request to another provider, or fails it if the caller is no longer
     /// authorized.
-    pub fn redeliver(&mut self, pending: Box<Pending>, hub: &Hub, turn: &mut TurnContext) {
+    pub(super) fn redeliver(&mut self, pending: Box<Pending>, hub: &Hub, turn: &mut TurnContext) {
         if let ReplyTo::Client(caller, _) = &pending.reply_to {
             if let Err(error) = self.reauthorize(caller, Permission::Write, &pending, turn) {
                 return self.fail(pending, &error, hub, turn);
@@ -80,13 +80,13 @@ impl Dispatcher {
     }
 
     /// Records that a service's local providers changed.
-    pub fn mark_changed(&mut self, name: &Arc<str>) {
+    pub(super) fn mark_changed(&mut self, name: &Arc<str>) {
         if let Some(changed) = &mut self.changed {
             changed.insert(name.clone());
         }
     }
 
-    pub fn remove_provider(&mut self, name: &str, key: u64) {
+    pub(super) fn remove_provider(&mut self, name: &str, key: u64) {
         let Some(service) = self.services.get_mut(name) else {
             return;
         };
@@ -100,7 +100,7 @@ impl Dispatcher {
         self.remove_if_unused(name);
     }
 
-    pub fn remove_if_unused(&mut self, name: &str) {
+    pub(super) fn remove_if_unused(&mut self, name: &str) {
         if self
             .services
             .get(name)
@@ -118,7 +118,7 @@ impl Dispatcher {
 
     /// Sends a request to a provider that has not received it yet. If none remains, a built-in
     /// service falls back to the worker pool and any other request fails.
-    pub fn route(&mut self, mut pending: Box<Pending>, hub: &Hub, turn: &mut TurnContext) {
+    pub(super) fn route(&mut self, mut pending: Box<Pending>, hub: &Hub, turn: &mut TurnContext) {
         let PendingKind::Request(request) = &mut pending.kind else {
             return;
         };
@@ -217,7 +217,7 @@ impl Dispatcher {
     }
 
     /// Updates the service's statistics for a finished request.
-    pub fn record_completion(&mut self, pending: &Pending, is_ok: bool, turn: &TurnContext) {
+    pub(super) fn record_completion(&mut self, pending: &Pending, is_ok: bool, turn: &TurnContext) {
         let PendingKind::Request(request) = &pending.kind else {
             return;
         };
@@ -229,7 +229,7 @@ impl Dispatcher {
         }
     }
 
-    pub fn fail(
+    pub(super) fn fail(
         &mut self,
         pending: Box<Pending>,
         error: &ProtocolError,

@@ -17,10 +17,10 @@ pub struct Flow {
 }
 
 /// A job's flow, and a sequence number that orders the jobs within that flow.
-pub type EntryKey = (Flow, u64);
+pub(crate) type EntryKey = (Flow, u64);
 
 /// A queue that is FIFO within each [`Flow`] and round-robin across flows.
-pub struct FairQueue<T> {
+pub(crate) struct FairQueue<T> {
     waiting: BTreeMap<EntryKey, T>,
     /// The number of queued jobs per flow.
     counts: HashMap<Flow, usize>,
@@ -43,19 +43,19 @@ impl<T> FairQueue<T> {
     ///
     /// One greedy caller can thus occupy half of the queue and two a third each. Filling the queue
     /// takes about a dozen.
-    pub fn has_capacity_for(&self, flow: Flow) -> bool {
+    pub(crate) fn has_capacity_for(&self, flow: Flow) -> bool {
         let queued = self.counts.get(&flow).copied().unwrap_or_default();
         queued < MAX_WAITING.saturating_sub(self.waiting.len())
     }
 
     /// Inserts a job. `key` must not be in use.
-    pub fn insert(&mut self, key: EntryKey, job: T) {
+    pub(crate) fn insert(&mut self, key: EntryKey, job: T) {
         self.waiting.insert(key, job);
         *self.counts.entry(key.0).or_default() += 1;
     }
 
     /// Removes a job by its key.
-    pub fn remove(&mut self, key: EntryKey) -> Option<T> {
+    pub(crate) fn remove(&mut self, key: EntryKey) -> Option<T> {
         let job = self.waiting.remove(&key)?;
         if let Some(count) = self.counts.get_mut(&key.0) {
             *count -= 1;
@@ -67,7 +67,7 @@ impl<T> FairQueue<T> {
     }
 
     /// Removes the first job of the next flow in round-robin order.
-    pub fn pop(&mut self) -> Option<(EntryKey, T)> {
+    pub(crate) fn pop(&mut self) -> Option<(EntryKey, T)> {
         let after_flow = |last| (Bound::Excluded((last, u64::MAX)), Bound::Unbounded);
         let next = self
             .last

@@ -5,9 +5,9 @@
 //! deferred reply, including scatter-gather queries to peers.
 
 mod dispatch;
-pub mod fair_queue;
+pub(crate) mod fair_queue;
 mod pending;
-pub mod pool;
+pub(crate) mod pool;
 mod remote;
 mod service;
 

@@ -36,7 +36,7 @@ impl ReplyTo {
 }
 
 /// An entry in [`PendingReplies`].
-pub struct Pending {
+pub(super) struct Pending {
     pub reply_to: ReplyTo,
     /// When the request arrived.
     pub started: Instant,
@@ -46,13 +46,13 @@ pub struct Pending {
 
 impl Pending {
     /// Returns `true` for a request with an idempotency key.
-    pub fn has_idempotency_key(&self) -> bool {
+    pub(super) fn has_idempotency_key(&self) -> bool {
         matches!(&self.kind, PendingKind::Request(request) if request.idempotency_key.is_some())
     }
 }
 
 /// The operation that a pending reply is waiting for.
-pub enum PendingKind {
+pub(super) enum PendingKind {
     /// A request to one provider at a time, with failover to the next.
     Request(Request),
     /// A query to several servers.
@@ -60,7 +60,7 @@ pub enum PendingKind {
 }
 
 /// A request to a service.
-pub struct Request {
+pub(super) struct Request {
     /// The caller's name.
     pub from: ClientName,
     pub service: Arc<str>,
@@ -80,7 +80,7 @@ pub struct Request {
 }
 
 /// An in-flight query to several servers.
-pub struct ScatterGather {
+pub(super) struct ScatterGather {
     /// The keys and names of servers that have not responded yet.
     pub waiting: Vec<(u64, Arc<str>)>,
     /// The names of servers that are unreachable or timed out.
@@ -94,7 +94,7 @@ pub struct ScatterGather {
 }
 
 /// Processes the responses to a scatter-gather query.
-pub type GatherCallback =
+pub(super) type GatherCallback =
     Box<dyn FnOnce(GatheredResponses<'_>) -> Result<GatherOutcome, ProtocolError> + Send>;
 
 /// The result of a [`GatherCallback`].
@@ -130,7 +130,7 @@ impl PendingKind {
 
 /// Pending replies, indexed by ID, idempotency key, caller, responder and deadline.
 #[derive(Default)]
-pub struct PendingReplies {
+pub(super) struct PendingReplies {
     last_id: u64,
     /// The number of entries that are service requests.
     pub requests: usize,
@@ -147,7 +147,7 @@ pub struct PendingReplies {
 
 impl PendingReplies {
     /// Inserts an entry and returns its new ID.
-    pub fn insert(&mut self, pending: Box<Pending>) -> (u64, &mut Pending) {
+    pub(super) fn insert(&mut self, pending: Box<Pending>) -> (u64, &mut Pending) {
         self.last_id += 1;
         let id = self.last_id;
         if let PendingKind::Request(request) = &pending.kind {
@@ -172,7 +172,7 @@ impl PendingReplies {
     }
 
     /// Returns the entry with this ID if it is waiting for `responder`.
-    pub fn get(&mut self, id: u64, responder: u64) -> Option<&mut Pending> {
+    pub(super) fn get(&mut self, id: u64, responder: u64) -> Option<&mut Pending> {
         self.by_id
             .get_mut(&id)
             .map(|pending| &mut **pending)
@@ -180,14 +180,14 @@ impl PendingReplies {
     }
 
     /// Removes the entry with this ID if it is waiting for `responder`.
-    pub fn take(&mut self, id: u64, responder: u64) -> Option<Box<Pending>> {
+    pub(super) fn take(&mut self, id: u64, responder: u64) -> Option<Box<Pending>> {
         self.get(id, responder)?;
         self.remove(id)
     }
 
     /// Stops waiting for `server` in a scatter-gather. Removes and returns the entry if no other
     /// server is outstanding.
-    pub fn mark_responded(&mut self, id: u64, server: u64) -> Option<Box<Pending>> {
+    pub(super) fn mark_responded(&mut self, id: u64, server: u64) -> Option<Box<Pending>> {
         self.by_responder.remove(&(server, id));
         let PendingKind::ScatterGather(gather) = &mut self.by_id.get_mut(&id)?.kind else {
             return None;
@@ -197,7 +197,7 @@ impl PendingReplies {
     }
 
     /// Returns the ID of the oldest entry that is waiting for the client or peer `key`.
-    pub fn first_assigned_to(&self, key: u64) -> Option<u64> {
+    pub(super) fn first_assigned_to(&self, key: u64) -> Option<u64> {
         self.by_responder
             .range((key, 0)..=(key, u64::MAX))
             .next()
@@ -205,13 +205,13 @@ impl PendingReplies {
     }
 
     /// Returns `true` if any entry is waiting for the client or peer `key`.
-    pub fn has_assigned(&self, key: u64) -> bool {
+    pub(super) fn has_assigned(&self, key: u64) -> bool {
         self.first_assigned_to(key).is_some()
     }
 
     /// Removes all entries created by a client or peer.
     #[allow(clippy::vec_box)] // they are boxed already
-    pub fn take_by_caller(&mut self, caller: u64) -> Vec<Box<Pending>> {
+    pub(super) fn take_by_caller(&mut self, caller: u64) -> Vec<Box<Pending>> {
         ids_for_key(&self.by_caller, caller)
             .into_iter()
             .filter_map(|id| self.remove(id))
@@ -224,7 +224,11 @@ impl PendingReplies {
     /// `retry_deadline`, so that the client can retry. If these exceed their size limit, the oldest
     /// are removed.
     #[allow(clippy::vec_box)] // they are boxed already
-    pub fn detach_client(&mut self, client: u64, retry_deadline: Instant) -> Vec<Box<Pending>> {
+    pub(super) fn detach_client(
+        &mut self,
+        client: u64,
+        retry_deadline: Instant,
+    ) -> Vec<Box<Pending>> {
         let mut removed = Vec::new();
         for id in ids_for_key(&self.by_caller, client) {
             match self.by_id.get(&id).map(|pending| &pending.kind) {
@@ -259,7 +263,7 @@ impl PendingReplies {
 
     /// Redirects the reply for a retried request to its new connection and resets the deadline.
     /// Returns `false` if no request with this idempotency key is pending.
-    pub fn reattach(
+    pub(super) fn reattach(
         &mut self,
         key: &str,
         client: &Arc<Client>,
@@ -295,7 +299,7 @@ impl PendingReplies {
 
     /// Removes all entries created by local clients.
     #[allow(clippy::vec_box)] // they are boxed already
-    pub fn take_local(&mut self) -> Vec<Box<Pending>> {
+    pub(super) fn take_local(&mut self) -> Vec<Box<Pending>> {
         let local = self
             .by_id
             .iter()
@@ -305,7 +309,7 @@ impl PendingReplies {
     }
 
     /// Removes one entry whose deadline has passed.
-    pub fn take_expired(&mut self, now: Instant) -> Option<Box<Pending>> {
+    pub(super) fn take_expired(&mut self, now: Instant) -> Option<Box<Pending>> {
         loop {
             let (_, id) = *self
                 .by_deadline
@@ -348,7 +352,7 @@ impl PendingReplies {
     }
 
     /// Returns the earliest deadline.
-    pub fn next_deadline(&self) -> Option<Instant> {
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
         self.by_deadline.first().map(|(deadline, _)| *deadline)
     }
 

@@ -192,7 +192,7 @@ impl Drop for WorkerPool {
 }
 
 /// Runs `work`, converting a panic into an `internal` error.
-pub fn catch_panic(
+pub(crate) fn catch_panic(
     work: impl FnOnce() -> Result<String, ProtocolError>,
 ) -> Result<String, ProtocolError> {
     supervisor::isolate(work).unwrap_or_else(|| {

@@ -35,7 +35,7 @@ pub(super) enum Provider {
 
 impl Provider {
     /// Returns the key of the client or peer.
-    pub fn key(&self) -> u64 {
+    pub(super) fn key(&self) -> u64 {
         match self {
             Provider::Client(client, _) => client.key,
             Provider::Server(server) => server.key(),
@@ -45,7 +45,7 @@ impl Provider {
 
 impl Service {
     /// Creates a service without providers.
-    pub fn new(about: &str) -> Self {
+    pub(super) fn new(about: &str) -> Self {
         let max_latency_us =
             hubbub_shared::protocol::limits::MAX_REQUEST_TIMEOUT.as_micros() as u64;
         let latencies =
@@ -64,7 +64,7 @@ impl Service {
     }
 
     /// Records the latency and result of a finished request.
-    pub fn record_completion(&mut self, elapsed: Duration, is_ok: bool) {
+    pub(super) fn record_completion(&mut self, elapsed: Duration, is_ok: bool) {
         self.errors += u64::from(!is_ok);
         self.latencies
             .saturating_record((elapsed.as_micros() as u64).max(1));
@@ -74,7 +74,7 @@ impl Service {
     /// if `may_forward`.
     ///
     /// Requests from peers must not be forwarded again, which prevents routing loops.
-    pub fn next_provider(&mut self, tried: &[u64], may_forward: bool) -> Option<Provider> {
+    pub(super) fn next_provider(&mut self, tried: &[u64], may_forward: bool) -> Option<Provider> {
         self.round_robin_index = self.round_robin_index.wrapping_add(1);
         let count = self.providers.len();
         let local = (0..count)
@@ -95,12 +95,12 @@ impl Service {
     }
 
     /// Returns `true` if a client on any server offers the service.
-    pub fn is_offered(&self) -> bool {
+    pub(super) fn is_offered(&self) -> bool {
         !self.providers.is_empty() || !self.servers.is_empty()
     }
 
     /// Returns this server's offer, if the service has local providers.
-    pub fn offer(&self) -> Option<Offer> {
+    pub(super) fn offer(&self) -> Option<Offer> {
         let providers = self.providers.len() as u32;
         (providers > 0).then(|| Offer {
             about: self.about.clone(),

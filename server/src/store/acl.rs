@@ -41,12 +41,12 @@ impl ChangedKeys {
 }
 
 /// Fills the cache at startup. Fails with [`ErrorKind::Corrupt`] if any row is invalid.
-pub fn restore(reader: &mut dyn Reader, access: &AccessControl) -> Result<(), Error> {
+pub(crate) fn restore(reader: &mut dyn Reader, access: &AccessControl) -> Result<(), Error> {
     reader.snapshot(&mut |sql| reload(sql, access))
 }
 
 /// Updates the cache if the database has changed. Must not run concurrently for the same cache.
-pub fn refresh(reader: &mut dyn Reader, access: &AccessControl) -> Result<(), Error> {
+pub(crate) fn refresh(reader: &mut dyn Reader, access: &AccessControl) -> Result<(), Error> {
     if version(reader)? == access.cache().version() {
         return Ok(());
     }
@@ -56,14 +56,14 @@ pub fn refresh(reader: &mut dyn Reader, access: &AccessControl) -> Result<(), Er
 /// Takes the hub lock for the rest of the transaction and brings the cache up to date.
 ///
 /// Must be called before the transaction writes to the access control tables.
-pub fn lock(sql: &mut dyn Sql, access: &AccessControl) -> Result<(), Error> {
+pub(crate) fn lock(sql: &mut dyn Sql, access: &AccessControl) -> Result<(), Error> {
     lock_hub(sql)?;
     catch_up(sql, access)
 }
 
 /// Loads all rows into a new cache. Also returns whether the database has ever had an account, a
 /// rule or a ban.
-pub fn load(sql: &mut dyn Sql) -> Result<(AclCache, bool), Error> {
+pub(crate) fn load(sql: &mut dyn Sql) -> Result<(AclCache, bool), Error> {
     let mut rows = read(sql, None)?;
     // Treat a rule's grantee as a known account, so that the hub stays access-controlled even if
     // only the rules remain.
@@ -91,7 +91,11 @@ pub fn load(sql: &mut dyn Sql) -> Result<(AclCache, bool), Error> {
 /// Writes `changes` and returns the new version. Requires the hub lock and an up-to-date `cache`.
 ///
 /// Deleting an account also deletes its inbox and the jobs that it owns.
-pub fn write(sql: &mut dyn Sql, cache: &AclCache, changes: &Changes) -> Result<Version, Error> {
+pub(crate) fn write(
+    sql: &mut dyn Sql,
+    cache: &AclCache,
+    changes: &Changes,
+) -> Result<Version, Error> {
     write_accounts(sql, cache, changes)?;
     write_tokens(sql, &changes.tokens)?;
     write_rules_and_bans(sql, changes)?;
@@ -135,13 +139,13 @@ pub fn write(sql: &mut dyn Sql, cache: &AclCache, changes: &Changes) -> Result<V
 }
 
 /// Returns the owner string stored for an account's channels.
-pub fn channel_owner(account: &Principal) -> String {
+pub(crate) fn channel_owner(account: &Principal) -> String {
     format!("account/{}", account.namespace())
 }
 
 /// Stores a direct message for each admin if `changes` delete an account that owns channels.
 /// Returns the recipients.
-pub fn notify_admins(
+pub(crate) fn notify_admins(
     sql: &mut dyn Sql,
     cache: &AclCache,
     changes: &Changes,
@@ -183,7 +187,7 @@ pub fn notify_admins(
 
 /// Sets the flags that record whether the database has ever had access control or an account, and
 /// optionally the welcome message. The flags are never cleared.
-pub fn write_state(
+pub(crate) fn write_state(
     sql: &mut dyn Sql,
     has_acl: bool,
     has_account: bool,
@@ -198,7 +202,7 @@ pub fn write_state(
 }
 
 /// Stores the last-used times of tokens, in Unix milliseconds. These times are not cached.
-pub fn save_token_uses(sql: &mut dyn Sql, uses: &[(String, i64)]) -> Result<(), Error> {
+pub(crate) fn save_token_uses(sql: &mut dyn Sql, uses: &[(String, i64)]) -> Result<(), Error> {
     lock_hub(sql)?;
     let rows: Vec<_> = uses
         .iter()
@@ -212,7 +216,10 @@ pub fn save_token_uses(sql: &mut dyn Sql, uses: &[(String, i64)]) -> Result<(), 
 }
 
 /// Returns the last-used time of each token by ID, optionally for one account only.
-pub fn token_uses(sql: &mut dyn Sql, account: Option<&str>) -> Result<HashMap<String, i64>, Error> {
+pub(crate) fn token_uses(
+    sql: &mut dyn Sql,
+    account: Option<&str>,
+) -> Result<HashMap<String, i64>, Error> {
     let rows = match account {
         Some(name) => sql.query(
             "SELECT id, used_ms FROM token WHERE account = $1 AND used_ms > 0",
@@ -226,7 +233,7 @@ pub fn token_uses(sql: &mut dyn Sql, account: Option<&str>) -> Result<HashMap<St
 }
 
 /// Returns the error for a row that cannot be decoded.
-pub fn corrupt_row_error(table: &str, key: &str) -> Error {
+pub(crate) fn corrupt_row_error(table: &str, key: &str) -> Error {
     let message = format!(
         "row {key:?} in table {table} is damaged or from a newer version; correct or delete it \
          with SQL"

@@ -6,7 +6,7 @@ use hubbub_store::{Error, ErrorKind, Replication};
 
 /// Describes the replication state for `servers` and `/v1/health`. Returns `None` for a healthy
 /// SQLite database.
-pub fn describe(replication: Replication) -> Option<StoreInfo> {
+pub(super) fn describe(replication: Replication) -> Option<StoreInfo> {
     let (code, description) = match replication {
         Replication::LocalFile => return None,
         Replication::Sync => (
@@ -48,7 +48,7 @@ pub fn describe(replication: Replication) -> Option<StoreInfo> {
 }
 
 /// Converts a failed write into the error reported to the client.
-pub fn client_error(error: &Error) -> ProtocolError {
+pub(super) fn client_error(error: &Error) -> ProtocolError {
     let message = match error.kind {
         ErrorKind::InDoubt => {
             "the database did not confirm the write, so it may or may not be stored; retry later \

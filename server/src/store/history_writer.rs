@@ -50,14 +50,14 @@ const SWEEP_PAUSE_FACTOR: u32 = 99;
 const MAX_ATTEMPTS: usize = 3;
 
 /// When to call [`HistoryWriter::tick`] next.
-pub struct NextTick {
+pub(super) struct NextTick {
     pub at: Instant,
     /// An alternative time that applies if a channel changes before `at`.
     pub on_change: Option<Instant>,
 }
 
 /// Flushes buffered channel history to the database and deletes expired messages.
-pub struct HistoryWriter {
+pub(super) struct HistoryWriter {
     pub database: Box<dyn Database>,
     pub hub: Arc<Hub>,
     callbacks: Sender<Vec<Callback>>,
@@ -82,7 +82,7 @@ pub struct HistoryWriter {
 }
 
 impl HistoryWriter {
-    pub fn new(
+    pub(super) fn new(
         database: Box<dyn Database>,
         hub: &Arc<Hub>,
         callbacks: Sender<Vec<Callback>>,
@@ -103,7 +103,7 @@ impl HistoryWriter {
     }
 
     /// Performs any cleanup, flush and sync that is due, and returns when to run again.
-    pub fn tick(&mut self) -> NextTick {
+    pub(super) fn tick(&mut self) -> NextTick {
         // Clean up first, because on a full disk flushing fails until space is freed.
         self.cleanup();
         if self.next_flush <= Instant::now() && self.hub.channels.history.changed_count() > 0 {
@@ -161,7 +161,7 @@ impl HistoryWriter {
     }
 
     /// Flushes immediately, ignoring the pacing, for up to [`MAX_FORCED_FLUSH`].
-    pub fn flush(&mut self) {
+    pub(super) fn flush(&mut self) {
         // Errors are logged, and the next flush retries.
         let _ = self.flush_until(Instant::now() + MAX_FORCED_FLUSH);
     }
@@ -211,7 +211,7 @@ impl HistoryWriter {
     }
 
     /// Flushes everything at shutdown. On error, the remaining changes are lost.
-    pub fn flush_all(&mut self) -> Result<(), Error> {
+    pub(super) fn flush_all(&mut self) -> Result<(), Error> {
         while self.hub.channels.history.changed_count() > 0 {
             self.flush_until(Instant::now() + Duration::from_secs(60))?;
         }
@@ -324,7 +324,7 @@ impl HistoryWriter {
     }
 
     /// Runs `write` in a transaction, retrying on conflicts with other servers.
-    pub fn transact(
+    pub(super) fn transact(
         &mut self,
         durability: Durability,
         channel_writes: &[WriteIntent],
@@ -361,7 +361,7 @@ impl HistoryWriter {
 
     /// Records the result of a database operation, and logs and announces transitions between
     /// failure and recovery.
-    pub fn record_result(&mut self, result: &Result<(), Error>) {
+    pub(super) fn record_result(&mut self, result: &Result<(), Error>) {
         if result.is_ok()
             && self.last_error == Some(ErrorKind::Full)
             && self.database.is_nearly_full()

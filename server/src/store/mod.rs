@@ -4,7 +4,7 @@
 //! afterwards. Between commits, it flushes the write-behind history. Results return to the executor
 //! as [`Callback`]s.
 
-pub mod acl;
+pub(crate) mod acl;
 mod archive;
 mod health;
 mod history_writer;

@@ -6,38 +6,38 @@
 
 mod names;
 
-pub use names::{NameSyntax, SUBJECTS, TOPICS, group_name};
+pub(crate) use names::{NameSyntax, SUBJECTS, TOPICS, group_name};
 
 use hubbub_shared::message::{BASE64, Headers};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_HEADERS;
 
 /// The serialized headers of a message whose only header is [`BASE64`].
-pub const ONLY_BASE64: &str = r#"{"encoding":"base64"}"#;
+pub(crate) const ONLY_BASE64: &str = r#"{"encoding":"base64"}"#;
 
 /// Builds [`Headers`] from a list in which names may repeat.
 #[derive(Default)]
-pub struct HeadersBuilder<'a> {
+pub(crate) struct HeadersBuilder<'a> {
     pub headers: Headers<'static>,
     names: Vec<&'a str>,
 }
 
 impl<'a> HeadersBuilder<'a> {
     /// Appends a protocol-defined header, without escaping its name.
-    pub fn set(&mut self, name: &str, value: &str) {
+    pub(crate) fn set(&mut self, name: &str, value: &str) {
         self.headers.append(name, value);
     }
 
     /// Reserves `name` for [`HeadersBuilder::set`], so that a user header with that name is
     /// escaped.
-    pub fn reserve(&mut self, name: &'a str) {
+    pub(crate) fn reserve(&mut self, name: &'a str) {
         self.names.push(name);
     }
 
     /// Appends a user header. A repeated or reserved name gets a numeric suffix, as in `tag#2`.
     ///
     /// Fails with `too-many` if the header limit is reached.
-    pub fn add(&mut self, name: &'a str, value: &str) -> Result<(), ProtocolError> {
+    pub(crate) fn add(&mut self, name: &'a str, value: &str) -> Result<(), ProtocolError> {
         /// The number of header slots set aside for protocol-defined headers.
         const RESERVED_HEADERS: usize = 8;
         if self.names.len() + RESERVED_HEADERS >= MAX_HEADERS {
@@ -64,7 +64,7 @@ impl<'a> HeadersBuilder<'a> {
 }
 
 /// Reverses the escaping of [`HeadersBuilder::add`]. Returns `None` for a protocol-defined header.
-pub fn original_header_name(name: &str) -> Option<&str> {
+pub(crate) fn original_header_name(name: &str) -> Option<&str> {
     match name.rsplit_once('#') {
         Some((bare, number)) if number.parse::<u8>().is_ok() => Some(bare),
         _ => Some(name).filter(|name| !name.starts_with("mqtt-") && *name != "nats-status"),
@@ -73,7 +73,7 @@ pub fn original_header_name(name: &str) -> Option<&str> {
 
 /// Returns `true` if MQTT client libraries accept `c` in a string. Some disconnect on control
 /// characters and noncharacters.
-pub fn is_printable(c: char) -> bool {
+pub(crate) fn is_printable(c: char) -> bool {
     !c.is_control() && !('\u{fdd0}'..='\u{fdef}').contains(&c) && c as u32 & 0xfffe != 0xfffe
 }
 

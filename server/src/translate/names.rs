@@ -28,14 +28,14 @@ pub struct NameSyntax {
 }
 
 /// MQTT topics.
-pub const TOPICS: NameSyntax = NameSyntax {
+pub(crate) const TOPICS: NameSyntax = NameSyntax {
     separator: '/',
     wildcards: ["+", "#"],
     reserved: &['/', '+', '#'],
     allows_empty_levels: true,
 };
 /// NATS subjects.
-pub const SUBJECTS: NameSyntax = NameSyntax {
+pub(crate) const SUBJECTS: NameSyntax = NameSyntax {
     separator: '.',
     wildcards: ["*", ">"],
     reserved: &['.', ' '],
@@ -192,7 +192,7 @@ fn is_escaped_empty(text: &str) -> bool {
 }
 
 /// Converts a queue group or share name to a valid group name, hashing it if necessary.
-pub fn group_name(name: &str) -> Arc<str> {
+pub(crate) fn group_name(name: &str) -> Arc<str> {
     let hash = |_| {
         Sha256::digest(name)[..16]
             .iter()

@@ -17,7 +17,7 @@ use std::{fs, io};
 /// Attachments keep their URLs, owners and expiry times, and the original files are left unchanged.
 /// Each file is imported only once, even if its attachment is deleted later. An interrupted import
 /// can be run again.
-pub fn import_files(database: &mut dyn Database, data_dir: &Path) -> anyhow::Result<usize> {
+pub(crate) fn import_files(database: &mut dyn Database, data_dir: &Path) -> anyhow::Result<usize> {
     let directory = data_dir.join("files");
     let files = match scan(&directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(0),

@@ -11,8 +11,8 @@ mod mqtt;
 mod schedules;
 mod sqlite_files;
 
-pub use attachments::import_files;
-pub use sqlite_files::{
+pub(crate) use attachments::import_files;
+pub(crate) use sqlite_files::{
     adopt_default_directories, check_default_file, file_has_acl, unmerged_directories,
 };
 
@@ -30,7 +30,7 @@ const IMPORTERS: &[Importer] = &[
 ];
 
 /// Runs all importers. Must be called on every start, before anything else reads the database.
-pub fn run(database: &mut dyn Database) -> Result<(), Error> {
+pub(crate) fn run(database: &mut dyn Database) -> Result<(), Error> {
     // Use relaxed durability, so that a server can start while a synchronous replica is down.
     let mut transaction = database.begin(Durability::Relaxed, &[])?;
     repository::lock_hub(&mut *transaction)?;

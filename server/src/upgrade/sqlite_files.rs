@@ -8,7 +8,7 @@ use std::{fs, io};
 
 /// Returns whether the SQLite file in `directory` has accounts, rules or bans in the format of an
 /// earlier version. Opens the file read-only.
-pub fn file_has_acl(directory: &Path) -> Result<bool, Error> {
+pub(crate) fn file_has_acl(directory: &Path) -> Result<bool, Error> {
     let mut reader = SqliteReader::open(directory)?;
     if reader
         .query_opt("SELECT 1 FROM sqlite_schema WHERE name = 'acl_state'", &[])?
@@ -31,7 +31,7 @@ pub fn file_has_acl(directory: &Path) -> Result<bool, Error> {
 }
 
 /// Returns the data directories under `db_dir` that still have their own SQLite file.
-pub fn unmerged_directories(db_dir: &Path) -> io::Result<Vec<PathBuf>> {
+pub(crate) fn unmerged_directories(db_dir: &Path) -> io::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(db_dir)? {
         let entry = entry?;
@@ -55,7 +55,7 @@ pub fn unmerged_directories(db_dir: &Path) -> io::Result<Vec<PathBuf>> {
 ///
 /// # Errors
 /// Fails with instructions if there are other files to merge.
-pub fn adopt_default_directories(db_dir: &Path, data_dir: &Path) -> anyhow::Result<()> {
+pub(crate) fn adopt_default_directories(db_dir: &Path, data_dir: &Path) -> anyhow::Result<()> {
     let has_cluster_file = has_own_database(db_dir)?;
     // The first server of any cluster uses the base directory, which also holds the default
     // cluster's file. `check_default_file` handles that case.
@@ -111,7 +111,11 @@ pub fn adopt_default_directories(db_dir: &Path, data_dir: &Path) -> anyhow::Resu
 ///
 /// # Errors
 /// Fails with instructions until the operator has assigned the file to a cluster.
-pub fn check_default_file(base: &Path, db_dir: &Path, data_dir: &Path) -> anyhow::Result<()> {
+pub(crate) fn check_default_file(
+    base: &Path,
+    db_dir: &Path,
+    data_dir: &Path,
+) -> anyhow::Result<()> {
     let marker = Marker::new(base);
     let has_adopted = matches!(Marker::new(data_dir).location()?, Some(Location::Shared(_)));
     if base == db_dir

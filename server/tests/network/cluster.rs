@@ -15,10 +15,10 @@ use std::time::{Duration, Instant};
 use uuid::Uuid;
 
 /// The wall-clock start time of every simulation, as Unix time in milliseconds.
-pub const EPOCH_MS: i64 = 1_777_627_800_000;
+pub(crate) const EPOCH_MS: i64 = 1_777_627_800_000;
 
 /// A simulated server, which keeps its address across restarts.
-pub struct SimServer {
+pub(crate) struct SimServer {
     /// The current incarnation's membership state, or `None` if the server was killed.
     pub membership: Option<Membership>,
     pub addr: SocketAddr,
@@ -32,7 +32,7 @@ pub struct SimServer {
 }
 
 /// A set of servers and the network between them.
-pub struct SimCluster {
+pub(crate) struct SimCluster {
     pub network: Network,
     pub servers: Vec<SimServer>,
     /// If set, records every sent packet as `(from, to, packet)`.
@@ -45,7 +45,7 @@ pub struct SimCluster {
 }
 
 /// Returns the peer address of the server with this index.
-pub fn addr(server: usize) -> SocketAddr {
+pub(crate) fn addr(server: usize) -> SocketAddr {
     SocketAddr::from((
         [10, 0, (server / 250) as u8, (server % 250) as u8 + 1],
         7001,
@@ -53,13 +53,13 @@ pub fn addr(server: usize) -> SocketAddr {
 }
 
 /// Returns the cluster's shared key ring.
-pub fn keys() -> KeyRing {
+pub(crate) fn keys() -> KeyRing {
     KeyRing::new("lab", &["a secret".to_owned()])
 }
 
 impl SimCluster {
     /// Starts `servers` servers, each with server 0 as its seed.
-    pub fn start(seed: u64, servers: usize, conditions: Conditions) -> SimCluster {
+    pub(crate) fn start(seed: u64, servers: usize, conditions: Conditions) -> SimCluster {
         let mut cluster = SimCluster {
             network: Network::new(seed, conditions),
             servers: Vec::new(),
@@ -86,7 +86,7 @@ impl SimCluster {
     }
 
     /// Starts `servers` servers with fully populated member tables.
-    pub fn start_converged(seed: u64, servers: usize, conditions: Conditions) -> SimCluster {
+    pub(crate) fn start_converged(seed: u64, servers: usize, conditions: Conditions) -> SimCluster {
         let mut cluster = SimCluster::start(seed, servers, conditions);
         let members: Vec<Member> = (0..servers)
             .map(|s| cluster.membership(s).me().clone())
@@ -104,7 +104,7 @@ impl SimCluster {
     }
 
     /// Starts a new incarnation of a server, which announces itself to `seeds`.
-    pub fn start_server(&mut self, server: usize, seeds: &[usize]) {
+    pub(crate) fn start_server(&mut self, server: usize, seeds: &[usize]) {
         self.incarnations += 1;
         let now = self.now(server);
         let mut tail = [0; 10];
@@ -142,19 +142,19 @@ impl SimCluster {
     }
 
     /// Kills a server without notifying its peers.
-    pub fn kill(&mut self, server: usize) {
+    pub(crate) fn kill(&mut self, server: usize) {
         self.servers[server].membership = None;
         self.servers[server].deadline = None;
     }
 
     /// Suspends a server, like SIGSTOP. Incoming packets are buffered.
-    pub fn suspend(&mut self, server: usize) {
+    pub(crate) fn suspend(&mut self, server: usize) {
         self.servers[server].suspended = true;
     }
 
     /// Resumes a server. `timeout_first` selects whether it handles its timers before the buffered
     /// packets.
-    pub fn resume(&mut self, server: usize, timeout_first: bool) {
+    pub(crate) fn resume(&mut self, server: usize, timeout_first: bool) {
         self.servers[server].suspended = false;
         if timeout_first {
             self.with_membership(server, |membership, now| membership.handle_timeout(now));
@@ -168,7 +168,7 @@ impl SimCluster {
     }
 
     /// Calls `call` on a server's membership and applies the resulting effects.
-    pub fn with_membership<R>(
+    pub(crate) fn with_membership<R>(
         &mut self,
         server: usize,
         call: impl FnOnce(&mut Membership, Now) -> R,
@@ -211,7 +211,7 @@ impl SimCluster {
     }
 
     /// Advances the simulation by `duration`.
-    pub fn run_for(&mut self, duration: Duration) {
+    pub(crate) fn run_for(&mut self, duration: Duration) {
         let end = self.start + self.time + duration;
         loop {
             let timer = self.deadlines.peek().map(|Reverse((at, _))| *at);
@@ -245,7 +245,7 @@ impl SimCluster {
     }
 
     /// Delivers a packet to the server at `to`, bypassing the network.
-    pub fn deliver(&mut self, from: SocketAddr, to: SocketAddr, packet: &[u8]) {
+    pub(crate) fn deliver(&mut self, from: SocketAddr, to: SocketAddr, packet: &[u8]) {
         let octets = match to {
             SocketAddr::V4(to) => to.ip().octets(),
             SocketAddr::V6(_) => return,
@@ -268,7 +268,7 @@ impl SimCluster {
 
     /// Advances in 50 ms steps until `condition` holds. Returns the elapsed time, or `None` on
     /// timeout.
-    pub fn run_until(
+    pub(crate) fn run_until(
         &mut self,
         timeout: Duration,
         condition: impl Fn(&SimCluster) -> bool,
@@ -284,7 +284,7 @@ impl SimCluster {
     }
 
     /// Returns a running server's membership.
-    pub fn membership(&self, server: usize) -> &Membership {
+    pub(crate) fn membership(&self, server: usize) -> &Membership {
         self.servers[server]
             .membership
             .as_ref()
@@ -292,12 +292,12 @@ impl SimCluster {
     }
 
     /// Returns the run ID of a server's current incarnation.
-    pub fn id(&self, server: usize) -> Uuid {
+    pub(crate) fn id(&self, server: usize) -> Uuid {
         self.membership(server).me().id
     }
 
     /// Returns the state of `other`'s latest incarnation in `server`'s member table.
-    pub fn state_of(&self, server: usize, other: usize) -> Option<State> {
+    pub(crate) fn state_of(&self, server: usize, other: usize) -> Option<State> {
         let is_other = |m: &&hubbub_server::cluster::membership::MemberRef<'_>| {
             m.member.peer_addr == addr(other)
         };
@@ -310,7 +310,7 @@ impl SimCluster {
     }
 
     /// Returns the addresses of the members that `server` considers alive or suspect.
-    pub fn view(&self, server: usize) -> BTreeSet<SocketAddr> {
+    pub(crate) fn view(&self, server: usize) -> BTreeSet<SocketAddr> {
         let is_live = |state| matches!(state, State::Alive | State::Suspect);
         self.membership(server)
             .members()
@@ -320,7 +320,7 @@ impl SimCluster {
     }
 
     /// Returns `true` if every active server's view contains exactly the active servers.
-    pub fn is_converged(&self) -> bool {
+    pub(crate) fn is_converged(&self) -> bool {
         let active = self.active_servers();
         let all: BTreeSet<_> = active.iter().map(|server| addr(*server)).collect();
         active.iter().all(|server| {
@@ -331,14 +331,14 @@ impl SimCluster {
     }
 
     /// Returns the servers that are running and not suspended.
-    pub fn active_servers(&self) -> Vec<usize> {
+    pub(crate) fn active_servers(&self) -> Vec<usize> {
         let is_live =
             |s: &usize| self.servers[*s].membership.is_some() && !self.servers[*s].suspended;
         (0..self.servers.len()).filter(is_live).collect()
     }
 
     /// Returns the number of `Down` events recorded by all servers.
-    pub fn down_event_count(&self) -> usize {
+    pub(crate) fn down_event_count(&self) -> usize {
         let down = |e: &&(Duration, Event)| matches!(e.1, Event::Down { .. });
         self.servers
             .iter()
@@ -346,19 +346,19 @@ impl SimCluster {
             .sum()
     }
 
-    pub fn clear_events(&mut self) {
+    pub(crate) fn clear_events(&mut self) {
         for server in &mut self.servers {
             server.events.clear();
         }
     }
 
     /// Returns the time since the simulation started.
-    pub fn time(&self) -> Duration {
+    pub(crate) fn time(&self) -> Duration {
         self.time
     }
 
     /// Returns the monotonic and wall-clock time on `server`.
-    pub fn now(&self, server: usize) -> Now {
+    pub(crate) fn now(&self, server: usize) -> Now {
         let skew = self
             .servers
             .get(server)

@@ -5,7 +5,7 @@
 
 #![allow(dead_code)] // each test and benchmark uses only a subset
 
-pub mod cluster;
+pub(crate) mod cluster;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 /// The latency, loss and duplication of a network.
 #[derive(Clone, Copy, Debug)]
-pub struct Conditions {
+pub(crate) struct Conditions {
     /// The minimum and maximum packet delay. Varying delays reorder packets.
     pub delay: (Duration, Duration),
     pub loss_per_10k: u32,
@@ -33,7 +33,7 @@ impl Default for Conditions {
 
 /// A packet in flight, ordered by arrival time.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Delivery {
+pub(crate) struct Delivery {
     at: Instant,
     sequence: u64,
     pub from: SocketAddr,
@@ -42,7 +42,7 @@ pub struct Delivery {
 }
 
 /// The packets in flight and the set of cut links.
-pub struct Network {
+pub(crate) struct Network {
     /// Changes apply only to packets sent afterward.
     pub conditions: Conditions,
     rng: fastrand::Rng,
@@ -52,7 +52,7 @@ pub struct Network {
 }
 
 impl Network {
-    pub fn new(seed: u64, conditions: Conditions) -> Network {
+    pub(crate) fn new(seed: u64, conditions: Conditions) -> Network {
         let (cut, in_flight) = (BTreeSet::new(), BinaryHeap::new());
         Network {
             conditions,
@@ -64,7 +64,7 @@ impl Network {
     }
 
     /// Sends a packet, subject to the current conditions.
-    pub fn send(&mut self, now: Instant, from: SocketAddr, to: SocketAddr, packet: Vec<u8>) {
+    pub(crate) fn send(&mut self, now: Instant, from: SocketAddr, to: SocketAddr, packet: Vec<u8>) {
         let Conditions {
             delay: (min_delay, max_delay),
             loss_per_10k,
@@ -89,40 +89,40 @@ impl Network {
     }
 
     /// Drops all packets in flight.
-    pub fn drop_in_flight(&mut self) {
+    pub(crate) fn drop_in_flight(&mut self) {
         self.in_flight.clear();
     }
 
     /// Returns the arrival time of the next packet.
-    pub fn next_arrival(&self) -> Option<Instant> {
+    pub(crate) fn next_arrival(&self) -> Option<Instant> {
         self.in_flight.peek().map(|Reverse(delivery)| delivery.at)
     }
 
     /// Removes and returns the next packet that has arrived by `now`.
-    pub fn pop_arrived(&mut self, now: Instant) -> Option<Delivery> {
+    pub(crate) fn pop_arrived(&mut self, now: Instant) -> Option<Delivery> {
         self.next_arrival().filter(|at| *at <= now)?;
         self.in_flight.pop().map(|Reverse(delivery)| delivery)
     }
 
     /// Cuts a link in one direction.
-    pub fn cut(&mut self, from: SocketAddr, to: SocketAddr) {
+    pub(crate) fn cut(&mut self, from: SocketAddr, to: SocketAddr) {
         self.cut.insert((from, to));
     }
 
     /// Cuts all links between two sets of servers, in both directions.
-    pub fn partition(&mut self, left: &[SocketAddr], right: &[SocketAddr]) {
+    pub(crate) fn partition(&mut self, left: &[SocketAddr], right: &[SocketAddr]) {
         for (&a, &b) in left.iter().flat_map(|a| right.iter().map(move |b| (a, b))) {
             self.cut.extend([(a, b), (b, a)]);
         }
     }
 
     /// Returns `true` if the link is cut in this direction.
-    pub fn is_cut(&self, from: SocketAddr, to: SocketAddr) -> bool {
+    pub(crate) fn is_cut(&self, from: SocketAddr, to: SocketAddr) -> bool {
         self.cut.contains(&(from, to))
     }
 
     /// Restores all links.
-    pub fn heal(&mut self) {
+    pub(crate) fn heal(&mut self) {
         self.cut.clear();
     }
 }

@@ -8,9 +8,9 @@ use hubbub_shared::names::Pattern;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-pub const CHANNELS: [&str; 5] = ["ops", "web", "a.b", "a.c", "x.1"];
+pub(crate) const CHANNELS: [&str; 5] = ["ops", "web", "a.b", "a.c", "x.1"];
 const PATTERNS: [&str; 8] = ["ops", "web", "a.b", "a.*", "a.>", ">", "*", "x.*"];
-pub const GROUPS: [&str; 2] = ["red", "blue"];
+pub(crate) const GROUPS: [&str; 2] = ["red", "blue"];
 const SERVICES: [&str; 3] = ["upper", "lower", "count"];
 const NAMES: [&str; 4] = ["ann", "bob", "cyd", "dan"];
 /// The maximum number of clients per server.
@@ -26,7 +26,7 @@ impl World {
     }
 
     /// Starts three to five servers at staggered times.
-    pub fn start_cluster(&mut self) {
+    pub(crate) fn start_cluster(&mut self) {
         let host_count = self.rng.usize(3..6);
         for index in 0..host_count {
             self.hosts.push(Host {
@@ -53,7 +53,7 @@ impl World {
     }
 
     /// Runs 8 to 15 seconds of random actions and faults.
-    pub fn run_chaos(&mut self) {
+    pub(crate) fn run_chaos(&mut self) {
         let end = self.time + self.rng.u64(8..16) * SEC;
         let mean_action_interval = self.rng.u64(30..200) * MS;
         let mean_fault_interval = self.rng.u64(400..2_500) * MS;
@@ -204,7 +204,7 @@ impl World {
         self.subscribe_to(client_idx, pattern, group);
     }
 
-    pub fn subscribe_to(&mut self, client_idx: usize, pattern: &str, group: Option<&str>) {
+    pub(crate) fn subscribe_to(&mut self, client_idx: usize, pattern: &str, group: Option<&str>) {
         let group = group.map_or(String::new(), |group| format!(r#","group":"{group}""#));
         self.clients[client_idx]
             .subscription_history
@@ -316,7 +316,7 @@ impl World {
     }
 
     /// Repairs the network, resumes suspended servers and restarts some of the dead ones.
-    pub fn heal(&mut self) {
+    pub(crate) fn heal(&mut self) {
         trace!(self, "healing all faults");
         self.is_healed = true;
         self.network.heal();

@@ -9,7 +9,7 @@ use uuid::Uuid;
 
 /// The delivery history of one client.
 #[derive(Default)]
-pub struct DeliveryLog {
+pub(crate) struct DeliveryLog {
     /// The last `seq`, by origin and channel.
     last_seq: HashMap<(String, String), u64>,
     /// The last payload counter, by publisher and channel.
@@ -22,7 +22,7 @@ pub struct DeliveryLog {
 
 /// The delivery history across all clients.
 #[derive(Default)]
-pub struct Checks {
+pub(crate) struct Checks {
     pub clients_by_id: HashMap<Uuid, usize>,
     /// Deliveries to groups, as `(group, origin, channel, seq)`.
     group_deliveries: HashSet<(&'static str, String, String, u64)>,
@@ -38,7 +38,7 @@ fn text(value: &Value) -> String {
 
 impl World {
     /// Checks that every message in a batch from a peer was published on that peer.
-    pub fn check_batch(&self, batch: &RemoteBatch<'_>, sender_incarnation: u64) {
+    pub(crate) fn check_batch(&self, batch: &RemoteBatch<'_>, sender_incarnation: u64) {
         assert!(
             !batch.channel.starts_with('$'),
             "{} was sent between servers",
@@ -58,7 +58,7 @@ impl World {
     }
 
     /// Checks a message that a client received.
-    pub fn check_message(&mut self, client_idx: usize, event: Value) {
+    pub(crate) fn check_message(&mut self, client_idx: usize, event: Value) {
         let (channel, origin) = (text(&event["channel"]), text(&event["origin"]));
         let seq = event["seq"].as_u64().expect("a sequence number");
         let data = &event["data"];
@@ -147,7 +147,7 @@ impl World {
         );
     }
 
-    pub fn check_direct_message(&mut self, client_idx: usize, event: &Value) {
+    pub(crate) fn check_direct_message(&mut self, client_idx: usize, event: &Value) {
         let number = event["data"]["d"].as_u64().expect("a number");
         trace!(self, "client {client_idx} receives direct message {number}");
         // Several connections may share a name, and each receives the message once.

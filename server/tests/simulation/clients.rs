@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 /// The role of a client.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Role {
+pub(crate) enum Role {
     /// Subscribes, publishes, requests and offers services.
     Plain,
     /// Subscribes only as a member of a group.
@@ -27,7 +27,7 @@ pub enum Role {
     Prober,
 }
 
-pub struct SimClient {
+pub(crate) struct SimClient {
     pub host: usize,
     pub incarnation: u64,
     pub role: Role,
@@ -52,7 +52,7 @@ pub struct SimClient {
 
 impl World {
     /// Connects a client and returns its index.
-    pub fn connect(&mut self, host: usize, role: Role) -> usize {
+    pub(crate) fn connect(&mut self, host: usize, role: Role) -> usize {
         let now = self.now(host);
         let server = self.server(host).expect("the server is running");
         let index = self.clients.len();
@@ -89,7 +89,7 @@ impl World {
     }
 
     /// Connects a watcher to a new server, before the server has any links.
-    pub fn connect_watcher(&mut self, host: usize) {
+    pub(crate) fn connect_watcher(&mut self, host: usize) {
         let watcher = self.connect(host, Role::Watcher);
         let channels = r#"["$sys.client.opened","$sys.client.closed","$sys.server.down"]"#;
         self.send_command(
@@ -108,7 +108,7 @@ impl World {
     }
 
     /// Sends a command with an id, and returns the id.
-    pub fn send_command(&mut self, client_idx: usize, command: &str) -> u64 {
+    pub(crate) fn send_command(&mut self, client_idx: usize, command: &str) -> u64 {
         let sim_client = &mut self.clients[client_idx];
         sim_client.last_id += 1;
         let id = sim_client.last_id;
@@ -118,7 +118,7 @@ impl World {
     }
 
     /// Sends raw protocol lines.
-    pub fn send_lines(&mut self, client_idx: usize, lines: &str) {
+    pub(crate) fn send_lines(&mut self, client_idx: usize, lines: &str) {
         let host = self.clients[client_idx].host;
         let now = self.now(host);
         let sim_client = &self.clients[client_idx];
@@ -150,7 +150,7 @@ impl World {
         }
     }
 
-    pub fn disconnect(&mut self, client_idx: usize) {
+    pub(crate) fn disconnect(&mut self, client_idx: usize) {
         let sim_client = &mut self.clients[client_idx];
         sim_client.disconnected = true;
         let host = sim_client.host;
@@ -173,7 +173,7 @@ impl World {
     }
 
     /// Publishes `messages` messages in one write.
-    pub fn publish(&mut self, client_idx: usize, channel: &'static str, messages: u64) {
+    pub(crate) fn publish(&mut self, client_idx: usize, channel: &'static str, messages: u64) {
         let sim_client = &mut self.clients[client_idx];
         let mut lines = String::new();
         for _ in 0..messages {
@@ -185,7 +185,7 @@ impl World {
     }
 
     /// Drains a client's outbox and handles each line.
-    pub fn flush_client(&mut self, host: usize, client: &Arc<Client>) {
+    pub(crate) fn flush_client(&mut self, host: usize, client: &Arc<Client>) {
         let client_idx = self
             .process(host)
             .and_then(|process| process.clients.get(&client.key))

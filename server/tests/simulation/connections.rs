@@ -20,11 +20,11 @@ const CONNECT_TIMEOUT: Time = 3 * SEC;
 const HANDSHAKE_TIMEOUT: Time = 5 * SEC;
 
 /// A connection between two servers. Side 0 dialed and side 1 accepted.
-pub struct Connection {
+pub(crate) struct Connection {
     endpoints: [Endpoint; 2],
 }
 
-pub struct Endpoint {
+pub(crate) struct Endpoint {
     pub host: usize,
     pub incarnation: u64,
     addr: SocketAddr,
@@ -61,7 +61,7 @@ enum Segment {
 }
 
 #[derive(Debug)]
-pub struct DialAttempt {
+pub(crate) struct DialAttempt {
     host: usize,
     incarnation: u64,
     from: SocketAddr,
@@ -80,7 +80,7 @@ impl World {
     }
 
     /// Starts a connection attempt to the server `to` at `addr`.
-    pub fn dial(&mut self, host: usize, to: Uuid, addr: SocketAddr) {
+    pub(crate) fn dial(&mut self, host: usize, to: Uuid, addr: SocketAddr) {
         let Some(process) = self.process(host) else {
             return;
         };
@@ -99,7 +99,7 @@ impl World {
     }
 
     /// Handles a connection attempt at the target host, which may reject it.
-    pub fn handle_dial(&mut self, attempt: DialAttempt) {
+    pub(crate) fn handle_dial(&mut self, attempt: DialAttempt) {
         let DialAttempt {
             host,
             incarnation,
@@ -201,7 +201,7 @@ impl World {
     }
 
     /// Delivers the handshake response to the dialing side.
-    pub fn handle_accepted(&mut self, conn: u64) {
+    pub(crate) fn handle_accepted(&mut self, conn: u64) {
         let Some(Connection {
             endpoints: [from, to],
         }) = self.connections.get(&conn)
@@ -248,7 +248,7 @@ impl World {
     }
 
     /// Closes the accepting side if its handshake has not completed.
-    pub fn handle_handshake_timeout(&mut self, conn: u64) {
+    pub(crate) fn handle_handshake_timeout(&mut self, conn: u64) {
         let Some(Connection { endpoints: [_, to] }) = self.connections.get_mut(&conn) else {
             return;
         };
@@ -272,7 +272,7 @@ impl World {
     }
 
     /// Writes a peer's outbox to its connection.
-    pub fn flush_peer(&mut self, host: usize, peer: &Arc<dyn Remote>) {
+    pub(crate) fn flush_peer(&mut self, host: usize, peer: &Arc<dyn Remote>) {
         let Some(process) = self.process(host) else {
             return;
         };
@@ -328,7 +328,7 @@ impl World {
     }
 
     /// Delivers the next in-flight segment to one side's host.
-    pub fn deliver_segment(&mut self, conn: u64, side: usize) {
+    pub(crate) fn deliver_segment(&mut self, conn: u64, side: usize) {
         let Some(Connection { endpoints }) = self.connections.get(&conn) else {
             return;
         };
@@ -389,7 +389,7 @@ impl World {
     }
 
     /// Reads one side's receive buffer, and handles EOF.
-    pub fn read(&mut self, conn: u64, side: usize) {
+    pub(crate) fn read(&mut self, conn: u64, side: usize) {
         self.handle_frames(conn, side);
         let Some(Connection { endpoints }) = self.connections.get_mut(&conn) else {
             return;
@@ -461,7 +461,7 @@ impl World {
 
     /// Closes one side. Its reader observes the close shortly afterward, and handles buffered data
     /// first.
-    pub fn close_endpoint(&mut self, conn: u64, side: usize) {
+    pub(crate) fn close_endpoint(&mut self, conn: u64, side: usize) {
         let Some(Connection { endpoints }) = self.connections.get_mut(&conn) else {
             return;
         };
@@ -480,7 +480,7 @@ impl World {
     }
 
     /// Handles the end of the stream on one side.
-    pub fn handle_eof(&mut self, conn: u64, side: usize) {
+    pub(crate) fn handle_eof(&mut self, conn: u64, side: usize) {
         self.handle_frames(conn, side);
         let Some(Connection { endpoints }) = self.connections.get_mut(&conn) else {
             return;
@@ -516,7 +516,7 @@ impl World {
     }
 
     /// Closes all connections of a dead process. If `silently` is set, its peers are not notified.
-    pub fn drop_connections(&mut self, host: usize, incarnation: u64, silently: bool) {
+    pub(crate) fn drop_connections(&mut self, host: usize, incarnation: u64, silently: bool) {
         let owned: Vec<(u64, usize)> = self
             .connections
             .iter()
@@ -549,7 +549,7 @@ impl World {
     }
 
     /// Resets a connection. The two sides observe the reset at different times.
-    pub fn break_connection(&mut self, conn: u64) {
+    pub(crate) fn break_connection(&mut self, conn: u64) {
         for side in [0, 1] {
             let Some(Connection { endpoints }) = self.connections.get_mut(&conn) else {
                 return;

@@ -172,7 +172,7 @@ impl World {
     }
 
     /// Waits for convergence and then checks the guarantees that clients rely on.
-    pub fn check_healed(&mut self) {
+    pub(crate) fn check_healed(&mut self) {
         let elapsed = self
             .run_until(CONVERGENCE_TIMEOUT, World::check_converged)
             .unwrap_or_else(|error| panic!("no convergence within 10 s: {error}"));

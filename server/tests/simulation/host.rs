@@ -26,7 +26,7 @@ const LINK_TIMEOUT_MS: u64 = 5_000;
 const PAUSE_THRESHOLD: Time = 2_500 * MS;
 
 /// A machine that runs one server at a time.
-pub struct Host {
+pub(crate) struct Host {
     pub name: String,
     pub addr: SocketAddr,
     /// The number of times that the host's address has changed.
@@ -39,7 +39,7 @@ pub struct Host {
 }
 
 /// One incarnation of a server.
-pub struct Process {
+pub(crate) struct Process {
     /// The incarnation's number, which is unique within the simulation.
     pub incarnation: u64,
     pub server: Arc<Server>,
@@ -60,11 +60,11 @@ pub struct Process {
 }
 
 impl Process {
-    pub fn id(&self) -> Uuid {
+    pub(crate) fn id(&self) -> Uuid {
         self.server.cluster.id
     }
 
-    pub fn next_link(&mut self) -> u64 {
+    pub(crate) fn next_link(&mut self) -> u64 {
         self.last_link += 1;
         self.last_link
     }
@@ -72,7 +72,7 @@ impl Process {
 
 impl Host {
     /// Returns the deadline of the next timer, unless the process is suspended.
-    pub fn deadline(&self) -> Option<Time> {
+    pub(crate) fn deadline(&self) -> Option<Time> {
         self.process
             .as_ref()
             .filter(|process| !process.suspended)?
@@ -92,7 +92,7 @@ fn member_statuses(node: &Node, now: Now) -> Vec<MemberStatus> {
 
 impl World {
     /// Starts a new incarnation on `host`, which contacts `seeds`.
-    pub fn start_server(&mut self, host: usize, seeds: &[SocketAddr]) {
+    pub(crate) fn start_server(&mut self, host: usize, seeds: &[SocketAddr]) {
         self.incarnations += 1;
         let (incarnation, now) = (self.incarnations, self.now(host));
         let mut tail = [0; 10];
@@ -158,7 +158,7 @@ impl World {
     }
 
     /// Contacts a seed address and schedules the next attempt with exponential backoff.
-    pub fn contact_seed(&mut self, host: usize, addr: SocketAddr, backoff_ms: u64) {
+    pub(crate) fn contact_seed(&mut self, host: usize, addr: SocketAddr, backoff_ms: u64) {
         self.with_node(host, |node, now| node.add_seed(now, addr));
         let delay = backoff_ms * MS * self.rng.u64(750..1250) / 1000;
         self.schedule(
@@ -169,7 +169,12 @@ impl World {
     }
 
     /// Delivers a packet to the process at `to`.
-    pub fn deliver_packet(&mut self, from: SocketAddr, to: SocketAddr, deliver_packet: Vec<u8>) {
+    pub(crate) fn deliver_packet(
+        &mut self,
+        from: SocketAddr,
+        to: SocketAddr,
+        deliver_packet: Vec<u8>,
+    ) {
         let Some(host) = self.hosts.iter().position(|host| host.addr == to) else {
             return;
         };
@@ -188,7 +193,7 @@ impl World {
     }
 
     /// Runs a process's expired timers.
-    pub fn run_timers(&mut self, host: usize) {
+    pub(crate) fn run_timers(&mut self, host: usize) {
         let now = self.now(host);
         let Some(process) = self.process(host) else {
             return;
@@ -226,7 +231,7 @@ impl World {
     }
 
     /// Calls `handle` on a host's node and applies the resulting effects.
-    pub fn with_node(&mut self, host: usize, handle: impl FnOnce(&mut Node, Now)) {
+    pub(crate) fn with_node(&mut self, host: usize, handle: impl FnOnce(&mut Node, Now)) {
         let now = self.now(host);
         let Some(process) = self.process_mut(host) else {
             return;
@@ -355,7 +360,7 @@ impl World {
     }
 
     /// Finishes a turn and flushes all dirty outboxes.
-    pub fn finish_turn(&mut self, host: usize, mut turn: TurnContext) {
+    pub(crate) fn finish_turn(&mut self, host: usize, mut turn: TurnContext) {
         let Some(server) = self.server(host) else {
             return;
         };
@@ -372,7 +377,7 @@ impl World {
 
     /// Runs the once-per-second tick, which closes timed-out links, sends heartbeats and updates
     /// the load.
-    pub fn heartbeat(&mut self, host: usize) {
+    pub(crate) fn heartbeat(&mut self, host: usize) {
         let (now, time) = (self.now(host), self.time);
         let Some(process) = self.process_mut(host) else {
             return;
@@ -422,7 +427,7 @@ impl World {
     }
 
     /// Suspends a process for `duration`, like SIGSTOP.
-    pub fn suspend(&mut self, host: usize, duration: Time) {
+    pub(crate) fn suspend(&mut self, host: usize, duration: Time) {
         if let Some(process) = self.process_mut(host) {
             process.suspended = true;
             trace!(
@@ -436,7 +441,7 @@ impl World {
     }
 
     /// Resumes a process, which handles its timers either before or after the buffered packets.
-    pub fn resume(&mut self, host: usize) {
+    pub(crate) fn resume(&mut self, host: usize) {
         let timers_first = self.rng.bool();
         let Some(process) = self.process_mut(host).filter(|process| process.suspended) else {
             return;
@@ -460,7 +465,7 @@ impl World {
     }
 
     /// Kills a process. Its connections are closed, or go silent if `host_dies` is set.
-    pub fn kill(&mut self, host: usize, host_dies: bool) {
+    pub(crate) fn kill(&mut self, host: usize, host_dies: bool) {
         let Some(process) = self.hosts[host].process.take() else {
             return;
         };
@@ -476,7 +481,7 @@ impl World {
     }
 
     /// Starts a graceful shutdown.
-    pub fn drain(&mut self, host: usize) {
+    pub(crate) fn drain(&mut self, host: usize) {
         let now = self.now(host);
         let Some(process) = self.process_mut(host).filter(|process| !process.leaving) else {
             return;
@@ -514,7 +519,7 @@ impl World {
         self.finish_drain_if_unlinked(host);
     }
 
-    pub fn finish_drain_if_unlinked(&mut self, host: usize) {
+    pub(crate) fn finish_drain_if_unlinked(&mut self, host: usize) {
         if self
             .process(host)
             .is_some_and(|process| process.leaving && process.links.is_empty())
@@ -524,13 +529,13 @@ impl World {
     }
 
     /// Stops a draining server, once its links have closed or the drain has timed out.
-    pub fn finish_drain(&mut self, host: usize) {
+    pub(crate) fn finish_drain(&mut self, host: usize) {
         self.with_node(host, |node, now| node.leave(now));
         self.kill(host, false);
     }
 
     /// Returns `true` if the server on `host` considers the incarnation `id` alive or suspect.
-    pub fn considers_live(&self, host: usize, id: Uuid) -> bool {
+    pub(crate) fn considers_live(&self, host: usize, id: Uuid) -> bool {
         let is_live = |state| matches!(state, State::Alive | State::Suspect);
         self.process(host).is_some_and(|p| {
             p.node

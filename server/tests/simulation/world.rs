@@ -19,19 +19,19 @@ use std::time::{Duration, Instant};
 use uuid::Uuid;
 
 /// Simulated time, in microseconds.
-pub type Time = u64;
-pub const MS: Time = 1_000;
-pub const SEC: Time = 1_000_000;
+pub(crate) type Time = u64;
+pub(crate) const MS: Time = 1_000;
+pub(crate) const SEC: Time = 1_000_000;
 
 /// The wall-clock start time of every simulation, as Unix time in milliseconds.
-pub const EPOCH_MS: i64 = 1_777_627_800_000;
+pub(crate) const EPOCH_MS: i64 = 1_777_627_800_000;
 
 /// The host and incarnation that an event belongs to, or `None` for network events.
 type Owner = Option<(usize, u64)>;
 
 /// A scheduled event. Connection events carry the connection id and, where needed, the side.
 #[derive(Debug)]
-pub enum Event {
+pub(crate) enum Event {
     /// A server's heartbeat timer fires.
     Heartbeat,
     /// A server contacts a seed address, and retries after the given number of milliseconds.
@@ -59,18 +59,18 @@ pub enum Event {
 }
 
 /// A running FNV-1a hash of all trace lines, which are also printed if `verbose` is set.
-pub struct Trace {
+pub(crate) struct Trace {
     hash: u64,
     verbose: bool,
     line: String,
 }
 
 impl Trace {
-    pub fn hash(&self) -> u64 {
+    pub(crate) fn hash(&self) -> u64 {
         self.hash
     }
 
-    pub fn record(&mut self, time: Time, message: std::fmt::Arguments<'_>) {
+    pub(crate) fn record(&mut self, time: Time, message: std::fmt::Arguments<'_>) {
         self.line.clear();
         let _ = write!(self.line, "{:>10.6} {message}", time as f64 / SEC as f64);
         for byte in self.line.bytes() {
@@ -83,7 +83,7 @@ impl Trace {
 }
 
 /// The state of a simulation.
-pub struct World {
+pub(crate) struct World {
     pub rng: fastrand::Rng,
     pub time: Time,
     pub network: Network,
@@ -111,7 +111,7 @@ macro_rules! trace {
 pub(crate) use trace;
 
 impl World {
-    pub fn new(seed: u64, verbose: bool) -> World {
+    pub(crate) fn new(seed: u64, verbose: bool) -> World {
         // The hub generates random client names from the thread-local RNG.
         fastrand::seed(seed);
         World {
@@ -137,7 +137,7 @@ impl World {
     }
 
     /// Returns the monotonic and wall-clock time on `host`.
-    pub fn now(&self, host: usize) -> Now {
+    pub(crate) fn now(&self, host: usize) -> Now {
         let skew = self.hosts[host].clock_skew_ms;
         Now {
             instant: self.instant(self.time),
@@ -145,12 +145,12 @@ impl World {
         }
     }
 
-    pub fn instant(&self, time: Time) -> Instant {
+    pub(crate) fn instant(&self, time: Time) -> Instant {
         self.base + Duration::from_micros(time)
     }
 
     /// Converts an instant to simulated time, rounding up.
-    pub fn time_of(&self, instant: Instant) -> Time {
+    pub(crate) fn time_of(&self, instant: Instant) -> Time {
         instant
             .saturating_duration_since(self.base)
             .as_nanos()
@@ -158,7 +158,7 @@ impl World {
     }
 
     /// Schedules an event for the process that is currently running on `host`.
-    pub fn schedule(&mut self, host: usize, delay: Time, event: Event) {
+    pub(crate) fn schedule(&mut self, host: usize, delay: Time, event: Event) {
         let incarnation = self.hosts[host]
             .process
             .as_ref()
@@ -169,32 +169,32 @@ impl World {
     }
 
     /// Schedules an event with an explicit owner.
-    pub fn enqueue(&mut self, delay: Time, owner: Option<(usize, u64)>, event: Event) {
+    pub(crate) fn enqueue(&mut self, delay: Time, owner: Option<(usize, u64)>, event: Event) {
         self.last_event_id += 1;
         self.queue
             .insert((self.time + delay, self.last_event_id), (owner, event));
     }
 
-    pub fn process(&self, host: usize) -> Option<&Process> {
+    pub(crate) fn process(&self, host: usize) -> Option<&Process> {
         self.hosts[host].process.as_ref()
     }
 
-    pub fn process_mut(&mut self, host: usize) -> Option<&mut Process> {
+    pub(crate) fn process_mut(&mut self, host: usize) -> Option<&mut Process> {
         self.hosts[host].process.as_mut()
     }
 
-    pub fn server(&self, host: usize) -> Option<Arc<Server>> {
+    pub(crate) fn server(&self, host: usize) -> Option<Arc<Server>> {
         self.process(host).map(|process| process.server.clone())
     }
 
     /// Returns the hosts whose server is running and not draining.
-    pub fn active_hosts(&self) -> Vec<usize> {
+    pub(crate) fn active_hosts(&self) -> Vec<usize> {
         let is_active = |p: &usize| self.process(*p).is_some_and(|process| !process.leaving);
         (0..self.hosts.len()).filter(is_active).collect()
     }
 
     /// Advances the simulation by `duration`.
-    pub fn run_for(&mut self, duration: Time) {
+    pub(crate) fn run_for(&mut self, duration: Time) {
         let end = self.time + duration;
         let (mut last, mut steps) = (self.time, 0);
         loop {
@@ -234,7 +234,7 @@ impl World {
 
     /// Advances the simulation until `condition` succeeds, and returns the elapsed time. On
     /// timeout, returns the condition's last error.
-    pub fn run_until(
+    pub(crate) fn run_until(
         &mut self,
         timeout: Time,
         condition: impl Fn(&World) -> Result<(), String>,

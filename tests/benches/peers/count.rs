@@ -7,11 +7,11 @@ use anyhow::{Context, Result, ensure};
 use memchr::{memchr, memchr_iter, memrchr};
 
 /// The length of the stamp that begins every payload: publisher index, colon, sequence number.
-pub const STAMP_LEN: usize = 16;
+pub(crate) const STAMP_LEN: usize = 16;
 
 /// How messages are delimited on a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Framing {
+pub(crate) enum Framing {
     /// Every message has this length in bytes.
     Fixed(usize),
     /// Each message ends with a line feed.
@@ -23,7 +23,7 @@ pub enum Framing {
 }
 
 /// Message counts and verification state for one connection.
-pub struct Counter {
+pub(crate) struct Counter {
     framing: Framing,
     /// The number of complete messages received.
     pub count: u64,
@@ -53,7 +53,7 @@ struct Boundaries {
 }
 
 impl Counter {
-    pub fn new(framing: Framing, publishers: usize) -> Counter {
+    pub(crate) fn new(framing: Framing, publishers: usize) -> Counter {
         Counter {
             framing,
             count: 0,
@@ -70,7 +70,7 @@ impl Counter {
     ///
     /// `unit_len` returns the length of the first protocol unit, and `payload` extracts a message's
     /// payload. `filler` is the expected payload after the stamp.
-    pub fn feed(
+    pub(crate) fn feed(
         &mut self,
         bytes: &[u8],
         unit_len: impl Fn(&[u8]) -> Option<usize>,
@@ -265,7 +265,7 @@ impl Counter {
 
 /// Writes a stamp such as `000:0123456789ab`: the publisher index and the hexadecimal sequence
 /// number.
-pub fn write_stamp(stamp: &mut [u8; STAMP_LEN], publisher: usize, seq: u64) {
+pub(crate) fn write_stamp(stamp: &mut [u8; STAMP_LEN], publisher: usize, seq: u64) {
     for (n, scale) in [100, 10, 1].into_iter().enumerate() {
         stamp[n] = b'0' + (publisher / scale % 10) as u8;
     }
@@ -275,14 +275,14 @@ pub fn write_stamp(stamp: &mut [u8; STAMP_LEN], publisher: usize, seq: u64) {
 
 /// Overwrites only the sequence number of a stamp.
 #[inline]
-pub fn update_stamp_seq(stamp: &mut [u8; STAMP_LEN], seq: u64) {
+pub(crate) fn update_stamp_seq(stamp: &mut [u8; STAMP_LEN], seq: u64) {
     for (n, digit) in stamp[4..].iter_mut().enumerate() {
         *digit = b"0123456789abcdef"[(seq >> (44 - 4 * n)) as usize & 15];
     }
 }
 
 /// Parses a stamp into the publisher index and the sequence number.
-pub fn read_stamp(stamp: &[u8; STAMP_LEN]) -> Option<(usize, u64)> {
+pub(crate) fn read_stamp(stamp: &[u8; STAMP_LEN]) -> Option<(usize, u64)> {
     let text = std::str::from_utf8(stamp).ok()?;
     let (publisher, seq) = text.split_once(':')?;
     Some((publisher.parse().ok()?, u64::from_str_radix(seq, 16).ok()?))

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The read buffer size. Larger than any in-flight window, so that one read drains a socket.
-pub const READ_BYTES: usize = 256 << 10;
+pub(crate) const READ_BYTES: usize = 256 << 10;
 
 /// The maximum plaintext size of a TLS record.
 const TLS_RECORD_LEN: usize = 16 << 10;
@@ -33,7 +33,7 @@ const INTEREST: EventFlags = EventFlags::IN
 const LISTENER_TOKEN: u64 = u64::MAX;
 
 /// A set of connections, identified by index.
-pub struct Net {
+pub(crate) struct Net {
     epoll: OwnedFd,
     events: Vec<Event>,
     /// The TLS configuration for outgoing connections.
@@ -47,7 +47,7 @@ pub struct Net {
 }
 
 /// A non-blocking connection with its buffers.
-pub struct Conn {
+pub(crate) struct Conn {
     stream: TcpStream,
     tls: Option<Box<ClientConnection>>,
     /// Queued output, of which the first `sent` bytes have been written.
@@ -60,7 +60,7 @@ pub struct Conn {
 }
 
 /// The result of one read.
-pub enum ReadOutcome {
+pub(crate) enum ReadOutcome {
     /// This many bytes were read, and more may be available.
     More(usize),
     /// This many bytes were read, and the socket is now empty.
@@ -70,7 +70,7 @@ pub enum ReadOutcome {
 }
 
 impl Net {
-    pub fn new(tls: Option<Arc<ClientConfig>>) -> io::Result<Net> {
+    pub(crate) fn new(tls: Option<Arc<ClientConfig>>) -> io::Result<Net> {
         let epoll = epoll::create(CreateFlags::CLOEXEC)?;
         let events = Vec::with_capacity(1024);
         Ok(Net {
@@ -84,7 +84,7 @@ impl Net {
     }
 
     /// Starts connecting and returns the connection's index. Output may be queued immediately.
-    pub fn dial(&mut self, addr: SocketAddr) -> io::Result<usize> {
+    pub(crate) fn dial(&mut self, addr: SocketAddr) -> io::Result<usize> {
         let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
         let socket = socket_with(AddressFamily::INET, SocketType::STREAM, flags, None)?;
         match connect(&socket, &addr) {
@@ -103,7 +103,7 @@ impl Net {
     }
 
     /// Registers a non-blocking socket and returns its index.
-    pub fn adopt(&mut self, stream: TcpStream) -> io::Result<usize> {
+    pub(crate) fn adopt(&mut self, stream: TcpStream) -> io::Result<usize> {
         stream.set_nodelay(true)?;
         let index = self.conns.len();
         epoll::add(
@@ -125,7 +125,7 @@ impl Net {
     }
 
     /// Replaces the connection at `index` with a new one.
-    pub fn redial(&mut self, index: usize, addr: SocketAddr) -> io::Result<()> {
+    pub(crate) fn redial(&mut self, index: usize, addr: SocketAddr) -> io::Result<()> {
         let new = self.dial(addr)?;
         let conn = self.conns.swap_remove(new);
         let data = EventData::new_u64(index as u64);
@@ -135,7 +135,7 @@ impl Net {
     }
 
     /// Shuts down a connection. Its index and file descriptor are not reused.
-    pub fn close(&mut self, index: usize) -> io::Result<()> {
+    pub(crate) fn close(&mut self, index: usize) -> io::Result<()> {
         let stream = &self.conns[index].stream;
         epoll::delete(&self.epoll, stream)?;
         self.readable.retain(|readable| *readable != index);
@@ -146,7 +146,7 @@ impl Net {
     }
 
     /// Registers a listener. The caller accepts its connections.
-    pub fn listen(&mut self, listener: &TcpListener) -> io::Result<()> {
+    pub(crate) fn listen(&mut self, listener: &TcpListener) -> io::Result<()> {
         epoll::add(
             &self.epoll,
             listener,
@@ -157,7 +157,7 @@ impl Net {
     }
 
     /// Waits for events, flushes writable connections, and records the readable ones.
-    pub fn wait(&mut self, timeout: Option<Duration>) -> io::Result<()> {
+    pub(crate) fn wait(&mut self, timeout: Option<Duration>) -> io::Result<()> {
         let timeout = timeout.map(|t| Timespec {
             tv_sec: t.as_secs() as i64,
             tv_nsec: t.subsec_nanos().into(),
@@ -200,7 +200,7 @@ impl Net {
     /// # Errors
     ///
     /// Fails if a connection closes, a callback fails, or `timeout` elapses.
-    pub fn run_until(
+    pub(crate) fn run_until(
         &mut self,
         description: &str,
         timeout: Duration,
@@ -223,7 +223,7 @@ impl Net {
     }
 
     /// Drains all readable connections, passing their bytes to `on_data`.
-    pub fn read_ready(
+    pub(crate) fn read_ready(
         &mut self,
         buffer: &mut [u8],
         mut on_data: impl FnMut(usize, &mut Conn, &[u8]) -> Result<()>,
@@ -254,7 +254,7 @@ impl Net {
 
 impl Conn {
     /// Reads from the socket once, decrypting if needed.
-    pub fn read(&mut self, buffer: &mut [u8]) -> io::Result<ReadOutcome> {
+    pub(crate) fn read(&mut self, buffer: &mut [u8]) -> io::Result<ReadOutcome> {
         let Some(tls) = &mut self.tls else {
             return receive(&self.stream, buffer);
         };
@@ -284,7 +284,7 @@ impl Conn {
     }
 
     /// Writes as much of `bytes` as possible without blocking, and returns that length.
-    pub fn send(&mut self, bytes: &[u8]) -> io::Result<usize> {
+    pub(crate) fn send(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if !self.writable || bytes.is_empty() {
             return Ok(0);
         }
@@ -322,7 +322,7 @@ impl Conn {
     }
 
     /// Writes `bytes`, and queues the part that would block.
-    pub fn send_all(&mut self, bytes: &[u8]) -> io::Result<()> {
+    pub(crate) fn send_all(&mut self, bytes: &[u8]) -> io::Result<()> {
         let sent = if self.is_flushed() {
             self.send(bytes)?
         } else {
@@ -333,12 +333,12 @@ impl Conn {
     }
 
     /// Queues `bytes` for the next [`Conn::flush`].
-    pub fn stage(&mut self, bytes: &[u8]) {
+    pub(crate) fn stage(&mut self, bytes: &[u8]) {
         self.outbox.extend_from_slice(bytes);
     }
 
     /// Writes queued output until the socket would block.
-    pub fn flush(&mut self) -> io::Result<()> {
+    pub(crate) fn flush(&mut self) -> io::Result<()> {
         self.flush_tls()?;
         if self.is_flushed() {
             return Ok(());
@@ -355,12 +355,12 @@ impl Conn {
     }
 
     /// Returns `true` if no output is queued.
-    pub fn is_flushed(&self) -> bool {
+    pub(crate) fn is_flushed(&self) -> bool {
         self.sent == self.outbox.len()
     }
 
     /// Appends `data` to the inbox and passes each complete unit to `on_unit`.
-    pub fn for_each_unit(
+    pub(crate) fn for_each_unit(
         &mut self,
         data: &[u8],
         unit_len: impl Fn(&[u8]) -> Option<usize>,

@@ -43,7 +43,7 @@ struct Relay {
 }
 
 /// Runs the relay until the process is killed.
-pub fn run(port: u16) -> Result<()> {
+pub(crate) fn run(port: u16) -> Result<()> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port))?;
     rustix::net::listen(&listener, 4096)?;
     listener.set_nonblocking(true)?;

@@ -16,7 +16,7 @@ const SATURATED: f64 = 0.95;
 const MAX_BACKGROUND_LOAD: f64 = 0.03;
 
 /// The outcome of one run.
-pub enum Outcome {
+pub(crate) enum Outcome {
     Measured(Vec<Sample>),
     /// The server or its protocol does not support the scenario.
     Unsupported,
@@ -25,7 +25,7 @@ pub enum Outcome {
 
 /// The environment and parameters of an invocation.
 #[derive(Serialize)]
-pub struct Machine {
+pub(crate) struct Machine {
     shape: u32,
     command: String,
     kernel: String,
@@ -39,7 +39,7 @@ pub struct Machine {
 }
 
 /// All results of one invocation.
-pub struct Report {
+pub(crate) struct Report {
     pub machine: Machine,
     pub rows: Vec<&'static Row>,
     pub peers: Vec<&'static Peer>,
@@ -49,14 +49,14 @@ pub struct Report {
 
 /// The runs of one server for one row.
 #[derive(Default)]
-pub struct Entry {
+pub(crate) struct Entry {
     samples: Vec<Sample>,
     failures: Vec<String>,
 }
 
 /// Medians of the runs of one server for one row.
 #[derive(Debug, Clone, Copy, Serialize)]
-pub struct Median {
+pub(crate) struct Median {
     pub value: f64,
     pub cpu_us: Option<f64>,
     /// The CPU time of each server of a cluster.
@@ -67,7 +67,7 @@ pub struct Median {
 
 /// Ratios to the best competitor and to the kernel limit. Values above 1 are better.
 #[derive(Debug, Default, Serialize)]
-pub struct Ratios {
+pub(crate) struct Ratios {
     pub value_to_best_peer: Option<f64>,
     pub value_to_kernel: Option<f64>,
     pub cpu_to_best_peer: Option<f64>,
@@ -75,7 +75,7 @@ pub struct Ratios {
 }
 
 impl Machine {
-    pub fn collect(
+    pub(crate) fn collect(
         rounds: u32,
         seconds: f64,
         versions: BTreeMap<&'static str, String>,
@@ -119,7 +119,7 @@ impl Entry {
         )
     }
 
-    pub fn median(&self) -> Option<Median> {
+    pub(crate) fn median(&self) -> Option<Median> {
         let median_of = |f: &dyn Fn(&Sample) -> f64| median(self.samples.iter().map(f).collect());
         Some(Median {
             value: median_of(&|s| s.value)?,
@@ -135,7 +135,7 @@ impl Entry {
 }
 
 impl Report {
-    pub fn new(
+    pub(crate) fn new(
         machine: Machine,
         scenarios: &[&'static Scenario],
         peers: &[&'static Peer],
@@ -153,7 +153,7 @@ impl Report {
     }
 
     /// Records the outcome of one run.
-    pub fn add(&mut self, scenario: &Scenario, peer: &Peer, outcome: Outcome) {
+    pub(crate) fn add(&mut self, scenario: &Scenario, peer: &Peer, outcome: Outcome) {
         for (n, row) in scenario.rows.iter().enumerate() {
             let entry = self.entries.entry((row.key, peer.key)).or_default();
             match &outcome {
@@ -164,14 +164,14 @@ impl Report {
         }
     }
 
-    pub fn has_failures(&self) -> bool {
+    pub(crate) fn has_failures(&self) -> bool {
         self.entries
             .values()
             .any(|entry| !entry.failures.is_empty())
     }
 
     /// Returns the medians of one server for one row.
-    pub fn median(&self, row: &str, peer: &Peer) -> Option<Median> {
+    pub(crate) fn median(&self, row: &str, peer: &Peer) -> Option<Median> {
         self.entries
             .iter()
             .find(|((r, p), _)| *r == row && *p == peer.key)?
@@ -180,7 +180,7 @@ impl Report {
     }
 
     /// Renders the report as a text table.
-    pub fn table(&self) -> String {
+    pub(crate) fn table(&self) -> String {
         let m = &self.machine;
         let mut out = String::new();
         let rounds = if m.rounds == 1 {
@@ -287,7 +287,7 @@ impl Report {
     }
 
     /// Compares one server's medians with the competitors and the kernel limit.
-    pub fn ratios(&self, row: &Row, own: &Median) -> Ratios {
+    pub(crate) fn ratios(&self, row: &Row, own: &Median) -> Ratios {
         let medians_of = |role: Role| -> Vec<Median> {
             self.peers
                 .iter()
@@ -334,7 +334,7 @@ impl Report {
     }
 
     /// Renders the report as JSON.
-    pub fn json(&self) -> serde_json::Result<String> {
+    pub(crate) fn json(&self) -> serde_json::Result<String> {
         let rows: Vec<_> = self.rows.iter().map(|row| self.json_row(row)).collect();
         let report = serde_json::json!({ "run": self.machine, "rows": rows });
         serde_json::to_string_pretty(&report)
@@ -377,7 +377,7 @@ impl Report {
 }
 
 /// Returns the median, or `None` if `values` is empty.
-pub fn median(mut values: Vec<f64>) -> Option<f64> {
+pub(crate) fn median(mut values: Vec<f64>) -> Option<f64> {
     values.sort_unstable_by(f64::total_cmp);
     let upper = values.get(values.len() / 2)?;
     let lower = values[(values.len() - 1) / 2];

@@ -17,7 +17,7 @@ const LAP_MESSAGES: usize = 1024;
 const LAP_BYTES: usize = 256 << 10;
 
 /// A publisher's encoded lap and its position in it.
-pub struct Script {
+pub(crate) struct Script {
     lap: Vec<u8>,
     /// The offsets of each message and of its stamp, followed by a sentinel for the end of the lap.
     offsets: Vec<(u32, u32)>,
@@ -31,7 +31,7 @@ pub struct Script {
 
 impl Script {
     /// Encodes one publish per channel, in order, and repeats the sequence if it is short.
-    pub fn new(
+    pub(crate) fn new(
         protocol: &dyn Protocol,
         publisher: usize,
         filler: &[u8],
@@ -66,14 +66,14 @@ impl Script {
     }
 
     /// Returns the number of messages in a lap.
-    pub fn lap_len(&self) -> usize {
+    pub(crate) fn lap_len(&self) -> usize {
         self.offsets.len() - 1
     }
 
     /// Sends up to `budget` more messages without blocking, and returns the number issued.
     ///
     /// The next call first completes any partial write.
-    pub fn send(&mut self, conn: &mut Conn, budget: u64) -> io::Result<u64> {
+    pub(crate) fn send(&mut self, conn: &mut Conn, budget: u64) -> io::Result<u64> {
         let issued_before = self.issued;
         while conn.writable {
             if self.sent == self.lap.len() {
@@ -102,7 +102,7 @@ impl Script {
     }
 
     /// Returns `true` if all issued messages have been written to the socket.
-    pub fn is_sent(&self) -> bool {
+    pub(crate) fn is_sent(&self) -> bool {
         self.sent == self.stamped_bytes()
     }
 

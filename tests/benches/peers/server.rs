@@ -19,9 +19,9 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 /// The core that servers are pinned to.
-pub const SERVER_CORE: usize = 0;
+pub(crate) const SERVER_CORE: usize = 0;
 /// The core that the load generator is pinned to.
-pub const LOAD_CORE: usize = 1;
+pub(crate) const LOAD_CORE: usize = 1;
 
 /// The `statfs` type of tmpfs.
 const TMPFS_MAGIC: i64 = 0x0102_1994;
@@ -30,7 +30,7 @@ const TMPFS_MAGIC: i64 = 0x0102_1994;
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A running server process. It is killed on drop.
-pub struct Server {
+pub(crate) struct Server {
     child: Child,
     dir: TempDir,
     /// The PostgreSQL primary and replica, if the server uses them.
@@ -41,7 +41,7 @@ pub struct Server {
 /// The servers of one run: a single server or a two-node cluster.
 ///
 /// In a cluster, publishers connect to the first server and subscribers to the second.
-pub struct Deployment {
+pub(crate) struct Deployment {
     servers: Vec<Server>,
     /// The clients' TLS configuration, if the scenario uses TLS.
     pub tls: Option<Arc<ClientConfig>>,
@@ -52,7 +52,7 @@ pub struct Deployment {
 impl Deployment {
     /// Starts the servers that the feature `needs` requires. On return they are listening, but may
     /// not be linked yet.
-    pub fn start(peer: &Peer, program: &Path, needs: Feature) -> Result<Deployment> {
+    pub(crate) fn start(peer: &Peer, program: &Path, needs: Feature) -> Result<Deployment> {
         let shared = temp_dir()?;
         let certificate = (needs == Feature::Tls).then(|| shared.path().join("certificate.pem"));
         let tls = certificate
@@ -86,23 +86,23 @@ impl Deployment {
     }
 
     /// Returns `true` for a two-node cluster.
-    pub fn is_pair(&self) -> bool {
+    pub(crate) fn is_pair(&self) -> bool {
         self.servers.len() == 2
     }
 
     /// Returns the server that publishers connect to.
-    pub fn first(&self) -> &Server {
+    pub(crate) fn first(&self) -> &Server {
         &self.servers[0]
     }
 
     /// Returns the server that subscribers connect to.
-    pub fn last(&self) -> &Server {
+    pub(crate) fn last(&self) -> &Server {
         &self.servers[self.servers.len() - 1]
     }
 
     /// Returns each server's CPU time in seconds, at clock tick resolution. The second value is
     /// zero for a single server.
-    pub fn cpu(&self) -> Result<[f64; 2]> {
+    pub(crate) fn cpu(&self) -> Result<[f64; 2]> {
         let mut used = [0.0; 2];
         for (used, server) in used.iter_mut().zip(&self.servers) {
             *used = server.cpu()?;
@@ -111,7 +111,7 @@ impl Deployment {
     }
 
     /// Returns the last log lines of each server, for failure reports.
-    pub fn log_tail(&self) -> String {
+    pub(crate) fn log_tail(&self) -> String {
         self.servers
             .iter()
             .map(Server::log_tail)
@@ -198,7 +198,7 @@ impl Server {
     }
 
     /// Returns the resident set size in bytes.
-    pub fn rss(&self) -> Result<u64> {
+    pub(crate) fn rss(&self) -> Result<u64> {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.child.id()))?;
         let line = status
             .lines()
@@ -213,12 +213,12 @@ impl Server {
     }
 
     /// Returns `true` if the server's directory is on tmpfs.
-    pub fn is_in_memory(&self) -> Result<bool> {
+    pub(crate) fn is_in_memory(&self) -> Result<bool> {
         Ok(statfs(self.dir.path())?.f_type == TMPFS_MAGIC)
     }
 
     /// Returns the size of the server's files, or of its message table in PostgreSQL.
-    pub fn bytes_on_disk(&self) -> Result<u64> {
+    pub(crate) fn bytes_on_disk(&self) -> Result<u64> {
         if let Some([primary, _]) = &self.database {
             return Ok(primary
                 .sql("postgres", "SELECT pg_table_size('hubbub.message')")
@@ -281,7 +281,7 @@ fn start_postgres() -> Result<[Postgres; 2]> {
 }
 
 /// Returns the user and system CPU time of a process, in seconds.
-pub fn cpu_seconds(pid: &str) -> Result<f64> {
+pub(crate) fn cpu_seconds(pid: &str) -> Result<f64> {
     cpu_field_seconds(pid, 2)
 }
 
@@ -300,13 +300,13 @@ fn cpu_field_seconds(pid: &str, count: usize) -> Result<f64> {
 }
 
 /// Measures the CPU use of unrelated processes on the two benchmark cores.
-pub struct BackgroundLoad {
+pub(crate) struct BackgroundLoad {
     started: Instant,
     initial_cpu_seconds: f64,
 }
 
 impl BackgroundLoad {
-    pub fn start() -> Result<BackgroundLoad> {
+    pub(crate) fn start() -> Result<BackgroundLoad> {
         Ok(BackgroundLoad {
             initial_cpu_seconds: BackgroundLoad::total_cpu_seconds()?,
             started: Instant::now(),
@@ -315,7 +315,7 @@ impl BackgroundLoad {
 
     /// Returns the fraction of both cores used since the start. Valid only after all servers have
     /// exited.
-    pub fn utilization(&self) -> Result<f64> {
+    pub(crate) fn utilization(&self) -> Result<f64> {
         let used = BackgroundLoad::total_cpu_seconds()? - self.initial_cpu_seconds;
         Ok((used / self.started.elapsed().as_secs_f64() / 2.0).max(0.0))
     }
@@ -343,7 +343,7 @@ impl BackgroundLoad {
 }
 
 /// Returns the path of a peer's executable. The error explains how to install it.
-pub fn find(peer: &Peer) -> Result<PathBuf, String> {
+pub(crate) fn find(peer: &Peer) -> Result<PathBuf, String> {
     if peer.role == Role::Kernel {
         return std::env::current_exe().map_err(|e| e.to_string());
     }
@@ -405,7 +405,7 @@ fn build_hub(peer: &Peer) -> Result<PathBuf> {
 }
 
 /// Returns the first line of a program's version output that contains a digit.
-pub fn version(peer: &Peer, program: &Path) -> String {
+pub(crate) fn version(peer: &Peer, program: &Path) -> String {
     if peer.role == Role::Kernel {
         let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
         return format!("Linux {}", release.trim());
@@ -426,7 +426,7 @@ pub fn version(peer: &Peer, program: &Path) -> String {
 }
 
 /// Returns the major and minor numbers in `version`. Missing numbers are zero.
-pub fn parse_version(version: &str) -> [u32; 2] {
+pub(crate) fn parse_version(version: &str) -> [u32; 2] {
     let start = version
         .find(|c: char| c.is_ascii_digit())
         .unwrap_or(version.len());
@@ -437,20 +437,20 @@ pub fn parse_version(version: &str) -> [u32; 2] {
 }
 
 /// Pins the calling thread to one core. Processes that it spawns inherit the affinity.
-pub fn pin(core: usize) -> Result<()> {
+pub(crate) fn pin(core: usize) -> Result<()> {
     let mut cores = CpuSet::new();
     cores.set(core);
     sched_setaffinity(None, &cores).with_context(|| format!("cannot use core {core}"))
 }
 
 /// Returns `true` if the affinity mask includes both benchmark cores.
-pub fn has_two_cores() -> bool {
+pub(crate) fn has_two_cores() -> bool {
     sched_getaffinity(None).is_ok_and(|cores| cores.is_set(SERVER_CORE) && cores.is_set(LOAD_CORE))
 }
 
 /// Raises the limit on open files to the hard limit, which must be at least `needed`. Child
 /// processes inherit it.
-pub fn raise_file_limit(needed: u64) -> Result<()> {
+pub(crate) fn raise_file_limit(needed: u64) -> Result<()> {
     let limit = getrlimit(Resource::Nofile);
     let maximum = limit.maximum.unwrap_or(u64::MAX);
     ensure!(

@@ -66,7 +66,7 @@ const COLORS: [&str; 7] = [
 ];
 
 /// Renders the four panels and the legend.
-pub fn plot(report: &Report) -> String {
+pub(crate) fn plot(report: &Report) -> String {
     let (width, height) = (2.0 * WIDTH, 2.0 * HEIGHT + LEGEND);
     let mut out = format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"{width}\" height=\"{height}\" \

@@ -22,7 +22,7 @@ const KEYSTROKE_INTERVAL: Duration = Duration::from_millis(100);
 /// The number of characters typed before they are deleted again.
 const DRAFT_LEN: usize = 30;
 
-pub fn measure(options: &Options, hub: &Hub, table: &mut Table) -> Result<()> {
+pub(crate) fn measure(options: &Options, hub: &Hub, table: &mut Table) -> Result<()> {
     let terminal = options.terminal(hub);
     wait_subscribed(hub);
     let mut echo = Echo::new(hub);

@@ -7,13 +7,13 @@ use anyhow::{Context, Result};
 use hubbub_tests::Terminal;
 use std::time::{Duration, Instant};
 
-pub struct Baseline {
+pub(crate) struct Baseline {
     cat: Terminal,
     samples: u64,
 }
 
 impl Baseline {
-    pub fn start() -> Result<Baseline> {
+    pub(crate) fn start() -> Result<Baseline> {
         let cat = Terminal::builder()
             .program("sh")
             .args(["-c", "stty raw -echo; echo ready; exec cat"]);
@@ -24,7 +24,7 @@ impl Baseline {
     }
 
     /// Measures one echo.
-    pub fn sample(&mut self) -> Result<Duration> {
+    pub(crate) fn sample(&mut self) -> Result<Duration> {
         self.samples += 1;
         let text = format!("\r\x1b[Kkey-{}-", self.samples);
         let marker = &text[4..];

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 const WARM_UP: Duration = Duration::from_secs(2);
 const MIB: f64 = (1u64 << 20) as f64;
 
-pub fn measure(options: &Options, hub: &Hub, table: &mut Table) -> Result<()> {
+pub(crate) fn measure(options: &Options, hub: &Hub, table: &mut Table) -> Result<()> {
     let terminal = options.terminal(hub);
     wait_subscribed(hub);
     let process = terminal.process();

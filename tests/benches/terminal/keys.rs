@@ -16,7 +16,7 @@ const PREFIX_LEN: usize = 3;
 /// The longest pause between two keys.
 const MAX_GAP: Duration = Duration::from_millis(60);
 
-pub fn measure(options: &Options, hub: &Hub, table: &mut Table) -> Result<()> {
+pub(crate) fn measure(options: &Options, hub: &Hub, table: &mut Table) -> Result<()> {
     let terminal = options.terminal(hub);
     wait_subscribed(hub);
     let mut baseline = Baseline::start()?;

@@ -16,7 +16,7 @@ const TICK: Duration = Duration::from_millis(2);
 const PAYLOAD_LEN: usize = 100;
 
 /// Waits until the terminal has subscribed to the channel.
-pub fn wait_subscribed(hub: &Hub) {
+pub(crate) fn wait_subscribed(hub: &Hub) {
     let mut client = hub.client(Encoding::Json);
     hubbub_tests::wait::until("the terminal to subscribe", || {
         let is_subscribed =
@@ -26,10 +26,10 @@ pub fn wait_subscribed(hub: &Hub) {
 }
 
 /// A raw client that is subscribed to its own messages, to timestamp their arrival.
-pub struct Echo(Socket);
+pub(crate) struct Echo(Socket);
 
 impl Echo {
-    pub fn new(hub: &Hub) -> Echo {
+    pub(crate) fn new(hub: &Hub) -> Echo {
         let mut socket = hub.socket();
         socket.send(format!(
             "{{\"op\":\"subscribe\",\"channel\":\"{CHANNEL}\",\"id\":1}}\n"
@@ -39,7 +39,7 @@ impl Echo {
     }
 
     /// Publishes `text` and returns the time at which it was received back.
-    pub fn publish(&mut self, text: &str) -> Result<Instant> {
+    pub(crate) fn publish(&mut self, text: &str) -> Result<Instant> {
         self.0.send(format!(
             "{{\"op\":\"publish\",\"channel\":\"{CHANNEL}\",\"data\":\"{text}\"}}\n"
         ));
@@ -51,13 +51,13 @@ impl Echo {
 }
 
 /// A background thread that publishes at a fixed rate.
-pub struct Flood {
+pub(crate) struct Flood {
     stop: Arc<AtomicBool>,
     sender: Option<JoinHandle<Result<FloodStats>>>,
 }
 
 /// Statistics of a finished flood.
-pub struct FloodStats {
+pub(crate) struct FloodStats {
     pub messages: u64,
     pub duration: Duration,
     /// When the last byte was handed to the kernel.
@@ -66,18 +66,18 @@ pub struct FloodStats {
 
 impl FloodStats {
     /// Returns the messages per second.
-    pub fn rate(&self) -> f64 {
+    pub(crate) fn rate(&self) -> f64 {
         self.messages as f64 / self.duration.as_secs_f64()
     }
 
     /// Returns the text that identifies the last message on the screen.
-    pub fn last_marker(&self) -> String {
+    pub(crate) fn last_marker(&self) -> String {
         marker(self.messages - 1)
     }
 }
 
 impl Flood {
-    pub fn start(hub: &Hub, rate: u32) -> Result<Flood> {
+    pub(crate) fn start(hub: &Hub, rate: u32) -> Result<Flood> {
         let stream = TcpStream::connect(hub.addr()).context("flood publisher failed to connect")?;
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = stop.clone();
@@ -88,7 +88,7 @@ impl Flood {
         })
     }
 
-    pub fn stop(mut self) -> Result<FloodStats> {
+    pub(crate) fn stop(mut self) -> Result<FloodStats> {
         self.stop.store(true, Ordering::Relaxed);
         match self.sender.take().map(JoinHandle::join) {
             Some(Ok(sent)) => sent,

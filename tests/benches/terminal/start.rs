@@ -8,7 +8,7 @@ use std::time::Instant;
 
 const STARTS_PER_ROUND: usize = 20;
 
-pub fn measure(options: &Options, hub: &Hub, table: &mut Table) -> Result<()> {
+pub(crate) fn measure(options: &Options, hub: &Hub, table: &mut Table) -> Result<()> {
     for _ in 0..STARTS_PER_ROUND {
         let started = Instant::now();
         let terminal = options.terminal(hub);

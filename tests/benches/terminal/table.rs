@@ -9,16 +9,22 @@ struct Row {
 }
 
 #[derive(Default)]
-pub struct Table(Vec<Row>);
+pub(crate) struct Table(Vec<Row>);
 
 impl Table {
     /// Records a sample.
-    pub fn add(&mut self, title: &str, unit: &'static str, value: f64) {
+    pub(crate) fn add(&mut self, title: &str, unit: &'static str, value: f64) {
         self.record(title, unit, value, None);
     }
 
     /// Records a sample that should not exceed `target`.
-    pub fn add_with_target(&mut self, title: &str, unit: &'static str, value: f64, target: f64) {
+    pub(crate) fn add_with_target(
+        &mut self,
+        title: &str,
+        unit: &'static str,
+        value: f64,
+        target: f64,
+    ) {
         self.record(title, unit, value, Some(target));
     }
 
@@ -35,7 +41,7 @@ impl Table {
     }
 
     /// Prints all rows, and whether each target was met.
-    pub fn print(&self) {
+    pub(crate) fn print(&self) {
         println!(
             "{:<60}{:>7}{:>12}{:>12}{:>12}{:>12}",
             "", "values", "least", "median", "p99", "most"

@@ -6,7 +6,7 @@ use vt100::{Callbacks, Screen};
 
 /// Terminal state outside the screen.
 #[derive(Default)]
-pub struct Xterm {
+pub(super) struct Xterm {
     pub title: String,
     title_stack: Vec<String>,
     pub bells: usize,
@@ -22,7 +22,7 @@ pub struct Xterm {
 }
 
 impl Xterm {
-    pub fn new(light_background: bool) -> Xterm {
+    pub(super) fn new(light_background: bool) -> Xterm {
         Xterm {
             light_background,
             ..Xterm::default()

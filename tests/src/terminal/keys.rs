@@ -39,7 +39,7 @@ const SINGLE_BYTE_KEYS: &[(&str, char)] = &[
 ///
 /// Returns `None` if the key is unknown or has no distinct encoding. For example, `ctrl-enter` is
 /// indistinguishable from `enter`.
-pub fn encode(key: &str) -> Option<String> {
+pub(super) fn encode(key: &str) -> Option<String> {
     let mut name = key;
     let (mut shift, mut alt, mut ctrl) = (false, false, false);
     loop {
@@ -129,7 +129,7 @@ pub enum Button {
 }
 
 /// Encodes an SGR mouse report. `row` and `column` are zero-based.
-pub fn mouse(button: Button, pressed: bool, row: u16, column: u16) -> String {
+pub(super) fn mouse(button: Button, pressed: bool, row: u16, column: u16) -> String {
     let number = match button {
         Button::Left => 0,
         Button::WheelUp => 64,
@@ -140,7 +140,7 @@ pub fn mouse(button: Button, pressed: bool, row: u16, column: u16) -> String {
 }
 
 /// Encodes a bracketed paste.
-pub fn paste(text: &str) -> String {
+pub(super) fn paste(text: &str) -> String {
     // Terminals send pasted line breaks as carriage returns.
     format!(
         "\x1b[200~{}\x1b[201~",

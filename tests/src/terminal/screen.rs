@@ -106,7 +106,7 @@ impl View {
 }
 
 /// Returns the rows of `screen`, without trailing spaces.
-pub fn lines(screen: &vt100::Screen) -> Vec<String> {
+pub(super) fn lines(screen: &vt100::Screen) -> Vec<String> {
     let (_, columns) = screen.size();
     screen
         .rows(0, columns)
@@ -115,13 +115,18 @@ pub fn lines(screen: &vt100::Screen) -> Vec<String> {
 }
 
 /// The view, shared between the parser thread and the test.
-pub struct Shared {
+pub(super) struct Shared {
     view: Mutex<View>,
     changed: Condvar,
 }
 
 impl Shared {
-    pub fn new(rows: u16, columns: u16, record_output: bool, light_background: bool) -> Shared {
+    pub(super) fn new(
+        rows: u16,
+        columns: u16,
+        record_output: bool,
+        light_background: bool,
+    ) -> Shared {
         let parser = vt100::Parser::new_with_callbacks(
             rows,
             columns,
@@ -143,11 +148,11 @@ impl Shared {
         }
     }
 
-    pub fn view(&self) -> MutexGuard<'_, View> {
+    pub(super) fn view(&self) -> MutexGuard<'_, View> {
         lock(&self.view)
     }
 
-    pub fn resize(&self, rows: u16, columns: u16) {
+    pub(super) fn resize(&self, rows: u16, columns: u16) {
         self.view().parser.screen_mut().set_size(rows, columns);
         self.changed.notify_all();
     }
@@ -155,7 +160,7 @@ impl Shared {
     /// Calls `check` after each parsed chunk until it returns a value or `timeout` elapses.
     ///
     /// Skips states within a synchronized update, which a real terminal would not display.
-    pub fn wait_for<T>(
+    pub(super) fn wait_for<T>(
         &self,
         timeout: Duration,
         mut check: impl FnMut(&View) -> Option<T>,
@@ -180,7 +185,7 @@ impl Shared {
     }
 
     /// Starts the reader and parser threads.
-    pub fn spawn_threads(self: &Arc<Self>, output: Box<dyn Read + Send>, input: Input) {
+    pub(super) fn spawn_threads(self: &Arc<Self>, output: Box<dyn Read + Send>, input: Input) {
         let (sender, chunks) = sync_channel(MAX_QUEUED_READS);
         std::thread::spawn(move || read(output, &sender));
         let shared = self.clone();

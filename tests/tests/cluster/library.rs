@@ -8,11 +8,11 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::Instant;
 
 /// The items of a stream, each with its arrival time.
-pub struct TimedStream<T>(Receiver<(Instant, T)>);
+pub(crate) struct TimedStream<T>(Receiver<(Instant, T)>);
 
 impl<T: Send + 'static> TimedStream<T> {
     /// Spawns a thread that reads `stream` until it ends or the returned value is dropped.
-    pub fn spawn(stream: impl Stream<Item = T> + Send + Unpin + 'static) -> TimedStream<T> {
+    pub(crate) fn spawn(stream: impl Stream<Item = T> + Send + Unpin + 'static) -> TimedStream<T> {
         let (sender, receiver) = channel();
         std::thread::spawn(move || {
             for item in block_on_stream(stream) {
@@ -25,26 +25,26 @@ impl<T: Send + 'static> TimedStream<T> {
     }
 
     /// Waits for the next item, and panics on timeout.
-    pub fn next(&self) -> (Instant, T) {
+    pub(crate) fn next(&self) -> (Instant, T) {
         self.0
             .recv_timeout(wait::DEFAULT_TIMEOUT)
             .expect("timed out waiting for the next item")
     }
 
     /// Returns the items received so far, without blocking.
-    pub fn drain(&self) -> Vec<(Instant, T)> {
+    pub(crate) fn drain(&self) -> Vec<(Instant, T)> {
         self.0.try_iter().collect()
     }
 }
 
 /// A library client and its connection events.
-pub struct LibraryClient {
+pub(crate) struct LibraryClient {
     pub client: Client,
     pub events: TimedStream<Event>,
 }
 
 /// Connects to the first available server in the comma-separated list `addrs`.
-pub fn library_client(addrs: &str, name: &str) -> LibraryClient {
+pub(crate) fn library_client(addrs: &str, name: &str) -> LibraryClient {
     let client =
         block_on(Options::from_servers(addrs).name(name).connect()).expect("failed to connect");
     let events = TimedStream::spawn(client.events());
@@ -52,12 +52,12 @@ pub fn library_client(addrs: &str, name: &str) -> LibraryClient {
 }
 
 impl LibraryClient {
-    pub fn subscribe(&self, pattern: &str) -> TimedStream<Delivery> {
+    pub(crate) fn subscribe(&self, pattern: &str) -> TimedStream<Delivery> {
         TimedStream::spawn(block_on(self.client.subscribe([pattern])).expect("failed to subscribe"))
     }
 
     /// Waits for a reconnect, and returns its time and the server's name.
-    pub fn wait_reconnected(&self) -> (Instant, String) {
+    pub(crate) fn wait_reconnected(&self) -> (Instant, String) {
         loop {
             if let (at, Event::Reconnected { server, .. }) = self.events.next() {
                 return (at, server);

@@ -86,7 +86,7 @@ struct Connection {
 }
 
 /// All simulated clients, and the checker that verifies their traffic.
-pub struct Clients {
+pub(crate) struct Clients {
     pub checker: Checker,
     /// Whether the clients are generating load.
     pub is_active: bool,
@@ -103,10 +103,10 @@ pub struct Clients {
 }
 
 /// Reports injected faults to the client thread.
-pub struct FaultLog(Sender<(Time, Entry)>, Instant);
+pub(crate) struct FaultLog(Sender<(Time, Entry)>, Instant);
 
 impl FaultLog {
-    pub fn record(&self, entry: Entry) {
+    pub(crate) fn record(&self, entry: Entry) {
         // The receiver is dropped if the client thread panics.
         let _ = self.0.send((self.1.elapsed(), entry));
     }
@@ -114,7 +114,7 @@ impl FaultLog {
 
 impl Clients {
     /// Creates one client for each entry of [`ROLES`] on each server.
-    pub fn new(addrs: Vec<SocketAddr>, rng: Rng) -> Clients {
+    pub(crate) fn new(addrs: Vec<SocketAddr>, rng: Rng) -> Clients {
         let client = |server, role| Client {
             role,
             server,
@@ -139,12 +139,12 @@ impl Clients {
         }
     }
 
-    pub fn now(&self) -> Time {
+    pub(crate) fn now(&self) -> Time {
         self.started.elapsed()
     }
 
     /// Returns the name and server index of every connected client.
-    pub fn connected(&self) -> Vec<(String, usize)> {
+    pub(crate) fn connected(&self) -> Vec<(String, usize)> {
         let connections = self.clients.iter().filter_map(|client| {
             client
                 .connection
@@ -158,7 +158,7 @@ impl Clients {
 
     /// Returns `true` if all transient clients have disconnected, and all others are connected and
     /// have nothing left to read.
-    pub fn are_idle(&self) -> bool {
+    pub(crate) fn are_idle(&self) -> bool {
         let is_settled =
             |client: &Client| client.connection.is_some() == (client.role != Role::Transient);
         self.is_quiet
@@ -167,14 +167,14 @@ impl Clients {
     }
 
     /// Starts writing a human-readable transcript to `path`.
-    pub fn open_transcript(&mut self, path: &Path) {
+    pub(crate) fn open_transcript(&mut self, path: &Path) {
         self.transcript = Box::new(BufWriter::new(
             File::create(path).expect("failed to create the transcript"),
         ));
     }
 
     /// Appends all violations to the transcript, clears them, and returns a summary.
-    pub fn take_report(&mut self) -> String {
+    pub(crate) fn take_report(&mut self) -> String {
         let violations = std::mem::take(&mut self.checker.violations);
         for violation in &violations.0 {
             let _ = writeln!(
@@ -187,7 +187,7 @@ impl Clients {
         violations.report()
     }
 
-    pub fn record(&mut self, at: Time, entry: &Entry) {
+    pub(crate) fn record(&mut self, at: Time, entry: &Entry) {
         let time = at.as_secs_f64();
         let _ = match entry {
             Entry::Received { conn, object } => {
@@ -202,7 +202,7 @@ impl Clients {
     }
 
     /// Drives the clients while `job` runs on another thread.
-    pub fn run_during<T: Send>(&mut self, job: impl FnOnce(&FaultLog) -> T + Send) -> T {
+    pub(crate) fn run_during<T: Send>(&mut self, job: impl FnOnce(&FaultLog) -> T + Send) -> T {
         let (sender, entries) = channel();
         let log = FaultLog(sender, self.started);
         self.last_poll = self.now();
@@ -218,7 +218,7 @@ impl Clients {
     }
 
     /// Drives the clients until `condition` holds. Returns `false` on timeout.
-    pub fn run_until(
+    pub(crate) fn run_until(
         &mut self,
         timeout: Duration,
         mut condition: impl FnMut(&Clients) -> bool,
@@ -241,7 +241,7 @@ impl Clients {
     }
 
     /// Publishes a final message from every publisher to every channel.
-    pub fn publish_final_messages(&mut self) {
+    pub(crate) fn publish_final_messages(&mut self) {
         for index in 0..self.clients.len() {
             if self.clients[index].role == Role::Publisher {
                 for channel in channels() {
@@ -252,7 +252,7 @@ impl Clients {
     }
 
     /// Disconnects the joiners, so that they subscribe anew during the next round's faults.
-    pub fn reset_joiners(&mut self) {
+    pub(crate) fn reset_joiners(&mut self) {
         for index in 0..self.clients.len() {
             if self.clients[index].role == Role::Joiner {
                 self.disconnect(index, true);

@@ -75,7 +75,7 @@ struct Subscriber<'a> {
 
 /// Tracks the messages of the current round.
 #[derive(Debug, Default)]
-pub struct DeliveryChecker {
+pub(crate) struct DeliveryChecker {
     messages: BTreeMap<u64, Message>,
     inboxes: HashMap<usize, Inbox>,
     /// Maps `seq` to message id, keyed by origin and channel.
@@ -87,7 +87,7 @@ pub struct DeliveryChecker {
 }
 
 impl DeliveryChecker {
-    pub fn observe(
+    pub(crate) fn observe(
         &mut self,
         history: &History,
         at: Time,
@@ -249,7 +249,7 @@ impl DeliveryChecker {
     }
 
     /// Returns `true` if any client has received the message.
-    pub fn was_received(&self, id: u64) -> bool {
+    pub(crate) fn was_received(&self, id: u64) -> bool {
         self.inboxes
             .values()
             .any(|inbox| inbox.received.contains(&id))
@@ -257,7 +257,7 @@ impl DeliveryChecker {
 
     /// Returns `true` if every message published since the cluster converged has been acknowledged
     /// and delivered.
-    pub fn is_complete(&self, history: &History) -> bool {
+    pub(crate) fn is_complete(&self, history: &History) -> bool {
         let is_recent = |m: &&Message| {
             history
                 .converged_at
@@ -294,7 +294,7 @@ impl DeliveryChecker {
         })
     }
 
-    pub fn finish_round(&mut self, history: &History, violations: &mut Violations) {
+    pub(crate) fn finish_round(&mut self, history: &History, violations: &mut Violations) {
         let channels: BTreeSet<&str> = self.messages.values().map(|m| m.channel.as_str()).collect();
         let audiences: HashMap<&str, Vec<Subscriber>> = channels
             .into_iter()
@@ -608,7 +608,7 @@ fn must_have_been_queued(client: &Conn, ack: &Ack) -> bool {
 }
 
 /// Returns `true` if `pattern` matches `channel`.
-pub fn matches(pattern: &str, channel: &str) -> bool {
+pub(crate) fn matches(pattern: &str, channel: &str) -> bool {
     if channel.starts_with('$') && !pattern.starts_with('$') {
         return false;
     }

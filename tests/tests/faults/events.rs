@@ -20,12 +20,12 @@ struct Watcher {
 }
 
 #[derive(Debug, Default)]
-pub struct EventChecker {
+pub(crate) struct EventChecker {
     watchers: HashMap<usize, Watcher>,
 }
 
 impl EventChecker {
-    pub fn observe(
+    pub(crate) fn observe(
         &mut self,
         history: &History,
         at: Time,
@@ -64,7 +64,12 @@ impl EventChecker {
     }
 
     /// Checks that every watcher's view matches the actual state.
-    pub fn finish_round(&mut self, history: &History, at: Time, violations: &mut Violations) {
+    pub(crate) fn finish_round(
+        &mut self,
+        history: &History,
+        at: Time,
+        violations: &mut Violations,
+    ) {
         for (conn, watcher) in &mut self.watchers {
             let Some(since) = watcher.since else {
                 continue;

@@ -10,16 +10,16 @@ use std::time::Duration;
 
 /// A guarantee quoted from the documentation.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Clone, Copy)]
-pub struct Promise {
+pub(crate) struct Promise {
     pub document: &'static str,
     pub quote: &'static str,
 }
 
 macro_rules! promises {
     ($($document:literal: $($name:ident $quote:literal,)*)*) => {
-        $($(pub const $name: Promise = Promise { document: $document, quote: $quote };)*)*
+        $($(pub(crate) const $name: Promise = Promise { document: $document, quote: $quote };)*)*
         /// All guarantees declared in this module.
-        pub const ALL: &[Promise] = &[$($($name,)*)*];
+        pub(crate) const ALL: &[Promise] = &[$($($name,)*)*];
     };
 }
 pub(crate) use promises;
@@ -67,7 +67,7 @@ const MAX_BURSTS: usize = 8;
 
 /// A violation of a guarantee.
 #[derive(Debug)]
-pub struct Violation {
+pub(crate) struct Violation {
     pub promise: Promise,
     pub at: Time,
     pub details: String,
@@ -75,10 +75,10 @@ pub struct Violation {
 
 /// The violations collected by the checks.
 #[derive(Debug, Default)]
-pub struct Violations(pub Vec<Violation>);
+pub(crate) struct Violations(pub Vec<Violation>);
 
 impl Violations {
-    pub fn push(&mut self, promise: Promise, at: Time, details: String) {
+    pub(crate) fn push(&mut self, promise: Promise, at: Time, details: String) {
         self.0.push(Violation {
             promise,
             at,
@@ -87,7 +87,7 @@ impl Violations {
     }
 
     /// Formats the number of violations of each guarantee, and the first violation of each burst.
-    pub fn report(&self) -> String {
+    pub(crate) fn report(&self) -> String {
         let mut by_promise: BTreeMap<Promise, Vec<&Violation>> = BTreeMap::new();
         for violation in &self.0 {
             by_promise
@@ -119,7 +119,7 @@ impl Violations {
 
 /// Checks a history entry by entry, retaining only the state that later checks need.
 #[derive(Debug, Default)]
-pub struct Checker {
+pub(crate) struct Checker {
     pub history: History,
     pub delivery: DeliveryChecker,
     pub replies: ReplyChecker,
@@ -128,7 +128,7 @@ pub struct Checker {
 }
 
 impl Checker {
-    pub fn observe(&mut self, at: Time, entry: &Entry) {
+    pub(crate) fn observe(&mut self, at: Time, entry: &Entry) {
         self.history.observe(at, entry);
         self.delivery
             .observe(&self.history, at, entry, &mut self.violations);
@@ -140,7 +140,7 @@ impl Checker {
 
     /// Runs the end-of-round checks. Call it once all faults are healed and all messages have
     /// arrived.
-    pub fn finish_round(&mut self, at: Time) {
+    pub(crate) fn finish_round(&mut self, at: Time) {
         self.replies
             .finish_round(&self.delivery, at, &mut self.violations);
         self.delivery

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 /// Time since the start of the test.
-pub type Time = Duration;
+pub(crate) type Time = Duration;
 
 /// Generous upper bound on how long a message can have been in flight when a fault starts.
 const MAX_IN_FLIGHT: Duration = Duration::from_secs(5);
@@ -16,11 +16,11 @@ const MAX_IN_FLIGHT: Duration = Duration::from_secs(5);
 /// began.
 const SHORT_PAUSE: Duration = Duration::from_millis(3500);
 /// Time within which all servers converge after a fault heals (docs/guides/high-availability.md).
-pub const CONVERGENCE_TIME: Duration = Duration::from_secs(10);
+pub(crate) const CONVERGENCE_TIME: Duration = Duration::from_secs(10);
 
 /// A kind of fault affecting one server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fault {
+pub(crate) enum Fault {
     /// SIGKILL, followed by a restart.
     Kill,
     /// SIGTERM, followed by a restart.
@@ -41,7 +41,7 @@ pub enum Fault {
 
 /// An event in the history.
 #[derive(Debug, Clone)]
-pub enum Entry {
+pub(crate) enum Entry {
     /// A server started accepting clients.
     Started {
         server: usize,
@@ -73,7 +73,7 @@ pub enum Entry {
 
 /// A connection. The hub treats each one as a separate client.
 #[derive(Debug)]
-pub struct Conn {
+pub(crate) struct Conn {
     pub server: usize,
     pub opened: Time,
     /// Set from the reply to `hello`, as is `origin`.
@@ -97,14 +97,14 @@ struct Incident {
 
 /// The current incarnation of a server.
 #[derive(Debug)]
-pub struct Incarnation {
+pub(crate) struct Incarnation {
     pub addr: String,
     pub origin: String,
 }
 
 /// The state shared by all checkers.
 #[derive(Debug, Default)]
-pub struct History {
+pub(crate) struct History {
     pub conns: HashMap<usize, Conn>,
     pub servers: HashMap<usize, Incarnation>,
     pub converged_at: Option<Time>,
@@ -114,7 +114,7 @@ pub struct History {
 }
 
 impl History {
-    pub fn observe(&mut self, at: Time, entry: &Entry) {
+    pub(crate) fn observe(&mut self, at: Time, entry: &Entry) {
         match entry {
             Entry::Started {
                 server,
@@ -202,21 +202,21 @@ impl History {
     }
 
     /// Discards closed connections and healed faults. Call it after the end-of-round checks.
-    pub fn finish_round(&mut self) {
+    pub(crate) fn finish_round(&mut self) {
         self.conns.retain(|_, conn| conn.closed.is_none());
         self.incidents.retain(|incident| incident.healed.is_none());
         self.converged_at = None;
     }
 
     /// Returns the start time of the incarnation with this origin.
-    pub fn start_time(&self, origin: &str) -> Option<Time> {
+    pub(crate) fn start_time(&self, origin: &str) -> Option<Time> {
         self.start_times.get(origin).copied()
     }
 
     /// Returns `true` if a fault excuses the loss of a message published on server `from` at time
     /// `sent`, for a client subscribed on server `to` since `since`. The loss must still be
     /// detectable.
-    pub fn may_lose(&self, from: usize, to: usize, sent: Time, since: Time) -> bool {
+    pub(crate) fn may_lose(&self, from: usize, to: usize, sent: Time, since: Time) -> bool {
         let is_cause = |incident: &Incident| {
             let has_started = match incident.fault {
                 // A draining server delivers everything before it exits, but its successor must
@@ -240,7 +240,7 @@ impl History {
     }
 
     /// Returns `true` if any fault has been in effect since `time`.
-    pub fn any_fault_since(&self, time: Time) -> bool {
+    pub(crate) fn any_fault_since(&self, time: Time) -> bool {
         self.incidents
             .iter()
             .any(|incident| self.in_effect(incident, time))
@@ -248,7 +248,7 @@ impl History {
 
     /// Returns `true` if one of `faults`, or CPU starvation, has affected `server` since the given
     /// time.
-    pub fn had_fault(&self, server: usize, faults: &[Fault], since: Time) -> bool {
+    pub(crate) fn had_fault(&self, server: usize, faults: &[Fault], since: Time) -> bool {
         let is_relevant = |incident: &&Incident| {
             incident.fault == Fault::CpuStarvation
                 || incident.server == server && faults.contains(&incident.fault)
@@ -260,7 +260,7 @@ impl History {
     }
 
     /// Returns the start time of the kill or drain that terminated the client's server.
-    pub fn terminated_by(&self, fault: Fault, client: &Conn) -> Option<Time> {
+    pub(crate) fn terminated_by(&self, fault: Fault, client: &Conn) -> Option<Time> {
         let mut incidents = self
             .incidents
             .iter()
@@ -272,7 +272,7 @@ impl History {
 
     /// Returns `true` if any fault has affected traffic between `server` and `peer`, which may be
     /// equal, since the given time.
-    pub fn was_disrupted(&self, server: usize, peer: usize, since: Time) -> bool {
+    pub(crate) fn was_disrupted(&self, server: usize, peer: usize, since: Time) -> bool {
         self.incidents
             .iter()
             .any(|incident| incident.affects(server, peer) && self.in_effect(incident, since))
@@ -280,7 +280,7 @@ impl History {
 
     /// Returns `true` if `server` should consider `peer` reachable, because no recent fault affects
     /// their link. An ongoing drain of `server` itself is ignored.
-    pub fn should_reach(&self, server: usize, peer: usize, at: Time) -> bool {
+    pub(crate) fn should_reach(&self, server: usize, peer: usize, at: Time) -> bool {
         let is_own_drain = |incident: &Incident| {
             incident.server == server && incident.fault == Fault::Drain && incident.healed.is_none()
         };
@@ -292,7 +292,7 @@ impl History {
     }
 
     /// Returns `true` if `server` has been down long enough for all peers to have detected it.
-    pub fn is_known_dead(&self, server: usize, at: Time) -> bool {
+    pub(crate) fn is_known_dead(&self, server: usize, at: Time) -> bool {
         let is_down = |incident: &Incident| {
             matches!(incident.fault, Fault::Kill | Fault::Drain) && incident.healed.is_none()
         };

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 /// One fault in a schedule.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Step {
+pub(crate) struct Step {
     pub fault: Fault,
     pub server: usize,
     /// The peers affected by the fault: one for a partial partition, otherwise all.
@@ -20,7 +20,7 @@ pub struct Step {
 
 /// Generates `count` faults. Faults may overlap, but never on the same server, and never on all
 /// servers at once.
-pub fn choose(rng: &mut Rng, count: usize, servers: usize, has_network: bool) -> Vec<Step> {
+pub(crate) fn choose(rng: &mut Rng, count: usize, servers: usize, has_network: bool) -> Vec<Step> {
     let mut steps: Vec<Step> = Vec::new();
     let mut start = Duration::ZERO;
     while steps.len() < count {
@@ -69,7 +69,12 @@ pub fn choose(rng: &mut Rng, count: usize, servers: usize, has_network: bool) ->
 
 /// Injects the faults on schedule. On return, all servers are running and all partitions are
 /// healed.
-pub fn inject(steps: &[Step], cluster: &mut Cluster, network: Option<&Network>, log: &FaultLog) {
+pub(crate) fn inject(
+    steps: &[Step],
+    cluster: &mut Cluster,
+    network: Option<&Network>,
+    log: &FaultLog,
+) {
     let started = Instant::now();
     let mut transitions: Vec<(Time, bool, &Step)> = steps
         .iter()
@@ -103,7 +108,7 @@ pub fn inject(steps: &[Step], cluster: &mut Cluster, network: Option<&Network>, 
 }
 
 /// Returns the history entry for a server that has just started.
-pub fn started_entry(cluster: &Cluster, server: usize) -> Entry {
+pub(crate) fn started_entry(cluster: &Cluster, server: usize) -> Entry {
     let hub = cluster.hub(server);
     Entry::Started {
         server,

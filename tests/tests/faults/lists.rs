@@ -17,7 +17,7 @@ const LISTS: [(&str, &[&str]); 4] = [
 
 /// The lists reported by one server.
 #[derive(Debug, Clone, Default)]
-pub struct View {
+pub(crate) struct View {
     pub server: String,
     /// The simulated clients as `name@server`, and the names of the live servers.
     pub members: BTreeSet<String>,
@@ -28,7 +28,7 @@ pub struct View {
 }
 
 /// Fetches all lists from one server.
-pub fn view(hub: &Hub) -> View {
+pub(crate) fn view(hub: &Hub) -> View {
     let mut client = hub.client(Encoding::Json);
     // The pattern matches the simulated clients, but not this one.
     let clients = client.call("clients c*").json()["clients"].clone();
@@ -74,7 +74,7 @@ pub fn view(hub: &Hub) -> View {
 }
 
 /// Describes how the views differ from the expected `members` or from each other.
-pub fn differences(views: &[View], members: &BTreeSet<String>) -> Vec<String> {
+pub(crate) fn differences(views: &[View], members: &BTreeSet<String>) -> Vec<String> {
     let mut differences = Vec::new();
     for view in views {
         let server = &view.server;

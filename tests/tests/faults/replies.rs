@@ -34,7 +34,7 @@ struct Provider {
 }
 
 #[derive(Debug, Default)]
-pub struct ReplyChecker {
+pub(crate) struct ReplyChecker {
     /// Commands awaiting a reply, keyed by connection and `id`.
     pending: BTreeMap<(usize, u64), PendingCommand>,
     /// Connection, `id` and close time of publishes that were unacknowledged when the hub closed
@@ -44,7 +44,7 @@ pub struct ReplyChecker {
 }
 
 impl ReplyChecker {
-    pub fn observe(
+    pub(crate) fn observe(
         &mut self,
         history: &History,
         at: Time,
@@ -253,11 +253,11 @@ impl ReplyChecker {
     }
 
     /// Returns the number of commands awaiting a reply on open connections.
-    pub fn pending_count(&self) -> usize {
+    pub(crate) fn pending_count(&self) -> usize {
         self.pending.len()
     }
 
-    pub fn finish_round(
+    pub(crate) fn finish_round(
         &mut self,
         delivery: &DeliveryChecker,
         at: Time,

@@ -11,7 +11,7 @@ use std::process::Command;
 const ALL_DISCONNECTED: &str =
     "SELECT 1 FROM hubbub.server HAVING bool_and(pg_try_advisory_xact_lock(7411, number))";
 
-pub fn hubbubd<const N: usize>(args: [&str; N]) -> Finished {
+pub(crate) fn hubbubd<const N: usize>(args: [&str; N]) -> Finished {
     let mut command = Command::new(binaries::hubbubd());
     command.args(args);
     Program::start(command).finish()

@@ -15,7 +15,7 @@ const MESSAGES: u64 = 300;
 
 /// Asserts that the database and every subscription have exactly the acknowledged messages, in
 /// sequence order.
-pub fn assert_same_history(
+pub(crate) fn assert_same_history(
     mut acknowledged: Vec<(u64, String)>,
     subscriptions: &[TimedStream<Delivery>],
     server: &Postgres,

@@ -3,10 +3,10 @@
 use hubbub_tests::client::http::Response;
 use hubbub_tests::{Client, Encoding, Hub, wait};
 
-pub const PASSWORD: &str = "correct-horse";
+pub(crate) const PASSWORD: &str = "correct-horse";
 
 /// Adds the admin account `ann` and returns an operator connection.
-pub fn with_admin(hub: &Hub) -> Client {
+pub(crate) fn with_admin(hub: &Hub) -> Client {
     let mut operator = hub.operator();
     operator.call("account add ann role=admin").ok();
     operator
@@ -14,7 +14,7 @@ pub fn with_admin(hub: &Hub) -> Client {
 
 /// Runs `token create` with these arguments, and returns the secret.
 #[track_caller]
-pub fn token(issuer: &mut Client, arguments: &str) -> String {
+pub(crate) fn token(issuer: &mut Client, arguments: &str) -> String {
     issuer.call(&format!("token create {arguments}")).json()["token"]
         .as_str()
         .unwrap()
@@ -23,7 +23,7 @@ pub fn token(issuer: &mut Client, arguments: &str) -> String {
 
 /// Adds an account with these rules and [`PASSWORD`], and returns a token for it.
 #[track_caller]
-pub fn account(operator: &mut Client, name: &str, rules: &str) -> String {
+pub(crate) fn account(operator: &mut Client, name: &str, rules: &str) -> String {
     operator
         .call(&format!("account add {name} can={rules} {PASSWORD}"))
         .ok();
@@ -31,7 +31,7 @@ pub fn account(operator: &mut Client, name: &str, rules: &str) -> String {
 }
 
 /// Logs in with a token, or with a name and a password. Returns `None` if the login is rejected.
-pub fn try_login(hub: &Hub, credential: &str) -> Option<Client> {
+pub(crate) fn try_login(hub: &Hub, credential: &str) -> Option<Client> {
     let mut client = hub.client(Encoding::Json);
     let is_accepted = client
         .call(&format!("login {credential}"))
@@ -42,13 +42,13 @@ pub fn try_login(hub: &Hub, credential: &str) -> Option<Client> {
 }
 
 /// Logs in, retrying until the credential has propagated to this server.
-pub fn login(hub: &Hub, credential: &str) -> Client {
+pub(crate) fn login(hub: &Hub, credential: &str) -> Client {
     wait::until("the login to succeed", || try_login(hub, credential))
 }
 
 /// Returns the payloads in a channel's history.
 #[track_caller]
-pub fn history(client: &mut Client, channel: &str) -> Vec<String> {
+pub(crate) fn history(client: &mut Client, channel: &str) -> Vec<String> {
     let reply = client.call(&format!("history {channel}"));
     let messages = reply.json()["messages"].as_array().unwrap();
     messages
@@ -59,7 +59,7 @@ pub fn history(client: &mut Client, channel: &str) -> Vec<String> {
 
 /// Sends all commands before reading any reply, and asserts that each succeeds.
 #[track_caller]
-pub fn pipeline(client: &mut Client, commands: &[impl AsRef<str>]) {
+pub(crate) fn pipeline(client: &mut Client, commands: &[impl AsRef<str>]) {
     for command in commands {
         client.send(command.as_ref());
     }
@@ -69,6 +69,6 @@ pub fn pipeline(client: &mut Client, commands: &[impl AsRef<str>]) {
 }
 
 /// Sends an anonymous HTTP request as if a proxy had forwarded it from `addr`.
-pub fn proxied_request(hub: &Hub, addr: &str, request_line: &str, body: &str) -> Response {
+pub(crate) fn proxied_request(hub: &Hub, addr: &str, request_line: &str, body: &str) -> Response {
     hub.http(request_line, &[&format!("X-Forwarded-For: {addr}")], body)
 }

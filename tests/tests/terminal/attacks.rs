@@ -7,7 +7,7 @@
 const MARKER: &str = "7777";
 
 /// Fixed payloads, as `(name, text)`.
-pub const ATTACKS: &[(&str, &str)] = &[
+pub(crate) const ATTACKS: &[(&str, &str)] = &[
     (
         "all of C0",
         "\0\u{1}\u{2}\u{3}\u{4}\u{5}\u{6}\u{7}\u{8}\t\n\u{b}\u{c}\r\u{e}\u{f}\u{10}\u{11}\u{12}\u{13}\u{14}\u{15}\u{16}\u{17}\u{18}\u{19}\u{1a}\u{1b}\u{1c}\u{1d}\u{1e}\u{1f}\u{7f}",
@@ -154,7 +154,7 @@ const LONG_ATTACKS: &[(&str, &str, &str, usize)] = &[
 ];
 
 /// Returns all payloads with their names.
-pub fn attacks() -> Vec<(&'static str, String)> {
+pub(crate) fn attacks() -> Vec<(&'static str, String)> {
     let short = ATTACKS
         .iter()
         .map(|(name, text)| (*name, (*text).to_owned()));
@@ -165,7 +165,7 @@ pub fn attacks() -> Vec<(&'static str, String)> {
 }
 
 /// Truncates `text` to at most `max_bytes` at a character boundary.
-pub fn truncate(text: &str, max_bytes: usize) -> &str {
+pub(crate) fn truncate(text: &str, max_bytes: usize) -> &str {
     let mut end = max_bytes.min(text.len());
     while !text.is_char_boundary(end) {
         end -= 1;
@@ -176,7 +176,7 @@ pub fn truncate(text: &str, max_bytes: usize) -> &str {
 /// Returns the escape sequences and characters in `output` that can only have come from an attack.
 ///
 /// Characters for which `is_allowed` returns `true` are ignored.
-pub fn find_leaks(output: &[u8], is_allowed: fn(char) -> bool) -> Vec<String> {
+pub(crate) fn find_leaks(output: &[u8], is_allowed: fn(char) -> bool) -> Vec<String> {
     let text = String::from_utf8_lossy(output);
     let mut found = Vec::new();
     let mut chars = text.chars().peekable();
@@ -243,7 +243,7 @@ fn affects_layout(character: char) -> bool {
 }
 
 /// Returns `true` for noncharacters and characters that can hide text.
-pub fn is_hidden(character: char) -> bool {
+pub(crate) fn is_hidden(character: char) -> bool {
     matches!(character,
         '\u{feff}' | '\u{fff9}'..='\u{fffb}' | '\u{fdd0}'..='\u{fdef}' | '\u{e0000}'..='\u{e007f}')
         || u32::from(character) & 0xfffe == 0xfffe

@@ -19,7 +19,7 @@ const RESEND_INTERVAL: Duration = Duration::from_millis(300);
 const DEPTH: usize = 30;
 
 /// The vertical borders that must stay intact on the screen.
-pub struct Frame {
+pub(crate) struct Frame {
     /// The columns that contain a border.
     pub columns: &'static [u16],
     /// The rows that the borders span.
@@ -66,7 +66,7 @@ fn find_defect(screen: &vt100::Screen, frame: &Frame) -> Option<String> {
 
 /// Sends every attack by every route to `bob`, who has a draft in `#ops`, and asserts after each
 /// that the terminal is unaffected.
-pub fn assert_attacks_are_harmless(hub: &Hub, terminal: &Terminal, frame: &Frame) {
+pub(crate) fn assert_attacks_are_harmless(hub: &Hub, terminal: &Terminal, frame: &Frame) {
     let mut eve = hub.named(Encoding::Json, "eve");
     wait::until("bob to subscribe", || {
         (eve.call("publish ops hello").json()["subscribers"] == 1).then_some(())

@@ -4,19 +4,19 @@ use hubbub_tests::terminal::Builder;
 use hubbub_tests::{Client, Encoding, Hub, Terminal, wait};
 
 /// Starts a terminal of 24 rows and 100 columns, and waits until it shows `#ops`.
-pub fn start_user(hub: &Hub, name: &str) -> Terminal {
+pub(crate) fn start_user(hub: &Hub, name: &str) -> Terminal {
     ops_terminal(hub, name).start_in_ops()
 }
 
 /// Returns a builder for a terminal that joins `#ops` as `name`.
-pub fn ops_terminal(hub: &Hub, name: &str) -> Builder {
+pub(crate) fn ops_terminal(hub: &Hub, name: &str) -> Builder {
     Terminal::builder()
         .hub(hub)
         .args(["--name", name, "--join", "ops"])
 }
 
 /// An extension of [`Builder`] for terminals that join `#ops`.
-pub trait BuilderExt {
+pub(crate) trait BuilderExt {
     /// Starts the terminal and waits until it shows `#ops`.
     fn start_in_ops(self) -> Terminal;
 }
@@ -30,7 +30,7 @@ impl BuilderExt for Builder {
 }
 
 /// Creates a home directory whose `terminal.toml` contains `text`.
-pub fn home_with_config(text: &str) -> tempfile::TempDir {
+pub(crate) fn home_with_config(text: &str) -> tempfile::TempDir {
     let home = tempfile::tempdir().expect("failed to create a temporary directory");
     let dir = home.path().join("config/hubbub");
     std::fs::create_dir_all(&dir)
@@ -40,13 +40,13 @@ pub fn home_with_config(text: &str) -> tempfile::TempDir {
 }
 
 /// Connects a client that uses the text protocol.
-pub fn text_client(hub: &Hub, name: &str) -> Client {
+pub(crate) fn text_client(hub: &Hub, name: &str) -> Client {
     hub.named(Encoding::Text, name)
 }
 
 /// Waits until the header shows the name of `conversation`.
 #[track_caller]
-pub fn wait_for_conversation(terminal: &Terminal, conversation: &str) {
+pub(crate) fn wait_for_conversation(terminal: &Terminal, conversation: &str) {
     let start = format!(" {conversation} ");
     terminal.wait_for(&format!("{conversation} in the header"), |screen| {
         (row_text(screen, 0) + " ")
@@ -57,7 +57,7 @@ pub fn wait_for_conversation(terminal: &Terminal, conversation: &str) {
 
 /// Waits until the header contains `text`.
 #[track_caller]
-pub fn wait_for_header(terminal: &Terminal, text: &str) {
+pub(crate) fn wait_for_header(terminal: &Terminal, text: &str) {
     terminal.wait_for(&format!("{text:?} in the header"), |screen| {
         row_text(screen, 0).contains(text).then_some(())
     });
@@ -65,7 +65,7 @@ pub fn wait_for_header(terminal: &Terminal, text: &str) {
 
 /// Waits until sidebar entry `number` reads `text`: a conversation's name and its unread counts.
 #[track_caller]
-pub fn wait_for_sidebar_entry(terminal: &Terminal, number: usize, text: &str) {
+pub(crate) fn wait_for_sidebar_entry(terminal: &Terminal, number: usize, text: &str) {
     let start = format!("{number} ");
     terminal.wait_for(&format!("{number} {text:?} in the sidebar"), |screen| {
         let rows = (1..screen.size().0).map(|row| row_text(screen, row));
@@ -79,7 +79,7 @@ pub fn wait_for_sidebar_entry(terminal: &Terminal, number: usize, text: &str) {
 
 /// Waits until the status line contains `text`, and returns the line.
 #[track_caller]
-pub fn wait_for_status(terminal: &Terminal, text: &str) -> String {
+pub(crate) fn wait_for_status(terminal: &Terminal, text: &str) -> String {
     terminal.wait_for(&format!("{text:?} in the status line"), |screen| {
         let status = status_line(screen);
         status.contains(text).then_some(status)
@@ -87,12 +87,12 @@ pub fn wait_for_status(terminal: &Terminal, text: &str) -> String {
 }
 
 /// Returns the status line, assuming that the input below it is one row high.
-pub fn status_line(screen: &vt100::Screen) -> String {
+pub(crate) fn status_line(screen: &vt100::Screen) -> String {
     row_text(screen, screen.size().0.saturating_sub(2))
 }
 
 /// Returns one row of the screen without trailing spaces.
-pub fn row_text(screen: &vt100::Screen, row: u16) -> String {
+pub(crate) fn row_text(screen: &vt100::Screen, row: u16) -> String {
     let (_, columns) = screen.size();
     screen
         .rows(0, columns)
@@ -103,13 +103,13 @@ pub fn row_text(screen: &vt100::Screen, row: u16) -> String {
 }
 
 /// Collapses each run of whitespace into a single space.
-pub fn collapse_whitespace(text: &str) -> String {
+pub(crate) fn collapse_whitespace(text: &str) -> String {
     text.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
 /// Waits until `channel` has exactly `count` subscribers.
 #[track_caller]
-pub fn wait_for_subscribers(hub: &Hub, channel: &str, count: usize) {
+pub(crate) fn wait_for_subscribers(hub: &Hub, channel: &str, count: usize) {
     let mut client = hub.client(Encoding::Json);
     wait::until(&format!("{count} subscribers in {channel}"), || {
         let clients = client.call(&format!("who {channel}")).json()["clients"].clone();

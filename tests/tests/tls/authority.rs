@@ -4,14 +4,14 @@ use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use std::path::{Path, PathBuf};
 
 /// A CA that writes the certificates and keys it issues to `dir`.
-pub struct Authority {
+pub(crate) struct Authority {
     dir: PathBuf,
     issuer: Issuer<'static, KeyPair>,
 }
 
 impl Authority {
     /// Creates a CA and writes its certificate to `<name>.pem` in `dir`.
-    pub fn new(dir: &Path, name: &str) -> Authority {
+    pub(crate) fn new(dir: &Path, name: &str) -> Authority {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.distinguished_name.push(DnType::CommonName, name);
@@ -29,12 +29,12 @@ impl Authority {
 
     /// Issues a certificate with the common name `name`, and returns the paths of the certificate
     /// and its key.
-    pub fn issue(&self, name: &str, hosts: &[&str]) -> (PathBuf, PathBuf) {
+    pub(crate) fn issue(&self, name: &str, hosts: &[&str]) -> (PathBuf, PathBuf) {
         self.issue_with(name, hosts, |_| {})
     }
 
     /// Like [`Self::issue`], but `customize` can adjust the parameters before signing.
-    pub fn issue_with(
+    pub(crate) fn issue_with(
         &self,
         name: &str,
         hosts: &[&str],

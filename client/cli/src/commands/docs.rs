@@ -14,13 +14,13 @@ Examples:
   hubbub completions bash > ~/.local/share/bash-completion/completions/hubbub
   hubbub completions zsh > ~/.zfunc/_hubbub
   hubbub completions fish > ~/.config/fish/completions/hubbub.fish")]
-pub struct CompletionsArgs {
+pub(crate) struct CompletionsArgs {
     /// Shell to generate completions for
     shell: Shell,
 }
 
 /// Runs `hubbub completions`.
-pub fn completions(mut command: Command, args: CompletionsArgs) -> Result<(), Failure> {
+pub(crate) fn completions(mut command: Command, args: CompletionsArgs) -> Result<(), Failure> {
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut command, "hubbub", &mut script);
     print(&script)
@@ -34,7 +34,7 @@ Examples:
   hubbub man pub | man -l -
   hubbub man bench pub | man -l -
   hubbub man --dir ~/.local/share/man/man1")]
-pub struct ManArgs {
+pub(crate) struct ManArgs {
     /// Command whose page to print
     subcommand: Vec<String>,
     /// Write all pages to this directory
@@ -43,7 +43,7 @@ pub struct ManArgs {
 }
 
 /// Runs `hubbub man`.
-pub fn man(mut command: Command, args: ManArgs) -> Result<(), Failure> {
+pub(crate) fn man(mut command: Command, args: ManArgs) -> Result<(), Failure> {
     command.build();
     if let Some(dir) = args.dir {
         return write_pages(&command, &dir);
@@ -78,7 +78,7 @@ fn write_pages(command: &Command, dir: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-pub fn render_page(command: Command) -> Result<Vec<u8>, Failure> {
+pub(crate) fn render_page(command: Command) -> Result<Vec<u8>, Failure> {
     let mut page = Vec::new();
     // clap_mangen omits the description of options that are hidden from `-h`.
     let command = command.mut_args(|arg| arg.hide_short_help(false));

@@ -39,7 +39,7 @@ Examples:
   hubbub clients 'bob*'
   hubbub clients closed --limit 20
   hubbub clients --json | jq -r '.clients[].name'")]
-pub struct ClientsArgs {
+pub(crate) struct ClientsArgs {
     /// Filter by state (open, closed or all) and by name, where * matches any characters
     #[arg(value_name = "STATE|PATTERN", num_args = 0..=2)]
     filters: Vec<String>,
@@ -52,7 +52,7 @@ pub struct ClientsArgs {
 }
 
 /// Runs `hubbub clients`.
-pub async fn clients(globals: &Globals, args: ClientsArgs) -> Result<(), Failure> {
+pub(crate) async fn clients(globals: &Globals, args: ClientsArgs) -> Result<(), Failure> {
     let (state, pattern) = parse_filters(&args.filters)?;
     let mut params = serde_json::Map::new();
     let scope = args
@@ -112,10 +112,10 @@ fn parse_filters(filters: &[String]) -> Result<(Option<State>, Option<&str>), Fa
 Examples:
   hubbub servers
   hubbub servers --json | jq '.servers[] | select(.state != \"alive\")'")]
-pub struct ServersArgs {}
+pub(crate) struct ServersArgs {}
 
 /// Runs `hubbub servers`.
-pub async fn servers(globals: &Globals, _: ServersArgs) -> Result<(), Failure> {
+pub(crate) async fn servers(globals: &Globals, _: ServersArgs) -> Result<(), Failure> {
     globals
         .run_command("servers", (), |list: &ServersReply, out| {
             print_list(
@@ -139,13 +139,13 @@ pub async fn servers(globals: &Globals, _: ServersArgs) -> Result<(), Failure> {
 Examples:
   hubbub channels
   hubbub channels 'ops.>'")]
-pub struct ChannelsArgs {
+pub(crate) struct ChannelsArgs {
     /// List only channels that match this pattern
     pattern: Option<String>,
 }
 
 /// Runs `hubbub channels`.
-pub async fn channels(globals: &Globals, args: ChannelsArgs) -> Result<(), Failure> {
+pub(crate) async fn channels(globals: &Globals, args: ChannelsArgs) -> Result<(), Failure> {
     let params = args.pattern.map_or(json!({}), |p| json!({ "match": p }));
     globals
         .run_command("channels", params, |list: &ChannelsReply, out| {
@@ -187,13 +187,13 @@ pub async fn channels(globals: &Globals, args: ChannelsArgs) -> Result<(), Failu
 #[command(after_help = "\
 Examples:
   hubbub who ops")]
-pub struct WhoArgs {
+pub(crate) struct WhoArgs {
     /// Channel name
     channel: String,
 }
 
 /// Runs `hubbub who`.
-pub async fn who(globals: &Globals, args: WhoArgs) -> Result<(), Failure> {
+pub(crate) async fn who(globals: &Globals, args: WhoArgs) -> Result<(), Failure> {
     globals
         .run_command(
             "who",
@@ -216,10 +216,10 @@ pub async fn who(globals: &Globals, args: WhoArgs) -> Result<(), Failure> {
 #[command(after_help = "\
 Examples:
   hubbub services")]
-pub struct ServicesArgs {}
+pub(crate) struct ServicesArgs {}
 
 /// Runs `hubbub services`.
-pub async fn services(globals: &Globals, _: ServicesArgs) -> Result<(), Failure> {
+pub(crate) async fn services(globals: &Globals, _: ServicesArgs) -> Result<(), Failure> {
     globals
         .run_command("services", (), |list: &ServicesReply, out| {
             let mut table = Table::new(&[
@@ -261,7 +261,7 @@ Examples:
   hubbub groups --json | jq '.groups[] | select(.waiting > 100)'
   hubbub groups --retry workers jobs
   hubbub groups --delete workers 'images.*'")]
-pub struct GroupsArgs {
+pub(crate) struct GroupsArgs {
     /// Delete a group and its pending messages
     #[arg(long, num_args = 2, value_names = ["GROUP", "CHANNEL"], conflicts_with = "retry")]
     delete: Option<Vec<String>>,
@@ -271,7 +271,7 @@ pub struct GroupsArgs {
 }
 
 /// Runs `hubbub groups`.
-pub async fn groups(globals: &Globals, args: GroupsArgs) -> Result<(), Failure> {
+pub(crate) async fn groups(globals: &Globals, args: GroupsArgs) -> Result<(), Failure> {
     let change = match (args.delete.as_deref(), args.retry.as_deref()) {
         (Some([group, channel]), _) => Some(("delete", group, channel)),
         (_, Some([group, channel])) => Some(("retry", group, channel)),
@@ -338,7 +338,7 @@ Examples:
   hubbub history ops --since 10m
   hubbub history ops --export > ops.jsonl
   hubbub history ops --json | jq -c '.messages[].data'")]
-pub struct HistoryArgs {
+pub(crate) struct HistoryArgs {
     /// Channel name
     channel: String,
     /// Print only the last N messages
@@ -357,7 +357,7 @@ pub struct HistoryArgs {
 }
 
 /// Runs `hubbub history`.
-pub async fn history(globals: &Globals, args: HistoryArgs) -> Result<(), Failure> {
+pub(crate) async fn history(globals: &Globals, args: HistoryArgs) -> Result<(), Failure> {
     if args.export {
         return transfer::export(globals, &args.channel, args.since).await;
     }
@@ -398,7 +398,7 @@ fn push_history_line(message: &Message, format: OutputFormat, out: &Output, line
 }
 
 /// Prints a rendered table, with notices on standard error if it is incomplete or empty.
-pub fn print_list(
+pub(crate) fn print_list(
     out: &mut Output,
     table: &str,
     empty_notice: &str,

@@ -23,7 +23,7 @@ Examples:
 
 Prompts for your name and password, or reads them from standard input, one per line. The password is not stored: a \
 new token is saved to logins.json in the configuration directory. Scripts can set HUBBUB_TOKEN instead.")]
-pub struct LoginArgs {
+pub(crate) struct LoginArgs {
     /// Hub address, which becomes the default until you log out [default: the --server value]
     #[arg(value_name = "SERVER")]
     hub: Option<String>,
@@ -33,7 +33,7 @@ pub struct LoginArgs {
 }
 
 /// Runs `hubbub login`.
-pub async fn login(globals: &Globals, args: LoginArgs) -> Result<(), Failure> {
+pub(crate) async fn login(globals: &Globals, args: LoginArgs) -> Result<(), Failure> {
     let has_server_arg = args.hub.is_some();
     let mut globals = with_server(globals, args.hub);
     let previous = credentials::find(&globals.addresses(None).join(","))?;
@@ -136,7 +136,7 @@ fn with_server(globals: &Globals, hub: Option<String>) -> Globals {
 
 /// Creates a token for this machine. A restricted token cannot create others, so in that case it is
 /// returned itself.
-pub async fn create_machine_token(
+pub(crate) async fn create_machine_token(
     globals: &Globals,
     client: &Client,
     account: &str,
@@ -182,14 +182,14 @@ Examples:
   hubbub logout hub.example.org
 
 Also revokes the saved token, and any tokens for your own account that were created with it.")]
-pub struct LogoutArgs {
+pub(crate) struct LogoutArgs {
     /// Hub address [default: the --server value]
     #[arg(value_name = "SERVER")]
     hub: Option<String>,
 }
 
 /// Runs `hubbub logout`.
-pub async fn logout(globals: &Globals, args: LogoutArgs) -> Result<(), Failure> {
+pub(crate) async fn logout(globals: &Globals, args: LogoutArgs) -> Result<(), Failure> {
     let globals = with_server(globals, args.hub);
     let addresses = globals.addresses(None).join(",");
     let Some(login) = credentials::find(&addresses)? else {

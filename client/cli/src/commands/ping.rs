@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 /// Options shared by `hubbub ping` and `hubbub legacy persistent ping`.
 #[derive(Debug, Args)]
-pub struct PingArgs {
+pub(crate) struct PingArgs {
     /// Number of round trips
     #[arg(long, short = 'c', value_name = "N", default_value = "4", value_parser = parse_positive::<NonZeroU64>)]
     count: NonZeroU64,
@@ -28,7 +28,7 @@ impl PingArgs {
     ///
     /// `ping` performs one round trip and returns the responder's display name and the fields for
     /// JSON output.
-    pub async fn measure(
+    pub(crate) async fn measure(
         &self,
         json: bool,
         mut ping: impl AsyncFnMut() -> Result<(String, Value), Failure>,
@@ -68,7 +68,7 @@ impl PingArgs {
 }
 
 /// Runs `hubbub ping`.
-pub async fn run(globals: &Globals, args: &PingArgs) -> Result<(), Failure> {
+pub(crate) async fn run(globals: &Globals, args: &PingArgs) -> Result<(), Failure> {
     let client = globals.connect(OnDisconnect::Exit).await?;
     let server = client.server_info().server;
     let ping = async || {

@@ -19,14 +19,14 @@ Examples:
   hubbub whois bob
   hubbub whois bob@alpha --json
   hubbub whois")]
-pub struct WhoisArgs {
+pub(crate) struct WhoisArgs {
     /// Client name, or NAME@SERVER in a cluster [default: this connection]
     #[arg(value_name = "NAME")]
     client: Option<String>,
 }
 
 /// Runs `hubbub whois`.
-pub async fn whois(globals: &Globals, args: WhoisArgs) -> Result<(), Failure> {
+pub(crate) async fn whois(globals: &Globals, args: WhoisArgs) -> Result<(), Failure> {
     let (op, params) = match args.client {
         Some(name) => ("whois", json!({ "name": name })),
         None => ("whoami", json!({})),
@@ -80,10 +80,10 @@ fn client_details(info: &ClientInfo) -> Vec<(&'static str, String)> {
 Examples:
   hubbub stats
   hubbub stats --json | jq .messages_out")]
-pub struct StatsArgs {}
+pub(crate) struct StatsArgs {}
 
 /// Runs `hubbub stats`.
-pub async fn stats(globals: &Globals, _: StatsArgs) -> Result<(), Failure> {
+pub(crate) async fn stats(globals: &Globals, _: StatsArgs) -> Result<(), Failure> {
     globals
         .run_command("stats", (), |stats: &StatsReply, out| {
             let Ok(Value::Object(counters)) = serde_json::to_value(stats) else {
@@ -111,7 +111,7 @@ Examples:
   hubbub create ops
   hubbub create ops 'Builds and deployments'
   hubbub create alerts keep=30d     (durable, with 30 days of retention)")]
-pub struct CreateArgs {
+pub(crate) struct CreateArgs {
     /// Channel name
     channel: String,
     /// Channel topic, optionally preceded by keep=TIME to set the retention
@@ -120,7 +120,7 @@ pub struct CreateArgs {
 }
 
 /// Runs `hubbub create`.
-pub async fn create(globals: &Globals, args: CreateArgs) -> Result<(), Failure> {
+pub(crate) async fn create(globals: &Globals, args: CreateArgs) -> Result<(), Failure> {
     let confirmation = format!("created {}\n", escape_text(&args.channel));
     // `keep=` follows the syntax of the text protocol's `create` command.
     let keep = args
@@ -147,13 +147,13 @@ Example:
   hubbub delete ops
 
 Only the channel's owner or an admin can delete it.")]
-pub struct DeleteArgs {
+pub(crate) struct DeleteArgs {
     /// Channel name
     channel: String,
 }
 
 /// Runs `hubbub delete`.
-pub async fn delete(globals: &Globals, args: DeleteArgs) -> Result<(), Failure> {
+pub(crate) async fn delete(globals: &Globals, args: DeleteArgs) -> Result<(), Failure> {
     let client = globals.connect_as_admin().await?;
     let confirmation = format!("deleted {}\n", escape_text(&args.channel));
     globals
@@ -172,7 +172,7 @@ pub async fn delete(globals: &Globals, args: DeleteArgs) -> Result<(), Failure> 
 Examples:
   hubbub topic ops
   hubbub topic ops 'Builds and deployments'")]
-pub struct TopicArgs {
+pub(crate) struct TopicArgs {
     /// Channel name
     channel: String,
     /// New topic
@@ -181,7 +181,7 @@ pub struct TopicArgs {
 }
 
 /// Runs `hubbub topic`.
-pub async fn topic(globals: &Globals, args: TopicArgs) -> Result<(), Failure> {
+pub(crate) async fn topic(globals: &Globals, args: TopicArgs) -> Result<(), Failure> {
     let params = with_text(json!({ "channel": args.channel }), "topic", &args.topic);
     globals
         .run_command("topic", params, |reply: &TopicReply, out| {
@@ -208,14 +208,14 @@ pub async fn topic(globals: &Globals, args: TopicArgs) -> Result<(), Failure> {
 #[command(after_help = "\
 Examples:
   hubbub reverse 'Grüße, Welt'")]
-pub struct ReverseArgs {
+pub(crate) struct ReverseArgs {
     /// Text to reverse
     #[arg(required = true, allow_hyphen_values = true, value_parser = free_text())]
     text: Vec<String>,
 }
 
 /// Runs `hubbub reverse`.
-pub async fn reverse(globals: &Globals, args: ReverseArgs) -> Result<(), Failure> {
+pub(crate) async fn reverse(globals: &Globals, args: ReverseArgs) -> Result<(), Failure> {
     let params = json!({ "text": args.text.join(" ") });
     globals
         .run_command("reverse", params, |reply: &TextReply, out| {
@@ -242,7 +242,7 @@ Examples:
 
 Only admins can set the server's welcome message. Your own lasts only as long as the connection; to keep one, run \
 hubbub --name bob and type /set welcome TEXT.")]
-pub struct WelcomeArgs {
+pub(crate) struct WelcomeArgs {
     /// New welcome message
     #[arg(allow_hyphen_values = true, value_parser = free_text())]
     text: Vec<String>,
@@ -252,7 +252,7 @@ pub struct WelcomeArgs {
 }
 
 /// Runs `hubbub welcome`.
-pub async fn welcome(globals: &Globals, args: WelcomeArgs) -> Result<(), Failure> {
+pub(crate) async fn welcome(globals: &Globals, args: WelcomeArgs) -> Result<(), Failure> {
     let scope = if args.scope == Scope::Server {
         "server"
     } else {
@@ -290,13 +290,13 @@ Examples:
   hubbub get name
 
 A name lasts only as long as the connection. To use one for another command, run hubbub --name bob COMMAND.")]
-pub struct NameArgs {
+pub(crate) struct NameArgs {
     /// New name
     new_name: Option<String>,
 }
 
 /// Runs `hubbub get name` and `hubbub set name`.
-pub async fn name(globals: &Globals, args: NameArgs) -> Result<(), Failure> {
+pub(crate) async fn name(globals: &Globals, args: NameArgs) -> Result<(), Failure> {
     if args.new_name.is_some() {
         print_notice("the name applies only to this connection; use --name with other commands");
     }

@@ -17,11 +17,11 @@ use std::time::Duration;
 const RESERVED_FDS: u64 = 64;
 
 /// The message for [`RequestError::Closed`].
-pub const CLOSED_MESSAGE: &str = "connection closed before any data was received";
+pub(super) const CLOSED_MESSAGE: &str = "connection closed before any data was received";
 
 /// The error of a failed request.
 #[derive(Debug)]
-pub enum RequestError {
+pub(super) enum RequestError {
     /// Connecting, reading or writing failed.
     Io(io::Error),
     /// The operation timed out after this duration.
@@ -36,7 +36,7 @@ pub enum RequestError {
 
 impl RequestError {
     /// Converts the error into a command failure that names the server's address.
-    pub fn into_failure(self, addr: impl std::fmt::Display) -> Failure {
+    pub(super) fn into_failure(self, addr: impl std::fmt::Display) -> Failure {
         match self {
             RequestError::Io(error) => Failure::new(Exit::NoConnection, format!("{addr}: {error}")),
             RequestError::Timeout(timeout) => Failure::timeout(format!(
@@ -64,7 +64,7 @@ impl From<io::Error> for RequestError {
 }
 
 /// Awaits `future`, or fails with [`RequestError::Timeout`] after `timeout`.
-pub async fn with_timeout<T>(
+pub(super) async fn with_timeout<T>(
     timeout: Duration,
     future: impl Future<Output = Result<T, RequestError>>,
 ) -> Result<T, RequestError> {
@@ -77,14 +77,14 @@ pub async fn with_timeout<T>(
 }
 
 /// Returns the help text for `--at`.
-pub fn at_help(protocol: &LegacyProtocol) -> String {
+pub(super) fn at_help(protocol: &LegacyProtocol) -> String {
     format!("The server's address [default: {}]", protocol.addr())
 }
 
 /// Resolves `--at`, or returns the protocol's default address if it is absent.
 ///
 /// If the host has several addresses, returns the first one that accepts a connection.
-pub async fn select_address(
+pub(super) async fn select_address(
     at: Option<&str>,
     protocol: &LegacyProtocol,
     timeout: Duration,
@@ -113,7 +113,7 @@ pub async fn select_address(
 }
 
 /// Resolves `HOST:DEFAULT_PORT` to all of its addresses.
-pub async fn resolve(at: &str, timeout: Duration) -> Result<Vec<SocketAddr>, Failure> {
+pub(super) async fn resolve(at: &str, timeout: Duration) -> Result<Vec<SocketAddr>, Failure> {
     let host_port = at.to_owned();
     // Use the standard library's resolver, whose error message contains only the cause.
     let lookup = async_std::task::spawn_blocking(move || host_port.to_socket_addrs());
@@ -135,7 +135,7 @@ fn resolve_failure(at: &str, reason: &str) -> Failure {
 
 /// Raises the soft file descriptor limit to the hard limit, and fails if that is too low for
 /// `connections`.
-pub fn raise_fd_limit(connections: u64) -> Result<(), Failure> {
+pub(super) fn raise_fd_limit(connections: u64) -> Result<(), Failure> {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit {
         current: limit.maximum,

@@ -12,7 +12,7 @@ use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
 /// The file name of the server executable.
-pub const PROGRAM: &str = "hubbubd";
+pub(super) const PROGRAM: &str = "hubbubd";
 /// The interval between checks of the ready file.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The maximum number of bytes and lines that [`tail`] returns.
@@ -21,7 +21,7 @@ const TAIL_LINES: usize = 12;
 
 /// Locates the server executable: `explicit_path` if set, otherwise next to the current executable
 /// or in `PATH`.
-pub fn find_program(explicit_path: Option<&Path>) -> Result<PathBuf, Failure> {
+pub(super) fn find_program(explicit_path: Option<&Path>) -> Result<PathBuf, Failure> {
     if let Some(explicit_path) = explicit_path {
         let absolute = std::path::absolute(explicit_path)
             .map_err(|error| path_failure(explicit_path, error))?;
@@ -56,14 +56,14 @@ fn is_executable(path: &Path) -> bool {
 }
 
 /// Converts an I/O error on `path` into a command failure.
-pub fn path_failure(path: &Path, error: io::Error) -> Failure {
+pub(super) fn path_failure(path: &Path, error: io::Error) -> Failure {
     Failure::usage(format!("cannot use {}: {error}", path.display()))
 }
 
 /// Waits until the server has written its ready file.
 ///
 /// Fails with the exit status if the server exits first, or with `None` on timeout.
-pub async fn wait_until_ready(
+pub(super) async fn wait_until_ready(
     child: &mut Child,
     ready_file: &Path,
     timeout: Duration,
@@ -87,7 +87,7 @@ pub async fn wait_until_ready(
 }
 
 /// Returns the last non-empty lines of a log file.
-pub fn tail(log: &Path) -> io::Result<Vec<String>> {
+pub(super) fn tail(log: &Path) -> io::Result<Vec<String>> {
     let mut file = File::open(log)?;
     let start = file.metadata()?.size().saturating_sub(TAIL_BYTES);
     file.seek(SeekFrom::Start(start))?;

@@ -31,7 +31,7 @@ Examples:
   hubbub legacy persistent bench --msgs 100k
 
 The server accepts this protocol on its client port.")]
-pub struct PersistentArgs {
+pub(crate) struct PersistentArgs {
     #[command(subcommand)]
     command: PersistentCommand,
     #[command(flatten)]
@@ -126,7 +126,7 @@ struct BenchArgs {
 }
 
 /// Runs `hubbub legacy persistent`.
-pub async fn run(globals: &Globals, args: PersistentArgs) -> Result<(), Failure> {
+pub(super) async fn run(globals: &Globals, args: PersistentArgs) -> Result<(), Failure> {
     let connect = args.connect;
     match args.command {
         PersistentCommand::Ping(ping_args) => ping(globals, &connect, &ping_args).await,

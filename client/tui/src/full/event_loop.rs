@@ -64,7 +64,7 @@ struct CompletedLine {
 type LineFuture = LocalBoxFuture<'static, CompletedLine>;
 
 /// Runs until the user quits.
-pub async fn run(
+pub(crate) async fn run(
     globals: &Globals,
     join: &[String],
     config_path: Option<&Path>,

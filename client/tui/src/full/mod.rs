@@ -6,11 +6,11 @@
 mod app;
 mod config;
 mod event_loop;
-pub mod input;
+pub(crate) mod input;
 pub(crate) mod model;
 mod query;
 mod screen;
 pub(crate) mod text;
 mod view;
 
-pub use event_loop::run;
+pub(crate) use event_loop::run;

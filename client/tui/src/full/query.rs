@@ -16,7 +16,7 @@ use std::time::Instant;
 
 /// Executes `query`, returning [`QueryResult::NoData`] on failure. `history_limit` is the number of
 /// messages that a history query fetches.
-pub async fn run_query(client: Client, query: Query, history_limit: u32) -> QueryResult {
+pub(super) async fn run_query(client: Client, query: Query, history_limit: u32) -> QueryResult {
     let result = try_query(&client, &query, history_limit).await;
     result.unwrap_or(QueryResult::NoData(query))
 }

@@ -33,7 +33,7 @@ static PANIC_HOOK: Once = Once::new();
 
 /// Optional terminal features.
 #[derive(Debug, Clone, Copy)]
-pub struct ScreenOptions {
+pub(super) struct ScreenOptions {
     /// Whether to capture mouse events.
     pub mouse: bool,
     /// Whether to set the window title.
@@ -41,7 +41,7 @@ pub struct ScreenOptions {
 }
 
 /// The terminal in full-screen mode. Dropping it restores the terminal.
-pub struct Screen {
+pub(super) struct Screen {
     terminal: Terminal<CrosstermBackend<BufWriter<Stdout>>>,
     options: ScreenOptions,
     title: String,
@@ -50,7 +50,7 @@ pub struct Screen {
 
 impl Screen {
     /// Enters full-screen mode and installs a panic hook that restores the terminal.
-    pub fn open(options: ScreenOptions) -> io::Result<Screen> {
+    pub(super) fn open(options: ScreenOptions) -> io::Result<Screen> {
         PANIC_HOOK.call_once(|| {
             let previous_hook = std::panic::take_hook();
             std::panic::set_hook(Box::new(move |panic| {
@@ -70,7 +70,7 @@ impl Screen {
     }
 
     /// Renders one frame and updates the window title.
-    pub fn draw(&mut self, app: &mut App) -> io::Result<()> {
+    pub(super) fn draw(&mut self, app: &mut App) -> io::Result<()> {
         queue!(self.terminal.backend_mut(), BeginSynchronizedUpdate)?;
         if std::mem::take(&mut self.needs_full_redraw) {
             // Resize instead of `clear`, which queries the cursor position; the event stream would
@@ -95,12 +95,12 @@ impl Screen {
         Ok(())
     }
 
-    pub fn ring_bell(&mut self) -> io::Result<()> {
+    pub(super) fn ring_bell(&mut self) -> io::Result<()> {
         execute!(self.terminal.backend_mut(), Bell)
     }
 
     /// Copies a text to the clipboard, if the terminal allows it (OSC 52).
-    pub fn copy(&mut self, text: &str) -> io::Result<()> {
+    pub(super) fn copy(&mut self, text: &str) -> io::Result<()> {
         execute!(
             self.terminal.backend_mut(),
             CopyToClipboard::to_clipboard_from(text)
@@ -109,7 +109,7 @@ impl Screen {
 
     /// Enables mouse capture if configured, or disables it so that the terminal's own selection
     /// works.
-    pub fn set_mouse_capture(&mut self, on: bool) -> io::Result<()> {
+    pub(super) fn set_mouse_capture(&mut self, on: bool) -> io::Result<()> {
         if on && self.options.mouse {
             execute!(self.terminal.backend_mut(), EnableMouseCapture)
         } else {
@@ -118,13 +118,13 @@ impl Screen {
     }
 
     /// Makes the next frame a full redraw.
-    pub fn invalidate(&mut self) {
+    pub(super) fn invalidate(&mut self) {
         self.needs_full_redraw = true;
     }
 
     /// Restores the terminal and stops the process, then re-enters full-screen mode when it is
     /// continued.
-    pub fn suspend(&mut self) -> io::Result<()> {
+    pub(super) fn suspend(&mut self) -> io::Result<()> {
         restore_terminal();
         let pid = rustix::process::getpid();
         rustix::process::kill_process(pid, rustix::process::Signal::TSTP)?;
@@ -163,7 +163,7 @@ fn enter_full_screen(options: ScreenOptions) -> io::Result<()> {
 }
 
 /// Leaves raw mode and exits the process without writing to the terminal, which may be blocked.
-pub fn force_exit() -> ! {
+pub(super) fn force_exit() -> ! {
     if ACTIVE.swap(false, Ordering::SeqCst) {
         let _ = disable_raw_mode();
     }

@@ -23,7 +23,7 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
 /// An in-memory database may use `--max-memory` divided by this value.
 const MEMORY_DIVISOR: usize = 2;
 
-pub struct OpenDatabase {
+pub(crate) struct OpenDatabase {
     /// The write connection.
     pub database: Box<dyn Database>,
     /// The directory whose marker describes the database. `None` for an in-memory database.
@@ -38,7 +38,7 @@ pub struct OpenDatabase {
 /// # Errors
 ///
 /// Fails with recovery instructions if the server would otherwise start without its previous data.
-pub fn open(
+pub(super) fn open(
     config: &Config,
     data_dir: &Path,
     name: &str,
@@ -251,7 +251,7 @@ fn unused_file(
 
 /// Persists the configured retention options. Limits that are not configured take their stored
 /// values.
-pub fn load_retention(
+pub(crate) fn load_retention(
     database: &mut dyn Database,
     config: &mut Config,
 ) -> Result<RetentionPolicy, Error> {
@@ -281,7 +281,7 @@ pub fn load_retention(
 
 /// Adds recovery instructions to an error from opening or loading the database. `store` is `None`
 /// for SQLite.
-pub fn with_recovery_hint(
+pub(crate) fn with_recovery_hint(
     error: Error,
     data_dir: &Path,
     store: Option<&PostgresUrl>,

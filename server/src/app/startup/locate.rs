@@ -8,7 +8,7 @@ use hubbub_shared::run_file::RunFile;
 use std::path::{Path, PathBuf};
 
 /// The directory of an SQLite file.
-pub struct SqliteDir {
+pub(super) struct SqliteDir {
     /// The canonical path.
     pub directory: PathBuf,
     /// Whether another server has created the file, so that it must exist.
@@ -24,7 +24,11 @@ pub struct SqliteDir {
 /// # Errors
 /// Fails if starting would split the cluster across two databases or abandon data from an earlier
 /// version.
-pub fn locate(config: &Config, data_dir: &Path, cluster: &[&RunFile]) -> anyhow::Result<SqliteDir> {
+pub(super) fn locate(
+    config: &Config,
+    data_dir: &Path,
+    cluster: &[&RunFile],
+) -> anyhow::Result<SqliteDir> {
     let marker = Marker::new(data_dir);
     let in_use = cluster.iter().find_map(|server| {
         let file = Path::new(server.ready.database.as_deref()?);

@@ -7,7 +7,7 @@
 mod database;
 mod locate;
 
-pub use database::{OpenDatabase, load_retention, with_recovery_hint};
+pub(crate) use database::{OpenDatabase, load_retention, with_recovery_hint};
 
 use crate::auth::operator::OperatorToken;
 use crate::auth::{AccessControl, AnonymousPolicy};
@@ -34,7 +34,7 @@ use std::sync::Arc;
 use uuid::Uuid;
 
 /// A server whose listeners are bound but not yet accepting connections.
-pub struct BoundServer {
+pub(crate) struct BoundServer {
     pub cluster: Arc<ServerManager>,
     pub services: Arc<Services>,
     /// The main client listener.
@@ -53,7 +53,7 @@ pub struct BoundServer {
 ///
 /// Field order is drop order: the server is unregistered first, so that it can no longer be
 /// discovered, and its pid file is removed last.
-pub struct Guards {
+pub(crate) struct Guards {
     /// The entry in the runtime directory.
     _registration: Registration,
     /// The lock on the data directory.
@@ -63,7 +63,11 @@ pub struct Guards {
 
 /// Acquires the server's name, directories, database and listeners. `sockets` are those passed by
 /// systemd.
-pub fn start(config: &Config, sockets: Vec<TcpListener>, now: Now) -> anyhow::Result<BoundServer> {
+pub(crate) fn start(
+    config: &Config,
+    sockets: Vec<TcpListener>,
+    now: Now,
+) -> anyhow::Result<BoundServer> {
     let context = || {
         format!(
             "cannot use the runtime directory {}",

@@ -14,7 +14,7 @@ use std::net::SocketAddr;
 use uuid::Uuid;
 
 /// The maximum number of addresses in a redirect: the best server and two fallbacks.
-pub const MAX_TARGETS: usize = 3;
+pub(crate) const MAX_TARGETS: usize = 3;
 
 /// How far a server must exceed its fair share before it redirects clients, in thousandths.
 ///
@@ -39,7 +39,7 @@ const FULL_QUEUE_BYTES: f64 = (64 << 20) as f64;
 
 /// A peer's client address and latest load report.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub struct PeerLoad {
+pub(crate) struct PeerLoad {
     /// The run ID.
     pub id: Uuid,
     /// The address that clients connect to.
@@ -49,7 +49,7 @@ pub struct PeerLoad {
 
 /// The balancer's decision for a new client.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Placement {
+pub(crate) enum Placement {
     /// Serve the client on this server.
     Local,
     /// Redirect the client to one of these addresses, best first.
@@ -58,7 +58,7 @@ pub enum Placement {
 
 /// Chooses the server for a client, accounting for redirects that load reports do not reflect yet.
 #[derive(Debug)]
-pub struct Balancer {
+pub(crate) struct Balancer {
     own_id: Uuid,
     /// Whether clients are being redirected. For hysteresis, this is set above the fair share plus
     /// the margin and cleared below the fair share plus half the margin.
@@ -84,7 +84,7 @@ struct Candidate {
 
 impl Balancer {
     /// Creates a balancer for the server with the run ID `own_id`.
-    pub fn new(own_id: Uuid) -> Self {
+    pub(crate) fn new(own_id: Uuid) -> Self {
         Balancer {
             own_id,
             is_redirecting: false,
@@ -96,7 +96,7 @@ impl Balancer {
     ///
     /// `own` is this server's current load, with or without the new client. `peers` are the live
     /// servers.
-    pub fn place(&mut self, own: &Load, peers: &[PeerLoad]) -> Placement {
+    pub(crate) fn place(&mut self, own: &Load, peers: &[PeerLoad]) -> Placement {
         self.prune_redirects(peers);
         let scores = self.score_servers(own, peers);
         let targets = if own.draining || is_full(own, own.clients) {
@@ -131,7 +131,7 @@ impl Balancer {
     ///
     /// Servers that have not reported their load come last. Each call counts one client toward the
     /// first target, so repeated calls fill the emptiest server and then rotate among equal ones.
-    pub fn drain_targets(&mut self, peers: &[PeerLoad]) -> Vec<String> {
+    pub(crate) fn drain_targets(&mut self, peers: &[PeerLoad]) -> Vec<String> {
         self.prune_redirects(peers);
         let draining = Load {
             draining: true,

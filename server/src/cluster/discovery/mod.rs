@@ -2,8 +2,8 @@
 //!
 //! Discovered addresses are passed to the [`Driver`] as gossip seeds.
 
-pub mod multicast;
-pub mod runtime_dir;
+pub(crate) mod multicast;
+pub(crate) mod runtime_dir;
 
 use self::multicast::beacon;
 use self::runtime_dir::RuntimeDir;
@@ -36,7 +36,7 @@ const BEACON_AAD: &[u8] = b"hubbub beacon 1";
 /// Spawns a task for each enabled discovery method. The tasks run until the process exits.
 ///
 /// `runtime_dir` is `None` if servers discover each other through the database.
-pub fn start(
+pub(crate) fn start(
     driver: &Arc<Driver>,
     runtime_dir: Option<&RuntimeDir>,
     config: &ClusterConfig,
@@ -63,7 +63,7 @@ pub fn start(
 ///
 /// `expected` holds the run IDs of servers that are known to be running. Gives up after
 /// `STARTUP_LINK_TIMEOUT`; subscribers then receive a gap notice when the missing links come up.
-pub async fn wait_for_links(driver: &Driver, expected: &[String], config: &ClusterConfig) {
+pub(crate) async fn wait_for_links(driver: &Driver, expected: &[String], config: &ClusterConfig) {
     let deadline = Instant::now() + STARTUP_LINK_TIMEOUT;
     let expects_remote_peers = !config.join.is_empty() || config.lan;
     loop {
@@ -140,7 +140,7 @@ async fn watch_runtime_dir(driver: Arc<Driver>, runtime_dir: RuntimeDir) {
 
 /// Returns the other servers in the runtime directory that belong to this cluster and have no
 /// shared database.
-pub async fn local_peers(driver: &Driver, runtime_dir: &RuntimeDir) -> Vec<RunFile> {
+pub(crate) async fn local_peers(driver: &Driver, runtime_dir: &RuntimeDir) -> Vec<RunFile> {
     let (dir, cluster) = (runtime_dir.clone(), driver.cluster.clone());
     let mut peers = rt::unblock(move || dir.running_in_cluster(&cluster))
         .await

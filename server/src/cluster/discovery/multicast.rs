@@ -8,7 +8,7 @@ use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, UdpSocket};
 use std::time::Duration;
 
 /// The multicast group, in the IPv4 local scope (RFC 2365 §6.1).
-pub const GROUP: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(239, 255, 74, 11), 7410);
+pub(crate) const GROUP: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(239, 255, 74, 11), 7410);
 /// Keeps routers from forwarding beacons.
 const TTL: u32 = 1;
 /// The number of beacons sent at [`FAST_INTERVAL`] after startup, so that a lost one delays
@@ -19,7 +19,7 @@ const FAST_INTERVAL: Duration = Duration::from_secs(1);
 const SLOW_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Returns the delay before the next beacon, given how many have been sent.
-pub fn beacon_delay(sent: u32) -> Duration {
+pub(crate) fn beacon_delay(sent: u32) -> Duration {
     match sent {
         0 => Duration::ZERO,
         1..FAST_BEACONS => FAST_INTERVAL,
@@ -31,7 +31,7 @@ pub fn beacon_delay(sent: u32) -> Duration {
 ///
 /// If that address is unspecified, the OS chooses the interface. Servers on one host share the
 /// port, and each receives all beacons, including its own.
-pub fn open(interface: Ipv4Addr) -> io::Result<UdpSocket> {
+pub(crate) fn open(interface: Ipv4Addr) -> io::Result<UdpSocket> {
     let socket = Socket::new(Domain::IPV4, Type::DGRAM, Some(Protocol::UDP))?;
     socket.set_reuse_address(true)?;
     socket.set_reuse_port(true)?;
@@ -46,7 +46,7 @@ pub fn open(interface: Ipv4Addr) -> io::Result<UdpSocket> {
 
 /// Returns the multicast interface address for `peer_addr`: its IP address for IPv4, and
 /// unspecified for IPv6.
-pub fn interface_of(peer_addr: SocketAddr) -> Ipv4Addr {
+pub(crate) fn interface_of(peer_addr: SocketAddr) -> Ipv4Addr {
     match peer_addr {
         SocketAddr::V4(addr) => *addr.ip(),
         SocketAddr::V6(_) => Ipv4Addr::UNSPECIFIED,
@@ -54,7 +54,7 @@ pub fn interface_of(peer_addr: SocketAddr) -> Ipv4Addr {
 }
 
 /// The wire format of a beacon.
-pub mod beacon {
+pub(crate) mod beacon {
     use hubbub_shared::names::ClientName;
     use hubbub_shared::protocol::limits::MAX_NAME_BYTES;
     use std::net::{IpAddr, SocketAddr};
@@ -65,11 +65,11 @@ pub mod beacon {
     const V4: u8 = 4;
     const V6: u8 = 6;
     /// The maximum size of a beacon: magic, run ID, address family, address, port and cluster name.
-    pub const MAX_BEACON: usize = MAGIC.len() + 16 + 1 + 16 + 2 + MAX_NAME_BYTES;
+    pub(crate) const MAX_BEACON: usize = MAGIC.len() + 16 + 1 + 16 + 2 + MAX_NAME_BYTES;
 
     /// A server's announcement of its peer address.
     #[derive(Debug, Clone, PartialEq, Eq)]
-    pub struct Beacon {
+    pub(crate) struct Beacon {
         /// The cluster name.
         pub cluster: String,
         /// The sender's run ID.
@@ -81,7 +81,7 @@ pub mod beacon {
     impl Beacon {
         /// Returns the address to contact the sender at, substituting the datagram's `source` for
         /// an unspecified IP address.
-        pub fn seed_addr(&self, source: IpAddr) -> SocketAddr {
+        pub(crate) fn seed_addr(&self, source: IpAddr) -> SocketAddr {
             if self.peer_addr.ip().is_unspecified() {
                 SocketAddr::new(source.to_canonical(), self.peer_addr.port())
             } else {
@@ -91,7 +91,7 @@ pub mod beacon {
     }
 
     /// Encodes the plaintext of a beacon. `cluster` must be a valid name.
-    pub fn encode(cluster: &str, id: Uuid, peer_addr: SocketAddr) -> Vec<u8> {
+    pub(crate) fn encode(cluster: &str, id: Uuid, peer_addr: SocketAddr) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(MAX_BEACON);
         bytes.extend_from_slice(MAGIC);
         bytes.extend_from_slice(id.as_bytes());
@@ -112,7 +112,7 @@ pub mod beacon {
 
     /// Decodes the plaintext of a beacon. Returns `None` if it is malformed or has a different
     /// version.
-    pub fn parse(bytes: &[u8]) -> Option<Beacon> {
+    pub(crate) fn parse(bytes: &[u8]) -> Option<Beacon> {
         let rest = bytes.strip_prefix(MAGIC)?;
         let (id, rest) = rest.split_first_chunk::<16>()?;
         let (family, rest) = rest.split_first()?;

@@ -26,18 +26,18 @@ const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A runtime directory whose owner and permissions have been checked.
 #[derive(Debug, Clone)]
-pub struct RuntimeDir(PathBuf);
+pub(crate) struct RuntimeDir(PathBuf);
 
 /// The exclusive lock on the runtime directory, which serializes the choice of names and ports.
 /// Released on drop.
 #[derive(Debug)]
-pub struct DirLock {
+pub(crate) struct DirLock {
     _file: File,
 }
 
 /// This server's locked run file. The file is removed on drop.
 #[derive(Debug)]
-pub struct Registration {
+pub(crate) struct Registration {
     path: PathBuf,
     _file: File,
 }
@@ -47,7 +47,7 @@ impl RuntimeDir {
     ///
     /// Fails if other users can write to it, since they could then choose the peers that this
     /// server connects to.
-    pub fn open(path: &Path) -> io::Result<RuntimeDir> {
+    pub(crate) fn open(path: &Path) -> io::Result<RuntimeDir> {
         let created = files::create_private_dir(path);
         match RuntimeDir::open_existing(path)? {
             Some(dir) => Ok(dir),
@@ -58,7 +58,7 @@ impl RuntimeDir {
     }
 
     /// Opens the directory like [`Self::open`], but returns `None` instead of creating it.
-    pub fn open_existing(path: &Path) -> io::Result<Option<RuntimeDir>> {
+    pub(crate) fn open_existing(path: &Path) -> io::Result<Option<RuntimeDir>> {
         let metadata = match fs::symlink_metadata(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             metadata => metadata?,
@@ -84,7 +84,7 @@ impl RuntimeDir {
     }
 
     /// Acquires the directory lock, waiting up to `LOCK_TIMEOUT`.
-    pub fn lock(&self) -> io::Result<DirLock> {
+    pub(crate) fn lock(&self) -> io::Result<DirLock> {
         let path = self.0.join(LOCK_FILE);
         let flags =
             OFlags::RDWR | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
@@ -111,7 +111,7 @@ impl RuntimeDir {
     }
 
     /// Returns the running servers of all clusters, sorted by name.
-    pub fn running(&self) -> io::Result<Vec<RunFile>> {
+    pub(crate) fn running(&self) -> io::Result<Vec<RunFile>> {
         let mut running: Vec<RunFile> = self
             .entries()?
             .iter()
@@ -122,7 +122,7 @@ impl RuntimeDir {
     }
 
     /// Returns the running servers of `cluster`, sorted by name.
-    pub fn running_in_cluster(&self, cluster: &str) -> io::Result<Vec<RunFile>> {
+    pub(crate) fn running_in_cluster(&self, cluster: &str) -> io::Result<Vec<RunFile>> {
         let mut running = self.running()?;
         running.retain(|run_file| run_file.cluster.eq_ignore_ascii_case(cluster));
         Ok(running)
@@ -132,7 +132,7 @@ impl RuntimeDir {
     ///
     /// Requires the directory lock, because a server that is registering may not have locked its
     /// file yet.
-    pub fn remove_stale(&self, _guard: &DirLock) -> io::Result<()> {
+    pub(crate) fn remove_stale(&self, _guard: &DirLock) -> io::Result<()> {
         for entry in self.entries()? {
             let path = self.0.join(&entry.file);
             if open(&path).is_ok_and(|file| is_locked(&file).is_ok_and(|locked| !locked)) {
@@ -144,7 +144,11 @@ impl RuntimeDir {
     }
 
     /// Registers this server until the returned value is dropped.
-    pub fn register(&self, run_file: &RunFile, _guard: &DirLock) -> io::Result<Registration> {
+    pub(crate) fn register(
+        &self,
+        run_file: &RunFile,
+        _guard: &DirLock,
+    ) -> io::Result<Registration> {
         let path = self.0.join(format!("{}{RUN_FILE_SUFFIX}", run_file.id));
         // Lock before the final rename, so that the file never appears stale.
         let lock = |file: &File| Ok(flock(file, FlockOperation::NonBlockingLockExclusive)?);

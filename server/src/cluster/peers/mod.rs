@@ -4,10 +4,10 @@
 //! Heartbeats carry table digests, and a mismatch triggers a new snapshot. This module only queues
 //! frames and performs no I/O.
 
-pub mod directory;
-pub mod hints;
-pub mod peer;
-pub mod snapshot;
+pub(crate) mod directory;
+pub(crate) mod hints;
+pub(crate) mod peer;
+pub(crate) mod snapshot;
 pub mod tables;
 
 use self::directory::{Change, ClientDirectory};

@@ -28,7 +28,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 /// The budget cost of visiting one list entry.
-pub const ENTRY_COST: usize = 64;
+pub(crate) const ENTRY_COST: usize = 64;
 
 /// The budget cost of one service row, which includes computing quantiles from histograms.
 const SERVICE_COST: usize = 1 << 10;
@@ -38,7 +38,7 @@ const SCAN_CHUNK: usize = 64;
 
 /// The maximum number of messages per channel in a page read from memory, roughly a millisecond of
 /// work.
-pub const PAGE_MESSAGES: usize = 1_000;
+pub(crate) const PAGE_MESSAGES: usize = 1_000;
 
 /// The approximate maximum size of a page, in bytes. The requester holds one page per server.
 const PAGE_BYTES: usize = 2 << 20;
@@ -51,7 +51,7 @@ const MAX_DEDUPLICATED: usize = 1_000;
 ///
 /// Each call works until the turn should yield, and returns `None` until the list is complete.
 /// `Some(None)` means that the requested channel does not exist.
-pub type Listing<T> =
+pub(crate) type Listing<T> =
     Box<dyn FnMut(&Hub, &Services, &mut TurnContext) -> Option<Option<T>> + Send + Sync>;
 
 /// Rows limited in number and total size. The size limit keeps a reply from overflowing the
@@ -64,7 +64,7 @@ pub(crate) struct BoundedRows<T> {
 }
 
 impl<T> BoundedRows<T> {
-    pub fn new(max_rows: usize) -> Self {
+    pub(crate) fn new(max_rows: usize) -> Self {
         BoundedRows {
             rows: Vec::new(),
             max_rows,
@@ -74,7 +74,7 @@ impl<T> BoundedRows<T> {
     }
 
     /// Adds a row if it fits, and otherwise marks the list as truncated.
-    pub fn push(&mut self, row: T, bytes: usize, limits: &Limits, turn: &mut TurnContext) {
+    pub(crate) fn push(&mut self, row: T, bytes: usize, limits: &Limits, turn: &mut TurnContext) {
         turn.consume_budget(ENTRY_COST + bytes);
         if self.rows.len() >= self.max_rows || self.bytes + bytes > limits.max_queue / 4 {
             self.truncated = true;
@@ -125,7 +125,7 @@ impl BoundedRows<ClientInfo> {
 }
 
 /// Lists the local clients in the given `state`: `open`, `closed` or `all`.
-pub fn clients(
+pub(crate) fn clients(
     state: &str,
     matching: Option<String>,
     limit: usize,
@@ -169,7 +169,7 @@ pub fn clients(
 }
 
 /// Lists the local clients that receive a channel's messages.
-pub fn who(channel: String, visibility: Visibility) -> Listing<ClientsReply> {
+pub(crate) fn who(channel: String, visibility: Visibility) -> Listing<ClientsReply> {
     let mut rows = BoundedRows::new(MAX_LIST_ROWS);
     let mut sources = None;
     let mut by_key = BTreeMap::new();
@@ -200,7 +200,7 @@ pub fn who(channel: String, visibility: Visibility) -> Listing<ClientsReply> {
 
 /// Returns the text before a pattern's first wildcard. All matching channels share this prefix, so
 /// they sort adjacently.
-pub fn literal_prefix(pattern: &Pattern) -> &str {
+pub(crate) fn literal_prefix(pattern: &Pattern) -> &str {
     pattern
         .as_str()
         .split(['*', '>'])
@@ -210,13 +210,13 @@ pub fn literal_prefix(pattern: &Pattern) -> &str {
 
 /// Returns the exclusive lower bound of a channel scan. Without a prefix, it skips the system
 /// channels, which begin with `$`.
-pub fn list_start(prefix: &str) -> &'static str {
+pub(crate) fn list_start(prefix: &str) -> &'static str {
     if prefix.is_empty() { "%" } else { "" }
 }
 
 /// Lists the local channels in alphabetical order. System channels are omitted unless `pattern` has
 /// a prefix that selects them.
-pub fn channels(pattern: Option<Pattern>, visibility: Visibility) -> Listing<ChannelsReply> {
+pub(crate) fn channels(pattern: Option<Pattern>, visibility: Visibility) -> Listing<ChannelsReply> {
     let prefix = pattern.as_ref().map_or("", literal_prefix).to_owned();
     let mut rows = BoundedRows::new(MAX_LIST_ROWS);
     let mut last: Arc<str> = list_start(&prefix).into();
@@ -310,7 +310,7 @@ fn subscriber_count(hub: &Hub, channel: &str, turn: &mut TurnContext) -> u64 {
 /// channel is not in memory.
 ///
 /// If there is a database, also returns the query for the remaining messages.
-pub fn history(
+pub(crate) fn history(
     hub: &Hub,
     name: &str,
     limit: usize,
@@ -397,7 +397,7 @@ fn to_messages<'a>(
 
 /// Lists the cached messages that this server accepted after the timestamp `hlc`, on all channels
 /// that match `patterns`.
-pub fn messages_after(patterns: Vec<Pattern>, hlc: u64) -> Listing<Page> {
+pub(crate) fn messages_after(patterns: Vec<Pattern>, hlc: u64) -> Listing<Page> {
     let mut remaining = patterns.into_iter();
     let (mut pattern, mut page, mut bytes) = (None, Page::default(), 0);
     let mut last: Arc<str> = "".into();
@@ -470,7 +470,7 @@ pub fn messages_after(patterns: Vec<Pattern>, hlc: u64) -> Listing<Page> {
 }
 
 /// Returns the HLC timestamp after which this server's messages sort later than `id`.
-pub fn resume_hlc(id: MessageId, hub: &Hub) -> u64 {
+pub(crate) fn resume_hlc(id: MessageId, hub: &Hub) -> u64 {
     // IDs with equal timestamps are ordered by server number.
     id.hlc
         .saturating_sub(u64::from(hub.channels.history.id(0).server > id.server))
@@ -478,7 +478,7 @@ pub fn resume_hlc(id: MessageId, hub: &Hub) -> u64 {
 
 /// Merges the local page with those from peers and the database. The flag is `true` if a page could
 /// not be read.
-pub fn merge_pages(local: Page, responses: GatheredResponses<'_>) -> (Page, bool) {
+pub(crate) fn merge_pages(local: Page, responses: GatheredResponses<'_>) -> (Page, bool) {
     let mut has_failed = false;
     let mut pages = vec![local];
     for response in responses.responses {
@@ -499,7 +499,7 @@ pub fn merge_pages(local: Page, responses: GatheredResponses<'_>) -> (Page, bool
 }
 
 /// Like [`merge_pages`], but fails if a page could not be read.
-pub fn try_merge_pages(
+pub(crate) fn try_merge_pages(
     local: Page,
     responses: GatheredResponses<'_>,
 ) -> Result<Page, ProtocolError> {
@@ -510,7 +510,7 @@ pub fn try_merge_pages(
 }
 
 /// Decodes a list from a peer or the database and merges it into `list`.
-pub fn merge<L: Merge>(list: &mut Option<L>, other: &str) -> serde_json::Result<()> {
+pub(crate) fn merge<L: Merge>(list: &mut Option<L>, other: &str) -> serde_json::Result<()> {
     match (list, serde_json::from_str::<Option<L>>(other)?) {
         (_, None) => {}
         (Some(list), Some(other)) => list.merge(other),
@@ -520,7 +520,7 @@ pub fn merge<L: Merge>(list: &mut Option<L>, other: &str) -> serde_json::Result<
 }
 
 /// Lists the services provided on this server, in alphabetical order.
-pub fn services(visibility: Visibility) -> Listing<ServicesReply> {
+pub(crate) fn services(visibility: Visibility) -> Listing<ServicesReply> {
     let mut rows = BoundedRows::new(MAX_LIST_ROWS);
     let mut last: Arc<str> = "".into();
     Box::new(move |hub, services, turn| {
@@ -551,7 +551,7 @@ pub fn services(visibility: Visibility) -> Listing<ServicesReply> {
 }
 
 /// Returns the approximate encoded size of a client's row.
-pub fn client_bytes(info: &ClientInfo) -> usize {
+pub(crate) fn client_bytes(info: &ClientInfo) -> usize {
     let channels: usize = info.channels.iter().map(|c| c.len() + 3).sum();
     400 + channels
         + 2 * info.welcome.as_deref().map_or(0, str::len)
@@ -598,7 +598,7 @@ pub(crate) fn truncate_rows<T>(
 }
 
 /// Returns the approximate encoded size of a channel's row.
-pub fn channel_bytes(channel: &ChannelInfo) -> usize {
+pub(crate) fn channel_bytes(channel: &ChannelInfo) -> usize {
     200 + channel.name.len() + 2 * channel.topic.len()
 }
 
@@ -608,10 +608,10 @@ fn service_bytes(service: &ServiceInfo) -> usize {
 }
 
 /// A predicate that returns `true` if the caller may see the named channel, client or service.
-pub type VisibilityFilter<'a> = dyn Fn(SubjectKind, &str) -> bool + 'a;
+pub(crate) type VisibilityFilter<'a> = dyn Fn(SubjectKind, &str) -> bool + 'a;
 
 /// A list reply that is assembled from the responses of several servers.
-pub trait Merge: DeserializeOwned + Send + 'static {
+pub(crate) trait Merge: DeserializeOwned + Send + 'static {
     /// Adds the rows from another server.
     fn merge(&mut self, other: Self);
     /// Removes the rows that the caller may not see.

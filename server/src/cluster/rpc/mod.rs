@@ -4,8 +4,8 @@
 //! A [`PeerRequest`] is sent as JSON to the internal service
 //! [`PEER_QUERY_SERVICE`](crate::services::PEER_QUERY_SERVICE), and the response is JSON as well.
 
-pub mod lists;
-pub mod responses;
+pub(crate) mod lists;
+pub(crate) mod responses;
 
 use self::lists::Listing;
 use crate::auth::{AccessControl, Visibility};
@@ -26,7 +26,7 @@ use std::time::Duration;
 
 /// A request to another server.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub enum PeerRequest {
+pub(crate) enum PeerRequest {
     /// Lists the server's clients.
     Clients {
         /// `open`, `closed` or `all`.
@@ -88,7 +88,7 @@ pub enum PeerRequest {
 
 /// The publish receipt for a range of idempotency keys in a peer's deduplication cache.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct RemoteReceipt {
+pub(crate) struct RemoteReceipt {
     /// The numeric suffix of the first key.
     pub number: u64,
     /// The number of consecutive keys.
@@ -107,7 +107,7 @@ pub struct RemoteReceipt {
 
 /// A direct message forwarded by the sender's server.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct ForwardedDirect {
+pub(crate) struct ForwardedDirect {
     /// The recipient's name.
     pub to: String,
     /// The sender's name.
@@ -123,7 +123,7 @@ pub struct ForwardedDirect {
 
 /// The result of delivering a direct message on one server.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct DirectReceipt {
+pub(crate) struct DirectReceipt {
     /// The IDs of the connections that the message was queued for.
     pub delivered_to: Vec<String>,
     /// The recipient's name, with its original capitalization.
@@ -135,7 +135,7 @@ pub struct DirectReceipt {
 impl PeerRequest {
     /// Wraps the request in the caller's ACL filter, so that the peer filters the list before
     /// truncating it.
-    pub fn filtered(self, visibility: &Visibility) -> PeerRequest {
+    pub(crate) fn filtered(self, visibility: &Visibility) -> PeerRequest {
         match (&self, visibility.viewer()) {
             (PeerRequest::History { .. }, _) | (_, None) => self,
             (_, Some(viewer)) => PeerRequest::Filtered(viewer, Box::new(self)),
@@ -144,7 +144,7 @@ impl PeerRequest {
 
     /// Returns `true` if the response may be large, in which case it waits while the link is
     /// congested.
-    pub fn has_large_response(&self) -> bool {
+    pub(crate) fn has_large_response(&self) -> bool {
         !matches!(
             self,
             PeerRequest::Direct(_)
@@ -155,7 +155,7 @@ impl PeerRequest {
     }
 
     /// Returns the maximum number of rows in the response.
-    pub fn limit(&self) -> usize {
+    pub(crate) fn limit(&self) -> usize {
         match self {
             PeerRequest::Clients { limit, .. } | PeerRequest::History { limit, .. } => *limit,
             _ => MAX_LIST_ROWS,
@@ -163,7 +163,7 @@ impl PeerRequest {
     }
 
     /// Returns the channel of a request that lists a single channel.
-    pub fn channel(&self) -> Option<&str> {
+    pub(crate) fn channel(&self) -> Option<&str> {
         match self {
             PeerRequest::Who { channel } | PeerRequest::History { channel, .. } => Some(channel),
             _ => None,
@@ -171,7 +171,7 @@ impl PeerRequest {
     }
 
     /// Returns the timeout for this request, given this server's `--peer-timeout`.
-    pub fn timeout(&self, peer_timeout: Duration) -> Duration {
+    pub(crate) fn timeout(&self, peer_timeout: Duration) -> Duration {
         match self {
             // A late confirmation is followed by a gap notice, so a subscription need not wait as
             // long as a list.
@@ -184,12 +184,12 @@ impl PeerRequest {
 
 /// Builds a JSON response incrementally, like a [`Listing`]. Returns `None` until the response is
 /// complete.
-pub type ResponseBuilder = Box<
+pub(crate) type ResponseBuilder = Box<
     dyn FnMut(&Hub, &Services, &mut TurnContext) -> Option<Result<String, ProtocolError>> + Send,
 >;
 
 /// Returns the builder for the response to a request from the server `origin`.
-pub fn dispatch(
+pub(crate) fn dispatch(
     request: PeerRequest,
     origin: &Arc<str>,
     access: &Arc<AccessControl>,
@@ -296,7 +296,11 @@ fn from_listing<L: Serialize + 'static>(mut list: Listing<L>) -> ResponseBuilder
 
 /// Returns the `whois` row for the connections that share a name: the newest connection's details
 /// and the total count.
-pub fn whois(clients: &[Arc<Client>], hub: &Hub, turn: &mut TurnContext) -> Option<ClientInfo> {
+pub(crate) fn whois(
+    clients: &[Arc<Client>],
+    hub: &Hub,
+    turn: &mut TurnContext,
+) -> Option<ClientInfo> {
     let mut info = clients.first()?.info(&hub.name, turn.now);
     info.connections = Some(clients.len() as u64);
     turn.consume_budget(lists::client_bytes(&info));
@@ -306,7 +310,7 @@ pub fn whois(clients: &[Arc<Client>], hub: &Hub, turn: &mut TurnContext) -> Opti
 /// Queues a direct message for the recipient's local connections.
 ///
 /// `is_first_contact` returns whether the sender has yet to see a connection's welcome text.
-pub fn deliver_direct(
+pub(crate) fn deliver_direct(
     to: &[Arc<Client>],
     direct: DirectRef<'_>,
     idempotency_key: Option<&str>,

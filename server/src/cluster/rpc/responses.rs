@@ -41,7 +41,7 @@ impl ResponseQueue {
 }
 
 /// Handles a peer's request. Small responses are sent immediately; large ones are queued.
-pub fn handle_request(
+pub(crate) fn handle_request(
     hub: &Hub,
     services: &Services,
     access: &Arc<AccessControl>,
@@ -78,7 +78,7 @@ pub fn handle_request(
 
 /// Sends pending responses until the turn should yield or the link is congested. Returns `true` if
 /// work remains.
-pub fn send_pending(
+pub(crate) fn send_pending(
     hub: &Hub,
     services: &Services,
     peer: &Arc<Peer>,
@@ -101,7 +101,7 @@ pub fn send_pending(
 }
 
 /// Returns `true` if too many bytes are queued for the peer to add a large response.
-pub fn is_congested(peer: &Peer) -> bool {
+pub(crate) fn is_congested(peer: &Peer) -> bool {
     peer.outbox.queued() > CONGESTION_THRESHOLD
 }
 

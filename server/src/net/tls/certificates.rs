@@ -51,7 +51,7 @@ pub struct LoadedTls {
 }
 
 /// The inode, size and ctime of each file. Changes whenever a file is modified or replaced.
-pub type FileVersions = Vec<Option<(u64, u64, i64, i64)>>;
+pub(crate) type FileVersions = Vec<Option<(u64, u64, i64, i64)>>;
 
 impl TlsFiles {
     fn paths(&self) -> impl Iterator<Item = &PathBuf> {
@@ -141,7 +141,7 @@ impl TlsFiles {
 /// An existing certificate that lacks `public_host` is reissued for the same key. Its predecessors
 /// follow it in the chain, so that a client that has pinned one of their fingerprints can verify
 /// that the key is unchanged.
-pub fn self_signed(
+pub(crate) fn self_signed(
     data_dir: &Path,
     server: &str,
     mut names: Vec<String>,
@@ -227,13 +227,13 @@ fn host_names(certificate: &Certificate) -> Vec<String> {
 }
 
 /// Returns the fingerprint of the first certificate in a PEM file.
-pub fn fingerprint(path: &Path) -> anyhow::Result<Fingerprint> {
+pub(crate) fn fingerprint(path: &Path) -> anyhow::Result<Fingerprint> {
     Ok(Fingerprint::from_der(&read_certificates(path)?[0]))
 }
 
 /// Returns the identity in a client certificate: the subject's common name, or else its first DNS
 /// name or email address.
-pub fn subject_name(certificate: &CertificateDer<'_>) -> Option<String> {
+pub(crate) fn subject_name(certificate: &CertificateDer<'_>) -> Option<String> {
     let certificate = Certificate::from_der(certificate).ok()?;
     let certificate = certificate.tbs_certificate();
     if let Ok(Some(name)) = certificate.subject().common_name() {
@@ -247,7 +247,7 @@ pub fn subject_name(certificate: &CertificateDer<'_>) -> Option<String> {
 }
 
 /// Returns the start of a certificate's validity, in seconds since the Unix epoch.
-pub fn not_before(certificate: &CertificateDer<'_>) -> Option<u64> {
+pub(crate) fn not_before(certificate: &CertificateDer<'_>) -> Option<u64> {
     let certificate = Certificate::from_der(certificate).ok()?;
     Some(
         certificate

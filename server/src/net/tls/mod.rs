@@ -3,7 +3,7 @@
 //! Plaintext and TLS clients share a port and are distinguished by their first byte. If TLS is not
 //! configured, the listener uses [`Tcp`] directly.
 
-pub mod certificates;
+pub(crate) mod certificates;
 
 use super::tcp::Tcp;
 use crate::net::tls::certificates::{FileVersions, LoadedTls, TlsFiles};

@@ -18,13 +18,13 @@ pub(crate) struct AclContext<'a> {
 }
 
 impl<'a> AclContext<'a> {
-    pub fn principal(self) -> &'a Principal {
+    pub(crate) fn principal(self) -> &'a Principal {
         self.login
             .map_or(&Principal::Anonymous, |login| &login.principal)
     }
 
     /// Returns `true` if `account` is the caller's account.
-    pub fn is_own_account(self, account: &str) -> bool {
+    pub(crate) fn is_own_account(self, account: &str) -> bool {
         self.principal()
             .account()
             .is_some_and(|id| id.name.eq_ignore_ascii_case(account))

@@ -34,14 +34,14 @@ pub(crate) struct ChannelPrivileges {
 
 impl ChannelPrivileges {
     /// The privileges of admins and of the hub itself.
-    pub const OPERATOR: ChannelPrivileges = ChannelPrivileges {
+    pub(crate) const OPERATOR: ChannelPrivileges = ChannelPrivileges {
         identity: None,
         is_anonymous: false,
         is_trusted: true,
         can_read: true,
     };
 
-    pub fn of(server: &Server, caller: &Caller, channel: &str) -> ChannelPrivileges {
+    pub(crate) fn of(server: &Server, caller: &Caller, channel: &str) -> ChannelPrivileges {
         if server.access.is_admin(caller.login.as_deref()) {
             return ChannelPrivileges::OPERATOR;
         }
@@ -74,12 +74,12 @@ impl ChannelPrivileges {
         }
     }
 
-    pub fn is_admin(&self) -> bool {
+    pub(crate) fn is_admin(&self) -> bool {
         self.identity.is_none()
     }
 
     /// Checks that the caller is an admin, or owns the channel and may read it.
-    pub fn check_owner(&self, channel: &Metadata, action: &str) -> Result<()> {
+    pub(crate) fn check_owner(&self, channel: &Metadata, action: &str) -> Result<()> {
         if self.is_admin() || self.can_read && channel.owner == self.identity {
             return Ok(());
         }

@@ -414,7 +414,7 @@ pub fn reply_done(text: impl Into<String>) -> Result<Outcome> {
 }
 
 /// Runs `work` now and, if it returns `None`, again in later turns until it returns a result.
-pub fn run_incrementally<'a>(
+pub(super) fn run_incrementally<'a>(
     ctx: impl Into<RequestContext<'a>>,
     mut work: impl FnMut(RequestContext<'_>) -> Option<Result<Outcome>> + Send + Sync + 'static,
 ) -> Result<Outcome> {
@@ -451,7 +451,7 @@ fn suspend_until<T>(
 
 /// Sends a request to `targets`, and builds the reply from their responses. Replies immediately if
 /// there are no targets.
-pub fn scatter_gather(
+pub(super) fn scatter_gather(
     ctx: RequestContext<'_>,
     request: &PeerRequest,
     targets: GatherTargets,
@@ -485,7 +485,7 @@ pub fn scatter_gather(
 ///
 /// `collect` reduces the responses that arrive within `timeout`, and `finish` receives its result.
 /// The caller's next command waits.
-pub fn scatter_gather_then<T: Send + 'static>(
+pub(super) fn scatter_gather_then<T: Send + 'static>(
     ctx: RequestContext<'_>,
     request: &PeerRequest,
     targets: GatherTargets,
@@ -537,7 +537,7 @@ fn send_peer_request(
 /// the result of the database `lookup`, if any.
 ///
 /// Fails with `no-such-channel` if the list is for a channel that exists on no server.
-pub fn gather_list<L: Merge + Default>(
+pub(super) fn gather_list<L: Merge + Default>(
     call: Call<'_>,
     request: PeerRequest,
     local: impl FnOnce(Visibility) -> Listing<L>,
@@ -624,7 +624,7 @@ pub(super) fn merge_lists<L: Merge + Default>(
 ///
 /// The wait for slow peers is bounded. If the caller misses messages from such a peer, it receives
 /// a notice later.
-pub fn reply_after_sync(ctx: RequestContext<'_>, reply: Reply) -> Result<Outcome> {
+pub(super) fn reply_after_sync(ctx: RequestContext<'_>, reply: Reply) -> Result<Outcome> {
     let (cluster, client) = (ctx.server.cluster.clone(), ctx.caller.client()?.clone());
     let targets = GatherTargets {
         missing: Vec::new(),
@@ -642,7 +642,7 @@ pub fn reply_after_sync(ctx: RequestContext<'_>, reply: Reply) -> Result<Outcome
 }
 
 /// Returns the error for a channel that exists on no server.
-pub fn no_such_channel(name: &str) -> ProtocolError {
+pub(super) fn no_such_channel(name: &str) -> ProtocolError {
     let message = format!(
         "channel {} does not exist; create it with subscribe or create",
         quote(name)

@@ -77,7 +77,7 @@ impl PendingJoin {
     ///
     /// # Errors
     /// `not-allowed` if the caller may not join a group, `too-many` beyond a quota, and `storage`.
-    pub fn run(self, ctx: RequestContext<'_>) -> Result<Outcome> {
+    pub(crate) fn run(self, ctx: RequestContext<'_>) -> Result<Outcome> {
         self.attempt(ctx, MAX_ATTEMPTS)
     }
 

@@ -38,7 +38,7 @@ pub struct PublishAck {
 
 /// A batch of messages for a durable channel, as a job for the database writer.
 #[derive(Clone)]
-pub struct DurableBatch {
+pub(crate) struct DurableBatch {
     channel: Arc<Channel>,
     from: ClientName,
     client: Option<Arc<Client>>,
@@ -79,7 +79,7 @@ struct Segment {
 
 impl DurableBatch {
     /// Copies `items` into a new batch.
-    pub fn new(
+    pub(crate) fn new(
         channel: &Arc<Channel>,
         publisher: &Publisher<'_>,
         from: &ClientName,
@@ -113,18 +113,18 @@ impl DurableBatch {
     }
 
     /// Makes the batch fail if an earlier batch with the same fence fails.
-    pub fn with_fence(self, fence: Option<CommitReceipt>) -> DurableBatch {
+    pub(crate) fn with_fence(self, fence: Option<CommitReceipt>) -> DurableBatch {
         DurableBatch { fence, ..self }
     }
 
     /// Commits changes to the publisher's MQTT session together with the batch.
-    pub fn with_session(self, session: Option<(Fence, Vec<Change>)>) -> DurableBatch {
+    pub(crate) fn with_session(self, session: Option<(Fence, Vec<Change>)>) -> DurableBatch {
         DurableBatch { session, ..self }
     }
 
     /// Submits a single-message batch. The future resolves after the commit, to `None` if the lease
     /// on `job` was lost.
-    pub fn commit(
+    pub(crate) fn commit(
         self,
         job: Option<Lease>,
         server: &Server,
@@ -144,7 +144,7 @@ impl DurableBatch {
     }
 
     /// Clones the batch without its reply target, to recover an in-doubt commit.
-    pub fn clone_detached(&self) -> DurableBatch {
+    pub(crate) fn clone_detached(&self) -> DurableBatch {
         DurableBatch {
             client: None,
             pending: None,
@@ -156,7 +156,7 @@ impl DurableBatch {
     }
 
     /// Queues the batch for the database writer.
-    pub fn submit(self, server: &Server) -> Result<(), ProtocolError> {
+    pub(crate) fn submit(self, server: &Server) -> Result<(), ProtocolError> {
         let Some(store) = server
             .store
             .as_ref()
@@ -545,7 +545,7 @@ impl WriteOp for DurableBatch {
 ///
 /// This job checks whether they were committed and, if so, delivers them to queue groups, which
 /// only the accepting server does.
-pub struct InDoubtCommit(pub Vec<DurableBatch>);
+pub(crate) struct InDoubtCommit(pub Vec<DurableBatch>);
 
 impl WriteOp for InDoubtCommit {
     fn bytes(&self) -> usize {
@@ -606,6 +606,6 @@ fn origin(hub: &Hub) -> &str {
 
 /// Returns `true` if a channel's entire history is in the shared database, so that peers need not
 /// be queried.
-pub fn is_in_shared_database(name: &str, hub: &Hub) -> bool {
+pub(crate) fn is_in_shared_database(name: &str, hub: &Hub) -> bool {
     hub.channels.tail.origin().is_some() && hub.channels.retention(name).is_some()
 }

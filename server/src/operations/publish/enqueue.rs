@@ -66,7 +66,7 @@ pub(crate) struct EnqueueJobs {
 
 impl EnqueueJobs {
     /// Copies a batch that was published with `receipt` and matched `group_count` groups.
-    pub fn new(
+    pub(crate) fn new(
         channel: &Arc<str>,
         publisher: &Publisher<'_>,
         items: &[Item<'_>],
@@ -99,7 +99,7 @@ impl EnqueueJobs {
 
     /// Assigns new ids to the jobs of a duplicate batch. The ids in its receipt are only estimates,
     /// and a job is dropped if its group already has one with the same id.
-    pub fn with_new_ids(self, hub: &Hub) -> EnqueueJobs {
+    pub(crate) fn with_new_ids(self, hub: &Hub) -> EnqueueJobs {
         EnqueueJobs {
             first_id: hub
                 .channels
@@ -110,7 +110,7 @@ impl EnqueueJobs {
     }
 
     /// Queues the jobs for the database writer. The publisher is acknowledged after the commit.
-    pub fn submit(self, server: &Server) -> Result<()> {
+    pub(crate) fn submit(self, server: &Server) -> Result<()> {
         let store = &server.engine()?.store;
         if !store.has_capacity(self.bytes) {
             return Err(memory::exhausted_error());
@@ -120,7 +120,7 @@ impl EnqueueJobs {
     }
 
     /// Like [`EnqueueJobs::submit`], for a publisher without a connection. Also acknowledges `job`.
-    pub fn commit(
+    pub(crate) fn commit(
         self,
         job: Option<Lease>,
         server: &Server,

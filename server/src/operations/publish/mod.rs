@@ -127,7 +127,7 @@ impl PublishState {
 
 /// A range of messages in a batch, and its result. The receipt is `None` while the commit is
 /// pending.
-pub type SegmentResult = (Range<usize>, Result<Option<PublishReceipt>, ProtocolError>);
+pub(super) type SegmentResult = (Range<usize>, Result<Option<PublishReceipt>, ProtocolError>);
 
 impl Server {
     /// Checks that a caller may publish to a channel, and creates the channel if it does not exist.

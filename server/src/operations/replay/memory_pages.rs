@@ -12,7 +12,7 @@ use hubbub_shared::names::Pattern;
 
 /// A cursor over the messages in memory.
 #[derive(Default)]
-pub struct MemoryPages {
+pub(crate) struct MemoryPages {
     /// The scan in progress.
     listing: Option<Listing<Page>>,
     /// The result of the last scan.
@@ -29,7 +29,7 @@ impl MemoryPages {
     ///
     /// A page without `until` includes every message that was published before the page was first
     /// requested.
-    pub fn page_after(
+    pub(crate) fn page_after(
         &mut self,
         patterns: &[Pattern],
         hlc: u64,

@@ -21,7 +21,7 @@ const FRAMES_PER_TURN: usize = 128;
 ///
 /// Reads fail with 400 if the body is malformed or truncated, and with 429 if no memory is
 /// available for it.
-pub struct Body {
+pub(super) struct Body {
     incoming: Incoming,
     client: Arc<Client>,
     activity: Arc<Mutex<Activity>>,
@@ -34,7 +34,11 @@ pub struct Body {
 }
 
 impl Body {
-    pub fn new(incoming: Incoming, client: &Arc<Client>, activity: &Arc<Mutex<Activity>>) -> Body {
+    pub(super) fn new(
+        incoming: Incoming,
+        client: &Arc<Client>,
+        activity: &Arc<Mutex<Activity>>,
+    ) -> Body {
         Body {
             is_started: false,
             is_received: incoming.is_end_stream(),
@@ -48,39 +52,39 @@ impl Body {
     }
 
     /// Returns `true` if the entire body has arrived, so the connection can accept another request.
-    pub fn is_received(&self) -> bool {
+    pub(super) fn is_received(&self) -> bool {
         self.is_received
     }
 
     /// Returns a lower bound on the remaining length, which is exact unless a chunked body is still
     /// arriving.
-    pub fn known_length(&self) -> usize {
+    pub(super) fn known_length(&self) -> usize {
         let declared = usize::try_from(self.incoming.size_hint().lower()).unwrap_or(usize::MAX);
         self.buffer.len().saturating_add(declared)
     }
 
     /// Returns the entire body without consuming it. Fails with 413 if it exceeds `max` bytes.
-    pub async fn peek_all(&mut self, max: usize) -> Result<Bytes, HttpError> {
+    pub(super) async fn peek_all(&mut self, max: usize) -> Result<Bytes, HttpError> {
         check_length(self.known_length(), max)?;
         let bytes = self.peek(max + 1).await?;
         check_length(bytes.len(), max).map(|()| bytes)
     }
 
     /// Reads and ignores the body if reading has not started and it is at most `max` bytes long.
-    pub async fn discard_if_unread(&mut self, max: usize) {
+    pub(super) async fn discard_if_unread(&mut self, max: usize) {
         if !self.is_started {
             let _ = self.peek_all(max).await;
         }
     }
 
     /// Returns the next `length` bytes without consuming them, or fewer at the end of the body.
-    pub async fn peek(&mut self, length: usize) -> Result<Bytes, HttpError> {
+    pub(super) async fn peek(&mut self, length: usize) -> Result<Bytes, HttpError> {
         self.fill(length).await?;
         Ok(self.buffer.slice(..length.min(self.buffer.len())))
     }
 
     /// Consumes and returns the next `length` bytes, or fewer at the end of the body.
-    pub async fn read(&mut self, length: usize) -> Result<Bytes, HttpError> {
+    pub(super) async fn read(&mut self, length: usize) -> Result<Bytes, HttpError> {
         self.fill(length).await?;
         Ok(self.buffer.split_to(length.min(self.buffer.len())))
     }
@@ -135,7 +139,7 @@ impl Body {
 }
 
 /// Fails with 413 if a body of `length` bytes exceeds `max`.
-pub fn check_length(length: usize, max: usize) -> Result<(), HttpError> {
+pub(super) fn check_length(length: usize, max: usize) -> Result<(), HttpError> {
     if length > max {
         return Err(HttpError::new(
             41301,
@@ -147,7 +151,7 @@ pub fn check_length(length: usize, max: usize) -> Result<(), HttpError> {
 
 /// Charges a buffer to the client's memory quota. Fails with 429 if the quota is exhausted or the
 /// server is low on memory.
-pub fn lease_buffer(client: &Client, bytes: usize) -> Result<Lease, HttpError> {
+pub(super) fn lease_buffer(client: &Client, bytes: usize) -> Result<Lease, HttpError> {
     if !memory::may_hold(bytes) {
         return Err(memory::exhausted_error().into());
     }

@@ -29,7 +29,7 @@ const MAX_BUFFER: usize = 2 * MAX_HEAD;
 const PIPELINE_BATCH: usize = 32;
 
 /// The [`Protocol`] of an HTTP client. It hands the connection over to hyper.
-pub struct HttpConnection {
+pub(crate) struct HttpConnection {
     shared: Arc<HttpContext>,
     client: Arc<Client>,
     /// `None` once hyper has taken over the connection.
@@ -39,7 +39,7 @@ pub struct HttpConnection {
 impl HttpConnection {
     /// Creates the protocol and redirects the client's output to a pipe, from which response bodies
     /// are read.
-    pub fn new(shared: &Arc<HttpContext>, client: &Arc<Client>) -> HttpConnection {
+    pub(crate) fn new(shared: &Arc<HttpContext>, client: &Arc<Client>) -> HttpConnection {
         let pipe = client.redirect();
         client.set_format(&REPLIES);
         HttpConnection {

@@ -19,12 +19,16 @@ struct RejectedRequest {
 }
 
 /// Checks whether a connection starts with an HTTP request.
-pub fn detect(shared: &Arc<HttpContext>, client: &Arc<Client>, bytes: &[u8]) -> Detection {
+pub(crate) fn detect(shared: &Arc<HttpContext>, client: &Arc<Client>, bytes: &[u8]) -> Detection {
     detect_with(bytes, || Box::new(HttpConnection::new(shared, client)))
 }
 
 /// Like [`detect`], but rejects the request. Used on ports that do not serve HTTP.
-pub fn detect_and_reject(server: &Arc<Server>, client: &Arc<Client>, bytes: &[u8]) -> Detection {
+pub(crate) fn detect_and_reject(
+    server: &Arc<Server>,
+    client: &Arc<Client>,
+    bytes: &[u8],
+) -> Detection {
     detect_with(bytes, || {
         Box::new(RejectedRequest {
             server: server.clone(),

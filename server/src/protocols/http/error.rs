@@ -8,7 +8,7 @@ use std::borrow::Cow;
 /// The body of an error response.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Error")]
-pub struct ErrorBody<'a> {
+pub(crate) struct ErrorBody<'a> {
     /// The HTTP status followed by two digits, such as 40301, as in ntfy's API.
     code: u32,
     /// The HTTP status.
@@ -19,7 +19,7 @@ pub struct ErrorBody<'a> {
 
 /// An error that is returned to the client as an HTTP response.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct HttpError {
+pub(crate) struct HttpError {
     /// The ntfy-style error code: the HTTP status followed by two digits, such as 40301.
     pub code: u32,
     /// A human-readable explanation.
@@ -29,7 +29,7 @@ pub struct HttpError {
 }
 
 impl HttpError {
-    pub fn new(code: u32, message: impl Into<Cow<'static, str>>) -> HttpError {
+    pub(crate) fn new(code: u32, message: impl Into<Cow<'static, str>>) -> HttpError {
         HttpError {
             code,
             message: message.into(),
@@ -38,12 +38,12 @@ impl HttpError {
     }
 
     /// Returns the HTTP status code.
-    pub fn status(&self) -> u32 {
+    pub(crate) fn status(&self) -> u32 {
         self.code / 100
     }
 
     /// Serializes the response body, with a trailing newline.
-    pub fn to_json(&self) -> Vec<u8> {
+    pub(crate) fn to_json(&self) -> Vec<u8> {
         let body = ErrorBody {
             code: self.code,
             http: self.status(),

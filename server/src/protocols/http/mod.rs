@@ -15,12 +15,12 @@ mod session;
 mod transport;
 mod web;
 
-pub use connection::HttpConnection;
-pub use detect::{detect, detect_and_reject};
-pub use session::HttpContext;
+pub(crate) use connection::HttpConnection;
+pub(crate) use detect::{detect, detect_and_reject};
+pub(crate) use session::HttpContext;
 
 use hubbub_hub::Format;
 
 /// The format of a client on the HTTP port before its first request. A client rejected at this
 /// stage is closed without a response.
-pub static UNDECIDED: Format = Format::replies_only("http", |_, _| {});
+pub(crate) static UNDECIDED: Format = Format::replies_only("http", |_, _| {});

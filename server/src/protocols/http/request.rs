@@ -10,7 +10,7 @@ use std::borrow::Cow;
 
 /// The maximum size of the request line and headers, in bytes. Browsers and proxies send less than
 /// half of this.
-pub const MAX_HEAD: usize = 16 << 10;
+pub(crate) const MAX_HEAD: usize = 16 << 10;
 /// The maximum number of query parameters. Each lookup scans all of them.
 const MAX_PARAMETERS: usize = 64;
 /// The maximum memory for a parsed JSON body, in bytes. Enough for about 2,000 Alertmanager alerts.
@@ -18,7 +18,7 @@ const MAX_JSON_TREE: usize = 8 << 20;
 
 /// A validated request head.
 #[derive(Debug)]
-pub struct Request<'a> {
+pub(crate) struct Request<'a> {
     /// The method, with `HEAD` mapped to `GET`.
     pub method: &'a str,
     /// Whether the method is `HEAD`. Such a request must have no side effects.
@@ -34,7 +34,7 @@ pub struct Request<'a> {
 impl<'a> Request<'a> {
     /// Validates a head parsed by hyper. Fails with 400 if it is ambiguous or has too many query
     /// parameters.
-    pub fn new(parts: &'a Parts) -> Result<Request<'a>, HttpError> {
+    pub(crate) fn new(parts: &'a Parts) -> Result<Request<'a>, HttpError> {
         let query = parts.uri.query().unwrap_or_default();
         if query.split('&').nth(MAX_PARAMETERS).is_some() {
             return Err(HttpError::new(
@@ -101,7 +101,7 @@ impl<'a> Request<'a> {
 
     /// Builds a request from a `METHOD TARGET` line followed by header lines.
     #[cfg(test)]
-    pub fn parse(text: &str) -> Request<'static> {
+    pub(crate) fn parse(text: &str) -> Request<'static> {
         let mut lines = text.lines().filter(|line| !line.is_empty());
         let request_line: Vec<_> = lines.next().expect("a request line").split(' ').collect();
         let mut builder = hyper::Request::builder()
@@ -116,18 +116,18 @@ impl<'a> Request<'a> {
     }
 
     /// Returns `true` if the request asks for an upgrade to WebSocket.
-    pub fn is_websocket_upgrade(&self) -> bool {
+    pub(crate) fn is_websocket_upgrade(&self) -> bool {
         self.header("upgrade")
             .is_some_and(|text| text.eq_ignore_ascii_case("websocket"))
     }
 
     /// Returns `true` for `PUT /v1/file`, which stores a file without publishing a message.
-    pub fn is_upload(&self) -> bool {
+    pub(crate) fn is_upload(&self) -> bool {
         self.method == "PUT" && self.path[..] == ["v1", "file"]
     }
 
     /// Returns the trimmed value of the first header called `name`, if it is valid UTF-8.
-    pub fn header(&self, name: &str) -> Option<&'a str> {
+    pub(crate) fn header(&self, name: &str) -> Option<&'a str> {
         let (_, value) = self
             .headers
             .iter()
@@ -136,12 +136,12 @@ impl<'a> Request<'a> {
     }
 
     /// Returns the names of all headers, in lower case.
-    pub fn header_names(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn header_names(&self) -> impl Iterator<Item = &str> {
         self.headers.iter().map(|(name, _)| *name)
     }
 
     /// Like [`Request::header`], but returns the last occurrence.
-    pub fn last_header(&self, name: &str) -> Option<&'a str> {
+    pub(crate) fn last_header(&self, name: &str) -> Option<&'a str> {
         let (_, value) = self
             .headers
             .iter()
@@ -151,7 +151,7 @@ impl<'a> Request<'a> {
 
     /// Returns the first non-empty parameter with one of `names`. Headers take precedence over the
     /// query string.
-    pub fn parameter(&self, names: &[&str]) -> Option<Cow<'a, str>> {
+    pub(crate) fn parameter(&self, names: &[&str]) -> Option<Cow<'a, str>> {
         let header = |name: &&str| {
             let (_, value) = self
                 .headers
@@ -167,7 +167,7 @@ impl<'a> Request<'a> {
 
     /// Returns the priority parameter, ignoring the unrelated `Priority` header that browsers and
     /// proxies send (RFC 9218).
-    pub fn priority(&self) -> Option<Cow<'a, str>> {
+    pub(crate) fn priority(&self) -> Option<Cow<'a, str>> {
         let is_rfc_9218 = |text: &Cow<'_, str>| text.contains("u=") || text.trim() == "i";
         let names = ["x-priority", "priority", "prio", "p"];
         let in_header = names.iter().find_map(|name| {
@@ -181,7 +181,7 @@ impl<'a> Request<'a> {
     }
 
     /// Returns the first non-empty query parameter with one of `names`.
-    pub fn query_parameter(&self, names: &[&str]) -> Option<Cow<'a, str>> {
+    pub(crate) fn query_parameter(&self, names: &[&str]) -> Option<Cow<'a, str>> {
         if self.query.is_empty() {
             return None;
         }
@@ -193,19 +193,19 @@ impl<'a> Request<'a> {
     }
 
     /// Returns the decoded query parameters.
-    pub fn query_pairs(&self) -> impl Iterator<Item = (Cow<'a, str>, Cow<'a, str>)> {
+    pub(crate) fn query_pairs(&self) -> impl Iterator<Item = (Cow<'a, str>, Cow<'a, str>)> {
         form_urlencoded::parse(self.query.as_bytes())
     }
 
     /// Returns `true` if a boolean parameter is present and set to a true value.
-    pub fn is_enabled(&self, names: &[&str]) -> bool {
+    pub(crate) fn is_enabled(&self, names: &[&str]) -> bool {
         self.parameter(names).is_some_and(|text| is_truthy(&text))
     }
 }
 
 /// Rejects a body that would need too much memory as a [`serde_json::Value`], which can be 90 times
 /// the size of the text.
-pub fn check_json_size(body: &[u8]) -> Result<(), HttpError> {
+pub(crate) fn check_json_size(body: &[u8]) -> Result<(), HttpError> {
     let mut strings = StringTracker::default();
     let cost = |byte: &u8| match byte {
         _ if strings.advance(*byte) => 0,
@@ -224,7 +224,7 @@ pub fn check_json_size(body: &[u8]) -> Result<(), HttpError> {
 }
 
 /// Returns `true` for `1`, `yes`, `true` and `on`, ignoring case.
-pub fn is_truthy(text: &str) -> bool {
+pub(crate) fn is_truthy(text: &str) -> bool {
     ["1", "yes", "true", "on"]
         .iter()
         .any(|truthy| text.eq_ignore_ascii_case(truthy))

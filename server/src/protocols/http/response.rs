@@ -16,14 +16,14 @@ use hyper::header::{self, HeaderValue, IntoHeaderName};
 use serde::Serialize;
 use std::io;
 
-pub const JSON: &str = "application/json";
-pub const TEXT: &str = "text/plain; charset=utf-8";
+pub(super) const JSON: &str = "application/json";
+pub(super) const TEXT: &str = "text/plain; charset=utf-8";
 
 /// The format that encodes command replies for [`decode_reply`].
 ///
 /// A command with an id receives an ntfy-style reply. In that case the id holds the pre-encoded
 /// JSON fields that follow `id` and `time` in the response.
-pub static REPLIES: Format = Format::replies_only("http", encode_reply);
+pub(super) static REPLIES: Format = Format::replies_only("http", encode_reply);
 
 /// The length of an encoded reply's header: status, `Retry-After` (or [`NO_RETRY`]) and body
 /// length.
@@ -31,10 +31,10 @@ const REPLY_HEADER_LEN: usize = 2 + 8 + 8;
 const NO_RETRY: u64 = u64::MAX;
 
 /// A response with a type-erased body.
-pub type Response = hyper::Response<UnsyncBoxBody<Bytes, io::Error>>;
+pub(super) type Response = hyper::Response<UnsyncBoxBody<Bytes, io::Error>>;
 
 /// Builder-style methods for [`Response`].
-pub trait ResponseExt: Sized {
+pub(super) trait ResponseExt: Sized {
     fn with_status(self, status: StatusCode) -> Self;
     /// Sets a header to a static value.
     fn with_header(self, name: impl IntoHeaderName, value: &'static str) -> Self;
@@ -66,18 +66,18 @@ impl ResponseExt for Response {
 }
 
 /// Returns a response without a body.
-pub fn empty(status: StatusCode) -> Response {
+pub(super) fn empty(status: StatusCode) -> Response {
     Response::default().with_status(status)
 }
 
 /// Returns a 200 response.
-pub fn ok(media_type: &'static str, body: impl Into<Bytes>) -> Response {
+pub(super) fn ok(media_type: &'static str, body: impl Into<Bytes>) -> Response {
     let body = Full::new(body.into()).map_err(|never| match never {});
     Response::new(body.boxed_unsync()).with_header(header::CONTENT_TYPE, media_type)
 }
 
 /// Returns a 200 response with one line of JSON.
-pub fn json(value: &impl Serialize) -> Response {
+pub(super) fn json(value: &impl Serialize) -> Response {
     let mut body = Vec::new();
     push_json(value, &mut body);
     ok(JSON, body)
@@ -85,7 +85,7 @@ pub fn json(value: &impl Serialize) -> Response {
 
 /// Returns a streaming 200 response, chunked unless `Content-Length` is set. An error from `body`
 /// aborts the connection.
-pub fn stream(
+pub(super) fn stream(
     media_type: &'static str,
     body: impl Stream<Item = io::Result<Bytes>> + Send + 'static,
 ) -> Response {
@@ -94,7 +94,7 @@ pub fn stream(
 }
 
 /// Returns an error response.
-pub fn error(error: &HttpError) -> Response {
+pub(super) fn error(error: &HttpError) -> Response {
     with_status_and_headers(
         ok(JSON, error.to_json()),
         error.status() as u16,
@@ -121,7 +121,7 @@ fn with_status_and_headers(
 }
 
 /// Decodes the first reply that [`REPLIES`] wrote to `bytes`. Returns `None` if it is incomplete.
-pub fn decode_reply(bytes: &mut Vec<u8>) -> Option<Response> {
+pub(super) fn decode_reply(bytes: &mut Vec<u8>) -> Option<Response> {
     let mut head = bytes.get(..REPLY_HEADER_LEN)?;
     let (status, retry_after_s, length) = (head.get_u16(), head.get_u64(), head.get_u64() as usize);
     let body = REPLY_HEADER_LEN..REPLY_HEADER_LEN + length;

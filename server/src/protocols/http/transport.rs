@@ -17,7 +17,7 @@ use std::time::Instant;
 const MAX_COALESCED: usize = 16 << 10;
 
 /// Connection state shared by the transport, the request handler and the timeouts.
-pub struct Activity {
+pub(super) struct Activity {
     /// When a request or body data was last received, or response data last sent. An incomplete
     /// request head does not count.
     pub last_progress: Instant,
@@ -32,7 +32,7 @@ pub struct Activity {
 }
 
 /// The I/O object that hyper uses for one connection.
-pub struct Transport {
+pub(super) struct Transport {
     pub socket: Arc<SharedSocket>,
     /// Bytes read from the socket but not yet passed to hyper.
     pub unread: Bytes,
@@ -43,7 +43,7 @@ pub struct Transport {
 /// Responses to pipelined requests are coalesced, so the caller must call
 /// [`SharedSocket::poll_drain`] after polling hyper. hyper's own `pipeline_flush` is unsuitable: it
 /// buffers streams without limit and delays responses while the next request is incomplete.
-pub struct SharedSocket {
+pub(super) struct SharedSocket {
     hub: Arc<Hub>,
     client: Arc<Client>,
     pipe: Arc<Pipe>,
@@ -59,7 +59,12 @@ struct Coalesced {
 
 impl Transport {
     /// Wraps a client's socket. `unread` holds the bytes already read during protocol detection.
-    pub fn new(hub: Arc<Hub>, client: Arc<Client>, pipe: Arc<Pipe>, unread: Vec<u8>) -> Transport {
+    pub(super) fn new(
+        hub: Arc<Hub>,
+        client: Arc<Client>,
+        pipe: Arc<Pipe>,
+        unread: Vec<u8>,
+    ) -> Transport {
         let activity = Activity {
             last_progress: Instant::now(),
             is_write_blocked: false,
@@ -104,7 +109,7 @@ impl Transport {
 
 impl SharedSocket {
     /// Sends the coalesced responses.
-    pub fn poll_drain(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+    pub(super) fn poll_drain(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let coalesced = &mut *self.coalesced.lock();
         while !coalesced.bytes.is_empty() {
             let written = ready!(self.poll_write(context, &[IoSlice::new(&coalesced.bytes)]))?;

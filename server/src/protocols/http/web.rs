@@ -55,7 +55,7 @@ static COMPRESSED: [OnceLock<Vec<u8>>; FILES.len()] = [const { OnceLock::new() }
 
 /// Serves the named file, or responds with 304 if the browser's copy is current. Returns `None` if
 /// there is no such file.
-pub async fn respond(name: &str, request: &Request<'_>) -> Option<Response> {
+pub(super) async fn respond(name: &str, request: &Request<'_>) -> Option<Response> {
     let index = FILES.iter().position(|(file, _)| *file == name)?;
     let media_type = match name.rsplit('.').next() {
         Some("html") => "text/html; charset=utf-8",

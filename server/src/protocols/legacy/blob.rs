@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The format for length-prefixed JSON.
-pub static FRAMED: Format = Format::replies_only("blob", push_framed);
+pub(crate) static FRAMED: Format = Format::replies_only("blob", push_framed);
 /// The format for bare JSON, terminated by a newline.
 static BARE: Format = Format::replies_only("blob", push_bare);
 
@@ -30,7 +30,7 @@ const LENGTH_PREFIX_BYTES: usize = 4;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The [`Protocol`] of a blob client.
-pub struct BlobConnection {
+pub(crate) struct BlobConnection {
     server: Arc<Server>,
     client: Arc<Client>,
     state: State,
@@ -78,7 +78,7 @@ impl BraceScanner {
 }
 
 impl BlobConnection {
-    pub fn new(server: &Arc<Server>, client: &Arc<Client>) -> BlobConnection {
+    pub(crate) fn new(server: &Arc<Server>, client: &Arc<Client>) -> BlobConnection {
         BlobConnection {
             server: server.clone(),
             client: client.clone(),

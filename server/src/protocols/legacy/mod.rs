@@ -3,10 +3,10 @@
 //! Each module translates between its wire format and the hub's operations and services. The wire
 //! formats are specified in `docs/reference/legacy-protocols.md`.
 
-pub mod blob;
-pub mod fleet;
-pub mod persistent;
-pub mod points;
+pub(crate) mod blob;
+pub(crate) mod fleet;
+pub(crate) mod persistent;
+pub(crate) mod points;
 
 use std::time::Duration;
 

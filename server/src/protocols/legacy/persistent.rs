@@ -60,7 +60,7 @@ enum State {
 }
 
 /// Checks whether a connection starts with a frame of this protocol.
-pub fn detect(server: &Arc<Server>, client: &Arc<Client>, bytes: &[u8]) -> Detection {
+pub(crate) fn detect(server: &Arc<Server>, client: &Arc<Client>, bytes: &[u8]) -> Detection {
     let mut decoder = Decoder::default();
     let decoded = decoder.decode(bytes, &server.hub.limits);
     if decoder.encoding() != Some(Encoding::Frame) {

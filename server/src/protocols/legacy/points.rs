@@ -10,13 +10,17 @@ use hubbub_shared::protocol::limits::DEFAULT_REQUEST_TIMEOUT;
 use serde::Deserialize;
 use std::sync::Arc;
 
-pub static FORMAT: Format = Format::replies_only("points", push);
+pub(crate) static FORMAT: Format = Format::replies_only("points", push);
 
 /// The [`Protocol`] of a connection whose response is already queued. It discards all input.
 struct Served;
 
 /// Sends the response and closes the connection.
-pub fn serve(server: &Server, client: &Arc<Client>, turn: &mut TurnContext) -> Box<dyn Protocol> {
+pub(crate) fn serve(
+    server: &Server,
+    client: &Arc<Client>,
+    turn: &mut TurnContext,
+) -> Box<dyn Protocol> {
     server.hub.flush_counters(turn);
     let request = NewRequest {
         service: "points",

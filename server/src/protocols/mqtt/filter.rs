@@ -7,12 +7,12 @@ use hubbub_shared::protocol::error::{Code, ProtocolError};
 use std::sync::Arc;
 
 /// The No Local option: the client does not receive its own messages.
-pub const NO_LOCAL: u8 = 0x04;
+pub(super) const NO_LOCAL: u8 = 0x04;
 /// The Retain As Published option: live messages keep their retain flag.
-pub const RETAIN_AS_PUBLISHED: u8 = 0x08;
+pub(super) const RETAIN_AS_PUBLISHED: u8 = 0x08;
 
 /// The prefix of a shared subscription's filter.
-pub const SHARE_PREFIX: &str = "$share/";
+pub(super) const SHARE_PREFIX: &str = "$share/";
 
 /// A topic filter with its subscription options.
 #[derive(Debug, Clone, PartialEq)]
@@ -124,7 +124,7 @@ impl TopicFilter {
 }
 
 /// Returns whether a filter has the syntax of MQTT 5.0, sections 4.7.1 and 4.8.2.
-pub fn is_well_formed(text: &str) -> bool {
+pub(super) fn is_well_formed(text: &str) -> bool {
     let (group, levels) = split_share(text);
     let has_wildcard = |level: &str| level.contains(['+', '#']);
     !levels.is_empty()
@@ -136,7 +136,7 @@ pub fn is_well_formed(text: &str) -> bool {
 }
 
 /// Splits a filter into its share name, if any, and its topic levels.
-pub fn split_share(text: &str) -> (Option<&str>, &str) {
+pub(super) fn split_share(text: &str) -> (Option<&str>, &str) {
     let Some(shared) = text.strip_prefix(SHARE_PREFIX) else {
         return (None, text);
     };

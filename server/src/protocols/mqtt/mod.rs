@@ -16,7 +16,7 @@ mod retained;
 mod session;
 mod sessions;
 
-pub use sessions::Mqtt;
+pub(crate) use sessions::Mqtt;
 
 use crate::net::connection_handler::Detection;
 use crate::net::listener::{ProtocolDetector, ProtocolFactory};
@@ -25,16 +25,16 @@ use hubbub_hub::Format;
 use std::sync::Arc;
 
 /// The format of a client whose protocol version is not yet known. It discards all output.
-pub static UNDECIDED: Format = Format::replies_only("mqtt", |_, _| {});
+pub(crate) static UNDECIDED: Format = Format::replies_only("mqtt", |_, _| {});
 
 /// Returns the factory for MQTT connections over TCP or WebSocket.
-pub fn factory(mqtt: &Arc<Mqtt>, is_websocket: bool) -> ProtocolFactory {
+pub(crate) fn factory(mqtt: &Arc<Mqtt>, is_websocket: bool) -> ProtocolFactory {
     let mqtt = mqtt.clone();
     Box::new(move |client, _| Box::new(Handshake::new(&mqtt, client, is_websocket)))
 }
 
 /// Returns a detector that recognizes MQTT by the first byte of `CONNECT`.
-pub fn detector(mqtt: &Arc<Mqtt>) -> ProtocolDetector {
+pub(crate) fn detector(mqtt: &Arc<Mqtt>) -> ProtocolDetector {
     let mqtt = mqtt.clone();
     Box::new(move |client, bytes| match bytes.first() {
         Some(&codec::packet::CONNECT) => {

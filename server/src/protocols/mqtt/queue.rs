@@ -16,11 +16,11 @@ use std::time::Instant;
 const OVERHEAD_BYTES: usize = 256;
 
 /// A message ID and a subscription number, which together are unique within a session.
-pub type EntryId = (MessageId, u64);
+pub(super) type EntryId = (MessageId, u64);
 
 /// The shared subscription through which a session received a message.
 #[derive(Clone, Serialize, Deserialize)]
-pub struct SharedGroup {
+pub(super) struct SharedGroup {
     /// The group's internal name at the time of delivery. It changes with the client's permissions.
     pub name: Box<str>,
     /// The topic filter, from which the name is derived.
@@ -29,7 +29,7 @@ pub struct SharedGroup {
 
 /// A message queued for one subscription.
 #[derive(Clone, Default, Serialize, Deserialize)]
-pub struct QueueEntry {
+pub(super) struct QueueEntry {
     pub id: EntryId,
     pub delivery: Delivery,
     /// The channel and content, or `None` if the message will not be sent again.
@@ -54,7 +54,7 @@ pub struct QueueEntry {
 
 impl QueueEntry {
     /// Creates an entry without content.
-    pub fn new(id: EntryId, delivery: Delivery) -> QueueEntry {
+    pub(super) fn new(id: EntryId, delivery: Delivery) -> QueueEntry {
         QueueEntry {
             id,
             delivery,
@@ -63,7 +63,7 @@ impl QueueEntry {
     }
 
     /// Attaches a copy of the message's content.
-    pub fn with_message(self, channel: &str, item: &Item<'_>) -> QueueEntry {
+    pub(super) fn with_message(self, channel: &str, item: &Item<'_>) -> QueueEntry {
         QueueEntry {
             message: Some(Box::new((channel.to_owned(), item.to_message()))),
             ..self
@@ -74,7 +74,7 @@ impl QueueEntry {
     ///
     /// A QoS 2 message that has been sent must not go to another member (MQTT 5.0, section 4.8.2).
     /// Messages on live-only channels are never redelivered.
-    pub fn redelivery_group(&self) -> Option<&SharedGroup> {
+    pub(super) fn redelivery_group(&self) -> Option<&SharedGroup> {
         let group = self
             .group
             .as_deref()
@@ -86,14 +86,14 @@ impl QueueEntry {
     }
 
     /// Releases the entry's [`AckHold`], if any.
-    pub fn release_hold(&self) {
+    pub(super) fn release_hold(&self) {
         if let Some(hold) = &self.hold {
             hold.release();
         }
     }
 
     /// Returns the estimated memory use in bytes.
-    pub fn bytes(&self) -> usize {
+    pub(super) fn bytes(&self) -> usize {
         let group = self
             .group
             .as_ref()
@@ -106,7 +106,7 @@ impl QueueEntry {
 
 /// The messages of one connection that have yet to be sent or acknowledged.
 #[derive(Default)]
-pub struct OutboundQueue {
+pub(super) struct OutboundQueue {
     /// The first `in_flight` entries have been sent.
     entries: VecDeque<QueueEntry>,
     in_flight: usize,
@@ -118,7 +118,7 @@ pub struct OutboundQueue {
 }
 
 /// The effect of an acknowledgment.
-pub enum AckOutcome<'a> {
+pub(super) enum AckOutcome<'a> {
     /// Delivery is complete.
     Done(QueueEntry),
     /// The client has received the QoS 2 message and awaits `PUBREL`.
@@ -129,21 +129,21 @@ pub enum AckOutcome<'a> {
 
 impl OutboundQueue {
     /// Returns the size of the queued messages in bytes, excluding deferred ones.
-    pub fn bytes(&self) -> usize {
+    pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
 
     /// Returns the number of messages that are sent but not acknowledged.
-    pub fn in_flight(&self) -> usize {
+    pub(super) fn in_flight(&self) -> usize {
         self.in_flight
     }
 
-    pub fn has_unsent(&self) -> bool {
+    pub(super) fn has_unsent(&self) -> bool {
         self.in_flight < self.entries.len()
     }
 
     /// Iterates over all QoS 1 and 2 entries, including deferred ones.
-    pub fn entries(&mut self) -> impl Iterator<Item = &mut QueueEntry> {
+    pub(super) fn entries(&mut self) -> impl Iterator<Item = &mut QueueEntry> {
         self.entries.iter_mut().chain(
             self.deferred
                 .iter_mut()
@@ -151,18 +151,18 @@ impl OutboundQueue {
         )
     }
 
-    pub fn deferred_bytes(&self) -> usize {
+    pub(super) fn deferred_bytes(&self) -> usize {
         self.deferred_bytes
     }
 
     /// Holds back an entry until [`OutboundQueue::pop_deferred`].
-    pub fn defer(&mut self, entry: QueueEntry) {
+    pub(super) fn defer(&mut self, entry: QueueEntry) {
         self.deferred_bytes += entry.bytes();
         self.deferred.push_back(entry);
     }
 
     /// Removes the oldest deferred entry.
-    pub fn pop_deferred(&mut self) -> Option<QueueEntry> {
+    pub(super) fn pop_deferred(&mut self) -> Option<QueueEntry> {
         let Some(entry) = self.deferred.pop_front() else {
             self.deferred.shrink_to_fit();
             return None;
@@ -172,13 +172,13 @@ impl OutboundQueue {
     }
 
     /// Appends an entry. Entries with a packet ID from a previous connection must be queued first.
-    pub fn push(&mut self, entry: QueueEntry) {
+    pub(super) fn push(&mut self, entry: QueueEntry) {
         self.bytes += entry.bytes();
         self.entries.push_back(entry);
     }
 
     /// Inserts entries at the front. No entry may be in flight.
-    pub fn prepend(&mut self, entries: Vec<QueueEntry>) {
+    pub(super) fn prepend(&mut self, entries: Vec<QueueEntry>) {
         for entry in entries.into_iter().rev() {
             self.bytes += entry.bytes();
             self.entries.push_front(entry);
@@ -186,7 +186,7 @@ impl OutboundQueue {
     }
 
     /// Marks the next entry as in flight, assigning it a packet ID if necessary.
-    pub fn send_next(&mut self) -> Option<&mut QueueEntry> {
+    pub(super) fn send_next(&mut self) -> Option<&mut QueueEntry> {
         let previous_id = self.entries.get(self.in_flight)?.delivery.packet_id;
         let mut packet_id = previous_id;
         while packet_id == 0 || self.find(packet_id).is_some() {
@@ -202,12 +202,12 @@ impl OutboundQueue {
     }
 
     /// Removes the entry most recently returned by [`OutboundQueue::send_next`].
-    pub fn remove_last_sent(&mut self) -> Option<QueueEntry> {
+    pub(super) fn remove_last_sent(&mut self) -> Option<QueueEntry> {
         self.remove(self.in_flight.checked_sub(1)?)
     }
 
     /// Applies an acknowledgment. Returns `None` if no message in flight has this packet ID.
-    pub fn ack(&mut self, kind: u8, packet_id: u16, code: u8) -> Option<AckOutcome<'_>> {
+    pub(super) fn ack(&mut self, kind: u8, packet_id: u16, code: u8) -> Option<AckOutcome<'_>> {
         let at = self.find(packet_id)?;
         match (
             kind,

@@ -6,26 +6,26 @@ use hubbub_shared::protocol::limits::{Limits, MAX_MQTT_BYTES};
 use std::collections::HashMap;
 
 /// Returns the total byte budget, of which each kind of state may use a fraction.
-pub fn capacity(limits: &Limits) -> usize {
+pub(super) fn capacity(limits: &Limits) -> usize {
     MAX_MQTT_BYTES.min(limits.max_memory / 8)
 }
 
 /// Per-tenant byte counts for one kind of state.
 #[derive(Default)]
-pub struct Usage {
+pub(super) struct Usage {
     total: usize,
     by_tenant: HashMap<Tenant, usize>,
 }
 
 impl Usage {
     /// Charges `bytes` to a tenant.
-    pub fn add(&mut self, owner: Tenant, bytes: usize) {
+    pub(super) fn add(&mut self, owner: Tenant, bytes: usize) {
         self.total += bytes;
         *self.by_tenant.entry(owner).or_default() += bytes;
     }
 
     /// Reverts [`Usage::add`].
-    pub fn remove(&mut self, owner: Tenant, bytes: usize) {
+    pub(super) fn remove(&mut self, owner: Tenant, bytes: usize) {
         self.total -= bytes;
         if let Some(held) = self.by_tenant.remove(&owner).filter(|held| *held > bytes) {
             self.by_tenant.insert(owner, held - bytes);
@@ -33,7 +33,7 @@ impl Usage {
     }
 
     /// Returns the bytes charged to a tenant.
-    pub fn held(&self, owner: Tenant) -> usize {
+    pub(super) fn held(&self, owner: Tenant) -> usize {
         self.by_tenant.get(&owner).copied().unwrap_or_default()
     }
 
@@ -42,7 +42,7 @@ impl Usage {
     /// # Errors
     /// Returns `too-many`, naming `resource`, if that would exceed `capacity` or the tenant's fair
     /// share of it.
-    pub fn check(
+    pub(super) fn check(
         &self,
         owner: Tenant,
         bytes: usize,

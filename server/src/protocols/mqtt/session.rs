@@ -34,7 +34,7 @@ use std::time::{Duration, Instant};
 
 /// The turn budget for copying or decoding one message, excluding its bytes: roughly two
 /// microseconds.
-pub const MESSAGE_COST: usize = 512;
+pub(super) const MESSAGE_COST: usize = 512;
 /// How long a persistent session's progress is buffered. Matches the delay for the history of
 /// non-durable channels.
 const WRITE_BEHIND_DELAY: Duration = Duration::from_millis(200);
@@ -48,12 +48,12 @@ const LARGE_PAYLOAD_BYTES: usize = 32 << 10;
 
 /// Returns `true` for channels that are never queued for offline clients: server events and
 /// inboxes.
-pub fn is_live_only(channel: &str) -> bool {
+pub(super) fn is_live_only(channel: &str) -> bool {
     is_system_channel(channel) && !is_dead_letter_channel(channel)
 }
 
 /// An MQTT session that is attached to a connection on this server.
-pub struct Session {
+pub(super) struct Session {
     pub key: SessionKey,
     pub server: Arc<Server>,
     pub client: Arc<Client>,
@@ -69,7 +69,7 @@ pub struct Session {
 
 /// The mutable state of a [`Session`].
 #[derive(Default)]
-pub struct SessionState {
+pub(super) struct SessionState {
     /// `None` once the connection has closed.
     pub outbound: Option<Outbound>,
     /// The subscriptions, sorted by number.
@@ -90,7 +90,7 @@ pub struct SessionState {
 impl SessionState {
     /// Returns `true` if the subscription will receive the channel's latest retained message as a
     /// live message.
-    pub fn is_superseded(&self, number: u64, channel: &str) -> bool {
+    pub(super) fn is_superseded(&self, number: u64, channel: &str) -> bool {
         !self.superseded.is_empty() && self.superseded.contains(&(number, channel.into()))
     }
 
@@ -110,7 +110,7 @@ impl SessionState {
     }
 
     /// Returns whether a stored subscription still exists.
-    pub fn has_filter(&self, stored: &TopicFilter) -> bool {
+    pub(super) fn has_filter(&self, stored: &TopicFilter) -> bool {
         let found = self
             .filters
             .binary_search_by_key(&stored.number, |filter| filter.number);
@@ -119,7 +119,7 @@ impl SessionState {
 }
 
 /// The sending side of a connection.
-pub struct Outbound {
+pub(super) struct Outbound {
     /// A copy of the client's login, because the client lock must not be acquired inside the
     /// session lock.
     login: Option<Arc<Login>>,
@@ -139,7 +139,7 @@ pub struct Outbound {
 }
 
 impl Outbound {
-    pub fn new(
+    pub(super) fn new(
         client: &Client,
         wire: WireFormat,
         window: usize,
@@ -181,7 +181,7 @@ impl Outbound {
 impl Session {
     /// Adds a subscription, or replaces the one with the same filter text. `admit` is called only
     /// for a new subscription.
-    pub fn subscribe(
+    pub(super) fn subscribe(
         self: &Arc<Self>,
         mut filter: TopicFilter,
         admit: impl FnOnce() -> Result<(), ProtocolError>,
@@ -232,7 +232,7 @@ impl Session {
 
     /// Registers the filters of a resumed session with the hub. Filters that are now rejected
     /// receive no messages.
-    pub fn route_all(self: &Arc<Self>, turn: &mut TurnContext) {
+    pub(super) fn route_all(self: &Arc<Self>, turn: &mut TurnContext) {
         let filters = self.state.lock().filters.clone();
         if filters.iter().any(|filter| filter.retained_pending) {
             self.begin_scans();
@@ -292,7 +292,7 @@ impl Session {
     }
 
     /// Removes the subscription with this filter text and returns its number.
-    pub fn unsubscribe(&self, text: &str, turn: &mut TurnContext) -> Option<u64> {
+    pub(super) fn unsubscribe(&self, text: &str, turn: &mut TurnContext) -> Option<u64> {
         let mut state = self.state.lock();
         turn.consume_budget(state.filters.len());
         let at = state
@@ -315,7 +315,7 @@ impl Session {
     }
 
     /// Marks all scans as complete and sends the oldest deferred message.
-    pub fn resume_live(&self, turn: &mut TurnContext) {
+    pub(super) fn resume_live(&self, turn: &mut TurnContext) {
         let mut state = self.state.lock();
         if std::mem::take(&mut state.is_scanning) {
             for filter in &mut state.filters {
@@ -358,7 +358,7 @@ impl Session {
 
     /// Captures the client's identity, so that `will` can be authorized after the connection
     /// closes. Acquires the client lock.
-    pub fn pending_will(&self, will: Box<Will>) -> PendingWill {
+    pub(super) fn pending_will(&self, will: Box<Will>) -> PendingWill {
         PendingWill {
             will,
             name: self.client.name().to_string(),
@@ -369,7 +369,7 @@ impl Session {
     }
 
     /// Returns `true` if the client currently has read permission for `channel`.
-    pub fn can_read(&self, channel: &str) -> bool {
+    pub(super) fn can_read(&self, channel: &str) -> bool {
         Caller::new(self.client.clone())
             .authorize(
                 Permission::Read,
@@ -382,7 +382,7 @@ impl Session {
 
     /// Returns `true` if messages are waiting for window space, or the queue has reached a quarter
     /// of its limit.
-    pub fn is_backed_up(&self) -> bool {
+    pub(super) fn is_backed_up(&self) -> bool {
         let is_filling = |queue: &OutboundQueue| {
             queue.has_unsent() || queue.bytes() > self.server.hub.limits.max_queue / 4
         };
@@ -404,7 +404,7 @@ impl Session {
     }
 
     /// Sends, queues or defers a live message.
-    pub fn deliver(
+    pub(super) fn deliver(
         &self,
         state: &mut SessionState,
         entry: QueueEntry,
@@ -439,7 +439,7 @@ impl Session {
     }
 
     /// Like [`Session::deliver`], but ahead of the deferred messages.
-    pub fn deliver_now(
+    pub(super) fn deliver_now(
         &self,
         state: &mut SessionState,
         entry: QueueEntry,
@@ -521,7 +521,7 @@ impl Session {
 
     /// Queues the entries read from the stored queue up to `position`. The first call enables
     /// sending.
-    pub fn load(&self, mut entries: Vec<QueueEntry>, position: i64, turn: &mut TurnContext) {
+    pub(super) fn load(&self, mut entries: Vec<QueueEntry>, position: i64, turn: &mut TurnContext) {
         let mut state = self.state.lock();
         let Some(outbound) = &mut state.outbound else {
             return;
@@ -547,7 +547,7 @@ impl Session {
 
     /// Takes the unstored shared-subscription messages that must be redelivered to other members
     /// when the session ends.
-    pub fn take_redeliverable(&self) -> Vec<QueueEntry> {
+    pub(super) fn take_redeliverable(&self) -> Vec<QueueEntry> {
         let Some(outbound) = &mut self.state.lock().outbound else {
             return Vec::new();
         };
@@ -564,7 +564,7 @@ impl Session {
     }
 
     /// Processes an acknowledgment. Returns `false` if its type does not match the message's QoS.
-    pub fn ack(&self, kind: u8, packet_id: u16, code: u8, turn: &mut TurnContext) -> bool {
+    pub(super) fn ack(&self, kind: u8, packet_id: u16, code: u8, turn: &mut TurnContext) -> bool {
         let Some(outbound) = &mut self.state.lock().outbound else {
             return true;
         };
@@ -593,7 +593,7 @@ impl Session {
     ///
     /// While the database `is_failing`, messages stay in memory and their publishers wait for the
     /// client's acknowledgment.
-    pub fn save(&self, is_failing: bool, turn: &mut TurnContext) {
+    pub(super) fn save(&self, is_failing: bool, turn: &mut TurnContext) {
         let now = turn.now.instant;
         let mut state = self.state.lock();
         let Some(outbound) = &mut state.outbound else {
@@ -622,7 +622,7 @@ impl Session {
     }
 
     /// Submits all progress to the write buffer, including messages that are not yet due.
-    pub fn save_all(&self, turn: &mut TurnContext) {
+    pub(super) fn save_all(&self, turn: &mut TurnContext) {
         if let Some(outbound) = &mut self.state.lock().outbound {
             turn.consume_budget(outbound.queue.entries().count());
             self.push_progress(outbound, true, turn);
@@ -631,7 +631,7 @@ impl Session {
 
     /// Submits the queue's unsaved changes to the write buffer. Unstored entries are included only
     /// if `include_new` is set.
-    pub fn push_progress(
+    pub(super) fn push_progress(
         &self,
         outbound: &mut Outbound,
         include_new: bool,

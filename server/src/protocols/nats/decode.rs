@@ -49,7 +49,7 @@ const OP_NAMES: [(&str, OpKind); 10] = [
 
 /// An operation sent by a client.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Op<'a> {
+pub(super) enum Op<'a> {
     /// `CONNECT`, with its options as JSON.
     Connect(&'a [u8]),
     /// `PUB` or `HPUB`.
@@ -65,7 +65,7 @@ pub enum Op<'a> {
 
 /// The contents of a `PUB` or `HPUB`.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Publish<'a> {
+pub(super) struct Publish<'a> {
     pub subject: &'a str,
     /// The reply-to subject.
     pub reply: Option<&'a str>,
@@ -79,7 +79,10 @@ pub struct Publish<'a> {
 ///
 /// Errors are fatal, because the start of the next operation cannot be found.
 #[inline]
-pub fn decode(bytes: &[u8], max_payload: usize) -> Result<Option<(Op<'_>, usize)>, ProtocolError> {
+pub(super) fn decode(
+    bytes: &[u8],
+    max_payload: usize,
+) -> Result<Option<(Op<'_>, usize)>, ProtocolError> {
     match decode_simple_pub(bytes, max_payload) {
         None => decode_general(bytes, max_payload),
         found => Ok(found),
@@ -276,7 +279,7 @@ fn unknown_operation() -> ProtocolError {
 
 /// Parses the argument of `CONNECT` or `INFO`. As in Go, `null` is an empty object, and invalid
 /// UTF-8 is replaced.
-pub fn parse_json_object(json: &[u8]) -> Result<Map<String, Value>, ProtocolError> {
+pub(super) fn parse_json_object(json: &[u8]) -> Result<Map<String, Value>, ProtocolError> {
     let object: Result<Option<_>, _> = serde_json::from_str(&String::from_utf8_lossy(json));
     object
         .map(Option::unwrap_or_default)
@@ -284,11 +287,11 @@ pub fn parse_json_object(json: &[u8]) -> Result<Map<String, Value>, ProtocolErro
 }
 
 /// The hub header that stores the status following `NATS/1.0` in a header block.
-pub const STATUS_HEADER: &str = "nats-status";
+pub(super) const STATUS_HEADER: &str = "nats-status";
 
 /// Parses the header block of an `HPUB`.
 #[inline]
-pub fn parse_headers(block: &[u8]) -> Result<Headers<'_>, ProtocolError> {
+pub(super) fn parse_headers(block: &[u8]) -> Result<Headers<'_>, ProtocolError> {
     if block.is_empty() {
         return Ok(Headers::default());
     }

@@ -8,7 +8,7 @@ use hubbub_shared::protocol::error::{Code, ProtocolError};
 
 /// Appends a `MSG` or `HMSG`. Headers are omitted unless the client supports them.
 #[inline]
-pub fn push_message(
+pub(super) fn push_message(
     message: &MessageRef<'_>,
     sid: &str,
     supports_headers: bool,
@@ -61,7 +61,7 @@ pub fn push_message(
 
 /// Returns the payload if the message can be sent as stored, without headers.
 #[inline]
-pub fn bare_payload<'a>(message: &MessageRef<'a>) -> Option<&'a [u8]> {
+pub(super) fn bare_payload<'a>(message: &MessageRef<'a>) -> Option<&'a [u8]> {
     match (message.payload, message.headers) {
         (Payload::Text(_), None) | (Payload::Bytes(_), Some(ONLY_BASE64)) => {
             Some(message.payload.as_bytes())
@@ -81,7 +81,7 @@ fn is_status(text: &str) -> bool {
 
 /// Appends a headerless `MSG` without its payload, and returns the offset at which the payload
 /// belongs.
-pub fn push_envelope(
+pub(super) fn push_envelope(
     message: &MessageRef<'_>,
     sid: &str,
     length: usize,
@@ -93,7 +93,12 @@ pub fn push_envelope(
 }
 
 /// Appends a message that originates in the hub. `address` has the form `SUBJECT SID [REPLY]`.
-pub fn push_hub_message(address: &str, headers: &str, payload: Payload<'_>, out: &mut Vec<u8>) {
+pub(super) fn push_hub_message(
+    address: &str,
+    headers: &str,
+    payload: Payload<'_>,
+    out: &mut Vec<u8>,
+) {
     let payload = payload.to_text();
     push_head(
         |out| out.extend_from_slice(address.as_bytes()),
@@ -141,12 +146,12 @@ fn push_head(
 }
 
 /// Replaces line breaks with spaces.
-pub fn one_line(text: &str) -> String {
+pub(super) fn one_line(text: &str) -> String {
     text.replace(['\r', '\n'], " ")
 }
 
 /// Appends an `-ERR`.
-pub fn push_error(text: &str, out: &mut Vec<u8>) {
+pub(super) fn push_error(text: &str, out: &mut Vec<u8>) {
     out.extend_from_slice(format!("-ERR '{}'\r\n", one_line(text)).as_bytes());
 }
 
@@ -154,7 +159,7 @@ pub fn push_error(text: &str, out: &mut Vec<u8>) {
 ///
 /// Every rejection is reported as a permissions violation, because libraries close the connection
 /// permanently after other errors.
-pub fn permissions_violation(
+pub(super) fn permissions_violation(
     operation: &str,
     subject: &str,
     error: Option<&ProtocolError>,
@@ -169,7 +174,7 @@ pub fn permissions_violation(
 /// Appends the `-ERR` that explains a disconnect.
 ///
 /// Appends nothing if the client should reconnect, because libraries treat an error as final.
-pub fn push_closing(error: &ProtocolError, out: &mut Vec<u8>) {
+pub(super) fn push_closing(error: &ProtocolError, out: &mut Vec<u8>) {
     let text = match error.code {
         Code::BadCommand => &error.message,
         Code::NotAllowed | Code::RateLimited => "Authorization Violation",

@@ -22,7 +22,7 @@ const VERSION: &str = "2.10.0";
 const GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 /// The state shared by all NATS connections of a server.
-pub struct Nats {
+pub(crate) struct Nats {
     pub(super) server: Arc<Server>,
     /// The clients that accept asynchronous `INFO` updates, by client key.
     info_clients: Mutex<HashMap<u64, Arc<Client>>>,
@@ -57,7 +57,7 @@ struct Info<'a> {
 }
 
 impl Nats {
-    pub fn new(server: &Arc<Server>) -> Arc<Nats> {
+    pub(crate) fn new(server: &Arc<Server>) -> Arc<Nats> {
         Arc::new(Nats {
             server: server.clone(),
             info_clients: Mutex::default(),
@@ -68,7 +68,7 @@ impl Nats {
     }
 
     /// Advertises this server's NATS address to its peers and starts tracking theirs.
-    pub fn start(self: &Arc<Self>, addr: Option<SocketAddr>, writer: &Arc<Writer>) {
+    pub(crate) fn start(self: &Arc<Self>, addr: Option<SocketAddr>, writer: &Arc<Writer>) {
         if let Some(addr) = addr {
             let _ = self.server.cluster.peers.nats_addr.set(addr);
             *self.addrs.lock() = vec![addr];
@@ -98,7 +98,7 @@ impl Nats {
 
     /// Announces lame duck mode and rejects new clients. Returns when the notified clients have
     /// disconnected or the grace period ends.
-    pub async fn lame_duck(&self, writer: &Writer) {
+    pub(crate) async fn lame_duck(&self, writer: &Writer) {
         self.is_lame_duck.store(true, Ordering::Relaxed);
         let mut turn = TurnContext::new(Now::read());
         self.broadcast_info(&mut turn);
@@ -126,7 +126,7 @@ impl Nats {
     }
 
     /// Sends `INFO` to every client that accepts updates.
-    pub fn broadcast_info(&self, turn: &mut TurnContext) {
+    pub(crate) fn broadcast_info(&self, turn: &mut TurnContext) {
         for client in self.info_clients.lock().values() {
             self.send_info(client, turn);
         }

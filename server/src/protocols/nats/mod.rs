@@ -11,8 +11,8 @@ mod publish;
 mod services;
 mod subscription;
 
-pub use info::Nats;
-pub use subscription::FORMAT;
+pub(crate) use info::Nats;
+pub(crate) use subscription::FORMAT;
 
 use crate::auth::ReadFilter;
 use crate::net::connection_handler::{Input, LARGE_FRAME_THRESHOLD, Protocol};
@@ -44,7 +44,7 @@ const SUBSCRIPTION_SCAN_COST: usize = 16;
 /// Returns the factory for NATS connections over TCP or WebSocket.
 ///
 /// The server sends `INFO` immediately, or after the TLS handshake with `--tls nats-first`.
-pub fn factory(nats: &Arc<Nats>, is_websocket: bool) -> ProtocolFactory {
+pub(crate) fn factory(nats: &Arc<Nats>, is_websocket: bool) -> ProtocolFactory {
     let nats = nats.clone();
     Box::new(move |client, turn| {
         if is_websocket {

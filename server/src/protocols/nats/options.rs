@@ -6,7 +6,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 /// The `CONNECT` options that apply for the lifetime of the connection.
-pub struct Options {
+pub(super) struct Options {
     /// Whether each operation is acknowledged with `+OK`.
     pub verbose: bool,
     /// Whether an invalid subject in `PUB` is reported.
@@ -23,7 +23,7 @@ pub struct Options {
 
 /// The credentials and client description from a `CONNECT`. Absent fields are empty.
 #[derive(Default)]
-pub struct Identity {
+pub(super) struct Identity {
     pub user: String,
     pub pass: String,
     pub auth_token: String,
@@ -51,7 +51,7 @@ impl Options {
     ///
     /// # Errors
     /// Fails if nats-server would reject the options.
-    pub fn update(&mut self, json: &[u8]) -> Result<Identity, ProtocolError> {
+    pub(super) fn update(&mut self, json: &[u8]) -> Result<Identity, ProtocolError> {
         let mut identity = Identity::default();
         let mut protocol = i64::from(self.supports_async_info);
         let mut selects_account = false;

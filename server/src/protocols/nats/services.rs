@@ -9,23 +9,23 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 /// The subject prefix of service discovery requests.
-pub const DISCOVERY_PREFIX: &str = "$SRV.";
+pub(super) const DISCOVERY_PREFIX: &str = "$SRV.";
 /// The prefix of the reply subject for requests that the hub forwards to a NATS service. The
 /// request ID follows.
-pub const RESPONSE_PREFIX: &str = "$HUB.";
+pub(super) const RESPONSE_PREFIX: &str = "$HUB.";
 /// The header that marks a reply as an error.
-pub const ERROR_HEADER: &str = "Nats-Service-Error";
+pub(super) const ERROR_HEADER: &str = "Nats-Service-Error";
 /// The description given to services provided by NATS clients. These respond to `$SRV` requests
 /// themselves.
-pub const SERVICE_DESCRIPTION: &str = "a NATS service";
+pub(super) const SERVICE_DESCRIPTION: &str = "a NATS service";
 /// The reply to every JetStream request, using nats-server's error codes.
-pub const NO_JETSTREAM_REPLY: &str = r#"{"error":{"code":503,"err_code":10076,"description":"JetStream not enabled: this server is Hubbub, which has durable channels instead"}}"#;
+pub(super) const NO_JETSTREAM_REPLY: &str = r#"{"error":{"code":503,"err_code":10076,"description":"JetStream not enabled: this server is Hubbub, which has durable channels instead"}}"#;
 
 /// The destination of a reply that the hub generates for a NATS request.
 ///
 /// It is serialized into the command ID, so it is returned with the command's result.
 #[derive(Serialize, Deserialize)]
-pub struct ReplyTarget {
+pub(super) struct ReplyTarget {
     /// The reply subject and the receiving subscription's `sid`, separated by a space.
     pub address: String,
     /// The subject of the request.
@@ -41,12 +41,16 @@ pub struct ReplyTarget {
 }
 
 impl ReplyTarget {
-    pub fn to_command_id(&self) -> String {
+    pub(super) fn to_command_id(&self) -> String {
         serde_json::to_string(self).unwrap_or_default()
     }
 
     /// Appends a message carrying `result`. Errors are reported in headers.
-    pub fn push_reply(&self, result: Result<Payload<'_>, &ProtocolError>, out: &mut Vec<u8>) {
+    pub(super) fn push_reply(
+        &self,
+        result: Result<Payload<'_>, &ProtocolError>,
+        out: &mut Vec<u8>,
+    ) {
         let error = match result {
             Ok(payload) => return push_hub_message(&self.address, "", payload, out),
             Err(error) => error,
@@ -71,7 +75,7 @@ impl ReplyTarget {
     }
 
     /// Appends a "no responders" status message, if the client has enabled them.
-    pub fn push_no_responders(&self, out: &mut Vec<u8>) {
+    pub(super) fn push_no_responders(&self, out: &mut Vec<u8>) {
         if self.no_responders {
             let headers = format!("NATS/1.0 503\r\nNats-Subject: {}\r\n\r\n", self.subject);
             push_hub_message(&self.address, &headers, Payload::Text(""), out);
@@ -79,7 +83,7 @@ impl ReplyTarget {
     }
 
     /// Appends one reply to `$SRV.VERB[.NAME[.ID]]` for each matching service.
-    pub fn push_discovery_replies(&self, services: &[ServiceInfo], out: &mut Vec<u8>) {
+    pub(super) fn push_discovery_replies(&self, services: &[ServiceInfo], out: &mut Vec<u8>) {
         let mut tokens = self.subject.split('.').skip(1);
         let (verb, start_len) = (tokens.next().unwrap_or_default(), out.len());
         // Many callers read only the first reply, so built-in services must not preempt deployed

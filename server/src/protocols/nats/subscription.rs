@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 /// The NATS wire format.
 ///
 /// A subscription's encoding key is `2 * sid`, plus 1 if the client supports headers.
-pub static FORMAT: Format = Format {
+pub(crate) static FORMAT: Format = Format {
     encode_message: push_for_encoding_key,
     zero_copy: Some(ZeroCopyEncoder {
         payload: bare_payload,
@@ -36,7 +36,7 @@ pub static FORMAT: Format = Format {
 };
 
 /// The NATS wire format, in binary WebSocket frames.
-pub static WEBSOCKET_FORMAT: Format = Format {
+pub(super) static WEBSOCKET_FORMAT: Format = Format {
     encode_message: |message, encoding_key, out| {
         push_binary(out, |out| push_for_encoding_key(message, encoding_key, out))
     },
@@ -46,14 +46,14 @@ pub static WEBSOCKET_FORMAT: Format = Format {
 };
 
 /// Returns `true` if the client is connected over a WebSocket.
-pub fn is_websocket(client: &Client) -> bool {
+pub(super) fn is_websocket(client: &Client) -> bool {
     *client.format() == WEBSOCKET_FORMAT
 }
 
 /// Queues the bytes that `write` appends, framing them for WebSocket clients. `messages` is the
 /// number of messages in them.
 #[inline]
-pub fn send(
+pub(super) fn send(
     client: &Arc<Client>,
     messages: u64,
     turn: &mut TurnContext,
@@ -116,7 +116,7 @@ fn push_outgoing(outgoing: &Outgoing<'_>, out: &mut Vec<u8>) {
 }
 
 /// A subscription created by `SUB`.
-pub struct NatsSubscription {
+pub(super) struct NatsSubscription {
     pub client: Arc<Client>,
     /// The client-chosen subscription ID: any word, but usually a number.
     pub sid: Arc<str>,
@@ -142,7 +142,7 @@ impl NatsSubscription {
     /// Counts `messages` against the auto-unsubscribe limit and returns how many of them may be
     /// delivered.
     #[inline]
-    pub fn admit(&self, messages: usize) -> usize {
+    pub(super) fn admit(&self, messages: usize) -> usize {
         let delivered = self.delivered.fetch_add(messages as u64, Ordering::Relaxed);
         let remaining = self
             .max_messages

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 /// The health of the server.
 #[derive(Serialize, JsonSchema)]
-pub struct Health {
+pub(crate) struct Health {
     /// Whether the server accepts durable messages.
     healthy: bool,
     /// The state of the database. Absent for a working SQLite database.
@@ -20,7 +20,7 @@ pub struct Health {
 }
 
 impl Health {
-    pub fn new(server: &Server) -> Health {
+    pub(crate) fn new(server: &Server) -> Health {
         let store = server.store.as_ref().and_then(|store| store.health());
         Health {
             healthy: store.as_ref().is_none_or(|store| store.writable),
@@ -31,7 +31,7 @@ impl Health {
 
 /// The version of the server.
 #[derive(Serialize, JsonSchema)]
-pub struct Version {
+pub(crate) struct Version {
     /// The Hubbub version.
     version: &'static str,
     /// Always empty. Required by ntfy clients.
@@ -41,7 +41,7 @@ pub struct Version {
 }
 
 /// The version of this build.
-pub const VERSION: Version = Version {
+pub(crate) const VERSION: Version = Version {
     version: env!("CARGO_PKG_VERSION"),
     commit: "",
     date: "",
@@ -49,7 +49,7 @@ pub const VERSION: Version = Version {
 
 /// The caller's account.
 #[derive(Serialize, JsonSchema)]
-pub struct Account<'a> {
+pub(crate) struct Account<'a> {
     /// The account name, or `*` for an anonymous caller.
     username: &'a str,
     /// `anonymous`, `user` or `admin`.
@@ -60,7 +60,7 @@ pub struct Account<'a> {
 
 impl<'a> Account<'a> {
     /// Describes the account that `caller` is logged in to.
-    pub fn new(caller: &'a Caller, server: &Server) -> Self {
+    pub(crate) fn new(caller: &'a Caller, server: &Server) -> Self {
         let account = caller.login.as_ref().and_then(|login| login.account());
         let role = match account {
             None => "anonymous",
@@ -87,14 +87,14 @@ impl<'a> Account<'a> {
 
 /// The result of a successful permission check.
 #[derive(Serialize, JsonSchema)]
-pub struct Authorized {
+pub(crate) struct Authorized {
     /// Always true.
     pub success: bool,
 }
 
 /// The reply to `stats`, extended with the two counters of ntfy's API.
 #[derive(Serialize, JsonSchema)]
-pub struct Stats {
+pub(crate) struct Stats {
     #[serde(flatten)]
     stats: StatsReply,
     /// An alias of `messages_in`.
@@ -123,7 +123,7 @@ struct TokenRequest {
 }
 
 /// Converts the body of `POST /v1/account/token` to the JSON arguments of the `token` command.
-pub fn token_arguments(caller: &Caller, body: &[u8]) -> Result<String, HttpError> {
+pub(crate) fn token_arguments(caller: &Caller, body: &[u8]) -> Result<String, HttpError> {
     let account = caller.login.as_ref().and_then(|login| login.account());
     let account = account.ok_or_else(|| {
         HttpError::new(40101, "creating a token requires an account; log in first")

@@ -15,7 +15,7 @@ const KEYS: [&str; 9] = [
 type Fields = Map<String, Value>;
 
 /// Parses and normalizes a list of actions. The error is a message for the client.
-pub fn parse(text: &str) -> Result<Vec<Action>, String> {
+pub(crate) fn parse(text: &str) -> Result<Vec<Action>, String> {
     let list = if text.trim_start().starts_with('[') {
         from_json(text)?
     } else {

@@ -40,7 +40,7 @@ struct Filter {
 
 /// A reference to a registered filter. The filter is removed when its last handle is dropped.
 #[derive(Debug, Default)]
-pub struct FilterHandle {
+pub(super) struct FilterHandle {
     /// The id of the filter, or 0 if the stream is unfiltered.
     pub filter_id: u64,
     _lease: Lease,
@@ -48,7 +48,10 @@ pub struct FilterHandle {
 
 impl FilterHandle {
     /// Parses and registers the request's filter, charging it to the client's quota.
-    pub fn from_request(request: &Request<'_>, client: &Client) -> Result<FilterHandle, HttpError> {
+    pub(super) fn from_request(
+        request: &Request<'_>,
+        client: &Client,
+    ) -> Result<FilterHandle, HttpError> {
         let parameter = |field: &str| {
             request
                 .parameter(parameter_names(field))
@@ -136,7 +139,7 @@ impl Drop for FilterHandle {
 }
 
 /// Returns `true` if `message` matches the filter with the given id. Id 0 matches every message.
-pub fn matches_filter(filter_id: u64, message: &MessageRef<'_>) -> bool {
+pub(super) fn matches_filter(filter_id: u64, message: &MessageRef<'_>) -> bool {
     if filter_id == 0 {
         return true;
     }

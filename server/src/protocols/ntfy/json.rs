@@ -7,14 +7,14 @@ use std::borrow::Cow;
 
 /// Parses the first value in `bytes`. Invalid UTF-8 is read as Latin-1, and an unpaired surrogate
 /// as U+FFFD.
-pub fn parse(bytes: &[u8]) -> serde_json::Result<Value> {
+pub(super) fn parse(bytes: &[u8]) -> serde_json::Result<Value> {
     let text = replace_unpaired_surrogates(lossy::decode(bytes));
     Value::deserialize(&mut serde_json::Deserializer::from_str(&text))
 }
 
 /// Returns an object's non-null members with lowercased keys, or `None` if `value` is not an
 /// object.
-pub fn members(value: Value) -> Option<Map<String, Value>> {
+pub(super) fn members(value: Value) -> Option<Map<String, Value>> {
     let Value::Object(object) = value else {
         return None;
     };

@@ -11,11 +11,11 @@ use std::borrow::Cow;
 
 /// The header that marks a message as a control event, which deletes or clears an earlier
 /// notification.
-pub const EVENT: &str = "event";
+pub(crate) const EVENT: &str = "event";
 
 /// Returns `message_delete` or `message_clear` if the headers mark a control event. Other values of
 /// [`EVENT`] are application-defined.
-pub fn control_event(headers: &Headers<'_>) -> Option<&'static str> {
+pub(crate) fn control_event(headers: &Headers<'_>) -> Option<&'static str> {
     let event = headers.get(EVENT)?;
     ["message_delete", "message_clear"]
         .into_iter()
@@ -25,7 +25,7 @@ pub fn control_event(headers: &Headers<'_>) -> Option<&'static str> {
 /// A message or other stream event in ntfy's format.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Event")]
-pub struct JsonEvent<'a> {
+pub(crate) struct JsonEvent<'a> {
     /// The value of `since` that resumes a stream after this event. For `gap` and `error` events,
     /// it precedes all messages.
     id: MessageId,
@@ -113,7 +113,7 @@ impl<'a> Content<'a> {
 }
 
 /// Appends a message as a JSON object.
-pub fn push_message(message: &MessageRef<'_>, out: &mut Vec<u8>) {
+pub(crate) fn push_message(message: &MessageRef<'_>, out: &mut Vec<u8>) {
     let time = chrono::DateTime::parse_from_rfc3339(message.at)
         .unwrap_or_default()
         .timestamp();
@@ -131,13 +131,13 @@ pub fn push_message(message: &MessageRef<'_>, out: &mut Vec<u8>) {
 
 /// Returns the timestamp of `id` in Unix milliseconds, capped at the current time because the id
 /// clock may run ahead.
-pub fn wall_ms(id: MessageId) -> i64 {
+pub(crate) fn wall_ms(id: MessageId) -> i64 {
     id.unix_ms().min(hubbub_hub::Now::read().unix_ms)
 }
 
 /// A stream event other than a message.
 #[derive(Clone, Copy)]
-pub struct Event<'a> {
+pub(crate) struct Event<'a> {
     /// The event type, such as `open`.
     pub name: &'a str,
     /// The cursor from which a client can resume. It may be older than the event.
@@ -150,7 +150,7 @@ pub struct Event<'a> {
 
 impl<'a> Event<'a> {
     /// Creates an event from which a client can resume.
-    pub fn with_cursor(cursor: MessageId, name: &'a str, topics: &'a str) -> Event<'a> {
+    pub(crate) fn with_cursor(cursor: MessageId, name: &'a str, topics: &'a str) -> Event<'a> {
         Event {
             name,
             cursor: Some(cursor),
@@ -160,7 +160,7 @@ impl<'a> Event<'a> {
     }
 
     /// Creates an event that reports missing messages.
-    pub fn warning(name: &'a str, text: &'a str) -> Event<'a> {
+    pub(crate) fn warning(name: &'a str, text: &'a str) -> Event<'a> {
         Event {
             name,
             cursor: None,
@@ -171,7 +171,7 @@ impl<'a> Event<'a> {
 
     /// Appends the event as JSON. Without a cursor, its id precedes all others, so a client that
     /// resumes from it skips nothing.
-    pub fn push(self, out: &mut Vec<u8>) {
+    pub(crate) fn push(self, out: &mut Vec<u8>) {
         let content = Content {
             event: self.name,
             topic: self.topics,
@@ -183,7 +183,7 @@ impl<'a> Event<'a> {
 }
 
 /// Appends the opening of a message object: its `id` and its actual or scheduled publish `time`.
-pub fn push_id_and_time(id: MessageId, at_ms: i64, out: &mut Vec<u8>) {
+pub(crate) fn push_id_and_time(id: MessageId, at_ms: i64, out: &mut Vec<u8>) {
     out.extend_from_slice(br#"{"id":""#);
     out.extend_from_slice(&id.to_text());
     out.extend_from_slice(br#"","time":"#);
@@ -191,7 +191,7 @@ pub fn push_id_and_time(id: MessageId, at_ms: i64, out: &mut Vec<u8>) {
 }
 
 /// Appends the remainder of a message object started by [`push_id_and_time`].
-pub fn push_remaining_fields(
+pub(crate) fn push_remaining_fields(
     topic: &str,
     headers: &Headers<'_>,
     payload: Payload<'_>,

@@ -1,10 +1,10 @@
 //! The ntfy-compatible HTTP API: publishing, message streams and account endpoints.
 
-pub mod account;
-pub mod actions;
+pub(crate) mod account;
+pub(crate) mod actions;
 mod filter;
 mod json;
-pub mod message;
-pub mod publication;
-pub mod stream;
+pub(crate) mod message;
+pub(crate) mod publication;
+pub(crate) mod stream;
 mod template;

@@ -16,16 +16,16 @@ use std::borrow::Cow;
 
 /// The maximum size of a text message in bytes. Longer bodies are stored as files. ntfy's limit is
 /// 4 KiB, but some of its clients send more.
-pub const MAX_TEXT: usize = 32 << 10;
+pub(crate) const MAX_TEXT: usize = 32 << 10;
 /// The maximum size of a JSON body in bytes.
 const MAX_JSON: usize = 64 << 10;
 /// The maximum length of a title in bytes.
-pub const MAX_TITLE: usize = 1024;
+pub(crate) const MAX_TITLE: usize = 1024;
 const MAX_TAGS: usize = 512;
 
 /// A validated message, ready to be published.
 #[derive(Debug, Default)]
-pub struct Publication<'a> {
+pub(crate) struct Publication<'a> {
     pub channel: Cow<'a, str>,
     pub text: Cow<'a, str>,
     pub headers: Headers<'static>,
@@ -72,7 +72,7 @@ names! {
 }
 
 /// Returns the header and query parameter names of a field.
-pub fn parameter_names(field: &str) -> &'static [&'static str] {
+pub(crate) fn parameter_names(field: &str) -> &'static [&'static str] {
     NAMES
         .iter()
         .find(|(key, _)| *key == field)
@@ -80,7 +80,7 @@ pub fn parameter_names(field: &str) -> &'static [&'static str] {
 }
 
 /// A publish request before template rendering and validation.
-pub struct Draft<'r, 'a> {
+pub(crate) struct Draft<'r, 'a> {
     pub channel: Cow<'a, str>,
     request: &'r Request<'a>,
     /// Whether the request head may contain fields. Most requests have none and can skip the
@@ -95,7 +95,7 @@ pub struct Draft<'r, 'a> {
 
 impl<'r, 'a> Draft<'r, 'a> {
     /// Creates a draft for a request whose body is the message text, a file or template data.
-    pub fn new(channel: &'a str, request: &'r Request<'a>) -> Self {
+    pub(crate) fn new(channel: &'a str, request: &'r Request<'a>) -> Self {
         Draft {
             channel: channel.into(),
             request,
@@ -109,12 +109,12 @@ impl<'r, 'a> Draft<'r, 'a> {
 
     /// Returns `true` if the body may be stored as a file. JSON requests, UnifiedPush messages and
     /// template data are never files.
-    pub fn may_be_file(&self) -> bool {
+    pub(crate) fn may_be_file(&self) -> bool {
         !self.request.path.is_empty() && !self.is_unified_push() && self.get("template").is_none()
     }
 
     /// Sets the body. `None` indicates an unread file larger than [`MAX_TEXT`] bytes.
-    pub fn set_body(&mut self, body: Option<&'a [u8]>) {
+    pub(crate) fn set_body(&mut self, body: Option<&'a [u8]>) {
         self.body = body.unwrap_or_default().into();
         self.exceeds_max_text = body.is_none();
     }
@@ -123,7 +123,7 @@ impl<'r, 'a> Draft<'r, 'a> {
     ///
     /// Fails with 413 if the JSON is too long, and with 400 if it is not an object or a field has
     /// the wrong type.
-    pub fn from_json(request: &'r Request<'a>, body: &[u8]) -> Result<Self, HttpError> {
+    pub(crate) fn from_json(request: &'r Request<'a>, body: &[u8]) -> Result<Self, HttpError> {
         if body.len() > MAX_JSON {
             return Err(HttpError::new(
                 41303,
@@ -167,7 +167,7 @@ impl<'r, 'a> Draft<'r, 'a> {
 
     /// Moves the body and the templates into a rendering job, if the request uses templates. Pass
     /// the job's output to [`Draft::set_rendered`].
-    pub fn take_template(&mut self) -> Option<RenderJob> {
+    pub(crate) fn take_template(&mut self) -> Option<RenderJob> {
         let name = self
             .get("template")
             .filter(|_| !self.is_unified_push())?
@@ -184,12 +184,12 @@ impl<'r, 'a> Draft<'r, 'a> {
     }
 
     /// Overrides fields with their rendered templates.
-    pub fn set_rendered(&mut self, fields: Fields) {
+    pub(crate) fn set_rendered(&mut self, fields: Fields) {
         self.overrides.extend(fields);
     }
 
     /// Validates the fields. Fails with 400 and ntfy's error code for the invalid field.
-    pub fn finish(mut self) -> Result<Publication<'a>, HttpError> {
+    pub(crate) fn finish(mut self) -> Result<Publication<'a>, HttpError> {
         let (channel, body) = (
             std::mem::take(&mut self.channel),
             std::mem::take(&mut self.body),
@@ -445,7 +445,7 @@ fn into_text(bytes: Cow<'_, [u8]>) -> Result<Cow<'_, str>, Cow<'_, [u8]>> {
 /// Converts a Matrix push notification to a message for the channel named by its `pushkey`.
 ///
 /// The inner error contains the `pushkey` if it is not a URL under `base_url`.
-pub fn from_matrix<'a>(
+pub(crate) fn from_matrix<'a>(
     body: &'a [u8],
     base_url: &str,
 ) -> Result<Result<Publication<'a>, String>, HttpError> {
@@ -473,7 +473,7 @@ pub fn from_matrix<'a>(
 
 /// Builds a `message_delete` or `message_clear` event for the notification with the given sequence
 /// id.
-pub fn control_message(
+pub(crate) fn control_message(
     topic: &str,
     event: &str,
     sequence: &str,
@@ -498,7 +498,7 @@ pub fn control_message(
 }
 
 /// Validates a sequence id, which identifies a notification for later replacement or deletion.
-pub fn check_sequence(text: &str) -> Result<&str, HttpError> {
+pub(crate) fn check_sequence(text: &str) -> Result<&str, HttpError> {
     let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
     if (1..=64).contains(&text.len()) && text.bytes().all(is_valid) {
         Ok(text)

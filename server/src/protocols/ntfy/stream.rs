@@ -29,7 +29,7 @@ const KEEPALIVE: Duration = Duration::from_secs(45);
 const MAX_FRAME: usize = 4 << 10;
 
 /// A stream encoding and the endpoint that serves it.
-pub struct StreamKind {
+pub(crate) struct StreamKind {
     /// The last segment of the endpoint's path.
     pub name: &'static str,
     /// The `Content-Type` of the response.
@@ -74,7 +74,7 @@ macro_rules! stream_format {
     };
 }
 
-pub static STREAM_KINDS: [StreamKind; 4] = [
+pub(crate) static STREAM_KINDS: [StreamKind; 4] = [
     StreamKind {
         name: "json",
         media_type: "application/x-ndjson; charset=utf-8",
@@ -165,7 +165,7 @@ fn push_frame_event(event: Event<'_>, out: &mut Vec<u8>) {
 }
 
 /// The [`Protocol`] of a client that receives a message stream.
-pub struct Stream {
+pub(crate) struct Stream {
     server: Arc<Server>,
     client: Arc<Client>,
     caller: Caller,
@@ -185,7 +185,7 @@ pub struct Stream {
 }
 
 /// A validated and authorized subscription request.
-pub struct StreamRequest {
+pub(crate) struct StreamRequest {
     kind: &'static StreamKind,
     topics: String,
     subscriptions: Vec<Subscription>,
@@ -198,7 +198,7 @@ pub struct StreamRequest {
 
 impl StreamRequest {
     /// Parses and authorizes a subscription to the comma-separated `topics`.
-    pub fn parse(
+    pub(crate) fn parse(
         server: &Server,
         client: &Arc<Client>,
         kind: &'static StreamKind,
@@ -232,18 +232,18 @@ impl StreamRequest {
     }
 
     /// Returns `true` if the response ends after the stored messages.
-    pub fn is_poll(&self) -> bool {
+    pub(crate) fn is_poll(&self) -> bool {
         self.is_poll
     }
 
     /// Returns `true` if the response consists only of history.
-    pub fn reads_history_only(&self) -> bool {
+    pub(crate) fn reads_history_only(&self) -> bool {
         self.is_poll && !matches!(self.since, Since::Now)
     }
 
     /// Returns the patterns whose scheduled messages should be included, if requested. As in ntfy,
     /// they are only included in a replay.
-    pub fn scheduled_patterns(&self, request: &Request<'_>) -> Option<Vec<Pattern>> {
+    pub(crate) fn scheduled_patterns(&self, request: &Request<'_>) -> Option<Vec<Pattern>> {
         let is_requested = !matches!(self.since, Since::Now)
             && request.is_enabled(&["x-scheduled", "scheduled", "sched"]);
         is_requested.then(|| {
@@ -255,7 +255,7 @@ impl StreamRequest {
     }
 
     /// Adds scheduled messages to the end of the replay, each with its due time.
-    pub fn add_scheduled(&mut self, list: &SchedulesReply) {
+    pub(crate) fn add_scheduled(&mut self, list: &SchedulesReply) {
         let format = &self.kind.format;
         for schedule in &list.schedules {
             let message = MessageRef {
@@ -282,7 +282,7 @@ impl StreamRequest {
 
     /// Starts the subscription. The client's output switches to the stream format even if this
     /// fails.
-    pub fn start(
+    pub(crate) fn start(
         self,
         server: &Arc<Server>,
         client: &Arc<Client>,

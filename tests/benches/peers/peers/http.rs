@@ -9,7 +9,7 @@ use memchr::{memchr2, memmem};
 use std::io;
 use std::process::Command;
 
-pub const HUB_SSE: Peer = Peer {
+pub(super) const HUB_SSE: Peer = Peer {
     key: "hubbub-sse",
     title: "hubbubd, SSE",
     features: &[Feature::Http],
@@ -20,14 +20,14 @@ pub const HUB_SSE: Peer = Peer {
     ..hubbub::TEXT_PEER
 };
 
-pub const HUB_WEBSOCKET: Peer = Peer {
+pub(super) const HUB_WEBSOCKET: Peer = Peer {
     key: "hubbub-ws",
     title: "hubbubd, WebSocket",
     protocol: &WebSocket,
     ..HUB_SSE
 };
 
-pub const NCHAN_SSE: Peer = Peer {
+pub(super) const NCHAN_SSE: Peer = Peer {
     key: "nchan-sse",
     title: "nchan, SSE",
     role: Role::Competitor,
@@ -43,7 +43,7 @@ pub const NCHAN_SSE: Peer = Peer {
     },
 };
 
-pub const NCHAN_WEBSOCKET: Peer = Peer {
+pub(super) const NCHAN_WEBSOCKET: Peer = Peer {
     key: "nchan-ws",
     title: "nchan, WebSocket",
     protocol: &Http {
@@ -57,7 +57,7 @@ pub const NCHAN_WEBSOCKET: Peer = Peer {
 const SSE_REQUEST: &str = " HTTP/1.1\r\nHost: localhost\r\nAccept: text/event-stream\r\n\r\n";
 
 /// The part of a WebSocket upgrade request that follows the path.
-pub const UPGRADE: &str = " HTTP/1.1\r\nHost: localhost\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
+pub(super) const UPGRADE: &str = " HTTP/1.1\r\nHost: localhost\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
     Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n";
 
 /// Configures one worker for the one core, and no access log, to match the hub's log level.
@@ -146,7 +146,7 @@ impl Protocol for WebSocket {
 
 /// Appends a client's WebSocket frame. The mask is zero, so that the payload can be updated in
 /// place.
-pub fn push_frame(parts: &[&[u8]], out: &mut Vec<u8>) {
+pub(super) fn push_frame(parts: &[&[u8]], out: &mut Vec<u8>) {
     let length: usize = parts.iter().map(|part| part.len()).sum();
     out.extend_from_slice(&[0x81, 0x80 | 126]);
     out.extend_from_slice(&(length as u16).to_be_bytes());
@@ -234,12 +234,12 @@ impl Protocol for Http {
 }
 
 /// Returns `true` if `unit` is an HTTP response, as opposed to a frame or an event.
-pub fn is_response(unit: &[u8]) -> bool {
+pub(super) fn is_response(unit: &[u8]) -> bool {
     unit.starts_with(b"HTTP/")
 }
 
 /// Returns the length of the HTTP response in `unread`, or `None` if it is incomplete.
-pub fn response_len(unread: &[u8]) -> Option<usize> {
+pub(super) fn response_len(unread: &[u8]) -> Option<usize> {
     let head = memmem::find(unread, b"\r\n\r\n")? + 4;
     let name = b"Content-Length: ";
     let body = memmem::find(&unread[..head], name).map_or(Some(0), |at| {
@@ -252,7 +252,7 @@ pub fn response_len(unread: &[u8]) -> Option<usize> {
 }
 
 /// Returns the header length and the payload length of a server's WebSocket frame.
-pub fn frame_head(unread: &[u8]) -> Option<(usize, usize)> {
+pub(super) fn frame_head(unread: &[u8]) -> Option<(usize, usize)> {
     match *unread {
         [_, 126, a, b, ..] => Some((4, u16::from_be_bytes([a, b]).into())),
         [_, 127, ref rest @ ..] => Some((10, u64::from_be_bytes(*rest.first_chunk()?) as usize)),

@@ -12,17 +12,17 @@ use memchr::memmem;
 use std::io;
 use std::process::Command;
 
-pub const TEXT_PEER: Peer = peer("hubbub-text", "hubbubd, text", &Text);
-pub const JSON_PEER: Peer = peer("hubbub-json", "hubbubd, JSON", &Json { frames: false });
-pub const FRAME_PEER: Peer = peer("hubbub-frame", "hubbubd, frames", &Json { frames: true });
-pub const POSTGRES_PEER: Peer = Peer {
+pub(super) const TEXT_PEER: Peer = peer("hubbub-text", "hubbubd, text", &Text);
+pub(super) const JSON_PEER: Peer = peer("hubbub-json", "hubbubd, JSON", &Json { frames: false });
+pub(super) const FRAME_PEER: Peer = peer("hubbub-frame", "hubbubd, frames", &Json { frames: true });
+pub(super) const POSTGRES_PEER: Peer = Peer {
     key: "hubbub-postgres",
     title: "hubbubd, PostgreSQL",
     features: &[Feature::Durable, Feature::Postgres],
     ..JSON_PEER
 };
 
-pub const MQTT_PEER: Peer = Peer {
+pub(super) const MQTT_PEER: Peer = Peer {
     features: &[
         Feature::PubSub,
         Feature::Binary,
@@ -35,7 +35,7 @@ pub const MQTT_PEER: Peer = Peer {
         super::mosquitto::PEER.protocol,
     )
 };
-pub const NATS_PEER: Peer = Peer {
+pub(super) const NATS_PEER: Peer = Peer {
     configure: |command, launch| {
         command.args(["--nats", &format!("127.0.0.1:{}", launch.port)]);
         configure(command, &Launch { port: 0, ..*launch })

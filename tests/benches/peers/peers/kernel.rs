@@ -9,7 +9,7 @@ use std::io;
 use std::ops::Range;
 use std::process::Command;
 
-pub const PEER: Peer = Peer {
+pub(super) const PEER: Peer = Peer {
     key: "kernel",
     title: "kernel limit",
     role: Role::Kernel,
@@ -23,7 +23,7 @@ pub const PEER: Peer = Peer {
 };
 
 /// The barrier request, which the relay echoes.
-pub const BARRIER: &[u8; 8] = b"\0BARRIER";
+pub(crate) const BARRIER: &[u8; 8] = b"\0BARRIER";
 
 /// The length of the header before the payload, such as `[c000000] p000: `.
 const HEADER_LEN: usize = 16;

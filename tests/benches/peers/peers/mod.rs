@@ -14,10 +14,10 @@ use std::ops::Range;
 use std::path::Path;
 use std::process::Command;
 
-pub use kernel::BARRIER as KERNEL_BARRIER;
+pub(crate) use kernel::BARRIER as KERNEL_BARRIER;
 
 /// A server under test, with one configuration and protocol.
-pub struct Peer {
+pub(crate) struct Peer {
     /// The name in `--peers` and in the JSON output.
     pub key: &'static str,
     /// The name in the table.
@@ -40,7 +40,7 @@ pub struct Peer {
 
 /// A server capability that a scenario requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Feature {
+pub(crate) enum Feature {
     /// Basic publish/subscribe.
     PubSub,
     /// Payloads that are not UTF-8.
@@ -60,7 +60,7 @@ pub enum Feature {
 }
 
 /// The launch parameters of one server process.
-pub struct Launch<'a> {
+pub(crate) struct Launch<'a> {
     /// An empty directory for this server alone.
     pub dir: &'a Path,
     /// The port for clients.
@@ -73,7 +73,7 @@ pub struct Launch<'a> {
 
 /// The settings of one member of a two-node cluster.
 #[derive(Clone, Copy)]
-pub struct Pair<'a> {
+pub(crate) struct Pair<'a> {
     /// A directory shared by both servers.
     pub shared: &'a Path,
     /// This server's name.
@@ -86,7 +86,7 @@ pub struct Pair<'a> {
 
 /// How a server is treated in the report's ratios.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Role {
+pub(crate) enum Role {
     /// The hub under test.
     Hub,
     /// A server that the hub is compared with.
@@ -100,7 +100,7 @@ pub enum Role {
 }
 
 /// All servers, in table order.
-pub const PEERS: &[Peer] = &[
+pub(crate) const PEERS: &[Peer] = &[
     hubbub::TEXT_PEER,
     hubbub::JSON_PEER,
     hubbub::FRAME_PEER,
@@ -124,7 +124,7 @@ pub const PEERS: &[Peer] = &[
 ];
 
 /// The hub configurations that are also measured with the `--before` build.
-pub const BASELINES: &[Peer] = &[
+pub(crate) const BASELINES: &[Peer] = &[
     Peer {
         key: "before-text",
         title: "before, text",
@@ -173,7 +173,7 @@ pub const BASELINES: &[Peer] = &[
 ///
 /// A *unit* is a protocol data unit sent by the server: a message, a reply or a control packet.
 /// Encoding methods append to `out`.
-pub trait Protocol {
+pub(crate) trait Protocol {
     /// Encodes a request, such as a WebSocket upgrade, whose response must arrive before anything
     /// else is sent.
     fn handshake(&self, _name: &str, _out: &mut Vec<u8>) {}
@@ -233,7 +233,7 @@ pub trait Protocol {
 }
 
 /// The request/reply part of a protocol.
-pub trait RequestReply {
+pub(crate) trait RequestReply {
     /// Encodes the registration of the service.
     fn serve(&self, out: &mut Vec<u8>);
 
@@ -251,7 +251,7 @@ pub trait RequestReply {
 }
 
 /// Publishes that are acknowledged once stored. Each client has at most one in flight.
-pub trait DurablePublish {
+pub(crate) trait DurablePublish {
     /// Encodes the one-time server setup, which client 0 sends and which is acknowledged like a
     /// publish.
     fn create(&self, _out: &mut Vec<u8>) {}
@@ -267,7 +267,7 @@ pub trait DurablePublish {
 }
 
 /// The persistent session part of a protocol. The session's client is named [`SESSION_NAME`].
-pub trait PersistentSession: DurablePublish {
+pub(crate) trait PersistentSession: DurablePublish {
     /// Encodes an acknowledged subscription to all channels that start with `prefix`.
     fn subscribe_prefix(&self, prefix: &str, out: &mut Vec<u8>);
 
@@ -276,13 +276,13 @@ pub trait PersistentSession: DurablePublish {
 }
 
 /// The name of the client with a persistent session.
-pub const SESSION_NAME: &str = "sess";
+pub(crate) const SESSION_NAME: &str = "sess";
 
 /// The prefix of durable channel names.
-pub const DURABLE_PREFIX: &str = "stored.";
+pub(crate) const DURABLE_PREFIX: &str = "stored.";
 
 /// The service name in request/reply scenarios.
-pub const SERVICE: &str = "bench";
+pub(crate) const SERVICE: &str = "bench";
 
 /// Returns the length of the first line, including its line feed.
 fn line_len(unread: &[u8]) -> Option<usize> {

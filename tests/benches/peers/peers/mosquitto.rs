@@ -9,7 +9,7 @@ use std::io;
 use std::ops::Range;
 use std::process::Command;
 
-pub const PEER: Peer = Peer {
+pub(super) const PEER: Peer = Peer {
     key: "mosquitto",
     title: "mosquitto",
     role: Role::Competitor,

@@ -11,7 +11,7 @@ use std::fs::OpenOptions;
 use std::io::{self, Write};
 use std::process::Command;
 
-pub const PEER: Peer = Peer {
+pub(super) const PEER: Peer = Peer {
     key: "nats",
     title: "nats-server",
     role: Role::Competitor,
@@ -24,7 +24,7 @@ pub const PEER: Peer = Peer {
     protocol: &Nats,
 };
 
-pub const TLS_PEER: Peer = Peer {
+pub(super) const TLS_PEER: Peer = Peer {
     key: "nats-tls",
     install: "handshake_first requires nats-server 2.10",
     features: &[Feature::Tls],
@@ -32,7 +32,7 @@ pub const TLS_PEER: Peer = Peer {
     ..PEER
 };
 
-pub const SYNCED_PEER: Peer = Peer {
+pub(super) const SYNCED_PEER: Peer = Peer {
     key: "jetstream",
     title: "JetStream, sync_interval: always",
     install: "sync_interval requires nats-server 2.10",
@@ -42,7 +42,7 @@ pub const SYNCED_PEER: Peer = Peer {
     ..PEER
 };
 
-pub const LAZY_SYNC_PEER: Peer = Peer {
+pub(super) const LAZY_SYNC_PEER: Peer = Peer {
     key: "jetstream-later",
     title: "JetStream, syncs later",
     role: Role::WeakerDurability,
@@ -51,7 +51,7 @@ pub const LAZY_SYNC_PEER: Peer = Peer {
     ..PEER
 };
 
-pub const WEBSOCKET_PEER: Peer = Peer {
+pub(super) const WEBSOCKET_PEER: Peer = Peer {
     key: "nats-ws",
     title: "nats-server, WebSocket",
     configure: |command, Launch { dir, port, .. }| {

@@ -7,7 +7,7 @@ use std::io;
 use std::ops::Range;
 use std::process::Command;
 
-pub const PEER: Peer = Peer {
+pub(super) const PEER: Peer = Peer {
     key: "redis",
     title: "redis-server",
     role: Role::Competitor,
@@ -20,7 +20,7 @@ pub const PEER: Peer = Peer {
     protocol: &Redis,
 };
 
-pub const SYNCED_PEER: Peer = Peer {
+pub(super) const SYNCED_PEER: Peer = Peer {
     key: "redis-always",
     title: "redis-server, appendfsync always",
     configure: |command, launch| configure_aof(command, launch, "always"),
@@ -28,7 +28,7 @@ pub const SYNCED_PEER: Peer = Peer {
     ..PEER
 };
 
-pub const LAZY_SYNC_PEER: Peer = Peer {
+pub(super) const LAZY_SYNC_PEER: Peer = Peer {
     key: "redis-later",
     title: "redis-server, syncs later",
     role: Role::WeakerDurability,

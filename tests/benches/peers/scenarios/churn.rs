@@ -18,7 +18,7 @@ const CLIENT_LIFETIME: Duration = Duration::from_secs(1);
 const PERCENTILE: f64 = 0.99;
 
 /// The schedule and state of the short-lived clients.
-pub struct Arrivals {
+pub(super) struct Arrivals {
     start: Instant,
     interval: Duration,
     /// The connection index of the first client.
@@ -51,17 +51,17 @@ impl Arrivals {
     }
 
     /// Returns `true` if connection `index` belongs to a short-lived client.
-    pub fn contains(&self, index: usize) -> bool {
+    pub(super) fn contains(&self, index: usize) -> bool {
         index >= self.first
     }
 
     /// Returns the number of clients that are not subscribed yet.
-    pub fn pending(&self) -> usize {
+    pub(super) fn pending(&self) -> usize {
         self.total - self.subscribed
     }
 
     /// Handles a unit received by connection `index`. A barrier response confirms its subscription.
-    pub fn on_unit(&mut self, index: usize, is_barrier: bool, now: Instant) {
+    pub(super) fn on_unit(&mut self, index: usize, is_barrier: bool, now: Instant) {
         let subscribed_at = &mut self.subscribed_at[index - self.first];
         if is_barrier && subscribed_at.is_none() {
             *subscribed_at = Some(now);
@@ -70,7 +70,7 @@ impl Arrivals {
     }
 
     /// Connects the clients that are due, and closes the ones whose lifetime has ended.
-    pub fn advance(
+    pub(super) fn advance(
         &mut self,
         net: &mut Net,
         server: SocketAddr,
@@ -98,7 +98,7 @@ impl Arrivals {
 }
 
 impl Bench<'_> {
-    pub fn churn(mut self, per_second: u32) -> Result<Vec<Sample>> {
+    pub(super) fn churn(mut self, per_second: u32) -> Result<Vec<Sample>> {
         let protocol = self.protocol;
         let first = self.warm_up(protocol)?;
         let seconds = self.seconds * CHURN_DURATION_FACTOR;

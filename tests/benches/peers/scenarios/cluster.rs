@@ -17,7 +17,7 @@ impl Bench<'_> {
     ///
     /// Subscriptions propagate in order, so all earlier ones are then active too. If
     /// `bidirectional`, also probes toward the publishers' server.
-    pub fn wait_linked(&mut self, bidirectional: bool) -> Result<()> {
+    pub(super) fn wait_linked(&mut self, bidirectional: bool) -> Result<()> {
         if !self.deployment.is_pair() {
             return Ok(());
         }

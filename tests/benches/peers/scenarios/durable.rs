@@ -43,7 +43,7 @@ impl Progress<'_> {
 
 impl Bench<'_> {
     /// Returns the throughput, and the median and 99th percentile of the acknowledgment latency.
-    pub fn durable(
+    pub(super) fn durable(
         mut self,
         durable_publish: &dyn DurablePublish,
         clients: usize,
@@ -104,7 +104,7 @@ impl Bench<'_> {
 
     /// Returns the throughput of acknowledged publishes that a persistent session also
     /// acknowledges.
-    pub fn session(
+    pub(super) fn session(
         mut self,
         persistent_session: &dyn PersistentSession,
         clients: usize,

@@ -13,13 +13,13 @@ use crate::peers::Protocol;
 use anyhow::{Context, Result, ensure};
 use std::time::{Duration, Instant};
 
-pub const MESSAGE_INTERVAL: Duration = Duration::from_micros(500);
+pub(super) const MESSAGE_INTERVAL: Duration = Duration::from_micros(500);
 
 /// The reported percentiles, in row order.
 const PERCENTILES: [f64; 3] = [0.50, 0.99, 0.999];
 
 impl Bench<'_> {
-    pub fn latency(mut self) -> Result<Vec<Sample>> {
+    pub(super) fn latency(mut self) -> Result<Vec<Sample>> {
         let protocol = self.protocol;
         let first_seq = self.warm_up(protocol)?;
         // Run longer than other scenarios, because tail percentiles need many samples.
@@ -36,7 +36,7 @@ impl Bench<'_> {
     }
 
     /// Connects a publisher and a subscriber, sends warm-up messages, and returns their number.
-    pub fn warm_up(&mut self, protocol: &dyn Protocol) -> Result<u64> {
+    pub(super) fn warm_up(&mut self, protocol: &dyn Protocol) -> Result<u64> {
         self.connect(self.publisher_addr(), 1, 1, publisher_name, |_, _| {})?;
         self.connect(self.subscriber_addr(), 1, 1, subscriber_name, |_, out| {
             protocol.subscribe(&[channel_name(0)], out)
@@ -49,7 +49,7 @@ impl Bench<'_> {
 
     /// Sends `count` messages on schedule while advancing `arrivals`. Returns each message's
     /// latency in microseconds.
-    pub fn send_paced(
+    pub(super) fn send_paced(
         &mut self,
         count: u64,
         first_seq: u64,
@@ -114,7 +114,7 @@ impl Bench<'_> {
 }
 
 /// Sorts `values` and returns the quantile `fraction`, from 0 to 1.
-pub fn percentile(values: &mut [f64], fraction: f64) -> f64 {
+pub(super) fn percentile(values: &mut [f64], fraction: f64) -> f64 {
     values.sort_unstable_by(f64::total_cmp);
     values[((values.len() as f64 * fraction) as usize).min(values.len() - 1)]
 }

@@ -17,7 +17,7 @@ const CONCURRENT_CONNECTS: usize = 1000;
 const MESSAGES: u64 = 20;
 
 impl Bench<'_> {
-    pub fn many_clients(mut self, clients: usize) -> Result<Vec<Sample>> {
+    pub(super) fn many_clients(mut self, clients: usize) -> Result<Vec<Sample>> {
         let protocol = self.protocol;
         self.connect(self.publisher_addr(), 1, 1, publisher_name, |_, _| {})?;
         let idle_rss = self.deployment.first().rss()?;

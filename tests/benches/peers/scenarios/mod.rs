@@ -20,7 +20,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 /// A benchmark scenario and the report rows that it produces.
-pub struct Scenario {
+pub(crate) struct Scenario {
     /// The name in `--rows`.
     pub key: &'static str,
     pub kind: Kind,
@@ -32,7 +32,7 @@ pub struct Scenario {
 }
 
 /// One row of the report.
-pub struct Row {
+pub(crate) struct Row {
     /// The name in the JSON output.
     pub key: &'static str,
     pub title: &'static str,
@@ -43,7 +43,7 @@ pub struct Row {
 
 /// The unit of a row's values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Unit {
+pub(crate) enum Unit {
     /// Operations per second; higher is better.
     Rate,
     /// Microseconds; lower is better.
@@ -56,7 +56,7 @@ pub enum Unit {
 
 /// The type and parameters of a scenario.
 #[derive(Debug, Clone, Copy)]
-pub enum Kind {
+pub(crate) enum Kind {
     Throughput(Throughput),
     /// Requests to one provider, with a fixed number in flight.
     RequestReply {
@@ -90,7 +90,7 @@ pub enum Kind {
 
 /// The parameters of a scenario that publishes as fast as the server allows.
 #[derive(Debug, Clone, Copy)]
-pub struct Throughput {
+pub(crate) struct Throughput {
     pub publishers: usize,
     pub channels: usize,
     /// With one channel, all subscribers receive every message. Otherwise the channels are divided
@@ -105,7 +105,7 @@ pub struct Throughput {
 
 /// The result of one run for one row.
 #[derive(Debug, Clone, Copy)]
-pub struct Sample {
+pub(crate) struct Sample {
     pub value: f64,
     /// The servers' total CPU time per operation, in microseconds.
     pub cpu_us: Option<f64>,
@@ -262,7 +262,7 @@ macro_rules! rows {
 }
 
 /// All scenarios, in report order.
-pub const SCENARIOS: &[Scenario] = &[
+pub(crate) const SCENARIOS: &[Scenario] = &[
     throughput(
         "fan-10",
         rows!["fan-10" "fan-out 1 → 10" Rate "delivery"],
@@ -684,7 +684,7 @@ const CONNECT_CONCURRENCY: usize = 100;
 
 impl Scenario {
     /// Returns an upper bound on the files that the generator or the server has open.
-    pub fn max_open_files(&self, seconds: f64) -> u64 {
+    pub(crate) fn max_open_files(&self, seconds: f64) -> u64 {
         let connections = match self.kind {
             Kind::Throughput(config) => {
                 config.publishers + config.subscribers + config.wildcards / MAX_SUBSCRIPTIONS
@@ -704,7 +704,7 @@ impl Scenario {
 
     /// Runs the scenario and returns one sample per row, or `None` if the protocol does not support
     /// it.
-    pub fn run(
+    pub(crate) fn run(
         &self,
         deployment: &Deployment,
         protocol: &dyn Protocol,

@@ -10,7 +10,7 @@ use anyhow::{Result, ensure};
 use std::time::{Duration, Instant};
 
 impl Bench<'_> {
-    pub fn posts(mut self, clients: usize, keep_alive: bool) -> Result<Sample> {
+    pub(super) fn posts(mut self, clients: usize, keep_alive: bool) -> Result<Sample> {
         self.connect(
             self.publisher_addr(),
             clients,

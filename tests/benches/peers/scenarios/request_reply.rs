@@ -13,7 +13,7 @@ const PROVIDER: usize = 0;
 const CALLER: usize = 1;
 
 impl Bench<'_> {
-    pub fn request_reply(
+    pub(super) fn request_reply(
         mut self,
         request_reply: &dyn RequestReply,
         in_flight: u64,

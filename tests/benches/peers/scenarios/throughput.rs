@@ -55,14 +55,14 @@ struct State {
 }
 
 impl Throughput {
-    pub fn channels_per_subscriber(&self) -> usize {
+    pub(crate) fn channels_per_subscriber(&self) -> usize {
         self.channels.checked_div(self.subscribers).unwrap_or(0)
     }
 
     /// Returns the channel and the subscriber of the `k`th publish of a lap.
     ///
     /// A lap covers all channels of one group of subscribers before it moves to the next group.
-    pub fn target(&self, k: usize) -> (usize, usize) {
+    pub(crate) fn target(&self, k: usize) -> (usize, usize) {
         if self.subscribers == 0 || self.channels == 1 {
             return (k, 0);
         }
@@ -77,7 +77,7 @@ impl Throughput {
 }
 
 impl Bench<'_> {
-    pub fn throughput(mut self, config: &Throughput) -> Result<Sample> {
+    pub(super) fn throughput(mut self, config: &Throughput) -> Result<Sample> {
         let mut state = self.set_up(config)?;
         // Warm up for at least one lap, so that the server has created every channel.
         let lap = state.scripts[0].lap_len() as u64;

@@ -28,13 +28,13 @@ promises! {
 }
 
 /// The number of servers, and of subscribers to the pattern.
-pub const SERVERS: usize = 3;
+pub(crate) const SERVERS: usize = 3;
 /// Number of rounds for which an item is checked for duplicates, and attachments and revocations
 /// are reverified.
-pub const RETAINED_ROUNDS: usize = 3;
+pub(crate) const RETAINED_ROUNDS: usize = 3;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
+pub(crate) enum Kind {
     /// A durable message, which every subscriber must receive.
     Message,
     Job,
@@ -49,7 +49,7 @@ pub enum Kind {
     Revocation,
 }
 
-pub const KINDS: [Kind; 7] = [
+pub(crate) const KINDS: [Kind; 7] = [
     Kind::Message,
     Kind::Job,
     Kind::Schedule,
@@ -62,7 +62,7 @@ pub const KINDS: [Kind; 7] = [
 /// An observation by a client or the harness. `slot` is the index of a server, which its
 /// replacements inherit.
 #[derive(Debug, Clone)]
-pub enum Fact {
+pub(crate) enum Fact {
     /// A server is about to start.
     Starting {
         slot: usize,
@@ -145,7 +145,7 @@ struct Item {
 
 /// An acknowledged item that an observer has not confirmed.
 #[derive(Debug)]
-pub struct Outstanding {
+pub(crate) struct Outstanding {
     pub kind: Kind,
     pub id: u64,
     pub handle: String,
@@ -154,7 +154,7 @@ pub struct Outstanding {
 
 /// Tracks the items of the last [`RETAINED_ROUNDS`] rounds.
 #[derive(Debug, Default)]
-pub struct Ledger {
+pub(crate) struct Ledger {
     pub violations: Violations,
     round: usize,
     items: BTreeMap<u64, Item>,
@@ -167,7 +167,7 @@ pub struct Ledger {
 
 impl Ledger {
     /// Records a fact, and the violation if it causes one.
-    pub fn observe(&mut self, at: Time, fact: &Fact) {
+    pub(crate) fn observe(&mut self, at: Time, fact: &Fact) {
         if let Some(promise) = self.apply(fact) {
             self.violations.push(promise, at, format!("{fact:?}"));
         }
@@ -275,7 +275,7 @@ impl Ledger {
     }
 
     /// Returns how many items of a kind the hub has acknowledged in this round.
-    pub fn acknowledged(&self, kind: Kind) -> usize {
+    pub(crate) fn acknowledged(&self, kind: Kind) -> usize {
         self.items
             .values()
             .filter(|item| item.round == self.round && item.kind == Some(kind))
@@ -283,7 +283,7 @@ impl Ledger {
     }
 
     /// Returns the id and the secret of the most recently revoked tokens.
-    pub fn last_revoked(&self, count: usize) -> Vec<(u64, String)> {
+    pub(crate) fn last_revoked(&self, count: usize) -> Vec<(u64, String)> {
         let revoked = self
             .items
             .iter()
@@ -297,7 +297,7 @@ impl Ledger {
 
     /// Requires every server to confirm all attachments and revocations again. Call it when the
     /// faults are over.
-    pub fn reverify(&mut self) {
+    pub(crate) fn reverify(&mut self) {
         for item in self.items.values_mut() {
             if matches!(item.kind, Some(Kind::Attachment | Kind::Revocation)) {
                 item.observers.clear();
@@ -306,7 +306,7 @@ impl Ledger {
     }
 
     /// Returns the confirmations that are still due.
-    pub fn outstanding(&self) -> Vec<Outstanding> {
+    pub(crate) fn outstanding(&self) -> Vec<Outstanding> {
         let mut outstanding = Vec::new();
         for (id, item) in &self.items {
             let Some(kind) = item.kind else {
@@ -331,7 +331,7 @@ impl Ledger {
     }
 
     /// Ends a round, reporting every outstanding item as lost.
-    pub fn finish_round(&mut self, at: Time) {
+    pub(crate) fn finish_round(&mut self, at: Time) {
         for Outstanding {
             kind, id, observer, ..
         } in self.outstanding()
@@ -365,7 +365,7 @@ impl Ledger {
     }
 
     /// Returns the number of items in memory.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.items.len()
     }
 }

@@ -4,7 +4,7 @@
 //! Each round runs the [`workload`] while the [`rig`] injects faults, then heals them and waits
 //! until the [`ledger`] has no outstanding items.
 
-pub mod ledger;
+pub(crate) mod ledger;
 mod rig;
 mod tests;
 mod wire;

@@ -17,7 +17,7 @@ const MAX_SKEW_S: i64 = 20;
 
 /// A fault. Servers are identified by slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fault {
+pub(super) enum Fault {
     /// SIGKILL. The replacement has a new name and an empty data directory.
     Replace(usize),
     /// SIGSTOP.
@@ -28,11 +28,11 @@ pub enum Fault {
 
 /// Overlapping faults, each with the delay until the next one starts or, for the last, until all
 /// end.
-pub type Episode = Vec<(Fault, Duration)>;
+pub(super) type Episode = Vec<(Fault, Duration)>;
 
 /// The faults of one round.
 #[derive(Debug)]
-pub struct Plan {
+pub(super) struct Plan {
     /// The slot whose clock is skewed during all episodes, and the offset in seconds.
     pub skew: (usize, i64),
     pub episodes: Vec<Episode>,
@@ -41,7 +41,7 @@ pub struct Plan {
 impl Plan {
     /// Generates three episodes, each starting with a different kind of fault. At least one server
     /// always keeps running.
-    pub fn choose(rng: &mut Rng) -> Plan {
+    pub(super) fn choose(rng: &mut Rng) -> Plan {
         let mut kinds = [0, 1, 2];
         rng.shuffle(&mut kinds);
         let fault = |kind, slot| [Fault::Replace(slot), Fault::Freeze(slot), Fault::Outage][kind];
@@ -75,7 +75,7 @@ impl Plan {
 }
 
 /// The servers and their database.
-pub struct Rig {
+pub(super) struct Rig {
     // Field order matters: the servers must be dropped before their database.
     hubs: [Option<Hub>; SERVERS],
     /// The client address of each slot, which a replacement takes over.
@@ -89,7 +89,7 @@ pub struct Rig {
 
 impl Rig {
     /// Starts the database and the servers. Returns `None` if a prerequisite is missing.
-    pub fn start(store: Backend, journal: &Journal) -> Option<Rig> {
+    pub(super) fn start(store: Backend, journal: &Journal) -> Option<Rig> {
         let clocks = (0..SERVERS).map(|_| Clock::new()).collect::<Option<_>>()?;
         let postgres = match store {
             Backend::Sqlite => None,
@@ -116,14 +116,14 @@ impl Rig {
     }
 
     /// Returns the running server of a slot.
-    pub fn hub(&self, slot: usize) -> &Hub {
+    pub(super) fn hub(&self, slot: usize) -> &Hub {
         self.hubs[slot]
             .as_ref()
             .expect("slot has no running server")
     }
 
     /// Injects the faults. On return, all servers are running and no clock is skewed.
-    pub fn inject(&mut self, plan: &Plan, journal: &Journal) {
+    pub(super) fn inject(&mut self, plan: &Plan, journal: &Journal) {
         let (skewed, seconds) = plan.skew;
         self.clocks[skewed].set_offset(seconds);
         for episode in &plan.episodes {
@@ -149,7 +149,7 @@ impl Rig {
     }
 
     /// Copies the logs of the running servers to the journal.
-    pub fn save_logs(&self, journal: &Journal) {
+    pub(super) fn save_logs(&self, journal: &Journal) {
         for hub in self.hubs.iter().flatten() {
             save_log(hub, journal);
         }
@@ -211,7 +211,7 @@ impl Rig {
     }
 
     /// Waits until the servers are linked.
-    pub fn wait_joined(&self) {
+    pub(super) fn wait_joined(&self) {
         wait_converged(
             &self.hubs.iter().flatten().collect::<Vec<_>>(),
             wait::DEFAULT_TIMEOUT,

@@ -7,7 +7,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 /// Timeout for connecting, reading and writing.
-pub const TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(3);
 
 fn connect(addr: SocketAddr) -> io::Result<TcpStream> {
     let stream = TcpStream::connect_timeout(&addr, TIMEOUT)?;
@@ -18,7 +18,7 @@ fn connect(addr: SocketAddr) -> io::Result<TcpStream> {
 }
 
 /// Sends a request, and returns the status and the complete body.
-pub fn http(
+pub(super) fn http(
     addr: SocketAddr,
     request: &str,
     token: &str,
@@ -52,7 +52,7 @@ pub fn http(
 }
 
 /// An MQTT 3.1.1 connection.
-pub struct Mqtt {
+pub(super) struct Mqtt {
     stream: TcpStream,
     /// The Session Present flag of the `CONNACK`.
     pub is_resumed: bool,
@@ -60,7 +60,7 @@ pub struct Mqtt {
 
 impl Mqtt {
     /// Connects with a clean session if `client_id` is empty, and with a persistent one otherwise.
-    pub fn connect(addr: SocketAddr, client_id: &str, token: &str) -> io::Result<Mqtt> {
+    pub(super) fn connect(addr: SocketAddr, client_id: &str, token: &str) -> io::Result<Mqtt> {
         let mut mqtt = Mqtt {
             stream: connect(addr)?,
             is_resumed: false,
@@ -86,7 +86,7 @@ impl Mqtt {
     }
 
     /// Subscribes with QoS 1.
-    pub fn subscribe(&mut self, filter: &str) -> io::Result<()> {
+    pub(super) fn subscribe(&mut self, filter: &str) -> io::Result<()> {
         assert_eq!(
             self.request(&packet(0x82, &[&[0, 1], &text(filter), &[1]]))?,
             (0x90, vec![0, 1, 1])
@@ -96,14 +96,14 @@ impl Mqtt {
 
     /// Publishes with QoS 1 and waits for `PUBACK`. The hub rejects a publish by closing the
     /// connection.
-    pub fn publish(&mut self, topic: &str, payload: &str) -> io::Result<()> {
+    pub(super) fn publish(&mut self, topic: &str, payload: &str) -> io::Result<()> {
         let reply = self.request(&packet(0x32, &[&text(topic), &[0, 1], payload.as_bytes()]))?;
         assert_eq!(reply, (0x40, vec![0, 1]));
         Ok(())
     }
 
     /// Passes the payload of the next message to `handle`, and then acknowledges it.
-    pub fn receive(&mut self, handle: impl FnOnce(&str)) -> io::Result<()> {
+    pub(super) fn receive(&mut self, handle: impl FnOnce(&str)) -> io::Result<()> {
         let (kind, body) = self.read()?;
         assert_eq!(kind & 0xf6, 0x32, "expected a PUBLISH with QoS 1");
         let (packet_id, payload) = body[2 + usize::from(body[1])..].split_at(2);

@@ -31,7 +31,7 @@ const ROAMING_SUBSCRIBER: usize = 2;
 const ACK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// State shared by all clients.
-pub struct Workload<'a> {
+pub(super) struct Workload<'a> {
     journal: &'a Journal,
     addrs: [SocketAddr; SERVERS],
     /// An admin's token.
@@ -59,7 +59,7 @@ impl Drop for StopGuard<'_> {
 
 impl<'a> Workload<'a> {
     /// Creates the persistent MQTT session, which lasts for all rounds.
-    pub fn new(journal: &'a Journal, addrs: [SocketAddr; SERVERS], token: String) -> Self {
+    pub(super) fn new(journal: &'a Journal, addrs: [SocketAddr; SERVERS], token: String) -> Self {
         wait::until("the MQTT session", || {
             Mqtt::connect(addrs[0], MQTT_CLIENT_ID, &token)
                 .and_then(|mut mqtt| mqtt.subscribe(MQTT_TOPIC))
@@ -77,7 +77,7 @@ impl<'a> Workload<'a> {
     }
 
     /// Runs all clients during `faults`, and then only the consumers during `recovery`.
-    pub fn run(&'a self, rng: &mut Rng, faults: impl FnOnce(), recovery: impl FnOnce()) {
+    pub(super) fn run(&'a self, rng: &mut Rng, faults: impl FnOnce(), recovery: impl FnOnce()) {
         self.is_producing.store(true, Ordering::Relaxed);
         self.is_consuming.store(true, Ordering::Relaxed);
         thread::scope(|scope| {
@@ -446,7 +446,7 @@ impl<'a> Workload<'a> {
     /// Verifies the outstanding attachments and revocations, and records the schedules that have
     /// fired. Returns `true` if the database had no schedules or jobs left beforehand, so that no
     /// further deliveries are possible.
-    pub fn audit(&self) -> Result<bool, Error> {
+    pub(super) fn audit(&self) -> Result<bool, Error> {
         let admin = self.login(0, &self.token)?;
         let command = |op, args| block_on(admin.command::<Value>(op, args));
         let (schedules, groups) = (

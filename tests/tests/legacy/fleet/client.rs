@@ -17,14 +17,14 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 /// A temporary parent for the client's working directory.
-pub struct ScratchDir(TempDir);
+pub(crate) struct ScratchDir(TempDir);
 
 /// A tmpfs and the free bytes required on it, enough for two files from each of several concurrent
 /// clients. It is preferred because the speed of a real disk depends on other tests.
 const TMPFS: (&str, u64) = ("/dev/shm", 400_000_000);
 
 impl ScratchDir {
-    pub fn new() -> ScratchDir {
+    pub(crate) fn new() -> ScratchDir {
         let (tmpfs, needed) = TMPFS;
         let free = rustix::fs::statvfs(tmpfs).map_or(0, |stats| stats.f_bavail * stats.f_frsize);
         let mut builder = tempfile::Builder::new();
@@ -37,7 +37,7 @@ impl ScratchDir {
 
     /// Scales a run time in seconds, allowing longer on a real disk so that two files can still be
     /// written.
-    pub fn seconds(&self, base: u32) -> u32 {
+    pub(crate) fn seconds(&self, base: u32) -> u32 {
         if self.path().starts_with(TMPFS.0) {
             base
         } else {
@@ -45,12 +45,12 @@ impl ScratchDir {
         }
     }
 
-    pub fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         self.0.path()
     }
 
     /// Waits for the directory to become empty. Cleanup may finish after the client has exited.
-    pub fn assert_empty(&self) {
+    pub(crate) fn assert_empty(&self) {
         let entries = || {
             std::fs::read_dir(self.path())
                 .unwrap()
@@ -89,7 +89,7 @@ fn start_client(hub: &Hub, scratch: &ScratchDir, seconds: u32) -> Program {
 }
 
 /// Waits until `parent` has exactly `count` child processes, and returns them.
-pub fn children_of(parent: Process, count: usize) -> Vec<Process> {
+pub(crate) fn children_of(parent: Process, count: usize) -> Vec<Process> {
     let children = format!("/proc/{0}/task/{0}/children", parent.0);
     wait::until("children", || {
         let text = std::fs::read_to_string(&children).ok()?;

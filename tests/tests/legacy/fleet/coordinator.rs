@@ -10,24 +10,24 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 /// A native client subscribed to all fleet channels.
-pub struct Watcher(Client);
+pub(crate) struct Watcher(Client);
 
 impl Watcher {
-    pub fn new(hub: &Hub) -> Watcher {
+    pub(crate) fn new(hub: &Hub) -> Watcher {
         let mut client = hub.client(Encoding::Json);
         client.call(&format!("subscribe {ALL_CHANNELS}")).ok();
         Watcher(client)
     }
 
     /// Returns the sender, channel and data of the next message.
-    pub fn next_message(&mut self) -> (String, String, Value) {
+    pub(crate) fn next_message(&mut self) -> (String, String, Value) {
         let event = self.0.event();
         let text = |key| event.get(key).as_str().unwrap().to_owned();
         (text("from"), text("channel"), event.get("data").clone())
     }
 
     /// Skips to the next event of type `kind` and returns its data.
-    pub fn wait_for(&mut self, kind: &str) -> Value {
+    pub(crate) fn wait_for(&mut self, kind: &str) -> Value {
         loop {
             let (_, _, data) = self.next_message();
             if data["event"] == kind {
@@ -37,7 +37,7 @@ impl Watcher {
     }
 
     /// Waits for the next run to finish and returns its report.
-    pub fn report(&mut self) -> Report {
+    pub(crate) fn report(&mut self) -> Report {
         serde_json::from_value(self.wait_for("report")).unwrap()
     }
 }

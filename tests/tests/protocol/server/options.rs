@@ -11,7 +11,7 @@ use std::process::{Command, Output};
 
 /// Runs `hubbubd` to completion in a temporary directory and returns its exit code, stdout and
 /// stderr.
-pub fn run(args: &[&str]) -> (Option<i32>, String, String) {
+pub(crate) fn run(args: &[&str]) -> (Option<i32>, String, String) {
     let dir = tempfile::tempdir().unwrap();
     run_in(dir.path(), args)
 }

@@ -11,7 +11,7 @@ on_every_store!(
 );
 
 /// Returns the text payloads in the history of `channel`.
-pub fn history_texts(client: &mut Client, channel: &str) -> Vec<String> {
+pub(crate) fn history_texts(client: &mut Client, channel: &str) -> Vec<String> {
     let history = client.call(&format!("history {channel}"));
     let texts = history.json()["messages"]
         .as_array()

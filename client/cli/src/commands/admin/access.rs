@@ -24,7 +24,7 @@ Examples:
 
 An account's own rules take precedence over rules for everyone; within each set, the most specific rule wins. \
 Non-admins see only their own permissions. --check exits with 1 if access is denied.")]
-pub struct AccessArgs {
+pub(crate) struct AccessArgs {
     /// Show only the rules that apply to this account, in order of precedence
     #[arg(long = "as", value_name = "NAME")]
     account: Option<String>,
@@ -34,7 +34,7 @@ pub struct AccessArgs {
 }
 
 /// Runs `hubbub access`.
-pub async fn access(globals: &Globals, args: AccessArgs) -> Result<(), Failure> {
+pub(crate) async fn access(globals: &Globals, args: AccessArgs) -> Result<(), Failure> {
     let client = globals.connect_as_admin().await?;
     if let [who, permission, subject] = args.check.as_slice() {
         let params = json!({ "who": who, "right": permission, "subject": subject });
@@ -163,7 +163,7 @@ fn token_table(list: &[TokenInfo]) -> Table {
 }
 
 /// Runs `hubbub account list`.
-pub async fn list_accounts(globals: &Globals) -> Result<(), Failure> {
+pub(crate) async fn list_accounts(globals: &Globals) -> Result<(), Failure> {
     let accounts = fetch_access(globals).await?.accounts;
     let mut table = Table::new(&[
         ("ACCOUNT", Align::Left),
@@ -182,7 +182,7 @@ pub async fn list_accounts(globals: &Globals) -> Result<(), Failure> {
 }
 
 /// Runs `hubbub token list`.
-pub async fn list_tokens(globals: &Globals, account: Option<&str>) -> Result<(), Failure> {
+pub(crate) async fn list_tokens(globals: &Globals, account: Option<&str>) -> Result<(), Failure> {
     let AccessReply {
         accounts,
         mut tokens,

@@ -33,7 +33,7 @@ fn join_words(words: &[String]) -> Option<String> {
 
 /// Manage accounts
 #[derive(Debug, Subcommand)]
-pub enum AccountCommand {
+pub(crate) enum AccountCommand {
     /// List accounts
     #[command(after_help = "\
 Examples:
@@ -72,7 +72,7 @@ Examples:
 }
 
 #[derive(Debug, Args)]
-pub struct AddArgs {
+pub(crate) struct AddArgs {
     /// Account name
     #[arg(value_name = "NAME")]
     account: String,
@@ -88,7 +88,7 @@ pub struct AddArgs {
 }
 
 #[derive(Debug, Args)]
-pub struct ChangeArgs {
+pub(crate) struct ChangeArgs {
     /// Account name
     #[arg(value_name = "NAME")]
     account: String,
@@ -107,17 +107,17 @@ pub struct ChangeArgs {
 }
 
 #[derive(Debug, Args)]
-pub struct DeleteArgs {
+pub(crate) struct DeleteArgs {
     /// Account name
     #[arg(value_name = "NAME")]
     account: String,
 }
 
 #[derive(Debug, Args)]
-pub struct PasswordArgs {}
+pub(crate) struct PasswordArgs {}
 
 /// Runs `hubbub account`.
-pub async fn account(globals: &Globals, command: AccountCommand) -> Result<(), Failure> {
+pub(crate) async fn account(globals: &Globals, command: AccountCommand) -> Result<(), Failure> {
     match command {
         AccountCommand::List => access::list_accounts(globals).await,
         AccountCommand::Add(args) => add(globals, args).await,
@@ -261,7 +261,7 @@ async fn change_password(globals: &Globals) -> Result<(), Failure> {
 
 /// Manage access tokens
 #[derive(Debug, Subcommand)]
-pub enum TokenCommand {
+pub(crate) enum TokenCommand {
     /// List tokens, without their secrets
     #[command(after_help = "\
 Examples:
@@ -292,7 +292,7 @@ Use hubbub token list to find the ID.")]
 }
 
 #[derive(Debug, Args)]
-pub struct CreateTokenArgs {
+pub(crate) struct CreateTokenArgs {
     /// Account that the token authenticates as
     account: String,
     /// Description of the token
@@ -307,13 +307,13 @@ pub struct CreateTokenArgs {
 }
 
 #[derive(Debug, Args)]
-pub struct DeleteTokenArgs {
+pub(crate) struct DeleteTokenArgs {
     /// Token ID
     id: String,
 }
 
 /// Runs `hubbub token`.
-pub async fn token(globals: &Globals, command: TokenCommand) -> Result<(), Failure> {
+pub(crate) async fn token(globals: &Globals, command: TokenCommand) -> Result<(), Failure> {
     let args = match command {
         TokenCommand::Delete(DeleteTokenArgs { id }) => {
             let params =
@@ -363,7 +363,7 @@ Examples:
   hubbub allow everyone status read
   hubbub allow deploy service:restart write
   hubbub allow ann 'team.>' default       (removes the rule)")]
-pub struct AllowArgs {
+pub(crate) struct AllowArgs {
     /// Account name, or everyone
     who: String,
     /// Channel, pattern, service:NAME or person:NAME; > matches all of them
@@ -373,7 +373,7 @@ pub struct AllowArgs {
 }
 
 /// Runs `hubbub allow`.
-pub async fn allow(globals: &Globals, args: AllowArgs) -> Result<(), Failure> {
+pub(crate) async fn allow(globals: &Globals, args: AllowArgs) -> Result<(), Failure> {
     let AllowArgs {
         who,
         subject,
@@ -408,7 +408,7 @@ Examples:
   hubbub deny bob service:deploy
 
 Subscriptions that are no longer allowed are canceled immediately.")]
-pub struct DenyArgs {
+pub(crate) struct DenyArgs {
     /// Account name, or everyone
     who: String,
     /// Channel, pattern, service:NAME or person:NAME; > matches all of them
@@ -416,7 +416,7 @@ pub struct DenyArgs {
 }
 
 /// Runs `hubbub deny`.
-pub async fn deny(globals: &Globals, args: DenyArgs) -> Result<(), Failure> {
+pub(crate) async fn deny(globals: &Globals, args: DenyArgs) -> Result<(), Failure> {
     let message = confirmation(&args.who, &args.subject, Some(Access::None));
     globals
         .run_admin_command(
@@ -435,7 +435,7 @@ Examples:
   hubbub kick bob please update your script
 
 The client can reconnect. Use hubbub ban to prevent that.")]
-pub struct KickArgs {
+pub(crate) struct KickArgs {
     /// Client name
     #[arg(value_name = "NAME")]
     client: String,
@@ -445,7 +445,7 @@ pub struct KickArgs {
 }
 
 /// Runs `hubbub kick`.
-pub async fn kick(globals: &Globals, args: KickArgs) -> Result<(), Failure> {
+pub(crate) async fn kick(globals: &Globals, args: KickArgs) -> Result<(), Failure> {
     let message = format!("kicked {}", args.client);
     let params = command_params([
         ("name", Some(args.client)),
@@ -460,7 +460,7 @@ pub async fn kick(globals: &Globals, args: KickArgs) -> Result<(), Failure> {
 Examples:
   hubbub ban bob
   hubbub ban 10.0.0.7 --for 1h too many connections")]
-pub struct BanArgs {
+pub(crate) struct BanArgs {
     /// Account name or IP address
     #[arg(value_name = "NAME|ADDRESS")]
     target: String,
@@ -472,7 +472,7 @@ pub struct BanArgs {
 }
 
 /// Runs `hubbub ban`.
-pub async fn ban(globals: &Globals, args: BanArgs) -> Result<(), Failure> {
+pub(crate) async fn ban(globals: &Globals, args: BanArgs) -> Result<(), Failure> {
     let message = format!("banned {}", args.target);
     let params = command_params([
         ("whom", Some(args.target)),
@@ -487,14 +487,14 @@ pub async fn ban(globals: &Globals, args: BanArgs) -> Result<(), Failure> {
 #[command(after_help = "\
 Examples:
   hubbub unban bob")]
-pub struct UnbanArgs {
+pub(crate) struct UnbanArgs {
     /// Account name or IP address
     #[arg(value_name = "NAME|ADDRESS")]
     target: String,
 }
 
 /// Runs `hubbub unban`.
-pub async fn unban(globals: &Globals, args: UnbanArgs) -> Result<(), Failure> {
+pub(crate) async fn unban(globals: &Globals, args: UnbanArgs) -> Result<(), Failure> {
     let message = format!("unbanned {}", args.target);
     globals
         .run_admin_command(

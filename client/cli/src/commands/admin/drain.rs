@@ -18,14 +18,14 @@ Examples:
 
 Requires admin privileges. The user who runs the server needs no login on that machine, because hubbub reads the \
 operator token from the server's data directory.")]
-pub struct DrainArgs {
+pub(crate) struct DrainArgs {
     /// Disconnect any remaining clients after this time
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     deadline: Option<Duration>,
 }
 
 /// Runs `hubbub drain`.
-pub async fn run(globals: &Globals, args: DrainArgs) -> Result<(), Failure> {
+pub(crate) async fn run(globals: &Globals, args: DrainArgs) -> Result<(), Failure> {
     let client = globals.connect_as_admin().await?;
     let confirmation = format!(
         "{} is draining\n",

@@ -11,7 +11,7 @@ use hubbub_shared::encoding::escape::escape_text;
 use serde_json::{Value, json};
 
 #[derive(Debug, Subcommand)]
-pub enum MqttCommand {
+pub(crate) enum MqttCommand {
     /// List retained messages
     #[command(after_help = "Example:\n  hubbub mqtt retained 'home.>'")]
     Retained {
@@ -39,7 +39,7 @@ pub enum MqttCommand {
 }
 
 /// Runs `hubbub mqtt`.
-pub async fn run(globals: &Globals, command: MqttCommand) -> Result<(), Failure> {
+pub(crate) async fn run(globals: &Globals, command: MqttCommand) -> Result<(), Failure> {
     let client = globals.connect(OnDisconnect::Exit).await?;
     // Ignore a failure: the hub rejects the command if the user lacks permission.
     let _ = globals.login_as_operator(&client).await;

@@ -12,12 +12,12 @@ use std::future::Future;
 use std::time::{Duration, Instant};
 
 /// The default of `--timeout` for benchmarks.
-pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum number of clients per role. A larger value is likely a typo.
-pub const MAX_CLIENTS: u64 = 10_000;
+pub(crate) const MAX_CLIENTS: u64 = 10_000;
 
 /// Parses the value of `--size`.
-pub fn parse_size(text: &str) -> Result<usize, String> {
+pub(crate) fn parse_size(text: &str) -> Result<usize, String> {
     let size = text
         .parse::<usize>()
         .ok()
@@ -31,7 +31,7 @@ pub fn parse_size(text: &str) -> Result<usize, String> {
 }
 
 /// Connects a benchmark client. With `--name`, the role and number are appended to the name.
-pub async fn connect(globals: &Globals, role: &str, number: u64) -> Result<Client, Failure> {
+pub(crate) async fn connect(globals: &Globals, role: &str, number: u64) -> Result<Client, Failure> {
     let name = globals
         .name
         .as_ref()
@@ -45,7 +45,7 @@ pub async fn connect(globals: &Globals, role: &str, number: u64) -> Result<Clien
 }
 
 /// Spawns a task on the multi-threaded executor.
-pub fn spawn<T: Send + 'static>(
+pub(crate) fn spawn<T: Send + 'static>(
     work: impl Future<Output = T> + Send + 'static,
 ) -> impl Future<Output = T> {
     // The client library uses the same executor.
@@ -53,7 +53,7 @@ pub fn spawn<T: Send + 'static>(
 }
 
 /// Awaits `work` while displaying its progress.
-pub async fn with_progress<T>(
+pub(crate) async fn with_progress<T>(
     work: impl Future<Output = T>,
     total: u64,
     done: impl Fn() -> u64,
@@ -74,7 +74,7 @@ pub async fn with_progress<T>(
 }
 
 /// Sleeps until `deadline`, returning immediately if it has passed.
-pub async fn sleep_until(deadline: Instant) {
+pub(crate) async fn sleep_until(deadline: Instant) {
     if deadline > Instant::now() {
         Timer::at(deadline).await;
     }

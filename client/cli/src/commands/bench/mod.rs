@@ -2,10 +2,10 @@
 //!
 //! The results are measured at the clients, so they include the overhead of this process.
 
-pub mod common;
+pub(crate) mod common;
 mod publish;
 mod receiver;
-pub mod report;
+pub(crate) mod report;
 mod request;
 mod schedule;
 mod stamp;
@@ -29,7 +29,7 @@ Examples:
 
 The benchmark clients use CPU time too, so run them on another machine to measure the server alone. Exits with 1 \
 if any message is lost.")]
-pub struct BenchArgs {
+pub(crate) struct BenchArgs {
     #[command(subcommand)]
     kind: BenchCommand,
 }
@@ -42,7 +42,7 @@ enum BenchCommand {
 }
 
 /// Runs `hubbub bench`.
-pub async fn run(globals: &Globals, args: BenchArgs) -> Result<(), Failure> {
+pub(crate) async fn run(globals: &Globals, args: BenchArgs) -> Result<(), Failure> {
     match args.kind {
         BenchCommand::Pub(args) => publish::run(globals, args).await,
         BenchCommand::Sub(args) => subscribe::run(globals, args).await,

@@ -40,7 +40,7 @@ Examples:
   hubbub bench pub test --pubs 4 --subs 50 --msgs 20k --size 1024
   hubbub bench pub test --subs 4 --rate 10k   latency at this rate
   hubbub bench pub test --ack --json | jq .acknowledged_us.p99")]
-pub struct PubArgs {
+pub(super) struct PubArgs {
     /// Channel name
     channel: String,
     /// Total number of messages across all publishers
@@ -81,7 +81,7 @@ struct Benchmark {
 }
 
 /// Runs `hubbub bench pub`.
-pub async fn run(globals: &Globals, args: PubArgs) -> Result<(), Failure> {
+pub(super) async fn run(globals: &Globals, args: PubArgs) -> Result<(), Failure> {
     let mut publishers = Vec::new();
     let mut totals = Vec::new();
     let mut subscribers = Vec::new();

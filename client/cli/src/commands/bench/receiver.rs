@@ -8,7 +8,7 @@ use hubbub_console::render;
 use std::time::Duration;
 
 /// A subscription together with the events of its connection.
-pub struct Receiver {
+pub(super) struct Receiver {
     subscription: Subscription,
     events: Events,
     idle_timeout: Duration,
@@ -17,7 +17,7 @@ pub struct Receiver {
 /// The result of [`Receiver::next`].
 // Nearly all items are messages, so boxing them would not help.
 #[allow(clippy::large_enum_variant)]
-pub enum Item {
+pub(super) enum Item {
     Message(Message),
     /// This many messages were missed.
     Gap(u64),
@@ -29,7 +29,7 @@ pub enum Item {
 
 impl Receiver {
     /// Subscribes to `patterns`.
-    pub async fn subscribe(
+    pub(super) async fn subscribe(
         client: &Client,
         patterns: &[String],
         idle_timeout: Duration,
@@ -42,7 +42,7 @@ impl Receiver {
         })
     }
 
-    pub async fn next(&mut self) -> Item {
+    pub(super) async fn next(&mut self) -> Item {
         // Avoid creating a timer if a message is ready.
         let delivery = match self.subscription.next().now_or_never() {
             Some(delivery) => delivery,
@@ -61,7 +61,7 @@ impl Receiver {
     }
 
     /// Returns the reason that the connection closed, as far as its events report one.
-    pub fn close_reason(&mut self) -> String {
+    pub(super) fn close_reason(&mut self) -> String {
         let mut reason = None;
         while let Some(Some(event)) = self.events.next().now_or_never() {
             if matches!(event, Event::Closing(_))

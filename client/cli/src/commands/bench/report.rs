@@ -21,33 +21,33 @@ const PERCENTILES: [(f64, &str, &str); 4] = [
 
 /// A latency histogram.
 #[derive(Debug, Clone)]
-pub struct Latencies(Histogram<u64>);
+pub(crate) struct Latencies(Histogram<u64>);
 
 impl Latencies {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Latencies(
             Histogram::new_with_bounds(1, MAX_LATENCY_NS, 3).expect("histogram bounds are valid"),
         )
     }
 
-    pub fn record(&mut self, latency: Duration) {
+    pub(crate) fn record(&mut self, latency: Duration) {
         self.0
             .saturating_record(u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX));
     }
 
-    pub fn add(&mut self, other: &Latencies) {
+    pub(crate) fn add(&mut self, other: &Latencies) {
         self.0
             .add(&other.0)
             .expect("histograms have the same bounds");
     }
 
     /// Returns the latency at a percentile between 0 and 100.
-    pub fn percentile(&self, percentile: f64) -> Duration {
+    pub(crate) fn percentile(&self, percentile: f64) -> Duration {
         Duration::from_nanos(self.0.value_at_percentile(percentile).min(self.0.max()))
     }
 
     /// Returns the percentiles and the maximum as table cells, or `-` if the histogram is empty.
-    pub fn cells(&self) -> [String; 5] {
+    pub(crate) fn cells(&self) -> [String; 5] {
         let [p50, p90, p99, p99_9] =
             PERCENTILES.map(|(percentile, ..)| self.percentile(percentile));
         [p50, p90, p99, p99_9, self.max()].map(|latency| match self.count() {
@@ -57,7 +57,7 @@ impl Latencies {
     }
 
     /// Returns the percentiles and the maximum in microseconds, as JSON fields.
-    pub fn json(&self) -> Map<String, Value> {
+    pub(crate) fn json(&self) -> Map<String, Value> {
         let all = PERCENTILES.map(|(percentile, _, key)| (key, self.percentile(percentile)));
         let us = |latency: Duration| round(latency.as_nanos() as f64 / 1e3, 1).into();
         all.into_iter()
@@ -66,17 +66,17 @@ impl Latencies {
             .collect()
     }
 
-    pub fn max(&self) -> Duration {
+    pub(crate) fn max(&self) -> Duration {
         Duration::from_nanos(self.0.max())
     }
 
     /// Returns the number of samples.
-    pub fn count(&self) -> u64 {
+    pub(crate) fn count(&self) -> u64 {
         self.0.len()
     }
 
     /// Returns the recorded latencies in ascending order, each with its cumulative sample count.
-    pub fn cumulative_counts(&self) -> impl Iterator<Item = (Duration, u64)> + '_ {
+    pub(crate) fn cumulative_counts(&self) -> impl Iterator<Item = (Duration, u64)> + '_ {
         self.0.iter_recorded().scan(0, |sum, step| {
             *sum += step.count_at_value();
             Some((Duration::from_nanos(step.value_iterated_to()), *sum))
@@ -86,7 +86,7 @@ impl Latencies {
 
 /// The combined totals of the clients in one role, such as the publishers.
 #[derive(Debug)]
-pub struct Role {
+pub(crate) struct Role {
     pub name: &'static str,
     pub clients: u64,
     pub messages: u64,
@@ -97,7 +97,7 @@ pub struct Role {
 
 /// The results of a benchmark.
 #[derive(Debug)]
-pub struct Report {
+pub(crate) struct Report {
     pub kind: &'static str,
     /// The channels or the service.
     pub target: String,
@@ -116,7 +116,7 @@ pub struct Report {
 
 impl Report {
     /// Prints the report, then fails if it has an error.
-    pub fn finish(&self, json: bool) -> Result<(), Failure> {
+    pub(crate) fn finish(&self, json: bool) -> Result<(), Failure> {
         let mut out = Output::new();
         if json {
             out.text(&format!("{}\n", self.json()))?;
@@ -239,7 +239,7 @@ impl Report {
 }
 
 /// Returns the rate per second, or `None` if `time` is zero.
-pub fn per_second(count: u64, time: Duration) -> Option<f64> {
+pub(crate) fn per_second(count: u64, time: Duration) -> Option<f64> {
     (!time.is_zero()).then(|| count as f64 / time.as_secs_f64())
 }
 
@@ -248,7 +248,7 @@ fn mib_per_second(bytes: u64, time: Duration) -> Option<f64> {
 }
 
 /// Rounds `value` to `digits` decimal places.
-pub fn round(value: f64, digits: i32) -> f64 {
+pub(crate) fn round(value: f64, digits: i32) -> f64 {
     let scale = 10f64.powi(digits);
     (value * scale).round() / scale
 }

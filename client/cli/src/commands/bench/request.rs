@@ -37,7 +37,7 @@ Examples:
   hubbub bench request parrot --serve --callers 4 --in-flight 16
   hubbub bench request upper --msgs 1k --rate 200
   hubbub bench request echo --json | jq .answered_us.p99")]
-pub struct RequestArgs {
+pub(super) struct RequestArgs {
     /// Service name
     service: String,
     /// Total number of requests across all callers
@@ -73,7 +73,7 @@ struct Benchmark {
 }
 
 /// Runs `hubbub bench request`.
-pub async fn run(globals: &Globals, args: RequestArgs) -> Result<(), Failure> {
+pub(super) async fn run(globals: &Globals, args: RequestArgs) -> Result<(), Failure> {
     if args.serve && args.callers.saturating_mul(args.in_flight) > MAX_SERVE_IN_FLIGHT {
         let message = format!(
             "--serve supports at most {MAX_SERVE_IN_FLIGHT} concurrent requests; reduce --callers \

@@ -4,19 +4,19 @@ use std::time::{Duration, Instant};
 
 /// Send times at even intervals, or no pacing if there is no rate.
 #[derive(Debug, Clone, Copy)]
-pub struct Schedule {
+pub(super) struct Schedule {
     start: Instant,
     /// Messages per second.
     rate: Option<u64>,
 }
 
 impl Schedule {
-    pub fn new(start: Instant, rate: Option<u64>) -> Self {
+    pub(super) fn new(start: Instant, rate: Option<u64>) -> Self {
         Schedule { start, rate }
     }
 
     /// Returns the send time of the zero-based message `number`, or `None` if there is no rate.
-    pub fn due(&self, number: u64) -> Option<Instant> {
+    pub(super) fn due(&self, number: u64) -> Option<Instant> {
         let rate = u128::from(self.rate?.max(1));
         let nanos = u128::from(number) * 1_000_000_000 / rate;
         Some(self.start + Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX / 4)))
@@ -25,7 +25,7 @@ impl Schedule {
 
 /// Returns how many of `total` items go to client `index` when they are distributed round-robin
 /// among `clients`.
-pub fn share(total: u64, clients: u64, index: u64) -> u64 {
+pub(super) fn share(total: u64, clients: u64, index: u64) -> u64 {
     total / clients + u64::from(index < total % clients)
 }
 

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 /// The encoded size of a stamp in bytes, and thus the minimum payload size.
-pub const SIZE: usize = 16;
+pub(super) const SIZE: usize = 16;
 
 const TIME_DIGITS: usize = 9;
 const ALPHABET: &[u8; 64] = b"0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ-_";
 
 /// The send time and number of a benchmark message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Stamp {
+pub(super) struct Stamp {
     /// The scheduled or actual send time, relative to the start of the benchmark. Must be less than
     /// 2^54 ns (208 days).
     pub at: Duration,
@@ -19,13 +19,13 @@ pub struct Stamp {
 }
 
 /// Returns a padding payload of `size` bytes, but at least [`SIZE`].
-pub fn blank(size: usize) -> String {
+pub(super) fn blank(size: usize) -> String {
     ".".repeat(size.max(SIZE))
 }
 
 impl Stamp {
     /// Overwrites the start of a payload from [`blank`] with this stamp.
-    pub fn write(&self, text: &mut String) {
+    pub(super) fn write(&self, text: &mut String) {
         let nanos = u64::try_from(self.at.as_nanos()).unwrap_or(u64::MAX);
         let mut bytes = std::mem::take(text).into_bytes();
         encode(nanos, &mut bytes[..TIME_DIGITS]);
@@ -34,7 +34,7 @@ impl Stamp {
     }
 
     /// Reads the stamp from a JSON string payload, or returns `None` if it has none.
-    pub fn read(payload: &str) -> Option<Stamp> {
+    pub(super) fn read(payload: &str) -> Option<Stamp> {
         let text = payload.strip_prefix('"')?.strip_suffix('"')?.as_bytes();
         let at = Duration::from_nanos(decode(text.get(..TIME_DIGITS)?)?);
         Some(Stamp {

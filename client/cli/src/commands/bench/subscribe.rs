@@ -25,7 +25,7 @@ Examples:
   hubbub bench sub test                     while hubbub bench pub test runs
   hubbub bench sub 'ops.>' --msgs 1M --subs 4
   hubbub bench sub test --msgs 1k --timeout 1m --json | jq .subscribers")]
-pub struct SubArgs {
+pub(super) struct SubArgs {
     /// Channels or patterns
     #[arg(required = true, value_name = "CHANNEL")]
     channels: Vec<String>,
@@ -48,7 +48,7 @@ struct SubscriberStats {
 }
 
 /// Runs `hubbub bench sub`.
-pub async fn run(globals: &Globals, args: SubArgs) -> Result<(), Failure> {
+pub(super) async fn run(globals: &Globals, args: SubArgs) -> Result<(), Failure> {
     let idle_timeout = globals.timeout.unwrap_or(DEFAULT_TIMEOUT);
     let mut subscribers = Vec::new();
     for number in 0..args.subs {

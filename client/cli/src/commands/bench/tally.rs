@@ -4,7 +4,7 @@ use super::stamp::Stamp;
 
 /// One subscriber's counts of the messages from each publisher.
 #[derive(Debug)]
-pub struct Tally {
+pub(super) struct Tally {
     publishers: Vec<Publisher>,
     /// The index of the most recent publisher, which likely also sent the next message.
     last: usize,
@@ -27,7 +27,7 @@ struct Publisher {
 
 impl Tally {
     /// Creates a tally from the name and message total of each publisher.
-    pub fn new(publishers: impl IntoIterator<Item = (String, u64)>) -> Self {
+    pub(super) fn new(publishers: impl IntoIterator<Item = (String, u64)>) -> Self {
         let publishers = publishers.into_iter();
         let publishers = publishers
             .map(|(name, total)| Publisher {
@@ -47,7 +47,7 @@ impl Tally {
 
     /// Records a message. If it belongs to the benchmark and is in order, returns its publisher's
     /// index and next expected message number.
-    pub fn record(&mut self, from: &str, stamp: Option<Stamp>) -> Option<(usize, u64)> {
+    pub(super) fn record(&mut self, from: &str, stamp: Option<Stamp>) -> Option<(usize, u64)> {
         let is_sender = |index: &usize| self.publishers.get(*index).is_some_and(|p| p.name == from);
         let index = Some(self.last)
             .filter(is_sender)
@@ -69,12 +69,12 @@ impl Tally {
     }
 
     /// Returns `true` if the last message of every publisher has arrived.
-    pub fn is_complete(&self) -> bool {
+    pub(super) fn is_complete(&self) -> bool {
         self.publishers.iter().all(|p| p.next >= p.total)
     }
 
     /// Returns the number of messages not received, including those that may still arrive.
-    pub fn missing(&self) -> u64 {
+    pub(super) fn missing(&self) -> u64 {
         let total: u64 = self.publishers.iter().map(|p| p.total).sum();
         total.saturating_sub(self.received)
     }

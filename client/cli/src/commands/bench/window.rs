@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// A sliding window over each subscriber's position in each publisher's messages.
 #[derive(Debug)]
-pub struct Window {
+pub(super) struct Window {
     /// Indexed by subscriber, then by publisher.
     positions: Vec<Vec<AtomicU64>>,
     /// The maximum number of messages in flight per publisher.
@@ -16,7 +16,7 @@ pub struct Window {
 }
 
 impl Window {
-    pub fn new(publishers: u64, subscribers: u64, size: u64) -> Self {
+    pub(super) fn new(publishers: u64, subscribers: u64, size: u64) -> Self {
         let row = || (0..publishers).map(|_| AtomicU64::new(0)).collect();
         Window {
             positions: (0..subscribers).map(|_| row()).collect(),
@@ -26,7 +26,7 @@ impl Window {
     }
 
     /// Records that `subscriber` has reached `position` in the messages of `publisher`.
-    pub fn advance(&self, subscriber: usize, publisher: usize, position: u64) {
+    pub(super) fn advance(&self, subscriber: usize, publisher: usize, position: u64) {
         let previous = self.positions[subscriber][publisher].swap(position, Ordering::Release);
         // A waiting task is a whole window ahead, so a few wake-ups per window are enough.
         let step = (self.size / 4).max(1);
@@ -36,7 +36,7 @@ impl Window {
     }
 
     /// Removes a subscriber, so that it no longer holds back publishers.
-    pub fn remove_subscriber(&self, subscriber: usize) {
+    pub(super) fn remove_subscriber(&self, subscriber: usize) {
         for position in &self.positions[subscriber] {
             position.store(u64::MAX, Ordering::Release);
         }
@@ -47,7 +47,7 @@ impl Window {
     /// the numbers that it may send.
     ///
     /// `limit` is the previously returned bound, which serves as a fast path.
-    pub async fn wait_for_capacity(&self, publisher: usize, number: u64, limit: u64) -> u64 {
+    pub(super) async fn wait_for_capacity(&self, publisher: usize, number: u64, limit: u64) -> u64 {
         if number < limit {
             return limit;
         }

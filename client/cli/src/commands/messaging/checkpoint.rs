@@ -47,7 +47,7 @@ struct CheckpointFile {
 
 /// The persistent read position of a named subscriber.
 #[derive(Debug)]
-pub struct Checkpoint {
+pub(crate) struct Checkpoint {
     path: PathBuf,
     /// Prevents concurrent use of the same name.
     lock: File,
@@ -73,7 +73,7 @@ pub struct Checkpoint {
 
 /// How a message relates to those that the previous invocation processed.
 #[derive(Debug, PartialEq)]
-pub enum Continuity {
+pub(crate) enum Continuity {
     InOrder,
     /// The previous invocation already processed the message.
     Duplicate,
@@ -83,7 +83,7 @@ pub enum Continuity {
 
 impl Checkpoint {
     /// Opens and locks the checkpoint called `name`. Fails if it is in use, unreadable or corrupt.
-    pub fn open(name: &str) -> Result<Checkpoint, Failure> {
+    pub(crate) fn open(name: &str) -> Result<Checkpoint, Failure> {
         let name = ClientName::parse(name).map_err(|_| {
             Failure::usage(
                 "invalid --resume name: use up to 32 letters, digits, _ - and ., such as mailer",
@@ -156,12 +156,12 @@ impl Checkpoint {
     }
 
     /// Returns the position at which to resume, or `None` for a new checkpoint.
-    pub fn since(&self) -> Option<Since> {
+    pub(crate) fn since(&self) -> Option<Since> {
         self.since
     }
 
     /// Sets and saves the initial position of a new checkpoint.
-    pub fn start(&mut self, since: Since) {
+    pub(crate) fn start(&mut self, since: Since) {
         self.since = Some(since.to_absolute());
         self.is_dirty = true;
         self.save();
@@ -169,7 +169,7 @@ impl Checkpoint {
 
     /// Checks a message for duplicates and gaps across invocations. The client library does this
     /// within one invocation.
-    pub fn check_continuity(&mut self, message: &Message) -> Continuity {
+    pub(crate) fn check_continuity(&mut self, message: &Message) -> Continuity {
         if self.previous.is_empty() || message.seq == TRANSIENT_SEQ {
             return Continuity::InOrder;
         }
@@ -200,14 +200,14 @@ impl Checkpoint {
 
     /// Records that processing of `message` has started, and returns a ticket for
     /// [`Self::complete`].
-    pub fn begin(&mut self, message: &Message) -> u64 {
+    pub(crate) fn begin(&mut self, message: &Message) -> u64 {
         self.in_flight.push_back((message.clone(), false));
         self.committed + self.in_flight.len() as u64 - 1
     }
 
     /// Marks a message as processed. The checkpoint advances past it once all earlier messages are
     /// processed too.
-    pub fn complete(&mut self, ticket: u64) {
+    pub(crate) fn complete(&mut self, ticket: u64) {
         let index = ticket
             .checked_sub(self.committed)
             .map(|index| index as usize);
@@ -220,7 +220,7 @@ impl Checkpoint {
     }
 
     /// Marks all in-flight messages as processed.
-    pub fn complete_all(&mut self) {
+    pub(crate) fn complete_all(&mut self) {
         for (message, _) in std::mem::take(&mut self.in_flight) {
             self.commit(message);
         }
@@ -257,7 +257,7 @@ impl Checkpoint {
     }
 
     /// Returns the time of the next save, or `None` if nothing has changed.
-    pub fn next_save(&self) -> Option<Instant> {
+    pub(crate) fn next_save(&self) -> Option<Instant> {
         self.is_dirty.then(|| {
             self.saved_at
                 .map_or_else(Instant::now, |at| at + SAVE_INTERVAL)
@@ -265,13 +265,13 @@ impl Checkpoint {
     }
 
     /// Returns `true` if the save interval has elapsed.
-    pub fn is_overdue(&self) -> bool {
+    pub(crate) fn is_overdue(&self) -> bool {
         self.saved_at.is_none_or(|at| at.elapsed() > SAVE_INTERVAL)
     }
 
     /// Writes the file if anything has changed. Of consecutive failures, only the first is
     /// reported.
-    pub fn save(&mut self) {
+    pub(crate) fn save(&mut self) {
         if !self.is_dirty {
             return;
         }
@@ -325,7 +325,7 @@ fn backup_path(path: &Path) -> PathBuf {
 }
 
 /// Returns the failure for a hub that is too old to provide message IDs.
-pub fn unsupported_hub() -> Failure {
+pub(crate) fn unsupported_hub() -> Failure {
     Failure::new(
         Exit::Rejected,
         "this hub does not support --resume; upgrade it",

@@ -16,7 +16,7 @@ use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
 /// The default timeout for connecting and for each reply, long enough for a server upgrade.
-pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The timeout of a single connection attempt, equal to the library's default.
 const MAX_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The minimum time without traffic before a hub is considered dead rather than busy.
@@ -29,7 +29,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(1);
 const NOTICE_DELAY: Duration = Duration::from_secs(3);
 
 /// A client connection that tolerates temporary outages.
-pub struct RetryingConnection {
+pub(crate) struct RetryingConnection {
     pub client: Client,
     events: Events,
     timeout: Duration,
@@ -42,7 +42,7 @@ pub struct RetryingConnection {
 
 impl RetryingConnection {
     /// Connects, retrying transient failures until the timeout.
-    pub async fn open(globals: &Globals) -> Result<RetryingConnection, Failure> {
+    pub(crate) async fn open(globals: &Globals) -> Result<RetryingConnection, Failure> {
         let timeout = globals.timeout.unwrap_or(DEFAULT_TIMEOUT);
         let options = globals.options(OnDisconnect::Reconnect)?;
         let options = options
@@ -100,7 +100,7 @@ impl RetryingConnection {
 
     /// Awaits `work` while processing connection events. A timeout during an outage is reported as
     /// a lost connection.
-    pub async fn drive<T>(
+    pub(crate) async fn drive<T>(
         &mut self,
         work: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Failure> {
@@ -134,7 +134,7 @@ impl RetryingConnection {
     }
 
     /// Waits until the hub reports an error or the client shuts down.
-    pub async fn wait_for_failure(&mut self) -> Failure {
+    pub(crate) async fn wait_for_failure(&mut self) -> Failure {
         loop {
             if let Some(error) = self.first_error.take() {
                 return error.into();
@@ -147,7 +147,7 @@ impl RetryingConnection {
     }
 
     /// Processes pending events and returns the first error that the hub has reported, if any.
-    pub fn take_error(&mut self) -> Option<ProtocolError> {
+    pub(crate) fn take_error(&mut self) -> Option<ProtocolError> {
         while let Some(Some(event)) = self.events.next().now_or_never() {
             self.handle_event(event);
         }

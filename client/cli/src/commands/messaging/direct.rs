@@ -17,7 +17,7 @@ Examples:
   hubbub msg bob 'Lunch?'
   hubbub msg bob@alpha --json '{\"lunch\":true}'
   uptime | hubbub msg bob -")]
-pub struct MsgArgs {
+pub(crate) struct MsgArgs {
     /// Client name, or NAME@SERVER in a cluster
     to: String,
     /// Message text, or `-` to read it from standard input
@@ -26,7 +26,7 @@ pub struct MsgArgs {
 }
 
 /// Runs `hubbub msg`.
-pub async fn msg(globals: &Globals, args: MsgArgs) -> Result<(), Failure> {
+pub(crate) async fn msg(globals: &Globals, args: MsgArgs) -> Result<(), Failure> {
     let text = text_or_stdin(&args.text)?;
     let data = parse_payload(&text, globals.json).map_err(|e| invalid_json("the message", &e))?;
 
@@ -59,7 +59,7 @@ Examples:
   hubbub request format --raw - < main.c > formatted.c
 
 --timeout limits the wait for the response, 30s by default. With --json, the request and the response are JSON.")]
-pub struct RequestArgs {
+pub(crate) struct RequestArgs {
     /// Service name
     service: String,
     /// Request payload, or `-` to read it from standard input
@@ -71,7 +71,7 @@ pub struct RequestArgs {
 }
 
 /// Runs `hubbub request`.
-pub async fn request(globals: &Globals, args: RequestArgs) -> Result<(), Failure> {
+pub(crate) async fn request(globals: &Globals, args: RequestArgs) -> Result<(), Failure> {
     let text = text_or_stdin(&args.text)?;
     // Default to `null`, so that `hubbub request time --json` works.
     let text = if globals.json && args.text.is_empty() {

@@ -23,7 +23,7 @@ const MAX_ENV_VALUE_BYTES: usize = 64 << 10;
 const STDERR_TAIL_BYTES: usize = 8 << 10;
 
 /// A shell command with its input and limits.
-pub struct ShellCommand<'a> {
+pub(crate) struct ShellCommand<'a> {
     /// The script passed to `sh -c`.
     pub command: &'a str,
     /// Environment variables. Values that are too long or contain NUL are omitted.
@@ -38,7 +38,7 @@ pub struct ShellCommand<'a> {
 }
 
 /// The result of a command that ran to completion.
-pub struct ExecOutput {
+pub(crate) struct ExecOutput {
     pub status: ExitStatus,
     /// The captured standard output.
     pub stdout: Vec<u8>,
@@ -76,7 +76,7 @@ impl std::fmt::Display for ExecError {
 }
 
 /// Runs a command to completion. Dropping the future kills its process group.
-pub async fn run(run: ShellCommand<'_>) -> Result<ExecOutput, ExecError> {
+pub(crate) async fn run(run: ShellCommand<'_>) -> Result<ExecOutput, ExecError> {
     let mut command = std::process::Command::new("/bin/sh");
     command.arg("-c").arg(run.command).process_group(0);
     for (key, value) in run.env {
@@ -183,7 +183,7 @@ fn last_line(bytes: &[u8]) -> Option<String> {
 }
 
 /// Formats an exit status as `exit code 3` or `signal 9`.
-pub fn describe_status(status: ExitStatus) -> String {
+pub(crate) fn describe_status(status: ExitStatus) -> String {
     use std::os::unix::process::ExitStatusExt;
     match (status.code(), status.signal()) {
         (Some(code), _) => format!("exit code {code}"),

@@ -51,7 +51,7 @@ Examples:
 /// Publish a message, or each line of standard input
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES, after_long_help = format!("{EXAMPLES}\n\n{}", template::HELP))]
-pub struct PubArgs {
+pub(crate) struct PubArgs {
     /// Channel name
     channel: String,
     /// Message text, or `-` to publish each line of standard input [default: all of standard input
@@ -169,7 +169,7 @@ fn parse_header(text: &str) -> Result<(String, String), String> {
 }
 
 /// Runs `hubbub pub`.
-pub async fn run(globals: &Globals, mut args: PubArgs) -> Result<(), Failure> {
+pub(crate) async fn run(globals: &Globals, mut args: PubArgs) -> Result<(), Failure> {
     args.headers.extend(args.notification.headers());
     let expand = args.template && !args.no_templates;
     if expand && (args.text.is_empty() || args.text == ["-"]) {
@@ -411,7 +411,7 @@ fn expand_headers(
 /// A payload to be sent.
 #[derive(Serialize)]
 #[serde(untagged)]
-pub enum OutgoingPayload<'a> {
+pub(crate) enum OutgoingPayload<'a> {
     /// Text, serialized as a JSON string.
     Text(&'a str),
     /// JSON, serialized verbatim.
@@ -419,7 +419,10 @@ pub enum OutgoingPayload<'a> {
 }
 
 /// Converts `text` to a payload, validating it as JSON if `json` is set.
-pub fn parse_payload(text: &str, json: bool) -> Result<OutgoingPayload<'_>, serde_json::Error> {
+pub(crate) fn parse_payload(
+    text: &str,
+    json: bool,
+) -> Result<OutgoingPayload<'_>, serde_json::Error> {
     if json {
         serde_json::from_str(text).map(OutgoingPayload::Json)
     } else {
@@ -428,7 +431,7 @@ pub fn parse_payload(text: &str, json: bool) -> Result<OutgoingPayload<'_>, serd
 }
 
 /// Creates the failure for invalid JSON. `source` names the input, such as `the message`.
-pub fn invalid_json(source: &str, error: &serde_json::Error) -> Failure {
+pub(crate) fn invalid_json(source: &str, error: &serde_json::Error) -> Failure {
     let reason = error.to_string();
     // Omit serde's "line 1", which is misleading when the text is itself one line of the input.
     let reason = reason.split(" at line ").next().unwrap_or_default();

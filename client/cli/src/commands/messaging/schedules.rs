@@ -19,7 +19,7 @@ use std::time::Duration;
 
 /// The time at which a scheduled message is published.
 #[derive(Debug, Clone)]
-pub enum ScheduleTime {
+pub(crate) enum ScheduleTime {
     /// An absolute time.
     At(DateTime<Local>),
     /// A delay, measured by the hub's clock.
@@ -27,7 +27,7 @@ pub enum ScheduleTime {
 }
 
 /// Parses the value of `--at`, rejecting times in the past.
-pub fn parse_at(text: &str) -> Result<ScheduleTime, String> {
+pub(crate) fn parse_at(text: &str) -> Result<ScheduleTime, String> {
     let now = Local::now();
     let time = datetime::parse(text, &now)?;
     if time < now {
@@ -41,7 +41,7 @@ pub fn parse_at(text: &str) -> Result<ScheduleTime, String> {
 
 /// The parameters of the `schedule` command.
 #[derive(Serialize)]
-pub struct ScheduleRequest<'a> {
+pub(crate) struct ScheduleRequest<'a> {
     channel: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
     key: Option<&'a str>,
@@ -55,7 +55,7 @@ pub struct ScheduleRequest<'a> {
 impl<'a> ScheduleRequest<'a> {
     /// Creates a request. With a `key`, it replaces the sender's schedule with that key in the
     /// channel.
-    pub fn new(
+    pub(crate) fn new(
         when: &ScheduleTime,
         channel: &'a str,
         key: Option<&'a str>,
@@ -87,7 +87,7 @@ impl<'a> ScheduleRequest<'a> {
 }
 
 /// Schedules a message and prints when it will be published.
-pub async fn schedule(
+pub(crate) async fn schedule(
     globals: &Globals,
     request: ScheduleRequest<'_>,
     quiet: bool,
@@ -116,7 +116,7 @@ pub async fn schedule(
 }
 
 /// Formats an RFC 3339 timestamp relative to now, in the local time zone.
-pub fn format_timestamp(at: &str) -> String {
+pub(crate) fn format_timestamp(at: &str) -> String {
     match DateTime::parse_from_rfc3339(at) {
         Ok(time) => datetime::format_relative(&time.with_timezone(&Local), &Local::now()),
         Err(_) => escape_text(at),
@@ -134,7 +134,7 @@ Examples:
   hubbub schedules ops --cancel-key backup
 
 To cancel a message, use the same --name that scheduled it. Admins can cancel any message.")]
-pub struct SchedulesArgs {
+pub(crate) struct SchedulesArgs {
     /// List only channels that match this pattern
     pattern: Option<String>,
     /// Cancel the message with this ID
@@ -146,7 +146,7 @@ pub struct SchedulesArgs {
 }
 
 /// Runs `hubbub schedules`.
-pub async fn schedules(globals: &Globals, args: SchedulesArgs) -> Result<(), Failure> {
+pub(crate) async fn schedules(globals: &Globals, args: SchedulesArgs) -> Result<(), Failure> {
     if let Some(id) = args.cancel {
         return cancel(globals, &id).await;
     }

@@ -41,7 +41,7 @@ shorter than 64 KiB and without NUL).
 
 A command that runs longer than --timeout is killed, and the caller receives an error. The first Ctrl-C or \
 SIGTERM stops the service and lets running commands finish; the second kills them.")]
-pub struct ServeArgs {
+pub(crate) struct ServeArgs {
     /// Service name
     service: String,
     /// Shell command to run for each request
@@ -56,7 +56,7 @@ pub struct ServeArgs {
 }
 
 /// Runs `hubbub serve`.
-pub async fn run(globals: &Globals, args: ServeArgs) -> Result<(), Failure> {
+pub(crate) async fn run(globals: &Globals, args: ServeArgs) -> Result<(), Failure> {
     let mut signals = Signals::new([Signal::Int, Signal::Term])
         .map_err(|e| Failure::usage(format!("cannot register signal handlers: {e}")))?
         .fuse();

@@ -63,7 +63,7 @@ HUBBUB_ATTACHMENT (a URL), HUBBUB_HEADERS (JSON), HUBBUB_REPLY and HUBBUB_VIA.
 With --group and --exec, delivery is at least once: if the command fails or this process dies, the message is \
 redelivered to a member of the group. HUBBUB_ATTEMPT counts attempts from 1. After five attempts, the message goes \
 to the channel $dead.GROUP. With --no-ack, messages are never redelivered.")]
-pub struct SubArgs {
+pub(crate) struct SubArgs {
     /// Channels or patterns
     #[arg(required = true, value_name = "CHANNEL")]
     channels: Vec<String>,
@@ -94,7 +94,7 @@ pub struct SubArgs {
 }
 
 /// Runs `hubbub sub`.
-pub async fn run(globals: &Globals, args: SubArgs) -> Result<(), Failure> {
+pub(crate) async fn run(globals: &Globals, args: SubArgs) -> Result<(), Failure> {
     let deadline = globals.timeout.map(|limit| Instant::now() + limit);
     // `--timeout` bounds the whole subscription, and may be far too long for connecting.
     let connect_timeout = globals

@@ -4,7 +4,7 @@
 use chrono::{DateTime, Local, SecondsFormat, Utc};
 
 /// The placeholder section of `hubbub pub --help`.
-pub const HELP: &str = "\
+pub(crate) const HELP: &str = "\
 Placeholders in TEXT and in header values, with --template:
   {{Count}}          1 for the first message, 2 for the second, …
   {{Time}}           the local time of day, such as 09:30:00
@@ -18,19 +18,19 @@ const MAX_RANDOM_LENGTH: usize = 1 << 20;
 
 /// The values from which placeholders are expanded.
 #[derive(Debug, Clone, Copy)]
-pub struct TemplateContext {
+pub(crate) struct TemplateContext {
     /// The number of the message, starting at 1.
     pub count: u64,
     pub now: DateTime<Utc>,
 }
 
 /// Returns `true` if `text` may contain a placeholder.
-pub fn is_template(text: &str) -> bool {
+pub(crate) fn is_template(text: &str) -> bool {
     text.contains("{{")
 }
 
 /// Expands the placeholders in `text`.
-pub fn expand(text: &str, context: &TemplateContext) -> String {
+pub(crate) fn expand(text: &str, context: &TemplateContext) -> String {
     let mut out = String::with_capacity(text.len() + 16);
     let mut rest = text;
     while let Some(start) = rest.find("{{") {

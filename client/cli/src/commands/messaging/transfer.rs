@@ -34,7 +34,7 @@ async fn connect(globals: &Globals) -> Result<Client, Failure> {
 }
 
 /// Writes the retained messages of a channel to standard output, oldest first.
-pub async fn export(
+pub(crate) async fn export(
     globals: &Globals,
     channel: &str,
     since: Option<String>,
@@ -109,13 +109,13 @@ Messages keep their time, sender, headers and ID, so importing them again has no
 messages are retained unless the channel is durable (hubbub create ops keep=30d).
 
 Requires admin privileges.")]
-pub struct ImportArgs {
+pub(crate) struct ImportArgs {
     /// File to import, or - for standard input [default: -]
     file: Option<PathBuf>,
 }
 
 /// Runs `hubbub import`.
-pub async fn import(globals: &Globals, args: ImportArgs) -> Result<(), Failure> {
+pub(crate) async fn import(globals: &Globals, args: ImportArgs) -> Result<(), Failure> {
     let read_error = |source: &str, error: std::io::Error| {
         Failure::usage(format!("cannot read {source}: {error}"))
     };

@@ -51,7 +51,7 @@ Examples:
 
 Each client uses one connection at a time. The server accepts up to --max-clients connections in total and \
 closes further ones without a response; these requests count as failed.")]
-pub struct BusyArgs {
+pub(super) struct BusyArgs {
     /// Number of clients
     #[arg(long, value_name = "N", default_value = "100", value_parser = clap::value_parser!(u64).range(1..=MAX_CLIENTS))]
     clients: u64,
@@ -96,7 +96,7 @@ struct Report {
 }
 
 /// Runs `hubbub legacy blob busy`.
-pub async fn run(
+pub(super) async fn run(
     globals: &Globals,
     args: BusyArgs,
     server: impl Future<Output = Result<Endpoint, Failure>>,
@@ -164,7 +164,7 @@ pub async fn run(
 
 /// Runs `hubbub legacy blob busy-client`, the child process of `busy --processes`. Prints its
 /// result as one line of JSON.
-pub async fn run_child(server: &Endpoint) -> Result<(), Failure> {
+pub(super) async fn run_child(server: &Endpoint) -> Result<(), Failure> {
     let result = run_client(server).await;
     let mut out = Output::new();
     out.text(&format!(

@@ -21,14 +21,14 @@ use std::time::{Duration, Instant};
 use uuid::Uuid;
 
 /// The protocol name, which `start` also uses as the server name and the cluster name.
-pub const BLOB: &str = legacy::BLOB.name;
+pub(super) const BLOB: &str = legacy::BLOB.name;
 /// The default `--timeout` for `shutdown`, long enough for the server to drain.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(15);
 /// The redraw interval of the progress line.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A running server with a blob listener.
-pub struct RunningServer {
+pub(super) struct RunningServer {
     /// The server's entry in the runtime directory.
     pub run_file: RunFile,
     /// The address of the blob listener.
@@ -38,7 +38,7 @@ pub struct RunningServer {
 
 impl RunningServer {
     /// Returns `true` if the server was launched by `hubbub legacy blob start`.
-    pub fn is_managed(&self) -> bool {
+    pub(super) fn is_managed(&self) -> bool {
         let is_blob = |name: &str| name.eq_ignore_ascii_case(BLOB);
         is_blob(&self.run_file.ready.name) && is_blob(&self.run_file.cluster)
     }
@@ -50,7 +50,7 @@ impl RunningServer {
     }
 
     /// Formats the pid and address, as in `pid 123, 127.0.0.1:9500`.
-    pub fn pid_and_addr(&self) -> String {
+    pub(super) fn pid_and_addr(&self) -> String {
         format!("pid {}, {}", self.run_file.ready.pid, self.addr)
     }
 
@@ -111,7 +111,7 @@ impl RunningServer {
 
 /// Returns the running servers that have a blob listener, starting with the one launched by
 /// `start`.
-pub fn find_servers(globals: &Globals) -> Vec<RunningServer> {
+pub(super) fn find_servers(globals: &Globals) -> Vec<RunningServer> {
     let to_server = |run_file: RunFile| {
         let addr = *run_file.ready.legacy.get(BLOB)?;
         Some(RunningServer {
@@ -140,7 +140,7 @@ fn addr_suffix(at: Option<SocketAddr>) -> String {
 }
 
 /// Runs `hubbub legacy blob status`.
-pub fn status(globals: &Globals, at: Option<SocketAddr>) -> Result<Exit, Failure> {
+pub(super) fn status(globals: &Globals, at: Option<SocketAddr>) -> Result<Exit, Failure> {
     let servers = find_servers_at(globals, at);
     let now = Local::now();
 
@@ -172,7 +172,7 @@ pub fn status(globals: &Globals, at: Option<SocketAddr>) -> Result<Exit, Failure
 }
 
 /// Runs `hubbub legacy blob shutdown`.
-pub async fn shutdown(globals: &Globals, at: Option<SocketAddr>) -> Result<(), Failure> {
+pub(super) async fn shutdown(globals: &Globals, at: Option<SocketAddr>) -> Result<(), Failure> {
     let mut servers = find_servers_at(globals, at);
     let Some(server) = servers
         .iter()

@@ -11,7 +11,7 @@ use serde_json::json;
 use serde_json::value::RawValue;
 
 /// Runs `hubbub legacy blob demo`.
-pub async fn run(globals: &Globals, server: &Endpoint) -> Result<(), Failure> {
+pub(super) async fn run(globals: &Globals, server: &Endpoint) -> Result<(), Failure> {
     let mut out = Output::new();
     let mut first_error = None;
     for request in [

@@ -36,7 +36,7 @@ Examples:
   hubbub legacy blob status && hubbub legacy blob shutdown
 
 Each request uses a separate connection.")]
-pub struct BlobArgs {
+pub(crate) struct BlobArgs {
     #[arg(long, global = true, value_name = "ADDR", help = at_help(&BLOB))]
     at: Option<String>,
     /// Send JSON without a length prefix
@@ -109,7 +109,7 @@ Examples:
 }
 
 /// Runs `hubbub legacy blob`.
-pub async fn run(globals: &Globals, args: BlobArgs) -> Result<Exit, Failure> {
+pub(super) async fn run(globals: &Globals, args: BlobArgs) -> Result<Exit, Failure> {
     let at = args.at.as_deref();
     let framing = if args.bare {
         Framing::Bare

@@ -62,7 +62,7 @@ Examples:
   hubbub legacy blob start --at 127.0.0.1:9501
   hubbub legacy blob start --at localhost:0          on a free port
   hubbub legacy blob start --hubbubd ./hubbubd --data-dir /tmp/blob")]
-pub struct StartArgs {
+pub(super) struct StartArgs {
     /// Path to the server executable [default: hubbubd next to this program, or in PATH]
     #[arg(long, value_name = "PATH")]
     hubbubd: Option<PathBuf>,
@@ -73,14 +73,14 @@ pub struct StartArgs {
 #[command(after_help = "\
 Examples:
   hubbub legacy blob in-session -- hubbubd --version")]
-pub struct SessionArgs {
+pub(super) struct SessionArgs {
     /// The program and its arguments
     #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true)]
     program: Vec<OsString>,
 }
 
 /// Runs `hubbub legacy blob start`.
-pub async fn run(
+pub(super) async fn run(
     globals: &Globals,
     at: Option<SocketAddr>,
     args: StartArgs,
@@ -197,7 +197,7 @@ fn print_started(globals: &Globals, info: &ReadyInfo, log: &Path) -> Result<(), 
 
 /// Runs `hubbub legacy blob in-session`, through which `start` executes the server in a new
 /// session. Returns only on failure.
-pub fn exec_in_new_session(args: SessionArgs) -> Failure {
+pub(super) fn exec_in_new_session(args: SessionArgs) -> Failure {
     // `setsid` fails only for a process group leader, which `start` never creates.
     let _ = rustix::process::setsid();
     if let Err(error) = set_cloexec_on_inherited_fds() {

@@ -14,11 +14,11 @@ use std::time::Duration;
 
 /// The maximum response size in bytes. For comparison, the millionth Fibonacci number has 208,988
 /// digits.
-pub const MAX_RESPONSE_LEN: usize = 16 << 20;
+pub(super) const MAX_RESPONSE_LEN: usize = 16 << 20;
 const READ_BUFFER_SIZE: usize = 8 << 10;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Request {
+pub(super) enum Request {
     /// Requests the prime factors of a decimal number.
     Factor(String),
     /// Checks whether a text is a palindrome.
@@ -29,7 +29,7 @@ pub enum Request {
 
 impl Request {
     /// Encodes the request like Python's `json.dumps`: ASCII only, with a space after the colon.
-    pub fn json(&self) -> String {
+    pub(super) fn json(&self) -> String {
         match self {
             Request::Factor(number) => format!("{{\"factor\": {number}}}"),
             Request::Palindrome(text) => format!("{{\"palindrome\": {}}}", quote_ascii(text)),
@@ -55,7 +55,7 @@ fn quote_ascii(text: &str) -> String {
 }
 
 /// Validates a decimal integer of any size and strips leading zeros, which JSON does not allow.
-pub fn parse_integer(text: &str) -> Result<String, String> {
+pub(super) fn parse_integer(text: &str) -> Result<String, String> {
     let (sign, digits) = text
         .strip_prefix('-')
         .map_or(("", text), |digits| ("-", digits));
@@ -72,7 +72,7 @@ pub fn parse_integer(text: &str) -> Result<String, String> {
 
 /// How requests and responses are delimited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Framing {
+pub(super) enum Framing {
     /// A 4-byte little-endian length precedes the JSON.
     LengthPrefixed,
     /// There is no length prefix; a line feed terminates the response.
@@ -158,7 +158,7 @@ fn validate_json(response: &[u8]) -> Result<String, String> {
 }
 
 /// Returns a failure if the response is an error object.
-pub fn parse_error(response: &str) -> Option<Failure> {
+pub(super) fn parse_error(response: &str) -> Option<Failure> {
     #[derive(Deserialize)]
     struct ErrorResponse {
         error: String,
@@ -172,7 +172,7 @@ pub fn parse_error(response: &str) -> Option<Failure> {
 
 /// The address of a blob server and the settings for connecting to it.
 #[derive(Debug, Clone, Copy)]
-pub struct Endpoint {
+pub(super) struct Endpoint {
     pub addr: SocketAddr,
     pub framing: Framing,
     /// The timeout for each of connecting, sending and receiving.
@@ -180,13 +180,13 @@ pub struct Endpoint {
 }
 
 /// A connection, which carries one request and its response.
-pub struct Connection {
+pub(super) struct Connection {
     stream: Async<TcpStream>,
     endpoint: Endpoint,
 }
 
 impl Endpoint {
-    pub async fn connect(&self) -> Result<Connection, RequestError> {
+    pub(super) async fn connect(&self) -> Result<Connection, RequestError> {
         let connect = async { Ok(Async::<TcpStream>::connect(self.addr).await?) };
         Ok(Connection {
             stream: with_timeout(self.timeout, connect).await?,
@@ -195,7 +195,7 @@ impl Endpoint {
     }
 
     /// Sends a request on a new connection and returns the response.
-    pub async fn request(&self, request: &str) -> Result<String, RequestError> {
+    pub(super) async fn request(&self, request: &str) -> Result<String, RequestError> {
         let mut connection = self.connect().await?;
         connection.send(request).await?;
         connection.receive().await
@@ -204,7 +204,7 @@ impl Endpoint {
 
 impl Connection {
     /// Frames and sends the request.
-    pub async fn send(&mut self, request: &str) -> Result<(), RequestError> {
+    pub(super) async fn send(&mut self, request: &str) -> Result<(), RequestError> {
         let mut bytes = Vec::with_capacity(4 + request.len());
         if self.endpoint.framing == Framing::LengthPrefixed {
             let length = u32::try_from(request.len())
@@ -219,7 +219,7 @@ impl Connection {
     }
 
     /// Reads the response and closes the connection.
-    pub async fn receive(self) -> Result<String, RequestError> {
+    pub(super) async fn receive(self) -> Result<String, RequestError> {
         let Connection {
             mut stream,
             endpoint,

@@ -8,7 +8,7 @@ use hubbub_console::output::print_error;
 use std::future::Future;
 
 /// The reason a command was aborted. Signals are propagated like errors so that cleanup code runs.
-pub enum Abort {
+pub(super) enum Abort {
     Failure(Failure),
     Signal(Signal),
 }
@@ -22,7 +22,7 @@ impl<T: Into<Failure>> From<T> for Abort {
 impl Abort {
     /// Returns the failure to report. For a signal, exits the process with 128 plus the signal
     /// number instead.
-    pub fn into_failure(self) -> Failure {
+    pub(super) fn into_failure(self) -> Failure {
         let signal = match self {
             Abort::Failure(failure) => return failure,
             Abort::Signal(signal) => signal,
@@ -39,18 +39,18 @@ impl Abort {
 }
 
 /// Creates an error for a local problem: invalid arguments, the disk or a child process.
-pub fn local_error(message: impl Into<String>) -> Abort {
+pub(super) fn local_error(message: impl Into<String>) -> Abort {
     Abort::Failure(Failure::new(Exit::Usage, message))
 }
 
 /// Registers handlers for the signals that stop a command.
-pub fn stop_signals() -> Result<Signals, Failure> {
+pub(super) fn stop_signals() -> Result<Signals, Failure> {
     Signals::new([Signal::Int, Signal::Term, Signal::Hup])
         .map_err(|error| Failure::usage(format!("cannot install signal handlers: {error}")))
 }
 
 /// Awaits `future`, unless a signal arrives first.
-pub async fn interruptible<T>(
+pub(super) async fn interruptible<T>(
     signals: &mut Signals,
     future: impl Future<Output = T>,
 ) -> Result<T, Abort> {

@@ -45,7 +45,7 @@ The client writes files to a new directory, syncs each chunk to disk, keeps at m
 the directory on exit. 1 MB is 1,000,000 bytes. If five clients are already running, it waits in a queue. \
 Exit codes: 2 invalid parameters, or an unusable directory or disk; 3 coordinator unreachable or \
 disconnected; 128 plus the signal number after a signal.")]
-pub struct ClientArgs {
+pub(super) struct ClientArgs {
     /// How long to write, in seconds
     #[arg(long, value_name = "SECONDS", default_value = "15", value_parser = parse_timeout)]
     runtime: Duration,
@@ -69,7 +69,11 @@ fn parse_megabytes(text: &str) -> Result<f64, String> {
 }
 
 /// Runs `hubbub legacy fleet client`.
-pub async fn run(globals: &Globals, at: Option<&str>, args: ClientArgs) -> Result<(), Abort> {
+pub(super) async fn run(
+    globals: &Globals,
+    at: Option<&str>,
+    args: ClientArgs,
+) -> Result<(), Abort> {
     let plan = Plan::new(args.runtime, args.chunk_size, args.file_size).map_err(local_error)?;
     let mut signals = stop_signals()?;
     let parent = args.dir.clone().unwrap_or_else(std::env::temp_dir);

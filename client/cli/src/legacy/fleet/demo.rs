@@ -43,7 +43,7 @@ Examples:
 
 The coordinator is a separate hub on free ports. The clients write as fast as the disk allows and need a \
 few hundred MB. All files are removed on exit. Exits with 1 if a client was aborted.")]
-pub struct DemoArgs {
+pub(super) struct DemoArgs {
     /// How long the longest-running client writes, in seconds
     #[arg(long, value_name = "SECONDS", default_value = "15", value_parser = parse_timeout)]
     runtime: Duration,
@@ -56,7 +56,7 @@ pub struct DemoArgs {
 }
 
 /// Runs `hubbub legacy fleet demo`.
-pub async fn run(globals: &Globals, args: DemoArgs) -> Result<(), Abort> {
+pub(super) async fn run(globals: &Globals, args: DemoArgs) -> Result<(), Abort> {
     // Validate the longest-running client's plan before starting any process.
     let (_, chunk, file) = CLIENTS[CLIENTS.len() - 1];
     Plan::new(args.runtime, chunk.into(), file.into()).map_err(local_error)?;

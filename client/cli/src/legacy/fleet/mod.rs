@@ -31,7 +31,7 @@ Examples:
 
 The coordinator is part of the server: hubbubd --legacy fleet. Five clients run concurrently and the rest \
 wait in a queue. A run ends when all of its clients have disconnected.")]
-pub struct FleetArgs {
+pub(crate) struct FleetArgs {
     #[arg(long, global = true, value_name = "ADDR", help = at_help(&FLEET))]
     at: Option<String>,
     #[command(subcommand)]
@@ -49,7 +49,7 @@ enum FleetCommand {
 }
 
 /// Runs `hubbub legacy fleet`.
-pub async fn run(globals: &Globals, args: FleetArgs) -> Result<(), Failure> {
+pub(super) async fn run(globals: &Globals, args: FleetArgs) -> Result<(), Failure> {
     let hint = match args.command {
         FleetCommand::Demo(_) => Some("fleet demo starts its own coordinator"),
         FleetCommand::Report(_) | FleetCommand::Runs(_) => {

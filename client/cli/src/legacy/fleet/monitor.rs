@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 use std::{fs, io};
 
 /// Samples the resource usage of one process.
-pub struct ProcessMonitor {
+pub(super) struct ProcessMonitor {
     pid: u32,
     /// CPU time in clock ticks, when monitoring started and at the last sample.
     initial_ticks: u64,
@@ -15,7 +15,7 @@ pub struct ProcessMonitor {
 
 /// The resource usage of a process.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Sample {
+pub(super) struct Sample {
     /// CPU usage since the previous sample, in percent of one core.
     pub cpu: f64,
     /// Resident memory, in percent of physical memory.
@@ -24,7 +24,7 @@ pub struct Sample {
 
 impl ProcessMonitor {
     /// Starts monitoring the process.
-    pub fn new(pid: u32) -> io::Result<ProcessMonitor> {
+    pub(super) fn new(pid: u32) -> io::Result<ProcessMonitor> {
         let info = rustix::system::sysinfo();
         let total_memory = (info.totalram as u64).saturating_mul(u64::from(info.mem_unit));
         let (ticks, _) = read_stat(pid)?;
@@ -38,7 +38,7 @@ impl ProcessMonitor {
     }
 
     /// Returns the CPU time used since monitoring started, in percent of `elapsed`.
-    pub fn average_cpu(&self, elapsed: Duration) -> io::Result<f64> {
+    pub(super) fn average_cpu(&self, elapsed: Duration) -> io::Result<f64> {
         let (ticks, _) = read_stat(self.pid)?;
         Ok(cpu_percent(
             ticks.saturating_sub(self.initial_ticks),
@@ -46,12 +46,12 @@ impl ProcessMonitor {
         ))
     }
 
-    pub fn time_since_last_sample(&self) -> Duration {
+    pub(super) fn time_since_last_sample(&self) -> Duration {
         self.last_sampled_at.elapsed()
     }
 
     /// Samples the current memory usage and the CPU usage since the previous sample.
-    pub fn sample(&mut self) -> io::Result<Sample> {
+    pub(super) fn sample(&mut self) -> io::Result<Sample> {
         let (ticks, pages) = read_stat(self.pid)?;
         let now = Instant::now();
         let cpu = cpu_percent(

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 /// Bytes per megabyte.
-pub const MB: f64 = 1e6;
+pub(super) const MB: f64 = 1e6;
 /// The minimum chunk size, as in the original client.
 const MIN_CHUNK_MB: f64 = 10.0;
 /// The maximum file size (1 TB); a larger value is probably a typo.
@@ -13,7 +13,7 @@ const MAX_RUNTIME: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// The validated parameters of a test.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Plan {
+pub(super) struct Plan {
     /// How long to write.
     pub runtime: Duration,
     pub chunk_mb: f64,
@@ -22,7 +22,7 @@ pub struct Plan {
 
 impl Plan {
     /// Validates the parameters. The error names the option to change.
-    pub fn new(runtime: Duration, chunk_mb: f64, file_mb: f64) -> Result<Plan, String> {
+    pub(super) fn new(runtime: Duration, chunk_mb: f64, file_mb: f64) -> Result<Plan, String> {
         if !(chunk_mb.is_finite() && chunk_mb >= MIN_CHUNK_MB) {
             return Err(format!(
                 "a chunk of {chunk_mb} MB is too small; --chunk-size must be at least \
@@ -52,27 +52,27 @@ impl Plan {
         })
     }
 
-    pub fn chunk_bytes(&self) -> u64 {
+    pub(super) fn chunk_bytes(&self) -> u64 {
         (self.chunk_mb * MB) as u64
     }
 
-    pub fn file_bytes(&self) -> u64 {
+    pub(super) fn file_bytes(&self) -> u64 {
         (self.file_mb * MB) as u64
     }
 
     /// Returns the run time in microseconds.
-    pub fn runtime_us(&self) -> u64 {
+    pub(super) fn runtime_us(&self) -> u64 {
         u64::try_from(self.runtime.as_micros()).unwrap_or(u64::MAX)
     }
 
     /// Returns the peak disk usage in bytes: one complete file plus the file being written.
-    pub fn required_space(&self) -> u64 {
+    pub(super) fn required_space(&self) -> u64 {
         2 * self.file_bytes()
     }
 
     /// Checks that two files can be written within the run time, given the time that a trial chunk
     /// took.
-    pub fn check_feasible(&self, trial_time: Duration) -> Result<(), String> {
+    pub(super) fn check_feasible(&self, trial_time: Duration) -> Result<(), String> {
         let mb_per_second = self.chunk_mb / trial_time.as_secs_f64().max(1e-6);
         let needed = 2.0 * self.file_mb / mb_per_second;
         if needed <= self.runtime.as_secs_f64() {

@@ -22,7 +22,7 @@ Examples:
   hubbub legacy fleet report
   hubbub legacy fleet report alpha-20260501T093000Z
   hubbub legacy fleet report --json | jq '.clients[].status'")]
-pub struct ReportArgs {
+pub(super) struct ReportArgs {
     /// The run's name, as listed by `fleet runs`
     run: Option<String>,
 }
@@ -33,10 +33,10 @@ pub struct ReportArgs {
 Examples:
   hubbub legacy fleet runs
   hubbub legacy fleet runs --json | jq -r .run")]
-pub struct RunsArgs {}
+pub(super) struct RunsArgs {}
 
 /// Runs `hubbub legacy fleet report`.
-pub async fn report(globals: &Globals, args: ReportArgs) -> Result<(), Failure> {
+pub(super) async fn report(globals: &Globals, args: ReportArgs) -> Result<(), Failure> {
     let reports = fetch_reports(globals).await?;
     let found = match &args.run {
         None => reports.into_iter().next_back(),
@@ -70,7 +70,7 @@ pub async fn report(globals: &Globals, args: ReportArgs) -> Result<(), Failure> 
 }
 
 /// Runs `hubbub legacy fleet runs`.
-pub async fn runs(globals: &Globals, _: RunsArgs) -> Result<(), Failure> {
+pub(super) async fn runs(globals: &Globals, _: RunsArgs) -> Result<(), Failure> {
     let reports = fetch_reports(globals).await?;
     let mut out = Output::new();
     if globals.json {
@@ -104,7 +104,7 @@ pub async fn runs(globals: &Globals, _: RunsArgs) -> Result<(), Failure> {
 
 /// Formats a report for the terminal. Control characters are escaped because any client can publish
 /// to the reports channel.
-pub fn format_report(report: &Report) -> String {
+pub(super) fn format_report(report: &Report) -> String {
     report
         .to_text()
         .lines()

@@ -21,7 +21,7 @@ const HINT: &str = "start one with: hubbubd --legacy fleet";
 /// The client's progress through the protocol, which selects the error message for a lost
 /// connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Stage {
+pub(super) enum Stage {
     /// The client has requested an id and has no response yet.
     IdRequested,
     /// The client is queued for a free slot.
@@ -33,7 +33,7 @@ pub enum Stage {
 }
 
 /// The connection to the coordinator.
-pub struct Coordinator {
+pub(super) struct Coordinator {
     /// The coordinator's address, as `HOST:DEFAULT_PORT`.
     pub addr: String,
     stream: TcpStream,
@@ -43,7 +43,10 @@ pub struct Coordinator {
 
 impl Coordinator {
     /// Connects to `at`, or to the default address.
-    pub async fn connect(at: Option<&str>, timeout: Duration) -> Result<Coordinator, Failure> {
+    pub(super) async fn connect(
+        at: Option<&str>,
+        timeout: Duration,
+    ) -> Result<Coordinator, Failure> {
         let at = &at.map_or_else(
             || FLEET.addr().to_string(),
             |at| with_default_port(at, FLEET.port),
@@ -71,13 +74,13 @@ impl Coordinator {
     }
 
     /// Sends one line.
-    pub async fn send(&mut self, line: &str) -> Result<(), Abort> {
+    pub(super) async fn send(&mut self, line: &str) -> Result<(), Abort> {
         let sent = self.stream.write_all(format!("{line}\n").as_bytes()).await;
         sent.map_err(|error| self.connection_lost(&error.to_string()))
     }
 
     /// Receives the next line.
-    pub async fn recv(&mut self, signals: &mut Signals) -> Result<String, Abort> {
+    pub(super) async fn recv(&mut self, signals: &mut Signals) -> Result<String, Abort> {
         match interruptible(signals, self.lines.next()).await? {
             Ok(Some(line)) => Ok(line),
             Ok(None) => Err(self.connection_lost("connection closed by peer")),
@@ -87,7 +90,7 @@ impl Coordinator {
 
     /// Creates the error for an invalid response to `get_cid`, which suggests that the peer is not
     /// a coordinator.
-    pub fn not_a_coordinator(&self, response: &str) -> Abort {
+    pub(super) fn not_a_coordinator(&self, response: &str) -> Abort {
         let message = format!(
             "no coordinator at {}: unexpected response {}; {HINT}",
             self.addr,
@@ -125,13 +128,13 @@ impl Coordinator {
 }
 
 /// A cancel-safe line reader: dropping a pending [`Lines::next`] loses no data.
-pub struct Lines<R> {
+pub(super) struct Lines<R> {
     reader: R,
     buffer: Vec<u8>,
 }
 
 impl<R: AsyncRead + Unpin> Lines<R> {
-    pub fn new(reader: R) -> Self {
+    pub(super) fn new(reader: R) -> Self {
         Lines {
             reader,
             buffer: Vec::new(),
@@ -140,7 +143,7 @@ impl<R: AsyncRead + Unpin> Lines<R> {
 
     /// Returns the next line without its terminator, or `None` at EOF. An unterminated last line is
     /// discarded.
-    pub async fn next(&mut self) -> io::Result<Option<String>> {
+    pub(super) async fn next(&mut self) -> io::Result<Option<String>> {
         loop {
             if let Some(end) = memchr::memchr(b'\n', &self.buffer) {
                 let line: Vec<u8> = self.buffer.drain(..=end).collect();

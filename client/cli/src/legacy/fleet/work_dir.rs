@@ -15,14 +15,14 @@ use std::time::Duration;
 const REMOVE_ATTEMPTS: u32 = 50;
 
 /// A temporary directory that is removed on drop.
-pub struct WorkDir(PathBuf);
+pub(super) struct WorkDir(PathBuf);
 
 /// The name prefix of a test client's directory.
-pub const PREFIX: &str = "hubbub-fleet";
+pub(super) const PREFIX: &str = "hubbub-fleet";
 
 impl WorkDir {
     /// Creates a private directory with a random name in `parent`.
-    pub fn create(parent: &Path, prefix: &str) -> io::Result<WorkDir> {
+    pub(super) fn create(parent: &Path, prefix: &str) -> io::Result<WorkDir> {
         loop {
             let path = parent.join(format!("{prefix}-{:08x}", fastrand::u32(..)));
             match DirBuilder::new().mode(0o700).create(&path) {
@@ -34,11 +34,11 @@ impl WorkDir {
     }
 
     /// Leaves the directory in place, for when removing it could block indefinitely.
-    pub fn leak(self) {
+    pub(super) fn leak(self) {
         std::mem::forget(self);
     }
 
-    pub fn path(&self) -> &Path {
+    pub(super) fn path(&self) -> &Path {
         &self.0
     }
 }
@@ -51,7 +51,7 @@ impl Drop for WorkDir {
 
 /// Returns `true` if `path` looks newly created by [`WorkDir::create`]: it has the prefix, belongs
 /// to this user and is empty.
-pub fn is_fresh(path: &Path) -> io::Result<bool> {
+pub(super) fn is_fresh(path: &Path) -> io::Result<bool> {
     let metadata = fs::symlink_metadata(path)?;
     let has_prefix = path
         .file_name()
@@ -61,7 +61,7 @@ pub fn is_fresh(path: &Path) -> io::Result<bool> {
 }
 
 /// Removes a directory recursively, retrying in case files are being created concurrently.
-pub fn remove(path: &Path) {
+pub(super) fn remove(path: &Path) {
     for _ in 0..REMOVE_ATTEMPTS {
         match fs::remove_dir_all(path) {
             Ok(()) => return,
@@ -72,7 +72,7 @@ pub fn remove(path: &Path) {
 }
 
 /// Returns the bytes available to unprivileged users on the file system that contains `path`.
-pub fn available_space(path: &Path) -> io::Result<u64> {
+pub(super) fn available_space(path: &Path) -> io::Result<u64> {
     let stats = rustix::fs::statvfs(path)?;
     Ok(stats.f_bavail.saturating_mul(stats.f_frsize))
 }

@@ -35,11 +35,11 @@ const BLOCK_SIZE: usize = 1 << 20;
 /// 25 ms of writing to a RAM disk.
 const MAX_UNACKED_CHUNKS: usize = 8;
 /// The byte that acknowledges a chunk.
-pub const ACK_BYTE: u8 = b'.';
+pub(super) const ACK_BYTE: u8 = b'.';
 
 /// Write files for `hubbub legacy fleet client`
 #[derive(Debug, Args)]
-pub struct WriterArgs {
+pub(super) struct WriterArgs {
     /// The directory to write to, which is removed on exit
     dir: PathBuf,
     /// Chunk size in bytes
@@ -51,7 +51,7 @@ pub struct WriterArgs {
 }
 
 /// Runs `hubbub legacy fleet writer`.
-pub fn run(args: &WriterArgs) -> Result<(), Failure> {
+pub(super) fn run(args: &WriterArgs) -> Result<(), Failure> {
     // The directory is removed recursively on exit, so reject one that may hold other data.
     if !work_dir::is_fresh(&args.dir).unwrap_or(false) {
         let message =

@@ -15,10 +15,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 /// The time allowed for the writer to finish or exit, which covers a temporarily slow disk.
-pub const WRITER_GRACE_PERIOD: Duration = Duration::from_secs(10);
+pub(super) const WRITER_GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 /// A progress message from the writer.
-pub enum Progress {
+pub(super) enum Progress {
     /// The trial chunk was written in this time.
     Trial(Duration),
     /// A chunk was written. Holds the total number of bytes so far.
@@ -30,7 +30,7 @@ pub enum Progress {
 }
 
 /// A running writer process, which is killed on drop.
-pub struct WriterProcess {
+pub(super) struct WriterProcess {
     child: Child,
     /// The directory that the process writes to.
     pub dir: PathBuf,
@@ -41,7 +41,7 @@ pub struct WriterProcess {
 
 impl WriterProcess {
     /// Spawns the writer, which immediately writes its trial chunk.
-    pub fn spawn(dir: &WorkDir, plan: &Plan) -> Result<WriterProcess, Abort> {
+    pub(super) fn spawn(dir: &WorkDir, plan: &Plan) -> Result<WriterProcess, Abort> {
         let spawn_error =
             |error: std::io::Error| local_error(format!("cannot start the writer: {error}"));
         let mut command = std::process::Command::new(std::env::current_exe().map_err(spawn_error)?);
@@ -75,7 +75,7 @@ impl WriterProcess {
     }
 
     /// Waits for the trial write and returns its duration.
-    pub async fn wait_for_trial(&mut self) -> Result<Duration, Abort> {
+    pub(super) async fn wait_for_trial(&mut self) -> Result<Duration, Abort> {
         loop {
             if let Progress::Trial(elapsed) = self.next_progress().await? {
                 return Ok(elapsed);
@@ -84,7 +84,7 @@ impl WriterProcess {
     }
 
     /// Signals the writer to start writing, and returns a monitor for its resource usage.
-    pub async fn start_writing(&mut self) -> Result<ProcessMonitor, Abort> {
+    pub(super) async fn start_writing(&mut self) -> Result<ProcessMonitor, Abort> {
         let monitor = ProcessMonitor::new(self.child.id()).map_err(|error| {
             local_error(format!("cannot read the writer's resource usage: {error}"))
         })?;
@@ -101,7 +101,7 @@ impl WriterProcess {
 
     /// Returns the next progress message. EOF is an error, because the writer must not exit until
     /// it is stopped.
-    pub async fn next_progress(&mut self) -> Result<Progress, Abort> {
+    pub(super) async fn next_progress(&mut self) -> Result<Progress, Abort> {
         loop {
             let line =
                 self.lines.next().await.map_err(|error| {
@@ -131,7 +131,7 @@ impl WriterProcess {
     }
 
     /// Acknowledges one chunk, which allows the writer to write another.
-    pub async fn acknowledge(&mut self) {
+    pub(super) async fn acknowledge(&mut self) {
         if let Some(stdin) = &mut self.stdin {
             // Ignore errors: if the writer has exited, `next_progress` reports it.
             let _ = async {
@@ -143,7 +143,7 @@ impl WriterProcess {
     }
 
     /// Closes the writer's stdin and waits for it to exit.
-    pub async fn finish(&mut self) -> Result<(), Abort> {
+    pub(super) async fn finish(&mut self) -> Result<(), Abort> {
         self.stdin = None;
         if self.wait_for_exit().await? {
             Ok(())
@@ -153,7 +153,7 @@ impl WriterProcess {
     }
 
     /// Kills the writer and waits for it to exit.
-    pub async fn kill(&mut self) -> Result<(), Abort> {
+    pub(super) async fn kill(&mut self) -> Result<(), Abort> {
         let _ = self.child.kill();
         if self.wait_for_exit().await? {
             return Ok(());
@@ -179,7 +179,7 @@ impl WriterProcess {
 }
 
 /// Creates the error for a writer that is still running a grace period after `event`.
-pub fn hang_error(event: &str) -> Abort {
+pub(super) fn hang_error(event: &str) -> Abort {
     let seconds = WRITER_GRACE_PERIOD.as_secs();
     local_error(format!(
         "the writer did not stop within {seconds} s after {event}; the disk may be unresponsive"

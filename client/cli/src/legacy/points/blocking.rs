@@ -12,12 +12,12 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 /// The listen backlog, as in the original server.
-pub const BACKLOG: i32 = 128;
+pub(super) const BACKLOG: i32 = 128;
 /// The timeout for the connection that unblocks `accept` during shutdown.
 const WAKE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A blocking points server on a background thread, which stops on drop.
-pub struct BlockingServer {
+pub(super) struct BlockingServer {
     addr: SocketAddr,
     stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
@@ -25,7 +25,7 @@ pub struct BlockingServer {
 
 impl BlockingServer {
     /// Starts the server on a free loopback port.
-    pub fn start() -> io::Result<BlockingServer> {
+    pub(super) fn start() -> io::Result<BlockingServer> {
         let listener = listen_with_backlog(BACKLOG)?;
         let addr = listener.local_addr()?;
         let stop = Arc::new(AtomicBool::new(false));
@@ -48,7 +48,7 @@ impl BlockingServer {
         })
     }
 
-    pub fn addr(&self) -> SocketAddr {
+    pub(super) fn addr(&self) -> SocketAddr {
         self.addr
     }
 }

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 /// Why a client was not served.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum FailureKind {
+pub(super) enum FailureKind {
     Refused,
     Reset,
     /// The connection was closed before any data arrived, which is how a server at its limit
@@ -25,10 +25,10 @@ pub enum FailureKind {
     Other,
 }
 
-pub const FAILURE_KIND_COUNT: usize = 6;
+pub(super) const FAILURE_KIND_COUNT: usize = 6;
 
 /// Each failure kind with its table heading and its JSON key.
-pub const FAILURE_KINDS: [(FailureKind, &str, &str); FAILURE_KIND_COUNT] = [
+pub(super) const FAILURE_KINDS: [(FailureKind, &str, &str); FAILURE_KIND_COUNT] = [
     (FailureKind::Refused, "REFUSED", "refused"),
     (FailureKind::Reset, "RESET", "reset"),
     (FailureKind::Closed, "CLOSED", "closed"),
@@ -39,7 +39,7 @@ pub const FAILURE_KINDS: [(FailureKind, &str, &str); FAILURE_KIND_COUNT] = [
 
 /// The result of a load test against one server.
 #[derive(Debug)]
-pub struct LoadResult {
+pub(super) struct LoadResult {
     pub clients: u64,
     /// The time from connecting to the end of the response, for each served client.
     pub latencies: Latencies,
@@ -65,12 +65,12 @@ impl LoadResult {
     }
 
     /// Returns the number of clients that were served.
-    pub fn served(&self) -> u64 {
+    pub(super) fn served(&self) -> u64 {
         self.latencies.count()
     }
 
     /// Returns the number of clients that failed with `kind`.
-    pub fn failure_count(&self, kind: FailureKind) -> u64 {
+    pub(super) fn failure_count(&self, kind: FailureKind) -> u64 {
         FAILURE_KINDS
             .iter()
             .zip(self.failed)
@@ -132,7 +132,7 @@ impl Drop for InFlightGuard<'_> {
 
 /// Runs `clients` clients, at most `concurrency` at a time, and increments `completed` as each one
 /// finishes.
-pub async fn run_load(
+pub(super) async fn run_load(
     addr: SocketAddr,
     clients: u64,
     concurrency: u64,

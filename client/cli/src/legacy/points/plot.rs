@@ -67,7 +67,7 @@ fn y(fraction: f64) -> f64 {
 }
 
 /// Renders the report as an SVG document.
-pub fn draw(report: &Report) -> String {
+pub(super) fn draw(report: &Report) -> String {
     let axis = TimeAxis::covering(&report.servers);
     let mut out = format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"{WIDTH}\" height=\"{HEIGHT}\" \

@@ -12,14 +12,14 @@ use std::time::Duration;
 
 /// The load test result of one server.
 #[derive(Debug)]
-pub struct ServerResult {
+pub(super) struct ServerResult {
     pub name: String,
     pub result: LoadResult,
 }
 
 /// The results for the server under test, followed by those for the blocking server if it was run.
 #[derive(Debug)]
-pub struct Report {
+pub(super) struct Report {
     pub clients: u64,
     pub concurrency: u64,
     pub timeout: Duration,
@@ -31,7 +31,7 @@ const JSON_KEYS: [&str; 2] = ["door", "blocking"];
 
 impl Report {
     /// Renders the report as text tables.
-    pub fn text(&self, style: Style) -> String {
+    pub(super) fn text(&self, style: Style) -> String {
         let mut text = format!(
             "{} clients, {} at once, {} timeout\n\n",
             format_count(self.clients),
@@ -94,7 +94,7 @@ impl Report {
     }
 
     /// Renders the report as a JSON object.
-    pub fn json(&self) -> Value {
+    pub(super) fn json(&self) -> Value {
         let mut object = Map::new();
         object.insert("clients".into(), self.clients.into());
         object.insert("at_once".into(), self.concurrency.into());
@@ -123,7 +123,7 @@ impl Report {
 
     /// Returns a failure if the server under test left a client unserved. Failures of the blocking
     /// server are expected and ignored.
-    pub fn failure(&self) -> Option<Failure> {
+    pub(super) fn failure(&self) -> Option<Failure> {
         let ServerResult { name, result } = self.servers.first()?;
         let first_error = result.first_failure.as_ref()?;
         let failed = result.clients - result.served();
@@ -145,12 +145,12 @@ impl Report {
 }
 
 #[cfg(test)]
-pub mod tests {
+pub(super) mod tests {
     use super::*;
     use crate::commands::bench::report::Latencies;
 
     /// Returns a report for 1,000 clients, five of which time out on the blocking server.
-    pub fn example() -> Report {
+    pub(crate) fn example() -> Report {
         let result = |scale: u64, served: u64| {
             let mut latencies = Latencies::new();
             for n in 1..=served {

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 /// Two points with coordinates from -1 to 1.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Points {
+pub(super) struct Points {
     pub a: [f64; 2],
     pub b: [f64; 2],
     /// The random bytes from which the coordinates were decoded.
@@ -20,7 +20,10 @@ pub struct Points {
 }
 
 /// Connects to a points server, reads until EOF and parses the response.
-pub async fn fetch_points(addr: SocketAddr, timeout: Duration) -> Result<Points, RequestError> {
+pub(super) async fn fetch_points(
+    addr: SocketAddr,
+    timeout: Duration,
+) -> Result<Points, RequestError> {
     let receive = async {
         let mut stream = Async::<TcpStream>::connect(addr).await?;
         // One extra byte detects an oversized response while keeping the read bounded.

@@ -12,7 +12,7 @@ use hubbub_shared::protocol::command::Op;
 
 /// The result of executing an input line.
 #[derive(Debug, Default)]
-pub struct LineResult {
+pub(crate) struct LineResult {
     /// The reply, in the hub's text encoding.
     pub output: String,
     /// Error messages.
@@ -165,7 +165,7 @@ impl App {
     }
 
     /// Displays the result of `line` in the conversation where it was typed.
-    pub fn handle_line_result(
+    pub(crate) fn handle_line_result(
         &mut self,
         source: &ConversationKind,
         line: &str,
@@ -229,7 +229,7 @@ impl App {
     }
 
     /// Runs a full-screen command with the arguments `rest`.
-    pub fn run_local(&mut self, op: LocalOp, rest: &str) {
+    pub(crate) fn run_local(&mut self, op: LocalOp, rest: &str) {
         match op {
             // The parser turns these into other actions.
             LocalOp::Me | LocalOp::Query => {}

@@ -31,7 +31,7 @@ fn is_anonymous(name: &str) -> bool {
 
 impl App {
     /// Activates the conversation for `target`, creating it if the target is a user.
-    pub fn activate_target(&mut self, target: &Target) {
+    pub(crate) fn activate_target(&mut self, target: &Target) {
         match target {
             Target::Channel(name) => {
                 if let Some(index) = self.find_channel(name) {
@@ -53,7 +53,7 @@ impl App {
 
     /// Returns the index of the conversation for a channel: an exact match, or else the first
     /// matching pattern.
-    pub fn find_channel(&self, name: &str) -> Option<usize> {
+    pub(crate) fn find_channel(&self, name: &str) -> Option<usize> {
         let is_exact = |conversation: &Conversation| match &conversation.kind {
             ConversationKind::Channel(pattern) => pattern.as_str() == name,
             _ => false,
@@ -178,7 +178,7 @@ impl App {
     }
 
     /// Restores the anonymous messages saved by the previous session.
-    pub fn restore_anonymous(&mut self, messages: &[SavedMessage]) {
+    pub(crate) fn restore_anonymous(&mut self, messages: &[SavedMessage]) {
         for saved in messages {
             // The file may have been edited.
             let Ok(data) = RawValue::from_string(saved.data.clone()) else {
@@ -257,7 +257,7 @@ impl App {
 
     /// Synchronizes the channel conversations with the subscribed `patterns`. Returns the index of
     /// the last one added, if any.
-    pub fn sync_channels(&mut self, patterns: &[Pattern]) -> Option<usize> {
+    pub(crate) fn sync_channels(&mut self, patterns: &[Pattern]) -> Option<usize> {
         let is_unsubscribed = |c: &Conversation| match &c.kind {
             ConversationKind::Channel(pattern) => !patterns.contains(pattern),
             _ => false,
@@ -282,14 +282,14 @@ impl App {
     }
 
     /// Closes the direct conversation with `user`.
-    pub fn close_direct(&mut self, user: &str) {
+    pub(crate) fn close_direct(&mut self, user: &str) {
         if let Some(index) = self.find_direct(user) {
             self.remove(index);
         }
     }
 
     /// Restores the direct conversations and mute settings of the previous session.
-    pub fn restore(&mut self, saved: &SavedState) {
+    pub(crate) fn restore(&mut self, saved: &SavedState) {
         for name in &saved.users {
             let index = self.open_direct(name);
             self.conversations[index].pinned = true;
@@ -304,7 +304,7 @@ impl App {
     }
 
     /// Returns the state to save for the next session. Unpinned direct conversations are omitted.
-    pub fn saved_state(&self) -> SavedState {
+    pub(crate) fn saved_state(&self) -> SavedState {
         let all = || self.conversations.iter();
         let channel = |c: &Conversation| match &c.kind {
             ConversationKind::Channel(pattern) => Some(pattern.clone()),

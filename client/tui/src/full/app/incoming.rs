@@ -28,7 +28,7 @@ enum Urgency {
 
 impl App {
     /// Handles an item from the session's inbox.
-    pub fn handle_incoming(&mut self, incoming: Incoming) {
+    pub(crate) fn handle_incoming(&mut self, incoming: Incoming) {
         match incoming {
             Incoming::Message(message) => self.handle_message(message),
             Incoming::Gap(gap) => self.handle_gap(&gap),
@@ -250,7 +250,7 @@ impl App {
     }
 
     /// Updates the client's identity, retaining the previous origin for [`Self::is_own`].
-    pub fn set_identity(&mut self, identity: Identity) {
+    pub(crate) fn set_identity(&mut self, identity: Identity) {
         if identity.origin != self.identity.origin {
             self.previous_origin = std::mem::take(&mut self.identity.origin);
         }
@@ -282,7 +282,7 @@ impl App {
     }
 
     /// Handles the terminal gaining or losing focus.
-    pub fn set_focused(&mut self, focused: bool) {
+    pub(crate) fn set_focused(&mut self, focused: bool) {
         self.focused = focused;
         if focused {
             self.last_input_at = self.now;

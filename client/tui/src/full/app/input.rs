@@ -14,7 +14,7 @@ use ratatui_textarea::CursorMove;
 const WHEEL_ROWS: isize = 3;
 
 impl App {
-    pub fn handle_key(&mut self, key: &KeyEvent) {
+    pub(crate) fn handle_key(&mut self, key: &KeyEvent) {
         self.record_activity();
         let action = self.keymap.find(self.key_context(), key);
         if !matches!(
@@ -91,7 +91,7 @@ impl App {
         }
     }
 
-    pub fn handle_paste(&mut self, text: &str) {
+    pub(crate) fn handle_paste(&mut self, text: &str) {
         self.record_activity();
         if let Mode::Completion(_) = self.mode {
             self.close_completion(true);
@@ -478,7 +478,7 @@ impl App {
 
     /// Returns the scrollback indices selected in copy mode. `None` in other modes, or if an end of
     /// the selection was evicted.
-    pub fn selected_range(&self) -> Option<std::ops::RangeInclusive<usize>> {
+    pub(crate) fn selected_range(&self) -> Option<std::ops::RangeInclusive<usize>> {
         let Mode::Copy(Selection { cursor, mark }) = self.mode else {
             return None;
         };
@@ -507,7 +507,7 @@ impl App {
         ));
     }
 
-    pub fn handle_mouse(&mut self, mouse: MouseEvent) {
+    pub(crate) fn handle_mouse(&mut self, mouse: MouseEvent) {
         self.record_activity();
         let pointer = Position::new(mouse.column, mouse.row);
         match mouse.kind {

@@ -10,7 +10,7 @@ mod input;
 mod queries;
 mod search;
 #[cfg(test)]
-pub mod tests;
+pub(super) mod tests;
 
 use super::config::Config;
 use super::config::theme::Theme;
@@ -21,8 +21,8 @@ use super::model::conversation::{Conversation, ConversationKind};
 use super::model::scroll_position::ScrollPosition;
 use super::view::layout::{LayoutOptions, local_clock};
 use crate::parser::Target;
-pub use commands::LineResult;
-pub use queries::{NameCache, Query, QueryResult};
+pub(super) use commands::LineResult;
+pub(super) use queries::{NameCache, Query, QueryResult};
 use ratatui::layout::Rect;
 
 /// Capacity of the input history.
@@ -34,7 +34,7 @@ const DOUBLE_INTERRUPT_WINDOW_MS: i64 = 2_000;
 
 /// A side effect for the event loop to perform.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Effect {
+pub(super) enum Effect {
     /// Executes an input line.
     Execute {
         line: String,
@@ -64,7 +64,7 @@ pub enum Effect {
 
 /// The identity of this client on the hub.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Identity {
+pub(super) struct Identity {
     pub name: String,
     /// The account, if logged in.
     pub account: Option<String>,
@@ -76,7 +76,7 @@ pub struct Identity {
 
 /// Connection health, as displayed in the status line.
 #[derive(Debug, Clone, PartialEq)]
-pub struct ConnectionStatus {
+pub(super) struct ConnectionStatus {
     /// When the connection was lost, or `None` while connected.
     pub lost_at: Option<i64>,
     /// The most recent round-trip time.
@@ -89,7 +89,7 @@ pub struct ConnectionStatus {
 
 /// The input mode, which determines how keys are handled.
 #[derive(Debug)]
-pub enum Mode {
+pub(super) enum Mode {
     /// Editing the draft.
     Typing,
     /// The completion popup is open.
@@ -112,7 +112,7 @@ pub enum Mode {
 
 /// A `/login` that is waiting for its password.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct PasswordPrompt {
+pub(super) struct PasswordPrompt {
     /// The account name.
     pub name: String,
     /// The characters typed so far.
@@ -121,7 +121,7 @@ pub struct PasswordPrompt {
 
 /// The state of a scrollback search.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct SearchState {
+pub(super) struct SearchState {
     pub text: String,
     /// The entry ID of the current match.
     pub match_id: Option<u64>,
@@ -133,7 +133,7 @@ pub struct SearchState {
 
 /// The range of entries selected in copy mode.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Selection {
+pub(super) struct Selection {
     /// The ID of the entry under the cursor.
     pub cursor: u64,
     /// The ID of the entry at the other end of the range, if marked.
@@ -142,14 +142,14 @@ pub struct Selection {
 
 /// A multi-line message that is awaiting confirmation.
 #[derive(Debug, Clone, PartialEq)]
-pub struct SendConfirmation {
+pub(super) struct SendConfirmation {
     pub text: String,
     pub line_count: usize,
 }
 
 /// The geometry of the last frame, used for scrolling and mouse hit-testing.
 #[derive(Debug, Clone, Default)]
-pub struct FrameLayout {
+pub(super) struct FrameLayout {
     /// The area of the message pane.
     pub messages: Rect,
     /// The ID of the entry displayed in each row of the message pane.
@@ -159,7 +159,7 @@ pub struct FrameLayout {
 }
 
 /// The complete state of the full-screen interface.
-pub struct App {
+pub(super) struct App {
     pub config: Config,
     pub theme: Theme,
     pub keymap: Keymap,
@@ -203,7 +203,7 @@ pub struct App {
 
 /// The user's away status.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Away {
+pub(super) struct Away {
     /// The away message, which is published as the user's welcome text.
     pub text: String,
     /// The welcome text to restore on return. `None` until the hub has replied.
@@ -211,7 +211,7 @@ pub struct Away {
 }
 
 impl App {
-    pub fn new(config: Config, theme: Theme, identity: Identity, now: i64) -> Self {
+    pub(super) fn new(config: Config, theme: Theme, identity: Identity, now: i64) -> Self {
         let hub = Conversation::new(ConversationKind::Hub, config.scrollback);
         let live_servers = vec![identity.server.clone()];
         App {
@@ -253,7 +253,7 @@ impl App {
 
     /// Switches to the conversation that a command selected or created, unless the user has since
     /// left `source` or started typing.
-    pub fn switch_after_command(
+    pub(super) fn switch_after_command(
         &mut self,
         source: &ConversationKind,
         target: Option<&Target>,
@@ -273,7 +273,7 @@ impl App {
     }
 
     /// Returns and clears the pending effects.
-    pub fn take_effects(&mut self) -> Vec<Effect> {
+    pub(super) fn take_effects(&mut self) -> Vec<Effect> {
         // Release the mouse during copy mode. Deriving this from the mode covers every way of
         // entering or leaving it.
         let copying = matches!(self.mode, Mode::Copy(_));
@@ -288,25 +288,25 @@ impl App {
     }
 
     /// Sets the current time in Unix milliseconds.
-    pub fn set_now(&mut self, now: i64) {
+    pub(super) fn set_now(&mut self, now: i64) {
         self.now = now;
     }
 
-    pub fn now(&self) -> i64 {
+    pub(super) fn now(&self) -> i64 {
         self.now
     }
 
     /// Returns the displayed conversation.
-    pub fn active(&self) -> &Conversation {
+    pub(super) fn active(&self) -> &Conversation {
         &self.conversations[self.active_index]
     }
 
-    pub fn active_mut(&mut self) -> &mut Conversation {
+    pub(super) fn active_mut(&mut self) -> &mut Conversation {
         &mut self.conversations[self.active_index]
     }
 
     /// Returns the layout options for a message pane of `width` columns.
-    pub fn layout_options(&self, width: usize) -> LayoutOptions<'_> {
+    pub(super) fn layout_options(&self, width: usize) -> LayoutOptions<'_> {
         let search = match &self.mode {
             Mode::Search(search) => Some(search.text.as_str()),
             _ => None,
@@ -322,7 +322,7 @@ impl App {
     }
 
     /// Returns the display name of the first key bound to `action`.
-    pub fn key_name(&self, action: KeyAction) -> String {
+    pub(super) fn key_name(&self, action: KeyAction) -> String {
         self.keymap
             .keys_for(action)
             .into_iter()
@@ -331,12 +331,12 @@ impl App {
     }
 
     /// Shows a transient message in the status line.
-    pub fn flash(&mut self, text: impl Into<String>) {
+    pub(super) fn flash(&mut self, text: impl Into<String>) {
         self.flash = Some((text.into(), self.now + FLASH_DURATION_MS));
     }
 
     /// Switches to the conversation at `index`, if it exists.
-    pub fn activate(&mut self, index: usize) {
+    pub(super) fn activate(&mut self, index: usize) {
         if index >= self.conversations.len() || index == self.active_index {
             return;
         }
@@ -347,7 +347,7 @@ impl App {
     }
 
     /// Adds the startup notice to the hub conversation.
-    pub fn greet(&mut self, version: &str) {
+    pub(super) fn greet(&mut self, version: &str) {
         let server = &self.identity.server;
         let help_key = self.key_name(KeyAction::Help);
         let quit_key = self.key_name(KeyAction::Interrupt);
@@ -360,7 +360,7 @@ impl App {
 
     /// Activates the first existing conversation among `labels`. Anything typed during startup
     /// moves with it, because the hub conversation cannot send messages.
-    pub fn activate_initial(&mut self, labels: &[String]) {
+    pub(super) fn activate_initial(&mut self, labels: &[String]) {
         let index_of = |label: &String| self.conversations.iter().position(|c| c.label() == *label);
         let Some(index) = labels
             .iter()
@@ -375,7 +375,7 @@ impl App {
     }
 
     /// Returns the window title, prefixed with the number of unread mentions.
-    pub fn title(&self) -> String {
+    pub(super) fn title(&self) -> String {
         let mentions: u64 = self
             .conversations
             .iter()

@@ -24,7 +24,7 @@ const MAX_CACHED_NAMES: usize = 10_000;
 
 /// A request that the interface sends to the hub in the background.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Query {
+pub(crate) enum Query {
     /// Measures the round-trip time.
     Ping,
     /// Lists the live servers.
@@ -51,15 +51,14 @@ pub enum Query {
 
 impl Query {
     /// Returns `true` for the queries issued once per joined channel, which can be numerous.
-    pub fn is_low_priority(&self) -> bool {
+    pub(crate) fn is_low_priority(&self) -> bool {
         matches!(self, Query::History(_) | Query::Topic(_))
     }
 }
 
 /// The result of a [`Query`].
 #[derive(Debug)]
-#[allow(missing_docs)] // the variants mirror those of `Query`
-pub enum QueryResult {
+pub(crate) enum QueryResult {
     Ping(u64),
     Servers(Vec<String>),
     UserServer(String, Option<String>),
@@ -80,7 +79,7 @@ pub enum QueryResult {
 
 /// Names fetched from the hub for completion.
 #[derive(Debug, Default)]
-pub struct NameCache {
+pub(crate) struct NameCache {
     pub channels: Vec<String>,
     pub users: Vec<String>,
     pub services: Vec<String>,
@@ -94,7 +93,7 @@ pub struct NameCache {
 
 /// When the periodic queries were last issued.
 #[derive(Debug, Default)]
-pub struct PollTimes {
+pub(super) struct PollTimes {
     ping: i64,
     pub(super) servers: i64,
 }
@@ -114,7 +113,7 @@ impl App {
 
     /// Expires timers and issues the periodic queries that are due. Call this several times per
     /// second.
-    pub fn tick(&mut self) {
+    pub(crate) fn tick(&mut self) {
         let now = self.now;
         self.flash.take_if(|(_, until)| *until < now);
         self.enforce_memory_limit();
@@ -173,7 +172,7 @@ impl App {
     }
 
     /// Applies the result of a background query.
-    pub fn handle_query_result(&mut self, result: QueryResult) {
+    pub(crate) fn handle_query_result(&mut self, result: QueryResult) {
         let slot = match result {
             QueryResult::Channels(_) | QueryResult::NoData(Query::Channels) => Some(0),
             QueryResult::Clients(_) | QueryResult::NoData(Query::Clients) => Some(1),

@@ -21,12 +21,12 @@ use toml::de::DeValue;
 
 /// A complete configuration file with every default commented out.
 #[cfg(test)]
-pub const EXAMPLE: &str = include_str!("example.toml");
+pub(super) const EXAMPLE: &str = include_str!("example.toml");
 
 /// The settings of the full-screen interface. `example.toml` documents them for users, with their
 /// defaults.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Config {
+pub(super) struct Config {
     /// The client name, unless `--name` is given. If `None`, the hub generates one.
     pub name: Option<String>,
     pub theme: theme::ThemeChoice,
@@ -66,7 +66,7 @@ pub struct Config {
 
 /// Selects the messages that ring the terminal bell.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum BellPolicy {
+pub(super) enum BellPolicy {
     /// Mentions, direct messages and high-priority messages.
     Mentions,
     /// All messages from other users, except low-priority ones.
@@ -185,7 +185,7 @@ impl ConfigError {
 
 /// Loads the file at `explicit_path`, which must exist, or else the user's configuration file,
 /// which is optional.
-pub fn load(explicit_path: Option<&Path>) -> Result<Config, Failure> {
+pub(super) fn load(explicit_path: Option<&Path>) -> Result<Config, Failure> {
     let Some(path) = explicit_path.map(Path::to_owned).or_else(default_path) else {
         return Ok(Config::default());
     };
@@ -200,13 +200,13 @@ pub fn load(explicit_path: Option<&Path>) -> Result<Config, Failure> {
 }
 
 /// Returns the path of the user's configuration file.
-pub fn default_path() -> Option<PathBuf> {
+pub(super) fn default_path() -> Option<PathBuf> {
     config_dir().map(|dir| dir.join("terminal.toml"))
 }
 
 /// Parses a configuration. The error lists all problems, one per line.
 #[cfg(test)]
-pub fn parse(text: &str) -> Result<Config, String> {
+pub(super) fn parse(text: &str) -> Result<Config, String> {
     parse_with_locations(text, |line, column| format!("line {line}, column {column}"))
 }
 

@@ -9,7 +9,7 @@ use ratatui::style::{Color, Modifier, Style};
 
 /// The value of the `theme` setting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum ThemeChoice {
+pub(crate) enum ThemeChoice {
     /// Light if `COLORFGBG` indicates a light background, otherwise dark.
     Auto,
     /// For a dark background.
@@ -21,7 +21,7 @@ pub enum ThemeChoice {
 }
 
 /// The name of each choice in the configuration file.
-pub const CHOICES: &[(&str, ThemeChoice)] = &[
+pub(crate) const CHOICES: &[(&str, ThemeChoice)] = &[
     ("auto", ThemeChoice::Auto),
     ("dark", ThemeChoice::Dark),
     ("light", ThemeChoice::Light),
@@ -41,7 +41,7 @@ enum NamePalette {
 
 /// The style of each interface element.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Theme {
+pub(crate) struct Theme {
     /// Message text.
     pub text: Style,
     /// Secondary text, such as hints and counts.
@@ -88,7 +88,7 @@ pub struct Theme {
 impl Theme {
     /// Builds the theme for `choice`, reading `NO_COLOR`, `TERM`, `COLORTERM` and `COLORFGBG`
     /// through `env`.
-    pub fn new(choice: ThemeChoice, env: impl Fn(&str) -> Option<String>) -> Theme {
+    pub(crate) fn new(choice: ThemeChoice, env: impl Fn(&str) -> Option<String>) -> Theme {
         let var = |key| env(key).unwrap_or_default();
         let term = var("TERM").to_ascii_lowercase();
         if choice == ThemeChoice::None || !var("NO_COLOR").is_empty() || term == "dumb" {
@@ -110,7 +110,7 @@ impl Theme {
     }
 
     /// Returns the style for messages of this priority.
-    pub fn priority(&self, priority: u8) -> Style {
+    pub(crate) fn priority(&self, priority: u8) -> Style {
         match priority {
             ..DEFAULT_PRIORITY => self.dim,
             DEFAULT_PRIORITY => self.text,
@@ -121,7 +121,7 @@ impl Theme {
 
     /// Returns the style for a user name. It is case-insensitive and stable across sessions and
     /// machines.
-    pub fn name(&self, name: &str) -> Style {
+    pub(crate) fn name(&self, name: &str) -> Style {
         match self.name_palette {
             NamePalette::Plain => Style::new().add_modifier(Modifier::BOLD),
             NamePalette::Basic(colors) => {

@@ -58,7 +58,7 @@ fn string<'a>(value: &'a Spanned<DeValue<'_>>, expected: &str) -> Result<&'a str
         .ok_or_else(|| mismatch(value, expected))
 }
 
-pub fn boolean(value: Value<'_>) -> Result<bool, ConfigError> {
+pub(super) fn boolean(value: Value<'_>) -> Result<bool, ConfigError> {
     value
         .get_ref()
         .as_bool()
@@ -66,7 +66,7 @@ pub fn boolean(value: Value<'_>) -> Result<bool, ConfigError> {
 }
 
 /// Parses an integer within `bounds`.
-pub fn integer<T>(value: Value<'_>, bounds: RangeInclusive<T>) -> Result<T, ConfigError>
+pub(super) fn integer<T>(value: Value<'_>, bounds: RangeInclusive<T>) -> Result<T, ConfigError>
 where
     T: TryFrom<i64> + PartialOrd + std::fmt::Display,
 {
@@ -86,7 +86,10 @@ where
 }
 
 /// Parses one of the keywords in `words`, ignoring ASCII case.
-pub fn one_of<T: Copy>(value: Value<'_>, words: &[(&'static str, T)]) -> Result<T, ConfigError> {
+pub(super) fn one_of<T: Copy>(
+    value: Value<'_>,
+    words: &[(&'static str, T)],
+) -> Result<T, ConfigError> {
     let all = words
         .iter()
         .map(|(word, _)| *word)
@@ -106,7 +109,7 @@ pub fn one_of<T: Copy>(value: Value<'_>, words: &[(&'static str, T)]) -> Result<
 }
 
 /// Parses a client name.
-pub fn name(value: Value<'_>) -> Result<Option<String>, ConfigError> {
+pub(super) fn name(value: Value<'_>) -> Result<Option<String>, ConfigError> {
     let name = string(value, "a quoted name")?;
     let name =
         ClientName::parse(name).map_err(|error| ConfigError::new(value.span(), error.message))?;
@@ -141,7 +144,7 @@ fn list<T>(
 }
 
 /// Parses a list of channels and patterns.
-pub fn patterns(value: Value<'_>) -> Result<Vec<Pattern>, ConfigError> {
+pub(super) fn patterns(value: Value<'_>) -> Result<Vec<Pattern>, ConfigError> {
     let check = |text: &str| Pattern::parse(text).map_err(|error| error.message.into());
     list(
         value,
@@ -152,7 +155,7 @@ pub fn patterns(value: Value<'_>) -> Result<Vec<Pattern>, ConfigError> {
 }
 
 /// Parses a list of highlight words.
-pub fn words(value: Value<'_>) -> Result<Vec<String>, ConfigError> {
+pub(super) fn words(value: Value<'_>) -> Result<Vec<String>, ConfigError> {
     let check = |text: &str| match text {
         text if text.trim().is_empty() => Err("a highlight word must not be empty".to_owned()),
         text if text.chars().any(needs_escape) => {
@@ -173,7 +176,7 @@ pub fn words(value: Value<'_>) -> Result<Vec<String>, ConfigError> {
 }
 
 /// Parses an idle duration, or `"never"`.
-pub fn away_after(value: Value<'_>) -> Result<Option<Duration>, ConfigError> {
+pub(super) fn away_after(value: Value<'_>) -> Result<Option<Duration>, ConfigError> {
     let expected = "a duration from 10s to 7days, such as \"15m\" or \"1h 30m\", or \"never\"";
     let given = string(value, expected)?.trim();
     if given.eq_ignore_ascii_case("never") {
@@ -186,7 +189,7 @@ pub fn away_after(value: Value<'_>) -> Result<Option<Duration>, ConfigError> {
 }
 
 /// Parses a `strftime` format and checks its maximum width.
-pub fn time(value: Value<'_>) -> Result<String, ConfigError> {
+pub(super) fn time(value: Value<'_>) -> Result<String, ConfigError> {
     let format = string(value, "a time format such as \"%H:%M\"")?;
     match max_time_width(format) {
         Ok(columns) if columns <= MAX_TIME_COLUMNS => Ok(format.to_owned()),
@@ -240,7 +243,7 @@ fn max_time_width(format: &str) -> Result<usize, String> {
 }
 
 /// Parses the `[keys]` table, which maps each action to a key or a list of keys.
-pub fn keys(value: Value<'_>) -> Result<Keymap, ConfigError> {
+pub(super) fn keys(value: Value<'_>) -> Result<Keymap, ConfigError> {
     let DeValue::Table(table) = value.get_ref() else {
         return Err(mismatch(
             value,

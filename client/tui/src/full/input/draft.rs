@@ -7,11 +7,11 @@ use ratatui_textarea::{CursorMove, TextArea, WrapMode};
 
 /// Maximum size of a draft, which is rewrapped on every key press. Larger messages can be sent with
 /// `hubbub pub`.
-pub const MAX_DRAFT_BYTES: usize = 64 << 10;
+pub(crate) const MAX_DRAFT_BYTES: usize = 64 << 10;
 
 /// The unsent text of a conversation.
 #[derive(Debug)]
-pub struct Draft {
+pub(crate) struct Draft {
     editor: TextArea<'static>,
     /// While browsing the history: the index of the displayed line (0 is the newest) and the
     /// stashed draft.
@@ -38,29 +38,29 @@ fn new_editor(lines: Vec<String>) -> TextArea<'static> {
 }
 
 impl Draft {
-    pub fn editor_mut(&mut self) -> &mut TextArea<'static> {
+    pub(crate) fn editor_mut(&mut self) -> &mut TextArea<'static> {
         &mut self.editor
     }
 
-    pub fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         self.editor.lines().join("\n")
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.editor.is_empty()
     }
 
-    pub fn lines(&self) -> &[String] {
+    pub(crate) fn lines(&self) -> &[String] {
         self.editor.lines()
     }
 
     /// Replaces the text and moves the cursor to its end.
-    pub fn set(&mut self, text: &str) {
+    pub(crate) fn set(&mut self, text: &str) {
         self.editor = new_editor(text.split('\n').map(str::to_owned).collect());
     }
 
     /// Returns the text and clears the draft.
-    pub fn take(&mut self) -> String {
+    pub(crate) fn take(&mut self) -> String {
         let text = self.text();
         *self = Draft::default();
         text
@@ -68,7 +68,7 @@ impl Draft {
 
     /// Inserts `text` at the cursor, stripping control characters. Returns `false` and leaves the
     /// draft unchanged if it would exceed [`MAX_DRAFT_BYTES`].
-    pub fn insert(&mut self, text: &str) -> bool {
+    pub(crate) fn insert(&mut self, text: &str) -> bool {
         if self
             .editor
             .lines()
@@ -93,7 +93,7 @@ impl Draft {
     }
 
     /// Returns the line under the cursor and the cursor's byte offset in it.
-    pub fn cursor_line(&self) -> (&str, usize) {
+    pub(crate) fn cursor_line(&self) -> (&str, usize) {
         let cursor = self.editor.cursor();
         let line = self.editor.lines().get(cursor.0).map_or("", String::as_str);
         let offset = line
@@ -104,7 +104,7 @@ impl Draft {
     }
 
     /// Replaces the line under the cursor and moves the cursor to byte `offset`.
-    pub fn set_cursor_line(&mut self, line: &str, offset: usize) {
+    pub(crate) fn set_cursor_line(&mut self, line: &str, offset: usize) {
         let row = self.editor.cursor().0;
         let mut lines = self.editor.lines().to_vec();
         if let Some(slot) = lines.get_mut(row) {
@@ -120,7 +120,7 @@ impl Draft {
     }
 
     /// Returns `true` if the cursor is on the first line (if `first`) or the last line (otherwise).
-    pub fn is_at_edge(&self, first: bool) -> bool {
+    pub(crate) fn is_at_edge(&self, first: bool) -> bool {
         let row = self.editor.cursor().0;
         if first {
             row == 0
@@ -130,7 +130,7 @@ impl Draft {
     }
 
     /// Replaces the text with the next older or newer line of `history`.
-    pub fn recall(&mut self, older: bool, history: &[String]) {
+    pub(crate) fn recall(&mut self, older: bool, history: &[String]) {
         let index = self.browsing.as_ref().map(|(index, _)| *index);
         let next = match (index, older) {
             (None, true) => 0,
@@ -168,7 +168,7 @@ impl Draft {
     }
 
     /// Returns the number of rows needed at a width of `columns`, at most `max_rows`.
-    pub fn height(&self, columns: usize, max_rows: usize) -> usize {
+    pub(crate) fn height(&self, columns: usize, max_rows: usize) -> usize {
         // Reserve a column for the cursor after the last character.
         let columns = columns.saturating_sub(1);
         let rows = |line: &String| count_rows(&sanitize(line), columns, columns).max(1);

@@ -1,6 +1,6 @@
 //! Keyboard input: key bindings, the draft editor, completion and the picker.
 
-pub mod completion;
+pub(crate) mod completion;
 pub(crate) mod draft;
 pub(crate) mod keys;
 pub(crate) mod picker;

@@ -4,30 +4,30 @@
 /// Scoring weights, modeled on fzf's. Only their relative sizes matter.
 mod points {
     /// Base score of each matched character.
-    pub const MATCH: i32 = 16;
+    pub(super) const MATCH: i32 = 16;
     /// Bonus for directly following the previous match.
-    pub const CONSECUTIVE: i32 = 12;
+    pub(super) const CONSECUTIVE: i32 = 12;
     /// Bonus for a match at a word boundary.
-    pub const BOUNDARY: i32 = 10;
+    pub(super) const BOUNDARY: i32 = 10;
     /// Bonus for a match at the start of the item.
-    pub const START: i32 = 14;
+    pub(super) const START: i32 = 14;
     /// Bonus for an uppercase letter after a lowercase one.
-    pub const CAMEL_CASE: i32 = 9;
+    pub(super) const CAMEL_CASE: i32 = 9;
     /// Each skipped character costs one point, up to this limit, so that a distant boundary match
     /// still scores well.
-    pub const MAX_GAP_PENALTY: usize = 8;
+    pub(super) const MAX_GAP_PENALTY: usize = 8;
     /// Bonus for matching the entire item.
-    pub const EXACT: i32 = 40;
+    pub(super) const EXACT: i32 = 40;
 }
 
 /// Maximum query length in characters, which keeps ranking thousands of items within one frame.
-pub const MAX_QUERY_CHARS: usize = 64;
+pub(crate) const MAX_QUERY_CHARS: usize = 64;
 
 /// Returns the indices of the matching items, stably sorted from best to worst.
 ///
 /// An item matches if it contains `query` as a case-insensitive subsequence. An empty query matches
 /// every item.
-pub fn rank(query: &str, items: &[&str]) -> Vec<usize> {
+pub(crate) fn rank(query: &str, items: &[&str]) -> Vec<usize> {
     let query: Vec<char> = query.chars().map(fold_case).collect();
     let mut scored: Vec<(i32, usize)> = items
         .iter()
@@ -125,7 +125,7 @@ fn position_bonus(chars: &[char], index: usize) -> i32 {
 
 /// A list with a query and a selected item.
 #[derive(Debug, Clone, Default)]
-pub struct Picker {
+pub(crate) struct Picker {
     items: Vec<String>,
     query: String,
     /// The indices of the matching items, best first.
@@ -136,7 +136,7 @@ pub struct Picker {
 
 impl Picker {
     /// Creates a picker. The order of `items` breaks ties.
-    pub fn new(items: Vec<String>) -> Picker {
+    pub(crate) fn new(items: Vec<String>) -> Picker {
         let mut picker = Picker {
             items,
             ..Picker::default()
@@ -146,7 +146,7 @@ impl Picker {
     }
 
     /// Replaces the items, preserving the query and, if it is still present, the selected item.
-    pub fn set_items(&mut self, items: Vec<String>) {
+    pub(crate) fn set_items(&mut self, items: Vec<String>) {
         let selected = self.selected_item().map(str::to_owned);
         self.items = items;
         self.refilter();
@@ -158,12 +158,12 @@ impl Picker {
         self.selected = selected.as_ref().and_then(position_of).unwrap_or(0);
     }
 
-    pub fn query(&self) -> &str {
+    pub(crate) fn query(&self) -> &str {
         &self.query
     }
 
     /// Appends `text` to the query, ignoring whitespace and control characters.
-    pub fn insert(&mut self, text: &str) {
+    pub(crate) fn insert(&mut self, text: &str) {
         let remaining = MAX_QUERY_CHARS.saturating_sub(self.query.chars().count());
         self.query.extend(
             text.chars()
@@ -174,19 +174,19 @@ impl Picker {
     }
 
     /// Deletes the last character of the query.
-    pub fn backspace(&mut self) {
+    pub(crate) fn backspace(&mut self) {
         self.query.pop();
         self.refilter();
     }
 
     /// Clears the query.
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.query.clear();
         self.refilter();
     }
 
     /// Selects the previous match, wrapping around.
-    pub fn up(&mut self) {
+    pub(crate) fn up(&mut self) {
         self.selected = self
             .selected
             .checked_sub(1)
@@ -194,7 +194,7 @@ impl Picker {
     }
 
     /// Selects the next match, wrapping around.
-    pub fn down(&mut self) {
+    pub(crate) fn down(&mut self) {
         self.selected = if self.selected + 1 < self.matches.len() {
             self.selected + 1
         } else {
@@ -203,27 +203,27 @@ impl Picker {
     }
 
     /// Returns the index of the selected item in the unfiltered list.
-    pub fn selected(&self) -> Option<usize> {
+    pub(crate) fn selected(&self) -> Option<usize> {
         self.matches.get(self.selected).copied()
     }
 
-    pub fn selected_item(&self) -> Option<&str> {
+    pub(crate) fn selected_item(&self) -> Option<&str> {
         self.selected().map(|index| self.items[index].as_str())
     }
 
     /// Returns the number of matches.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.matches.len()
     }
 
     /// Returns `true` if no item matches.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.matches.is_empty()
     }
 
     /// Returns up to `height` matches around the selection, each as its unfiltered index, its text
     /// and whether it is selected.
-    pub fn rows(&self, height: usize) -> impl Iterator<Item = (usize, &str, bool)> {
+    pub(crate) fn rows(&self, height: usize) -> impl Iterator<Item = (usize, &str, bool)> {
         // Center the selection, except near either end of the list.
         let last = self.matches.len().saturating_sub(height);
         let first = self.selected.saturating_sub(height / 2).min(last);

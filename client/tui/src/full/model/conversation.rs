@@ -8,13 +8,13 @@ use crate::parser::Target;
 use hubbub_shared::names::Pattern;
 
 /// The name of the hub conversation. It is not a valid channel or user name.
-pub const HUB_NAME: &str = "(hub)";
+pub(crate) const HUB_NAME: &str = "(hub)";
 /// The name of the conversation shared by all anonymous senders.
 const ANONYMOUS_NAME: &str = "(anonymous)";
 
 /// The counterpart of a conversation.
 #[derive(Debug, Clone, PartialEq)]
-pub enum ConversationKind {
+pub(crate) enum ConversationKind {
     /// The hub itself: notices, service requests and command output.
     Hub,
     /// A channel, or all channels that match a pattern.
@@ -27,7 +27,7 @@ pub enum ConversationKind {
 
 /// A subscriber of a channel.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Member {
+pub(crate) struct Member {
     /// The lowercase name. It comes first because `Ord` is derived.
     sort_key: String,
     pub name: String,
@@ -36,7 +36,7 @@ pub struct Member {
 }
 
 impl Member {
-    pub fn new(name: &str, server: &str) -> Self {
+    pub(crate) fn new(name: &str, server: &str) -> Self {
         Member {
             sort_key: name.to_lowercase(),
             name: name.to_owned(),
@@ -47,7 +47,7 @@ impl Member {
 
 /// The state of one entry in the conversation list.
 #[derive(Debug)]
-pub struct Conversation {
+pub(crate) struct Conversation {
     pub kind: ConversationKind,
     pub scrollback: Scrollback,
     pub scroll: ScrollPosition,
@@ -80,7 +80,7 @@ pub struct Conversation {
 
 impl Conversation {
     /// Creates an empty conversation whose scrollback holds up to `max_entries` entries.
-    pub fn new(kind: ConversationKind, max_entries: usize) -> Self {
+    pub(crate) fn new(kind: ConversationKind, max_entries: usize) -> Self {
         Conversation {
             kind,
             scrollback: Scrollback::new(max_entries),
@@ -102,7 +102,7 @@ impl Conversation {
     }
 
     /// Returns the display name.
-    pub fn name(&self) -> &str {
+    pub(crate) fn name(&self) -> &str {
         match &self.kind {
             ConversationKind::Hub => HUB_NAME,
             ConversationKind::Channel(pattern) => pattern.as_str(),
@@ -113,7 +113,7 @@ impl Conversation {
 
     /// Returns a unique name. Users are prefixed with `@`, because a channel can have the same
     /// name.
-    pub fn label(&self) -> String {
+    pub(crate) fn label(&self) -> String {
         match &self.kind {
             ConversationKind::Direct(name) => format!("@{name}"),
             _ => self.name().to_owned(),
@@ -121,7 +121,7 @@ impl Conversation {
     }
 
     /// Returns the channel name, unless this is a wildcard pattern or not a channel.
-    pub fn channel(&self) -> Option<String> {
+    pub(crate) fn channel(&self) -> Option<String> {
         match &self.kind {
             ConversationKind::Channel(pattern) => pattern
                 .to_channel()
@@ -131,7 +131,7 @@ impl Conversation {
     }
 
     /// Returns the recipient of text typed in this conversation.
-    pub fn target(&self) -> Option<Target> {
+    pub(crate) fn target(&self) -> Option<Target> {
         match &self.kind {
             ConversationKind::Hub | ConversationKind::Anonymous => None,
             ConversationKind::Channel(_) => self.channel().map(Target::Channel),
@@ -145,7 +145,7 @@ impl Conversation {
     }
 
     /// Appends a message, counting it as unread unless `is_visible`.
-    pub fn push_message(&mut self, timestamp: i64, message: ChatMessage, is_visible: bool) {
+    pub(crate) fn push_message(&mut self, timestamp: i64, message: ChatMessage, is_visible: bool) {
         let (own, mention) = (message.own, message.mention);
         if !self.scrollback.push_live(timestamp, message) {
             return;
@@ -157,44 +157,44 @@ impl Conversation {
         }
     }
 
-    pub fn push_notice(&mut self, timestamp: i64, text: impl Into<Box<str>>) {
+    pub(crate) fn push_notice(&mut self, timestamp: i64, text: impl Into<Box<str>>) {
         self.scrollback
             .push(timestamp, EntryKind::Notice(text.into()));
     }
 
     /// Appends a marker for missing messages.
-    pub fn push_gap(&mut self, timestamp: i64, text: String) {
+    pub(crate) fn push_gap(&mut self, timestamp: i64, text: String) {
         self.scrollback.push(timestamp, EntryKind::Gap(text.into()));
     }
 
     /// Resets the unread counts. Messages received so far will not be counted as skipped.
-    pub fn mark_read(&mut self) {
+    pub(crate) fn mark_read(&mut self) {
         self.unread = 0;
         self.mentions = 0;
         self.undrawn = 0;
     }
 
     /// Records the read position when the user switches to another conversation.
-    pub fn deactivate(&mut self) {
+    pub(crate) fn deactivate(&mut self) {
         self.last_read = self.scrollback.last().map(|entry| entry.id);
         self.skipped = 0;
     }
 
     /// Scrolls to the newest message and marks everything as read.
-    pub fn scroll_to_newest(&mut self) {
+    pub(crate) fn scroll_to_newest(&mut self) {
         self.scroll = ScrollPosition::Newest;
         self.skipped = 0;
         self.mark_read();
     }
 
     /// Clears the scrollback.
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.scrollback.clear();
         self.scroll_to_newest();
     }
 
     /// Updates `skipped` after a frame that displayed `visible` entries.
-    pub fn record_frame(&mut self, visible: usize) {
+    pub(crate) fn record_frame(&mut self, visible: usize) {
         let undrawn = std::mem::take(&mut self.undrawn);
         if self.scroll.is_following() {
             self.skipped += undrawn.saturating_sub(visible as u64);
@@ -204,7 +204,7 @@ impl Conversation {
 
 impl ConversationKind {
     /// Returns the other user's name if this is a direct conversation.
-    pub fn user(&self) -> Option<&str> {
+    pub(crate) fn user(&self) -> Option<&str> {
         match self {
             ConversationKind::Direct(name) => Some(name),
             _ => None,

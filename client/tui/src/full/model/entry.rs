@@ -23,7 +23,7 @@ const ENTRY_OVERHEAD: usize = size_of::<Entry>() + 48;
 
 /// An item in the scrollback.
 #[derive(Debug, Clone)]
-pub struct Entry {
+pub(crate) struct Entry {
     /// Unique within the scrollback and increasing in insertion order. Fetched history is inserted
     /// out of order.
     pub id: u64,
@@ -36,7 +36,7 @@ pub struct Entry {
 
 /// The content of an [`Entry`].
 #[derive(Debug, Clone)]
-pub enum EntryKind {
+pub(crate) enum EntryKind {
     Message(ChatMessage),
     Notice(Box<str>),
     Error(Box<str>),
@@ -48,7 +48,7 @@ pub enum EntryKind {
 
 /// A channel message or direct message, prepared for display.
 #[derive(Debug, Clone)]
-pub struct ChatMessage {
+pub(crate) struct ChatMessage {
     /// The sender's name.
     pub from: Box<str>,
     /// The payload as received.
@@ -72,11 +72,11 @@ pub struct ChatMessage {
 }
 
 /// The most recent rendering of a large JSON payload, and whether it is the expanded form.
-pub type JsonCache = RefCell<Option<(bool, Rc<HighlightedText>)>>;
+pub(crate) type JsonCache = RefCell<Option<(bool, Rc<HighlightedText>)>>;
 
 impl Entry {
     /// Returns the approximate memory usage in bytes.
-    pub fn size(&self) -> usize {
+    pub(crate) fn size(&self) -> usize {
         ENTRY_OVERHEAD
             + match &self.kind {
                 EntryKind::Message(message) => {
@@ -93,7 +93,7 @@ impl Entry {
     }
 
     /// Returns the unstyled text, for searching and copying.
-    pub fn plain_text(&self) -> Cow<'_, str> {
+    pub(crate) fn plain_text(&self) -> Cow<'_, str> {
         match &self.kind {
             EntryKind::Message(message) => {
                 let text = message.text();
@@ -113,11 +113,11 @@ impl Entry {
 }
 
 /// The prefix that marks a message as an action (XEP-0245).
-pub const ACTION_PREFIX: &str = "/me ";
+pub(crate) const ACTION_PREFIX: &str = "/me ";
 
 impl ChatMessage {
     /// Creates a message without notification metadata.
-    pub fn new(from: impl Into<Box<str>>, data: Box<RawValue>) -> ChatMessage {
+    pub(crate) fn new(from: impl Into<Box<str>>, data: Box<RawValue>) -> ChatMessage {
         ChatMessage {
             from: from.into(),
             data,
@@ -133,7 +133,7 @@ impl ChatMessage {
     }
 
     /// Converts a channel message, extracting its title, tags and links.
-    pub fn from_message(message: Message) -> ChatMessage {
+    pub(crate) fn from_message(message: Message) -> ChatMessage {
         let notification = message.notification();
         let prefix = notification
             .title
@@ -160,7 +160,7 @@ impl ChatMessage {
     }
 
     /// Returns the payload as syntax-highlighted JSON.
-    pub fn highlighted_json(&self, expanded: bool) -> Rc<HighlightedText> {
+    pub(crate) fn highlighted_json(&self, expanded: bool) -> Rc<HighlightedText> {
         let raw = self.data.get();
         if let Some((_, highlighted)) = self
             .json_cache
@@ -182,7 +182,7 @@ impl ChatMessage {
     }
 
     /// Returns the payload as text: the value of a JSON string, or any other JSON verbatim.
-    pub fn text(&self) -> Cow<'_, str> {
+    pub(crate) fn text(&self) -> Cow<'_, str> {
         wire::parse_string(self.data.get()).unwrap_or(Cow::Borrowed(self.data.get()))
     }
 }
@@ -193,7 +193,7 @@ fn truncate_affix(text: &str) -> &str {
 }
 
 /// Encodes `text` as a JSON string payload.
-pub fn text_payload(text: &str) -> Box<RawValue> {
+pub(crate) fn text_payload(text: &str) -> Box<RawValue> {
     let mut raw = Vec::with_capacity(text.len() + 2);
     hubbub_shared::encoding::escape::push_json_string(text, &mut raw);
     let raw = String::from_utf8(raw).expect("escaping preserves UTF-8");
@@ -201,7 +201,7 @@ pub fn text_payload(text: &str) -> Box<RawValue> {
 }
 
 /// Parses an RFC 3339 timestamp into Unix milliseconds, or returns 0 if it is invalid.
-pub fn parse_timestamp(rfc3339: &str) -> i64 {
+pub(crate) fn parse_timestamp(rfc3339: &str) -> i64 {
     chrono::DateTime::parse_from_rfc3339(rfc3339)
         .map(|time| time.timestamp_millis())
         .unwrap_or_default()

@@ -14,11 +14,11 @@ use std::io::{self, ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
 /// Maximum length of each list in an entry.
-pub const MAX_LIST_LEN: usize = 1000;
+pub(crate) const MAX_LIST_LEN: usize = 1000;
 /// Maximum total size of the names in one list.
 const MAX_LIST_BYTES: usize = 256 * MAX_LIST_LEN;
 /// Maximum number of server entries. The least recently used are dropped.
-pub const MAX_SERVERS: usize = 100;
+pub(crate) const MAX_SERVERS: usize = 100;
 /// Maximum file size, enforced by dropping the least recently used entries. One entry takes at most
 /// half of it.
 const MAX_FILE_BYTES: usize = 4 << 20;
@@ -31,7 +31,7 @@ const MAX_LABEL_BYTES: usize = hubbub_shared::protocol::limits::MAX_ENCODED_CHAN
 
 /// The state that one session saves for the next.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct SavedState {
+pub(crate) struct SavedState {
     /// The joined channels and patterns, in list order.
     pub channels: Vec<Pattern>,
     /// The users of pinned direct conversations in list order, as `NAME@SERVER` where the server is
@@ -48,7 +48,7 @@ pub struct SavedState {
 
 /// A direct message as stored in the state file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SavedMessage {
+pub(crate) struct SavedMessage {
     /// When the hub accepted the message, in Unix milliseconds.
     pub at: i64,
     /// The sender's name.
@@ -59,7 +59,7 @@ pub struct SavedMessage {
 
 /// Reads and writes the state file entry for one `--server` value.
 #[derive(Debug)]
-pub struct StateStore {
+pub(crate) struct StateStore {
     dir: Option<PathBuf>,
     server: String,
     /// The most recently saved state, used to skip redundant writes.
@@ -71,7 +71,7 @@ pub struct StateStore {
 impl StateStore {
     /// Opens the store and loads the state for `server`. The state is empty if the file is missing
     /// or unreadable.
-    pub fn open(server: &str) -> (StateStore, SavedState) {
+    pub(crate) fn open(server: &str) -> (StateStore, SavedState) {
         StateStore::open_in(state_dir(), server)
     }
 
@@ -99,7 +99,7 @@ impl StateStore {
 
     /// Saves `state` if it has changed. Of consecutive failures, only the first is returned as an
     /// error.
-    pub fn save(&mut self, state: &SavedState) -> Result<(), String> {
+    pub(crate) fn save(&mut self, state: &SavedState) -> Result<(), String> {
         if *state == self.saved {
             return Ok(());
         }
@@ -197,7 +197,7 @@ impl ServerEntry {
 
 /// Returns the newest messages that fit the limits, oldest first. `newest_first` yields the
 /// timestamp, sender and payload of each.
-pub fn recent_messages<'a>(
+pub(crate) fn recent_messages<'a>(
     newest_first: impl Iterator<Item = (i64, &'a str, &'a str)>,
 ) -> Vec<SavedMessage> {
     let mut budget = MAX_MESSAGES_BYTES;

@@ -6,7 +6,7 @@ use crate::full::view::layout::{LayoutOptions, Row, layout_entry};
 
 /// Identifies the bottom row of the viewport.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum ScrollPosition {
+pub(crate) enum ScrollPosition {
     /// The viewport follows the newest entry.
     #[default]
     Newest,
@@ -28,12 +28,12 @@ struct Anchor {
 
 impl ScrollPosition {
     /// Returns `true` if the viewport follows new messages.
-    pub fn is_following(self) -> bool {
+    pub(crate) fn is_following(self) -> bool {
         self == ScrollPosition::Newest
     }
 
     /// Returns the number of entries below the viewport.
-    pub fn entries_below(self, scrollback: &Scrollback) -> usize {
+    pub(crate) fn entries_below(self, scrollback: &Scrollback) -> usize {
         match self {
             ScrollPosition::Newest => 0,
             ScrollPosition::Anchored { id, .. } => {
@@ -45,7 +45,7 @@ impl ScrollPosition {
 
     /// Returns the visible rows from top to bottom: `height` of them, unless the scrollback has
     /// fewer.
-    pub fn visible_rows(
+    pub(crate) fn visible_rows(
         self,
         scrollback: &Scrollback,
         options: &LayoutOptions<'_>,
@@ -75,7 +75,7 @@ impl ScrollPosition {
 
     /// Returns the position `up` rows higher (lower if negative), clamped so that the viewport
     /// stays filled.
-    pub fn scrolled(
+    pub(crate) fn scrolled(
         self,
         up: isize,
         scrollback: &Scrollback,
@@ -104,7 +104,7 @@ impl ScrollPosition {
     }
 
     /// Returns the position that shows the oldest rows.
-    pub fn oldest(
+    pub(crate) fn oldest(
         scrollback: &Scrollback,
         options: &LayoutOptions<'_>,
         height: usize,
@@ -120,7 +120,7 @@ impl ScrollPosition {
     }
 
     /// Returns a position that shows entry `id` with about a third of the viewport below it.
-    pub fn showing(
+    pub(crate) fn showing(
         id: u64,
         scrollback: &Scrollback,
         options: &LayoutOptions<'_>,

@@ -8,7 +8,7 @@ const MAX_BYTES: usize = 8 << 20;
 
 /// The entries of one conversation, oldest first.
 #[derive(Debug)]
-pub struct Scrollback {
+pub(crate) struct Scrollback {
     entries: VecDeque<Entry>,
     bytes: usize,
     next_id: u64,
@@ -23,7 +23,7 @@ pub struct Scrollback {
 const MAX_ORIGINS: usize = 256;
 
 impl Scrollback {
-    pub fn new(max_entries: usize) -> Self {
+    pub(crate) fn new(max_entries: usize) -> Self {
         Scrollback {
             entries: VecDeque::new(),
             bytes: 0,
@@ -34,7 +34,7 @@ impl Scrollback {
     }
 
     /// Appends an entry and returns its ID.
-    pub fn push(&mut self, timestamp: i64, kind: EntryKind) -> u64 {
+    pub(crate) fn push(&mut self, timestamp: i64, kind: EntryKind) -> u64 {
         let entry = self.new_entry(timestamp, kind);
         let id = entry.id;
         self.entries.push_back(entry);
@@ -43,7 +43,7 @@ impl Scrollback {
     }
 
     /// Appends a live message. Returns `false` if it duplicates a message fetched from history.
-    pub fn push_live(&mut self, timestamp: i64, message: ChatMessage) -> bool {
+    pub(crate) fn push_live(&mut self, timestamp: i64, message: ChatMessage) -> bool {
         if let Some((origin, seq)) = &message.origin_seq {
             let is_same =
                 |entry: &Entry| origin_seq(entry).is_some_and(|(o, s)| o == origin && s == seq);
@@ -77,7 +77,7 @@ impl Scrollback {
 
     /// Evicts the oldest entries until the rest fit in `max_bytes`. Always retains the newest
     /// entry.
-    pub fn trim_to(&mut self, max_bytes: usize) {
+    pub(crate) fn trim_to(&mut self, max_bytes: usize) {
         while self.entries.len() > self.max_entries
             || (self.bytes > max_bytes && self.entries.len() > 1)
         {
@@ -90,7 +90,7 @@ impl Scrollback {
 
     /// Inserts messages fetched from history in chronological order, skipping duplicates. Returns
     /// the number inserted.
-    pub fn merge_history(&mut self, history: Vec<(i64, EntryKind)>) -> usize {
+    pub(crate) fn merge_history(&mut self, history: Vec<(i64, EntryKind)>) -> usize {
         let existing: HashSet<(Box<str>, u64)> = self
             .entries
             .iter()
@@ -143,46 +143,46 @@ impl Scrollback {
         count
     }
 
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.entries.clear();
         self.bytes = 0;
     }
 
     /// Returns the approximate memory usage in bytes.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.entries.len()
     }
 
-    pub fn get(&self, index: usize) -> Option<&Entry> {
+    pub(crate) fn get(&self, index: usize) -> Option<&Entry> {
         self.entries.get(index)
     }
 
     /// Returns the index of the entry with this ID, unless it was evicted.
-    pub fn index_of(&self, id: u64) -> Option<usize> {
+    pub(crate) fn index_of(&self, id: u64) -> Option<usize> {
         // Most lookups are for recent entries.
         self.entries.iter().rposition(|entry| entry.id == id)
     }
 
-    pub fn by_id_mut(&mut self, id: u64) -> Option<&mut Entry> {
+    pub(crate) fn by_id_mut(&mut self, id: u64) -> Option<&mut Entry> {
         self.entries.iter_mut().rev().find(|entry| entry.id == id)
     }
 
     /// Iterates over the entries, oldest first.
-    pub fn iter(&self) -> impl DoubleEndedIterator<Item = &Entry> + ExactSizeIterator {
+    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = &Entry> + ExactSizeIterator {
         self.entries.iter()
     }
 
     /// Iterates mutably over the entries. Callers must not change their size.
-    pub fn iter_mut(&mut self) -> impl DoubleEndedIterator<Item = &mut Entry> {
+    pub(crate) fn iter_mut(&mut self) -> impl DoubleEndedIterator<Item = &mut Entry> {
         self.entries.iter_mut()
     }
 
     /// Returns the newest entry.
-    pub fn last(&self) -> Option<&Entry> {
+    pub(crate) fn last(&self) -> Option<&Entry> {
         self.entries.back()
     }
 }

@@ -7,7 +7,7 @@ const MAX_SEARCH_BYTES: usize = 32 << 10;
 
 /// Returns `true` if the JSON payload `raw` is a string that contains one of `words` as a whole
 /// word, ignoring ASCII case. Names inside structured JSON are data, not mentions.
-pub fn mentions_any(raw: &str, words: &[String]) -> bool {
+pub(crate) fn mentions_any(raw: &str, words: &[String]) -> bool {
     let end = (0..=MAX_SEARCH_BYTES.min(raw.len()))
         .rev()
         .find(|&pos| raw.is_char_boundary(pos))
@@ -56,7 +56,7 @@ fn contains_word(text: &str, word: &str) -> bool {
 }
 
 /// Returns the offset of the first occurrence of `needle` at or after `from`, ignoring ASCII case.
-pub fn find_ignore_case(text: &str, needle: &str, from: usize) -> Option<usize> {
+pub(crate) fn find_ignore_case(text: &str, needle: &str, from: usize) -> Option<usize> {
     let (text, needle) = (text.as_bytes(), needle.as_bytes());
     if needle.is_empty() || text.len() < needle.len() || from > text.len() - needle.len() {
         return None;

@@ -14,18 +14,18 @@ use unicode_width::UnicodeWidthChar;
 
 /// Maximum number of combining marks per character; the rest are dropped. Vietnamese and Hebrew
 /// need two or three.
-pub const MAX_MARKS: usize = 4;
+pub(crate) const MAX_MARKS: usize = 4;
 
 /// Maximum size of one cell: a character and its marks, at 4 bytes each.
 #[cfg(test)]
-pub const MAX_CELL_BYTES: usize = 4 * (1 + MAX_MARKS);
+pub(crate) const MAX_CELL_BYTES: usize = 4 * (1 + MAX_MARKS);
 
 /// Marks truncated text.
 const ELLIPSIS: char = '…';
 
 /// The reason why a character must be replaced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Unprintable {
+pub(crate) enum Unprintable {
     /// A line break. For CRLF, only the line feed is reported.
     LineBreak,
     Tab,
@@ -92,7 +92,7 @@ fn is_ignorable(ch: char) -> bool {
 ///
 /// Line breaks are preserved, tabs become four spaces, control characters are escaped and invisible
 /// characters are dropped.
-pub fn sanitize(text: &str) -> Cow<'_, str> {
+pub(crate) fn sanitize(text: &str) -> Cow<'_, str> {
     if is_ascii_lines(text) {
         return Cow::Borrowed(text);
     }
@@ -100,7 +100,7 @@ pub fn sanitize(text: &str) -> Cow<'_, str> {
 }
 
 /// Like [`sanitize`], but replaces line breaks with `⏎`.
-pub fn sanitize_line(text: &str) -> Cow<'_, str> {
+pub(crate) fn sanitize_line(text: &str) -> Cow<'_, str> {
     if is_printable_ascii(text.as_bytes()) {
         return Cow::Borrowed(text);
     }
@@ -118,7 +118,7 @@ fn push_replacement(ch: char, reason: Unprintable, out: &mut String) {
 
 /// Like [`sanitize_line`], but calls `replace` to append the substitute for each unprintable
 /// character.
-pub fn sanitize_with(
+pub(crate) fn sanitize_with(
     text: &str,
     replace: impl FnMut(char, Unprintable, &mut String),
 ) -> Cow<'_, str> {
@@ -213,13 +213,13 @@ fn char_width(ch: char) -> u16 {
 ///
 /// A line feed is a separate item of width 0. Unsanitized text does not cause a panic, but its
 /// widths may differ from the terminal's.
-pub fn cells(text: &str) -> Cells<'_> {
+pub(crate) fn cells(text: &str) -> Cells<'_> {
     Cells { rest: text }
 }
 
 /// The iterator returned by [`cells`].
 #[derive(Debug, Clone)]
-pub struct Cells<'a> {
+pub(crate) struct Cells<'a> {
     rest: &'a str,
 }
 
@@ -250,7 +250,7 @@ fn first_cell(text: &str) -> (usize, u16) {
 }
 
 /// Returns the width of sanitized `text` in columns.
-pub fn width(text: &str) -> usize {
+pub(crate) fn width(text: &str) -> usize {
     if is_printable_ascii(text.as_bytes()) {
         return text.len();
     }
@@ -258,7 +258,7 @@ pub fn width(text: &str) -> usize {
 }
 
 /// Truncates sanitized `text` to `width` columns, ending it with `…` if anything was removed.
-pub fn truncate(text: &str, width: usize) -> Cow<'_, str> {
+pub(crate) fn truncate(text: &str, width: usize) -> Cow<'_, str> {
     if width == 0 {
         return Cow::Borrowed("");
     }

@@ -17,17 +17,17 @@ const MAX_FAST_PATH_WIDTH: usize = 1024;
 /// point are dropped, while leading spaces of a line are preserved as far as they fit. An empty
 /// line yields an empty row, so the result is never empty. A wide character that does not fit in a
 /// one-column row overflows it.
-pub fn wrap(text: &str, first: usize, rest: usize) -> Vec<Range<usize>> {
+pub(crate) fn wrap(text: &str, first: usize, rest: usize) -> Vec<Range<usize>> {
     rows(text, first, rest).collect()
 }
 
 /// Returns the number of rows that [`wrap`] would produce.
-pub fn count_rows(text: &str, first: usize, rest: usize) -> usize {
+pub(crate) fn count_rows(text: &str, first: usize, rest: usize) -> usize {
     rows(text, first, rest).count()
 }
 
 /// Lazy version of [`wrap`].
-pub fn rows(text: &str, first: usize, rest: usize) -> Rows<'_> {
+pub(crate) fn rows(text: &str, first: usize, rest: usize) -> Rows<'_> {
     Rows {
         text,
         next_start: Some(0),
@@ -38,7 +38,7 @@ pub fn rows(text: &str, first: usize, rest: usize) -> Rows<'_> {
 
 /// The iterator returned by [`rows`].
 #[derive(Debug, Clone)]
-pub struct Rows<'a> {
+pub(crate) struct Rows<'a> {
     text: &'a str,
     /// The offset of the next row, or `None` after the last.
     next_start: Option<usize>,

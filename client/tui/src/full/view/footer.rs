@@ -12,9 +12,9 @@ use ratatui::layout::{Position, Rect};
 use ratatui::style::Modifier;
 use ratatui::widgets::Widget;
 
-pub const PROMPT_WIDTH: usize = 2;
+pub(super) const PROMPT_WIDTH: usize = 2;
 
-pub fn draw_status(app: &App, buffer: &mut Buffer, area: Rect) {
+pub(super) fn draw_status(app: &App, buffer: &mut Buffer, area: Rect) {
     if area.height == 0 {
         return;
     }
@@ -147,7 +147,7 @@ fn unread_summary(app: &App) -> Vec<Segment> {
 }
 
 /// Draws the input box and returns the cursor position.
-pub fn draw_input(app: &mut App, buffer: &mut Buffer, area: Rect) -> Option<Position> {
+pub(super) fn draw_input(app: &mut App, buffer: &mut Buffer, area: Rect) -> Option<Position> {
     if area.height == 0 {
         return None;
     }

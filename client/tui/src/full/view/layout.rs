@@ -31,7 +31,7 @@ const INDENT: usize = 2;
 
 /// Parameters for laying out entries.
 #[derive(Clone)]
-pub struct LayoutOptions<'a> {
+pub(crate) struct LayoutOptions<'a> {
     /// The available width in columns.
     pub width: usize,
     pub theme: &'a Theme,
@@ -46,24 +46,24 @@ pub struct LayoutOptions<'a> {
 }
 
 /// A span of text with a single style.
-pub type Segment = (String, Style);
+pub(crate) type Segment = (String, Style);
 
 /// One screen row of a conversation.
 #[derive(Debug, Clone, Default)]
-pub struct Row {
+pub(crate) struct Row {
     pub segments: Vec<Segment>,
     /// The ID of the entry that the row belongs to.
     pub entry_id: Option<u64>,
 }
 
 /// Converts Unix milliseconds to the system's local time.
-pub fn local_clock(millis: i64) -> NaiveDateTime {
+pub(crate) fn local_clock(millis: i64) -> NaiveDateTime {
     let utc = DateTime::from_timestamp_millis(millis).unwrap_or_default();
     utc.with_timezone(&Local).naive_local()
 }
 
 /// Lays out `entry`, preceded by a date separator unless `previous` is from the same day.
-pub fn layout_entry(
+pub(crate) fn layout_entry(
     entry: &Entry,
     previous: Option<&Entry>,
     options: &LayoutOptions<'_>,
@@ -109,7 +109,7 @@ pub fn layout_entry(
 }
 
 /// Returns a horizontal rule that contains `label`.
-pub fn rule(label: &str, style: Style, columns: usize) -> Row {
+pub(crate) fn rule(label: &str, style: Style, columns: usize) -> Row {
     let label = truncate(&sanitize_line(label), columns.saturating_sub(6)).into_owned();
     let left = 3.min(columns);
     let mut line = format!("{} {label} ", "─".repeat(left));
@@ -431,7 +431,7 @@ fn push_segments(
 
 /// Draws `segments` starting at `(x, y)`, clipped at column `end`. Wide characters occupy two
 /// cells.
-pub fn draw_segments(
+pub(crate) fn draw_segments(
     segments: &[Segment],
     buffer: &mut ratatui::buffer::Buffer,
     (x, y): (u16, u16),
@@ -461,7 +461,7 @@ pub fn draw_segments(
 }
 
 /// Pads or truncates `text` to exactly `columns` columns.
-pub fn fit(text: &str, columns: usize) -> String {
+pub(crate) fn fit(text: &str, columns: usize) -> String {
     let text: Cow<'_, str> = truncate(text, columns);
     let pad = columns.saturating_sub(width(&text));
     format!("{text}{}", " ".repeat(pad))

@@ -9,7 +9,7 @@ use ratatui::layout::Rect;
 use ratatui::style::Modifier;
 
 /// Draws the title bar with the conversation's name and topic.
-pub fn draw_title(app: &App, buffer: &mut Buffer, area: Rect) {
+pub(super) fn draw_title(app: &App, buffer: &mut Buffer, area: Rect) {
     if area.height == 0 {
         return;
     }
@@ -44,7 +44,7 @@ pub fn draw_title(app: &App, buffer: &mut Buffer, area: Rect) {
 }
 
 /// Draws the messages, aligned to the bottom, and returns the ID of the entry in each row.
-pub fn draw_messages(app: &mut App, buffer: &mut Buffer, area: Rect) -> Vec<Option<u64>> {
+pub(super) fn draw_messages(app: &mut App, buffer: &mut Buffer, area: Rect) -> Vec<Option<u64>> {
     if area.height == 0 || area.width == 0 {
         return Vec::new();
     }

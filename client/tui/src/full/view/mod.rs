@@ -93,7 +93,7 @@ fn split_panes(app: &App, area: Rect) -> Panes {
 }
 
 /// Draws one frame and returns its layout.
-pub fn draw(app: &mut App, frame: &mut Frame<'_>) -> FrameLayout {
+pub(super) fn draw(app: &mut App, frame: &mut Frame<'_>) -> FrameLayout {
     let area = frame.area();
     if area.width == 0 || area.height == 0 {
         return FrameLayout::default();

@@ -22,7 +22,7 @@ const HELP_TWO_COLUMN_WIDTH: usize = 60;
 
 /// Draws the open popup, if any, and returns the cursor position if it has a text input. Lists end
 /// just above row `bottom`.
-pub fn draw(app: &App, buffer: &mut Buffer, area: Rect, bottom: u16) -> Option<Position> {
+pub(super) fn draw(app: &App, buffer: &mut Buffer, area: Rect, bottom: u16) -> Option<Position> {
     match &app.mode {
         Mode::Typing | Mode::Password(_) | Mode::Search(_) | Mode::Copy(_) => None,
         Mode::Completion(menu) => {

@@ -9,7 +9,7 @@ use ratatui::layout::Rect;
 use ratatui::style::{Modifier, Style};
 
 /// Draws the conversation list and returns the area and conversation index of each row.
-pub fn draw_conversations(app: &App, buffer: &mut Buffer, area: Rect) -> Vec<(Rect, usize)> {
+pub(super) fn draw_conversations(app: &App, buffer: &mut Buffer, area: Rect) -> Vec<(Rect, usize)> {
     if area.width < 2 {
         return Vec::new();
     }
@@ -58,7 +58,7 @@ fn scroll_offset(selected: usize, count: usize, height: usize) -> usize {
 }
 
 /// Returns the unread and mention counts as a styled badge.
-pub fn unread_badge(app: &App, conversation: &Conversation) -> (String, Style) {
+pub(super) fn unread_badge(app: &App, conversation: &Conversation) -> (String, Style) {
     let abbreviate = |n: u64| match n {
         0..=999 => n.to_string(),
         1_000..=999_999 => format!("{}k", n / 1_000),
@@ -90,7 +90,7 @@ fn label_style(app: &App, conversation: &Conversation) -> Style {
 }
 
 /// Draws the members of the active channel.
-pub fn draw_members(app: &App, buffer: &mut Buffer, area: Rect) {
+pub(super) fn draw_members(app: &App, buffer: &mut Buffer, area: Rect) {
     if area.width < 2 {
         return;
     }

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Channels in the order in which they are considered for eviction. Callers requeue a channel to
 /// give it a second chance, as in the CLOCK algorithm.
-pub struct EvictionQueue {
+pub(crate) struct EvictionQueue {
     by_ticket: BTreeMap<u64, Arc<Channel>>,
     last_ticket: u64,
     /// Returns the field in which a channel stores its ticket for this queue. A ticket of 0 means
@@ -16,7 +16,7 @@ pub struct EvictionQueue {
 }
 
 impl EvictionQueue {
-    pub fn new(ticket_of: fn(&Channel) -> &AtomicU64) -> EvictionQueue {
+    pub(crate) fn new(ticket_of: fn(&Channel) -> &AtomicU64) -> EvictionQueue {
         EvictionQueue {
             by_ticket: BTreeMap::new(),
             last_ticket: 0,
@@ -26,7 +26,7 @@ impl EvictionQueue {
 
     /// Appends the channel if `is_member` is set and it is not already queued, or removes it if
     /// `is_member` is not set.
-    pub fn set(&mut self, channel: &Arc<Channel>, is_member: bool) {
+    pub(crate) fn set(&mut self, channel: &Arc<Channel>, is_member: bool) {
         let ticket = (self.ticket_of)(channel);
         let old = ticket.load(Ordering::Relaxed);
         if is_member && old == 0 {
@@ -39,11 +39,11 @@ impl EvictionQueue {
         }
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.by_ticket.len()
     }
 
-    pub fn pop_front(&mut self) -> Option<Arc<Channel>> {
+    pub(crate) fn pop_front(&mut self) -> Option<Arc<Channel>> {
         let (_, channel) = self.by_ticket.pop_first()?;
         (self.ticket_of)(&channel).store(0, Ordering::Relaxed);
         Some(channel)

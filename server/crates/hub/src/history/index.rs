@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 /// A channel's view of the history cache. Protected by the channel's lock.
 #[derive(Default)]
-pub struct HistoryIndex {
+pub(crate) struct HistoryIndex {
     /// The offset of the channel's newest record in the log.
     newest: LogOffset,
     /// Rolling checkpoints, oldest first. A checkpoint is added after half the message limit or the
@@ -41,7 +41,7 @@ enum StopReason {
 
 impl HistoryIndex {
     /// Creates an empty index. Messages up to `last_seq` may be in the database.
-    pub fn starting_after(last_seq: u64) -> HistoryIndex {
+    pub(crate) fn starting_after(last_seq: u64) -> HistoryIndex {
         HistoryIndex {
             spilled_seq: last_seq,
             saved_seq: last_seq,
@@ -51,7 +51,7 @@ impl HistoryIndex {
     }
 
     /// Appends messages to the log and returns the offset of the first.
-    pub fn append(
+    pub(crate) fn append(
         &mut self,
         log: &mut Log,
         publisher: &Publisher<'_>,
@@ -91,18 +91,18 @@ impl HistoryIndex {
     }
 
     /// Returns an offset before which the channel needs no records.
-    pub fn needed_from(&self) -> LogOffset {
+    pub(crate) fn needed_from(&self) -> LogOffset {
         self.checkpoints[0]
     }
 
     /// Returns the number of messages that exist only in the log.
-    pub fn unspilled_count(&self, last_seq: u64) -> u64 {
+    pub(crate) fn unspilled_count(&self, last_seq: u64) -> u64 {
         last_seq - self.spilled_seq
     }
 
     /// Copies the messages that exist only in the log to the spill buffer. Returns the number of
     /// bytes copied.
-    pub fn spill(&mut self, log: &Log, last_seq: u64, limits: HistoryLimits) -> usize {
+    pub(crate) fn spill(&mut self, log: &Log, last_seq: u64, limits: HistoryLimits) -> usize {
         let count = self.unspilled_count(last_seq);
         let max_records = (count as usize).min(limits.messages);
         let (records, _) = take_newest(
@@ -130,7 +130,7 @@ impl HistoryIndex {
     }
 
     /// Returns the newest `limit` messages that match `since`.
-    pub fn read(
+    pub(crate) fn read(
         &self,
         log: &Log,
         since: Since,
@@ -179,12 +179,12 @@ impl HistoryIndex {
     }
 
     /// Returns the messages that are waiting to be saved.
-    pub fn unsaved(&self) -> Option<Arc<RecordBuffer>> {
+    pub(crate) fn unsaved(&self) -> Option<Arc<RecordBuffer>> {
         self.spilled.clone()
     }
 
     /// Returns the HLC value up to which messages were dropped since the last save, if any were.
-    pub fn dropped_until(&self) -> Option<u64> {
+    pub(crate) fn dropped_until(&self) -> Option<u64> {
         self.lost_before(self.spilled.as_ref()?)
     }
 
@@ -196,7 +196,7 @@ impl HistoryIndex {
     }
 
     /// Records that messages up to `seq` are in the database, and drops them from the spill buffer.
-    pub fn mark_saved(&mut self, seq: u64) {
+    pub(crate) fn mark_saved(&mut self, seq: u64) {
         self.saved_seq = self.saved_seq.max(seq);
         match &mut self.spilled {
             Some(buffer) if buffer.last_seq() > seq => Arc::make_mut(buffer).drop_until(seq),
@@ -204,7 +204,7 @@ impl HistoryIndex {
         }
     }
 
-    pub fn clear(&mut self, last_seq: u64) {
+    pub(crate) fn clear(&mut self, last_seq: u64) {
         // The channel may still be registered with the log.
         *self = HistoryIndex {
             is_registered: self.is_registered,
@@ -212,12 +212,12 @@ impl HistoryIndex {
         };
     }
 
-    pub fn drop_spilled(&mut self) {
+    pub(crate) fn drop_spilled(&mut self) {
         self.spilled = None;
     }
 
     /// Returns the size of the spill buffer, in bytes.
-    pub fn memory(&self) -> usize {
+    pub(crate) fn memory(&self) -> usize {
         self.spilled.as_deref().map_or(0, RecordBuffer::memory)
     }
 }

@@ -16,9 +16,9 @@ mod log;
 mod record;
 mod record_buffer;
 
-pub use eviction_queue::EvictionQueue;
-pub use index::HistoryIndex;
-pub use log::Log;
+pub(crate) use eviction_queue::EvictionQueue;
+pub(crate) use index::HistoryIndex;
+pub(crate) use log::Log;
 pub use record::Record;
 pub use record_buffer::RecordBuffer;
 
@@ -41,7 +41,7 @@ use std::sync::{Arc, OnceLock};
 const RECLAIM_STEPS: usize = 8;
 /// A channel with at most this many new messages counts as quiet, and is spilled even when the log
 /// is under pressure.
-pub const QUIET_CHANNEL_MESSAGES: u64 = 4;
+pub(crate) const QUIET_CHANNEL_MESSAGES: u64 = 4;
 /// Number of channels examined before spilled records are evicted unconditionally. Bounds the
 /// latency of a publish.
 const MAX_SECOND_CHANCES: usize = 64;

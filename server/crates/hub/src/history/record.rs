@@ -125,7 +125,7 @@ impl<'a> RecordParts<'a> {
 
 /// Returns the encoded length of the first record in `bytes`.
 #[inline]
-pub fn length(bytes: &[u8]) -> usize {
+pub(super) fn length(bytes: &[u8]) -> usize {
     HEADER_LEN
         + lengths(bytes)
             .iter()
@@ -135,7 +135,7 @@ pub fn length(bytes: &[u8]) -> usize {
 
 /// Returns `true` if the first record in `bytes` stores its payload by reference.
 #[inline]
-pub fn is_shared(bytes: &[u8]) -> bool {
+pub(super) fn is_shared(bytes: &[u8]) -> bool {
     bytes[FLAGS_OFFSET] & IS_SHARED != 0
 }
 

@@ -85,7 +85,7 @@ fn has_message_at_least(items: &[Item<'_>], bytes: usize) -> bool {
 }
 
 /// The state of one batch's fan-out.
-pub struct FanOut<'a, 'b> {
+pub(crate) struct FanOut<'a, 'b> {
     header: BatchHeader<'a>,
     items: &'a [Item<'a>],
     publisher: &'a Publisher<'a>,
@@ -122,12 +122,12 @@ struct EncodingKey<'a> {
 }
 
 /// The names of the groups that a local member has served, or `None` if there are no groups.
-pub type ServedGroups = Option<HashSet<Arc<str>, foldhash::fast::RandomState>>;
+pub(crate) type ServedGroups = Option<HashSet<Arc<str>, foldhash::fast::RandomState>>;
 
 impl<'a, 'b> FanOut<'a, 'b> {
     /// Prepares the fan-out of a batch. `audience` restricts it to some subscribers, as for a batch
     /// from a peer.
-    pub fn new(
+    pub(crate) fn new(
         batch: &'a MessageBatch<'a>,
         publisher: &'a Publisher<'a>,
         audience: Option<Audience<'a>>,
@@ -165,14 +165,14 @@ impl<'a, 'b> FanOut<'a, 'b> {
     }
 
     /// Skips ungrouped subscribers, which receive the batch separately.
-    pub fn restrict_to_groups(&mut self) {
+    pub(crate) fn restrict_to_groups(&mut self) {
         self.groups_only = true;
     }
 
     /// Delivers the batch to the channel's own subscribers (`exact`) and to those of the matching
     /// patterns (`nodes`).
     #[inline]
-    pub fn deliver_local(
+    pub(crate) fn deliver_local(
         &mut self,
         exact: Option<&Subscribers>,
         nodes: &'a [Arc<PatternNode>],

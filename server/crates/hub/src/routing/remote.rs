@@ -53,10 +53,10 @@ pub struct RemoteInterest {
 }
 
 /// The interest of all peers in a channel or pattern.
-pub type RemoteInterests = Vec<RemoteInterest>;
+pub(crate) type RemoteInterests = Vec<RemoteInterest>;
 
 /// Replaces the entry for `peer`, or removes it if `interest` is `None` or empty.
-pub fn set_interest(
+pub(crate) fn set_interest(
     interests: &mut RemoteInterests,
     peer: &Arc<dyn Remote>,
     interest: Option<Interest>,
@@ -112,7 +112,7 @@ impl<'a> Targets<'a> {
 /// was not served locally.
 ///
 /// Returns the expected number of remote receivers.
-pub fn forward<'a>(
+pub(crate) fn forward<'a>(
     batch: &MessageBatch<'_>,
     interests: impl Iterator<Item = &'a RemoteInterest> + Clone,
     is_served: impl Fn(&str) -> bool,
@@ -150,7 +150,7 @@ pub fn forward<'a>(
 
 /// Forwards a batch to one peer with members of `group`, for that group only. Returns `false` if
 /// there is no such peer.
-pub fn forward_to_group<'a>(
+pub(crate) fn forward_to_group<'a>(
     batch: &MessageBatch<'_>,
     interests: impl Iterator<Item = &'a RemoteInterest> + Clone,
     group: &'a str,

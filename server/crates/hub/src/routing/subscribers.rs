@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Clients by key, with constant-time updates and lookups, and array-like iteration.
-pub type Clients = IndexMap<u64, Arc<Client>, foldhash::fast::RandomState>;
+pub(crate) type Clients = IndexMap<u64, Arc<Client>, foldhash::fast::RandomState>;
 
 /// A subscription that is delivered individually, because it is in a group or has a handler.
 pub struct Member {
@@ -281,7 +281,7 @@ impl Group {
 
 /// Selects the next member by round-robin across `groups`, which share a name. Ignores members for
 /// which `skip` returns `true`.
-pub fn select_member<'a>(
+pub(crate) fn select_member<'a>(
     groups: &[&'a Group],
     mut skip: impl FnMut(&Member) -> bool,
 ) -> Option<&'a Member> {

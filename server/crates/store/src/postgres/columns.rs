@@ -12,20 +12,20 @@ macro_rules! columns {
     ($(#[$attr:meta])* $name:ident { $($column:ident: $kind:ty),* } $statement:expr) => {
         $(#[$attr])*
         #[derive(Default)]
-        pub struct $name {
+        pub(super) struct $name {
             $($column: Vec<$kind>),*
         }
 
         impl $name {
             /// Adds a row.
             #[allow(clippy::too_many_arguments)]
-            pub fn push(&mut self, $($column: $kind),*) {
+            pub(super) fn push(&mut self, $($column: $kind),*) {
                 $(self.$column.push($column);)*
             }
 
             /// Drains the buffer into a statement and its parameters. Returns `None` if it is
             /// empty.
-            pub fn take(&mut self) -> Option<(&'static str, Values)> {
+            pub(super) fn take(&mut self) -> Option<(&'static str, Values)> {
                 let $name { $($column),* } = std::mem::take(self);
                 ($(!$column.is_empty())&&*).then(|| ($statement, vec![$(Box::new($column) as _),*]))
             }
@@ -57,7 +57,7 @@ macro_rules! add_messages {
 
 /// A variant of the [`MessageRows`] statement for rows that are known to be new. It is cheaper
 /// because it avoids speculative insertion.
-pub const INSERT_NEW_MESSAGES: &str = add_messages!("");
+pub(super) const INSERT_NEW_MESSAGES: &str = add_messages!("");
 
 columns! {
     /// Messages to insert. Duplicates, which come from retrying an unconfirmed commit, are skipped

@@ -44,9 +44,9 @@ const SETTINGS: &str =
 type Driver =
     Box<dyn FnMut(&mut Context<'_>) -> Poll<Option<Result<AsyncMessage, PgError>>> + Send>;
 /// The owned parameters of a statement.
-pub type Values = Vec<Box<dyn ToSql + Sync + Send>>;
+pub(super) type Values = Vec<Box<dyn ToSql + Sync + Send>>;
 
-pub struct Connection {
+pub(super) struct Connection {
     socket: Socket,
     client: Client,
     driver: Driver,
@@ -60,7 +60,7 @@ pub struct Connection {
 
 impl Connection {
     /// Connects to the first host that accepts writes, and applies [`SETTINGS`].
-    pub fn open(url: &PostgresUrl) -> Result<Connection, Error> {
+    pub(super) fn open(url: &PostgresUrl) -> Result<Connection, Error> {
         let mut connection = Connection::connect(url)?;
         connection.execute_batch(SETTINGS)?;
         Ok(connection)
@@ -68,7 +68,7 @@ impl Connection {
 
     /// Fails if the URL points to a pooler in transaction mode, which does not forward
     /// notifications.
-    pub fn check_direct(url: &PostgresUrl) -> Result<(), Error> {
+    pub(super) fn check_direct(url: &PostgresUrl) -> Result<(), Error> {
         let mut listener = Connection::connect(url)?;
         listener.execute_batch("LISTEN hubbub_probe")?;
         Connection::connect(url)?.execute_batch("NOTIFY hubbub_probe")?;
@@ -158,7 +158,7 @@ impl Connection {
 
     /// Returns `true` if the connection is usable. Detects whether the server closed it while it
     /// was idle.
-    pub fn is_open(&mut self) -> bool {
+    pub(super) fn is_open(&mut self) -> bool {
         let Connection {
             socket,
             driver,
@@ -248,7 +248,7 @@ impl Connection {
     }
 
     /// Runs a statement and returns its rows.
-    pub fn fetch_all(
+    pub(super) fn fetch_all(
         &mut self,
         sql: &'static str,
         values: &[&(dyn ToSql + Sync)],
@@ -260,7 +260,7 @@ impl Connection {
     }
 
     /// Runs a statement that must return a row.
-    pub fn fetch_one(
+    pub(super) fn fetch_one(
         &mut self,
         sql: &'static str,
         values: &[&(dyn ToSql + Sync)],
@@ -271,7 +271,7 @@ impl Connection {
     }
 
     /// Runs a statement and returns the number of affected rows.
-    pub fn execute(
+    pub(super) fn execute(
         &mut self,
         sql: &'static str,
         values: &[&(dyn ToSql + Sync)],
@@ -283,13 +283,13 @@ impl Connection {
     }
 
     /// Runs one or more statements without parameters.
-    pub fn execute_batch(&mut self, sql: &str) -> Result<(), Error> {
+    pub(super) fn execute_batch(&mut self, sql: &str) -> Result<(), Error> {
         self.run(STATEMENT_TIMEOUT, |client| client.batch_execute(sql))
     }
 
     /// Pipelines several statements in one round trip and returns the rows of each, or the first
     /// error.
-    pub fn pipeline(
+    pub(super) fn pipeline(
         &mut self,
         statements: &[(&'static str, Values)],
     ) -> Result<Vec<Vec<Row>>, Error> {
@@ -320,12 +320,12 @@ impl Connection {
     }
 
     /// Returns and clears the first warning received since the last call.
-    pub fn take_warning(&mut self) -> Option<String> {
+    pub(super) fn take_warning(&mut self) -> Option<String> {
         self.warning.take()
     }
 
     /// Waits for a `NOTIFY`. Returns `false` if `timeout` elapses first.
-    pub fn wait_for_notification(&mut self, timeout: Duration) -> Result<bool, Error> {
+    pub(super) fn wait_for_notification(&mut self, timeout: Duration) -> Result<bool, Error> {
         if std::mem::take(&mut self.is_notified) {
             return Ok(true);
         }

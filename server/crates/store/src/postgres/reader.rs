@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 /// seconds.
 const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 
-pub struct PostgresReader {
+pub(super) struct PostgresReader {
     url: PostgresUrl,
     connection: Option<Connection>,
     generation: u64,
@@ -19,7 +19,7 @@ pub struct PostgresReader {
 }
 
 impl PostgresReader {
-    pub fn new(url: PostgresUrl, server: i32) -> PostgresReader {
+    pub(super) fn new(url: PostgresUrl, server: i32) -> PostgresReader {
         PostgresReader {
             url,
             connection: None,

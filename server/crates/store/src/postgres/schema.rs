@@ -14,7 +14,7 @@ const POSTGRES_MIGRATIONS: &[&str] = &[
 const LOCK: &str = "SELECT pg_advisory_xact_lock(7411, -1)";
 
 /// Creates the schema or migrates it to the latest version.
-pub fn upgrade(connection: &mut Connection) -> Result<(), Error> {
+pub(super) fn upgrade(connection: &mut Connection) -> Result<(), Error> {
     connection.execute_batch("BEGIN")?;
     // After an error, the caller drops the connection.
     apply_migrations(connection)?;
@@ -22,7 +22,7 @@ pub fn upgrade(connection: &mut Connection) -> Result<(), Error> {
 }
 
 /// Returns `true` if any version of the schema exists.
-pub fn exists(connection: &mut Connection) -> Result<bool, Error> {
+pub(super) fn exists(connection: &mut Connection) -> Result<bool, Error> {
     let select =
         "SELECT count(*) > 0 FROM pg_tables WHERE schemaname = 'hubbub' AND tablename = 'hub'";
     Ok(connection.fetch_one(select, &[])?.get(0))

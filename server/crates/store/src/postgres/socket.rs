@@ -24,7 +24,7 @@ const KEEPALIVE: Duration = Duration::from_secs(10);
 ///
 /// It registers no waker, so its I/O makes progress only within [`Socket::block_on`].
 #[derive(Clone)]
-pub struct Socket(Arc<State>);
+pub(super) struct Socket(Arc<State>);
 
 struct State {
     socket: socket2::Socket,
@@ -43,7 +43,7 @@ impl Wake for State {
 
 impl Socket {
     /// Connects to the first reachable address of `host`. `timeout` is divided among the addresses.
-    pub fn connect(host: &Host, timeout: Duration) -> io::Result<Socket> {
+    pub(super) fn connect(host: &Host, timeout: Duration) -> io::Result<Socket> {
         let socket = match host {
             Host::Unix(dir, port) => {
                 let socket = socket2::Socket::new(Domain::UNIX, Type::STREAM, None)?;
@@ -65,7 +65,11 @@ impl Socket {
 
     /// Runs a future that waits only on this socket. Returns `None` if it is not ready after
     /// `timeout`. The socket is polled at least once.
-    pub fn block_on<T>(&self, timeout: Duration, future: impl Future<Output = T>) -> Option<T> {
+    pub(super) fn block_on<T>(
+        &self,
+        timeout: Duration,
+        future: impl Future<Output = T>,
+    ) -> Option<T> {
         let (deadline, waker) = (Instant::now() + timeout, Waker::from(self.0.clone()));
         let mut future = pin!(future);
         loop {

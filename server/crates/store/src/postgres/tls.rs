@@ -17,13 +17,13 @@ use tokio_postgres::tls::{ChannelBinding, TlsConnect, TlsStream};
 use tokio_rustls::TlsConnector;
 
 /// Performs the TLS handshake with one host.
-pub struct Connector {
+pub(super) struct Connector {
     tls: TlsConnector,
     name: ServerName<'static>,
 }
 
 /// Builds the TLS connector for `host` from the URL's verification settings.
-pub fn connector(url: &PostgresUrl, host: &Host) -> Result<Connector, String> {
+pub(super) fn connector(url: &PostgresUrl, host: &Host) -> Result<Connector, String> {
     let provider = Arc::new(crypto::aws_lc_rs::default_provider());
     let builder = ClientConfig::builder_with_provider(provider.clone())
         .with_safe_default_protocol_versions()
@@ -103,7 +103,7 @@ impl ServerCertVerifier for AcceptAnyCertificate {
 }
 
 /// A TLS stream to a PostgreSQL server.
-pub struct TlsSocket(tokio_rustls::client::TlsStream<Socket>);
+pub(super) struct TlsSocket(tokio_rustls::client::TlsStream<Socket>);
 
 impl TlsConnect<Socket> for Connector {
     type Stream = TlsSocket;

@@ -20,7 +20,7 @@ use tokio_postgres::Row;
 use tokio_postgres::types::ToSql;
 
 /// A PostgreSQL write transaction. Rolled back if it is dropped.
-pub struct PostgresTransaction<'a> {
+pub(super) struct PostgresTransaction<'a> {
     connection: &'a mut Connection,
     server: i32,
     /// Origin ids by name.
@@ -85,7 +85,7 @@ const SET_UP: &str =
         WHEN current_setting('synchronous_commit') = 'remote_apply' THEN 'remote_apply' ELSE 'on' END, true)";
 
 impl<'a> PostgresTransaction<'a> {
-    pub fn begin(
+    pub(super) fn begin(
         Session {
             connection,
             origins,

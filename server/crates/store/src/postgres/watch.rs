@@ -8,7 +8,7 @@ use crate::{Error, Replication, Watch};
 use std::time::Duration;
 
 /// The [`Watch`] implementation for PostgreSQL.
-pub struct PostgresWatch {
+pub(super) struct PostgresWatch {
     url: PostgresUrl,
     connection: Option<Connection>,
     /// Whether this server processes the messages published through SQL. Any server could, but they
@@ -17,7 +17,7 @@ pub struct PostgresWatch {
 }
 
 impl PostgresWatch {
-    pub fn new(url: PostgresUrl) -> PostgresWatch {
+    pub(super) fn new(url: PostgresUrl) -> PostgresWatch {
         PostgresWatch {
             url,
             connection: None,

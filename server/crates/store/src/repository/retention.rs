@@ -155,7 +155,7 @@ pub(crate) struct Cleaner {
 impl Cleaner {
     /// Deletes about `limit` idempotency keys and about `limit` messages, or fewer if they are
     /// large. Returns `true` if work remains.
-    pub fn clean(
+    pub(crate) fn clean(
         &mut self,
         sql: &mut dyn Sql,
         expiry: Expiry,

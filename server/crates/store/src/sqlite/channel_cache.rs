@@ -11,7 +11,7 @@ const MAX_CHANNELS: usize = 12_000;
 
 /// The cached columns of a channel's row.
 #[derive(Debug, Clone, Default)]
-pub struct CachedChannel {
+pub(crate) struct CachedChannel {
     pub id: i64,
     pub last_seq: u64,
     /// The last sequence number assigned to a durable message, or 0.
@@ -37,7 +37,7 @@ pub struct CachedChannel {
 }
 
 impl CachedChannel {
-    pub fn state(&self) -> ChannelState {
+    pub(crate) fn state(&self) -> ChannelState {
         let CachedChannel {
             is_durable,
             deleted_version,
@@ -68,7 +68,7 @@ impl CachedChannel {
 
 /// The channel rows cached by the writer.
 #[derive(Debug, Default)]
-pub struct ChannelCache {
+pub(crate) struct ChannelCache {
     by_name: HashMap<Box<str>, usize>,
     entries: Vec<CachedChannel>,
     dirty: Vec<usize>,
@@ -76,19 +76,19 @@ pub struct ChannelCache {
 
 impl ChannelCache {
     /// Discards all entries, including unwritten changes.
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         *self = ChannelCache::default();
     }
 
     /// Clears the cache if it exceeds [`MAX_CHANNELS`]. Must only be called between transactions.
-    pub fn clear_if_full(&mut self) {
+    pub(crate) fn clear_if_full(&mut self) {
         if self.entries.len() > MAX_CHANNELS {
             self.clear();
         }
     }
 
     /// Discards the entry of a channel whose row is being deleted or replaced.
-    pub fn remove(&mut self, name: &str) {
+    pub(crate) fn remove(&mut self, name: &str) {
         if let Some(index) = self.by_name.remove(name) {
             self.entries[index] = CachedChannel::default();
             self.dirty.retain(|other| *other != index);
@@ -97,7 +97,7 @@ impl ChannelCache {
 
     /// Returns a channel's entry for modification, loading it if necessary, or `None` if the
     /// channel does not exist.
-    pub fn find(
+    pub(crate) fn find(
         &mut self,
         connection: &Connection,
         name: &str,
@@ -113,7 +113,7 @@ impl ChannelCache {
     }
 
     /// Like [`ChannelCache::find`], but creates the channel if it does not exist.
-    pub fn find_or_create(
+    pub(crate) fn find_or_create(
         &mut self,
         connection: &Connection,
         name: &str,
@@ -157,7 +157,7 @@ impl ChannelCache {
     }
 
     /// Writes all modified entries to the database.
-    pub fn flush(&mut self, connection: &Connection) -> Result<()> {
+    pub(crate) fn flush(&mut self, connection: &Connection) -> Result<()> {
         let mut update = connection.prepare_cached(
             "UPDATE channel SET last_seq = ?2, published = ?3, messages = ?4, bytes = ?5, last_place = ?6,
              durable_seq = ?7, write_behind_place = ?8 WHERE id = ?1",

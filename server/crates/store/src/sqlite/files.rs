@@ -13,13 +13,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The location of a database's files.
 #[derive(Debug, Clone)]
-pub struct Files {
+pub(crate) struct Files {
     /// The path of `hubbub.db`.
     pub database: PathBuf,
 }
 
 impl Files {
-    pub fn new(dir: &Path) -> Files {
+    pub(crate) fn new(dir: &Path) -> Files {
         Files {
             database: dir.join("hubbub.db"),
         }
@@ -27,7 +27,7 @@ impl Files {
 
     /// Returns a unique URI for an in-memory database that all connections in this process can
     /// open.
-    pub fn in_memory() -> Files {
+    pub(crate) fn in_memory() -> Files {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         Files {
             database: format!(
@@ -39,12 +39,12 @@ impl Files {
     }
 
     /// Returns the database path with `suffix` appended.
-    pub fn companion(&self, suffix: &str) -> PathBuf {
+    pub(crate) fn companion(&self, suffix: &str) -> PathBuf {
         with_suffix(&self.database, suffix)
     }
 
     /// Converts an SQLite error. If it indicates corruption, also calls [`Files::mark_suspect`].
-    pub fn convert_error(&self, error: rusqlite::Error) -> Error {
+    pub(crate) fn convert_error(&self, error: rusqlite::Error) -> Error {
         let error = Error::from(error);
         if error.kind == ErrorKind::Corrupt {
             self.mark_suspect(&error.message);
@@ -53,7 +53,7 @@ impl Files {
     }
 
     /// Creates a marker file that triggers a full integrity check at the next startup.
-    pub fn mark_suspect(&self, reason: &str) {
+    pub(crate) fn mark_suspect(&self, reason: &str) {
         if let Err(error) = private_file_options()
             .truncate(true)
             .open(self.companion(".suspect"))
@@ -64,19 +64,19 @@ impl Files {
     }
 
     /// Returns `true` if corruption was reported since the last successful integrity check.
-    pub fn is_suspect(&self) -> bool {
+    pub(crate) fn is_suspect(&self) -> bool {
         self.companion(".suspect").exists()
     }
 
     /// Removes the marker file created by [`Files::mark_suspect`].
-    pub fn clear_suspect(&self) {
+    pub(crate) fn clear_suspect(&self) {
         // The marker usually does not exist.
         let _ = fs::remove_file(self.companion(".suspect"));
     }
 
     /// Creates an empty database file unless it exists. SQLite copies its permissions to the `-wal`
     /// and `-shm` files.
-    pub fn create(&self) -> Result<(), Error> {
+    pub(crate) fn create(&self) -> Result<(), Error> {
         if !self.database.exists() {
             let create_error =
                 |error| Error::io(format!("cannot create {}", self.database.display()), error);
@@ -89,7 +89,7 @@ impl Files {
 }
 
 /// Returns options that open a file for writing, creating it with mode 0600 if necessary.
-pub fn private_file_options() -> OpenOptions {
+pub(super) fn private_file_options() -> OpenOptions {
     let mut options = File::options();
     options.write(true).create(true).truncate(false).mode(0o600);
     options

@@ -17,4 +17,4 @@ mod watch;
 pub use check::{CheckReport, check};
 pub use database::Sqlite;
 pub use reader::SqliteReader;
-pub use transaction::SqliteTransaction;
+pub(crate) use transaction::SqliteTransaction;

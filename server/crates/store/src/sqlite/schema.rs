@@ -6,7 +6,7 @@ use crate::{Error, Row, Sql, ToParam, name_migration};
 use rusqlite::{Connection, Result};
 
 /// Identifies a Hubbub database in the file header: `Hubb` in ASCII.
-pub const APPLICATION_ID: i32 = 0x4875_6262;
+pub(super) const APPLICATION_ID: i32 = 0x4875_6262;
 
 /// The SQLite-specific migrations, which run before [`SHARED`].
 const SQLITE_MIGRATIONS: &[&str] = &[
@@ -18,13 +18,13 @@ const SQLITE_MIGRATIONS: &[&str] = &[
 ];
 
 /// The first schema version that several servers can share.
-pub const FIRST_SHARED_VERSION: usize = 5;
+pub(super) const FIRST_SHARED_VERSION: usize = 5;
 
 /// The schema version after all migrations.
-pub const LATEST_VERSION: usize = SQLITE_MIGRATIONS.len() + SHARED.len();
+pub(super) const LATEST_VERSION: usize = SQLITE_MIGRATIONS.len() + SHARED.len();
 
 /// Returns all migrations, in order.
-pub fn migrations() -> Vec<String> {
+pub(super) fn migrations() -> Vec<String> {
     SQLITE_MIGRATIONS
         .iter()
         .map(|&sql| sql.to_owned())
@@ -33,14 +33,14 @@ pub fn migrations() -> Vec<String> {
 }
 
 /// Returns the schema version, which is 0 for a new file.
-pub fn version(connection: &Connection) -> Result<usize> {
+pub(super) fn version(connection: &Connection) -> Result<usize> {
     connection
         .query_row("PRAGMA user_version", [], |row| row.get::<_, u32>(0))
         .map(|version| version as usize)
 }
 
 /// Applies the pending migrations in `steps`, each in its own transaction.
-pub fn upgrade(connection: &Connection, steps: &[String]) -> Result<(), Error> {
+pub(super) fn upgrade(connection: &Connection, steps: &[String]) -> Result<(), Error> {
     for (version, step) in steps.iter().enumerate().skip(version(connection)?) {
         let transaction = connection.unchecked_transaction()?;
         transaction.execute_batch(step)?;

@@ -46,7 +46,12 @@ pub(super) struct Versions {
 }
 
 impl WriterState {
-    pub fn new(files: Files, server: u16, stores_counts: bool, last_hlc: u64) -> WriterState {
+    pub(crate) fn new(
+        files: Files,
+        server: u16,
+        stores_counts: bool,
+        last_hlc: u64,
+    ) -> WriterState {
         WriterState {
             files,
             channels: ChannelCache::default(),
@@ -87,7 +92,7 @@ impl WriterState {
 }
 
 /// An SQLite write transaction. Rolled back if it is dropped or any operation fails.
-pub struct SqliteTransaction<'a> {
+pub(crate) struct SqliteTransaction<'a> {
     pub(crate) connection: &'a Connection,
     pub(crate) writer: &'a mut WriterState,
     insert: CachedStatement<'a>,

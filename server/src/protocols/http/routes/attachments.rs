@@ -26,7 +26,7 @@ use std::time::{Duration, Instant};
 
 /// The response to an upload.
 #[derive(serde::Serialize, schemars::JsonSchema)]
-pub struct UploadResponse {
+pub(crate) struct UploadResponse {
     /// The stored file. To attach it to a message, set the `attachment` header to this object as
     /// JSON.
     pub attachment: Attachment,
@@ -37,7 +37,7 @@ const MAX_FILENAME_BYTES: usize = 255;
 const UNKNOWN_TYPE: &str = "application/octet-stream";
 
 /// The metadata of a file about to be uploaded.
-pub struct NewFile<'a> {
+pub(crate) struct NewFile<'a> {
     /// The file name provided by the client, which may be empty.
     pub name: &'a str,
     /// Whether the file is sent to a channel or to a user. Deleting a channel also deletes its
@@ -197,7 +197,7 @@ fn sniff(first_chunk: &[u8]) -> (&'static str, &'static str) {
 ///
 /// Each chunk is read by a separate query, so a slow client holds one chunk of memory and no open
 /// transaction. Fails with 429 if that memory is unavailable.
-pub fn download(
+pub(crate) fn download(
     attachments: Arc<Attachments>,
     name: &str,
     file: StoredAttachment,

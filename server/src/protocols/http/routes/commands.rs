@@ -52,19 +52,19 @@ const READ_ONLY_OPS: &[Op] = &[
 ];
 
 /// Returns the commands that are available under `/v1`.
-pub fn supported_commands() -> impl Iterator<Item = &'static CommandSpec> {
+pub(crate) fn supported_commands() -> impl Iterator<Item = &'static CommandSpec> {
     COMMANDS.iter().filter(|spec| {
         spec.encodings != Encodings::TextOnly && !CONNECTION_SCOPED_OPS.contains(&spec.op)
     })
 }
 
 /// Returns `true` if the command may be sent as a `GET` request.
-pub fn is_read_only(spec: &CommandSpec) -> bool {
+pub(crate) fn is_read_only(spec: &CommandSpec) -> bool {
     READ_ONLY_OPS.contains(&spec.op)
 }
 
 /// Looks up the command served at `/v1/NAME`.
-pub fn find(name: &str) -> Result<&'static CommandSpec, HttpError> {
+pub(crate) fn find(name: &str) -> Result<&'static CommandSpec, HttpError> {
     if let Some(spec) = supported_commands().find(|spec| spec.name == name) {
         return Ok(spec);
     }
@@ -89,7 +89,7 @@ pub fn find(name: &str) -> Result<&'static CommandSpec, HttpError> {
 
 /// The arguments of a request, from which a [`Command`] borrows.
 #[allow(clippy::large_enum_variant)] // one lives on the stack per request; a box would cost an allocation
-pub enum Arguments<'a> {
+pub(crate) enum Arguments<'a> {
     /// Values from the query string, in the order of the command's arguments.
     Query([Option<Cow<'a, str>>; MAX_ARGS]),
     /// A complete command in the JSON encoding.
@@ -98,7 +98,7 @@ pub enum Arguments<'a> {
 
 impl<'a> Arguments<'a> {
     /// Extracts the arguments from the JSON body, or from the query string if the body is empty.
-    pub fn parse(
+    pub(crate) fn parse(
         spec: &'static CommandSpec,
         request: &Request<'a>,
         body: &[u8],
@@ -168,7 +168,7 @@ impl<'a> Arguments<'a> {
     }
 
     /// Builds the command. It needs no id, because the HTTP response carries the reply.
-    pub fn to_command(&self, spec: &'static CommandSpec) -> Result<Command<'_>, HttpError> {
+    pub(crate) fn to_command(&self, spec: &'static CommandSpec) -> Result<Command<'_>, HttpError> {
         match self {
             Arguments::Json(text) => {
                 let command =

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-pub const MEDIA_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+pub(crate) const MEDIA_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// The kinds of durable queues, each with an SQL `LIKE` pattern for its queue names.
 const QUEUES: [(&str, &str); 4] = [
@@ -113,7 +113,7 @@ const STATS_METRICS: &[StatsMetric] = &[
 
 /// State retained between scrapes.
 #[derive(Default)]
-pub struct Metrics {
+pub(crate) struct Metrics {
     /// The highest totals reported for each protocol. A scrape can miss clients that close while it
     /// is counting, and counters must never decrease.
     totals: Mutex<BTreeMap<&'static str, Traffic>>,
@@ -121,7 +121,7 @@ pub struct Metrics {
 
 impl Metrics {
     /// Encodes all metrics. The database query is charged to `tenant`.
-    pub async fn scrape(&self, server: &Server, stats: &StatsReply, tenant: u64) -> String {
+    pub(crate) async fn scrape(&self, server: &Server, stats: &StatsReply, tenant: u64) -> String {
         let mut registry = Registry::with_prefix("hubbub");
         for (name, is_counter, help, value) in STATS_METRICS {
             // The registry appends the period.

@@ -20,7 +20,7 @@ use serde_json::{Map, Value, json};
 use std::sync::OnceLock;
 
 /// Returns the document as JSON. The first call generates it on the blocking pool.
-pub async fn document() -> &'static str {
+pub(crate) async fn document() -> &'static str {
     static DOCUMENT: OnceLock<String> = OnceLock::new();
     if let Some(document) = DOCUMENT.get() {
         return document;

@@ -47,7 +47,7 @@ macro_rules! json_format {
 }
 
 /// The format of native clients on a WebSocket.
-pub static JSON: Format = json_format!(false, Some(&WITH_IDS));
+pub(crate) static JSON: Format = json_format!(false, Some(&WITH_IDS));
 static WITH_IDS: Format = json_format!(true, None);
 
 /// Calls `write` and removes the trailing newline, since the frame already delimits the object.
@@ -58,7 +58,10 @@ fn without_newline(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
 
 /// Builds the response to a WebSocket handshake (RFC 6455 §4.2), selecting the first offered
 /// subprotocol that starts with `protocol`.
-pub fn upgrade(request: &Request<'_>, protocol: Option<&str>) -> Result<Response, HttpError> {
+pub(crate) fn upgrade(
+    request: &Request<'_>,
+    protocol: Option<&str>,
+) -> Result<Response, HttpError> {
     let is_handshake = request.is_websocket_upgrade() && !request.is_head && !request.is_http_10;
     let key = request.header("sec-websocket-key").filter(|_| is_handshake);
     let key =
@@ -94,7 +97,7 @@ pub fn upgrade(request: &Request<'_>, protocol: Option<&str>) -> Result<Response
 }
 
 /// An adapter that runs another [`Protocol`] inside WebSocket frames.
-pub struct WebSocketTunnel {
+pub(crate) struct WebSocketTunnel {
     server: Arc<Server>,
     client: Arc<Client>,
     caller: Caller,
@@ -115,7 +118,7 @@ pub struct WebSocketTunnel {
 
 impl WebSocketTunnel {
     /// Creates a tunnel for the native protocol, with one JSON object per message.
-    pub fn native(
+    pub(crate) fn native(
         server: Arc<Server>,
         client: &Arc<Client>,
         inner: Box<dyn Protocol>,
@@ -128,7 +131,7 @@ impl WebSocketTunnel {
     }
 
     /// Creates a tunnel that passes message payloads to `inner` as a byte stream.
-    pub fn byte_stream(
+    pub(crate) fn byte_stream(
         server: Arc<Server>,
         client: &Arc<Client>,
         inner: Box<dyn Protocol>,

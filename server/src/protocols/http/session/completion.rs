@@ -13,7 +13,7 @@ use std::net::Shutdown;
 ///
 /// It cannot run inside the body stream, because hyper stops polling the body while the client is
 /// not reading.
-pub enum Completion {
+pub(crate) enum Completion {
     /// Runs the protocol that produces the body, then signals the end of the body.
     Poll(Box<dyn Protocol>, oneshot::Sender<()>),
     /// Waits until the body is dropped.
@@ -23,7 +23,7 @@ pub enum Completion {
 impl Session {
     /// Starts a protocol that writes the response body to the pipe. The returned future resolves
     /// once all of its output is sent.
-    pub async fn begin_poll(
+    pub(crate) async fn begin_poll(
         &mut self,
         start: impl FnOnce(&mut Session, &mut TurnContext) -> Result<Box<dyn Protocol>, HttpError>,
     ) -> Result<BoxFuture<'static, ()>, HttpError> {
@@ -41,14 +41,14 @@ impl Session {
     }
 
     /// Holds the request's leases until the returned guard is dropped.
-    pub fn begin_download(&mut self) -> oneshot::Sender<()> {
+    pub(crate) fn begin_download(&mut self) -> oneshot::Sender<()> {
         let (guard, dropped) = oneshot::channel();
         self.completion = Some(Completion::Download(dropped));
         guard
     }
 
     /// Completes a response and prepares the connection for the next request.
-    pub async fn complete_response(&mut self, completion: Completion) {
+    pub(crate) async fn complete_response(&mut self, completion: Completion) {
         match completion {
             Completion::Poll(mut protocol, sent) => {
                 if self.run_to_end(&mut *protocol).await.is_err() {

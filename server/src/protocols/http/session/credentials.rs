@@ -5,7 +5,7 @@ use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD, Engine};
 
 /// A user name and password, or a token.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Credentials {
+pub(crate) struct Credentials {
     /// The user name, or `None` if the secret is a token.
     pub name: Option<String>,
     /// The password or token.
@@ -17,7 +17,7 @@ impl Credentials {
     ///
     /// The query parameter exists because browsers cannot set headers on every kind of request.
     /// Unknown schemes are ignored, since UnifiedPush application servers send their own.
-    pub fn from_request(request: &Request<'_>) -> Option<Credentials> {
+    pub(crate) fn from_request(request: &Request<'_>) -> Option<Credentials> {
         let from_query = request.query_parameter(&["auth"]).and_then(|text| {
             let bytes = BASE64_URL_SAFE_NO_PAD
                 .decode(text.trim_end_matches('='))

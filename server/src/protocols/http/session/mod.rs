@@ -30,7 +30,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// State shared by all HTTP connections.
-pub struct HttpContext {
+pub(crate) struct HttpContext {
     pub server: Arc<Server>,
     /// The HTTP configuration, including the base URL, allowed origins and trusted proxies.
     pub web: WebConfig,
@@ -48,7 +48,7 @@ pub struct HttpContext {
 }
 
 /// The protocol that takes over a connection after a response.
-pub enum Successor {
+pub(super) enum Successor {
     /// A protocol whose output becomes the response body.
     Body(Box<dyn Protocol>),
     /// A protocol that takes over the socket after a 101 response.
@@ -56,7 +56,7 @@ pub enum Successor {
 }
 
 /// The state of one HTTP connection.
-pub struct Session {
+pub(super) struct Session {
     pub shared: Arc<HttpContext>,
     pub client: Arc<Client>,
     pub caller: Caller,
@@ -86,7 +86,7 @@ pub struct Session {
 
 impl Session {
     /// Creates the session of a client whose output goes to `pipe`.
-    pub fn new(
+    pub(super) fn new(
         shared: &Arc<HttpContext>,
         writer: &Arc<Writer>,
         client: &Arc<Client>,
@@ -115,7 +115,7 @@ impl Session {
 
     /// Counts a request. Returns `true` if another connection has had a request since this
     /// connection's previous one.
-    pub fn count_request(&mut self) -> bool {
+    pub(super) fn count_request(&mut self) -> bool {
         let count = self.shared.request_count.fetch_add(1, Ordering::Relaxed);
         self.last_request
             .replace(count)
@@ -124,7 +124,7 @@ impl Session {
 
     /// Fails with 503 if the hub has closed the client. A closed client no longer receives
     /// permission updates.
-    pub fn require_open(&self) -> Result<(), HttpError> {
+    pub(super) fn require_open(&self) -> Result<(), HttpError> {
         if self.client.outbox.is_open() {
             Ok(())
         } else {
@@ -136,7 +136,7 @@ impl Session {
     /// flushed.
     ///
     /// Fails without running `work` if the client is closed.
-    pub async fn run_turn<T>(
+    pub(super) async fn run_turn<T>(
         &mut self,
         work: impl FnOnce(&mut Session, &mut TurnContext) -> Result<T, HttpError>,
     ) -> Result<T, HttpError> {
@@ -174,7 +174,7 @@ impl Session {
 
     /// Executes a command to completion and returns its reply. See [`response::REPLIES`] for the
     /// meaning of `id`.
-    pub async fn execute(
+    pub(super) async fn execute(
         &mut self,
         id: Option<&str>,
         start: impl FnOnce(&Server, &mut Caller, &mut TurnContext) -> Result<Outcome, ProtocolError>,
@@ -217,7 +217,7 @@ impl Session {
 
     /// Awaits server-side work. In the meantime the connection does not time out, and a drain waits
     /// for it.
-    pub async fn wait_for<T>(&self, work: impl Future<Output = T>) -> T {
+    pub(super) async fn wait_for<T>(&self, work: impl Future<Output = T>) -> T {
         let pending = PendingCommand::new(&self.client);
         let output = work.await;
         drop(pending);
@@ -227,7 +227,7 @@ impl Session {
     }
 
     /// Hands the connection to the protocol created by `start` once the response has begun.
-    pub async fn switch_protocol(
+    pub(super) async fn switch_protocol(
         &mut self,
         is_upgrade: bool,
         start: impl FnOnce(&mut Session, &mut TurnContext) -> Result<Box<dyn Protocol>, HttpError>,
@@ -251,7 +251,7 @@ impl Session {
     }
 
     /// Sets the pipe's flow control and runs `start`. On failure, flow control is reset.
-    pub async fn start_protocol(
+    pub(super) async fn start_protocol(
         &mut self,
         flow: FlowControl,
         start: impl FnOnce(&mut Session, &mut TurnContext) -> Result<Box<dyn Protocol>, HttpError>,
@@ -263,7 +263,7 @@ impl Session {
     }
 
     /// Authenticates a request and checks the sender's quota and origin.
-    pub async fn admit(&mut self, request: &Request<'_>) -> Result<(), HttpError> {
+    pub(super) async fn admit(&mut self, request: &Request<'_>) -> Result<(), HttpError> {
         let shared = self.shared.clone();
         let HttpContext { server, web, .. } = &*shared;
         let forwarded = proxy::forwarded_for(&web.trusted_proxies, request, self.client.addr.ip());
@@ -315,7 +315,7 @@ impl Session {
 
     /// Releases the leases of a request. A proxied connection releases all its leases, because the
     /// next request may belong to another tenant.
-    pub fn release(&self) {
+    pub(super) fn release(&self) {
         self.shared.server.end_public(&self.client);
         if self.is_forwarded && self.successor.lock().is_none() {
             self.shared.server.park(&self.client, Now::read().instant);

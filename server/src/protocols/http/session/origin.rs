@@ -13,7 +13,7 @@ use std::net::IpAddr;
 ///
 /// The `Host` header is only validated if `allows_anonymous` is set, that is, if anonymous clients
 /// have any permission.
-pub fn check(
+pub(crate) fn check(
     web: &WebConfig,
     request: &Request<'_>,
     allows_anonymous: bool,
@@ -57,7 +57,10 @@ pub fn check(
 /// Messages can contain such URLs, so the check also applies to the hub's own origin, and to
 /// requests with an `Authorization` header, which a browser or proxy may add automatically.
 /// Requests authenticated only by `?auth=` are exempt, because they carry no ambient authority.
-pub fn check_get_publish(request: &Request<'_>, is_authenticated: bool) -> Result<(), HttpError> {
+pub(crate) fn check_get_publish(
+    request: &Request<'_>,
+    is_authenticated: bool,
+) -> Result<(), HttpError> {
     if request.method != "GET" || request.path.len() != 2 || !is_publish_path(request) {
         return Ok(());
     }
@@ -95,7 +98,7 @@ fn is_caused_by_markup(request: &Request<'_>) -> bool {
 
 /// Returns `true` if the request is exempt from origin checks because it neither reveals nor
 /// modifies protected data.
-pub fn is_public(request: &Request<'_>) -> bool {
+pub(crate) fn is_public(request: &Request<'_>) -> bool {
     let is_plain_get = request.method == "GET" && !request.is_websocket_upgrade();
     request.method == "OPTIONS"
         || is_plain_get

@@ -8,7 +8,11 @@ use std::net::{IpAddr, SocketAddr};
 ///
 /// Each proxy appends its own peer's address to a list that the client can forge, so the list is
 /// read from the right, up to the first untrusted address.
-pub fn forwarded_for(trusted: &[IpNet], request: &Request<'_>, peer: IpAddr) -> Option<IpAddr> {
+pub(crate) fn forwarded_for(
+    trusted: &[IpNet],
+    request: &Request<'_>,
+    peer: IpAddr,
+) -> Option<IpAddr> {
     let is_trusted = |addr: IpAddr| trusted.iter().any(|network| network.contains(&addr));
     let header = request
         .last_header("x-forwarded-for")

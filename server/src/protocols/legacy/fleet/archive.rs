@@ -16,7 +16,7 @@ const MAX_REPORTS: usize = 100;
 const MAX_SCANNED_ENTRIES: usize = 10_000;
 
 /// Writes a report and returns the path of its text file.
-pub fn write(data_dir: &Path, report: &Report) -> io::Result<PathBuf> {
+pub(super) fn write(data_dir: &Path, report: &Report) -> io::Result<PathBuf> {
     let dir = data_dir.join("fleet");
     let cannot_write = |path: &Path, error: io::Error| {
         io::Error::new(

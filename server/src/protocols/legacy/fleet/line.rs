@@ -3,7 +3,7 @@
 
 /// A valid line.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub enum Line {
+pub(crate) enum Line {
     /// `get_cid`: requests a client id.
     GetCid,
     /// `ready`: requests permission to run.
@@ -31,7 +31,7 @@ const MAX_PERCENT: f64 = 1e7;
 
 impl Line {
     /// Parses a line without its trailing newline. The error describes the expected form.
-    pub fn parse(line: &[u8]) -> Result<Line, &'static str> {
+    pub(crate) fn parse(line: &[u8]) -> Result<Line, &'static str> {
         let line = line.strip_suffix(b"\r").unwrap_or(line);
         let line = std::str::from_utf8(line).map_err(|_| "invalid UTF-8")?;
         let (command, arguments) = match line.split_once(':') {

@@ -10,7 +10,7 @@ mod coordinator;
 mod line;
 mod shared;
 
-pub use shared::Fleet;
+pub(crate) use shared::Fleet;
 
 use crate::net::connection_handler::{Input, Protocol};
 use coordinator::LineOutcome;
@@ -23,13 +23,13 @@ use std::time::{Duration, Instant};
 
 /// A format that discards all hub output, because fleet clients only understand the coordinator's
 /// lines.
-pub static FORMAT: Format = Format::replies_only("fleet", |_, _| {});
+pub(crate) static FORMAT: Format = Format::replies_only("fleet", |_, _| {});
 
 /// The work budget charged per line for creating, publishing and storing its event.
 const LINE_COST: usize = 4 << 10;
 
 /// The [`Protocol`] of a test client.
-pub struct FleetConnection {
+pub(crate) struct FleetConnection {
     fleet: Arc<Fleet>,
     member: Arc<Member>,
     /// When the client last sent a line or was assigned its id.
@@ -42,7 +42,7 @@ pub struct FleetConnection {
 }
 
 impl FleetConnection {
-    pub fn new(fleet: &Arc<Fleet>, client: &Arc<Client>) -> FleetConnection {
+    pub(crate) fn new(fleet: &Arc<Fleet>, client: &Arc<Client>) -> FleetConnection {
         let member = Arc::new(Member::new(client.clone()));
         FleetConnection {
             fleet: fleet.clone(),

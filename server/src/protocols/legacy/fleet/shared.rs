@@ -24,7 +24,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 const MAX_REPORTED_LINE_BYTES: usize = 200;
 
 /// The per-client state that other connections' tasks can access.
-pub struct Member {
+pub(crate) struct Member {
     pub client: Arc<Client>,
     /// The caller for publishing the client's events.
     caller: Caller,
@@ -39,7 +39,7 @@ const QUEUED: u8 = 1;
 const HAS_ID: u8 = 2;
 
 impl Member {
-    pub fn new(client: Arc<Client>) -> Member {
+    pub(crate) fn new(client: Arc<Client>) -> Member {
         let identity = ClientIdentity {
             client: client.name().to_string(),
             addr: client.addr.to_string(),
@@ -53,18 +53,18 @@ impl Member {
     }
 
     /// Returns `true` if the client is queued, and therefore exempt from the idle timeout.
-    pub fn is_queued(&self) -> bool {
+    pub(crate) fn is_queued(&self) -> bool {
         self.status.load(Ordering::Acquire) == QUEUED
     }
 
     /// Returns `true` if the client has been assigned an id, possibly by another connection's task.
-    pub fn has_id(&self) -> bool {
+    pub(crate) fn has_id(&self) -> bool {
         self.status.load(Ordering::Acquire) == HAS_ID
     }
 }
 
 /// A fleet of test clients and its coordinator.
-pub struct Fleet {
+pub(crate) struct Fleet {
     /// Used to publish events.
     pub server: Arc<Server>,
     data_dir: PathBuf,
@@ -85,7 +85,7 @@ struct State {
 
 impl Fleet {
     /// Creates an empty fleet that archives its reports in `data_dir`.
-    pub fn new(server: Arc<Server>, data_dir: PathBuf) -> Arc<Fleet> {
+    pub(crate) fn new(server: Arc<Server>, data_dir: PathBuf) -> Arc<Fleet> {
         let state = State {
             coordinator: Coordinator::new(&server.hub.name),
             members: HashMap::new(),
@@ -101,7 +101,7 @@ impl Fleet {
     }
 
     /// Checks that a client may participate, which requires write access to the reports channel.
-    pub fn authorize(&self, member: &Member) -> Result<(), ProtocolError> {
+    pub(crate) fn authorize(&self, member: &Member) -> Result<(), ProtocolError> {
         member.caller.authorize(
             Permission::Write,
             SubjectKind::Channel,
@@ -111,7 +111,7 @@ impl Fleet {
     }
 
     /// Handles a valid line.
-    pub fn handle_line(
+    pub(crate) fn handle_line(
         &self,
         member: &Arc<Member>,
         line: Line,
@@ -141,7 +141,7 @@ impl Fleet {
     }
 
     /// Logs an invalid line and publishes an event for it, subject to a rate limit.
-    pub fn handle_invalid_line(
+    pub(crate) fn handle_invalid_line(
         &self,
         member: &Member,
         line: &[u8],
@@ -168,7 +168,7 @@ impl Fleet {
         self.perform_effects(turn);
     }
 
-    pub fn handle_disconnect(&self, member: &Member, reason: &str, turn: &mut TurnContext) {
+    pub(crate) fn handle_disconnect(&self, member: &Member, reason: &str, turn: &mut TurnContext) {
         {
             let mut state = self.state.lock();
             state

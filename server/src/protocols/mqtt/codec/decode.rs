@@ -22,7 +22,7 @@ const DUP: u8 = 0x08;
 
 /// A control packet sent by a client.
 #[derive(Debug, PartialEq)]
-pub enum Packet<'a> {
+pub(crate) enum Packet<'a> {
     Connect(Box<Connect<'a>>),
     /// `PUBLISH`, with its packet ID (0 for QoS 0).
     Publish(ApplicationMessage<'a>, u16),
@@ -41,7 +41,7 @@ pub enum Packet<'a> {
 
 /// A `CONNECT` packet.
 #[derive(Debug, PartialEq)]
-pub struct Connect<'a> {
+pub(crate) struct Connect<'a> {
     pub version: Version,
     /// Whether the client is a Mosquitto bridge, which implies No Local and Retain As Published.
     pub is_bridge: bool,
@@ -62,7 +62,7 @@ pub struct Connect<'a> {
 
 /// The message in a `PUBLISH`, or the will in a `CONNECT`.
 #[derive(Debug, PartialEq)]
-pub struct ApplicationMessage<'a> {
+pub(crate) struct ApplicationMessage<'a> {
     /// Empty if a topic alias is used instead. Not yet validated; see [`validate_topic`].
     pub topic: &'a str,
     pub qos: u8,
@@ -73,11 +73,11 @@ pub struct ApplicationMessage<'a> {
 
 /// `(identifier, value)` pairs, in wire order.
 #[derive(Debug, Default, PartialEq)]
-pub struct Properties<'a>(pub Vec<(u8, Value<'a>)>);
+pub(crate) struct Properties<'a>(pub Vec<(u8, Value<'a>)>);
 
 /// The value of a property.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub enum Value<'a> {
+pub(crate) enum Value<'a> {
     Number(u32),
     Text(&'a str),
     Bytes(&'a [u8]),
@@ -85,13 +85,13 @@ pub enum Value<'a> {
 }
 
 impl Properties<'_> {
-    pub fn contains(&self, id: u8) -> bool {
+    pub(crate) fn contains(&self, id: u8) -> bool {
         self.0.iter().any(|(property_id, _)| *property_id == id)
     }
 
     /// Returns the value of a numeric property.
     #[inline]
-    pub fn number(&self, id: u8) -> Option<u32> {
+    pub(crate) fn number(&self, id: u8) -> Option<u32> {
         self.0.iter().find_map(|property| match *property {
             (property_id, Value::Number(number)) if property_id == id => Some(number),
             _ => None,
@@ -101,7 +101,7 @@ impl Properties<'_> {
 
 /// A version of the protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Version {
+pub(crate) enum Version {
     V31,
     V311,
     V5,
@@ -109,7 +109,7 @@ pub enum Version {
 
 impl Version {
     /// Returns the protocol version of the `CONNECT` at the start of `bytes`, defaulting to 3.1.1.
-    pub fn detect(bytes: &[u8]) -> Version {
+    pub(crate) fn detect(bytes: &[u8]) -> Version {
         let mut reader = Reader {
             rest: bytes.get(1..).unwrap_or_default(),
             version: Version::V311,
@@ -129,7 +129,7 @@ impl Version {
 /// Decodes the first packet in `bytes` and returns it with its length, or `None` if it is
 /// incomplete.
 #[inline]
-pub fn decode(
+pub(crate) fn decode(
     bytes: &[u8],
     version: Version,
     max_len: usize,
@@ -170,7 +170,7 @@ pub fn decode(
 
 /// Validates the topic name of a published message.
 #[inline]
-pub fn validate_topic(topic: &str) -> Result<()> {
+pub(crate) fn validate_topic(topic: &str) -> Result<()> {
     let is_valid = !topic.is_empty()
         && topic
             .chars()

@@ -106,7 +106,7 @@ impl WireFormat {
 
 /// Appends a variable byte integer (MQTT 5.0, section 1.5.5).
 #[inline]
-pub fn push_varint(mut number: usize, out: &mut Vec<u8>) {
+pub(crate) fn push_varint(mut number: usize, out: &mut Vec<u8>) {
     while number >= 0x80 {
         out.push(number as u8 | 0x80);
         number >>= 7;
@@ -115,7 +115,7 @@ pub fn push_varint(mut number: usize, out: &mut Vec<u8>) {
 }
 
 /// Appends length-prefixed binary data, truncated to 65,535 bytes.
-pub fn push_bytes(bytes: &[u8], out: &mut Vec<u8>) {
+pub(crate) fn push_bytes(bytes: &[u8], out: &mut Vec<u8>) {
     let length = u16::try_from(bytes.len()).unwrap_or(u16::MAX);
     out.extend(length.to_be_bytes());
     out.extend_from_slice(&bytes[..length.into()]);
@@ -123,19 +123,19 @@ pub fn push_bytes(bytes: &[u8], out: &mut Vec<u8>) {
 
 /// Appends a length-prefixed string. It may come from another protocol, so characters that MQTT
 /// forbids become spaces.
-pub fn push_text(text: &str, out: &mut Vec<u8>) {
+pub(crate) fn push_text(text: &str, out: &mut Vec<u8>) {
     let text = &text[..text.floor_char_boundary(u16::MAX.into())];
     push_bytes(text.replace(|c| !is_printable(c), " ").as_bytes(), out);
 }
 
 /// Encodes a string property.
-pub fn text_property(id: u8, text: &str) -> Vec<u8> {
+pub(crate) fn text_property(id: u8, text: &str) -> Vec<u8> {
     let mut out = vec![id];
     push_text(text, &mut out);
     out
 }
 
 /// Encodes a four-byte integer property.
-pub fn u32_property(id: u8, number: u32) -> impl Iterator<Item = u8> {
+pub(crate) fn u32_property(id: u8, number: u32) -> impl Iterator<Item = u8> {
     [id].into_iter().chain(number.to_be_bytes())
 }

@@ -39,7 +39,7 @@ const QOS_ONLY_HEADERS: [&str; 3] = [
 /// Converts a client's message to a hub message. The expiry interval is ignored if `now_ms` is
 /// `None`.
 #[inline]
-pub fn to_hub_message<'a>(
+pub(crate) fn to_hub_message<'a>(
     incoming: &decode::ApplicationMessage<'a>,
     now_ms: Option<i64>,
 ) -> Result<Message<'a>, ProtocolError> {
@@ -93,7 +93,7 @@ pub fn to_hub_message<'a>(
 }
 
 /// Sets a message to expire `seconds` after `now_ms`. As in Mosquitto, 0 means never.
-pub fn set_expiry(message: &mut Message<'_>, seconds: Option<u32>, now_ms: i64) {
+pub(crate) fn set_expiry(message: &mut Message<'_>, seconds: Option<u32>, now_ms: i64) {
     if let Some(seconds @ 1..) = seconds {
         message.headers.append(
             EXPIRES_HEADER,
@@ -103,7 +103,7 @@ pub fn set_expiry(message: &mut Message<'_>, seconds: Option<u32>, now_ms: i64) 
 }
 
 /// Marks a message as a redelivery and records its number of failed attempts.
-pub fn set_attempts(message: &mut Message<'_>, attempts: u8) {
+pub(crate) fn set_attempts(message: &mut Message<'_>, attempts: u8) {
     message
         .headers
         .set(ATTEMPTS_HEADER, itoa::Buffer::new().format(attempts));
@@ -262,7 +262,7 @@ fn push_property(name: &str, value: &str, out: &mut Vec<u8>) {
 
 /// Extracts the payload, headers and reply channel of a message.
 #[inline]
-pub fn to_item<'a>(message: &MessageRef<'a>) -> Item<'a> {
+pub(crate) fn to_item<'a>(message: &MessageRef<'a>) -> Item<'a> {
     Item {
         payload: message.payload,
         headers: message.headers,
@@ -272,7 +272,7 @@ pub fn to_item<'a>(message: &MessageRef<'a>) -> Item<'a> {
 
 /// Packs the subscription options that affect the encoding of a QoS 0 message. Subscribers with
 /// equal keys receive identical bytes.
-pub fn encoding_key(subscription_id: u32, retain_as_published: bool) -> u64 {
+pub(crate) fn encoding_key(subscription_id: u32, retain_as_published: bool) -> u64 {
     2 * u64::from(subscription_id) + u64::from(retain_as_published)
 }
 
@@ -345,7 +345,7 @@ const fn format_of<const IS_V5: bool, const IS_WEBSOCKET: bool>() -> Format {
 }
 
 /// Returns the hub output format that corresponds to `wire`.
-pub fn output_format(wire: WireFormat) -> &'static Format {
+pub(crate) fn output_format(wire: WireFormat) -> &'static Format {
     static FORMATS: [[Format; 2]; 2] = [
         [format_of::<false, false>(), format_of::<false, true>()],
         [format_of::<true, false>(), format_of::<true, true>()],

@@ -29,7 +29,7 @@ const MAX_IN_FLIGHT: u32 = 128;
 const MAX_WILL_BYTES: usize = u16::MAX as usize;
 
 /// The protocol state of a connection until its `CONNACK` is sent.
-pub struct Handshake {
+pub(crate) struct Handshake {
     mqtt: Arc<Mqtt>,
     client: Arc<Client>,
     wire: WireFormat,
@@ -47,7 +47,7 @@ struct PendingOpen {
 }
 
 impl Handshake {
-    pub fn new(mqtt: &Arc<Mqtt>, client: &Arc<Client>, is_websocket: bool) -> Handshake {
+    pub(crate) fn new(mqtt: &Arc<Mqtt>, client: &Arc<Client>, is_websocket: bool) -> Handshake {
         Handshake {
             mqtt: mqtt.clone(),
             client: client.clone(),

@@ -28,7 +28,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 /// The maximum number of topic aliases per client. Mosquitto allows 10.
-pub const MAX_TOPIC_ALIASES: u8 = 64;
+pub(super) const MAX_TOPIC_ALIASES: u8 = 64;
 
 /// The number of reads allowed while responses wait for a commit. Reading ahead picks up a
 /// `DISCONNECT`, and the limit keeps new packets from delaying the responses indefinitely.
@@ -37,7 +37,7 @@ const MAX_READ_AHEAD: u8 = 8;
 const SCAN_PAUSE: Duration = Duration::from_millis(1);
 
 /// The protocol state of a connection after its `CONNACK`.
-pub struct Connection {
+pub(super) struct Connection {
     mqtt: Arc<Mqtt>,
     client: Arc<Client>,
     caller: Caller,
@@ -99,7 +99,7 @@ enum Response {
 }
 
 /// Closes a connection with an error, sending `close_frame` as its final bytes.
-pub fn close(
+pub(super) fn close(
     mqtt: &Mqtt,
     client: &Arc<Client>,
     MqttError(reason, message): MqttError,
@@ -132,7 +132,7 @@ struct PendingPublishes<'b> {
 
 impl Connection {
     /// Creates the connection for a client whose session is open.
-    pub fn new(
+    pub(super) fn new(
         mqtt: &Arc<Mqtt>,
         client: &Arc<Client>,
         session: Arc<Session>,

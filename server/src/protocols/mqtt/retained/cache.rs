@@ -12,7 +12,7 @@ use std::time::Instant;
 /// The estimated memory of a cached message, excluding its channel and content.
 const OVERHEAD_BYTES: usize = 128;
 
-pub struct RetainedMessage {
+pub(crate) struct RetainedMessage {
     pub content: Message<'static>,
     /// The expiry time in milliseconds since the Unix epoch, or `i64::MAX` for none.
     pub expires_ms: i64,
@@ -46,13 +46,13 @@ impl RetainedMessage {
 }
 
 /// Returns the bytes that a message counts against its owner's quota.
-pub fn charged_bytes(channel: &str, message: &Message<'_>) -> usize {
+pub(super) fn charged_bytes(channel: &str, message: &Message<'_>) -> usize {
     OVERHEAD_BYTES + channel.len() + message.bytes()
 }
 
 /// An update to a channel's retained message that has not been saved yet.
 #[derive(Clone)]
-pub struct BufferedUpdate {
+pub(super) struct BufferedUpdate {
     /// The sequence number of the update, across all channels.
     pub number: u64,
     /// The message, or `None` for a deletion.
@@ -66,7 +66,7 @@ pub struct BufferedUpdate {
 
 /// The retained messages by channel, with their unsaved updates.
 #[derive(Default)]
-pub struct Cache {
+pub(super) struct Cache {
     /// The latest message of each channel, including unsaved updates.
     pub messages: BTreeMap<Arc<str>, Arc<RetainedMessage>>,
     /// The bytes of `messages` charged to each tenant.
@@ -89,14 +89,14 @@ struct Unsaved {
 
 impl Cache {
     /// Returns each channel that has buffered updates, with its updates from oldest to newest.
-    pub fn unsaved(&self) -> impl ExactSizeIterator<Item = (&Arc<str>, &[BufferedUpdate])> {
+    pub(super) fn unsaved(&self) -> impl ExactSizeIterator<Item = (&Arc<str>, &[BufferedUpdate])> {
         self.unsaved
             .iter()
             .map(|(channel, unsaved)| (channel, &unsaved.updates[..]))
     }
 
     /// Applies an update that may be rolled back, and returns its number.
-    pub fn push(
+    pub(super) fn push(
         &mut self,
         channel: &Arc<str>,
         message: Option<Arc<RetainedMessage>>,
@@ -123,7 +123,7 @@ impl Cache {
     }
 
     /// Applies an update that cannot be rolled back, discarding all earlier states.
-    pub fn replace(
+    pub(super) fn replace(
         &mut self,
         channel: &Arc<str>,
         message: Option<Arc<RetainedMessage>>,
@@ -136,7 +136,7 @@ impl Cache {
 
     /// Marks an update as saved at `published_ms`. Earlier updates are discarded, and later ones
     /// are ordered after it.
-    pub fn commit(&mut self, channel: &Arc<str>, number: u64, published_ms: i64) {
+    pub(super) fn commit(&mut self, channel: &Arc<str>, number: u64, published_ms: i64) {
         self.remove_updates(channel, |unsaved| {
             let count = unsaved
                 .updates
@@ -150,14 +150,14 @@ impl Cache {
         });
     }
 
-    pub fn roll_back(&mut self, channel: &Arc<str>, number: u64) {
+    pub(super) fn roll_back(&mut self, channel: &Arc<str>, number: u64) {
         self.remove_updates(channel, |unsaved| {
             unsaved.updates.retain(|update| update.number != number)
         });
     }
 
     /// Applies a database row. Any buffered updates of the channel still take precedence.
-    pub fn put_stored(&mut self, channel: &Arc<str>, message: Option<Arc<RetainedMessage>>) {
+    pub(super) fn put_stored(&mut self, channel: &Arc<str>, message: Option<Arc<RetainedMessage>>) {
         match self.unsaved.get_mut(channel) {
             Some(unsaved) => unsaved.stored = message,
             None => drop(self.put(channel, message)),
@@ -165,7 +165,7 @@ impl Cache {
     }
 
     /// Drops the messages that have expired by `now_ms`. Returns whether there were any.
-    pub fn expire(&mut self, now_ms: i64) -> bool {
+    pub(super) fn expire(&mut self, now_ms: i64) -> bool {
         let count = self.expiries.len();
         while let Some((_, channel)) = self
             .expiries

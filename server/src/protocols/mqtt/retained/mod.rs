@@ -16,7 +16,7 @@ pub(crate) mod scan;
 #[cfg(test)]
 mod tests;
 
-pub use cache::RetainedMessage;
+pub(super) use cache::RetainedMessage;
 
 use super::quota;
 use super::sessions::packet_ids::PacketIds;
@@ -56,7 +56,7 @@ const CAPACITY_PERCENT: usize = 90;
 const ROWS_PER_TURN: usize = 500;
 
 /// This server's view of the hub's retained messages.
-pub struct RetainedStore {
+pub(super) struct RetainedStore {
     server: Arc<Server>,
     state: Mutex<State>,
     wake: Event,
@@ -142,7 +142,7 @@ impl State {
 
 impl RetainedStore {
     /// Creates an empty cache.
-    pub fn new(server: &Arc<Server>) -> Arc<RetainedStore> {
+    pub(super) fn new(server: &Arc<Server>) -> Arc<RetainedStore> {
         Arc::new(RetainedStore {
             server: server.clone(),
             state: Mutex::default(),
@@ -153,7 +153,7 @@ impl RetainedStore {
     }
 
     /// Loads the cache and starts its task. Fails with `storage` if the database cannot be read.
-    pub async fn start(
+    pub(super) async fn start(
         self: &Arc<Self>,
         engine: &Engine,
         writer: &Arc<Writer>,
@@ -179,7 +179,7 @@ impl RetainedStore {
     }
 
     /// Returns the first message whose channel sorts at or after `from`.
-    pub fn first_from(&self, from: &str) -> Option<(Arc<str>, Arc<RetainedMessage>)> {
+    pub(super) fn first_from(&self, from: &str) -> Option<(Arc<str>, Arc<RetainedMessage>)> {
         let state = self.state.lock();
         let mut range = state
             .cache
@@ -192,7 +192,7 @@ impl RetainedStore {
 
     /// Returns `true` if the live copy of `message` has reached every local subscription that will
     /// receive it.
-    pub fn is_settled(&self, message: &RetainedMessage) -> bool {
+    pub(super) fn is_settled(&self, message: &RetainedMessage) -> bool {
         self.barrier.get().is_none() || self.state.lock().is_settled(message.seen_at)
     }
 
@@ -200,7 +200,7 @@ impl RetainedStore {
     ///
     /// # Errors
     /// Returns `not-allowed` for an inbox, and `too-many` if the quota would be exceeded.
-    pub fn check(
+    pub(super) fn check(
         &self,
         owner: Tenant,
         channel: &str,
@@ -234,7 +234,7 @@ impl RetainedStore {
 
     /// Retains a message that has passed [`RetainedStore::check`], saving it in the background. An
     /// empty payload deletes the retained message.
-    pub fn set(&self, owner: Tenant, channel: &str, message: Message<'_>) {
+    pub(super) fn set(&self, owner: Tenant, channel: &str, message: Message<'_>) {
         let (channel, message) = (Arc::from(channel), to_retained(message, owner));
         let mut state = self.state.lock();
         let is_blind = message.is_none() && !state.cache.messages.contains_key(&channel);
@@ -253,7 +253,7 @@ impl RetainedStore {
     /// rolled back.
     ///
     /// Returns the receipt with which to publish the message.
-    pub fn stage(
+    pub(super) fn stage(
         self: &Arc<Self>,
         owner: Tenant,
         channel: &str,
@@ -281,7 +281,7 @@ impl RetainedStore {
     /// or receive one twice. The wait times out if the database or a peer is unavailable.
     /// `stored_messages` must complete once the live copies routed through the database have been
     /// delivered.
-    pub fn catch_up(
+    pub(super) fn catch_up(
         self: &Arc<Self>,
         client: &Arc<Client>,
         stored_messages: impl Future + Send + 'static,
@@ -330,7 +330,7 @@ impl RetainedStore {
     }
 
     /// Saves the buffered updates that are not staged, unless the database is failing.
-    pub async fn flush(&self) {
+    pub(super) async fn flush(&self) {
         let saved = {
             let mut state = self.state.lock();
             if state.cache.unsaved().len() == 0 || state.writes_failing {

@@ -12,7 +12,7 @@ use hubbub_hub::TurnContext;
 use std::sync::Arc;
 
 /// A cursor over the retained messages that a subscription has yet to receive.
-pub struct RetainedScan {
+pub(crate) struct RetainedScan {
     pub filter: TopicFilter,
     parsed: ParsedFilter,
     /// The inclusive lower bound of the remaining channels.
@@ -22,7 +22,7 @@ pub struct RetainedScan {
 }
 
 /// The result of [`RetainedScan::step`].
-pub enum ScanStep {
+pub(crate) enum ScanStep {
     /// There may be more messages.
     More,
     /// The live copy of the next message may still be in flight. Call [`RetainedStore::catch_up`],
@@ -34,7 +34,7 @@ pub enum ScanStep {
 
 impl RetainedScan {
     /// Starts a scan. Returns `None` if the subscription has no retained messages pending.
-    pub fn new(filter: TopicFilter) -> Option<RetainedScan> {
+    pub(crate) fn new(filter: TopicFilter) -> Option<RetainedScan> {
         let parsed = filter.retained_pending.then(|| filter.parse())?.ok()?;
         let literal = parsed
             .pattern
@@ -50,7 +50,7 @@ impl RetainedScan {
     }
 
     /// Examines the next message, and sends it if it matches.
-    pub fn step(
+    pub(crate) fn step(
         &mut self,
         retained: &RetainedStore,
         session: &Session,

@@ -29,7 +29,7 @@ const ROWS_PER_CHANGE: usize = 16;
 const OVERHEAD_BYTES: usize = 96;
 
 /// A buffered database write.
-pub enum SessionWrite {
+pub(crate) enum SessionWrite {
     /// Queues messages for sessions that have no connection on this server.
     Enqueue(EnqueueBatch),
     /// Saves the progress of a connection's queue.
@@ -41,7 +41,7 @@ pub enum SessionWrite {
 }
 
 /// The shared-subscription messages that a terminated session left unacknowledged.
-pub struct Redelivery {
+pub(crate) struct Redelivery {
     pub entries: Vec<QueueEntry>,
     /// The session's principal, as JSON.
     pub principal: String,
@@ -52,7 +52,7 @@ pub struct Redelivery {
 }
 
 /// Consecutive messages of one channel, to be queued for a set of persistent subscriptions.
-pub struct EnqueueBatch {
+pub(crate) struct EnqueueBatch {
     pub channel: String,
     pub messages: Vec<(MessageId, MessageAttributes, Message<'static>)>,
     pub targets: Vec<Target>,
@@ -65,7 +65,7 @@ pub struct EnqueueBatch {
 
 impl EnqueueBatch {
     /// Creates a batch with owned copies of `messages`.
-    pub fn new(
+    pub(crate) fn new(
         channel: &str,
         messages: &[(MessageId, MessageAttributes, &Item<'_>)],
         targets: Vec<Target>,
@@ -87,7 +87,7 @@ impl EnqueueBatch {
 
 /// The changes to a connection's queue since the last write.
 #[derive(Default)]
-pub struct QueueProgress {
+pub(crate) struct QueueProgress {
     /// New entries that were not acknowledged in time.
     pub add: Vec<QueueEntry>,
     /// Stored entries that have since been sent or released.
@@ -100,7 +100,7 @@ pub struct QueueProgress {
 }
 
 impl QueueProgress {
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.add.is_empty() && self.update.is_empty() && self.remove.is_empty()
     }
 }
@@ -142,7 +142,7 @@ impl SessionWrite {
 
 /// The writes waiting to be committed, and the schedule of the task that commits them.
 #[derive(Default)]
-pub struct WriteBuffer {
+pub(crate) struct WriteBuffer {
     state: Mutex<State>,
     wake: Event,
 }
@@ -168,7 +168,7 @@ impl State {
 
 impl WriteBuffer {
     /// Adds a write, to be committed no later than `at`.
-    pub fn push(&self, write: SessionWrite, at: Instant) {
+    pub(crate) fn push(&self, write: SessionWrite, at: Instant) {
         let mut state = self.state.lock();
         self.wake_if_earlier(&state, at);
         state.write_at = Some(state.write_at.map_or(at, |scheduled| scheduled.min(at)));
@@ -177,7 +177,7 @@ impl WriteBuffer {
     }
 
     /// Schedules a session's progress to be saved at `at`.
-    pub fn schedule(&self, session: SessionKey, at: Instant) {
+    pub(crate) fn schedule(&self, session: SessionKey, at: Instant) {
         let mut state = self.state.lock();
         self.wake_if_earlier(&state, at);
         state.dirty.insert((at, session));
@@ -185,7 +185,7 @@ impl WriteBuffer {
 
     /// Returns a future that completes once the task has attempted all earlier writes and refreshed
     /// the index. It fails if the refresh fails.
-    pub fn sync(&self) -> oneshot::Receiver<()> {
+    pub(crate) fn sync(&self) -> oneshot::Receiver<()> {
         let (sender, receiver) = oneshot::channel();
         self.state.lock().waiters.push(sender);
         self.wake.notify(1);
@@ -193,27 +193,27 @@ impl WriteBuffer {
     }
 
     /// Returns the size of the buffered messages in bytes.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.state.lock().bytes
     }
 
     /// Listens for a new waiter or an earlier [`WriteBuffer::deadline`].
-    pub fn listen(&self) -> EventListener {
+    pub(crate) fn listen(&self) -> EventListener {
         self.wake.listen()
     }
 
     /// Returns when the next write or progress save is due.
-    pub fn deadline(&self) -> Option<Instant> {
+    pub(crate) fn deadline(&self) -> Option<Instant> {
         self.state.lock().deadline()
     }
 
     /// Takes the waiters of [`WriteBuffer::sync`]. Dropping them fails their futures.
-    pub fn take_waiters(&self) -> Vec<oneshot::Sender<()>> {
+    pub(crate) fn take_waiters(&self) -> Vec<oneshot::Sender<()>> {
         std::mem::take(&mut self.state.lock().waiters)
     }
 
     /// Takes a session whose progress is due.
-    pub fn take_dirty(&self, now: Instant) -> Option<SessionKey> {
+    pub(crate) fn take_dirty(&self, now: Instant) -> Option<SessionKey> {
         let dirty = &mut self.state.lock().dirty;
         dirty.first().filter(|(at, _)| *at <= now)?;
         dirty.pop_first().map(|(_, key)| key)
@@ -221,7 +221,7 @@ impl WriteBuffer {
 
     /// Takes all writes, split into transactions, if any is due by `now`. If `now` is `None`, takes
     /// them unconditionally.
-    pub fn take_writes(&self, now: Option<Instant>) -> VecDeque<Vec<SessionWrite>> {
+    pub(crate) fn take_writes(&self, now: Option<Instant>) -> VecDeque<Vec<SessionWrite>> {
         let writes = {
             let mut state = self.state.lock();
             if state
@@ -252,7 +252,7 @@ impl WriteBuffer {
     }
 
     /// Returns failed writes to the front of the buffer, to be retried at `at`.
-    pub fn retry(&self, writes: Vec<SessionWrite>, at: Instant) {
+    pub(crate) fn retry(&self, writes: Vec<SessionWrite>, at: Instant) {
         let mut state = self.state.lock();
         for write in writes.into_iter().rev() {
             state.write_at.get_or_insert(at);

@@ -23,7 +23,7 @@ const LONG_QUEUE_BYTES: usize = 64 << 10;
 
 /// Applies `writes` and returns the fencing tokens that turned out to be stale. Runs on the store's
 /// writer thread.
-pub fn commit(
+pub(super) fn commit(
     sql: &mut dyn Sql,
     writes: &[SessionWrite],
     limits: &Limits,

@@ -13,7 +13,7 @@ use std::time::Instant;
 
 /// The party waiting for the holds of one batch. It is dropped when the last hold is released or
 /// fails.
-pub enum AckWaiter {
+pub(crate) enum AckWaiter {
     /// The publisher's connection.
     Publisher(PendingCommand),
     /// The task that relays or redelivers the batch. It receives `()` on failure.
@@ -24,7 +24,7 @@ pub enum AckWaiter {
 ///
 /// Any clone can release it. Dropping the last clone of an unreleased hold fails the batch.
 #[derive(Clone)]
-pub struct AckHold(Arc<Shared>);
+pub(crate) struct AckHold(Arc<Shared>);
 
 struct Shared {
     waiter: Mutex<Option<Arc<AckWaiter>>>,
@@ -33,7 +33,7 @@ struct Shared {
 
 impl AckHold {
     /// Creates a hold. `deadline` bounds the wait during a database outage.
-    pub fn new(waiter: &Arc<AckWaiter>, deadline: Instant) -> AckHold {
+    pub(crate) fn new(waiter: &Arc<AckWaiter>, deadline: Instant) -> AckHold {
         AckHold(Arc::new(Shared {
             waiter: Mutex::new(Some(waiter.clone())),
             deadline,
@@ -42,7 +42,7 @@ impl AckHold {
 
     /// Creates an independent hold on the same batch. Returns `None` if this one has been released
     /// or has failed.
-    pub fn fork(&self) -> Option<AckHold> {
+    pub(crate) fn fork(&self) -> Option<AckHold> {
         self.0
             .waiter
             .lock()
@@ -51,12 +51,12 @@ impl AckHold {
     }
 
     /// Releases the hold, because the copy is committed, acknowledged, or not owed to its session.
-    pub fn release(&self) {
+    pub(crate) fn release(&self) {
         self.0.waiter.lock().take();
     }
 
     /// Returns `true` if the deadline has passed, in which case an unreleased hold fails the batch.
-    pub fn expire(&self, now: Instant) -> bool {
+    pub(crate) fn expire(&self, now: Instant) -> bool {
         let is_due = self.0.deadline <= now;
         if is_due {
             self.0.fail();

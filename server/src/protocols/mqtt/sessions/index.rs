@@ -16,16 +16,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
 /// The estimated memory of a cached session, excluding its subscriptions.
-pub const SESSION_BYTES: usize = 512;
+pub(crate) const SESSION_BYTES: usize = 512;
 
 /// Estimates the memory of a cached subscription in bytes. Each filter level may need a trie node.
-pub fn filter_bytes(text: &str) -> usize {
+pub(crate) fn filter_bytes(text: &str) -> usize {
     256 + 2 * text.len() + 128 * text.split('/').count()
 }
 
 /// The cached row of a persistent session. Subscriptions are updated in place; any other change
 /// replaces the whole value.
-pub struct StoredSession {
+pub(crate) struct StoredSession {
     pub key: SessionKey,
     /// The session ID and its current fencing token.
     pub fence: Fence,
@@ -59,7 +59,7 @@ pub struct StoredSession {
 
 impl StoredSession {
     /// Returns the bytes charged for this session.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         let filters: usize = self
             .subscriptions
             .read()
@@ -69,7 +69,7 @@ impl StoredSession {
         SESSION_BYTES + self.extra_bytes + filters
     }
 
-    pub fn filters(&self) -> Vec<TopicFilter> {
+    pub(crate) fn filters(&self) -> Vec<TopicFilter> {
         self.subscriptions
             .read()
             .values()
@@ -78,7 +78,7 @@ impl StoredSession {
     }
 
     /// Returns a target for each route that can queue messages.
-    pub fn targets(self: &Arc<Self>) -> Vec<Target> {
+    pub(crate) fn targets(self: &Arc<Self>) -> Vec<Target> {
         self.subscriptions
             .read()
             .values()
@@ -87,7 +87,7 @@ impl StoredSession {
     }
 
     /// Returns `true` if `row` differs from this session only in its subscriptions.
-    pub fn has_same_state(&self, row: &sessions::Session) -> bool {
+    pub(crate) fn has_same_state(&self, row: &sessions::Session) -> bool {
         let Identity {
             holder,
             expiry_s,
@@ -110,7 +110,7 @@ impl StoredSession {
     }
 
     /// Converts the session to a row, filling in only the fields that an index needs.
-    pub fn to_row(&self) -> sessions::Session {
+    pub(crate) fn to_row(&self) -> sessions::Session {
         let identity = Identity {
             key: self.key.to_string(),
             client_id: String::new(),
@@ -133,14 +133,14 @@ impl StoredSession {
 }
 
 /// A subscription of a persistent session.
-pub struct StoredSubscription {
+pub(crate) struct StoredSubscription {
     pub filter: TopicFilter,
     /// One route per pattern of the filter. Empty for QoS 0, which is never queued.
     routes: Vec<Arc<StoredRoute>>,
 }
 
 impl StoredSubscription {
-    pub fn new(row: sessions::Subscription) -> StoredSubscription {
+    pub(crate) fn new(row: sessions::Subscription) -> StoredSubscription {
         let filter = TopicFilter::from(row);
         let mut routes = Vec::new();
         if let Some(Ok(ParsedFilter {
@@ -162,7 +162,7 @@ impl StoredSubscription {
     }
 
     /// Pairs each route with `session`.
-    pub fn targets<'a>(
+    pub(crate) fn targets<'a>(
         &'a self,
         session: &'a Arc<StoredSession>,
     ) -> impl Iterator<Item = Target> + 'a {
@@ -179,7 +179,7 @@ impl StoredSubscription {
 }
 
 /// One pattern of a stored subscription.
-pub struct StoredRoute {
+pub(crate) struct StoredRoute {
     pub filter: TopicFilter,
     pub pattern: Pattern,
     /// The group name, if the subscription is shared.
@@ -188,7 +188,7 @@ pub struct StoredRoute {
 
 /// A session and one of its routes.
 #[derive(Clone)]
-pub struct Target {
+pub(crate) struct Target {
     pub session: Arc<StoredSession>,
     route: Arc<StoredRoute>,
     /// The group on whose behalf this target was selected, if any.
@@ -196,7 +196,7 @@ pub struct Target {
 }
 
 impl Target {
-    pub fn route(&self) -> &StoredRoute {
+    pub(crate) fn route(&self) -> &StoredRoute {
         &self.route
     }
 
@@ -207,7 +207,7 @@ impl Target {
 
 /// All persistent sessions, searchable by key and by channel.
 #[derive(Default)]
-pub struct SessionIndex {
+pub(crate) struct SessionIndex {
     sessions: HashMap<SessionKey, Arc<StoredSession>>,
     tree: PatternTree<Subscribers>,
     /// The bytes charged to each tenant.
@@ -235,16 +235,16 @@ impl AsRef<Pattern> for Subscribers {
 }
 
 impl SessionIndex {
-    pub fn get(&self, key: SessionKey) -> Option<&Arc<StoredSession>> {
+    pub(crate) fn get(&self, key: SessionKey) -> Option<&Arc<StoredSession>> {
         self.sessions.get(&key)
     }
 
-    pub fn all(&self) -> Vec<Arc<StoredSession>> {
+    pub(crate) fn all(&self) -> Vec<Arc<StoredSession>> {
         self.sessions.values().cloned().collect()
     }
 
     /// Returns the origin of each server that has connected sessions, with their count.
-    pub fn holders(&self) -> Vec<(Arc<str>, usize)> {
+    pub(crate) fn holders(&self) -> Vec<(Arc<str>, usize)> {
         self.holders
             .iter()
             .map(|(origin, count)| (origin.clone(), *count))
@@ -252,12 +252,12 @@ impl SessionIndex {
     }
 
     /// Returns whether any subscription may queue messages.
-    pub fn has_targets(&self) -> bool {
+    pub(crate) fn has_targets(&self) -> bool {
         !self.tree.is_empty() || self.pushed.is_some()
     }
 
     /// Returns the QoS 1 and 2 subscriptions that match `channel`.
-    pub fn matching(&self, channel: &str) -> Vec<Target> {
+    pub(crate) fn matching(&self, channel: &str) -> Vec<Target> {
         let mut found = Vec::new();
         self.tree.for_each_match(channel, &mut |node| {
             found.extend(node.targets.read().values().cloned())
@@ -271,7 +271,7 @@ impl SessionIndex {
 
     /// Updates the `targets` that an older index found for `channel`. For each session in this
     /// index, its non-shared subscriptions replace the older ones.
-    pub fn overlay(&self, channel: &str, targets: &mut Vec<Target>) {
+    pub(crate) fn overlay(&self, channel: &str, targets: &mut Vec<Target>) {
         targets.retain(|target| {
             target.route().group.is_some() || self.get(target.session.key).is_none()
         });
@@ -283,13 +283,13 @@ impl SessionIndex {
     }
 
     /// Returns the table version up to which all changes have been applied.
-    pub fn version(&self) -> i64 {
+    pub(crate) fn version(&self) -> i64 {
         self.version
     }
 
     /// Records that all changes up to `version` have been applied, and drops the pushed sessions
     /// that are now obsolete.
-    pub fn advance(&mut self, version: i64, is_snapshot: bool) {
+    pub(crate) fn advance(&mut self, version: i64, is_snapshot: bool) {
         self.version = version;
         // A snapshot drops them all, because the table may never reach their versions after a
         // failover.
@@ -301,7 +301,7 @@ impl SessionIndex {
 
     /// Adds a session pushed by a peer, unless a newer version is known. It is visible only to
     /// [`SessionIndex::matching`].
-    pub fn push(&mut self, session: Arc<StoredSession>) {
+    pub(crate) fn push(&mut self, session: Arc<StoredSession>) {
         let existing = self
             .pushed
             .as_ref()
@@ -315,7 +315,7 @@ impl SessionIndex {
     }
 
     /// Replaces or removes a session, and returns the old one.
-    pub fn put(
+    pub(crate) fn put(
         &mut self,
         key: SessionKey,
         new: Option<Arc<StoredSession>>,
@@ -352,7 +352,7 @@ impl SessionIndex {
     }
 
     /// Removes the subscriptions in `numbers` from an indexed session, then adds those in `new`.
-    pub fn replace_subscriptions(
+    pub(crate) fn replace_subscriptions(
         &mut self,
         session: &Arc<StoredSession>,
         numbers: &[u64],

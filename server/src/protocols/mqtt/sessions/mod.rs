@@ -52,7 +52,7 @@ use std::time::{Duration, Instant};
 const ATTACH_ATTEMPTS: usize = 3;
 
 /// The state shared by all MQTT connections of a server.
-pub struct Mqtt {
+pub(crate) struct Mqtt {
     pub(super) server: Arc<Server>,
     pub(super) retained: Arc<RetainedStore>,
     /// Whether the peers use the same database.
@@ -87,7 +87,7 @@ struct Runtime {
 }
 
 /// The session parameters from a client's `CONNECT`.
-pub struct SessionRequest {
+pub(super) struct SessionRequest {
     pub client: Arc<Client>,
     pub key: SessionKey,
     pub client_id: String,
@@ -103,7 +103,7 @@ pub struct SessionRequest {
 }
 
 /// A session that is open, but whose `CONNACK` has not been sent.
-pub struct OpenedSession {
+pub(super) struct OpenedSession {
     session: Arc<Session>,
     /// Whether an existing session was resumed.
     pub is_resumed: bool,
@@ -113,7 +113,7 @@ pub struct OpenedSession {
 }
 
 impl Mqtt {
-    pub fn new(server: &Arc<Server>) -> Arc<Mqtt> {
+    pub(crate) fn new(server: &Arc<Server>) -> Arc<Mqtt> {
         Arc::new(Mqtt {
             server: server.clone(),
             retained: RetainedStore::new(server),
@@ -133,7 +133,7 @@ impl Mqtt {
     ///
     /// # Errors
     /// Returns a `storage` error if the database cannot be read.
-    pub async fn start(self: &Arc<Self>, writer: &Arc<Writer>) -> Result<(), ProtocolError> {
+    pub(crate) async fn start(self: &Arc<Self>, writer: &Arc<Writer>) -> Result<(), ProtocolError> {
         let Some(store) = self.server.store.clone() else {
             return Ok(());
         };
@@ -169,7 +169,7 @@ impl Mqtt {
 
     /// Catches up with the cluster and starts processing delayed wills and redeliveries. Call this
     /// after linking to the peers.
-    pub async fn on_linked(self: &Arc<Self>) {
+    pub(crate) async fn on_linked(self: &Arc<Self>) {
         let Some(runtime) = self.runtime.get() else {
             return;
         };
@@ -180,7 +180,7 @@ impl Mqtt {
     }
 
     /// Detaches all connected sessions and flushes the write-behind buffers.
-    pub async fn flush(&self) {
+    pub(crate) async fn flush(&self) {
         let Some(Runtime { writer, .. }) = self.runtime.get() else {
             return;
         };

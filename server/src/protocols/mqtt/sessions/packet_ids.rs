@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 /// The QoS 2 packet IDs of one batch.
-pub struct PacketIds {
+pub(crate) struct PacketIds {
     key: SessionKey,
     fence: Fence,
     buffer: Arc<WriteBuffer>,
@@ -30,7 +30,7 @@ impl PacketIds {
     /// Returns the receipt with which to publish a batch so that its `ids` are persisted. Failures
     /// propagate to `receipt`.
     #[inline]
-    pub fn track(
+    pub(crate) fn track(
         ids: impl Iterator<Item = u16>,
         session: &Session,
         is_v5: bool,
@@ -53,7 +53,7 @@ impl PacketIds {
 
     /// Returns the IDs attached to a receipt by [`PacketIds::track`], unless the batch has failed.
     #[inline]
-    pub fn from_receipt(receipt: Option<&CommitReceipt>) -> Option<&PacketIds> {
+    pub(crate) fn from_receipt(receipt: Option<&CommitReceipt>) -> Option<&PacketIds> {
         receipt
             .filter(|receipt| receipt.failure().is_none())?
             .completion()
@@ -61,7 +61,7 @@ impl PacketIds {
 
     /// Returns the changes that persist the IDs. The caller must either commit them or fail the
     /// receipt.
-    pub fn claim(&self) -> (Fence, Vec<Change>) {
+    pub(crate) fn claim(&self) -> (Fence, Vec<Change>) {
         self.is_claimed.store(true, Ordering::Relaxed);
         (
             self.fence,

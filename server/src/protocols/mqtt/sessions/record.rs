@@ -16,11 +16,11 @@ use std::net::IpAddr;
 /// Identifies a session. Client IDs are scoped to an account, so one account cannot take over
 /// another's session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct SessionKey(u128);
+pub(crate) struct SessionKey(u128);
 
 impl SessionKey {
     /// Derives the key of a client's session.
-    pub fn new(account: &str, client_id: &str) -> SessionKey {
+    pub(crate) fn new(account: &str, client_id: &str) -> SessionKey {
         let hash = Sha256::new()
             .chain_update(account.to_ascii_lowercase())
             .chain_update("/")
@@ -33,7 +33,7 @@ impl SessionKey {
     }
 
     /// Parses the [`Display`](fmt::Display) form.
-    pub fn parse(text: &str) -> Option<SessionKey> {
+    pub(crate) fn parse(text: &str) -> Option<SessionKey> {
         u128::from_str_radix(text, 16).ok().map(SessionKey)
     }
 }
@@ -46,7 +46,7 @@ impl fmt::Display for SessionKey {
 
 /// A message that is published when a client's connection is lost.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Will {
+pub(crate) struct Will {
     pub channel: String,
     #[serde(rename = "draft")]
     pub message: Message<'static>,
@@ -58,7 +58,7 @@ pub struct Will {
 
 /// The will of a closed connection, with the client identity needed to authorize it.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct PendingWill {
+pub(crate) struct PendingWill {
     pub will: Box<Will>,
     pub name: String,
     pub principal: Principal,
@@ -119,7 +119,7 @@ struct JobMetadata<'a> {
 }
 
 /// A queued message, encoded as a job for the durable queue.
-pub struct EncodedJob<'a> {
+pub(crate) struct EncodedJob<'a> {
     /// See [`job_key`].
     pub key: String,
     /// The [`JobMetadata`], as JSON.
@@ -130,7 +130,7 @@ pub struct EncodedJob<'a> {
 
 impl<'a> EncodedJob<'a> {
     /// Encodes a message. `content` is `None` for a QoS 2 message that only awaits `PUBCOMP`.
-    pub fn new(
+    pub(crate) fn new(
         id: EntryId,
         delivery: Delivery,
         content: Option<(&'a str, &'a Message<'a>, Cow<'a, [u8]>)>,
@@ -161,7 +161,7 @@ impl<'a> EncodedJob<'a> {
     }
 
     /// Encodes an entry that is held in memory by the connection with fencing token `token`.
-    pub fn from_entry(entry: &'a QueueEntry, token: Option<i64>) -> EncodedJob<'a> {
+    pub(crate) fn from_entry(entry: &'a QueueEntry, token: Option<i64>) -> EncodedJob<'a> {
         let content = entry
             .message
             .as_deref()
@@ -175,7 +175,7 @@ impl<'a> EncodedJob<'a> {
         )
     }
 
-    pub fn as_new_job(&self) -> NewJob<'_> {
+    pub(crate) fn as_new_job(&self) -> NewJob<'_> {
         let EncodedJob {
             key,
             metadata,
@@ -193,13 +193,13 @@ impl<'a> EncodedJob<'a> {
 }
 
 /// Returns the key of an entry's job.
-pub fn job_key((message, subscription): EntryId) -> String {
+pub(crate) fn job_key((message, subscription): EntryId) -> String {
     format!("{message}/{subscription}")
 }
 
 /// Decodes a job. Returns `None` if it is invalid, or was stored by the connection with `token` and
 /// so is already in memory.
-pub fn decode(job: Job, token: i64) -> Option<QueueEntry> {
+pub(crate) fn decode(job: Job, token: i64) -> Option<QueueEntry> {
     let metadata: JobMetadata<'_> = serde_json::from_str(&job.metadata).ok()?;
     if metadata.token == Some(token) {
         return None;
@@ -214,7 +214,7 @@ pub fn decode(job: Job, token: i64) -> Option<QueueEntry> {
 
 /// Decodes a job from the redelivery queue, along with the principal of its terminated session. The
 /// entry has no ID.
-pub fn decode_redelivery(job: &Job) -> Option<(QueueEntry, Principal)> {
+pub(crate) fn decode_redelivery(job: &Job) -> Option<(QueueEntry, Principal)> {
     let mut metadata: JobMetadata<'_> = serde_json::from_str(&job.metadata).ok()?;
     let principal = metadata.principal.take().unwrap_or_default();
     Some((decode_entry(job, metadata)?, principal))

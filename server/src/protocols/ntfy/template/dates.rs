@@ -21,7 +21,7 @@ const ISO_DATE: &str = "2006-01-02";
 /// The maximum ratio of a formatted time's length to its layout's length, as when `1` becomes `12`.
 const MAX_GROWTH: usize = 2;
 
-pub const FUNCTIONS: &[(&str, Func)] = &[
+pub(super) const FUNCTIONS: &[(&str, Func)] = &[
     ("now", |args| {
         exact_args::<0>(args).and_then(|_| time_to_value(now()))
     }),

@@ -11,7 +11,7 @@ use sha1::Sha1;
 use sha2::{Digest, Sha256, Sha512};
 use std::collections::{HashMap, HashSet};
 
-pub type Result<T = Value> = std::result::Result<T, FuncError>;
+pub(super) type Result<T = Value> = std::result::Result<T, FuncError>;
 
 /// The maximum factor by which escaping enlarges a string, as when `<` becomes `\u003C`.
 const MAX_EXPANSION: usize = 6;
@@ -19,7 +19,7 @@ const MAX_EXPANSION: usize = 6;
 const MAX_WIDTH: usize = 999;
 
 /// Functions that extend or override gtmpl's built-ins.
-pub const FUNCTIONS: &[(&str, Func)] = &[
+pub(super) const FUNCTIONS: &[(&str, Func)] = &[
     ("print", |args| call_expanding(args, funcs::print)),
     ("println", |args| call_expanding(args, funcs::println)),
     ("printf", |args| call_expanding(args, printf)),
@@ -209,7 +209,7 @@ pub const FUNCTIONS: &[(&str, Func)] = &[
 
 /// Converts JSON. Unlike in ntfy, integers stay integers, so that an id is not printed as
 /// `1.234567e+06`.
-pub fn from_json(json: Json) -> Value {
+pub(super) fn from_json(json: Json) -> Value {
     match json {
         Json::Null => Value::Nil,
         Json::Bool(value) => value.into(),
@@ -242,11 +242,11 @@ fn to_json(value: &Value) -> Json {
     }
 }
 
-pub fn error(message: &str) -> FuncError {
+pub(super) fn error(message: &str) -> FuncError {
     FuncError::Generic(message.to_owned())
 }
 
-pub fn exact_args<const N: usize>(args: &[Value]) -> Result<&[Value; N]> {
+pub(super) fn exact_args<const N: usize>(args: &[Value]) -> Result<&[Value; N]> {
     args.try_into()
         .map_err(|_| FuncError::ExactlyXArgs("the function".to_owned(), N))
 }
@@ -259,7 +259,7 @@ fn call_expanding(args: &[Value], function: impl FnOnce(&[Value]) -> Result) -> 
 }
 
 /// Calls `function` with exactly `N` arguments converted to strings.
-pub fn call_with_strings<const N: usize, T: Into<Value>>(
+pub(super) fn call_with_strings<const N: usize, T: Into<Value>>(
     args: &[Value],
     function: fn([String; N]) -> T,
 ) -> Result {
@@ -278,7 +278,7 @@ fn fold_integers(args: &[Value], operation: fn(i64, i64) -> Option<i64>) -> Resu
         .ok_or_else(|| error("integer overflow or division by zero"))
 }
 
-pub fn text(value: &Value) -> String {
+pub(super) fn text(value: &Value) -> String {
     match value {
         Value::Nil | Value::NoValue => String::new(),
         other => other.to_string(),
@@ -297,7 +297,7 @@ fn float(value: &Value) -> f64 {
     }
 }
 
-pub fn integer(value: &Value) -> i64 {
+pub(super) fn integer(value: &Value) -> i64 {
     let exact = if let Value::Number(number) = value {
         number.as_i64()
     } else {

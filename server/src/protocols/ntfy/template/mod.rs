@@ -15,16 +15,16 @@ use sandbox::Sandbox;
 use std::collections::BTreeMap;
 
 /// The fields that may be templates.
-pub const FIELDS: [&str; 10] = [
+pub(super) const FIELDS: [&str; 10] = [
     "title", "message", "priority", "tags", "click", "icon", "actions", "attach", "filename",
     "delay",
 ];
 
 /// Message field values by JSON key.
-pub type Fields = BTreeMap<&'static str, String>;
+pub(super) type Fields = BTreeMap<&'static str, String>;
 
 /// The input for rendering one message.
-pub struct RenderJob {
+pub(crate) struct RenderJob {
     /// The `template` parameter: the name of a built-in format, or `yes`.
     pub name: String,
     /// The fields set by the sender. Each is a template and overrides the built-in format.
@@ -40,7 +40,7 @@ impl RenderJob {
     ///
     /// Fails with 400 if the name is unknown, the data is not JSON, or a template is invalid or
     /// exceeds a limit, and with 413 if the data has too many values.
-    pub fn render(self) -> Result<Fields, HttpError> {
+    pub(crate) fn render(self) -> Result<Fields, HttpError> {
         check_json_size(&self.data)?;
         let data = json::parse(&self.data).map_err(|error| {
             HttpError::new(40042, format!("templates require a JSON body: {error}"))

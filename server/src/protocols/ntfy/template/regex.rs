@@ -19,7 +19,7 @@ const PROGRAM_SIZES: [usize; 4] = [1 << 10, 4 << 10, 16 << 10, 64 << 10];
 const MAX_SEARCH: usize = 1 << 29;
 
 /// The regex functions. All except `regexMatch` return errors like their `must` variants.
-pub const FUNCTIONS: &[(&str, Func)] = &[
+pub(super) const FUNCTIONS: &[(&str, Func)] = &[
     ("regexMatch", is_match),
     ("mustRegexMatch", must_match),
     ("regexFind", find),

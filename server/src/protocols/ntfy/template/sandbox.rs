@@ -38,13 +38,13 @@ thread_local! {
 
 /// The data and limits shared by the templates of one message. Each thread may use only one sandbox
 /// at a time.
-pub struct Sandbox {
+pub(super) struct Sandbox {
     data: Context,
 }
 
 impl Sandbox {
     /// Creates a sandbox, resetting this thread's deadline and memory budget.
-    pub fn new(data: serde_json::Value) -> Sandbox {
+    pub(super) fn new(data: serde_json::Value) -> Sandbox {
         BUDGET.set(MAX_COPIED);
         DEADLINE.set(Instant::now() + MAX_TIME);
         Sandbox {
@@ -53,7 +53,7 @@ impl Sandbox {
     }
 
     /// Renders a template. Errors carry ntfy's error codes.
-    pub fn render(&self, source: &str) -> Result<String, HttpError> {
+    pub(super) fn render(&self, source: &str) -> Result<String, HttpError> {
         if !source.contains("{{") {
             return Ok(source.to_owned());
         }
@@ -87,7 +87,7 @@ impl Sandbox {
 }
 
 /// Deducts `bytes` from the memory budget, or fails if the budget is insufficient.
-pub fn charge(bytes: usize) -> Result<(), FuncError> {
+pub(super) fn charge(bytes: usize) -> Result<(), FuncError> {
     let remaining = BUDGET.get().checked_sub(bytes);
     BUDGET.set(
         remaining
@@ -97,7 +97,7 @@ pub fn charge(bytes: usize) -> Result<(), FuncError> {
 }
 
 /// Fails if the deadline has passed. gtmpl does not check it while a function is running.
-pub fn check_deadline() -> Result<(), FuncError> {
+pub(super) fn check_deadline() -> Result<(), FuncError> {
     if Instant::now() > DEADLINE.get() {
         return Err(FuncError::Generic("the template takes too long".to_owned()));
     }
@@ -105,7 +105,7 @@ pub fn check_deadline() -> Result<(), FuncError> {
 }
 
 /// Estimates the memory needed to copy `value`, in bytes.
-pub fn estimated_size(value: &Value) -> usize {
+pub(super) fn estimated_size(value: &Value) -> usize {
     let heap = match value {
         Value::String(text) => text.len(),
         Value::Array(items) => items.iter().map(estimated_size).sum(),

@@ -29,7 +29,7 @@ const SUBJECTS: [(&str, &str); 9] = [
 ];
 
 /// Formats a Prometheus Alertmanager notification.
-pub fn alertmanager(json: &Value) -> Fields {
+pub(super) fn alertmanager(json: &Value) -> Fields {
     let alerts = list(&json["alerts"]);
     let mut names: Vec<&str> = alerts
         .iter()
@@ -55,7 +55,7 @@ pub fn alertmanager(json: &Value) -> Fields {
 }
 
 /// Formats a Grafana notification from unified or legacy alerting.
-pub fn grafana(json: &Value) -> Fields {
+pub(super) fn grafana(json: &Value) -> Fields {
     let emoji = if is_resolved(json) || json["state"] == "ok" {
         "✅"
     } else {
@@ -87,7 +87,7 @@ pub fn grafana(json: &Value) -> Fields {
 }
 
 /// Formats a GitHub event. `event` is the value of the `X-GitHub-Event` header.
-pub fn github(json: &Value, event: Option<&str>) -> Fields {
+pub(super) fn github(json: &Value, event: Option<&str>) -> Fields {
     let (repository, comment, review) = (&json["repository"], &json["comment"], &json["review"]);
     let (action, reference) = (text(&json["action"]), text(&json["ref"]));
     let reference = reference

@@ -22,10 +22,10 @@ use ratatui::layout::Rect;
 use serde_json::json;
 
 /// A Thursday, 12:00 UTC.
-pub const NOON: i64 = 1_777_550_400_000;
+pub(crate) const NOON: i64 = 1_777_550_400_000;
 
 /// Creates an app for user `bob` on server `alpha`, with a 60 × 10 message pane.
-pub fn new_app(config: &str) -> App {
+pub(crate) fn new_app(config: &str) -> App {
     let config: Config = parse(config).unwrap();
     let theme = Theme::new(crate::full::config::theme::ThemeChoice::None, |_| None);
     let identity = Identity {
@@ -44,7 +44,7 @@ pub fn new_app(config: &str) -> App {
     app
 }
 
-pub fn join(app: &mut App, channels: &[&str]) {
+pub(crate) fn join(app: &mut App, channels: &[&str]) {
     let patterns: Vec<Pattern> = channels
         .iter()
         .map(|c| Pattern::parse(c).unwrap())
@@ -61,20 +61,20 @@ fn app_in_ops() -> App {
     app
 }
 
-pub fn press(app: &mut App, keys: &str) {
+pub(crate) fn press(app: &mut App, keys: &str) {
     for key in keys.split(' ') {
         let (code, modifiers) = parse_key(key).unwrap();
         app.handle_key(&KeyEvent::new(code, modifiers));
     }
 }
 
-pub fn type_text(app: &mut App, text: &str) {
+pub(crate) fn type_text(app: &mut App, text: &str) {
     for c in text.chars() {
         app.handle_key(&KeyEvent::new(KeyCode::Char(c), KeyModifiers::NONE));
     }
 }
 
-pub fn receive(app: &mut App, channel: &str, from: &str, data: serde_json::Value) {
+pub(crate) fn receive(app: &mut App, channel: &str, from: &str, data: serde_json::Value) {
     let seq = app.now() - NOON + 1;
     receive_with_seq(app, channel, from, "beta-0000bb", seq.unsigned_abs(), data);
 }
@@ -97,7 +97,7 @@ fn receive_with_seq(
 }
 
 /// Delivers a message with these headers to `dev`.
-pub fn receive_notification(app: &mut App, headers: serde_json::Value) {
+pub(crate) fn receive_notification(app: &mut App, headers: serde_json::Value) {
     let message = json!({
         "channel": "dev", "from": "eve", "seq": 1, "origin": "beta-0000bb", "at": "", "data": "disk full",
         "headers": headers,

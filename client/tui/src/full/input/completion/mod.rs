@@ -6,14 +6,14 @@ use hubbub_shared::protocol::command::{Arg, ArgKind, COMMANDS, CommandSpec, Enco
 
 /// Maximum number of candidates. With more than this, typing another letter is faster than
 /// scrolling.
-pub const MAX_CANDIDATES: usize = 50;
+pub(crate) const MAX_CANDIDATES: usize = 50;
 
 /// Minimum prefix length for matching in the middle of a word.
 const MIN_SUBSTRING_LEN: usize = 2;
 
 /// The type of an argument, which determines its completion candidates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ArgType {
+pub(crate) enum ArgType {
     /// A command name, without the slash.
     Command,
     Channel,
@@ -30,7 +30,7 @@ pub enum ArgType {
 
 /// The completion metadata of a hub command or local command.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct CommandInfo<'a> {
+pub(crate) struct CommandInfo<'a> {
     /// The name, without the slash.
     pub name: &'a str,
     /// Alternative names, offered only if the input is a prefix of one.
@@ -49,7 +49,7 @@ pub struct CommandInfo<'a> {
 }
 
 impl CommandInfo<'static> {
-    pub fn from_spec(spec: &'static CommandSpec) -> Self {
+    pub(crate) fn from_spec(spec: &'static CommandSpec) -> Self {
         CommandInfo {
             name: spec.name,
             aliases: spec.aliases,
@@ -82,7 +82,7 @@ impl CommandInfo<'static> {
     }
 
     /// Returns all commands that can be typed.
-    pub fn all() -> Vec<Self> {
+    pub(crate) fn all() -> Vec<Self> {
         let hub = COMMANDS
             .iter()
             .filter(|spec| spec.encodings != Encodings::JsonOnly)
@@ -121,7 +121,7 @@ fn positional(spec: &CommandSpec) -> impl Iterator<Item = &Arg> {
 }
 
 /// Returns the type of a hub command's positional argument at `index`.
-pub fn spec_arg_type(spec: &CommandSpec, index: usize) -> ArgType {
+pub(crate) fn spec_arg_type(spec: &CommandSpec, index: usize) -> ArgType {
     let repeated = positional(spec).last().filter(|arg| {
         matches!(
             arg.kind,
@@ -145,7 +145,7 @@ pub fn spec_arg_type(spec: &CommandSpec, index: usize) -> ArgType {
 
 /// The names available for completion, each list in order of preference.
 #[derive(Debug, Clone, Copy)]
-pub struct CompletionSources<'a> {
+pub(crate) struct CompletionSources<'a> {
     pub commands: &'a [CommandInfo<'a>],
     /// Channel names, without `#`.
     pub channels: &'a [String],
@@ -155,7 +155,7 @@ pub struct CompletionSources<'a> {
 
 /// A possible completion.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Candidate {
+pub(crate) struct Candidate {
     /// The text that replaces the word.
     pub text: String,
     /// The description displayed in the popup.
@@ -164,7 +164,7 @@ pub struct Candidate {
 
 /// The candidates for the word at the cursor. Never empty.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Completion {
+pub(crate) struct Completion {
     /// The start of the byte range to replace.
     pub start: usize,
     /// The exclusive end of that range.
@@ -240,7 +240,11 @@ fn next_arg_type(before: &str, commands: &[CommandInfo<'_>]) -> ArgType {
 ///
 /// Never returns [`ArgType::Text`]: a word in free text is a channel if it starts with `#`,
 /// otherwise a user.
-pub fn arg_type_at_cursor(line: &str, cursor: usize, commands: &[CommandInfo<'_>]) -> ArgType {
+pub(crate) fn arg_type_at_cursor(
+    line: &str,
+    cursor: usize,
+    commands: &[CommandInfo<'_>],
+) -> ArgType {
     let word = Word::at_cursor(line, cursor, commands);
     match word.context {
         WordContext::CommandName => ArgType::Command,
@@ -255,7 +259,11 @@ pub fn arg_type_at_cursor(line: &str, cursor: usize, commands: &[CommandInfo<'_>
 ///
 /// The part before the cursor is matched, and the whole word is replaced. A cursor that is out of
 /// range or inside a character is rounded down.
-pub fn complete(line: &str, cursor: usize, sources: &CompletionSources<'_>) -> Option<Completion> {
+pub(crate) fn complete(
+    line: &str,
+    cursor: usize,
+    sources: &CompletionSources<'_>,
+) -> Option<Completion> {
     let Word {
         start,
         mut end,
@@ -435,7 +443,7 @@ fn rank(prefix: &str, name: &str) -> Option<usize> {
 
 /// The state of the completion popup: the original line, the candidates and the selection.
 #[derive(Debug, Clone)]
-pub struct CompletionMenu {
+pub(crate) struct CompletionMenu {
     line: String,
     cursor: usize,
     completion: Completion,
@@ -445,7 +453,7 @@ pub struct CompletionMenu {
 
 impl CompletionMenu {
     /// Creates a menu with no selection.
-    pub fn new(line: &str, cursor: usize, completion: Completion) -> Self {
+    pub(crate) fn new(line: &str, cursor: usize, completion: Completion) -> Self {
         CompletionMenu {
             line: line.to_string(),
             cursor: line.floor_char_boundary(cursor),
@@ -454,20 +462,20 @@ impl CompletionMenu {
         }
     }
 
-    pub fn candidates(&self) -> &[Candidate] {
+    pub(crate) fn candidates(&self) -> &[Candidate] {
         &self.completion.candidates
     }
 
-    pub fn selected_index(&self) -> Option<usize> {
+    pub(crate) fn selected_index(&self) -> Option<usize> {
         self.selected
     }
 
-    pub fn selected(&self) -> Option<&Candidate> {
+    pub(crate) fn selected(&self) -> Option<&Candidate> {
         self.completion.candidates.get(self.selected?)
     }
 
     /// Selects the next candidate, wrapping around.
-    pub fn next(&mut self) -> Option<&Candidate> {
+    pub(crate) fn next(&mut self) -> Option<&Candidate> {
         let count = self.candidates().len();
         self.selected = self
             .selected
@@ -477,7 +485,7 @@ impl CompletionMenu {
     }
 
     /// Selects the previous candidate, wrapping around.
-    pub fn previous(&mut self) -> Option<&Candidate> {
+    pub(crate) fn previous(&mut self) -> Option<&Candidate> {
         let count = self.candidates().len();
         self.selected = self
             .selected
@@ -489,7 +497,7 @@ impl CompletionMenu {
 
     /// Returns the line with the selected candidate inserted and the cursor offset after it, or the
     /// original line and cursor if nothing is selected.
-    pub fn apply(&self) -> (String, usize) {
+    pub(crate) fn apply(&self) -> (String, usize) {
         let Completion { start, end, .. } = self.completion;
         match (
             self.selected(),
@@ -505,7 +513,7 @@ impl CompletionMenu {
     }
 
     /// Clears the selection and returns the original line and cursor.
-    pub fn revert(&mut self) -> (String, usize) {
+    pub(crate) fn revert(&mut self) -> (String, usize) {
         self.selected = None;
         self.apply()
     }

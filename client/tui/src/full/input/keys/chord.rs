@@ -4,7 +4,7 @@ use crossterm::event::{KeyCode, KeyModifiers};
 use hubbub_shared::names::quote;
 
 /// A key and its modifiers, in the form produced by [`normalize`].
-pub type Chord = (KeyCode, KeyModifiers);
+pub(crate) type Chord = (KeyCode, KeyModifiers);
 
 /// The highest function key number.
 const MAX_FUNCTION_KEY: u8 = 24;
@@ -40,7 +40,7 @@ const NAMES: &[(&str, KeyCode)] = &[
 ];
 
 /// Maps the different events that terminals report for the same key to one chord.
-pub fn normalize(code: KeyCode, modifiers: KeyModifiers) -> Chord {
+pub(super) fn normalize(code: KeyCode, modifiers: KeyModifiers) -> Chord {
     let ctrl = modifiers.contains(KeyModifiers::CONTROL);
     match code {
         KeyCode::BackTab => (KeyCode::Tab, modifiers | KeyModifiers::SHIFT),
@@ -100,7 +100,7 @@ fn single_char(mut chars: impl Iterator<Item = char>) -> Option<char> {
 
 /// Parses a chord such as `ctrl-k`, `shift-tab`, `page-up` or `f1`. Case is ignored, except that a
 /// lone uppercase letter implies `shift-`.
-pub fn parse_key(text: &str) -> Result<Chord, String> {
+pub(crate) fn parse_key(text: &str) -> Result<Chord, String> {
     let invalid = || {
         format!(
             "invalid key {}: expected a key such as ctrl-k, alt-1, alt-up, shift-tab, shift-g, \
@@ -175,7 +175,7 @@ fn strip_modifier(text: &str) -> Option<(KeyModifiers, &str)> {
 }
 
 /// Formats a chord in the syntax of [`parse_key`].
-pub fn format_key((code, modifiers): Chord) -> String {
+pub(crate) fn format_key((code, modifiers): Chord) -> String {
     let mut out = String::new();
     for (name, modifier) in MODIFIERS {
         if modifiers.contains(*modifier) {
@@ -195,7 +195,7 @@ pub fn format_key((code, modifiers): Chord) -> String {
 
 /// Formats a chord for display, such as `Ctrl-K`, `Page-Up` or `k`. [`parse_key`] also accepts this
 /// form.
-pub fn pretty_key(chord: Chord) -> String {
+pub(crate) fn pretty_key(chord: Chord) -> String {
     let text = format_key(chord);
     if single_char(text.chars()).is_some() {
         return text;

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, HashMap};
 
 /// The effective key bindings.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Keymap {
+pub(crate) struct Keymap {
     /// The chords of each entry of [`BINDINGS`], in the same order.
     chords_by_binding: Vec<Vec<Chord>>,
     actions: HashMap<(KeyContext, KeyCode, KeyModifiers), KeyAction>,
@@ -16,7 +16,7 @@ pub struct Keymap {
 
 /// An invalid entry in the `[keys]` configuration section.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct KeymapError {
+pub(crate) struct KeymapError {
     /// The action name as written in the configuration.
     pub action: String,
     pub message: String,
@@ -24,7 +24,7 @@ pub struct KeymapError {
 
 /// One row of the key help.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct HelpLine {
+pub(crate) struct HelpLine {
     /// The display names of the bound keys.
     pub keys: Vec<String>,
     /// The action's description.
@@ -44,7 +44,7 @@ impl Keymap {
     /// list unbinds an action.
     ///
     /// Fails on an unknown action, an invalid key or conflicting bindings.
-    pub fn with_overrides(
+    pub(crate) fn with_overrides(
         overrides: &BTreeMap<String, Vec<String>>,
     ) -> Result<Keymap, KeymapError> {
         for action in overrides.keys() {
@@ -108,7 +108,7 @@ impl Keymap {
     }
 
     /// Returns the action bound to `key` in `context` or globally. Key releases are ignored.
-    pub fn find(&self, context: KeyContext, key: &KeyEvent) -> Option<KeyAction> {
+    pub(crate) fn find(&self, context: KeyContext, key: &KeyEvent) -> Option<KeyAction> {
         if key.kind == KeyEventKind::Release {
             return None;
         }
@@ -130,7 +130,7 @@ impl Keymap {
     }
 
     /// Returns the display names of the keys bound to `action`.
-    pub fn keys_for(&self, action: KeyAction) -> Vec<String> {
+    pub(crate) fn keys_for(&self, action: KeyAction) -> Vec<String> {
         let bindings = BINDINGS
             .iter()
             .zip(&self.chords_by_binding)
@@ -143,7 +143,7 @@ impl Keymap {
 
     /// Returns the help rows for `context`, omitting unbound actions. The nine conversation
     /// shortcuts share one row unless any of them was rebound.
-    pub fn help(&self, context: KeyContext) -> Vec<HelpLine> {
+    pub(crate) fn help(&self, context: KeyContext) -> Vec<HelpLine> {
         let is_numbered = |binding: &Binding| matches!(binding.action, KeyAction::Conversation(_));
         let is_default = |(binding, chords): (&Binding, &Vec<Chord>)| {
             default_chords(binding).as_ref() == Ok(chords)

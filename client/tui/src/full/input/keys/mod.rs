@@ -8,14 +8,13 @@ mod chord;
 mod keymap;
 
 #[allow(unused_imports)] // some of these are used only by tests
-pub use chord::{Chord, format_key, parse_key, pretty_key};
+pub(crate) use chord::{Chord, format_key, parse_key, pretty_key};
 #[allow(unused_imports)]
-pub use keymap::{HelpLine, Keymap, KeymapError};
+pub(crate) use keymap::{HelpLine, Keymap, KeymapError};
 
 /// An action that can be bound to a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-#[allow(missing_docs)] // described in `BINDINGS`
-pub enum KeyAction {
+pub(crate) enum KeyAction {
     // Anywhere
     Help,
     Switcher,
@@ -88,7 +87,7 @@ pub enum KeyAction {
 
 /// The context in which a binding applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum KeyContext {
+pub(crate) enum KeyContext {
     /// In all modes.
     Anywhere,
     /// In the input box.
@@ -103,7 +102,7 @@ pub enum KeyContext {
 
 impl KeyContext {
     /// All contexts, in the order in which the help lists them.
-    pub const ALL: [KeyContext; 5] = [
+    pub(crate) const ALL: [KeyContext; 5] = [
         KeyContext::Anywhere,
         KeyContext::Typing,
         KeyContext::List,
@@ -112,7 +111,7 @@ impl KeyContext {
     ];
 
     /// Returns the section heading for the help.
-    pub fn heading(self) -> &'static str {
+    pub(crate) fn heading(self) -> &'static str {
         match self {
             KeyContext::Anywhere => "Global",
             KeyContext::Typing => "Editing",
@@ -124,7 +123,7 @@ impl KeyContext {
 
     /// Returns `true` if unmodified characters are text input in this context, and so cannot be
     /// bound.
-    pub fn accepts_text(self) -> bool {
+    pub(crate) fn accepts_text(self) -> bool {
         self != KeyContext::Copy
     }
 
@@ -136,7 +135,7 @@ impl KeyContext {
 
 /// An action with its default keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Binding {
+pub(crate) struct Binding {
     pub action: KeyAction,
     /// The action's name in the configuration.
     pub name: &'static str,
@@ -175,7 +174,7 @@ const fn conversation(number: u8, name: &'static str, keys: &'static [&'static s
 
 /// All actions, in the order in which the help lists them.
 #[rustfmt::skip] // one binding per line
-pub const BINDINGS: &[Binding] = {
+pub(crate) const BINDINGS: &[Binding] = {
     use KeyContext::{Anywhere, Copy, List, Search, Typing};
     &[
         row(Anywhere, KeyAction::Help, "help", &["f1"], "Toggle this help"),
@@ -257,7 +256,7 @@ pub const BINDINGS: &[Binding] = {
 
 /// Renders the default bindings as one Markdown table per context, for `docs/guides/terminal.md`.
 #[cfg(test)]
-pub fn markdown() -> String {
+pub(crate) fn markdown() -> String {
     let keymap = Keymap::default();
     let mut out = String::new();
     for context in KeyContext::ALL {

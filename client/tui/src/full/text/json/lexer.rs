@@ -6,12 +6,12 @@ use hubbub_shared::encoding::escape::needs_escape;
 use std::borrow::Cow;
 
 /// Returns `true` for JSON whitespace.
-pub fn is_space(ch: char) -> bool {
+pub(super) fn is_space(ch: char) -> bool {
     matches!(ch, ' ' | '\t' | '\n' | '\r')
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum TokenKind {
+pub(super) enum TokenKind {
     Open,
     Close,
     Comma,
@@ -22,7 +22,7 @@ pub enum TokenKind {
 }
 
 impl TokenKind {
-    pub fn highlight(self) -> Highlight {
+    pub(super) fn highlight(self) -> Highlight {
         match self {
             TokenKind::Open | TokenKind::Close | TokenKind::Comma | TokenKind::Colon => {
                 Highlight::Punctuation
@@ -36,7 +36,7 @@ impl TokenKind {
 
 /// Splits valid JSON into tokens. On invalid input, it yields arbitrary tokens but does not panic.
 #[derive(Clone, Copy)]
-pub struct Lexer<'a> {
+pub(super) struct Lexer<'a> {
     pub raw: &'a str,
     /// The current byte offset.
     pub pos: usize,
@@ -60,12 +60,12 @@ impl<'a> Lexer<'a> {
     }
 
     /// Returns the kind of the next token without consuming it.
-    pub fn peek(&self) -> Option<TokenKind> {
+    pub(super) fn peek(&self) -> Option<TokenKind> {
         self.locate_next().map(|(_, kind)| kind)
     }
 
     /// Consumes the next token and returns its kind and source text.
-    pub fn next(&mut self) -> Option<(TokenKind, &'a str)> {
+    pub(super) fn next(&mut self) -> Option<(TokenKind, &'a str)> {
         let (start, kind) = self.locate_next()?;
         let bytes = &self.raw.as_bytes()[start..];
         let len = match kind {
@@ -82,7 +82,7 @@ impl<'a> Lexer<'a> {
 
     /// Skips from the start of a member past the end of its container, and returns the number of
     /// members skipped.
-    pub fn skip_members(&mut self) -> usize {
+    pub(super) fn skip_members(&mut self) -> usize {
         let (mut depth, mut members) = (0usize, 1);
         while let Some((kind, _)) = self.next() {
             match kind {
@@ -113,7 +113,7 @@ fn string_len(bytes: &[u8]) -> usize {
 }
 
 /// Returns a string token verbatim, except that unprintable characters become `\u` escapes.
-pub fn verbatim(token: &str) -> Cow<'_, str> {
+pub(super) fn verbatim(token: &str) -> Cow<'_, str> {
     sanitize_with(token, |ch, _, out| escape(ch, out))
 }
 
@@ -127,7 +127,7 @@ fn escape(ch: char, out: &mut String) {
 ///
 /// Escapes of printable characters are decoded, because many encoders escape all non-ASCII text.
 /// Invisible characters are dropped.
-pub fn readable(token: &str, max_columns: usize) -> (String, bool) {
+pub(super) fn readable(token: &str, max_columns: usize) -> (String, bool) {
     let inner = &token[1..token.len() - usize::from(token.len() > 1 && token.ends_with('"'))];
     let mut text = String::from('"');
     let mut rest = inner;

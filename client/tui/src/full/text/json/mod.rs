@@ -12,10 +12,10 @@ use serde_json::value::RawValue;
 use std::ops::Range;
 
 /// Maximum width of a folded payload: two or three rows of a typical window.
-pub const MAX_FOLDED_COLUMNS: usize = 200;
+pub(crate) const MAX_FOLDED_COLUMNS: usize = 200;
 
 /// Maximum number of lines in an expanded payload, excluding the final "… N more lines".
-pub const MAX_EXPANDED_LINES: usize = 500;
+pub(crate) const MAX_EXPANDED_LINES: usize = 500;
 
 /// Nesting depth beyond which an abbreviated payload shows only member counts.
 const MAX_FOLDED_DEPTH: usize = 4;
@@ -33,7 +33,7 @@ const TAIL_COLUMNS: usize = 20;
 
 /// Text annotated for syntax highlighting.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct HighlightedText {
+pub(crate) struct HighlightedText {
     /// The sanitized text.
     pub text: String,
     /// Sorted, non-overlapping byte ranges of `text`. Bytes outside any range are unstyled.
@@ -42,7 +42,7 @@ pub struct HighlightedText {
 
 /// The syntax class of a span, which selects its style.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Highlight {
+pub(crate) enum Highlight {
     /// An object key.
     Key,
     /// A string, including its quotes.
@@ -63,7 +63,7 @@ impl HighlightedText {
 }
 
 /// Returns `true` if `raw` starts like an object or array.
-pub fn is_structured(raw: &str) -> bool {
+pub(crate) fn is_structured(raw: &str) -> bool {
     raw.trim_start_matches(is_space).starts_with(['{', '['])
 }
 
@@ -73,7 +73,7 @@ fn is_valid(raw: &str) -> bool {
 
 /// Formats `raw` on one line of at most [`MAX_FOLDED_COLUMNS`], such as
 /// `{state: "failed", b: […12], …7 more}`. Invalid JSON is treated as plain text.
-pub fn folded(raw: &str) -> HighlightedText {
+pub(crate) fn folded(raw: &str) -> HighlightedText {
     if !is_valid(raw) {
         let end = raw
             .char_indices()
@@ -99,7 +99,7 @@ pub fn folded(raw: &str) -> HighlightedText {
 ///
 /// The result is equivalent JSON unless it exceeds [`MAX_EXPANDED_LINES`], in which case a last
 /// line counts the omitted ones. Invalid JSON is treated as plain text.
-pub fn expanded(raw: &str) -> HighlightedText {
+pub(crate) fn expanded(raw: &str) -> HighlightedText {
     let mut out = HighlightedText::default();
     let mut lines = 1;
     if !is_valid(raw) {

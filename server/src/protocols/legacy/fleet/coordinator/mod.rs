@@ -12,19 +12,19 @@ use std::time::Instant;
 
 /// The maximum number of concurrently running clients, as in the original coordinator. Further
 /// clients are queued.
-pub const MAX_ACTIVE: usize = 5;
+pub(super) const MAX_ACTIVE: usize = 5;
 /// The maximum number of queued clients, a tenth of the default `max-clients`. Further clients are
 /// disconnected. Queued clients are exempt from the idle timeout.
-pub const MAX_QUEUED: usize = 100;
+pub(super) const MAX_QUEUED: usize = 100;
 /// The first client id of a run, as in the original coordinator.
-pub const FIRST_ID: u64 = 100;
+pub(super) const FIRST_ID: u64 = 100;
 /// The maximum number of clients in one run, which keeps the report within a channel's default
 /// history size of 256 KiB. Later clients wait for the next run.
-pub const MAX_CLIENTS_PER_RUN: u64 = 800;
+pub(super) const MAX_CLIENTS_PER_RUN: u64 = 800;
 
 /// The identity of a client on the hub.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ClientIdentity {
+pub(super) struct ClientIdentity {
     /// The client's name.
     pub client: String,
     /// The client's remote address.
@@ -33,7 +33,7 @@ pub struct ClientIdentity {
 
 /// The result of handling a line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LineOutcome {
+pub(crate) enum LineOutcome {
     Accepted,
     /// The client has finished, and its connection must be closed.
     Done,
@@ -45,7 +45,7 @@ pub enum LineOutcome {
 
 /// An action for the caller to perform. The first field is the key of the client concerned.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Effect {
+pub(super) enum Effect {
     /// Send a line to the client.
     Send(u64, String),
     /// Mark the client as active, now that it has been assigned an id.
@@ -115,7 +115,7 @@ impl TestRun {
 
 /// The state of the current run and of the queue of waiting clients.
 #[derive(Debug)]
-pub struct Coordinator {
+pub(super) struct Coordinator {
     server: String,
     run: Option<TestRun>,
     queue: VecDeque<QueuedClient>,
@@ -128,7 +128,7 @@ pub struct Coordinator {
 
 impl Coordinator {
     /// Creates an idle coordinator. `server` is the server name, which prefixes run names.
-    pub fn new(server: &str) -> Self {
+    pub(super) fn new(server: &str) -> Self {
         Coordinator {
             server: server.to_owned(),
             run: None,
@@ -140,16 +140,16 @@ impl Coordinator {
     }
 
     /// Returns the next effect to perform, if any.
-    pub fn poll_effect(&mut self) -> Option<Effect> {
+    pub(super) fn poll_effect(&mut self) -> Option<Effect> {
         self.effects.pop_front()
     }
 
-    pub fn is_queued(&self, key: u64) -> bool {
+    pub(super) fn is_queued(&self, key: u64) -> bool {
         self.queued_keys.contains(&key)
     }
 
     /// Handles a line from a client.
-    pub fn handle_line(
+    pub(super) fn handle_line(
         &mut self,
         key: u64,
         line: Line,
@@ -229,7 +229,7 @@ impl Coordinator {
     }
 
     /// Publishes an event about an invalid line, if the client is active.
-    pub fn report_invalid_line(&mut self, key: u64, line: String, reason: &str) {
+    pub(super) fn report_invalid_line(&mut self, key: u64, line: String, reason: &str) {
         if let Some(id) = self.id(key) {
             self.publish_event(
                 key,
@@ -243,7 +243,7 @@ impl Coordinator {
     }
 
     /// Handles a disconnect. Does nothing if the client has already sent `done` or never joined.
-    pub fn handle_disconnect(&mut self, key: u64, reason: &str, now: Now) {
+    pub(super) fn handle_disconnect(&mut self, key: u64, reason: &str, now: Now) {
         if self.queued_keys.remove(&key) {
             let Some(index) = self.queue.iter().position(|queued| queued.key == key) else {
                 return;
