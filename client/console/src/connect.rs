@@ -341,7 +341,7 @@ impl Globals {
             reply => reply?,
         };
 
-        let mut out = Output::new();
+        let mut out = Output::lock();
         if self.json {
             out.json(&reply)?;
         } else {

@@ -28,7 +28,7 @@ pub struct Output {
 
 impl Output {
     /// Locks standard output until the value is dropped.
-    pub fn new() -> Self {
+    pub fn lock() -> Self {
         let stdout = io::stdout();
         let style = Style::detect(&stdout);
         Output {

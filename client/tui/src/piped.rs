@@ -16,7 +16,7 @@ use hubbub_console::output::{Output, print_error};
 /// Executes commands from standard input until end of file or `quit`.
 pub(crate) async fn run(globals: &Globals, join: &[String]) -> Result<Exit, Failure> {
     let client = globals.connect(OnDisconnect::Exit).await?;
-    let out = Output::new();
+    let out = Output::lock();
     let session = Session::new(client, globals, InputMode::Script, out.style);
     let mut script = Script {
         session,

@@ -466,10 +466,11 @@ impl ConnectionHandler {
                 (result, received.into_remainder(consumed))
             };
 
-        if !unread.is_empty() && self.protocol.needs_quick_ack() {
-            if let Some(stream) = self.client.stream() {
-                stream.quick_ack();
-            }
+        if !unread.is_empty()
+            && self.protocol.needs_quick_ack()
+            && let Some(stream) = self.client.stream()
+        {
+            stream.quick_ack();
         }
         self.store_unread(unread);
         // Deferred commands are bounded by the read size. Only an incomplete command can keep

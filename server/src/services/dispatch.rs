@@ -71,10 +71,10 @@ impl Dispatcher {
     /// Routes an unanswered request to another provider, or fails it if the caller is no longer
     /// authorized.
     pub(super) fn redeliver(&mut self, pending: Box<Pending>, hub: &Hub, turn: &mut TurnContext) {
-        if let ReplyTo::Client(caller, _) = &pending.reply_to {
-            if let Err(error) = self.reauthorize(caller, Permission::Write, &pending, turn) {
-                return self.fail(pending, &error, hub, turn);
-            }
+        if let ReplyTo::Client(caller, _) = &pending.reply_to
+            && let Err(error) = self.reauthorize(caller, Permission::Write, &pending, turn)
+        {
+            return self.fail(pending, &error, hub, turn);
         }
         self.route(pending, hub, turn);
     }

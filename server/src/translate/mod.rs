@@ -91,7 +91,9 @@ mod tests {
         ) {
             let mut headers = HeadersBuilder::default();
             headers.set("mqtt-qos", "1");
-            expected.iter().for_each(|(name, value)| headers.add(name, value).expect("within the header limit"));
+            for (name, value) in &expected {
+                headers.add(name, value).expect("within the header limit");
+            }
             let (message, mut unpacked) = (Message::from_bytes(&payload, headers.headers, None), Vec::new());
             let item = message.item();
             prop_assert!(item.headers.is_some_and(|json| Headers::parse(json).is_ok()));

@@ -137,13 +137,13 @@ impl World {
             }
             77..80 => self.offer_random_service(),
             80..82 => {
-                if let Some(client_idx) = self.pick_client(plain) {
-                    if let Some(service) = self.clients[client_idx].services.pop_first() {
-                        self.send_command(
-                            client_idx,
-                            &format!(r#""op":"unserve","service":"{service}""#),
-                        );
-                    }
+                if let Some(client_idx) = self.pick_client(plain)
+                    && let Some(service) = self.clients[client_idx].services.pop_first()
+                {
+                    self.send_command(
+                        client_idx,
+                        &format!(r#""op":"unserve","service":"{service}""#),
+                    );
                 }
             }
             82..90 => self.send_from_random_client(plain, |w| {

@@ -213,10 +213,10 @@ fn flood_loses_no_keystrokes() {
     let mut letters = text.chars();
     for n in 0..FLOOD {
         eve.send(&format!("publish ops message number {n}"));
-        if n % (FLOOD / text.len()) == 0 {
-            if let Some(letter) = letters.next() {
-                bob.type_text(&letter.to_string());
-            }
+        if n % (FLOOD / text.len()) == 0
+            && let Some(letter) = letters.next()
+        {
+            bob.type_text(&letter.to_string());
         }
     }
     bob.type_text(letters.as_str());

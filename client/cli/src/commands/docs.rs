@@ -89,7 +89,7 @@ pub(crate) fn render_page(command: Command) -> Result<Vec<u8>, Failure> {
 }
 
 fn print(bytes: &[u8]) -> Result<(), Failure> {
-    let mut out = Output::new();
+    let mut out = Output::lock();
     out.bytes(bytes)?;
     out.flush()
 }

@@ -79,7 +79,7 @@ pub(crate) async fn login(globals: &Globals, args: LoginArgs) -> Result<(), Fail
     };
     credentials::save(&globals.addresses(None).join(","), Some(&saved))?;
 
-    let mut out = Output::new();
+    let mut out = Output::lock();
     out.text(&format!(
         "logged in to {} as {}\n",
         escape_text(&client.server_info().server),
@@ -207,7 +207,7 @@ pub(crate) async fn logout(globals: &Globals, args: LogoutArgs) -> Result<(), Fa
         credentials::set_default_server(None)?;
     }
 
-    let mut out = Output::new();
+    let mut out = Output::lock();
     out.text(&format!("{} is logged out\n", escape_text(&login.account)))?;
     out.flush()?;
     if let Err(error) = revoked {

@@ -33,7 +33,7 @@ impl PingArgs {
         json: bool,
         mut ping: impl AsyncFnMut() -> Result<(String, Value), Failure>,
     ) -> Result<(), Failure> {
-        let mut out = Output::new();
+        let mut out = Output::lock();
         let mut times = Vec::new();
         for n in 1..=self.count.get() {
             let start = Instant::now();

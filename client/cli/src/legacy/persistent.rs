@@ -196,7 +196,7 @@ async fn bench(globals: &Globals, connect: &ConnectArgs, args: BenchArgs) -> Res
     let rate = args.msgs as f64 / elapsed.as_secs_f64().max(f64::MIN_POSITIVE);
     let _ = connection.close().await;
 
-    let mut out = Output::new();
+    let mut out = Output::lock();
     if globals.json {
         let line = json!({
             "bench": "persistent",
@@ -233,7 +233,7 @@ async fn uuid(globals: &Globals, connect: &ConnectArgs, args: UuidArgs) -> Resul
         words => json!({ "title": words.join(" ") }),
     };
     let response = connection.request("uuid", data).await?;
-    let mut out = Output::new();
+    let mut out = Output::lock();
     print_field(&response, "uuid", globals, &mut out)?;
     out.flush()?;
     let _ = connection.close().await;
@@ -246,7 +246,7 @@ async fn normalize(
     args: NormalizeArgs,
 ) -> Result<(), Failure> {
     let connection = connect.open(globals).await?;
-    let mut out = Output::new();
+    let mut out = Output::lock();
     for name in &args.names {
         let data = match args.kind {
             None => json!({ "name": name }),
@@ -269,7 +269,7 @@ async fn shutdown(globals: &Globals, connect: &ConnectArgs) -> Result<(), Failur
     }
     let pid = connection.process_id();
 
-    let mut out = Output::new();
+    let mut out = Output::lock();
     if globals.json {
         out.text(&format!("{}\n", json!({ "process_id": pid })))?;
     } else {

@@ -92,10 +92,10 @@ impl<'a> Task<'a> {
     /// Returns the payload as a raw JSON object. Also accepts a string that contains an object,
     /// because text clients and `hubbub request` can send only strings.
     pub(crate) fn object(&self) -> Option<Cow<'a, str>> {
-        if let Payload::Json(raw) = self.payload {
-            if raw.starts_with('{') {
-                return Some(raw.into());
-            }
+        if let Payload::Json(raw) = self.payload
+            && raw.starts_with('{')
+        {
+            return Some(raw.into());
         }
         let is_object = |text: &str| {
             text.trim_start().starts_with('{') && Scanner::new(text).object(|_, _| Ok(())).is_ok()

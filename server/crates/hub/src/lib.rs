@@ -400,18 +400,18 @@ impl Hub {
             turn.messages_in += items.len() as u64;
         }
 
-        if publisher.scope == DeliveryScope::Cluster {
-            if let Some(hook) = self.publish_hook.get() {
-                let (channel, first_id) = (&*channel.name, published.first_id);
-                let batch = AcceptedBatch {
-                    channel,
-                    first_id,
-                    items,
-                    publisher: publisher.client,
-                    receipt: publisher.receipt,
-                };
-                published.receivers += hook.on_accepted(&batch, turn);
-            }
+        if publisher.scope == DeliveryScope::Cluster
+            && let Some(hook) = self.publish_hook.get()
+        {
+            let (channel, first_id) = (&*channel.name, published.first_id);
+            let batch = AcceptedBatch {
+                channel,
+                first_id,
+                items,
+                publisher: publisher.client,
+                receipt: publisher.receipt,
+            };
+            published.receivers += hook.on_accepted(&batch, turn);
         }
         Ok(published)
     }
@@ -486,11 +486,11 @@ impl Hub {
         let keys = key.map(|key| IdempotencyKeys::split(key.into(), 0));
         let (keys, now) = (keys.as_slice(), turn.now.instant);
         let mut dedup = (!keys.is_empty()).then(|| self.dedup.lock());
-        if let Some(dedup) = &mut dedup {
-            if is_duplicate_direct(dedup, keys, now) {
-                let accepting = recipients.iter().filter(|client| client.accepts_direct());
-                return Ok(accepting.map(|client| client.id.to_string()).collect());
-            }
+        if let Some(dedup) = &mut dedup
+            && is_duplicate_direct(dedup, keys, now)
+        {
+            let accepting = recipients.iter().filter(|client| client.accepts_direct());
+            return Ok(accepting.map(|client| client.id.to_string()).collect());
         }
 
         let (mut delivered, mut last_error) = (Vec::new(), None);

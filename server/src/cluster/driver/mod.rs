@@ -175,8 +175,8 @@ impl Driver {
 
     fn is_alone(&self) -> bool {
         let node = self.node.lock();
-        let is_alone = !node.members().any(|entry| entry.state.is_live());
-        is_alone
+
+        !node.members().any(|entry| entry.state.is_live())
     }
 
     /// Returns this server's current identity.

@@ -34,11 +34,11 @@ impl Roster {
     /// Records a live member. Returns `None` if the process is already listed, even with a
     /// different generation.
     pub(super) fn mark_up(&mut self, id: &Identity, now: Instant) -> Option<Event> {
-        if let Some(entry) = self.live.get_mut(&id.addr) {
-            if entry.member.id == id.member.id {
-                entry.member = id.member.clone();
-                return None;
-            }
+        if let Some(entry) = self.live.get_mut(&id.addr)
+            && entry.member.id == id.member.id
+        {
+            entry.member = id.member.clone();
+            return None;
         }
         self.departed
             .retain(|entry| entry.member.id != id.member.id);

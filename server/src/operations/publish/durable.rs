@@ -361,10 +361,10 @@ impl WriteOp for DurableBatch {
 
     fn write(&mut self, transaction: &mut dyn Transaction, hub: &Hub) -> Result<(), Error> {
         self.segments.clear();
-        if let Some(lease) = self.job {
-            if queue::ack(transaction, &[lease])? != [true] {
-                return Ok(());
-            }
+        if let Some(lease) = self.job
+            && queue::ack(transaction, &[lease])? != [true]
+        {
+            return Ok(());
         }
         if let Some((fence, changes)) = &self.session {
             // The session was taken over. The new connection has not loaded these packet ids, so it

@@ -125,7 +125,11 @@ mod tests {
         let mut on_disk = Vec::new();
         while let Some(path) = pending.pop() {
             if path.is_dir() {
-                pending.extend(path.read_dir().unwrap().map(|entry| entry.unwrap().path()));
+                pending.extend(
+                    path.read_dir()
+                        .expect("directory is readable")
+                        .map(|entry| entry.expect("entry is readable").path()),
+                );
             } else {
                 on_disk.push(
                     path.strip_prefix(&root)

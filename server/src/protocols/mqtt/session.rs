@@ -99,12 +99,12 @@ impl SessionState {
         let Some(outbound) = &mut self.outbound else {
             return;
         };
-        if let Some((channel, message)) = entry.message.as_deref() {
-            if self.is_scanning && MessageAttributes::from_headers(message.headers.as_json()).retain
-            {
-                self.superseded
-                    .insert((entry.id.1, channel.as_str().into()));
-            }
+        if let Some((channel, message)) = entry.message.as_deref()
+            && self.is_scanning
+            && MessageAttributes::from_headers(message.headers.as_json()).retain
+        {
+            self.superseded
+                .insert((entry.id.1, channel.as_str().into()));
         }
         outbound.queue.defer(entry);
     }
@@ -343,16 +343,16 @@ impl Session {
         if entry.delivery.qos > 0 {
             outbound.queue.push(entry);
             self.send_queued(outbound, turn);
-        } else if let Some((channel, message)) = entry.message.as_deref() {
-            if self.is_deliverable(&entry, outbound.login.as_deref(), turn) {
-                self.write_publish(
-                    (outbound.wire, outbound.max_packet_size),
-                    entry.delivery,
-                    channel,
-                    &message.item(),
-                    turn,
-                );
-            }
+        } else if let Some((channel, message)) = entry.message.as_deref()
+            && self.is_deliverable(&entry, outbound.login.as_deref(), turn)
+        {
+            self.write_publish(
+                (outbound.wire, outbound.max_packet_size),
+                entry.delivery,
+                channel,
+                &message.item(),
+                turn,
+            );
         }
     }
 

@@ -627,7 +627,9 @@ impl Session {
                     });
                 } else if !ids.is_empty() {
                     turn.write(&self.client, 0, |out| {
-                        ids.iter().for_each(|(n, id)| reply(Some(*id), *n, out))
+                        for (n, id) in ids {
+                            reply(Some(*id), *n, out);
+                        }
                     });
                 }
             }

@@ -40,7 +40,7 @@ pub(crate) async fn access(globals: &Globals, args: AccessArgs) -> Result<(), Fa
         let params = json!({ "who": who, "right": permission, "subject": subject });
         let reply: Box<RawValue> = client.command("access", params).await?;
         let decision: DecisionReply = parse_reply(&reply)?;
-        let mut out = Output::new();
+        let mut out = Output::lock();
         match (globals.json, decision.allowed) {
             (true, _) => out.json(&reply)?,
             (false, true) => out.text(&format!("yes: {}\n", escape_text(&decision.why)))?,
@@ -212,7 +212,7 @@ async fn fetch_access(globals: &Globals) -> Result<AccessReply, Failure> {
 }
 
 fn print(globals: &Globals, json: &Value, table: &Table) -> Result<(), Failure> {
-    let mut out = Output::new();
+    let mut out = Output::lock();
     let text = if globals.json {
         format!("{json}\n")
     } else {

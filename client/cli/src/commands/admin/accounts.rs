@@ -247,7 +247,7 @@ async fn change_password(globals: &Globals) -> Result<(), Failure> {
     }
     let _ = client.close().await;
 
-    let mut out = Output::new();
+    let mut out = Output::lock();
     if globals.json {
         out.json(&reply)?;
     } else {

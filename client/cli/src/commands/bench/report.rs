@@ -117,7 +117,7 @@ pub(crate) struct Report {
 impl Report {
     /// Prints the report, then fails if it has an error.
     pub(crate) fn finish(&self, json: bool) -> Result<(), Failure> {
-        let mut out = Output::new();
+        let mut out = Output::lock();
         if json {
             out.text(&format!("{}\n", self.json()))?;
         } else {

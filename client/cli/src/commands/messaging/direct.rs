@@ -34,7 +34,7 @@ pub(crate) async fn msg(globals: &Globals, args: MsgArgs) -> Result<(), Failure>
     let client = connection.client.clone();
     let reply = connection.drive(client.send_direct(&args.to, data)).await?;
 
-    let mut out = Output::new();
+    let mut out = Output::lock();
     if globals.json {
         out.text(&format!("{}\n", serde_json::json!(reply)))?;
     } else {
@@ -88,7 +88,7 @@ pub(crate) async fn request(globals: &Globals, args: RequestArgs) -> Result<(), 
         .drive(client.request_timeout(&args.service, data, timeout))
         .await?;
 
-    let mut out = Output::new();
+    let mut out = Output::lock();
     out.payload(&response, globals.output_format(args.raw))?;
     out.flush()?;
     let _ = client.close().await;

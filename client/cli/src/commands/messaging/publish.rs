@@ -284,7 +284,7 @@ async fn publish_text(
         .push(("attachment".to_owned(), serde_json::json!(file).to_string()));
     send(globals, &args, text, data, expand).await?;
     if !args.quiet && !globals.json {
-        let mut out = Output::new();
+        let mut out = Output::lock();
         out.text(&format!(
             "attached {}: {}\n",
             escape_text(&file.name),
@@ -502,7 +502,7 @@ impl<'a> Publisher<'a> {
         let reply = self.connection.drive(message.send()).await?;
 
         if !self.quiet {
-            let mut out = Output::new();
+            let mut out = Output::lock();
             match self.format {
                 OutputFormat::Json => out.text(&format!("{}\n", serde_json::json!(reply)))?,
                 _ => out.text(&render::publish_confirmation(self.channel, &reply))?,
@@ -594,7 +594,7 @@ impl<'a> Publisher<'a> {
         self.flush().await?;
         self.progress.clear();
         if !self.quiet {
-            let mut out = Output::new();
+            let mut out = Output::lock();
             match self.format {
                 OutputFormat::Json => out.text(&format!(
                     "{}\n",

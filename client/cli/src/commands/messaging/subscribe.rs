@@ -325,7 +325,7 @@ fn event_notice(event: &Event) -> Option<Item> {
 }
 
 async fn print(mut subscriber: Subscriber, count: Option<NonZeroU64>) -> Result<(), Failure> {
-    let mut out = Output::new();
+    let mut out = Output::lock();
     let result = print_to(&mut out, &mut subscriber, count).await;
     flush(&mut out, &mut subscriber)?;
     result

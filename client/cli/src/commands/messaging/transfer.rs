@@ -40,7 +40,7 @@ pub(crate) async fn export(
     since: Option<String>,
 ) -> Result<(), Failure> {
     let client = connect(globals).await?;
-    let mut out = Output::new();
+    let mut out = Output::lock();
     // Progress output would interleave with the messages on a terminal.
     let mut progress = Progress::new(!std::io::stdout().is_terminal());
     let mut count = 0;
@@ -190,7 +190,7 @@ pub(crate) async fn import(globals: &Globals, args: ImportArgs) -> Result<(), Fa
     }
 
     progress.clear();
-    let mut out = Output::new();
+    let mut out = Output::lock();
     let (added, skipped) = (importer.added, count - importer.added.min(count));
     if globals.json {
         out.text(&format!("{}\n", json!({ "read": count, "added": added })))?;

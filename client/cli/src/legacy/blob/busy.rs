@@ -152,7 +152,7 @@ pub(super) async fn run(
         failures,
     };
 
-    let mut out = Output::new();
+    let mut out = Output::lock();
     if globals.json {
         out.text(&format!("{}\n", report.json()))?;
     } else {
@@ -166,7 +166,7 @@ pub(super) async fn run(
 /// result as one line of JSON.
 pub(super) async fn run_child(server: &Endpoint) -> Result<(), Failure> {
     let result = run_client(server).await;
-    let mut out = Output::new();
+    let mut out = Output::lock();
     out.text(&format!(
         "{}\n",
         serde_json::to_string(&result).expect("the result is serializable")

@@ -144,7 +144,7 @@ pub(super) fn status(globals: &Globals, at: Option<SocketAddr>) -> Result<Exit, 
     let servers = find_servers_at(globals, at);
     let now = Local::now();
 
-    let mut out = Output::new();
+    let mut out = Output::lock();
     if globals.json {
         let mut entries = servers.iter().map(|server| server.json(now));
         let mut first = entries
@@ -201,7 +201,7 @@ pub(super) async fn shutdown(globals: &Globals, at: Option<SocketAddr>) -> Resul
     let timeout = globals.timeout.unwrap_or(SHUTDOWN_TIMEOUT);
     wait_for_exit(server.process, pid, timeout).await?;
 
-    let mut out = Output::new();
+    let mut out = Output::lock();
     if globals.json {
         out.text(&format!(
             "{}\n",

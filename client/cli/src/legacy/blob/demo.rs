@@ -12,7 +12,7 @@ use serde_json::value::RawValue;
 
 /// Runs `hubbub legacy blob demo`.
 pub(super) async fn run(globals: &Globals, server: &Endpoint) -> Result<(), Failure> {
-    let mut out = Output::new();
+    let mut out = Output::lock();
     let mut first_error = None;
     for request in [
         Request::Factor("75".into()),

@@ -184,7 +184,7 @@ async fn send_and_print(
         return Err(failure);
     }
 
-    let mut out = Output::new();
+    let mut out = Output::lock();
     if globals.json {
         out.json(&RawValue::from_string(response).expect("the response was validated as JSON"))?;
     } else {

@@ -183,7 +183,7 @@ fn print_started(globals: &Globals, info: &ReadyInfo, log: &Path) -> Result<(), 
             format!("this {PROGRAM} does not support the blob protocol"),
         ));
     };
-    let mut out = Output::new();
+    let mut out = Output::lock();
     if globals.json {
         out.text(&format!(
             "{}\n",

@@ -93,7 +93,7 @@ pub(super) async fn run(
     }
 
     let summary = result?;
-    let mut out = Output::new();
+    let mut out = Output::lock();
     if globals.json {
         out.text(&format!("{}\n", summary.json()))?;
     } else {

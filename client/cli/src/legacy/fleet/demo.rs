@@ -82,7 +82,7 @@ pub(super) async fn run(globals: &Globals, args: DemoArgs) -> Result<(), Abort> 
     drop(dir);
 
     let report = result?;
-    let mut out = Output::new();
+    let mut out = Output::lock();
     if globals.json {
         out.text(&(report.to_json() + "\n"))?;
     } else {
@@ -297,10 +297,11 @@ async fn start_hub(
 /// second shutdown request forces an immediate exit.
 async fn terminate(child: &mut Child) {
     let stops_on_eof = child.stdin.is_some();
-    if let Some(pid) = i32::try_from(child.id()).ok().and_then(Pid::from_raw) {
-        if !stops_on_eof && matches!(child.try_status(), Ok(None)) {
-            let _ = kill_process(pid, Signal::TERM);
-        }
+    if let Some(pid) = i32::try_from(child.id()).ok().and_then(Pid::from_raw)
+        && !stops_on_eof
+        && matches!(child.try_status(), Ok(None))
+    {
+        let _ = kill_process(pid, Signal::TERM);
     }
     let exited = {
         let status = child.status();

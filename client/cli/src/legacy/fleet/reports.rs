@@ -60,7 +60,7 @@ pub(super) async fn report(globals: &Globals, args: ReportArgs) -> Result<(), Fa
         ));
     };
 
-    let mut out = Output::new();
+    let mut out = Output::lock();
     if globals.json {
         out.json(&raw)?;
     } else {
@@ -72,7 +72,7 @@ pub(super) async fn report(globals: &Globals, args: ReportArgs) -> Result<(), Fa
 /// Runs `hubbub legacy fleet runs`.
 pub(super) async fn runs(globals: &Globals, _: RunsArgs) -> Result<(), Failure> {
     let reports = fetch_reports(globals).await?;
-    let mut out = Output::new();
+    let mut out = Output::lock();
     if globals.json {
         for (raw, _) in &reports {
             out.json(raw)?;

@@ -78,7 +78,7 @@ pub(super) async fn run(globals: &Globals, args: PointsArgs) -> Result<(), Failu
         .await
         .map_err(|error| error.into_failure(addr))?;
 
-    let mut out = Output::new();
+    let mut out = Output::lock();
     if globals.json {
         let bytes: String = points
             .bytes
@@ -135,7 +135,7 @@ async fn load_test(globals: &Globals, args: &PointsArgs, clients: u64) -> Result
         written.map_err(|error| write_failure(path, error))?;
     }
 
-    let mut out = Output::new();
+    let mut out = Output::lock();
     if globals.json {
         out.text(&format!("{}\n", report.json()))?;
     } else {

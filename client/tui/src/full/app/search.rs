@@ -94,11 +94,11 @@ impl App {
 
     /// Closes the popup, restoring the original text unless `accept` is set.
     pub(super) fn close_completion(&mut self, accept: bool) {
-        if let Mode::Completion(mut menu) = std::mem::replace(&mut self.mode, Mode::Typing) {
-            if !accept {
-                let (line, cursor) = menu.revert();
-                self.active_mut().draft.set_cursor_line(&line, cursor);
-            }
+        if let Mode::Completion(mut menu) = std::mem::replace(&mut self.mode, Mode::Typing)
+            && !accept
+        {
+            let (line, cursor) = menu.revert();
+            self.active_mut().draft.set_cursor_line(&line, cursor);
         }
     }
 

@@ -420,10 +420,10 @@ fn push_segments(
             end = end.min(if hit.start > pos { hit.start } else { hit.end });
         }
         segments.push((text[pos..end].to_owned(), style));
-        if hit.is_some_and(|hit| hit.start <= pos) {
-            if let Some(last) = segments.last_mut() {
-                last.1 = last.1.patch(match_style);
-            }
+        if hit.is_some_and(|hit| hit.start <= pos)
+            && let Some(last) = segments.last_mut()
+        {
+            last.1 = last.1.patch(match_style);
         }
         pos = end;
     }
@@ -449,11 +449,11 @@ pub(crate) fn draw_segments(
             if let Some(cell) = buffer.cell_mut((x, y)) {
                 cell.set_symbol(symbol).set_style(*style);
             }
-            if columns == 2 {
-                if let Some(cell) = buffer.cell_mut((x + 1, y)) {
-                    cell.reset();
-                    cell.set_style(*style);
-                }
+            if columns == 2
+                && let Some(cell) = buffer.cell_mut((x + 1, y))
+            {
+                cell.reset();
+                cell.set_style(*style);
             }
             x += columns;
         }

@@ -172,10 +172,10 @@ fn draw_list(
 fn clear(buffer: &mut Buffer, area: Rect, style: Style) {
     for y in area.top()..area.bottom() {
         // Blank a wide character that straddles the popup's left edge.
-        if let Some(cell) = area.x.checked_sub(1).and_then(|x| buffer.cell_mut((x, y))) {
-            if width(cell.symbol()) == 2 {
-                cell.set_symbol(" ");
-            }
+        if let Some(cell) = area.x.checked_sub(1).and_then(|x| buffer.cell_mut((x, y)))
+            && width(cell.symbol()) == 2
+        {
+            cell.set_symbol(" ");
         }
         for x in area.left()..area.right() {
             if let Some(cell) = buffer.cell_mut((x, y)) {

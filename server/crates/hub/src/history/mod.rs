@@ -354,10 +354,9 @@ impl History {
     pub fn notify_writer(&self) {
         if self.is_writer_waiting.load(Ordering::Relaxed)
             && self.is_writer_waiting.swap(false, Ordering::AcqRel)
+            && let Some(callback) = self.callback.get()
         {
-            if let Some(callback) = self.callback.get() {
-                callback();
-            }
+            callback();
         }
     }
 

@@ -129,10 +129,10 @@ impl FromStr for PostgresUrl {
         if config.get_application_name().is_none() {
             config.application_name("hubbub");
         }
-        if config.get_password().is_none() {
-            if let Ok(password) = std::env::var("PGPASSWORD") {
-                config.password(password);
-            }
+        if config.get_password().is_none()
+            && let Ok(password) = std::env::var("PGPASSWORD")
+        {
+            config.password(password);
         }
         if config.get_ssl_mode() == SslMode::Disable {
             verification = TlsVerification::Disabled;

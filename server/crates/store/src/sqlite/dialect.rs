@@ -28,8 +28,8 @@ pub(super) fn query(
         };
         (0..columns).map(column).collect::<Result<_>>().map(Row)
     };
-    let rows = statement.raw_query().mapped(decode).collect();
-    rows
+
+    statement.raw_query().mapped(decode).collect()
 }
 
 pub(super) fn execute(

@@ -517,10 +517,10 @@ impl Drop for SqliteTransaction<'_> {
         self.writer.versions = None;
         self.writer.last_origin = None;
         // Some errors make SQLite roll back automatically.
-        if !self.connection.is_autocommit() {
-            if let Err(error) = self.connection.execute_batch("ROLLBACK") {
-                log::warn!("cannot roll back: {error}");
-            }
+        if !self.connection.is_autocommit()
+            && let Err(error) = self.connection.execute_batch("ROLLBACK")
+        {
+            log::warn!("cannot roll back: {error}");
         }
     }
 }

@@ -400,10 +400,10 @@ impl LinkArbiter {
     }
 
     fn report_suspect(&mut self, id: Uuid) {
-        if let Some(peer) = self.peers.get_mut(&id) {
-            if !std::mem::replace(&mut peer.reported_suspect, true) {
-                self.actions.push_back(Action::Suspect { peer: id });
-            }
+        if let Some(peer) = self.peers.get_mut(&id)
+            && !std::mem::replace(&mut peer.reported_suspect, true)
+        {
+            self.actions.push_back(Action::Suspect { peer: id });
         }
     }
 

@@ -360,7 +360,7 @@ proptest! {
         let (responder, response) = b.respond(hello).expect("hello is accepted");
         let (session, mut wire) = initiator.finish(&unframe(response).expect("message is complete")).expect("handshake succeeds");
         let mut encryptor = session.encryptor;
-        messages.iter().for_each(|message| encryptor.encrypt(&[message], &mut wire));
+        for message in &messages { encryptor.encrypt(&[message], &mut wire); }
 
         // The records follow the last handshake message directly.
         let (mut waiting, mut decryptor) = (Some(responder), None);

@@ -50,10 +50,9 @@ fn prune(dir: &Path) {
             .extension()
             .is_some_and(|extension| extension == "json")
             && stem.is_some_and(is_run_name)
+            && let Ok(modified) = entry.metadata().and_then(|metadata| metadata.modified())
         {
-            if let Ok(modified) = entry.metadata().and_then(|metadata| metadata.modified()) {
-                reports.push((modified, path));
-            }
+            reports.push((modified, path));
         }
     }
     reports.sort();

@@ -265,10 +265,10 @@ impl Fleet {
                     "report published to {REPORTS_CHANNEL} but not written to disk: {error}"
                 ),
             }
-            if let Some(created) = created {
-                if let Err(error) = async { created?.await }.await {
-                    log::debug!(channel = REPORTS_CHANNEL; "cannot make the reports channel permanent: {error}");
-                }
+            if let Some(created) = created
+                && let Err(error) = async { created?.await }.await
+            {
+                log::debug!(channel = REPORTS_CHANNEL; "cannot make the reports channel permanent: {error}");
             }
             drop(member);
         });

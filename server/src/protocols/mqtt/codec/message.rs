@@ -49,14 +49,13 @@ pub(crate) fn to_hub_message<'a>(
         .iter()
         .all(|(id, _)| *id == TOPIC_ALIAS)
         && !incoming.retain
+        && let Ok(text) = simdutf8::basic::from_utf8(incoming.payload)
     {
-        if let Ok(text) = simdutf8::basic::from_utf8(incoming.payload) {
-            return Ok(Message {
-                payload: Payload::Text(text).into(),
-                headers: Headers::trusted(Some(QOS_ONLY_HEADERS[usize::from(incoming.qos)])),
-                reply: None,
-            });
-        }
+        return Ok(Message {
+            payload: Payload::Text(text).into(),
+            headers: Headers::trusted(Some(QOS_ONLY_HEADERS[usize::from(incoming.qos)])),
+            reply: None,
+        });
     }
 
     let mut headers = HeadersBuilder::default();

@@ -280,10 +280,10 @@ pub(crate) fn complete(
         WordContext::Text => text_candidates(prefix, line[..start].trim().is_empty(), sources),
     };
     // If the word is already complete, append a space.
-    if let [only] = &mut candidates[..] {
-        if only.text == line[start..end] {
-            only.text.push(' ');
-        }
+    if let [only] = &mut candidates[..]
+        && only.text == line[start..end]
+    {
+        only.text.push(' ');
     }
     // Avoid a double space after the completion.
     if line[end..].starts_with(' ') && candidates.iter().all(|c| c.text.ends_with(' ')) {
