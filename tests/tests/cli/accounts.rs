@@ -12,6 +12,8 @@ fn run_as_user(home: &Path, hub: &Hub, args: &[&str], input: &str) -> Finished {
     command
         .env("HOME", home)
         .env("XDG_CONFIG_HOME", home.join("config"));
+    // Hashing a password can exceed the default timeout on an overloaded machine.
+    command.args(["--timeout", "60s"]);
     command
         .arg("--server")
         .arg(hub.addr().to_string())
