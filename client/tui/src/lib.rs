@@ -28,7 +28,7 @@ pub struct TerminalArgs {
     /// Subscribe to this channel on startup (repeatable)
     #[arg(long, short = 'j', value_name = "CHANNEL")]
     pub join: Vec<String>,
-    /// Use a line-based interface instead of the full screen
+    /// Use the line-based interface
     #[arg(long)]
     pub plain: bool,
     /// Configuration file for the full-screen interface [default:
