@@ -593,7 +593,7 @@ mod tests {
             ),
             (
                 &["hubbub", "fleet", "client", "--chunk-size", "10MB"],
-                "try a number of MB, such as 10",
+                "expected a size in MB, such as 10",
             ),
             (
                 &["hubbub", "fleet", "client", "--runtime", "inf"],

@@ -270,9 +270,9 @@ fn emptied_access_tables_prevent_startup(disk: &Storage) {
     for table in ["token", "acl_rule", "account", "account_name"] {
         disk.sql(&format!("DELETE FROM {table}"));
     }
-    assert_startup_fails(|| disk.hub(), "lost its accounts");
+    assert_startup_fails(|| disk.hub(), "had accounts, but they are missing");
     disk.sql("DELETE FROM acl_state");
-    assert_startup_fails(|| disk.hub(), "lost its accounts");
+    assert_startup_fails(|| disk.hub(), "had accounts, but they are missing");
 }
 
 fn orphaned_rule_still_denies_anonymous_access(disk: &Storage) {
