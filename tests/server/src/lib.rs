@@ -40,7 +40,7 @@ pub const HELLO: &str = concat!(
     "\n"
 );
 
-/// Runs an async test, panicking if it exceeds [`TEST_TIMEOUT`].
+/// Runs an async test, panicking if it exceeds `TEST_TIMEOUT`.
 pub fn run(test: impl Future<Output = ()>) {
     async_std::task::block_on(async_std::future::timeout(TEST_TIMEOUT, test))
         .expect("the test timed out");
