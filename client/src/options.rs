@@ -106,8 +106,8 @@ impl Options {
     /// # let text = "SHA256:0000";
     /// use hubbub_client::Options;
     ///
-    /// let fingerprint = text.parse().expect("a fingerprint"); let client =
-    /// Options::new("tls://hub.example.org:7411").fingerprint(fingerprint).connect().await?;
+    /// let fingerprint = text.parse().expect("a fingerprint");
+    /// let client = Options::new("tls://hub.example.org:7411").fingerprint(fingerprint).connect().await?;
     /// # drop(client);
     /// # Ok::<(), hubbub_client::Error>(())
     /// # }).unwrap();

@@ -25,9 +25,9 @@ impl Client {
     /// # async_std::task::block_on(async {
     /// # let addr = "127.0.0.1:7411";
     /// # fn resize(_: &str) -> bool { true }
-    /// let client = Client::connect(addr).await?; let mut jobs = client.subscribe_jobs("workers",
-    /// ["images.*"], ConsumerConfig::default()).await?; while let Some(delivery) =
-    /// jobs.next().await {
+    /// let client = Client::connect(addr).await?;
+    /// let mut jobs = client.subscribe_jobs("workers", ["images.*"], ConsumerConfig::default()).await?;
+    /// while let Some(delivery) = jobs.next().await {
     ///     let Delivery::Message(message) = delivery else { continue };
     ///     if resize(message.data.get()) {
     ///         client.ack(&message).await?;
