@@ -133,7 +133,7 @@ mod tests {
             } else {
                 on_disk.push(
                     path.strip_prefix(&root)
-                        .unwrap()
+                        .expect("path is below the root")
                         .to_string_lossy()
                         .into_owned(),
                 );
