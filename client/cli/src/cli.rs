@@ -593,7 +593,7 @@ mod tests {
             ),
             (
                 &["hubbub", "fleet", "client", "--chunk-size", "10MB"],
-                "expected a size in MB, such as 10",
+                "must be a size in MB, such as 10",
             ),
             (
                 &["hubbub", "fleet", "client", "--runtime", "inf"],

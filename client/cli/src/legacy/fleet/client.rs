@@ -65,7 +65,7 @@ pub(super) struct ClientArgs {
 
 fn parse_megabytes(text: &str) -> Result<f64, String> {
     text.parse()
-        .map_err(|_| "expected a size in MB, such as 10 or 12.5".to_owned())
+        .map_err(|_| "must be a size in MB, such as 10 or 12.5".to_owned())
 }
 
 /// Runs `hubbub legacy fleet client`.
