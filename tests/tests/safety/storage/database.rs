@@ -272,7 +272,7 @@ fn emptied_access_tables_prevent_startup(disk: &Storage) {
     }
     assert_startup_fails(|| disk.hub(), "had accounts, but they are missing");
     disk.sql("DELETE FROM acl_state");
-    assert_startup_fails(|| disk.hub(), "had accounts, but they are missing");
+    assert_startup_fails(|| disk.hub(), "lost its accounts");
 }
 
 fn orphaned_rule_still_denies_anonymous_access(disk: &Storage) {
