@@ -19,7 +19,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("net", &[]),
     ("services", &[]),
     ("store", &["auth", "services"]),
-    ("cluster", &["auth", "services", "net", "config"]),
+    ("cluster", &["auth", "services", "net", "config", "store"]),
     ("engine", &["auth", "cluster", "net", "store"]),
     (
         "operations",

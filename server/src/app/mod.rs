@@ -9,13 +9,13 @@ pub mod systemd;
 
 use crate::app::reload::Reloader;
 use crate::cluster::crypto::KeyRing;
+use crate::cluster::discovery::registry::{self, PeerRegistry};
 use crate::cluster::discovery::runtime_dir::RuntimeDir;
 use crate::cluster::driver::{Driver, DriverConfig};
 use crate::cluster::peer_port::{PeerPort, ROUTE_PROBE_ADDR, advertised, on_loopback};
 use crate::cluster::{Member, discovery};
 use crate::config::{Config, JoinAddr, StoreConfig};
 use crate::control::{self, ReadyInfo};
-use crate::engine::peer_registry::{self, PeerRegistry};
 use crate::files::data_dir::Marker;
 use crate::groups::GroupTasks;
 use crate::net::listener::{Listener, Port};
@@ -301,7 +301,7 @@ async fn serve(
 
     // Final flush, now that the state can no longer change.
     rt::timeout_at(Instant::now() + MIN_FLUSH_TIMEOUT, protocols.flush()).await;
-    peer_registry::unregister(&store, server.cluster.id);
+    registry::unregister(&store, server.cluster.id);
     let closed = rt::unblock(move || store.close())
         .await
         .context("cannot save all data");

@@ -6,7 +6,6 @@ mod barrier;
 mod channel_sync;
 mod history;
 mod inbox;
-pub(crate) mod peer_registry;
 mod poller;
 mod queue;
 pub mod schedules;

@@ -3,6 +3,7 @@
 //! Discovered addresses are passed to the [`Driver`] as gossip seeds.
 
 pub(crate) mod multicast;
+pub(crate) mod registry;
 pub(crate) mod runtime_dir;
 
 use self::multicast::beacon;
