@@ -8,13 +8,9 @@ pub(crate) mod startup;
 pub mod systemd;
 
 use crate::app::reload::Reloader;
-use crate::cluster::crypto::KeyRing;
-use crate::cluster::discovery::registry::{self, PeerRegistry};
-use crate::cluster::discovery::runtime_dir::RuntimeDir;
-use crate::cluster::driver::{Driver, DriverConfig};
-use crate::cluster::peer_port::{PeerPort, ROUTE_PROBE_ADDR, advertised, on_loopback};
-use crate::cluster::{Member, discovery};
-use crate::config::{Config, JoinAddr, StoreConfig};
+use crate::cluster::peer_port::{advertised_addr, on_loopback};
+use crate::cluster::server_manager::Discovery;
+use crate::config::{Config, StoreConfig};
 use crate::control::{self, ReadyInfo};
 use crate::files::data_dir::Marker;
 use crate::groups::GroupTasks;
@@ -36,7 +32,7 @@ use hubbub_hub::{Hub, Now, SysEvent, TurnContext};
 use hubbub_shared::fingerprint::Fingerprint;
 use sd_notify::NotifyState;
 use std::future::Future;
-use std::net::{SocketAddr, TcpListener};
+use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::sync::Arc;
@@ -206,12 +202,19 @@ async fn serve(
             ready_info
                 .ports
                 .get(name)
-                .map(|addr| advertised_addr(&config, *addr))
+                .map(|addr| advertised_addr(&config.cluster, *addr))
         })
         .await
         .context("cannot load the MQTT state")?;
-    let (driver, expected_peers) =
-        join_cluster(&server, &writer, &config, peer_port, &runtime_dir, now).await?;
+    let cluster = &server.cluster;
+    let discovery = if has_shared_state {
+        Discovery::Database(store.clone())
+    } else {
+        Discovery::RuntimeDir(runtime_dir)
+    };
+    cluster
+        .start(&config.cluster, peer_port, discovery, &writer, now)
+        .await?;
 
     let mut failure = None;
     let timeout = {
@@ -222,7 +225,7 @@ async fn serve(
         let accept =
             |(listener, port): (Listener, Port)| listener.run(Arc::new(port), writer.clone());
         let accepting = pin!(async {
-            discovery::wait_for_links(&driver, &expected_peers, &config.cluster).await;
+            cluster.wait_for_links().await;
             if let Ok(engine) = server.engine() {
                 // Until now, peers committed channel changes without waiting for this server. If
                 // the refresh fails, the next poll retries it.
@@ -257,7 +260,7 @@ async fn serve(
         });
         let (drain_requested, name_conflict) = (
             pin!(wait_for_drain_request(&server)),
-            pin!(driver.wait_for_conflict()),
+            pin!(cluster.wait_for_conflict()),
         );
         match select(accepting, select(drain_requested, name_conflict)).await {
             Either::Left((result, _)) => {
@@ -275,7 +278,7 @@ async fn serve(
 
     systemd::notify(&[NotifyState::Stopping]);
     let deadline = Instant::now() + timeout;
-    driver.drain();
+    cluster.drain();
     protocols.drain(&writer).await;
     drain(&server, &writer, deadline).await;
 
@@ -292,7 +295,7 @@ async fn serve(
     )
     .await;
     // Allow the links time to flush even if a slow client has used up the deadline.
-    driver
+    cluster
         .leave(deadline.max(Instant::now() + MIN_FLUSH_TIMEOUT))
         .await;
     if let Ok(engine) = server.engine() {
@@ -301,7 +304,7 @@ async fn serve(
 
     // Final flush, now that the state can no longer change.
     rt::timeout_at(Instant::now() + MIN_FLUSH_TIMEOUT, protocols.flush()).await;
-    registry::unregister(&store, server.cluster.id);
+    cluster.unregister();
     let closed = rt::unblock(move || store.close())
         .await
         .context("cannot save all data");
@@ -370,90 +373,6 @@ fn announce_ready(
         }
     }
     Ok(())
-}
-
-/// Starts gossip and discovery. Returns the cluster driver and the run IDs of the peers known to be
-/// running.
-async fn join_cluster(
-    server: &Server,
-    writer: &Arc<Writer>,
-    config: &Config,
-    peer_port: PeerPort,
-    runtime_dir: &RuntimeDir,
-    now: Now,
-) -> anyhow::Result<(Arc<Driver>, Vec<String>)> {
-    let cluster = &server.cluster;
-    let advertise = |bound| advertised_addr(config, bound);
-    let client_addr = cluster.client_addr().map_or(peer_port.addr, advertise);
-    let peer_addr = advertise(peer_port.addr);
-    cluster.set_addrs(client_addr, Some(peer_addr));
-    let local_member = Member {
-        id: cluster.id,
-        generation: 0,
-        name: cluster.name.clone(),
-        pid: std::process::id(),
-        client_addr,
-        peer_addr,
-        version: env!("CARGO_PKG_VERSION").to_owned(),
-    };
-    let name = &config.cluster.name;
-    let registry = match server.engine() {
-        Ok(engine) => Some(PeerRegistry::join(engine.store.clone(), name, &local_member).await?),
-        Err(_) => None,
-    };
-    let secrets: Vec<_> = config
-        .cluster
-        .secrets
-        .iter()
-        .map(|secret| secret.expose().to_owned())
-        .collect();
-    let keys = registry
-        .as_ref()
-        .map_or_else(|| KeyRing::new(name, &secrets), PeerRegistry::keys);
-
-    let driver_config = DriverConfig {
-        me: local_member,
-        cluster: name.clone(),
-        keys,
-        tcp: peer_port.tcp,
-        udp: peer_port.udp,
-    };
-    let driver = Driver::start(writer, cluster, driver_config, now)
-        .with_context(|| format!("cannot accept peers on {}", peer_port.addr))?;
-    discovery::start(
-        &driver,
-        registry.is_none().then_some(runtime_dir),
-        &config.cluster,
-    )
-    .context("cannot start multicast discovery")?;
-    let expected_peers = match registry {
-        Some(registry) => {
-            let run_ids = registry.peer_run_ids();
-            rt::spawn(registry.run(driver.clone()));
-            run_ids
-        }
-        None => discovery::local_peers(&driver, runtime_dir)
-            .await
-            .into_iter()
-            .map(|peer| peer.id)
-            .collect(),
-    };
-    Ok((driver, expected_peers))
-}
-
-/// Returns the address at which other hosts can reach a socket bound to `bound`.
-fn advertised_addr(config: &Config, bound: SocketAddr) -> SocketAddr {
-    advertised(
-        bound,
-        Some(
-            config
-                .cluster
-                .join
-                .iter()
-                .find_map(JoinAddr::ip)
-                .unwrap_or(ROUTE_PROBE_ADDR),
-        ),
-    )
 }
 
 async fn wait_for_drain_request(server: &Server) -> Duration {

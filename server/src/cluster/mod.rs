@@ -3,8 +3,8 @@
 //! `discovery` finds the addresses of other servers, `membership` tracks them by gossip, and `link`
 //! maintains one TCP connection to each. Over the links, `peers` replicates interest, services and
 //! clients, and `rpc` carries requests. Membership and link arbitration are sans-I/O state
-//! machines; `driver` connects them to sockets and timers. The rest of the server queries the
-//! cluster through [`ServerManager`].
+//! machines; `driver` connects them to sockets and timers. [`ServerManager`] starts and stops
+//! these parts, and the rest of the server queries the cluster through it.
 
 pub(crate) mod balancer;
 pub mod crypto;

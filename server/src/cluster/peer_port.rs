@@ -3,7 +3,7 @@
 //! The peer port uses the same number for TCP (links) and UDP (gossip). If a default port is in
 //! use, the next free one is chosen.
 
-use crate::config::MaybeDefault;
+use crate::config::{ClusterConfig, JoinAddr, MaybeDefault};
 use socket2::{Domain, Protocol, Socket, Type};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
@@ -99,6 +99,13 @@ pub(crate) fn bind_choice<T>(
 /// and never sent to.
 pub(crate) const ROUTE_PROBE_ADDR: SocketAddr =
     SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 9);
+
+/// Returns the address that this cluster's servers and clients should use to reach a socket bound
+/// to `bound`, preferring the interface that leads to a `--join` address.
+pub(crate) fn advertised_addr(config: &ClusterConfig, bound: SocketAddr) -> SocketAddr {
+    let destination = config.join.iter().find_map(JoinAddr::ip);
+    advertised(bound, Some(destination.unwrap_or(ROUTE_PROBE_ADDR)))
+}
 
 /// Returns the address that other hosts should use to reach a socket bound to `bound`.
 ///

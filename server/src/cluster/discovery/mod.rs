@@ -1,4 +1,4 @@
-//! Peer discovery through the runtime directory, `--join` addresses and multicast beacons.
+//! Peer discovery through the database, the runtime directory, `--join` addresses and multicast beacons.
 //!
 //! Discovered addresses are passed to the [`Driver`] as gossip seeds.
 
@@ -8,6 +8,7 @@ pub(crate) mod runtime_dir;
 
 use self::multicast::beacon;
 use self::runtime_dir::RuntimeDir;
+use super::crypto::SEAL_OVERHEAD;
 use super::driver::Driver;
 use super::peer_port::on_loopback;
 use crate::config::ClusterConfig;
@@ -16,37 +17,22 @@ use hubbub_shared::run_file::RunFile;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The maximum size of an encrypted beacon, including the version byte, nonce and tag.
-const MAX_SEALED_BEACON: usize = beacon::MAX_BEACON + 41;
+const MAX_SEALED_BEACON: usize = beacon::MAX_BEACON + SEAL_OVERHEAD;
 
 /// The interval between scans of the runtime directory. Rescanning finds servers that were
 /// unreachable at startup.
 const RESCAN_INTERVAL: Duration = Duration::from_secs(2);
 
-/// How long a starting server waits for its links before serving clients.
-///
-/// Linking normally takes far less, and an unreachable peer must not delay a restart for long.
-const STARTUP_LINK_TIMEOUT: Duration = Duration::from_secs(1);
-
 /// The associated data that separates beacons from other encrypted messages.
 const BEACON_AAD: &[u8] = b"hubbub beacon 1";
 
-/// Spawns a task for each enabled discovery method. The tasks run until the process exits.
-///
-/// `runtime_dir` is `None` if servers discover each other through the database.
-pub(crate) fn start(
-    driver: &Arc<Driver>,
-    runtime_dir: Option<&RuntimeDir>,
-    config: &ClusterConfig,
-) -> io::Result<()> {
+/// Spawns the tasks for `--join` and `--lan`. They run until the process exits.
+pub(crate) fn start(driver: &Arc<Driver>, config: &ClusterConfig) -> io::Result<()> {
     for addr in &config.join {
         driver.join(addr.to_string());
-    }
-    if let Some(runtime_dir) = runtime_dir {
-        rt::spawn(watch_runtime_dir(driver.clone(), runtime_dir.clone()));
     }
     if config.lan {
         let peer_addr = driver.me().peer_addr;
@@ -57,35 +43,6 @@ pub(crate) fn start(
         rt::spawn(receive_beacons(driver.clone(), socket));
     }
     Ok(())
-}
-
-/// Waits until all discoverable servers are linked, so that the first published messages reach the
-/// whole cluster.
-///
-/// `expected` holds the run IDs of servers that are known to be running. Gives up after
-/// `STARTUP_LINK_TIMEOUT`; subscribers then receive a gap notice when the missing links come up.
-pub(crate) async fn wait_for_links(driver: &Driver, expected: &[String], config: &ClusterConfig) {
-    let deadline = Instant::now() + STARTUP_LINK_TIMEOUT;
-    let expects_remote_peers = !config.join.is_empty() || config.lan;
-    loop {
-        let changed = driver.servers.peers.changed.listen();
-        let peers = driver.servers.peers.all();
-        let is_linked = |id: &String| peers.iter().any(|peer| peer.member.id.to_string() == *id);
-        let all_found =
-            expected.iter().all(is_linked) && (!expects_remote_peers || !peers.is_empty());
-        let missing = driver.servers.all_targets().missing;
-        if all_found && missing.is_empty() && peers.iter().all(|peer| peer.is_confirmed()) {
-            return;
-        }
-        if rt::timeout_at(deadline, changed).await.is_none() {
-            log::info!(linked = peers.len(), missing:? = missing; "not all peers are linked yet");
-            driver
-                .servers
-                .started_without_all_links
-                .store(true, Ordering::Relaxed);
-            return;
-        }
-    }
 }
 
 /// Multicasts this server's peer address periodically.
@@ -126,7 +83,8 @@ async fn receive_beacons(driver: Arc<Driver>, socket: Arc<DatagramSocket>) {
     }
 }
 
-async fn watch_runtime_dir(driver: Arc<Driver>, runtime_dir: RuntimeDir) {
+/// Adds the servers in the runtime directory as seeds, until the process exits.
+pub(crate) async fn watch_runtime_dir(driver: Arc<Driver>, runtime_dir: RuntimeDir) {
     loop {
         let peers = local_peers(&driver, &runtime_dir).await;
         let addrs = peers

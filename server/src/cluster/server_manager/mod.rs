@@ -1,5 +1,10 @@
-//! This server's view of the cluster: its own identity, the gossiped members and the linked peers.
+//! The entry point to the cluster: owns discovery and gossip, and tracks members and linked peers.
 
+mod lifecycle;
+
+pub(crate) use self::lifecycle::Discovery;
+
+use self::lifecycle::Running;
 use super::Peer;
 use super::balancer::{Balancer, PeerLoad, Placement};
 use super::membership::member::{Load, Member, origin};
@@ -33,10 +38,10 @@ pub struct MemberStatus {
     pub updated: Now,
 }
 
-/// Tracks the servers of the cluster, selects the targets of requests and balances clients across
-/// servers.
+/// Discovers the other servers of the cluster and gossips with them over the peer port.
 ///
-/// The driver keeps it up to date.
+/// The manager also selects the targets of requests and balances clients across servers. Until it is
+/// started, it describes a cluster of one server.
 pub struct ServerManager {
     /// This server's name.
     pub name: String,
@@ -62,7 +67,8 @@ pub struct ServerManager {
     /// Whether this server is shutting down and accepts no new clients.
     is_leaving: AtomicBool,
     /// Whether this server began serving clients before all expected links were established.
-    pub(super) started_without_all_links: AtomicBool,
+    started_without_all_links: AtomicBool,
+    running: OnceLock<Running>,
 }
 
 #[derive(Default, Clone, Copy)]
@@ -96,6 +102,7 @@ impl ServerManager {
             gossip: Default::default(),
             is_leaving: AtomicBool::new(false),
             started_without_all_links: AtomicBool::new(false),
+            running: OnceLock::new(),
         }
     }
 

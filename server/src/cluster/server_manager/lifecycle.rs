@@ -1,0 +1,185 @@
+//! Starting and stopping discovery and gossip.
+
+use super::ServerManager;
+use crate::cluster::Member;
+use crate::cluster::crypto::KeyRing;
+use crate::cluster::discovery::registry::{self, PeerRegistry};
+use crate::cluster::discovery::{self, runtime_dir::RuntimeDir};
+use crate::cluster::driver::{Driver, DriverConfig};
+use crate::cluster::peer_port::{PeerPort, advertised_addr};
+use crate::config::ClusterConfig;
+use crate::net::writer::Writer;
+use crate::rt;
+use crate::store::Store;
+use anyhow::Context;
+use hubbub_hub::Now;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+/// How long a starting server waits for its links before serving clients.
+///
+/// Linking normally takes far less, and an unreachable peer must not delay a restart for long.
+const STARTUP_LINK_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Where servers register so that they find each other without `--join` or `--lan`.
+pub(crate) enum Discovery {
+    /// The shared database, which also holds the cluster secret.
+    Database(Arc<Store>),
+    /// The runtime directory of this machine, for a cluster without a shared database.
+    RuntimeDir(RuntimeDir),
+}
+
+/// The state that exists once [`ServerManager::start`] has succeeded.
+pub(super) struct Running {
+    /// The driver also references the manager. Both live until the process exits.
+    driver: Arc<Driver>,
+    discovery: Discovery,
+    /// The run IDs of the servers that were registered at startup.
+    expected_peers: Vec<String>,
+    /// Whether `--join` or `--lan` implies that there is at least one peer.
+    expects_remote_peers: bool,
+}
+
+impl ServerManager {
+    /// Starts gossip on `peer_port` and spawns the discovery tasks. Must be called at most once.
+    ///
+    /// Fails if the database cannot be read or a socket cannot be set up.
+    pub(crate) async fn start(
+        self: &Arc<Self>,
+        config: &ClusterConfig,
+        peer_port: PeerPort,
+        discovery: Discovery,
+        writer: &Arc<Writer>,
+        now: Now,
+    ) -> anyhow::Result<()> {
+        let me = self.advertise(config, peer_port.addr);
+        let start_driver = |me, keys| {
+            let driver_config = DriverConfig {
+                me,
+                cluster: config.name.clone(),
+                keys,
+                tcp: peer_port.tcp,
+                udp: peer_port.udp,
+            };
+            let driver = Driver::start(writer, self, driver_config, now)
+                .with_context(|| format!("cannot accept peers on {}", peer_port.addr))?;
+            discovery::start(&driver, config).context("cannot start multicast discovery")?;
+            anyhow::Ok(driver)
+        };
+
+        let (driver, expected_peers) = match &discovery {
+            Discovery::Database(store) => {
+                let registry = PeerRegistry::join(store.clone(), &config.name, &me).await?;
+                let driver = start_driver(me, registry.keys())?;
+                let run_ids = registry.peer_run_ids();
+                rt::spawn(registry.run(driver.clone()));
+                (driver, run_ids)
+            }
+            Discovery::RuntimeDir(dir) => {
+                let secrets: Vec<_> = config
+                    .secrets
+                    .iter()
+                    .map(|secret| secret.expose().to_owned())
+                    .collect();
+                let driver = start_driver(me, KeyRing::new(&config.name, &secrets))?;
+                rt::spawn(discovery::watch_runtime_dir(driver.clone(), dir.clone()));
+                let peers = discovery::local_peers(&driver, dir).await;
+                (driver, peers.into_iter().map(|peer| peer.id).collect())
+            }
+        };
+
+        let running = Running {
+            driver,
+            discovery,
+            expected_peers,
+            expects_remote_peers: !config.join.is_empty() || config.lan,
+        };
+        assert!(self.running.set(running).is_ok(), "already started");
+        Ok(())
+    }
+
+    /// Replaces the bound addresses with addresses that other hosts can reach, and returns the
+    /// identity to gossip.
+    fn advertise(&self, config: &ClusterConfig, bound_peer_addr: SocketAddr) -> Member {
+        let client_addr = self
+            .client_addr()
+            .map_or(bound_peer_addr, |bound| advertised_addr(config, bound));
+        let peer_addr = advertised_addr(config, bound_peer_addr);
+        self.set_addrs(client_addr, Some(peer_addr));
+
+        Member {
+            id: self.id,
+            generation: 0,
+            name: self.name.clone(),
+            pid: std::process::id(),
+            client_addr,
+            peer_addr,
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+        }
+    }
+
+    /// Waits until all discoverable servers are linked, so that the first published messages reach
+    /// the whole cluster.
+    ///
+    /// Gives up after `STARTUP_LINK_TIMEOUT`; subscribers then receive a gap notice when the
+    /// missing links come up.
+    pub(crate) async fn wait_for_links(&self) {
+        let Some(running) = self.running.get() else {
+            return;
+        };
+
+        let deadline = Instant::now() + STARTUP_LINK_TIMEOUT;
+        loop {
+            let changed = self.peers.changed.listen();
+            let peers = self.peers.all();
+            let is_linked =
+                |id: &String| peers.iter().any(|peer| peer.member.id.to_string() == *id);
+            let all_found = running.expected_peers.iter().all(is_linked)
+                && (!running.expects_remote_peers || !peers.is_empty());
+            let missing = self.all_targets().missing;
+            if all_found && missing.is_empty() && peers.iter().all(|peer| peer.is_confirmed()) {
+                return;
+            }
+            if rt::timeout_at(deadline, changed).await.is_none() {
+                log::info!(linked = peers.len(), missing:? = missing; "not all peers are linked yet");
+                self.started_without_all_links
+                    .store(true, Ordering::Relaxed);
+                return;
+            }
+        }
+    }
+
+    /// Waits for a name conflict that requires this server to shut down, and returns its
+    /// description.
+    pub(crate) async fn wait_for_conflict(&self) -> String {
+        match self.running.get() {
+            Some(running) => running.driver.wait_for_conflict().await,
+            None => std::future::pending().await,
+        }
+    }
+
+    /// Gossips that this server is draining, so that peers stop redirecting clients to it.
+    pub(crate) fn drain(&self) {
+        if let Some(running) = self.running.get() {
+            running.driver.drain();
+        }
+    }
+
+    /// Flushes and closes all links, waiting until `deadline` at most, and then leaves the cluster.
+    pub(crate) async fn leave(&self, deadline: Instant) {
+        if let Some(running) = self.running.get() {
+            running.driver.leave(deadline).await;
+        }
+    }
+
+    /// Queues the deletion of this server's registration in the database. Call it after
+    /// [`leave`](Self::leave).
+    pub(crate) fn unregister(&self) {
+        let discovery = self.running.get().map(|running| &running.discovery);
+        if let Some(Discovery::Database(store)) = discovery {
+            registry::unregister(store, self.id);
+        }
+    }
+}
