@@ -4,8 +4,10 @@
 pub(crate) mod database_watcher;
 pub mod reload;
 pub(crate) mod scheduler;
+mod signals;
 pub(crate) mod startup;
 pub mod systemd;
+mod tasks;
 
 use crate::app::reload::Reloader;
 use crate::cluster::peer_port::{advertised_addr, on_loopback};
@@ -25,19 +27,15 @@ use crate::store::{self, DatabaseArchive, Store};
 use crate::supervisor;
 
 use anyhow::Context;
-use async_signal::{Signal, Signals};
-use futures::StreamExt;
 use futures::future::{Either, join_all, select};
 use hubbub_hub::{Hub, Now, SysEvent, TurnContext};
 use hubbub_shared::fingerprint::Fingerprint;
 use sd_notify::NotifyState;
-use std::future::Future;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use std::{io, thread};
 
 /// How long before the drain deadline to fail pending requests, leaving a few round trips to
 /// deliver the errors.
@@ -134,7 +132,7 @@ async fn serve(
             .context("cannot load the channels")?;
     }
 
-    let signals = Signals::new(handled_signals()).context("cannot register signal handlers")?;
+    let signals = signals::register().context("cannot register signal handlers")?;
     guards
         .pid_file
         .write_ready_info(&ready_info)
@@ -156,10 +154,10 @@ async fn serve(
 
     server.services.pool.set_max_threads(config.workers);
     server.passwords.set_max_threads(config.workers);
-    rt::spawn(expire_provisional(server.clone(), writer.clone()));
-    rt::spawn(expire_replies(server.clone(), writer.clone()));
-    rt::spawn(forward_hints(server.clone(), writer.clone()));
-    rt::spawn(deliver_results(server.clone(), writer.clone()));
+    rt::spawn(tasks::expire_provisional(server.clone(), writer.clone()));
+    rt::spawn(tasks::expire_replies(server.clone(), writer.clone()));
+    rt::spawn(tasks::forward_hints(server.clone(), writer.clone()));
+    rt::spawn(tasks::deliver_results(server.clone(), writer.clone()));
     rt::spawn(engine::run_store_callbacks(store.clone(), writer.clone()));
     if has_shared_state {
         let archive = DatabaseArchive {
@@ -171,7 +169,7 @@ async fn serve(
         let _ = server.services.archive.set(Arc::new(archive));
         rt::spawn(engine::follow_commits(store.clone(), writer.clone()));
     }
-    rt::spawn(enforce_acls(server.clone(), writer.clone()));
+    rt::spawn(tasks::enforce_acls(server.clone(), writer.clone()));
     if let Ok(engine) = server.engine() {
         server.acl.start(engine, &writer);
         server.channel_sync.start(engine, &writer);
@@ -186,7 +184,7 @@ async fn serve(
     }
 
     let protocols = Protocols::new(&server, &config.web, &data_dir);
-    rt::spawn(watch_signals(
+    rt::spawn(signals::watch(
         signals,
         server.clone(),
         config.drain_deadline,
@@ -194,7 +192,7 @@ async fn serve(
         protocols.lame_duck(&writer),
     ));
     if config.until_stdin_ends {
-        watch_stdin(server.clone(), config.drain_deadline)
+        signals::watch_stdin(server.clone(), config.drain_deadline)
             .context("cannot watch standard input")?;
     }
     protocols
@@ -419,182 +417,6 @@ async fn drain(server: &Server, writer: &Writer, deadline: Instant) {
         if rt::timeout_at(deadline, closed).await.is_none() {
             log::warn!(left = sockets.count(); "drain deadline exceeded with connections still open");
             return;
-        }
-    }
-}
-
-/// Returns the signals to handle. Omits SIGHUP if it is ignored, as under `nohup`.
-fn handled_signals() -> Vec<Signal> {
-    let ignores_hangup = || -> Option<bool> {
-        let status = std::fs::read_to_string("/proc/self/status").ok()?;
-        let mask = status
-            .lines()
-            .find_map(|line| line.strip_prefix("SigIgn:"))?;
-        Some(u64::from_str_radix(mask.trim(), 16).ok()? & 1 == 1)
-    };
-    let mut signals = vec![Signal::Term, Signal::Int, Signal::Usr1, Signal::Usr2];
-    if !ignores_hangup().unwrap_or(true) {
-        signals.push(Signal::Hup);
-    }
-    signals
-}
-
-/// Handles signals for the lifetime of the process.
-///
-/// - SIGTERM and SIGINT request a drain. A second such signal exits immediately.
-/// - SIGHUP reloads the configuration, or acts as SIGTERM if the terminal was closed.
-/// - SIGUSR2 awaits `lame_duck` and then requests a drain.
-async fn watch_signals(
-    mut signals: Signals,
-    server: Arc<Server>,
-    timeout: Duration,
-    reloader: Reloader,
-    lame_duck: impl Future<Output = ()> + Send + 'static,
-) {
-    let mut lame_duck = Some(lame_duck);
-    let has_terminal = || std::fs::File::open("/dev/tty").is_ok();
-    let (mut is_stopping, mut had_terminal) = (false, has_terminal());
-    loop {
-        let signal = match rt::timeout_at(Instant::now() + MAX_SLEEP, signals.next()).await {
-            Some(Some(Ok(signal))) => signal,
-            Some(_) => return,
-            // The terminal may have closed without a SIGHUP.
-            None => {
-                had_terminal = has_terminal();
-                continue;
-            }
-        };
-        if signal == Signal::Hup && has_terminal() == had_terminal {
-            reloader.run().await;
-            continue;
-        }
-        // Scripts written for mosquitto and nats-server send SIGUSR1 to save state or rotate the
-        // log, and SIGUSR2 to enter lame duck mode.
-        if signal == Signal::Usr1 {
-            log::info!(
-                "ignored SIGUSR1: the state is saved continuously, and there is no log file to \
-                 reopen"
-            );
-            continue;
-        }
-        if signal == Signal::Usr2 {
-            if let Some(lame_duck) = lame_duck.take() {
-                log::info!("entering lame duck mode");
-                let server = server.clone();
-                rt::spawn(async move {
-                    lame_duck.await;
-                    server.request_drain(timeout);
-                });
-            }
-            continue;
-        }
-        if std::mem::replace(&mut is_stopping, true) {
-            log::warn!(signal:? = signal; "second stop signal received; exiting immediately");
-            crate::logging::finish();
-            std::process::exit(1);
-        }
-        log::info!(signal:? = signal; "stop signal received");
-        server.request_drain(timeout);
-    }
-}
-
-/// Spawns a thread that requests a drain when standard input reaches end of file.
-fn watch_stdin(server: Arc<Server>, timeout: Duration) -> io::Result<()> {
-    let watcher = thread::Builder::new().name("stdin".into());
-    let watch = move || {
-        let _ = io::copy(&mut io::stdin().lock(), &mut io::sink());
-        log::info!("standard input closed");
-        server.request_drain(timeout);
-    };
-    watcher.spawn(watch).map(drop)
-}
-
-/// Closes provisional connections that do not authenticate in time.
-async fn expire_provisional(server: Arc<Server>, writer: Arc<Writer>) {
-    const INTERVAL: Duration = Duration::from_millis(500);
-    loop {
-        let added = server.hub.provisional.added.listen();
-        let clients = server.hub.provisional.connections();
-        if clients.is_empty() {
-            added.await;
-        }
-        let mut turn = TurnContext::new(Now::read());
-        for client in clients {
-            server.expire_provisional(&client, &mut turn);
-            writer.yield_if_needed(&mut turn).await;
-        }
-        writer.finish_turn(turn).await;
-        rt::sleep(INTERVAL).await;
-    }
-}
-
-/// Delivers the results of the worker pool to the requesting clients.
-async fn deliver_results(server: Arc<Server>, writer: Arc<Writer>) {
-    while let Some(outcome) = server.services.pool.next_outcome().await {
-        let mut turn = TurnContext::new(Now::read());
-        server
-            .services
-            .on_pool_outcome(&outcome, &server.hub, &mut turn);
-        writer.finish_turn(turn).await;
-    }
-}
-
-/// Forwards this server's invalidation hints to its peers.
-async fn forward_hints(server: Arc<Server>, writer: Arc<Writer>) {
-    let peers = &server.cluster.peers;
-    let outgoing = peers.hints.outgoing();
-    loop {
-        let hints = outgoing.next().await.into_iter().collect();
-        let mut turn = TurnContext::new(Now::read());
-        peers.send_hints(hints, &mut turn);
-        writer.finish_turn(turn).await;
-    }
-}
-
-/// Re-authorizes connected clients after ACL changes and token expiry.
-async fn enforce_acls(server: Arc<Server>, writer: Arc<Writer>) {
-    // The first iteration always runs, in case the server crashed between a revocation and its
-    // cleanup.
-    let (mut acl_version, mut next_expiry) = (None, None);
-    loop {
-        let changed = server.access.changed.listen();
-        let mut turn = TurnContext::new(Now::read());
-        let waiters = Arc::new(server.acl.take_enforcement_waiters());
-        let now_ms = turn.now.unix_ms;
-        let has_expired = next_expiry.is_some_and(|at_ms| at_ms <= now_ms);
-        next_expiry = server.access.cache().next_expiry(now_ms);
-        if has_expired || acl_version != Some(server.access.acl_version(None)) {
-            acl_version = Some(server.access.acl_version(None));
-            rt::spawn(scheduler::delete_revoked(server.clone(), waiters.clone()));
-            for client in server.hub.clients.all() {
-                server.enforce_acl(&client, &mut turn);
-                writer.yield_if_needed(&mut turn).await;
-            }
-        }
-        drop(waiters);
-        writer.finish_turn(turn).await;
-        let remaining = next_expiry.map_or(MAX_SLEEP, |at_ms| {
-            Duration::from_millis(u64::try_from(at_ms - Now::read().unix_ms).unwrap_or_default())
-        });
-        rt::timeout_at(Instant::now() + remaining.min(MAX_SLEEP), changed).await;
-    }
-}
-
-/// Times out pending requests at their deadlines.
-async fn expire_replies(server: Arc<Server>, writer: Arc<Writer>) {
-    let services = &server.services;
-    loop {
-        let deadline_changed = services.deadline_changed.listen();
-        match services.next_deadline() {
-            None => deadline_changed.await,
-            Some(deadline) => {
-                if rt::timeout_at(deadline, deadline_changed).await.is_none() {
-                    let mut turn = TurnContext::new(Now::read());
-                    services.expire(&server.hub, &mut turn);
-                    writer.finish_turn(turn).await;
-                    rt::acquire_time_slice().await;
-                }
-            }
         }
     }
 }

@@ -1,0 +1,97 @@
+//! Requests to stop or reload that come from signals or from the end of standard input.
+
+use super::MAX_SLEEP;
+use super::reload::Reloader;
+use crate::operations::Server;
+use crate::rt;
+use async_signal::{Signal, Signals};
+use futures::StreamExt;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use std::{io, thread};
+
+/// Registers the signal handlers. Omits SIGHUP if it is ignored, as under `nohup`.
+pub(super) fn register() -> io::Result<Signals> {
+    let ignores_hangup = || -> Option<bool> {
+        let status = std::fs::read_to_string("/proc/self/status").ok()?;
+        let mask = status
+            .lines()
+            .find_map(|line| line.strip_prefix("SigIgn:"))?;
+        Some(u64::from_str_radix(mask.trim(), 16).ok()? & 1 == 1)
+    };
+    let mut signals = vec![Signal::Term, Signal::Int, Signal::Usr1, Signal::Usr2];
+    if !ignores_hangup().unwrap_or(true) {
+        signals.push(Signal::Hup);
+    }
+    Signals::new(signals)
+}
+
+/// Handles signals for the lifetime of the process.
+///
+/// - SIGTERM and SIGINT request a drain. A second such signal exits immediately.
+/// - SIGHUP reloads the configuration, or acts as SIGTERM if the terminal was closed.
+/// - SIGUSR2 awaits `lame_duck` and then requests a drain.
+pub(super) async fn watch(
+    mut signals: Signals,
+    server: Arc<Server>,
+    timeout: Duration,
+    reloader: Reloader,
+    lame_duck: impl Future<Output = ()> + Send + 'static,
+) {
+    let mut lame_duck = Some(lame_duck);
+    let has_terminal = || std::fs::File::open("/dev/tty").is_ok();
+    let (mut is_stopping, mut had_terminal) = (false, has_terminal());
+    loop {
+        let signal = match rt::timeout_at(Instant::now() + MAX_SLEEP, signals.next()).await {
+            Some(Some(Ok(signal))) => signal,
+            Some(_) => return,
+            // The terminal may have closed without a SIGHUP.
+            None => {
+                had_terminal = has_terminal();
+                continue;
+            }
+        };
+        if signal == Signal::Hup && has_terminal() == had_terminal {
+            reloader.run().await;
+            continue;
+        }
+        // Scripts written for mosquitto and nats-server send SIGUSR1 to save state or rotate the
+        // log, and SIGUSR2 to enter lame duck mode.
+        if signal == Signal::Usr1 {
+            log::info!(
+                "ignored SIGUSR1: the state is saved continuously, and there is no log file to \
+                 reopen"
+            );
+            continue;
+        }
+        if signal == Signal::Usr2 {
+            if let Some(lame_duck) = lame_duck.take() {
+                log::info!("entering lame duck mode");
+                let server = server.clone();
+                rt::spawn(async move {
+                    lame_duck.await;
+                    server.request_drain(timeout);
+                });
+            }
+            continue;
+        }
+        if std::mem::replace(&mut is_stopping, true) {
+            log::warn!(signal:? = signal; "second stop signal received; exiting immediately");
+            crate::logging::finish();
+            std::process::exit(1);
+        }
+        log::info!(signal:? = signal; "stop signal received");
+        server.request_drain(timeout);
+    }
+}
+
+/// Spawns a thread that requests a drain when standard input reaches end of file.
+pub(super) fn watch_stdin(server: Arc<Server>, timeout: Duration) -> io::Result<()> {
+    let watcher = thread::Builder::new().name("stdin".into());
+    let watch = move || {
+        let _ = io::copy(&mut io::stdin().lock(), &mut io::sink());
+        log::info!("standard input closed");
+        server.request_drain(timeout);
+    };
+    watcher.spawn(watch).map(drop)
+}
