@@ -272,13 +272,7 @@ impl Node {
                         .insert(id, (member, now.instant + REFUTATION_GRACE));
                     return;
                 }
-                self.arbiter.remove_peer(now.instant, id);
-                // `LinkLost` must precede `MemberDown`.
-                while let Some(action) = self.arbiter.poll() {
-                    self.handle_arbiter_action(now, action);
-                }
-                self.ever_linked.remove(&member.id);
-                Effect::MemberDown { member, left }
+                return self.remove_member(now, member, left);
             }
             membership::Effect::Event(Event::Rejoined(_)) => Effect::Rejoined,
         };
@@ -322,18 +316,20 @@ impl Node {
     /// Removes a member that failed to refute a report of its death. Has no effect on other
     /// members.
     fn confirm_dead(&mut self, now: Now, id: Uuid) {
-        let Some((member, _)) = self.awaiting_refutation.remove(&id) else {
-            return;
-        };
-        self.arbiter.remove_peer(now.instant, id);
+        if let Some((member, _)) = self.awaiting_refutation.remove(&id) {
+            self.remove_member(now, member, false);
+        }
+    }
+
+    /// Closes the links to a member that has died or `left`, and emits [`Effect::MemberDown`].
+    fn remove_member(&mut self, now: Now, member: Member, left: bool) {
+        self.arbiter.remove_peer(member.id);
+        // `LinkLost` must precede `MemberDown`.
         while let Some(action) = self.arbiter.poll() {
             self.handle_arbiter_action(now, action);
         }
-        self.ever_linked.remove(&id);
-        self.effects.push_back(Effect::MemberDown {
-            member,
-            left: false,
-        });
+        self.ever_linked.remove(&member.id);
+        self.effects.push_back(Effect::MemberDown { member, left });
     }
 
     /// Reports that an older member already has this server's name.

@@ -189,7 +189,7 @@ impl LinkArbiter {
     }
 
     /// Closes all links to a peer and stops dialing it.
-    pub fn remove_peer(&mut self, _now: Instant, id: Uuid) {
+    pub fn remove_peer(&mut self, id: Uuid) {
         let Some(peer) = self.peers.get_mut(&id) else {
             return;
         };

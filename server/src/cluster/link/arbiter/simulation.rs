@@ -316,7 +316,7 @@ impl World {
                 match (is_live, is_current) {
                     (true, true) => arbiter.add_peer(now, &member),
                     (true, false) => (),
-                    (false, _) => arbiter.remove_peer(now, run_id),
+                    (false, _) => arbiter.remove_peer(run_id),
                 }
                 server
             }

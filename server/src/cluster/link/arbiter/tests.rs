@@ -323,7 +323,7 @@ fn conflict_is_reported_once_and_retried_periodically() {
 #[test]
 fn removing_peer_closes_links_without_duplicating_dials() {
     let mut fixture = Fixture::linked_with_three();
-    let actions = fixture.at(5, |s, now| s.remove_peer(now, id(3)));
+    let actions = fixture.at(5, |s, _| s.remove_peer(id(3)));
     assert_eq!(actions, [lost(3), close(1, LinkCloseReason::NotMember)]);
     assert_eq!(
         fixture.at(6, |s, now| s.on_handshake(now, 2, id(3), false)),
@@ -333,7 +333,7 @@ fn removing_peer_closes_links_without_duplicating_dials() {
         fixture.at(7, |s, now| s.add_peer(now, &member(3))),
         [dial(3)]
     );
-    assert_eq!(fixture.at(8, |s, now| s.remove_peer(now, id(3))), []);
+    assert_eq!(fixture.at(8, |s, _| s.remove_peer(id(3))), []);
     assert_eq!(
         fixture.at(9, |s, now| s.add_peer(now, &member(3))),
         [],
