@@ -4,7 +4,7 @@
 //! probes are encoded as a short key of run ID, generation and address. Names, addresses and
 //! lengths are validated during decoding.
 
-use crate::cluster::Member;
+use super::member::{MAX_VERSION_BYTES, Member};
 use bytes::{Buf, BufMut};
 use foca::{Header, Message, State};
 use hubbub_shared::names::ClientName;
@@ -13,9 +13,6 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use uuid::Uuid;
-
-/// The maximum length of a version string. Enough for `10.20.30-release.4+build`.
-pub(super) const MAX_VERSION_BYTES: usize = 32;
 
 /// A member's identity in foca. Equality considers only the run ID, generation and address.
 #[derive(Debug, Clone)]

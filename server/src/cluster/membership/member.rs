@@ -4,6 +4,9 @@ use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use uuid::Uuid;
 
+/// The maximum length of a version string. Enough for `10.20.30-nightly.20260501+abcdef`.
+pub(crate) const MAX_VERSION_BYTES: usize = 32;
+
 /// The identity of a server process. A restarted server is a new member.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Member {

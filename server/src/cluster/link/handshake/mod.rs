@@ -14,6 +14,7 @@
 
 use crate::cluster::Member;
 use crate::cluster::crypto::KeyRing;
+use crate::cluster::membership::member::MAX_VERSION_BYTES;
 use hubbub_shared::fingerprint::Fingerprint;
 use hubbub_shared::names::ClientName;
 use serde::de::DeserializeOwned;
@@ -32,8 +33,6 @@ const KEY_LABEL: &[u8] = b"hubbub link";
 const PROTOCOL_VERSIONS: [u16; 2] = [3, 3];
 /// The maximum size of a handshake message, in bytes. Typical messages have 300 to 500.
 const MAX_MESSAGE: usize = 4 * 1024;
-/// The maximum length of a version string. Enough for `10.20.30-nightly.20260501+abcdef`.
-const MAX_VERSION: usize = 32;
 /// The size of the length prefix.
 const PREFIX_LEN: usize = 2;
 /// The size of the authentication tag.
@@ -159,10 +158,11 @@ impl Hello {
             .map_err(|error| (RejectCode::BadMember, error.to_string()))?;
         let version = self.from.version.as_bytes();
         if version.is_empty()
-            || version.len() > MAX_VERSION
+            || version.len() > MAX_VERSION_BYTES
             || !version.iter().all(u8::is_ascii_graphic)
         {
-            let message = format!("version must be 1 to {MAX_VERSION} printable ASCII characters");
+            let message =
+                format!("version must be 1 to {MAX_VERSION_BYTES} printable ASCII characters");
             return Err((RejectCode::BadMember, message));
         }
         Ok(())
