@@ -325,7 +325,7 @@ pub trait Recipient: Clone + Send + 'static {
     /// Called when a previously blocked outbox becomes empty.
     fn on_drained(&self) {}
     /// Called when the recipient has read nothing within the stall timeout.
-    fn on_stalled(&self, writer: &Arc<Writer>, message: String);
+    fn on_stalled(&self, writer: &Arc<Writer>, timeout: Duration);
 }
 
 impl Recipient for Arc<Client> {
@@ -348,7 +348,8 @@ impl Recipient for Arc<Client> {
     }
 
     /// Closes the client as a slow consumer.
-    fn on_stalled(&self, writer: &Arc<Writer>, message: String) {
+    fn on_stalled(&self, writer: &Arc<Writer>, timeout: Duration) {
+        let message = stall_message(timeout);
         let mut turn = TurnContext::new(Now::read());
         writer.hub.close(
             self,
@@ -373,9 +374,14 @@ impl Recipient for Arc<dyn Remote> {
     }
 
     /// Only logs, since the link's task detects the closed connection.
-    fn on_stalled(&self, _: &Arc<Writer>, message: String) {
+    fn on_stalled(&self, _: &Arc<Writer>, timeout: Duration) {
+        let message = stall_message(timeout);
         log::warn!(server = &**self.name(); "closing link: {message}");
     }
+}
+
+fn stall_message(timeout: Duration) -> String {
+    format!("no data was read for {} s", timeout.as_secs())
 }
 
 impl Writer {
@@ -443,8 +449,7 @@ impl Writer {
                             || (chunk.remaining(), stream.bytes_sent()) == before) =>
                 {
                     if recipient.outbox().is_open() {
-                        let message = format!("no data was read for {} s", stall_timeout.as_secs());
-                        recipient.on_stalled(&self, message);
+                        recipient.on_stalled(&self, stall_timeout);
                     }
                     return abort(&recipient);
                 }

@@ -294,7 +294,7 @@ impl Driver {
 
             if is_write_blocked {
                 self.client
-                    .on_stalled(&self.writer, format!("no data was read for {timeout_s} s"));
+                    .on_stalled(&self.writer, Duration::from_secs(timeout_s));
                 return Poll::Ready(Err("connection timed out"));
             }
             if !self.client.is_waiting() && self.client.outbox.queued() == 0 {
