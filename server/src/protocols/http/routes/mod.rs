@@ -267,7 +267,7 @@ impl Session {
             ("GET", ["stats"]) => Ok(response::json(&account::Stats::from(self.stats().await?))),
             ("GET", ["connect"]) => {
                 let response = upgrade(request, None)?;
-                self.switch_protocol(true, |Session { shared, client, .. }, turn| {
+                self.upgrade(|Session { shared, client, .. }, turn| {
                     let inner = (shared.native_protocol)(client, turn);
                     Ok(Box::new(WebSocketTunnel::native(
                         shared.server.clone(),
@@ -317,7 +317,7 @@ impl Session {
                     )
                 })?;
                 let response = upgrade(request, Some(name))?;
-                self.switch_protocol(true, |Session { client, .. }, turn| {
+                self.upgrade(|Session { client, .. }, turn| {
                     Ok(Box::new(WebSocketTunnel::byte_stream(
                         server.clone(),
                         client,
@@ -420,7 +420,7 @@ impl Session {
             )?))
         };
         if let Some(response) = upgrade {
-            self.switch_protocol(true, start).await?;
+            self.upgrade(start).await?;
             return Ok(response);
         }
 
@@ -435,7 +435,7 @@ impl Session {
                 body.take_until(self.begin_poll(start).await?),
             )
         } else {
-            self.switch_protocol(false, start).await?;
+            self.stream_body(start).await?;
             response::stream(kind.media_type, body)
         };
         // `X-Accel-Buffering` stops nginx from buffering the stream.

@@ -226,27 +226,23 @@ impl Session {
         output
     }
 
-    /// Hands the connection to the protocol created by `start` once the response has begun.
-    pub(super) async fn switch_protocol(
+    /// Hands the connection to the protocol created by `start` after `101 Switching Protocols`.
+    pub(super) async fn upgrade(
         &mut self,
-        is_upgrade: bool,
         start: impl FnOnce(&mut Session, &mut TurnContext) -> Result<Box<dyn Protocol>, HttpError>,
     ) -> Result<(), HttpError> {
-        let protocol = self
-            .start_protocol(
-                if is_upgrade {
-                    FlowControl::Paused
-                } else {
-                    FlowControl::Bounded
-                },
-                start,
-            )
-            .await?;
-        *self.successor.lock() = Some(if is_upgrade {
-            Successor::Upgrade(protocol)
-        } else {
-            Successor::Body(protocol)
-        });
+        let protocol = self.start_protocol(FlowControl::Paused, start).await?;
+        *self.successor.lock() = Some(Successor::Upgrade(protocol));
+        Ok(())
+    }
+
+    /// Lets the protocol created by `start` write the response body until the connection closes.
+    pub(super) async fn stream_body(
+        &mut self,
+        start: impl FnOnce(&mut Session, &mut TurnContext) -> Result<Box<dyn Protocol>, HttpError>,
+    ) -> Result<(), HttpError> {
+        let protocol = self.start_protocol(FlowControl::Bounded, start).await?;
+        *self.successor.lock() = Some(Successor::Body(protocol));
         Ok(())
     }
 
