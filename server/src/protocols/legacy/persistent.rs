@@ -8,7 +8,9 @@
 
 use super::HALF_CLOSE_TIMEOUT;
 use crate::logging::audit;
-use crate::net::connection_handler::{Detection, Input, LARGE_FRAME_THRESHOLD, Protocol};
+use crate::net::connection_handler::{
+    CLOSED_BY_CLIENT, Detection, Input, LARGE_FRAME_THRESHOLD, Protocol,
+};
 use crate::operations::{DEFAULT_DRAIN_TIMEOUT, NewRequest, Server};
 use hubbub_hub::{Client, CloseReason, Format, Now, TurnContext};
 use hubbub_shared::Encoding;
@@ -132,7 +134,7 @@ impl PersistentConnection {
             PING => self.send_response(response_type, "null", turn),
             CLOSE => {
                 self.send_response(response_type, "null", turn);
-                self.close(CloseReason::ByClient("closed by client"), turn);
+                self.close(CloseReason::ByClient(CLOSED_BY_CLIENT), turn);
             }
             SHUTDOWN => self.handle_shutdown(message, response_type, turn),
             "" => {

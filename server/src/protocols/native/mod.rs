@@ -5,7 +5,7 @@
 
 mod idempotency;
 
-use crate::net::connection_handler::{Input, LARGE_FRAME_THRESHOLD, Protocol};
+use crate::net::connection_handler::{CLOSED_BY_CLIENT, Input, LARGE_FRAME_THRESHOLD, Protocol};
 use crate::operations::{
     self, Call, Caller, CommandSlot, Messages, Outcome, PublishAck, PublishGrant, RequestContext,
     Server, reply_done, validate_short_text,
@@ -223,7 +223,7 @@ impl Session {
                 server
                     .hub
                     .send(&self.client, &Outgoing::Ok(command.id, &reply), 0, turn);
-                self.close_after_turn(CloseReason::ByClient("closed by client"));
+                self.close_after_turn(CloseReason::ByClient(CLOSED_BY_CLIENT));
             }
             Err(error) => {
                 self.reject(command.id, &error, server, turn);

@@ -16,7 +16,7 @@ use super::session::Session;
 use super::sessions::Mqtt;
 use super::sessions::buffer::SessionWrite;
 use super::sessions::index::filter_bytes;
-use crate::net::connection_handler::{Input, LARGE_FRAME_THRESHOLD, Protocol};
+use crate::net::connection_handler::{CLOSED_BY_CLIENT, Input, LARGE_FRAME_THRESHOLD, Protocol};
 use crate::operations::{Caller, PublishBatch, Server};
 use hubbub_hub::{Client, CloseReason, CommitReceipt, MAX_WORK, PendingCommand, TurnContext};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -625,7 +625,7 @@ impl Protocol for Connection {
         self.mqtt.server.hub.close(
             &self.client,
             CloseReason::ByClient(if self.is_closing {
-                "closed by client"
+                CLOSED_BY_CLIENT
             } else {
                 reason
             }),
