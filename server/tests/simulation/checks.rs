@@ -16,8 +16,6 @@ pub(crate) struct DeliveryLog {
     last_counter: HashMap<(u64, String), u64>,
     /// For a watcher, whether each client is connected according to the events received.
     pub connected: BTreeMap<Uuid, bool>,
-    /// The number of missed messages, according to gaps in `seq`.
-    pub missed: u64,
 }
 
 /// The delivery history across all clients.
@@ -81,7 +79,6 @@ impl World {
             last.is_none_or(|last| last < seq),
             "client {client_idx} received seq {seq} after {last:?} from {origin} on {channel}"
         );
-        sim_client.deliveries.missed += last.map_or(0, |last| seq - last - 1);
         if channel.starts_with("$sys") {
             return self.check_client_event(client_idx, &channel, data);
         }
