@@ -115,14 +115,14 @@ def common_features(version):
 
 
 def v5_features(version=mqtt.MQTTv5):
-    ann, bob, old = Client("ann", version), Client("bob", version), Client("old", mqtt.MQTTv311)
+    ann, bob, v3_client = Client("ann", version), Client("bob", version), Client("old", mqtt.MQTTv311)
     pairs = [("a", "1"), ("b", "2"), ("a", "3"), ("encoding", "base64"), ("content-type", "own"), ("", "")]
     all_properties = properties(
         PacketTypes.PUBLISH, PayloadFormatIndicator=1, MessageExpiryInterval=1000, ContentType="text/plain",
         ResponseTopic="answers/a.b", CorrelationData=b"\x00\xff", UserProperty=pairs,
     )
-    bob.subscribe("p", 1), old.subscribe("p", 1), ann.publish("p", "aGk=", 1, True, all_properties)
-    print("properties", bob.drain(), old.drain(), "retained", bob.subscribe("p"), bob.drain())
+    bob.subscribe("p", 1), v3_client.subscribe("p", 1), ann.publish("p", "aGk=", 1, True, all_properties)
+    print("properties", bob.drain(), v3_client.drain(), "retained", bob.subscribe("p"), bob.drain())
     for identifier, topic_filter in [(7, "i/+"), (200_000, "i/#")]:
         bob.subscribe(topic_filter, properties=properties(PacketTypes.SUBSCRIBE, SubscriptionIdentifier=identifier))
     print("identifiers", ann.publish("i/a", "x", 1), sorted(bob.drain()))
@@ -144,6 +144,7 @@ def v5_features(version=mqtt.MQTTv5):
 
 
 CLOSED, PING = "closed", b"\xc0\0"
+PUBACK, PUBREC, PUBREL, PUBCOMP = 0x40, 0x50, 0x62, 0x70
 
 
 def mqtt_string(value):
@@ -226,7 +227,7 @@ class RawClient:
     def publish(self, topic, qos=1, **kwargs):
         """Publishes a message and waits until the broker has forwarded it."""
         response = self.round_trip(self.message(topic, qos, **kwargs) + (PING if qos == 0 else b""))
-        return [response, self.round_trip(ack(0x62, 1))] if qos == 2 else response
+        return [response, self.round_trip(ack(PUBREL, 1))] if qos == 2 else response
 
     def disconnect(self, final_packet=b"\xe0\0"):
         self.send(final_packet)
@@ -249,7 +250,7 @@ def malformed(level):
         "UNSUBACK": ack(0xB0, 1),
         "QoS 3": builder.message("a", 3),
         "PUBLISH 0": builder.message("a", 1, 0),
-        "PUBACK 0": ack(0x40, 0),
+        "PUBACK 0": ack(PUBACK, 0),
         "PUBREL flags": ack(0x60, 1),
         "short PUBLISH": b"\x32\x03\0\x01a",
         "SUBSCRIBE 0": builder.subscribe_packet("a", identifier=0),
@@ -257,9 +258,9 @@ def malformed(level):
         "SUBSCRIBE flags": builder.subscribe_packet("a", kind=0x80),
         "UNSUBSCRIBE flags": builder.subscribe_packet("a", kind=0xA0),
         "SUBSCRIBE QoS 3": builder.subscribe_packet("a", options=3),
-        "stray PUBACK": ack(0x40, 9),
-        "stray PUBREL": ack(0x62, 9),
-        "stray PUBCOMP": ack(0x70, 9),
+        "stray PUBACK": ack(PUBACK, 9),
+        "stray PUBREL": ack(PUBREL, 9),
+        "stray PUBCOMP": ack(PUBCOMP, 9),
     }
     for name in [b"", b"a/+", b"#", b"a\0", b"a\x01", b"a\x7f", b"\xc2\x9f", b"\xed\xa0\x80", b"\xef\xbf\xbf", b"\xff"]:
         cases[f"topic {name}"] = builder.message(name, 1)
@@ -278,12 +279,12 @@ def malformed(level):
         }
     builder.disconnect()
     # Older releases of mosquitto respond differently to these cases.
-    codes = dict.fromkeys(["topic b''", "topic b'a/+'", "topic b'#'", "PUBREL flags"], "81") | {"alias 0": "94"}
-    codes |= dict.fromkeys(["property twice", "second CONNECT", "SUBACK", "UNSUBACK", "PUBACK 0"], "82")
+    reason_codes = dict.fromkeys(["topic b''", "topic b'a/+'", "topic b'#'", "PUBREL flags"], "81") | {"alias 0": "94"}
+    reason_codes |= dict.fromkeys(["property twice", "second CONNECT", "SUBACK", "UNSUBACK", "PUBACK 0"], "82")
     for name, sent in cases.items():
         actual = RawClient(level).until_pong(sent)
-        if name in codes:
-            assert_difference(name, actual, [f"e0 {codes[name]}" if level == 5 else CLOSED], None)
+        if name in reason_codes:
+            assert_difference(name, actual, [f"e0 {reason_codes[name]}" if level == 5 else CLOSED], None)
         else:
             print("malformed", level, name, actual)
 
@@ -292,10 +293,10 @@ def qos_flows(level):
     writer, reader = RawClient(level, "writer"), RawClient(level, "reader")
     suback = reader.subscribe("x/a", "x/b", "x/a", options=2)
     print("several filters", suback, reader.round_trip(reader.subscribe_packet("x/b", "x/c", kind=0xA2)))
-    print("repeated", [writer.round_trip(writer.message("x/a", 2, flags=dup)) for dup in (0, 8)], writer.round_trip(ack(0x62, 1)))
-    print("exactly once", reader.until_pong(), reader.round_trip(ack(0x50, 1)), reader.until_pong(ack(0x70, 1)))
+    print("repeated", [writer.round_trip(writer.message("x/a", 2, flags=dup)) for dup in (0, 8)], writer.round_trip(ack(PUBREL, 1)))
+    print("exactly once", reader.until_pong(), reader.round_trip(ack(PUBREC, 1)), reader.until_pong(ack(PUBCOMP, 1)))
     reader.disconnect()
-    for qos, wrong_type in [(1, 0x50), (1, 0x70), (2, 0x40), (2, 0x70)]:
+    for qos, wrong_type in [(1, PUBREC), (1, PUBCOMP), (2, PUBACK), (2, PUBCOMP)]:
         reader = RawClient(level, "reader")
         reader.subscribe("x/a", options=2), writer.publish("x/a", qos), reader.next()
         actual = reader.until_pong(ack(wrong_type, 1))
@@ -307,15 +308,15 @@ def qos_flows(level):
         reader.subscribe("y", options=qos), writer.publish("y", qos)
         print("in flight", reader.next())
         reader = RawClient(level, f"resumes{level}{qos}", persistent=True)
-        print("redelivered", reader.connack, reader.next(), reader.until_pong(ack(0x30 + 0x10 * qos, 1)))
+        print("redelivered", reader.connack, reader.next(), reader.until_pong(ack(PUBACK if qos == 1 else PUBREC, 1)))
         reader = RawClient(level, f"resumes{level}{qos}", persistent=True)
-        print("released", reader.until_pong(), reader.until_pong(ack(0x70, 1)))
+        print("released", reader.until_pong(), reader.until_pong(ack(PUBCOMP, 1)))
         print("discarded", RawClient(level, f"resumes{level}{qos}").connack)
 
     reader, sensor = RawClient(level, "reader"), RawClient(level, f"sensor{level}", persistent=True)
     reader.subscribe("z"), sensor.round_trip(sensor.message("z", 2))
     sensor = RawClient(level, f"sensor{level}", persistent=True)
-    print("resent", sensor.round_trip(sensor.message("z", 2, flags=8)), sensor.round_trip(ack(0x62, 1)), reader.until_pong())
+    print("resent", sensor.round_trip(sensor.message("z", 2, flags=8)), sensor.round_trip(ack(PUBREL, 1)), reader.until_pong())
 
     topics = ["$SYS/broker/uptime", "$SYS/broker/connection/me/state", "$share/g/a", "$own/a"]
     reader.disconnect()
@@ -347,7 +348,7 @@ def shared_subscriptions():
     writer, members = RawClient(5, "writer"), [RawClient(5, f"member{n}") for n in range(2)]
     print("granted", [member.subscribe("$share/g/work", options=2 * n) for n, member in enumerate(members)])
     print("own QoS", writer.publish("work"), writer.publish("work"), [member.until_pong() for member in members])
-    print("unsubscribed", members[1].until_pong(ack(0x40, 1), members[1].subscribe_packet("$share/g/work", "work", kind=0xA2)))
+    print("unsubscribed", members[1].until_pong(ack(PUBACK, 1), members[1].subscribe_packet("$share/g/work", "work", kind=0xA2)))
     print("last member", writer.publish("work", flags=1), [member.until_pong() for member in members])
     actual = members[1].until_pong(members[1].subscribe_packet("$share/h/work"))
     assert_difference("shared retained", actual, ["90 00010000", "d0 "], None)
@@ -366,8 +367,8 @@ def v5_edge_cases():
     reader.subscribe("v", options=2)
     for n in range(4):
         writer.publish("v", 2, payload=b"%d" % n)
-    print("receive maximum", reader.until_pong(), reader.until_pong(ack(0x50, 1)))
-    actual = [len(reader.until_pong(sent)) - 1 for sent in (ack(0x70, 1), ack(0x50, 2, 0x80))]
+    print("receive maximum", reader.until_pong(), reader.until_pong(ack(PUBREC, 1)))
+    actual = [len(reader.until_pong(sent)) - 1 for sent in (ack(PUBCOMP, 1), ack(PUBREC, 2, 0x80))]
     assert_difference("send quota after PUBCOMP or failed PUBREC", actual, [1, 1], None)
     reader.disconnect()
 

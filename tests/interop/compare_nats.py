@@ -89,13 +89,13 @@ def connect():
 def raw_exchange(text):
     """Sends lines and a ping, and returns the output up to the pong, or up to the close plus CLOSED. `|` stands for CRLF."""
     connection, reader, _ = connect()
-    received, pings = "", 1 + text.count("|PING")
+    received, pending_pongs = "", 1 + text.count("|PING")
     with connection, reader:
         try:
             connection.sendall(f"{text}|PING|".replace("|", "\r\n").encode("latin-1"))
             for line in reader:
-                pings -= line == b"PONG\r\n"
-                if pings == 0:
+                pending_pongs -= line == b"PONG\r\n"
+                if pending_pongs == 0:
                     return received
                 if not line.startswith((b"PING", b"INFO")):
                     received += line.decode("latin-1").replace("\r\n", "|")
@@ -109,18 +109,18 @@ def hpub(block):
     return f"HPUB a {size} {size + 1}|{block}x"
 
 
-QUIET = 'CONNECT {"verbose":false,"pedantic":false,"headers":true,"no_responders":true}|'
+CONNECT_QUIETLY = 'CONNECT {"verbose":false,"pedantic":false,"headers":true,"no_responders":true}|'
 # A closed connection's subscriptions may outlast it, so `a` is never used for a request or a queue group.
-SUBSCRIBED = QUIET + "SUB a 1|"
+CONNECT_AND_SUBSCRIBE = CONNECT_QUIETLY + "SUB a 1|"
 
-CONVERSATIONS = [
+SESSIONS = [
     "sub a one|pub a 2|hi|unsub one|UNSUB none",
-    QUIET + "SUB\tb  007|SUB c 007|PUB b 0||PUB c 0|",
-    QUIET + "SUB d 1|PUB d 1|1|UNSUB 1 3|PUB d 1|2|PUB d 1|3|PUB d 1|4|SUB d 1|PUB d 1|5",
-    QUIET + "SUB a.b* 1|PUB a.b* 0||PUB a.bc 0|",
-    QUIET + "SUB e g 1|UNSUB 1 1|PUB e 1|1|PUB e 1|2",
-    QUIET + "SUB f 1|HPUB f 33 34|NATS/1.0 404 None|A: 1|A: 2||x",
-    QUIET + "SUB in.* 1|PUB nobody in.1 0||PUB no..body in.2 0|",
+    CONNECT_QUIETLY + "SUB\tb  007|SUB c 007|PUB b 0||PUB c 0|",
+    CONNECT_QUIETLY + "SUB d 1|PUB d 1|1|UNSUB 1 3|PUB d 1|2|PUB d 1|3|PUB d 1|4|SUB d 1|PUB d 1|5",
+    CONNECT_QUIETLY + "SUB a.b* 1|PUB a.b* 0||PUB a.bc 0|",
+    CONNECT_QUIETLY + "SUB e g 1|UNSUB 1 1|PUB e 1|1|PUB e 1|2",
+    CONNECT_QUIETLY + "SUB f 1|HPUB f 33 34|NATS/1.0 404 None|A: 1|A: 2||x",
+    CONNECT_QUIETLY + "SUB in.* 1|PUB nobody in.1 0||PUB no..body in.2 0|",
     "CONNECT {}|SUB w.> 1|PUB w.* 0||PUB w.>.x 0||PUB w..x 0||PUB w.x r.* 0|",
     "CONNECT {}|+OK|PONG|INFO {}|SUB a..b 1",
     'CONNECT {"verbose":false}|CONNECT {}|SUB a 1',
@@ -133,7 +133,7 @@ CONVERSATIONS = [
     "GET / HTTP/1.1|",
 ]
 
-# Each is sent after SUBSCRIBED.
+# Each is sent after CONNECT_AND_SUBSCRIBE.
 OPERATIONS = [
     # Operation names.
     *["", "\n", " PING", "PIN", "PINGx", "PING x", "PING\nPONG", "PONGx", "+OK", "+OKx", "+O", "HELLO", "x" * 5000],
@@ -157,7 +157,7 @@ OPERATIONS = [
     "SUB " + "x" * 5000,
 ]
 
-OPTIONS = [
+CONNECT_OPTIONS = [
     *["", "x", "[]", "1", "null", "{", "{}", "{} x", '{"x":[1]}', "{" + " " * 4094 + "}", "{" + " " * 4095 + "}"],
     *['{"Verbose":false}', '{"verbose":null}', '{"verbose":true,"verbose":false}', '{"name":"a b"}', '{"name":"\xff"}'],
     *['{"%s":1}' % key for key in "verbose pedantic echo headers no_responders tls_required new_account".split()],
@@ -170,7 +170,7 @@ DENIED = "-ERR 'Permissions Violation for "
 UNKNOWN = "-ERR 'Unknown Protocol Operation'|CLOSED"
 MANY_TOKENS = ".".join("x" * 40)
 
-# Each entry: documentation row, input sent after SUBSCRIBED, response prefix of nats-server, response prefix of the hub.
+# Each entry: documentation row, input sent after CONNECT_AND_SUBSCRIBE, response prefix of nats-server, response prefix of the hub.
 DIFFERENCES = [
     ("subject", f"SUB {'x' * 2000} 2|PUB a 0|", "MSG a 1", DENIED),
     ("subject", f"SUB {MANY_TOKENS} 2|PUB a 0|", "MSG a 1", DENIED),
@@ -219,12 +219,12 @@ def check_differences():
     connection.close(), reader.close()
     is_hub = "hubbub" in info
     for row, text, nats_prefix, hub_prefix in DIFFERENCES:
-        received = raw_exchange(SUBSCRIBED + text)
+        received = raw_exchange(CONNECT_AND_SUBSCRIBE + text)
         assert received.startswith(hub_prefix if is_hub else nats_prefix), (row, text[:80], received[:200])
 
     assert (info["version"] == "2.10.0") == is_hub, info
     # The hub uses round-robin. nats-server picks at random, which alternates strictly with probability 2^-59.
-    members = raw_exchange(QUIET + "SUB turns g 1|SUB turns g 2|" + "PUB turns 0||PING|" * 60 + "PONG")
+    members = raw_exchange(CONNECT_QUIETLY + "SUB turns g 1|SUB turns g 2|" + "PUB turns 0||PING|" * 60 + "PONG")
     order = re.findall(r"MSG turns (.)", members)
     assert len(order) == 60 and all(a != b for a, b in zip(order, order[1:])) == is_hub, order
 
@@ -236,6 +236,10 @@ def check_differences():
 
 
 asyncio.run(with_library())
-for text in CONVERSATIONS + [SUBSCRIBED + line for line in OPERATIONS] + [f"CONNECT {options}" for options in OPTIONS]:
-    print(ascii(text.removeprefix(QUIET)[:100]), len(text), ascii(raw_exchange(text)))
+for text in [
+    *SESSIONS,
+    *(CONNECT_AND_SUBSCRIBE + line for line in OPERATIONS),
+    *(f"CONNECT {options}" for options in CONNECT_OPTIONS),
+]:
+    print(ascii(text.removeprefix(CONNECT_QUIETLY)[:100]), len(text), ascii(raw_exchange(text)))
 check_differences()

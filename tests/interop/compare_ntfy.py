@@ -54,14 +54,14 @@ def normalize(event):
     return event
 
 
-def check(name, run, differs=None):
-    """Compares the results of `run` on both servers. `differs` is (documentation row, expected fields of the hub's last event)."""
+def check(name, run, difference=None):
+    """Compares the results of `run` on both servers. `difference` is (documentation row, expected fields of the hub's last event)."""
     topic = next(TOPICS)
     hub_result, ntfy_result = ([normalize(event) for event in run(server, topic)] for server in (HUB, NTFY))
     is_ok = hub_result == ntfy_result
-    if differs:
-        subject, fields = differs
-        TESTED.add(subject)
+    if difference:
+        row, fields = difference
+        TESTED.add(row)
         is_ok = not is_ok and bool(hub_result) and all(hub_result[-1].get(key) == value for key, value in fields.items())
     print("ok" if is_ok else f"{name!s:.200}: hub {hub_result!s:.400}, ntfy {ntfy_result!s:.400}")
 
@@ -73,7 +73,7 @@ def poll(server, topic, count, query="", stream_format="json", headers=None):
     return request(server, "GET", f"/{topic}/{stream_format}?poll=1&{query}", headers)
 
 
-def publish(headers=None, query=None, body="hi", method="POST", path="", fields=None, differs=None):
+def publish(headers=None, query=None, body="hi", method="POST", path="", fields=None, difference=None):
     """Compares the response to a publish, and the message that a subscriber receives."""
 
     def run(server, topic):
@@ -86,7 +86,7 @@ def publish(headers=None, query=None, body="hi", method="POST", path="", fields=
                 break
         return response if "code" in response[0] else response + poll(server, topic, 1, "sched=1")
 
-    check((method, path, headers, query, fields or body), run, differs)
+    check((method, path, headers, query, fields or body), run, difference)
 
 
 # Every alias of every parameter: as a header, in the query, and as a JSON key in three capitalizations.
@@ -114,8 +114,8 @@ for names, text, key, value in [
     publish(query={name: text}, body=None, method="GET", path="/publish")
     for spelling in (key, key.title(), key.upper()):
         publish(fields={spelling: value or text} | ({} if key == "message" else {"message": "hi"}))
-    for zero in (None, type(value or text)()):
-        publish(fields={key: zero})
+    for empty_value in (None, type(value or text)()):
+        publish(fields={key: empty_value})
 for names, text, body in [
     ("x-filename filename file f", "notes.txt", "text"),
     ("x-unifiedpush unifiedpush up", "1", b"\xff\x00\xfe"),
@@ -212,8 +212,8 @@ for text in [
 DATA = {"s": "a b", "n": 5, "f": 1.25, "l": [3, 1], "o": {"k": "v", "a": [{"b": True}]}, "z": None, "id": 12345678}
 
 
-def template(text, differs=None):
-    publish(query={"tpl": "1", "m": text, "t": text}, body=DATA, differs=differs)
+def template(text, difference=None):
+    publish(query={"tpl": "1", "m": text, "t": text}, body=DATA, difference=difference)
 
 
 for text in [
@@ -323,20 +323,20 @@ check_caching("GET", "/{}/publish?cache=no")
 check_caching("POST", "/{}", {"Cache": "no", "In": "1h"})
 
 # Deliberate differences.
-publish(body="x" * 5000, differs=("long text", {"message": "x" * 5000}))
-publish(body=b"caf\xe9 au lait", differs=("Latin-1", {"message": "café au lait"}))
-publish(headers={"Click": "door"}, differs=("`Click`", {"click": None, "message": "hi"}))
+publish(body="x" * 5000, difference=("long text", {"message": "x" * 5000}))
+publish(body=b"caf\xe9 au lait", difference=("Latin-1", {"message": "café au lait"}))
+publish(headers={"Click": "door"}, difference=("`Click`", {"click": None, "message": "hi"}))
 check("poll id", lambda server, topic: request(server, "POST", f"/{topic}?poll-id=a"), ("`Poll-ID`", {"event": "message"}))
-publish(headers={"In": "30d"}, differs=("`At`", {"scheduled": True}))
-publish(headers={"At": f"{DAY:%Y-%m-%dT%H:%M:%SZ}"}, differs=("`At`", {"scheduled": True}))
-publish(headers={"At": "yesterday"}, differs=("`At`", {"code": 40004}))
-publish(headers={"Actions": "view, a=b, https://c,"}, differs=("`Actions`", {"message": "hi"}))
+publish(headers={"In": "30d"}, difference=("`At`", {"scheduled": True}))
+publish(headers={"At": f"{DAY:%Y-%m-%dT%H:%M:%SZ}"}, difference=("`At`", {"scheduled": True}))
+publish(headers={"At": "yesterday"}, difference=("`At`", {"code": 40004}))
+publish(headers={"Actions": "view, a=b, https://c,"}, difference=("`Actions`", {"message": "hi"}))
 template("{{.id}} {{eq .n 5}}", ("numbers in templates", {"message": "12345678 true"}))
 template('{{urlParse "a"}}', ("template functions", {"code": 40043}))
 template('{{dateInZone "15" 0 "Europe/Berlin"}}', ("times in templates", {"code": 40045}))
 template('{{date "2006" .id}}', ("times in templates", {"message": "1970"}))
 template('{{regexMatch "(?i)ü" "Ü"}}', ("regular expressions", {"message": "false"}))
-publish(query={"tpl": "1", "tags": "{{.n}}"}, body=DATA, differs=("templated fields", {"tags": ["5"]}))
-publish(query={"tpl": "grafana", "t": "mine"}, body={"title": "CPU"}, differs=("built-in templates", {"title": "mine"}))
+publish(query={"tpl": "1", "tags": "{{.n}}"}, body=DATA, difference=("templated fields", {"tags": ["5"]}))
+publish(query={"tpl": "grafana", "t": "mine"}, body={"title": "CPU"}, difference=("built-in templates", {"title": "mine"}))
 
 print("ok" if TESTED == DOCUMENTED else f"not both tested and documented: {TESTED ^ DOCUMENTED}")

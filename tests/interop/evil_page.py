@@ -88,8 +88,8 @@ with sync_playwright() as playwright:
     ]
     browser = playwright.chromium.launch(executable_path=os.environ["CHROMIUM"], args=arguments)
     for attacker, page_url, hub in [
-        ("stranger", f"http://{attacker_host}/", f"http://127.0.0.1:{HUB_PORT}"),
-        ("neighbour", f"http://localhost:{server.server_port}/", f"http://localhost:{HUB_PORT}"),
+        ("other-site", f"http://{attacker_host}/", f"http://127.0.0.1:{HUB_PORT}"),
+        ("other-port", f"http://localhost:{server.server_port}/", f"http://localhost:{HUB_PORT}"),
         # DNS rebinding: the name first resolved to the attacker's server, and now resolves to localhost.
         ("rebinder", f"http://evil.example:{HUB_PORT}/kittens", f"http://evil.example:{HUB_PORT}"),
     ]:

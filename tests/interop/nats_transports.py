@@ -36,8 +36,8 @@ async def main():
             # The library may send a ping ahead of its buffered messages.
             await tls_client.flush(30)
             await tls_client.flush(30)
-            one, two = [b"MSG a %s %d\r\n%s\r\n" % (sid, size, payload) for sid in (b"1", b"word")]
-            assert await exchange([]) in (one + two, two + one), size
+            first, second = [b"MSG a %s %d\r\n%s\r\n" % (sid, size, payload) for sid in (b"1", b"word")]
+            assert await exchange([]) in (first + second, second + first), size
 
         received = await exchange([b"PUB echo r 2", b"hi"])
         assert b"MSG r 3 2\r\nhi\r\n" in received, received

@@ -31,7 +31,7 @@ OPERATIONS = {
     for method, operation in item.items()
     if method != "parameters"
 }
-CALLED, SEEN = set(), set()
+CALLED_OPERATIONS, COVERED_SCHEMAS = set(), set()
 for name, schema in DOCUMENT["components"]["schemas"].items():
     assert schema["description"], name
     assert all(field["description"] for field in schema.get("properties", {}).values()), name
@@ -42,25 +42,25 @@ for name, schema in DOCUMENT["components"]["schemas"].items():
 def validate(value, schema):
     validator = Draft202012Validator({**schema, "components": DOCUMENT["components"]})
     validator.validate(value)
-    record(value, schema, validator)
+    record_coverage(value, schema, validator)
     return value
 
 
-def record(value, schema, validator):
-    """Adds the names of the schemas that a valid value exercises to SEEN."""
+def record_coverage(value, schema, validator):
+    """Adds the names of the schemas that a valid value exercises to COVERED_SCHEMAS."""
     if "$ref" in schema:
         name = schema["$ref"].rsplit("/", 1)[1]
-        SEEN.add(name)
+        COVERED_SCHEMAS.add(name)
         schema = DOCUMENT["components"]["schemas"][name]
     for branch in schema.get("anyOf", []):
         if validator.evolve(schema=branch).is_valid(value):
-            record(value, branch, validator)
+            record_coverage(value, branch, validator)
     if isinstance(value, list):
         for item in value:
-            record(item, schema.get("items", {}), validator)
+            record_coverage(item, schema.get("items", {}), validator)
     if isinstance(value, dict):
         for key, item in value.items():
-            record(item, schema.get("properties", {}).get(key, {}), validator)
+            record_coverage(item, schema.get("properties", {}).get(key, {}), validator)
 
 
 def call(id, via=ADMIN, status=200, path={}, **request):
@@ -72,7 +72,7 @@ def call(id, via=ADMIN, status=200, path={}, **request):
     assert response.status_code == status, (id, response.text)
 
     if status == 200:
-        CALLED.add(id)
+        CALLED_OPERATIONS.add(id)
     content = (operation["responses"]["200"] if status == 200 else DOCUMENT["components"]["responses"]["Error"])["content"]
     if "*/*" in content:
         return response.text
@@ -102,7 +102,7 @@ def wait_until(condition):
     return result
 
 
-def tcp(data, expected):
+def open_tcp(data, expected):
     """Opens a connection to the client port, sends bytes, and reads until `expected` has arrived."""
     connection, received = socket.create_connection(ADDRESS.split(":")), b""
     connection.sendall(data)
@@ -140,7 +140,7 @@ def ntfy_api():
     schema = OPERATIONS["subscribe_ws"][2]["responses"]["101"]["content"]["application/json"]["schema"]
     with connect(f"ws://{ADDRESS}/ops/ws?since=all", open_timeout=None, proxy=None) as websocket:
         assert [validate(json.loads(websocket.recv()), schema)["event"] for _ in range(2)] == ["open", "message"]
-    CALLED.add("subscribe_ws")
+    CALLED_OPERATIONS.add("subscribe_ws")
 
     assert call("history", status=400, json={"channel": "a..b"})["code"] == 40009
 
@@ -148,7 +148,7 @@ def ntfy_api():
 def channels():
     command("create", channel="jobs", keep="1d", topic="work")
     assert query("topic", channel="jobs")["set_by"]
-    with tcp(b"name bob\nsubscribe jobs group=workers ack=on\nping\n", b"pong"):
+    with open_tcp(b"name bob\nsubscribe jobs group=workers ack=on\nping\n", b"pong"):
         command("publish", channel="jobs", data={"n": 1}, headers={"a": "b"}, reply="answers")
         command("msg", to="bob", data="hi")
         query("whois", name="bob")
@@ -168,7 +168,7 @@ def channels():
 def mqtt():
     # MQTT 3.1.1: CONNECT with a persistent session, and a retained PUBLISH with QoS 1, up to its PUBACK.
     packets = b"\x10\x0d\0\x04MQTT\x04\0\0\0\0\x01c" + b"\x33\x06\0\x01r\0\x01x"
-    tcp(packets, b"\x40\x02\0\x01").close()
+    open_tcp(packets, b"\x40\x02\0\x01").close()
     wait_until(lambda: query("retained")["retained"])
     command("unretain", channel="r")
     command("discard", session_id=wait_until(lambda: query("sessions")["sessions"])[0]["id"])
@@ -202,7 +202,7 @@ for scenario in (ntfy_api, channels, mqtt, server, accounts):
 command("drain")
 command("shutdown", client(SECOND_ADDRESS, SECOND_TOKEN))
 
-assert CALLED == OPERATIONS.keys(), f"not called: {OPERATIONS.keys() - CALLED}"
+assert CALLED_OPERATIONS == OPERATIONS.keys(), f"not called: {OPERATIONS.keys() - CALLED_OPERATIONS}"
 # Only a hub on PostgreSQL, or with a failing database, reports its store.
-unseen = DOCUMENT["components"]["schemas"].keys() - SEEN - {"StoreInfo"}
-assert not unseen, f"no response has exercised {unseen}"
+uncovered = DOCUMENT["components"]["schemas"].keys() - COVERED_SCHEMAS - {"StoreInfo"}
+assert not uncovered, f"no response has exercised {uncovered}"

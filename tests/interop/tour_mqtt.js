@@ -15,7 +15,7 @@ async function connect(clientId, url, options) {
   return [client, (await once(client, "connect"))[0].sessionPresent];
 }
 
-async function show() {
+async function printNextMessage() {
   const [message] = (await messages.next()).value;
   console.log(`${message.topic} ${message.payload} ${message.qos} ${Number(message.retain)}`);
   return message;
@@ -27,20 +27,20 @@ const will = { topic: "team/will", payload: "gone", qos: 1 };
 const [sensor] = await connect("sensor", `wss://localhost:${firstPort}/mqtt`, { will });
 let [app, sessionPresent] = await connect("app", `mqtts://localhost:${firstPort}`);
 const subscribeError = await errorCode(app.subscribeAsync("secret/#"));
-console.log("closed", subscribeError, await errorCode(sensor.publishAsync("secret", "x", { qos: 1 })));
+console.log("denied", subscribeError, await errorCode(sensor.publishAsync("secret", "x", { qos: 1 })));
 await sensor.publishAsync("team/state", "on", { qos: 1, retain: true });
 await app.subscribeAsync("team/+", { qos: 2 });
-await show();
+await printNextMessage();
 for (const qos of [0, 1, 2]) {
   await sensor.publishAsync("team/t", "21", { qos });
-  await show();
+  await printNextMessage();
 }
 await sensor.subscribeAsync("$share/g/team/ask/#");
 await app.publishAsync("team/ask/t", "?", { properties: { responseTopic: "team/answer" } });
-await sensor.publishAsync((await show()).properties.responseTopic, "22");
-await show();
+await sensor.publishAsync((await printNextMessage()).properties.responseTopic, "22");
+await printNextMessage();
 sensor.end(true);
-await show();
+await printNextMessage();
 for (const [step, port] of [["restart", firstPort], ["kill", secondPort]]) {
   // The SUBACK confirms that the hub has received all earlier acknowledgments.
   await app.subscribeAsync("team/none/a");
@@ -49,6 +49,6 @@ for (const [step, port] of [["restart", firstPort], ["kill", secondPort]]) {
   await once(process.stdin, "data");
   [app, sessionPresent] = await connect("app", `mqtts://localhost:${port}`);
   console.log(`session ${sessionPresent}`);
-  await show();
+  await printNextMessage();
 }
 process.exit(0);

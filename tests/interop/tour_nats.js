@@ -15,11 +15,11 @@ async function waitForStatus(type) {
 }
 
 client.publish("secret");
-console.log((await waitForStatus("error")).permissionContext.subject === "secret" ? "closed" : "open");
+console.log((await waitForStatus("error")).permissionContext.subject === "secret" ? "denied" : "allowed");
 const subs = [client.subscribe("team.*"), client.subscribe("team.t", { queue: "g" })].map(iterate);
-const unit = headers();
-unit.set("unit", "C");
-client.publish("team.t", "21", { headers: unit });
+const unitHeaders = headers();
+unitHeaders.set("unit", "C");
+client.publish("team.t", "21", { headers: unitHeaders });
 for (const sub of subs) {
   const message = await next(sub);
   console.log(message.subject, message.string(), message.headers.get("unit"));

@@ -24,7 +24,7 @@ async def main(certificate, port):
         print("wrong password" if "Authorization Violation" in str(error) else error)
     client = await connect("correct-horse", error_cb=errors.put, reconnected_cb=reconnected, reconnect_time_wait=0.1)
     await client.publish("secret")
-    print("closed" if 'violation for publish to "secret"' in str(await errors.get()) else "open")
+    print("denied" if 'violation for publish to "secret"' in str(await errors.get()) else "allowed")
     subs = [await client.subscribe("team.*"), await client.subscribe("team.t", queue="g")]
     await client.publish("team.t", b"21", headers={"unit": "C"})
     for sub in subs:

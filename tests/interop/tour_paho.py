@@ -33,7 +33,7 @@ def wait_for_ack(_):
     return acks.get()
 
 
-def show():
+def print_next_message():
     message = messages.get()
     print(message.topic, message.payload.decode(), message.qos, int(message.retain))
     return message
@@ -41,21 +41,21 @@ def show():
 
 print("wrong password", connect("nobody", first_port, "wrong")[1])
 (sensor, _), (app, _) = connect("sensor", first_port, transport="websockets"), connect("app", first_port)
-print("closed", wait_for_ack(app.subscribe("secret/#")), wait_for_ack(sensor.publish("secret", "x", 1)))
+print("denied", wait_for_ack(app.subscribe("secret/#")), wait_for_ack(sensor.publish("secret", "x", 1)))
 wait_for_ack(sensor.publish("team/state", "on", 1, True))
 wait_for_ack(app.subscribe("team/+", 2))
-show()
+print_next_message()
 for qos in range(3):
     wait_for_ack(sensor.publish("team/t", "21", qos))
-    show()
+    print_next_message()
 wait_for_ack(sensor.subscribe("$share/g/team/ask/#"))
 request_properties = Properties(PacketTypes.PUBLISH)
 request_properties.ResponseTopic = "team/answer"
 wait_for_ack(app.publish("team/ask/t", "?", properties=request_properties))
-wait_for_ack(sensor.publish(show().properties.ResponseTopic, "22"))
-show()
+wait_for_ack(sensor.publish(print_next_message().properties.ResponseTopic, "22"))
+print_next_message()
 sensor.disconnect(mqtt.ReasonCode(PacketTypes.DISCONNECT, "Disconnect with will message"))
-show()
+print_next_message()
 for step, port in [("restart", first_port), ("kill", second_port)]:
     # The SUBACK confirms that the hub has received all earlier acknowledgments.
     wait_for_ack(app.subscribe("team/none/a"))
@@ -64,4 +64,4 @@ for step, port in [("restart", first_port), ("kill", second_port)]:
     input(step + "\n")
     app, session_present = connect("app", port)
     print("session", session_present)
-    show()
+    print_next_message()

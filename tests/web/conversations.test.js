@@ -100,7 +100,7 @@ test("unread counters track mentions and priority, excluding own messages", () =
   assert.equal(conversation.lastReadId, id(4));
 });
 
-test("sequence gap inserts one notice in place", () => {
+test("sequence gap inserts notice between messages", () => {
   const { conversation, receive } = setUp("ops");
   receive(message(1), message(2), message(5), message(6));
   const gap = { offlineSeconds: 0, recovered: 0, lost: 2 };
@@ -162,7 +162,7 @@ test("history is unread only if newer than last visit", () => {
   reloaded.addHistory(restored, [message(1), message(2), message(3)]);
   assert.equal(restored.unreadCount, 1);
   reloaded.markReadWithDivider(restored);
-  assert.deepEqual([restored.unreadCount, restored.newDividerId], [0, id(2)]);
+  assert.deepEqual([restored.unreadCount, restored.unreadDividerId], [0, id(2)]);
 });
 
 test("direct messages survive reload", () => {
@@ -194,14 +194,14 @@ test("oldest items are evicted beyond limit", () => {
 test("layout inserts dividers and omits repeated details", () => {
   const { conversation, receive } = setUp("ops");
   const day = 86_400;
-  const at = (seconds, overrides) => message(seconds, { seq: 1, ...overrides });
+  const messageAt = (seconds, overrides) => message(seconds, { seq: 1, ...overrides });
   receive(
-    at(1),
-    at(2),
-    at(day),
-    at(day + 1, { data: { a: 1 } }),
-    at(day + 2, { data: { a: 2 } }),
-    at(day + 900, { from: "carol" }),
+    messageAt(1),
+    messageAt(2),
+    messageAt(day),
+    messageAt(day + 1, { data: { a: 1 } }),
+    messageAt(day + 2, { data: { a: 2 } }),
+    messageAt(day + 900, { from: "carol" }),
   );
 
   const describe = ({ style, showsTime, showsSender, repeatsColumns }) =>

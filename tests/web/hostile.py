@@ -71,7 +71,7 @@ def screenshot(page, name):
         page.screenshot(path=os.path.join(sys.argv[2], f"{name}.png"))
 
 
-def png(side):
+def square_png(side):
     def chunk(body):
         return struct.pack(">I", len(body) - 4) + body + struct.pack(">I", zlib.crc32(body))
 
@@ -126,7 +126,7 @@ def only_uploaded_images_load_automatically(page):
     uploads = []
     for side in (16_000, 64):
         with page.expect_request_finished(lambda request: "/file/" in request.url):
-            uploads.append(post(f"/{channel_of(page)}?filename={side}.png", png(side))["attachment"]["url"])
+            uploads.append(post(f"/{channel_of(page)}?filename={side}.png", square_png(side))["attachment"]["url"])
     expect(page.get_by_alt_text("64.png")).to_be_visible()
     expect(page.locator(".image")).to_have_count(1)
     assert set(requests) == set(uploads), requests

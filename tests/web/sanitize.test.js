@@ -144,7 +144,7 @@ test("stacked combining marks are shortened, emoji preserved", () => {
 test("formatting is bounded in time and element count", () => {
   const countElements = (tree) =>
     tree.filter(Array.isArray).reduce((sum, node) => sum + 1 + countElements(node), 0);
-  const units = [
+  const fragments = [
     `http://${".".repeat(1990)}x `,
     `-${" ".repeat(60_000)}\u2028x\u2028`,
     "[",
@@ -154,14 +154,15 @@ test("formatting is bounded in time and element count", () => {
     "http://a ",
     "a\n",
   ];
-  for (const unit of units) {
+  for (const fragment of fragments) {
     const start = process.cpuUsage();
     for (const format of [linkify, parseMarkdown])
       assert.ok(
-        countElements(format(unit.repeat(MAX_PAYLOAD_LENGTH / unit.length), wordPattern("a"))) <=
-          MAX_ELEMENTS,
+        countElements(
+          format(fragment.repeat(MAX_PAYLOAD_LENGTH / fragment.length), wordPattern("a")),
+        ) <= MAX_ELEMENTS,
       );
     // CPU time does not depend on load. Linear scans take milliseconds; backtracking takes minutes.
-    assert.ok(process.cpuUsage(start).user < 2e6, unit.slice(0, 20));
+    assert.ok(process.cpuUsage(start).user < 2e6, fragment.slice(0, 20));
   }
 });

@@ -120,7 +120,7 @@ test("Markdown is detected only when formatting applies", () => {
 });
 
 test("pathological Markdown terminates", { timeout: 60_000 }, () => {
-  for (const unit of [
+  for (const fragment of [
     "*a ",
     "**a **a",
     "[a](",
@@ -132,7 +132,7 @@ test("pathological Markdown terminates", { timeout: 60_000 }, () => {
     "```\n",
     "1. x\n",
   ])
-    parseMarkdown(unit.repeat(65_536 / unit.length));
+    parseMarkdown(fragment.repeat(65_536 / fragment.length));
 });
 
 test("emoji short codes are separated from other tags", () => {

@@ -116,7 +116,7 @@ function parseValue(name, text) {
  * @param {string} line
  * @param {readonly Spec[]} specs
  */
-function splitVerb(line, specs) {
+function splitCommandName(line, specs) {
   const [, phrase = "", afterPhrase = ""] = /^(\S+ \S+)\s*(.*)$/s.exec(line) ?? [];
   if (phrase && findSpec(specs, phrase.toLowerCase())) return { verb: phrase, text: afterPhrase };
   const [, verb = "", text = ""] = /^(\S*)\s?(.*)$/s.exec(line) ?? [];
@@ -177,7 +177,7 @@ function parseArguments(text, spec) {
  * @param {string} [currentChannel]
  */
 export function parseCommand(line, specs, currentChannel) {
-  const { verb, text } = splitVerb(line, specs);
+  const { verb, text } = splitCommandName(line, specs);
   const spec = findSpec(specs, verb.toLowerCase());
   if (!spec) throw new Error(`Unknown command /${verb}. Type / to list all commands.`);
 

@@ -140,7 +140,7 @@ export class Connection {
    * Sends a command and resolves to its result. Rejects with a {@link ProtocolError}.
    * @type {Request}
    */
-  request = (op, args) => this.#typed(op, this.requestUntyped(op, args ?? {}));
+  request = (op, args) => this.#castResult(op, this.requestUntyped(op, args ?? {}));
 
   /**
    * Like {@link request}, for a command that the user entered.
@@ -164,7 +164,7 @@ export class Connection {
     const idempotencyKey = retry?.once ?? this.#nextKey("to" in args ? args.to : args.channel);
     const isQueued = !this.status.isOnline;
     const result = this.#submit({ op, args, idempotencyKey, firstSentAt: retry?.at, isQueued });
-    return this.#typed(op, result);
+    return this.#castResult(op, result);
   }
 
   /** Returns the messages from {@link requestIdempotent} that are still unacknowledged. */
@@ -189,7 +189,7 @@ export class Connection {
    * @param {O} _op
    * @param {Promise<unknown>} result
    */
-  #typed(_op, result) {
+  #castResult(_op, result) {
     return /** @type {Promise<Commands[O]["result"]>} */ (result);
   }
 
@@ -232,7 +232,7 @@ export class Connection {
   async #onOpen(socket) {
     try {
       await this.#handlers.handshake((op, args) =>
-        this.#typed(op, this.#submit({ op, args: args ?? {} })),
+        this.#castResult(op, this.#submit({ op, args: args ?? {} })),
       );
     } catch (error) {
       if (socket === this.#socket && !hasCode(error, DISCONNECTED)) this.disconnect();

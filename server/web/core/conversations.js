@@ -45,13 +45,13 @@ import { channelKey, isAnonymous, kindOf, nameOf } from "./names.js";
  * @property {number} size The total size of `items`, in characters.
  * @property {string} draft
  * @property {string} lastId The greatest message ID received.
- * @property {string} [position] The greatest durable message ID. With `lastId`, forms the cursor.
+ * @property {string} [lastDurableId] The greatest durable message ID. With `lastId`, forms the cursor.
  * @property {string} lastReadId
- * @property {string} newDividerId The ID after which the "New" divider stays once all is read.
+ * @property {string} unreadDividerId The ID after which the "New" divider stays once all is read.
  * @property {number} unreadCount
  * @property {number} mentionCount Unread direct messages, or unread messages that mention the user.
  * @property {number} maxUnreadPriority
- * @property {Map<string, string>} sequences The latest message ID of each notification sequence.
+ * @property {Map<string, string>} latestIdBySequence The latest message ID of each notification sequence.
  * @property {number} offlineSeconds The length of the outage being replayed, otherwise 0.
  * @property {Gap} [gap] The notice that the current replay updates.
  * @property {GroupOptions} [group]
@@ -155,11 +155,11 @@ export const createConversation = (key) => ({
   draft: "",
   lastId: "",
   lastReadId: "",
-  newDividerId: "",
+  unreadDividerId: "",
   unreadCount: 0,
   mentionCount: 0,
   maxUnreadPriority: 0,
-  sequences: new Map(),
+  latestIdBySequence: new Map(),
   offlineSeconds: 0,
 });
 
@@ -224,8 +224,10 @@ export class Conversations {
     if (event.event === "message") {
       this.#detectGap(conversation, event, now);
       if (id > conversation.lastId) conversation.lastId = id;
-      const { position } = conversation;
-      if (position !== undefined && isDurableId(id) && id > position) conversation.position = id;
+      const { lastDurableId } = conversation;
+      if (lastDurableId !== undefined && isDurableId(id) && id > lastDurableId) {
+        conversation.lastDurableId = id;
+      }
     }
     if (message.from === this.#user.name) this.#removeEchoOf(conversation, message);
     return this.#addMessage(conversation, message) ? { conversation, message } : null;
@@ -272,7 +274,7 @@ export class Conversations {
     const message = toMessage({ ...content, id, from: this.#user.name, at }, 0);
     message.isPending = true;
     this.#insert(conversation, message);
-    conversation.newDividerId = "";
+    conversation.unreadDividerId = "";
     return message;
   }
 
@@ -305,7 +307,7 @@ export class Conversations {
    * @param {{ id: string, position?: string }} cursor
    */
   setSubscribed(conversation, { id, position }) {
-    conversation.position = position;
+    conversation.lastDurableId = position;
     if (id > conversation.lastId) conversation.lastId = id;
     conversation.lastReadId ||= id;
   }
@@ -338,7 +340,7 @@ export class Conversations {
    * @param {Conversation} conversation
    */
   markReadWithDivider(conversation) {
-    conversation.newDividerId = conversation.lastReadId;
+    conversation.unreadDividerId = conversation.lastReadId;
     this.markRead(conversation);
   }
 
@@ -354,8 +356,8 @@ export class Conversations {
 
     const text = `${headers.title} ${typeof data === "string" ? data : ""}`.toLowerCase();
     for (let index = text.indexOf(name); index >= 0; index = text.indexOf(name, index + 1)) {
-      const neighbors = text.charAt(index - 1) + text.charAt(index + name.length);
-      if (!/[\w-]/.test(neighbors)) return true;
+      const adjacentChars = text.charAt(index - 1) + text.charAt(index + name.length);
+      if (!/[\w-]/.test(adjacentChars)) return true;
     }
     return false;
   }
@@ -499,14 +501,14 @@ export class Conversations {
    * @param {Message} message
    */
   #supersede(conversation, { id, from, channel, headers }) {
-    const { sequences, items } = conversation;
+    const { latestIdBySequence, items } = conversation;
     // Anonymous senders share one scope, because each HTTP request gets a new name.
     const scope = isAnonymous(from) ? "" : from.toLowerCase();
     const sequenceKey = `${channel} ${scope} ${headers.sequence}`;
-    const previousId = sequences.get(sequenceKey) ?? "";
+    const previousId = latestIdBySequence.get(sequenceKey) ?? "";
     if (previousId >= id) return false;
-    if (sequences.size > MAX_TABLE_ENTRIES) sequences.clear();
-    sequences.set(sequenceKey, id);
+    if (latestIdBySequence.size > MAX_TABLE_ENTRIES) latestIdBySequence.clear();
+    latestIdBySequence.set(sequenceKey, id);
 
     const index = upperBound(items, previousId) - 1;
     if (items[index]?.id === previousId) {

@@ -94,7 +94,7 @@ const SHORTCUTS = [
 ];
 
 /** Keys that the composer and the message list handle. They are listed here only for the help. */
-const LOCAL_KEYS = [
+const HELP_ONLY_KEYS = [
   { label: "Enter", description: "Send" },
   { label: "Shift Enter", description: "Insert a line break" },
   { label: "Tab", description: "Complete a command or name" },
@@ -129,7 +129,7 @@ export function installShortcuts(actions, views) {
 }
 
 export function renderShortcutHelp() {
-  const rows = [...SHORTCUTS, ...LOCAL_KEYS].map(({ label, description }) =>
+  const rows = [...SHORTCUTS, ...HELP_ONLY_KEYS].map(({ label, description }) =>
     el("div", {}, el("dt", {}, el("kbd", {}, label)), el("dd", {}, description)),
   );
   return el("dl", { class: "shortcuts" }, ...rows);

@@ -72,7 +72,9 @@ export class Switcher {
       : !name.startsWith(" ") && hasOnlyNameCharacters(name);
     const exists = destinations.some(({ key, label }) => key && label === name);
     if (isValidName && !exists) {
-      matches.push(this.#conversation(text, isUserQuery ? "new message" : "join or create"));
+      matches.push(
+        this.#conversationDestination(text, isUserQuery ? "new message" : "join or create"),
+      );
     }
     this.#listbox.show(matches);
   }
@@ -86,15 +88,15 @@ export class Switcher {
           b.mentionCount - a.mentionCount || Math.sign(b.unreadCount) - Math.sign(a.unreadCount),
       )
       .map(({ key, unreadCount }) => {
-        if (unreadCount) return this.#conversation(key, `${unreadCount} unread`);
-        return this.#conversation(key, kindOf(key) === "direct" ? "user" : "");
+        if (unreadCount) return this.#conversationDestination(key, `${unreadCount} unread`);
+        return this.#conversationDestination(key, kindOf(key) === "direct" ? "user" : "");
       });
     const channels = knownNames.channels
       .filter((name) => !conversations.has(name))
-      .map((name) => this.#conversation(name, "channel"));
+      .map((name) => this.#conversationDestination(name, "channel"));
     const users = knownNames.users
       .filter((name) => name !== user.name && !conversations.has(`@${name}`))
-      .map((name) => this.#conversation(`@${name}`, "user"));
+      .map((name) => this.#conversationDestination(`@${name}`, "user"));
     return [
       ...joined,
       ...channels,
@@ -117,7 +119,7 @@ export class Switcher {
    * @param {string} hint
    * @returns {Destination}
    */
-  #conversation(key, hint) {
+  #conversationDestination(key, hint) {
     return { key, label: nameOf(key), hint, open: () => this.#actions.navigation.open(key) };
   }
 }

@@ -67,7 +67,7 @@ fn run_mqtt_scenario(start: fn(&str, &[&str]) -> Option<Program>, script: &str) 
         return;
     };
     let mut input = library.stdin();
-    let expected_lines = "wrong password 135|closed 135 135|team/state on 1 1|team/t 21 0 0|team/t 21 1 0|team/t \
+    let expected_lines = "wrong password 135|denied 135 135|team/state on 1 1|team/t 21 0 0|team/t 21 1 0|team/t \
          21 2 0|team/ask/t ? 0 0|team/answer 22 0 0|team/will gone 1 0|restart|session \
          true|team/missed restart 1 0|kill|session true|team/missed kill 1 0";
     for expected in expected_lines.split('|') {
@@ -218,7 +218,7 @@ fn run_nats_scenario<L: FnMut() -> String>(start: impl FnOnce(&str, &str) -> Opt
     };
     let mut admin = cluster.hub(1).operator();
     for expected in
-        "wrong password|closed|team.t 21 C|team.t 21 C|hihi|HI|call|kill|moved|welcome".split('|')
+        "wrong password|denied|team.t 21 C|team.t 21 C|hihi|HI|call|kill|moved|welcome".split('|')
     {
         assert_eq!(next_line(), expected);
         match expected {
@@ -288,7 +288,7 @@ async fn run_async_nats_client(certificate: String, url: String, report: impl Fn
     let client = options.connect(&url).await.unwrap();
     client.publish("secret", "".into()).await.unwrap();
     while !events.next().await.unwrap().to_string().contains("secret") {}
-    report("closed");
+    report("denied");
 
     let mut subs = [
         client.subscribe("team.*").await.unwrap(),

@@ -57,7 +57,7 @@ fn cross_origin_page_can_neither_read_nor_write() {
     assert_eq!(
         (read, written),
         (
-            ["stranger", "neighbour", "rebinder"]
+            ["other-site", "other-port", "rebinder"]
                 .map(str::to_owned)
                 .into(),
             Vec::new()
@@ -70,7 +70,7 @@ fn cross_origin_page_can_neither_read_nor_write() {
     assert_eq!(read.len(), 3 * (1 + 4), "{read:?}");
     written.sort();
     let methods = ["command", "fetch", "form", "json", "no-cors", "websocket"];
-    let expected = ["neighbour", "rebinder", "stranger"]
+    let expected = ["other-port", "other-site", "rebinder"]
         .map(|origin| methods.map(|method| format!("{origin} {method}")));
     assert_eq!(written, expected.concat());
 }

@@ -21,7 +21,7 @@ import { createTokenWithPassword } from "../http.js";
 
 const MIN_POLL_INTERVAL_MS = 2000;
 /** The interval is at least this multiple of a poll's duration, to spare a busy hub. */
-const POLL_BACKOFF_FACTOR = 20;
+const POLL_DURATION_MULTIPLIER = 20;
 const MAX_SAMPLES = 360;
 const MAX_CLIENTS = 1000;
 
@@ -103,7 +103,7 @@ export class DashboardController {
     if (state.page !== "dashboard") return;
     const interval = Math.max(
       MIN_POLL_INTERVAL_MS,
-      (performance.now() - start) * POLL_BACKOFF_FACTOR,
+      (performance.now() - start) * POLL_DURATION_MULTIPLIER,
     );
     this.#pollTimer = setTimeout(() => this.refresh(), interval);
   }

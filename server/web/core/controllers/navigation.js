@@ -69,7 +69,7 @@ export class NavigationController {
 
   /** @param {number} index A zero-based position in the sidebar. */
   openAt(index) {
-    const conversation = this.#sorted()[index];
+    const conversation = this.#sortedConversations()[index];
     if (conversation) this.open(conversation.key);
   }
 
@@ -78,14 +78,16 @@ export class NavigationController {
    * @param {-1 | 1} direction
    */
   openAdjacent(direction) {
-    const sorted = this.#sorted();
+    const sorted = this.#sortedConversations();
     const index = sorted.indexOf(this.#store.state.current);
     this.openAt((index + direction + sorted.length) % sorted.length);
   }
 
   /** Opens the first unread conversation, preferring mentions. */
   openNextUnread() {
-    const unread = this.#sorted().filter(({ unreadCount, isMuted }) => unreadCount && !isMuted);
+    const unread = this.#sortedConversations().filter(
+      ({ unreadCount, isMuted }) => unreadCount && !isMuted,
+    );
     const conversation = unread.find(({ mentionCount }) => mentionCount) ?? unread[0];
     if (conversation) this.open(conversation.key);
   }
@@ -93,7 +95,7 @@ export class NavigationController {
   /** @param {string} key */
   leave(key) {
     this.#subscriptions.unsubscribe(key);
-    if (key === this.#store.state.current.key) this.open(this.#sorted()[0]?.key ?? "");
+    if (key === this.#store.state.current.key) this.open(this.#sortedConversations()[0]?.key ?? "");
     this.#store.notify();
   }
 
@@ -175,7 +177,7 @@ export class NavigationController {
     }
   }
 
-  #sorted() {
+  #sortedConversations() {
     return sortConversations(this.#store.state.conversations);
   }
 
@@ -183,7 +185,7 @@ export class NavigationController {
   #fallbackKey() {
     const { currentKey = "" } = this.#store.savedSession;
     if (this.#store.state.conversations.has(currentKey)) return currentKey;
-    return this.#sorted()[0]?.key ?? "";
+    return this.#sortedConversations()[0]?.key ?? "";
   }
 
   /** @param {string} key */
@@ -196,7 +198,7 @@ export class NavigationController {
       return;
     }
 
-    state.current.newDividerId = "";
+    state.current.unreadDividerId = "";
     state.current = conversation;
     state.search = null;
     state.error = null;

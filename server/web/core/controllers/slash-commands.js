@@ -125,7 +125,7 @@ export class SlashCommandController {
       if (Object.keys(group).length) conversation.group = group;
       if (since) {
         conversation.lastId = since;
-        conversation.position = undefined;
+        conversation.lastDurableId = undefined;
       }
       await subscriptions.subscribe(conversation);
       navigation.open(conversation.key);

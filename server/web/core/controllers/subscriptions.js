@@ -41,7 +41,7 @@ export class SubscriptionController {
       return "skipped";
     }
 
-    const cursor = [lastId, conversation.position].filter(Boolean).join(".");
+    const cursor = [lastId, conversation.lastDurableId].filter(Boolean).join(".");
     const since = lastId && !group ? cursor : undefined;
     if (since) conversations.beginReplay(conversation, offlineSeconds);
     try {

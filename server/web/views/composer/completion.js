@@ -51,8 +51,8 @@ export function suggest({ commands, knownNames }, input, isExplicit) {
     .filter((name) => name !== word && name.toLowerCase().startsWith(prefix))
     .map((name) => {
       // A user name at the start of a message addresses that user.
-      const isAddress = !spec && !input.includes(" ") && knownNames.users.includes(name);
-      return { text: quote(name) + (isAddress ? ": " : " "), label: name };
+      const isMention = !spec && !input.includes(" ") && knownNames.users.includes(name);
+      return { text: quote(name) + (isMention ? ": " : " "), label: name };
     });
 }
 

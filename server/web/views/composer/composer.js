@@ -119,7 +119,7 @@ export class Composer {
   #onInput() {
     this.#actions.messages.setDraft(this.#input.value, { clearError: true });
     this.#resize();
-    this.#showSuggestions(false);
+    this.#showSuggestions({ isExplicit: false });
   }
 
   #resize() {
@@ -127,8 +127,8 @@ export class Composer {
     this.#input.style.height = `${Math.min(this.#input.scrollHeight, MAX_HEIGHT_PX)}px`;
   }
 
-  /** @param {boolean} isExplicit */
-  #showSuggestions(isExplicit) {
+  /** @param {{ isExplicit: boolean }} options `isExplicit` means that the user pressed Tab. */
+  #showSuggestions({ isExplicit }) {
     const text = this.#textBeforeCursor;
     const suggestions = suggest(this.#state, text, isExplicit);
     // A lone slash lists every command.
@@ -184,7 +184,7 @@ export class Composer {
 
   #handleTab() {
     if (!lastWord(this.#textBeforeCursor)) return false;
-    const [first, second] = this.#showSuggestions(true);
+    const [first, second] = this.#showSuggestions({ isExplicit: true });
     if (first && !second) this.#complete(first);
     return first !== undefined;
   }

@@ -169,14 +169,19 @@ export function tokensSection({ state, actions: { dashboard } }) {
  * @param {Actions["dashboard"]} dashboard
  */
 function renderAccessCheck(dashboard) {
-  const input = { class: "field", required: true };
+  const inputProps = { class: "field", required: true };
   const account = el("input", {
-    ...input,
+    ...inputProps,
     "aria-label": "Account",
     placeholder: "everyone",
     size: 10,
   });
-  const channel = el("input", { ...input, "aria-label": "Channel", placeholder: "ops", size: 16 });
+  const channel = el("input", {
+    ...inputProps,
+    "aria-label": "Channel",
+    placeholder: "ops",
+    size: 16,
+  });
   const permission = el(
     "select",
     { class: "field", "aria-label": "Permission" },

@@ -22,7 +22,7 @@ class TableRow {
   element = el("tr");
 
   #cells;
-  #actionLabels = "";
+  #renderedActionLabels = "";
   #isConfirming = false;
 
   /** @param {Column[]} columns */
@@ -39,8 +39,8 @@ class TableRow {
 
     // The actions occupy the column after the data.
     const labels = actions.map(({ label }) => label).join();
-    if (labels === this.#actionLabels) return;
-    this.#actionLabels = labels;
+    if (labels === this.#renderedActionLabels) return;
+    this.#renderedActionLabels = labels;
     this.#cells[cells.length]?.replaceChildren(
       ...actions.map((action) => this.#renderButton(action)),
     );

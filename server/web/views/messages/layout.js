@@ -84,9 +84,9 @@ function groupWithPrevious(item, previous) {
  * @param {readonly DeepReadonly<Item>[]} items
  * @param {number} start
  * @param {number} end
- * @param {string} [lastSeenId] The "New" divider follows this ID.
+ * @param {string} [unreadDividerId] The "New" divider follows this ID.
  */
-export function layoutRows(items, start, end, lastSeenId = "") {
+export function layoutRows(items, start, end, unreadDividerId = "") {
   /** @type {Row[]} */
   const rows = [];
   let previous = items[start - 1];
@@ -103,7 +103,7 @@ export function layoutRows(items, start, end, lastSeenId = "") {
     if (!isSameMinute && (!previousAt || formatDate(item.at) !== formatDate(previousAt))) {
       rows.push({ type: "divider", id: `day ${id}`, style: "day", text: formatDate(item.at) });
     }
-    if (lastSeenId && id > lastSeenId && (previous?.id ?? "") <= lastSeenId) {
+    if (unreadDividerId && id > unreadDividerId && (previous?.id ?? "") <= unreadDividerId) {
       rows.push({ type: "divider", id: "new", style: "new", text: "New" });
     }
 

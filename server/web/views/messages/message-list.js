@@ -79,12 +79,12 @@ export class MessageList {
     return this.#lastId === undefined;
   }
 
-  get #source() {
+  get #itemSource() {
     return this.#state.search ?? this.#state.current;
   }
 
   render() {
-    const source = this.#source;
+    const source = this.#itemSource;
     if (source !== this.#renderedSource) {
       this.#renderedSource = source;
       this.#rowCache.clear();
@@ -102,8 +102,8 @@ export class MessageList {
       this.#firstId = items[start]?.id;
     }
 
-    const lastSeenId = current.unreadCount ? current.lastReadId : current.newDividerId;
-    const elements = this.#renderRows(layoutRows(items, start, end, search ? "" : lastSeenId));
+    const dividerId = current.unreadCount ? current.lastReadId : current.unreadDividerId;
+    const elements = this.#renderRows(layoutRows(items, start, end, search ? "" : dividerId));
     const isEmpty = !search && current.isLoaded && (!items.length || !current.key);
     if (isEmpty) elements.push(...this.#renderEmptyState());
     if (this.#isFollowing && !search) elements.push(...this.#scheduledRows.render());
@@ -124,7 +124,7 @@ export class MessageList {
   reveal(id) {
     // Switches to the current source first, because that resets the window.
     this.render();
-    const { items } = this.#source;
+    const { items } = this.#itemSource;
     const index = upperBound(items, id);
     this.#firstId = items[Math.max(0, index - PAGE_SIZE)]?.id;
     this.#lastId = items[index + PAGE_SIZE]?.id;
@@ -148,7 +148,7 @@ export class MessageList {
 
   /** Returns the window as a half-open range of item indices. */
   #window() {
-    const { items } = this.#source;
+    const { items } = this.#itemSource;
     this.#firstId ??= items[Math.max(0, items.length - PAGE_SIZE)]?.id;
     const afterFirst = upperBound(items, this.#firstId ?? "");
     // The first item may have been evicted or replaced.
@@ -265,7 +265,7 @@ export class MessageList {
   }
 
   #onScroll() {
-    const { items } = this.#source;
+    const { items } = this.#itemSource;
     const { scrollTop, scrollHeight, clientHeight } = this.#container;
     const distanceToEnd = -scrollTop;
     const distanceToStart = scrollHeight - clientHeight - distanceToEnd;
@@ -290,7 +290,7 @@ export class MessageList {
 
   /** Adds older items to the window, fetching more history if none are left in memory. */
   async #extendBackwards() {
-    const { items } = this.#source;
+    const { items } = this.#itemSource;
     const { start, end } = this.#window();
     if (start > 0) {
       const newStart = Math.max(0, start - PAGE_SIZE);
