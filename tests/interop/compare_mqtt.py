@@ -166,7 +166,11 @@ def ack(kind, identifier, *code):
 
 
 class RawClient:
-    """A raw socket client. Received packets are formatted as the first byte and the body, both in hex."""
+    """A raw socket client. `level` is the protocol level: 3 for MQTT 3.1, 4 for 3.1.1, and 5 for 5.0.
+
+    Received packets are formatted as the first byte and the body, both in hex. For example, "d0 " is a PINGRESP, and "e0 82" is
+    a DISCONNECT with reason code 0x82. `props` arguments are encoded properties (MQTT 5.0 §2.2.2.2).
+    """
 
     def __init__(self, level, name="raw", persistent=False, props=b"", will=None, will_props=b"", flags=0):
         self.level, self.socket = level, socket.create_connection(("127.0.0.1", int(sys.argv[1])), timeout=15)
@@ -236,7 +240,7 @@ class RawClient:
 
 
 def assert_difference(name, actual, hub, mosquitto):
-    """Asserts a deliberate difference. `mosquitto` is None where its releases disagree."""
+    """Asserts a deliberate difference. `mosquitto` is None, and is not checked, if the result depends on its release."""
     expected = hub if IS_HUB else mosquitto
     assert expected is None or actual == expected, f"{name}: expected {expected}, got {actual}"
 
@@ -278,7 +282,7 @@ def malformed(level):
             "session expiry only in DISCONNECT": packet(0xE0, b"\0\x05\x11\0\0\0\x01"),
         }
     builder.disconnect()
-    # Older releases of mosquitto respond differently to these cases.
+    # Mosquitto's response to these cases depends on its release, so only the hub's reason code is checked.
     reason_codes = dict.fromkeys(["topic b''", "topic b'a/+'", "topic b'#'", "PUBREL flags"], "81") | {"alias 0": "94"}
     reason_codes |= dict.fromkeys(["property twice", "second CONNECT", "SUBACK", "UNSUBACK", "PUBACK 0"], "82")
     for name, sent in cases.items():
@@ -363,7 +367,7 @@ def shared_subscriptions():
 
 
 def v5_edge_cases():
-    writer, reader = RawClient(5, "writer"), RawClient(5, "reader", props=b"\x21\0\x02")
+    writer, reader = RawClient(5, "writer"), RawClient(5, "reader", props=b"\x21\0\x02")  # Receive Maximum: 2
     reader.subscribe("v", options=2)
     for n in range(4):
         writer.publish("v", 2, payload=b"%d" % n)
@@ -394,12 +398,12 @@ def differences():
     assert_difference("topic alias 64", RawClient(5).publish("a", props=b"\x23\0\x40"), "40 000110", "e0 94")
     assert_difference("control character in a client id", RawClient(4, "a\x01").connack, b"\0\0", CLOSED)
 
-    # The packet size is 7 bytes plus the payload.
+    # With a Maximum Packet Size of 32 and 7 bytes of overhead, a payload of 25 bytes fits and one of 26 does not.
     small, writer = RawClient(5, "small", props=b"\x27\0\0\0\x20"), RawClient(5, "writer")
     small.subscribe("sm"), writer.publish("sm", payload=bytes(25)), writer.publish("sm", payload=bytes(26))
     assert_difference("maximum packet size", len(small.until_pong()), 2, None)
 
-    reader, delay = RawClient(5, "reader"), b"\x18\0\0\0\xff"
+    reader, delay = RawClient(5, "reader"), b"\x18\0\0\0\xff"  # Will Delay Interval: 255 s
     reader.subscribe("late")
     RawClient(5, "no session", will="late", will_props=delay).disconnect(b"\xe0\x01\x04")
     RawClient(5, "discarded", persistent=True, will="late", will_props=delay).disconnect(b"\xe0\x01\x04")
@@ -407,6 +411,7 @@ def differences():
     assert_difference("delayed wills of ended sessions", len(reader.until_pong()), 4, None)
 
 
+# The hub is recognized by its first CONNACK property: a Topic Alias Maximum of 64.
 IS_HUB = RawClient(5).connack_properties.startswith(b"\x22\0\x40")
 for version in [mqtt.MQTTv31, mqtt.MQTTv311, mqtt.MQTTv5]:
     print("version", int(version))

@@ -29,7 +29,7 @@ async def with_library():
     ann, bob = [await nats.connect(f"127.0.0.1:{PORT}", name=name, no_echo=name == "bob") for name in ("ann", "bob")]
 
     async def flush_all():
-        # The library may send a ping ahead of its buffered messages.
+        # Flush each client twice, because the library may send the ping of a flush ahead of its buffered messages.
         for client in (bob, bob, ann, ann, bob):
             await client.flush()
 
@@ -87,7 +87,10 @@ def connect():
 
 
 def raw_exchange(text):
-    """Sends lines and a ping, and returns the output up to the pong, or up to the close plus CLOSED. `|` stands for CRLF."""
+    """Sends `text` and a ping, and returns the server's output up to the pong. `|` stands for CRLF in both directions.
+
+    If the server closes the connection first, the result ends with "CLOSED".
+    """
     connection, reader, _ = connect()
     received, pending_pongs = "", 1 + text.count("|PING")
     with connection, reader:
@@ -105,12 +108,14 @@ def raw_exchange(text):
 
 
 def hpub(block):
+    """Returns an HPUB to `a` with the header block `block` and the payload `x`."""
     size = len(block.replace("|", "\r\n"))
     return f"HPUB a {size} {size + 1}|{block}x"
 
 
 CONNECT_QUIETLY = 'CONNECT {"verbose":false,"pedantic":false,"headers":true,"no_responders":true}|'
-# A closed connection's subscriptions may outlast it, so `a` is never used for a request or a queue group.
+# A subscription to `a` may still exist shortly after its connection has closed. Requests and queue groups therefore use other
+# subjects.
 CONNECT_AND_SUBSCRIBE = CONNECT_QUIETLY + "SUB a 1|"
 
 SESSIONS = [

@@ -1,7 +1,8 @@
 """Sends the same requests to the hub and to ntfy, and prints `ok` or the difference for each.
 
 Usage: compare_ntfy.py HUB_ADDRESS NTFY_ADDRESS docs/reference/http-api.md. Both servers must run in UTC.
-A deliberate difference specifies its documentation row and the hub's expected response. It fails if ntfy responds identically.
+A check for a deliberate difference names its row in the documentation and the hub's expected response. Such a check fails if
+ntfy responds in the same way as the hub.
 """
 import datetime
 import http.client
@@ -55,7 +56,10 @@ def normalize(event):
 
 
 def check(name, run, difference=None):
-    """Compares the results of `run` on both servers. `difference` is (documentation row, expected fields of the hub's last event)."""
+    """Compares the results of `run` on both servers.
+
+    `difference` declares a deliberate difference: (row in the documentation, expected fields of the hub's last event).
+    """
     topic = next(TOPICS)
     hub_result, ntfy_result = ([normalize(event) for event in run(server, topic)] for server in (HUB, NTFY))
     is_ok = hub_result == ntfy_result
@@ -188,7 +192,7 @@ publish(headers={"X-Priority": "5", "X-Markdown": "1", "X-Title": "a"}, fields={
 
 
 def check_due_time(text):
-    """Compares a due time to the minute. Retries if the minute changes meanwhile."""
+    """Checks that both servers schedule `text` for the same minute. Retries if the clock's minute changes between the requests."""
     while True:
         start = time.time()
         hub_result, ntfy_result = (request(server, "POST", f"/later?at={quote(text)}")[0] for server in (HUB, NTFY))

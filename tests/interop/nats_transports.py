@@ -16,7 +16,7 @@ async def main():
     async with connect(f"ws://127.0.0.1:{CLIENT_PORT}/nats", ping_interval=None) as socket:
 
         async def exchange(lines):
-            """Sends one message per line and a ping, and returns the bytes before the pong."""
+            """Sends each line as a WebSocket message, followed by a ping. Returns the bytes before the pong."""
             for line in [*lines, b"PING"]:
                 await socket.send(line + b"\r\n")
             received = b""
@@ -29,11 +29,11 @@ async def main():
         received = await exchange([b"CONNECT {}", b"SUB a 1", b"SUB a word", b"SUB a..b 2", b"SUB r 3"])
         assert received == b"+OK\r\n" * 3 + b"-ERR 'Invalid Subject'\r\n+OK\r\n", received
 
-        # Covers all three WebSocket length encodings. The subscriptions share the buffer of the largest message.
+        # Covers all three WebSocket length encodings. At the largest size, both subscriptions share one payload buffer.
         for size in (1, 200, 100_000):
             payload = b"\xff" * size
             await tls_client.publish("a", payload)
-            # The library may send a ping ahead of its buffered messages.
+            # Flush twice, because the library may send the ping of a flush ahead of its buffered messages.
             await tls_client.flush(30)
             await tls_client.flush(30)
             first, second = [b"MSG a %s %d\r\n%s\r\n" % (sid, size, payload) for sid in (b"1", b"word")]

@@ -47,7 +47,7 @@ def validate(value, schema):
 
 
 def record_coverage(value, schema, validator):
-    """Adds the names of the schemas that a valid value exercises to COVERED_SCHEMAS."""
+    """Records in COVERED_SCHEMAS the named schemas that `value` and its nested values match."""
     if "$ref" in schema:
         name = schema["$ref"].rsplit("/", 1)[1]
         COVERED_SCHEMAS.add(name)
@@ -166,7 +166,7 @@ def channels():
 
 
 def mqtt():
-    # MQTT 3.1.1: CONNECT with a persistent session, and a retained PUBLISH with QoS 1, up to its PUBACK.
+    # Sends an MQTT 3.1.1 CONNECT with a persistent session and a retained PUBLISH with QoS 1, and waits for the PUBACK.
     packets = b"\x10\x0d\0\x04MQTT\x04\0\0\0\0\x01c" + b"\x33\x06\0\x01r\0\x01x"
     open_tcp(packets, b"\x40\x02\0\x01").close()
     wait_until(lambda: query("retained")["retained"])
@@ -203,6 +203,6 @@ command("drain")
 command("shutdown", client(SECOND_ADDRESS, SECOND_TOKEN))
 
 assert CALLED_OPERATIONS == OPERATIONS.keys(), f"not called: {OPERATIONS.keys() - CALLED_OPERATIONS}"
-# Only a hub on PostgreSQL, or with a failing database, reports its store.
+# StoreInfo appears only if the hub uses PostgreSQL or its database is failing.
 uncovered = DOCUMENT["components"]["schemas"].keys() - COVERED_SCHEMAS - {"StoreInfo"}
 assert not uncovered, f"no response has exercised {uncovered}"

@@ -1,4 +1,4 @@
-// Runs the MQTT feature tour (tests/tests/brokers/tours.rs) with MQTT.js: tour_mqtt.js CERTIFICATE PORT SECOND_PORT
+// Runs the MQTT scenario of tests/tests/brokers/libraries.rs with MQTT.js: tour_mqtt.js CERTIFICATE PORT SECOND_PORT
 import { EventEmitter, on, once } from "node:events";
 import { readFileSync } from "node:fs";
 import mqtt from "mqtt";
@@ -45,6 +45,7 @@ for (const [step, port] of [["restart", firstPort], ["kill", secondPort]]) {
   // The SUBACK confirms that the hub has received all earlier acknowledgments.
   await app.subscribeAsync("team/none/a");
   await app.endAsync();
+  // Prompts the Rust test to publish a message and to restart or kill the server. It writes a line when it is done.
   console.log(step);
   await once(process.stdin, "data");
   [app, sessionPresent] = await connect("app", `mqtts://localhost:${port}`);

@@ -1,4 +1,4 @@
-// Runs the NATS feature tour (tests/tests/brokers/tours.rs) with the nats npm package: tour_nats.js CERTIFICATE PORT
+// Runs the NATS scenario of tests/tests/brokers/libraries.rs with the nats npm package: tour_nats.js CERTIFICATE PORT
 import { connect, headers } from "nats";
 
 const [caFile, port] = process.argv.slice(1);
@@ -29,9 +29,12 @@ service.addEndpoint("twice", { subject: "team.do.twice", handler: (_, request) =
 for (const subject of ["team.do.twice", "upper"]) {
   console.log((await client.request(subject, "hi", { timeout: 15000 })).string());
 }
-console.log("call\nkill");
+// These lines prompt the Rust test to call the `twice` service, and then to kill this client's server.
+console.log("call");
+console.log("kill");
 await waitForStatus("reconnect");
 await client.flush();
+// The client has reconnected to the other server. This line prompts the Rust test to publish a message.
 console.log("moved");
 console.log((await next(subs[0])).string());
 await client.close();

@@ -1,4 +1,4 @@
-"""Runs the NATS feature tour (tests/tests/brokers/tours.rs) with nats-py: tour_nats.py CERTIFICATE PORT"""
+"""Runs the NATS scenario of tests/tests/brokers/libraries.rs with nats-py: tour_nats.py CERTIFICATE PORT"""
 
 import asyncio
 import ssl
@@ -38,9 +38,12 @@ async def main(certificate, port):
     await service.add_endpoint(name="twice", subject="team.do.twice", handler=twice)
     for subject in ("team.do.twice", "upper"):
         print((await client.request(subject, b"hi", 15)).data.decode())
-    print("call\nkill")
+    # These lines prompt the Rust test to call the `twice` service, and then to kill this client's server.
+    print("call")
+    print("kill")
     await reconnects.get()
     await client.flush()
+    # The client has reconnected to the other server. This line prompts the Rust test to publish a message.
     print("moved")
     print((await subs[0].next_msg(15)).data.decode())
     await client.close()

@@ -1,4 +1,4 @@
-"""Runs the MQTT feature tour (tests/tests/brokers/tours.rs) with paho: tour_paho.py CERTIFICATE PORT SECOND_PORT"""
+"""Runs the MQTT scenario of tests/tests/brokers/libraries.rs with paho: tour_paho.py CERTIFICATE PORT SECOND_PORT"""
 
 import queue
 import sys
@@ -30,6 +30,7 @@ def connect(name, port, password="correct-horse", transport="tcp"):
 
 
 def wait_for_ack(_):
+    """Returns the next acknowledgment. The argument is ignored, so that callers can wrap the call that they wait for."""
     return acks.get()
 
 
@@ -61,6 +62,7 @@ for step, port in [("restart", first_port), ("kill", second_port)]:
     wait_for_ack(app.subscribe("team/none/a"))
     app.disconnect()
     app.loop_stop()
+    # Prompts the Rust test to publish a message and to restart or kill the server. It writes a line when it is done.
     input(step + "\n")
     app, session_present = connect("app", port)
     print("session", session_present)

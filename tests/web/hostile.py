@@ -93,6 +93,7 @@ def malformed_messages_are_rendered(page):
 
 
 def rendering_failure_affects_one_message(page):
+    # Makes the rendering of block quotes throw.
     page.evaluate("() => { HTMLQuoteElement.prototype.append = null; }")
     publish(page, "> quote", content_type="text/markdown")
     wait_until_rendered(page)
@@ -148,7 +149,7 @@ def links_cannot_publish(page):
     for link, button in [(links.first, "middle"), *((link, "left") for link in links.all())]:
         with page.context.expect_page() as opened:
             link.click(button=button)
-        expect(opened.value.locator("body")).to_contain_text("40301")
+        expect(opened.value.locator("body")).to_contain_text("40301")  # the error code of a 403 response
         assert opened.value.reload().status == 403
         opened.value.close()
 

@@ -162,7 +162,8 @@ test("formatting is bounded in time and element count", () => {
           format(fragment.repeat(MAX_PAYLOAD_LENGTH / fragment.length), wordPattern("a")),
         ) <= MAX_ELEMENTS,
       );
-    // CPU time does not depend on load. Linear scans take milliseconds; backtracking takes minutes.
+    // Measure CPU time, which is independent of the machine's load. A linear scan takes
+    // milliseconds, whereas backtracking takes minutes.
     assert.ok(process.cpuUsage(start).user < 2e6, fragment.slice(0, 20));
   }
 });

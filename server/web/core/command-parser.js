@@ -91,7 +91,8 @@ export const findSpec = (specs, word) =>
   specs.find(({ name, aliases }) => name === word || aliases.includes(word));
 
 /**
- * Returns the JSON keys of a command's positional arguments.
+ * Returns the JSON keys of a command's positional arguments. `limit` can be either an option or
+ * positional, as in `history ops 20`.
  * @param {Spec} spec
  */
 const positionalNames = (spec) =>
@@ -150,7 +151,7 @@ function parseArguments(text, spec) {
     const word = firstWord(rest);
     const placeholder = expected[index] ?? "";
 
-    // A keyword argument can be omitted, as in `clients bob`.
+    // Skip a keyword such as `open|closed|all` if the user omitted it, as in `clients bob`.
     const isKeyword = /^[a-z|]+\|[a-z|]+$/.test(placeholder);
     const isLast = index === expected.length - 1;
     if (isKeyword && !isLast && !placeholder.split("|").includes(word.toLowerCase())) continue;

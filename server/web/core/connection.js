@@ -89,7 +89,8 @@ export class Connection {
   #pending = new Map();
   #keyPrefix = crypto.getRandomValues(new Uint32Array(2)).join("-");
   /**
-   * The last idempotency key number per destination. The hub stores consecutive keys as one entry.
+   * The counter in the last idempotency key, by destination. Counting per destination yields
+   * consecutive keys, which the hub's deduplication cache can store as one entry.
    * @type {Map<string, number>}
    */
   #keyCounters = new Map();
@@ -212,6 +213,7 @@ export class Connection {
    */
   #send(id, command) {
     const { op, args, idempotencyKey: once } = command;
+    // `repeat` marks a retry, so that the server checks whether a peer has accepted the message.
     const repeat = command.firstSentAt ? true : undefined;
     command.firstSentAt ??= Date.now();
     command.isQueued = false;
@@ -277,7 +279,10 @@ export class Connection {
     this.#handlers.onStatusChange();
   }
 
-  /** Probes the connection, or skips the backoff, when the tab or the network returns. */
+  /**
+   * Runs when the tab becomes visible or the network returns. Reconnects immediately if a retry is
+   * pending, and otherwise pings the hub.
+   */
   #onWake() {
     if (document.hidden) return;
     if (this.status.retryAt) this.connect();

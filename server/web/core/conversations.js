@@ -1,7 +1,8 @@
 // The data model of conversations and their messages. Performs no I/O and reads no clock.
 //
-// A conversation's items are sorted by ID. The hub's message IDs sort chronologically, and local
-// items get IDs that sort directly after the newest message received so far.
+// A conversation's items are sorted by ID. The hub's message IDs sort chronologically. Items that
+// the client creates, such as notices and local echoes of outgoing messages, get IDs that sort
+// directly after the newest message received so far.
 
 /** @import { MessageHeaders } from "../lib/sanitize.js" */
 /** @import { DeepReadonly } from "../lib/types.js" */
@@ -40,28 +41,32 @@ import { channelKey, isAnonymous, kindOf, nameOf } from "./names.js";
 /** @typedef {Message | CommandOutput | Notice} Item */
 /**
  * @typedef {object} Conversation
- * @property {string} key See names.js.
+ * @property {string} key A channel name, a pattern, or `@` followed by a user name.
  * @property {Item[]} items
  * @property {number} size The total size of `items`, in characters.
  * @property {string} draft
  * @property {string} lastId The greatest message ID received.
- * @property {string} [lastDurableId] The greatest durable message ID. With `lastId`, forms the cursor.
+ * @property {string} [lastDurableId] The greatest ID of a durable message. This ID and `lastId`
+ *   form the cursor from which a subscription resumes.
  * @property {string} lastReadId
- * @property {string} unreadDividerId The ID after which the "New" divider stays once all is read.
+ * @property {string} unreadDividerId The `lastReadId` from before the conversation was marked as
+ *   read. It keeps the "New" divider in place while the conversation is open.
  * @property {number} unreadCount
  * @property {number} mentionCount Unread direct messages, or unread messages that mention the user.
  * @property {number} maxUnreadPriority
- * @property {Map<string, string>} latestIdBySequence The latest message ID of each notification sequence.
- * @property {number} offlineSeconds The length of the outage being replayed, otherwise 0.
- * @property {Gap} [gap] The notice that the current replay updates.
- * @property {GroupOptions} [group]
+ * @property {Map<string, string>} latestIdBySequence The ID of the newest message in each
+ *   notification sequence (a series of messages that replace each other).
+ * @property {number} offlineSeconds How long the client was offline. Nonzero only while the hub
+ *   replays the missed messages.
+ * @property {Gap} [gap] The counters of the latest notice about missed messages.
+ * @property {GroupOptions} [group] The consumer group that the subscription joins.
  * @property {string | null} [topic]
  * @property {string} [error] Why the hub rejected the subscription.
  * @property {number} [historyLimit] The `limit` of the last history request.
  * @property {boolean} [isLoaded]
  * @property {boolean} [isLoadingHistory]
  * @property {boolean} [isHistoryComplete]
- * @property {boolean} [hasStorageNotice]
+ * @property {boolean} [hasStorageNotice] Whether a storage error has already been displayed.
  * @property {boolean} [isMuted]
  * @property {boolean} [isExpanded] Whether long messages are expanded by default.
  * @property {boolean} [isUnopened] Whether the user has yet to open this direct conversation.
@@ -83,7 +88,10 @@ import { channelKey, isAnonymous, kindOf, nameOf } from "./names.js";
 export const MAX_ITEMS = 10_000;
 const MAX_CHANNEL_SIZE = 32 << 20;
 const MAX_DIRECT_SIZE = 2 << 20;
-/** Bounds unopened direct conversations, because a sender can start one under each new name. */
+/**
+ * The limit on direct conversations that the user has not opened. Without it, a sender could create
+ * any number of them by changing names.
+ */
 export const MAX_UNOPENED = 100;
 /** The entry count at which a lookup table is cleared to bound its memory. */
 const MAX_TABLE_ENTRIES = 10_000;
@@ -99,7 +107,8 @@ const MAX_SAVED_TOTAL_SIZE = 1 << 20;
 const ID_DIGITS = "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 
 /**
- * Whether `id` belongs to a durable message: its last five digits are a multiple of 65,536.
+ * Whether `id` belongs to a durable message. The last five base-62 digits of such an ID are a
+ * multiple of 65,536. See "Cursors" in docs/reference/protocol.md.
  * @param {string} id
  */
 function isDurableId(id) {
@@ -183,7 +192,10 @@ export class Conversations {
   bots = new Set();
 
   #user;
-  /** @type {Map<string, Map<string, number>>} The last sequence number by channel and origin. */
+  /**
+   * The last sequence number, by channel and then by origin (the server process that assigned it).
+   * @type {Map<string, Map<string, number>>}
+   */
   #lastSeq = new Map();
   #localIdCounter = 0;
 
@@ -379,7 +391,7 @@ export class Conversations {
       return saved;
     };
 
-    // Conversations that the user has opened get the budget first.
+    // Opened conversations are saved first, so that unopened ones cannot use up the size limit.
     return sortConversations(this.byKey)
       .sort((a, b) => Number(a.isUnopened ?? false) - Number(b.isUnopened ?? false))
       .map(({ key, lastReadId, isMuted, draft, isUnopened, items }) => ({
@@ -414,12 +426,13 @@ export class Conversations {
   }
 
   /**
-   * Returns the conversation with a sender, creating it if necessary. Evicts the oldest unopened
-   * conversation beyond {@link MAX_UNOPENED}.
+   * Returns the conversation with a sender, creating it if necessary. If there are already
+   * {@link MAX_UNOPENED} unopened conversations, evicts the oldest.
    * @param {DirectMessageEvent} event
    */
   #directConversation({ from, origin }) {
-    // Users on other servers are addressed as NAME@SERVER.
+    // Users on other servers are addressed as NAME@SERVER. `origin` is the server's name followed
+    // by a dash and a suffix.
     const server = origin.replace(/-[^-]*$/, "");
     const isLocal = !this.#user.server || server === this.#user.server;
     const key = isLocal ? `@${from}` : `@${from}@${server}`;
@@ -502,7 +515,7 @@ export class Conversations {
    */
   #supersede(conversation, { id, from, channel, headers }) {
     const { latestIdBySequence, items } = conversation;
-    // Anonymous senders share one scope, because each HTTP request gets a new name.
+    // All anonymous senders count as one sender, because each HTTP request gets a new name.
     const scope = isAnonymous(from) ? "" : from.toLowerCase();
     const sequenceKey = `${channel} ${scope} ${headers.sequence}`;
     const previousId = latestIdBySequence.get(sequenceKey) ?? "";

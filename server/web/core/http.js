@@ -20,8 +20,8 @@ export async function uploadFile(file, subject, token) {
 }
 
 /**
- * Creates a token with password authentication. Unlike a token that the session creates, it
- * remains valid after logout.
+ * Creates a token with password authentication. The token remains valid after logout, unlike a
+ * token that is created over the WebSocket.
  * @param {TokenArgs} args
  * @param {string} account
  * @param {string} password

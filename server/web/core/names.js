@@ -28,7 +28,8 @@ export function kindOf(key) {
 export const nameOf = (key) => key.replace(/^[#@]/, "") || "Channels";
 
 /**
- * Returns the key of a channel. A leading `@` is escaped with `#`, which the hub ignores.
+ * Returns the key of a channel. A name that starts with `@` is prefixed with `#`, to distinguish it
+ * from a direct conversation. The hub ignores that prefix.
  * @param {string} channel
  */
 export const channelKey = (channel) => (channel.startsWith("@") ? `#${channel}` : channel);
@@ -54,7 +55,7 @@ export function urlOf(key) {
  */
 export function keyFromUrl({ hash, pathname }) {
   try {
-    // A dot within a token remains %2E in the channel name.
+    // Do not decode `%2E`: channel names use it for a literal dot, since `.` is their separator.
     const encoded = (hash.slice(1) || pathname.slice(1)).replace(/%(?=2E)/g, "%25");
     return singleLine(decodeURIComponent(encoded), MAX_KEY_LENGTH).toWellFormed().normalize();
   } catch {

@@ -20,7 +20,8 @@
 // Events
 
 /**
- * `seq` counts per channel and `origin`. `via` is the pattern that matched.
+ * `origin` identifies the server process that assigned `seq`. Each channel has a separate sequence
+ * for each origin. `via` is the subscription pattern that matched the channel.
  * @typedef {WireMessage & {
  *   event: "message", channel: string, origin: string, seq: number, via?: string
  * }} ChannelMessageEvent

@@ -27,7 +27,7 @@
  * @property {UnsentMessage[]} unsent
  */
 /**
- * The JSON in local storage.
+ * The JSON form of a {@link Snapshot} in local storage. `loadSnapshot` maps the keys.
  * @typedef {object} StoredSnapshot
  * @property {string} [theme]
  * @property {boolean} [notify]

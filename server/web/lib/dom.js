@@ -107,7 +107,7 @@ export function setChildren(parent, children) {
  * Patches the children of `parent` to match `children`.
  *
  * Elements with the same tag at the same index are reused, which preserves focus and clicks in
- * progress. They also retain their old listeners, so listeners must not depend on the content.
+ * progress. A reused element retains its old listeners, so they must not depend on its content.
  * @param {Element} parent
  * @param {Node[]} children
  */

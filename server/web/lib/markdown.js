@@ -1,7 +1,7 @@
 // Parses the subset of Markdown that is common in chat into element trees for dom.js.
 //
-// Raw HTML is never interpreted, and links are limited to HTTP and HTTPS. Every span has a maximum
-// length, which bounds regex backtracking on hostile input.
+// Raw HTML is never interpreted, and links are limited to HTTP and HTTPS. Inline spans have a
+// maximum length, which bounds regex backtracking on hostile input.
 
 /** @import { Child, Props, Tree } from "./dom.js" */
 

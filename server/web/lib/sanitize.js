@@ -16,7 +16,8 @@ import { singleLine, truncate } from "./text.js";
  * @property {Action[]} actions
  * @property {boolean} isMarkdown
  * @property {string} sequence The ntfy sequence ID. A later message with this ID replaces this one.
- * @property {boolean} isRemoval Whether the message only removes its predecessor in the sequence.
+ * @property {boolean} isRemoval Whether the message removes its predecessor in the sequence and is
+ *   not displayed itself.
  */
 /** @typedef {{ url: URL, name: string, isImage: boolean, size: number | null }} Attachment */
 /** @typedef {{ type: "copy", label: string, value: string }} CopyAction */
@@ -47,7 +48,10 @@ const MAX_SEQUENCE_LENGTH = 256;
 const MAX_URL_LENGTH = 4096;
 /** Matches ntfy's limit. */
 const MAX_ACTIONS = 3;
-/** Applies to an action's JSON, because the confirmation dialog displays the request in full. */
+/**
+ * The limit on an action's JSON. It is low because the confirmation dialog displays the whole
+ * request.
+ */
 const MAX_ACTION_LENGTH = 8192;
 
 export const Priority = Object.freeze({ MIN: 1, LOW: 2, DEFAULT: 3, HIGH: 4, MAX: 5 });

@@ -33,7 +33,7 @@ export function singleLine(value, maxLength = Infinity) {
 }
 
 /**
- * Splits a channel name before its last token: `["alerts.", "disk"]`.
+ * Splits a channel name after its last dot: `alerts.disk` becomes `["alerts.", "disk"]`.
  * @param {string} name
  * @returns {[prefix: string, lastToken: string]}
  */

@@ -48,7 +48,7 @@ export class LoginForm {
     $(".app").hidden = true;
     this.#page.hidden = false;
     $(".login .error").textContent = error;
-    // Being online means that the hub also permits anonymous access.
+    // The user can cancel only if there is a working connection to return to.
     $("#login-cancel").hidden = !this.#state.connection.isOnline;
     this.#name.value ||= this.#state.preferences.lastAccount;
     this.#setMethod(this.#usesToken);

@@ -68,7 +68,7 @@ export class MemberList {
   }
 
   /**
-   * Returns one connection per address, preferring connections that are not bots.
+   * Returns one connection for each name on each server, preferring connections that are not bots.
    * @param {readonly Member[]} members
    */
   #deduplicate(members) {

@@ -18,7 +18,10 @@ import { installShortcuts } from "./shortcuts.js";
 import { Sidebar } from "./sidebar.js";
 import { Switcher } from "./switcher.js";
 
-/** Hidden tabs get no animation frames, but their title must still show the unread count. */
+/**
+ * A hidden tab renders on a timer, because it receives no animation frames and its title must still
+ * show the unread count.
+ */
 const HIDDEN_RENDER_DELAY_MS = 500;
 /** Shorter outages are not displayed. */
 const OFFLINE_GRACE_MS = 300;
@@ -55,7 +58,7 @@ export class Shell {
     $("#rename").onclick = () => this.settings.open();
     addEventListener("resize", () => this.#scheduleRender());
     document.addEventListener("visibilitychange", () => {
-      // A frame that was requested before the tab was hidden does not run.
+      // An animation frame that was requested earlier does not run while the tab is hidden.
       this.#isRenderScheduled = false;
       this.#scheduleRender();
     });

@@ -10,7 +10,7 @@ import { hasOnlyNameCharacters, matchRank, Rank } from "../lib/text.js";
 import { Listbox } from "./listbox.js";
 
 /**
- * A conversation, which has a `key`, or a page.
+ * A conversation or a page that the switcher can open. Only conversations have a `key`.
  * @typedef {{ key?: string, label: string, hint: string, open: () => void }} Destination
  */
 

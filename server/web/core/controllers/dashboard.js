@@ -16,11 +16,14 @@ import { createTokenWithPassword } from "../http.js";
  * @property {ClientInfo[]} clients
  * @property {ClientInfo[]} closedClients
  * @property {Partial<AccessInfo> | null} access `null` if the user is not permitted to list it.
- * @property {number} outboundRate Covers only the server that the client is connected to.
+ * @property {number} outboundRate The delivery rate of the connected server, not of the cluster.
  */
 
 const MIN_POLL_INTERVAL_MS = 2000;
-/** The interval is at least this multiple of a poll's duration, to spare a busy hub. */
+/**
+ * The poll interval is at least this multiple of the last poll's duration, which limits the load on
+ * a busy hub.
+ */
 const POLL_DURATION_MULTIPLIER = 20;
 const MAX_SAMPLES = 360;
 const MAX_CLIENTS = 1000;
@@ -141,7 +144,8 @@ export class DashboardController {
   /**
    * Creates a token and returns its secret.
    * @param {TokenArgs} args
-   * @param {string} [password] The user's own password. Without it, logout revokes the token.
+   * @param {string} [password] The user's own password. Without it, the new token is revoked when
+   *   the user logs out.
    */
   async createToken(args, password) {
     const { account } = this.#store.state.user;

@@ -73,7 +73,7 @@ export class MessageController {
   }
 
   /**
-   * Appends rejected input to the draft. A command is restored only into an empty draft.
+   * Appends rejected input to the draft. A rejected command is restored only if the draft is empty.
    * @param {Conversation} conversation
    * @param {string} text
    */

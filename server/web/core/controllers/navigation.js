@@ -11,7 +11,7 @@ import { DISCONNECTED, hasCode } from "../connection.js";
 import { createConversation, sortConversations } from "../conversations.js";
 import { keyFromUrl, urlOf } from "../names.js";
 
-/** The channel that opens on a hub without any channels. */
+/** The channel to open if the hub has no channels yet. */
 const DEFAULT_CHANNEL = "hello";
 /** @type {Record<string, State["page"]>} */
 const PAGE_BY_QUERY = { "?hub": "dashboard", "?list": "sidebar" };
@@ -36,7 +36,10 @@ export class NavigationController {
     this.#isScrolledToEnd = isScrolledToEnd;
   }
 
-  /** Displays the page that the URL names: `/ops`, `/#@bob`, `/?hub` or `/?list`. */
+  /**
+   * Displays the page for the current URL: a channel (`/ops`), a direct conversation (`/#@bob`),
+   * the dashboard (`/?hub`) or the sidebar (`/?list`).
+   */
   route() {
     const { state } = this.#store;
     state.page = PAGE_BY_QUERY[location.search] ?? "conversation";
@@ -152,8 +155,9 @@ export class NavigationController {
   }
 
   /**
-   * Lists the hub's channels for a user without conversations, or opens {@link DEFAULT_CHANNEL} if
-   * there are none. Throws only if the connection is lost.
+   * Loads the start page, which lists the hub's channels for a user who has not joined any. If the
+   * hub has no channels, opens {@link DEFAULT_CHANNEL} instead. Throws only if the connection is
+   * lost.
    * @returns {ReturnType<SubscriptionController["subscribe"]>}
    */
   async loadStartPage(request = this.#connection.request) {
@@ -181,7 +185,10 @@ export class NavigationController {
     return sortConversations(this.#store.state.conversations);
   }
 
-  /** Returns the key to open if the URL names none: the last opened conversation, or the first. */
+  /**
+   * Returns the key of the conversation to open if the URL does not specify one: the most recently
+   * opened conversation, or else the first in the sidebar.
+   */
   #fallbackKey() {
     const { currentKey = "" } = this.#store.savedSession;
     if (this.#store.state.conversations.has(currentKey)) return currentKey;

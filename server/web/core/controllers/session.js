@@ -45,7 +45,8 @@ export class SessionController {
     const { name, account, server, servers } = await this.#hello(request);
     Object.assign(state.user, { account, server });
     state.serverAddresses = servers;
-    // Anonymous names are saved too, so that earlier messages still count as the user's own.
+    // Save even a generated name, so that the user's earlier messages are recognized after a
+    // reconnect.
     this.setName(name);
 
     if (account) {
@@ -77,7 +78,7 @@ export class SessionController {
   }
 
   /**
-   * Reacts to the loss of permissions or credentials.
+   * Handles the events that report revoked credentials or permissions.
    * @param {HubEvent} event
    */
   handleEvent(event) {
@@ -141,17 +142,18 @@ export class SessionController {
    */
   async changePassword(currentPassword, newPassword) {
     const { request } = this.#connection;
-    // A token is not allowed to change the password, so log in with the current password first.
+    // A session that is authenticated with a token cannot change the password, so log in with the
+    // current password first.
     const name = this.#store.state.user.account;
     await request("login", { name, password: currentPassword }).catch((error) => {
       throw hasCode(error, "not-allowed") ? new Error("The current password is incorrect.") : error;
     });
     await request("password", { password: newPassword }).catch((error) => {
-      // Reconnecting reverts to the token.
+      // Reconnect, so that the session is authenticated with its token again.
       this.#connection.connect();
       throw error;
     });
-    // The change has revoked this session's token.
+    // Changing the password has revoked this session's token, so create a new one.
     await this.#exchangePassword(request);
   }
 
@@ -201,7 +203,8 @@ export class SessionController {
     if (results.includes("accepted")) return true;
     if (results.includes("rejected")) return false;
 
-    // Direct conversations need no subscription, so probe with another command.
+    // No request was sent, because direct conversations need no subscription. Test the permissions
+    // with another command.
     return request("channels").then(
       () => true,
       (error) => !hasCode(error, "not-allowed"),

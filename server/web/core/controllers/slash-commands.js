@@ -61,7 +61,7 @@ export class SlashCommandController {
   }
 
   /**
-   * Returns whether `verb` was handled by the client.
+   * Runs `verb` if the client implements it. Returns `false` if the command must go to the hub.
    * @param {string} verb
    * @param {string} text The arguments.
    */
@@ -101,7 +101,7 @@ export class SlashCommandController {
       return;
     }
 
-    // Without text, `/welcome` clears the away message, whereas its alias `/motd` only queries.
+    // `/welcome` without text clears the away message. Its alias `/motd` never clears it.
     if (op === "welcome" && !text && verb !== "motd") args.text = "";
     const result = await this.#connection.requestUntyped(op, args).catch((error) => {
       const usage = hasCode(error, "bad-argument") && describeMissingArgument(spec, args);

@@ -181,7 +181,8 @@ export class SubscriptionController {
         messages.length < limit || limit === MAX_HISTORY_LIMIT || truncated;
       return !conversation.isHistoryComplete;
     } catch (error) {
-      // Storage and connection errors are transient, so scrolling up retries.
+      // Storage and connection errors are transient. The history stays marked as incomplete after
+      // them, so that scrolling up retries the request.
       const isStorageError = hasCode(error, "storage");
       if (isStorageError && !conversation.hasStorageNotice) {
         conversation.hasStorageNotice = true;

@@ -14,7 +14,7 @@ import { lastWord, suggest } from "./completion.js";
 import { MessageOptions } from "./options.js";
 
 const MAX_SUGGESTIONS = 8;
-/** Eight lines of text. */
+/** The input grows to at most eight lines of text. */
 const MAX_HEIGHT_PX = 176;
 /** Commands that may contain a password and are therefore excluded from the input history. */
 const SENSITIVE_COMMAND = /^\/(login|password|account)\b/;

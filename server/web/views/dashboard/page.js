@@ -16,7 +16,7 @@ import {
   warningIcon,
 } from "./monitoring.js";
 
-/** A section is current once its top is within this distance of the container's top. */
+/** The sidebar highlights a section once it has scrolled to within this distance of the top. */
 const CURRENT_SECTION_OFFSET_PX = 80;
 
 /**
@@ -47,7 +47,11 @@ export class DashboardPage {
   #context;
   #container = $(".dashboard");
   #summary = el("p", { class: "summary" });
-  /** @type {Section[]} Created on first use, because the charts' headings name that time. */
+  /**
+   * Created when the dashboard first opens, because the chart headings ("Load since 14:03") show
+   * the time of creation.
+   * @type {Section[]}
+   */
   #sections = [];
   /** The URL fragment to scroll to once data has arrived. */
   #pendingFragment = "";

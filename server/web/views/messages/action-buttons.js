@@ -1,7 +1,7 @@
 // The action buttons of a message.
 //
-// The sender chooses the label, so a click alone is not consent. A request is sent only after the
-// user has reviewed it in a dialog, and never with the user's credentials.
+// The sender chooses a button's label, which may be misleading. A request is therefore sent only
+// after the user has reviewed it in a dialog, and never with the user's credentials.
 
 /** @import { Action, CopyAction, HttpAction } from "../../lib/sanitize.js" */
 /** @import { DeepReadonly } from "../../lib/types.js" */
@@ -97,7 +97,7 @@ async function sendRequest({ url, method, headers, body }, sender) {
     credentials: "omit",
     redirect: "error",
   });
-  // A streaming response would occupy one of the browser's few connections to the hub.
+  // Discard the body: a streaming response would occupy one of the browser's few connections.
   await response.body?.cancel();
   return response.ok ? "Done" : `${response.status} ${response.statusText}`;
 }

@@ -8,7 +8,10 @@ import { formatBytes } from "../../lib/format.js";
 import { link } from "../../lib/markdown.js";
 import { uploadPath } from "../../lib/sanitize.js";
 
-/** Allows for a phone's photo. Larger images stay links: a small file can decode to gigabytes. */
+/**
+ * Large enough for a photo from a phone. Larger images are displayed as links, because a small file
+ * can decode to gigabytes.
+ */
 const MAX_PIXELS = 52e6;
 
 /**
@@ -43,7 +46,8 @@ export function renderAttachment({ url, name, size, isImage }, preserveScroll) {
     container.append(" ", button);
   };
 
-  // The sender may have used another host name for this hub, so the path is tried here first.
+  // The URL may refer to this hub by another host name, so first try its path on the page's own
+  // origin.
   const path = uploadPath(url);
   if (path) loadImage(new URL(path, location.origin), offerExternalImage);
   else offerExternalImage();

@@ -60,7 +60,7 @@ function noticeText({ content }) {
 }
 
 /**
- * Compares a message with the one directly above it.
+ * Determines which details a message can omit because the message above it shows them.
  * @param {DeepReadonly<Item>} item
  * @param {DeepReadonly<Item> | undefined} previous
  */

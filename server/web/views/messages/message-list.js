@@ -1,7 +1,8 @@
 // The scrolling list of messages.
 //
-// The list is virtualized: only a window of the conversation is in the DOM. At the end, the window
-// follows new messages. Once the user scrolls up, it stays fixed.
+// The list is virtualized: only a window of the conversation is in the DOM. While the list is
+// scrolled to the end, the window advances as messages arrive. Once the user scrolls up, new
+// messages no longer move it.
 //
 // The container uses `column-reverse`, so `scrollTop` is 0 at the end and negative above it.
 
@@ -39,9 +40,12 @@ export class MessageList {
 
   /** @type {object | undefined} The conversation or search that the window belongs to. */
   #renderedSource;
-  /** @type {string | undefined} The first item in the window. Undefined until there is one. */
+  /** @type {string | undefined} The first item in the window. Undefined while the list is empty. */
   #firstId;
-  /** @type {string | undefined} The last item in the window. Undefined while following the end. */
+  /**
+   * The last item in the window. Undefined while the window advances with new messages.
+   * @type {string | undefined}
+   */
   #lastId;
   /** @type {Map<string, { element: HTMLElement, signature: string }>} Rendered rows by ID. */
   #rowCache = new Map();
@@ -122,7 +126,7 @@ export class MessageList {
    * @param {string} id
    */
   reveal(id) {
-    // Switches to the current source first, because that resets the window.
+    // Render before positioning the window, because the first render after a search resets it.
     this.render();
     const { items } = this.#itemSource;
     const index = upperBound(items, id);
@@ -210,7 +214,7 @@ export class MessageList {
   }
 
   /**
-   * Renders an item. A failure yields a placeholder, so that it cannot affect other rows.
+   * Renders an item, or a placeholder if rendering throws, so that one item cannot break the list.
    * @param {ItemRow} row
    */
   #renderItemOrPlaceholder(row) {

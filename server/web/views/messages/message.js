@@ -113,7 +113,8 @@ function renderContent(message, { current, search, user }, options) {
   const isCollapsible = priority === Priority.MIN && title !== "";
   const showsBody = !isCollapsible || isExpanded;
 
-  // Emoji precede the title, or else the first paragraph, or else get their own line.
+  // Emoji go before the title. Without a title, they go before the first paragraph, or on their own
+  // line if the body does not start with a paragraph.
   const { emoji, tags } = parseTags(headers.tags);
   /** @type {Child[]} */
   const heading = [];

@@ -10,7 +10,7 @@ import { singleLine } from "../../lib/text.js";
 
 /** @typedef {ReadonlyState["scheduled"][number]} ScheduledMessage */
 
-/** More rows would push the newest message out of view. */
+/** Limited so that scheduled messages do not push the newest message out of view. */
 const MAX_ROWS = 5;
 const MAX_PREVIEW_LENGTH = 200;
 
