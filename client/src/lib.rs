@@ -79,5 +79,5 @@ pub use hubbub_shared::message::id::MessageId;
 pub use hubbub_shared::message::{Headers, notification};
 pub use hubbub_shared::protocol::event::{Closing, Direct, Message, Notice};
 pub use hubbub_shared::protocol::reply;
-pub use hubbub_shared::{Code, Fingerprint, ProtocolError};
+pub use hubbub_shared::{Code, DenialReason, Fingerprint, ProtocolError};
 pub use options::Options;

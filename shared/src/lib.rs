@@ -20,7 +20,7 @@ pub mod run_file;
 pub use encoding::Encoding;
 pub use fingerprint::Fingerprint;
 pub use protocol::command::{Command, CommandSpec, Op};
-pub use protocol::error::{Code, ProtocolError};
+pub use protocol::error::{Code, DenialReason, ProtocolError};
 
 /// The default address that the server listens on and clients connect to.
 pub const DEFAULT_CLIENT_ADDR: &str = "127.0.0.1:7411";

@@ -6,7 +6,7 @@ use crate::output::{Output, OutputFormat};
 use crate::units::parse_timeout;
 use crate::{credentials, known_servers};
 use clap::Args;
-use hubbub_client::{Client, Error, Fingerprint, Options};
+use hubbub_client::{Client, DenialReason, Error, Fingerprint, Options};
 use hubbub_shared::DEFAULT_CLIENT_ADDR;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::run_file::TOKEN_FILE;
@@ -216,7 +216,7 @@ impl Globals {
 
     /// Appends a hint to a permission error. Returns other failures unchanged.
     pub fn add_permission_hint(&self, mut failure: Failure) -> Failure {
-        let Some(message) = failure.message.strip_prefix("not-allowed: ") else {
+        let Some(reason) = failure.denial else {
             return failure;
         };
 
@@ -227,28 +227,29 @@ impl Globals {
             format!(" {}", self.server)
         };
 
-        let hint = match &self.token {
-            Some(_) if message.contains("that token") => {
+        let hint = match reason {
+            DenialReason::InvalidToken if self.token.is_some() => {
                 "the token was set by --token or HUBBUB_TOKEN".to_owned()
             }
-            None if message.contains("that token") => {
+            DenialReason::InvalidToken => {
                 format!(
                     "your saved login is no longer valid; run hubbub login{server} to renew it or \
                      hubbub logout{server} to remove it"
                 )
             }
-            None if message.contains("requires admin privileges")
-                && self.login_token().is_ok_and(|saved| saved.is_some()) =>
+            DenialReason::AdminRequired
+                if self.token.is_none()
+                    && self.login_token().is_ok_and(|saved| saved.is_some()) =>
             {
                 format!(
                     "you are not logged in as an admin; if you run the server, pass its \
                      --data-dir or run hubbub logout{server}"
                 )
             }
-            _ if message.contains("log in") => format!("to log in, run: hubbub login{server}"),
-            _ if message.starts_with("permission denied") => {
-                "run hubbub access to see your permissions".to_owned()
+            DenialReason::LoginRequired | DenialReason::AdminRequired => {
+                format!("to log in, run: hubbub login{server}")
             }
+            DenialReason::AccessDenied => "run hubbub access to see your permissions".to_owned(),
             _ => return failure,
         };
 

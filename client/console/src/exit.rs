@@ -4,7 +4,7 @@ use hubbub_client::Error;
 use hubbub_client::legacy::persistent;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::legacy::persistent::status_code;
-use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
 use std::io;
 
 /// The process exit code. Scripts rely on these values, which are ordered by severity.
@@ -38,6 +38,8 @@ pub struct Failure {
     pub exit: Exit,
     /// The text for standard error, possibly several lines. Nothing is printed if it is empty.
     pub message: String,
+    /// The cause, if the hub denied permission and specified one.
+    pub denial: Option<DenialReason>,
 }
 
 impl Failure {
@@ -45,6 +47,7 @@ impl Failure {
         Failure {
             exit,
             message: message.into(),
+            denial: None,
         }
     }
 
@@ -78,7 +81,10 @@ impl From<ProtocolError> for Failure {
             Code::Timeout => Exit::Timeout,
             _ => Exit::Rejected,
         };
-        Failure::new(exit, escape_text(&error.to_string()))
+        Failure {
+            denial: error.reason,
+            ..Failure::new(exit, escape_text(&error.to_string()))
+        }
     }
 }
 

@@ -10,7 +10,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use futures::future::{self, Either};
 use futures::{AsyncReadExt, AsyncWriteExt};
 use hubbub_shared::message::notification::Attachment;
-use hubbub_shared::{Code, ProtocolError};
+use hubbub_shared::{Code, DenialReason, ProtocolError};
 use serde::Deserialize;
 use std::io::{self, ErrorKind};
 use std::pin::pin;
@@ -94,7 +94,18 @@ pub(crate) async fn upload(
             .and_then(|(source, (local, peer))| (source.0)(local, peer))
         {
             Some(token) => login = Some(Login::Token(token)),
-            None => return Err(response.into_error(addr)),
+            None => {
+                // HTTP errors have no `reason` field, so infer it from the request.
+                let reason = match (&login, response.status) {
+                    (None, 401 | 403) => Some(DenialReason::LoginRequired),
+                    (Some(_), 403) => Some(DenialReason::AccessDenied),
+                    _ => None,
+                };
+                return Err(match response.into_error(addr) {
+                    Error::Rejected(error) => ProtocolError { reason, ..error }.into(),
+                    error => error,
+                });
+            }
         }
     }
 }

@@ -11,7 +11,7 @@ use crate::parser::{
 use crate::reply::{push_done, push_reply, without_json_only};
 use futures::future::LocalBoxFuture;
 use futures::{FutureExt, TryFutureExt};
-use hubbub_client::{Client, Error, Event, ProtocolError, Requests, Subscription};
+use hubbub_client::{Client, DenialReason, Error, Event, ProtocolError, Requests, Subscription};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::{Exit, Failure};
 use hubbub_console::output::{OutputFormat, push_json};
@@ -631,11 +631,11 @@ pub(crate) fn display_name(name: &str, account: Option<&str>) -> String {
     }
 }
 
-/// Converts `error`, adding a `/login` hint if it asks the user to log in.
+/// Converts `error`, adding a `/login` hint if the command requires a login.
 fn to_failure(error: Error) -> Failure {
     let mut failure = Failure::from(error);
-    if failure.message.starts_with("not-allowed: ") && failure.message.ends_with("log in first") {
-        failure.message += ": /login NAME";
+    if failure.denial == Some(DenialReason::LoginRequired) {
+        failure.message += " (use /login NAME)";
     }
     failure
 }

@@ -31,7 +31,7 @@ use hubbub_shared::names::{
 use hubbub_shared::protocol::access::{
     Access as AccessLevel, Permission, Rule, Subject, SubjectKind,
 };
-use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
 use operator::OperatorToken;
 use parking_lot::RwLock;
 use records::{Ban, Changes, EVERYONE, Role, Version};
@@ -368,12 +368,14 @@ impl AccessControl {
             Some(token_rules) => rules::widest_allowed(token_rules.iter(), permission, subject),
             None => rules::widest_allowed(self.effective_rules(cache, login), permission, subject),
         };
+        let mut reason = DenialReason::AccessDenied;
         if let Some(allowed) = widest {
             message += &format!("; {} is allowed", quote(&allowed.to_string()));
         } else if login.and_then(Login::account).is_none() {
             message += "; log in first";
+            reason = DenialReason::LoginRequired;
         }
-        ProtocolError::new(Code::NotAllowed, message)
+        ProtocolError::denied(reason, message)
     }
 
     /// Authorizes access to the system channels: `$inbox`, `$sys` and `$dead`.
@@ -390,9 +392,10 @@ impl AccessControl {
             // A client that may read any messages may also reply to them.
             return match first.filter(|_| tokens.next().is_some()) {
                 Some("inbox") if self.has_any_permission(login, Some(Permission::Read)) => Ok(()),
-                Some("inbox") => {
-                    not_allowed("permission denied: cannot publish to inboxes; log in first")
-                }
+                Some("inbox") => Err(ProtocolError::denied(
+                    DenialReason::LoginRequired,
+                    "permission denied: cannot publish to inboxes; log in first",
+                )),
                 _ => not_allowed(
                     "channels that start with $ are reserved; only $inbox channels accept \
                      publishes",
@@ -410,7 +413,10 @@ impl AccessControl {
                     return Ok(());
                 }
                 if first == Some("sys") {
-                    return not_allowed("reading channels below $sys requires admin privileges");
+                    return Err(ProtocolError::denied(
+                        DenialReason::AdminRequired,
+                        "reading channels below $sys requires admin privileges",
+                    ));
                 }
                 if self.can_read_dead_letters(
                     &cache,
@@ -419,10 +425,11 @@ impl AccessControl {
                 ) {
                     return Ok(());
                 }
-                not_allowed(format!(
+                let message = format!(
                     "permission denied: cannot read {pattern}; an admin can grant access with: \
                      allow NAME {pattern} read"
-                ))
+                );
+                Err(ProtocolError::denied(DenialReason::AccessDenied, message))
             }
             Some("inbox") if !self.has_any_permission(login, None) => {
                 self.require_any_permission(login)
@@ -491,7 +498,10 @@ impl AccessControl {
             Some(name) => not_allowed(format!(
                 "{name} has no permissions; an admin can grant them with the allow command"
             )),
-            None => not_allowed("this hub requires an account; log in first"),
+            None => Err(ProtocolError::denied(
+                DenialReason::LoginRequired,
+                "this hub requires an account; log in first",
+            )),
         }
     }
 
@@ -500,10 +510,11 @@ impl AccessControl {
         if self.is_admin(login) {
             return Ok(());
         }
-        not_allowed(format!(
+        let message = format!(
             "{action} requires admin privileges; log in as an admin, or with the token in \
              operator.token"
-        ))
+        );
+        Err(ProtocolError::denied(DenialReason::AdminRequired, message))
     }
 
     /// Returns `true` if the caller is the operator, or an admin whose token is unrestricted.

@@ -391,6 +391,7 @@ pub fn push_closing(
     push_json_string(error.code.as_str(), out);
     out.extend_from_slice(br#","message":"#);
     push_json_string(&error.message, out);
+    push_denial_reason(error, out);
     out.extend_from_slice(br#","retry_ms":"#);
     out.extend_from_slice(itoa::Buffer::new().format(retry_ms).as_bytes());
     out.extend_from_slice(br#","try":["#);
@@ -454,10 +455,19 @@ pub fn push_error(id: Option<&str>, error: &ProtocolError, out: &mut Vec<u8>) {
     push_json_string(error.code.as_str(), out);
     out.extend_from_slice(br#","message":"#);
     push_json_string(&error.message, out);
+    push_denial_reason(error, out);
     if let Some(retry_ms) = error.retry_ms {
         out.extend_from_slice(format!(",\"retry_ms\":{retry_ms}").as_bytes());
     }
     out.extend_from_slice(b"}}");
+}
+
+/// Appends the `reason` field of an error, if it has one.
+fn push_denial_reason(error: &ProtocolError, out: &mut Vec<u8>) {
+    if let Some(reason) = error.reason {
+        out.extend_from_slice(br#","reason":"#);
+        serde_json::to_writer(out, &reason).expect("a unit variant serializes to JSON");
+    }
 }
 
 #[cfg(test)]

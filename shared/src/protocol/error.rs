@@ -80,6 +80,24 @@ impl fmt::Display for Code {
     }
 }
 
+/// The cause of a [`Code::NotAllowed`] error, written in kebab-case on the wire.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum DenialReason {
+    /// The caller is anonymous, or the command requires a password login.
+    LoginRequired,
+    /// The command requires admin privileges.
+    AdminRequired,
+    /// The token presented at login is unknown or was revoked.
+    InvalidToken,
+    /// The access rules or the token's restrictions deny the operation.
+    AccessDenied,
+    /// A reason that was added in a later version.
+    #[serde(other)]
+    Unknown,
+}
+
 /// An error sent to a client in response to a command, or as the reason for closing its connection.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProtocolError {
@@ -90,6 +108,9 @@ pub struct ProtocolError {
     /// How long to wait before retrying, in milliseconds, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry_ms: Option<u64>,
+    /// The cause of a [`Code::NotAllowed`] error, if the server specified one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<DenialReason>,
 }
 
 impl ProtocolError {
@@ -112,13 +133,24 @@ impl ProtocolError {
             code,
             message: message.into(),
             retry_ms: None,
+            reason: None,
         }
     }
 
-    /// Returns `true` if authenticating might resolve the error, as indicated by "log in" in its
-    /// message.
+    /// Creates an error with [`Code::NotAllowed`] and the given cause.
+    pub fn denied(reason: DenialReason, message: impl Into<Cow<'static, str>>) -> Self {
+        ProtocolError {
+            reason: Some(reason),
+            ..ProtocolError::new(Code::NotAllowed, message)
+        }
+    }
+
+    /// Returns `true` if logging in, possibly as an admin, might resolve the error.
     pub fn requires_login(&self) -> bool {
-        self.code == Code::NotAllowed && self.message.contains("log in")
+        matches!(
+            self.reason,
+            Some(DenialReason::LoginRequired | DenialReason::AdminRequired)
+        )
     }
 
     /// Sets the retry delay, which is at least 1 ms.

@@ -327,6 +327,21 @@ mod tests {
     }
 
     #[test]
+    fn closing_event_carries_denial_reason() {
+        use crate::protocol::error::DenialReason;
+
+        let error = ProtocolError::denied(DenialReason::LoginRequired, "no");
+        let mut out = Vec::new();
+        crate::encoding::json::push_closing(&error, 0, &[], &mut out);
+        let event = String::from_utf8(out).unwrap();
+        let parse = |event: &str| serde_json::from_str::<Closing>(event).unwrap().error;
+        assert_eq!(parse(&event), error);
+
+        let newer = event.replace("login-required", "added-later");
+        assert_eq!(parse(&newer).reason, Some(DenialReason::Unknown));
+    }
+
+    #[test]
     fn fast_path_parses_canonical_messages() {
         let without_via = message_json((r#","via":"ops.*""#, ""));
         let with_headers =

@@ -314,7 +314,7 @@ fn login_works_in_line_mode() {
         .args(["--plain", "--join", "team.x"])
         .size(24, 120)
         .start();
-    terminal.wait_for_text("log in first: /login NAME");
+    terminal.wait_for_text("log in first (use /login NAME)");
     terminal.type_line("/login bob");
     terminal.wait_for_text("Password for bob:");
     terminal.type_line(PASSWORD);

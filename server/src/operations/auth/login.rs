@@ -10,7 +10,7 @@ use hubbub_hub::{
     ANONYMOUS_PREFIX, Client, Credential, Login, Principal, Stream, TurnContext, random_name,
 };
 use hubbub_shared::names::ClientName;
-use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
 use hubbub_shared::protocol::reply::{Done, HelloReply, Reply};
 use std::sync::Arc;
 
@@ -75,7 +75,7 @@ impl Server {
         }
         let message = "that token is unknown or was revoked; log in with NAME PASSWORD, or with the token \
              in the server's operator.token";
-        let error = ProtocolError::new(Code::NotAllowed, message);
+        let error = ProtocolError::denied(DenialReason::InvalidToken, message);
         audit::login_failed(client, "token", None, &error);
         Err(error)
     }

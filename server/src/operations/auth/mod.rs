@@ -30,7 +30,7 @@ use hubbub_shared::names::{
 };
 use hubbub_shared::protocol::access::{Access, Permission, Rule, Subject, SubjectKind};
 use hubbub_shared::protocol::command::Command;
-use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
 use hubbub_shared::protocol::limits::{
     MAX_ACCOUNT_RULES, MAX_INACTIVE_TOKENS, MAX_TOKEN_DEPTH, MAX_TOKEN_RULES, MAX_TOKENS,
     MAX_TOKENS_PER_DAY, MIN_PASSWORD_BYTES,
@@ -320,8 +320,8 @@ fn account_name(caller: &Caller) -> Option<Arc<str>> {
 
 pub(super) fn password(call: Call<'_>) -> Result<Outcome> {
     let no_account = || {
-        ProtocolError::new(
-            Code::NotAllowed,
+        ProtocolError::denied(
+            DenialReason::LoginRequired,
             "this command requires an account; log in first",
         )
     };
@@ -330,8 +330,8 @@ pub(super) fn password(call: Call<'_>) -> Result<Outcome> {
         call.caller.principal(),
         Principal::Account(_, Credential::Password(_))
     ) {
-        return Err(ProtocolError::new(
-            Code::NotAllowed,
+        return Err(ProtocolError::denied(
+            DenialReason::LoginRequired,
             "log in with your password to change it",
         ));
     }
@@ -465,8 +465,8 @@ fn create_token(call: Call<'_>, name: &str) -> Result<Outcome> {
 
 fn delete_token(call: Call<'_>, id: String) -> Result<Outcome> {
     if *call.caller.principal() == Principal::Anonymous {
-        return Err(ProtocolError::new(
-            Code::NotAllowed,
+        return Err(ProtocolError::denied(
+            DenialReason::LoginRequired,
             "log in to delete a token",
         ));
     }

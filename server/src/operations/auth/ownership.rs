@@ -14,7 +14,7 @@ use hubbub_hub::groups::GroupKey;
 use hubbub_hub::{Client, Login, Principal, Since, Subscription, TurnContext};
 use hubbub_shared::names::{Pattern, is_system_channel};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
-use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_NAME_BYTES;
 use hubbub_shared::protocol::reply::HistoryReply;
 use hubbub_store::repository::channels::Metadata;
@@ -162,10 +162,11 @@ impl Server {
             Some(owner) if owner.namespace() == principal.namespace() => return Ok(()),
             None if self.can_write(principal, pattern) => return Ok(()),
             None if is_anonymous => {
-                format!(
+                let message = format!(
                     "a group with ack=on requires an account or write access to {pattern}; log in \
                      first"
-                )
+                );
+                return Err(ProtocolError::denied(DenialReason::LoginRequired, message));
             }
             None => format!(
                 "the group {group} has no owner; join it once with read-write access to \

@@ -3,8 +3,8 @@
 use crate::progress::Progress;
 use chrono::{DateTime, Utc};
 use clap::Args;
-use hubbub_client::Client;
 use hubbub_client::reply::{HistoryReply, ImportReply};
+use hubbub_client::{Client, Code, Error};
 use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::{Exit, Failure};
 use hubbub_console::output::{Output, push_json};
@@ -239,11 +239,12 @@ impl Importer {
             .command("import", Messages { messages: batch })
             .await;
         let reply = reply.map_err(|error| {
+            let is_too_large =
+                matches!(&error, Error::Rejected(error) if error.code == Code::TooLarge);
             let Failure {
-                exit,
-                mut message,
+                exit, mut message, ..
             } = Failure::from(error);
-            if message.starts_with("too-large") {
+            if is_too_large {
                 message +=
                     "; start the server with a larger --max-frame or --max-queue, and import the \
                      file again";
