@@ -96,7 +96,7 @@ fn parse_reply(command: &HubCommand, raw: &RawValue) -> Result<Reply, serde_json
         Op::Delete => return done(format!("deleted {}", command.text("channel"))),
         Op::Cancel => {
             return done(format!(
-                "cancelled {}{}",
+                "canceled {}{}",
                 command.text("schedule_id"),
                 command.text("key")
             ));

@@ -637,8 +637,8 @@ impl AccessControl {
             return Ok(());
         }
         not_allowed(
-            "this server is shut down by its operators, who send their token (as token in the \
-             data), or by any client on its loopback where it runs with --allow-shutdown",
+            "shutdown requires the operator token in the token field of the data, or a \
+             loopback connection to a server started with --allow-shutdown",
         )
     }
 

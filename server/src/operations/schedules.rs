@@ -389,7 +389,7 @@ pub(super) fn cancel(call: Call<'_>) -> Result<Outcome> {
         call.into_context(),
         cancellation,
         move |_, canceled| match canceled? {
-            Some(schedule) => reply_done(format!("cancelled {}", schedule.id)),
+            Some(schedule) => reply_done(format!("canceled {}", schedule.id)),
             None => Err(ProtocolError::bad_argument(format!(
                 "schedule {name} does not exist; use schedules to list them"
             ))),

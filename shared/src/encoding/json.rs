@@ -100,9 +100,8 @@ pub fn parse(text: &str) -> Result<Command<'_>, ParseError<'_>> {
         .find_map(|(a, v)| (a.required && v.is_none()).then_some(a))
     {
         let keys: Vec<_> = spec.args.iter().map(|a| a.name).collect();
-        // The web client (`commands.js`) matches on the wording of this message.
         let message = format!(
-            "{} needs {}; it takes {}",
+            "{} requires {}; valid arguments: {}",
             spec.name,
             quote(arg.name),
             keys.join(", ")

@@ -299,11 +299,11 @@ fn push_text(item: &Outgoing<'_>, out: &mut Vec<u8>) {
 }
 
 fn subscription_revoked(channel: &str) -> String {
-    format!("{channel} is closed to you now; your subscription has ended")
+    format!("read access to {channel} was revoked; unsubscribed")
 }
 
 fn service_revoked(service: &str) -> String {
-    format!("you may no longer offer {service}")
+    format!("permission to offer {service} was revoked")
 }
 
 /// Appends `item` as a JSON object. Returns `false` if it is omitted.

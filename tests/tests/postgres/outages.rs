@@ -81,7 +81,7 @@ fn cached_history_is_not_reported_as_complete_during_outage() {
     );
     assert_eq!(
         events[2]["message"],
-        "the database did not answer; its earlier messages may be missing"
+        "no response from the database; earlier messages may be missing"
     );
     bob.call("publish chat live").ok();
     assert_eq!(next()["message"], "live");

@@ -200,7 +200,7 @@ fn list_is_truncated_at_limit() {
     let mut text = hub.client(Encoding::Text);
     let reply = text.call("clients limit=2");
     assert!(
-        reply.rows().len() == 2 && reply.ok().contains("more"),
+        reply.rows().len() == 2 && reply.ok().contains("(truncated)"),
         "{reply:?}"
     );
 }

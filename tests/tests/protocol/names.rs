@@ -102,7 +102,7 @@ fn direct_message_reaches_all_connections_of_name(encoding: Encoding) {
             assert!(
                 whois
                     .lines()
-                    .contains(&"  connections: 3, this is the latest".to_owned()),
+                    .contains(&"  connections: 3 (showing the latest)".to_owned()),
                 "{whois:?}"
             );
         }

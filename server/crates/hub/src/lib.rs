@@ -556,8 +556,7 @@ impl Hub {
                 self.limits.max_queue
             )
         } else {
-            "slow consumer: too much data was queued while this server was short of memory"
-                .to_owned()
+            "slow consumer: too much data was queued while this server was low on memory".to_owned()
         };
         self.close(
             client,

@@ -433,7 +433,7 @@ impl Driver {
                         notify_gap(
                             hub,
                             name,
-                            "it stopped while it was out of reach",
+                            "the server stopped while unreachable",
                             local_subscribers(hub),
                             turn,
                         );
@@ -447,7 +447,13 @@ impl Driver {
                     )
                 } else {
                     log::warn!(server = name; "server is down");
-                    notify_gap(hub, name, "it is down", local_subscribers(hub), turn);
+                    notify_gap(
+                        hub,
+                        name,
+                        "the server is down",
+                        local_subscribers(hub),
+                        turn,
+                    );
                     (
                         SysEvent::ServerDown {
                             name,

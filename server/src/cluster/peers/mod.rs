@@ -516,14 +516,26 @@ impl Peers {
                 }
                 let confirmed = peer.confirm(sent_us);
                 if !is_new {
-                    notify_gap(hub, &peer.name, "it was out of reach", confirmed, turn);
+                    notify_gap(
+                        hub,
+                        &peer.name,
+                        "the server was unreachable",
+                        confirmed,
+                        turn,
+                    );
                 }
             }
             Frame::Control(Control::Resync) => self.begin_snapshot(hub, peer, turn),
             Frame::Control(Control::Leaving) => {
                 log::info!(server = &*peer.name; "peer is shutting down");
                 peer.leaving_received.store(true, Ordering::Relaxed);
-                notify_gap(hub, &peer.name, "it stops", peer.confirm(u64::MAX), turn);
+                notify_gap(
+                    hub,
+                    &peer.name,
+                    "the server is shutting down",
+                    peer.confirm(u64::MAX),
+                    turn,
+                );
             }
         }
     }
@@ -621,7 +633,7 @@ impl Peers {
                 &id,
                 &row,
                 None,
-                "server was out of reach",
+                "server was unreachable",
                 turn,
             );
         }

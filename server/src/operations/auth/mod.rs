@@ -778,7 +778,7 @@ pub(super) fn ban(call: Call<'_>) -> Result<Outcome> {
     )?;
     let until_ms = parse_expiry(call.command, "for", call.turn.now.unix_ms)?;
     let until = until_ms.map_or_else(
-        || "until unban".to_owned(),
+        || "indefinitely".to_owned(),
         |at_ms| format!("until {}", Timestamp::from_unix_ms(at_ms)),
     );
     commit_as_admin(
@@ -806,7 +806,7 @@ pub(super) fn unban(call: Call<'_>) -> Result<Outcome> {
     let target = parse_ban_target(call.command)?;
     commit_as_admin(
         call,
-        text_reply(format!("{target} may come back")),
+        text_reply(format!("unbanned {target}")),
         move |_, cache, changes| {
             if cache.ban(&target).is_none() {
                 return Err(ProtocolError::bad_argument(format!(

@@ -71,7 +71,7 @@ pub(crate) fn create(call: Call<'_>) -> Result<Outcome> {
             reply_done(if is_new {
                 format!("created {name}")
             } else {
-                format!("{name} exists already")
+                format!("{name} already exists")
             })
         })
     })

@@ -205,10 +205,10 @@ impl Server {
             let alternatives = cluster.drain_targets();
             // Clients can reconnect sooner if another server is available.
             let (advice, retry_ms) = match alternatives.first() {
-                Some(addr) => (format!("go on at {addr}"), fastrand::u64(0..200)),
-                None => ("come back in a moment".to_owned(), fastrand::u64(200..1500)),
+                Some(addr) => (format!("reconnect to {addr}"), fastrand::u64(0..200)),
+                None => ("reconnect shortly".to_owned(), fastrand::u64(200..1500)),
             };
-            let notice = format!("{} is about to stop; {advice}", hub.name);
+            let notice = format!("{} is shutting down; {advice}", hub.name);
             hub.send(&client, &Outgoing::Notice("drain", &notice), 0, turn);
             hub.close(
                 &client,

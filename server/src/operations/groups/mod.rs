@@ -169,7 +169,7 @@ pub(super) fn ack(call: Call<'_>) -> Result<Outcome> {
 
 pub(super) fn nack(call: Call<'_>) -> Result<Outcome> {
     let delay = parse_duration(call.command, "delay")?.unwrap_or_default();
-    complete(call, Some(delay), "gave back")
+    complete(call, Some(delay), "rejected")
 }
 
 pub(super) fn working(call: Call<'_>) -> Result<Outcome> {
@@ -179,7 +179,7 @@ pub(super) fn working(call: Call<'_>) -> Result<Outcome> {
         &delivery,
         call.turn.now.instant,
     )?;
-    reply_done(format!("more time for {delivery}"))
+    reply_done(format!("extended the ack timeout of {delivery}"))
 }
 
 /// Lists the groups and their job counts from the database. Member counts are gathered from all

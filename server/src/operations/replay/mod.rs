@@ -499,7 +499,7 @@ impl Replay {
         if !self.missing.is_empty() {
             let missing: Vec<&str> = self.missing.iter().map(String::as_str).collect();
             let notice = format!(
-                "{} did not answer; its earlier messages may be missing",
+                "no response from {}; earlier messages may be missing",
                 missing.join(", ")
             );
             hub.send(client, &Outgoing::Notice("gap", &notice), 0, turn);
@@ -654,8 +654,9 @@ fn report_evicted(
     } else {
         String::new()
     };
-    let notice =
-        format!("messages of {first}{suffix} may be missing: they are beyond the retention");
+    let notice = format!(
+        "messages of {first}{suffix} may be missing: they are outside the retention limits"
+    );
     hub.send(client, &Outgoing::Notice("gap", &notice), 0, turn);
     true
 }

@@ -451,7 +451,7 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
                     server.load,
                     server.client_addr,
                     server.uptime_s,
-                    if server.is_self { " (this one)" } else { "" }
+                    if server.is_self { " (this server)" } else { "" }
                 ));
             }
             let store = list
@@ -499,7 +499,7 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
         ),
         Reply::Published(published) => format!("published to {}", published.subscribers),
         Reply::Msg(msg) if msg.delivered_to.is_empty() => {
-            format!("{} is away and will get it later", msg.to)
+            format!("{} is offline; message stored for later delivery", msg.to)
         }
         Reply::Msg(msg) => format!("sent to {}", msg.to),
         Reply::History(history) => {
@@ -528,7 +528,7 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
         }
         Reply::Schedule(schedule) => {
             let warning = if schedule.in_memory {
-                "; a restart of this server forgets it"
+                "; it will be lost if this server restarts"
             } else {
                 ""
             };
@@ -675,10 +675,10 @@ fn pluralize(n: usize, noun: &str) -> String {
 
 fn note_omissions(mut summary: String, truncated: bool, missing: &[String]) -> String {
     if truncated {
-        summary.push_str(", and more that were left out; a PATTERN narrows the list");
+        summary.push_str(" (truncated); use a PATTERN to narrow the list");
     }
     if !missing.is_empty() {
-        summary.push_str(&format!("; no answer from {}", missing.join(", ")));
+        summary.push_str(&format!("; no response from {}", missing.join(", ")));
     }
     summary
 }
@@ -813,7 +813,7 @@ impl RowWriter<'_> {
             info.connected_at, info.duration_s
         ));
         if let Some(connections) = info.connections {
-            self.row(&format!("connections: {connections}, this is the latest"));
+            self.row(&format!("connections: {connections} (showing the latest)"));
         }
         self.row(&format!("server: {}", info.server));
         self.row(&format!("encoding: {}", info.encoding));

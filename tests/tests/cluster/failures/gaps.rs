@@ -49,7 +49,7 @@ fn first_messages_of_new_server_reach_all_subscribers() {
         });
         // Dropping the server killed it, which its peers report as a gap.
         for listener in &mut listeners {
-            expect_gap_notice(listener, "gamma", "it is down");
+            expect_gap_notice(listener, "gamma", "the server is down");
         }
     }
 }
@@ -68,8 +68,8 @@ fn starting_with_unreachable_peer_reports_gap() {
     assert_eq!(new.message().get("data"), "lost");
 
     cluster.resume(1);
-    expect_gap_notice(&mut old, "gamma", "it was out of reach");
-    expect_gap_notice(&mut new, "beta", "it was out of reach");
+    expect_gap_notice(&mut old, "gamma", "the server was unreachable");
+    expect_gap_notice(&mut new, "beta", "the server was unreachable");
     new.call("publish room delivered").ok();
     assert_eq!(old.message().get("data"), "delivered");
 }
@@ -93,7 +93,7 @@ fn unconfirmed_subscription_gets_gap_notice() {
     );
 
     cluster.resume(1);
-    expect_gap_notice(&mut client, "beta", "it was out of reach");
+    expect_gap_notice(&mut client, "beta", "the server was unreachable");
     client.call("subscribe another").ok();
     cluster
         .client(1, Encoding::Json)
@@ -157,7 +157,7 @@ fn group_member_gets_gap_notice() {
     let mut idle = cluster.client(0, Encoding::Json);
     idle.call("ping").ok();
     cluster.kill(1);
-    expect_gap_notice(&mut member, "beta", "it is down");
+    expect_gap_notice(&mut member, "beta", "the server is down");
     idle.assert_no_events();
 }
 

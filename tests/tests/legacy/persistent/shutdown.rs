@@ -7,8 +7,8 @@ use hubbub_tests::{Encoding, Hub};
 use serde_json::json;
 use std::time::{Duration, Instant};
 
-const NOT_ALLOWED: &str = "this server is shut down by its operators, who send their token (as token in the data), or \
-     by any client on its loopback where it runs with --allow-shutdown";
+const NOT_ALLOWED: &str = "shutdown requires the operator token in the token field of the data, \
+     or a loopback connection to a server started with --allow-shutdown";
 
 #[test]
 fn idle_connection_receives_close_response() {

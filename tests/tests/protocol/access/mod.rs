@@ -341,7 +341,10 @@ fn revocation_takes_effect_immediately(encoding: Encoding) {
 
     admin.call("deny reader team.b").ok();
     let notice = reader.line();
-    assert!(notice.contains("team.b is closed to you"), "{notice}");
+    assert!(
+        notice.contains("read access to team.b was revoked"),
+        "{notice}"
+    );
     assert_eq!(reader.call("subscribe team.>").code(), "not-allowed");
     admin.call("publish team.b secret").ok();
     admin.call("publish team.a open").ok();

@@ -144,7 +144,7 @@ fn memory_store_warns_that_schedules_are_volatile() {
     let mut client = hub.client(Encoding::Text);
     let reply = client.call("schedule ops 1h x").lines()[0].clone();
     assert!(
-        reply.ends_with("Z; a restart of this server forgets it"),
+        reply.ends_with("Z; it will be lost if this server restarts"),
         "{reply}"
     );
     assert_eq!(client.call("schedules").rows().len(), 1);

@@ -12,7 +12,7 @@ fn first_account_disables_anonymous_access_on_every_protocol() {
     let mut anonymous = hub.client(Encoding::Text);
     anonymous.call("subscribe ops").ok();
     let mut operator = with_admin(&hub);
-    assert!(anonymous.line().contains("ops is closed"));
+    assert!(anonymous.line().contains("read access to ops was revoked"));
 
     for line in [
         "publish ops x",
@@ -143,7 +143,9 @@ fn operator_subscription_survives_first_account() {
     assert_eq!(operator.expect_line(), "after");
     let anonymous = anonymous.finish();
     assert!(
-        anonymous.failed(1).contains("ops is closed"),
+        anonymous
+            .failed(1)
+            .contains("read access to ops was revoked"),
         "{anonymous:?}"
     );
 }
@@ -157,7 +159,9 @@ fn provider_exits_when_permission_is_revoked() {
     with_admin(&hub);
     let provider = provider.finish();
     assert!(
-        provider.failed(1).contains("you may no longer offer copy"),
+        provider
+            .failed(1)
+            .contains("permission to offer copy was revoked"),
         "{provider:?}"
     );
 }
@@ -191,5 +195,5 @@ fn account_created_on_unlinked_server_disables_anonymous_access() {
     assert!(anonymous.call("servers").ok().starts_with("1 server;"));
 
     with_admin(&alpha);
-    assert!(anonymous.line().contains("ops is closed"));
+    assert!(anonymous.line().contains("read access to ops was revoked"));
 }

@@ -80,6 +80,6 @@ pub fn is_exhausted() -> bool {
 pub fn exhausted_error() -> ProtocolError {
     ProtocolError::new(
         Code::TooMany,
-        "this server is short of memory; reduce your usage or try again later",
+        "this server is low on memory; reduce your usage or try again later",
     )
 }
