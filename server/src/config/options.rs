@@ -263,7 +263,7 @@ pub fn command() -> Command {
             Command::new("check")
                 .about("Validate the configuration and print every setting and its source")
                 .after_help(
-                    "Exit codes: 0 valid, 2 invalid. With --database: 0 intact, 1 damaged, 2 \
+                    "Exit codes: 0 valid, 2 invalid. With --database: 0 intact, 1 corrupt, 2 \
                      unreadable.",
                 )
                 .arg(flag("json", "Print JSON"))

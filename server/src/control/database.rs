@@ -13,7 +13,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 const EXIT_SUCCESS: u8 = 0;
-const EXIT_DAMAGED: u8 = 1;
+const EXIT_CORRUPT: u8 = 1;
 
 /// Checks the integrity of the database, prints a report and returns the exit code.
 pub fn check_database(
@@ -46,7 +46,7 @@ pub fn check_database(
     Ok(if report.corruption.is_empty() {
         EXIT_SUCCESS
     } else {
-        EXIT_DAMAGED
+        EXIT_CORRUPT
     })
 }
 
@@ -66,10 +66,10 @@ fn print_report(db_dir: &Path, report: &CheckReport, out: &mut impl Write) -> io
         writeln!(out, "warning   {finding}")?;
     }
     for finding in &report.corruption {
-        writeln!(out, "damaged   {finding}")?;
+        writeln!(out, "corrupt   {finding}")?;
     }
     if report.corruption.is_empty() {
-        return writeln!(out, "damage    none");
+        return writeln!(out, "integrity ok");
     }
     writeln!(
         out,

@@ -235,7 +235,7 @@ pub(crate) fn token_uses(
 /// Returns the error for a row that cannot be decoded.
 pub(crate) fn corrupt_row_error(table: &str, key: &str) -> Error {
     let message = format!(
-        "row {key:?} in table {table} is damaged or from a newer version; correct or delete it \
+        "row {key:?} in table {table} is corrupt or from a newer version; correct or delete it \
          with SQL"
     );
     Error::new(ErrorKind::Corrupt, message)

@@ -51,8 +51,8 @@ pub(super) fn describe(replication: Replication) -> Option<StoreInfo> {
 pub(super) fn client_error(error: &Error) -> ProtocolError {
     let message = match error.kind {
         ErrorKind::InDoubt => {
-            "the database did not confirm the write, so it may or may not be stored; retry later \
-             with the same idempotency key to avoid a duplicate"
+            "the database did not confirm the write, so it may or may not be stored; try again \
+             later with the same idempotency key to avoid a duplicate"
         }
         ErrorKind::Full => "not stored: the database disk is full; try again later",
         ErrorKind::Io => "not stored: the database disk has failed; try again later",

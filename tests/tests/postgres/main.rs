@@ -58,8 +58,7 @@ fn publish_with_retry(client: &mut Client, text: &str) -> u64 {
     let accepted = wait::within(3 * wait::DEFAULT_TIMEOUT, || {
         let reply = client.call_json(keyed_publish(text));
         let seq = reply.raw_json()["ok"]["seq"].as_u64();
-        let is_retryable =
-            |message: &str| message.contains("try again later") || message.contains("retry later");
+        let is_retryable = |message: &str| message.contains("try again later");
         assert!(seq.is_some() || is_retryable(&reply.error().1), "{reply:?}");
         seq
     });

@@ -72,7 +72,7 @@ fn check_reports_contents_and_detects_corruption() {
         bob.call(&format!("publish ops {n} {}", "x".repeat(1000)))
             .ok();
     }
-    assert!(hubbubd(dir.path(), &check).ok().contains("damage    none"));
+    assert!(hubbubd(dir.path(), &check).ok().contains("integrity ok"));
     hub.terminate();
     assert!(hub.wait_exit().success());
     let report = hubbubd(dir.path(), &[&check[..], &["--json".as_ref()]].concat()).json();
@@ -85,9 +85,9 @@ fn check_reports_contents_and_detects_corruption() {
     let offset = bytes.len() / 2;
     bytes[offset..offset + 4096].fill(0x55);
     fs::write(&path, bytes).unwrap();
-    let damaged = hubbubd(dir.path(), &check);
-    assert_eq!(damaged.code, Some(1), "{damaged:?}");
-    assert!(damaged.stdout.contains("damaged   "), "{damaged:?}");
+    let corrupt = hubbubd(dir.path(), &check);
+    assert_eq!(corrupt.code, Some(1), "{corrupt:?}");
+    assert!(corrupt.stdout.contains("corrupt   "), "{corrupt:?}");
     let error = hub::builder()
         .data_dir(dir.path())
         .try_start()

@@ -1,6 +1,6 @@
 //! Opens the database at startup.
 //!
-//! A damaged or missing database is never replaced with an empty one, because a hub without access
+//! A corrupt or missing database is never replaced with an empty one, because a hub without access
 //! records is open to anonymous clients.
 
 use super::locate::locate;

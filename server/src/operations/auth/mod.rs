@@ -209,7 +209,7 @@ pub(super) fn account(call: Call<'_>) -> Result<Outcome> {
         let (cache, key) = (context.access.cache(), String::from(fold_case(&name)));
         let mut changes = Changes::default();
         let mut account = if is_new {
-            // A damaged database may have rules and a ban without their account.
+            // A corrupt database may have rules and a ban without their account.
             cache.delete_account(&name, now_ms, &mut changes);
             changes.names.insert(key.clone(), cache.deleted_ms(&name));
             new_account(&cache, &name, now_ms)?

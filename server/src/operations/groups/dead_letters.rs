@@ -109,7 +109,7 @@ impl Server {
     /// Publishes a job of the staging queue, and deletes it in the same transaction.
     ///
     /// # Errors
-    /// `internal` if the job is damaged. Other errors are temporary.
+    /// `internal` if the job is corrupt. Other errors are temporary.
     pub fn publish_dead_letter(&self, job: &Job, turn: &mut TurnContext) -> Result<PublishFuture> {
         let (
             Ok((

@@ -90,7 +90,7 @@ fn corrupt_or_missing_file_prevents_startup_until_resolved() {
         assert_startup_fails(|| disk.hub(), "restore a backup");
         assert!(
             fs::read(&file).unwrap() == content,
-            "the damaged file was modified"
+            "the corrupt file was modified"
         );
     }
     remove_sqlite_files(disk.path());
@@ -259,7 +259,7 @@ fn corrupt_row_prevents_startup(disk: &Storage) {
         ("token", "can", "'[\"raed=x\"]'", "NULL"),
     ] {
         disk.sql(&format!("UPDATE {table} SET {column} = {bad}"));
-        assert_startup_fails(|| disk.hub(), &format!("in table {table} is damaged"));
+        assert_startup_fails(|| disk.hub(), &format!("in table {table} is corrupt"));
         disk.sql(&format!("UPDATE {table} SET {column} = {good}"));
     }
     assert_requires_login(&disk.hub().start(), &token);
