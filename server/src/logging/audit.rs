@@ -50,7 +50,7 @@ pub(crate) fn login_failed(
     };
     log::warn!(
         addr:% = client.ip(), account = account.unwrap_or("-"), method, protocol = client.format().name,
-        reason:% = error, left_out = suppressed;
+        reason:% = error, suppressed;
         "login failed"
     );
 }

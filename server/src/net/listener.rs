@@ -139,13 +139,13 @@ impl Listener {
         }
 
         writer.hub.counters.clients_rejected.add(1);
-        if let Some(left_out) = self.log_limit.try_acquire(Instant::now()) {
+        if let Some(suppressed) = self.log_limit.try_acquire(Instant::now()) {
             let reason = if is_low_on_memory {
                 "low on memory"
             } else {
                 "full"
             };
-            log::warn!(addr:% = addr, clients = writer.sockets.count(), left_out; "client rejected: the server is {reason}");
+            log::warn!(addr:% = addr, clients = writer.sockets.count(), suppressed; "client rejected: the server is {reason}");
         }
 
         let reason = if is_low_on_memory {

@@ -267,20 +267,20 @@ impl Hub {
         if is_slow_consumer || code == Some(Code::TooLarge) {
             // Log the reason, because many clients do not display it and MQTT before 5.0 cannot
             // carry it.
-            if let Some(left_out) = self.eviction_log_limit.lock().try_acquire(turn.now.instant) {
+            if let Some(suppressed) = self.eviction_log_limit.lock().try_acquire(turn.now.instant) {
                 log::info!(
                     client = info.name.as_str(), addr:% = client.addr, encoding = info.encoding.as_str(),
-                    reason = description.as_str(), left_out;
+                    reason = description.as_str(), suppressed;
                     "closed a client that exceeded a limit"
                 );
             }
         }
 
-        let left_out = self.close_log_limit.lock().try_acquire(turn.now.instant);
-        if let Some(clients) = left_out.filter(|clients| *clients > 0) {
+        let suppressed = self.close_log_limit.lock().try_acquire(turn.now.instant);
+        if let Some(clients) = suppressed.filter(|clients| *clients > 0) {
             log::debug!(clients; "suppressed log lines for closed clients");
         }
-        if left_out.is_some() {
+        if suppressed.is_some() {
             log::debug!(
                 client = info.name.as_str(), id = info.client_id.as_str(), addr:% = client.addr,
                 encoding = info.encoding.as_str(), seconds = info.duration_s, reason = description.as_str(),

@@ -148,14 +148,14 @@ impl Fleet {
         reason: &str,
         turn: &mut TurnContext,
     ) {
-        let Some(left_out) = self.state.lock().log_limit.try_acquire(turn.now.instant) else {
+        let Some(suppressed) = self.state.lock().log_limit.try_acquire(turn.now.instant) else {
             return;
         };
         let line =
             String::from_utf8_lossy(&line[..line.len().min(MAX_REPORTED_LINE_BYTES)]).into_owned();
         log::warn!(
             client = member.identity.client.as_str(), addr = member.identity.addr.as_str(), line = quote(&line).as_str(),
-            left_out;
+            suppressed;
             "invalid line from fleet client: {reason}"
         );
         {

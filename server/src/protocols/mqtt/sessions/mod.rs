@@ -205,8 +205,8 @@ impl Mqtt {
     ) {
         turn.consume_budget(MESSAGE_COST);
         self.server.hub.counters.errors.add(1);
-        if let Some(left_out) = self.log_limit.lock().try_acquire(turn.now.instant) {
-            log::info!(client, reason:% = error, left_out; "rejected an MQTT packet");
+        if let Some(suppressed) = self.log_limit.lock().try_acquire(turn.now.instant) {
+            log::info!(client, reason:% = error, suppressed; "rejected an MQTT packet");
         }
     }
 

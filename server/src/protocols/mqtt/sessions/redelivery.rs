@@ -70,8 +70,8 @@ impl Mqtt {
         if messages == 0 {
             return;
         }
-        if let Some(left_out) = self.log_limit.lock().try_acquire(Instant::now()) {
-            log::warn!(messages, reason, left_out; "dropped unacknowledged messages of a shared subscription");
+        if let Some(suppressed) = self.log_limit.lock().try_acquire(Instant::now()) {
+            log::warn!(messages, reason, suppressed; "dropped unacknowledged messages of a shared subscription");
         }
     }
 
