@@ -119,16 +119,19 @@ fn invalid_message_fails_in_transaction() {
     let url = server.create_database();
     let hub = with_postgres(&url, hub::builder()).start();
     for (arguments, expected) in [
-        ("'a..b', 'x'", "Names are like alerts.disk"),
-        ("'$sys.x', 'x'", "not the name of a channel"),
-        ("NULL, 'x'", "not the name of a channel"),
-        ("repeat('a', 1025), 'x'", "not the name of a channel"),
-        ("repeat('a.', 32) || 'a', 'x'", "not the name of a channel"),
-        ("'a', NULL", "the message is null"),
-        ("'a', repeat('x', 1000000)", "at most 1000000 bytes"),
-        ("'a', 'x', '[]'", "an object of at most 64 strings"),
-        ("'a', 'x', '{\"a\": 1}'", "an object of at most 64 strings"),
-        ("'a', 'x', sender => ''", "a sender is"),
+        ("'a..b', 'x'", "such as alerts.disk"),
+        ("'$sys.x', 'x'", "invalid channel name"),
+        ("NULL, 'x'", "invalid channel name"),
+        ("repeat('a', 1025), 'x'", "invalid channel name"),
+        ("repeat('a.', 32) || 'a', 'x'", "invalid channel name"),
+        ("'a', NULL", "message must not be null"),
+        ("'a', repeat('x', 1000000)", "the limit is 1000000 bytes"),
+        ("'a', 'x', '[]'", "object with at most 64 string values"),
+        (
+            "'a', 'x', '{\"a\": 1}'",
+            "object with at most 64 string values",
+        ),
+        ("'a', 'x', sender => ''", "invalid sender"),
     ] {
         let error = server
             .try_sql(&url, &format!("SELECT hubbub_publish({arguments})"))

@@ -34,6 +34,7 @@ pub(crate) const SHARED: &[&str] = &[
     include_str!("../migrations/022_attachment_filename.sql"),
     UNICODE_NAMES,
     include_str!("../migrations/024_subscription_versions.sql"),
+    include_str!("../migrations/025_publish_errors.sql"),
     // Append here.
 ];
 
