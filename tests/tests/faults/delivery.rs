@@ -2,8 +2,8 @@
 //! whether losses are detectable.
 
 use crate::guarantees::{
-    CLOSING_COMES, COUNTED, LOSS_SHOWS, ONE_COPY, ONE_MEMBER, ONE_NAME, ORDER, REACHES_ALL,
-    SUBSCRIBERS, Violations,
+    CLOSING_SENT, CLUSTER_DELIVERY, GROUP_AT_MOST_ONCE, LOSS_DETECTABLE, NO_DUPLICATES, ORDER,
+    SEQ_CONTIGUOUS, SEQ_UNIQUE, SUBSCRIBER_COUNT, Violations,
 };
 use crate::history::{CONVERGENCE_TIME, Conn, Entry, History, Time};
 use serde_json::Value;
@@ -187,7 +187,7 @@ impl DeliveryChecker {
         let previous = self.ids_by_seq.entry(key).or_default().insert(seq, id);
         if let Some(previous) = previous.filter(|previous| *previous != id) {
             violations.push(
-                ONE_NAME,
+                SEQ_UNIQUE,
                 at,
                 format!(
                     "{origin} {channel} {seq} identifies both message {previous} and message {id}"
@@ -211,7 +211,7 @@ impl DeliveryChecker {
         if channel.starts_with("$sys.") {
             // System events originate on the client's own server, so no fault excuses a gap.
             if seq != last + 1 {
-                violations.push(COUNTED, at, format!("{label} arrived after {last}"));
+                violations.push(SEQ_CONTIGUOUS, at, format!("{label} arrived after {last}"));
             }
             return;
         }
@@ -222,13 +222,13 @@ impl DeliveryChecker {
         };
         if !inbox.received.insert(id) {
             violations.push(
-                ONE_COPY,
+                NO_DUPLICATES,
                 at,
                 format!("{label} (message {id}) arrived twice"),
             );
         } else if seq <= last {
             violations.push(
-                COUNTED,
+                SEQ_CONTIGUOUS,
                 at,
                 format!("{label} (message {id}) arrived after {last}"),
             );
@@ -395,7 +395,7 @@ impl DeliveryChecker {
                 );
                 let at = history.converged_at.unwrap_or_default();
                 violations.push(
-                    COUNTED,
+                    SEQ_CONTIGUOUS,
                     at,
                     format!("{details}; {unacked} publishes were not acknowledged"),
                 );
@@ -489,18 +489,18 @@ fn check_subscribers(
         };
         if client.closed.is_some() {
             if must_have_been_queued(client, ack) {
-                violations.push(CLOSING_COMES, ack.at, describe());
+                violations.push(CLOSING_SENT, ack.at, describe());
             }
         } else if !(history.may_lose(message.server, client.server, message.sent_at, since)
             || *confirmed_by_timeout
                 && message.server != client.server
                 && message.sent_at < since + CONVERGENCE_TIME)
         {
-            violations.push(REACHES_ALL, ack.at, describe());
+            violations.push(CLUSTER_DELIVERY, ack.at, describe());
         } else if inbox.can_detect_loss(message, ack) {
             detected_losses += 1;
         } else {
-            violations.push(LOSS_SHOWS, ack.at, describe());
+            violations.push(LOSS_DETECTABLE, ack.at, describe());
         }
     }
     detected_losses
@@ -553,19 +553,19 @@ fn check_groups(
         );
         if receivers.len() > 1 {
             violations.push(
-                ONE_MEMBER,
+                GROUP_AT_MOST_ONCE,
                 ack.at,
                 format!("{label} was delivered to members {receivers:?} of {group}"),
             );
         } else if receivers.is_empty() && *is_stable && !history.any_fault_since(message.sent_at) {
             violations.push(
-                ONE_MEMBER,
+                GROUP_AT_MOST_ONCE,
                 ack.at,
                 format!("{label} was delivered to no member of {group}"),
             );
         } else if receivers.is_empty() && !is_detectable {
             violations.push(
-                LOSS_SHOWS,
+                LOSS_DETECTABLE,
                 ack.at,
                 format!(
                     "{label} was delivered to no member of {group}, and none received a gap notice"
@@ -590,7 +590,7 @@ fn check_groups(
             message.channel, ack.subscribers
         );
         violations.push(
-            SUBSCRIBERS,
+            SUBSCRIBER_COUNT,
             ack.at,
             format!("{details}, expected {expected:?}"),
         );

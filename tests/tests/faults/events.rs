@@ -1,7 +1,7 @@
 //! Checks that the `$sys.client.*` and `$sys.server.*` events that each watcher receives are
 //! consistent, and converge on the actual state.
 
-use crate::guarantees::{CLOSED_ONCE, EVENTS, Violations};
+use crate::guarantees::{CLOSED_ONCE, CLUSTER_EVENTS, Violations};
 use crate::history::{Entry, History, Time};
 use serde_json::Value;
 use std::collections::HashMap;
@@ -77,7 +77,7 @@ impl EventChecker {
             let server = history.conns[conn].server;
             let mut report = |details: String| {
                 violations.push(
-                    EVENTS,
+                    CLUSTER_EVENTS,
                     at,
                     format!("watcher {conn} of server {server} {details}"),
                 );
@@ -142,16 +142,16 @@ impl Watcher {
         let id = |key: &str| data[key].as_str().unwrap_or_default().to_owned();
         match event {
             "client.opened" => (self.clients.insert(id("client_id"), true) == Some(true))
-                .then_some((EVENTS, "opened twice")),
+                .then_some((CLUSTER_EVENTS, "opened twice")),
             "client.closed" => {
                 let previous = self.clients.insert(id("client_id"), false);
                 (previous == Some(false)).then_some((CLOSED_ONCE, "closed twice"))
             }
             "server.joined" => (self.servers.insert(id("origin"), true) == Some(true))
-                .then_some((EVENTS, "joined twice")),
+                .then_some((CLUSTER_EVENTS, "joined twice")),
             "server.left" | "server.down" => (self.servers.insert(id("origin"), false)
                 == Some(false))
-            .then_some((EVENTS, "left twice")),
+            .then_some((CLUSTER_EVENTS, "left twice")),
             _ => None,
         }
     }

@@ -26,38 +26,38 @@ pub(crate) use promises;
 
 promises! {
     "reference/protocol.md":
-    ONE_ANSWER "A command with an `id` receives exactly one reply, whose first field is `re`.",
+    ONE_REPLY "A command with an `id` receives exactly one reply, whose first field is `re`.",
     ORDER
         "Messages from one publisher on one channel arrive in the order in which they were \
          published.",
-    COUNTED "`seq` numbers the messages of that origin on that channel, without gaps.",
-    ONE_NAME "a `seq` never identifies two messages",
-    ONE_COPY "A client receives a message once, however many of its subscriptions match.",
-    SUBSCRIBERS "counts the clients that the message was queued for, and each group as one.",
-    CLOSING_COMES "When the server closes a connection, it first sends the queued data and then `closing`.",
+    SEQ_CONTIGUOUS "`seq` numbers the messages of that origin on that channel, without gaps.",
+    SEQ_UNIQUE "a `seq` never identifies two messages",
+    NO_DUPLICATES "A client receives a message once, however many of its subscriptions match.",
+    SUBSCRIBER_COUNT "counts the clients that the message was queued for, and each group as one.",
+    CLOSING_SENT "When the server closes a connection, it first sends the queued data and then `closing`.",
     CLOSING_IS_LAST "`closing` is the last event on a connection.",
     CLOSING_REASON "| `draining` | server | The server is about to stop. |",
     CLOSING_RETRY "below 200 if `try` lists other servers, and otherwise between 200 and 1,500.",
     CLOSING_TRY "`try` lists the client addresses of other servers in order of preference.",
-    DRAIN_ANSWERS
+    DRAIN_COMPLETES_REQUESTS
         "It rejects new requests with `draining`, but still delivers the responses to pending \
          ones.",
-    REQUESTS "If a provider disconnects before responding, the request goes to another provider",
-    REQUEST_TIME "A request fails with `timeout` after `timeout_ms`, which defaults to 5,000.",
-    EVENTS "Each server reports the events of the whole cluster to its own clients.",
+    REQUEST_FAILOVER "If a provider disconnects before responding, the request goes to another provider",
+    REQUEST_DEADLINE "A request fails with `timeout` after `timeout_ms`, which defaults to 5,000.",
+    CLUSTER_EVENTS "Each server reports the events of the whole cluster to its own clients.",
     "reference/guarantees.md":
-    LOSS_SHOWS
+    LOSS_DETECTABLE
         "A subscriber that misses messages observes a jump in `seq`, a `gap` notice, or a \
          disconnect.",
     "guides/high-availability.md":
-    REACHES_ALL "A message published on one server reaches the subscribers on all servers once each",
-    ONE_MEMBER "each message goes to at most one member, if possible on the publisher's server.",
-    SUBSCRIBE_TIME
+    CLUSTER_DELIVERY "A message published on one server reaches the subscribers on all servers once each",
+    GROUP_AT_MOST_ONCE "each message goes to at most one member, if possible on the publisher's server.",
+    SUBSCRIBE_DEADLINE
         "`subscribe` is acknowledged when all linked servers have confirmed the subscription, or \
          after 250 ms",
-    LIST_TIME "Each server has one second to respond",
+    LIST_DEADLINE "Each server has one second to respond",
     CLOSED_ONCE "each of its clients is reported as closed once",
-    AGREE "Ten seconds after it heals, all servers agree again.",
+    CONVERGENCE "Ten seconds after it heals, all servers agree again.",
 }
 
 /// Violations less than this far apart usually share a cause, and are reported as one burst.

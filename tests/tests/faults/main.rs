@@ -19,7 +19,7 @@ mod tests;
 
 use clients::Clients;
 use fastrand::Rng;
-use guarantees::AGREE;
+use guarantees::CONVERGENCE;
 use history::Entry;
 use hubbub_tests::cluster::NAMES;
 use hubbub_tests::{Cluster, Network, wait};
@@ -144,7 +144,7 @@ fn finish_round(clients: &mut Clients, cluster: &Cluster) {
         clients
             .checker
             .violations
-            .push(AGREE, now, differences.join("\n        "));
+            .push(CONVERGENCE, now, differences.join("\n        "));
     }
 
     clients.record(now, &Entry::Converged);

@@ -3,8 +3,9 @@
 
 use crate::delivery::DeliveryChecker;
 use crate::guarantees::{
-    CLOSING_COMES, CLOSING_IS_LAST, CLOSING_REASON, CLOSING_RETRY, CLOSING_TRY, DRAIN_ANSWERS,
-    LIST_TIME, ONE_ANSWER, Promise, REQUEST_TIME, REQUESTS, SUBSCRIBE_TIME, Violations,
+    CLOSING_IS_LAST, CLOSING_REASON, CLOSING_RETRY, CLOSING_SENT, CLOSING_TRY,
+    DRAIN_COMPLETES_REQUESTS, LIST_DEADLINE, ONE_REPLY, Promise, REQUEST_DEADLINE,
+    REQUEST_FAILOVER, SUBSCRIBE_DEADLINE, Violations,
 };
 use crate::history::{Conn, Entry, Fault, History, Time};
 use serde_json::Value;
@@ -111,7 +112,7 @@ impl ReplyChecker {
             .and_then(|id| self.pending.remove(&(conn, id)));
         let Some(pending) = pending else {
             violations.push(
-                ONE_ANSWER,
+                ONE_REPLY,
                 at,
                 format!("client {conn} received an unsolicited or duplicate reply: {object}"),
             );
@@ -131,12 +132,12 @@ impl ReplyChecker {
         }
 
         let time_limit: Option<(Promise, Duration)> = match op {
-            "subscribe" => Some((SUBSCRIBE_TIME, Duration::from_millis(250))),
+            "subscribe" => Some((SUBSCRIBE_DEADLINE, Duration::from_millis(250))),
             "request" => {
                 let limit = pending.command["timeout_ms"].as_u64().unwrap_or(5000);
-                Some((REQUEST_TIME, Duration::from_millis(limit)))
+                Some((REQUEST_DEADLINE, Duration::from_millis(limit)))
             }
-            op if LIST_COMMANDS.contains(&op) => Some((LIST_TIME, Duration::from_secs(1))),
+            op if LIST_COMMANDS.contains(&op) => Some((LIST_DEADLINE, Duration::from_secs(1))),
             _ => None,
         };
         let elapsed = at - pending.sent_at;
@@ -173,7 +174,7 @@ impl ReplyChecker {
         };
         if let Some(ok) = object.get("ok") {
             if ok["data"] != pending.command["data"] {
-                violations.push(REQUESTS, at, describe());
+                violations.push(REQUEST_FAILOVER, at, describe());
             }
             return;
         }
@@ -194,7 +195,7 @@ impl ReplyChecker {
             .find(|provider| is_available(*provider))
         {
             violations.push(
-                REQUESTS,
+                REQUEST_FAILOVER,
                 at,
                 format!(
                     "{}, although client {conn} provides the service",
@@ -226,7 +227,7 @@ impl ReplyChecker {
         }
         if client.closing.is_none() {
             violations.push(
-                CLOSING_COMES,
+                CLOSING_SENT,
                 at,
                 format!(
                     "client {conn} of server {} was disconnected without `closing`",
@@ -245,7 +246,7 @@ impl ReplyChecker {
                 let details = format!(
                     "client {conn} sent {command} at {sent_at:.3?} and was closed without a reply"
                 );
-                violations.push(DRAIN_ANSWERS, at, details);
+                violations.push(DRAIN_COMPLETES_REQUESTS, at, details);
             } else if command["op"] == "publish" {
                 self.unacked_publishes.push((conn, id, at));
             }
@@ -266,7 +267,7 @@ impl ReplyChecker {
         for ((conn, _), pending) in &self.pending {
             let (command, sent_at) = (&pending.command, pending.sent_at);
             violations.push(
-                ONE_ANSWER,
+                ONE_REPLY,
                 at,
                 format!("client {conn} received no reply to {command}, sent at {sent_at:.3?}"),
             );
@@ -279,7 +280,7 @@ impl ReplyChecker {
             let details = format!(
                 "client {conn} was closed without a reply to message {id}, which was delivered"
             );
-            violations.push(ONE_ANSWER, at, details);
+            violations.push(ONE_REPLY, at, details);
         }
     }
 }

@@ -26,9 +26,9 @@ open 2 1
 /// `publish N SEQ` is a publish by client 1 with its reply, `deliver C N SEQ` is its delivery to
 /// client C, and `wait S` advances time by S seconds.
 const INVALID: &[(Promise, &str)] = &[
-    (guarantees::ONE_ANSWER, r#"1 > {"op":"ping","id":9}"#),
+    (guarantees::ONE_REPLY, r#"1 > {"op":"ping","id":9}"#),
     (
-        guarantees::ONE_ANSWER,
+        guarantees::ONE_REPLY,
         "1 > {\"op\":\"ping\",\"id\":9}\n1 < {\"re\":9,\"ok\":{}}\n1 < {\"re\":9,\"ok\":{}}",
     ),
     (
@@ -36,33 +36,33 @@ const INVALID: &[(Promise, &str)] = &[
         "publish 5 2\npublish 6 1\ndeliver 2 6 1\ndeliver 2 5 2",
     ),
     (
-        guarantees::COUNTED,
+        guarantees::SEQ_CONTIGUOUS,
         "publish 5 1\ndeliver 2 5 1\npublish 6 3\ndeliver 2 6 3",
     ),
     (
-        guarantees::COUNTED,
+        guarantees::SEQ_CONTIGUOUS,
         "publish 5 1\npublish 6 2\ndeliver 2 6 2\ndeliver 2 5 1",
     ),
     (
-        guarantees::COUNTED,
+        guarantees::SEQ_CONTIGUOUS,
         "system 2 joined 4 x-1\nsystem 2 joined 6 y-1",
     ),
     (
-        guarantees::ONE_NAME,
+        guarantees::SEQ_UNIQUE,
         "publish 5 1\ndeliver 2 5 1\npublish 6 1\ndeliver 2 6 1",
     ),
     (
-        guarantees::ONE_COPY,
+        guarantees::NO_DUPLICATES,
         "publish 5 1\ndeliver 2 5 1\ndeliver 2 5 1",
     ),
     (
-        guarantees::SUBSCRIBERS,
+        guarantees::SUBSCRIBER_COUNT,
         "converged\n1 > {\"op\":\"publish\",\"channel\":\"room\",\"data\":\"5\",\"id\":5}\n\
          1 < {\"re\":5,\"ok\":{\"origin\":\"a-1\",\"seq\":1,\"subscribers\":2}}\ndeliver 2 5 1",
     ),
-    (guarantees::CLOSING_COMES, "end 2"),
+    (guarantees::CLOSING_SENT, "end 2"),
     (
-        guarantees::CLOSING_COMES,
+        guarantees::CLOSING_SENT,
         "fault Drain 1\n\
          2 > {\"op\":\"publish\",\"channel\":\"room\",\"data\":\"5\",\"id\":5}\n\
          2 < {\"re\":5,\"ok\":{\"origin\":\"b-1\",\"seq\":1,\"subscribers\":1}}\n\
@@ -89,43 +89,43 @@ const INVALID: &[(Promise, &str)] = &[
         "fault Drain 1\n2 < {\"event\":\"closing\",\"code\":\"draining\",\"retry_ms\":9,\"try\":[\"b\"]}",
     ),
     (
-        guarantees::DRAIN_ANSWERS,
+        guarantees::DRAIN_COMPLETES_REQUESTS,
         "1 > {\"op\":\"ping\",\"id\":9}\nwait 3\nfault Drain 0\n\
          1 < {\"event\":\"closing\",\"code\":\"draining\",\"retry_ms\":9,\"try\":[\"b\"]}\nend 1",
     ),
     (
-        guarantees::REQUESTS,
+        guarantees::REQUEST_FAILOVER,
         "2 > {\"op\":\"serve\",\"service\":\"s\",\"id\":7}\n2 < {\"re\":7,\"ok\":{}}\nwait 20\n\
          1 > {\"op\":\"request\",\"service\":\"s\",\"id\":8}\n\
          1 < {\"re\":8,\"error\":{\"code\":\"no-responders\"}}",
     ),
     (
-        guarantees::REQUEST_TIME,
+        guarantees::REQUEST_DEADLINE,
         "1 > {\"op\":\"request\",\"service\":\"s\",\"timeout_ms\":1000,\"id\":8}\nwait 20\n\
          1 < {\"re\":8,\"error\":{\"code\":\"timeout\"}}",
     ),
     (
-        guarantees::EVENTS,
+        guarantees::CLUSTER_EVENTS,
         "system 2 joined 4 x-1\nsystem 2 joined 5 x-1",
     ),
     (
-        guarantees::EVENTS,
+        guarantees::CLUSTER_EVENTS,
         "open 3 0\n3 > {\"op\":\"hello\",\"id\":8}\n3 < {\"re\":8,\"ok\":{\"client_id\":\"u3\"}}",
     ),
-    (guarantees::REACHES_ALL, "publish 5 1"),
+    (guarantees::CLUSTER_DELIVERY, "publish 5 1"),
     (
-        guarantees::LOSS_SHOWS,
+        guarantees::LOSS_DETECTABLE,
         "fault Kill 0\npublish 5 1\nexited 0\nhealed 0",
     ),
     (
-        guarantees::LOSS_SHOWS,
+        guarantees::LOSS_DETECTABLE,
         "open 3 1\n3 > {\"op\":\"subscribe\",\"channel\":\"jobs\",\"group\":\"g\",\"id\":3}\n3 < \
          {\"re\":3,\"ok\":{}}\nfault Partition 1\n1 > \
          {\"op\":\"publish\",\"channel\":\"jobs\",\"data\":\"5\",\"id\":5}\n1 < \
          {\"re\":5,\"ok\":{\"origin\":\"a-1\",\"seq\":1,\"subscribers\":1}}\nhealed 1",
     ),
     (
-        guarantees::ONE_MEMBER,
+        guarantees::GROUP_AT_MOST_ONCE,
         "open 3 1\n3 > {\"op\":\"subscribe\",\"channel\":\"jobs\",\"group\":\"g\",\"id\":3}\n3 < \
          {\"re\":3,\"ok\":{}}\nopen 4 1\n4 > \
          {\"op\":\"subscribe\",\"channel\":\"*\",\"group\":\"g\",\"id\":4}\n4 < \
@@ -135,11 +135,11 @@ const INVALID: &[(Promise, &str)] = &[
          1\ndeliver 4 5 1",
     ),
     (
-        guarantees::SUBSCRIBE_TIME,
+        guarantees::SUBSCRIBE_DEADLINE,
         "1 > {\"op\":\"subscribe\",\"channel\":\"x\",\"id\":8}\nwait 20\n1 < {\"re\":8,\"ok\":{}}",
     ),
     (
-        guarantees::LIST_TIME,
+        guarantees::LIST_DEADLINE,
         "1 > {\"op\":\"clients\",\"id\":8}\nwait 20\n1 < {\"re\":8,\"ok\":{}}",
     ),
     (
@@ -275,7 +275,7 @@ fn every_violation_is_detected() {
         covered.insert(*promise);
     }
     // Covered by `diverging_lists_are_detected`.
-    covered.insert(guarantees::AGREE);
+    covered.insert(guarantees::CONVERGENCE);
     let uncovered: Vec<&Promise> = guarantees::ALL
         .iter()
         .filter(|promise| !covered.contains(promise))

@@ -15,10 +15,10 @@ promises! {
     DELIVERED_ONCE "no message is delivered twice",
     ORDER "Messages to durable channels stay in order and are stored exactly once.",
     "reference/protocol.md":
-    JOB_DONE "Every job is processed at least once.",
+    JOB_AT_LEAST_ONCE "Every job is processed at least once.",
     ACK_IS_FINAL "The replies to `ack` and `nack` are sent after the commit.",
     SCHEDULE_ONCE "exactly once if the channel is durable",
-    CANCELLED "`cancel` prevents a scheduled message from being published.",
+    CANCELED "`cancel` prevents a scheduled message from being published.",
     "guides/authentication.md":
     REVOKED "it is committed and then takes effect, or it fails with `storage`",
     "guides/mqtt.md":
@@ -179,7 +179,7 @@ impl Ledger {
             Fact::Acknowledged(kind, id) => {
                 let item = self.item(*id)?;
                 item.kind = Some(*kind);
-                return (*kind == Kind::Cancellation && !item.seqs.is_empty()).then_some(CANCELLED);
+                return (*kind == Kind::Cancellation && !item.seqs.is_empty()).then_some(CANCELED);
             }
             Fact::Received {
                 id,
@@ -217,7 +217,7 @@ impl Ledger {
                 if item.seqs.insert(*seq) {
                     let is_cancelled = item.kind == Some(Kind::Cancellation);
                     return is_cancelled
-                        .then_some(CANCELLED)
+                        .then_some(CANCELED)
                         .or((item.seqs.len() > 1).then_some(SCHEDULE_ONCE));
                 }
             }
@@ -338,7 +338,7 @@ impl Ledger {
         {
             let promise = match kind {
                 Kind::Message => CURSOR,
-                Kind::Job => JOB_DONE,
+                Kind::Job => JOB_AT_LEAST_ONCE,
                 Kind::Schedule | Kind::Cancellation => SCHEDULE_ONCE,
                 Kind::Mqtt => SESSION,
                 Kind::Attachment => ATTACHMENT,

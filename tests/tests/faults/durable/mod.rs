@@ -170,8 +170,10 @@ fn wait_for_recovery(workload: &Workload<'_>, journal: &Journal) {
     let mut ledger = journal.ledger();
     if recovered.is_none() && ledger.outstanding().is_empty() {
         let details = format!("jobs or schedules are stuck in the database: {audit:?}");
-        ledger
-            .violations
-            .push(ledger::JOB_DONE, journal.started.elapsed(), details);
+        ledger.violations.push(
+            ledger::JOB_AT_LEAST_ONCE,
+            journal.started.elapsed(),
+            details,
+        );
     }
 }

@@ -12,7 +12,7 @@ const INVALID: &[(Promise, &str)] = &[
     (ledger::CURSOR, "Message 1, received 1 0, received 1 2"),
     (ledger::DELIVERED_ONCE, "received 1 0, received 1 0"),
     (ledger::ORDER, "received 2 0, received 1 0"),
-    (ledger::JOB_DONE, "Job 1, delivered 1 1"),
+    (ledger::JOB_AT_LEAST_ONCE, "Job 1, delivered 1 1"),
     (
         ledger::ACK_IS_FINAL,
         "Job 1, delivered 1 1, processed 1, acked 1 1, settle, delivered 1 2",
@@ -30,8 +30,8 @@ const INVALID: &[(Promise, &str)] = &[
         ledger::SCHEDULE_ONCE,
         "Schedule 1, fired 1 7, settle, fired 1 9",
     ),
-    (ledger::CANCELLED, "Cancellation 1, fired 1 7"),
-    (ledger::CANCELLED, "fired 1 7, Cancellation 1"),
+    (ledger::CANCELED, "Cancellation 1, fired 1 7"),
+    (ledger::CANCELED, "fired 1 7, Cancellation 1"),
     (ledger::SESSION, "Mqtt 1"),
     (ledger::SESSION, "session-lost"),
     (
