@@ -60,21 +60,21 @@ def resource_usage():
 class Reporter(threading.Thread):
     """Sends periodic heartbeats and statistics, independently of the writer."""
 
-    def __init__(self, connection, beat_every, stats_every):
+    def __init__(self, connection, heartbeat_every, stats_every):
         super().__init__(daemon=True)
-        self.connection, self.beat_every, self.stats_every = connection, beat_every, stats_every
+        self.connection, self.heartbeat_every, self.stats_every = connection, heartbeat_every, stats_every
         self.stopped, self.failure = threading.Event(), None
 
     def run(self):
         start = time.monotonic()
-        next_beat, next_stats = start + self.beat_every, start + self.stats_every
+        next_beat, next_stats = start + self.heartbeat_every, start + self.stats_every
         last_cpu, last_at = resource_usage()[0], start
         try:
             while not self.stopped.wait(max(0, min(next_beat, next_stats) - time.monotonic())):
                 now = time.monotonic()
                 if now >= next_beat:
                     self.connection.send_line("hb")
-                    next_beat += self.beat_every
+                    next_beat += self.heartbeat_every
                 if now >= next_stats:
                     cpu, memory = resource_usage()
                     percent = 100 * (cpu - last_cpu) / max(now - last_at, 1e-6)
@@ -118,7 +118,7 @@ def run(connection, args):
         raise RunAborted(f"unexpected response to ready: {response!r}")
     connection.send_line(f"file_stats:{args.chunk_size}:{args.file_size}")
     connection.send_line("start")
-    reporter = Reporter(connection, args.beat_every, args.stats_every)
+    reporter = Reporter(connection, args.heartbeat_every, args.stats_every)
     reporter.start()
     with tempfile.TemporaryDirectory(prefix="fleet-", dir=args.dir) as directory:
         completed = write_files(directory, connection, reporter, args)
@@ -137,7 +137,7 @@ def main():
     parser.add_argument("--chunk-size", type=int, default=10, help="MB")
     parser.add_argument("--file-size", type=int, default=50, help="MB")
     parser.add_argument("--dir", help="parent of the temporary directory for the files")
-    parser.add_argument("--beat-every", type=float, default=5, help="seconds between heartbeats")
+    parser.add_argument("--heartbeat-every", type=float, default=5, help="seconds between heartbeats")
     parser.add_argument("--stats-every", type=float, default=10, help="seconds between stats")
     parser.add_argument("--pause", type=float, default=0, help="seconds between chunks")
     args = parser.parse_args()

@@ -44,7 +44,7 @@ def serve(sock, args):
     for line in sock.makefile("r", encoding="utf-8"):
         message = json.loads(line)
         if message.get("event") == "request" and message.get("service") == "normalize":
-            print(f"asked: {json.dumps(message['data'], ensure_ascii=False)}", flush=True)
+            print(f"request: {json.dumps(message['data'], ensure_ascii=False)}", flush=True)
             if not args.hold:
                 result = handle_request(message["data"], args.name)
                 send({"op": "respond", "request_id": message["request_id"], **result})
@@ -62,9 +62,9 @@ def main():
     parser.add_argument("--at", default="127.0.0.1:7411", help="the hub's address")
     parser.add_argument("--name", default="worker", help="the worker name to include in responses")
     parser.add_argument("--hold", action="store_true", help="accept requests but never respond")
-    parser.add_argument("--when-told", action="store_true", help="print ready, then wait for a line of input before connecting")
+    parser.add_argument("--wait-for-stdin", action="store_true", help="print ready, then wait for a line of input before connecting")
     args = parser.parse_args()
-    if args.when_told:
+    if args.wait_for_stdin:
         print("ready", flush=True)
         sys.stdin.readline()
     host, _, port = args.at.rpartition(":")

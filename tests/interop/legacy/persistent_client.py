@@ -152,7 +152,7 @@ def main():
     parser.add_argument("--at", default="127.0.0.1:7411", help="the server's address")
     parser.add_argument("--pickle", action="store_true", help="use the jsonpickle format")
     parser.add_argument("--ping-every", type=float, default=5, help="seconds between pings when idle")
-    parser.add_argument("--go-on", action="store_true", help="continue after an error response")
+    parser.add_argument("--keep-going", action="store_true", help="continue after an error response")
     parser.add_argument("steps", nargs="*", default=DEFAULT_STEPS, metavar="STEP", help="the steps to run")
     args = parser.parse_args()
     host, _, port = args.at.rpartition(":")
@@ -164,8 +164,8 @@ def main():
                 try:
                     print(run_step(connection, step, args.ping_every), flush=True)
                 except ErrorResponse as error:
-                    print(f"refused: {error}", flush=True)
-                    if not args.go_on:
+                    print(f"rejected: {error}", flush=True)
+                    if not args.keep_going:
                         return 1
     except (OSError, ProtocolError, ValueError, KeyError) as error:
         is_protocol_error = isinstance(error, (ProtocolError, ValueError, KeyError))

@@ -5,7 +5,7 @@ The server sends 81 bytes and closes the connection. The 16 bytes at offset 34 a
 each mapped linearly onto [-1, 1].
 
     python3 points_client.py --at 127.0.0.1:5000
-    python3 points_client.py --at 127.0.0.1:5000 --at-once 200
+    python3 points_client.py --at 127.0.0.1:5000 --concurrency 200
 
 Exit codes: 0 success, 1 missing or invalid response, 2 connection failed.
 """
@@ -83,13 +83,13 @@ def fetch_concurrently(address, count, timeout):
 def main():
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--at", default="127.0.0.1:5000", help="the server's address")
-    parser.add_argument("--at-once", type=int, metavar="N", help="number of concurrent connections")
+    parser.add_argument("--concurrency", type=int, metavar="N", help="number of concurrent connections")
     parser.add_argument("--timeout", type=float, default=60, help="seconds")
     args = parser.parse_args()
     host, _, port = args.at.rpartition(":")
     address = (host.strip("[]"), int(port))
     try:
-        if args.at_once is None:
+        if args.concurrency is None:
             fetch_one(address, args.timeout)
             return 0
     except ValueError as error:
@@ -98,11 +98,11 @@ def main():
     except OSError as error:
         print(f"error: {args.at}: {error}", file=sys.stderr)
         return 2
-    payloads, failures = fetch_concurrently(address, args.at_once, args.timeout)
-    print(f"served {args.at_once - len(failures)}, failed {len(failures)}, different {len(payloads)}")
+    payloads, failures = fetch_concurrently(address, args.concurrency, args.timeout)
+    print(f"served {args.concurrency - len(failures)}, failed {len(failures)}, different {len(payloads)}")
     for failure in sorted(set(failures)):
         print(f"error: {failure}", file=sys.stderr)
-    return 1 if failures or len(payloads) != args.at_once else 0
+    return 1 if failures or len(payloads) != args.concurrency else 0
 
 
 if __name__ == "__main__":

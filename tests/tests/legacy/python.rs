@@ -192,7 +192,7 @@ fn concurrent_points_clients_are_served() {
     let finished = run(
         "points_client.py",
         hub.legacy_addr("points"),
-        &["--at-once", "200"],
+        &["--concurrency", "200"],
     );
     assert_eq!(finished.ok(), "served 200, failed 0, different 200\n");
 }
@@ -207,7 +207,7 @@ fn fleet_clients_appear_in_report() {
     let dir = scratch.path().to_str().unwrap();
     let client = |seconds: &str, chunk: &str, file: &str| {
         let common_args = [
-            "--beat-every",
+            "--heartbeat-every",
             "0.2",
             "--stats-every",
             "0.3",
@@ -356,7 +356,7 @@ fn persistent_client_receives_documented_errors() {
         return;
     }
     let hub = Hub::start();
-    for form in [&["--go-on"][..], &["--go-on", "--pickle"]] {
+    for form in [&["--keep-going"][..], &["--keep-going", "--pickle"]] {
         let args = |args: &[&'static str]| [form, args].concat();
         // If the first message is not an open, the server rejects it and closes the connection.
         let early = run(
@@ -367,7 +367,7 @@ fn persistent_client_receives_documented_errors() {
         assert!(
             early
                 .stdout
-                .starts_with("refused: 400: Invalid open request: "),
+                .starts_with("rejected: 400: Invalid open request: "),
             "{early:?}"
         );
         let late = run(
@@ -376,7 +376,7 @@ fn persistent_client_receives_documented_errors() {
             &args(&["open", "ask:nobody=1", "ask:echo=[1]", "close"]),
         );
         let lines: Vec<&str> = late.ok().lines().collect();
-        assert!(lines[1].starts_with("refused: "), "{lines:?}");
+        assert!(lines[1].starts_with("rejected: "), "{lines:?}");
         assert_eq!(
             lines[2..],
             ["echo: [1]", "close"],
@@ -389,7 +389,7 @@ fn persistent_client_receives_documented_errors() {
             &args(&["open", "shutdown", "ping", "close"]),
         );
         assert!(
-            shutdown.ok().contains("\nrefused: ") && shutdown.stdout.ends_with("ping\nclose\n"),
+            shutdown.ok().contains("\nrejected: ") && shutdown.stdout.ends_with("ping\nclose\n"),
             "{shutdown:?}"
         );
     }
@@ -508,7 +508,7 @@ fn request_fails_over_when_worker_is_killed() {
     let mut second = start(
         "normalize_worker.py",
         hub.addr(),
-        &["--name", "second", "--when-told"],
+        &["--name", "second", "--wait-for-stdin"],
     );
     assert_eq!(second.expect_line(), "ready");
     let mut caller = start(
@@ -517,7 +517,10 @@ fn request_fails_over_when_worker_is_killed() {
         &["open", "normalize=mr. JOHN smith", "ping", "close"],
     );
     assert!(caller.expect_line().starts_with("open: "));
-    assert_eq!(holder.expect_line(), r#"asked: {"name": "mr. JOHN smith"}"#);
+    assert_eq!(
+        holder.expect_line(),
+        r#"request: {"name": "mr. JOHN smith"}"#
+    );
     second.feed("go\n");
     assert_eq!(second.expect_line(), "serving");
     assert_eq!(
@@ -526,7 +529,10 @@ fn request_fails_over_when_worker_is_killed() {
         "the request must stay with the first worker"
     );
     holder.process().signal(Signal::KILL);
-    assert_eq!(second.expect_line(), r#"asked: {"name": "mr. JOHN smith"}"#);
+    assert_eq!(
+        second.expect_line(),
+        r#"request: {"name": "mr. JOHN smith"}"#
+    );
     let response = caller.expect_line();
     assert!(
         response.contains(r#""normalized": "John Smith""#)
