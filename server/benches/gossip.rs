@@ -131,8 +131,8 @@ fn main() {
     let mut args = std::env::args().skip_while(|arg| arg != "--json").skip(1);
     let json = args.next();
     println!(
-        "servers  quiet B/s (packets/s)  with loads B/s (packets/s)  join s p50/max  detect s \
-         p50/p99/max  took s"
+        "servers   idle B/s (packets/s)  with loads B/s (packets/s)  join s p50/max  detect s \
+         p50/p99/max  wall s"
     );
     let mut rows = Vec::new();
     for (servers, seconds, warmup_s, trials) in [

@@ -164,13 +164,13 @@ fn measure_formation(size: usize, idle_time: Duration, table: &mut Table) -> Res
     let mut cluster = BenchCluster::start(size)?;
     cluster.wait_alive(size)?;
     table.add(
-        format!("{size} servers at once: all know all"),
+        format!("{size} servers started together: full discovery"),
         "ms",
         elapsed_ms(start),
     );
     cluster.wait_linked()?;
     table.add(
-        format!("{size} servers at once: a message of each reaches all"),
+        format!("{size} servers started together: delivery between all servers"),
         "ms",
         elapsed_ms(start),
     );
@@ -184,17 +184,17 @@ fn measure_formation(size: usize, idle_time: Duration, table: &mut Table) -> Res
         for (before, after) in before.iter().zip(&after) {
             let rate = |metric: fn(&Usage) -> f64| (metric(after) - metric(before)) / seconds;
             table.add(
-                format!("{size} servers at rest: gossip sent by each"),
+                format!("{size} idle servers: gossip per server"),
                 "B/s",
                 rate(|s| s.gossip_bytes),
             );
             table.add(
-                format!("{size} servers at rest: sent on links by each"),
+                format!("{size} idle servers: link traffic per server"),
                 "B/s",
                 rate(|s| s.link_bytes),
             );
             table.add(
-                format!("{size} servers at rest: processor of each"),
+                format!("{size} idle servers: CPU time per server"),
                 "ms/s",
                 rate(|s| s.cpu_ms),
             );
@@ -205,7 +205,7 @@ fn measure_formation(size: usize, idle_time: Duration, table: &mut Table) -> Res
     cluster.add(size)?;
     cluster.wait_alive(size + 1)?;
     table.add(
-        format!("one more beside {size}: all know it, and it all"),
+        format!("one server joins {size}: full discovery"),
         "ms",
         elapsed_ms(start),
     );
@@ -229,7 +229,7 @@ fn measure_failure_detection(rounds: usize, failure: Failure, table: &mut Table)
     let label = if failure == Failure::Killed {
         "killed"
     } else {
-        "stopped"
+        "suspended"
     };
     let mut cluster = BenchCluster::start(FAILURE_CLUSTER_SIZE)?;
     cluster.wait_alive(FAILURE_CLUSTER_SIZE)?;
@@ -275,7 +275,7 @@ fn measure_failure_detection(rounds: usize, failure: Failure, table: &mut Table)
             if is_down_event && reporter != index && reporters.insert(reporter) {
                 let latency_ms = received_at.saturating_duration_since(start).as_secs_f64() * 1e3;
                 table.add(
-                    format!("one of {FAILURE_CLUSTER_SIZE} {label}: told by each other"),
+                    format!("one of {FAILURE_CLUSTER_SIZE} {label}: detection by each peer"),
                     "ms",
                     latency_ms,
                 );

@@ -71,50 +71,45 @@ const fn metric(
 
 const BENCHMARKS: &[Benchmark] = &[
     Benchmark {
-        name: "ten blob clients at once, the four requests each",
+        name: "10 concurrent blob clients, four requests each",
         protocol: "blob",
         command: &["blob", "busy", "--clients", "10", "--processes"],
         saturated: false,
         metrics: &[
             metric(
-                "all answered after",
+                "total time",
                 "/seconds",
                 "s",
-                "24.059 at first, 0.059 optimised",
+                "24.059 initially, 0.059 optimized",
             ),
-            metric("a request, p99", "/request_us/p99", "µs", ""),
+            metric("request latency, p99", "/request_us/p99", "µs", ""),
             metric("failed", "/failed", "", "0"),
         ],
     },
     Benchmark {
-        name: "100 blob clients at once",
+        name: "100 concurrent blob clients",
         protocol: "blob",
         command: &["blob", "busy", "--clients", "100", "--processes"],
         saturated: false,
         metrics: &[
-            metric("all answered after", "/seconds", "s", ""),
-            metric("requests a second", "/requests_per_s", "", ""),
-            metric("a request, p99", "/request_us/p99", "µs", ""),
+            metric("total time", "/seconds", "s", ""),
+            metric("requests per second", "/requests_per_s", "", ""),
+            metric("request latency, p99", "/request_us/p99", "µs", ""),
             metric("failed", "/failed", "", "0"),
         ],
     },
     Benchmark {
-        name: "10,000 points clients at once",
+        name: "10,000 concurrent points clients",
         protocol: "points",
         command: &["points", "--clients", "10000", "--at-once", "10000"],
         saturated: false,
         metrics: &[
-            metric(
-                "served by the hub",
-                "/door/served",
-                "",
-                "the question: are all served?",
-            ),
-            metric("all served after", "/door/seconds", "s", ""),
-            metric("a client, p99", "/door/delay_us/p99", "µs", ""),
+            metric("served by the hub", "/door/served", "", ""),
+            metric("total time", "/door/seconds", "s", ""),
+            metric("client latency, p99", "/door/delay_us/p99", "µs", ""),
             metric("served by the blocking server", "/blocking/served", "", ""),
-            metric("all served after", "/blocking/seconds", "s", ""),
-            metric("a client, p99", "/blocking/delay_us/p99", "µs", ""),
+            metric("total time", "/blocking/seconds", "s", ""),
+            metric("client latency, p99", "/blocking/delay_us/p99", "µs", ""),
         ],
     },
     Benchmark {
@@ -123,28 +118,28 @@ const BENCHMARKS: &[Benchmark] = &[
         command: &["persistent", "bench"],
         saturated: false,
         metrics: &[
-            metric("requests a second", "/requests_per_s", "", ""),
+            metric("requests per second", "/requests_per_s", "", ""),
             metric("p50", "/answered_us/p50", "µs", ""),
             metric("p99", "/answered_us/p99", "µs", ""),
-            metric("longest", "/answered_us/max", "µs", ""),
+            metric("max", "/answered_us/max", "µs", ""),
             metric(
-                "of 40 ms or more",
+                "requests of 40 ms or more",
                 "/at_least_40_ms",
                 "",
-                "each (delayed acknowledgements)",
+                "all (delayed ACKs)",
             ),
         ],
     },
     Benchmark {
-        name: "the same while the workers compute large Fibonacci numbers",
+        name: "small requests with a saturated worker pool",
         protocol: "",
         command: &["persistent", "bench"],
         saturated: true,
         metrics: &[
-            metric("requests a second", "/requests_per_s", "", ""),
+            metric("requests per second", "/requests_per_s", "", ""),
             metric("p50", "/answered_us/p50", "µs", ""),
             metric("p99", "/answered_us/p99", "µs", ""),
-            metric("longest", "/answered_us/max", "µs", ""),
+            metric("max", "/answered_us/max", "µs", ""),
         ],
     },
 ];
@@ -182,7 +177,7 @@ fn measure(options: &Options) -> Result<()> {
         .try_start()
         .map_err(anyhow::Error::msg)?;
 
-    println!("{:<34}{:>14}{:>14}  then", "", "median", "worst");
+    println!("{:<34}{:>14}{:>14}  historical", "", "median", "worst");
     for benchmark in BENCHMARKS
         .iter()
         .filter(|benchmark| benchmark.name.contains(&options.only))
@@ -200,7 +195,7 @@ fn measure(options: &Options) -> Result<()> {
         }
     }
     println!(
-        "typed messages beside plain JSON: cargo bench -p hubbub-client --bench typed_message"
+        "typed messages compared with plain JSON: cargo bench -p hubbub-client --bench typed_message"
     );
     Ok(())
 }
@@ -264,7 +259,7 @@ impl Metric {
             historical,
             ..
         } = self;
-        let higher_is_better = name.contains("a second") || name.starts_with("served");
+        let higher_is_better = name.contains("per second") || name.starts_with("served");
         let worst = if higher_is_better {
             values.first()
         } else {

@@ -211,7 +211,7 @@ impl Report {
             };
             let _ = writeln!(
                 out,
-                "{:<38}{:>14}{:>18}{:>12}{:>9}{:>12}{:>9}",
+                "{:<46}{:>14}{:>18}{:>12}{:>9}{:>12}{:>9}",
                 row.title, "", cpu, "× best peer", "× kernel", "CPU: × best", "× kernel"
             );
             for peer in &self.peers {
@@ -231,7 +231,7 @@ impl Report {
             .any(|peer| peer.role == Role::WeakerDurability)
         {
             out.push_str(
-                "syncs later: acknowledges before the message is on disk, \
+                "deferred sync: acknowledges before the message is on disk, \
                  so a power failure can lose it; excluded from the ratios.\n",
             );
         }
@@ -254,12 +254,12 @@ impl Report {
                 .get(&(row.key, peer.key))
                 .is_some_and(|entry| !entry.failures.is_empty())
             {
-                let _ = writeln!(out, "  {:<36}{:>14}", peer.title, "failed");
+                let _ = writeln!(out, "  {:<44}{:>14}", peer.title, "failed");
             }
             return;
         };
 
-        let _ = write!(out, "  {:<36}", peer.title);
+        let _ = write!(out, "  {:<44}", peer.title);
         let ratios = self.ratios(row, &median);
         let format_ratio =
             |ratio: Option<f64>| ratio.map(|r| format!("{r:.2}")).unwrap_or_default();

@@ -49,13 +49,9 @@ pub(crate) fn measure(options: &Options, hub: &Hub, table: &mut Table) -> Result
             });
             let latency = shown?
                 .with_context(|| format!("{text} was never shown:\n{}", terminal.framed()))?;
-            let title = "arrival: from a socket to the screen, while typing";
+            let title = "arrival: socket to screen, while typing";
             table.add_with_target(title, "ms", millis(latency), TARGET_MS);
-            table.add(
-                "arrival: cat, right after each",
-                "ms",
-                millis(baseline.sample()?),
-            );
+            table.add("arrival: cat baseline", "ms", millis(baseline.sample()?));
             Ok(())
         });
         done.store(true, Ordering::Relaxed);

@@ -53,41 +53,41 @@ pub(crate) fn measure(options: &Options, hub: &Hub, table: &mut Table) -> Result
     })?;
 
     let per_second = |count: u64| count as f64 / seconds;
-    table.add("flood: messages a second, in fact", "", sent.rate());
+    table.add("flood: actual messages per second", "", sent.rate());
     table.add(
-        "flood: marked frames a second",
+        "flood: marked frames per second",
         "",
         per_second(after.1 - before.1),
     );
     table.add(
-        "flood: bursts a second, 1 ms and more apart",
+        "flood: output bursts per second, at least 1 ms apart",
         "",
         per_second(after.2 - before.2),
     );
     table.add(
-        "flood: written to the terminal",
+        "flood: terminal output",
         "KiB/s",
         per_second(after.0 - before.0) / 1024.0,
     );
     table.add(
-        "flood: processor, all threads",
+        "flood: CPU usage, all threads",
         "%",
         cpu.as_secs_f64() / seconds * 100.0,
     );
-    table.add("flood: memory before", "MiB", idle_rss as f64 / MIB);
-    table.add("flood: most memory", "MiB", process.peak_rss() as f64 / MIB);
+    table.add("flood: initial memory", "MiB", idle_rss as f64 / MIB);
+    table.add("flood: peak memory", "MiB", process.peak_rss() as f64 / MIB);
     table.add(
-        "flood: growth from second 2 to the end",
+        "flood: memory growth after the first 2 s",
         "MiB",
         (final_rss as f64 - warm_rss as f64) / MIB,
     );
     table.add(
-        "flood: closed as a slow consumer",
+        "flood: slow-consumer disconnects",
         "times",
         hub.stat("slow_consumers") as f64,
     );
     table.add(
-        "flood: the last message on the screen after",
+        "flood: display latency of the last message",
         "ms",
         millis(lag),
     );

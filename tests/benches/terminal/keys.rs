@@ -20,11 +20,11 @@ pub(crate) fn measure(options: &Options, hub: &Hub, table: &mut Table) -> Result
     let terminal = options.terminal(hub);
     wait_subscribed(hub);
     let mut baseline = Baseline::start()?;
-    type_keys(options, &terminal, &mut baseline, "keys: at rest", table)?;
+    type_keys(options, &terminal, &mut baseline, "keys: idle", table)?;
     let flood = Flood::start(hub, options.rate)?;
-    let title = format!("keys: at {} messages a second", options.rate);
+    let title = format!("keys: at {} messages per second", options.rate);
     type_keys(options, &terminal, &mut baseline, &title, table)?;
-    table.add("keys: messages a second, in fact", "", flood.stop()?.rate());
+    table.add("keys: actual messages per second", "", flood.stop()?.rate());
     Ok(())
 }
 
@@ -37,7 +37,7 @@ fn type_keys(
 ) -> Result<()> {
     let mut pauses = Pauses::new(options.samples);
     let failure = |expected: &str| format!("{title}: {expected:?}:\n{}", terminal.framed());
-    let baseline_title = format!("{title}: cat, right after each");
+    let baseline_title = format!("{title}: cat baseline");
     let mut typed = 0;
     while typed < options.samples {
         terminal.type_text(&DRAFT[..PREFIX_LEN]);

@@ -20,7 +20,7 @@ pub(crate) fn measure(options: &Options, hub: &Hub, table: &mut Table) -> Result
                 format!("server and channel did not appear:\n{}", terminal.framed())
             })?;
         table.add(
-            "start: from exec to the first whole screen",
+            "start: exec to first complete frame",
             "ms",
             millis(started.elapsed()),
         );

@@ -12,7 +12,7 @@ pub(super) const WORKLOADS: &[Workload] = &[
         run: streams,
     },
     Workload {
-        name: "a megabyte to 200 streams",
+        name: "messages of 1 MB to 200 streams",
         limit: BULK_LATENCY_LIMIT,
         run: bulk,
     },
@@ -32,7 +32,7 @@ pub(super) const WORKLOADS: &[Workload] = &[
         run: polls,
     },
     Workload {
-        name: "expanding templates, deep JSON and bodies of a megabyte",
+        name: "expanding templates, deep JSON and bodies of 1 MB",
         limit: LATENCY_LIMIT,
         run: bodies,
     },

@@ -6,27 +6,27 @@ use serde_json::json;
 
 pub(super) const WORKLOADS: &[Workload] = &[
     Workload {
-        name: "a new name, in 500 channels that 500 patterns cover",
+        name: "renames, in 500 channels matched by 500 patterns",
         limit: LATENCY_LIMIT,
         run: renames,
     },
     Workload {
-        name: "channels, 10,000 of them, with 4,000 clients on >",
+        name: "listing 10,000 channels, with 4,000 clients subscribed to >",
         limit: LATENCY_LIMIT,
         run: channels,
     },
     Workload {
-        name: "channels and who, with 1,000 patterns of 100 clients",
+        name: "listing channels and subscribers, with 1,000 patterns of 100 clients",
         limit: LATENCY_LIMIT,
         run: patterns,
     },
     Workload {
-        name: "services, 100,000 of them",
+        name: "listing 100,000 services",
         limit: LATENCY_LIMIT,
         run: services,
     },
     Workload {
-        name: "clients closed, with the longest pattern",
+        name: "listing closed clients with a maximum-length pattern",
         limit: LATENCY_LIMIT,
         run: closed_clients,
     },
@@ -36,27 +36,27 @@ pub(super) const WORKLOADS: &[Workload] = &[
         run: groups,
     },
     Workload {
-        name: "a provider leaves with all requests of 30 clients",
+        name: "a provider disconnecting with pending requests from 30 clients",
         limit: LATENCY_LIMIT,
         run: provider_disconnect,
     },
     Workload {
-        name: "a megabyte to 1,000 subscribers",
+        name: "messages of 1 MB to 1,000 subscribers",
         limit: BULK_LATENCY_LIMIT,
         run: bulk,
     },
     Workload {
-        name: "4 MB of escapes to 256 groups",
+        name: "4 MB of escaped text to 256 groups",
         limit: LATENCY_LIMIT,
         run: escapes,
     },
     Workload {
-        name: "commands of a megabyte",
+        name: "commands of 1 MB",
         limit: LATENCY_LIMIT,
         run: long_commands,
     },
     Workload {
-        name: "300 clients that subscribe to 1,000 patterns, and leave",
+        name: "300 clients subscribing to 1,000 patterns each and disconnecting",
         limit: LATENCY_LIMIT,
         run: subscribe_and_disconnect,
     },
@@ -66,7 +66,7 @@ pub(super) const WORKLOADS: &[Workload] = &[
         run: near_misses,
     },
     Workload {
-        name: "new channels without end",
+        name: "continuous channel creation",
         limit: LATENCY_LIMIT,
         run: new_channels,
     },

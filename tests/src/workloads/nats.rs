@@ -16,7 +16,7 @@ pub(super) const WORKLOADS: &[Workload] = &[
         run: groups,
     },
     Workload {
-        name: "50 clients that subscribe to 900 wildcards, and leave",
+        name: "50 clients subscribing to 900 wildcards each and disconnecting",
         limit: LATENCY_LIMIT,
         run: subscribe_and_disconnect,
     },
@@ -26,7 +26,7 @@ pub(super) const WORKLOADS: &[Workload] = &[
         run: duplicate_subscriptions,
     },
     Workload {
-        name: "2,800 unanswered requests beside 1,000 subscriptions",
+        name: "2,800 unanswered requests with 1,000 subscriptions",
         limit: LATENCY_LIMIT,
         run: requests,
     },

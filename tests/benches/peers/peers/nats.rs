@@ -44,7 +44,7 @@ pub(super) const SYNCED_PEER: Peer = Peer {
 
 pub(super) const LAZY_SYNC_PEER: Peer = Peer {
     key: "jetstream-later",
-    title: "JetStream, syncs later",
+    title: "JetStream, deferred sync",
     role: Role::WeakerDurability,
     configure: |command, launch| configure_jetstream(command, launch, ""),
     features: &[Feature::Durable],

@@ -30,7 +30,7 @@ pub(super) const SYNCED_PEER: Peer = Peer {
 
 pub(super) const LAZY_SYNC_PEER: Peer = Peer {
     key: "redis-later",
-    title: "redis-server, syncs later",
+    title: "redis-server, deferred sync",
     role: Role::WeakerDurability,
     configure: |command, launch| configure_aof(command, launch, "everysec"),
     features: &[Feature::Durable],

@@ -305,7 +305,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     ),
     throughput(
         "nobody",
-        rows!["nobody" "publish to nobody" Rate "message"],
+        rows!["nobody" "publish without subscribers" Rate "message"],
         1,
         1,
         0,
@@ -314,7 +314,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     Scenario {
         key: "request",
         kind: Kind::RequestReply { in_flight: 100 },
-        rows: rows!["request" "request/reply, 100 open" Rate "request"],
+        rows: rows!["request" "request/reply, 100 in flight" Rate "request"],
         slow: false,
         needs: Feature::PubSub,
     },
@@ -406,8 +406,8 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         kind: Kind::ManyClients { clients: 10_000 },
         rows: rows![
             "crowd-connect" "10,000 clients connect and subscribe" Millis "client",
-            "crowd-memory" "memory per idle connection, of 10,000" Kib "",
-            "crowd-reach" "one message reaches 10,000" Millis "delivery"
+            "crowd-memory" "memory per idle connection, with 10,000" Kib "",
+            "crowd-reach" "one message to 10,000 subscribers" Millis "delivery"
         ],
         slow: false,
         needs: Feature::PubSub,
@@ -416,16 +416,16 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         key: "churn",
         kind: Kind::Churn { per_second: 1_000 },
         rows: rows![
-            "churn-rate" "1,000 clients/s come and go beside 2,000 messages/s" Rate "client",
-            "churn-in-p99" "until such a client is subscribed, p99" Micros "",
-            "churn-latency-p99" "latency of the messages beside them, p99" Micros ""
+            "churn-rate" "churn: 1,000 clients/s with 2,000 messages/s" Rate "client",
+            "churn-in-p99" "churn: time to subscribe, p99" Micros "",
+            "churn-latency-p99" "churn: message latency, p99" Micros ""
         ],
         slow: false,
         needs: Feature::PubSub,
     },
     clustered(throughput(
         "cross-1",
-        rows!["cross-1" "1 → 1 across two servers" Rate "message"],
+        rows!["cross-1" "two servers: 1 → 1" Rate "message"],
         1,
         1,
         1,
@@ -433,7 +433,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     )),
     clustered(throughput(
         "cross-10",
-        rows!["cross-10" "1 → 10 across" Rate "message"],
+        rows!["cross-10" "two servers: 1 → 10" Rate "message"],
         1,
         1,
         10,
@@ -441,7 +441,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     )),
     clustered(throughput(
         "cross-100",
-        rows!["cross-100" "1 → 100 across" Rate "message"],
+        rows!["cross-100" "two servers: 1 → 100" Rate "message"],
         1,
         1,
         100,
@@ -449,7 +449,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     )),
     clustered(throughput(
         "cross-many",
-        rows!["cross-many" "10 publishers → 100 channels across" Rate "message"],
+        rows!["cross-many" "two servers: 10 publishers → 100 channels" Rate "message"],
         10,
         100,
         100,
@@ -457,7 +457,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     )),
     clustered(throughput(
         "cross-nobody",
-        rows!["cross-nobody" "to nobody, beside a server" Rate "message"],
+        rows!["cross-nobody" "two servers: publish without subscribers" Rate "message"],
         1,
         1,
         0,
@@ -466,7 +466,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     clustered(Scenario {
         key: "cross-request",
         kind: Kind::RequestReply { in_flight: 100 },
-        rows: rows!["cross-request" "request/reply across, 100 open" Rate "request"],
+        rows: rows!["cross-request" "two servers: request/reply, 100 in flight" Rate "request"],
         slow: false,
         needs: Feature::PubSub,
     }),
@@ -474,9 +474,9 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         key: "cross-latency",
         kind: Kind::Latency,
         rows: rows![
-            "cross-latency-p50" "latency across at 2,000/s, p50" Micros "message",
-            "cross-latency-p99" "latency across at 2,000/s, p99" Micros "message",
-            "cross-latency-p999" "latency across at 2,000/s, p99.9" Micros "message"
+            "cross-latency-p50" "two servers: latency at 2,000/s, p50" Micros "message",
+            "cross-latency-p99" "two servers: latency at 2,000/s, p99" Micros "message",
+            "cross-latency-p999" "two servers: latency at 2,000/s, p99.9" Micros "message"
         ],
         slow: false,
         needs: Feature::PubSub,
@@ -499,7 +499,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     )),
     over_tls(throughput(
         "tls-nobody",
-        rows!["tls-nobody" "publish to nobody over TLS" Rate "message"],
+        rows!["tls-nobody" "publish without subscribers over TLS" Rate "message"],
         1,
         1,
         0,
@@ -508,7 +508,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     over_tls(Scenario {
         key: "tls-request",
         kind: Kind::RequestReply { in_flight: 100 },
-        rows: rows!["tls-request" "request/reply over TLS, 100 open" Rate "request"],
+        rows: rows!["tls-request" "request/reply over TLS, 100 in flight" Rate "request"],
         slow: false,
         needs: Feature::PubSub,
     }),
@@ -532,34 +532,34 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         key: "http-crowd",
         kind: Kind::ManyClients { clients: 10_000 },
         rows: rows![
-            "http-crowd-connect" "10,000 streams begin" Millis "stream",
-            "http-crowd-memory" "memory per idle stream, of 10,000" Kib "",
-            "http-crowd-reach" "one message reaches 10,000 streams" Millis "delivery"
+            "http-crowd-connect" "opening 10,000 streams" Millis "stream",
+            "http-crowd-memory" "memory per idle stream, with 10,000" Kib "",
+            "http-crowd-reach" "one message to 10,000 streams" Millis "delivery"
         ],
         slow: false,
         needs: Feature::PubSub,
     }),
     posts(
         "http-kept",
-        rows!["http-kept" "POST, 1 client on 1 connection" Rate "message"],
+        rows!["http-kept" "POST, 1 client" Rate "message"],
         1,
         true,
     ),
     posts(
         "http-kept-64",
-        rows!["http-kept-64" "POST, 64 clients on 64 connections" Rate "message"],
+        rows!["http-kept-64" "POST, 64 clients" Rate "message"],
         64,
         true,
     ),
     posts(
         "http-new",
-        rows!["http-new" "POST, 1 client, each on a new connection" Rate "message"],
+        rows!["http-new" "POST, 1 client, new connections" Rate "message"],
         1,
         false,
     ),
     posts(
         "http-new-64",
-        rows!["http-new-64" "POST, 64 clients, each on a new connection" Rate "message"],
+        rows!["http-new-64" "POST, 64 clients, new connections" Rate "message"],
         64,
         false,
     ),
@@ -600,7 +600,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     )),
     throughput(
         "chan-1000-nobody",
-        rows!["chan-1000-nobody" "1 → 1,000 channels, nobody there" Rate "message"],
+        rows!["chan-1000-nobody" "1 → 1,000 channels, no subscribers" Rate "message"],
         1,
         1_000,
         0,
@@ -608,7 +608,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     ),
     throughput(
         "chan-10000-nobody",
-        rows!["chan-10000-nobody" "1 → 10,000 channels, nobody there" Rate "message"],
+        rows!["chan-10000-nobody" "1 → 10,000 channels, no subscribers" Rate "message"],
         1,
         10_000,
         0,
@@ -634,38 +634,38 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         "stored-1",
         1,
         rows![
-            "stored-1" "stored, 1 client waits" Rate "message",
-            "stored-1-p50" "stored, 1 client waits, p50" Micros "message",
-            "stored-1-p99" "stored, 1 client waits, p99" Micros "message"
+            "stored-1" "durable, 1 publisher" Rate "message",
+            "stored-1-p50" "durable, 1 publisher, p50" Micros "message",
+            "stored-1-p99" "durable, 1 publisher, p99" Micros "message"
         ],
     ),
     durable(
         "stored-64",
         64,
         rows![
-            "stored-64" "stored, 64 clients wait" Rate "message",
-            "stored-64-p50" "stored, 64 clients wait, p50" Micros "message",
-            "stored-64-p99" "stored, 64 clients wait, p99" Micros "message"
+            "stored-64" "durable, 64 publishers" Rate "message",
+            "stored-64-p50" "durable, 64 publishers, p50" Micros "message",
+            "stored-64-p99" "durable, 64 publishers, p99" Micros "message"
         ],
     ),
     durable(
         "stored-1024",
         1024,
         rows![
-            "stored-1024" "stored, 1,024 clients wait" Rate "message",
-            "stored-1024-p50" "stored, 1,024 clients wait, p50" Micros "message",
-            "stored-1024-p99" "stored, 1,024 clients wait, p99" Micros "message"
+            "stored-1024" "durable, 1,024 publishers" Rate "message",
+            "stored-1024-p50" "durable, 1,024 publishers, p50" Micros "message",
+            "stored-1024-p99" "durable, 1,024 publishers, p99" Micros "message"
         ],
     ),
     session(
         "qos1-1",
         1,
-        rows!["qos1-1" "QoS 1, 1 client → 1 persistent session" Rate "message"],
+        rows!["qos1-1" "QoS 1, 1 publisher → persistent session" Rate "message"],
     ),
     session(
         "qos1-64",
         64,
-        rows!["qos1-64" "QoS 1, 64 clients → 1 persistent session" Rate "message"],
+        rows!["qos1-64" "QoS 1, 64 publishers → persistent session" Rate "message"],
     ),
 ];
 
