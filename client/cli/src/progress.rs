@@ -1,155 +1,35 @@
-//! Progress output that is redrawn in place on standard error, if that is a terminal.
+//! Progress bars and status lines on standard error, shown only if that is a terminal.
+//!
+//! Each bar is erased when it is dropped.
 
-use std::io::{IsTerminal, Write};
+use console::{Term, measure_text_width};
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle, TermLike};
+use std::io;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
-use unicode_width::UnicodeWidthChar;
 
+/// The interval between updates of a bar that is driven by a timer.
 pub(crate) const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
-/// The width of a progress bar, in columns.
-const BAR_WIDTH: usize = 24;
-/// The rows and columns to assume if the terminal size is unknown.
-const DEFAULT_TERMINAL_SIZE: (u16, u16) = (24, 80);
+const MAX_REDRAWS_PER_SECOND: u8 = 10;
+/// The length of a bar that shows a fraction.
+const FRACTION_STEPS: u64 = 1000;
 
-/// A block of status lines that is redrawn in place.
-pub(crate) struct StatusArea {
-    enabled: bool,
-    drawn: bool,
+/// Returns a bar of length `len`, followed by the indicatif template `details`.
+pub(crate) fn bar(len: u64, details: &str) -> ProgressBar {
+    let template = format!("{{prefix}}[{{bar:24}}] {{percent:>3}} %  {details}");
+    with_template(Some(len), &template)
 }
 
-impl StatusArea {
-    /// Creates an empty area. Drawing has no effect unless `enabled` is set and standard error is a
-    /// terminal.
-    pub(crate) fn new(enabled: bool) -> StatusArea {
-        StatusArea {
-            enabled: enabled && std::io::stderr().is_terminal(),
-            drawn: false,
-        }
-    }
-
-    /// Replaces the displayed rows, truncating them to the current terminal size.
-    pub(crate) fn draw(&mut self, rows: &[String]) {
-        if self.enabled {
-            self.drawn = true;
-            // Progress output is best effort.
-            let _ = std::io::stderr().write_all(render_frame(rows, terminal_size()).as_bytes());
-        }
-    }
-
-    /// Erases the displayed rows.
-    pub(crate) fn clear(&mut self) {
-        if std::mem::take(&mut self.drawn) {
-            let _ = std::io::stderr().write_all(ERASE.as_bytes());
-        }
-    }
+/// Returns a bar to update with [`set_fraction`].
+pub(crate) fn fraction_bar() -> ProgressBar {
+    bar(FRACTION_STEPS, "{wide_msg}")
 }
 
-/// A message counter that appears once an operation has run for a second.
-pub(crate) struct Progress {
-    status: StatusArea,
-    started: Instant,
-    last_drawn: Option<Instant>,
-}
-
-impl Progress {
-    const INITIAL_DELAY: Duration = Duration::from_secs(1);
-
-    pub(crate) fn new(enabled: bool) -> Self {
-        Progress {
-            status: StatusArea::new(enabled),
-            started: Instant::now(),
-            last_drawn: None,
-        }
-    }
-
-    /// Redraws the counter if a refresh is due, with a bar if the completed `fraction` is known.
-    pub(crate) fn tick(&mut self, messages: u64, fraction: Option<f64>) {
-        let now = Instant::now();
-        let elapsed = now - self.started;
-        if elapsed < Self::INITIAL_DELAY
-            || self
-                .last_drawn
-                .is_some_and(|last| now - last < REFRESH_INTERVAL)
-        {
-            return;
-        }
-
-        let rate = messages as f64 / elapsed.as_secs_f64();
-        let bar = fraction
-            .map(|fraction| bar(fraction) + "  ")
-            .unwrap_or_default();
-        self.status
-            .draw(&[format!("{bar}{messages} messages, {rate:.0}/s")]);
-        self.last_drawn = Some(now);
-    }
-
-    /// Erases the counter.
-    pub(crate) fn clear(&mut self) {
-        self.last_drawn = None;
-        self.status.clear();
-    }
-}
-
-impl Drop for Progress {
-    /// Erases the counter, so that an error message starts on an empty line.
-    fn drop(&mut self) {
-        self.clear();
-    }
-}
-
-/// Erases from the start of the cursor's row to the end of the screen.
-const ERASE: &str = "\r\x1b[J";
-
-/// Returns the escape sequences and text that replace the displayed rows.
-///
-/// The cursor is left at the start of the first row, so erasing still works after a resize has
-/// rewrapped the rows.
-fn render_frame(rows: &[String], (height, width): (u16, u16)) -> String {
-    // Some terminals wrap a row that fills the whole width.
-    let width = usize::from(width).saturating_sub(1);
-    let rows: Vec<&str> = rows
-        .iter()
-        .take(usize::from(height).max(1))
-        .map(|row| truncate(row, width))
-        .collect();
-    let mut out = format!("{ERASE}{}\r", rows.join("\r\n"));
-    if rows.len() > 1 {
-        out += &format!("\x1b[{}A", rows.len() - 1);
-    }
-    out
-}
-
-/// Truncates `row` to a display width of `columns`.
-fn truncate(row: &str, columns: usize) -> &str {
-    let mut used = 0;
-    let overflow = row.char_indices().find(|(_, c)| {
-        used += c.width().unwrap_or(0);
-        used > columns
-    });
-    overflow.map_or(row, |(index, _)| &row[..index])
-}
-
-/// Returns the terminal size as (rows, columns).
-fn terminal_size() -> (u16, u16) {
-    match rustix::termios::tcgetwinsize(std::io::stderr()) {
-        Ok(size) if size.ws_row > 0 && size.ws_col > 0 => (size.ws_row, size.ws_col),
-        _ => DEFAULT_TERMINAL_SIZE,
-    }
-}
-
-/// Renders a fraction between 0 and 1 as `[######......]  50 %`.
-pub(crate) fn bar(fraction: f64) -> String {
-    let fraction = if fraction.is_finite() {
-        fraction.clamp(0.0, 1.0)
-    } else {
-        0.0
-    };
-    let filled = (fraction * BAR_WIDTH as f64) as usize;
-    format!(
-        "[{}{}] {:>3} %",
-        "#".repeat(filled),
-        ".".repeat(BAR_WIDTH - filled),
-        (fraction * 100.0) as u32
-    )
+/// Sets the completed fraction, between 0 and 1, and the message of a [`fraction_bar`].
+pub(crate) fn set_fraction(bar: &ProgressBar, fraction: f64, message: String) {
+    let position = (fraction * FRACTION_STEPS as f64) as u64;
+    // `set_position` would draw an extra frame with the previous message.
+    bar.clone().with_position(position).set_message(message);
 }
 
 /// Returns `elapsed / total`, avoiding a division by zero.
@@ -157,35 +37,149 @@ pub(crate) fn elapsed_fraction(elapsed: Duration, total: Duration) -> f64 {
     elapsed.as_secs_f64() / total.as_secs_f64().max(1e-9)
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// Returns a target that draws to standard error, or a hidden target if that is not a terminal.
+pub(crate) fn draw_target() -> ProgressDrawTarget {
+    let term = Term::buffered_stderr();
+    if term.is_term() {
+        let terminal = Terminal {
+            term,
+            columns: AtomicUsize::new(0),
+        };
+        ProgressDrawTarget::term_like_with_hz(Box::new(terminal), MAX_REDRAWS_PER_SECOND)
+    } else {
+        ProgressDrawTarget::hidden()
+    }
+}
 
-    #[test]
-    fn frame_is_truncated_and_restores_cursor() {
-        let rows = ["one row", "größer", "日本語"].map(str::to_owned);
-        assert_eq!(
-            render_frame(&rows, (24, 80)),
-            "\r\x1b[Jone row\r\ngrößer\r\n日本語\r\x1b[2A"
-        );
-        assert_eq!(
-            render_frame(&rows, (24, 5)),
-            "\r\x1b[Jone \r\ngröß\r\n日本\r\x1b[2A"
-        );
-        assert_eq!(render_frame(&rows, (2, 4)), "\r\x1b[Jone\r\ngrö\r\x1b[1A");
-        assert_eq!(render_frame(&rows[..1], (1, 1)), "\r\x1b[J\r");
-        assert_eq!(render_frame(&[], (24, 80)), "\r\x1b[J\r");
+/// A line of text that is redrawn in place.
+#[derive(Default)]
+pub(crate) struct StatusLine(Option<ProgressBar>);
+
+impl StatusLine {
+    /// Replaces the text, truncating it to the width of the terminal.
+    pub(crate) fn show(&mut self, text: String) {
+        self.0.get_or_insert_with(text_only).set_message(text);
     }
 
-    #[test]
-    fn bar_is_proportional_and_clamped() {
-        assert_eq!(bar(0.0), "[........................]   0 %");
-        assert_eq!(bar(0.5), "[############............]  50 %");
-        assert_eq!(bar(7.0), "[########################] 100 %");
-        assert_eq!(bar(f64::NAN), bar(0.0));
-        assert_eq!(
-            bar(elapsed_fraction(Duration::from_secs(1), Duration::ZERO)),
-            bar(1.0)
-        );
+    /// Erases the line.
+    pub(crate) fn clear(&mut self) {
+        self.0 = None;
+    }
+}
+
+/// A message counter that appears once an operation has run for a second.
+pub(crate) struct Progress {
+    enabled: bool,
+    started: Instant,
+    bar: Option<ProgressBar>,
+}
+
+impl Progress {
+    const INITIAL_DELAY: Duration = Duration::from_secs(1);
+
+    pub(crate) fn new(enabled: bool) -> Self {
+        Progress {
+            enabled,
+            started: Instant::now(),
+            bar: None,
+        }
+    }
+
+    /// Updates the counter, with a bar if the completed `fraction` is known.
+    pub(crate) fn tick(&mut self, messages: u64, fraction: Option<f64>) {
+        let elapsed = self.started.elapsed();
+        if !self.enabled || elapsed < Self::INITIAL_DELAY {
+            return;
+        }
+
+        let rate = messages as f64 / elapsed.as_secs_f64();
+        let text = format!("{messages} messages, {rate:.0}/s");
+        self.bar
+            .take_if(|bar| bar.length().is_some() != fraction.is_some());
+        match fraction {
+            Some(fraction) => {
+                set_fraction(self.bar.get_or_insert_with(fraction_bar), fraction, text)
+            }
+            None => self.bar.get_or_insert_with(text_only).set_message(text),
+        }
+    }
+
+    /// Erases the counter.
+    pub(crate) fn clear(&mut self) {
+        self.bar = None;
+    }
+}
+
+fn text_only() -> ProgressBar {
+    with_template(None, "{wide_msg}")
+}
+
+fn with_template(len: Option<u64>, template: &str) -> ProgressBar {
+    let style = ProgressStyle::with_template(template).expect("the template is valid");
+    ProgressBar::with_draw_target(len, draw_target()).with_style(style.progress_chars("#."))
+}
+
+/// A terminal that keeps the cursor at the start of the first bar between redraws.
+///
+/// indicatif expects to find the cursor at the end of the last bar, and counts rows from there. The
+/// echo of Ctrl-C, or a resize that rewraps the bars, invalidates that count and leaves stale rows.
+#[derive(Debug)]
+struct Terminal {
+    term: Term,
+    /// The columns written since the last flush. indicatif pads each row to the full width.
+    columns: AtomicUsize,
+}
+
+impl TermLike for Terminal {
+    fn write_str(&self, text: &str) -> io::Result<()> {
+        let column = self
+            .columns
+            .fetch_add(measure_text_width(text), Ordering::Relaxed);
+        // End a full row explicitly. A resize would join rows that the terminal has wrapped.
+        if column > 0 && column.is_multiple_of(self.width().into()) && !text.is_empty() {
+            TermLike::write_str(&self.term, "\r\n")?;
+        }
+        TermLike::write_str(&self.term, text)
+    }
+
+    fn flush(&self) -> io::Result<()> {
+        let columns = self.columns.swap(0, Ordering::Relaxed);
+        let rows = columns.div_ceil(self.width().max(1).into());
+        TermLike::write_str(&self.term, "\r")?;
+        self.term.move_cursor_up(rows.saturating_sub(1))?;
+        self.term.flush()
+    }
+
+    /// Erases all bars, so the cursor need not move between their rows.
+    fn clear_line(&self) -> io::Result<()> {
+        self.term.clear_to_end_of_screen()
+    }
+
+    fn move_cursor_up(&self, _rows: usize) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn move_cursor_down(&self, _rows: usize) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn move_cursor_right(&self, columns: usize) -> io::Result<()> {
+        self.term.move_cursor_right(columns)
+    }
+
+    fn move_cursor_left(&self, columns: usize) -> io::Result<()> {
+        self.term.move_cursor_left(columns)
+    }
+
+    fn write_line(&self, text: &str) -> io::Result<()> {
+        self.term.write_line(text)
+    }
+
+    fn width(&self) -> u16 {
+        self.term.width()
+    }
+
+    fn height(&self) -> u16 {
+        self.term.height()
     }
 }

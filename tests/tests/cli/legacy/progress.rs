@@ -16,9 +16,8 @@ fn start_narrow(columns: u16, args: &[&str]) -> Terminal {
 /// Returns the number of progress bars on the screen.
 fn count_bars(screen: &vt100::Screen) -> usize {
     screen
-        .contents()
-        .lines()
-        .filter(|line| line.contains("[#") || line.contains("[."))
+        .rows(0, screen.size().1)
+        .filter(|row| row.contains("[#") || row.contains("[."))
         .count()
 }
 

@@ -1,13 +1,12 @@
 //! Helpers shared by the benchmarks.
 
 use super::stamp;
-use crate::progress::{REFRESH_INTERVAL, StatusArea, bar};
+use crate::progress::{self, REFRESH_INTERVAL};
 use async_io::Timer;
 use futures::{FutureExt, pin_mut, select_biased};
 use hubbub_client::Client;
 use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::Failure;
-use hubbub_console::units::format_count;
 use std::future::Future;
 use std::time::{Duration, Instant};
 
@@ -58,17 +57,13 @@ pub(crate) async fn with_progress<T>(
     total: u64,
     done: impl Fn() -> u64,
 ) -> T {
-    let mut status = StatusArea::new(true);
-    let started = Instant::now();
+    let bar = progress::bar(total, "{human_pos} of {human_len}, {per_sec:0}");
     let work = work.fuse();
     pin_mut!(work);
     loop {
         select_biased! {
-            output = work => {
-                status.clear();
-                return output;
-            }
-            _ = FutureExt::fuse(Timer::after(REFRESH_INTERVAL)) => status.draw(&[progress_line(done(), total, started.elapsed())]),
+            output = work => return output,
+            _ = FutureExt::fuse(Timer::after(REFRESH_INTERVAL)) => bar.set_position(done().min(total)),
         }
     }
 }
@@ -77,37 +72,5 @@ pub(crate) async fn with_progress<T>(
 pub(crate) async fn sleep_until(deadline: Instant) {
     if deadline > Instant::now() {
         Timer::at(deadline).await;
-    }
-}
-
-fn progress_line(done: u64, total: u64, elapsed: Duration) -> String {
-    let (done, total) = (done.min(total), total.max(1));
-    let rate = done as f64 / elapsed.as_secs_f64().max(1e-9);
-    let bar = bar(done as f64 / total as f64);
-    format!(
-        "{bar}  {} of {}, {}/s",
-        format_count(done),
-        format_count(total),
-        format_count(rate as u64)
-    )
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn progress_line_shows_count_and_rate() {
-        let elapsed = Duration::from_secs(2);
-        assert_eq!(
-            progress_line(0, 4000, elapsed),
-            "[........................]   0 %  0 of 4,000, 0/s"
-        );
-        assert_eq!(
-            progress_line(1000, 4000, elapsed),
-            "[######..................]  25 %  1,000 of 4,000, 500/s"
-        );
-        assert!(progress_line(9, 4, elapsed).starts_with("[########################] 100 %"));
-        assert!(progress_line(0, 0, Duration::ZERO).contains("0 %"));
     }
 }

@@ -3,7 +3,7 @@
 //! This module retries the initial connection and shows the status on a terminal. After that, the
 //! client library reconnects and resends unacknowledged commands.
 
-use crate::progress::StatusArea;
+use crate::progress::StatusLine;
 use futures::{FutureExt, StreamExt, pin_mut, select_biased};
 use hubbub_client::{Client, Code, Error, Event, Events, ProtocolError};
 use hubbub_console::connect::{Globals, OnDisconnect};
@@ -37,7 +37,7 @@ pub(crate) struct RetryingConnection {
     disconnect_reason: Option<String>,
     /// The first error for a command whose reply is not awaited.
     first_error: Option<ProtocolError>,
-    status: StatusArea,
+    status: StatusLine,
 }
 
 impl RetryingConnection {
@@ -53,7 +53,7 @@ impl RetryingConnection {
 
         let started = Instant::now();
         let mut backoff = INITIAL_BACKOFF;
-        let mut status = StatusArea::new(true);
+        let mut status = StatusLine::default();
         let mut is_reported = false;
         loop {
             let error = match options.clone().connect().await {
@@ -92,7 +92,7 @@ impl RetryingConnection {
                 print_notice(&message);
                 is_reported = true;
             }
-            status.draw(&[message]);
+            status.show(message);
             async_io::Timer::after(backoff).await;
             backoff = (backoff * 2).min(MAX_BACKOFF);
         }
@@ -161,7 +161,7 @@ impl RetryingConnection {
             }
             Event::Disconnected { reason } => {
                 self.status
-                    .draw(&[format!("waiting for a hub: {}", escape_text(&reason))]);
+                    .show(format!("waiting for a hub: {}", escape_text(&reason)));
                 self.disconnect_reason = Some(reason);
             }
             Event::Reconnected { .. } => {

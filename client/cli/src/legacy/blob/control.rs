@@ -3,7 +3,7 @@
 //! Running servers are discovered through the runtime directory and the locks on their pid files.
 //! `shutdown` only stops a server that was launched by `hubbub legacy blob start`.
 
-use crate::progress::StatusArea;
+use crate::progress::StatusLine;
 use async_io::Timer;
 use chrono::{DateTime, Local};
 use futures::{FutureExt, pin_mut, select_biased};
@@ -215,7 +215,7 @@ pub(super) async fn shutdown(globals: &Globals, at: Option<SocketAddr>) -> Resul
 
 async fn wait_for_exit(process: LiveServer, pid: u32, timeout: Duration) -> Result<(), Failure> {
     let started = Instant::now();
-    let mut status_area = StatusArea::new(true);
+    let mut status = StatusLine::default();
     // `flock` has no timeout, so on timeout the blocked thread is abandoned and exits with the
     // process.
     let exited = async_std::task::spawn_blocking(move || process.wait_for_exit()).fuse();
@@ -223,7 +223,6 @@ async fn wait_for_exit(process: LiveServer, pid: u32, timeout: Duration) -> Resu
     loop {
         let remaining = timeout.saturating_sub(started.elapsed());
         if remaining.is_zero() {
-            status_area.clear();
             return Err(Failure::timeout(format!(
                 "the blob server (pid {pid}) is still running {} after SIGTERM",
                 humantime::format_duration(timeout)
@@ -231,11 +230,10 @@ async fn wait_for_exit(process: LiveServer, pid: u32, timeout: Duration) -> Resu
         }
         select_biased! {
             result = exited => {
-                status_area.clear();
                 return result.map_err(|error| Failure::usage(format!("cannot wait for pid {pid}: {error}")));
             }
             _ = FutureExt::fuse(Timer::after(remaining.min(PROGRESS_INTERVAL))) => {
-                status_area.draw(&[format!("waiting for pid {pid} to stop, {}", format_seconds(started.elapsed().as_secs_f64()))]);
+                status.show(format!("waiting for pid {pid} to stop, {}", format_seconds(started.elapsed().as_secs_f64())));
             }
         }
     }

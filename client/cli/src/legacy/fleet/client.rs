@@ -8,7 +8,7 @@ use super::plan::{MB, Plan};
 use super::wire::{Coordinator, Stage};
 use super::work_dir::{self, WorkDir};
 use super::writer_process::{Progress, WRITER_GRACE_PERIOD, WriterProcess, hang_error};
-use crate::progress::{REFRESH_INTERVAL, StatusArea, bar, elapsed_fraction};
+use crate::progress::{REFRESH_INTERVAL, elapsed_fraction, fraction_bar, set_fraction};
 use async_io::Timer;
 use async_signal::Signals;
 use clap::Args;
@@ -19,6 +19,7 @@ use hubbub_console::exit::Failure;
 use hubbub_console::output::{Output, print_error, print_notice};
 use hubbub_console::units::parse_timeout;
 use hubbub_shared::encoding::escape::escape_text;
+use indicatif::ProgressBar;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -186,22 +187,21 @@ async fn run_test(
         plan,
         quiet: args.quiet,
         coordinator,
-        status_area: StatusArea::new(!args.quiet),
+        bar: None,
         next_heartbeat: Instant::now() + HEARTBEAT_INTERVAL,
         files: 0,
         bytes: 0,
         memory_samples: Vec::new(),
     };
-    let result = session.run(writer, signals, timeout, globals.timeout).await;
-    session.status_area.clear();
-    result
+    session.run(writer, signals, timeout, globals.timeout).await
 }
 
 struct Session<'a> {
     plan: &'a Plan,
     quiet: bool,
     coordinator: Coordinator,
-    status_area: StatusArea,
+    /// The progress bar, while it is displayed.
+    bar: Option<ProgressBar>,
     next_heartbeat: Instant,
     files: u64,
     bytes: u64,
@@ -266,7 +266,7 @@ impl Session<'_> {
 
     fn log(&mut self, message: &str) {
         if !self.quiet {
-            self.status_area.clear();
+            self.bar = None;
             print_notice(message);
         }
     }
@@ -446,15 +446,19 @@ impl Session<'_> {
     }
 
     fn draw_progress(&mut self, elapsed: Duration) {
-        let row = format!(
-            "{}  {} of {} s, {} files, {:.0} MB",
-            bar(elapsed_fraction(elapsed, self.plan.runtime)),
+        if self.quiet {
+            return;
+        }
+
+        let message = format!(
+            "{} of {} s, {} files, {:.0} MB",
             elapsed.as_secs(),
             self.plan.runtime.as_secs(),
             self.files,
             self.bytes as f64 / MB
         );
-        self.status_area.draw(&[row]);
+        let bar = self.bar.get_or_insert_with(fraction_bar);
+        set_fraction(bar, elapsed_fraction(elapsed, self.plan.runtime), message);
     }
 
     /// Waits for the coordinator to close the connection after `done`.

@@ -6,7 +6,9 @@ use super::plan::Plan;
 use super::reports;
 use super::work_dir::WorkDir;
 use crate::legacy::hubbubd::{find_program, tail, wait_until_ready};
-use crate::progress::{REFRESH_INTERVAL, StatusArea, bar, elapsed_fraction};
+use crate::progress::{
+    REFRESH_INTERVAL, draw_target, elapsed_fraction, fraction_bar, set_fraction,
+};
 use async_io::Timer;
 use async_process::{Child, Command, Stdio};
 use async_signal::Signals;
@@ -21,6 +23,7 @@ use hubbub_console::units::parse_timeout;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::legacy::fleet::{ALL_CHANNELS, Event, Report};
 use hubbub_shared::run_file::ReadyInfo;
+use indicatif::{MultiProgress, ProgressBar};
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -127,6 +130,7 @@ async fn run_demo(
 
     let mut monitor = RunMonitor {
         events,
+        bars: MultiProgress::with_draw_target(draw_target()),
         rows: Vec::new(),
         report: None,
     };
@@ -160,7 +164,6 @@ async fn run_demo(
     }
 
     let deadline = Instant::now() + args.runtime + TIMEOUT;
-    let mut status_area = StatusArea::new(true);
     let mut last_draw = None;
     let report = loop {
         let all_exited = children
@@ -182,7 +185,7 @@ async fn run_demo(
         }
         if last_draw.is_none_or(|last_draw: Instant| last_draw.elapsed() >= REFRESH_INTERVAL) {
             last_draw = Some(Instant::now());
-            status_area.draw(&monitor.render(args.runtime));
+            monitor.draw(args.runtime);
         }
         select_biased! {
             signal = FutureExt::fuse(signals.next()) => if let Some(Ok(signal)) = signal { break Err(Abort::Signal(signal)) },
@@ -190,7 +193,8 @@ async fn run_demo(
             _ = FutureExt::fuse(Timer::after(REFRESH_INTERVAL)) => {}
         }
     };
-    status_area.clear();
+    // Dropping the rows erases their bars.
+    monitor.rows.clear();
 
     if !matches!(report, Err(Abort::Signal(_))) {
         let outputs = join_all(
@@ -320,12 +324,14 @@ async fn terminate(child: &mut Child) {
 /// The state of the run, built from its events.
 struct RunMonitor {
     events: Subscription,
+    bars: MultiProgress,
     rows: Vec<ClientRow>,
     report: Option<Report>,
 }
 
 struct ClientRow {
     id: u64,
+    bar: ProgressBar,
     chunk: u32,
     file: u32,
     started: Option<Instant>,
@@ -357,6 +363,7 @@ impl RunMonitor {
             Event::Joined { id, .. } => {
                 let row = ClientRow {
                     id,
+                    bar: self.bars.add(fraction_bar().with_prefix(format!("{id}  "))),
                     chunk: 0,
                     file: 0,
                     started: None,
@@ -394,13 +401,15 @@ impl RunMonitor {
         }
     }
 
-    fn render(&self, runtime: Duration) -> Vec<String> {
-        self.rows.iter().map(|row| row.render(runtime)).collect()
+    fn draw(&self, runtime: Duration) {
+        for row in &self.rows {
+            row.draw(runtime);
+        }
     }
 }
 
 impl ClientRow {
-    fn render(&self, runtime: Duration) -> String {
+    fn draw(&self, runtime: Duration) {
         let fraction = CLIENTS
             .iter()
             .find(|(_, chunk, file)| (*chunk, *file) == (self.chunk, self.file));
@@ -424,6 +433,7 @@ impl ClientRow {
             (1, file) => format!("  1 file of {file} MB"),
             (files, file) => format!("  {files} files of {file} MB"),
         };
-        format!("{}  {}{files}{cpu}{state}", self.id, bar(progress))
+        let message = format!("{files}{cpu}{state}");
+        set_fraction(&self.bar, progress, message.trim_start().to_owned());
     }
 }
