@@ -3,6 +3,7 @@
 use anyhow::Context;
 use cap::Cap;
 use clap::ArgMatches;
+use etcetera::base_strategy::{BaseStrategy, Xdg};
 use hubbub_hub::quota::memory;
 use hubbub_server::app::reload::Reloader;
 use hubbub_server::app::{self, systemd};
@@ -297,6 +298,21 @@ fn runtime_dir() -> Option<PathBuf> {
     (path.is_absolute() && metadata.is_dir() && metadata.uid() == getuid().as_raw()).then_some(path)
 }
 
+/// Returns the user's base directory for data, according to the XDG Base Directory Specification.
+fn data_home() -> Option<PathBuf> {
+    let absolute = |key| {
+        std::env::var_os(key)
+            .map(PathBuf::from)
+            .filter(|path| path.is_absolute())
+    };
+    // Without `HOME`, etcetera consults the user database, and fails for a user who is not in it
+    // even if `XDG_DATA_HOME` is set.
+    match absolute("HOME") {
+        Some(_) => Some(Xdg::new().ok()?.data_dir()),
+        None => absolute("XDG_DATA_HOME"),
+    }
+}
+
 fn host_info(fd_limit: Option<u64>) -> HostInfo {
     HostInfo {
         environment: std::env::vars_os().collect(),
@@ -305,6 +321,7 @@ fn host_info(fd_limit: Option<u64>) -> HostInfo {
             .to_string_lossy()
             .into_owned(),
         temp_dir: std::env::temp_dir(),
+        data_home: data_home(),
         runtime_dir: runtime_dir(),
         uid: getuid().as_raw(),
         prefers_text_logs: io::stdout().is_terminal() || logging::is_journal(io::stdout()),

@@ -6,6 +6,7 @@ use crate::output::{Output, OutputFormat};
 use crate::units::parse_timeout;
 use crate::{credentials, known_servers};
 use clap::Args;
+use etcetera::base_strategy::{BaseStrategy, Xdg};
 use hubbub_client::{Client, DenialReason, Error, Fingerprint, Options};
 use hubbub_shared::DEFAULT_CLIENT_ADDR;
 use hubbub_shared::encoding::escape::escape_text;
@@ -14,7 +15,6 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 use serde_json::{Map, Value, json};
-use std::ffi::OsString;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -199,11 +199,7 @@ impl Globals {
     /// Returns the data directory of the server at the other end of a connection, if this user runs
     /// it.
     fn local_data_dir(&self, addrs: (SocketAddr, SocketAddr)) -> Option<PathBuf> {
-        local_servers::data_dir_of_peer(
-            &self.runtime_dir(),
-            default_data_dir(|key| std::env::var_os(key)),
-            addrs,
-        )
+        local_servers::data_dir_of_peer(&self.runtime_dir(), default_data_dir(), addrs)
     }
 
     /// Returns the `--token` value, or else the token saved for this server.
@@ -490,36 +486,33 @@ fn read_token(path: &Path) -> Result<String, Failure> {
 
 /// Returns the server's default data directory according to the XDG Base Directory Specification,
 /// which ignores relative paths.
-pub fn default_data_dir(env: impl Fn(&str) -> Option<OsString>) -> Option<PathBuf> {
-    xdg_dir(env, "XDG_DATA_HOME", ".local/share")
+pub fn default_data_dir() -> Option<PathBuf> {
+    xdg_dir("XDG_DATA_HOME", |xdg| Some(xdg.data_dir()))
 }
 
 /// Returns the directory for state that persists between invocations.
 pub fn state_dir() -> Option<PathBuf> {
-    xdg_dir(
-        |key| std::env::var_os(key),
-        "XDG_STATE_HOME",
-        ".local/state",
-    )
+    xdg_dir("XDG_STATE_HOME", Xdg::state_dir)
 }
 
 /// Returns the user's `hubbub` configuration directory.
 pub fn config_dir() -> Option<PathBuf> {
-    xdg_dir(|key| std::env::var_os(key), "XDG_CONFIG_HOME", ".config")
+    xdg_dir("XDG_CONFIG_HOME", |xdg| Some(xdg.config_dir()))
 }
 
-fn xdg_dir(
-    env: impl Fn(&str) -> Option<OsString>,
-    variable: &str,
-    fallback: &str,
-) -> Option<PathBuf> {
+fn xdg_dir(variable: &str, base_dir: fn(&Xdg) -> Option<PathBuf>) -> Option<PathBuf> {
     let absolute = |key| {
-        env(key)
+        std::env::var_os(key)
             .map(PathBuf::from)
             .filter(|path| path.is_absolute())
     };
-    let base = absolute(variable).or_else(|| Some(absolute("HOME")?.join(fallback)))?;
-    Some(base.join("hubbub"))
+    // Without `HOME`, etcetera consults the user database, and fails for a user who is not in it
+    // even if `variable` is set.
+    let base = match absolute("HOME") {
+        Some(_) => base_dir(&Xdg::new().ok()?),
+        None => absolute(variable),
+    };
+    Some(base?.join("hubbub"))
 }
 
 /// Deserializes a reply from the hub.
@@ -559,27 +552,6 @@ mod tests {
         ] {
             assert_eq!(with_default_port(input, 9500), expected);
         }
-    }
-
-    #[test]
-    fn default_data_dir_follows_xdg() {
-        let with_env = |pairs: &'static [(&str, &str)]| {
-            default_data_dir(|key| {
-                pairs
-                    .iter()
-                    .find(|(k, _)| *k == key)
-                    .map(|(_, v)| OsString::from(v))
-            })
-        };
-        assert_eq!(
-            with_env(&[("XDG_DATA_HOME", "/d"), ("HOME", "/h")]),
-            Some("/d/hubbub".into())
-        );
-        assert_eq!(
-            with_env(&[("XDG_DATA_HOME", "d"), ("HOME", "/h")]),
-            Some("/h/.local/share/hubbub".into())
-        );
-        assert_eq!(with_env(&[]), None);
     }
 
     #[test]

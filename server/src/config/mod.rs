@@ -128,6 +128,8 @@ pub struct HostInfo {
     pub host_name: String,
     /// The system's directory for temporary files.
     pub temp_dir: PathBuf,
+    /// `$XDG_DATA_HOME`, or else `$HOME/.local/share`. `None` if neither is an absolute path.
+    pub data_home: Option<PathBuf>,
     /// `$XDG_RUNTIME_DIR`, if usable. The system deletes it when the user's session ends.
     pub runtime_dir: Option<PathBuf>,
     pub uid: u32,

@@ -162,21 +162,11 @@ fn server_name(host_name: &str) -> String {
     }
 }
 
-/// Returns the default data directory and whether it is temporary. Relative paths are ignored, as
-/// the XDG Base Directory Specification requires.
+/// Returns the default data directory and whether it is temporary.
 fn default_data_dir(host: &HostInfo) -> (PathBuf, bool) {
-    let absolute = |key: &str| {
-        let value = host
-            .environment
-            .iter()
-            .find(|(name, _)| name == key)
-            .map(|(_, value)| value);
-        value.map(PathBuf::from).filter(|path| path.is_absolute())
-    };
-    match (absolute("XDG_DATA_HOME"), absolute("HOME")) {
-        (Some(data), _) => (data.join("hubbub"), false),
-        (None, Some(home)) => (home.join(".local/share/hubbub"), false),
-        (None, None) => (host.temp_dir.join(format!("hubbub-{}", host.uid)), true),
+    match &host.data_home {
+        Some(data_home) => (data_home.join("hubbub"), false),
+        None => (host.temp_dir.join(format!("hubbub-{}", host.uid)), true),
     }
 }
 

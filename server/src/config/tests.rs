@@ -12,6 +12,10 @@ fn host_info(variables: &[(&str, &str)]) -> HostInfo {
             .collect(),
         host_name: "box.example".into(),
         temp_dir: "/tmp".into(),
+        data_home: variables
+            .iter()
+            .find(|(key, _)| *key == "HOME")
+            .map(|(_, home)| Path::new(home).join(".local/share")),
         runtime_dir: None,
         uid: 1000,
         prefers_text_logs: false,
@@ -375,16 +379,8 @@ fn plaintext_external_listener_requires_insecure() {
 }
 
 #[test]
-fn data_dir_follows_xdg_and_server_name() {
+fn data_dir_follows_data_home_and_server_name() {
     let dir = |variables: &[(&str, &str)]| load_with(&[], variables).unwrap().config.data_dir.value;
-    assert_eq!(
-        dir(&[("HOME", "/h"), ("XDG_DATA_HOME", "/x")]),
-        Path::new("/x/hubbub")
-    );
-    assert_eq!(
-        dir(&[("HOME", "/h"), ("XDG_DATA_HOME", "relative")]),
-        Path::new("/h/.local/share/hubbub")
-    );
     // A named server gets its own subdirectory.
     assert_eq!(
         dir(&[("HOME", "/h"), ("HUBBUB_NAME", "beta")]),

@@ -192,3 +192,38 @@ fn failover_under_load_delivers_each_message_once() {
         assert_eq!(publisher.finish().ok(), "published 8000 messages to ops\n");
     }
 }
+
+#[test]
+fn checkpoint_directory_follows_xdg() {
+    let hub = Hub::start();
+    let root = tempfile::tempdir().unwrap();
+    let path = |name: &str| root.path().join(name);
+    let start = |variables: &[(&str, &Path)]| {
+        let mut command = hubbub_command();
+        command
+            .env_clear()
+            .envs(variables.iter().copied())
+            .current_dir(root.path())
+            .args(["--server", &hub.addr().to_string()])
+            .args(["sub", "ops", "--resume", "mailer"]);
+        Program::start(command)
+    };
+    let expect_directory = |variables: &[(&str, &Path)], base: &str| {
+        start(variables).wait_for_stderr("subscribed to ");
+        assert!(path(base).join("hubbub/resume").is_dir(), "{variables:?}");
+    };
+
+    let (home, relative) = (path("home"), Path::new("relative"));
+    expect_directory(&[("HOME", &home), ("XDG_STATE_HOME", &path("a"))], "a");
+    expect_directory(
+        &[("HOME", &home), ("XDG_STATE_HOME", relative)],
+        "home/.local/state",
+    );
+    expect_directory(&[("XDG_STATE_HOME", &path("b"))], "b");
+    let finished = start(&[]).finish();
+    assert!(
+        finished
+            .failed(2)
+            .contains("neither XDG_STATE_HOME nor HOME")
+    );
+}

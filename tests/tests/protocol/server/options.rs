@@ -163,6 +163,34 @@ fn check_prints_effective_options_and_sources() {
 }
 
 #[test]
+fn default_data_directory_follows_xdg() {
+    let data_dir = |variables: &[(&str, &str)]| {
+        let output = Command::new(binaries::hubbubd())
+            .args(["check", "--json"])
+            .env_clear()
+            .envs(variables.iter().copied())
+            .output()
+            .unwrap();
+        let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+        report["settings"]["data-dir"]["value"]
+            .as_str()
+            .unwrap()
+            .to_owned()
+    };
+    assert_eq!(
+        data_dir(&[("HOME", "/h"), ("XDG_DATA_HOME", "/x")]),
+        "/x/hubbub"
+    );
+    assert_eq!(
+        data_dir(&[("HOME", "/h"), ("XDG_DATA_HOME", "relative")]),
+        "/h/.local/share/hubbub"
+    );
+    assert_eq!(data_dir(&[("XDG_DATA_HOME", "/x")]), "/x/hubbub");
+    assert!(data_dir(&[]).starts_with("/tmp/hubbub-"));
+    assert!(data_dir(&[("HOME", "relative")]).starts_with("/tmp/hubbub-"));
+}
+
+#[test]
 fn non_loopback_listener_requires_insecure_flag() {
     for addr in ["0.0.0.0:0", "[::]:0"] {
         let (code, _, err) = run(&["--listen", addr]);

@@ -93,7 +93,7 @@ pub(super) async fn run(
     let program = find_program(args.hubbubd.as_deref())?;
     let data_dir = match &globals.data_dir {
         Some(dir) => dir.clone(),
-        None => default_data_dir(|key| std::env::var_os(key))
+        None => default_data_dir()
             .map(|base| base.join(BLOB))
             .ok_or_else(|| Failure::usage(
                 "neither XDG_DATA_HOME nor HOME is set; specify the server's data directory with \
