@@ -41,9 +41,25 @@ fn escape_cell(text: &str) -> String {
 }
 
 #[test]
-fn options_table_is_up_to_date() {
+fn option_tables_are_up_to_date() {
+    check_section(
+        "reference/configuration.md",
+        "options",
+        &option_table(false),
+    );
+    check_section(
+        "reference/legacy-protocols.md",
+        "options",
+        &option_table(true),
+    );
+}
+
+fn option_table(is_legacy: bool) -> String {
     let mut table = "| Option | Default | Description |\n|---|---|---|\n".to_owned();
-    for option in OPTIONS {
+    for option in OPTIONS
+        .iter()
+        .filter(|option| option.is_legacy == is_legacy)
+    {
         let (value, default, about) = (
             escape_cell(option.value),
             escape_cell(option.default),
@@ -51,7 +67,7 @@ fn options_table_is_up_to_date() {
         );
         table += &format!("| `--{} {value}` | {default} | {about} |\n", option.name);
     }
-    check_section("reference/configuration.md", "options", &table);
+    table
 }
 
 #[test]
