@@ -81,3 +81,13 @@ pub use hubbub_shared::protocol::event::{Closing, Direct, Message, Notice};
 pub use hubbub_shared::protocol::reply;
 pub use hubbub_shared::{Code, DenialReason, Fingerprint, ProtocolError};
 pub use options::Options;
+
+/// Compiles the examples in the reference documentation.
+#[cfg(doctest)]
+mod reference {
+    #[doc = include_str!("../../docs/reference/rust-client.md")]
+    struct RustClient;
+
+    #[doc = include_str!("../../docs/reference/legacy-protocols.md")]
+    struct LegacyProtocols;
+}
