@@ -118,7 +118,7 @@ fn check(matches: &ArgMatches, host: &HostInfo, json: bool) -> anyhow::Result<u8
         warnings.extend(files.load()?.warning);
     }
 
-    let mut out = io::stdout().lock();
+    let mut out = Output;
     if json {
         let rows = settings.iter().map(|setting| {
             let row =
@@ -157,7 +157,7 @@ fn check_database(matches: &ArgMatches, host: &HostInfo, json: bool) -> anyhow::
         &config::load_selector(matches, host)?,
         &store_or_default(matches, host),
         json,
-        &mut io::stdout().lock(),
+        &mut Output,
     )
 }
 
@@ -167,15 +167,12 @@ fn backup(matches: &ArgMatches, host: &HostInfo, options: &ArgMatches) -> anyhow
         &config::load_selector(matches, host)?,
         &store_or_default(matches, host),
         destination,
-        &mut io::stdout().lock(),
+        &mut Output,
     )
 }
 
 fn migrate(matches: &ArgMatches, host: &HostInfo, options: &ArgMatches) -> anyhow::Result<u8> {
-    let (selector, out) = (
-        config::load_selector(matches, host)?,
-        &mut io::stdout().lock(),
-    );
+    let (selector, out) = (config::load_selector(matches, host)?, &mut Output);
     // Parsed here rather than by clap, whose errors would echo the password.
     let address = |flag| {
         let address = options.get_one::<String>(flag).map(|url| url.parse());
@@ -204,19 +201,11 @@ fn migrate(matches: &ArgMatches, host: &HostInfo, options: &ArgMatches) -> anyho
 
 fn rotate_secret(matches: &ArgMatches, host: &HostInfo) -> anyhow::Result<u8> {
     let store = config::load(matches, host)?.config.store;
-    control::rotate_secret(
-        &config::load_selector(matches, host)?,
-        &store,
-        &mut io::stdout().lock(),
-    )
+    control::rotate_secret(&config::load_selector(matches, host)?, &store, &mut Output)
 }
 
 fn status(matches: &ArgMatches, host: &HostInfo, json: bool) -> anyhow::Result<u8> {
-    control::status(
-        &config::load_selector(matches, host)?,
-        json,
-        &mut io::stdout().lock(),
-    )
+    control::status(&config::load_selector(matches, host)?, json, &mut Output)
 }
 
 fn shutdown(matches: &ArgMatches, host: &HostInfo, options: &ArgMatches) -> anyhow::Result<u8> {
@@ -227,7 +216,7 @@ fn shutdown(matches: &ArgMatches, host: &HostInfo, options: &ArgMatches) -> anyh
         &config::load_selector(matches, host)?,
         options.get_flag("all"),
         timeout,
-        &mut io::stdout().lock(),
+        &mut Output,
     )
 }
 
@@ -254,10 +243,28 @@ fn completions(options: &ArgMatches) -> anyhow::Result<u8> {
 }
 
 fn print(text: &[u8]) -> anyhow::Result<u8> {
-    match io::stdout().write_all(text) {
-        // A broken pipe, as with `| head`, is not an error.
-        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error.into()),
-        _ => Ok(0),
+    Output.write_all(text)?;
+    Ok(0)
+}
+
+/// Standard output that discards data once the pipe is broken, as with `| head`.
+///
+/// The subcommand still runs to completion and exits with its usual code.
+struct Output;
+
+impl Write for Output {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        match io::stdout().write(bytes) {
+            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(bytes.len()),
+            result => result,
+        }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        match io::stdout().flush() {
+            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+            result => result,
+        }
     }
 }
 

@@ -3,6 +3,7 @@
 use hubbub_tests::process::program::hubbub_command;
 use hubbub_tests::{ClosedPort, Encoding, Finished, Hub, Program, hub, hubbub};
 use std::net::TcpListener;
+use std::process::Command;
 
 /// Runs `hubbub` without a default `--server` argument.
 fn run(args: &[&str]) -> Finished {
@@ -225,7 +226,7 @@ fn hubbub_server_variable_accepts_several_addresses() {
 #[test]
 fn broken_pipe_exits_silently() {
     let hub = Hub::start();
-    let mut shell = std::process::Command::new("sh");
+    let mut shell = Command::new("sh");
     let script = format!(
         "'{}' --server {} ping --count 50 --interval 0 | head -n 1; exit 0",
         hubbub_tests::process::binaries::hubbub().display(),
@@ -235,6 +236,71 @@ fn broken_pipe_exits_silently() {
     let finished = Program::start(shell).finish();
     assert_eq!(finished.ok().lines().count(), 1);
     assert_eq!(finished.stderr, "");
+}
+
+/// Runs `command` with a standard output whose reader has exited. Asserts that the command exits
+/// with `code` and prints no error.
+fn expect_silent_on_closed_pipe(command: &mut Command, code: i32) {
+    let (_, writer) = std::io::pipe().unwrap();
+    let output = command.stdout(writer).output().unwrap();
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(
+        (output.status.code(), &*stderr),
+        (Some(code), ""),
+        "{command:?}"
+    );
+}
+
+#[test]
+fn client_subcommands_ignore_closed_pipe() {
+    let hub = Hub::start();
+    for args in [
+        "--help",
+        "man",
+        "completions bash",
+        "pub ops hello",
+        "history ops",
+        "history ops --export",
+        "clients",
+        "channels",
+        "servers",
+        "services",
+        "stats",
+        "reverse abc",
+    ] {
+        let mut command = hubbub_command();
+        command.env("HUBBUB_SERVER", hub.addr().to_string());
+        expect_silent_on_closed_pipe(command.args(args.split(' ')), 0);
+    }
+}
+
+#[test]
+fn server_subcommands_ignore_closed_pipe() {
+    let mut hub = Hub::start();
+    let (dir, data_dir) = (hub.dir().to_owned(), hub.data_dir().to_owned());
+    let run = |args: &str, code| {
+        let mut command = Command::new(hubbub_tests::process::binaries::hubbubd());
+        command.env("HUBBUB_DATA_DIR", &data_dir).current_dir(&dir);
+        expect_silent_on_closed_pipe(command.args(args.split(' ')), code);
+    };
+    for args in [
+        "--help",
+        "man",
+        "config",
+        "check",
+        "check --json",
+        "check --database",
+        "status",
+        "status --json",
+        "backup copy.db",
+        "shutdown",
+    ] {
+        run(args, 0);
+    }
+
+    assert!(dir.join("copy.db").exists());
+    assert!(hub.wait_exit().success());
+    run("status", 1);
 }
 
 #[test]
