@@ -1,5 +1,6 @@
 //! Consumer group membership and settings.
 
+use crate::client::since::Since;
 use std::time::Duration;
 
 /// Delivery settings for [`Client::subscribe_jobs`](crate::Client::subscribe_jobs).
@@ -13,6 +14,9 @@ pub struct ConsumerConfig {
     /// The number of delivery attempts after which a job moves to the dead-letter channel
     /// `$dead.GROUP`.
     pub max_attempts: u32,
+    /// Where a new group starts in the history, or `None` to start with the next message. Ignored
+    /// if the group exists.
+    pub since: Option<Since>,
 }
 
 impl Default for ConsumerConfig {
@@ -22,6 +26,7 @@ impl Default for ConsumerConfig {
             max_in_flight: 1,
             ack_timeout: Duration::from_secs(30),
             max_attempts: 5,
+            since: None,
         }
     }
 }

@@ -107,6 +107,10 @@ impl Line {
         let Some(config) = config else {
             return line;
         };
+        let line = match config.since {
+            Some(since) => line.text("since", &since.to_string()),
+            None => line,
+        };
         line.flag("ack", true)
             .number("in_flight", config.max_in_flight as u64)
             .text("wait", &format!("{}ms", config.ack_timeout.as_millis()))

@@ -166,3 +166,24 @@ fn message_payload_cannot_inject_shell_commands() {
     program.finish().ok();
     assert!(!marker.exists());
 }
+
+#[test]
+fn new_group_starts_at_since() {
+    let hub = Hub::start();
+    let mut publisher = hub.client(Encoding::Json);
+    let args = ["sub", "jobs", "--group", "workers", "--since", "1h"];
+    let run = |extra: &[&str]| Program::hubbub(&hub, [&args, extra].concat()).finish();
+
+    // The second run joins the existing group, so the first job is not repeated.
+    for job in ["first", "second"] {
+        publisher.call(&format!("publish jobs {job}")).ok();
+        assert_eq!(run(&["--exec", "cat", "--count", "1"]).ok(), job);
+    }
+
+    assert!(run(&[]).failed(2).contains("requires --exec"));
+    assert!(
+        run(&["--exec", "cat", "--no-ack"])
+            .failed(2)
+            .contains("--no-ack")
+    );
+}

@@ -92,6 +92,7 @@ impl<'a> Workload<'a> {
                         max_in_flight: 8,
                         ack_timeout: ACK_TIMEOUT,
                         max_attempts: 1_000,
+                        since: None,
                     },
                 );
                 guard.consumers.push(worker.clone());

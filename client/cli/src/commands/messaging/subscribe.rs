@@ -62,7 +62,8 @@ HUBBUB_ATTACHMENT (a URL), HUBBUB_HEADERS (JSON), HUBBUB_REPLY and HUBBUB_VIA.
 
 With --group and --exec, delivery is at least once: if the command fails or this process dies, the message is \
 redelivered to a member of the group. HUBBUB_ATTEMPT counts attempts from 1. After five attempts, the message goes \
-to the channel $dead.GROUP. With --no-ack, messages are never redelivered.")]
+to the channel $dead.GROUP. --since sets where a new group starts, and is ignored if the group exists. With \
+--no-ack, messages are never redelivered.")]
 pub(crate) struct SubArgs {
     /// Channels or patterns
     #[arg(required = true, value_name = "CHANNEL")]
@@ -77,7 +78,7 @@ pub(crate) struct SubArgs {
     #[arg(long, short = 'g', value_name = "NAME")]
     group: Option<String>,
     /// Replay the history from an age, a time or a message ID
-    #[arg(long, value_name = "WHEN", conflicts_with = "group")]
+    #[arg(long, value_name = "WHEN")]
     since: Option<Since>,
     /// Resume where the last run with this name stopped
     #[arg(long, value_name = "NAME", conflicts_with = "group")]
@@ -95,6 +96,13 @@ pub(crate) struct SubArgs {
 
 /// Runs `hubbub sub`.
 pub(crate) async fn run(globals: &Globals, args: SubArgs) -> Result<(), Failure> {
+    let acknowledges = args.exec.is_some() && !args.no_ack;
+    if args.group.is_some() && args.since.is_some() && !acknowledges {
+        return Err(Failure::usage(
+            "--since with --group requires --exec and cannot be used with --no-ack",
+        ));
+    }
+
     let deadline = globals.timeout.map(|limit| Instant::now() + limit);
     // `--timeout` bounds the whole subscription, and may be far too long for connecting.
     let connect_timeout = globals
@@ -120,9 +128,10 @@ pub(crate) async fn run(globals: &Globals, args: SubArgs) -> Result<(), Failure>
         None => args.since,
     };
     let subscription = match (&args.group, since) {
-        (Some(group), _) if args.exec.is_some() && !args.no_ack => {
+        (Some(group), since) if acknowledges => {
             let config = ConsumerConfig {
                 max_in_flight: args.parallel.get(),
+                since,
                 ..ConsumerConfig::default()
             };
             client.subscribe_jobs(group, &args.channels, config).await?
@@ -152,7 +161,7 @@ pub(crate) async fn run(globals: &Globals, args: SubArgs) -> Result<(), Failure>
     }
 
     // During a replay, closing would wait until the hub has sent the remaining history.
-    if since.is_none() {
+    if since.is_none() || args.group.is_some() {
         let _ = client.close().await;
     }
     Ok(())
