@@ -21,10 +21,12 @@ pub fn parse(line: &str) -> Result<Command<'_>, ProtocolError> {
     let (spec, spelling, mut rest) = split_command(line);
     let spec = spec.ok_or_else(|| CommandSpec::unknown_command_error(spelling))?;
     if spec.encodings == Encodings::JsonOnly {
-        let message = format!(
-            "{} is available only in JSON and frames; text clients use name NEW",
-            spec.name
-        );
+        let hint = match spec.op {
+            Op::Hello => "; text clients use name NEW",
+            Op::Import => "; to import a file, run hubbub import",
+            _ => "",
+        };
+        let message = format!("{} is available only in JSON and frames{hint}", spec.name);
         return Err(ProtocolError::new(Code::BadCommand, message));
     }
 

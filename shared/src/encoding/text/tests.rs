@@ -53,6 +53,8 @@ fn parse_errors_describe_correct_usage() {
     );
     assert!(parse_error("ping 3").starts_with("bad-argument: unexpected argument \"3\" for ping"));
     assert!(parse_error("hello bob").starts_with("bad-command: hello is available only in JSON"));
+    assert!(parse_error("hello bob").ends_with("use name NEW"));
+    assert!(parse_error("import []").ends_with("run hubbub import"));
     assert!(parse_error("quiet maybe off").starts_with("bad-argument"));
     assert!(parse("QUIET off").is_ok_and(|c| c.spec.op == Op::Quiet));
 }
