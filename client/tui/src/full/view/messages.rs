@@ -147,9 +147,17 @@ fn insert_unread_separator(
     else {
         return;
     };
+    // IDs cannot be compared, because history is inserted above entries with lower IDs.
+    let newest_first = conversation.scrollback.iter().rev();
+    let Some(first_unread) = newest_first
+        .take_while(|entry| entry.id != last_read)
+        .last()
+    else {
+        return;
+    };
     let first_new = rows
         .iter()
-        .position(|row| row.entry_id.is_some_and(|id| id > last_read));
+        .position(|row| row.entry_id == Some(first_unread.id));
     let Some(index) = first_new.filter(|index| *index > 0) else {
         return;
     };

@@ -52,6 +52,34 @@ fn sample_app() -> App {
 }
 
 #[test]
+fn late_history_does_not_move_unread_separator() {
+    let mut app = new_app("");
+    join(&mut app, &["ops", "dev"]);
+    app.activate(1);
+    receive(&mut app, "ops", "eve", json!("already read"));
+    app.activate(2);
+    let old = json!({
+        "channel": "ops", "from": "eve", "seq": 1, "origin": "gamma-0000cc",
+        "at": "2026-04-30T11:00:00Z", "data": "from history",
+    });
+    app.handle_query_result(QueryResult::History(
+        "ops".into(),
+        vec![serde_json::from_value(old).unwrap()],
+    ));
+    app.activate(1);
+    let rows = render(&mut app, 80, 24);
+    assert!(!rows.iter().any(|row| row.contains(" new ")), "{rows:#?}");
+
+    app.activate(2);
+    receive(&mut app, "ops", "eve", json!("not read yet"));
+    app.activate(1);
+    let rows = render(&mut app, 80, 24);
+    let order = ["from history", "already read", " new ", "not read yet"]
+        .map(|text| rows.iter().position(|row| row.contains(text)).expect(text));
+    assert!(order.is_sorted(), "{rows:#?}");
+}
+
+#[test]
 fn wide_screen_shows_both_sidebars() {
     let mut app = sample_app();
     type_text(&mut app, "on it");
