@@ -377,13 +377,19 @@ fn copy_mode_anchors_view_and_restores_mouse_capture() {
         "the selection was evicted: {effects:?}"
     );
     assert!(effects.contains(&Effect::CaptureMouse(true)));
-    press(&mut app, "alt-c alt-3");
-    app.take_effects();
-    press(&mut app, "alt-2 alt-c f1 esc");
-    assert!(
-        app.take_effects().contains(&Effect::CaptureMouse(true))
-            || matches!(app.mode, Mode::Typing)
-    );
+    for keys in ["alt-3", "f1 esc"] {
+        press(&mut app, "alt-2 alt-c");
+        assert!(
+            app.take_effects().contains(&Effect::CaptureMouse(false)),
+            "{keys}"
+        );
+        press(&mut app, keys);
+        assert!(
+            app.take_effects().contains(&Effect::CaptureMouse(true)),
+            "{keys}"
+        );
+        assert!(matches!(app.mode, Mode::Typing), "{keys}");
+    }
 }
 
 #[test]
