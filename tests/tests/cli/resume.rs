@@ -183,7 +183,7 @@ fn failover_under_load_delivers_each_message_once() {
             assert_eq!(n.parse::<u32>().unwrap(), *next, "publisher {name}");
             *next += 1;
         }
-        subscriber.wait_for_stderr("connected to ");
+        subscriber.wait_for_stderr("* connected to ");
         cluster.restart_in_place(server);
         cluster.wait_joined();
     }

@@ -82,7 +82,7 @@ fn crash_is_reported_once_and_clients_fail_over() {
     let downtime = reconnected_at - killed;
     report_time("library client reconnect", downtime);
     assert_ne!(server, "alpha");
-    sub.wait_for_stderr("connected to ");
+    sub.wait_for_stderr("* connected to ");
     report_time("hubbub sub reconnect", killed.elapsed());
     for watcher in &mut watchers {
         expect_lost_events(watcher, "alpha", &["lib", "sub", "kim", "lou"]);
