@@ -6,7 +6,7 @@
 
 use divan::counter::BytesCount;
 use divan::{Bencher, black_box};
-use hubbub_shared::legacy::persistent::classes::MODULES;
+use hubbub_shared::legacy::persistent::classes::DEFAULT_MODULE_PREFIX;
 use hubbub_shared::legacy::persistent::{Dialect, Message, push_request, push_response};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -97,7 +97,7 @@ fn value() -> Value {
 
 fn dump_typed(dialect: Dialect, batch: &Batch, out: &mut Vec<u8>) {
     out.clear();
-    push_request(dialect, MODULES, "normalize", out, |out| {
+    push_request(dialect, DEFAULT_MODULE_PREFIX, "normalize", out, |out| {
         serde_json::to_writer(out, batch)
     })
     .expect("the batch serializes");
@@ -125,9 +125,10 @@ fn response_frame(dialect: Dialect) -> Vec<u8> {
     let json = serde_json::to_string(&batch()).expect("the batch serializes");
     let type_name = match dialect {
         Dialect::Plain => "normalize-res".to_owned(),
-        Dialect::Pickle => {
-            hubbub_shared::legacy::persistent::classes::response_class(MODULES, "Normalize")
-        }
+        Dialect::Pickle => hubbub_shared::legacy::persistent::classes::response_class(
+            DEFAULT_MODULE_PREFIX,
+            "Normalize",
+        ),
     };
     let mut frame = Vec::new();
     push_response(
@@ -226,10 +227,10 @@ fn print_ratios() {
     };
     for dialect in DIALECTS {
         let frame = response_frame(dialect);
-        let (mut a, mut b) = (Vec::new(), Vec::new());
+        let (mut typed_out, mut plain_out) = (Vec::new(), Vec::new());
         let dump = medians(
-            || dump_typed(dialect, &batch, &mut a),
-            || dump_plain(&value, &mut b),
+            || dump_typed(dialect, &batch, &mut typed_out),
+            || dump_plain(&value, &mut plain_out),
         );
         row(dialect, "dump", dump);
         row(

@@ -145,15 +145,15 @@ pub(crate) fn event_queue() -> (Arc<Queue<Event>>, Receiver<Event>) {
 }
 
 /// Queues an event, or counts it in [`Event::Lagged`] if the queue is full.
-pub(crate) fn push(listener: &Queue<Event>, event: Event) {
+pub(crate) fn push(stream_queue: &Queue<Event>, event: Event) {
     if matches!(
         event,
         Event::Disconnected { .. } | Event::Reconnected { .. }
     ) {
-        return listener.edit_markers(|items| items.push_back(event));
+        return stream_queue.edit_markers(|items| items.push_back(event));
     }
-    if listener.push(event).is_err() {
-        listener.edit_markers(|items| match items.back_mut() {
+    if stream_queue.push(event).is_err() {
+        stream_queue.edit_markers(|items| match items.back_mut() {
             Some(Event::Lagged(count)) => *count += 1,
             _ => items.push_back(Event::Lagged(1)),
         });

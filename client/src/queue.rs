@@ -36,7 +36,7 @@ pub(crate) struct Queue<T> {
 struct State<T> {
     items: VecDeque<T>,
     bytes: usize,
-    waker: Option<Waker>,
+    consumer_waker: Option<Waker>,
     /// Wakes a producer that is waiting for capacity.
     producer_waker: Option<Waker>,
     /// Whether the producer has finished. The consumer still receives the remaining items.
@@ -44,7 +44,7 @@ struct State<T> {
     /// The error that ended the queue.
     error: Option<ProtocolError>,
     /// Whether the receiver has been dropped.
-    abandoned: bool,
+    receiver_dropped: bool,
 }
 
 /// The consumer's side of a queue.
@@ -62,11 +62,11 @@ pub(crate) fn queue<T: QueueItem>(
     let state = State {
         items: VecDeque::new(),
         bytes: 0,
-        waker: None,
+        consumer_waker: None,
         producer_waker: None,
         ended: false,
         error: None,
-        abandoned: false,
+        receiver_dropped: false,
     };
     let queue = Arc::new(Queue {
         state: Mutex::new(state),
@@ -86,7 +86,7 @@ impl<T: QueueItem> Queue<T> {
     /// Adds an item, or returns it if the queue is full.
     pub(crate) fn push(&self, item: T) -> Result<(), T> {
         let mut state = self.state.lock();
-        if state.ended || state.abandoned {
+        if state.ended || state.receiver_dropped {
             return Ok(());
         }
         // An empty queue accepts an item of any size.
@@ -103,7 +103,7 @@ impl<T: QueueItem> Queue<T> {
     /// the caller should await [`Self::wait_for_capacity`].
     pub(crate) fn force_push(&self, item: T) -> bool {
         let mut state = self.state.lock();
-        if state.ended || state.abandoned {
+        if state.ended || state.receiver_dropped {
             return false;
         }
         state.bytes += item.cost();
@@ -122,7 +122,7 @@ impl<T: QueueItem> Queue<T> {
     pub(crate) async fn wait_for_capacity(&self) {
         let poll_capacity = |cx: &mut Context<'_>| {
             let mut state = self.state.lock();
-            if state.ended || state.abandoned || !self.is_full(&state, 0) {
+            if state.ended || state.receiver_dropped || !self.is_full(&state, 0) {
                 return Poll::Ready(());
             }
             state.producer_waker = Some(cx.waker().clone());
@@ -135,7 +135,7 @@ impl<T: QueueItem> Queue<T> {
     /// remove markers, whose cost is zero.
     pub(crate) fn edit_markers(&self, edit: impl FnOnce(&mut VecDeque<T>)) {
         let mut state = self.state.lock();
-        if !state.ended && !state.abandoned {
+        if !state.ended && !state.receiver_dropped {
             edit(&mut state.items);
             wake(state);
         }
@@ -154,14 +154,14 @@ impl<T: QueueItem> Queue<T> {
     }
 
     /// Returns `true` if the receiver has been dropped.
-    pub(crate) fn is_abandoned(&self) -> bool {
-        self.state.lock().abandoned
+    pub(crate) fn is_receiver_dropped(&self) -> bool {
+        self.state.lock().receiver_dropped
     }
 }
 
 /// Releases the lock, then wakes the consumer.
 fn wake<T>(mut state: parking_lot::MutexGuard<'_, State<T>>) {
-    let waker = state.waker.take();
+    let waker = state.consumer_waker.take();
     drop(state);
     if let Some(waker) = waker {
         waker.wake();
@@ -195,7 +195,7 @@ impl<T: QueueItem + Unpin> Stream for Receiver<T> {
             Some(item) => Poll::Ready(Some(item)),
             None if state.ended => Poll::Ready(None),
             None => {
-                state.waker = Some(cx.waker().clone());
+                state.consumer_waker = Some(cx.waker().clone());
                 Poll::Pending
             }
         }
@@ -226,8 +226,11 @@ impl<T> Receiver<T> {
 impl<T> Drop for Receiver<T> {
     fn drop(&mut self) {
         let mut state = self.queue.state.lock();
-        state.abandoned = true;
-        let remaining = (std::mem::take(&mut state.items), state.waker.take());
+        state.receiver_dropped = true;
+        let remaining = (
+            std::mem::take(&mut state.items),
+            state.consumer_waker.take(),
+        );
         let producer_waker = state.producer_waker.take();
         // Drop the items outside the lock, because their destructors may run arbitrary code.
         drop(state);
@@ -291,7 +294,7 @@ mod tests {
     fn items_are_discarded_after_receiver_is_dropped() {
         let (queue, receiver) = queue::<Vec<u8>>(1, 10);
         drop(receiver);
-        assert!(queue.is_abandoned());
+        assert!(queue.is_receiver_dropped());
         for _ in 0..5 {
             assert!(queue.push(vec![1]).is_ok());
         }

@@ -18,8 +18,8 @@ use std::time::{Duration, Instant};
 /// overhead per packet.
 struct Row {
     servers: usize,
-    quiet: (f64, f64),
-    loads: (f64, f64),
+    idle_traffic: (f64, f64),
+    traffic_with_load_reports: (f64, f64),
     join_s: Vec<f64>,
     detect_s: Vec<f64>,
     wall_s: f64,
@@ -34,7 +34,7 @@ fn network_conditions() -> Conditions {
 }
 
 /// Returns the bytes and packets sent per server per second.
-fn measure_traffic(cluster: &mut SimCluster, seconds: u64, loads: bool) -> (f64, f64) {
+fn measure_traffic(cluster: &mut SimCluster, seconds: u64, report_load: bool) -> (f64, f64) {
     let sum = |cluster: &SimCluster| {
         let traffic = cluster
             .active_servers()
@@ -50,7 +50,7 @@ fn measure_traffic(cluster: &mut SimCluster, seconds: u64, loads: bool) -> (f64,
         // Each server reports its load every five seconds, staggered.
         for server in servers
             .iter()
-            .filter(|s| loads && (**s as u64 + tick).is_multiple_of(50))
+            .filter(|s| report_load && (**s as u64 + tick).is_multiple_of(50))
         {
             cluster.with_membership(*server, |m, now| {
                 m.set_load(
@@ -77,8 +77,9 @@ fn measure(servers: usize, seconds: u64, warmup_s: u64, trials: u64) -> Row {
     let started = Instant::now();
     let mut cluster = SimCluster::start_converged(1, servers, network_conditions());
     cluster.run_for(Duration::from_secs(warmup_s));
-    let quiet = measure_traffic(&mut cluster, seconds, false);
-    let loads = measure_traffic(&mut cluster, seconds, true);
+    let idle_traffic = measure_traffic(&mut cluster, seconds, /* report_load */ false);
+    let traffic_with_load_reports =
+        measure_traffic(&mut cluster, seconds, /* report_load */ true);
 
     let (mut join_s, mut detect_s) = (Vec::new(), Vec::new());
     let limit = Duration::from_secs(120);
@@ -115,8 +116,8 @@ fn measure(servers: usize, seconds: u64, warmup_s: u64, trials: u64) -> Row {
     detect_s.sort_by(f64::total_cmp);
     Row {
         servers,
-        quiet,
-        loads,
+        idle_traffic,
+        traffic_with_load_reports,
         join_s,
         detect_s,
         wall_s: started.elapsed().as_secs_f64(),
@@ -145,10 +146,10 @@ fn main() {
         println!(
             "{:7}  {:9.0} ({:9.1})  {:14.0} ({:9.1})  {:6.2}/{:6.2}  {:7.2}/{:5.2}/{:5.2}  {:6.1}",
             row.servers,
-            row.quiet.0,
-            row.quiet.1,
-            row.loads.0,
-            row.loads.1,
+            row.idle_traffic.0,
+            row.idle_traffic.1,
+            row.traffic_with_load_reports.0,
+            row.traffic_with_load_reports.1,
             quantile(&row.join_s, 0.5),
             quantile(&row.join_s, 1.0),
             quantile(&row.detect_s, 0.5),
@@ -158,10 +159,10 @@ fn main() {
         );
         rows.push(serde_json::json!({
             "servers": row.servers,
-            "quiet_bytes_per_s": row.quiet.0,
-            "quiet_packets_per_s": row.quiet.1,
-            "loads_bytes_per_s": row.loads.0,
-            "loads_packets_per_s": row.loads.1,
+            "quiet_bytes_per_s": row.idle_traffic.0,
+            "quiet_packets_per_s": row.idle_traffic.1,
+            "loads_bytes_per_s": row.traffic_with_load_reports.0,
+            "loads_packets_per_s": row.traffic_with_load_reports.1,
             "join_s": row.join_s,
             "detect_s": row.detect_s,
         }));

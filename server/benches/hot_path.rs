@@ -51,12 +51,12 @@ fn input(encoding: Encoding) -> Vec<u8> {
     unit.repeat(MESSAGES)
 }
 
-fn decode<'a>(bytes: &'a [u8], mut unit: impl FnMut(Encoding, &'a [u8])) {
+fn decode<'a>(bytes: &'a [u8], mut on_unit: impl FnMut(Encoding, &'a [u8])) {
     let (mut decoder, limits, mut used) = (Decoder::default(), Limits::default(), 0);
     while let Decoded::Unit(body, length) = decoder.decode(&bytes[used..], &limits) {
         used += length;
         if let Some(encoding) = decoder.encoding() {
-            unit(encoding, body);
+            on_unit(encoding, body);
         }
     }
 }
@@ -78,12 +78,12 @@ fn decode_and_parse(bencher: Bencher, encoding: Encoding) {
 /// Like `decode_and_parse`, but with the cached command prefix that speeds up repeated publishes to
 /// one channel.
 #[divan::bench(args = Encoding::ALL)]
-fn decode_with_head(bencher: Bencher, encoding: Encoding) {
+fn decode_with_cached_prefix(bencher: Bencher, encoding: Encoding) {
     let bytes = input(encoding);
-    let mut head = PublishPrefix::default();
+    let mut prefix = PublishPrefix::default();
     decode(&bytes, |encoding, unit| {
         if let Some(Ok(command)) = encoding.parse(unit) {
-            head.update(unit, &command);
+            prefix.update(unit, &command);
         }
     });
     let bencher = bencher
@@ -94,7 +94,7 @@ fn decode_with_head(bencher: Bencher, encoding: Encoding) {
         decode(black_box(&bytes), |encoding, unit| {
             let _ = black_box(
                 utf8.text(unit)
-                    .and_then(|unit| head.match_exact(encoding, unit)),
+                    .and_then(|unit| prefix.match_exact(encoding, unit)),
             );
         })
     });
@@ -267,7 +267,7 @@ fn link() -> (Encryptor, Decryptor) {
         version: "1".to_owned(),
     };
     let (a, b) = (member(1), member(2));
-    let local = |me| HandshakeConfig {
+    let config_for = |me| HandshakeConfig {
         keys: &keys,
         me,
         is_local: false,
@@ -278,9 +278,9 @@ fn link() -> (Encryptor, Decryptor) {
             .expect("within size limit")
             .expect("complete message")
     };
-    let (initiator, hello) = Initiator::new(local(&a), b.id).expect("random bytes");
+    let (initiator, hello) = Initiator::new(config_for(&a), b.id).expect("random bytes");
     let mut response = Vec::new();
-    let responder = Responder::new(local(&b), &unframe(hello), |_| Ok(()), &mut response);
+    let responder = Responder::new(config_for(&b), &unframe(hello), |_| Ok(()), &mut response);
     let (session_a, proof) = initiator.finish(&unframe(response)).expect("same secret");
     let session_b = responder
         .and_then(|responder| responder.finish(&unframe(proof)))
@@ -292,13 +292,14 @@ fn link() -> (Encryptor, Decryptor) {
 #[divan::bench(args = [1024, 16 * 1024, 64 * 1024])]
 fn seal_and_open_records(bencher: Bencher, size: usize) {
     let plaintext = vec![7; size];
-    let (mut seal, mut open) = link();
-    let (mut wire, mut opened) = (Vec::new(), Vec::new());
+    let (mut encryptor, mut decryptor) = link();
+    let (mut wire, mut decrypted) = (Vec::new(), Vec::new());
     bencher.counter(BytesCount::new(size)).bench_local(|| {
-        opened.clear();
-        seal.encrypt(&[black_box(&plaintext[..])], &mut wire);
-        open.decrypt(&mut wire, &mut opened)
+        decrypted.clear();
+        encryptor.encrypt(&[black_box(&plaintext[..])], &mut wire);
+        decryptor
+            .decrypt(&mut wire, &mut decrypted)
             .expect("record is intact");
-        black_box(opened.len())
+        black_box(decrypted.len())
     });
 }

@@ -26,13 +26,13 @@ fn version_flag_prints_version() {
 #[test]
 fn help_lists_options_and_exit_codes() {
     let help = hubbubd("--help");
-    for part in [
+    for expected in [
         "--listen",
         "--data-dir",
         "--config",
         "HUBBUB_LISTEN",
         "Exit codes",
     ] {
-        assert!(help.contains(part), "no {part} in:\n{help}");
+        assert!(help.contains(expected), "no {expected} in:\n{help}");
     }
 }

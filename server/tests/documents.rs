@@ -61,7 +61,7 @@ fn option_table(is_legacy: bool) -> String {
         .filter(|option| option.is_legacy == is_legacy)
     {
         let (value, default, about) = (
-            escape_cell(option.value),
+            escape_cell(option.placeholder),
             escape_cell(option.default),
             escape_cell(option.about),
         );

@@ -461,7 +461,7 @@ fn members_beyond_limit_are_rejected() {
         "lost join requests are retried"
     );
     let me = cluster.membership(1).me().clone();
-    let others = (100..100 + MAX_MEMBERS).map(|n| {
+    let extra_members = (100..100 + MAX_MEMBERS).map(|n| {
         let id = uuid::Uuid::from_u128(n as u128);
         Member {
             id,
@@ -470,7 +470,7 @@ fn members_beyond_limit_are_rejected() {
             ..me.clone()
         }
     });
-    cluster.with_membership(0, |m, now| m.add_members(now, others));
+    cluster.with_membership(0, |m, now| m.add_members(now, extra_members));
     let rejected_before = cluster.membership(0).traffic().packets_rejected;
     cluster.start_server(2, &[0]);
     cluster.run_for(Duration::from_millis(500));
@@ -524,25 +524,25 @@ proptest! {
     fn arbitrary_authenticated_payload_does_not_panic(
         bytes in prop::collection::vec(any::<u8>(), 0..1400),
         changes in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..8),
-        cut in any::<prop::sample::Index>(),
-        random in any::<bool>(),
+        truncate_at in any::<prop::sample::Index>(),
+        use_random_bytes in any::<bool>(),
     ) {
         let mut cluster = SimCluster::start(25, 3, Conditions::default());
         cluster.captured = Some(Vec::new());
         cluster.run_for(Duration::from_millis(1500));
         let (from, _, packet) = cluster.captured.take().unwrap().pop().unwrap();
-        let (mut head, mut data) = keys().open_packet(&packet).unwrap();
-        if random {
+        let (mut header, mut data) = keys().open_packet(&packet).unwrap();
+        if use_random_bytes {
             data = bytes;
         } else {
             for (index, byte) in &changes {
                 let index = index.index(data.len());
                 data[index] = *byte;
             }
-            data.truncate(1 + cut.index(data.len()));
+            data.truncate(1 + truncate_at.index(data.len()));
         }
-        head.sequence += 1000;
-        let packet = keys().seal_packet([1; 24], head, &data);
+        header.sequence += 1000;
+        let packet = keys().seal_packet([1; 24], header, &data);
         for server in 0..3 {
             let _ = cluster.with_membership(server, |m, now| m.handle_packet(now, from, &packet));
         }

@@ -23,7 +23,7 @@ use std::time::{Duration, Instant};
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 static DISCONNECTS: AtomicUsize = AtomicUsize::new(0);
-static FAIL_START: AtomicBool = AtomicBool::new(false);
+static PANIC_ON_CONNECT: AtomicBool = AtomicBool::new(false);
 
 /// A protocol that broadcasts each line and then panics in the callback that the line names.
 struct FaultyProtocol {
@@ -94,7 +94,7 @@ fn serve() -> (SocketAddr, Arc<Writer>) {
         format: &format::TEXT,
         detectors: Vec::new(),
         default_protocol: Box::new(move |client, _| {
-            assert!(!FAIL_START.swap(false, Ordering::SeqCst));
+            assert!(!PANIC_ON_CONNECT.swap(false, Ordering::SeqCst));
             Box::new(FaultyProtocol {
                 server: server.clone(),
                 client: client.clone(),
@@ -120,10 +120,10 @@ fn handler_panic_closes_only_its_own_connection() {
         stream.write_all(line.as_bytes()).unwrap();
         stream
     };
-    let mut bystander = BufReader::new(connect("ready\n")).lines();
-    assert_eq!(bystander.next().unwrap().unwrap(), "ready");
+    let mut healthy_client = BufReader::new(connect("ready\n")).lines();
+    assert_eq!(healthy_client.next().unwrap().unwrap(), "ready");
 
-    FAIL_START.store(true, Ordering::SeqCst);
+    PANIC_ON_CONNECT.store(true, Ordering::SeqCst);
     assert!(
         std::io::read_to_string(connect(""))
             .unwrap()
@@ -147,7 +147,7 @@ fn handler_panic_closes_only_its_own_connection() {
         let mut received = String::new();
         stream.read_to_string(&mut received).expect(fault);
         assert!(!received.contains("partial"), "{received}");
-        assert_eq!(bystander.next().unwrap().unwrap(), *fault);
+        assert_eq!(healthy_client.next().unwrap().unwrap(), *fault);
 
         let deadline = Instant::now() + TIMEOUT;
         while writer.sockets.count() > 1 {

@@ -111,8 +111,8 @@ fn status_and_shutdown_control_running_server() {
     assert_eq!(run(data, &["status"]).0, Some(1));
     assert_eq!(run(data, &["shutdown"]).0, Some(1));
 
-    let mut hub = ServerProcess::start(data, &["--name", "alpha"]);
-    let pid = hub.child.id().to_string();
+    let mut server = ServerProcess::start(data, &["--name", "alpha"]);
+    let pid = server.child.id().to_string();
     assert_eq!(
         std::fs::read_to_string(data.join("hubbubd.pid"))
             .unwrap()
@@ -124,7 +124,7 @@ fn status_and_shutdown_control_running_server() {
     for line in [
         format!("pid       {pid}"),
         "name      alpha".into(),
-        format!("address   {}", hub.addr),
+        format!("address   {}", server.addr),
     ] {
         assert!(text.lines().any(|l| l == line), "{text}");
     }
@@ -139,7 +139,7 @@ fn status_and_shutdown_control_running_server() {
     assert_eq!(code, Some(1));
     for output in [&log, &stderr] {
         assert!(
-            output.contains(&format!("pid {pid}, alpha at {}", hub.addr)),
+            output.contains(&format!("pid {pid}, alpha at {}", server.addr)),
             "{output}"
         );
     }
@@ -149,7 +149,7 @@ fn status_and_shutdown_control_running_server() {
         (code, text),
         (Some(0), format!("hubbubd (pid {pid}) stopped\n"))
     );
-    assert!(hub.wait().success());
+    assert!(server.wait().success());
     assert!(!data.join("hubbubd.pid").exists() && !data.join("hubbubd.pid.json").exists());
     assert_eq!(run(data, &["status"]).0, Some(1));
 }
@@ -157,9 +157,9 @@ fn status_and_shutdown_control_running_server() {
 #[test]
 fn crash_is_reported_and_restart_succeeds() {
     let dir = tempfile::tempdir().unwrap();
-    let mut hub = ServerProcess::start(dir.path(), &[]);
-    hub.child.kill().unwrap();
-    hub.child.wait().unwrap();
+    let mut server = ServerProcess::start(dir.path(), &[]);
+    server.child.kill().unwrap();
+    server.child.wait().unwrap();
     let (code, text, _) = run(dir.path(), &["status"]);
     assert_eq!(
         (code, text.contains("left behind by a crash")),
@@ -171,14 +171,14 @@ fn crash_is_reported_and_restart_succeeds() {
         Some(1),
         "a stale pid is not signaled"
     );
-    let _next = ServerProcess::start(dir.path(), &[]);
+    let _restarted = ServerProcess::start(dir.path(), &[]);
     assert_eq!(run(dir.path(), &["status"]).0, Some(0));
 }
 
 #[test]
 fn failed_start_preserves_operator_token() {
     let dir = tempfile::tempdir().unwrap();
-    let _hub = ServerProcess::start(dir.path(), &[]);
+    let _server = ServerProcess::start(dir.path(), &[]);
     let token = || std::fs::read_to_string(dir.path().join("operator.token")).unwrap();
     let before = token();
 
@@ -195,8 +195,8 @@ fn failed_start_preserves_operator_token() {
 #[test]
 fn suspended_server_is_reported_as_unresponsive() {
     let dir = tempfile::tempdir().unwrap();
-    let hub = ServerProcess::start(dir.path(), &[]);
-    let pid = rustix::process::Pid::from_child(&hub.child);
+    let server = ServerProcess::start(dir.path(), &[]);
+    let pid = rustix::process::Pid::from_child(&server.child);
     rustix::process::kill_process(pid, rustix::process::Signal::STOP).unwrap();
     // Signal delivery is asynchronous. This returns once all threads have stopped.
     rustix::process::waitpid(Some(pid), rustix::process::WaitOptions::UNTRACED).unwrap();
@@ -220,13 +220,14 @@ fn suspended_server_is_reported_as_unresponsive() {
 #[test]
 fn json_log_is_valid_and_flushed_on_exit() {
     let dir = tempfile::tempdir().unwrap();
-    let mut hub = ServerProcess::start(
+    let mut server = ServerProcess::start(
         dir.path(),
         &["--log-level", "debug", "--log-format", "json"],
     );
     assert_eq!(run(dir.path(), &["shutdown"]).0, Some(0));
     let mut log = String::new();
-    hub.child
+    server
+        .child
         .stdout
         .take()
         .unwrap()
@@ -251,10 +252,10 @@ fn json_log_is_valid_and_flushed_on_exit() {
 #[test]
 fn server_survives_closed_stdout() {
     let dir = tempfile::tempdir().unwrap();
-    let mut hub = ServerProcess::start(dir.path(), &["--log-level", "trace"]);
+    let mut server = ServerProcess::start(dir.path(), &["--log-level", "trace"]);
     // Close the pipe after one line, like `hubbubd | head -1`.
     let mut first = String::new();
-    BufReader::new(hub.child.stdout.take().unwrap())
+    BufReader::new(server.child.stdout.take().unwrap())
         .read_line(&mut first)
         .unwrap();
     assert!(first.ends_with('\n'));
@@ -262,7 +263,7 @@ fn server_survives_closed_stdout() {
         assert_eq!(run(dir.path(), &["status"]).0, Some(0));
     }
     assert_eq!(run(dir.path(), &["shutdown"]).0, Some(0));
-    assert!(hub.wait().success());
+    assert!(server.wait().success());
 }
 
 #[test]
@@ -270,13 +271,13 @@ fn full_stdout_pipe_does_not_block_server() {
     // Each connection logs at least one line, so this overflows a 64 KiB pipe.
     const CONNECTIONS: usize = 1_500;
     let dir = tempfile::tempdir().unwrap();
-    let mut hub = ServerProcess::start(dir.path(), &["--log-level", "trace"]);
+    let mut server = ServerProcess::start(dir.path(), &["--log-level", "trace"]);
     for _ in 0..CONNECTIONS {
-        TcpStream::connect(hub.addr).unwrap();
+        TcpStream::connect(server.addr).unwrap();
     }
 
     // `status` times out after 2 s, so wait until the hub has accepted the backlog.
-    let mut last = TcpStream::connect(hub.addr).unwrap();
+    let mut last = TcpStream::connect(server.addr).unwrap();
     last.set_read_timeout(Some(TIMEOUT)).unwrap();
     last.write_all(b"ping\n").unwrap();
     assert_eq!(
@@ -286,9 +287,10 @@ fn full_stdout_pipe_does_not_block_server() {
 
     assert_eq!(run(dir.path(), &["status"]).0, Some(0));
     assert_eq!(run(dir.path(), &["shutdown"]).0, Some(0));
-    assert!(hub.wait().success());
+    assert!(server.wait().success());
     let mut log = Vec::new();
-    hub.child
+    server
+        .child
         .stdout
         .take()
         .unwrap()

@@ -105,20 +105,18 @@ impl ToyProtocol {
 
 impl Protocol for ToyProtocol {
     fn on_data(&mut self, turn: &mut TurnContext, input: Input<'_>) -> usize {
-        let (unread, mut used) = (input.unread(), 0);
-        while let Some(colon) = unread[used..].iter().position(|byte| *byte == b':') {
-            let head = std::str::from_utf8(&unread[used..used + colon])
+        let (unread, mut consumed) = (input.unread(), 0);
+        while let Some(colon) = unread[consumed..].iter().position(|byte| *byte == b':') {
+            let length_prefix = std::str::from_utf8(&unread[consumed..consumed + colon])
                 .ok()
-                .and_then(|head| head.parse().ok());
-            let Some(length) = head.filter(|length: &usize| *length < 1000) else {
-                self.server.hub.close(
-                    &self.client,
-                    CloseReason::ByClient("invalid netstring"),
-                    turn,
-                );
+                .and_then(|length_prefix| length_prefix.parse().ok());
+            let Some(length) = length_prefix.filter(|length: &usize| *length < 1000) else {
+                self.server
+                    .hub
+                    .close(&self.client, CloseReason::Silent("invalid netstring"), turn);
                 return unread.len();
             };
-            let start = used + colon + 1;
+            let start = consumed + colon + 1;
             let Some(body) = unread
                 .get(start..start + length)
                 .filter(|_| unread.len() > start + length)
@@ -128,9 +126,9 @@ impl Protocol for ToyProtocol {
             if let Err(error) = self.execute(&String::from_utf8_lossy(body), turn) {
                 self.server.hub.send_error(&self.client, None, &error, turn);
             }
-            used = start + length + 1;
+            consumed = start + length + 1;
         }
-        used
+        consumed
     }
 
     fn is_finished(&self) -> bool {
@@ -197,9 +195,11 @@ impl Connection {
     }
 
     fn recv(&mut self) -> String {
-        let mut head = Vec::new();
-        self.0.read_until(b':', &mut head).expect("a length");
-        let length: usize = String::from_utf8_lossy(&head)
+        let mut length_prefix = Vec::new();
+        self.0
+            .read_until(b':', &mut length_prefix)
+            .expect("a length");
+        let length: usize = String::from_utf8_lossy(&length_prefix)
             .trim_end_matches(':')
             .parse()
             .expect("a number");
@@ -212,7 +212,7 @@ impl Connection {
 #[test]
 fn custom_protocol_works_through_public_api() {
     let [toy, native] = serve();
-    let [mut ann, mut bob, mut script] = [toy; 3].map(Connection::open);
+    let [mut ann, mut bob, mut publisher] = [toy; 3].map(Connection::open);
     ann.send("sub 7 builds.*");
     bob.send("sub 9 builds.512");
 
@@ -222,7 +222,7 @@ fn custom_protocol_works_through_public_api() {
         while client.recv() != format!("msg {number} builds.512 {number} is ready") {}
     }
 
-    script.send("pub builds.512 failed");
+    publisher.send("pub builds.512 failed");
     let next_message = |client: &mut Connection| {
         std::iter::repeat_with(|| client.recv()).find(|m| !m.ends_with("ready"))
     };
@@ -236,8 +236,8 @@ fn custom_protocol_works_through_public_api() {
     );
 
     // The toy protocol shares permissions and channels with all other protocols.
-    script.send("pub $sys.client.opened forged");
-    assert_eq!(script.recv(), "no not-allowed");
+    publisher.send("pub $sys.client.opened forged");
+    assert_eq!(publisher.recv(), "no not-allowed");
     let mut native_client = Connection::open(native).0;
     native_client
         .get_mut()

@@ -38,9 +38,9 @@ fn main() -> ExitCode {
 
             let worst = workload.measure(Clock::Wall);
             let limit = workload.limit * args.scale;
-            let is_late = worst.iter().any(|latency| *latency > limit);
+            let exceeds_limit = worst.iter().any(|latency| *latency > limit);
             measured += 1;
-            failed += usize::from(is_late);
+            failed += usize::from(exceeds_limit);
 
             let columns = worst
                 .map(|latency| format!("{:8.1}", latency.as_secs_f64() * 1e3))
@@ -48,7 +48,7 @@ fn main() -> ExitCode {
             println!(
                 "{columns}{:8}  {}  {name}",
                 limit.as_millis(),
-                if is_late { "FAIL" } else { "ok  " }
+                if exceeds_limit { "FAIL" } else { "ok  " }
             );
         }
     }

@@ -29,13 +29,13 @@ impl Canary {
         subscriber.call("subscribe canary.song").ok();
 
         let stop = Arc::new(AtomicBool::new(false));
-        let stopped = stop.clone();
+        let should_stop = stop.clone();
         let process = hub.process();
 
         let run = move || {
             let mut stalls = Vec::new();
             // Send at least one message, however short the attack was.
-            while stalls.is_empty() || !stopped.load(Ordering::Relaxed) {
+            while stalls.is_empty() || !should_stop.load(Ordering::Relaxed) {
                 let started = Instant::now();
                 let stall = process.stall(|| {
                     publisher.call("publish canary.song tweet").ok();

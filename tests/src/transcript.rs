@@ -90,7 +90,7 @@ mod tests {
     use super::matches;
 
     #[test]
-    fn ellipsis_is_only_wildcard() {
+    fn only_ellipsis_acts_as_wildcard() {
         assert!(matches("ok", "ok") && !matches("ok", "ok 1") && !matches("ok 1", "ok"));
         assert!(matches("a…c", "abc") && matches("a…c", "ac") && !matches("a…c", "acd"));
         assert!(matches("…b…d", "abcd") && !matches("…b…d", "dcb") && matches("…", ""));

@@ -88,16 +88,16 @@ fn check_redelivery_after_disconnect(servers: usize) {
     let unacked = data(&first.message());
     drop(first);
 
-    let mut attempts = 0;
+    let mut redelivery_attempt = 0;
     while done.len() < JOBS {
         let job = second.message();
         if data(&job) == unacked {
-            attempts = job.get("attempt").as_u64().unwrap();
+            redelivery_attempt = job.get("attempt").as_u64().unwrap();
         }
         assert!(done.insert(data(&job)), "job delivered twice: {job:?}");
         ack(&mut second, &job);
     }
-    assert_eq!((done, attempts), (published, 2));
+    assert_eq!((done, redelivery_attempt), (published, 2));
     wait_idle(cluster.hub(0));
 }
 
@@ -178,12 +178,12 @@ fn failed_exec_command_is_retried() {
     wait_idle(&hub);
 }
 
-fn offline_group_keeps_jobs_across_crash(disk: &Storage) {
-    let start = || disk.hub().start();
+fn offline_group_keeps_jobs_across_crash(storage: &Storage) {
+    let start = || storage.hub().start();
     let first = start();
     drop(join_group(&first));
     let published = publish_jobs(std::slice::from_ref(&first));
-    assert_eq!(count_jobs(disk), JOBS);
+    assert_eq!(count_jobs(storage), JOBS);
     first.kill();
 
     let mut second = start();
@@ -207,8 +207,8 @@ fn offline_group_keeps_jobs_across_crash(disk: &Storage) {
     bob.assert_no_events();
 }
 
-fn durable_channel_keeps_jobs_across_immediate_crash(disk: &Storage) {
-    let start = || disk.hub().start();
+fn durable_channel_keeps_jobs_across_immediate_crash(storage: &Storage) {
+    let start = || storage.hub().start();
     let first = start();
     first
         .client(Encoding::Json)
@@ -226,8 +226,8 @@ fn durable_channel_keeps_jobs_across_immediate_crash(disk: &Storage) {
     bob.assert_no_events();
 }
 
-fn count_jobs(disk: &Storage) -> usize {
-    disk.sql("SELECT count(*) FROM job JOIN consumer_group USING (queue)")[0]
+fn count_jobs(storage: &Storage) -> usize {
+    storage.sql("SELECT count(*) FROM job JOIN consumer_group USING (queue)")[0]
         .parse()
         .unwrap()
 }
@@ -271,7 +271,7 @@ fn only_leases_of_killed_server_expire() {
         let job = client.message();
         (client, job)
     };
-    let ((mut survivor, slow), _victim) = (lease_job(1, "slow"), lease_job(0, "stranded"));
+    let ((mut survivor, slow_job), _victim) = (lease_job(1, "slow"), lease_job(0, "stranded"));
     let mut bob = join_group(cluster.hub(1));
     assert_eq!(publisher.call("groups").json()["groups"][0]["members"], 3);
     cluster.kill(0);
@@ -282,12 +282,12 @@ fn only_leases_of_killed_server_expire() {
         (data(&job).as_str(), job.get("attempt").as_u64()),
         ("stranded", Some(2))
     );
-    ack(&mut survivor, &slow);
+    ack(&mut survivor, &slow_job);
 }
 
-fn large_backlog_is_stored_while_workers_are_offline(disk: &Storage) {
+fn large_backlog_is_stored_while_workers_are_offline(storage: &Storage) {
     const LINES: usize = 150_000;
-    let hub = disk.hub().start();
+    let hub = storage.hub().start();
     create_empty_group(&hub);
     let mut program = Program::hubbub(&hub, ["pub", "jobs", "-"]);
     let lines: String = (0..LINES).map(|n| format!("{n}\n")).collect();
@@ -295,7 +295,7 @@ fn large_backlog_is_stored_while_workers_are_offline(disk: &Storage) {
     program.finish().ok();
     let groups = hub.client(Encoding::Json).call("groups").json()["groups"].clone();
     assert_eq!(groups[0]["waiting"], LINES);
-    assert_eq!(count_jobs(disk), LINES);
+    assert_eq!(count_jobs(storage), LINES);
 }
 
 #[test]

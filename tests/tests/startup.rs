@@ -186,7 +186,7 @@ fn registered_servers(user: &User) -> usize {
 
 /// Re-runs the current test in a network namespace, where the default ports are free. Returns
 /// `Some` only in the child process.
-fn isolated() -> Option<()> {
+fn rerun_in_network_namespace() -> Option<()> {
     const CHILD: &str = "STARTUP_ISOLATED";
     if std::env::var_os(CHILD).is_some() {
         return Some(());
@@ -219,7 +219,7 @@ fn isolated() -> Option<()> {
 
 #[test]
 fn second_server_gets_own_name_ports_and_directory() {
-    let Some(()) = isolated() else {
+    let Some(()) = rerun_in_network_namespace() else {
         return;
     };
     let user = User::new();
@@ -273,12 +273,12 @@ fn second_server_gets_own_name_ports_and_directory() {
 
 #[test]
 fn busy_port_is_skipped_unless_explicitly_configured() {
-    let Some(()) = isolated() else {
+    let Some(()) = rerun_in_network_namespace() else {
         return;
     };
     let user = User::new();
     // Binding UDP is enough, because the peer port must be free for both TCP and UDP.
-    let client = std::net::TcpListener::bind("127.0.0.1:7411").unwrap();
+    let tcp = std::net::TcpListener::bind("127.0.0.1:7411").unwrap();
     let udp = std::net::UdpSocket::bind("127.0.0.1:7412").unwrap();
     let server = user.start(&[]);
     assert_eq!(
@@ -305,7 +305,7 @@ fn busy_port_is_skipped_unless_explicitly_configured() {
         1,
         "servers that failed to start must not be registered"
     );
-    drop((client, udp));
+    drop((tcp, udp));
 }
 
 #[test]
@@ -605,7 +605,7 @@ fn start_impostor(hub: SocketAddr) -> (SocketAddr, Arc<Mutex<Vec<u8>>>) {
 }
 
 #[test]
-fn until_stdin_ends_stops_server_on_eof() {
+fn stdin_eof_stops_server_if_configured() {
     let user = User::new();
     let mut command = user.hubbubd(&[&FREE_PORTS[..], &["--until-stdin-ends"]].concat());
     let ready = user.dir.path().join("ready");

@@ -325,17 +325,17 @@ fn protocols_do_not_import_each_other() {
         (rest.len() >= depth).then(|| rest[..depth].join("/"))
     };
     for (path, file) in &files {
-        let Some(own) = protocol(&file.module) else {
+        let Some(importer) = protocol(&file.module) else {
             continue;
         };
-        for other in file.paths.iter().filter_map(|path| protocol(path)) {
+        for imported in file.paths.iter().filter_map(|path| protocol(path)) {
             // Code shared by the legacy protocols is defined in the `legacy` module itself.
-            let is_item = |rest: &str| !rest.contains(char::is_lowercase);
-            let is_shared =
-                own.starts_with("legacy/") && other.strip_prefix("legacy/").is_some_and(is_item);
+            let is_constant = |rest: &str| !rest.contains(char::is_lowercase);
+            let is_shared = importer.starts_with("legacy/")
+                && imported.strip_prefix("legacy/").is_some_and(is_constant);
             assert!(
-                other == own || is_shared,
-                "{} imports {other}",
+                imported == importer || is_shared,
+                "{} imports {imported}",
                 path.display()
             );
         }

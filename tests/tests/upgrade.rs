@@ -125,9 +125,12 @@ impl Fixture {
             }
         }
 
-        let mut narrow = login(hub, self.token("narrow"));
-        narrow.call("publish téam.builds allowed").ok();
-        assert_eq!(narrow.call("publish téam.new x").code(), "not-allowed");
+        let mut scoped_client = login(hub, self.token("narrow"));
+        scoped_client.call("publish téam.builds allowed").ok();
+        assert_eq!(
+            scoped_client.call("publish téam.new x").code(),
+            "not-allowed"
+        );
 
         let mut anonymous = hub.client(Encoding::Json);
         anonymous.call("subscribe status").ok();
@@ -281,7 +284,7 @@ fn history(hub: &Hub, channel: &str) -> Vec<Value> {
 }
 
 /// An SQL condition that matches the channels whose retention is unchanged from the fixture.
-const SAME_RETENTION: &str = "kept AND (name = 'audit' AND keep_ms IS NULL
+const RETENTION_IS_UNCHANGED: &str = "kept AND (name = 'audit' AND keep_ms IS NULL
     OR name = 'téam.ops' AND keep_ms = 3153600000000 AND keep_bytes = 1048576)";
 
 /// The versions with single-server fixtures. `72804867` is the first commit in which servers share
@@ -297,7 +300,7 @@ fn sqlite_data_survives_upgrade() {
 
         let database =
             rusqlite::Connection::open(fixture.root.path().join("alpha/hubbub.db")).unwrap();
-        let count = format!("SELECT count(*) FROM channel WHERE {SAME_RETENTION}");
+        let count = format!("SELECT count(*) FROM channel WHERE {RETENTION_IS_UNCHANGED}");
         assert_eq!(database.query_row(&count, [], |row| row.get(0)), Ok(2));
     }
 }
@@ -318,20 +321,20 @@ fn postgres_data_survives_upgrade() {
         assert!(loaded.status.success(), "{loaded:?}");
         fixture.check_standalone(|| fixture.server("alpha").args(["--store", &url]));
 
-        let count = format!("SELECT count(*) FROM hubbub.channel WHERE {SAME_RETENTION}");
+        let count = format!("SELECT count(*) FROM hubbub.channel WHERE {RETENTION_IS_UNCHANGED}");
         assert_eq!(postgres.sql(&url, &count), "2");
     }
 }
 
 #[test]
 fn merged_file_without_recorded_path_is_recognized() {
-    let (fixture, earlier) = (
+    let (fixture, cluster_fixture) = (
         Fixture::with_version("72804867", "sqlite"),
         Fixture::open("cluster"),
     );
     fixture.load_sqlite("alpha");
-    earlier.load_sqlite("beta");
-    let source = earlier.root.path().join("beta");
+    cluster_fixture.load_sqlite("beta");
+    let source = cluster_fixture.root.path().join("beta");
     let database = rusqlite::Connection::open(fixture.root.path().join("alpha/hubbub.db")).unwrap();
     database
         .execute("ATTACH ?1 AS beta", [source.join("hubbub.db").to_str()])
@@ -427,12 +430,12 @@ fn diverged_files_are_merged_into_postgres() {
 }
 
 #[test]
-fn cluster_does_not_start_empty_after_default_cluster_upgrade() {
+fn named_cluster_does_not_start_while_old_database_owner_is_unknown() {
     let fixture = Fixture::open("sqlite");
     let (root, base) = (fixture.root.path(), fixture.root.path().join("hubbub"));
     fixture.load_sqlite("alpha");
     fs::rename(root.join("alpha"), &base).unwrap();
-    let unnamed = |cluster: &str| {
+    let server_in_cluster = |cluster: &str| {
         let builder = hub::builder()
             .default_data_dir(root)
             .data_dir(&base)
@@ -440,7 +443,7 @@ fn cluster_does_not_start_empty_after_default_cluster_upgrade() {
         builder.args(["--cluster", cluster])
     };
     let assert_start_fails = || {
-        let log = unnamed("blue")
+        let log = server_in_cluster("blue")
             .try_start()
             .err()
             .expect("startup should fail");
@@ -452,7 +455,7 @@ fn cluster_does_not_start_empty_after_default_cluster_upgrade() {
 
     // While the default cluster's server runs, the other server is assigned a different data
     // directory.
-    let default_server = unnamed("hubbub").start();
+    let default_server = server_in_cluster("hubbub").start();
     assert_start_fails();
     default_server.kill();
     assert_start_fails();
@@ -460,7 +463,7 @@ fn cluster_does_not_start_empty_after_default_cluster_upgrade() {
     // Apply each of the two fixes that the error suggests.
     let marker = fs::read_to_string(base.join("store")).unwrap();
     fs::write(base.join("store"), format!("{marker}cluster-known\n")).unwrap();
-    unnamed("red").start().kill();
+    server_in_cluster("red").start().kill();
     fs::write(base.join("store"), marker).unwrap();
     for entry in fs::read_dir(&base).unwrap() {
         let name = entry.unwrap().file_name().into_string().unwrap();
@@ -468,7 +471,7 @@ fn cluster_does_not_start_empty_after_default_cluster_upgrade() {
             fs::rename(base.join(&name), base.join("@blue").join(&name)).unwrap();
         }
     }
-    fixture.check_access(&unnamed("blue").start());
+    fixture.check_access(&server_in_cluster("blue").start());
 }
 
 #[test]

@@ -202,7 +202,7 @@ pub(crate) enum Property {
 
 /// The headings in `--help`, as (first command, heading). Each group extends to the start of the
 /// next.
-const GROUPS: [(&str, &str); 5] = [
+const HELP_HEADINGS: [(&str, &str); 5] = [
     ("pub", "Messaging"),
     ("clients", "Inspection"),
     ("request", "Services"),
@@ -248,7 +248,7 @@ fn help_template() -> String {
         .filter(|command| !command.is_hide_set())
     {
         let name = command.get_name();
-        if let Some((_, group)) = GROUPS.iter().find(|(first, _)| *first == name) {
+        if let Some((_, group)) = HELP_HEADINGS.iter().find(|(first, _)| *first == name) {
             commands.push_str(&format!("{heading}{group}:{heading:#}\n"));
         }
         let about = command.get_about().unwrap_or_default().to_string();
@@ -499,7 +499,7 @@ mod tests {
             .collect();
         assert_eq!(
             headings,
-            GROUPS.map(|(_, group)| format!("{group}:")),
+            HELP_HEADINGS.map(|(_, group)| format!("{group}:")),
             "{help}"
         );
         assert!(

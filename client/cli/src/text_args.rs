@@ -35,11 +35,14 @@ pub(crate) fn reorder(
             reordered.push(arg);
             reordered.extend(args.by_ref().take(usize::from(takes_next)));
         } else if std::ptr::eq(command, &root) {
-            let found = root.find_subcommand(&arg);
+            let subcommand = root.find_subcommand(&arg);
             reordered.push(arg);
-            match found.filter(|found| found.get_positionals().any(Arg::is_allow_hyphen_values_set))
-            {
-                Some(found) => command = found,
+            match subcommand.filter(|subcommand| {
+                subcommand
+                    .get_positionals()
+                    .any(Arg::is_allow_hyphen_values_set)
+            }) {
+                Some(subcommand) => command = subcommand,
                 None => return reordered.into_iter().chain(args).collect(),
             }
         } else if is_separator {
@@ -61,24 +64,24 @@ pub(crate) fn reorder(
 /// Any `--name` is an option, so that typos are reported, whereas `-x` is one only if it is
 /// defined. A word with whitespace before its first `=` is text. Once the text has started, `-new`
 /// is text even if `-n` is an option.
-fn classify_option(command: &Command, word: &str, is_in_text: bool) -> Option<bool> {
+fn classify_option(command: &Command, word: &str, text_has_started: bool) -> Option<bool> {
     let (name, value) = word
         .split_once('=')
         .map_or((word, None), |(name, value)| (name, Some(value)));
-    let dashed = name
+    let after_dash = name
         .strip_prefix('-')
         .filter(|name| !name.contains(char::is_whitespace))?;
-    if let Some(long) = dashed.strip_prefix('-') {
+    if let Some(long) = after_dash.strip_prefix('-') {
         let has_name = |arg: &&Arg| arg.get_long() == Some(long);
-        let known = command.get_arguments().find(has_name);
+        let defined_arg = command.get_arguments().find(has_name);
         let takes_next =
-            value.is_none() && known.is_some_and(|arg| arg.get_action().takes_values());
+            value.is_none() && defined_arg.is_some_and(|arg| arg.get_action().takes_values());
         return long
             .starts_with(|c: char| c.is_ascii_alphabetic())
             .then_some(takes_next);
     }
     // Short options can be combined, and the first that takes a value consumes the rest: `-qc3`.
-    let mut letters = dashed.chars();
+    let mut letters = after_dash.chars();
     let first = letters.next()?;
     let find = |letter| {
         command
@@ -89,12 +92,12 @@ fn classify_option(command: &Command, word: &str, is_in_text: bool) -> Option<bo
     while !arg.get_action().takes_values() {
         match letters.next().map(find) {
             Some(Some(next)) => arg = next,
-            Some(None) if is_in_text => return None,
+            Some(None) if text_has_started => return None,
             _ => return Some(false),
         }
     }
     match letters.next() {
-        Some(letter) if is_in_text && letter.is_alphabetic() => None,
+        Some(letter) if text_has_started && letter.is_alphabetic() => None,
         attached => Some(attached.is_none() && value.is_none()),
     }
 }

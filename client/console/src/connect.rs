@@ -148,7 +148,7 @@ impl Globals {
 
     /// Builds the client options from the command line and the saved credentials.
     pub fn options(&self, on_disconnect: OnDisconnect) -> Result<Options, Failure> {
-        let pinned = self.fingerprint;
+        let expected_fingerprint = self.fingerprint;
         let mut options = Options::from_servers(&with_default_ports(&self.server))
             .agent(concat!("hubbub ", env!("CARGO_PKG_VERSION")))
             .reconnect(on_disconnect == OnDisconnect::Reconnect)
@@ -158,7 +158,7 @@ impl Globals {
             // `drain` and `stats` must reach the specified one.
             .follow_redirects(on_disconnect == OnDisconnect::Reconnect)
             .fingerprint_verifier(move |addr, fingerprint| {
-                known_servers::is_trusted(addr, fingerprint, pinned)
+                known_servers::is_trusted(addr, fingerprint, expected_fingerprint)
             });
 
         if let Some(name) = &self.name {
@@ -260,11 +260,11 @@ impl Globals {
         let mut failure = Failure::from(error);
         if refused {
             let files = local_servers::run_files(&self.runtime_dir());
-            let ready = files
+            let live_servers = files
                 .iter()
-                .filter(|run| LiveServer::from_run_file(run).is_some())
-                .map(|run| &run.ready);
-            let servers: Vec<_> = ready
+                .filter(|run_file| LiveServer::from_run_file(run_file).is_some())
+                .map(|run_file| &run_file.ready);
+            let servers: Vec<_> = live_servers
                 .map(|info| format!("{} at {}", escape_text(&info.name), info.client_addr))
                 .collect();
             failure.message += &match servers.as_slice() {
@@ -280,8 +280,9 @@ impl Globals {
 
     /// Returns the addresses in `servers`, or else in `--server`, with default ports added.
     pub fn addresses(&self, servers: Option<&str>) -> Vec<String> {
-        let all = with_default_ports(servers.unwrap_or(&self.server));
-        all.split(',')
+        let addresses = with_default_ports(servers.unwrap_or(&self.server));
+        addresses
+            .split(',')
             .filter(|addr| !addr.is_empty())
             .map(str::to_owned)
             .collect()

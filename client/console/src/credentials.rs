@@ -42,9 +42,9 @@ pub fn find(servers: &str) -> Result<Option<SavedLogin>, Failure> {
 
 /// Saves `login` for the comma-separated `servers`, or removes their logins if it is `None`.
 pub fn save(servers: &str, login: Option<&SavedLogin>) -> Result<(), Failure> {
-    let missing =
+    let no_config_dir =
         || Failure::usage("cannot save the login: neither XDG_CONFIG_HOME nor HOME is set");
-    let dir = config_dir().ok_or_else(missing)?;
+    let dir = config_dir().ok_or_else(no_config_dir)?;
     update(&dir, servers, login).map_err(|error| file_error("write", &dir, &error))
 }
 

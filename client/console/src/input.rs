@@ -29,8 +29,8 @@ pub fn stdin_lines() -> Receiver<LineBatch> {
 /// Reads all of standard input as text ([`lossy::decode`]). Fails only on an I/O error.
 pub fn read_stdin() -> Result<String, Failure> {
     let mut bytes = Vec::new();
-    let read = std::io::stdin().read_to_end(&mut bytes);
-    read.map_err(|e| Failure::usage(format!("cannot read standard input: {e}")))?;
+    let result = std::io::stdin().read_to_end(&mut bytes);
+    result.map_err(|e| Failure::usage(format!("cannot read standard input: {e}")))?;
     Ok(lossy::decode(&bytes).into_owned())
 }
 
@@ -158,6 +158,8 @@ mod tests {
         let (lines, error) =
             read(format!("one\ntwo\n{}", "x".repeat(MAX_LINE_BYTES + 1)).as_bytes());
         assert_eq!(lines, ["one", "two"]);
-        assert!(error.is_some_and(|c| c.starts_with("line 3 of standard input is longer")));
+        assert!(
+            error.is_some_and(|message| message.starts_with("line 3 of standard input is longer"))
+        );
     }
 }

@@ -62,15 +62,15 @@ fn save(addr: &str, fingerprint: Fingerprint) {
 
 /// Returns `true` if `fingerprint` matches the saved or the `pinned` one. A matching pinned
 /// fingerprint is saved.
-pub fn is_trusted(addr: &str, fingerprint: Fingerprint, pinned: Option<Fingerprint>) -> bool {
+pub fn is_trusted(addr: &str, fingerprint: Fingerprint, expected: Option<Fingerprint>) -> bool {
     if find(addr) == Some(fingerprint) {
         return true;
     }
-    let is_pinned = pinned == Some(fingerprint);
-    if is_pinned {
+    let is_expected = expected == Some(fingerprint);
+    if is_expected {
         save(addr, fingerprint);
     }
-    is_pinned
+    is_expected
 }
 
 /// If `error` reports an untrusted certificate, asks the user to confirm its fingerprint.
@@ -123,8 +123,8 @@ pub fn prompt_for_trust(error: &Error, servers: &str) -> Result<bool, Failure> {
          {fingerprint}\n{verify_hint}\n{ca_hint}\nTrust this certificate? (yes/no) "
     );
     let _ = io::stderr().flush();
-    let read = io::stdin().read_line(&mut answer);
-    if read.is_ok() && answer.trim().eq_ignore_ascii_case("yes") {
+    let result = io::stdin().read_line(&mut answer);
+    if result.is_ok() && answer.trim().eq_ignore_ascii_case("yes") {
         save(&addr, *fingerprint);
         return Ok(true);
     }

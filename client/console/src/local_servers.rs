@@ -16,17 +16,17 @@ use std::path::{Path, PathBuf};
 
 /// Returns the default runtime directory.
 pub fn runtime_dir() -> PathBuf {
-    let user = geteuid().as_raw();
-    let runtime = std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from);
+    let uid = geteuid().as_raw();
+    let xdg_runtime_dir = std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from);
     // After `su`, the variable may point to another user's directory, which must be ignored.
-    let is_owned = |path: &PathBuf| {
+    let is_owned_by_user = |path: &PathBuf| {
         path.is_absolute()
-            && fs::metadata(path).is_ok_and(|metadata| metadata.is_dir() && metadata.uid() == user)
+            && fs::metadata(path).is_ok_and(|metadata| metadata.is_dir() && metadata.uid() == uid)
     };
     default_runtime_dir(
-        runtime.filter(is_owned).as_deref(),
+        xdg_runtime_dir.filter(is_owned_by_user).as_deref(),
         &std::env::temp_dir(),
-        user,
+        uid,
     )
 }
 
@@ -49,7 +49,7 @@ pub fn data_dir_of_peer(
     let socket = peer_socket(addrs)?;
     let registered = run_files(runtime_dir)
         .into_iter()
-        .map(|run| (run.data_dir, run.pid_file));
+        .map(|run_file| (run_file.data_dir, run_file.pid_file));
     // A server started by a service manager may use a different runtime directory.
     let default_dirs = default_dir.into_iter().chain([SERVICE_DATA_DIR.into()]);
     let mut servers = registered.chain(default_dirs.map(|dir| (dir.clone(), dir.join(PID_FILE))));
@@ -138,8 +138,9 @@ pub struct LiveServer {
 
 impl LiveServer {
     /// Returns the server described by `run`, if its process is still running.
-    pub fn from_run_file(run: &RunFile) -> Option<LiveServer> {
-        LiveServer::from_pid_file(&run.pid_file).filter(|server| server.pid == run.ready.pid)
+    pub fn from_run_file(run_file: &RunFile) -> Option<LiveServer> {
+        LiveServer::from_pid_file(&run_file.pid_file)
+            .filter(|server| server.pid == run_file.ready.pid)
     }
 
     /// Returns the server that holds the lock on the pid file at `path`, if any.
@@ -221,7 +222,7 @@ mod tests {
     fn data_dir_is_found_by_peer_process() {
         let dir = tempfile::tempdir().unwrap();
         let pid = std::process::id();
-        let _others = [
+        let _unrelated_servers = [
             register(dir.path(), "1", 1, "/other"),
             register(dir.path(), "2", pid, "relative"),
         ];
@@ -278,7 +279,7 @@ mod tests {
     fn pid_file_lock_proves_liveness() {
         let dir = tempfile::tempdir().unwrap();
         let pid_file = dir.path().join("hubbubd.pid");
-        let run = |pid| {
+        let run_file_with_pid = |pid| {
             let content = format!(
                 "{{\"id\":\"1\",\"cluster\":\"hubbub\",\"pid\":{pid},\"name\":\"alpha\",\"origin\":\"alpha-1\",\"client_addr\":\"127.0.0.1:7411\",\"peer_addr\":null,\"doors\":{{}},\"data_dir\":\"/d\",\"pid_file\":\"{}\"}}",
                 pid_file.display()
@@ -286,24 +287,24 @@ mod tests {
             RunFile::parse("1", content.as_bytes()).unwrap()
         };
         assert!(
-            LiveServer::from_run_file(&run(7)).is_none(),
+            LiveServer::from_run_file(&run_file_with_pid(7)).is_none(),
             "pid file is missing"
         );
         fs::write(&pid_file, "7\n").unwrap();
         assert!(
-            LiveServer::from_run_file(&run(7)).is_none(),
+            LiveServer::from_run_file(&run_file_with_pid(7)).is_none(),
             "pid file is unlocked"
         );
         let lock = File::open(&pid_file).unwrap();
         flock(&lock, FlockOperation::LockExclusive).unwrap();
         assert!(
-            LiveServer::from_run_file(&run(8)).is_none(),
+            LiveServer::from_run_file(&run_file_with_pid(8)).is_none(),
             "pid does not match"
         );
-        let server = LiveServer::from_run_file(&run(7)).unwrap();
+        let server = LiveServer::from_run_file(&run_file_with_pid(7)).unwrap();
         let waiting = std::thread::spawn(move || server.wait_for_exit().unwrap());
         drop(lock);
         waiting.join().unwrap();
-        assert!(LiveServer::from_run_file(&run(7)).is_none());
+        assert!(LiveServer::from_run_file(&run_file_with_pid(7)).is_none());
     }
 }

@@ -47,7 +47,7 @@ fn read(label: &str, is_secret: bool) -> Result<String, Failure> {
     let stdin = io::stdin();
     let read_error =
         |error: io::Error| Failure::usage(format!("cannot read from standard input: {error}"));
-    let missing = || {
+    let eof_error = || {
         Failure::usage(format!(
             "missing {}: unexpected end of standard input",
             label.to_lowercase()
@@ -76,7 +76,7 @@ fn read(label: &str, is_secret: bool) -> Result<String, Failure> {
         return Err(Failure::silent(Exit::Usage));
     }
     if line.is_empty() {
-        return Err(missing());
+        return Err(eof_error());
     }
     let line = String::from_utf8(line).map_err(|_| Failure::usage("input is not valid UTF-8"))?;
     Ok(line.trim_end_matches(['\r', '\n']).to_owned())

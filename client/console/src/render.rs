@@ -75,12 +75,12 @@ pub fn binary_summary(message: &Message) -> Option<String> {
     if !message.headers.is_base64() {
         return None;
     }
-    let digits = json::parse_string(message.data.get())?
+    let base64_len = json::parse_string(message.data.get())?
         .trim_end_matches('=')
         .len();
     Some(format!(
         "(binary, {})",
-        units::format_bytes(digits as u64 * 3 / 4)
+        units::format_bytes(base64_len as u64 * 3 / 4)
     ))
 }
 
@@ -139,8 +139,8 @@ pub fn event_as_notice(event: &Event) -> Option<(&str, String)> {
     };
     let text = event_text(event)?;
     // The code is returned separately, so strip it from the text.
-    let bare = text.strip_prefix(&format!("{code}: ")).map(str::to_owned);
-    Some((code, bare.unwrap_or(text)))
+    let stripped = text.strip_prefix(&format!("{code}: ")).map(str::to_owned);
+    Some((code, stripped.unwrap_or(text)))
 }
 
 /// Describes a gap in a subscription.
@@ -175,17 +175,17 @@ pub fn servers(servers: &[ServerInfo], style: Style) -> String {
         ("ADDRESS", Align::Left),
         ("PEER ADDRESS", Align::Left),
     ]);
-    for s in servers {
+    for server in servers {
         table.add_row([
-            format!("{}{}", s.name, if s.is_self { "*" } else { "" }),
-            s.state.clone(),
-            s.clients.to_string(),
-            s.channels.to_string(),
-            format!("{:.0}%", s.load * 100.0),
-            format_seconds(s.uptime_s),
-            s.pid.to_string(),
-            s.client_addr.clone(),
-            s.peer_addr.clone().unwrap_or_else(|| "-".to_owned()),
+            format!("{}{}", server.name, if server.is_self { "*" } else { "" }),
+            server.state.clone(),
+            server.clients.to_string(),
+            server.channels.to_string(),
+            format!("{:.0}%", server.load * 100.0),
+            format_seconds(server.uptime_s),
+            server.pid.to_string(),
+            server.client_addr.clone(),
+            server.peer_addr.clone().unwrap_or_else(|| "-".to_owned()),
         ]);
     }
     table.render(style)
@@ -193,19 +193,21 @@ pub fn servers(servers: &[ServerInfo], style: Style) -> String {
 
 /// Renders a table of clients, with additional columns if any of them has disconnected.
 pub fn clients(clients: &[ClientInfo], style: Style) -> String {
-    let any_closed = clients.iter().any(|c| c.closed_at.is_some());
-    let common_cells = |c: &ClientInfo| {
-        let name = format!("{}@{}", c.name, c.server);
-        let from = std::net::SocketAddr::new(
-            c.ip.parse()
+    let any_closed = clients.iter().any(|client| client.closed_at.is_some());
+    let common_cells = |client: &ClientInfo| {
+        let name = format!("{}@{}", client.name, client.server);
+        let address = std::net::SocketAddr::new(
+            client
+                .ip
+                .parse()
                 .unwrap_or(std::net::Ipv4Addr::UNSPECIFIED.into()),
-            c.port,
+            client.port,
         );
         (
             name,
-            from.to_string(),
-            c.encoding.clone(),
-            format_seconds(c.duration_s),
+            address.to_string(),
+            client.encoding.clone(),
+            format_seconds(client.duration_s),
         )
     };
 
@@ -219,15 +221,18 @@ pub fn clients(clients: &[ClientInfo], style: Style) -> String {
             ("OUT", Align::Right),
             ("CLOSED", Align::Left),
         ]);
-        for c in clients {
-            let (name, from, encoding, duration) = common_cells(c);
-            let number = |n: Option<u64>| n.map(|n| n.to_string()).unwrap_or_default();
-            let closed = match (&c.closed_at, &c.reason) {
+        for client in clients {
+            let (name, address, encoding, duration) = common_cells(client);
+            let format_count = |n: Option<u64>| n.map(|n| n.to_string()).unwrap_or_default();
+            let closed = match (&client.closed_at, &client.reason) {
                 (Some(at), Some(reason)) => format!("{at} {reason}"),
                 _ => "open".to_owned(),
             };
-            let (sent, received) = (number(c.messages_in), number(c.messages_out));
-            table.add_row([name, from, encoding, duration, sent, received, closed]);
+            let (sent, received) = (
+                format_count(client.messages_in),
+                format_count(client.messages_out),
+            );
+            table.add_row([name, address, encoding, duration, sent, received, closed]);
         }
         return table.render(style);
     }
@@ -239,9 +244,15 @@ pub fn clients(clients: &[ClientInfo], style: Style) -> String {
         ("DURATION", Align::Right),
         ("CHANNELS", Align::Left),
     ]);
-    for c in clients {
-        let (name, from, encoding, duration) = common_cells(c);
-        table.add_row([name, from, encoding, duration, quoted_list(&c.channels)]);
+    for client in clients {
+        let (name, address, encoding, duration) = common_cells(client);
+        table.add_row([
+            name,
+            address,
+            encoding,
+            duration,
+            quoted_list(&client.channels),
+        ]);
     }
     table.render(style)
 }

@@ -95,8 +95,8 @@ pub fn key_values<'a>(pairs: impl IntoIterator<Item = (&'a str, String)>, style:
 /// Formats seconds using at most two units: `4s`, `5m 2s`, `3days 4h`.
 pub fn format_seconds(seconds: f64) -> String {
     // The value comes from the server: treat negative and non-finite values as zero.
-    let whole = std::time::Duration::try_from_secs_f64(seconds.floor()).unwrap_or_default();
-    let text = humantime::format_duration(whole).to_string();
+    let duration = std::time::Duration::try_from_secs_f64(seconds.floor()).unwrap_or_default();
+    let text = humantime::format_duration(duration).to_string();
     text.split(' ').take(2).collect::<Vec<_>>().join(" ")
 }
 

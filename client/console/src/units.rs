@@ -127,7 +127,7 @@ mod tests {
             (parse_duration("3650days"), parse_duration("315360000")),
             (Ok(MAX_DURATION), Ok(MAX_DURATION))
         );
-        for long in [
+        for too_long in [
             "3651days",
             "315360001",
             "1e19",
@@ -135,7 +135,7 @@ mod tests {
             "inf",
             "500000000000years",
         ] {
-            let error = parse_duration(long).expect_err(long);
+            let error = parse_duration(too_long).expect_err(too_long);
             assert!(
                 error.contains("try 500ms") && error.contains("ten years"),
                 "{error}"

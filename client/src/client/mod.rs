@@ -122,7 +122,7 @@ impl Client {
             key_counters: Mutex::default(),
         });
 
-        supervisor::attach(&shared, &connection, true);
+        supervisor::attach(&shared, &connection, /* is_first */ true);
         let task = rt::spawn(supervisor::run(shared.clone(), connection));
         Ok(Client {
             handle: Arc::new(Handle {
@@ -349,12 +349,15 @@ impl Client {
                 send_buffer.wait_for_retries(),
             )
             .await;
-        result.map_err(
-            |error| match (&error, self.session(|session| session.adopted_error())) {
+        result.map_err(|error| {
+            match (
+                &error,
+                self.session(|session| session.oldest_adopted_error()),
+            ) {
                 (Error::Timeout { .. }, Some(rejection)) => Error::Rejected(rejection),
                 _ => error,
-            },
-        )
+            }
+        })
     }
 
     /// Subscribes to the channels that match `patterns`.
@@ -715,7 +718,10 @@ impl Client {
                     shared.session.lock().add_pending(id, sender, kind, resend);
                 }
             };
-            shared.send_buffer.send(&line, false, register).await?;
+            shared
+                .send_buffer
+                .send(&line, /* is_unacked */ false, register)
+                .await?;
             receiver
                 .await
                 .unwrap_or_else(|_| Err(Error::disconnected("the client is closed")))
@@ -782,7 +788,9 @@ impl Client {
         self.with_timeout(
             timeout,
             "waiting for send buffer space",
-            shared.send_buffer.send(&line, true, |_| ()),
+            shared
+                .send_buffer
+                .send(&line, /* is_unacked */ true, |_| ()),
         )
         .await
     }

@@ -75,8 +75,8 @@ impl Line {
         match line.bytes[start..].trim_ascii() {
             b"null" | b"{}" => line.bytes.truncate(start),
             [b'{', .., b'}'] => {
-                let inner = line.bytes[start..].trim_ascii_end().len() - 1;
-                line.bytes.truncate(start + inner);
+                let len_without_brace = line.bytes[start..].trim_ascii_end().len() - 1;
+                line.bytes.truncate(start + len_without_brace);
                 line.bytes[start] = b',';
             }
             _ => {
@@ -94,7 +94,7 @@ impl Line {
         membership: Option<&Membership>,
         since: Option<Since>,
     ) -> Self {
-        let line = channels("subscribe", patterns);
+        let line = command_with_channels("subscribe", patterns);
         // Group members share the messages between them, so a group subscription cannot replay
         // history.
         let Some(Membership { group, config }) = membership else {
@@ -277,10 +277,10 @@ pub(crate) fn hello(
 }
 
 pub(crate) fn unsubscribe(patterns: &[Pattern], id: u64) -> Vec<u8> {
-    channels("unsubscribe", patterns).finish(Some(id))
+    command_with_channels("unsubscribe", patterns).finish(Some(id))
 }
 
-fn channels(op: &str, patterns: &[Pattern]) -> Line {
+fn command_with_channels(op: &str, patterns: &[Pattern]) -> Line {
     let mut line = Line::new(op);
     line.push_key("channels");
     for (n, pattern) in patterns.iter().enumerate() {

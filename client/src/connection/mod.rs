@@ -13,7 +13,7 @@ pub(crate) mod supervisor;
 use crate::client::Shared;
 use crate::connection::line::{HelloOptions, Line};
 use crate::connection::login::{Identity, Login};
-use crate::connection::send_buffer::{Adoption, SendBuffer};
+use crate::connection::send_buffer::{AdoptionChange, SendBuffer};
 use crate::error::Error;
 use crate::options::Options;
 use crate::rt;
@@ -235,14 +235,14 @@ async fn connect_and_login(
             &mut Vec::new(),
             identity,
             options,
-            false,
+            /* follow_redirects */ false,
         )
         .await
         {
             Err(ConnectFailure {
                 error: Error::Rejected(error),
                 ..
-            }) if error.code == Code::NotAllowed => {}
+            }) if error.code == Code::NotAllowed => {} // The token was rejected, so stay anonymous.
             reply => hello = reply?,
         }
     }
@@ -430,7 +430,7 @@ fn dispatch(incoming: &mut Vec<Incoming>, shared: &Shared) -> Option<Disconnect>
     let mut needs_login = false;
     // When a stream ends here, its consumer may resubscribe immediately, so the `unsubscribe` must
     // be queued under the same lock.
-    shared.send_buffer.update(|bytes, unconfirmed| {
+    shared.send_buffer.send_now_or_adopt(|bytes, unconfirmed| {
         let mut session = shared.session.lock();
         for item in incoming.drain(..) {
             if needs_fallback_login(&item, &session, &shared.options) {
@@ -446,9 +446,9 @@ fn dispatch(incoming: &mut Vec<Incoming>, shared: &Shared) -> Option<Disconnect>
         // Adopt under this lock too, so that a ping reply following the error cannot confirm the
         // rejected lines.
         if let Some(error) = &effects.unacked_storage_error {
-            session.adopt(unconfirmed, error, Instant::now());
+            session.adopt_unconfirmed(unconfirmed, error, Instant::now());
         }
-        Adoption {
+        AdoptionChange {
             adopts_all: effects.unacked_storage_error.is_some(),
             released_bytes: effects.released_bytes,
         }
@@ -523,11 +523,12 @@ async fn retry_loop(shared: &Shared) -> Disconnect {
         for round in 0.. {
             rt::sleep(shared.options.backoff.delay(round, fastrand::f64())).await;
             let mut is_retrying = false;
-            shared.send_buffer.update(|lines, unconfirmed| {
+            shared.send_buffer.send_now_or_adopt(|lines, unconfirmed| {
                 let mut session = shared.session.lock();
-                let released_bytes = session.expire(shared.options.command_timeout, Instant::now());
-                is_retrying = session.retry(unconfirmed, lines);
-                Adoption {
+                let released_bytes =
+                    session.expire_adopted(shared.options.command_timeout, Instant::now());
+                is_retrying = session.write_retry_round(unconfirmed, lines);
+                AdoptionChange {
                     adopts_all: false,
                     released_bytes,
                 }
@@ -542,7 +543,7 @@ async fn retry_loop(shared: &Shared) -> Disconnect {
 /// Writes queued lines until the client is closed.
 async fn write_loop(mut stream: &Stream, send_buffer: &SendBuffer) -> Disconnect {
     let mut buffer = Vec::new();
-    while send_buffer.take(&mut buffer).await {
+    while send_buffer.take_queued(&mut buffer).await {
         let written = async {
             stream.write_all(&buffer).await?;
             stream.flush().await

@@ -50,7 +50,7 @@ struct State {
     /// yet.
     loss_reason: Option<String>,
     /// Whether unacked lines are stored for resending.
-    resends: bool,
+    resends_unacked: bool,
     /// The stored unacked lines. Each checkpoint ends a segment.
     unconfirmed: VecDeque<UnackedSegment>,
     unconfirmed_bytes: usize,
@@ -73,7 +73,7 @@ pub(crate) struct UnackedSegment {
 /// A transfer of unconfirmed lines to the session for retrying. Adopted lines count against
 /// [`MAX_UNCONFIRMED`] until they are released.
 #[derive(Debug, Default)]
-pub(crate) struct Adoption {
+pub(crate) struct AdoptionChange {
     /// Whether the session has adopted all unconfirmed lines.
     pub(crate) adopts_all: bool,
     /// The total size of the adopted lines that have since succeeded or failed.
@@ -161,10 +161,10 @@ enum Gate {
 impl SendBuffer {
     /// Creates an empty, disconnected buffer. If `resends` is set, unacked lines are stored for
     /// resending after a reconnect.
-    pub(crate) fn new(resends: bool) -> Self {
+    pub(crate) fn new(resends_unacked: bool) -> Self {
         SendBuffer {
             state: Mutex::new(State {
-                resends,
+                resends_unacked,
                 ..State::default()
             }),
             ..SendBuffer::default()
@@ -201,7 +201,7 @@ impl SendBuffer {
             state.bytes.extend_from_slice(line);
             if is_unacked {
                 state.unacked_sent += 1;
-                if state.resends {
+                if state.resends_unacked {
                     state.store_unacked(line);
                 }
             }
@@ -230,16 +230,16 @@ impl SendBuffer {
     /// `write` always runs, ordered with all other sends. Its output is discarded if there is no
     /// connection.
     pub(crate) fn send_now(&self, write: impl FnOnce(&mut Vec<u8>)) {
-        self.update(|lines, _| {
+        self.send_now_or_adopt(|lines, _| {
             write(lines);
-            Adoption::default()
+            AdoptionChange::default()
         });
     }
 
     /// Like [`Self::send_now`], but `write` also receives the unconfirmed lines and may adopt them.
-    pub(crate) fn update(
+    pub(crate) fn send_now_or_adopt(
         &self,
-        write: impl FnOnce(&mut Vec<u8>, &VecDeque<UnackedSegment>) -> Adoption,
+        write: impl FnOnce(&mut Vec<u8>, &VecDeque<UnackedSegment>) -> AdoptionChange,
     ) {
         let mut guard = self.state.lock();
         let state = &mut *guard;
@@ -308,7 +308,7 @@ impl SendBuffer {
 
     /// Waits for data and swaps it into `buffer`. Returns `false` once the client is closed and no
     /// data remains.
-    pub(crate) async fn take(&self, buffer: &mut Vec<u8>) -> bool {
+    pub(crate) async fn take_queued(&self, buffer: &mut Vec<u8>) -> bool {
         buffer.clear();
         if buffer.capacity() > MAX_IDLE_CAPACITY {
             *buffer = Vec::new();
@@ -346,7 +346,7 @@ impl SendBuffer {
         let mut state = self.state.lock();
         state.bytes = Vec::new();
         state.checkpoint_in_flight = false;
-        if !state.resends && state.unacked_sent > state.unacked_confirmed {
+        if !state.resends_unacked && state.unacked_sent > state.unacked_confirmed {
             state.loss_reason = Some(reason.to_owned());
             state.unacked_confirmed = state.unacked_sent;
         }
@@ -437,7 +437,10 @@ mod tests {
 
     fn try_take(send_buffer: &SendBuffer) -> Option<Vec<u8>> {
         let mut buffer = Vec::new();
-        send_buffer.take(&mut buffer).now_or_never().map(|_| buffer)
+        send_buffer
+            .take_queued(&mut buffer)
+            .now_or_never()
+            .map(|_| buffer)
     }
 
     #[test]
@@ -575,6 +578,11 @@ mod tests {
             .unwrap();
         assert!(matches!(result, Err(Error::Disconnected { reason }) if reason == "done"));
         assert_eq!(try_take(&send_buffer).unwrap(), b"last\n");
-        assert!(!send_buffer.take(&mut Vec::new()).now_or_never().unwrap());
+        assert!(
+            !send_buffer
+                .take_queued(&mut Vec::new())
+                .now_or_never()
+                .unwrap()
+        );
     }
 }

@@ -75,9 +75,15 @@ async fn connect_with_redirect(
     targets.retain(|other| *other != addr);
     targets.push(addr);
     let attempt = |addr| {
-        Connection::establish(addr, identity, options, false, round.timeout)
-            .map_err(|failure| failure.error)
-            .boxed()
+        Connection::establish(
+            addr,
+            identity,
+            options,
+            /* follow_redirects */ false,
+            round.timeout,
+        )
+        .map_err(|failure| failure.error)
+        .boxed()
     };
     race(targets, round.stagger(), attempt, |_| false)
         .await
@@ -146,7 +152,7 @@ pub(crate) async fn run(shared: Arc<Shared>, mut connection: Connection) {
             Ok(next) => connection = next,
             Err(error) => return shared.session.lock().end(error.as_ref()),
         }
-        attach(&shared, &connection, false);
+        attach(&shared, &connection, /* is_first */ false);
     }
 }
 

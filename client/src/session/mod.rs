@@ -57,7 +57,7 @@ pub(crate) struct Session {
     last_id: u64,
     pending: HashMap<u64, PendingCommand>,
     services: BTreeMap<String, Service>,
-    listeners: Vec<Arc<Queue<Event>>>,
+    event_queues: Vec<Arc<Queue<Event>>>,
     /// The first event stream, which buffers events until the user requests it.
     first_event_stream: Option<Receiver<Event>>,
     /// The number of restore commands still awaiting a reply.
@@ -119,7 +119,7 @@ pub(crate) struct Effects {
 impl Session {
     /// Creates a session from the reply to the client's first `hello`.
     pub(crate) fn new(hello: HelloReply, has_explicit_name: bool, echo: bool) -> Self {
-        let (listener, first_event_stream) = events::event_queue();
+        let (event_queue, first_event_stream) = events::event_queue();
         Session {
             router: Router::new(echo),
             previous_server: hello.server.clone(),
@@ -135,7 +135,7 @@ impl Session {
             last_id: 0,
             pending: HashMap::new(),
             services: BTreeMap::new(),
-            listeners: vec![listener],
+            event_queues: vec![event_queue],
             first_event_stream: Some(first_event_stream),
             pending_restores: 0,
             ended: false,
@@ -240,11 +240,11 @@ impl Session {
     /// Returns a new event stream. Only the first one includes earlier events.
     pub(crate) fn event_stream(&mut self) -> Receiver<Event> {
         self.first_event_stream.take().unwrap_or_else(|| {
-            let (listener, receiver) = events::event_queue();
+            let (event_queue, receiver) = events::event_queue();
             if self.ended {
-                listener.end(None);
+                event_queue.end(None);
             } else {
-                self.listeners.push(listener);
+                self.event_queues.push(event_queue);
             }
             receiver
         })
@@ -252,9 +252,10 @@ impl Session {
 
     /// Sends an event to all event streams.
     pub(crate) fn emit(&mut self, event: Event) {
-        self.listeners.retain(|listener| !listener.is_abandoned());
-        for listener in &self.listeners {
-            events::push(listener, event.clone());
+        self.event_queues
+            .retain(|event_queue| !event_queue.is_receiver_dropped());
+        for event_queue in &self.event_queues {
+            events::push(event_queue, event.clone());
         }
     }
 
@@ -359,7 +360,7 @@ impl Session {
                     effects.needs_retry = true;
                     effects.unacked_storage_error.get_or_insert(error);
                 }
-                Err(error) => self.report(error),
+                Err(error) => self.report_unacked_error(error),
                 Ok(_) => {}
             }
             return;
@@ -387,7 +388,7 @@ impl Session {
         if let Some(bytes @ 1..) = pending.resend.as_ref().map(Resend::adopted_bytes) {
             effects.released_bytes += bytes;
             if let Err(error) = result {
-                self.report(error);
+                self.report_unacked_error(error);
             }
             return;
         }
@@ -543,8 +544,8 @@ impl Session {
         for (_, service) in std::mem::take(&mut self.services) {
             service.queue.end(error);
         }
-        for listener in self.listeners.drain(..) {
-            listener.end(None);
+        for event_queue in self.event_queues.drain(..) {
+            event_queue.end(None);
         }
     }
 }

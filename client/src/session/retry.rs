@@ -86,18 +86,18 @@ impl Resend {
 impl Session {
     /// Converts all unconfirmed publishes into pending commands, because an error without an ID
     /// could refer to any of them.
-    pub(crate) fn adopt(
+    pub(crate) fn adopt_unconfirmed(
         &mut self,
         unconfirmed: &VecDeque<UnackedSegment>,
         error: &ProtocolError,
         now: Instant,
     ) {
-        for (count, line) in unconfirmed.iter().flat_map(UnackedSegment::lines) {
+        for (line_number, line) in unconfirmed.iter().flat_map(UnackedSegment::lines) {
             let id = self.next_id();
             let resend = Resend {
                 op: Op::Publish,
                 line: Arc::new(line::with_id(line, id)),
-                unacked_before: count - 1,
+                unacked_before: line_number - 1,
                 survives_disconnect: true,
                 error: Some(error.clone()),
                 is_rejected: true,
@@ -118,7 +118,7 @@ impl Session {
 
     /// Fails the adopted publishes that are still rejected after `timeout`, and returns their total
     /// size in bytes.
-    pub(crate) fn expire(&mut self, timeout: Duration, now: Instant) -> usize {
+    pub(crate) fn expire_adopted(&mut self, timeout: Duration, now: Instant) -> usize {
         let is_expired = |resend: &Resend| {
             resend.is_rejected
                 && resend
@@ -135,7 +135,7 @@ impl Session {
         {
             bytes += resend.adopted_bytes();
             if let Some(error) = resend.error {
-                self.report(error);
+                self.report_unacked_error(error);
             }
         }
         bytes
@@ -143,7 +143,7 @@ impl Session {
 
     /// Writes a retry round, including the `unconfirmed` lines, unless the previous round is still
     /// in flight. Returns `false` if no command is being retried.
-    pub(crate) fn retry(
+    pub(crate) fn write_retry_round(
         &mut self,
         unconfirmed: &VecDeque<UnackedSegment>,
         lines: &mut Vec<u8>,
@@ -225,7 +225,7 @@ impl Session {
             .peekable();
         for (_, resend) in resends {
             while let Some((_, line)) =
-                unconfirmed.next_if(|(count, _)| *count <= resend.unacked_before)
+                unconfirmed.next_if(|(line_number, _)| *line_number <= resend.unacked_before)
             {
                 visit(Op::Publish, line);
             }
@@ -249,7 +249,7 @@ impl Session {
     }
 
     /// Returns the error of the oldest adopted publish, if any.
-    pub(crate) fn adopted_error(&self) -> Option<ProtocolError> {
+    pub(crate) fn oldest_adopted_error(&self) -> Option<ProtocolError> {
         let resends = self
             .pending
             .values()
@@ -262,7 +262,7 @@ impl Session {
     }
 
     /// Reports the rejection of an unacked command, both as an event and to the next flush.
-    pub(super) fn report(&mut self, error: ProtocolError) {
+    pub(super) fn report_unacked_error(&mut self, error: ProtocolError) {
         self.unacked_error.get_or_insert_with(|| error.clone());
         self.emit(Event::Rejected(error));
     }

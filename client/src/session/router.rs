@@ -447,14 +447,14 @@ impl Router {
             self.resume_cursor = self.live_cursor;
         }
         if notify {
-            self.notify_all(false);
+            self.notify_all(/* connected */ false);
         }
     }
 
     /// Finishes the restore and queues [`Delivery::Reconnected`] for every subscription.
     pub(crate) fn on_restored(&mut self) {
         self.is_restoring = false;
-        self.notify_all(true);
+        self.notify_all(/* connected */ true);
     }
 
     fn notify_all(&self, connected: bool) {
@@ -517,14 +517,14 @@ impl Target {
     ) -> bool {
         // Each server publishes system events independently, so sequence numbers cannot deduplicate
         // them. Use the resume cursor instead.
-        let mut starts = self
+        let mut lower_bounds = self
             .start
             .into_iter()
             .chain(resume_cursor.filter(|_| message.channel.starts_with('$')));
         match self.tracker {
             Some(_) => message
                 .id
-                .is_none_or(|id| starts.all(|start| start.precedes(id))),
+                .is_none_or(|id| lower_bounds.all(|start| start.precedes(id))),
             None => subscriptions
                 .get(&self.id)
                 .is_some_and(|sub| sub.has_pattern(matched_pattern(message))),
@@ -673,12 +673,12 @@ mod tests {
     fn message_reaches_every_matching_subscription_once() {
         let mut router = Router::new(true);
         let mut exact = subscribe(&mut router, 1, &["ops.eu"], None);
-        let mut wild = subscribe(&mut router, 2, &["ops.*", "ops.>"], None);
+        let mut wildcard = subscribe(&mut router, 2, &["ops.*", "ops.>"], None);
         let mut other = subscribe(&mut router, 3, &["deploys"], None);
         router.deliver(message("ops.eu", "a", 1));
         router.deliver(message("ops.us", "a", 1));
         assert_eq!(received(&mut exact), ["ops.eu 1"]);
-        assert_eq!(received(&mut wild), ["ops.eu 1", "ops.us 1"]);
+        assert_eq!(received(&mut wildcard), ["ops.eu 1", "ops.us 1"]);
         assert!(received(&mut other).is_empty());
     }
 
@@ -816,7 +816,7 @@ mod tests {
             router.confirm(id, None);
             receiver
         };
-        let (mut wild, mut exact) = (add(1, "jobs.*"), add(2, "jobs.a"));
+        let (mut wildcard, mut exact) = (add(1, "jobs.*"), add(2, "jobs.a"));
         for (seq, via) in [
             (1, Some("jobs.*")),
             (2, None),
@@ -830,7 +830,7 @@ mod tests {
                 ..message("jobs.a", "a", seq)
             });
         }
-        assert_eq!(received(&mut wild), ["jobs.a 1", "jobs.a 4"]);
+        assert_eq!(received(&mut wildcard), ["jobs.a 1", "jobs.a 4"]);
         assert_eq!(received(&mut exact), ["jobs.a 2", "jobs.a 3"]);
     }
 
@@ -902,7 +902,7 @@ mod tests {
     }
 
     /// Returns a message on `ops` that has an ID and matched `pattern`.
-    fn with_id(hlc: u64, server: u16, pattern: &str, seq: u64) -> Message {
+    fn message_with_id(hlc: u64, server: u16, pattern: &str, seq: u64) -> Message {
         let id = Some(MessageId { hlc, server });
         let via = (pattern != "ops").then(|| pattern.to_owned());
         Message {
@@ -923,14 +923,14 @@ mod tests {
         router.on_disconnected(true);
         assert_eq!(since(&router), Some(id(10).to_string()));
         router.on_restored();
-        router.deliver(with_id(20, 1, "ops", 1));
-        router.deliver(with_id(15, 2, "ops", 7));
+        router.deliver(message_with_id(20, 1, "ops", 1));
+        router.deliver(message_with_id(15, 2, "ops", 7));
         router.on_disconnected(true);
         assert_eq!(since(&router), Some(id(20).to_string()));
         assert_eq!(received(&mut ops), ["off", "on", "ops 1", "ops 7", "off"]);
         // The replay overlaps, and the connection is lost again before the restore completes.
         for (hlc, server, seq) in [(15, 2, 7), (18, 2, 8), (21, 1, 2)] {
-            router.deliver(with_id(hlc, server, "ops", seq));
+            router.deliver(message_with_id(hlc, server, "ops", seq));
         }
         router.on_disconnected(true);
         assert_eq!(since(&router), Some(id(20).to_string()));
@@ -945,8 +945,8 @@ mod tests {
         router.confirm(1, Some(MessageId { hlc: 10, server: 1 }.into()));
         let mut jobs = subscribe(&mut router, 2, &["ops"], Some("workers"));
         router.on_disconnected(false);
-        router.deliver(with_id(9, 2, ">", 1));
-        router.deliver(with_id(11, 2, ">", 2));
+        router.deliver(message_with_id(9, 2, ">", 1));
+        router.deliver(message_with_id(11, 2, ">", 2));
         assert_eq!(received(&mut ops), ["ops 2"]);
         assert!(
             received(&mut jobs).is_empty(),
@@ -958,7 +958,7 @@ mod tests {
     fn initial_replay_is_exclusive_and_applies_backpressure() {
         let mut router = Router::new(true);
         let mut live = subscribe(&mut router, 1, &["ops"], None);
-        router.deliver(with_id(100, 1, "ops", 100));
+        router.deliver(message_with_id(100, 1, "ops", 100));
         let (sender, mut replaying) = queue(2, 1 << 20);
         let hour = Since::from(std::time::Duration::from_secs(3600));
         router.add(
@@ -969,7 +969,7 @@ mod tests {
             sender,
         );
         assert_eq!(router.take_replay_started(), None);
-        router.deliver(with_id(50, 1, ">", 50));
+        router.deliver(message_with_id(50, 1, ">", 50));
         assert_eq!(
             (
                 router.take_replay_started(),
@@ -978,10 +978,10 @@ mod tests {
             ),
             (Some(2), None, 1)
         );
-        router.deliver(with_id(101, 1, "ops", 101));
+        router.deliver(message_with_id(101, 1, "ops", 101));
         assert!(router.take_full_queues().is_empty());
         for seq in 51..=101 {
-            router.deliver(with_id(seq, 1, ">", seq));
+            router.deliver(message_with_id(seq, 1, ">", seq));
         }
         assert_eq!(
             (
@@ -1004,7 +1004,7 @@ mod tests {
         assert_eq!(since, [(1, id.clone()), (2, id)]);
         router.on_restored();
         router.confirm(2, None);
-        router.deliver(with_id(102, 1, "ops", 102));
+        router.deliver(message_with_id(102, 1, "ops", 102));
         assert_eq!(received(&mut live), ["ops 100", "ops 101", "on", "ops 102"]);
         let expected = (50..=101)
             .map(|seq| format!("ops {seq}"))

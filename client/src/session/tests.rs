@@ -200,7 +200,7 @@ fn late_event_streams_start_empty_and_dropped_ones_are_removed() {
     );
     drop(second);
     session.emit(Event::Lagged(3));
-    assert_eq!(session.listeners.len(), 1);
+    assert_eq!(session.event_queues.len(), 1);
     session.end(None);
     assert!(
         session
@@ -256,7 +256,7 @@ fn outstanding_commands_are_resent_in_order() {
     );
 }
 
-const STORAGE: &str = r#""error":{"code":"storage","message":"down"}"#;
+const STORAGE_ERROR: &str = r#""error":{"code":"storage","message":"down"}"#;
 
 /// Registers a command that was sent after `unacked_before` unacked lines.
 fn add_command(
@@ -279,7 +279,7 @@ fn add_command(
 fn retry_round(session: &mut Session, unconfirmed: &VecDeque<UnackedSegment>) -> Option<String> {
     let mut lines = Vec::new();
     session
-        .retry(unconfirmed, &mut lines)
+        .write_retry_round(unconfirmed, &mut lines)
         .then(|| text(&lines).replace('\n', " "))
 }
 
@@ -288,14 +288,17 @@ fn retry_round_resends_outstanding_publishes_in_order() {
     let (mut session, mut events) = session();
     session.resends_publishes = true;
     let mut reply = add_command(&mut session, Op::Publish, true, 1);
-    let error = feed(&mut session, &[&format!(r#"{{"re":null,{STORAGE}}}"#)])
-        .unacked_storage_error
-        .unwrap();
+    let error = feed(
+        &mut session,
+        &[&format!(r#"{{"re":null,{STORAGE_ERROR}}}"#)],
+    )
+    .unacked_storage_error
+    .unwrap();
     let adopted = VecDeque::from([
         UnackedSegment::new(0, b"{\"n\":1}\n"),
         UnackedSegment::new(1, b"{\"n\":2}\n"),
     ]);
-    session.adopt(&adopted, &error, Instant::now());
+    session.adopt_unconfirmed(&adopted, &error, Instant::now());
 
     let unconfirmed = VecDeque::from([UnackedSegment::new(2, b"{\"n\":3}\n")]);
     let round = r#"{"n":1,"id":2,"resume":true} {"id":1} {"n":2,"id":3} {"n":3} "#;
@@ -342,7 +345,7 @@ fn only_idempotent_commands_are_retried() {
     for (op, has_key) in retried.into_iter().chain(not_retried) {
         let (mut session, _events) = session();
         let mut reply = add_command(&mut session, op, has_key, 0);
-        let effects = feed(&mut session, &[&format!(r#"{{"re":1,{STORAGE}}}"#)]);
+        let effects = feed(&mut session, &[&format!(r#"{{"re":1,{STORAGE_ERROR}}}"#)]);
         assert_eq!(
             effects.needs_retry,
             retried.contains(&(op, has_key)),
@@ -361,21 +364,21 @@ fn unacked_publish_times_out_with_accumulated_errors() {
     let (mut session, mut events) = session();
     let (now, timeout) = (Instant::now(), Duration::from_secs(5));
     let unconfirmed = VecDeque::from([UnackedSegment::new(0, b"{\"n\":1}\n")]);
-    session.adopt(
+    session.adopt_unconfirmed(
         &unconfirmed,
         &ProtocolError::new(Code::Storage, "maybe stored"),
         now,
     );
-    assert_eq!(session.expire(timeout, now + timeout / 2), 0);
+    assert_eq!(session.expire_adopted(timeout, now + timeout / 2), 0);
 
     retry_round(&mut session, &VecDeque::new()).unwrap();
     assert_eq!(
-        session.expire(timeout, now + timeout),
+        session.expire_adopted(timeout, now + timeout),
         0,
         "the attempt may succeed"
     );
-    feed(&mut session, &[&format!(r#"{{"re":1,{STORAGE}}}"#)]);
-    assert_eq!(session.expire(timeout, now + timeout), 8);
+    feed(&mut session, &[&format!(r#"{{"re":1,{STORAGE_ERROR}}}"#)]);
+    assert_eq!(session.expire_adopted(timeout, now + timeout), 8);
     assert_eq!(
         session.take_unacked_error().unwrap().message,
         "maybe stored; then: down"

@@ -9,7 +9,7 @@ pub(crate) const MAX_ADDRESSES: usize = 64;
 /// Addresses from earlier replies are retained up to this total, because a newly started server may
 /// not have discovered its peers yet. A round over this many unreachable addresses takes at most
 /// two seconds.
-const TARGET_COUNT: usize = 8;
+const TARGET_ADDRESS_COUNT: usize = 8;
 /// The maximum address length in bytes: a 253-byte host name, a colon and a port.
 const MAX_ADDRESS_LEN: usize = 259;
 
@@ -96,7 +96,7 @@ impl ClusterAddrs {
             previous.iter().chain(&self.older).map(String::as_str),
         );
         older.retain(|addr| !self.newest.contains(addr));
-        older.truncate(TARGET_COUNT.saturating_sub(self.newest.len()));
+        older.truncate(TARGET_ADDRESS_COUNT.saturating_sub(self.newest.len()));
         self.older = older;
     }
 

@@ -51,7 +51,7 @@ fn message_is_delivered_with_headers_and_reply_channel() {
         let hub = Hub::start("alpha");
         let (alice, bob) = (connect(&hub, "alice").await, connect(&hub, "bob").await);
         let mut exact = bob.subscribe(["ops"]).await.unwrap();
-        let mut wild = bob.subscribe([">"]).await.unwrap();
+        let mut wildcard = bob.subscribe([">"]).await.unwrap();
         let message = alice.publish_with("#ops", json!({"build": 512}));
         let published = message
             .header("kind", "ci")
@@ -60,7 +60,7 @@ fn message_is_delivered_with_headers_and_reply_channel() {
             .await
             .unwrap();
         assert_eq!((published.seq, published.subscribers), (1, 1));
-        for sub in [&mut exact, &mut wild] {
+        for sub in [&mut exact, &mut wildcard] {
             let Some(Delivery::Message(message)) = sub.next().await else {
                 panic!("a message")
             };
@@ -516,7 +516,7 @@ fn invalid_lines_are_skipped_and_heartbeats_acknowledged() {
             r#"{"event":"message","channel":"ops","from":"hub","seq":1,"origin":"odd-1","at":"T","data":1}"#,
             "\n"
         );
-        let (addr, transcript) = mock_server(&[HELLO, lines]).await;
+        let (addr, received) = mock_server(&[HELLO, lines]).await;
         let client = options(&addr).connect().await.unwrap();
         let mut events = client.events();
         let mut ops = client.subscribe(["ops"]).await.unwrap();
@@ -526,7 +526,7 @@ fn invalid_lines_are_skipped_and_heartbeats_acknowledged() {
         });
         assert_eq!(notice.await, "hi");
         assert_eq!(next_deliveries(&mut ops, 1).await, ["ops: 1"]);
-        wait_until(|| transcript.lock().unwrap().ends_with("\n\n")).await;
+        wait_until(|| received.lock().unwrap().ends_with("\n\n")).await;
     });
 }
 
@@ -549,13 +549,13 @@ fn every_message_is_delivered_or_reported_across_disconnects() {
             hub.publish("ops", r#""last""#)
         };
         let reading = async {
-            let (mut arrived, mut missed, mut last) = (0, 0, 0);
+            let (mut arrived, mut missed, mut last_seq) = (0, 0, 0);
             loop {
                 match ops.next().await.unwrap() {
                     Delivery::Message(message) => {
-                        assert!(message.seq > last, "{} after {last}", message.seq);
+                        assert!(message.seq > last_seq, "{} after {last_seq}", message.seq);
                         arrived += 1;
-                        last = message.seq;
+                        last_seq = message.seq;
                         if message.data.get() == r#""last""# {
                             return (arrived, missed);
                         }

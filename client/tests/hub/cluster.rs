@@ -86,16 +86,16 @@ fn refused_connection_tries_next_address_immediately() {
 fn reconnect_skips_unresponsive_addresses() {
     run(async {
         let [alpha, beta] = ["alpha", "beta"].map(Hub::start);
-        let holes = [black_hole().await, black_hole().await, black_hole().await];
+        let black_holes = [black_hole().await, black_hole().await, black_hole().await];
         let relay = Relay::to(&alpha).await;
-        let configured = format!("{},{},{}", relay.addr(), holes.join(","), beta.addr());
+        let configured = format!("{},{},{}", relay.addr(), black_holes.join(","), beta.addr());
         let client = Options::from_servers(&configured)
             .connect_timeout(HOUR)
             .connect()
             .await
             .unwrap();
         let mut events = client.events();
-        relay.set_target(Some(&holes[0]));
+        relay.set_target(Some(&black_holes[0]));
         alpha.drop_connections();
         assert_eq!(reconnected(&mut events).await.0, "beta");
     });
@@ -105,9 +105,9 @@ fn reconnect_skips_unresponsive_addresses() {
 fn unresponsive_address_does_not_hide_late_server() {
     run(async {
         let [mut alpha, beta] = ["alpha", "beta"].map(Hub::start);
-        let (hole, transcript) = mock_server(&[]).await;
+        let (unresponsive, received) = mock_server(&[]).await;
         let late = Relay::to(&beta).await;
-        let configured = [alpha.addr(), &hole, late.addr()].join(",");
+        let configured = [alpha.addr(), &unresponsive, late.addr()].join(",");
         let client = Options::from_servers(&configured)
             .connect_timeout(HOUR)
             .connect()
@@ -116,7 +116,7 @@ fn unresponsive_address_does_not_hide_late_server() {
         let mut events = client.events();
         late.set_target(None);
         alpha.kill().await;
-        wait_until(|| transcript.lock().unwrap().contains("gone")).await;
+        wait_until(|| received.lock().unwrap().contains("gone")).await;
         late.set_target(Some(beta.addr()));
         assert_eq!(
             reconnected(&mut events).await.0,
@@ -130,8 +130,8 @@ fn unresponsive_address_does_not_hide_late_server() {
 fn initial_connect_skips_unresponsive_address() {
     run(async {
         let beta = Hub::start("beta");
-        let hole = black_hole().await;
-        let both = Options::from_servers(&format!("{},{}", &hole, beta.addr()));
+        let unresponsive = black_hole().await;
+        let both = Options::from_servers(&format!("{},{}", &unresponsive, beta.addr()));
         let client = both
             .connect_timeout(Duration::from_secs(10))
             .connect()
@@ -192,8 +192,11 @@ fn unreachable_redirect_falls_back_to_original_server() {
 fn redirect_uses_first_reachable_target() {
     run(async {
         let [alpha, beta, gamma] = ["alpha", "beta", "gamma"].map(Hub::start);
-        let hole = black_hole().await;
-        alpha.set_peers(&[&closed_port(), &hole, beta.addr(), gamma.addr()], 100);
+        let unresponsive = black_hole().await;
+        alpha.set_peers(
+            &[&closed_port(), &unresponsive, beta.addr(), gamma.addr()],
+            100,
+        );
         let options = Options::new(alpha.addr()).connect_timeout(Duration::from_secs(10));
         assert_eq!(
             options.connect().await.unwrap().server_info().server,
@@ -273,8 +276,8 @@ fn redirects_are_followed_on_every_reconnect() {
 fn rejection_without_closing_event_fails_promptly() {
     run(async {
         let beta = Hub::start("beta");
-        let full = "{\"re\":0,\"error\":{\"code\":\"too-many\",\"message\":\"full\"}}\n";
-        let (full, _) = mock_server(&[full]).await;
+        let rejection = "{\"re\":0,\"error\":{\"code\":\"too-many\",\"message\":\"full\"}}\n";
+        let (full, _) = mock_server(&[rejection]).await;
         let error = Options::new(&full)
             .connect_timeout(HOUR)
             .connect()

@@ -96,7 +96,7 @@ fn revoked_pattern_does_not_affect_other_patterns() {
 }
 
 #[test]
-fn dropping_revoked_service_keeps_its_successor() {
+fn dropping_revoked_service_keeps_newer_registration() {
     run(async {
         let (hub, token) = restricted_hub();
         let set_access = |access| hub.set_rule("ann", "service:copy", access);
@@ -112,7 +112,7 @@ fn dropping_revoked_service_keeps_its_successor() {
         assert_eq!(revoked.error().unwrap().code, Code::NotAllowed);
 
         set_access(Access::ReadWrite);
-        let _successor = client.serve("copy", "").await.unwrap();
+        let _new_registration = client.serve("copy", "").await.unwrap();
         drop(revoked);
         assert!(
             matches!(client.serve("copy", "").await, Err(Error::BadArgument(_))),

@@ -124,10 +124,13 @@ fn errors_leave_connection_usable() {
             assert_eq!(connection.call::<_, u8>("echo", &7).await.unwrap(), 7);
         }
         let connection = Options::new(hub.addr()).pickle().connect().await.unwrap();
-        let no_class = connection.request("team.thing", ()).await.unwrap_err();
+        let invalid_class_name = connection.request("team.thing", ()).await.unwrap_err();
         assert!(
-            matches!(no_class, Error::Client(ClientError::BadArgument(_))),
-            "{no_class}"
+            matches!(
+                invalid_class_name,
+                Error::Client(ClientError::BadArgument(_))
+            ),
+            "{invalid_class_name}"
         );
         connection.ping().await.unwrap();
     });

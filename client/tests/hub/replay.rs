@@ -134,7 +134,7 @@ fn idle_subscription_resumes_without_loss() {
         let messages_only = |deliveries: Vec<String>| {
             deliveries
                 .into_iter()
-                .filter(|w| w.contains(':'))
+                .filter(|delivery| delivery.contains(':'))
                 .collect::<Vec<_>>()
         };
         assert_eq!(
@@ -171,12 +171,12 @@ fn no_replay_is_requested_without_message_ids() {
         let message = r#"{"event":"message","channel":"ops","from":"hub","seq":1,"origin":"odd-1","at":"T","data":1}"#;
         let closing = r#"{"event":"closing","code":"timeout","message":"bye"}"#;
         let response = format!("{{\"re\":2,\"ok\":{{}}}}\n{message}\n{closing}\n");
-        let (addr, transcript) = mock_server(&[HELLO, &response]).await;
+        let (addr, received) = mock_server(&[HELLO, &response]).await;
         let client = options(&addr).connect().await.unwrap();
         let ops = client.subscribe(["ops"]).await.unwrap();
         assert_eq!(ops.start_cursor(), None);
-        wait_until(|| transcript.lock().unwrap().matches("subscribe").count() >= 2).await;
-        assert!(!transcript.lock().unwrap().contains("since"));
+        wait_until(|| received.lock().unwrap().matches("subscribe").count() >= 2).await;
+        assert!(!received.lock().unwrap().contains("since"));
     });
 }
 

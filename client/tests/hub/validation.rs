@@ -67,9 +67,9 @@ fn unparsable_commands_fail_immediately() {
         let hub = Hub::start("alpha");
         let client = Client::connect(hub.addr()).await.unwrap();
         let raw = |json: String| serde_json::value::RawValue::from_string(json).unwrap();
-        let nines = raw("9".repeat(400));
+        let huge_number = raw("9".repeat(400));
         let deep = raw(format!("{}{}", "[".repeat(100), "]".repeat(100)));
-        for (data, code) in [(nines, Code::TooLarge), (deep, Code::TooDeep)] {
+        for (data, code) in [(huge_number, Code::TooLarge), (deep, Code::TooDeep)] {
             let response = client
                 .request_timeout("factor", &data, Duration::from_secs(3600))
                 .await;

@@ -194,8 +194,8 @@ impl Inbox {
             Poll::Ready(None) | Poll::Pending => {}
         }
 
-        if let Poll::Ready(summary) = self.poll_services(cx) {
-            return Poll::Ready(Incoming::Request(summary));
+        if let Poll::Ready(request) = self.poll_services(cx) {
+            return Poll::Ready(Incoming::Request(request));
         }
         if let Poll::Ready(incoming) = self.poll_subscriptions(cx, closed) {
             return Poll::Ready(incoming);

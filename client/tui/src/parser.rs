@@ -138,7 +138,7 @@ pub(crate) fn parse_line(line: &str, context: ParseContext<'_>) -> Result<Action
             let (spec, ..) = text::split_command(line);
             // `hello` is a JSON-only command, and far more likely to be meant as text.
             line.trim_start().starts_with('/')
-                || spec.is_some_and(|v| v.encodings != Encodings::JsonOnly)
+                || spec.is_some_and(|spec| spec.encodings != Encodings::JsonOnly)
         }
     };
     if !is_command {
@@ -160,7 +160,7 @@ pub(crate) fn parse_line(line: &str, context: ParseContext<'_>) -> Result<Action
         }
         None => {
             let expanded = insert_current_channel(line, context);
-            command(&text::parse(expanded.as_deref().unwrap_or(line))?, context)
+            to_action(&text::parse(expanded.as_deref().unwrap_or(line))?, context)
         }
     }
 }
@@ -287,14 +287,14 @@ pub(crate) fn parse_user(name: &str) -> Result<String, ProtocolError> {
     }
 }
 
-fn command(command: &Command<'_>, context: ParseContext<'_>) -> Result<Action, ProtocolError> {
-    let optional = |name: &str| command.text(name).map(|t| t.map(|t| t.into_owned()));
-    let required = |name: &str| command.required(name).map(|t| t.into_owned());
-    Ok(match command.spec.op {
+fn to_action(to_action: &Command<'_>, context: ParseContext<'_>) -> Result<Action, ProtocolError> {
+    let optional = |name: &str| to_action.text(name).map(|t| t.map(|t| t.into_owned()));
+    let required = |name: &str| to_action.required(name).map(|t| t.into_owned());
+    Ok(match to_action.spec.op {
         Op::Subscribe => {
-            let patterns = patterns(command)?;
+            let patterns = parse_patterns(to_action)?;
             if patterns.is_empty() {
-                return Err(command.missing_argument("channels"));
+                return Err(to_action.missing_argument("channels"));
             }
             Action::Join {
                 patterns,
@@ -302,11 +302,11 @@ fn command(command: &Command<'_>, context: ParseContext<'_>) -> Result<Action, P
             }
         }
         Op::Unsubscribe => {
-            let mut patterns = patterns(command)?;
+            let mut patterns = parse_patterns(to_action)?;
             if patterns.is_empty() {
                 match context
                     .target
-                    .ok_or_else(|| command.missing_argument("channels"))?
+                    .ok_or_else(|| to_action.missing_argument("channels"))?
                 {
                     Target::Channel(channel) => patterns.push(Pattern::parse(channel)?),
                     Target::User(user) => {
@@ -332,14 +332,14 @@ fn command(command: &Command<'_>, context: ParseContext<'_>) -> Result<Action, P
             channel: required("to")?.trim_start_matches('#').to_owned(),
             text: optional("data")?.unwrap_or_default(),
         },
-        Op::Quiet => Action::Quiet(command.flag("state")?.unwrap_or(true)),
+        Op::Quiet => Action::Quiet(to_action.flag("state")?.unwrap_or(true)),
         Op::Close => Action::Quit,
         op => Action::Forward(HubCommand {
             op,
-            name: command.spec.name,
-            args: arguments(command),
-            requires_operator: command.spec.required_access == RequiredAccess::Admin
-                || sets_server_welcome(command),
+            name: to_action.spec.name,
+            args: json_arguments(to_action),
+            requires_operator: to_action.spec.required_access == RequiredAccess::Admin
+                || sets_server_welcome(to_action),
         }),
     })
 }
@@ -355,8 +355,8 @@ fn insert_current_channel(line: &str, context: ParseContext<'_>) -> Option<Strin
     let mut words = text::split_arguments(line);
     let (command, first) = (words.next()?, words.next());
     let op = command_op(command)?;
-    let number = first.filter(|word| op == Op::History && word.bytes().all(|b| b.is_ascii_digit()));
-    match (op, first, number, words.next()) {
+    let limit = first.filter(|word| op == Op::History && word.bytes().all(|b| b.is_ascii_digit()));
+    match (op, first, limit, words.next()) {
         (Op::Who | Op::Topic | Op::History, None, ..) => Some(format!("{command} {channel}")),
         (_, _, Some(number), None) => Some(format!("{command} {channel} {number}")),
         // As on IRC: `/topic We are late today` sets the topic of the current channel.
@@ -381,7 +381,7 @@ fn sets_server_welcome(command: &Command<'_>) -> bool {
         && arg("text").is_some()
 }
 
-fn patterns(command: &Command<'_>) -> Result<Vec<Pattern>, ProtocolError> {
+fn parse_patterns(command: &Command<'_>) -> Result<Vec<Pattern>, ProtocolError> {
     command
         .words("channels")?
         .iter()
@@ -397,7 +397,7 @@ pub(crate) fn last_channel(patterns: &[Pattern]) -> Option<ChannelName> {
 /// Arguments sent as JSON numbers. All others remain strings, because a client can be named `7`.
 const NUMERIC_ARGS: &[&str] = &["limit", "deadline_ms"];
 
-fn arguments(command: &Command<'_>) -> Map<String, Value> {
+fn json_arguments(command: &Command<'_>) -> Map<String, Value> {
     let mut args = Map::new();
     for (arg, value) in command.spec.args.iter().zip(&command.values) {
         let Some(Raw::Text(text)) = value else {
@@ -421,7 +421,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn ops() -> Target {
+    fn ops_channel() -> Target {
         Target::Channel("ops".into())
     }
 
@@ -442,7 +442,7 @@ mod tests {
     }
 
     fn parse(line: &str) -> Action {
-        parse_line(line, with_target(&ops(), InputMode::Interactive)).unwrap()
+        parse_line(line, with_target(&ops_channel(), InputMode::Interactive)).unwrap()
     }
 
     fn forwarded(line: &str) -> (&'static str, Value, bool) {
@@ -472,7 +472,8 @@ mod tests {
             ("/qurey bob", "/query?"),
             ("/serach x", "/search?"),
         ] {
-            let error = parse_line(typo, with_target(&ops(), InputMode::Interactive)).unwrap_err();
+            let error =
+                parse_line(typo, with_target(&ops_channel(), InputMode::Interactive)).unwrap_err();
             assert!(
                 error.code == Code::BadCommand && error.message.contains(suggestion),
                 "{error:?}"
@@ -504,7 +505,7 @@ mod tests {
     #[test]
     fn script_commands_need_no_slash() {
         let piped = |line, target: Option<&str>| match target {
-            Some(_) => parse_line(line, with_target(&ops(), InputMode::Script)),
+            Some(_) => parse_line(line, with_target(&ops_channel(), InputMode::Script)),
             None => parse_line(line, without_target(InputMode::Script)),
         };
         assert!(matches!(
@@ -626,8 +627,8 @@ mod tests {
             forwarded("/topic dev"),
             ("topic", json!({"channel": "dev"}), false)
         );
-        let late = json!({"channel": "ops", "topic": "we are  late"});
-        assert_eq!(forwarded("/topic we are  late"), ("topic", late, false));
+        let expected = json!({"channel": "ops", "topic": "we are  late"});
+        assert_eq!(forwarded("/topic we are  late"), ("topic", expected, false));
         assert_eq!(
             forwarded("/topic #dev is late"),
             (
@@ -636,7 +637,7 @@ mod tests {
                 false
             )
         );
-        let (target, joined) = (ops(), ["dev".to_owned()]);
+        let (target, joined) = (ops_channel(), ["dev".to_owned()]);
         let context = ParseContext {
             target: Some(&target),
             mode: InputMode::Interactive,
@@ -655,7 +656,7 @@ mod tests {
         );
         assert_eq!(parse("/quit until tomorrow"), Action::Quit);
         // Scripts must name the channel.
-        assert!(parse_line("who", with_target(&ops(), InputMode::Script)).is_err());
+        assert!(parse_line("who", with_target(&ops_channel(), InputMode::Script)).is_err());
     }
 
     #[test]
@@ -687,7 +688,7 @@ mod tests {
         );
         for invalid in ["/query", "/query a/b", "/query eve@", "/me"] {
             assert!(
-                parse_line(invalid, with_target(&ops(), InputMode::Interactive)).is_err(),
+                parse_line(invalid, with_target(&ops_channel(), InputMode::Interactive)).is_err(),
                 "{invalid}"
             );
         }
@@ -699,12 +700,12 @@ mod tests {
     fn every_text_command_can_be_parsed() {
         for spec in COMMANDS
             .iter()
-            .filter(|v| v.encodings != Encodings::JsonOnly)
+            .filter(|spec| spec.encodings != Encodings::JsonOnly)
         {
             let parses = |rest| {
                 parse_line(
                     &format!("/{}{rest}", spec.name),
-                    with_target(&ops(), InputMode::Interactive),
+                    with_target(&ops_channel(), InputMode::Interactive),
                 )
                 .is_ok()
             };

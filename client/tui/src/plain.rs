@@ -59,8 +59,8 @@ pub(crate) async fn run(globals: &Globals, join: &[String]) -> Result<Exit, Fail
 
     let mut lines: VecDeque<String> = VecDeque::new();
     let mut in_flight: FuturesUnordered<CommandFuture> = FuturesUnordered::new();
-    let mut exclusive = !join.is_empty();
-    if exclusive {
+    let mut exclusive_running = !join.is_empty();
+    if exclusive_running {
         in_flight.push(
             session
                 .join(join)
@@ -83,7 +83,7 @@ pub(crate) async fn run(globals: &Globals, join: &[String]) -> Result<Exit, Fail
             }
         }
 
-        while !exclusive {
+        while !exclusive_running {
             let Some(line) = lines.pop_front() else {
                 break;
             };
@@ -93,7 +93,7 @@ pub(crate) async fn run(globals: &Globals, join: &[String]) -> Result<Exit, Fail
                     in_flight.push(future.map(|outcome| (false, outcome)).boxed_local())
                 }
                 Execution::Exclusive(future) => {
-                    exclusive = true;
+                    exclusive_running = true;
                     in_flight.push(future.map(|outcome| (true, outcome)).boxed_local());
                 }
             }
@@ -134,7 +134,7 @@ pub(crate) async fn run(globals: &Globals, join: &[String]) -> Result<Exit, Fail
                 Err(e) => return Err(terminal_error(e)),
             },
             (was_exclusive, mut outcome) = in_flight.select_next_some() => {
-                exclusive &= !was_exclusive;
+                exclusive_running &= !was_exclusive;
                 session.apply(&mut outcome);
                 printer.print_outcome(&outcome, style);
             }

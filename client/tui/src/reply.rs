@@ -145,7 +145,7 @@ mod tests {
     use super::*;
     use crate::parser::{Action, InputMode, ParseContext, parse_line};
 
-    fn render(line: &str, ok: &str) -> String {
+    fn render(line: &str, reply_json: &str) -> String {
         let Action::Forward(command) = parse_line(
             line,
             ParseContext {
@@ -160,7 +160,7 @@ mod tests {
         let mut out = Vec::new();
         push_reply(
             &command,
-            &RawValue::from_string(ok.to_owned()).unwrap(),
+            &RawValue::from_string(reply_json.to_owned()).unwrap(),
             &mut out,
         )
         .unwrap();

@@ -340,7 +340,7 @@ impl Session {
         if let Some(channel) = last_channel(&patterns) {
             self.target = Some(Target::Channel(channel.as_str().to_owned()));
         }
-        let new: Vec<Pattern> = patterns
+        let new_patterns: Vec<Pattern> = patterns
             .iter()
             .filter(|p| !self.inbox.is_joined(p.as_str()))
             .cloned()
@@ -350,7 +350,7 @@ impl Session {
             let mut outcome = Outcome::default();
             let mut joined: Vec<&str> = patterns.iter().map(Pattern::as_str).collect();
             // Subscribe to each pattern separately, so that it can be unsubscribed separately.
-            for pattern in new {
+            for pattern in new_patterns {
                 let single = [pattern.as_str()];
                 let subscribed = match &group {
                     Some(group) => client.subscribe_group(group, single).await,

@@ -1,7 +1,7 @@
 //! A thread that watches the database for messages published through SQL and for changes in
 //! replication status.
 
-use crate::operations::Incoming;
+use crate::operations::PublishIncoming;
 use crate::store::Store;
 use hubbub_hub::{Hub, Now};
 use hubbub_store::{Error, Replication, Watch};
@@ -39,7 +39,7 @@ struct Watcher {
     watch: Box<dyn Watch>,
     store: Arc<Store>,
     hub: Arc<Hub>,
-    /// Receives the outcome of the [`Incoming`] job in flight, if any.
+    /// Receives the outcome of the [`PublishIncoming`] job in flight, if any.
     in_flight: Option<Receiver<bool>>,
 }
 
@@ -76,17 +76,18 @@ impl Watcher {
         }
         self.in_flight = None;
 
-        let names = self.watch.incoming(Incoming::MAX_MESSAGES)?;
+        let channel_names = self.watch.incoming(PublishIncoming::MAX_MESSAGES)?;
         // Messages stay queued in the database while their channel cannot be opened for lack of
         // capacity.
         let open = |name: &String| self.hub.channels.open(name, Now::read()).ok();
-        let channels: Vec<_> = names.iter().filter_map(open).collect();
+        let channels: Vec<_> = channel_names.iter().filter_map(open).collect();
         if channels.is_empty() {
             return self.watch.wait(timeout);
         }
 
         let (done, in_flight) = mpsc::channel();
-        self.store.write(Box::new(Incoming::new(channels, done)));
+        self.store
+            .write(Box::new(PublishIncoming::new(channels, done)));
         self.in_flight = Some(in_flight);
         Ok(())
     }

@@ -85,15 +85,15 @@ async fn serve(
         ..
     } = bound;
     let has_shared_state = !matches!(config.store, StoreConfig::MemoryCluster);
-    let policy = startup::load_retention(&mut *database, &mut config);
-    let add_hint = |error| {
+    let retention = startup::load_retention(&mut *database, &mut config);
+    let add_recovery_hint = |error| {
         startup::with_recovery_hint(
             error,
             marker_dir.as_ref().unwrap_or(&data_dir),
             config.store.postgres(),
         )
     };
-    let policy = policy.map_err(add_hint)?;
+    let retention = retention.map_err(add_recovery_hint)?;
 
     let hub = Hub::new(
         &cluster.name,
@@ -111,12 +111,14 @@ async fn serve(
         .transpose()
         .context("cannot watch the database")?;
     if has_shared_state {
-        store::restore(&mut *database, &policy, hub).map_err(add_hint)?;
-        store::acl::restore(&mut *database.reader()?, &cluster.access).map_err(add_hint)?;
+        store::restore(&mut *database, &retention, hub).map_err(add_recovery_hint)?;
+        store::acl::restore(&mut *database.reader()?, &cluster.access)
+            .map_err(add_recovery_hint)?;
     }
 
     let store = Arc::new(
-        Store::start(database, marker_dir.as_deref().map(Marker::new), hub).map_err(add_hint)?,
+        Store::start(database, marker_dir.as_deref().map(Marker::new), hub)
+            .map_err(add_recovery_hint)?,
     );
     let server = Server::new(hub.clone(), services, cluster, Some(store.clone()));
     let server = Arc::new(if has_shared_state {
@@ -143,7 +145,7 @@ async fn serve(
     // descriptors.
     rt::yield_now().await;
     let mut turn = TurnContext::new(now);
-    hub.announce(
+    hub.publish_sys_event(
         &SysEvent::ServerJoined {
             name: &hub.name,
             origin: &hub.origin,
@@ -215,7 +217,7 @@ async fn serve(
         .await?;
 
     let mut failure = None;
-    let timeout = {
+    let drain_timeout = {
         let extra_ports = extra_listeners
             .into_iter()
             .filter_map(|(name, listener)| Some((listener, protocols.port(name)?)));
@@ -231,7 +233,7 @@ async fn serve(
             }
             protocols.on_linked().await;
             if let Some(groups) = &groups {
-                groups.on_linked().await;
+                groups.on_peers_connected().await;
             }
             if let Some(watch) = watch {
                 // Start only once linked, so that messages published through SQL also reach queue
@@ -265,7 +267,7 @@ async fn serve(
                 failure = result.err();
                 config.drain_deadline
             }
-            Either::Right((Either::Left((timeout, _)), _)) => timeout,
+            Either::Right((Either::Left((drain_timeout, _)), _)) => drain_timeout,
             Either::Right((Either::Right((message, _)), _)) => {
                 failure = Some(anyhow::Error::msg(message));
                 config.drain_deadline
@@ -275,7 +277,7 @@ async fn serve(
     };
 
     systemd::notify(&[NotifyState::Stopping]);
-    let deadline = Instant::now() + timeout;
+    let deadline = Instant::now() + drain_timeout;
     cluster.drain();
     protocols.drain(&writer).await;
     drain(&server, &writer, deadline).await;
@@ -396,14 +398,14 @@ async fn drain(server: &Server, writer: &Writer, deadline: Instant) {
     loop {
         let change = select(server.services.reply_sent.listen(), sockets.closed.listen());
         let mut turn = TurnContext::new(Now::read());
-        server.drain_clients(true, &mut turn);
+        server.drain_clients(/* skip_busy */ true, &mut turn);
         writer.finish_turn(turn).await;
         if clients.count() == 0 {
             break;
         }
         if rt::timeout_at(force_close_at, change).await.is_none() {
             let mut turn = TurnContext::new(Now::read());
-            server.drain_clients(false, &mut turn);
+            server.drain_clients(/* skip_busy */ false, &mut turn);
             writer.finish_turn(turn).await;
             break;
         }

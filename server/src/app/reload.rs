@@ -40,12 +40,12 @@ impl Reloader {
         match rt::unblock(move || loader()).await {
             Ok(loaded) => {
                 log::set_max_level(loaded.config.log_level);
-                let pending = self.options_needing_restart(&loaded.settings);
+                let needs_restart = self.options_needing_restart(&loaded.settings);
                 log::info!("configuration reloaded");
-                if !pending.is_empty() {
+                if !needs_restart.is_empty() {
                     log::warn!(
                         "restart required to apply these options: {}",
-                        pending.join(", ")
+                        needs_restart.join(", ")
                     );
                 }
             }

@@ -93,7 +93,8 @@ async fn publish(server: &Server, writer: &Writer, consumer: &Consumer, due: Vec
         }
         writer.finish_turn(turn).await;
 
-        let (mut denied, mut full, mut failed) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut rejected, mut over_capacity, mut storage_failed) =
+            (Vec::new(), Vec::new(), Vec::new());
         for (lease, schedule, receipt) in receipts {
             let published = match receipt {
                 Ok(receipt) => receipt.await,
@@ -104,16 +105,16 @@ async fn publish(server: &Server, writer: &Writer, consumer: &Consumer, due: Vec
             };
             log_failure(&schedule, &error);
             match error.code {
-                Code::TooMany => full.push(lease),
-                Code::Storage => failed.push(lease),
-                _ => denied.push(lease),
+                Code::TooMany => over_capacity.push(lease),
+                Code::Storage => storage_failed.push(lease),
+                _ => rejected.push(lease),
             }
         }
 
         // If any of these fails, the leases expire.
-        let _ = consumer.ack(denied).await;
-        let _ = consumer.nack(full, RETRY_WHEN_FULL).await;
-        let _ = consumer.nack(failed, RETRY_AFTER_FAILURE).await;
+        let _ = consumer.ack(rejected).await;
+        let _ = consumer.nack(over_capacity, RETRY_WHEN_FULL).await;
+        let _ = consumer.nack(storage_failed, RETRY_AFTER_FAILURE).await;
         rt::sleep(Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND)).await;
     }
 }

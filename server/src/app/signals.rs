@@ -34,7 +34,7 @@ pub(super) fn register() -> io::Result<Signals> {
 pub(super) async fn watch(
     mut signals: Signals,
     server: Arc<Server>,
-    timeout: Duration,
+    drain_timeout: Duration,
     reloader: Reloader,
     lame_duck: impl Future<Output = ()> + Send + 'static,
 ) {
@@ -70,7 +70,7 @@ pub(super) async fn watch(
                 let server = server.clone();
                 rt::spawn(async move {
                     lame_duck.await;
-                    server.request_drain(timeout);
+                    server.request_drain(drain_timeout);
                 });
             }
             continue;
@@ -81,17 +81,17 @@ pub(super) async fn watch(
             std::process::exit(1);
         }
         log::info!(signal:? = signal; "stop signal received");
-        server.request_drain(timeout);
+        server.request_drain(drain_timeout);
     }
 }
 
 /// Spawns a thread that requests a drain when standard input reaches end of file.
-pub(super) fn watch_stdin(server: Arc<Server>, timeout: Duration) -> io::Result<()> {
+pub(super) fn watch_stdin(server: Arc<Server>, drain_timeout: Duration) -> io::Result<()> {
     let watcher = thread::Builder::new().name("stdin".into());
     let watch = move || {
         let _ = io::copy(&mut io::stdin().lock(), &mut io::sink());
         log::info!("standard input closed");
-        server.request_drain(timeout);
+        server.request_drain(drain_timeout);
     };
     watcher.spawn(watch).map(drop)
 }

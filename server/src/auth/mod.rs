@@ -130,7 +130,7 @@ impl AccessControl {
         let mut cache = self.cache.write();
         // Creating a token does not affect the permissions of existing connections.
         let affects_permissions =
-            changes.has_acl() || changes.tokens.keys().any(|id| cache.token(id).is_some());
+            changes.affects_acl() || changes.tokens.keys().any(|id| cache.token(id).is_some());
         cache.apply(version, changes);
         if affects_permissions {
             self.is_open.store(false, Ordering::Release);
@@ -653,12 +653,12 @@ impl AccessControl {
         login: Option<&Login>,
     ) -> Result<bool, ProtocolError> {
         let cache = self.cache();
-        let Some(holder) = cache.reserved.holder(name.as_str()) else {
+        let Some(account_name) = cache.reserved.reserving_account(name.as_str()) else {
             return Ok(false);
         };
         if login
             .and_then(Login::account)
-            .is_some_and(|account| account.eq_ignore_ascii_case(holder))
+            .is_some_and(|account| account.eq_ignore_ascii_case(account_name))
         {
             return Ok(true);
         }

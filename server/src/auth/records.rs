@@ -182,7 +182,7 @@ pub struct Changes {
 
 impl Changes {
     /// Returns whether an account, a rule or a ban changes.
-    pub fn has_acl(&self) -> bool {
+    pub fn affects_acl(&self) -> bool {
         !(self.names.is_empty()
             && self.accounts.is_empty()
             && self.rules.is_empty()

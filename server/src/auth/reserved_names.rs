@@ -25,7 +25,7 @@ impl ReservedNames {
     }
 
     /// Returns the account that reserves a name. The longest match wins.
-    pub(super) fn holder(&self, name: &str) -> Option<&str> {
+    pub(super) fn reserving_account(&self, name: &str) -> Option<&str> {
         if name
             .strip_prefix(ANONYMOUS_PREFIX)
             .is_some_and(|rest| rest.bytes().all(|byte| byte.is_ascii_hexdigit()))
@@ -47,12 +47,12 @@ impl ReservedNames {
 }
 
 fn skeleton(name: &str) -> String {
-    let prototype = |c: char| match c.to_ascii_lowercase() {
+    let canonical_char = |c: char| match c.to_ascii_lowercase() {
         '0' => Some('o'),
         '1' | 'i' | '|' => Some('l'),
         c => Some(c).filter(char::is_ascii_alphanumeric),
     };
-    name.chars().filter_map(prototype).collect()
+    name.chars().filter_map(canonical_char).collect()
 }
 
 #[cfg(test)]
@@ -76,12 +76,12 @@ mod tests {
             "alice|",
             "alice[admin]",
         ] {
-            assert_eq!(names.holder(name), Some("alice"), "{name}");
+            assert_eq!(names.reserving_account(name), Some("alice"), "{name}");
         }
-        assert_eq!(names.holder("alice.b.phone"), Some("alice.b"));
-        assert_eq!(names.holder("s-11-1"), Some("s-11-1"));
+        assert_eq!(names.reserving_account("alice.b.phone"), Some("alice.b"));
+        assert_eq!(names.reserving_account("s-11-1"), Some("s-11-1"));
         for name in ["alicea", "malice", "backup", "anon-00c0fe"] {
-            assert_eq!(names.holder(name), None, "{name}");
+            assert_eq!(names.reserving_account(name), None, "{name}");
         }
     }
 }

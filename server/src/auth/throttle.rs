@@ -36,8 +36,8 @@ pub(crate) struct Attempt {
     network: IpAddr,
     name: String,
     /// Digests of the account's password hash, and of the attempted password salted with that hash.
-    credential: String,
-    password: String,
+    stored_hash_digest: String,
+    password_digest: String,
 }
 
 impl Attempt {
@@ -47,8 +47,8 @@ impl Attempt {
         Attempt {
             network: network(addr),
             name: name.to_ascii_lowercase(),
-            credential: hash_token(hash),
-            password: hash_token(&format!("{hash}\n{password}")),
+            stored_hash_digest: hash_token(hash),
+            password_digest: hash_token(&format!("{hash}\n{password}")),
         }
     }
 }
@@ -81,8 +81,8 @@ struct Bucket {
 }
 
 struct Verified {
-    credential: String,
-    password: String,
+    stored_hash_digest: String,
+    password_digest: String,
     at: Instant,
 }
 
@@ -108,13 +108,14 @@ impl Throttle {
     ) -> Result<Option<bool>, ProtocolError> {
         self.check(attempt, now)?;
         let is_current = |cached: &&Verified| {
-            cached.credential == attempt.credential && now - cached.at < CACHE_TTL
+            cached.stored_hash_digest == attempt.stored_hash_digest && now - cached.at < CACHE_TTL
         };
         let cached = self
             .verified
             .get(&self.key(Scope::AddressAndName, attempt))
             .filter(is_current);
-        let is_correct = cached.map(|cached| constant_time_eq(&cached.password, &attempt.password));
+        let is_correct = cached
+            .map(|cached| constant_time_eq(&cached.password_digest, &attempt.password_digest));
         if is_correct == Some(false) {
             self.record_failure(attempt, now);
         }
@@ -132,12 +133,15 @@ impl Throttle {
         self.check(attempt, now)?;
         if is_correct {
             prune(&mut self.verified, |verified| verified.at);
-            let (credential, password) = (attempt.credential.clone(), attempt.password.clone());
+            let (credential, password) = (
+                attempt.stored_hash_digest.clone(),
+                attempt.password_digest.clone(),
+            );
             self.verified.insert(
                 self.key(Scope::AddressAndName, attempt),
                 Verified {
-                    credential,
-                    password,
+                    stored_hash_digest: credential,
+                    password_digest: password,
                     at: now,
                 },
             );
@@ -236,7 +240,7 @@ impl Throttle {
         let Attempt {
             network,
             name,
-            password,
+            password_digest: password,
             ..
         } = attempt;
         match (scope, network) {

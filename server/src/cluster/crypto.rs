@@ -281,7 +281,7 @@ impl ReplayWindow {
         was_set
     }
 
-    fn admit(&mut self, sequence: u64) -> bool {
+    fn insert(&mut self, sequence: u64) -> bool {
         if sequence > self.highest {
             if sequence - self.highest >= WINDOW_SIZE {
                 self.seen = [0; WINDOW_SIZE as usize / 64];
@@ -315,7 +315,7 @@ impl ReplayFilter {
         self.clock += 1;
         if let Some(window) = self.windows.get_mut(&header.run_id) {
             window.last_used = self.clock;
-            return if window.admit(header.sequence) {
+            return if window.insert(header.sequence) {
                 Ok(())
             } else {
                 Err(PacketError::Replayed)
@@ -365,9 +365,9 @@ mod tests {
     }
 
     fn run_id(n: u64) -> Uuid {
-        let mut tail = [0; 10];
-        tail[2..].copy_from_slice(&n.to_be_bytes());
-        uuid::Builder::from_unix_timestamp_millis(NOW as u64, &tail).into_uuid()
+        let mut random_bits = [0; 10];
+        random_bits[2..].copy_from_slice(&n.to_be_bytes());
+        uuid::Builder::from_unix_timestamp_millis(NOW as u64, &random_bits).into_uuid()
     }
 
     fn header(sequence: u64) -> PacketHeader {

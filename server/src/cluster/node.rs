@@ -146,12 +146,12 @@ impl Node {
         if !member.name.eq_ignore_ascii_case(&self.me().name) {
             return Ok(());
         }
-        let (earlier, owns_name) = if member.id < self.me().id {
+        let (older, owns_name) = if member.id < self.me().id {
             (member, false)
         } else {
             (self.me(), true)
         };
-        let message = name_conflict_message(earlier);
+        let message = name_conflict_message(older);
         if !owns_name {
             self.report_conflict(now, message.clone());
         }
@@ -317,7 +317,7 @@ impl Node {
     /// members.
     fn confirm_dead(&mut self, now: Now, id: Uuid) {
         if let Some((member, _)) = self.awaiting_refutation.remove(&id) {
-            self.remove_member(now, member, false);
+            self.remove_member(now, member, /* left */ false);
         }
     }
 
@@ -343,14 +343,14 @@ impl Node {
     }
 }
 
-fn name_conflict_message(earlier: &Member) -> String {
+fn name_conflict_message(older: &Member) -> String {
     let Member {
         name,
         pid,
         peer_addr,
         client_addr,
         ..
-    } = earlier;
+    } = older;
     format!(
         "a server named {name} is already in the cluster (pid {pid}, client address {client_addr}, \
          peer address {peer_addr}); choose a different name with --name"

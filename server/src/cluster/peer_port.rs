@@ -24,7 +24,7 @@ pub(crate) struct PeerPort {
     pub tcp: TcpListener,
     /// The gossip socket.
     pub udp: UdpSocket,
-    /// The local address of both sockets. The IP address may be unspecified; see [`advertised`].
+    /// The local address of both sockets. The IP address may be unspecified; see [`routable_addr`].
     pub addr: SocketAddr,
 }
 
@@ -71,16 +71,16 @@ fn bind(addr: SocketAddr, kind: Type, protocol: Protocol) -> io::Result<Socket> 
 
 /// Binds the configured address, falling back to the next free port if it is a default. Also
 /// returns the ports that were skipped.
-pub(crate) fn bind_choice<T>(
-    choice: &MaybeDefault<SocketAddr>,
+pub(crate) fn bind_with_fallback<T>(
+    configured: &MaybeDefault<SocketAddr>,
     bind: impl Fn(SocketAddr) -> io::Result<T>,
 ) -> io::Result<(T, Vec<u16>)> {
     let mut in_use = Vec::new();
-    let mut addr = choice.value;
+    let mut addr = configured.value;
     loop {
         match bind(addr) {
             Ok(bound) => return Ok((bound, in_use)),
-            Err(error) if error.kind() != io::ErrorKind::AddrInUse || !choice.is_default => {
+            Err(error) if error.kind() != io::ErrorKind::AddrInUse || !configured.is_default => {
                 return Err(error);
             }
             Err(error) => {
@@ -103,15 +103,15 @@ pub(crate) const ROUTE_PROBE_ADDR: SocketAddr =
 /// Returns the address that this cluster's servers and clients should use to reach a socket bound
 /// to `bound`, preferring the interface that leads to a `--join` address.
 pub(crate) fn advertised_addr(config: &ClusterConfig, bound: SocketAddr) -> SocketAddr {
-    let destination = config.join.iter().find_map(JoinAddr::ip);
-    advertised(bound, Some(destination.unwrap_or(ROUTE_PROBE_ADDR)))
+    let destination = config.join.iter().find_map(JoinAddr::socket_addr);
+    routable_addr(bound, Some(destination.unwrap_or(ROUTE_PROBE_ADDR)))
 }
 
 /// Returns the address that other hosts should use to reach a socket bound to `bound`.
 ///
 /// An unspecified IP address is replaced by the source address of the route to `destination`, or by
 /// loopback if there is no route.
-pub(crate) fn advertised(bound: SocketAddr, destination: Option<SocketAddr>) -> SocketAddr {
+pub(crate) fn routable_addr(bound: SocketAddr, destination: Option<SocketAddr>) -> SocketAddr {
     if !bound.ip().is_unspecified() {
         return bound;
     }
@@ -199,14 +199,14 @@ mod tests {
             is_default,
         };
         assert_eq!(
-            bind_choice(&choice(true), fake_bind(&[])).unwrap(),
+            bind_with_fallback(&choice(true), fake_bind(&[])).unwrap(),
             (7411, vec![])
         );
         assert_eq!(
-            bind_choice(&choice(true), fake_bind(&[7411, 7413])).unwrap(),
+            bind_with_fallback(&choice(true), fake_bind(&[7411, 7413])).unwrap(),
             (7415, vec![7411, 7413])
         );
-        let explicit = bind_choice(&choice(false), fake_bind(&[7411])).unwrap_err();
+        let explicit = bind_with_fallback(&choice(false), fake_bind(&[7411])).unwrap_err();
         assert_eq!(explicit.kind(), io::ErrorKind::AddrInUse);
 
         let tries = std::cell::Cell::new(0);
@@ -214,11 +214,13 @@ mod tests {
             tries.set(tries.get() + 1);
             Err(io::ErrorKind::AddrInUse.into())
         };
-        assert!(bind_choice(&choice(true), always_in_use).is_err());
+        assert!(bind_with_fallback(&choice(true), always_in_use).is_err());
         assert_eq!(tries.get(), MAX_PORT_ATTEMPTS);
         let unavailable = |_| -> io::Result<()> { Err(io::ErrorKind::AddrNotAvailable.into()) };
         assert_eq!(
-            bind_choice(&choice(true), unavailable).unwrap_err().kind(),
+            bind_with_fallback(&choice(true), unavailable)
+                .unwrap_err()
+                .kind(),
             io::ErrorKind::AddrNotAvailable,
             "only AddrInUse triggers a fallback"
         );
@@ -227,17 +229,17 @@ mod tests {
     #[test]
     fn unspecified_addresses_are_advertised_as_reachable_ones() {
         assert_eq!(
-            advertised(addr("192.0.2.1:7"), Some(addr("127.0.0.1:1"))),
+            routable_addr(addr("192.0.2.1:7"), Some(addr("127.0.0.1:1"))),
             addr("192.0.2.1:7")
         );
-        assert_eq!(advertised(addr("0.0.0.0:7"), None), addr("127.0.0.1:7"));
-        assert_eq!(advertised(addr("[::]:7"), None), addr("[::1]:7"));
+        assert_eq!(routable_addr(addr("0.0.0.0:7"), None), addr("127.0.0.1:7"));
+        assert_eq!(routable_addr(addr("[::]:7"), None), addr("[::1]:7"));
         assert_eq!(
-            advertised(addr("0.0.0.0:7"), Some(addr("127.0.0.9:1"))),
+            routable_addr(addr("0.0.0.0:7"), Some(addr("127.0.0.9:1"))),
             addr("127.0.0.1:7")
         );
         assert_eq!(
-            advertised(addr("[::]:7"), Some(addr("127.0.0.9:1"))),
+            routable_addr(addr("[::]:7"), Some(addr("127.0.0.9:1"))),
             addr("127.0.0.1:7")
         );
     }

@@ -50,7 +50,7 @@ pub struct JoinAddr {
 
 impl JoinAddr {
     /// Returns the socket address, or `None` if the host is a name.
-    pub fn ip(&self) -> Option<SocketAddr> {
+    pub fn socket_addr(&self) -> Option<SocketAddr> {
         self.host
             .parse()
             .ok()
@@ -59,14 +59,14 @@ impl JoinAddr {
 
     /// Returns `true` if the host may be another machine.
     pub(super) fn is_remote(&self) -> bool {
-        self.ip()
+        self.socket_addr()
             .map_or_else(|| !self.host.eq_ignore_ascii_case("localhost"), is_external)
     }
 }
 
 impl fmt::Display for JoinAddr {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.ip() {
+        match self.socket_addr() {
             Some(addr) => write!(f, "{addr}"),
             None => write!(f, "{}:{}", self.host, self.port),
         }
@@ -170,20 +170,20 @@ impl Resolver {
         );
         let redact =
             |secret: &Option<Secret>| if secret.is_some() { "(set)" } else { "none" }.to_owned();
-        let text = self.resolve(
+        let from_option = self.resolve(
             "cluster-secret",
             None,
             |text| Secret::parse(text).map(Some),
             redact,
         );
-        match (from_file, text) {
+        match (from_file, from_option) {
             (Some(_), Some(_)) => {
                 let message = "conflicts with --cluster-secret-file; set only one of the two";
                 self.reject("cluster-secret", message.into());
                 Vec::new()
             }
             (Some((_, secrets)), None) => secrets,
-            (None, text) => text.into_iter().collect(),
+            (None, from_option) => from_option.into_iter().collect(),
         }
     }
 }

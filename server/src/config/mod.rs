@@ -344,18 +344,18 @@ impl Resolver {
             bytes: self.resolve("user-bytes", 0, bytes(0..=1 << 40), format_bytes) as u64,
         };
 
-        let drain = duration(Duration::ZERO..=Duration::from_secs(3600));
+        let parse_drain_deadline = duration(Duration::ZERO..=Duration::from_secs(3600));
         let drain_deadline = self.resolve(
             "drain-deadline",
             Duration::from_secs(5),
-            drain,
+            parse_drain_deadline,
             format_duration,
         );
-        let timeout = duration(Duration::from_millis(100)..=Duration::from_secs(20));
+        let parse_peer_timeout = duration(Duration::from_millis(100)..=Duration::from_secs(20));
         let peer_timeout = self.resolve(
             "peer-timeout",
             DEFAULT_PEER_TIMEOUT,
-            timeout,
+            parse_peer_timeout,
             format_duration,
         );
 

@@ -10,7 +10,7 @@ pub struct OptionSpec {
     /// The flag without its leading dashes, and the key in the configuration file.
     pub name: &'static str,
     /// The placeholder for the value in `--help`.
-    pub value: &'static str,
+    pub placeholder: &'static str,
     /// The help text, without a final period.
     pub about: &'static str,
     /// The default, as shown in `--help`.
@@ -20,7 +20,7 @@ pub struct OptionSpec {
     pub is_selector: bool,
     /// Whether the flag may be repeated, and the file may hold an array. The values are joined with
     /// commas, as in the environment variable.
-    pub many: bool,
+    pub is_repeatable: bool,
     /// Whether the option exists for the legacy protocols. Legacy options come last in [`OPTIONS`],
     /// have their own heading, and are omitted from the short help.
     pub is_legacy: bool,
@@ -58,11 +58,11 @@ macro_rules! options {
         /// All options, in the order of `--help`.
         pub const OPTIONS: &[OptionSpec] = &[$(OptionSpec {
             name: $name,
-            value: $value,
+            placeholder: $value,
             about: $about,
             default: $default,
             is_selector: options!(@has selector $($($tag)+)?),
-            many: options!(@has many $($($tag)+)?),
+            is_repeatable: options!(@has many $($($tag)+)?),
             is_legacy: options!(@has legacy $($($tag)+)?),
         }),*];
     };
@@ -421,7 +421,7 @@ fn args(include: impl Fn(&OptionSpec) -> bool) -> Vec<Arg> {
         .map(|option| {
             let arg = Arg::new(option.name)
                 .long(option.name)
-                .value_name(option.value)
+                .value_name(option.placeholder)
                 .help(format!("{} [default: {}]", option.about, option.default))
                 .long_help(format!(
                     "{}\n[default: {}] [env: {}]",
@@ -435,11 +435,11 @@ fn args(include: impl Fn(&OptionSpec) -> bool) -> Vec<Arg> {
                 arg = arg.help_heading(LEGACY_HEADING).hide_short_help(true);
             }
 
-            if option.value == "BOOL" {
+            if option.placeholder == "BOOL" {
                 arg.num_args(0..=1)
                     .require_equals(true)
                     .default_missing_value("true")
-            } else if option.many {
+            } else if option.is_repeatable {
                 arg.allow_hyphen_values(true).action(ArgAction::Append)
             } else {
                 // Accept values such as `-1`, so that they are reported as invalid values rather
@@ -465,10 +465,10 @@ pub fn example() -> String {
         let value = if is_literal {
             option.default
         } else {
-            option.value
+            option.placeholder
         };
-        let is_bare = value.parse::<u64>().is_ok() || value.parse::<bool>().is_ok();
-        let value = if is_bare {
+        let is_unquoted = value.parse::<u64>().is_ok() || value.parse::<bool>().is_ok();
+        let value = if is_unquoted {
             value.to_owned()
         } else {
             format!("{value:?}")

@@ -171,14 +171,14 @@ fn typo_warning(key: &str) -> Option<String> {
             .chain([CONFIG])
             .chain(former())
     };
-    let as_name = rest.to_ascii_lowercase().replace('_', "-");
+    let option_name = rest.to_ascii_lowercase().replace('_', "-");
     // The listed names are read by the command-line client.
     if names().any(|name| env_var(name) == key)
-        || ["server", "timeout", "json", "cert", "key", "fingerprint"].contains(&&*as_name)
+        || ["server", "timeout", "json", "cert", "key", "fingerprint"].contains(&&*option_name)
     {
         return None;
     }
-    let suggestion = closest_match(&as_name, names())?;
+    let suggestion = closest_match(&option_name, names())?;
     Some(format!(
         "unknown variable {key}; did you mean {}?",
         env_var(suggestion)
@@ -214,7 +214,7 @@ fn from_file(path: &Path, text: &str) -> (BTreeMap<&'static str, RawValue>, Vec<
             continue;
         };
         let text = match value.get_ref() {
-            DeValue::Array(items) if option.many => {
+            DeValue::Array(items) if option.is_repeatable => {
                 let items: Option<Vec<&str>> =
                     items.iter().map(|item| item.get_ref().as_str()).collect();
                 items.map(|items| items.join(","))
@@ -232,7 +232,7 @@ fn from_file(path: &Path, text: &str) -> (BTreeMap<&'static str, RawValue>, Vec<
         match text {
             Some(text) => drop(values.insert(option.name, RawValue { text, source })),
             None => {
-                let expected = if option.many {
+                let expected = if option.is_repeatable {
                     "expected a string or an array of strings"
                 } else {
                     "expected a string, an integer or a boolean"

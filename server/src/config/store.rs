@@ -74,18 +74,18 @@ impl Resolver {
         let store = self.resolve("store", default, str::parse, StoreConfig::to_string);
 
         // The options that imply peers on other machines, each with an explanation.
-        let mut remote = Vec::new();
+        let mut remote_options = Vec::new();
         if !peer_listen.is_default && is_external(peer_listen.value) {
-            remote.push((
+            remote_options.push((
                 "peer-listen",
                 format!("{} is reachable from other machines", peer_listen.value),
             ));
         }
         if let Some(addr) = cluster.join.iter().find(|addr| addr.is_remote()) {
-            remote.push(("join", format!("{addr} is on another machine")));
+            remote_options.push(("join", format!("{addr} is on another machine")));
         }
         if cluster.lan {
-            remote.push((
+            remote_options.push((
                 "lan",
                 "multicast discovers servers on other machines".to_owned(),
             ));
@@ -104,7 +104,7 @@ impl Resolver {
             ),
             _ => None,
         };
-        for (option, reason) in &remote {
+        for (option, reason) in &remote_options {
             if let Some(problem) = problem {
                 self.reject(option, format!("{reason}, {problem}"));
             }
@@ -118,7 +118,7 @@ impl Resolver {
             }
             return store;
         }
-        if !has_secret && remote.is_empty() && cluster.join.is_empty() {
+        if !has_secret && remote_options.is_empty() && cluster.join.is_empty() {
             return store;
         }
         if self.is_set("keep") {

@@ -565,7 +565,7 @@ fn secrets_load_from_file_or_option_and_are_redacted() {
     fs::write(&file, "0123456789abcdef\nfedcba9876543210\n").unwrap();
     fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).unwrap();
     let path = file.to_str().unwrap();
-    let exposed = |args: &[&str]| {
+    let load_secrets = |args: &[&str]| {
         let LoadedConfig {
             config, settings, ..
         } = load_with(args, &[]).unwrap();
@@ -583,11 +583,11 @@ fn secrets_load_from_file_or_option_and_are_redacted() {
             .collect::<Vec<_>>()
     };
     assert_eq!(
-        exposed(&["--cluster-secret-file", path]),
+        load_secrets(&["--cluster-secret-file", path]),
         ["0123456789abcdef", "fedcba9876543210"]
     );
     assert_eq!(
-        exposed(&["--cluster-secret", " 0123456789abcdef"]),
+        load_secrets(&["--cluster-secret", " 0123456789abcdef"]),
         ["0123456789abcdef"]
     );
     let settings = load_with(&["--cluster-secret", "0123456789abcdef"], &[])

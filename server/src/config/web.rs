@@ -47,7 +47,7 @@ impl Resolver {
             |text| parse_origin(text).map(Some),
             |url: &Option<String>| url.clone().unwrap_or_else(|| "none".into()),
         );
-        let origins = |text: &str| {
+        let parse_origins = |text: &str| {
             split_list(text)
                 .map(|item| {
                     if item == "*" {
@@ -61,7 +61,7 @@ impl Resolver {
         let allow_origin = self.resolve(
             "allow-origin",
             Vec::new(),
-            origins,
+            parse_origins,
             |items: &Vec<String>| format_list(items),
         );
         let loopback = [
@@ -69,11 +69,11 @@ impl Resolver {
             IpAddr::V6(Ipv6Addr::LOCALHOST),
         ]
         .map(IpNet::from);
-        let networks = |text: &str| split_list(text).map(parse_network).collect();
+        let parse_networks = |text: &str| split_list(text).map(parse_network).collect();
         let trusted_proxies = self.resolve(
             "trusted-proxy",
             loopback.to_vec(),
-            networks,
+            parse_networks,
             |items: &Vec<IpNet>| format_list(items),
         );
         let max_attachment_bytes = self.resolve(

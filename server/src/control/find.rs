@@ -76,7 +76,7 @@ pub(super) fn find(selector: &ServerSelector) -> anyhow::Result<Target> {
 /// # Errors
 /// Fails if the matching servers use different databases, or if the hub runs with `--store memory`.
 pub(super) fn database_dir(selector: &ServerSelector) -> anyhow::Result<PathBuf> {
-    let directory = |server: &RunFile| {
+    let db_dir_of = |server: &RunFile| {
         let file = Path::new(server.ready.database.as_deref().unwrap_or_default());
         file.parent()
             .filter(|_| file.is_absolute())
@@ -87,7 +87,7 @@ pub(super) fn database_dir(selector: &ServerSelector) -> anyhow::Result<PathBuf>
         Target::Several(mut running)
             if running
                 .iter()
-                .all(|server| directory(server) == directory(&running[0])) =>
+                .all(|server| db_dir_of(server) == db_dir_of(&running[0])) =>
         {
             running.swap_remove(0).pid_file
         }
@@ -103,7 +103,7 @@ pub(super) fn database_dir(selector: &ServerSelector) -> anyhow::Result<PathBuf>
             (Some(server), _) if server.ready.database == Some(StoreConfig::Memory.to_string()) => {
                 bail!(IN_MEMORY_ERROR)
             }
-            (Some(server), _) => directory(server),
+            (Some(server), _) => db_dir_of(server),
             _ if !selector.is_exact && pid_file.starts_with(SERVICE_DATA_DIR) => {
                 SERVICE_DATA_DIR.into()
             }

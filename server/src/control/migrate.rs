@@ -49,7 +49,7 @@ pub fn merge(
     }
     sources.retain(|source| *source != db_dir);
 
-    let mut database = open(&db_dir)?;
+    let mut database = open_sqlite(&db_dir)?;
     Marker::new(&db_dir).set_location(&Location::Own)?;
     for source in &sources {
         let is_new = database
@@ -86,7 +86,7 @@ pub fn migrate_to(
     store: &PostgresUrl,
     out: &mut impl Write,
 ) -> anyhow::Result<()> {
-    let file = open(db_dir)?;
+    let file = open_sqlite(db_dir)?;
     let copied = copy(&file, &mut open_postgres(selector, store)?)?;
     Marker::new(db_dir)
         .set_location(&Location::Postgres(store.to_string()))
@@ -113,7 +113,7 @@ pub fn migrate_from(
     let db_dir = target_dir(selector)?;
     let other_dirs = other_directories(selector, &db_dir, store, directories)?;
     let (path, staging_dir) = (db_dir.join(SQLITE_FILE), db_dir.join("hubbub.db.migrating"));
-    let old = path.exists().then(|| open(&db_dir)).transpose()?;
+    let old_sqlite = path.exists().then(|| open_sqlite(&db_dir)).transpose()?;
     let mut postgres = open_postgres(selector, store)?;
     let mut channels = 0;
     postgres.reader()?.channels(&mut |_| channels += 1)?;
@@ -121,9 +121,9 @@ pub fn migrate_from(
         bail!("{store} contains no Hubbub data; check the database URL");
     }
 
-    if old
+    if old_sqlite
         .as_ref()
-        .is_some_and(|old| old.origin() == postgres.origin())
+        .is_some_and(|old_sqlite| old_sqlite.origin() == postgres.origin())
         && has_own_database(&db_dir)?
     {
         let file = path.display();
@@ -136,7 +136,7 @@ pub fn migrate_from(
             );
         }
         writeln!(out, "nothing copied: this hub already uses {file}")?;
-        return link_directories(&other_dirs, &db_dir, out);
+        return point_directories_to(&other_dirs, &db_dir, out);
     }
 
     if !postgres.watch()?.incoming(1)?.is_empty() {
@@ -151,10 +151,10 @@ pub fn migrate_from(
     // Remove any leftovers from an interrupted attempt.
     let _ = fs::remove_dir_all(&staging_dir);
     files::create_private_dir(&staging_dir).with_context(write_context)?;
-    let copied = copy(&postgres, &mut open(&staging_dir)?)?;
-    if let Some(mut old) = old {
-        old.finish()?;
-        drop(old);
+    let copied = copy(&postgres, &mut open_sqlite(&staging_dir)?)?;
+    if let Some(mut old_sqlite) = old_sqlite {
+        old_sqlite.finish()?;
+        drop(old_sqlite);
         let backup = db_dir.join(format!("hubbub.db.before-{}", Now::read().unix_ms));
         fs::rename(&path, &backup).with_context(write_context)?;
         writeln!(out, "renamed the previous file to {}", backup.display())?;
@@ -168,7 +168,7 @@ pub fn migrate_from(
         .set_location(&Location::Own)
         .with_context(write_context)?;
     writeln!(out, "{copied} to {}", path.display())?;
-    link_directories(&other_dirs, &db_dir, out)
+    point_directories_to(&other_dirs, &db_dir, out)
 }
 
 /// Returns the data directories other than `db_dir` that use the PostgreSQL database.
@@ -225,7 +225,7 @@ fn other_directories(
 }
 
 /// Points the marker of each directory to the SQLite file in `db_dir`.
-fn link_directories(
+fn point_directories_to(
     directories: &[PathBuf],
     db_dir: &Path,
     out: &mut impl Write,
@@ -246,7 +246,7 @@ fn target_dir(selector: &ServerSelector) -> anyhow::Result<PathBuf> {
     )?)
 }
 
-fn open(directory: &Path) -> anyhow::Result<Sqlite> {
+fn open_sqlite(directory: &Path) -> anyhow::Result<Sqlite> {
     drop(Sqlite::lock_exclusive(directory).map_err(add_shutdown_hint)?);
     Ok(Sqlite::open(directory)?)
 }

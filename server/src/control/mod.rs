@@ -15,7 +15,7 @@ pub use database::{backup, check_database, rotate_secret};
 pub use hubbub_shared::run_file::ReadyInfo;
 pub use migrate::{merge, migrate_from, migrate_to};
 pub use pid_file::PidFile;
-pub use port_holder::port_holder;
+pub use port_holder::describe_port_owner;
 pub use shutdown::shutdown;
 pub use status::status;
 

@@ -18,7 +18,7 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 /// How long a starting server waits for an exiting one to release the lock.
-const HOLDER_EXIT_TIMEOUT: Duration = Duration::from_millis(200);
+const PREVIOUS_SERVER_EXIT_TIMEOUT: Duration = Duration::from_millis(200);
 /// How long to wait for another process to finish a [`probe`], or to write its pid after locking.
 /// Both take microseconds unless the process is descheduled.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -27,7 +27,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 const MAX_PID_FILE_BYTES: u64 = 64;
 
 /// This process's pid file. Dropping it removes the files, but the lock is held until the process
-/// exits, which [`Holder::wait_for_exit`] relies on.
+/// exits, which [`RunningServer::wait_for_exit`] relies on.
 pub struct PidFile {
     path: PathBuf,
     // Never closed, so that the lock is held until the process exits.
@@ -43,11 +43,11 @@ pub(super) enum PidFileState {
         stale: bool,
     },
     /// A server holds the lock.
-    Running(Holder),
+    Running(RunningServer),
 }
 
 /// The running server that holds a pid file.
-pub(super) struct Holder {
+pub(super) struct RunningServer {
     pub pid: u32,
     /// The user ID of the pid file's owner.
     pub owner: u32,
@@ -88,7 +88,7 @@ impl PidFile {
                 >= if is_probed {
                     PROBE_TIMEOUT
                 } else {
-                    HOLDER_EXIT_TIMEOUT
+                    PREVIOUS_SERVER_EXIT_TIMEOUT
                 }
             {
                 bail!(conflict_message(path, &file));
@@ -155,7 +155,7 @@ pub(super) fn probe(path: &Path) -> io::Result<PidFileState> {
         // A server that has just acquired the lock may not have written its pid yet.
         if let Some(pid) = read_pid(&mut file) {
             let owner = file.metadata()?.uid();
-            return Ok(PidFileState::Running(Holder {
+            return Ok(PidFileState::Running(RunningServer {
                 pid,
                 owner,
                 ready_info: read_ready_info(path, pid),
@@ -170,7 +170,7 @@ pub(super) fn probe(path: &Path) -> io::Result<PidFileState> {
     }
 }
 
-impl Holder {
+impl RunningServer {
     /// Waits for the process to exit, calling `tick` every `interval`. Returns `false` if it is
     /// still running after `timeout`.
     pub(super) fn wait_for_exit(
@@ -254,7 +254,7 @@ fn read_ready_info(path: &Path, pid: u32) -> Option<ReadyInfo> {
 }
 
 fn conflict_message(path: &Path, mut file: &File) -> String {
-    let holder = match read_pid(&mut file) {
+    let lock_owner = match read_pid(&mut file) {
         None => "held by another process".to_owned(),
         Some(pid) => match read_ready_info(path, pid) {
             None => format!("held by a server that is still starting (pid {pid})"),
@@ -267,7 +267,7 @@ fn conflict_message(path: &Path, mut file: &File) -> String {
         },
     };
     format!(
-        "cannot acquire the pid file {}: {holder}; stop it with `hubbubd shutdown`, or choose a \
+        "cannot acquire the pid file {}: {lock_owner}; stop it with `hubbubd shutdown`, or choose a \
          different --data-dir or --pid-file",
         path.display()
     )
@@ -279,9 +279,9 @@ mod tests {
     use super::super::tests::example;
     use super::*;
 
-    fn expect_running(path: &Path) -> Holder {
+    fn expect_running(path: &Path) -> RunningServer {
         match probe(path).unwrap() {
-            PidFileState::Running(holder) => holder,
+            PidFileState::Running(server) => server,
             PidFileState::NotRunning { stale } => panic!("no server is running (stale: {stale})"),
         }
     }
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn probe_finds_holder_and_drop_removes_files() {
+    fn probe_finds_server_and_drop_removes_files() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("made/hubbubd.pid");
         assert_eq!(staleness(&path), Some(false));
@@ -308,9 +308,9 @@ mod tests {
         assert!(expect_running(&path).ready_info.is_none());
 
         pid_file.write_ready_info(&example()).unwrap();
-        let holder = expect_running(&path);
+        let server = expect_running(&path);
         assert_eq!(
-            (holder.pid, holder.ready_info),
+            (server.pid, server.ready_info),
             (std::process::id(), Some(example()))
         );
 
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn conflict_error_identifies_holder() {
+    fn conflict_error_identifies_running_server() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("hubbubd.pid");
         let pid_file = PidFile::acquire(&path).unwrap();
@@ -350,7 +350,7 @@ mod tests {
         let probed = File::create(&path).unwrap();
         flock(&probed, FlockOperation::LockShared).unwrap();
         let prober = std::thread::spawn(move || {
-            std::thread::sleep(2 * HOLDER_EXIT_TIMEOUT);
+            std::thread::sleep(2 * PREVIOUS_SERVER_EXIT_TIMEOUT);
             flock(&probed, FlockOperation::Unlock).unwrap();
         });
         PidFile::acquire(&path).unwrap();

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 
 /// Describes the process whose listener conflicts with `addr`. Returns `None` if `/proc` does not
 /// reveal it, as with other users' processes.
-pub fn port_holder(addr: SocketAddr) -> Option<String> {
+pub fn describe_port_owner(addr: SocketAddr) -> Option<String> {
     let listening = |entry: &TcpNetEntry| {
         entry.state == TcpState::Listen && conflicts(entry.local_address, addr)
     };
@@ -49,12 +49,12 @@ mod tests {
     fn identifies_listening_process() {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let addr = listener.local_addr().expect("bound");
-        let holder = port_holder(addr).expect("this process holds the port");
+        let owner = describe_port_owner(addr).expect("this process holds the port");
         assert!(
-            holder.starts_with("another listener of this server"),
-            "{holder}"
+            owner.starts_with("another listener of this server"),
+            "{owner}"
         );
-        assert_eq!(port_holder(hubbub_testkit::port::reserve()), None);
+        assert_eq!(describe_port_owner(hubbub_testkit::port::reserve()), None);
     }
 
     #[test]

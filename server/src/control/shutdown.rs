@@ -1,7 +1,7 @@
 //! The `shutdown` subcommand: signals a running server and waits for it to exit.
 
 use super::find::{self, Target, ambiguity_message};
-use super::pid_file::{self, Holder, PidFileState};
+use super::pid_file::{self, PidFileState, RunningServer};
 use crate::config::{DEFAULT_CLUSTER, ServerSelector};
 use anyhow::{Context, bail};
 use hubbub_shared::run_file::RunFile;
@@ -79,9 +79,9 @@ pub fn shutdown(
         .filter(|server| in_cluster(server, cluster) && server.pid_file != absolute);
     if all {
         for server in others {
-            let stopped = stop_server(&server.pid_file, timeout, out)?;
-            if code == EXIT_NOT_RUNNING || stopped == EXIT_STILL_RUNNING {
-                code = stopped;
+            let server_code = stop_server(&server.pid_file, timeout, out)?;
+            if code == EXIT_NOT_RUNNING || server_code == EXIT_STILL_RUNNING {
+                code = server_code;
             }
         }
     } else {
@@ -103,8 +103,8 @@ fn in_cluster(server: &RunFile, cluster: &str) -> bool {
 
 /// Sends SIGTERM to the server that holds `pid_file` and waits for it to exit.
 fn stop_server(pid_file: &Path, timeout: Duration, out: &mut impl Write) -> anyhow::Result<u8> {
-    let holder = match pid_file::probe(pid_file)? {
-        PidFileState::Running(holder) => holder,
+    let server = match pid_file::probe(pid_file)? {
+        PidFileState::Running(server) => server,
         PidFileState::NotRunning { .. } => {
             writeln!(
                 out,
@@ -114,12 +114,12 @@ fn stop_server(pid_file: &Path, timeout: Duration, out: &mut impl Write) -> anyh
             return Ok(EXIT_NOT_RUNNING);
         }
     };
-    let pid = holder.pid;
-    signal(&holder, pid_file)?;
+    let pid = server.pid;
+    signal(&server, pid_file)?;
 
     let started = Instant::now();
     let on_terminal = std::io::stderr().is_terminal();
-    let exited = holder.wait_for_exit(timeout, PROGRESS_INTERVAL, || {
+    let exited = server.wait_for_exit(timeout, PROGRESS_INTERVAL, || {
         if on_terminal {
             eprint!(
                 "\rwaiting for hubbubd (pid {pid}) to stop… {} s",
@@ -144,31 +144,31 @@ fn stop_server(pid_file: &Path, timeout: Duration, out: &mut impl Write) -> anyh
     Ok(EXIT_STILL_RUNNING)
 }
 
-fn signal(holder: &Holder, pid_file: &Path) -> anyhow::Result<()> {
-    let process = fs::metadata(format!("/proc/{}", holder.pid))
+fn signal(server: &RunningServer, pid_file: &Path) -> anyhow::Result<()> {
+    let process_uid = fs::metadata(format!("/proc/{}", server.pid))
         .map(|process| process.uid())
         .ok();
-    if !is_trusted(holder.owner, geteuid().as_raw(), process) {
+    if !is_trusted(server.owner, geteuid().as_raw(), process_uid) {
         bail!(
             "the pid file {} and the process it names belong to different users",
             pid_file.display()
         );
     }
-    let pid = i32::try_from(holder.pid).ok().and_then(Pid::from_raw);
+    let pid = i32::try_from(server.pid).ok().and_then(Pid::from_raw);
     let pid = pid.context("the pid file contains no process ID")?;
     match kill_process(pid, Signal::TERM) {
         // `ESRCH` means that the process exited after the probe.
         Ok(()) | Err(rustix::io::Errno::SRCH) => Ok(()),
         Err(error) => {
-            Err(error).with_context(|| format!("cannot signal the server (pid {})", holder.pid))
+            Err(error).with_context(|| format!("cannot signal the server (pid {})", server.pid))
         }
     }
 }
 
 /// Returns `true` if it is safe to signal the process named in a pid file. The file's owner
 /// controls that pid, and so must be root, the caller or the owner of the process.
-fn is_trusted(owner: u32, caller: u32, process: Option<u32>) -> bool {
-    owner == 0 || owner == caller || Some(owner) == process
+fn is_trusted(file_uid: u32, caller_uid: u32, process_uid: Option<u32>) -> bool {
+    file_uid == 0 || file_uid == caller_uid || Some(file_uid) == process_uid
 }
 
 #[cfg(test)]
@@ -179,7 +179,7 @@ mod tests {
 
     /// Spawns a process that locks its pid file as a server does. `setup` is shell code to run
     /// first.
-    fn spawn_holder(pid_file: &Path, setup: &str) -> Child {
+    fn spawn_fake_server(pid_file: &Path, setup: &str) -> Child {
         // The builtin `read` blocks without forking a child, which would inherit the lock.
         let script = format!(
             "{setup} exec 9>{}; flock 9; echo $$ >&9; read line",
@@ -225,7 +225,7 @@ mod tests {
             EXIT_NOT_RUNNING
         );
 
-        let mut child = spawn_holder(&pid_file, "");
+        let mut child = spawn_fake_server(&pid_file, "");
         let (code, text) = run_shutdown(&pid_file, Duration::from_secs(10));
         assert_eq!(
             (code, text),
@@ -236,7 +236,7 @@ mod tests {
         );
         child.wait().unwrap();
 
-        let mut child = spawn_holder(&pid_file, "trap '' TERM;");
+        let mut child = spawn_fake_server(&pid_file, "trap '' TERM;");
         let (code, text) = run_shutdown(&pid_file, Duration::from_millis(50));
         assert_eq!(code, EXIT_STILL_RUNNING);
         assert!(text.contains("still running after 50ms"), "{text}");

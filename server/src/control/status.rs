@@ -108,8 +108,8 @@ struct ServerStatus {
 }
 
 fn query_status(pid_file: &Path) -> io::Result<ServerStatus> {
-    let holder = match pid_file::probe(pid_file)? {
-        PidFileState::Running(holder) => holder,
+    let server = match pid_file::probe(pid_file)? {
+        PidFileState::Running(server) => server,
         PidFileState::NotRunning { stale } => {
             let stale_pid_file = stale.then(|| pid_file.to_owned());
             let report = Report {
@@ -133,7 +133,7 @@ fn query_status(pid_file: &Path) -> io::Result<ServerStatus> {
         }
     };
 
-    let response = match &holder.ready_info {
+    let response = match &server.ready_info {
         None => Err(anyhow!("the server is still starting")),
         Some(info) => {
             // The operator token is next to the pid file unless `--pid-file` is set. Without the
@@ -143,8 +143,8 @@ fn query_status(pid_file: &Path) -> io::Result<ServerStatus> {
         }
     };
 
-    let mut text = format!("pid       {}\n", holder.pid);
-    if let Some(info) = &holder.ready_info {
+    let mut text = format!("pid       {}\n", server.pid);
+    if let Some(info) = &server.ready_info {
         text += &format!(
             "name      {}\naddress   {}\n",
             escape_text(&info.name),
@@ -189,8 +189,8 @@ fn query_status(pid_file: &Path) -> io::Result<ServerStatus> {
     let report = Report {
         running: true,
         stale_pid_file: None,
-        pid: Some(holder.pid),
-        serving: holder.ready_info,
+        pid: Some(server.pid),
+        serving: server.ready_info,
         stats,
         problem,
     };
@@ -315,7 +315,10 @@ mod tests {
 
     /// Locks a pid file that points to a listener, which responds to one connection with `script`.
     /// The thread returns the request that it received.
-    fn fake_server(dir: &Path, script: &'static str) -> (PidFile, thread::JoinHandle<String>) {
+    fn fake_server(
+        dir: &Path,
+        canned_response: &'static str,
+    ) -> (PidFile, thread::JoinHandle<String>) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let guard = PidFile::acquire(&dir.join("hubbubd.pid")).unwrap();
         guard
@@ -328,7 +331,7 @@ mod tests {
             let (mut stream, _) = listener.accept().unwrap();
             let mut request = String::new();
             BufReader::new(&stream).read_line(&mut request).unwrap();
-            stream.write_all(script.as_bytes()).unwrap();
+            stream.write_all(canned_response.as_bytes()).unwrap();
             // Keep the connection open until the client closes it or times out.
             let _ = stream.read(&mut [0]);
             request
@@ -339,9 +342,9 @@ mod tests {
     #[test]
     fn reports_statistics_of_running_server() {
         let dir = tempfile::tempdir().unwrap();
-        let script = "* \
+        let canned_response = "* \
              welcome\n{\"event\":\"notice\",\"code\":\"welcome\",\"message\":\"hi\"}\n{\"re\":1,\"ok\":{\"server\":\"alpha\",\"version\":\"0.1.0\",\"pid\":9,\"uptime_s\":3723.9,\"clients\":3,\"clients_total\":9,\"clients_refused\":0,\"channels\":4,\"subscriptions\":5,\"patterns\":1,\"messages_in\":70,\"messages_out\":210,\"bytes_in\":1,\"bytes_out\":2,\"slow_consumers\":0,\"refusals\":0,\"services\":2,\"requests_open\":0,\"requests_total\":0,\"history_bytes\":0}}\n";
-        let (guard, server) = fake_server(dir.path(), script);
+        let (guard, server) = fake_server(dir.path(), canned_response);
         let pid_file = dir.path().join("hubbubd.pid");
         let (code, text) = run_status(&pid_file, false);
         assert_eq!(code, EXIT_RUNNING);
@@ -363,7 +366,7 @@ mod tests {
         assert_eq!(server.join().unwrap(), "{\"op\":\"stats\",\"id\":1}\n");
 
         drop(guard);
-        let (_guard, _server) = fake_server(dir.path(), script);
+        let (_guard, _server) = fake_server(dir.path(), canned_response);
         let (code, json) = run_status(&pid_file, true);
         let report: serde_json::Value = serde_json::from_str(&json).unwrap();
         assert_eq!(
@@ -382,9 +385,9 @@ mod tests {
             ),
             ("* welcome\n", "within 2 s\n"),
         ];
-        for (script, problem) in cases {
+        for (canned_response, problem) in cases {
             let dir = tempfile::tempdir().unwrap();
-            let (_guard, server) = fake_server(dir.path(), script);
+            let (_guard, server) = fake_server(dir.path(), canned_response);
             let (code, text) = run_status(&dir.path().join("hubbubd.pid"), false);
             assert_eq!(code, EXIT_NOT_RESPONDING);
             assert!(text.contains(problem), "{text}");

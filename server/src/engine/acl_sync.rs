@@ -102,7 +102,7 @@ impl AclSync {
             |output| {
                 output
                     .as_ref()
-                    .is_ok_and(|(.., changes)| changes.has_acl() || changes.revokes_token())
+                    .is_ok_and(|(.., changes)| changes.affects_acl() || changes.revokes_token())
             },
         );
         let (version, notified, changes) = transaction.await??;
@@ -110,7 +110,7 @@ impl AclSync {
         self.cluster.access.apply(version, changes);
         drop(guard);
         for admin in notified {
-            engine.hints.announce(Hint::Inbox(admin));
+            engine.hints.broadcast(Hint::Inbox(admin));
         }
 
         let barrier = self
@@ -181,7 +181,7 @@ impl AclSync {
             drop(
                 engine
                     .store
-                    .transact_relaxed(move |sql| acl::save_token_uses(sql, &unsaved)),
+                    .transact_without_fsync(move |sql| acl::save_token_uses(sql, &unsaved)),
             );
         }
     }

@@ -97,7 +97,7 @@ impl Attachments {
             written: 0,
             is_complete: false,
         };
-        let create = self.store.transact_relaxed(move |sql| {
+        let create = self.store.transact_without_fsync(move |sql| {
             let attachment_row = NewAttachment {
                 name: &name,
                 filename: filename.as_deref(),
@@ -126,7 +126,7 @@ impl Attachments {
     pub(crate) fn discard(self: &Arc<Self>, name: String) {
         let deleted = self
             .store
-            .transact_relaxed(move |sql| attachment::delete_by_name(sql, &name));
+            .transact_without_fsync(move |sql| attachment::delete_by_name(sql, &name));
         let this = self.clone();
         rt::spawn(async move {
             if deleted.await.is_ok() {
@@ -206,7 +206,7 @@ impl Attachments {
 
     async fn remove(&self, ids: Vec<i64>) -> Result<(), ProtocolError> {
         self.store
-            .transact_relaxed(move |sql| attachment::delete(sql, &ids))
+            .transact_without_fsync(move |sql| attachment::delete(sql, &ids))
             .await?;
         self.purge().await
     }
@@ -216,7 +216,7 @@ impl Attachments {
             let _guard = self.write_lock.lock().await;
             if !self
                 .store
-                .transact_relaxed(|sql| attachment::purge(sql))
+                .transact_without_fsync(|sql| attachment::purge(sql))
                 .await?
             {
                 return Ok(());
@@ -249,7 +249,7 @@ impl Upload {
             ..
         } = *self.attachments;
         let _guard = write_lock.lock().await;
-        let write = store.transact_relaxed(move |sql| {
+        let write = store.transact_without_fsync(move |sql| {
             if !Usage::lock(sql, tenant, budget)?.fits_after_eviction(offset + chunk.len()) {
                 return Ok(Err(over_quota_error()));
             }
@@ -290,7 +290,7 @@ impl Upload {
                 attachment::write_chunk(sql, id, offset, &last_chunk)
             };
             store
-                .transact_relaxed(write)
+                .transact_without_fsync(write)
                 .await?
                 .then_some(())
                 .ok_or_else(upload_deleted_error)?;

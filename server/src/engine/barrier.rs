@@ -23,12 +23,12 @@ impl Barrier {
     /// Starts serving barrier requests from peers. Each request is acknowledged once `step`
     /// completes.
     pub fn start<F: Future + Send + 'static>(
-        topic: &'static str,
+        name: &'static str,
         cluster: &Arc<ServerManager>,
         writer: &Arc<Writer>,
         step: impl Fn() -> F + Send + Sync + 'static,
     ) -> Arc<Barrier> {
-        Arc::new(Barrier(Rpc::start(topic, cluster, writer, move |(), _| {
+        Arc::new(Barrier(Rpc::start(name, cluster, writer, move |(), _| {
             step().map(|_| true)
         })))
     }
@@ -55,7 +55,7 @@ enum RpcMessage<T> {
 
 /// The client and server side of an RPC whose response is success or failure.
 pub struct Rpc {
-    topic: &'static str,
+    name: &'static str,
     cluster: Arc<ServerManager>,
     writer: Arc<Writer>,
     next_id: AtomicU64,
@@ -66,13 +66,13 @@ impl Rpc {
     /// Starts serving requests from peers. `handler` is called for each request in order and must
     /// not block.
     pub fn start<T: DeserializeOwned, F: Future<Output = bool> + Send + 'static>(
-        topic: &'static str,
+        name: &'static str,
         cluster: &Arc<ServerManager>,
         writer: &Arc<Writer>,
         handler: impl Fn(T, &mut TurnContext) -> F + Send + Sync + 'static,
     ) -> Arc<Rpc> {
         let rpc = Arc::new(Rpc {
-            topic,
+            name,
             cluster: cluster.clone(),
             writer: writer.clone(),
             next_id: AtomicU64::new(0),
@@ -81,7 +81,7 @@ impl Rpc {
         let this = rpc.clone();
         cluster
             .peers
-            .on_protocol_message(topic, move |from, message, turn| match message {
+            .on_protocol_message(name, move |from, message, turn| match message {
                 RpcMessage::Request(id, request) => {
                     let (this, from, reply) = (this.clone(), from.clone(), handler(request, turn));
                     rt::spawn(async move {
@@ -140,7 +140,7 @@ impl Rpc {
         let mut turn = TurnContext::new(Now::read());
         self.cluster
             .peers
-            .send_protocol_message(to, self.topic, message, &mut turn);
+            .send_protocol_message(to, self.name, message, &mut turn);
         let _ = self.writer.submit(turn);
     }
 }

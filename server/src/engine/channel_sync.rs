@@ -105,7 +105,7 @@ impl ChannelSync {
         let affects_messages = match change {
             ChannelChange::Put(new) => new.retention != previous.metadata.retention,
             ChannelChange::Delete => {
-                engine.hints.announce(Hint::Retained);
+                engine.hints.broadcast(Hint::Retained);
                 true
             }
         };
@@ -162,7 +162,7 @@ impl ChannelSync {
         cache.metadata.set_stored_rules(stored_rules(sql)?);
         cache.set_metadata_version(cursor.version);
         match *cached {
-            Some(cached) if cursor.continues(cached) => {
+            Some(cached) if cursor.is_reachable_from(cached) => {
                 for channel in channels::changed_after(sql, cached.version)? {
                     self.apply(channel);
                 }

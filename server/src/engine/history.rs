@@ -103,7 +103,7 @@ fn read_after(
 
     // Read the head first, because a durable message committed later may still sort before the end
     // of the page.
-    let head = history::last_position(reader)?;
+    let last_position = history::last_position(reader)?;
     let query = Query {
         after: Some(after),
         position,
@@ -126,7 +126,7 @@ fn read_after(
             hlc,
             server: u16::MAX,
         }),
-        position: Some(position.max(hlc.min(head))),
+        position: Some(position.max(hlc.min(last_position))),
     });
     Ok((unseen, next.map(Seek::After)))
 }

@@ -215,7 +215,7 @@ async fn send(
         // If this fails, the leases expire.
         let _ = engine
             .store
-            .transact_relaxed(move |sql| queue::release(sql, &leases))
+            .transact_without_fsync(move |sql| queue::release(sql, &leases))
             .await;
     }
 }
@@ -230,7 +230,7 @@ async fn wait_until_written(engine: &Engine, client: &Client, leases: &[Lease]) 
             drop(
                 engine
                     .store
-                    .transact_relaxed(move |sql| queue::extend(sql, &leases, LEASE_DURATION)),
+                    .transact_without_fsync(move |sql| queue::extend(sql, &leases, LEASE_DURATION)),
             );
             renewed_at = Instant::now();
         }
@@ -263,7 +263,7 @@ async fn confirm(engine: Engine, client: Arc<Client>, leases: Vec<Lease>) {
         let leases = leases.clone();
         if engine
             .store
-            .transact_relaxed(move |sql| complete(sql, &leases))
+            .transact_without_fsync(move |sql| complete(sql, &leases))
             .await
             .is_ok()
         {

@@ -67,7 +67,7 @@ impl Barrier {
     /// Starts a barrier that keeps a cache in sync with the database. `refresh` runs for each
     /// barrier request and on every poll.
     pub(super) fn for_cache<F: Future<Output = Result<(), ProtocolError>> + Send + 'static>(
-        topic: &'static str,
+        name: &'static str,
         cluster: &Arc<ServerManager>,
         writer: &Arc<Writer>,
         refresh: impl Fn(RefreshTrigger) -> F + Clone + Send + Sync + 'static,
@@ -78,7 +78,7 @@ impl Barrier {
                 let _ = futures::join!(poll(RefreshTrigger::Poll), rt::sleep(POLL_INTERVAL));
             }
         });
-        Barrier::start(topic, cluster, writer, move || {
+        Barrier::start(name, cluster, writer, move || {
             let refreshed = refresh(RefreshTrigger::Hint);
             async move {
                 if refreshed.await.is_err() {

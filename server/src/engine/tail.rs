@@ -38,9 +38,9 @@ pub async fn follow_commits(store: Arc<Store>, writer: Arc<Writer>) {
         let after = tail.lock().position();
         let read = store.query(Tenant::default().id, move |reader| {
             // Read the head first, so that the page covers all positions up to it.
-            let head = history::last_position(reader)?;
-            if head <= after {
-                return Ok((head, Page::default()));
+            let last_position = history::last_position(reader)?;
+            if last_position <= after {
+                return Ok((last_position, Page::default()));
             }
             let query = Query {
                 after: None,
@@ -50,10 +50,10 @@ pub async fn follow_commits(store: Arc<Store>, writer: Arc<Writer>) {
                 max_messages: PAGE_SIZE,
                 max_bytes: PAGE_BYTES,
             };
-            Ok((head, history::read(reader, &query)?))
+            Ok((last_position, history::read(reader, &query)?))
         });
         match read.await {
-            Ok((head, page)) => deliver(&writer, after, head, &page).await,
+            Ok((last_position, page)) => deliver(&writer, after, last_position, &page).await,
             Err(_) => rt::sleep(RETRY_DELAY).await,
         }
     }
@@ -68,13 +68,13 @@ pub async fn await_commits(store: &Store, hub: &Hub) {
     if tail.origin().is_none() {
         return;
     }
-    let head = store.query(Tenant::default().id, |reader| {
+    let last_position = store.query(Tenant::default().id, |reader| {
         history::last_position(reader)
     });
-    let Ok(head) = head.await else {
+    let Ok(last_position) = last_position.await else {
         return;
     };
-    let is_behind = || tail.lock().position() < head;
+    let is_behind = || tail.lock().position() < last_position;
     if is_behind() {
         tail.request_read();
     }
@@ -84,13 +84,13 @@ pub async fn await_commits(store: &Store, hub: &Hub) {
 }
 
 /// Delivers the messages after position `previous`. `head` is the last position in the database.
-async fn deliver(writer: &Writer, mut previous: u64, head: u64, page: &Page) {
+async fn deliver(writer: &Writer, mut previous: u64, last_position: u64, page: &Page) {
     let (hub, mut turn) = (&writer.hub, TurnContext::new(Now::read()));
     let tail = &hub.channels.tail;
     let Some(origin) = tail.origin() else {
         return;
     };
-    close_lagging(hub, &mut turn);
+    close_clients_with_gaps(hub, &mut turn);
 
     // Messages imported from other hubs are not delivered live.
     let messages: Vec<_> = page
@@ -131,9 +131,9 @@ async fn deliver(writer: &Writer, mut previous: u64, head: u64, page: &Page) {
         }
     }
 
-    let end = page.resume_after().unwrap_or(head);
+    let end = page.resume_after().unwrap_or(last_position);
     hub.channels.history.observe(end);
-    if !tail.lock().skip(previous, end) || page.has_more() {
+    if !tail.lock().try_advance_to(previous, end) || page.has_more() {
         tail.request_read();
     }
     writer.finish_turn(turn).await;
@@ -141,7 +141,7 @@ async fn deliver(writer: &Writer, mut previous: u64, head: u64, page: &Page) {
 
 /// Disconnects clients that missed messages during a database outage, so that they resume from
 /// their cursors.
-fn close_lagging(hub: &Hub, turn: &mut TurnContext) {
+fn close_clients_with_gaps(hub: &Hub, turn: &mut TurnContext) {
     let lagging = hub.channels.tail.lock().lagging();
     for (key, client) in lagging {
         if let Some(client) = client {

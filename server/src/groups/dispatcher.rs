@@ -103,7 +103,7 @@ impl Dispatcher {
         loop {
             let activity = hub.groups.listen();
             for group in hub.groups.take_with_new_jobs() {
-                self.engine.hints.announce(Hint::Queue(group));
+                self.engine.hints.broadcast(Hint::Queue(group));
             }
             let hints = self.hints.next().now_or_never().unwrap_or_default();
             self.mark_due(hints);
@@ -285,7 +285,7 @@ impl Dispatcher {
         let result = self
             .engine
             .store
-            .transact_relaxed(move |sql| round.write(sql))
+            .transact_without_fsync(move |sql| round.write(sql))
             .await;
         self.has_failed = result.is_err();
         let mut turn = TurnContext::new(Now::read());
@@ -333,7 +333,7 @@ impl Dispatcher {
                 }
             });
         for hint in hints.collect::<BTreeSet<_>>() {
-            self.engine.hints.announce(hint);
+            self.engine.hints.broadcast(hint);
         }
 
         for (group, (jobs, next_due)) in groups.into_iter().zip(claimed) {

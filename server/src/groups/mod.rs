@@ -92,7 +92,7 @@ impl GroupTasks {
 
     /// Catches up with the cluster. Call it after this server is linked and before it accepts
     /// clients.
-    pub(crate) async fn on_linked(&self) {
+    pub(crate) async fn on_peers_connected(&self) {
         let TaskContext { server, engine, .. } = &self.context;
         // Hints sent before linking were missed. On error, the next poll reloads instead.
         let _ = self.context.reload().await;
@@ -110,7 +110,7 @@ impl GroupTasks {
             drop(
                 engine
                     .store
-                    .transact_relaxed(move |sql| groups::shorten_leases(sql, reduction)),
+                    .transact_without_fsync(move |sql| groups::shorten_leases(sql, reduction)),
             );
         }
     }
@@ -219,7 +219,7 @@ impl TaskContext {
                 .collect();
             if !used.is_empty() {
                 touched.extend(used.iter().map(|group| (*group, Instant::now())));
-                drop(store.transact_relaxed(move |sql| groups::touch(sql, &used)));
+                drop(store.transact_without_fsync(move |sql| groups::touch(sql, &used)));
             }
             poller.wait(None, pending::<()>()).await;
         }
@@ -251,7 +251,7 @@ impl TaskContext {
             self.engine.advance_backfill(backfill, tenant).await?;
         }
         Ok(store
-            .transact_relaxed(|sql| groups::purge(sql, PURGE_BATCH))
+            .transact_without_fsync(|sql| groups::purge(sql, PURGE_BATCH))
             .await?
             || has_backfills)
     }
@@ -305,10 +305,10 @@ impl TaskContext {
             let expired = self
                 .engine
                 .store
-                .transact_relaxed(|sql| groups::expire(sql, CONSUMER_GROUP_TTL));
+                .transact_without_fsync(|sql| groups::expire(sql, CONSUMER_GROUP_TTL));
             for group in expired.await.unwrap_or_default() {
                 log::info!(group = group.name.as_str(), channel = group.pattern.as_str(); "deleted an unused group");
-                self.engine.hints.announce(Hint::Groups);
+                self.engine.hints.broadcast(Hint::Groups);
             }
         }
     }

@@ -73,7 +73,7 @@ impl TaskContext {
                 group.key.1.clone(),
                 self.server.dead_letter_quotas(group),
             );
-            let evict = self.engine.store.transact_relaxed(move |sql| {
+            let evict = self.engine.store.transact_without_fsync(move |sql| {
                 let mut staged = Vec::new();
                 for (lease, attempts) in groups::lock_waiting(sql, id, last, EVICTION_BATCH)? {
                     let reason = "the group has exceeded its quota of waiting jobs".to_owned();
@@ -101,7 +101,7 @@ impl TaskContext {
             log::warn!(group = &*group.key.1, evicted = staged.len(), discarded; "a group has exceeded --max-job-bytes");
             self.engine
                 .hints
-                .announce(Hint::NamedQueue(DEAD_LETTER_QUEUE.to_owned()));
+                .broadcast(Hint::NamedQueue(DEAD_LETTER_QUEUE.to_owned()));
         }
     }
 }

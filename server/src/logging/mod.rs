@@ -201,7 +201,7 @@ fn write_lines(
     dropped: &AtomicU64,
     style: Style,
 ) {
-    let mut torn = false;
+    let mut is_mid_line = false;
     while let Ok(first) = queue.recv() {
         let (mut batch, mut count) = (first, 1);
         while batch.len() < BATCH_BYTES {
@@ -211,14 +211,14 @@ fn write_lines(
             batch.push_str(&line);
             count += 1;
         }
-        write_or_count(&mut output, &batch, count, dropped, &mut torn);
+        write_or_count(&mut output, &batch, count, dropped, &mut is_mid_line);
 
         let lost = dropped.swap(0, Ordering::Relaxed);
         if lost > 0 {
             let message = "dropped log lines because standard output was not being read";
             let fields = vec![("dropped".into(), lost.into())];
             let line = Event::new(now_ms(), Level::Warn, message.into(), fields).render(style);
-            write_or_count(&mut output, &line, lost, dropped, &mut torn);
+            write_or_count(&mut output, &line, lost, dropped, &mut is_mid_line);
         }
     }
 }
@@ -230,15 +230,15 @@ fn write_or_count(
     lines: &str,
     count: u64,
     dropped: &AtomicU64,
-    torn: &mut bool,
+    is_mid_line: &mut bool,
 ) {
-    let separator = if *torn { "\n" } else { "" };
+    let separator = if *is_mid_line { "\n" } else { "" };
     match write_all_blocking(output, separator.as_bytes())
         .and_then(|()| write_all_blocking(output, lines.as_bytes()))
     {
-        Ok(()) => *torn = false,
+        Ok(()) => *is_mid_line = false,
         Err(_) => {
-            *torn = true;
+            *is_mid_line = true;
             dropped.fetch_add(count, Ordering::Relaxed);
         }
     }
@@ -271,7 +271,7 @@ mod tests {
         color: false,
     };
 
-    fn femme(message: &str) -> String {
+    fn femme_line(message: &str) -> String {
         format!("{{\"level\":30,\"time\":0,\"msg\":\"{message}\"}}\n")
     }
 
@@ -304,7 +304,7 @@ mod tests {
     fn full_queue_preserves_order_and_reports_drops() {
         let (lines, queue) = mpsc::sync_channel(3);
         let dropped = AtomicU64::new(0);
-        let events: String = (1..=5).map(|n| femme(&format!("event {n}"))).collect();
+        let events: String = (1..=5).map(|n| femme_line(&format!("event {n}"))).collect();
         read_events(events.as_bytes(), &lines, &dropped, TEXT);
         assert_eq!(dropped.load(Ordering::Relaxed), 2);
         drop(lines);
@@ -349,8 +349,8 @@ mod tests {
     fn oversized_event_is_truncated_without_affecting_next() {
         let text = format!(
             "{}{}",
-            femme(&"x".repeat(3 * MAX_LINE_BYTES)),
-            femme("next")
+            femme_line(&"x".repeat(3 * MAX_LINE_BYTES)),
+            femme_line("next")
         );
         let mut source = BufReader::new(text.as_bytes());
         let mut raw = Vec::new();

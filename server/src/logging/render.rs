@@ -277,14 +277,14 @@ mod tests {
     /// 2026-05-01T09:30:00.123Z
     const TIME_MS: i64 = 1_777_627_800_123;
 
-    fn femme(rest: &str) -> Vec<u8> {
+    fn femme_line(rest: &str) -> Vec<u8> {
         format!("{{\"level\":30,\"time\":{TIME_MS},\"msg\":{rest}}}\n").into_bytes()
     }
 
     #[test]
     fn renders_each_format() {
         let event = Event::parse(
-            &femme(
+            &femme_line(
                 r#""client closed","client":"bob","reason":"slow consumer","bytes":8388608,"ok":true,"none":null"#,
             ),
             0,
@@ -310,7 +310,7 @@ mod tests {
     #[test]
     fn line_breaks_and_control_sequences_are_escaped() {
         let message = r#""a\nb\u001b[2Jc\u009b\u202ed","name":"x\ny z=\"1\" \u007f""#;
-        let event = Event::parse(&femme(message), 0);
+        let event = Event::parse(&femme_line(message), 0);
         assert_eq!(
             event.render(TEXT),
             "2026-05-01T09:30:00.123Z INFO  a⏎b\\x1b[2Jc\\u{9b}\\u{202e}d name=\"x\\ny z=\\\"1\\\" \\u007f\"\n"
@@ -325,7 +325,7 @@ mod tests {
     #[test]
     fn fields_cannot_override_reserved_keys() {
         let event = Event::parse(
-            &femme(r#""real","msg":"forged","level":"error","time":0"#),
+            &femme_line(r#""real","msg":"forged","level":"error","time":0"#),
             0,
         );
         assert_eq!(
@@ -382,7 +382,7 @@ mod tests {
 
         #[test]
         fn any_event_becomes_one_safe_line(message in any::<String>(), key in any::<String>(), value in any::<String>()) {
-            let line = femme(&format!("{},{}:{}", quoted(&message), quoted(&key), quoted(&value)));
+            let line = femme_line(&format!("{},{}:{}", quoted(&message), quoted(&key), quoted(&value)));
             let json = Event::parse(&line, 0).render(JSON);
             let parsed: Value = serde_json::from_str(&json).unwrap();
             prop_assert_eq!(&parsed["msg"], &message);

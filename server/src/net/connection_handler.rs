@@ -157,7 +157,7 @@ impl<'a> Input<'a> {
     }
 
     /// Returns the underlying buffer if slices of it may be retained.
-    pub fn received(self) -> Option<&'a ReceiveBuffer> {
+    pub fn receive_buffer(self) -> Option<&'a ReceiveBuffer> {
         match self {
             Input::Borrowed(_) => None,
             Input::Owned(received) => Some(received),
@@ -204,7 +204,7 @@ struct ConnectionHandler {
     is_deferred: bool,
     /// Whether [`Protocol::on_disconnect`] was called.
     is_disconnected: bool,
-    alarm: rt::LazyTimer,
+    deadline_timer: rt::LazyTimer,
 }
 
 /// Releases the client's slot, subscriptions and protocol state if the handler panics.
@@ -249,7 +249,7 @@ pub fn start(writer: &Arc<Writer>, port: &Arc<Port>, stream: Box<dyn Stream>, ad
         is_paused: false,
         is_deferred: false,
         is_disconnected: false,
-        alarm: rt::LazyTimer::default(),
+        deadline_timer: rt::LazyTimer::default(),
     };
     let flush = writer.submit(turn);
     rt::spawn(supervisor::isolate_task(handler.serve(flush)));
@@ -304,13 +304,13 @@ impl ConnectionHandler {
                 Box::pin(rt::acquire_time_slice()).await;
                 WakeReason::Resume
             } else {
-                let before_deadline = poll_fn(|context| self.poll_ready(context)).await;
+                let is_ready = poll_fn(|context| self.poll_ready(context)).await;
                 if self.unread.len() >= READ_SIZE {
                     Box::pin(rt::acquire_time_slice()).await;
                 }
                 if self.protocol.has_work() {
                     WakeReason::Resume
-                } else if before_deadline {
+                } else if is_ready {
                     WakeReason::Readable
                 } else {
                     WakeReason::Deadline
@@ -362,7 +362,7 @@ impl ConnectionHandler {
         {
             return Poll::Ready(true);
         }
-        self.alarm
+        self.deadline_timer
             .poll(self.protocol.deadline(), context)
             .map(|()| false)
     }
@@ -377,7 +377,7 @@ impl ConnectionHandler {
         };
         turn.start_timing();
 
-        let buffered = self.unread.capacity();
+        let capacity_before = self.unread.capacity();
         let mut bytes_read = 0;
         let mut status = ReadStatus::Open;
         let flush = self.with_turn(turn, |this, turn| {
@@ -386,8 +386,8 @@ impl ConnectionHandler {
                 WakeReason::Resume => status = this.resume(turn),
                 WakeReason::Deadline => this.protocol.on_deadline(turn),
             }
-            if buffered != this.unread.capacity()
-                && buffered.max(this.unread.capacity()) > UNCHARGED_INPUT
+            if capacity_before != this.unread.capacity()
+                && capacity_before.max(this.unread.capacity()) > UNCHARGED_INPUT
             {
                 this.charge_input(turn);
             }
@@ -599,7 +599,7 @@ impl ConnectionHandler {
             this.is_disconnected = true;
             this.protocol.on_disconnect(reason, turn);
             this.hub()
-                .close(&this.client, CloseReason::ByClient(reason), turn);
+                .close(&this.client, CloseReason::Silent(reason), turn);
         })
         .await;
     }

@@ -117,7 +117,7 @@ impl Listener {
             match self.acceptor.accept().await {
                 Ok((socket, addr)) => {
                     evict_if_full(&writer).await;
-                    self.admit(socket, addr, &port, &writer);
+                    self.start_or_reject(socket, addr, &port, &writer);
                 }
                 Err(e) => self.handle_accept_error(&e, &port, &writer.hub).await,
             }
@@ -126,7 +126,13 @@ impl Listener {
 
     /// Starts a handler for an accepted connection, or rejects it if the server is full or low on
     /// memory.
-    fn admit(&mut self, socket: Socket, addr: SocketAddr, port: &Arc<Port>, writer: &Arc<Writer>) {
+    fn start_or_reject(
+        &mut self,
+        socket: Socket,
+        addr: SocketAddr,
+        port: &Arc<Port>,
+        writer: &Arc<Writer>,
+    ) {
         let max_clients = writer.hub.limits.max_clients;
         let is_low_on_memory = memory::is_exhausted();
         if writer.sockets.count() < max_clients as u64 && !is_low_on_memory {

@@ -43,12 +43,14 @@ pub fn rewrite_binary(
         .ok()
         .flatten()
         .expect("the frame was encoded by the hub");
-    let mut rest = cursor.position() as usize;
-    push_binary(out, |out| rest += rewrite(&frame[rest..], out));
+    let mut suffix_start = cursor.position() as usize;
+    push_binary(out, |out| {
+        suffix_start += rewrite(&frame[suffix_start..], out)
+    });
     header
-        .format((frame.len() - rest) as u64, out)
+        .format((frame.len() - suffix_start) as u64, out)
         .expect("writing to a Vec cannot fail");
-    rest
+    suffix_start
 }
 
 fn push_unless_empty(kind: Data, out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {

@@ -25,9 +25,9 @@ use std::time::{Duration, Instant};
 
 /// Recipients written to before yielding, which bounds how long one fan-out delays other clients. A
 /// short write was measured at 8 µs.
-const SLICE_RECIPIENTS: usize = 128;
+const RECIPIENTS_PER_YIELD: usize = 128;
 /// Bytes written before yielding, roughly 2 ms of work.
-const SLICE_BYTES: usize = 4 << 20;
+const BYTES_PER_YIELD: usize = 4 << 20;
 /// Output within this limit and [`SMALL_OUTPUT_BYTES`], typically a reply, always uses the priority
 /// queue.
 const SMALL_OUTPUT_RECIPIENTS: usize = 4;
@@ -85,7 +85,7 @@ struct FlushState {
 pub struct PendingFlush {
     /// Whether the output is in the bulk queue, and its cycle number. `None` if the turn produced
     /// no output.
-    ticket: Option<(bool, u64)>,
+    cycle: Option<(bool, u64)>,
     /// Whether the turn left an outbox more than half full.
     pub congested: bool,
 }
@@ -149,7 +149,7 @@ impl Writer {
         let dirty = turn.into_dirty();
         if dirty.is_empty() {
             return PendingFlush {
-                ticket: None,
+                cycle: None,
                 congested,
             };
         }
@@ -166,7 +166,7 @@ impl Writer {
             ),
         };
         PendingFlush {
-            ticket: Some((is_bulk, cycle)),
+            cycle: Some((is_bulk, cycle)),
             congested,
         }
     }
@@ -215,7 +215,7 @@ impl Writer {
 
             let (mut recipients, mut bytes) = (0, 0);
             for client in &clients {
-                if recipients >= SLICE_RECIPIENTS || bytes >= SLICE_BYTES {
+                if recipients >= RECIPIENTS_PER_YIELD || bytes >= BYTES_PER_YIELD {
                     (recipients, bytes) = (0, 0);
                     rt::yield_now().await;
                 }
@@ -302,7 +302,7 @@ impl FlushQueue {
 impl PendingFlush {
     /// Waits until the output is flushed, which limits publishers to the writer's speed.
     pub async fn wait(self, writer: &Writer) {
-        if let Some((is_bulk, cycle)) = self.ticket {
+        if let Some((is_bulk, cycle)) = self.cycle {
             poll_fn(|context| writer.queues[usize::from(is_bulk)].poll_flushed(cycle, context))
                 .await;
         }
@@ -485,7 +485,7 @@ impl Writer {
                     written += n;
                     // A short write means that the stream is full. Also stop after one slice, to
                     // let other tasks run.
-                    if n < offered || written >= SLICE_BYTES && chunk.remaining() > 0 {
+                    if n < offered || written >= BYTES_PER_YIELD && chunk.remaining() > 0 {
                         return WriteStatus::Blocked;
                     }
                 }

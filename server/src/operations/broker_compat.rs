@@ -218,13 +218,13 @@ impl Server {
     /// configured, that applies only to built-in services and to services with the description
     /// `endpoint`, which are themselves subscriptions. Otherwise, read access to a channel would be
     /// enough to intercept a service's requests.
-    pub fn is_for_service(&self, name: &str, endpoint: &str) -> bool {
+    pub fn is_for_service(&self, name: &str, endpoint_description: &str) -> bool {
         let is_protected = || {
             !self.access.is_open()
                 && self
                     .services
                     .description(name)
-                    .is_some_and(|description| description != endpoint)
+                    .is_some_and(|description| description != endpoint_description)
         };
         self.services.contains(name) && (!self.hub.channels.is_subscribed(name) || is_protected())
     }

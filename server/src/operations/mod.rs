@@ -30,7 +30,7 @@ pub use context::{
 pub use groups::create::group_definition;
 pub use groups::dead_letters::{DeadLetterQuotas, StageOutcome};
 pub use publish::durable::PublishAck;
-pub use publish::incoming::Incoming;
+pub use publish::incoming::PublishIncoming;
 pub use publish::{Messages, PublishFuture, PublishGrant, publish_one};
 pub use replay::latest::replay_latest;
 pub use replay::{ReplayMode, ReplayStart, check_database, replay};

@@ -66,7 +66,7 @@ pub(super) fn unretain(call: Call<'_>) -> Result<Outcome> {
     spawn_then(call.into_context(), deleted, move |ctx, deleted| {
         let existed = deleted?;
         // Even if none was stored, a server may have buffered one.
-        ctx.server.cluster.peers.hints.announce(Hint::Retained);
+        ctx.server.cluster.peers.hints.broadcast(Hint::Retained);
         if !existed {
             return Err(not_found);
         }
@@ -89,7 +89,7 @@ pub(super) fn sessions(call: Call<'_>) -> Result<Outcome> {
             subscriptions: row.subscriptions.len() as u64,
             queued: row.queued,
             expires_at: row
-                .left_ms
+                .disconnected_ms
                 .map(|left_ms| format_time(left_ms + 1000 * i64::from(row.identity.expiry_s))),
         };
         Ok(sessions::list(sql, name.as_deref(), limit + 1)?
@@ -123,7 +123,7 @@ pub(super) fn discard(call: Call<'_>) -> Result<Outcome> {
         if !existed? {
             return Err(not_found);
         }
-        ctx.server.cluster.peers.hints.announce(Hint::Sessions);
+        ctx.server.cluster.peers.hints.broadcast(Hint::Sessions);
         reply_done(format!("discarded session {id}"))
     })
 }

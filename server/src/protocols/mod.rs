@@ -30,7 +30,7 @@ use std::sync::Arc;
 pub struct Protocols {
     server: Arc<Server>,
     data_dir: PathBuf,
-    site: Arc<HttpContext>,
+    http_context: Arc<HttpContext>,
     attachments: Option<Arc<Attachments>>,
     mqtt: Arc<mqtt::Mqtt>,
     nats: Arc<nats::Nats>,
@@ -60,7 +60,7 @@ impl Protocols {
             ("nats", nats::factory(&nats, true)),
         ];
 
-        let site = HttpContext {
+        let http_context = HttpContext {
             request_count: Default::default(),
             server: server.clone(),
             web: web.clone(),
@@ -73,7 +73,7 @@ impl Protocols {
         Protocols {
             server: server.clone(),
             data_dir: data_dir.to_owned(),
-            site: site.into(),
+            http_context: http_context.into(),
             attachments,
             mqtt,
             nats,
@@ -125,12 +125,12 @@ impl Protocols {
     /// Returns the main client port, which serves the native protocol unless the first bytes
     /// identify another one.
     pub fn client_port(&self) -> Port {
-        let (server, site) = (self.server.clone(), self.site.clone());
+        let (server, http_context) = (self.server.clone(), self.http_context.clone());
         Port {
             format: &format::UNDECIDED,
             detectors: vec![
                 mqtt::detector(&self.mqtt),
-                Box::new(move |client, bytes| http::detect(&site, client, bytes)),
+                Box::new(move |client, bytes| http::detect(&http_context, client, bytes)),
                 Box::new(move |client, bytes| persistent::detect(&server, client, bytes)),
             ],
             default_protocol: with_admission(&self.server, native_factory(&self.server)),
@@ -139,11 +139,11 @@ impl Protocols {
 
     /// Returns the dedicated port for the protocol called `name`, or `None` if the name is unknown.
     pub fn port(&self, name: &str) -> Option<Port> {
-        let site = self.site.clone();
+        let http_context = self.http_context.clone();
         let (format, factory): (&'static Format, ProtocolFactory) = match name {
             "http" => (
                 &http::UNDECIDED,
-                Box::new(move |client, _| Box::new(HttpConnection::new(&site, client))),
+                Box::new(move |client, _| Box::new(HttpConnection::new(&http_context, client))),
             ),
             "mqtt" => (&mqtt::UNDECIDED, mqtt::factory(&self.mqtt, false)),
             "nats" => (&nats::FORMAT, nats::factory(&self.nats, false)),

@@ -92,7 +92,7 @@ impl Dispatcher {
         };
         service.providers.retain(|provider| provider.key != key);
         service.aliases.remove(&key);
-        service.leases.remove(&key);
+        service.memory_charges.remove(&key);
         if let Some(builtin) = find_builtin(name).filter(|_| service.providers.is_empty()) {
             service.about = builtin.about.to_owned();
         }
@@ -236,7 +236,7 @@ impl Dispatcher {
         hub: &Hub,
         turn: &mut TurnContext,
     ) {
-        self.record_completion(&pending, false, turn);
+        self.record_completion(&pending, /* is_ok */ false, turn);
         reply(pending, Err(error), hub, turn);
     }
 }
@@ -322,7 +322,7 @@ pub(super) fn reply(
         }
     }
     if let ReplyTo::Client(client, _) = &reply_to {
-        hub.counters.replies.add(1);
+        hub.counters.deferred_replies.add(1);
         client.waker.wake();
     }
 }

@@ -60,7 +60,7 @@ const MAX_DEPARTED: usize = 1_000;
 /// The key that identifies the worker pool in the key space of clients and peers.
 const POOL_KEY: u64 = u64::MAX;
 /// The key that identifies the database in the key space of clients and peers.
-const ARCHIVE_KEY: u64 = u64::MAX - 1;
+const DATABASE_KEY: u64 = u64::MAX - 1;
 
 /// A client's request to a service.
 pub struct NewRequest<'a> {
@@ -89,7 +89,7 @@ pub struct Services {
     /// Notified during a drain, after each turn that completed a pending reply.
     pub reply_sent: Event,
     /// The reply counter as of the last turn during a drain.
-    replies: AtomicU64,
+    last_reply_count: AtomicU64,
     /// Runs slow requests to built-in services.
     pub pool: Arc<WorkerPool>,
     /// Set if the server has a database.
@@ -117,7 +117,7 @@ impl Default for Services {
             dispatch: Mutex::new(dispatch),
             deadline_changed: Event::new(),
             reply_sent: Event::new(),
-            replies: AtomicU64::new(0),
+            last_reply_count: AtomicU64::new(0),
             pool,
             archive: OnceLock::new(),
         }
@@ -146,7 +146,7 @@ impl Services {
         }
 
         let name: Arc<str> = name.into();
-        let lease = client.lease_memory(SERVICE_BYTES)?;
+        let memory_charge = client.lease_memory(SERVICE_BYTES)?;
         let mut dispatch = self.dispatch.lock();
         // No race: if the client closes after this check, its removal waits for the lock and then
         // finds the new service.
@@ -180,7 +180,7 @@ impl Services {
             .any(|provider| provider.key == client.key)
         {
             service.providers.push(client.clone());
-            service.leases.insert(client.key, lease);
+            service.memory_charges.insert(client.key, memory_charge);
         }
         service
             .aliases
@@ -320,7 +320,7 @@ impl Services {
             return Err(ProtocolError::new(Code::TooMany, message));
         }
 
-        let (lease, tenant) = (
+        let (memory_charge, tenant) = (
             caller.lease_memory(charged_bytes as usize)?,
             caller.tenant(),
         );
@@ -353,7 +353,7 @@ impl Services {
                 service: service.clone(),
                 payload: payload.to_buf().into(),
                 charged_bytes,
-                _lease: lease,
+                _memory_charge: memory_charge,
                 fairness_key: if tenant.is_limited() {
                     tenant.id
                 } else {
@@ -514,7 +514,7 @@ impl Services {
             }
             let mut dispatch = self.dispatch.lock();
             let pending = dispatch.pending.take_expired(turn.now.instant)?;
-            dispatch.record_completion(&pending, false, turn);
+            dispatch.record_completion(&pending, /* is_ok */ false, turn);
             // Charge for merging the responses received so far.
             let response_bytes = match &pending.kind {
                 PendingKind::ScatterGather(gather) => {
@@ -552,7 +552,7 @@ impl Services {
                 }
                 PendingKind::ScatterGather(gather) => {
                     for (key, name) in gather.waiting.drain(..) {
-                        if key == ARCHIVE_KEY {
+                        if key == DATABASE_KEY {
                             gather.responses.push(Err(database_read_error()));
                         } else {
                             gather.missing.push(name.to_string());
@@ -675,8 +675,8 @@ impl Observer for Services {
     /// Wakes a draining server that is waiting for pending replies.
     fn turn_ended(&self, hub: &Hub, _: &mut TurnContext) {
         if hub.is_draining() {
-            let replies = hub.counters.replies.get();
-            if self.replies.swap(replies, Ordering::Relaxed) != replies {
+            let replies = hub.counters.deferred_replies.get();
+            if self.last_reply_count.swap(replies, Ordering::Relaxed) != replies {
                 self.reply_sent.notify(usize::MAX);
             }
         }

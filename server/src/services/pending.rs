@@ -4,7 +4,7 @@
 //! so it is completed exactly once.
 
 use super::pool::Ticket;
-use super::{ARCHIVE_KEY, DATABASE_TIMEOUT, RemoteServer};
+use super::{DATABASE_KEY, DATABASE_TIMEOUT, RemoteServer};
 use hubbub_hub::quota::Lease;
 use hubbub_hub::{Client, Hub, PendingCommand, TurnContext};
 use hubbub_shared::encoding::PayloadBuf;
@@ -69,7 +69,7 @@ pub(super) struct Request {
     /// Bytes counted toward the caller's limit on pending requests.
     pub charged_bytes: u64,
     /// Holds `charged_bytes` of the caller's tenant quota.
-    pub _lease: Lease,
+    pub _memory_charge: Lease,
     /// Identifies the caller for fair queuing in the pool.
     pub fairness_key: u64,
     /// The keys of all providers tried so far, ending with the current one.
@@ -315,7 +315,7 @@ impl PendingReplies {
                 .by_deadline
                 .first()
                 .filter(|(deadline, _)| *deadline <= now)?;
-            if !self.extend_for_archive(id, now) {
+            if !self.extend_for_database(id, now) {
                 return self.remove(id);
             }
         }
@@ -323,12 +323,12 @@ impl PendingReplies {
 
     /// Extends an overdue scatter-gather that is waiting for the database to [`DATABASE_TIMEOUT`],
     /// and marks outstanding peers as missing. Returns `true` if it was extended.
-    fn extend_for_archive(&mut self, id: u64, now: Instant) -> bool {
+    fn extend_for_database(&mut self, id: u64, now: Instant) -> bool {
         let Some(Pending {
             started,
             kind: PendingKind::ScatterGather(gather),
             ..
-        }) = self.get(id, ARCHIVE_KEY)
+        }) = self.get(id, DATABASE_KEY)
         else {
             return false;
         };
@@ -339,7 +339,7 @@ impl PendingReplies {
 
         let late: Vec<_> = gather
             .waiting
-            .extract_if(.., |(key, _)| *key != ARCHIVE_KEY)
+            .extract_if(.., |(key, _)| *key != DATABASE_KEY)
             .collect();
         gather
             .missing

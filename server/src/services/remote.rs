@@ -4,7 +4,7 @@
 use super::dispatch::reply;
 use super::pending::{GatherCallback, Pending, PendingKind, ReplyTo, Request, ScatterGather};
 use super::service::Service;
-use super::{ARCHIVE_KEY, Services};
+use super::{DATABASE_KEY, Services};
 use hubbub_hub::{HistoryLimits, Hub, PendingCommand, Remote, Since, TurnContext};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::id::MessageId;
@@ -265,7 +265,7 @@ impl Services {
         let archive = self.archive.get().zip(targets.lookup);
         let database = archive
             .is_some()
-            .then(|| (ARCHIVE_KEY, Arc::from(hub.name.as_str())));
+            .then(|| (DATABASE_KEY, Arc::from(hub.name.as_str())));
         let pending = Box::new(Pending {
             reply_to,
             started: turn.now.instant,
@@ -310,7 +310,7 @@ impl Services {
     /// Returns `true` if a query is still waiting for the database, meaning that it has not timed
     /// out and its client is still connected.
     pub fn is_waiting_for_archive(&self, id: u64) -> bool {
-        self.dispatch.lock().pending.get(id, ARCHIVE_KEY).is_some()
+        self.dispatch.lock().pending.get(id, DATABASE_KEY).is_some()
     }
 
     /// Handles the database's response to a scatter-gather query.
@@ -325,7 +325,7 @@ impl Services {
             .as_ref()
             .map(|response| Payload::Text(response))
             .map_err(Clone::clone);
-        self.on_peer_reply(hub, ARCHIVE_KEY, id, result, turn);
+        self.on_peer_reply(hub, DATABASE_KEY, id, result, turn);
     }
 
     /// Starts recording provider changes for peers.
@@ -434,7 +434,7 @@ impl Services {
                 service: service.into(),
                 payload: payload.to_buf().into(),
                 charged_bytes: 0,
-                _lease: Default::default(),
+                _memory_charge: Default::default(),
                 fairness_key: server.key(),
                 tried: Vec::new(),
                 idempotency_key: None,

@@ -16,7 +16,7 @@ pub(super) struct Service {
     /// Per-provider names for the service, by client key.
     pub aliases: BTreeMap<u64, Arc<str>>,
     /// The quota charge of each provider, by client key.
-    pub leases: BTreeMap<u64, Lease>,
+    pub memory_charges: BTreeMap<u64, Lease>,
     /// Peers that have providers.
     pub servers: Vec<Arc<dyn RemoteServer>>,
     round_robin_index: usize,
@@ -54,7 +54,7 @@ impl Service {
             about: about.to_owned(),
             providers: Vec::new(),
             aliases: BTreeMap::new(),
-            leases: BTreeMap::new(),
+            memory_charges: BTreeMap::new(),
             servers: Vec::new(),
             round_robin_index: 0,
             requests: 0,

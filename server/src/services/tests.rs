@@ -123,7 +123,7 @@ impl Fixture {
     fn close(&self, client: &Arc<Client>) {
         let mut turn = TurnContext::new(self.now);
         self.hub
-            .close(client, CloseReason::ByClient("left"), &mut turn);
+            .close(client, CloseReason::Silent("left"), &mut turn);
         self.hub.finish_turn(&mut turn);
     }
 

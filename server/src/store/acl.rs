@@ -99,10 +99,10 @@ pub(crate) fn write(
     write_accounts(sql, cache, changes)?;
     write_tokens(sql, &changes.tokens)?;
     write_rules_and_bans(sql, changes)?;
-    if changes.has_acl() || changes.welcome.is_some() {
+    if changes.affects_acl() || changes.welcome.is_some() {
         write_state(
             sql,
-            changes.has_acl(),
+            changes.affects_acl(),
             !changes.names.is_empty(),
             changes.welcome.as_deref(),
         )?;
@@ -501,21 +501,22 @@ fn write_tokens(sql: &mut dyn Sql, tokens: &BTreeMap<String, Option<Token>>) -> 
             )
         })
         .collect();
-    let rows = upserted(tokens)
-        .zip(&encoded)
-        .map(|((id, token), (account, can, issued_by))| {
-            vec![
-                id.to_param(),
-                Param::Text(account),
-                token.hash.to_param(),
-                token.label.to_param(),
-                token.expires_ms.to_param(),
-                can.to_param(),
-                issued_by.to_param(),
-                token.logged_out.to_param(),
-                token.created_ms.to_param(),
-            ]
-        });
+    let rows =
+        upserted(tokens)
+            .zip(&encoded)
+            .map(|((id, token), (account, restrictions, issued_by))| {
+                vec![
+                    id.to_param(),
+                    Param::Text(account),
+                    token.hash.to_param(),
+                    token.label.to_param(),
+                    token.expires_ms.to_param(),
+                    restrictions.to_param(),
+                    issued_by.to_param(),
+                    token.logged_out.to_param(),
+                    token.created_ms.to_param(),
+                ]
+            });
     execute_all(sql, upsert, rows)
 }
 

@@ -157,8 +157,8 @@ fn execute_lookup(reader: &mut dyn Reader, lookup: &Lookup, server: u16) -> Resu
     let message = |(channel, record): (&str, Record<'_>)| {
         // Every server publishes events about its peers, so a shared database holds one copy per
         // server. Keep only the local copy.
-        let is_foreign = record.server != Some(server) && is_server_local(channel);
-        to_message(channel, &record, server).filter(|_| !is_foreign)
+        let is_peer_copy = record.server != Some(server) && is_server_local(channel);
+        to_message(channel, &record, server).filter(|_| !is_peer_copy)
     };
     let json = match lookup {
         Lookup::Last {
@@ -233,7 +233,7 @@ fn execute_lookup(reader: &mut dyn Reader, lookup: &Lookup, server: u16) -> Resu
             position,
             include_evicted,
         } => {
-            let head = Some(history::last_position(reader)?);
+            let last_position = Some(history::last_position(reader)?);
             let names: Option<Vec<&str>> = patterns
                 .iter()
                 .map(|pattern| (!pattern.has_wildcards()).then_some(pattern.as_str()))
@@ -279,7 +279,7 @@ fn execute_lookup(reader: &mut dyn Reader, lookup: &Lookup, server: u16) -> Resu
                 messages,
                 until,
                 is_known: false,
-                head,
+                head: last_position,
                 evicted,
             })
         }

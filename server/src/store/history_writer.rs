@@ -168,10 +168,10 @@ impl HistoryWriter {
 
     fn sync(&mut self) {
         if self.next_sync.take_if(|at| *at <= Instant::now()).is_some() {
-            let synced = self.database.sync();
+            let result = self.database.sync();
             // Record only failures. On PostgreSQL, a sync succeeds even without a connection.
-            if synced.is_err() {
-                self.record_result(&synced);
+            if result.is_err() {
+                self.record_result(&result);
             }
         }
     }
@@ -240,9 +240,9 @@ impl HistoryWriter {
                 channels.push((channel, unsaved));
             }
 
-            let saved = self.write(&channels, may_stage);
+            let result = self.write(&channels, may_stage);
             for (channel, unsaved) in &channels {
-                match &saved {
+                match &result {
                     Ok(()) if unsaved.is_removed => {
                         history.eviction_saved(&channel.name, unsaved.last_seq)
                     }
@@ -253,7 +253,7 @@ impl HistoryWriter {
                     Err(_) => history.mark_changed(channel),
                 }
             }
-            saved?;
+            result?;
 
             if channels.is_empty() {
                 return Ok(true);
@@ -272,17 +272,17 @@ impl HistoryWriter {
     ) -> Result<(), Error> {
         let hub = self.hub.clone();
         let name = |(channel, _): &(Arc<Channel>, UnsavedState)| channel.name.to_string();
-        let add = |channel| WriteIntent {
+        let to_intent = |channel| WriteIntent {
             channel,
             keys: Vec::new(),
         };
-        let channel_writes: Vec<WriteIntent> = channels.iter().map(name).map(add).collect();
+        let intents: Vec<WriteIntent> = channels.iter().map(name).map(to_intent).collect();
         let is_evicted = |(channel, unsaved): &(Arc<Channel>, UnsavedState)| {
             unsaved.is_removed && !channel.is_discarded.load(Ordering::Relaxed)
         };
 
-        self.transact(Durability::Relaxed, &channel_writes, |transaction| {
-            let is_full = channels.iter().any(is_evicted)
+        self.transact(Durability::Relaxed, &intents, |transaction| {
+            let is_at_channel_limit = channels.iter().any(is_evicted)
                 && retention::exceeds_channels(transaction, hub.limits.max_channels)?;
             let mut losses = Vec::new();
             for (channel, unsaved) in channels {
@@ -299,16 +299,18 @@ impl HistoryWriter {
 
                 // A channel evicted from memory retains its stored history unless the database is
                 // at its channel limit. A channel that has since been reopened always retains it.
-                channel.is_discarded.fetch_or(is_full, Ordering::Relaxed);
+                channel
+                    .is_discarded
+                    .fetch_or(is_at_channel_limit, Ordering::Relaxed);
                 let is_discarded =
                     channel.is_discarded.load(Ordering::Relaxed) && !hub.channels.is_in_use(name);
-                let stored = if is_discarded {
+                let last_stored_hlc = if is_discarded {
                     transaction.evict_channel(name)?
                 } else {
                     0
                 };
-                if stored > 0 || unsaved.dropped_until.is_some() {
-                    losses.push((name, unsaved.dropped_until.unwrap_or(0), stored));
+                if last_stored_hlc > 0 || unsaved.dropped_until.is_some() {
+                    losses.push((name, unsaved.dropped_until.unwrap_or(0), last_stored_hlc));
                 }
             }
             history::record_evicted_channels(transaction, &losses)
@@ -327,23 +329,23 @@ impl HistoryWriter {
     pub(super) fn transact(
         &mut self,
         durability: Durability,
-        channel_writes: &[WriteIntent],
+        intents: &[WriteIntent],
         mut write: impl FnMut(&mut dyn Transaction) -> Result<(), Error>,
     ) -> Result<(), Error> {
         let (mut attempts, started) = (0, Instant::now());
-        let written = loop {
-            let written =
-                self.database
-                    .begin(durability, channel_writes)
-                    .and_then(|mut transaction| {
-                        write(&mut *transaction)?;
-                        transaction.commit()
-                    });
+        let result = loop {
+            let result = self
+                .database
+                .begin(durability, intents)
+                .and_then(|mut transaction| {
+                    write(&mut *transaction)?;
+                    transaction.commit()
+                });
             attempts += 1;
             if attempts == MAX_ATTEMPTS
-                || !matches!(&written, Err(error) if error.kind == ErrorKind::InUse)
+                || !matches!(&result, Err(error) if error.kind == ErrorKind::InUse)
             {
-                break written;
+                break result;
             }
         };
 
@@ -351,12 +353,12 @@ impl HistoryWriter {
         self.hub
             .counters
             .failed_commits
-            .add(u64::from(written.is_err()));
-        if durability == Durability::Sync || !channel_writes.is_empty() {
+            .add(u64::from(result.is_err()));
+        if durability == Durability::Sync || !intents.is_empty() {
             self.unswept_bytes.get_or_insert(0);
         }
-        self.record_result(&written);
-        written
+        self.record_result(&result);
+        result
     }
 
     /// Records the result of a database operation, and logs and announces transitions between
@@ -386,9 +388,9 @@ impl HistoryWriter {
             None => log::info!("the database has recovered"),
         }
 
-        let announce: Callback = Box::new(move |hub, turn| {
+        let publish_event: Callback = Box::new(move |hub, turn| {
             let problem = problem.as_deref();
-            hub.announce(
+            hub.publish_sys_event(
                 &SysEvent::ServerDisk {
                     name: &hub.name,
                     origin: &hub.origin,
@@ -397,7 +399,7 @@ impl HistoryWriter {
                 turn,
             );
         });
-        let _ = self.callbacks.send_blocking(vec![announce]);
+        let _ = self.callbacks.send_blocking(vec![publish_event]);
     }
 }
 
@@ -432,11 +434,11 @@ fn write_channel(
         .map(|(seq, record)| to_stored_record(*seq, &hub.origin, record))
         .collect();
     let limits = (cache_limits.messages as u64, cache_limits.bytes as u64);
-    let is_complete = records
+    let includes_latest = records
         .last()
         .is_some_and(|last| last.seq == unsaved.last_seq);
     if may_stage
-        && is_complete
+        && includes_latest
         && unsaved.dropped_until.is_none()
         && !channel.is_durable()
         && transaction.stage(name, &records, unsaved.message_count, limits)?

@@ -49,7 +49,7 @@ pub trait WriteOp: Send {
     fn bytes(&self) -> usize;
     /// Returns the channels and idempotency keys that the operation writes, so that a shared
     /// database can lock them up front.
-    fn channel_writes(&self) -> Vec<WriteIntent> {
+    fn write_intents(&self) -> Vec<WriteIntent> {
         Vec::new()
     }
     /// Returns the required durability of the commit.
@@ -62,7 +62,7 @@ pub trait WriteOp: Send {
     }
     /// Returns the receipt shared by all operations of a pipeline. After one of them fails, the
     /// writer rejects the later ones, so that they cannot overtake its retry.
-    fn fence(&self) -> Option<&CommitReceipt> {
+    fn pipeline_receipt(&self) -> Option<&CommitReceipt> {
         None
     }
     /// Executes the write inside `transaction`.
@@ -141,13 +141,13 @@ pub fn restore(
 
     let position = history::last_position(&mut *reader)?;
     hub.channels.history.observe(position);
-    let now = hub
+    let current_id = hub
         .channels
         .history
         .next_id(hubbub_hub::Now::read().unix_ms, 1);
     hub.channels
         .tail
-        .start(database.origin(), position, now.hlc);
+        .start(database.origin(), position, current_id.hlc);
     if skipped > 0 {
         log::warn!(channels = skipped; "cannot restore all stored channels: capacity exceeded");
     }
@@ -209,10 +209,10 @@ impl Store {
         let (read_signal, pending_reads) = async_channel::unbounded();
         let (mut reader, server) = (database.reader()?, database.server());
 
-        let wake = shared.clone();
+        let notifier = shared.clone();
         hub.channels.history.on_change(Box::new(move || {
-            wake.queue.lock().has_changes = true;
-            wake.wakeup.notify_one();
+            notifier.queue.lock().has_changes = true;
+            notifier.wakeup.notify_one();
         }));
 
         let writer = WriterThread {
@@ -223,10 +223,10 @@ impl Store {
             callbacks: callbacks.clone(),
         };
 
-        let (queue, reader_hub) = (shared.clone(), hub.clone());
-        let read = move || {
+        let (reader_shared, reader_hub) = (shared.clone(), hub.clone());
+        let run_reader = move || {
             while pending_reads.recv_blocking().is_ok() {
-                let Some((_, read)) = queue.reads.lock().pop() else {
+                let Some((_, read)) = reader_shared.reads.lock().pop() else {
                     continue;
                 };
                 reader.set_expiry(history_writer::expiry(&reader_hub));
@@ -235,15 +235,15 @@ impl Store {
             Ok(())
         };
 
-        let thread = |name: &str, work: Box<dyn FnOnce() -> Result<(), Error> + Send>| {
+        let spawn = |name: &str, work: Box<dyn FnOnce() -> Result<(), Error> + Send>| {
             thread::Builder::new()
                 .name(name.to_owned())
                 .spawn(work)
                 .expect("failed to spawn a database thread")
         };
         let threads = vec![
-            thread("store", Box::new(|| writer.run())),
-            thread("read", Box::new(read)),
+            spawn("store", Box::new(|| writer.run())),
+            spawn("read", Box::new(run_reader)),
         ];
         Ok(Store {
             is_in_memory,
@@ -479,12 +479,12 @@ impl WriterThread {
         }
 
         let mut bytes = 0;
-        let fits = queue.ops.iter().take(MAX_OPS_PER_COMMIT).take_while(|op| {
+        let fitting = queue.ops.iter().take(MAX_OPS_PER_COMMIT).take_while(|op| {
             let fits = bytes < MAX_BYTES_PER_COMMIT;
             bytes += op.bytes();
             fits
         });
-        let count = fits.count();
+        let count = fitting.count();
         let ops: Vec<Box<dyn WriteOp>> = queue.ops.drain(..count).collect();
         queue.bytes -= ops.iter().map(|op| op.bytes()).sum::<usize>();
         (ops, queue.is_closing)
@@ -492,12 +492,16 @@ impl WriterThread {
 
     /// Commits `ops` in one transaction and reports their results.
     fn commit(&mut self, mut ops: Vec<Box<dyn WriteOp>>) {
-        let fence_error = |op: &dyn WriteOp| op.fence().and_then(CommitReceipt::failure).cloned();
-        let fenced: Vec<_> = ops
-            .extract_if(.., |op| fence_error(&**op).is_some())
+        let earlier_failure = |op: &dyn WriteOp| {
+            op.pipeline_receipt()
+                .and_then(CommitReceipt::failure)
+                .cloned()
+        };
+        let rejected: Vec<_> = ops
+            .extract_if(.., |op| earlier_failure(&**op).is_some())
             .collect();
-        if !fenced.is_empty() {
-            self.finish(fenced, |op| fence_error(op).map_or(Ok(()), Err));
+        if !rejected.is_empty() {
+            self.finish(rejected, |op| earlier_failure(op).map_or(Ok(()), Err));
             if ops.is_empty() {
                 return;
             }
@@ -506,8 +510,7 @@ impl WriterThread {
         let hub = self.history_writer.hub.clone();
         let in_doubt_count = self.in_doubt.len();
         ops.splice(..0, self.in_doubt.drain(..));
-        let channel_writes: Vec<WriteIntent> =
-            ops.iter().flat_map(|op| op.channel_writes()).collect();
+        let intents: Vec<WriteIntent> = ops.iter().flat_map(|op| op.write_intents()).collect();
         let is_relaxed =
             !ops.is_empty() && ops.iter().all(|op| op.durability() == Durability::Relaxed);
         let durability = if is_relaxed {
@@ -515,7 +518,7 @@ impl WriterThread {
         } else {
             Durability::Sync
         };
-        let written =
+        let commit_result =
             if !is_relaxed && *self.shared.replication.lock() == Some(Replication::ReplicaDown) {
                 // The commit would block indefinitely while holding its channel locks.
                 Err(Error {
@@ -524,7 +527,7 @@ impl WriterThread {
                 })
             } else {
                 self.history_writer
-                    .transact(durability, &channel_writes, |transaction| {
+                    .transact(durability, &intents, |transaction| {
                         ops.iter_mut()
                             .try_for_each(|op| op.write(transaction, &hub))?;
                         self.shared
@@ -537,7 +540,7 @@ impl WriterThread {
             .is_failing
             .store(self.history_writer.last_error.is_some(), Ordering::Relaxed);
 
-        if let Err(error) = &written {
+        if let Err(error) = &commit_result {
             self.in_doubt.extend(ops.drain(..in_doubt_count));
             if matches!(error.kind, ErrorKind::Other | ErrorKind::Full) && ops.len() > 1 {
                 // Bisect, so that one faulty or oversized operation does not fail the rest.
@@ -552,7 +555,7 @@ impl WriterThread {
             );
         }
 
-        if written.is_ok() && ops.iter().any(|op| op.writes_acl()) {
+        if commit_result.is_ok() && ops.iter().any(|op| op.writes_acl()) {
             // Checkpoint so that a revocation survives a lost or corrupt WAL, which SQLite silently
             // ignores.
             if let Err(error) = self.history_writer.database.checkpoint() {
@@ -565,10 +568,10 @@ impl WriterThread {
             }
         }
 
-        let result = written.map_err(|error| health::client_error(&error));
+        let result = commit_result.map_err(|error| health::client_error(&error));
         if let Err(error) = &result {
-            for fence in ops.iter().filter_map(|op| op.fence()) {
-                fence.fail(error);
+            for receipt in ops.iter().filter_map(|op| op.pipeline_receipt()) {
+                receipt.fail(error);
             }
         }
         self.finish(ops, |_| result.clone());

@@ -90,7 +90,7 @@ impl RetentionPolicy {
         channel: &ChannelRow<'_>,
         history: &History,
     ) -> Option<RetentionLimits> {
-        let rule = history.rule(channel.name)?;
+        let rule = history.configured_retention(channel.name)?;
         let applies = match channel.retention.map(from_stored_retention) {
             None => channel.is_permanent || channel.has_messages,
             Some(stored) if stored == rule => false,
@@ -129,7 +129,7 @@ pub(super) fn store_retention(
     metadata_version: i64,
 ) -> Result<(), Error> {
     for batch in changes.chunks(BATCH_SIZE) {
-        let channel_writes: Vec<_> = batch
+        let intents: Vec<_> = batch
             .iter()
             .map(|(name, _)| WriteIntent {
                 channel: name.clone(),
@@ -140,7 +140,7 @@ pub(super) fn store_retention(
             .iter()
             .map(|(name, retention)| (name.as_str(), *retention))
             .collect();
-        let mut transaction = database.begin(Durability::Relaxed, &channel_writes)?;
+        let mut transaction = database.begin(Durability::Relaxed, &intents)?;
         channels::set_retention(&mut *transaction, &batch, metadata_version)?;
         transaction.commit()?;
     }

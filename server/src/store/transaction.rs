@@ -59,7 +59,7 @@ impl Store {
 
     /// Like [`Store::transact`], without an fsync. The commit survives a crash of the server, but
     /// not a power failure.
-    pub fn transact_relaxed<T, W>(
+    pub fn transact_without_fsync<T, W>(
         &self,
         work: W,
     ) -> impl Future<Output = Result<T, ProtocolError>> + Send + use<T, W>
@@ -152,7 +152,7 @@ impl<T: Send, W: FnMut(&mut dyn Transaction) -> Result<T, Error> + Send> WriteOp
         0
     }
 
-    fn channel_writes(&self) -> Vec<WriteIntent> {
+    fn write_intents(&self) -> Vec<WriteIntent> {
         self.channels
             .iter()
             .map(|channel| WriteIntent {

@@ -92,12 +92,12 @@ impl NameSyntax {
     #[inline]
     pub fn push(&self, channel: &str, out: &mut Vec<u8>) {
         let separator = self.separator as u8;
-        let [first, second] = if separator == b'.' {
+        let [reserved_a, reserved_b] = if separator == b'.' {
             [b' '; 2]
         } else {
             [b'/', b'+']
         };
-        if memchr::memchr3(b'%', first, second, channel.as_bytes()).is_some() {
+        if memchr::memchr3(b'%', reserved_a, reserved_b, channel.as_bytes()).is_some() {
             return out.extend_from_slice(self.name(channel).as_bytes());
         }
         out.extend(

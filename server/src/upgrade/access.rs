@@ -78,13 +78,17 @@ pub(super) fn import(sql: &mut dyn Transaction) -> Result<(), Error> {
 
     // Each step is planned against the result of the previous one.
     let (mut cache, _) = acl::load(sql)?;
-    for plan in [plan_account_deletions, plan_accounts, plan_dependents] {
+    for plan in [
+        plan_account_deletions,
+        plan_accounts,
+        plan_tokens_rules_and_bans,
+    ] {
         let mut changes = plan(&records, &cache);
         cache.revoke_orphans(&mut changes);
         let version = acl::write(sql, &cache, &changes)?;
         cache.apply(version, changes);
     }
-    import_uses_and_messages(sql, &records, &cache)?;
+    import_token_uses_and_messages(sql, &records, &cache)?;
 
     let update = concat!(
         "UPDATE access SET entry = CASE WHEN entry IS NULL THEN '-' ELSE '' END",
@@ -180,7 +184,7 @@ fn decode(row: &Row) -> Result<(i64, Record), Error> {
 }
 
 /// Returns the named account if it was created before `at_ms`.
-fn account_at<'a>(cache: &'a AclCache, name: &str, at_ms: i64) -> Option<&'a Account> {
+fn account_created_before<'a>(cache: &'a AclCache, name: &str, at_ms: i64) -> Option<&'a Account> {
     cache
         .account(name)
         .filter(|account| account.created_ms < at_ms)
@@ -194,7 +198,7 @@ fn plan_account_deletions(records: &[(i64, Record)], cache: &AclCache) -> Change
         let Record::Account(name, new) = record else {
             continue;
         };
-        match (account_at(cache, name, *at_ms), new) {
+        match (account_created_before(cache, name, *at_ms), new) {
             (Some(old), Some(new)) if old.serial == new.serial => {}
             (Some(_), _) => cache.delete_account(name, *at_ms, &mut changes),
             (None, None) if cache.account(name).is_none() => {
@@ -246,7 +250,7 @@ fn plan_accounts(records: &[(i64, Record)], cache: &AclCache) -> Changes {
 
 /// Plans the tokens, rules and bans. An import never undoes a logout, or replaces a deny rule with
 /// an allow rule.
-fn plan_dependents(records: &[(i64, Record)], cache: &AclCache) -> Changes {
+fn plan_tokens_rules_and_bans(records: &[(i64, Record)], cache: &AclCache) -> Changes {
     let mut changes = Changes::default();
     for (at_ms, record) in records {
         match record {
@@ -270,8 +274,9 @@ fn plan_dependents(records: &[(i64, Record)], cache: &AclCache) -> Changes {
                 changes.tokens.insert(id.clone(), Some(token));
             }
             Record::Rule(grantee, subject, access) => {
-                let has_owner = grantee == EVERYONE || account_at(cache, grantee, *at_ms).is_some();
-                if has_owner
+                let grantee_exists =
+                    grantee == EVERYONE || account_created_before(cache, grantee, *at_ms).is_some();
+                if grantee_exists
                     && (access.is_none() || cache.rule(grantee, subject) != Some(Access::None))
                 {
                     changes
@@ -293,7 +298,7 @@ fn plan_dependents(records: &[(i64, Record)], cache: &AclCache) -> Changes {
     changes
 }
 
-fn import_uses_and_messages(
+fn import_token_uses_and_messages(
     sql: &mut dyn Sql,
     records: &[(i64, Record)],
     cache: &AclCache,
@@ -307,7 +312,8 @@ fn import_uses_and_messages(
                 id,
                 message,
             } => {
-                let Some(Account { serial, .. }) = account_at(cache, account, *at_ms) else {
+                let Some(Account { serial, .. }) = account_created_before(cache, account, *at_ms)
+                else {
                     continue;
                 };
                 let Some(queue) = inbox::open(sql, account, *serial)? else {

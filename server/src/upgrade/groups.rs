@@ -4,7 +4,7 @@ use crate::engine::{Envelope, GroupJob};
 use hubbub_hub::{Item, Now, Principal};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::id::MessageId;
-use hubbub_shared::names::migrate_spelling;
+use hubbub_shared::names::migrate_stored_name;
 use hubbub_shared::protocol::event::Message;
 use hubbub_store::repository::groups;
 use hubbub_store::repository::queue::QueueId;
@@ -43,12 +43,12 @@ pub(super) fn import(sql: &mut dyn Transaction) -> Result<(), Error> {
     import_owners(sql)
 }
 
-fn import_jobs(sql: &mut dyn Transaction, legacy: i64, group: QueueId) -> Result<(), Error> {
+fn import_jobs(sql: &mut dyn Transaction, legacy_queue: i64, group: QueueId) -> Result<(), Error> {
     let select = "SELECT place, attempt, message FROM legacy_job WHERE queue = $1 AND place > $2 ORDER BY \
          place LIMIT $3";
     let mut after = -1_i64;
     loop {
-        let rows = sql.query(select, &[&legacy, &after, &PAGE_ROWS])?;
+        let rows = sql.query(select, &[&legacy_queue, &after, &PAGE_ROWS])?;
         let Some(last) = rows.last() else {
             return Ok(());
         };
@@ -94,7 +94,7 @@ fn convert(message: &str, attempts: u32) -> Option<GroupJob> {
         from,
         failure: None,
     };
-    let mut job = GroupJob::encode(&migrate_spelling(&message.channel), &envelope, item);
+    let mut job = GroupJob::encode(&migrate_stored_name(&message.channel), &envelope, item);
     (job.due_ms, job.attempts) = (Some(at_ms.min(Now::read().unix_ms)), attempts);
     Some(job)
 }

@@ -105,7 +105,7 @@ struct Filter {
 }
 
 #[derive(Deserialize)]
-struct Entry {
+struct QueuedMessage {
     delivery: Value,
     message: Option<(String, Message<'static>)>,
     is_released: bool,
@@ -131,14 +131,14 @@ pub(super) fn import_sessions(sql: &mut dyn Transaction) -> Result<(), Error> {
     // The keys are SESSION/MESSAGE/SUBSCRIPTION, and message ids sort by time.
     entries.sort_by(|a, b| a.get::<&str>(0).ok().cmp(&b.get::<&str>(0).ok()));
     for row in entries {
-        let Some((key, job)) = row.get::<&str>(0)?.split_once('/') else {
+        let Some((key, job_key)) = row.get::<&str>(0)?.split_once('/') else {
             continue;
         };
         if let Some((fence, _)) = sessions::find(sql, key)? {
-            import_entry(
+            import_queued_message(
                 sql,
                 fence.session,
-                job,
+                job_key,
                 row.get::<Option<&str>>(2)?.and_then(parse),
             )?;
         }
@@ -227,11 +227,11 @@ fn import_session(
 }
 
 /// Replaces or deletes one queued message.
-fn import_entry(
+fn import_queued_message(
     sql: &mut dyn Transaction,
     session: SessionId,
     key: &str,
-    entry: Option<Entry>,
+    entry: Option<QueuedMessage>,
 ) -> Result<(), Error> {
     let mut write = |writes: Writes<'_>| {
         session_queue::write(sql, &BTreeMap::from([(session, writes)]), |_, _, _| true).map(drop)
@@ -240,7 +240,7 @@ fn import_entry(
         remove: vec![key.to_owned()],
         ..Writes::default()
     })?;
-    let Some(Entry {
+    let Some(QueuedMessage {
         delivery,
         message,
         is_released,

@@ -4,7 +4,7 @@ use crate::engine::schedules::{Envelope, Schedule, Sender};
 use hubbub_hub::{Item, Principal};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::id::MessageId;
-use hubbub_shared::names::migrate_spelling;
+use hubbub_shared::names::migrate_stored_name;
 use hubbub_store::repository::{queue, schedule};
 use hubbub_store::{Error, Row, Transaction};
 
@@ -20,9 +20,9 @@ pub(super) fn import(sql: &mut dyn Transaction) -> Result<(), Error> {
 
     let queue = queue::open(sql, schedule::QUEUE)?;
     for row in rows {
-        let new = convert(&row)?;
-        if schedule::get(sql, &new.value.id.to_string())?.is_none() {
-            new.write(sql, queue)?;
+        let converted = convert(&row)?;
+        if schedule::get(sql, &converted.value.id.to_string())?.is_none() {
+            converted.write(sql, queue)?;
         }
     }
     sql.execute("DELETE FROM legacy_schedule", &[]).map(drop)
@@ -55,11 +55,11 @@ fn convert(row: &Row) -> Result<Schedule, Error> {
     let item = Item {
         payload,
         headers: row.get(9)?,
-        reply: row.get::<Option<&str>>(10)?.map(migrate_spelling),
+        reply: row.get::<Option<&str>>(10)?.map(migrate_stored_name),
     };
     Ok(Schedule::new(
         &scope,
-        &migrate_spelling(row.get(4)?),
+        &migrate_stored_name(row.get(4)?),
         envelope,
         item.to_message(),
     ))

@@ -117,9 +117,9 @@ pub(crate) fn check_default_file(
     data_dir: &Path,
 ) -> anyhow::Result<()> {
     let marker = Marker::new(base);
-    let has_adopted = matches!(Marker::new(data_dir).location()?, Some(Location::Shared(_)));
+    let uses_shared_file = matches!(Marker::new(data_dir).location()?, Some(Location::Shared(_)));
     if base == db_dir
-        || has_adopted
+        || uses_shared_file
         || !has_own_database(base)?
         || marker.has(Flag::ClusterKnown)?
     {

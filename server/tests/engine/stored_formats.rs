@@ -19,7 +19,7 @@ const JSON: Payload<'_> = Payload::Json("1");
 /// re-encodes in the current format.
 #[track_caller]
 fn check_round_trip<T: Serialize + DeserializeOwned>(fields: &str) {
-    let reply = Item {
+    let item_with_headers = Item {
         headers: Some(r#"{"a":"b"}"#),
         reply: Some("r".into()),
         ..Item::new(TEXT)
@@ -35,7 +35,7 @@ fn check_round_trip<T: Serialize + DeserializeOwned>(fields: &str) {
             r#","kind":"bytes""#,
             Item::new(Payload::Bytes(b"\xff")),
         ),
-        (with_headers, with_headers, reply),
+        (with_headers, with_headers, item_with_headers),
     ] {
         let job = Job {
             lease: Lease { job: 1, fence: 1 },

@@ -56,8 +56,13 @@ fn start() -> (Server, Arc<Writer>) {
 
 /// Reads all matching messages, in pages of three.
 fn read_all(engine: &Engine, filter: &str, seek: Seek) -> Vec<(MessageId, Message<'static>)> {
-    let (entries, next) =
-        block_on(engine.read(Pattern::parse(filter).unwrap(), seek, 3, 0)).unwrap();
+    let (entries, next) = block_on(engine.read(
+        Pattern::parse(filter).unwrap(),
+        seek,
+        /* limit */ 3,
+        /* tenant */ 0,
+    ))
+    .unwrap();
     let rest = next
         .map(|next| read_all(engine, filter, next))
         .unwrap_or_default();
@@ -117,9 +122,9 @@ fn task_publishes_and_reads_history_in_both_directions() {
 #[test]
 fn paging_includes_messages_with_equal_hlc() {
     let engine = start().0.engine().unwrap().clone();
-    let (at_ms, first) = (Now::read().unix_ms, MessageId::hlc_at(Now::read().unix_ms));
+    let (at_ms, first_hlc) = (Now::read().unix_ms, MessageId::hlc_at(Now::read().unix_ms));
     let ids = [(0, 1), (1, 1), (1, 2), (1, 3), (2, 2)].map(|(n, server)| MessageId {
-        hlc: first + n,
+        hlc: first_hlc + n,
         server,
     });
     let import = engine.store.transact(move |transaction| {
@@ -181,12 +186,12 @@ fn task_consumes_queue_and_retries_failed_job() {
                 })
                 .await
             {
-                let is_valid = if job.payload == b"a.png" && job.attempts == 1 {
+                let lease_was_valid = if job.payload == b"a.png" && job.attempts == 1 {
                     consumer.nack(vec![job.lease], Duration::ZERO).await
                 } else {
                     consumer.ack(vec![job.lease]).await
                 };
-                assert_eq!(is_valid.unwrap(), [true]);
+                assert_eq!(lease_was_valid.unwrap(), [true]);
                 attempts.push(format!(
                     "{} {}",
                     String::from_utf8(job.payload).unwrap(),

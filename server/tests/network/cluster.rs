@@ -107,10 +107,11 @@ impl SimCluster {
     pub(crate) fn start_server(&mut self, server: usize, seeds: &[usize]) {
         self.incarnations += 1;
         let now = self.now(server);
-        let mut tail = [0; 10];
-        tail[2..].copy_from_slice(&self.incarnations.to_be_bytes());
+        let mut uuid_suffix = [0; 10];
+        uuid_suffix[2..].copy_from_slice(&self.incarnations.to_be_bytes());
         let member = Member {
-            id: uuid::Builder::from_unix_timestamp_millis(now.unix_ms as u64, &tail).into_uuid(),
+            id: uuid::Builder::from_unix_timestamp_millis(now.unix_ms as u64, &uuid_suffix)
+                .into_uuid(),
             generation: 0,
             name: format!("server-{server}"),
             pid: 1000 + self.incarnations as u32,
@@ -332,9 +333,9 @@ impl SimCluster {
 
     /// Returns the servers that are running and not suspended.
     pub(crate) fn active_servers(&self) -> Vec<usize> {
-        let is_live =
+        let is_active =
             |s: &usize| self.servers[*s].membership.is_some() && !self.servers[*s].suspended;
-        (0..self.servers.len()).filter(is_live).collect()
+        (0..self.servers.len()).filter(is_active).collect()
     }
 
     /// Returns the number of `Down` events recorded by all servers.

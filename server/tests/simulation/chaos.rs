@@ -75,7 +75,9 @@ impl World {
 
     fn pick_client(&mut self, filter: impl Fn(&Role) -> bool) -> Option<usize> {
         let candidates: Vec<usize> = (0..self.clients.len())
-            .filter(|p| !self.clients[*p].disconnected && filter(&self.clients[*p].role))
+            .filter(|index| {
+                !self.clients[*index].disconnected && filter(&self.clients[*index].role)
+            })
             .collect();
         self.pick(&candidates)
     }
@@ -91,8 +93,8 @@ impl World {
                     self.disconnect(client_idx);
                 }
             }
-            16..19 => self.send_from_random_client(plain, |w| {
-                let name = w.pick(&NAMES).unwrap_or("eve");
+            16..19 => self.send_from_random_client(plain, |world| {
+                let name = world.pick(&NAMES).unwrap_or("eve");
                 format!(r#""op":"name","name":"{name}""#)
             }),
             19..29 => {
@@ -124,11 +126,11 @@ impl World {
             73..77 => {
                 self.checks.last_direct += 1;
                 let number = self.checks.last_direct;
-                self.send_from_random_client(plain, |w| {
-                    let name = w.pick(&NAMES).unwrap_or("eve");
-                    let host = w.rng.usize(0..w.hosts.len());
-                    let server = if w.rng.bool() {
-                        format!("@{}", w.hosts[host].name)
+                self.send_from_random_client(plain, |world| {
+                    let name = world.pick(&NAMES).unwrap_or("eve");
+                    let host = world.rng.usize(0..world.hosts.len());
+                    let server = if world.rng.bool() {
+                        format!("@{}", world.hosts[host].name)
                     } else {
                         String::new()
                     };
@@ -146,16 +148,16 @@ impl World {
                     );
                 }
             }
-            82..90 => self.send_from_random_client(plain, |w| {
-                let (service, q) = (w.pick(&SERVICES).unwrap_or("upper"), w.rng.u32(..));
-                let ms = w.rng.u64(200..3_000);
+            82..90 => self.send_from_random_client(plain, |world| {
+                let (service, nonce) = (world.pick(&SERVICES).unwrap_or("upper"), world.rng.u32(..));
+                let ms = world.rng.u64(200..3_000);
                 format!(
-                    r#""op":"request","service":"{service}","timeout_ms":{ms},"data":{{"q":{q}}}"#
+                    r#""op":"request","service":"{service}","timeout_ms":{ms},"data":{{"q":{nonce}}}"#
                 )
             }),
-            _ => self.send_from_random_client(plain, |w| {
-                let channel = w.pick(&CHANNELS).unwrap_or("ops");
-                match w.rng.u32(0..6) {
+            _ => self.send_from_random_client(plain, |world| {
+                let channel = world.pick(&CHANNELS).unwrap_or("ops");
+                match world.rng.u32(0..6) {
                     0 => r#""op":"clients","state":"all""#.to_owned(),
                     1 => r#""op":"channels""#.to_owned(),
                     2 => r#""op":"services""#.to_owned(),
@@ -180,8 +182,8 @@ impl World {
 
     fn connect_random_client(&mut self) {
         let mut hosts = self.active_hosts();
-        hosts.retain(|p| {
-            self.process(*p)
+        hosts.retain(|host| {
+            self.process(*host)
                 .is_some_and(|p| p.clients.len() < MAX_CLIENTS && !p.suspended)
         });
         let Some(host) = self.pick(&hosts) else {
@@ -288,7 +290,7 @@ impl World {
                     self.suspend(host, duration);
                 }
             }
-            83..92 => self.restart_one(),
+            83..92 => self.restart_dead_server(),
             _ => {
                 let recent: Vec<u64> = self.connections.keys().rev().take(10).copied().collect();
                 if let Some(conn) = self.pick(&recent) {
@@ -299,9 +301,9 @@ impl World {
     }
 
     /// Restarts a random dead server, sometimes at a new address.
-    fn restart_one(&mut self) {
+    fn restart_dead_server(&mut self) {
         let dead: Vec<usize> = (0..self.hosts.len())
-            .filter(|p| self.process(*p).is_none())
+            .filter(|index| self.process(*index).is_none())
             .collect();
         let Some(host) = self.pick(&dead) else {
             return;
@@ -323,14 +325,14 @@ impl World {
         self.network.conditions = Conditions::default();
         for host in 0..self.hosts.len() {
             if self.process(host).is_some_and(|process| process.leaving) {
-                self.kill(host, false);
+                self.kill(host, /* host_dies */ false);
             }
             self.resume(host);
             self.hosts[host].is_up |= self.process(host).is_some();
         }
         for _ in 0..self.hosts.len() {
             if self.rng.bool() || self.active_hosts().len() < 2 {
-                self.restart_one();
+                self.restart_dead_server();
             }
         }
     }

@@ -136,16 +136,16 @@ impl World {
         trace!(self, "client {client_idx} sends {}", lines.trim_end());
         let mut turn = TurnContext::new(now);
         let sim_client = &mut self.clients[client_idx];
-        let used = sim_client
+        let consumed = sim_client
             .session
             .on_data(&mut turn, Input::Borrowed(lines.as_bytes()));
         self.finish_turn(host, turn);
-        if used < lines.len() {
+        if consumed < lines.len() {
             // Backpressure: too many of the client's commands are waiting for peers.
             self.schedule(
                 host,
                 10 * MS,
-                Event::ClientInput(client_idx, lines[used..].to_owned()),
+                Event::ClientInput(client_idx, lines[consumed..].to_owned()),
             );
         }
     }
@@ -162,7 +162,7 @@ impl World {
         let mut turn = TurnContext::new(now);
         server.hub.close(
             &self.clients[client_idx].client,
-            CloseReason::ByClient("closed by client"),
+            CloseReason::Silent("closed by client"),
             &mut turn,
         );
         let key = self.clients[client_idx].client.key;
@@ -173,10 +173,10 @@ impl World {
     }
 
     /// Publishes `messages` messages in one write.
-    pub(crate) fn publish(&mut self, client_idx: usize, channel: &'static str, messages: u64) {
+    pub(crate) fn publish(&mut self, client_idx: usize, channel: &'static str, count: u64) {
         let sim_client = &mut self.clients[client_idx];
         let mut lines = String::new();
-        for _ in 0..messages {
+        for _ in 0..count {
             let n = sim_client.published.entry(channel).or_default();
             *n += 1;
             lines.push_str(&format!("{{\"op\":\"publish\",\"channel\":\"{channel}\",\"data\":{{\"p\":{client_idx},\"n\":{n}}}}}\n"));
@@ -225,8 +225,8 @@ impl World {
     }
 
     fn handle_line(&mut self, client_idx: usize, value: Value) {
-        if let Some(re) = value.get("re") {
-            return self.handle_reply(client_idx, re.as_u64(), &value);
+        if let Some(command_id) = value.get("re") {
+            return self.handle_reply(client_idx, command_id.as_u64(), &value);
         }
         match value["event"].as_str().unwrap_or_default() {
             "message" => self.check_message(client_idx, value),
@@ -239,15 +239,15 @@ impl World {
         }
     }
 
-    fn handle_reply(&mut self, client_idx: usize, re: Option<u64>, reply: &Value) {
+    fn handle_reply(&mut self, client_idx: usize, command_id: Option<u64>, reply: &Value) {
         let outcome = match reply.get("error") {
             None => "ok".to_owned(),
             Some(error) => format!("{} {}", error["code"], error["message"]),
         };
         let sim_client = &mut self.clients[client_idx];
         // A publish without an id gets a reply only if it fails.
-        let id =
-            re.unwrap_or_else(|| panic!("client {client_idx}'s publish was rejected: {outcome}"));
+        let id = command_id
+            .unwrap_or_else(|| panic!("client {client_idx}'s publish was rejected: {outcome}"));
         if id == 0 {
             return trace!(self, "client {client_idx} has responded: {outcome}");
         }

@@ -54,7 +54,7 @@ enum State {
 #[derive(Debug)]
 enum Segment {
     /// The last message of the handshake.
-    Proof,
+    HandshakeProof,
     Bytes(Vec<u8>),
     Fin,
     Reset,
@@ -122,11 +122,11 @@ impl World {
         if self.network.is_cut(from, addr) || self.network.is_cut(addr, from) {
             return fail(self, started + CONNECT_TIMEOUT, DialError::Unreachable);
         }
-        let Some(other) = self.hosts.iter().position(|host| host.addr == addr) else {
+        let Some(target) = self.hosts.iter().position(|host| host.addr == addr) else {
             return fail(self, started + CONNECT_TIMEOUT, DialError::Unreachable);
         };
-        let is_up = self.hosts[other].is_up;
-        let Some(process) = self.process(other) else {
+        let is_up = self.hosts[target].is_up;
+        let Some(process) = self.process(target) else {
             return if is_up {
                 fail(self, response_at, DialError::ConnectionRefused)
             } else {
@@ -144,10 +144,10 @@ impl World {
             return fail(self, response_at, DialError::Unreachable);
         }
 
-        let Some(process) = self.process(other) else {
+        let Some(process) = self.process(target) else {
             return;
         };
-        let (member, other_incarnation, leaving) = (
+        let (member, target_incarnation, leaving) = (
             process.node.me().clone(),
             process.incarnation,
             process.leaving,
@@ -167,7 +167,7 @@ impl World {
             );
         }
         let mut admitted = Ok(());
-        self.with_node(other, |node, now| admitted = node.admit(now, &attempt.me));
+        self.with_node(target, |node, now| admitted = node.admit(now, &attempt.me));
         if let Err((code, message)) = admitted {
             return fail(self, response_at, DialError::Rejected(code, message));
         }
@@ -189,7 +189,7 @@ impl World {
         };
         let endpoints = [
             new_endpoint(host, incarnation, from, attempt.me),
-            new_endpoint(other, other_incarnation, addr, member),
+            new_endpoint(target, target_incarnation, addr, member),
         ];
         self.connections.insert(conn, Connection { endpoints });
         self.enqueue(HANDSHAKE_TIMEOUT, None, Event::HandshakeTimeout(conn));
@@ -219,7 +219,7 @@ impl World {
                 Event::DialFailed(id, DialError::Unreachable),
             );
         }
-        self.send_segment(conn, 0, Segment::Proof);
+        self.send_segment(conn, 0, Segment::HandshakeProof);
         self.complete_handshake(conn, 0);
     }
 
@@ -286,7 +286,7 @@ impl World {
             let open = self
                 .connections
                 .get(&conn)
-                .is_some_and(|w| w.endpoints[side].state == State::Open);
+                .is_some_and(|connection| connection.endpoints[side].state == State::Open);
             match peer.outbox().next_chunk(spent) {
                 NextWrite::Idle => return,
                 NextWrite::Ended if open => return self.send_segment(conn, side, Segment::Fin),
@@ -307,19 +307,24 @@ impl World {
     /// The split is chosen by frame index instead of byte offset to stay deterministic: digests
     /// contain client ids, so frame lengths differ between runs of the same seed.
     fn write(&mut self, conn: u64, side: usize, bytes: Vec<u8>) {
-        let mut starts = vec![0];
-        while let Some(head) = bytes
-            .get(starts[starts.len() - 1]..)
+        let mut frame_starts = vec![0];
+        while let Some(length_prefix) = bytes
+            .get(frame_starts[frame_starts.len() - 1]..)
             .and_then(|rest| rest.first_chunk::<4>())
         {
-            starts.push(starts[starts.len() - 1] + 4 + u32::from_be_bytes(*head) as usize);
+            frame_starts.push(
+                frame_starts[frame_starts.len() - 1]
+                    + 4
+                    + u32::from_be_bytes(*length_prefix) as usize,
+            );
         }
         let mut rest = bytes.as_slice();
         if self.rng.u32(0..6) == 0 {
-            let frame = self.rng.usize(0..starts.len() - 1);
+            let frame = self.rng.usize(0..frame_starts.len() - 1);
             let permille = self.rng.usize(0..1000);
-            let split =
-                starts[frame] + 1 + (starts[frame + 1] - starts[frame] - 1) * permille / 1000;
+            let split = frame_starts[frame]
+                + 1
+                + (frame_starts[frame + 1] - frame_starts[frame] - 1) * permille / 1000;
             let (first, second) = rest.split_at(split);
             self.send_segment(conn, side, Segment::Bytes(first.to_vec()));
             rest = second;
@@ -360,7 +365,7 @@ impl World {
                 self.send_segment(conn, side, Segment::Reset)
             }
             (State::HostDown, _) => {}
-            (State::Open, Segment::Proof) => self.complete_handshake(conn, side),
+            (State::Open, Segment::HandshakeProof) => self.complete_handshake(conn, side),
             (State::Open, Segment::Bytes(bytes)) => {
                 endpoints[side].receive_buffer.extend(bytes);
                 if suspended || self.rng.u32(0..10) == 0 {
@@ -417,19 +422,19 @@ impl World {
             peer.last_received_ms.store(now_ms, Ordering::Relaxed);
         }
 
-        let mut used = 0;
+        let mut consumed = 0;
         loop {
             let mut turn = TurnContext::new(self.now(host));
-            let start = used;
+            let start = consumed;
             let mut adopted = false;
             let mut frames_left = self.rng.u32(1..5);
             while frames_left > 0 && !adopted {
-                let next = frame::decode(&bytes[used..])
+                let next = frame::decode(&bytes[consumed..])
                     .unwrap_or_else(|e| panic!("invalid frame from {}: {e}", peer.name));
                 let Some((frame, length)) = next else {
                     break;
                 };
-                used += length;
+                consumed += length;
                 frames_left -= 1;
                 match frame {
                     Frame::Adopt => adopted = true,
@@ -448,14 +453,14 @@ impl World {
             if adopted {
                 self.with_node(host, |node, now| node.on_adopted(now, peer.link_id()));
             }
-            if used == start {
+            if consumed == start {
                 break;
             }
         }
         if let Some(Connection { endpoints }) = self.connections.get_mut(&conn) {
             endpoints[side]
                 .receive_buffer
-                .splice(..0, bytes[used..].iter().copied());
+                .splice(..0, bytes[consumed..].iter().copied());
         }
     }
 
@@ -520,12 +525,12 @@ impl World {
         let owned: Vec<(u64, usize)> = self
             .connections
             .iter()
-            .flat_map(|(n, w)| [(*n, w, 0), (*n, w, 1)])
+            .flat_map(|(id, connection)| [(*id, connection, 0), (*id, connection, 1)])
             .filter(|(_, connection, side)| {
                 connection.endpoints[*side].host == host
                     && connection.endpoints[*side].incarnation == incarnation
             })
-            .map(|(number, _, side)| (number, side))
+            .map(|(id, _, side)| (id, side))
             .collect();
         for (conn, side) in owned {
             let Some(Connection { endpoints }) = self.connections.get_mut(&conn) else {

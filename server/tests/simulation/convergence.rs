@@ -100,7 +100,7 @@ impl World {
     fn check_same_link(&self, a: usize, b: usize) -> Result<(), String> {
         let conns = (self.connection_to(a, b), self.connection_to(b, a));
         match conns {
-            (Some(here), Some(there)) if here == there => Ok(()),
+            (Some(conn_a), Some(conn_b)) if conn_a == conn_b => Ok(()),
             _ => Err(format!(
                 "{} and {} use different connections: {conns:?}",
                 self.hosts[a].name, self.hosts[b].name
@@ -204,7 +204,7 @@ impl World {
         let active = self.active_hosts();
         let open: BTreeSet<Uuid> = active
             .iter()
-            .filter_map(|p| self.server(*p))
+            .filter_map(|host| self.server(*host))
             .flat_map(|server| server.hub.clients.all())
             .map(|c| c.id)
             .collect();
@@ -216,7 +216,7 @@ impl World {
             for client_idx in process
                 .clients
                 .values()
-                .filter(|p| self.clients[**p].role == Role::Watcher)
+                .filter(|index| self.clients[**index].role == Role::Watcher)
             {
                 let connected = &self.clients[*client_idx].deliveries.connected;
                 let reported: BTreeSet<Uuid> = connected
@@ -267,7 +267,7 @@ impl World {
                     .clients
                     .iter()
                     .enumerate()
-                    .filter(|(_, p)| !p.disconnected)
+                    .filter(|(_, sim_client)| !sim_client.disconnected)
                 {
                     let subscriptions = sim_client.client.subscriptions();
                     let is_subscribed = subscriptions.iter().any(|s| s.pattern.matches(channel));
@@ -368,9 +368,10 @@ impl World {
                     .as_array()
                     .expect("rows")
                     .len();
-                let is_subscribed = |p: &&crate::clients::SimClient| {
-                    !p.disconnected
-                        && p.client
+                let is_subscribed = |sim_client: &&crate::clients::SimClient| {
+                    !sim_client.disconnected
+                        && sim_client
+                            .client
                             .subscriptions()
                             .iter()
                             .any(|s| s.pattern.matches(channel))

@@ -95,9 +95,10 @@ impl World {
     pub(crate) fn start_server(&mut self, host: usize, seeds: &[SocketAddr]) {
         self.incarnations += 1;
         let (incarnation, now) = (self.incarnations, self.now(host));
-        let mut tail = [0; 10];
-        self.rng.fill(&mut tail);
-        let id = uuid::Builder::from_unix_timestamp_millis(now.unix_ms as u64, &tail).into_uuid();
+        let mut uuid_suffix = [0; 10];
+        self.rng.fill(&mut uuid_suffix);
+        let id =
+            uuid::Builder::from_unix_timestamp_millis(now.unix_ms as u64, &uuid_suffix).into_uuid();
         let Host { name, addr, .. } = &self.hosts[host];
         let (name, addr) = (name.clone(), *addr);
         trace!(self, "{name} starts as incarnation {incarnation} at {addr}");
@@ -152,7 +153,7 @@ impl World {
         self.connect_watcher(host);
         self.schedule(host, SEC, Event::Heartbeat);
         for seed in seeds.iter().filter(|seed| **seed != addr) {
-            self.contact_seed(host, *seed, 250);
+            self.contact_seed(host, *seed, /* backoff_ms */ 250);
         }
         self.finish_turn(host, TurnContext::new(now));
     }
@@ -169,12 +170,7 @@ impl World {
     }
 
     /// Delivers a packet to the process at `to`.
-    pub(crate) fn deliver_packet(
-        &mut self,
-        from: SocketAddr,
-        to: SocketAddr,
-        deliver_packet: Vec<u8>,
-    ) {
+    pub(crate) fn deliver_packet(&mut self, from: SocketAddr, to: SocketAddr, packet: Vec<u8>) {
         let Some(host) = self.hosts.iter().position(|host| host.addr == to) else {
             return;
         };
@@ -183,12 +179,12 @@ impl World {
         };
         if process.suspended {
             if process.socket_buffer.len() < 300 {
-                process.socket_buffer.push((from, deliver_packet));
+                process.socket_buffer.push((from, packet));
             }
             return;
         }
         self.with_node(host, |node, now| {
-            let _ = node.handle_packet(now, from, &deliver_packet);
+            let _ = node.handle_packet(now, from, &packet);
         });
     }
 
@@ -317,7 +313,7 @@ impl World {
                     "{name}: member {} is up, incarnation {}", member.name, member.pid
                 );
                 let (name, origin) = (member.name.as_str(), member.origin());
-                server.hub.announce_for(
+                server.hub.publish_sys_event_for(
                     name,
                     &SysEvent::ServerJoined {
                         name,
@@ -352,7 +348,7 @@ impl World {
                     )
                 };
                 peers.remove_server(&server.hub, member.id, name, reason, turn);
-                server.hub.announce_for(name, &event, turn);
+                server.hub.publish_sys_event_for(name, &event, turn);
             }
             Effect::Rejoined => trace!(self, "{name} rejoins after being declared dead"),
             Effect::Conflict { message, .. } => panic!("{name} is in conflict: {message}"),
@@ -500,7 +496,7 @@ impl World {
         });
 
         let mut turn = TurnContext::new(now);
-        server.drain_clients(false, &mut turn);
+        server.drain_clients(/* skip_busy */ false, &mut turn);
         self.finish_turn(host, turn);
         let mut turn = TurnContext::new(now);
         server.cluster.peers.send_leaving(&mut turn);
@@ -531,7 +527,7 @@ impl World {
     /// Stops a draining server, once its links have closed or the drain has timed out.
     pub(crate) fn finish_drain(&mut self, host: usize) {
         self.with_node(host, |node, now| node.leave(now));
-        self.kill(host, false);
+        self.kill(host, /* host_dies */ false);
     }
 
     /// Returns `true` if the server on `host` considers the incarnation `id` alive or suspect.

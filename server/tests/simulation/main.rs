@@ -109,11 +109,11 @@ fn faults_cause_no_duplicates_and_cluster_converges() {
 }
 
 #[test]
-fn server_without_links_does_not_record_changes() {
-    let mut world = World::new(1, false);
+fn server_without_peers_queues_no_changes_for_replication() {
+    let mut world = World::new(1, /* verbose */ false);
     world.start_cluster();
     for host in world.active_hosts().into_iter().skip(1) {
-        world.kill(host, false);
+        world.kill(host, /* host_dies */ false);
     }
     world.run_for(20 * world::SEC);
     let client = world.connect(0, clients::Role::Plain);

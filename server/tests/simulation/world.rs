@@ -189,14 +189,14 @@ impl World {
 
     /// Returns the hosts whose server is running and not draining.
     pub(crate) fn active_hosts(&self) -> Vec<usize> {
-        let is_active = |p: &usize| self.process(*p).is_some_and(|process| !process.leaving);
+        let is_active = |host: &usize| self.process(*host).is_some_and(|process| !process.leaving);
         (0..self.hosts.len()).filter(is_active).collect()
     }
 
     /// Advances the simulation by `duration`.
     pub(crate) fn run_for(&mut self, duration: Time) {
         let end = self.time + duration;
-        let (mut last, mut steps) = (self.time, 0);
+        let (mut last, mut steps_at_same_time) = (self.time, 0);
         loop {
             let queued = self.queue.keys().next().map(|(at, _)| *at);
             let packet = self.network.next_arrival().map(|at| self.time_of(at));
@@ -204,7 +204,7 @@ impl World {
                 .hosts
                 .iter()
                 .enumerate()
-                .filter_map(|(p, host)| Some((host.deadline()?, p)));
+                .filter_map(|(index, host)| Some((host.deadline()?, index)));
             let timer = timer.min();
             let next = [queued, packet, timer.map(|(at, _)| at)]
                 .into_iter()
@@ -215,9 +215,16 @@ impl World {
             };
 
             self.time = self.time.max(next);
-            steps = if self.time == last { steps + 1 } else { 0 };
+            steps_at_same_time = if self.time == last {
+                steps_at_same_time + 1
+            } else {
+                0
+            };
             last = self.time;
-            assert!(steps < 20_000, "livelock: simulated time is not advancing");
+            assert!(
+                steps_at_same_time < 20_000,
+                "livelock: simulated time is not advancing"
+            );
 
             if packet.is_some_and(|at| at <= self.time) {
                 if let Some(delivery) = self.network.pop_arrived(self.instant(self.time)) {

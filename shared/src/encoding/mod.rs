@@ -516,12 +516,12 @@ mod tests {
                 via: extra, headers: extra.map(|_| r#"{"title":"b\n"}"#), reply: extra,
             };
             for encoding in Encoding::ALL {
-                let (mut whole, mut around) = (Vec::new(), Vec::new());
+                let (mut whole, mut spliced) = (Vec::new(), Vec::new());
                 encoding.push_message(&message, &mut whole);
                 if let Some(payload) = encoding.verbatim(payload) {
-                    let at = encoding.push_without_payload(&message, payload.len(), &mut around);
-                    around.splice(at..at, payload.bytes());
-                    prop_assert_eq!(String::from_utf8_lossy(&around), String::from_utf8_lossy(&whole));
+                    let at = encoding.push_without_payload(&message, payload.len(), &mut spliced);
+                    spliced.splice(at..at, payload.bytes());
+                    prop_assert_eq!(String::from_utf8_lossy(&spliced), String::from_utf8_lossy(&whole));
                 }
             }
             prop_assert_eq!(Encoding::Json.verbatim(Payload::Json("[1, 2]")), Some("[1, 2]"));

@@ -34,12 +34,12 @@ impl PublishPrefix {
             return;
         }
         // In JSON, the name is quoted and the payload is followed by a closing brace.
-        let (quotes, name) = match channel {
+        let (quote_len, name) = match channel {
             Value::Text(text) => (0, text),
             Value::Json(raw) => (1, raw),
         };
         let (Value::Text(payload) | Value::Json(payload)) = data;
-        self.store(unit, quotes, name, payload);
+        self.store(unit, quote_len, name, payload);
     }
 
     /// Like [`Self::update`], for a publish with an idempotency key. The key is the variable part
@@ -64,19 +64,22 @@ impl PublishPrefix {
         }
     }
 
-    fn store(&mut self, unit: &[u8], quotes: usize, name: &str, payload: &str) {
+    fn store(&mut self, unit: &[u8], quote_len: usize, name: &str, payload: &str) {
         let (name, payload) = (range_in(unit, name), range_in(unit, payload));
         // Later names are scanned up to the same delimiter, and scanning for a tab would run past a
         // space.
-        let is_delimited = unit.get(name.end) != Some(&b'\t');
-        if is_delimited
+        let has_usable_delimiter = unit.get(name.end) != Some(&b'\t');
+        if has_usable_delimiter
             && payload.start <= MAX_PREFIX_LEN
             && name.end <= payload.start
-            && payload.end + quotes == unit.len()
+            && payload.end + quote_len == unit.len()
         {
             self.bytes.extend_from_slice(&unit[..payload.start]);
             // Both offsets are at most `MAX_PREFIX_LEN`.
-            self.name = ((name.start + quotes) as u16, (name.end - quotes) as u16);
+            self.name = (
+                (name.start + quote_len) as u16,
+                (name.end - quote_len) as u16,
+            );
         }
     }
 
@@ -172,8 +175,8 @@ mod tests {
             return (false, false);
         };
         prefix.update(first.as_bytes(), &command);
-        let same = prefix.match_exact(encoding, second);
-        if let Some(payload) = same {
+        let exact_match = prefix.match_exact(encoding, second);
+        if let Some(payload) = exact_match {
             let name = command
                 .text("channel")
                 .expect("a text")
@@ -182,13 +185,13 @@ mod tests {
         }
         // Reject invalid names, as a lookup of existing channels would.
         let lookup = |name| validate_channel_name(name).is_ok().then_some(name);
-        let any = prefix.match_any_name(encoding, second, lookup);
-        if let Some((payload, name)) = any {
+        let any_name_match = prefix.match_any_name(encoding, second, lookup);
+        if let Some((payload, name)) = any_name_match {
             assert_parser_agrees(encoding, second, name, payload);
             prefix.set_name(name);
             assert_eq!(prefix.match_exact(encoding, second), Some(payload));
         }
-        (same.is_some(), any.is_some())
+        (exact_match.is_some(), any_name_match.is_some())
     }
 
     fn assert_parser_agrees(encoding: Encoding, unit: &str, name: &str, payload: Payload<'_>) {
@@ -211,30 +214,30 @@ mod tests {
         let json = |channel: &str, data: &str| {
             format!(r#"{{"op":"publish","channel":"{channel}","data":{data}}}"#)
         };
-        let (same, other, neither) = ((true, true), (false, true), (false, false));
+        let (exact_match, name_differs, no_match) = ((true, true), (false, true), (false, false));
         assert_eq!(
             fast_path_matches(Encoding::Text, "publish ops one", "publish ops  two"),
-            same
+            exact_match
         );
         assert_eq!(
             fast_path_matches(Encoding::Text, "publish ops one", "publish op two"),
-            other
+            name_differs
         );
         for encoding in [Encoding::Json, Encoding::Frame] {
             let fast_path_matches =
                 |second: &str| fast_path_matches(encoding, &json("a", "1"), second);
-            assert_eq!(fast_path_matches(&json("a", r#"{"x":[1,2]}"#)), same);
-            assert_eq!(fast_path_matches(&json("b.c", r#""a\"}""#)), other);
+            assert_eq!(fast_path_matches(&json("a", r#"{"x":[1,2]}"#)), exact_match);
+            assert_eq!(fast_path_matches(&json("b.c", r#""a\"}""#)), name_differs);
             for data in [r#"1,"id":2"#, "[1"] {
                 assert_eq!(
                     (
                         fast_path_matches(&json("a", data)),
                         fast_path_matches(&json("b", data))
                     ),
-                    (neither, neither)
+                    (no_match, no_match)
                 );
             }
-            assert_eq!(fast_path_matches(&json(r#"a\","data":"b"#, "1")), neither);
+            assert_eq!(fast_path_matches(&json(r#"a\","data":"b"#, "1")), no_match);
         }
         for second in [
             "publish ops",
@@ -245,13 +248,13 @@ mod tests {
         ] {
             assert_eq!(
                 fast_path_matches(Encoding::Text, "publish ops one", second),
-                neither
+                no_match
             );
         }
         let misleading = r#"{"op":"publish","data":1,"channel":"a","x":1}"#;
         assert_eq!(
             fast_path_matches(Encoding::Json, misleading, misleading),
-            neither
+            no_match
         );
     }
 

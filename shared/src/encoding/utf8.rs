@@ -22,17 +22,18 @@ impl<'a> Utf8Window<'a> {
     /// the buffer in ascending order.
     #[inline]
     pub fn text(&mut self, slice: &'a [u8]) -> Option<&'a str> {
-        self.validated(slice).or_else(|| self.validate(slice))
+        self.get_from_window(slice)
+            .or_else(|| self.advance_window(slice))
     }
 
     #[inline]
-    fn validated(&self, slice: &[u8]) -> Option<&'a str> {
+    fn get_from_window(&self, slice: &[u8]) -> Option<&'a str> {
         self.valid
             .get(offset(self.valid.as_bytes(), slice)..)?
             .get(..slice.len())
     }
 
-    fn validate(&mut self, slice: &'a [u8]) -> Option<&'a str> {
+    fn advance_window(&mut self, slice: &'a [u8]) -> Option<&'a str> {
         let rest = self
             .buffer
             .get(offset(self.buffer, slice)..)
@@ -51,7 +52,7 @@ impl<'a> Utf8Window<'a> {
                 Err(_) => self.buffer = &[],
             }
         }
-        self.validated(slice)
+        self.get_from_window(slice)
             .or_else(|| simdutf8::basic::from_utf8(slice).ok())
     }
 }
@@ -72,11 +73,11 @@ mod tests {
         #[test]
         fn agrees_with_std(
             text in "[aü€😀]{0,6000}",
-            damage in proptest::option::of(any::<prop::sample::Index>()),
+            invalid_byte_at in proptest::option::of(any::<prop::sample::Index>()),
             length in 1..300_usize,
         ) {
             let mut buffer = text.into_bytes();
-            if let Some(index) = damage {
+            if let Some(index) = invalid_byte_at {
                 buffer.insert(index.index(buffer.len() + 1), 0xff);
             }
             let mut window = Utf8Window::new(&buffer);

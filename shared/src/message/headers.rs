@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn duplicate_names_are_rejected_on_parse_but_deserialize() {
+    fn duplicate_names_fail_to_parse_but_can_be_deserialized() {
         let json = r#"{"a":"1","\u0061":"2"}"#;
         assert!(Headers::parse(json).is_err());
 

@@ -398,14 +398,14 @@ fn is_wildcard(token: &str) -> bool {
 ///
 /// Earlier versions percent-encoded spaces and non-ASCII characters in MQTT and NATS names, as in
 /// `b%C3%BCro`. In other names `%` had no special meaning, so `%41` does not become `A`.
-pub fn migrate_spelling(old: &str) -> Cow<'_, str> {
+pub fn migrate_stored_name(old: &str) -> Cow<'_, str> {
     let name = old.strip_prefix('#').unwrap_or(old);
     if !name.contains('%') || check_tokens(name, true).is_ok() {
         return Cow::Borrowed(old);
     }
 
     let was_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"_-+=@:/~".contains(&byte);
-    let old_spelling = |text: &str| -> String {
+    let old_encoding = |text: &str| -> String {
         text.bytes()
             .map(|byte| {
                 if was_plain(byte) {
@@ -423,7 +423,7 @@ pub fn migrate_spelling(old: &str) -> Cow<'_, str> {
         } else {
             let is_system = |text: &str| index == 0 && SYSTEM_PREFIXES.contains(&text);
             let text =
-                token::decode(raw).filter(|text| old_spelling(text) == raw && !is_system(text));
+                token::decode(raw).filter(|text| old_encoding(text) == raw && !is_system(text));
             token::encode(
                 text.as_deref().unwrap_or(raw),
                 index == 0 && !is_system_channel(name),
@@ -542,7 +542,7 @@ mod tests {
             ("%41.%c3%bc.%FF", "%2541.%25c3%25bc.%25FF"),
             ("%24sys.x", "%2524sys.x"),
         ] {
-            assert_eq!(migrate_spelling(old), new);
+            assert_eq!(migrate_stored_name(old), new);
         }
     }
 
@@ -593,7 +593,7 @@ mod tests {
 
         #[test]
         fn migrated_names_are_valid(old in "([a4%]|%2[045Ee]|%C3|%BC|%CC%88|%24sys){1,6}(\\.[a%]){0,2}") {
-            let new = migrate_spelling(&old);
+            let new = migrate_stored_name(&old);
             prop_assert!(validate_channel_name(&new).is_ok() && !is_system_channel(&new), "{new}");
         }
 

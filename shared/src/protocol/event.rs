@@ -252,9 +252,9 @@ struct TrailingFields {
 /// Consumes a string without escapes from `rest`, followed by `suffix`, which starts with the
 /// closing quote.
 fn take_string(rest: &mut &str, suffix: &str) -> Option<String> {
-    let (name, after) = rest.split_at(memchr::memchr2(b'"', b'\\', rest.as_bytes())?);
+    let (text, after) = rest.split_at(memchr::memchr2(b'"', b'\\', rest.as_bytes())?);
     *rest = after.strip_prefix(suffix)?;
-    name.bytes().all(|b| b >= b' ').then(|| name.to_owned())
+    text.bytes().all(|b| b >= b' ').then(|| text.to_owned())
 }
 
 /// A direct message from one client to another.

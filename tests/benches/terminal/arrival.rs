@@ -47,8 +47,9 @@ pub(crate) fn measure(options: &Options, hub: &Hub, table: &mut Table) -> Result
                 let shown = watcher.join().ok().flatten();
                 arrived.map(|arrived| shown.map(|shown| shown.saturating_duration_since(arrived)))
             });
-            let latency = shown?
-                .with_context(|| format!("{text} was never shown:\n{}", terminal.framed()))?;
+            let latency = shown?.with_context(|| {
+                format!("{text} was never shown:\n{}", terminal.bordered_screen())
+            })?;
             let title = "arrival: socket to screen, while typing";
             table.add_with_target(title, "ms", millis(latency), TARGET_MS);
             table.add("arrival: cat baseline", "ms", millis(baseline.sample()?));

@@ -16,44 +16,44 @@ pub(crate) fn measure(options: &Options, hub: &Hub, table: &mut Table) -> Result
     let terminal = options.terminal(hub);
     wait_subscribed(hub);
     let process = terminal.process();
-    let output = || {
+    let output_counters = || {
         terminal.wait_for_view(TIMEOUT, |view| {
             Some((view.bytes_written(), view.updates(), view.bursts()))
         })
     };
 
     let idle_rss = process.rss();
-    let cpu = process.cpu_time();
-    let before = output().unwrap_or_default();
+    let cpu_before = process.cpu_time();
+    let before = output_counters().unwrap_or_default();
     let started = Instant::now();
     let flood = Flood::start(hub, options.rate)?;
     std::thread::sleep(WARM_UP);
     let warm_rss = process.rss();
     std::thread::sleep(Duration::from_secs(options.seconds).saturating_sub(started.elapsed()));
 
-    let cpu = process.cpu_time() - cpu;
-    let after = output().unwrap_or_default();
+    let cpu_used = process.cpu_time() - cpu_before;
+    let after = output_counters().unwrap_or_default();
     let seconds = started.elapsed().as_secs_f64();
     let final_rss = process.rss();
 
-    let sent = flood.stop()?;
-    let marker = sent.last_marker();
+    let stats = flood.stop()?;
+    let marker = stats.last_marker();
     let shown = terminal.wait_for_within(TIMEOUT, |screen| find_text(screen, &marker));
-    let lag = sent.ended_at.elapsed();
+    let lag = stats.ended_at.elapsed();
     ensure!(
         terminal.is_running(),
         "hubbub exited:\n{}",
-        terminal.framed()
+        terminal.bordered_screen()
     );
     shown.with_context(|| {
         format!(
             "the last message {marker} was never shown:\n{}",
-            terminal.framed()
+            terminal.bordered_screen()
         )
     })?;
 
     let per_second = |count: u64| count as f64 / seconds;
-    table.add("flood: actual messages per second", "", sent.rate());
+    table.add("flood: actual messages per second", "", stats.rate());
     table.add(
         "flood: marked frames per second",
         "",
@@ -72,7 +72,7 @@ pub(crate) fn measure(options: &Options, hub: &Hub, table: &mut Table) -> Result
     table.add(
         "flood: CPU usage, all threads",
         "%",
-        cpu.as_secs_f64() / seconds * 100.0,
+        cpu_used.as_secs_f64() / seconds * 100.0,
     );
     table.add("flood: initial memory", "MiB", idle_rss as f64 / MIB);
     table.add("flood: peak memory", "MiB", process.peak_rss() as f64 / MIB);

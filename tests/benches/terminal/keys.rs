@@ -36,7 +36,8 @@ fn type_keys(
     table: &mut Table,
 ) -> Result<()> {
     let mut pauses = Pauses::new(options.samples);
-    let failure = |expected: &str| format!("{title}: {expected:?}:\n{}", terminal.framed());
+    let failure =
+        |expected: &str| format!("{title}: {expected:?}:\n{}", terminal.bordered_screen());
     let baseline_title = format!("{title}: cat baseline");
     let mut typed = 0;
     while typed < options.samples {

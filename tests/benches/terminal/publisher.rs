@@ -91,7 +91,7 @@ impl Flood {
     pub(crate) fn stop(mut self) -> Result<FloodStats> {
         self.stop.store(true, Ordering::Relaxed);
         match self.sender.take().map(JoinHandle::join) {
-            Some(Ok(sent)) => sent,
+            Some(Ok(result)) => result,
             _ => bail!("flood thread panicked"),
         }
     }

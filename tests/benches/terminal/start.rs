@@ -17,7 +17,10 @@ pub(crate) fn measure(options: &Options, hub: &Hub, table: &mut Table) -> Result
                 find_text(screen, SERVER).and(find_text(screen, CHANNEL))
             })
             .with_context(|| {
-                format!("server and channel did not appear:\n{}", terminal.framed())
+                format!(
+                    "server and channel did not appear:\n{}",
+                    terminal.bordered_screen()
+                )
             })?;
         table.add(
             "start: exec to first complete frame",

@@ -46,7 +46,7 @@ pub fn fuzz_session(protocol: &str, data: &[u8]) {
             }
         }
         protocol.on_disconnect("end of input", turn);
-        hub.close(&client, CloseReason::ByClient("end of input"), turn);
+        hub.close(&client, CloseReason::Silent("end of input"), turn);
     }
 
     // Break the reference cycle between persistent sessions and the server, so that nothing leaks.
@@ -61,12 +61,12 @@ pub fn fuzz_session(protocol: &str, data: &[u8]) {
         .patterns()
         .into_iter()
         .map(|pattern| pattern.to_string());
-    for source in channels
+    for subscriber_set in channels
         .chain(patterns)
         .filter_map(|name| hub.channels.subscriber_sets(&name))
         .flatten()
     {
-        for client in source.clients(usize::MAX).iter() {
+        for client in subscriber_set.clients(usize::MAX).iter() {
             for subscription in client.subscriptions().iter() {
                 hub.channels.unsubscribe_number(client, subscription.number);
             }

@@ -246,11 +246,7 @@ impl Hub {
     /// Closes a client's connection without a closing event.
     pub fn drop_connection(&self, name: &str) {
         self.with_turn(|hub, turn| {
-            hub.close(
-                &hub.clients.find(name)[0],
-                CloseReason::ByClient("cut"),
-                turn,
-            )
+            hub.close(&hub.clients.find(name)[0], CloseReason::Silent("cut"), turn)
         });
     }
 
@@ -281,7 +277,7 @@ impl Hub {
             hub.clients
                 .all()
                 .iter()
-                .for_each(|client| hub.close(client, CloseReason::ByClient("cut"), turn));
+                .for_each(|client| hub.close(client, CloseReason::Silent("cut"), turn));
         });
     }
 
@@ -399,27 +395,29 @@ async fn forward(mut from: TcpStream, mut to: TcpStream, is_frozen: Arc<AtomicBo
 pub async fn mock_server(responses: &[&str]) -> (String, Arc<Mutex<String>>) {
     let responses: Vec<String> = responses.iter().map(|text| (*text).to_owned()).collect();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (addr, transcript) = (
+    let (addr, received) = (
         listener.local_addr().unwrap().to_string(),
         Arc::<Mutex<String>>::default(),
     );
-    let log = transcript.clone();
+    let received_log = received.clone();
     task::spawn(async move {
         while let Ok((mut client, _)) = listener.accept().await {
-            let (mut responses, log) = (responses.clone().into_iter(), log.clone());
+            let (mut responses, received_log) =
+                (responses.clone().into_iter(), received_log.clone());
             task::spawn(async move {
                 let mut buf = vec![0; 64 << 10];
                 while let Ok(count @ 1..) = client.read(&mut buf).await {
-                    log.lock()
+                    received_log
+                        .lock()
                         .unwrap()
                         .push_str(&String::from_utf8_lossy(&buf[..count]));
                     let _ = client
                         .write_all(responses.next().unwrap_or_default().as_bytes())
                         .await;
                 }
-                log.lock().unwrap().push_str("gone");
+                received_log.lock().unwrap().push_str("gone");
             });
         }
     });
-    (addr, transcript)
+    (addr, received)
 }

@@ -42,7 +42,7 @@ impl Connect<'_> {
     /// Connects to the hub's client listener and waits for `CONNACK`.
     pub fn connect(self, hub: &Hub) -> Mqtt {
         let flags = 0x40 | u8::from(self.expiry_s == 0) << 1 | u8::from(self.will.is_some()) << 2;
-        let head = [
+        let variable_header = [
             5,
             flags,
             0,
@@ -67,7 +67,7 @@ impl Connect<'_> {
             0x10,
             &[
                 &text("MQTT"),
-                &head,
+                &variable_header,
                 self.properties,
                 &text(self.id),
                 &will.unwrap_or_default(),

@@ -217,7 +217,7 @@ fn render_ok(command: &Value, ok: &Value) -> Vec<String> {
     let op = command["op"]
         .as_str()
         .and_then(CommandSpec::find)
-        .map(|v| v.name)
+        .map(|spec| spec.name)
         .unwrap_or_default();
     if command.is_null() {
         return vec!["ok".into()]; // The test wrote the command directly to the socket.

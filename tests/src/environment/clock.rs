@@ -52,9 +52,10 @@ impl Clock {
 
     /// Sets the offset from real time. Hubs pick it up within two seconds.
     pub fn set_offset(&self, seconds: i64) {
-        let next = self.dir.path().join("next");
-        fs::write(&next, format!("{seconds:+}\n")).expect("failed to write the offset file");
-        fs::rename(next, self.dir.path().join("offset"))
+        let staging_file = self.dir.path().join("next");
+        fs::write(&staging_file, format!("{seconds:+}\n"))
+            .expect("failed to write the offset file");
+        fs::rename(staging_file, self.dir.path().join("offset"))
             .expect("failed to replace the offset file");
     }
 }

@@ -55,14 +55,14 @@ impl Network {
         let port = crate::port::reserve().port();
         let prefix = format!("hx{:x}n{port:x}", std::process::id() % 0x1_0000);
         let subnet = format!("198.{}.{}", 18 + (port >> 13) % 2, (port >> 5) % 256);
-        let first = 8 * (port % 32) + 1;
+        let bridge_octet = 8 * (port % 32) + 1;
         let network = Network {
             bridge: format!("{prefix}b"),
             namespaces: (0..count)
                 .map(|index| format!("{prefix}s{index}"))
                 .collect(),
             addrs: (0..count)
-                .map(|index| format!("{subnet}.{}", first as usize + 1 + index))
+                .map(|index| format!("{subnet}.{}", bridge_octet as usize + 1 + index))
                 .collect(),
             dir: tempfile::tempdir().expect("failed to create a temporary directory"),
         };
@@ -71,7 +71,7 @@ impl Network {
         prerequisite::require(
             "network namespaces",
             prerequisite::ROOT,
-            network.set_up(&format!("{subnet}.{first}")),
+            network.set_up(&format!("{subnet}.{bridge_octet}")),
         )?;
         Some(network)
     }

@@ -50,7 +50,7 @@ impl Storage {
     }
 
     /// Creates empty storage with the same backend.
-    pub fn new_like(&self) -> Storage {
+    pub fn new_with_same_backend(&self) -> Storage {
         let backend = if self.database.is_some() {
             Backend::Postgres
         } else {

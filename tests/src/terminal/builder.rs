@@ -1,6 +1,6 @@
 //! Configuration of a terminal: its size, its program, and the program's environment.
 
-use super::screen::Shared;
+use super::screen::SharedView;
 use super::{Terminal, pty_size};
 use crate::Hub;
 use crate::process::binaries;
@@ -178,7 +178,7 @@ impl Builder {
             .take_writer()
             .unwrap_or_else(|e| panic!("failed to take the PTY writer: {e}"));
         let input = Arc::new(Mutex::new(input));
-        let shared = Arc::new(Shared::new(
+        let shared = Arc::new(SharedView::new(
             self.rows,
             self.columns,
             self.record_output,

@@ -11,10 +11,10 @@ pub(super) struct Xterm {
     title_stack: Vec<String>,
     pub bells: usize,
     pub clipboard: Option<String>,
-    pub focus: bool,
-    pub keyboard: usize,
-    pub synchronized: bool,
-    pub updates: u64,
+    pub focus_reporting: bool,
+    pub keyboard_mode_depth: usize,
+    pub in_synchronized_update: bool,
+    pub completed_updates: u64,
     /// Responses to queries, not yet sent to the program.
     pub responses: Vec<u8>,
     /// Whether the terminal has dark text on a light background.
@@ -35,10 +35,10 @@ impl Xterm {
 
     fn set_mode(&mut self, mode: u16, on: bool) {
         match mode {
-            1004 => self.focus = on,
+            1004 => self.focus_reporting = on,
             2026 => {
-                self.updates += u64::from(self.synchronized && !on);
-                self.synchronized = on;
+                self.completed_updates += u64::from(self.in_synchronized_update && !on);
+                self.in_synchronized_update = on;
             }
             _ => {}
         }
@@ -87,9 +87,11 @@ impl Callbacks for Xterm {
                     self.set_mode(*mode, final_byte == 'h');
                 }
             }
-            (Some(b'>'), None, 'u') => self.keyboard += 1,
+            (Some(b'>'), None, 'u') => self.keyboard_mode_depth += 1,
             (Some(b'<'), None, 'u') => {
-                self.keyboard = self.keyboard.saturating_sub(usize::from(param.max(1)));
+                self.keyboard_mode_depth = self
+                    .keyboard_mode_depth
+                    .saturating_sub(usize::from(param.max(1)));
             }
             (None, None, 't') if param == 22 => self.title_stack.push(self.title.clone()),
             (None, None, 't') if param == 23 => {
@@ -186,14 +188,17 @@ mod tests {
         let xterm = emulate(b"\x1b[?2026hx\x1b[?2026l\x1b[?2026hy\x1b[?2026l\x1b[?1004h\x1b[>1u");
         assert_eq!(
             (
-                xterm.updates,
-                xterm.synchronized,
-                xterm.focus,
-                xterm.keyboard
+                xterm.completed_updates,
+                xterm.in_synchronized_update,
+                xterm.focus_reporting,
+                xterm.keyboard_mode_depth
             ),
             (2, false, true, 1)
         );
         let xterm = emulate(b"\x1b[?1004h\x1b[>1u\x1b[<1u\x1b[?1004l");
-        assert_eq!((xterm.focus, xterm.keyboard), (false, 0));
+        assert_eq!(
+            (xterm.focus_reporting, xterm.keyboard_mode_depth),
+            (false, 0)
+        );
     }
 }

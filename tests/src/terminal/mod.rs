@@ -21,7 +21,7 @@ pub use snapshot::assert_screen;
 use crate::process::Process;
 use crate::{Hub, wait};
 use portable_pty::{Child, MasterPty, PtySize};
-use screen::Shared;
+use screen::SharedView;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -29,7 +29,7 @@ use std::time::Duration;
 
 /// A program in a terminal. It is killed on drop.
 pub struct Terminal {
-    shared: Arc<Shared>,
+    shared: Arc<SharedView>,
     input: Input,
     child: Mutex<Box<dyn Child + Send + Sync>>,
     master: Mutex<Box<dyn MasterPty + Send>>,
@@ -196,7 +196,7 @@ impl Terminal {
             None => panic!(
                 "waited {:?} for {description}:\n{}",
                 wait::DEFAULT_TIMEOUT,
-                self.framed()
+                self.bordered_screen()
             ),
         }
     }
@@ -270,7 +270,7 @@ impl Terminal {
 
     /// Returns the number of completed synchronized updates.
     pub fn updates(&self) -> u64 {
-        self.shared.view().xterm().updates
+        self.shared.view().xterm().completed_updates
     }
 
     /// Returns the names of the termios local flags, which include `ICANON` and `ECHO` outside raw
@@ -326,7 +326,7 @@ impl Terminal {
                 .expect("failed to poll the program")
         });
         let Some(status) = status else {
-            panic!("program did not exit:\n{}", self.framed())
+            panic!("program did not exit:\n{}", self.bordered_screen())
         };
         self.shared
             .wait_for(wait::DEFAULT_TIMEOUT, |view| view.is_closed().then_some(()));
@@ -342,7 +342,7 @@ impl Terminal {
     }
 
     /// Renders the screen with a border, for failure messages.
-    pub fn framed(&self) -> String {
+    pub fn bordered_screen(&self) -> String {
         let (_, columns) = self.size();
         let edge = "-".repeat(usize::from(columns));
         let lines: String = self
@@ -364,7 +364,7 @@ impl Drop for Terminal {
             eprintln!(
                 "--- the terminal of process {} showed:\n{}\n---",
                 self.pid,
-                self.framed()
+                self.bordered_screen()
             );
         }
         let mut child = lock(&self.child);

@@ -113,9 +113,9 @@ impl Rule {
         let at_boundary = !is_alphanumeric(text.get(end));
         if self.whole_word {
             let before = start.checked_sub(1).and_then(|before| text.get(before));
-            let continues = matches!((text.get(end), text.get(end + 1)), (Some('.' | ':'), Some(c)) if c.is_alphanumeric());
+            let token_continues = matches!((text.get(end), text.get(end + 1)), (Some('.' | ':'), Some(c)) if c.is_alphanumeric());
             at_boundary
-                && !continues
+                && !token_continues
                 && !is_alphanumeric(before)
                 && !matches!(before, Some('.' | ':'))
         } else {

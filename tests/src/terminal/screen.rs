@@ -68,7 +68,7 @@ impl View {
 
     /// Returns the number of completed synchronized updates.
     pub fn updates(&self) -> u64 {
-        self.xterm().updates
+        self.xterm().completed_updates
     }
 
     /// Returns the time at which the most recently parsed output was read.
@@ -98,9 +98,9 @@ impl View {
             cursor_hidden: screen.hide_cursor(),
             application_cursor: screen.application_cursor(),
             application_keypad: screen.application_keypad(),
-            focus: xterm.focus,
-            keyboard: xterm.keyboard,
-            synchronized: xterm.synchronized,
+            focus: xterm.focus_reporting,
+            keyboard: xterm.keyboard_mode_depth,
+            synchronized: xterm.in_synchronized_update,
         }
     }
 }
@@ -115,18 +115,18 @@ pub(super) fn lines(screen: &vt100::Screen) -> Vec<String> {
 }
 
 /// The view, shared between the parser thread and the test.
-pub(super) struct Shared {
+pub(super) struct SharedView {
     view: Mutex<View>,
     changed: Condvar,
 }
 
-impl Shared {
+impl SharedView {
     pub(super) fn new(
         rows: u16,
         columns: u16,
         record_output: bool,
         light_background: bool,
-    ) -> Shared {
+    ) -> SharedView {
         let parser = vt100::Parser::new_with_callbacks(
             rows,
             columns,
@@ -142,7 +142,7 @@ impl Shared {
             read_at: None,
             closed: false,
         };
-        Shared {
+        SharedView {
             view: Mutex::new(view),
             changed: Condvar::new(),
         }
@@ -168,7 +168,7 @@ impl Shared {
         let deadline = Instant::now() + timeout;
         let mut view = self.view();
         loop {
-            let is_complete = !view.xterm().synchronized || view.closed;
+            let is_complete = !view.xterm().in_synchronized_update || view.closed;
             if let Some(value) = is_complete.then(|| check(&view)).flatten() {
                 return Some(value);
             }

@@ -9,7 +9,7 @@ pub(super) const WORKLOADS: &[Workload] = &[
     Workload {
         name: "4 kB messages to 500 streams with 50 filters",
         limit: LATENCY_LIMIT,
-        run: streams,
+        run: filtered_streams,
     },
     Workload {
         name: "messages of 1 MB to 200 streams",
@@ -19,7 +19,7 @@ pub(super) const WORKLOADS: &[Workload] = &[
     Workload {
         name: "escaped text to 500 streams with a filter each",
         limit: BULK_LATENCY_LIMIT,
-        run: filters,
+        run: distinct_filters,
     },
     Workload {
         name: "10,000 pipelined publishes",
@@ -29,16 +29,16 @@ pub(super) const WORKLOADS: &[Workload] = &[
     Workload {
         name: "polls of 20 topics with full histories",
         limit: LATENCY_LIMIT,
-        run: polls,
+        run: history_polls,
     },
     Workload {
         name: "expanding templates, deep JSON and bodies of 1 MB",
         limit: LATENCY_LIMIT,
-        run: bodies,
+        run: expensive_bodies,
     },
 ];
 
-fn streams(hub: &Hub, measure: Measure<'_>) {
+fn filtered_streams(hub: &Hub, measure: Measure<'_>) {
     let stream = |n: usize| {
         hub.stream(
             &format!("/wide/{}?tags=t{}", ["json", "sse", "raw"][n % 3], n % 50),
@@ -73,7 +73,7 @@ fn bulk(hub: &Hub, measure: Measure<'_>) {
     });
 }
 
-fn filters(hub: &Hub, measure: Measure<'_>) {
+fn distinct_filters(hub: &Hub, measure: Measure<'_>) {
     // Each filter is distinct, and all of them match the default priority.
     let priorities = |n: usize| {
         [1, 5, 25, 125]
@@ -108,7 +108,7 @@ fn pipeline(hub: &Hub, measure: Measure<'_>) {
     });
 }
 
-fn polls(hub: &Hub, measure: Measure<'_>) {
+fn history_polls(hub: &Hub, measure: Measure<'_>) {
     let topics: Vec<String> = (0..20).map(|n| format!("t{n}")).collect();
     let mut socket = hub.socket();
     for topic in topics.iter().cycle().take(2_000) {
@@ -133,7 +133,7 @@ fn polls(hub: &Hub, measure: Measure<'_>) {
     });
 }
 
-fn bodies(hub: &Hub, measure: Measure<'_>) {
+fn expensive_bodies(hub: &Hub, measure: Measure<'_>) {
     let template = json!({"message": "{{.}}".repeat(3_000)}).to_string();
     let requests = [
         (

@@ -80,7 +80,7 @@ impl Protocol {
     }
 
     /// Connects a bystander and returns a function that performs one round trip.
-    fn bystander(self, hub: &Hub) -> Box<dyn FnMut() + Send> {
+    fn connect_bystander(self, hub: &Hub) -> Box<dyn FnMut() + Send> {
         match self {
             Protocol::Native => {
                 let mut socket = hub.socket();
@@ -137,23 +137,23 @@ fn ping_during(hub: &Hub, clock: Clock, operation: &mut dyn FnMut()) -> [Duratio
 
     thread::scope(|scope| {
         let bystanders = Protocol::ALL.map(|protocol| {
-            let mut ping = protocol.bystander(hub);
+            let mut ping = protocol.connect_bystander(hub);
             ping();
             // Dropping the sender stops the thread, even if the operation panics.
-            let (running, stopped) = mpsc::channel::<()>();
+            let (stop_sender, stop_receiver) = mpsc::channel::<()>();
             let thread = scope.spawn(move || {
                 let mut worst = time(&mut ping);
-                while stopped.recv_timeout(PING_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                while stop_receiver.recv_timeout(PING_INTERVAL) == Err(RecvTimeoutError::Timeout) {
                     worst = worst.max(time(&mut ping));
                 }
                 worst
             });
-            (running, thread)
+            (stop_sender, thread)
         });
 
         operation();
-        bystanders.map(|(running, thread)| {
-            drop(running);
+        bystanders.map(|(stop_sender, thread)| {
+            drop(stop_sender);
             thread.join().expect("bystander failed")
         })
     })

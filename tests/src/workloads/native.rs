@@ -13,27 +13,27 @@ pub(super) const WORKLOADS: &[Workload] = &[
     Workload {
         name: "listing 10,000 channels, with 4,000 clients subscribed to >",
         limit: LATENCY_LIMIT,
-        run: channels,
+        run: list_channels,
     },
     Workload {
         name: "listing channels and subscribers, with 1,000 patterns of 100 clients",
         limit: LATENCY_LIMIT,
-        run: patterns,
+        run: list_under_many_patterns,
     },
     Workload {
         name: "listing 100,000 services",
         limit: LATENCY_LIMIT,
-        run: services,
+        run: list_services,
     },
     Workload {
         name: "listing closed clients with a maximum-length pattern",
         limit: LATENCY_LIMIT,
-        run: closed_clients,
+        run: list_closed_clients,
     },
     Workload {
         name: "64 KiB of publishes to groups and patterns of 100 clients",
         limit: LATENCY_LIMIT,
-        run: groups,
+        run: publish_to_groups,
     },
     Workload {
         name: "a provider disconnecting with pending requests from 30 clients",
@@ -48,7 +48,7 @@ pub(super) const WORKLOADS: &[Workload] = &[
     Workload {
         name: "4 MB of escaped text to 256 groups",
         limit: LATENCY_LIMIT,
-        run: escapes,
+        run: escaped_payload,
     },
     Workload {
         name: "commands of 1 MB",
@@ -63,7 +63,7 @@ pub(super) const WORKLOADS: &[Workload] = &[
     Workload {
         name: "new channels under 16,000 patterns that almost match",
         limit: LATENCY_LIMIT,
-        run: near_misses,
+        run: almost_matching_patterns,
     },
     Workload {
         name: "continuous channel creation",
@@ -96,7 +96,7 @@ fn covering_patterns(count: usize) -> Vec<String> {
         .collect()
 }
 
-fn near_misses(hub: &Hub, measure: Measure<'_>) {
+fn almost_matching_patterns(hub: &Hub, measure: Measure<'_>) {
     let pattern = |bits: usize| {
         (0..14)
             .map(|t| if bits >> t & 1 == 1 { "*." } else { "a." })
@@ -155,7 +155,7 @@ fn renames(hub: &Hub, measure: Measure<'_>) {
     });
 }
 
-fn channels(hub: &Hub, measure: Measure<'_>) {
+fn list_channels(hub: &Hub, measure: Measure<'_>) {
     let mut clients = connect_clients(hub, 4_000);
     for client in &mut clients {
         client.send("subscribe >");
@@ -179,7 +179,7 @@ fn channels(hub: &Hub, measure: Measure<'_>) {
     });
 }
 
-fn patterns(hub: &Hub, measure: Measure<'_>) {
+fn list_under_many_patterns(hub: &Hub, measure: Measure<'_>) {
     let mut clients = connect_clients(hub, 100);
     for client in &mut clients {
         client
@@ -201,11 +201,11 @@ fn patterns(hub: &Hub, measure: Measure<'_>) {
     });
 }
 
-fn services(hub: &Hub, measure: Measure<'_>) {
+fn list_services(hub: &Hub, measure: Measure<'_>) {
     let mut clients = connect_clients(hub, 1_000);
-    for (c, client) in clients.iter_mut().enumerate() {
+    for (client_index, client) in clients.iter_mut().enumerate() {
         let registrations: String = (0..100)
-            .map(|n| format!("{{\"op\":\"serve\",\"service\":\"s{c}.{n}\"}}\n"))
+            .map(|n| format!("{{\"op\":\"serve\",\"service\":\"s{client_index}.{n}\"}}\n"))
             .collect();
         client.socket().send(registrations);
     }
@@ -220,7 +220,7 @@ fn services(hub: &Hub, measure: Measure<'_>) {
     });
 }
 
-fn closed_clients(hub: &Hub, measure: Measure<'_>) {
+fn list_closed_clients(hub: &Hub, measure: Measure<'_>) {
     for _ in 0..10 {
         let mut sockets: Vec<Socket> = (0..1_000).map(|_| hub.socket()).collect();
         for socket in &mut sockets {
@@ -241,7 +241,7 @@ fn closed_clients(hub: &Hub, measure: Measure<'_>) {
     });
 }
 
-fn groups(hub: &Hub, measure: Measure<'_>) {
+fn publish_to_groups(hub: &Hub, measure: Measure<'_>) {
     let mut clients = connect_clients(hub, 100);
     // Publish before the groups exist, so that any earlier cost estimate for the channel is too
     // low.
@@ -250,9 +250,9 @@ fn groups(hub: &Hub, measure: Measure<'_>) {
         .call_json(json!({"op": "subscribe", "channels": covering_patterns(1_000)}))
         .ok();
     clients[0].call(&format!("publish {channel} first")).ok();
-    for (c, client) in clients.iter_mut().enumerate() {
+    for (client_index, client) in clients.iter_mut().enumerate() {
         for (n, patterns) in covering_patterns(1_000).chunks(100).enumerate() {
-            let group = format!("g{c}-{n}");
+            let group = format!("g{client_index}-{n}");
             client
                 .call_json(json!({"op": "subscribe", "channels": patterns, "group": group}))
                 .ok();
@@ -321,7 +321,7 @@ fn bulk(hub: &Hub, measure: Measure<'_>) {
     });
 }
 
-fn escapes(hub: &Hub, measure: Measure<'_>) {
+fn escaped_payload(hub: &Hub, measure: Measure<'_>) {
     add_subscribers(hub, 256, |n| format!("subscribe wide group=g{n}\n"));
     let mut publisher = hub.client(Encoding::Json);
     let payload = "\u{7f}".repeat(690_000);
@@ -362,8 +362,10 @@ fn long_commands(hub: &Hub, measure: Measure<'_>) {
 fn subscribe_and_disconnect(hub: &Hub, measure: Measure<'_>) {
     let mut clients = connect_clients(hub, 300);
     measure(&mut || {
-        for (c, client) in clients.iter_mut().enumerate() {
-            let names: Vec<String> = (0..1_000).map(|n| format!("*.c{c}.*.{n}.>")).collect();
+        for (client_index, client) in clients.iter_mut().enumerate() {
+            let names: Vec<String> = (0..1_000)
+                .map(|n| format!("*.c{client_index}.*.{n}.>"))
+                .collect();
             client.send_json(json!({"op": "subscribe", "channels": names}));
         }
         for client in &mut clients {
@@ -382,10 +384,10 @@ fn new_channels(hub: &Hub, measure: Measure<'_>) {
     let mut publishers = connect_clients(hub, 10);
     measure(&mut || {
         std::thread::scope(|scope| {
-            for (w, publisher) in publishers.iter_mut().enumerate() {
+            for (publisher_index, publisher) in publishers.iter_mut().enumerate() {
                 scope.spawn(move || {
                     for round in 0..20 {
-                        let line = |n| format!("{{\"op\":\"publish\",\"channel\":\"{w}.{round}.{n}\",\"data\":1}}\n");
+                        let line = |n| format!("{{\"op\":\"publish\",\"channel\":\"{publisher_index}.{round}.{n}\",\"data\":1}}\n");
                         publisher.socket().send((0..10_000).map(line).collect::<String>());
                         publisher.call("ping").ok();
                     }

@@ -1,6 +1,6 @@
 //! Delivery between clients of different protocols.
 
-use crate::PORTS;
+use crate::LISTENER_ARGS;
 use hubbub_tests::client::brokers::{Connect, Nats, packet, text};
 use hubbub_tests::cluster::wait_converged;
 use hubbub_tests::{Cluster, Encoding, Hub, Storage, wait};
@@ -8,7 +8,7 @@ use serde_json::json;
 
 #[test]
 fn mqtt_publish_reaches_other_protocols_across_cluster() {
-    let cluster = Cluster::with(2, |_, hub| hub.args(PORTS));
+    let cluster = Cluster::with(2, |_, hub| hub.args(LISTENER_ARGS));
     cluster.wait_joined();
     let hub = cluster.hub(1);
     let (mut native, mut nats) = (hub.client(Encoding::Text), Nats::connect(hub, ""));
@@ -31,7 +31,7 @@ fn mqtt_publish_reaches_other_protocols_across_cluster() {
 
 #[test]
 fn headers_reply_channels_and_binary_payloads_cross_protocols() {
-    let hub = Hub::with(PORTS);
+    let hub = Hub::with(LISTENER_ARGS);
     let (mut native, mut mqtt, mut nats) = (
         hub.client(Encoding::Json),
         Connect::default().connect(&hub),
@@ -63,11 +63,13 @@ fn headers_reply_channels_and_binary_payloads_cross_protocols() {
 hubbub_tests::on_every_store!(binary_payload_is_stored_and_forwarded_unchanged);
 
 /// The payload is large enough to be queued by reference instead of copied.
-fn binary_payload_is_stored_and_forwarded_unchanged(disk: &Storage) {
-    let beta = disk.hub_named("beta").data_dir(&disk.path().join("beta"));
-    let hubs = [disk.hub(), beta].map(|hub| {
-        hub.run_dir(&disk.path().join("run"))
-            .args(PORTS)
+fn binary_payload_is_stored_and_forwarded_unchanged(storage: &Storage) {
+    let beta = storage
+        .hub_named("beta")
+        .data_dir(&storage.path().join("beta"));
+    let hubs = [storage.hub(), beta].map(|hub| {
+        hub.run_dir(&storage.path().join("run"))
+            .args(LISTENER_ARGS)
             .args(["--keep", "durable=1d"])
             .start()
     });
@@ -111,7 +113,7 @@ fn binary_payload_is_stored_and_forwarded_unchanged(disk: &Storage) {
         }
     }
     let stored = || {
-        disk.sql(
+        storage.sql(
             "SELECT length(payload), length(payload_bytes) FROM message WHERE headers LIKE \
              '%base64%'",
         )
@@ -123,7 +125,7 @@ fn binary_payload_is_stored_and_forwarded_unchanged(disk: &Storage) {
 
 #[test]
 fn queue_group_spans_protocols() {
-    let hub = Hub::with(PORTS);
+    let hub = Hub::with(LISTENER_ARGS);
     let (mut native, mut mqtt, mut nats) = (
         hub.client(Encoding::Json),
         Connect::default().connect(&hub),

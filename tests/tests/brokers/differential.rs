@@ -1,7 +1,7 @@
 //! Differential tests: a script must print the same output against the hub and against the
 //! reference broker.
 
-use crate::PORTS;
+use crate::LISTENER_ARGS;
 use hubbub_tests::client::brokers::{Mqtt, packet, text};
 use hubbub_tests::process::third_party::{program, python};
 use hubbub_tests::{Hub, Program, Socket, port, wait};
@@ -17,7 +17,7 @@ fn compare(protocol: &str, broker: &str, args: &[&str]) {
                 .to_owned(),
         )
     };
-    let hub = Hub::with(PORTS);
+    let hub = Hub::with(LISTENER_ARGS);
     let (Some(actual), Some(mut broker)) = (run(hub.port(protocol).port()), program(broker)) else {
         return;
     };
@@ -64,7 +64,7 @@ fn documented_bridge_copies_all_retained_messages() {
         Some(Program::start(broker))
     };
 
-    let Some(old) = start("") else {
+    let Some(mosquitto) = start("") else {
         return;
     };
     wait::until("the broker", || TcpStream::connect(addr).ok());
@@ -92,8 +92,8 @@ fn documented_bridge_copies_all_retained_messages() {
         .socket
         .send((0..COUNT).flat_map(publish).collect::<Vec<u8>>());
     assert!((0..COUNT).all(|_| writer.puback() == 0));
-    old.process().signal(Signal::TERM);
-    old.finish().ok();
+    mosquitto.process().signal(Signal::TERM);
+    mosquitto.finish().ok();
 
     let paragraphs = include_str!("../../../docs/guides/mqtt.md").split("\n\n");
     let bridge_config = paragraphs

@@ -4,7 +4,7 @@
 //! Each client prints one line per step. Some lines prompt the test to act, for example to kill a
 //! server.
 
-use crate::PORTS;
+use crate::LISTENER_ARGS;
 use async_nats::service::ServiceExt;
 use async_nats::{ConnectErrorKind, ConnectOptions, Event, HeaderMap};
 use futures::StreamExt;
@@ -30,7 +30,7 @@ fn start_fixture() -> Fixture {
     std::fs::write(&key, generated.signing_key.serialize_pem()).unwrap();
     let tls = ["--tls-cert", &certificate, "--tls-key", &key].map(str::to_owned);
 
-    let cluster = Cluster::with(2, move |_, hub| hub.args(PORTS).args(tls.clone()));
+    let cluster = Cluster::with(2, move |_, hub| hub.args(LISTENER_ARGS).args(tls.clone()));
     cluster.wait_joined();
     let mut admin = cluster.hub(0).operator();
     admin.call("account add root role=admin").ok();
@@ -63,16 +63,16 @@ fn run_mqtt_scenario(start: fn(&str, &[&str]) -> Option<Program>, script: &str) 
     } = &mut start_fixture();
     let ports =
         [cluster.hub(0).addr(), cluster.hub(1).port("mqtt")].map(|addr| addr.port().to_string());
-    let Some(mut library) = start(script, &[certificate, &ports[0], &ports[1]]) else {
+    let Some(mut client) = start(script, &[certificate, &ports[0], &ports[1]]) else {
         return;
     };
-    let mut input = library.stdin();
+    let mut input = client.stdin();
     let expected_lines = "wrong password 135|denied 135 135|team/state on 1 1|team/t 21 0 0|team/t 21 1 0|team/t \
          21 2 0|team/ask/t ? 0 0|team/answer 22 0 0|team/will gone 1 0|restart|session \
          true|team/missed restart 1 0|kill|session true|team/missed kill 1 0";
     for expected in expected_lines.split('|') {
-        let Some(line) = library.line() else {
-            panic!("{}", library.finish().stderr)
+        let Some(line) = client.line() else {
+            panic!("{}", client.finish().stderr)
         };
         assert_eq!(line, expected);
         if !matches!(expected, "restart" | "kill") {
@@ -91,14 +91,14 @@ fn run_mqtt_scenario(start: fn(&str, &[&str]) -> Option<Program>, script: &str) 
         let headers = serde_json::json!({"mqtt-qos": "1"});
         admin.call_json(serde_json::json!({"op": "publish", "channel": "team.missed", "data": line, "headers": headers})).ok();
         // A native publish is acknowledged before the session's copy is stored.
-        let has_stored = |session: &serde_json::Value| {
+        let has_queued_message = |session: &serde_json::Value| {
             session["expires_at"].is_string() && session["queued"] == 1
         };
         wait::until("the message to be stored", || {
             admin.call("sessions").json()["sessions"]
                 .as_array()?
                 .iter()
-                .any(has_stored)
+                .any(has_queued_message)
                 .then_some(())
         });
 
@@ -145,12 +145,12 @@ fn mosquitto_tools_complete_scenario() {
         tool.args(["-P", "correct-horse"]).args(words);
         Some(Program::start(tool))
     };
-    let Some(wrong) = spawn(cluster, 0, "mosquitto_pub -P wrong -t team/t -m x") else {
+    let Some(wrong_password) = spawn(cluster, 0, "mosquitto_pub -P wrong -t team/t -m x") else {
         return;
     };
     let run_to_exit =
         |cluster: &Cluster, index, line| spawn(cluster, index, line).unwrap().finish();
-    assert!(wrong.finish().stderr.contains("not authorised"));
+    assert!(wrong_password.finish().stderr.contains("not authorised"));
     assert!(
         run_to_exit(cluster, 0, "mosquitto_sub -t secret/#")
             .stderr

@@ -15,4 +15,4 @@ mod sessions;
 mod shared_subscriptions;
 
 /// Options that open an MQTT and a NATS listener on ephemeral ports.
-const PORTS: [&str; 4] = ["--mqtt", "127.0.0.1:0", "--nats", "127.0.0.1:0"];
+const LISTENER_ARGS: [&str; 4] = ["--mqtt", "127.0.0.1:0", "--nats", "127.0.0.1:0"];

@@ -380,19 +380,19 @@ fn websocket_frames_may_split_packets_anywhere() {
 fn websocket_carries_packets_up_to_packet_limit() {
     let hub = Hub::with(["--max-frame", "1KiB", "--max-packet", "8KiB"]);
     let mut socket = hub.stream("/mqtt", &UPGRADE);
-    let header =
+    let frame_header =
         |length: usize| [&[0x82, 0xfe][..], &(length as u16).to_be_bytes(), &[0; 4]].concat();
     let packets = [
         packet(0x10, &[b"\0\x04MQTT\x04\x02\0\0\0\0"]),
         packet(0x32, &[&text("a"), &[0, 1], &[b'x'; 8_000]]),
     ]
     .concat();
-    socket.send([header(packets.len()), packets].concat());
+    socket.send([frame_header(packets.len()), packets].concat());
     assert_eq!(
         socket.bytes(12),
         b"\x82\x04\x20\x02\0\0\x82\x04\x40\x02\0\x01"
     );
-    socket.send(header(9_000));
+    socket.send(frame_header(9_000));
     assert_eq!(socket.bytes(4)[2..], 1009_u16.to_be_bytes());
 }
 
@@ -407,7 +407,7 @@ fn cross_origin_websocket_is_rejected() {
                 ""
             )
             .code(),
-            40301
+            40301 // ntfy's code for "forbidden"
         );
     }
 }

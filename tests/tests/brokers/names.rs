@@ -1,6 +1,6 @@
 //! Unicode channel names across protocols.
 
-use crate::PORTS;
+use crate::LISTENER_ARGS;
 use hubbub_tests::client::brokers::{Connect, Mqtt, Nats, packet, text};
 use hubbub_tests::{Cluster, Encoding, Hub, Socket};
 use serde_json::json;
@@ -8,7 +8,7 @@ use serde_json::json;
 #[test]
 fn unicode_name_is_preserved_across_protocols_and_servers() {
     let (topic, channel) = ("z2m/Датчик в детской", "z2m.Датчик в детской");
-    let cluster = Cluster::with(2, |_, hub| hub.args(PORTS));
+    let cluster = Cluster::with(2, |_, hub| hub.args(LISTENER_ARGS));
     cluster.wait_joined();
     let hub = cluster.hub(1);
     let (mut native, mut mqtt, mut nats) = (
@@ -49,7 +49,7 @@ fn unicode_name_is_preserved_across_protocols_and_servers() {
 
 #[test]
 fn longest_names_cross_servers_unchanged() {
-    let cluster = Cluster::with(2, |_, hub| hub.args(PORTS));
+    let cluster = Cluster::with(2, |_, hub| hub.args(LISTENER_ARGS));
     cluster.wait_joined();
     let mut reader = Connect {
         id: "reader",
@@ -83,7 +83,7 @@ fn longest_names_cross_servers_unchanged() {
 
 #[test]
 fn overlong_topic_is_not_acknowledged_in_mqtt_3() {
-    let hub = Hub::with(PORTS);
+    let hub = Hub::with(LISTENER_ARGS);
     let mut socket = Socket::connect(hub.port("mqtt"));
     socket.send(packet(
         0x10,
@@ -103,7 +103,7 @@ fn overlong_topic_is_not_acknowledged_in_mqtt_3() {
 
 #[test]
 fn alternative_spellings_do_not_bypass_acl() {
-    let hub = Hub::with(PORTS);
+    let hub = Hub::with(LISTENER_ARGS);
     let mut admin = hub.operator();
     for line in [
         "allow everyone > read-write",

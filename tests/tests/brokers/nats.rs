@@ -1,6 +1,6 @@
 //! NATS clients: services, clustering, durable channels and transports.
 
-use crate::PORTS;
+use crate::LISTENER_ARGS;
 use hubbub_tests::client::brokers::Nats;
 use hubbub_tests::process::third_party::python;
 use hubbub_tests::{Cluster, Encoding, Hub, Socket, hub};
@@ -9,7 +9,7 @@ use serde_json::json;
 
 #[test]
 fn service_errors_are_translated_in_both_directions() {
-    let hub = Hub::with(PORTS);
+    let hub = Hub::with(LISTENER_ARGS);
     let (mut nats, mut native) = (Nats::connect(&hub, ""), hub.client(Encoding::Json));
     assert!(
         nats.exchange("SUB _INBOX.a 1|PUB fibonacci _INBOX.a 1|x")
@@ -36,7 +36,7 @@ fn service_errors_are_translated_in_both_directions() {
 
 #[test]
 fn reply_inboxes_do_not_leak_channels() {
-    let cluster = Cluster::with(2, |_, hub| hub.args(PORTS));
+    let cluster = Cluster::with(2, |_, hub| hub.args(LISTENER_ARGS));
     cluster.wait_joined();
     let [mut requester, mut replier] = [0, 1].map(|index| Nats::connect(cluster.hub(index), ""));
     requester.exchange("SUB _INBOX.a.* 1");
@@ -50,7 +50,7 @@ fn reply_inboxes_do_not_leak_channels() {
 
 #[test]
 fn info_announces_new_servers_and_shutdown() {
-    let cluster = Cluster::with(1, |_, hub| hub.args(PORTS));
+    let cluster = Cluster::with(1, |_, hub| hub.args(LISTENER_ARGS));
     let mut client = Nats::connect(cluster.hub(0), "");
     client.exchange(r#"CONNECT {"protocol":1}"#);
     let other = cluster.builder_for(1).start();
@@ -73,7 +73,7 @@ fn flush_waits_for_durable_commit() {
     let data = tempfile::tempdir().unwrap();
     let start = || {
         hub::builder()
-            .args(PORTS)
+            .args(LISTENER_ARGS)
             .args(["--keep", ">=1d"])
             .data_dir(data.path())
             .start()
@@ -96,24 +96,24 @@ fn flush_waits_for_durable_commit() {
 
 #[test]
 fn large_message_carries_sid_of_each_subscription() {
-    let hub = Hub::with(PORTS);
+    let hub = Hub::with(LISTENER_ARGS);
     let (mut subscriber, mut publisher) = (Nats::connect(&hub, ""), Nats::connect(&hub, ""));
     subscriber
         .exchange("SUB wide 7|SUB wide word|SUB * 8|SUB wide workers 9|SUB wide 10|UNSUB 10 1");
     let payload = "x".repeat(50_000);
     publisher.exchange(&format!("PUB wide answers 50000|{payload}|PUB wide 2|hi"));
 
-    let received = subscriber.exchange("PONG");
+    let received_text = subscriber.exchange("PONG");
     for sid in ["7", "word", "8", "9", "10"] {
         assert_eq!(
-            received
+            received_text
                 .matches(&format!("MSG wide {sid} answers 50000|{payload}|"))
                 .count(),
             1,
             "{sid}"
         );
         assert_eq!(
-            received.contains(&format!("MSG wide {sid} 2|hi")),
+            received_text.contains(&format!("MSG wide {sid} 2|hi")),
             sid != "10",
             "{sid}"
         );
@@ -122,7 +122,7 @@ fn large_message_carries_sid_of_each_subscription() {
 
 #[test]
 fn sigusr1_is_ignored_and_sigusr2_stops_cleanly() {
-    let mut hub = Hub::with(PORTS);
+    let mut hub = Hub::with(LISTENER_ARGS);
     hub.process().signal(Signal::USR1);
     hub.wait_for_log("ignored SIGUSR1");
     assert_eq!(Nats::connect(&hub, "").exchange("SUB a 1"), "");
@@ -131,8 +131,8 @@ fn sigusr1_is_ignored_and_sigusr2_stops_cleanly() {
 }
 
 #[test]
-fn user_services_take_precedence_in_discovery() {
-    let hub = Hub::with(PORTS);
+fn client_services_hide_built_in_services_from_discovery() {
+    let hub = Hub::with(LISTENER_ARGS);
     let [mut service, mut caller] = [(); 2].map(|()| Nats::connect(&hub, ""));
     assert!(
         caller
@@ -150,7 +150,7 @@ fn user_services_take_precedence_in_discovery() {
 
 #[test]
 fn lame_duck_mode_serves_connected_clients_and_rejects_new_ones() {
-    let mut hub = Hub::with(PORTS);
+    let mut hub = Hub::with(LISTENER_ARGS);
     let mut client = Nats::connect(&hub, "");
     client.exchange(r#"CONNECT {"protocol":1}|SUB a 1"#);
     hub.process().signal(Signal::USR2);
@@ -166,7 +166,7 @@ fn lame_duck_mode_serves_connected_clients_and_rejects_new_ones() {
 fn clients_connect_over_websocket_and_tls_first() {
     let data = tempfile::tempdir().unwrap();
     let hub = hub::builder()
-        .args(PORTS)
+        .args(LISTENER_ARGS)
         .args(["--tls", "self-signed,nats-first"])
         .data_dir(data.path())
         .start();
@@ -186,7 +186,7 @@ fn clients_connect_over_websocket_and_tls_first() {
 
 #[test]
 fn nkey_and_jwt_logins_are_rejected() {
-    let hub = Hub::with(PORTS);
+    let hub = Hub::with(LISTENER_ARGS);
     let mut operator = hub.operator();
     operator.call("account add root role=admin").ok();
     operator.call("deny everyone >").ok();
@@ -204,7 +204,7 @@ fn nkey_and_jwt_logins_are_rejected() {
 
 #[test]
 fn slow_consumer_is_disconnected_at_queue_limit() {
-    let hub = Hub::with(PORTS);
+    let hub = Hub::with(LISTENER_ARGS);
     let [mut subscriber, mut publisher] = [(); 2].map(|()| Nats::connect(&hub, ""));
     subscriber.exchange("SUB a 1");
     let message = format!("PUB a 1000000|{}", "x".repeat(1_000_000));

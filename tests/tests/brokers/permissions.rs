@@ -1,6 +1,6 @@
 //! ACL enforcement for MQTT and NATS clients.
 
-use crate::PORTS;
+use crate::LISTENER_ARGS;
 use hubbub_tests::client::brokers::{Connect, Nats};
 use hubbub_tests::{Client, Cluster, Hub};
 
@@ -9,7 +9,7 @@ const NOT_AUTHORIZED: u8 = 0x87;
 /// Starts a hub where `ann` and `bob` may read and write `team.>`, and returns it with an admin
 /// client.
 fn team_hub() -> (Hub, Client) {
-    let hub = Hub::with(PORTS);
+    let hub = Hub::with(LISTENER_ARGS);
     let mut admin = hub.operator();
     for line in [
         "account add root role=admin",
@@ -221,7 +221,7 @@ fn wildcard_delivers_permitted_subset_and_follows_acl_changes() {
         [""; 2]
     );
 
-    for (rule, topics) in [
+    for (command, topics) in [
         ("ping", &["team/a", "team/b"][..]),
         ("deny ann team.a", &["team/b"]),
         ("allow ann secret.a read", &["secret/a", "team/b"]),
@@ -232,7 +232,7 @@ fn wildcard_delivers_permitted_subset_and_follows_acl_changes() {
         ),
         ("deny ann secret.b", &["secret/a", "team/a", "team/b"]),
     ] {
-        admin.call(rule).ok();
+        admin.call(command).ok();
         let payload = "x".repeat(40_000);
         for topic in ["secret/a", "secret/b", "team/a", "team/b"] {
             root.publish(topic, &payload, false);
@@ -242,7 +242,7 @@ fn wildcard_delivers_permitted_subset_and_follows_acl_changes() {
                 .iter()
                 .map(|_| client.receive_and_ack().replace(&format!(" {payload}"), ""))
                 .collect();
-            assert_eq!(received, topics, "{rule}");
+            assert_eq!(received, topics, "{command}");
             client.assert_no_packets();
         }
         for client in &mut nats {
@@ -255,7 +255,7 @@ fn wildcard_delivers_permitted_subset_and_follows_acl_changes() {
                     .map(|subject| subject.replace('.', "/"))
                     .collect::<Vec<_>>(),
                 topics,
-                "{rule}"
+                "{command}"
             );
         }
     }
@@ -349,7 +349,7 @@ fn offline_session_queues_only_permitted_messages() {
 
 #[test]
 fn broker_statistics_cannot_be_forged() {
-    let hub = Hub::with(PORTS);
+    let hub = Hub::with(LISTENER_ARGS);
     let [mut monitor, mut client] = [(); 2].map(|()| Connect::default().connect(&hub));
     monitor.subscribe("$SYS/broker/uptime", 0);
     assert_eq!(

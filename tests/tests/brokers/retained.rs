@@ -11,9 +11,9 @@ const END_SESSION: [u8; 9] = [0xe0, 7, 0, 5, 0x11, 0, 0, 0, 0];
 
 /// Subscribes repeatedly on `reader` while a retained counter is incremented on `writer`, and
 /// asserts that each subscriber receives consecutive values.
-fn assert_consecutive_values(writer: &Hub, reader: &Hub, expiry_s: u8) {
+fn assert_consecutive_values(writer_hub: &Hub, reader_hub: &Hub, expiry_s: u8) {
     let (mut writer, is_done) = (
-        Connect::default().connect(writer),
+        Connect::default().connect(writer_hub),
         Arc::new(AtomicBool::new(false)),
     );
     writer.publish("counter", "0", true);
@@ -38,7 +38,7 @@ fn assert_consecutive_values(writer: &Hub, reader: &Hub, expiry_s: u8) {
             expiry_s,
             ..Connect::default()
         }
-        .connect(reader);
+        .connect(reader_hub);
         app.subscribe("counter", 1);
         let values = [(); 6].map(|()| {
             app.receive_and_ack()["counter ".len()..]

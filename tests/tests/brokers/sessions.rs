@@ -13,15 +13,15 @@ const APP: Connect<'_> = Connect {
 };
 
 on_every_store!(
-    durable_message_is_in_session_before_puback,
+    durable_message_is_queued_for_session_before_puback,
     durable_message_commits_with_its_session_copies,
     connected_session_is_disconnected_on_stored_queue_overflow,
     acknowledged_state_survives_crash,
     in_flight_messages_resume_after_restart
 );
 
-fn acknowledged_state_survives_crash(disk: &Storage) {
-    let hub = disk.hub().start();
+fn acknowledged_state_survives_crash(storage: &Storage) {
+    let hub = storage.hub().start();
     let (mut app, mut sensor) = (
         APP.connect(&hub),
         Connect {
@@ -35,12 +35,12 @@ fn acknowledged_state_survives_crash(disk: &Storage) {
     for (topic, payload) in [("state/a", "on"), ("state/b", "on"), ("state/b", "")] {
         sensor.publish(topic, payload, true);
     }
-    let exactly_once = packet(0x34, &[&text("a"), &[0, 7, 0], b"before"]);
-    sensor.socket.send(&exactly_once);
+    let qos_2_publish = packet(0x34, &[&text("a"), &[0, 7, 0], b"before"]);
+    sensor.socket.send(&qos_2_publish);
     sensor.expect(0x50);
     hub.kill();
 
-    let hub = disk.hub().start();
+    let hub = storage.hub().start();
     let mut sensor = Connect {
         id: "sensor",
         ..APP
@@ -48,7 +48,7 @@ fn acknowledged_state_survives_crash(disk: &Storage) {
     .connect(&hub);
     sensor
         .socket
-        .send([exactly_once, packet(0x62, &[&[0, 7]])].concat());
+        .send([qos_2_publish, packet(0x62, &[&[0, 7]])].concat());
     assert_eq!([sensor.expect(0x50), sensor.expect(0x70)], [[0, 7]; 2]);
     hub.client(Encoding::Text).call("publish a.b after").ok();
     let mut app = APP.connect(&hub);
@@ -65,8 +65,8 @@ fn acknowledged_state_survives_crash(disk: &Storage) {
     app.assert_no_packets();
 }
 
-fn durable_message_is_in_session_before_puback(disk: &Storage) {
-    let hub = disk.hub().args(["--keep", "a=1d"]).start();
+fn durable_message_is_queued_for_session_before_puback(storage: &Storage) {
+    let hub = storage.hub().args(["--keep", "a=1d"]).start();
     let (mut app, mut sensor) = (APP.connect(&hub), Connect::default().connect(&hub));
     app.subscribe("a", 1);
     app.disconnect();
@@ -75,16 +75,16 @@ fn durable_message_is_in_session_before_puback(disk: &Storage) {
     }
     hub.kill();
 
-    let hub = disk.hub().start();
+    let hub = storage.hub().start();
     let mut app = APP.connect(&hub);
     for n in 0..10 {
         assert_eq!(app.receive_and_ack(), format!("a {n}"));
     }
 }
 
-fn durable_message_commits_with_its_session_copies(disk: &Storage) {
+fn durable_message_commits_with_its_session_copies(storage: &Storage) {
     const NO_LOCAL: u8 = 4;
-    let hub = disk.hub().args(["--keep", "a=1d"]).start();
+    let hub = storage.hub().args(["--keep", "a=1d"]).start();
     let (mut offline, mut online) = (
         APP.connect(&hub),
         Connect { id: "here", ..APP }.connect(&hub),
@@ -103,7 +103,7 @@ fn durable_message_commits_with_its_session_copies(disk: &Storage) {
     assert_eq!(online.message().text, "a native");
     hub.kill();
 
-    let hub = disk.hub().start();
+    let hub = storage.hub().start();
     for (id, expected) in [("app", &["a own", "a native"][..]), ("here", &["a native"])] {
         let mut app = Connect { id, ..APP }.connect(&hub);
         for payload in expected {
@@ -113,8 +113,8 @@ fn durable_message_commits_with_its_session_copies(disk: &Storage) {
     }
 }
 
-fn connected_session_is_disconnected_on_stored_queue_overflow(disk: &Storage) {
-    let hub = disk
+fn connected_session_is_disconnected_on_stored_queue_overflow(storage: &Storage) {
+    let hub = storage
         .hub()
         .args([
             "--keep",
@@ -141,8 +141,8 @@ fn connected_session_is_disconnected_on_stored_queue_overflow(disk: &Storage) {
     assert!(APP.connect(&hub).receive_and_ack().starts_with("a 0x"));
 }
 
-fn in_flight_messages_resume_after_restart(disk: &Storage) {
-    let mut hub = disk.hub().start();
+fn in_flight_messages_resume_after_restart(storage: &Storage) {
+    let mut hub = storage.hub().start();
     let mut app = APP.connect(&hub);
     app.subscribe("a", 2);
     let [received, unacked] = ["1", "2"].map(|n| {
@@ -157,7 +157,7 @@ fn in_flight_messages_resume_after_restart(disk: &Storage) {
     assert_eq!(app.expect(0xe0)[0], 0x8b);
     hub.wait_exit();
 
-    let hub = disk.hub().start();
+    let hub = storage.hub().start();
     let mut app = APP.connect(&hub);
     assert_eq!(app.expect(0x62), received.packet_id);
     let resent = app.message();
@@ -251,7 +251,7 @@ fn session_follows_client_to_another_server() {
 }
 
 #[test]
-fn peers_queue_for_session_of_stopped_server() {
+fn peers_queue_messages_for_session_of_stopped_server() {
     for stop in [Cluster::terminate, Cluster::kill] {
         let mut cluster = Cluster::joined(3);
         let mut app = APP.connect(cluster.hub(0));
@@ -288,7 +288,7 @@ fn peers_queue_for_session_of_stopped_server() {
 }
 
 #[test]
-fn offline_member_queues_for_group_only_if_last_to_leave() {
+fn offline_member_receives_shared_messages_only_if_last_to_disconnect() {
     let cluster = Cluster::joined(2);
     let last = Connect { id: "last", ..APP };
     let (mut offline, mut worker) = (APP.connect(cluster.hub(0)), last.connect(cluster.hub(0)));

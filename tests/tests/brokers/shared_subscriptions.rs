@@ -7,11 +7,11 @@ use hubbub_tests::{Cluster, Encoding, Hub, Storage, on_every_store, wait};
 
 const JOBS: &str = "$share/g/jobs/+";
 
-const DROPPED: &str = "dropped unacknowledged messages of a shared subscription";
+const DROPPED_LOG_MESSAGE: &str = "dropped unacknowledged messages of a shared subscription";
 
 on_every_store!(
     queue_of_ended_session_moves_to_another_member,
-    redeliveries_wait_for_missing_server_and_count_toward_quota,
+    redeliveries_wait_for_unreachable_server_and_count_toward_quota,
     redeliveries_over_quota_are_dropped,
 );
 
@@ -30,15 +30,15 @@ fn receive_unacked(member: &mut Mqtt) -> String {
 }
 
 /// Waits until `count` redeliveries have failed an attempt and been rescheduled.
-fn wait_postponed(disk: &Storage, count: usize) {
+fn wait_for_postponed_redeliveries(storage: &Storage, count: usize) {
     let select = "SELECT count(*) FROM job WHERE attempts > 0 AND NOT is_leased";
     wait::until("the jobs to be postponed", || {
-        (disk.sql(select) == [count.to_string()]).then_some(())
+        (storage.sql(select) == [count.to_string()]).then_some(())
     });
 }
 
-fn queue_of_ended_session_moves_to_another_member(disk: &Storage) {
-    let hub = disk.hub().start();
+fn queue_of_ended_session_moves_to_another_member(storage: &Storage) {
+    let hub = storage.hub().start();
     let [first, second] = ["first", "second"].map(|id| Connect {
         id,
         expiry_s: 255,
@@ -176,8 +176,8 @@ fn native_member_receives_redelivery() {
 
 #[test]
 fn only_poison_message_is_dropped_after_max_attempts() {
-    let disk = Backend::Sqlite.storage().unwrap();
-    let hub = disk.hub().start();
+    let storage = Backend::Sqlite.storage().unwrap();
+    let hub = storage.hub().start();
     let one_at_a_time = Connect {
         properties: &[0x21, 0, 1],
         ..Connect::default()
@@ -192,16 +192,16 @@ fn only_poison_message_is_dropped_after_max_attempts() {
         assert_eq!(receive_unacked(&mut member), "jobs/a poison");
         // Otherwise the second message may go to the next member directly.
         wait::until("the queue to drain", || {
-            (disk.sql("SELECT count(*) FROM job") == ["0"]).then_some(())
+            (storage.sql("SELECT count(*) FROM job") == ["0"]).then_some(())
         });
         member = join(&hub, one_at_a_time, JOBS);
     }
     assert_eq!(receive_unacked(&mut member), "jobs/a valid");
-    hub.wait_for_log(DROPPED);
+    hub.wait_for_log(DROPPED_LOG_MESSAGE);
 }
 
-fn redeliveries_wait_for_missing_server_and_count_toward_quota(disk: &Storage) {
-    let (args, dir) = (disk.store_args(), disk.path().to_owned());
+fn redeliveries_wait_for_unreachable_server_and_count_toward_quota(storage: &Storage) {
+    let (args, dir) = (storage.store_args(), storage.path().to_owned());
     let mut cluster = Cluster::with(2, move |index, hub| {
         // With SQLite, both servers use the first one's database.
         let hub = if index == 0 { hub.data_dir(&dir) } else { hub };
@@ -235,9 +235,9 @@ fn redeliveries_wait_for_missing_server_and_count_toward_quota(disk: &Storage) {
         ..stored
     }
     .connect(hub);
-    wait_postponed(disk, 3);
-    let quota_usage = || disk.sql("SELECT bytes FROM mqtt_usage");
-    assert_eq!(quota_usage(), disk.sql("SELECT sum(bytes) FROM job"));
+    wait_for_postponed_redeliveries(storage, 3);
+    let quota_usage = || storage.sql("SELECT bytes FROM mqtt_usage");
+    assert_eq!(quota_usage(), storage.sql("SELECT sum(bytes) FROM job"));
 
     hub.operator().call("delete jobs.deleted").ok();
     let mut members = ["$share/g/stored", JOBS].map(|filter| join(hub, Connect::default(), filter));
@@ -250,28 +250,28 @@ fn redeliveries_wait_for_missing_server_and_count_toward_quota(disk: &Storage) {
     });
 }
 
-fn redeliveries_over_quota_are_dropped(disk: &Storage) {
-    let hub = disk.hub().start();
+fn redeliveries_over_quota_are_dropped(storage: &Storage) {
+    let hub = storage.hub().start();
     let member = join(&hub, Connect::default(), JOBS);
     Connect::default()
         .connect(&hub)
         .publish("jobs/a", "x", false);
-    disk.sql(&format!(
+    storage.sql(&format!(
         "INSERT INTO mqtt_usage (owner, bytes) VALUES ('a1', {})",
         192 << 20
     ));
     let mut other = join(&hub, Connect::default(), JOBS);
     member.disconnect();
-    hub.wait_for_log(DROPPED);
-    assert_eq!(disk.sql("SELECT count(*) FROM job"), ["0"]);
+    hub.wait_for_log(DROPPED_LOG_MESSAGE);
+    assert_eq!(storage.sql("SELECT count(*) FROM job"), ["0"]);
     other.assert_no_packets();
 }
 
 #[test]
 fn redelivery_is_retried_if_queueing_for_offline_member_fails() {
-    let disk = Backend::Sqlite.storage().unwrap();
+    let storage = Backend::Sqlite.storage().unwrap();
     let (hub, offline) = (
-        disk.hub().start(),
+        storage.hub().start(),
         Connect {
             id: "absent",
             expiry_s: 255,
@@ -283,13 +283,13 @@ fn redelivery_is_retried_if_queueing_for_offline_member_fails() {
     Connect::default()
         .connect(&hub)
         .publish("jobs/a", "x", false);
-    disk.sql(
+    storage.sql(
         "CREATE TRIGGER outage BEFORE INSERT ON job WHEN new.key IS NOT NULL AND new.channel IS NOT NULL
         BEGIN SELECT raise(ABORT, 'injected'); END",
     );
     member.disconnect();
-    wait_postponed(&disk, 1);
-    disk.sql("DROP TRIGGER outage");
+    wait_for_postponed_redeliveries(&storage, 1);
+    storage.sql("DROP TRIGGER outage");
     assert_eq!(receive_unacked(&mut offline.connect(&hub)), "jobs/a x");
 }
 

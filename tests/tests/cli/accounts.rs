@@ -189,9 +189,15 @@ fn script_token_is_limited_to_account_permissions() {
 fn offline_message_is_not_consumed_by_one_shot_commands() {
     let (hub, home) = (team_hub(), tempfile::tempdir().unwrap());
     run_as_user(home.path(), &hub, &["login"], &format!("bob\n{PASSWORD}\n")).ok();
-    let ann = tempfile::tempdir().unwrap();
-    run_as_user(ann.path(), &hub, &["login"], &format!("ann\n{PASSWORD}\n")).ok();
-    let output = run_as_user(ann.path(), &hub, &["msg", "bob", "call me"], "");
+    let ann_home = tempfile::tempdir().unwrap();
+    run_as_user(
+        ann_home.path(),
+        &hub,
+        &["login"],
+        &format!("ann\n{PASSWORD}\n"),
+    )
+    .ok();
+    let output = run_as_user(ann_home.path(), &hub, &["msg", "bob", "call me"], "");
     assert_eq!(
         output.ok(),
         "bob is offline; the message will be delivered later\n"
@@ -321,9 +327,9 @@ fn login_works_in_line_mode() {
     terminal.wait_for_text("logged in as bob");
     terminal.wait_for_text("bob@team.x>");
     terminal.type_line("hello from bob");
-    let mut ann = hub.operator();
+    let mut operator = hub.operator();
     hubbub_tests::wait::until("bob's message", || {
-        (ann.call("history team.x 1").json()["messages"][0]["data"] == "hello from bob")
+        (operator.call("history team.x 1").json()["messages"][0]["data"] == "hello from bob")
             .then_some(())
     });
     terminal.type_text("\x1b[A");
@@ -362,7 +368,7 @@ fn tui_handles_login_and_revoked_access() {
 }
 
 #[test]
-fn error_explains_that_saved_login_limits_operator() {
+fn saved_user_login_overrides_operator_token_and_error_explains_it() {
     let hub = team_hub();
     run_as_operator(&hub, &["login"], &format!("bob\n{PASSWORD}\n")).ok();
     let add = ["account", "add", "dan", "--no-password"];
@@ -434,7 +440,7 @@ fn https_login_sets_default_server_until_logout() {
     let url = format!("https://{}", hub.port("http"));
 
     let untrusted = ann(&["login", &url]).finish();
-    let (_, hint) = untrusted
+    let (_, suggestion) = untrusted
         .failed(3)
         .split_once(&format!("--server {url} --fingerprint "))
         .unwrap();
@@ -442,7 +448,7 @@ fn https_login_sets_default_server_until_logout() {
         "login",
         &format!("{url}/"),
         "--fingerprint",
-        hint.split(' ').next().unwrap(),
+        suggestion.split(' ').next().unwrap(),
     ]);
     login.feed(format!("ann\n{PASSWORD}\n"));
     login.finish().ok();

@@ -27,13 +27,13 @@ fn bench_pub_counts_sent_and_received_messages() {
     );
     let acked = bench(&hub, &["pub", "load", "--msgs", "100", "--ack"]);
     assert_eq!(acked["acknowledged_us"]["count"], 100);
-    let text = hubbub(
+    let text_output = hubbub(
         &hub,
         ["bench", "pub", "load", "--msgs", "100", "--subs", "1"],
     );
     assert!(
-        text.ok().contains("publishers") && text.ok().contains("lost 0"),
-        "{text:?}"
+        text_output.ok().contains("publishers") && text_output.ok().contains("lost 0"),
+        "{text_output:?}"
     );
 }
 

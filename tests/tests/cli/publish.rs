@@ -128,14 +128,14 @@ fn notification_flags_set_title_priority_tags_and_links() {
             .ends_with("Today: standup\n")
     );
 
-    for (invalid, hint) in [
+    for (invalid, expected_error) in [
         (["--priority", "6"], "min, low, default, high, max"),
         (["--click", "db1"], "https://"),
     ] {
         assert!(
             hubbub(&hub, [&publish, &["x"][..], &invalid].concat())
                 .failed(2)
-                .contains(hint)
+                .contains(expected_error)
         );
     }
 }
@@ -216,10 +216,10 @@ fn invalid_line_is_reported_after_publishing_earlier_lines() {
     reader.call("subscribe ops").ok();
     let mut program = Program::hubbub(&hub, ["pub", "ops", "-"]);
     program.feed(format!("one\ntwo\n{}\nfour\n", "x".repeat(2 << 20)));
-    let failed = program.finish();
+    let finished = program.finish();
     assert!(
-        failed.failed(2).contains("line 3") && failed.stderr.contains("2 messages"),
-        "{failed:?}"
+        finished.failed(2).contains("line 3") && finished.stderr.contains("2 messages"),
+        "{finished:?}"
     );
     assert_eq!(reader.drain_events().len(), 2);
 

@@ -41,7 +41,7 @@ fn lists_are_printed_as_tables() {
         let found = out
             .lines()
             .skip(1)
-            .find(|l| row.iter().all(|part| l.contains(part)));
+            .find(|line| row.iter().all(|part| line.contains(part)));
         assert!(found.is_some(), "{args:?}: no row with {row:?} in\n{out}");
         assert!(!out.contains('\u{1b}'), "piped output must not be colored");
     };
@@ -78,7 +78,7 @@ fn lists_are_printed_as_tables() {
 #[test]
 fn json_output_matches_hub_reply() {
     let (hub, mut bob) = populated_hub();
-    for (args, command, list) in [
+    for (args, command, list_key) in [
         (&["clients", "bob*"][..], "clients bob*", "clients"),
         (&["servers"], "servers", "servers"),
         (&["channels", "*"], "channels *", "channels"),
@@ -88,7 +88,7 @@ fn json_output_matches_hub_reply() {
     ] {
         let printed = run_json(&hub, args);
         let reply = bob.call(command).json().clone();
-        let without_times = |list: &Value| -> Vec<Value> {
+        let without_volatile_fields = |list: &Value| -> Vec<Value> {
             let mut rows = list.as_array().unwrap().clone();
             for row in rows.iter_mut().filter_map(Value::as_object_mut) {
                 row.retain(|key, _| {
@@ -98,8 +98,8 @@ fn json_output_matches_hub_reply() {
             rows
         };
         assert_eq!(
-            without_times(&printed[list]),
-            without_times(&reply[list]),
+            without_volatile_fields(&printed[list_key]),
+            without_volatile_fields(&reply[list_key]),
             "{args:?}"
         );
     }
@@ -169,7 +169,7 @@ fn single_results_are_printed_as_lines() {
     assert_eq!(
         pings
             .lines()
-            .filter(|l| l.starts_with("pong from alpha: "))
+            .filter(|line| line.starts_with("pong from alpha: "))
             .count(),
         3,
         "{pings}"
@@ -257,9 +257,9 @@ fn builtin_services_accept_plain_arguments() {
 fn number_beyond_float_range_is_rejected_immediately() {
     let hub = Hub::start();
     let nines = "9".repeat(400);
-    let failed = hubbub(
+    let finished = hubbub(
         &hub,
         ["--json", "--timeout", "1h", "request", "factor", &nines],
     );
-    assert!(failed.failed(1).contains("too-large"), "{failed:?}");
+    assert!(finished.failed(1).contains("too-large"), "{finished:?}");
 }

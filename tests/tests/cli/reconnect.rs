@@ -40,7 +40,7 @@ fn subscriptions_and_services_are_restored_after_reconnect() {
 }
 
 #[test]
-fn dead_connection_does_not_block_its_name() {
+fn name_of_dead_connection_can_be_reused() {
     let hub = hub::builder().start();
     let mut old = Program::hubbub(&hub, ["--name", "backup", "sub", "ops"]);
     old.wait_for_stderr("subscribed");
@@ -79,9 +79,9 @@ fn publisher_reports_progress_when_reconnect_times_out() {
         }
     }
     drop(stdin);
-    let failed = program.finish();
+    let finished = program.finish();
     assert!(
-        failed.failed(3).contains("accepted"),
-        "the error must report the progress: {failed:?}"
+        finished.failed(3).contains("accepted"),
+        "the error must report the progress: {finished:?}"
     );
 }

@@ -163,7 +163,7 @@ fn failover_under_load_delivers_each_message_once() {
         (name, publisher.stdin(), publisher)
     });
     let mut written = 0;
-    let mut read = HashMap::from([("a".to_owned(), 0), ("b".to_owned(), 0)]);
+    let mut received_counts = HashMap::from([("a".to_owned(), 0), ("b".to_owned(), 0)]);
     // Each round kills the subscriber's server, so that it fails over to the one that was killed in
     // the previous round.
     for server in [0, 1, 0, 1] {
@@ -176,10 +176,10 @@ fn failover_under_load_delivers_each_message_once() {
             }
         }
         written += 2_000;
-        while read.values().any(|n| *n < written) {
+        while received_counts.values().any(|n| *n < written) {
             let line = subscriber.expect_line();
             let (name, n) = line.split_once(' ').unwrap();
-            let next = read.get_mut(name).unwrap();
+            let next = received_counts.get_mut(name).unwrap();
             assert_eq!(n.parse::<u32>().unwrap(), *next, "publisher {name}");
             *next += 1;
         }

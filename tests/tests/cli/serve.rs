@@ -55,8 +55,8 @@ fn failed_command_returns_error_to_caller() {
         &hub,
         &["bad", "--exec", "echo out; echo no such thing >&2; exit 3"],
     );
-    let failed = hubbub(&hub, ["request", "bad", "x"]);
-    assert!(failed.failed(1).contains("no such thing"), "{failed:?}");
+    let finished = hubbub(&hub, ["request", "bad", "x"]);
+    assert!(finished.failed(1).contains("no such thing"), "{finished:?}");
     program.wait_for_stderr("no such thing");
     let _slow = serve(&hub, &["slow", "--exec", "sleep 30", "--timeout", "200ms"]);
     let timed_out = hubbub(&hub, ["request", "slow", "x"]);
@@ -106,7 +106,7 @@ fn sigterm_unregisters_service_and_finishes_pending_requests() {
             .as_array()
             .unwrap()
             .iter()
-            .any(|s| s["name"] == "work" && s["providers"] == 1);
+            .any(|row| row["name"] == "work" && row["providers"] == 1);
         is_unregistered.then_some(())
     });
 

@@ -128,9 +128,9 @@ fn notification_fields_reach_exec_and_text_output() {
     let mut program = sub(&hub, &["ops", "--exec", script, "--count", "2"]);
     let mut reader = sub(&hub, &["ops", "--count", "2"]);
     let mut bob = hub.named(Encoding::Json, "bob");
-    let file = json!({"name": "df.txt", "url": "https://hub/file/1"}).to_string();
+    let attachment = json!({"name": "df.txt", "url": "https://hub/file/1"}).to_string();
     let headers = json!({
-        "title": "db1", "priority": "urgent", "tags": "disk, eu-1", "click": "https://db1", "attachment": file,
+        "title": "db1", "priority": "urgent", "tags": "disk, eu-1", "click": "https://db1", "attachment": attachment,
     });
     bob.call_json(
         json!({"op": "publish", "channel": "ops", "data": "disk full", "headers": headers}),

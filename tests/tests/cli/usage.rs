@@ -125,9 +125,9 @@ fn usage_error_exits_2_without_connecting() {
         &["points", "--at-once", "5"],
         &["points", "--clients", "0"],
     ] {
-        let failed = run(args);
-        assert!(failed.failed(2).len() > 10, "{args:?}: {failed:?}");
-        assert_eq!(failed.stdout, "", "{args:?}");
+        let finished = run(args);
+        assert!(finished.failed(2).len() > 10, "{args:?}: {finished:?}");
+        assert_eq!(finished.stdout, "", "{args:?}");
     }
 }
 
@@ -148,9 +148,9 @@ fn rejection_exits_1_and_prints_error_code() {
         (&["--name", "a b", "ping"], "bad-name"),
         (&["--token", "wrong", "drain"], "not-allowed"),
     ] {
-        let failed = hubbub(&hub, args);
-        assert!(failed.failed(1).contains(code), "{args:?}: {failed:?}");
-        assert_eq!(failed.stdout, "", "{args:?}");
+        let finished = hubbub(&hub, args);
+        assert!(finished.failed(1).contains(code), "{args:?}: {finished:?}");
+        assert_eq!(finished.stdout, "", "{args:?}");
     }
     let Some(_bob) = hub.remote_client(Encoding::Json, "bob") else {
         return;
@@ -174,8 +174,8 @@ fn connection_failure_exits_3_and_prints_address() {
         &["clients"],
         &["serve", "x", "--exec", "true"],
     ] {
-        let failed = run(&[&["--server", &addr], args].concat());
-        assert!(failed.failed(3).contains(&addr), "{args:?}: {failed:?}");
+        let finished = run(&[&["--server", &addr], args].concat());
+        assert!(finished.failed(3).contains(&addr), "{args:?}: {finished:?}");
     }
 }
 
@@ -201,12 +201,12 @@ fn foreign_protocol_fails_without_panic() {
         let (mut stream, _) = listener.accept().unwrap();
         stream.write_all(b"SSH-2.0-OpenSSH_9.2\r\n").unwrap();
     });
-    let failed = run(&["--server", &addr, "--timeout", "2s", "ping"]);
+    let finished = run(&["--server", &addr, "--timeout", "2s", "ping"]);
     assert!(
-        failed.code == Some(3) || failed.code == Some(4),
-        "{failed:?}"
+        finished.code == Some(3) || finished.code == Some(4),
+        "{finished:?}"
     );
-    assert!(!failed.stderr.contains("panicked"), "{failed:?}");
+    assert!(!finished.stderr.contains("panicked"), "{finished:?}");
     server.join().unwrap();
 }
 
@@ -335,11 +335,11 @@ fn operator_authenticates_with_token_from_data_directory() {
     assert_eq!(hubbub(&hub, ["channels"]).ok(), "");
 
     let empty_dir = tempfile::tempdir().unwrap();
-    let failed = hubbub(
+    let finished = hubbub(
         &hub,
         ["drain", "--data-dir", empty_dir.path().to_str().unwrap()],
     );
-    assert!(failed.failed(2).contains("operator.token"));
+    assert!(finished.failed(2).contains("operator.token"));
 
     let mut drained = hub::builder().start();
     hubbub(
@@ -364,7 +364,7 @@ fn operator_authenticates_with_token_from_data_directory() {
 #[test]
 fn full_and_unreachable_servers_give_different_errors() {
     let hub = hub::builder().args(["--max-clients", "1"]).start();
-    let _only = hub.client(Encoding::Text);
+    let _only_client = hub.client(Encoding::Text);
     assert!(
         hubbub(&hub, ["pub", "ops", "hi"])
             .failed(1)

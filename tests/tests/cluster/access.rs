@@ -54,8 +54,8 @@ fn acl_applies_on_every_server() {
         );
     }
 
-    let (mut other, _) = login_with_new_token(&cluster, 2, "ann");
-    other.call("publish team.x hello").ok();
+    let (mut ann_on_gamma, _) = login_with_new_token(&cluster, 2, "ann");
+    ann_on_gamma.call("publish team.x hello").ok();
     assert_eq!(ann.event().get("data"), "hello");
 }
 
@@ -77,14 +77,14 @@ fn returning_server_applies_missed_acl_changes() {
     let mut cluster = Cluster::joined(3);
     deny_anonymous_access(&cluster);
     let (mut ann, id) = login_with_new_token(&cluster, 1, "ann");
-    let (mut other, _) = login_with_new_token(&cluster, 2, "ann");
+    let (mut ann_on_gamma, _) = login_with_new_token(&cluster, 2, "ann");
 
     cluster.pause(1);
     cluster.kill(2);
     let mut admin = cluster.hub(0).operator();
     admin.call(&format!("token delete {id}")).ok();
     admin.call("deny ann team.>").ok();
-    assert!(other.next_event().is_none());
+    assert!(ann_on_gamma.next_event().is_none());
 
     cluster.resume(1);
     assert!(ann.expect_close("not-allowed").contains("revoked"));

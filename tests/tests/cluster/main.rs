@@ -30,10 +30,10 @@ fn wait_resolvable(cluster: &Cluster, name: &str) {
                 .starts_with("ok")
                 .then_some(())
         });
-        let bare = name.split('@').next().unwrap();
+        let short_name = name.split('@').next().unwrap();
         // Bare names are resolved through the client directory, which is updated separately.
-        wait::until(&format!("{bare} to be resolvable"), || {
-            let reply = client.call(&format!("whois {bare}"));
+        wait::until(&format!("{short_name} to be resolvable"), || {
+            let reply = client.call(&format!("whois {short_name}"));
             (!reply.lines().last().unwrap().starts_with("error no-such")).then_some(())
         });
     }

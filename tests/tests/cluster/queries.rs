@@ -311,7 +311,7 @@ fn every_server_returns_same_results() {
 }
 
 #[test]
-fn merged_history_is_ordered_by_time_and_per_origin() {
+fn merged_history_is_ordered_by_time_and_per_server() {
     let cluster = Cluster::joined(3);
     let mut clients: Vec<Client> = (0..3)
         .map(|index| cluster.client(index, Encoding::Json))
@@ -331,10 +331,10 @@ fn merged_history_is_ordered_by_time_and_per_origin() {
             .map(|message| message["at"].as_str().unwrap())
             .collect();
         assert!(timestamps.is_sorted(), "{timestamps:?}");
-        for origin in 0..3 {
-            let from_origin: Vec<i64> = data.iter().copied().filter(|n| n % 3 == origin).collect();
+        for server in 0..3 {
+            let from_server: Vec<i64> = data.iter().copied().filter(|n| n % 3 == server).collect();
             assert!(
-                from_origin.is_sorted() && from_origin.len() == 10,
+                from_server.is_sorted() && from_server.len() == 10,
                 "{data:?}"
             );
         }

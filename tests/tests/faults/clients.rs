@@ -99,7 +99,7 @@ pub(crate) struct Clients {
     last_conn: usize,
     last_id: u64,
     rng: Rng,
-    transcript: Box<dyn Write>,
+    debug_log: Box<dyn Write>,
 }
 
 /// Reports injected faults to the client thread.
@@ -135,7 +135,7 @@ impl Clients {
             last_conn: 0,
             last_id: 0,
             rng,
-            transcript: Box::new(std::io::sink()),
+            debug_log: Box::new(std::io::sink()),
         }
     }
 
@@ -158,7 +158,7 @@ impl Clients {
 
     /// Returns `true` if all transient clients have disconnected, and all others are connected and
     /// have nothing left to read.
-    pub(crate) fn are_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         let is_settled =
             |client: &Client| client.connection.is_some() == (client.role != Role::Transient);
         self.is_quiet
@@ -167,8 +167,8 @@ impl Clients {
     }
 
     /// Starts writing a human-readable transcript to `path`.
-    pub(crate) fn open_transcript(&mut self, path: &Path) {
-        self.transcript = Box::new(BufWriter::new(
+    pub(crate) fn open_debug_log(&mut self, path: &Path) {
+        self.debug_log = Box::new(BufWriter::new(
             File::create(path).expect("failed to create the transcript"),
         ));
     }
@@ -178,12 +178,12 @@ impl Clients {
         let violations = std::mem::take(&mut self.checker.violations);
         for violation in &violations.0 {
             let _ = writeln!(
-                self.transcript,
+                self.debug_log,
                 "{:.4} violation: {violation:?}",
                 violation.at.as_secs_f64()
             );
         }
-        let _ = self.transcript.flush();
+        let _ = self.debug_log.flush();
         violations.report()
     }
 
@@ -191,12 +191,12 @@ impl Clients {
         let time = at.as_secs_f64();
         let _ = match entry {
             Entry::Received { conn, object } => {
-                writeln!(self.transcript, "{time:.4} {conn} < {object}")
+                writeln!(self.debug_log, "{time:.4} {conn} < {object}")
             }
             Entry::Sent { conn, command } => {
-                writeln!(self.transcript, "{time:.4} {conn} > {command}")
+                writeln!(self.debug_log, "{time:.4} {conn} > {command}")
             }
-            other => writeln!(self.transcript, "{time:.4} {other:?}"),
+            other => writeln!(self.debug_log, "{time:.4} {other:?}"),
         };
         self.checker.observe(at, entry);
     }
@@ -255,7 +255,7 @@ impl Clients {
     pub(crate) fn reset_joiners(&mut self) {
         for index in 0..self.clients.len() {
             if self.clients[index].role == Role::Joiner {
-                self.disconnect(index, true);
+                self.disconnect(index, /* gracefully */ true);
             }
         }
     }
@@ -363,7 +363,7 @@ impl Clients {
         }
 
         if is_closed {
-            return self.on_disconnect(index, false);
+            return self.on_disconnect(index, /* by_client */ false);
         }
         input.drain(..complete_len);
         if let Some(connection) = self.clients[index].connection.as_mut() {
@@ -409,7 +409,7 @@ impl Clients {
             let _ =
                 rustix::net::sockopt::set_socket_linger(&connection.stream, Some(Duration::ZERO));
         }
-        self.on_disconnect(index, true);
+        self.on_disconnect(index, /* by_client */ true);
     }
 
     fn send(&mut self, index: usize, mut command: Value) {
@@ -556,7 +556,7 @@ impl Clients {
             }
             // Forces its requests to fail over to another provider.
             Role::Provider if self.is_active && server == 1 && steps > 1 => {
-                return self.disconnect(index, false);
+                return self.disconnect(index, /* gracefully */ false);
             }
             Role::Provider if server == 1 => self.rng.u64(3000..15_000),
             Role::Transient if steps == 1 => {

@@ -52,7 +52,7 @@ struct Inbox {
     /// The first and highest `seq` received, keyed by origin and channel.
     seq_ranges: HashMap<(String, String), (u64, u64)>,
     /// The highest message id received, keyed by publisher and channel.
-    latest: HashMap<(usize, String), u64>,
+    highest_ids: HashMap<(usize, String), u64>,
     /// Arrival times of `gap` notices.
     gap_notices: Vec<Time>,
 }
@@ -65,7 +65,7 @@ struct Subscriber<'a> {
     /// When its first subscription outside a group was confirmed.
     since: Option<Time>,
     /// Number of matching subscriptions outside a group.
-    copies: u64,
+    subscription_count: u64,
     /// Whether a subscription was confirmed by timeout, in which case a peer may have registered it
     /// later.
     confirmed_by_timeout: bool,
@@ -235,7 +235,10 @@ impl DeliveryChecker {
         }
         // A message from an earlier round is no longer tracked, but its `seq` is still recorded.
         if let Some(message) = self.messages.get(&id) {
-            let latest = inbox.latest.entry((message.conn, channel)).or_default();
+            let latest = inbox
+                .highest_ids
+                .entry((message.conn, channel))
+                .or_default();
             if id < *latest {
                 violations.push(
                     ORDER,
@@ -283,7 +286,9 @@ impl DeliveryChecker {
                     .iter()
                     .filter(|subscriber| subscriber.client.closed.is_none())
                 {
-                    let group = subscriber.group.filter(|_| subscriber.copies == 0);
+                    let group = subscriber
+                        .group
+                        .filter(|_| subscriber.subscription_count == 0);
                     let is_received = groups
                         .entry(group.map(|(name, _)| name).ok_or(subscriber.conn))
                         .or_default();
@@ -323,7 +328,7 @@ impl DeliveryChecker {
         for inbox in self.inboxes.values_mut() {
             inbox.received.clear();
             inbox.gap_notices.clear();
-            inbox.latest.clear();
+            inbox.highest_ids.clear();
         }
         // Keep the last `seq` of each live origin, to check continuity into the next round.
         let origins: BTreeSet<&str> = history
@@ -349,7 +354,7 @@ impl DeliveryChecker {
                 client,
                 inbox,
                 since: None,
-                copies: 0,
+                subscription_count: 0,
                 confirmed_by_timeout: false,
                 group: None,
             };
@@ -363,13 +368,13 @@ impl DeliveryChecker {
                     Some(name) => subscriber.group = Some((name, since)),
                     None => {
                         subscriber.since = Some(since.min(subscriber.since.unwrap_or(Time::MAX)));
-                        subscriber.copies += 1;
+                        subscriber.subscription_count += 1;
                         subscriber.confirmed_by_timeout |=
                             since - subscription.requested_at >= SUBSCRIBE_TIMEOUT;
                     }
                 }
             }
-            (subscriber.copies > 0 || subscriber.group.is_some()).then_some(subscriber)
+            (subscriber.subscription_count > 0 || subscriber.group.is_some()).then_some(subscriber)
         };
         self.inboxes.iter().filter_map(to_subscriber).collect()
     }
@@ -520,7 +525,7 @@ fn check_groups(
     // Per group: the members that received the message, whether membership was stable, and whether
     // a loss was detectable.
     let mut groups: BTreeMap<&str, (Vec<usize>, bool, bool)> = BTreeMap::new();
-    let (mut clients, mut copies) = (0, 0);
+    let (mut min_count, mut max_count) = (0, 0);
     // Ignore clients that disconnected before the message was sent.
     for subscriber in audience.iter().filter(|subscriber| {
         subscriber
@@ -532,8 +537,10 @@ fn check_groups(
         match subscriber.group {
             // A member that joined later may receive the message, but does not have to.
             Some((_, since))
-                if subscriber.copies == 0 && since >= message.sent_at && !has_received => {}
-            Some((name, since)) if subscriber.copies == 0 => {
+                if subscriber.subscription_count == 0
+                    && since >= message.sent_at
+                    && !has_received => {}
+            Some((name, since)) if subscriber.subscription_count == 0 => {
                 let (receivers, is_stable, is_detectable) =
                     groups.entry(name).or_insert((Vec::new(), true, false));
                 receivers.extend(has_received.then_some(subscriber.conn));
@@ -541,7 +548,9 @@ fn check_groups(
                 *is_stable &= is_connected && since < message.sent_at;
                 *is_detectable |= !is_connected || subscriber.inbox.has_recent_gap_notice(message);
             }
-            _ if has_received => (clients, copies) = (clients + 1, copies + subscriber.copies),
+            _ if has_received => {
+                (min_count, max_count) = (min_count + 1, max_count + subscriber.subscription_count)
+            }
             _ => {}
         }
     }
@@ -579,7 +588,7 @@ fn check_groups(
         .values()
         .filter(|(receivers, ..)| !receivers.is_empty())
         .count() as u64;
-    let expected = clients + groups_reached..=copies + groups_reached;
+    let expected = min_count + groups_reached..=max_count + groups_reached;
     if history
         .converged_at
         .is_some_and(|converged_at| converged_at < message.sent_at)

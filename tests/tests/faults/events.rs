@@ -82,13 +82,13 @@ impl EventChecker {
                     format!("watcher {conn} of server {server} {details}"),
                 );
             };
-            for (other, client) in &history.conns {
+            for (client_conn, client) in &history.conns {
                 let Some(id) = &client.client_id else {
                     continue;
                 };
                 let (client_server, opened) = (client.server, client.opened.as_secs_f64());
                 let label = format!(
-                    "client {other} of server {client_server}, {id}, connected at {opened:.3} s"
+                    "client {client_conn} of server {client_server}, {id}, connected at {opened:.3} s"
                 );
                 match (client.closed, watcher.clients.get(id)) {
                     (None, None) if client.opened > since => {

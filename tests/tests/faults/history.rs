@@ -97,7 +97,7 @@ struct Incident {
 
 /// The current incarnation of a server.
 #[derive(Debug)]
-pub(crate) struct Incarnation {
+pub(crate) struct ServerProcess {
     pub addr: String,
     pub origin: String,
 }
@@ -106,7 +106,7 @@ pub(crate) struct Incarnation {
 #[derive(Debug, Default)]
 pub(crate) struct History {
     pub conns: HashMap<usize, Conn>,
-    pub servers: HashMap<usize, Incarnation>,
+    pub servers: HashMap<usize, ServerProcess>,
     pub converged_at: Option<Time>,
     /// Start time of every incarnation so far, keyed by origin.
     start_times: HashMap<String, Time>,
@@ -124,7 +124,7 @@ impl History {
                 self.start_times.entry(origin.clone()).or_insert(at);
                 self.servers.insert(
                     *server,
-                    Incarnation {
+                    ServerProcess {
                         addr: addr.clone(),
                         origin: origin.clone(),
                     },
@@ -260,7 +260,7 @@ impl History {
     }
 
     /// Returns the start time of the kill or drain that terminated the client's server.
-    pub(crate) fn terminated_by(&self, fault: Fault, client: &Conn) -> Option<Time> {
+    pub(crate) fn termination_time(&self, fault: Fault, client: &Conn) -> Option<Time> {
         let mut incidents = self
             .incidents
             .iter()

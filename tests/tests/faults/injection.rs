@@ -20,7 +20,12 @@ pub(crate) struct Step {
 
 /// Generates `count` faults. Faults may overlap, but never on the same server, and never on all
 /// servers at once.
-pub(crate) fn choose(rng: &mut Rng, count: usize, servers: usize, has_network: bool) -> Vec<Step> {
+pub(crate) fn generate_schedule(
+    rng: &mut Rng,
+    count: usize,
+    servers: usize,
+    has_network: bool,
+) -> Vec<Step> {
     let mut steps: Vec<Step> = Vec::new();
     let mut start = Duration::ZERO;
     while steps.len() < count {

@@ -28,7 +28,7 @@ pub(crate) struct View {
 }
 
 /// Fetches all lists from one server.
-pub(crate) fn view(hub: &Hub) -> View {
+pub(crate) fn fetch_view(hub: &Hub) -> View {
     let mut client = hub.client(Encoding::Json);
     // The pattern matches the simulated clients, but not this one.
     let clients = client.call("clients c*").json()["clients"].clone();
@@ -56,7 +56,7 @@ pub(crate) fn view(hub: &Hub) -> View {
             .into_iter()
             .flatten()
             .find(|(key, _)| *key != "missing");
-        let project = |row: &Value| {
+        let select_keys = |row: &Value| {
             keys.iter()
                 .map(|key| row[key].clone())
                 .collect::<Value>()
@@ -66,7 +66,7 @@ pub(crate) fn view(hub: &Hub) -> View {
             table
                 .into_iter()
                 .flat_map(|(_, table)| rows(table))
-                .map(project)
+                .map(select_keys)
                 .collect(),
         );
     }

@@ -53,11 +53,11 @@ fn guarantees_hold_under_faults() {
     let minutes = env_number("HUBBUB_FAULTS_MINUTES").unwrap_or(0);
     println!("HUBBUB_SEED={seed}");
     let mut rng = Rng::with_seed(seed);
-    let count = rng.usize(3..=if minutes > 0 { 5 } else { 3 });
+    let server_count = rng.usize(3..=if minutes > 0 { 5 } else { 3 });
     // Without namespaces, only partitions and packet loss are skipped.
-    let network = Network::new(count).map(std::sync::Arc::new);
+    let network = Network::new(server_count).map(std::sync::Arc::new);
     let namespaces = network.clone();
-    let mut cluster = Cluster::with(count, move |index, builder| match &namespaces {
+    let mut cluster = Cluster::with(server_count, move |index, builder| match &namespaces {
         Some(network) => {
             // Separate runtime directories force the servers to discover each other over the
             // network.
@@ -74,20 +74,25 @@ fn guarantees_hold_under_faults() {
     let addrs = cluster.hubs().iter().map(|hub| hub.addr()).collect();
     let mut clients = Clients::new(addrs, rng.fork());
     let started = Instant::now();
-    let mut summary = format!("HUBBUB_SEED={seed}, {count} servers\n");
+    let mut summary = format!("HUBBUB_SEED={seed}, {server_count} servers\n");
     let mut has_violations = false;
     for round in 0.. {
-        let transcript =
+        let log_path =
             Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("faults-{seed}-{round}.log"));
-        clients.open_transcript(&transcript);
-        for server in 0..count {
+        clients.open_debug_log(&log_path);
+        for server in 0..server_count {
             let now = clients.now();
             clients.record(now, &injection::started_entry(&cluster, server));
         }
 
         clients.reset_joiners();
         clients.is_active = true;
-        let steps = injection::choose(&mut rng, FAULTS_PER_ROUND, count, network.is_some());
+        let steps = injection::generate_schedule(
+            &mut rng,
+            FAULTS_PER_ROUND,
+            server_count,
+            network.is_some(),
+        );
         let _ = writeln!(summary, "round {round} at {:.3?}: {steps:?}", clients.now());
         clients.run_during(|log| injection::inject(&steps, &mut cluster, network.as_deref(), log));
         finish_round(&mut clients, &cluster);
@@ -100,13 +105,13 @@ fn guarantees_hold_under_faults() {
         println!("round {round} ended at {:.1?}: {counts}", clients.now());
         let report = clients.take_report();
         if report.is_empty() {
-            let _ = std::fs::remove_file(&transcript);
+            let _ = std::fs::remove_file(&log_path);
         } else {
             has_violations = true;
             let _ = writeln!(
                 summary,
                 "{report}\nthe transcript is in {}\n",
-                transcript.display()
+                log_path.display()
             );
             println!("{steps:?}\n{report}");
         }
@@ -121,7 +126,7 @@ fn guarantees_hold_under_faults() {
 /// checks.
 fn finish_round(clients: &mut Clients, cluster: &Cluster) {
     clients.is_active = false;
-    clients.run_until(RECOVERY_TIMEOUT, Clients::are_idle);
+    clients.run_until(RECOVERY_TIMEOUT, Clients::is_idle);
 
     let names = clients
         .connected()
@@ -134,7 +139,7 @@ fn finish_round(clients: &mut Clients, cluster: &Cluster) {
     let mut differences = Vec::new();
     let converged = clients.run_during(|_| {
         wait::within(RECOVERY_TIMEOUT, || {
-            let views: Vec<View> = cluster.hubs().iter().map(lists::view).collect();
+            let views: Vec<View> = cluster.hubs().iter().map(lists::fetch_view).collect();
             differences = lists::differences(&views, &members);
             differences.is_empty().then_some(())
         })

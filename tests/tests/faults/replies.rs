@@ -141,9 +141,9 @@ impl ReplyChecker {
             _ => None,
         };
         let elapsed = at - pending.sent_at;
-        let was_stopped = history.had_fault(server, &[Fault::Pause, Fault::Hang], pending.sent_at);
+        let was_paused = history.had_fault(server, &[Fault::Pause, Fault::Hang], pending.sent_at);
         if let Some((promise, _)) =
-            time_limit.filter(|(_, limit)| elapsed > *limit + SLACK && !was_stopped)
+            time_limit.filter(|(_, limit)| elapsed > *limit + SLACK && !was_paused)
         {
             violations.push(
                 promise,
@@ -222,7 +222,7 @@ impl ReplyChecker {
             *owner != conn
         });
 
-        if by_client || history.terminated_by(Fault::Kill, client).is_some() {
+        if by_client || history.termination_time(Fault::Kill, client).is_some() {
             return;
         }
         if client.closing.is_none() {
@@ -238,11 +238,11 @@ impl ReplyChecker {
         }
 
         // Use the start of the drain, since the client may have noticed the close much later.
-        let drain_started = history.terminated_by(Fault::Drain, client).unwrap_or(at);
+        let drain_started = history.termination_time(Fault::Drain, client).unwrap_or(at);
         for (id, sent_at, command) in outstanding {
-            let was_stopped =
+            let was_paused =
                 history.had_fault(client.server, &[Fault::Pause, Fault::Hang], sent_at);
-            if sent_at + DRAIN_RACE_WINDOW < drain_started && !was_stopped {
+            if sent_at + DRAIN_RACE_WINDOW < drain_started && !was_paused {
                 let details = format!(
                     "client {conn} sent {command} at {sent_at:.3?} and was closed without a reply"
                 );
@@ -300,7 +300,7 @@ fn check_closing(
             format!("a client of server {server} received {closing}: {reason}"),
         );
     };
-    if closing["code"] != "draining" || history.terminated_by(Fault::Drain, client).is_none() {
+    if closing["code"] != "draining" || history.termination_time(Fault::Drain, client).is_none() {
         report(CLOSING_REASON, "no injected fault explains the close");
         return;
     }

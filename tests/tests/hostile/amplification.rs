@@ -196,7 +196,7 @@ fn look_alike_names_are_rejected() {
 }
 
 #[test]
-fn operator_token_guessing_is_disconnected() {
+fn client_guessing_operator_token_is_disconnected() {
     let hub = Hub::start();
     run_attack(&hub, MEMORY_SLACK, |hub| {
         for _ in 0..30 {

@@ -134,7 +134,7 @@ fn malformed_packets_are_rejected_with_reason() {
 }
 
 #[test]
-fn corrupted_sessions_do_not_affect_other_clients() {
+fn corrupted_input_does_not_affect_other_clients() {
     let seeds: [(&str, &[u8]); 2] = [
         ("mqtt", include_bytes!("../../fuzz/seeds/mqtt/session")),
         ("nats", include_bytes!("../../fuzz/seeds/nats/session")),
@@ -164,7 +164,7 @@ fn client_that_never_acknowledges_is_disconnected() {
         reader.subscribe("a", 1);
         let (mut writer, payload) = (Connect::default().connect(hub), "x".repeat(100_000));
         assert!(
-            (0..1_000).any(|_| writer.publish("a", &payload, false) == 0x10),
+            (0..1_000).any(|_| writer.publish("a", &payload, /* retain */ false) == 0x10),
             "the reader is still subscribed"
         );
         reader.message();

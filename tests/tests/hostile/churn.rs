@@ -5,7 +5,7 @@ use crate::raise_descriptor_limit;
 use hubbub_tests::{Client, Encoding, Hub, hub, wait};
 
 /// Connects a few clients, creates every kind of per-client state, and disconnects them.
-fn round(hub: &Hub, n: usize) {
+fn churn_once(hub: &Hub, n: usize) {
     let mut clients: Vec<Client> = Encoding::ALL.iter().map(|e| hub.client(*e)).collect();
     for (c, client) in clients.iter_mut().enumerate() {
         client.call(&format!("name churn-{n}-{c}")).ok();
@@ -36,7 +36,7 @@ fn resources_return_to_baseline_after_churn() {
         .args(["--max-channels", "500", "--history-total-bytes", "1MiB"])
         .start();
     let mut baseline = None;
-    let mut settled = |description: &str| {
+    let mut wait_for_stats = |description: &str| {
         wait::until(description, || (hub.stat("clients") == 1).then_some(()));
         let stats = |key| hub.stat(key);
         // Allow one extra descriptor, since the connection that fetched the stats may still be
@@ -54,20 +54,20 @@ fn resources_return_to_baseline_after_churn() {
     };
 
     // Warm up first: a newly started server may still be opening long-lived descriptors.
-    round(&hub, 1_800);
-    let initial = settled("the warm-up clients to disconnect");
+    churn_once(&hub, 1_800);
+    let initial = wait_for_stats("the warm-up clients to disconnect");
 
     for n in 0..600 {
-        round(&hub, n);
+        churn_once(&hub, n);
     }
-    let first = settled("the first rounds to finish");
+    let first = wait_for_stats("the first rounds to finish");
     let rss_first = hub.process().rss();
     let threads = hub.process().threads();
 
     for n in 600..1800 {
-        round(&hub, n);
+        churn_once(&hub, n);
     }
-    let second = settled("the later rounds to finish");
+    let second = wait_for_stats("the later rounds to finish");
 
     assert_eq!(first, initial);
     assert_eq!(second, initial);

@@ -5,7 +5,7 @@ use hubbub_tests::{Encoding, Hub, Socket, hub, wait};
 use std::time::{Duration, Instant};
 
 #[test]
-fn connection_flood_is_survived() {
+fn server_survives_connection_flood() {
     let hub = Hub::start();
     run_attack(&hub, MEMORY_SLACK, |hub| {
         std::thread::scope(|scope| {
@@ -28,7 +28,7 @@ fn connection_flood_is_survived() {
 }
 
 #[test]
-fn reset_storm_is_survived() {
+fn server_survives_reset_storm() {
     let hub = Hub::start();
     run_attack(&hub, MEMORY_SLACK, |hub| {
         let mut writer = hub.client(Encoding::Json);
@@ -113,8 +113,8 @@ fn tcp_keepalive_is_enabled() {
     let mut client = hub.client(Encoding::Json);
     client.call("ping").ok();
     // A dead peer cannot be simulated here, so inspect the keepalive timer in /proc/net/tcp.
-    let local = hex(hub.addr());
-    let remote = hex(client.socket().local_addr());
+    let local = proc_net_addr(hub.addr());
+    let remote = proc_net_addr(client.socket().local_addr());
     let keepalive = wait::until("the connection's keep-alive timer", || {
         let table = std::fs::read_to_string("/proc/net/tcp").unwrap();
         let row = table
@@ -132,7 +132,7 @@ fn tcp_keepalive_is_enabled() {
 }
 
 /// Formats an address as in /proc/net/tcp.
-fn hex(addr: std::net::SocketAddr) -> String {
+fn proc_net_addr(addr: std::net::SocketAddr) -> String {
     let std::net::IpAddr::V4(ip) = addr.ip() else {
         panic!("{addr} is not IPv4")
     };

@@ -12,8 +12,8 @@ const HEAVY: &str = "{\"op\":\"request\",\"id\":\"x\",\"service\":\"fibonacci\",
 fn light_requests_overtake_running_heavy_request() {
     let hub = hub::builder().args(["--workers", "1"]).start();
     run_attack(&hub, MEMORY_SLACK, |hub| {
-        let mut bystander = hub.client(Encoding::Json);
-        bystander.call("subscribe ops").ok();
+        let mut light_client = hub.client(Encoding::Json);
+        light_client.call("subscribe ops").ok();
         let mut attackers: Vec<Socket> = (0..4).map(|_| hub.socket()).collect();
         for attacker in &mut attackers {
             attacker.send(HEAVY.repeat(100));
@@ -22,10 +22,10 @@ fn light_requests_overtake_running_heavy_request() {
         // If light work waited for the worker, a heavy request would complete during every round.
         wait::until("a round in which no heavy request completes", || {
             let open = hub.stat("requests_open");
-            bystander.call("publish ops hi").ok();
-            bystander.event();
+            light_client.call("publish ops hi").ok();
+            light_client.event();
             assert_eq!(
-                bystander.call("request palindrome abba").ok(),
+                light_client.call("request palindrome abba").ok(),
                 "palindrome: true"
             );
             (open > 200 && hub.stat("requests_open") == open).then_some(())

@@ -11,7 +11,7 @@ const LIMIT: u64 = 192 << 20;
 
 /// An attack that makes the hub retain as much memory as possible. Returns its clients and the
 /// number of rejections.
-type Hog = fn(&Hub, usize) -> (Vec<Client>, usize);
+type Attack = fn(&Hub, usize) -> (Vec<Client>, usize);
 
 /// Sends `commands` and returns the number of rejections, counting a `closing` event as one.
 fn count_rejections(client: &mut Client, commands: impl IntoIterator<Item = Value>) -> usize {
@@ -37,9 +37,9 @@ fn count_rejections(client: &mut Client, commands: impl IntoIterator<Item = Valu
     rejections
 }
 
-fn patterns(hub: &Hub, round: usize) -> (Vec<Client>, usize) {
+fn hoard_patterns(hub: &Hub, round: usize) -> (Vec<Client>, usize) {
     let mut rejections = 0;
-    let hogs = (0..50).map(|c| {
+    let attackers = (0..50).map(|c| {
         let mut client = hub.client(Encoding::Json);
         let pattern = |n| format!("*.{}a.r{round}.c{c}.n{n}.>", "a234567.".repeat(9));
         let patterns: Vec<String> = (0..1_000).map(pattern).collect();
@@ -47,64 +47,64 @@ fn patterns(hub: &Hub, round: usize) -> (Vec<Client>, usize) {
         rejections += count_rejections(&mut client, patterns.chunks(50).map(subscribe));
         client
     });
-    (hogs.collect(), rejections)
+    (attackers.collect(), rejections)
 }
 
-fn services(hub: &Hub, round: usize) -> (Vec<Client>, usize) {
+fn hoard_services(hub: &Hub, round: usize) -> (Vec<Client>, usize) {
     let (about, mut rejections) = ("x".repeat(1_024), 0);
-    let hogs = (0..100).map(|c| {
+    let attackers = (0..100).map(|c| {
         let mut client = hub.client(Encoding::Json);
         let service = |n| format!("s{round}.{c}.{n}.{}", "x".repeat(150));
         let serve = |n| json!({"op": "serve", "service": service(n), "about": about});
         rejections += count_rejections(&mut client, (0..100).map(serve));
         client
     });
-    (hogs.collect(), rejections)
+    (attackers.collect(), rejections)
 }
 
 /// Subscribers that stop reading.
-fn queues(hub: &Hub, round: usize) -> (Vec<Client>, usize) {
-    let mut hogs: Vec<Client> = (0..40).map(|_| hub.client(Encoding::Json)).collect();
-    for (c, hog) in hogs.iter_mut().enumerate() {
-        hog.socket().shrink_receive_buffer();
-        hog.call(&format!("subscribe queue.{round}.{c}")).ok();
+fn fill_output_queues(hub: &Hub, round: usize) -> (Vec<Client>, usize) {
+    let mut attackers: Vec<Client> = (0..40).map(|_| hub.client(Encoding::Json)).collect();
+    for (c, attacker) in attackers.iter_mut().enumerate() {
+        attacker.socket().shrink_receive_buffer();
+        attacker.call(&format!("subscribe queue.{round}.{c}")).ok();
     }
     let payload = "x".repeat(60_000);
     let publish = |n| json!({"op": "publish", "channel": format!("queue.{round}.{}", n % 40), "data": payload});
     let rejections = count_rejections(&mut hub.client(Encoding::Json), (0..5_000).map(publish));
-    (hogs, rejections)
+    (attackers, rejections)
 }
 
 /// Incomplete frames.
-fn frames(hub: &Hub, _: usize) -> (Vec<Client>, usize) {
+fn send_incomplete_frames(hub: &Hub, _: usize) -> (Vec<Client>, usize) {
     let start = [&[0, 15, 255, 255][..], &vec![b' '; 900_000]].concat();
-    let hogs = (0..100).map(|_| {
+    let attackers = (0..100).map(|_| {
         let mut client = hub.client(Encoding::Frame);
         let _ = client.socket().try_send(&start);
         client
     });
-    (hogs.collect(), 0)
+    (attackers.collect(), 0)
 }
 
-fn requests(hub: &Hub, round: usize) -> (Vec<Client>, usize) {
+fn hoard_pending_requests(hub: &Hub, round: usize) -> (Vec<Client>, usize) {
     let mut provider = hub.client(Encoding::Json);
     provider.call(&format!("serve pit{round}")).ok();
     let mut stream = provider.socket().stream().try_clone().unwrap();
     std::thread::spawn(move || std::io::copy(&mut stream, &mut std::io::sink()));
     let mut rejections = 0;
-    let mut hogs: Vec<Client> = (0..20).map(|_| hub.client(Encoding::Json)).collect();
+    let mut attackers: Vec<Client> = (0..20).map(|_| hub.client(Encoding::Json)).collect();
     let (service, payload) = (format!("pit{round}"), "x".repeat(100_000));
     let request =
         json!({"op": "request", "service": service, "data": payload, "timeout_ms": 600_000});
-    for hog in &mut hogs {
-        rejections += count_rejections(hog, std::iter::repeat_n(request.clone(), 90));
+    for attacker in &mut attackers {
+        rejections += count_rejections(attacker, std::iter::repeat_n(request.clone(), 90));
     }
-    hogs.push(provider);
-    (hogs, rejections)
+    attackers.push(provider);
+    (attackers, rejections)
 }
 
 /// Channels with history, and patterns that match all of them.
-fn channels(hub: &Hub, round: usize) -> (Vec<Client>, usize) {
+fn hoard_channels(hub: &Hub, round: usize) -> (Vec<Client>, usize) {
     let mut reader = hub.client(Encoding::Json);
     let token = |bits: usize, t: usize| {
         if bits >> t & 1 == 1 { "*." } else { "a." }
@@ -131,13 +131,13 @@ fn combined_load_respects_memory_limit_and_is_released() {
     let hub = hub::builder()
         .args(["--max-memory", &LIMIT.to_string(), "--max-clients", "5000"])
         .start();
-    let hogs: &[(&str, Hog)] = &[
-        ("patterns", patterns),
-        ("services", services),
-        ("queues", queues),
-        ("frames", frames),
-        ("requests", requests),
-        ("channels", channels),
+    let attacks: &[(&str, Attack)] = &[
+        ("patterns", hoard_patterns),
+        ("services", hoard_services),
+        ("queues", fill_output_queues),
+        ("frames", send_incomplete_frames),
+        ("requests", hoard_pending_requests),
+        ("channels", hoard_channels),
     ];
 
     let before = hub.stat("memory_bytes");
@@ -145,8 +145,8 @@ fn combined_load_respects_memory_limit_and_is_released() {
     let (mut attackers, mut rejections) = (Vec::new(), 0);
     // The second round starts with the memory already full.
     for round in 0..2 {
-        for (name, hog) in hogs {
-            let (clients, rejected) = hog(&hub, round);
+        for (name, attack) in attacks {
+            let (clients, rejected) = attack(&hub, round);
             attackers.extend(clients);
             rejections += rejected;
             let (used, peak) = (
@@ -172,7 +172,7 @@ fn combined_load_respects_memory_limit_and_is_released() {
         (hub.stat("memory_bytes") < before + MEMORY_SLACK).then_some(())
     });
     assert_eq!(
-        patterns(&hub, 9).1,
+        hoard_patterns(&hub, 9).1,
         0,
         "rejected although memory was released"
     );

@@ -212,10 +212,10 @@ fn login_throttling_uses_forwarded_address() {
     let mut admin = hub.operator();
     admin.call("account add ann role=admin battery-staple").ok();
     // `ann:battery-staple` and `ann:wrong`.
-    let (right, wrong) = ("YW5uOmJhdHRlcnktc3RhcGxl", "YW5uOndyb25n");
+    let (valid, invalid) = ("YW5uOmJhdHRlcnktc3RhcGxl", "YW5uOndyb25n");
     fastrand::seed(1);
-    let publish_from = |ip: &str, secret: &str| {
-        let login = format!("Authorization: Basic {secret}");
+    let publish_from = |ip: &str, credentials: &str| {
+        let login = format!("Authorization: Basic {credentials}");
         // Values forged by the client precede the one that the proxy appends.
         let forwarded = [
             &*format!("X-Forwarded-For: {}", fastrand::u32(..)),
@@ -229,10 +229,10 @@ fn login_throttling_uses_forwarded_address() {
         .status
     };
     let throttled = (0..50)
-        .map(|_| publish_from("192.0.2.1", wrong))
+        .map(|_| publish_from("192.0.2.1", invalid))
         .find(|status| *status != 401);
     assert_eq!(throttled, Some(429));
-    assert_eq!(publish_from("192.0.2.2", right), 200);
+    assert_eq!(publish_from("192.0.2.2", valid), 200);
     admin.call("ban 192.0.2.2").ok();
-    assert_eq!(publish_from("192.0.2.2", right), 403);
+    assert_eq!(publish_from("192.0.2.2", valid), 403);
 }

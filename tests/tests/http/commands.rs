@@ -41,9 +41,9 @@ fn arguments_come_from_query_or_json_body() {
 }
 
 #[test]
-fn invalid_command_is_rejected_with_hint() {
+fn invalid_command_is_rejected_with_explanation() {
     let hub = Hub::start();
-    for (request_line, body, code, hint) in [
+    for (request_line, body, code, expected_text) in [
         ("GET /v1/nonsense", "", 40401, "openapi.json"),
         ("GET /v1/subscribe", "", 40000, "/v1/connect"),
         ("GET /v1/publish?channel=ops&data=x", "", 40500, "POST"),
@@ -62,7 +62,10 @@ fn invalid_command_is_rejected_with_hint() {
     ] {
         let response = hub.http(request_line, &[], body);
         assert_eq!(response.code(), code, "{request_line}: {response:?}");
-        assert!(response.body.contains(hint), "{request_line}: {response:?}");
+        assert!(
+            response.body.contains(expected_text),
+            "{request_line}: {response:?}"
+        );
     }
 }
 
@@ -73,20 +76,20 @@ fn pipelined_request_waits_for_previous_response() {
     provider.call("serve slow").ok();
     let mut socket = hub.socket();
     let body = r#"{"service":"slow","data":1}"#;
-    let head = format!(
+    let slow_request = format!(
         "POST /v1/request HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n{body}",
         body.len()
     );
     socket.send(format!(
-        "{head}GET /v1/ping HTTP/1.1\r\nHost: localhost\r\n\r\n"
+        "{slow_request}GET /v1/ping HTTP/1.1\r\nHost: localhost\r\n\r\n"
     ));
-    let request = provider
+    let request_id = provider
         .event()
         .get("request_id")
         .as_str()
         .expect("an id")
         .to_owned();
-    provider.call(&format!("respond {request} done")).ok();
+    provider.call(&format!("respond {request_id} done")).ok();
     assert_eq!(
         hubbub_tests::client::http::read(&mut socket).ok(),
         json!({"data": "done"})

@@ -127,13 +127,13 @@ fn pipelined_responses_do_not_wait_for_incomplete_request() {
     };
     let upgrade = "GET /ops/ws HTTP/1.1\r\nHost: localhost\r\nUpgrade: websocket\r\nSec-WebSocket-Key: \
          a\r\n\r\n";
-    for (last, status) in [
+    for (trailing_input, status) in [
         ("POST /ops HT", None),
         (upgrade, Some(101)),
         ("\0\r\n\r\n", Some(400)),
     ] {
         let mut socket = hub.socket();
-        socket.send((0..300).map(post).collect::<String>() + last);
+        socket.send((0..300).map(post).collect::<String>() + trailing_input);
         for n in 0..300 {
             assert_eq!(http::read(&mut socket).ok()["message"], format!("{n:03}"));
         }

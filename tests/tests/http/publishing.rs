@@ -11,8 +11,8 @@ fn publish_reaches_every_kind_of_subscriber() {
     let mut json_client = hub.named(Encoding::Json, "bob");
     text_client.call("subscribe ops").ok();
     json_client.call("subscribe ops").ok();
-    let mut lines = hub.stream("/ops/json", &[]);
-    lines.expect_line();
+    let mut stream = hub.stream("/ops/json", &[]);
+    stream.expect_line();
 
     let reply = hub
         .http(
@@ -60,7 +60,7 @@ fn publish_reaches_every_kind_of_subscriber() {
         event.get("headers"),
         &json!({"title": "db1", "priority": "4", "tags": "warning, disk"})
     );
-    let line: serde_json::Value = serde_json::from_str(&lines.expect_line()).expect("JSON");
+    let line: serde_json::Value = serde_json::from_str(&stream.expect_line()).expect("JSON");
     assert_eq!(line, reply, "the stream event must equal the response");
 }
 
@@ -108,7 +108,7 @@ fn message_comes_from_body_header_query_or_json() {
         );
     }
     // Some libraries split the fields between headers and the JSON body.
-    let both = hub
+    let published = hub
         .http(
             "POST /",
             &["X-Priority: 5", "X-Title: no"],
@@ -116,7 +116,7 @@ fn message_comes_from_body_header_query_or_json() {
         )
         .ok();
     assert_eq!(
-        (&both["priority"], &both["title"]),
+        (&published["priority"], &published["title"]),
         (&json!(5), &json!("yes"))
     );
 }
@@ -201,18 +201,18 @@ fn connection_serves_consecutive_requests() {
 #[test]
 fn messages_can_be_scheduled_deleted_and_cleared() {
     let hub = Hub::start();
-    let mut lines = hub.stream("/ops/json", &[]);
-    lines.expect_line();
+    let mut stream = hub.stream("/ops/json", &[]);
+    stream.expect_line();
     let mut next =
-        || serde_json::from_str::<serde_json::Value>(&lines.expect_line()).expect("JSON");
+        || serde_json::from_str::<serde_json::Value>(&stream.expect_line()).expect("JSON");
 
     let now = hub.http("PUT /other", &[], "").ok()["time"]
         .as_u64()
         .expect("a time");
-    let later = hub.http("PUT /ops", &["In: 2h", "Title: soon"], "hi").ok();
+    let scheduled = hub.http("PUT /ops", &["In: 2h", "Title: soon"], "hi").ok();
     assert!(
-        later["time"].as_u64().expect("a time") >= now + 7200 && later["title"] == "soon",
-        "{later}"
+        scheduled["time"].as_u64().expect("a time") >= now + 7200 && scheduled["title"] == "soon",
+        "{scheduled}"
     );
     let at = format!("At: {}", now + 3600);
     assert_eq!(hub.http("PUT /ops", &[&at], "hi").ok()["time"], now + 3600);
@@ -220,7 +220,7 @@ fn messages_can_be_scheduled_deleted_and_cleared() {
         .ok();
     assert_eq!(hub.client(Encoding::Text).call("schedules").rows().len(), 3);
 
-    let id = later["id"].as_str().expect("an id");
+    let id = scheduled["id"].as_str().expect("an id");
     let deleted = hub.http(&format!("DELETE /ops/{id}"), &[], "").ok();
     assert_eq!(
         (&deleted["event"], &deleted["sequence_id"]),
@@ -271,14 +271,14 @@ fn matrix_pushes_and_webhook_templates_are_supported() {
         json!({"unifiedpush": {"gateway": "matrix"}})
     );
     let notify = |key: &str| json!({"notification": {"devices": [{"pushkey": key}]}}).to_string();
-    let mut lines = hub.stream("/upAbc/json", &[]);
-    lines.expect_line();
+    let mut stream = hub.stream("/upAbc/json", &[]);
+    stream.expect_line();
     let body = notify("http://localhost:7411/upAbc?up=1");
     assert_eq!(
         hub.http(&format!("POST {push}"), &[], &body).ok()["rejected"],
         json!([])
     );
-    let message: serde_json::Value = serde_json::from_str(&lines.expect_line()).expect("JSON");
+    let message: serde_json::Value = serde_json::from_str(&stream.expect_line()).expect("JSON");
     assert_eq!(message["message"], body);
     let other = "https://elsewhere.example/upAbc";
     assert_eq!(

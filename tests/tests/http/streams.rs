@@ -3,12 +3,12 @@
 use hubbub_tests::{Encoding, Hub, Socket};
 use serde_json::{Value, json};
 
-fn next_event(lines: &mut Socket) -> Value {
-    serde_json::from_str(&lines.expect_line()).expect("JSON")
+fn next_event(stream: &mut Socket) -> Value {
+    serde_json::from_str(&stream.expect_line()).expect("JSON")
 }
 
-fn remaining_messages(lines: &mut Socket) -> Vec<String> {
-    let rest = lines.read_lines_to_end();
+fn remaining_messages(stream: &mut Socket) -> Vec<String> {
+    let rest = stream.read_lines_to_end();
     let messages = rest
         .iter()
         .map(|line| serde_json::from_str::<Value>(line).expect("JSON"));
@@ -20,39 +20,39 @@ fn remaining_messages(lines: &mut Socket) -> Vec<String> {
 #[test]
 fn json_sse_and_raw_streams_have_expected_format() {
     let hub = Hub::start();
-    let [mut lines, mut events, mut raw] =
+    let [mut stream, mut sse, mut raw] =
         ["json", "sse", "raw"].map(|kind| hub.stream(&format!("/a,b/{kind}"), &[]));
-    let open = next_event(&mut lines);
+    let open = next_event(&mut stream);
     assert_eq!(
         (&open["event"], &open["topic"]),
         (&json!("open"), &json!("a,b"))
     );
     assert!(
-        events.expect_line().starts_with("id: "),
+        sse.expect_line().starts_with("id: "),
         "expected a cursor to resume from"
     );
-    assert_eq!(events.expect_line(), "event: open");
-    assert!(events.expect_line().starts_with("data: {"));
+    assert_eq!(sse.expect_line(), "event: open");
+    assert!(sse.expect_line().starts_with("data: {"));
     assert_eq!(
-        (events.expect_line(), raw.expect_line()),
+        (sse.expect_line(), raw.expect_line()),
         (String::new(), String::new())
     );
 
     hub.client(Encoding::Text).call("publish b two  words").ok();
-    let message = next_event(&mut lines);
+    let message = next_event(&mut stream);
     assert_eq!(
         (&message["topic"], &message["message"]),
         (&json!("b"), &json!("two  words"))
     );
     let id = message["id"].as_str().expect("an id");
-    assert_eq!(events.expect_line(), format!("id: {id}"));
-    let data = events.expect_line();
+    assert_eq!(sse.expect_line(), format!("id: {id}"));
+    let data = sse.expect_line();
     assert_eq!(
         serde_json::from_str::<Value>(&data["data: ".len()..]).expect("JSON"),
         message
     );
     assert_eq!(
-        (events.expect_line(), raw.expect_line()),
+        (sse.expect_line(), raw.expect_line()),
         (String::new(), "two  words".to_owned())
     );
 }
@@ -72,22 +72,32 @@ fn stream_resumes_after_last_received_message() {
     }
 
     // An id is a valid cursor for all topics, not only the one it was published to.
-    let after = |since: &str| {
+    let messages_since = |since: &str| {
         remaining_messages(&mut hub.stream(&format!("/a,b/json?poll=1&since={since}"), &[]))
     };
-    assert_eq!(after(&ids[2]), ["3", "4", "5"]);
-    assert_eq!(after("all"), ["0", "1", "2", "3", "4", "5"]);
+    assert_eq!(messages_since(&ids[2]), ["3", "4", "5"]);
+    assert_eq!(messages_since("all"), ["0", "1", "2", "3", "4", "5"]);
     assert_eq!(
-        (after("10m").len(), after("latest")),
+        (messages_since("10m").len(), messages_since("latest")),
         (6, vec!["4".to_owned(), "5".to_owned()])
     );
-    assert_eq!(after("zzzzzzzzzzzz").len(), 6, "an id from another server");
-    assert_eq!((after("none").len(), after("4000000000").len()), (0, 0));
+    assert_eq!(
+        messages_since("zzzzzzzzzzzz").len(),
+        6,
+        "an id from another server"
+    );
+    assert_eq!(
+        (
+            messages_since("none").len(),
+            messages_since("4000000000").len()
+        ),
+        (0, 0)
+    );
 
     let last = format!("Last-Event-ID: {}", ids[4]);
-    let mut events = hub.stream("/a,b/sse", &[&last]);
+    let mut sse = hub.stream("/a,b/sse", &[&last]);
     let mut next_id = || {
-        std::iter::repeat_with(|| events.expect_line())
+        std::iter::repeat_with(|| sse.expect_line())
             .find_map(|line| Some(line.strip_prefix("id: ")?.to_owned()))
     };
     assert_eq!(
@@ -95,7 +105,7 @@ fn stream_resumes_after_last_received_message() {
         [Some(ids[4].clone()), Some(ids[5].clone())]
     );
     hub.http("PUT /a", &[], "live").ok();
-    let line = std::iter::repeat_with(|| events.expect_line()).find(|line| line.contains("live"));
+    let line = std::iter::repeat_with(|| sse.expect_line()).find(|line| line.contains("live"));
     assert!(line.is_some());
 }
 
@@ -171,10 +181,10 @@ fn unauthorized_stream_gets_error_status() {
         hub.http("GET /v1/account", &[ann], "").ok()["username"],
         "ann"
     );
-    let mut lines = hub.stream("/ops/json", &[ann]);
-    next_event(&mut lines);
+    let mut stream = hub.stream("/ops/json", &[ann]);
+    next_event(&mut stream);
     admin.call("publish ops for ann").ok();
-    assert_eq!(next_event(&mut lines)["message"], "for ann");
+    assert_eq!(next_event(&mut stream)["message"], "for ann");
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 /// Returns a command that runs the Python script at `path`, which drives Chromium.
-fn browser(path: &Path) -> Option<Command> {
+fn browser_script(path: &Path) -> Option<Command> {
     let chromium = program("chromium")?;
     let mut python = program("python/bin/python")?;
     python
@@ -28,13 +28,13 @@ fn collect_lines(mut program: Program) -> Vec<String> {
 /// read, and the payloads that it published.
 fn run_attack_page<const N: usize>(args: [&str; N]) -> Option<(Vec<String>, Vec<String>)> {
     let hub = Hub::with(args);
-    let mut chromium = browser(&script("evil_page.py"))?;
+    let mut chromium = browser_script(&script("evil_page.py"))?;
     chromium.arg(hub.addr().port().to_string());
     hub.http("PUT /ops", &[], "secret").ok();
     let mut bob = hub.client(Encoding::Json);
     bob.call("subscribe >").ok();
 
-    let read = collect_lines(Program::start(chromium));
+    let output = collect_lines(Program::start(chromium));
     bob.call("publish ops end").ok();
     let texts = std::iter::from_fn(|| {
         Some(
@@ -46,16 +46,16 @@ fn run_attack_page<const N: usize>(args: [&str; N]) -> Option<(Vec<String>, Vec<
                 .to_owned(),
         )
     });
-    Some((read, texts.take_while(|text| text != "end").collect()))
+    Some((output, texts.take_while(|text| text != "end").collect()))
 }
 
 #[test]
 fn cross_origin_page_can_neither_read_nor_write() {
-    let Some((read, written)) = run_attack_page([]) else {
+    let Some((output, published)) = run_attack_page([]) else {
         return;
     };
     assert_eq!(
-        (read, written),
+        (output, published),
         (
             ["other-site", "other-port", "rebinder"]
                 .map(str::to_owned)
@@ -66,19 +66,20 @@ fn cross_origin_page_can_neither_read_nor_write() {
 
     // As a control, the same attacks succeed once the origin is allowed. Requests for images,
     // scripts and frames carry no `Origin` header, so they are still rejected.
-    let (read, mut written) = run_attack_page(["--allow-origin", "*,http://evil.example"]).unwrap();
-    assert_eq!(read.len(), 3 * (1 + 4), "{read:?}");
-    written.sort();
+    let (output, mut published) =
+        run_attack_page(["--allow-origin", "*,http://evil.example"]).unwrap();
+    assert_eq!(output.len(), 3 * (1 + 4), "{output:?}");
+    published.sort();
     let methods = ["command", "fetch", "form", "json", "no-cors", "websocket"];
     let expected = ["other-port", "other-site", "rebinder"]
         .map(|origin| methods.map(|method| format!("{origin} {method}")));
-    assert_eq!(written, expected.concat());
+    assert_eq!(published, expected.concat());
 }
 
 #[test]
 fn web_client_works_in_browser() {
     let hub = Hub::start();
-    let Some(mut chromium) = browser(&script("../web/browser.py")) else {
+    let Some(mut chromium) = browser_script(&script("../web/browser.py")) else {
         return;
     };
     chromium.arg(url(&hub, ""));
@@ -89,7 +90,7 @@ fn web_client_works_in_browser() {
 #[test]
 fn hostile_message_cannot_break_or_control_web_client() {
     let hub = Hub::start();
-    let Some(mut chromium) = browser(&script("../web/hostile.py")) else {
+    let Some(mut chromium) = browser_script(&script("../web/hostile.py")) else {
         return;
     };
     chromium.arg(url(&hub, ""));
@@ -99,7 +100,7 @@ fn hostile_message_cannot_break_or_control_web_client() {
 #[test]
 fn web_client_handles_login_and_revocation() {
     let hub = Hub::start();
-    let Some(mut chromium) = browser(&script("../web/sessions.py")) else {
+    let Some(mut chromium) = browser_script(&script("../web/sessions.py")) else {
         return;
     };
     chromium.args([url(&hub, ""), hub.token()]);
@@ -110,7 +111,7 @@ fn web_client_handles_login_and_revocation() {
 fn new_user_selects_channel_and_changes_password() {
     let (hub, _) = hub_with_accounts();
     hub.operator().call("create ops Release day").ok();
-    let Some(mut chromium) = browser(&script("../web/member.py")) else {
+    let Some(mut chromium) = browser_script(&script("../web/member.py")) else {
         return;
     };
     chromium.args([&url(&hub, ""), "ann", "correct-horse"]);

@@ -219,8 +219,8 @@ fn ios_app_fetches_single_message_by_id() {
 #[test]
 fn stream_never_contains_empty_line() {
     let hub = Hub::start();
-    let mut high = hub.stream("/ops/json?priority=5", &[]);
-    assert_eq!(next_event(&mut high)["event"], "open");
+    let mut urgent_stream = hub.stream("/ops/json?priority=5", &[]);
+    assert_eq!(next_event(&mut urgent_stream)["event"], "open");
     for (request_line, headers, body) in [
         ("PUT /ops", &[][..], "not urgent"),
         ("PUT /ops/door", &[], "two\n\nlines\n"),
@@ -233,7 +233,7 @@ fn stream_never_contains_empty_line() {
     hub.client(Encoding::Json)
         .call("publish ops {\"build\": 512}")
         .ok();
-    assert_eq!(next_event(&mut high)["message"], "triggered");
+    assert_eq!(next_event(&mut urgent_stream)["message"], "triggered");
     let events: Vec<Value> = poll(&hub, "/ops/json?poll=1")
         .iter()
         .map(|event| event["event"].clone())

@@ -32,8 +32,8 @@ fn apprise_sends_notification_and_attachment() {
     let log = dir.path().join("df.txt");
     std::fs::write(&log, "/dev/sda1 100%\n").unwrap();
     let target = format!("{}/ops?priority=high&tags=warning,disk", hub.addr());
-    for file in [&[][..], &["--attach", log.to_str().unwrap()]] {
-        let Some(sent) = apprise(&target, &[&["--title", "Küche"], file].concat()) else {
+    for attach_args in [&[][..], &["--attach", log.to_str().unwrap()]] {
+        let Some(sent) = apprise(&target, &[&["--title", "Küche"], attach_args].concat()) else {
             return;
         };
         sent.ok();
@@ -48,7 +48,7 @@ fn apprise_sends_notification_and_attachment() {
         );
         assert_eq!(
             message["attachment"]["name"],
-            if file.is_empty() {
+            if attach_args.is_empty() {
                 json!(null)
             } else {
                 json!("df.txt")
@@ -94,22 +94,22 @@ messages 4
 ";
 
     let hub = Hub::start();
-    let Some(home) = python("home_assistant.py", &[&url(&hub, "")]) else {
+    let Some(script) = python("home_assistant.py", &[&url(&hub, "")]) else {
         return;
     };
     assert_eq!(
-        home.finish().ok(),
+        script.finish().ok(),
         format!("account * anonymous\n{open}{rest}")
     );
 
     let (hub, _) = hub_with_accounts();
-    let home = python(
+    let script = python(
         "home_assistant.py",
         &[&url(&hub, ""), "ann", "correct-horse"],
     )
     .unwrap();
     assert_eq!(
-        home.finish().ok(),
+        script.finish().ok(),
         format!("account ann user\nwith a token ann\n{open}{rest}")
     );
     for (login, error) in [

@@ -132,9 +132,9 @@ fn service_row(hub: &Hub, service: &str) -> String {
 }
 
 /// A request that takes on the order of 100 ms.
-const HEAVY: &str = r#"{"fibonacci": 1000000}"#;
-/// Number of digits in the response to [`HEAVY`].
-const HEAVY_DIGITS: usize = 208_988;
+const SLOW_REQUEST: &str = r#"{"fibonacci": 1000000}"#;
+/// Number of digits in the response to [`SLOW_REQUEST`].
+const SLOW_RESPONSE_DIGITS: usize = 208_988;
 
 #[test]
 fn disconnect_cancels_pending_request() {
@@ -179,9 +179,9 @@ fn half_closed_client_receives_response() {
 #[test]
 fn concurrent_requests_are_all_served_fairly() {
     let hub = super::with_legacy_options("blob", &["--workers", "1"]);
-    let mut heavy: Vec<Socket> = (0..60).map(|_| hub.legacy("blob")).collect();
-    for socket in &mut heavy {
-        socket.send(framed(HEAVY));
+    let mut slow_clients: Vec<Socket> = (0..60).map(|_| hub.legacy("blob")).collect();
+    for socket in &mut slow_clients {
+        socket.send(framed(SLOW_REQUEST));
     }
     wait::until("the requests to be queued", || {
         (hub.stat("requests_open") > 40).then_some(())
@@ -192,9 +192,9 @@ fn concurrent_requests_are_all_served_fairly() {
         "[4294967291, 4294967291]"
     );
     assert!(hub.stat("requests_open") > 10);
-    for mut socket in heavy {
+    for mut socket in slow_clients {
         socket.timeout = Duration::from_secs(60);
-        assert_eq!(socket.read_to_end().len(), 4 + HEAVY_DIGITS);
+        assert_eq!(socket.read_to_end().len(), 4 + SLOW_RESPONSE_DIGITS);
     }
 }
 
@@ -264,17 +264,21 @@ fn oversized_request_is_rejected_before_body_arrives() {
 fn blob_clients_appear_in_client_list() {
     let hub = super::with_legacy("blob");
     let (mut ann, mut blob) = (hub.client(Encoding::Json), hub.legacy("blob"));
-    let list = |ann: &mut hubbub_tests::Client, state: &str| {
+    let find_blob_client = |ann: &mut hubbub_tests::Client, state: &str| {
         let reply = ann.call_json(serde_json::json!({"op": "clients", "state": state}));
-        let all = reply.json()["clients"].as_array().unwrap().clone();
-        all.into_iter().find(|client| client["encoding"] == "blob")
+        let clients = reply.json()["clients"].as_array().unwrap().clone();
+        clients
+            .into_iter()
+            .find(|client| client["encoding"] == "blob")
     };
-    let open = wait::until("the client to be listed as open", || list(&mut ann, "open"));
+    let open = wait::until("the client to be listed as open", || {
+        find_blob_client(&mut ann, "open")
+    });
     assert_eq!(open["port"], blob.local_addr().port());
     blob.send("{}");
     blob.read_to_end();
     let closed = wait::until("the client to be listed as closed", || {
-        list(&mut ann, "closed")
+        find_blob_client(&mut ann, "closed")
     });
     assert_eq!(
         (&closed["client_id"], &closed["reason"]),
@@ -304,15 +308,15 @@ fn drain_closes_listener_and_finishes_pending_requests() {
         "--drain-deadline",
         "60s",
     ]);
-    let mut blob = hub.legacy("blob");
-    blob.send(b"\x0e\0");
+    let mut incomplete = hub.legacy("blob");
+    incomplete.send(b"\x0e\0");
     let addr = hub.legacy_addr("blob");
 
     // An accepted request still completes, even when it is queued behind another client's work.
     let mut other = hub.socket();
     other.send("request fibonacci 1000000\n".repeat(20));
     let mut pending = hub.legacy("blob");
-    pending.send(framed(HEAVY));
+    pending.send(framed(SLOW_REQUEST));
     wait::until("the request to be accepted", || {
         service_row(&hub, "fibonacci")
             .contains("requests=21")
@@ -321,16 +325,16 @@ fn drain_closes_listener_and_finishes_pending_requests() {
 
     hub.terminate();
     assert_eq!(
-        String::from_utf8_lossy(&blob.read_to_end()),
+        String::from_utf8_lossy(&incomplete.read_to_end()),
         "\x1f\0\0\0{\"error\": \"server is stopping\"}"
     );
     let response = pending.read_to_end();
     assert_eq!(
         (response.len(), response.last()),
-        (4 + HEAVY_DIGITS, Some(&b'5')),
+        (4 + SLOW_RESPONSE_DIGITS, Some(&b'5')),
         "expected F(1000000) and nothing else"
     );
-    drop((blob, pending, other));
+    drop((incomplete, pending, other));
     assert!(hub.wait_exit_within(Duration::from_secs(60)).success());
     assert!(Socket::try_connect(addr).is_err());
 }

@@ -63,11 +63,11 @@ fn blob_client_logs_requests_and_responses() {
         r#"Sent 17 bytes: {"fibonacci": 12}"#,
         "Received 3 bytes: 144",
     ];
-    for bare in [&["--check"][..], &["--check", "--bare"]] {
+    for args in [&["--check"][..], &["--check", "--bare"]] {
         assert_eq!(
-            strip_timestamps(run("blob_client.py", hub.legacy_addr("blob"), bare).ok()),
+            strip_timestamps(run("blob_client.py", hub.legacy_addr("blob"), args).ok()),
             expected,
-            "{bare:?}"
+            "{args:?}"
         );
     }
 }
@@ -231,9 +231,9 @@ fn fleet_clients_appear_in_report() {
         )
     };
     // Keeps the run open until the other clients have started.
-    let mut holder = hub.legacy("fleet");
-    holder.send("get_cid\n");
-    assert_eq!(holder.expect_line(), "set_cid:100");
+    let mut placeholder = hub.legacy("fleet");
+    placeholder.send("get_cid\n");
+    assert_eq!(placeholder.expect_line(), "set_cid:100");
     let mut quick = client("2", "1", "3");
     assert_eq!(
         [quick.expect_line(), quick.expect_line()],
@@ -253,14 +253,14 @@ fn fleet_clients_appear_in_report() {
     while killed.expect_line() != "> file_roll" {}
     killed.process().signal(Signal::KILL);
 
-    let mut rolled = Vec::new();
+    let mut file_rolls = Vec::new();
     for client in [quick, large] {
         let finished = client.finish();
         let count = |line: &str| {
             finished
                 .ok()
                 .lines()
-                .filter(|l| l.starts_with(line))
+                .filter(|output_line| output_line.starts_with(line))
                 .count()
         };
         assert!(
@@ -268,10 +268,10 @@ fn fleet_clients_appear_in_report() {
             "{finished:?}"
         );
         assert_eq!((count("< run_tests"), count("> done")), (1, 1));
-        rolled.push(count("> file_roll") as u64);
+        file_rolls.push(count("> file_roll") as u64);
     }
-    holder.send("done\n");
-    assert_eq!(holder.read_to_end(), b"");
+    placeholder.send("done\n");
+    assert_eq!(placeholder.read_to_end(), b"");
     let mut report: Report = wait::until("the report of the run", || {
         let files = std::fs::read_dir(hub.data_dir().join("fleet")).ok()?;
         let path = files
@@ -302,7 +302,7 @@ fn fleet_clients_appear_in_report() {
             (Some(1.0), Some(1.0))
         ]
     );
-    for (client, rolled) in report.clients.iter().zip(rolled) {
+    for (client, file_rolls) in report.clients.iter().zip(file_rolls) {
         // The hub measures from when it reads `start`, which may be late.
         assert!(client.ran_s > 1.0, "{client:?}");
         assert!(
@@ -310,7 +310,7 @@ fn fleet_clients_appear_in_report() {
                 && client.memory_percent.is_some_and(|memory| memory > 0.0),
             "{client:?}"
         );
-        assert_eq!(client.files, rolled, "{client:?}");
+        assert_eq!(client.files, file_rolls, "{client:?}");
     }
     run("fleet_client.py", ClosedPort::reserve().addr(), &[]).failed(2);
     run(
@@ -322,19 +322,19 @@ fn fleet_clients_appear_in_report() {
 }
 
 #[test]
-fn persistent_client_works_in_both_forms() {
+fn persistent_client_works_with_plain_json_and_jsonpickle() {
     if !has_python() {
         return;
     }
     let hub = Hub::start();
     let pid = hub.process().0;
-    for form in [&[][..], &["--pickle"]] {
-        let finished = run("persistent_client.py", hub.addr(), form);
+    for format_flags in [&[][..], &["--pickle"]] {
+        let finished = run("persistent_client.py", hub.addr(), format_flags);
         let lines: Vec<&str> = finished.ok().lines().collect();
         assert_eq!(
             lines[..2],
             [&*format!("open: OK, process {pid}"), "ping"],
-            "{form:?}"
+            "{format_flags:?}"
         );
         assert!(lines[2].starts_with("uuid: "), "{lines:?}");
         let normalized = lines[3]
@@ -356,26 +356,26 @@ fn persistent_client_receives_documented_errors() {
         return;
     }
     let hub = Hub::start();
-    for form in [&["--keep-going"][..], &["--keep-going", "--pickle"]] {
-        let args = |args: &[&'static str]| [form, args].concat();
+    for format_flags in [&["--keep-going"][..], &["--keep-going", "--pickle"]] {
+        let args = |args: &[&'static str]| [format_flags, args].concat();
         // If the first message is not an open, the server rejects it and closes the connection.
-        let early = run(
+        let before_open = run(
             "persistent_client.py",
             hub.addr(),
             &args(&["ping", "until-closed"]),
         );
         assert!(
-            early
+            before_open
                 .stdout
                 .starts_with("rejected: 400: Invalid open request: "),
-            "{early:?}"
+            "{before_open:?}"
         );
-        let late = run(
+        let after_open = run(
             "persistent_client.py",
             hub.addr(),
             &args(&["open", "ask:nobody=1", "ask:echo=[1]", "close"]),
         );
-        let lines: Vec<&str> = late.ok().lines().collect();
+        let lines: Vec<&str> = after_open.ok().lines().collect();
         assert!(lines[1].starts_with("rejected: "), "{lines:?}");
         assert_eq!(
             lines[2..],
@@ -401,11 +401,11 @@ fn persistent_connection_times_out_unless_pinged() {
         return;
     }
     let hub = Hub::with(["--persistent-timeout", "3s"]);
-    for form in [
+    for format_flags in [
         &["--ping-every", "0.5"][..],
         &["--ping-every", "0.5", "--pickle"],
     ] {
-        let idle = [form, &["open", "idle=7", "uuid=x", "close"]].concat();
+        let idle = [format_flags, &["open", "idle=7", "uuid=x", "close"]].concat();
         let lines: Vec<String> = run("persistent_client.py", hub.addr(), &idle)
             .ok()
             .lines()
@@ -415,7 +415,7 @@ fn persistent_connection_times_out_unless_pinged() {
             lines[1].starts_with("idle: ") && lines[3] == "close",
             "{lines:?}"
         );
-        let silent = [form, &["open", "until-closed"]].concat();
+        let silent = [format_flags, &["open", "until-closed"]].concat();
         assert!(
             run("persistent_client.py", hub.addr(), &silent)
                 .ok()
@@ -429,9 +429,9 @@ fn loopback_client_shuts_down_server_when_allowed() {
     if !has_python() {
         return;
     }
-    for form in [&[][..], &["--pickle"]] {
+    for format_flags in [&[][..], &["--pickle"]] {
         let mut hub = Hub::with(["--allow-shutdown"]);
-        let args = [form, &["open", "uuid=x", "shutdown"]].concat();
+        let args = [format_flags, &["open", "uuid=x", "shutdown"]].concat();
         assert!(
             run("persistent_client.py", hub.addr(), &args)
                 .ok()
@@ -454,11 +454,15 @@ fn external_worker_overrides_built_in_normalize() {
         return;
     }
     let hub = Hub::start();
-    let normalize = |form: &[&'static str]| {
+    let normalize = |format_flags: &[&'static str]| {
         let finished = run(
             "persistent_client.py",
             hub.addr(),
-            &[form, &["open", "normalize=dr. JANE o'neill", "close"]].concat(),
+            &[
+                format_flags,
+                &["open", "normalize=dr. JANE o'neill", "close"],
+            ]
+            .concat(),
         );
         let line = finished
             .ok()
@@ -476,8 +480,8 @@ fn external_worker_overrides_built_in_normalize() {
         "expected the built-in service"
     );
     let first = worker(&hub, &["--name", "first"]);
-    for form in [&[][..], &["--pickle"]] {
-        let response = normalize(form);
+    for format_flags in [&[][..], &["--pickle"]] {
+        let response = normalize(format_flags);
         assert_eq!(
             (&response["normalized"], &response["worker"]),
             (&json!("Jane O'neill"), &json!("first"))
@@ -502,7 +506,7 @@ fn request_fails_over_when_worker_is_killed() {
         return;
     }
     let hub = Hub::start();
-    let mut holder = worker(&hub, &["--hold"]);
+    let mut unresponsive = worker(&hub, &["--hold"]);
     // Start the second worker now and connect it later, so that its startup does not count toward
     // the request timeout.
     let mut second = start(
@@ -518,7 +522,7 @@ fn request_fails_over_when_worker_is_killed() {
     );
     assert!(caller.expect_line().starts_with("open: "));
     assert_eq!(
-        holder.expect_line(),
+        unresponsive.expect_line(),
         r#"request: {"name": "mr. JOHN smith"}"#
     );
     second.feed("go\n");
@@ -528,7 +532,7 @@ fn request_fails_over_when_worker_is_killed() {
         None,
         "the request must stay with the first worker"
     );
-    holder.process().signal(Signal::KILL);
+    unresponsive.process().signal(Signal::KILL);
     assert_eq!(
         second.expect_line(),
         r#"request: {"name": "mr. JOHN smith"}"#

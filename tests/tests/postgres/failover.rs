@@ -218,10 +218,11 @@ fn caches_reload_when_promoted_replica_reuses_versions() {
     // versions collide.
     let change = |hub: &hubbub_tests::Hub, name: &str| {
         assert!(
-            Connect::default()
-                .connect(hub)
-                .publish(&format!("state/{name}"), name, true)
-                < 0x80
+            Connect::default().connect(hub).publish(
+                &format!("state/{name}"),
+                name,
+                /* retain */ true
+            ) < 0x80
         );
         let mut operator = hub.operator();
         for line in [

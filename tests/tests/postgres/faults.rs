@@ -200,14 +200,14 @@ fn server_hanging_in_transaction_releases_channel_lock() {
     let mut bob = hanging.client(Encoding::Json);
     publish_with_retry(&mut bob, "first");
 
-    let mut holder = hubbub_tests::Program::start(server.psql(&url));
-    let mut input = holder.stdin();
+    let mut lock_holder = hubbub_tests::Program::start(server.psql(&url));
+    let mut input = lock_holder.stdin();
     writeln!(
         input,
         "BEGIN; SELECT 1 FROM hubbub.channel WHERE name = 'logs.shop' FOR UPDATE;"
     )
     .unwrap();
-    holder.expect_line();
+    lock_holder.expect_line();
     bob.send_json(keyed_publish("never"));
     server.wait_for(
         &url,

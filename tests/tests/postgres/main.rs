@@ -67,10 +67,10 @@ fn publish_with_retry(client: &mut Client, text: &str) -> u64 {
 
 /// Waits until the health endpoint reports the durability level `promise`, and returns the
 /// response.
-fn wait_for_durability(hub: &Hub, promise: &str) -> Value {
+fn wait_for_durability(hub: &Hub, level: &str) -> Value {
     let health = || hub.http("GET /v1/health", &[], "").ok();
-    wait::until(promise, || {
-        Some(health()).filter(|health| health["store"]["promise"] == promise)
+    wait::until(level, || {
+        Some(health()).filter(|health| health["store"]["promise"] == level)
     })
 }
 

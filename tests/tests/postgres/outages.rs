@@ -34,7 +34,7 @@ fn allow_connections<'a>(server: &Postgres, url: &'a str, is_allowed: bool) -> &
 /// Closes all connections to the database, blocks new ones, and waits until `hub` reports the
 /// outage.
 fn start_outage(server: &Postgres, url: &str, hub: &Hub) {
-    let name = allow_connections(server, url, false);
+    let name = allow_connections(server, url, /* is_allowed */ false);
     let terminate = format!(
         "SELECT pg_terminate_backend(pid, 10000) FROM pg_stat_activity WHERE datname = '{name}'"
     );
@@ -131,7 +131,7 @@ fn live_delivery_continues_during_outage_and_durable_catches_up() {
     bob.call("publish chat live").ok();
     assert_eq!(next_texts(&subscription), ["live"]);
 
-    allow_connections(server, &url, true);
+    allow_connections(server, &url, /* is_allowed */ true);
     publish_with_retry(&mut bob, "later");
     assert_eq!(next_texts(&subscription), ["missed", "later"]);
 }

@@ -118,7 +118,7 @@ fn only_keep_none_removes_retention() {
     };
     let url = server.create_database();
     let [alpha, beta] = ["alpha", "beta"].map(|name| fresh_server(&url, name));
-    for (hub, line, rule) in [
+    for (hub, line, expected_row) in [
         (&alpha, "create o keep=1h", "t|3600000"),
         (&beta, "create o hi", "t|3600000"),
         (&alpha, "create o keep=none", "f|"),
@@ -129,7 +129,7 @@ fn only_keep_none_removes_retention() {
                 &url,
                 "SELECT kept, keep_ms FROM hubbub.channel WHERE name = 'o'"
             ),
-            rule,
+            expected_row,
             "{line}"
         );
     }

@@ -47,16 +47,16 @@ fn open_clients_are_listed_with_subscriptions(encoding: Encoding) {
 fn closed_clients_are_listed_with_reason(encoding: Encoding) {
     let hub = Hub::with(["--max-line", "500", "--max-frame", "500"]);
     let mut watcher = hub.named(Encoding::Json, "watcher");
-    let mut polite = hub.named(encoding, "polite");
-    polite.call("subscribe ops").ok();
-    polite.call("publish ops one").ok();
-    polite.call("publish ops two").ok();
-    polite.call("close").ok();
+    let mut graceful = hub.named(encoding, "polite");
+    graceful.call("subscribe ops").ok();
+    graceful.call("publish ops one").ok();
+    graceful.call("publish ops two").ok();
+    graceful.call("close").ok();
 
-    let mut clumsy = hub.named(encoding, "clumsy");
+    let mut oversized = hub.named(encoding, "clumsy");
     let long = format!("reverse {}", "x".repeat(600));
-    clumsy.send(&long);
-    clumsy.expect_close("too-large");
+    oversized.send(&long);
+    oversized.expect_close("too-large");
     drop(hub.named(encoding, "sudden"));
 
     let rows = wait::until("three closed clients", || {

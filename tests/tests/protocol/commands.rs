@@ -10,7 +10,7 @@ in_every_encoding!(
     every_command_and_alias_is_recognized,
     help_lists_commands_and_describes_one,
     common_commands_produce_expected_transcript,
-    errors_have_code_and_hint,
+    errors_have_code_and_explanation,
     command_names_ignore_case_and_leading_slash,
     reverse_preserves_grapheme_clusters,
     close_replies_then_disconnects,
@@ -223,7 +223,7 @@ fn common_commands_produce_expected_transcript(encoding: Encoding) {
     play(&Hub::start(), encoding, script);
 }
 
-fn errors_have_code_and_hint(encoding: Encoding) {
+fn errors_have_code_and_explanation(encoding: Encoding) {
     let hub = Hub::with(["--max-line", "4000"]);
     let Some(mut other) = hub.remote_client(Encoding::Json, "taken") else {
         return;
@@ -272,12 +272,12 @@ fn errors_have_code_and_hint(encoding: Encoding) {
     ];
 
     let mut failures = Vec::new();
-    for (line, code, hint) in cases {
+    for (line, code, expected_text) in cases {
         let reply = client.call(line);
         let last = reply.lines().last().unwrap();
-        if !last.starts_with(&format!("error {code}: ")) || !last.contains(hint) {
+        if !last.starts_with(&format!("error {code}: ")) || !last.contains(expected_text) {
             failures.push(format!(
-                "{}: {last}, not {code} with {hint:?}",
+                "{}: {last}, not {code} with {expected_text:?}",
                 line.chars().take(40).collect::<String>()
             ));
         }

@@ -11,7 +11,7 @@ in_every_encoding!(
     fragmented_input_is_reassembled,
     pipelined_commands_get_replies_in_order,
     commands_before_eof_are_processed,
-    command_size_limit_is_inclusive,
+    command_is_accepted_up_to_size_limit,
     invalid_utf8_is_rejected_without_disconnect,
 );
 
@@ -121,7 +121,7 @@ fn commands_before_eof_are_processed(encoding: Encoding) {
     assert_eq!(reply.json()["clients"][0]["reason"], "closed by client");
 }
 
-fn command_size_limit_is_inclusive(encoding: Encoding) {
+fn command_is_accepted_up_to_size_limit(encoding: Encoding) {
     let hub = Hub::with(["--max-line", "300", "--max-frame", "400"]);
     let limit = if encoding == Encoding::Text { 300 } else { 400 };
     let command_of_length = |length: usize| {

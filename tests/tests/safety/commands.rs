@@ -107,7 +107,7 @@ fn help_shows_two_word_aliases() {
 }
 
 #[test]
-fn both_terminals_accept_two_word_aliases() {
+fn plain_and_full_screen_terminals_accept_two_word_aliases() {
     for mode in [Some("--plain"), None] {
         let hub = Hub::with(["--name", "alpha"]);
         // Subscribe from another client: joining in the terminal would switch windows and hide

@@ -4,7 +4,7 @@
 use hubbub_tests::{Encoding, Hub};
 
 /// Headers that browsers send when a link, image or prefetch triggers a request.
-const MARKUP_HEADERS: [&[&str]; 7] = [
+const BROWSER_TRIGGERED_HEADERS: [&[&str]; 7] = [
     &[
         "Sec-Fetch-Site: same-origin",
         "Sec-Fetch-Mode: no-cors",
@@ -39,7 +39,7 @@ fn links_and_images_cannot_publish() {
     let hub = Hub::start();
     let mut subscriber = hub.client(Encoding::Json);
     subscriber.call("subscribe ops").ok();
-    for headers in MARKUP_HEADERS {
+    for headers in BROWSER_TRIGGERED_HEADERS {
         for path in [
             "/ops/publish",
             "//ops/%73end/",
@@ -71,7 +71,7 @@ fn links_cannot_use_ambient_credentials() {
         .call("account add ann role=admin correct-horse")
         .ok();
     let basic = "Authorization: Basic YW5uOmNvcnJlY3QtaG9yc2U=";
-    for headers in MARKUP_HEADERS {
+    for headers in BROWSER_TRIGGERED_HEADERS {
         let headers = [headers, &[basic]].concat();
         assert_eq!(
             hub.http("GET /ops/publish?auth=!", &headers, "").status,
@@ -84,7 +84,7 @@ fn links_cannot_use_ambient_credentials() {
     // The same credentials in the URL.
     hub.http(
         "GET /ops/publish?auth=QmFzaWMgWVc1dU9tTnZjbkpsWTNRdGFHOXljMlU9",
-        MARKUP_HEADERS[2],
+        BROWSER_TRIGGERED_HEADERS[2],
         "",
     )
     .ok();

@@ -7,7 +7,7 @@ on_every_store!(
     change_applies_on_peer_before_reply,
     racing_servers_keep_one_admin_and_one_account_per_name,
     deleted_account_leaves_only_reserved_name,
-    restored_backup_is_reloaded_without_opening_access,
+    restored_backup_is_reloaded_and_anonymous_access_stays_denied,
     welcome_and_token_last_use_survive_restart,
     failed_commit_changes_nothing,
     later_import_merges_without_restoring_deleted_accounts,
@@ -15,8 +15,8 @@ on_every_store!(
 );
 
 /// Starts a second server of the same hub.
-fn start_peer(disk: &Storage, first: &Hub) -> Hub {
-    let second = disk
+fn start_peer(storage: &Storage, first: &Hub) -> Hub {
+    let second = storage
         .with_store(hub::builder().name("beta").run_dir(first.run_dir()))
         .start();
     cluster::wait_converged(&[first, &second], wait::DEFAULT_TIMEOUT);
@@ -50,8 +50,8 @@ fn login(hub: &Hub, token: &str) -> Option<Client> {
     is_accepted.then_some(client)
 }
 
-fn count_rows(disk: &Storage, rows: &str) -> usize {
-    disk.sql(&format!("SELECT count(*) FROM {rows}"))[0]
+fn count_rows(storage: &Storage, table_and_filter: &str) -> usize {
+    storage.sql(&format!("SELECT count(*) FROM {table_and_filter}"))[0]
         .parse()
         .unwrap()
 }
@@ -61,9 +61,9 @@ fn stop(mut hub: Hub) {
     assert!(hub.wait_exit().success());
 }
 
-fn change_applies_on_peer_before_reply(disk: &Storage) {
-    let alpha = disk.hub().start();
-    let beta = start_peer(disk, &alpha);
+fn change_applies_on_peer_before_reply(storage: &Storage) {
+    let alpha = storage.hub().start();
+    let beta = start_peer(storage, &alpha);
     let (mut operator, token) = add_accounts(&alpha);
 
     let mut eve = login(&beta, &token).unwrap();
@@ -76,9 +76,9 @@ fn change_applies_on_peer_before_reply(disk: &Storage) {
     assert!(eve.expect_close("not-allowed").contains("revoked"));
 }
 
-fn racing_servers_keep_one_admin_and_one_account_per_name(disk: &Storage) {
-    let alpha = disk.hub().start();
-    let beta = start_peer(disk, &alpha);
+fn racing_servers_keep_one_admin_and_one_account_per_name(storage: &Storage) {
+    let alpha = storage.hub().start();
+    let beta = start_peer(storage, &alpha);
     add_accounts(&alpha);
     let mut operators = [alpha.operator(), beta.operator()];
     let mut race = |commands: [&str; 2]| {
@@ -102,25 +102,25 @@ fn racing_servers_keep_one_admin_and_one_account_per_name(disk: &Storage) {
         race(["account delete ann", "account change bob role=user"]),
         1
     );
-    assert_eq!(count_rows(disk, "account WHERE role = 'admin'"), 1);
+    assert_eq!(count_rows(storage, "account WHERE role = 'admin'"), 1);
     race(["account change eve another-horse", "account delete eve"]);
-    assert_eq!(count_rows(disk, "account WHERE key = 'eve'"), 0);
+    assert_eq!(count_rows(storage, "account WHERE key = 'eve'"), 0);
 }
 
-fn deleted_account_leaves_only_reserved_name(disk: &Storage) {
-    let hub = disk.hub().start();
+fn deleted_account_leaves_only_reserved_name(storage: &Storage) {
+    let hub = storage.hub().start();
     let (mut operator, token) = add_accounts(&hub);
     login(&hub, &token).unwrap().call("msg ann goodbye").ok();
     for command in ["ban eve", "msg eve unread", "account delete eve"] {
         operator.call(command).ok();
     }
-    let rows = ["token", "acl_rule", "ban", "inbox", "job"].map(|table| count_rows(disk, table));
+    let rows = ["token", "acl_rule", "ban", "inbox", "job"].map(|table| count_rows(storage, table));
     assert_eq!(rows, [0, 0, 0, 1, 1], "only the message to ann is left");
 
     operator.call("account delete ann").ok();
-    assert_eq!(count_rows(disk, "job"), 0);
+    assert_eq!(count_rows(storage, "job"), 0);
     hub.kill();
-    let hub = disk.hub().start();
+    let hub = storage.hub().start();
     assert_eq!(
         hub.client(Encoding::Json).call("subscribe ops").code(),
         "not-allowed"
@@ -128,21 +128,21 @@ fn deleted_account_leaves_only_reserved_name(disk: &Storage) {
     assert_eq!(hub.operator().call("name eve").code(), "name-taken");
 }
 
-fn restored_backup_is_reloaded_without_opening_access(disk: &Storage) {
-    let hub = disk.hub().start();
+fn restored_backup_is_reloaded_and_anonymous_access_stays_denied(storage: &Storage) {
+    let hub = storage.hub().start();
     let (mut operator, token) = add_accounts(&hub);
     let mut eve = login(&hub, &token).unwrap();
 
     // Simulate restoring a backup that lacks the token, followed by a different change that reuses
     // the version number. No invalidation hint is sent.
-    disk.sql("DELETE FROM token");
-    disk.sql(
+    storage.sql("DELETE FROM token");
+    storage.sql(
         "UPDATE acl_change SET nonce = 1 WHERE version = (SELECT max(version) FROM acl_change)",
     );
     assert!(eve.expect_close("not-allowed").contains("revoked"));
 
     for table in ["acl_state", "account", "account_name", "acl_change"] {
-        disk.sql(&format!("DELETE FROM {table}"));
+        storage.sql(&format!("DELETE FROM {table}"));
     }
     wait::until("the empty backup to be loaded", || {
         (operator.call("access").json()["accounts"] == json!([])).then_some(())
@@ -154,14 +154,14 @@ fn restored_backup_is_reloaded_without_opening_access(disk: &Storage) {
     operator.call("account add ann role=admin").ok();
 }
 
-fn welcome_and_token_last_use_survive_restart(disk: &Storage) {
-    let hub = disk.hub().start();
+fn welcome_and_token_last_use_survive_restart(storage: &Storage) {
+    let hub = storage.hub().start();
     hub.operator().call("welcome scope=server Hello team").ok();
     hub.client(Encoding::Json).call("subscribe ops").ok();
     login(&hub, &add_accounts(&hub).1).unwrap();
     stop(hub);
 
-    let hub = disk.hub().start();
+    let hub = storage.hub().start();
     let mut operator = hub.operator();
     assert_eq!(
         operator.call("welcome scope=server").json()["text"],
@@ -170,13 +170,13 @@ fn welcome_and_token_last_use_survive_restart(disk: &Storage) {
     assert!(operator.call("access").json()["tokens"][0]["used_at"].is_string());
 }
 
-fn failed_commit_changes_nothing(disk: &Storage) {
-    let hub = disk.hub().start();
+fn failed_commit_changes_nothing(storage: &Storage) {
+    let hub = storage.hub().start();
     let (mut operator, token) = add_accounts(&hub);
     let message = json!({"op": "msg", "to": "ann", "data": "hi", "once": "k1"});
 
     // Both commands use this table.
-    disk.sql("ALTER TABLE inbox RENAME TO unavailable");
+    storage.sql("ALTER TABLE inbox RENAME TO unavailable");
     assert_eq!(operator.call("account delete eve").code(), "storage");
     assert_eq!(operator.call_json(message.clone()).code(), "storage");
     login(&hub, &token).unwrap().call("publish ops x").ok();
@@ -185,24 +185,24 @@ fn failed_commit_changes_nothing(disk: &Storage) {
         "the audit log must contain only committed changes"
     );
 
-    disk.sql("ALTER TABLE unavailable RENAME TO inbox");
+    storage.sql("ALTER TABLE unavailable RENAME TO inbox");
     operator.call("account delete eve").ok();
     operator.call_json(message.clone()).ok();
     hub.kill();
-    let hub = disk.hub().start();
+    let hub = storage.hub().start();
     assert!(login(&hub, &token).is_none());
     hub.operator().call_json(message).ok();
-    assert_eq!(count_rows(disk, "job"), 1);
+    assert_eq!(count_rows(storage, "job"), 1);
 }
 
-fn later_import_merges_without_restoring_deleted_accounts(disk: &Storage) {
+fn later_import_merges_without_restoring_deleted_accounts(storage: &Storage) {
     let stage = |key: &str, at_ms: i64, entry: Value| {
         let entry = if entry.is_null() {
             "NULL".to_owned()
         } else {
             format!("'{entry}'")
         };
-        disk.sql(&format!(
+        storage.sql(&format!(
             "INSERT INTO access VALUES ('{key}', {at_ms}, {entry})
             ON CONFLICT (key) DO UPDATE SET at_ms = excluded.at_ms, entry = excluded.entry WHERE access.entry = ''"
         ));
@@ -214,14 +214,14 @@ fn later_import_merges_without_restoring_deleted_accounts(disk: &Storage) {
             json!({"Account": {"name": name, "role": "admin"}}),
         );
     };
-    stop(disk.hub().start());
+    stop(storage.hub().start());
     for name in ["ann", "bob", "eve"] {
         stage_account(name, 1);
     }
     stage("rule/bob/ops", 1, json!({"Rule": "read"}));
     stage("rule/eve/ops", 1, json!({"Rule": "read"}));
 
-    let hub = disk.hub().start();
+    let hub = storage.hub().start();
     for command in [
         "account delete eve",
         "account add carol",
@@ -237,18 +237,18 @@ fn later_import_merges_without_restoring_deleted_accounts(disk: &Storage) {
     }
     stage("account/bob", 2, Value::Null);
 
-    let hub = disk.hub().start();
+    let hub = storage.hub().start();
     assert_eq!(
-        disk.sql("SELECT key, role FROM account ORDER BY key"),
+        storage.sql("SELECT key, role FROM account ORDER BY key"),
         ["ann|admin", "carol|user", "fred|admin"]
     );
     assert!(login(&hub, &token).is_none());
-    assert_eq!(count_rows(disk, "acl_rule"), 0);
+    assert_eq!(count_rows(storage, "acl_rule"), 0);
 }
 
-fn offline_message_is_delivered_once_after_connection_reset(disk: &Storage) {
-    let alpha = disk.hub().start();
-    let beta = start_peer(disk, &alpha);
+fn offline_message_is_delivered_once_after_connection_reset(storage: &Storage) {
+    let alpha = storage.hub().start();
+    let beta = start_peer(storage, &alpha);
     let (mut operator, token) = add_accounts(&alpha);
     operator.call("msg eve call me").ok();
 
@@ -273,6 +273,6 @@ fn offline_message_is_delivered_once_after_connection_reset(disk: &Storage) {
     );
     drop(readers);
     wait::until("the inbox to be empty", || {
-        (count_rows(disk, "job") == 0).then_some(())
+        (count_rows(storage, "job") == 0).then_some(())
     });
 }

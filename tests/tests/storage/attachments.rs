@@ -48,19 +48,19 @@ fn download(hub: &Hub, name: &str) -> Option<Vec<u8>> {
     head.contains("200 OK").then(|| socket.read_to_end())
 }
 
-fn attachment_survives_crash_but_not_channel_deletion(disk: &Storage) {
-    let hub = disk.hub().start();
+fn attachment_survives_crash_but_not_channel_deletion(storage: &Storage) {
+    let hub = storage.hub().start();
     hub.operator().call("create ops").ok();
     let files = [("ops", 600_000), ("dev", 256 << 10), ("dev", 0)]
         .map(|(channel, size)| (upload(&hub, channel, &content(size)), content(size)));
     hub.kill();
-    assert!(!disk.path().join("files").exists());
+    assert!(!storage.path().join("files").exists());
     assert_eq!(
-        disk.sql("SELECT count(*), max(length(data)) FROM attachment_chunk"),
+        storage.sql("SELECT count(*), max(length(data)) FROM attachment_chunk"),
         ["4|262144"]
     );
 
-    let hub = disk.hub_named("beta").start();
+    let hub = storage.hub_named("beta").start();
     assert!(
         files
             .iter()
@@ -74,9 +74,9 @@ fn attachment_survives_crash_but_not_channel_deletion(disk: &Storage) {
 
     // An upload purges deleted chunks before it adds its own.
     upload(&hub, "dev", b"x");
-    assert_eq!(disk.sql("SELECT count(*) FROM attachment_chunk"), ["2"]);
+    assert_eq!(storage.sql("SELECT count(*) FROM attachment_chunk"), ["2"]);
     assert_eq!(
-        disk.sql("SELECT DISTINCT bytes FROM attachment_usage"),
+        storage.sql("SELECT DISTINCT bytes FROM attachment_usage"),
         [((256 + 4 + 4) << 10).to_string()]
     );
 }
@@ -85,33 +85,33 @@ fn send_chunk(socket: &mut Socket, bytes: &[u8]) {
     socket.send([format!("{:x}\r\n", bytes.len()).as_bytes(), bytes, b"\r\n"].concat());
 }
 
-fn upload_fails_if_database_loses_chunk(disk: &Storage) {
-    let hub = disk.hub().start();
+fn upload_fails_if_database_loses_chunk(storage: &Storage) {
+    let hub = storage.hub().start();
     let (mut socket, content) = (hub.socket(), content(600_000));
     socket.send("PUT /ops HTTP/1.1\r\nHost: localhost\r\nContent-Length: 600000\r\n\r\n");
     socket.send(&content[..300_000]);
     wait::until("the first chunk", || {
-        (disk.sql("SELECT count(*) FROM attachment_chunk") == ["1"]).then_some(())
+        (storage.sql("SELECT count(*) FROM attachment_chunk") == ["1"]).then_some(())
     });
 
-    disk.sql("DELETE FROM attachment_chunk");
+    storage.sql("DELETE FROM attachment_chunk");
     socket.send(&content[300_000..]);
     assert!(http::read(&mut socket).body.contains("upload it again"));
 }
 
-fn upload_is_streamed_and_cleaned_up_on_failure(disk: &Storage) {
+fn upload_is_streamed_and_cleaned_up_on_failure(storage: &Storage) {
     const CHUNKED: &str = "Transfer-Encoding: chunked";
-    let hub = disk
+    let hub = storage
         .hub()
         .args(["--files", "1MiB", "--max-queue", "16KiB"])
         .start();
     let old = upload(&hub, "ops", &[7; 500_000]);
     let content = content(900_000);
-    let wait_for = |files: usize, chunks: usize| {
+    let wait_for_rows = |files: usize, chunks: usize| {
         let rows =
             "SELECT (SELECT count(*) FROM attachment), (SELECT count(*) FROM attachment_chunk)";
         wait::until("the chunks", || {
-            (disk.sql(rows) == [format!("{files}|{chunks}")]).then_some(())
+            (storage.sql(rows) == [format!("{files}|{chunks}")]).then_some(())
         });
     };
     let request = |headers: &str| {
@@ -122,20 +122,20 @@ fn upload_is_streamed_and_cleaned_up_on_failure(disk: &Storage) {
         socket
     };
     // Sends three chunks and part of a fourth, which together with the old file exceed the limit.
-    let begin = |framing: &str| {
+    let begin_upload = |framing: &str| {
         let mut socket = request(framing);
         if framing == CHUNKED {
             send_chunk(&mut socket, &content[..800_000]);
         } else {
             socket.send(&content[..800_000]);
         }
-        wait_for(2, 5);
+        wait_for_rows(2, 5);
         socket
     };
 
     for framing in [CHUNKED, "Content-Length: 900000"] {
-        begin(framing).reset();
-        wait_for(1, 2);
+        begin_upload(framing).reset();
+        wait_for_rows(1, 2);
     }
     assert_eq!(
         http::read(&mut request(
@@ -151,22 +151,22 @@ fn upload_is_streamed_and_cleaned_up_on_failure(disk: &Storage) {
         hub.http("PUT /new", &["Filename: a", &message], "x").code(),
         41301
     );
-    wait_for(1, 2);
+    wait_for_rows(1, 2);
 
-    let mut too_large = begin(CHUNKED);
+    let mut too_large = begin_upload(CHUNKED);
     send_chunk(&mut too_large, &content[..(5 << 18) - 800_000]);
     assert_eq!(http::read(&mut too_large).code(), 41301);
-    wait_for(1, 2);
+    wait_for_rows(1, 2);
 
-    let mut denied = begin(CHUNKED);
+    let mut denied = begin_upload(CHUNKED);
     hub.operator().call("deny everyone new").ok();
     send_chunk(&mut denied, &content[..(4 << 18) - 800_000]);
     assert_eq!(http::read(&mut denied).status, 403);
-    wait_for(1, 2);
+    wait_for_rows(1, 2);
     assert!(download(&hub, &old).is_some());
 
     hub.operator().call("allow everyone new read-write").ok();
-    let mut complete = begin(CHUNKED);
+    let mut complete = begin_upload(CHUNKED);
     send_chunk(&mut complete, &content[800_000..]);
     send_chunk(&mut complete, b"");
     let response = http::read(&mut complete).ok();
@@ -178,20 +178,20 @@ fn upload_is_streamed_and_cleaned_up_on_failure(disk: &Storage) {
         .unwrap();
     assert!(download(&hub, name) == Some(content) && download(&hub, &old).is_none());
     assert_eq!(
-        disk.sql("SELECT DISTINCT bytes FROM attachment_usage"),
+        storage.sql("SELECT DISTINCT bytes FROM attachment_usage"),
         ["900000"]
     );
 }
 
-fn expired_and_incomplete_attachments_are_hidden_and_removed(disk: &Storage) {
-    let hub = disk.hub().start();
+fn expired_and_incomplete_attachments_are_hidden_and_removed(storage: &Storage) {
+    let hub = storage.hub().start();
     let names = [(); 3].map(|()| upload(&hub, "ops", b"x"));
-    let [expired, orphan, _] = &names;
-    disk.sql(&format!(
+    let [expired, incomplete, _] = &names;
+    storage.sql(&format!(
         "UPDATE attachment SET created_ms = created_ms - 604800000 WHERE name = '{expired}'"
     ));
-    disk.sql(&format!(
-        "UPDATE attachment SET created_ms = created_ms - 3600000, state = 0 WHERE name = '{orphan}'"
+    storage.sql(&format!(
+        "UPDATE attachment SET created_ms = created_ms - 3600000, state = 0 WHERE name = '{incomplete}'"
     ));
     assert_eq!(
         names.each_ref().map(|name| download(&hub, name).is_some()),
@@ -199,17 +199,19 @@ fn expired_and_incomplete_attachments_are_hidden_and_removed(disk: &Storage) {
     );
     hub.kill();
 
-    let _hub = disk.hub().start();
+    let _hub = storage.hub().start();
     let rows = "SELECT (SELECT count(*) FROM attachment), (SELECT count(*) FROM attachment_chunk)";
-    wait::until("the cleanup", || (disk.sql(rows) == ["1|1"]).then_some(()));
+    wait::until("the cleanup", || {
+        (storage.sql(rows) == ["1|1"]).then_some(())
+    });
     assert_eq!(
-        disk.sql("SELECT DISTINCT bytes FROM attachment_usage"),
+        storage.sql("SELECT DISTINCT bytes FROM attachment_usage"),
         ["4096"]
     );
 }
 
-fn legacy_files_directory_is_imported_once(disk: &Storage) {
-    let directory = disk.path().join("files");
+fn legacy_files_directory_is_imported_once(storage: &Storage) {
+    let directory = storage.path().join("files");
     fs::create_dir(&directory).unwrap();
     let names = ["expired.bin", "older.bin", "newer.bin"];
     for (name, days) in names.into_iter().zip([8, 2, 1]) {
@@ -223,16 +225,16 @@ fn legacy_files_directory_is_imported_once(disk: &Storage) {
     fs::write(directory.join("newer.bin@a0000000000000007"), "").unwrap();
     let served = |hub: &Hub| names.map(|name| download(hub, name) == Some(content(300_000)));
 
-    let hub = disk.hub().args(["--files", "700KiB"]).start();
+    let hub = storage.hub().args(["--files", "700KiB"]).start();
     assert_eq!(served(&hub), [false, true, true]);
     assert_eq!(
-        disk.sql("SELECT name FROM attachment WHERE owner = 'a0000000000000007'"),
+        storage.sql("SELECT name FROM attachment WHERE owner = 'a0000000000000007'"),
         ["newer.bin"]
     );
     upload(&hub, "ops", &content(300_000));
     hub.kill();
 
-    assert_eq!(served(&disk.hub().start()), [false, false, true]);
+    assert_eq!(served(&storage.hub().start()), [false, false, true]);
     assert_eq!(fs::read_dir(directory).unwrap().count(), 4);
 }
 

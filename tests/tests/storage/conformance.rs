@@ -10,7 +10,7 @@ use std::time::Duration;
 on_every_store!(
     values_round_trip,
     claimed_jobs_are_hidden_until_lease_ends,
-    expired_lease_is_fenced,
+    expired_lease_cannot_extend_or_ack_job,
     timer_is_replaced_and_canceled_by_key,
     jobs_are_deleted_with_owner_channel_or_queue,
     last_position_survives_message_deletion,
@@ -62,8 +62,8 @@ fn summary(jobs: &[Job]) -> Vec<(&str, u32)> {
         .collect()
 }
 
-fn values_round_trip(disk: &Storage) {
-    let mut database = disk.open("alpha");
+fn values_round_trip(storage: &Storage) {
+    let mut database = storage.open("alpha");
     let payload: Vec<u8> = (0..=255).collect();
     let id = queue_with(
         &mut *database,
@@ -93,8 +93,8 @@ fn values_round_trip(disk: &Storage) {
     );
 }
 
-fn claimed_jobs_are_hidden_until_lease_ends(disk: &Storage) {
-    let database = &mut *disk.open("alpha");
+fn claimed_jobs_are_hidden_until_lease_ends(storage: &Storage) {
+    let database = &mut *storage.open("alpha");
     let id = queue_with(database, &["a", "b", "c", "d"].map(job));
     let first = claim(database, id, 3, HOUR);
     assert_eq!(summary(&first), [("a", 1), ("b", 1), ("c", 1)]);
@@ -115,8 +115,8 @@ fn claimed_jobs_are_hidden_until_lease_ends(disk: &Storage) {
     assert!(commit(database, |sql| queue::next_due(sql, id)) > Some(HOUR / 2));
 }
 
-fn expired_lease_is_fenced(disk: &Storage) {
-    let database = &mut *disk.open("alpha");
+fn expired_lease_cannot_extend_or_ack_job(storage: &Storage) {
+    let database = &mut *storage.open("alpha");
     let id = queue_with(database, &[job("a")]);
     let stale = claim(database, id, 1, Duration::ZERO)[0].lease;
     let current = claim(database, id, 1, HOUR)[0].lease;
@@ -130,8 +130,8 @@ fn expired_lease_is_fenced(disk: &Storage) {
     });
 }
 
-fn timer_is_replaced_and_canceled_by_key(disk: &Storage) {
-    let database = &mut *disk.open("alpha");
+fn timer_is_replaced_and_canceled_by_key(storage: &Storage) {
+    let database = &mut *storage.open("alpha");
     let timer = |metadata, due_ms| NewJob {
         key: Some("watchdog"),
         due_ms: Some(due_ms),
@@ -151,8 +151,8 @@ fn timer_is_replaced_and_canceled_by_key(disk: &Storage) {
     });
 }
 
-fn jobs_are_deleted_with_owner_channel_or_queue(disk: &Storage) {
-    let database = &mut *disk.open("alpha");
+fn jobs_are_deleted_with_owner_channel_or_queue(storage: &Storage) {
+    let database = &mut *storage.open("alpha");
     let jobs = [
         NewJob {
             owner: Some("ann"),
@@ -186,8 +186,8 @@ fn jobs_are_deleted_with_owner_channel_or_queue(disk: &Storage) {
     });
 }
 
-fn last_position_survives_message_deletion(disk: &Storage) {
-    let database = &mut *disk.open("alpha");
+fn last_position_survives_message_deletion(storage: &Storage) {
+    let database = &mut *storage.open("alpha");
     let intents = [WriteIntent {
         channel: "ops".into(),
         keys: Vec::new(),

@@ -7,7 +7,7 @@ use hubbub_tests::{Encoding, hub, wait};
 #[test]
 fn full_disk_blocks_only_durable_channels_until_freed() {
     let dir = tempfile::tempdir().unwrap();
-    let Some(disk) = Tmpfs::mount(dir.path(), 4 << 20) else {
+    let Some(tmpfs) = Tmpfs::mount(dir.path(), 4 << 20) else {
         return;
     };
     let hub = hub::builder().name("alpha").data_dir(dir.path()).start();
@@ -24,7 +24,7 @@ fn full_disk_blocks_only_durable_channels_until_freed() {
 
     let mut operator = hub.client(Encoding::Json);
     operator.call("subscribe $sys.server.disk").ok();
-    let ballast = disk.fill();
+    let filler_file = tmpfs.fill();
     // The first few writes may still succeed.
     let error = wait::until("a publish to be rejected", || {
         let reply = hub
@@ -71,7 +71,7 @@ fn full_disk_blocks_only_durable_channels_until_freed() {
     };
     assert_eq!(rejection.code(), "storage");
 
-    std::fs::remove_file(ballast).unwrap();
+    std::fs::remove_file(filler_file).unwrap();
     wait::until("a publish to succeed", || {
         hub.client(Encoding::Json)
             .call("publish alerts after")
@@ -98,13 +98,13 @@ fn full_disk_blocks_only_durable_channels_until_freed() {
         stored
     );
     drop(hub);
-    drop(disk);
+    drop(tmpfs);
 }
 
 #[test]
 fn deleting_channel_frees_disk_space() {
     let dir = tempfile::tempdir().unwrap();
-    let Some(disk) = Tmpfs::mount(dir.path(), 8 << 20) else {
+    let Some(tmpfs) = Tmpfs::mount(dir.path(), 8 << 20) else {
         return;
     };
     let hub = hub::builder()
@@ -132,5 +132,5 @@ fn deleting_channel_frees_disk_space() {
     });
     wait::until("the recovery to be reported", || is_healthy().then_some(()));
     drop(hub);
-    drop(disk);
+    drop(tmpfs);
 }

@@ -10,7 +10,7 @@ use hubbub_tests::{Cluster, Hub, Storage, hub, hubbub, on_every_store, wait};
 on_every_store!(
     retained_messages_are_binary_and_deleted_with_channel,
     expired_retained_messages_free_quota,
-    acknowledged_messages_survive_crash_of_subscribers_server,
+    acknowledged_messages_survive_when_subscriber_server_crashes,
     takeover_resends_only_unacknowledged_messages,
     new_subscription_receives_retained_message_buffered_on_peer,
     shared_subscription_queues_once_all_members_are_offline,
@@ -38,8 +38,8 @@ fn client(hub: &Hub) -> Mqtt {
     Connect::default().connect(hub)
 }
 
-fn retained_messages_are_binary_and_deleted_with_channel(disk: &Storage) {
-    let hub = disk.hub().start();
+fn retained_messages_are_binary_and_deleted_with_channel(storage: &Storage) {
+    let hub = storage.hub().start();
     let mut sensor = client(&hub);
     sensor
         .socket
@@ -48,7 +48,7 @@ fn retained_messages_are_binary_and_deleted_with_channel(disk: &Storage) {
         assert!(sensor.publish(topic, "x", true) < UNSPECIFIED_ERROR);
     }
     assert_eq!(
-        disk.sql("SELECT length(payload) FROM mqtt_retained WHERE channel = 'a.bytes'"),
+        storage.sql("SELECT length(payload) FROM mqtt_retained WHERE channel = 'a.bytes'"),
         ["3"]
     );
 
@@ -73,11 +73,11 @@ fn retained_messages_are_binary_and_deleted_with_channel(disk: &Storage) {
     };
     check(&hub);
     hub.kill();
-    check(&disk.hub().start());
+    check(&storage.hub().start());
 }
 
-fn expired_retained_messages_free_quota(disk: &Storage) {
-    let hub = disk
+fn expired_retained_messages_free_quota(storage: &Storage) {
+    let hub = storage
         .hub()
         .args(["--max-memory", "64MiB", "--history-bytes", "256KiB"])
         .start();
@@ -96,7 +96,7 @@ fn expired_retained_messages_free_quota(disk: &Storage) {
     }
 
     wait::until("the rows to expire", || {
-        (disk.sql("SELECT count(*) FROM mqtt_retained") == ["0"]).then_some(())
+        (storage.sql("SELECT count(*) FROM mqtt_retained") == ["0"]).then_some(())
     });
     // The quota is tracked in the cache, which is updated after the commit.
     wait::until("the quota to be released", || {
@@ -105,15 +105,15 @@ fn expired_retained_messages_free_quota(disk: &Storage) {
 }
 
 /// Starts two linked servers on one database.
-fn start_pair(disk: &Storage) -> Cluster {
-    let args = disk.store_args();
+fn start_pair(storage: &Storage) -> Cluster {
+    let args = storage.store_args();
     let cluster = Cluster::with(2, move |_, builder| builder.args(args.clone()));
     cluster.wait_joined();
     cluster
 }
 
-fn acknowledged_messages_survive_crash_of_subscribers_server(disk: &Storage) {
-    let mut cluster = start_pair(disk);
+fn acknowledged_messages_survive_when_subscriber_server_crashes(storage: &Storage) {
+    let mut cluster = start_pair(storage);
     let mut app = APP.connect(cluster.hub(0));
     app.subscribe("a", 1);
     assert_eq!(client(cluster.hub(0)).publish("a", "local", false), 0);
@@ -138,8 +138,8 @@ fn acknowledged_messages_survive_crash_of_subscribers_server(disk: &Storage) {
     app.assert_no_packets();
 }
 
-fn takeover_resends_only_unacknowledged_messages(disk: &Storage) {
-    let cluster = start_pair(disk);
+fn takeover_resends_only_unacknowledged_messages(storage: &Storage) {
+    let cluster = start_pair(storage);
     let (mut first, mut sensor) = (APP.connect(cluster.hub(0)), client(cluster.hub(1)));
     first.subscribe("a", 1);
     assert_eq!(["1", "2"].map(|n| sensor.publish("a", n, false)), [0; 2]);
@@ -157,8 +157,8 @@ fn takeover_resends_only_unacknowledged_messages(disk: &Storage) {
     second.assert_no_packets();
 }
 
-fn new_subscription_receives_retained_message_buffered_on_peer(disk: &Storage) {
-    let cluster = start_pair(disk);
+fn new_subscription_receives_retained_message_buffered_on_peer(storage: &Storage) {
+    let cluster = start_pair(storage);
     let mut sensor = client(cluster.hub(0));
     for state in ["on", "off"] {
         sensor
@@ -171,8 +171,8 @@ fn new_subscription_receives_retained_message_buffered_on_peer(disk: &Storage) {
     }
 }
 
-fn shared_subscription_queues_once_all_members_are_offline(disk: &Storage) {
-    let hub = disk.hub().start();
+fn shared_subscription_queues_once_all_members_are_offline(storage: &Storage) {
+    let hub = storage.hub().start();
     let (mut offline, mut online, mut sender) = (APP.connect(&hub), client(&hub), client(&hub));
     assert_eq!(
         [&mut offline, &mut online].map(|member| member.subscribe("$share/g/jobs", 1)),
@@ -189,15 +189,15 @@ fn shared_subscription_queues_once_all_members_are_offline(disk: &Storage) {
     offline.assert_no_packets();
 }
 
-fn servers_reload_only_changed_subscriptions(disk: &Storage) {
-    let hub = disk.hub().start();
+fn servers_reload_only_changed_subscriptions(storage: &Storage) {
+    let hub = storage.hub().start();
     let (mut app, mut sender) = (APP.connect(&hub), client(&hub));
     assert_eq!(
         ["kept", "lowered", "ended"].map(|filter| app.subscribe(filter, 1)),
         [1; 3]
     );
     // A server that reloaded this unchanged subscription would pick up the forged filter.
-    disk.sql("UPDATE mqtt_subscription SET filter = 'forged' WHERE filter = 'kept'");
+    storage.sql("UPDATE mqtt_subscription SET filter = 'forged' WHERE filter = 'kept'");
     app.subscribe("lowered", 0);
     app.socket.send(packet(0xa2, &[&[0, 2, 0], &text("ended")]));
     app.expect(0xb0);
@@ -209,17 +209,17 @@ fn servers_reload_only_changed_subscriptions(disk: &Storage) {
         sender.publish(topic, "x", false);
     }
     assert_eq!(
-        disk.sql("SELECT channel FROM job WHERE channel IS NOT NULL ORDER BY id"),
+        storage.sql("SELECT channel FROM job WHERE channel IS NOT NULL ORDER BY id"),
         ["kept", "new"]
     );
 }
 
-fn qos2_publish_writes_only_packet_id(disk: &Storage) {
-    let hub = disk.hub().start();
+fn qos2_publish_writes_only_packet_id(storage: &Storage) {
+    let hub = storage.hub().start();
     let mut app = APP.connect(&hub);
     app.subscribe("in", 1);
     let state =
-        || disk.sql("SELECT version, (SELECT count(*) FROM mqtt_received) FROM mqtt_session");
+        || storage.sql("SELECT version, (SELECT count(*) FROM mqtt_received) FROM mqtt_session");
     let before = state();
 
     app.socket
@@ -240,8 +240,8 @@ fn qos2_publish(topic: &str, payload: &str, retain: bool) -> Vec<u8> {
 }
 
 /// Makes every insert into a table fail, until the trigger `outage` is dropped.
-fn fail_inserts(disk: &Storage, table: &str) {
-    disk.sql(&format!(
+fn fail_inserts(storage: &Storage, table: &str) {
+    storage.sql(&format!(
         "CREATE TRIGGER outage BEFORE INSERT ON {table} BEGIN SELECT raise(ABORT, 'injected'); END"
     ));
 }
@@ -249,8 +249,8 @@ fn fail_inserts(disk: &Storage, table: &str) {
 #[test]
 fn will_is_published_if_session_cannot_resume() {
     for delay_s in [0, 1] {
-        let disk = Backend::Sqlite.storage().unwrap();
-        let hub = disk.hub().start();
+        let storage = Backend::Sqlite.storage().unwrap();
+        let hub = storage.hub().start();
         let (mut watcher, device) = (
             client(&hub),
             Connect {
@@ -261,7 +261,7 @@ fn will_is_published_if_session_cannot_resume() {
         watcher.subscribe("state", 0);
         let _old = device.connect(&hub);
 
-        fail_inserts(&disk, "mqtt_session");
+        fail_inserts(&storage, "mqtt_session");
         assert_eq!(device.connect(&hub).code, UNSPECIFIED_ERROR);
         assert_eq!(watcher.receive_and_ack(), "state gone");
     }
@@ -275,24 +275,24 @@ fn rejected_publish_leaves_retained_message_unchanged() {
         ("live", "job", ""),
         ("log", "message", "new"),
     ] {
-        let disk = Backend::Sqlite.storage().unwrap();
-        let hub = disk.hub().args(["--keep", "log=1d"]).start();
+        let storage = Backend::Sqlite.storage().unwrap();
+        let hub = storage.hub().args(["--keep", "log=1d"]).start();
         let mut offline = OFFLINE.connect(&hub);
         offline.subscribe(topic, 2);
         offline.disconnect();
         let mut app = APP.connect(&hub);
         assert_eq!(app.publish(topic, "old", true), 0);
 
-        fail_inserts(&disk, table);
+        fail_inserts(&storage, table);
         app.socket.send(qos2_publish(topic, payload, true));
         assert_eq!(app.expect(0x50), [0, 7, UNSPECIFIED_ERROR], "{table}");
-        disk.sql("DROP TRIGGER outage");
+        storage.sql("DROP TRIGGER outage");
 
         // This publish flushes any buffered retained updates.
         assert!(app.publish("other", "x", true) < UNSPECIFIED_ERROR);
         let stored =
             format!("SELECT CAST(payload AS TEXT) FROM mqtt_retained WHERE channel = '{topic}'");
-        assert_eq!(disk.sql(&stored), ["old"], "{table}");
+        assert_eq!(storage.sql(&stored), ["old"], "{table}");
         app.subscribe(topic, 0);
         assert_eq!(app.receive_and_ack(), format!("{topic} old"), "{table}");
     }
@@ -306,18 +306,18 @@ fn packet_id_of_failed_publish_is_never_stored() {
         ("live", "mqtt_retained"),
         ("live", "job"),
     ] {
-        let disk = Backend::Sqlite.storage().unwrap();
-        let hub = disk.hub().args(["--keep", "log=1d"]).start();
+        let storage = Backend::Sqlite.storage().unwrap();
+        let hub = storage.hub().args(["--keep", "log=1d"]).start();
         let mut offline = OFFLINE.connect(&hub);
         offline.subscribe(topic, 2);
         offline.disconnect();
         let mut app = APP.connect(&hub);
         // Block deletions so that even a briefly stored ID is detected. A crash or disconnect
         // before its release would leave it behind too.
-        disk.sql(
+        storage.sql(
             "CREATE TRIGGER stays BEFORE DELETE ON mqtt_received BEGIN SELECT raise(IGNORE); END",
         );
-        fail_inserts(&disk, table);
+        fail_inserts(&storage, table);
 
         app.socket
             .send(qos2_publish(topic, "x", table == "mqtt_retained"));
@@ -327,7 +327,7 @@ fn packet_id_of_failed_publish_is_never_stored() {
             "{topic}, {table}"
         );
         assert_eq!(
-            disk.sql("SELECT count(*) FROM mqtt_received"),
+            storage.sql("SELECT count(*) FROM mqtt_received"),
             ["0"],
             "{topic}, {table}"
         );
@@ -336,23 +336,24 @@ fn packet_id_of_failed_publish_is_never_stored() {
 
 #[test]
 fn durable_message_is_not_stored_without_packet_id() {
-    let disk = Backend::Sqlite.storage().unwrap();
-    let hub = disk.hub().args(["--keep", "log=1d"]).start();
+    let storage = Backend::Sqlite.storage().unwrap();
+    let hub = storage.hub().args(["--keep", "log=1d"]).start();
     let mut app = APP.connect(&hub);
-    let stored =
-        || disk.sql("SELECT count(*) FROM message JOIN channel ON channel = id WHERE name = 'log'");
-    fail_inserts(&disk, "mqtt_received");
+    let stored = || {
+        storage.sql("SELECT count(*) FROM message JOIN channel ON channel = id WHERE name = 'log'")
+    };
+    fail_inserts(&storage, "mqtt_received");
     app.socket
         .send([qos2_publish("log", "x", false), vec![0xe0, 0]].concat());
     app.socket.read_to_end();
     let mut app = APP.connect(&hub);
     assert_eq!(stored(), ["0"]);
 
-    disk.sql("DROP TRIGGER outage");
+    storage.sql("DROP TRIGGER outage");
     app.socket.send(qos2_publish("log", "x", false));
     app.expect(0x50);
     hub.kill();
-    let hub = disk.hub().args(["--keep", "log=1d"]).start();
+    let hub = storage.hub().args(["--keep", "log=1d"]).start();
     let mut app = APP.connect(&hub);
     app.socket.send(qos2_publish("log", "x", false));
     app.expect(0x50);
@@ -360,18 +361,18 @@ fn durable_message_is_not_stored_without_packet_id() {
 }
 
 #[test]
-fn session_copy_is_not_stored_without_packet_id() {
-    let disk = Backend::Sqlite.storage().unwrap();
-    let hub = disk.hub().start();
+fn message_is_not_queued_for_session_without_packet_id() {
+    let storage = Backend::Sqlite.storage().unwrap();
+    let hub = storage.hub().start();
     let mut offline = OFFLINE.connect(&hub);
     offline.subscribe("live", 2);
     offline.disconnect();
     let mut app = APP.connect(&hub);
-    fail_inserts(&disk, "mqtt_received");
+    fail_inserts(&storage, "mqtt_received");
     app.socket
         .send([qos2_publish("live", "x", false), vec![0xe0, 0]].concat());
     app.socket.read_to_end();
-    disk.sql("DROP TRIGGER outage");
+    storage.sql("DROP TRIGGER outage");
 
     // The first resend is stored, and the second one is dropped.
     let resend = |hub: &Hub| {
@@ -381,7 +382,7 @@ fn session_copy_is_not_stored_without_packet_id() {
     };
     resend(&hub);
     hub.kill();
-    let hub = disk.hub().start();
+    let hub = storage.hub().start();
     resend(&hub);
     let mut offline = OFFLINE.connect(&hub);
     assert_eq!(offline.receive_and_ack(), "live x");
@@ -389,9 +390,9 @@ fn session_copy_is_not_stored_without_packet_id() {
 }
 
 #[test]
-fn packet_id_is_not_stored_before_connected_session_copy() {
-    let disk = Backend::Sqlite.storage().unwrap();
-    let hub = disk.hub().start();
+fn packet_id_is_not_stored_if_queueing_for_session_fails() {
+    let storage = Backend::Sqlite.storage().unwrap();
+    let hub = storage.hub().start();
     let (mut offline, mut online) = (
         OFFLINE.connect(&hub),
         Connect { id: "here", ..APP }.connect(&hub),
@@ -402,7 +403,7 @@ fn packet_id_is_not_stored_before_connected_session_copy() {
     );
     offline.disconnect();
     let mut app = APP.connect(&hub);
-    disk.sql(
+    storage.sql(
         "CREATE TRIGGER outage BEFORE INSERT ON job
         WHEN NEW.queue = (SELECT id FROM mqtt_session WHERE client_id = 'here')
         BEGIN SELECT raise(ABORT, 'injected'); END",
@@ -412,11 +413,11 @@ fn packet_id_is_not_stored_before_connected_session_copy() {
         .send([qos2_publish("live", "x", false), vec![0xe0, 0]].concat());
     assert_eq!(online.receive_and_ack(), "live x");
     app.socket.read_to_end();
-    assert_eq!(disk.sql("SELECT count(*) FROM mqtt_received"), ["0"]);
+    assert_eq!(storage.sql("SELECT count(*) FROM mqtt_received"), ["0"]);
 }
 
-fn early_pubrel_does_not_overtake_packet_id_write(disk: &Storage) {
-    let hub = disk.hub().args(["--keep", "log=1d"]).start();
+fn early_pubrel_does_not_overtake_packet_id_write(storage: &Storage) {
+    let hub = storage.hub().args(["--keep", "log=1d"]).start();
     let mut offline = OFFLINE.connect(&hub);
     offline.subscribe("+", 1);
     offline.disconnect();
@@ -430,7 +431,7 @@ fn early_pubrel_does_not_overtake_packet_id_write(disk: &Storage) {
         app.expect(0x50);
         app.expect(0x70);
     }
-    assert_eq!(disk.sql("SELECT count(*) FROM mqtt_received"), ["0"]);
+    assert_eq!(storage.sql("SELECT count(*) FROM mqtt_received"), ["0"]);
     let mut offline = OFFLINE.connect(&hub);
     assert_eq!(
         messages.map(|_| offline.receive_and_ack()),
@@ -438,8 +439,8 @@ fn early_pubrel_does_not_overtake_packet_id_write(disk: &Storage) {
     );
 }
 
-fn peer_publishes_delayed_will_and_expires_session(disk: &Storage) {
-    let mut cluster = start_pair(disk);
+fn peer_publishes_delayed_will_and_expires_session(storage: &Storage) {
+    let mut cluster = start_pair(storage);
     let mut reader = client(cluster.hub(1));
     reader.subscribe("will", 0);
     let _device = Connect {
@@ -458,8 +459,8 @@ fn peer_publishes_delayed_will_and_expires_session(disk: &Storage) {
     reader.assert_no_packets();
 }
 
-fn admins_list_and_discard_sessions(disk: &Storage) {
-    let hub = disk.hub().start();
+fn admins_list_and_discard_sessions(storage: &Storage) {
+    let hub = storage.hub().start();
     let (mut app, mut operator) = (APP.connect(&hub), hub.operator());
     app.subscribe("a/#", 1);
     assert_eq!(
@@ -486,31 +487,31 @@ fn admins_list_and_discard_sessions(disk: &Storage) {
     .ok();
     app.socket.read_to_end();
     assert_eq!(
-        disk.sql("SELECT (SELECT count(*) FROM job) + (SELECT count(*) FROM mqtt_usage)"),
+        storage.sql("SELECT (SELECT count(*) FROM job) + (SELECT count(*) FROM mqtt_usage)"),
         ["0"]
     );
     assert!(!APP.connect(&hub).session_present);
 }
 
-fn durable_message_reaches_subscription_missing_from_index(disk: &Storage) {
-    let hub = disk.hub().args(["--keep", "log=1d"]).start();
+fn durable_message_reaches_subscription_missing_from_index(storage: &Storage) {
+    let hub = storage.hub().args(["--keep", "log=1d"]).start();
     let (mut app, mut sensor) = (APP.connect(&hub), client(&hub));
     app.subscribe("log", 0);
 
     // Simulate a `SUBSCRIBE` on another server. Hiding this table keeps the index from picking up
     // the change.
-    disk.sql("ALTER TABLE mqtt_deletion RENAME TO hidden");
-    disk.sql("UPDATE mqtt_subscription SET filter = 'log/#', options = 1");
-    disk.sql("UPDATE mqtt_session SET version = version + 1");
-    disk.sql("UPDATE mqtt_feed SET version = version + 1 WHERE name = 'sessions'");
+    storage.sql("ALTER TABLE mqtt_deletion RENAME TO hidden");
+    storage.sql("UPDATE mqtt_subscription SET filter = 'log/#', options = 1");
+    storage.sql("UPDATE mqtt_session SET version = version + 1");
+    storage.sql("UPDATE mqtt_feed SET version = version + 1 WHERE name = 'sessions'");
     assert!(sensor.publish("log", "x", false) < UNSPECIFIED_ERROR);
-    assert_eq!(disk.sql("SELECT queued FROM mqtt_session"), ["1"]);
+    assert_eq!(storage.sql("SELECT queued FROM mqtt_session"), ["1"]);
 }
 
 #[test]
 fn stalled_server_serves_subscriptions_made_during_stall() {
-    let disk = Backend::Sqlite.storage().unwrap();
-    let cluster = start_pair(&disk);
+    let storage = Backend::Sqlite.storage().unwrap();
+    let cluster = start_pair(&storage);
     let (mut app, mut sensor) = (APP.connect(cluster.hub(0)), client(cluster.hub(1)));
     let mut events = cluster.hub(0).operator();
     events.call("subscribe $sys.server.down").ok();
@@ -556,7 +557,7 @@ fn anonymous_sessions_are_capped_at_connection_limit() {
 #[test]
 fn full_disk_fails_puback_but_delivers_live() {
     let dir = tempfile::tempdir().unwrap();
-    let Some(disk) = Tmpfs::mount(dir.path(), 4 << 20) else {
+    let Some(tmpfs) = Tmpfs::mount(dir.path(), 4 << 20) else {
         return;
     };
     let hub = hub::builder()
@@ -566,7 +567,7 @@ fn full_disk_fails_puback_but_delivers_live() {
     let (mut sensor, mut app) = (client(&hub), client(&hub));
     app.subscribe("state", 1);
 
-    let ballast = disk.fill();
+    let filler_file = tmpfs.fill();
     wait::until("a publish to be rejected", || {
         (sensor.publish("filler", &"x".repeat(50_000), true) == UNSPECIFIED_ERROR).then_some(())
     });
@@ -585,7 +586,7 @@ fn full_disk_fails_puback_but_delivers_live() {
         [true, false]
     );
 
-    std::fs::remove_file(ballast).unwrap();
+    std::fs::remove_file(filler_file).unwrap();
     wait::until("a publish to succeed", || {
         (sensor.publish("state", "off", true) < UNSPECIFIED_ERROR).then_some(())
     });
@@ -691,20 +692,20 @@ fn server_without_database_access_serves_new_remote_subscription() {
 
 #[test]
 fn delivery_continues_after_database_loses_commits() {
-    let Some(disk) = Backend::Postgres.storage() else {
+    let Some(storage) = Backend::Postgres.storage() else {
         return;
     };
-    let cluster = start_pair(&disk);
+    let cluster = start_pair(&storage);
     let (mut app, mut sensor) = (APP.connect(cluster.hub(0)), client(cluster.hub(1)));
     app.subscribe("a", 1);
     assert_eq!(sensor.publish("a", "before", false), 0);
     assert_eq!(app.receive_and_ack(), "a before");
     wait::until("an empty queue", || {
-        (disk.sql("SELECT queued FROM mqtt_session") == ["0"]).then_some(())
+        (storage.sql("SELECT queued FROM mqtt_session") == ["0"]).then_some(())
     });
 
     // A crash leaves this state if the commits since the subscription were not flushed.
-    disk.sql("UPDATE mqtt_session SET last_position = 0");
+    storage.sql("UPDATE mqtt_session SET last_position = 0");
     assert_eq!(["1", "2"].map(|n| sensor.publish("a", n, false)), [0; 2]);
     assert_eq!(app.receive_and_ack(), "a 1");
     assert_eq!(app.receive_and_ack(), "a 2");

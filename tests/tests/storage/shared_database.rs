@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 on_every_store!(
     latest_message_per_channel_survives_restart,
-    replacing_servers_under_load_loses_nothing_acknowledged
+    acknowledged_data_survives_server_replacement_under_load
 );
 
 fn history(hub: &Hub, channel: &str) -> Vec<Value> {
@@ -215,16 +215,16 @@ fn last_remaining_server_has_all_state() {
 }
 
 /// Starts a server with a new name and an empty data directory.
-fn start_replacement(disk: &Storage, run_dir: &Path, generation: usize) -> Hub {
+fn start_replacement(storage: &Storage, run_dir: &Path, generation: usize) -> Hub {
     let builder = hub::builder()
         .name(&format!("pod-{generation}"))
         .args(["--keep", "orders=1d"]);
     // On PostgreSQL, the servers share nothing but the database.
-    match disk.postgres_url() {
+    match storage.postgres_url() {
         Some(url) => builder.args(["--store", url]).start(),
         None => builder
             .run_dir(run_dir)
-            .data_dir(&disk.path().join(generation.to_string()))
+            .data_dir(&storage.path().join(generation.to_string()))
             .start(),
     }
 }
@@ -265,11 +265,11 @@ fn publish_until_killed(
     acknowledged
 }
 
-fn replacing_servers_under_load_loses_nothing_acknowledged(disk: &Storage) {
+fn acknowledged_data_survives_server_replacement_under_load(storage: &Storage) {
     const REPLACEMENTS: usize = 4;
-    let run_dir = disk.path().join("run");
+    let run_dir = storage.path().join("run");
     let mut hubs: Vec<Hub> = (0..3)
-        .map(|generation| start_replacement(disk, &run_dir, generation))
+        .map(|generation| start_replacement(storage, &run_dir, generation))
         .collect();
     wait_converged(&hubs.iter().collect::<Vec<_>>(), wait::DEFAULT_TIMEOUT);
     let mut admin = hubs[0].operator();
@@ -315,7 +315,7 @@ fn replacing_servers_under_load_loses_nothing_acknowledged(disk: &Storage) {
             revoked.push(revoked_token);
             victim.kill();
         });
-        hubs.push(start_replacement(disk, &run_dir, generation));
+        hubs.push(start_replacement(storage, &run_dir, generation));
     }
 
     let last = &hubs[2];
@@ -417,13 +417,13 @@ fn data_directory_records_cluster_database() {
 
 #[test]
 fn server_with_own_database_cannot_split_local_cluster() {
-    let (cluster, disk) = (Cluster::joined(1), Backend::Sqlite.storage().unwrap());
-    stop(&mut disk.hub().start());
+    let (cluster, storage) = (Cluster::joined(1), Backend::Sqlite.storage().unwrap());
+    stop(&mut storage.hub().start());
 
     let log = cluster
         .builder()
         .name("beta")
-        .data_dir(disk.path())
+        .data_dir(storage.path())
         .try_start()
         .err()
         .expect("startup should fail");
@@ -549,7 +549,7 @@ fn server_with_restored_or_different_database_cannot_join() {
     )
     .ok();
 
-    let outsider = |name| {
+    let server_with_own_database = |name| {
         let own_run_dir = copy.path().join(name);
         cluster
             .builder()
@@ -558,8 +558,10 @@ fn server_with_restored_or_different_database_cannot_join() {
             .args(["--join", &alpha.peer_addr().to_string()])
     };
     for hub in [
-        outsider("restored").data_dir(copy.path()).start(),
-        outsider("other").start(),
+        server_with_own_database("restored")
+            .data_dir(copy.path())
+            .start(),
+        server_with_own_database("other").start(),
     ] {
         hub.wait_for_log("with the same database");
         wait_converged(&[&hub], wait::DEFAULT_TIMEOUT);
@@ -645,8 +647,8 @@ fn memory_store_supports_stateful_commands_only_when_standalone() {
     assert_eq!(history(cluster.hub(1), "chat"), ["hello"]);
 }
 
-fn latest_message_per_channel_survives_restart(disk: &Storage) {
-    let start = || disk.hub().args(["--keep", "door=1d"]).start();
+fn latest_message_per_channel_survives_restart(storage: &Storage) {
+    let start = || storage.hub().args(["--keep", "door=1d"]).start();
     let latest = |hub: &Hub| -> Vec<Value> {
         let mut stream = hub.stream("/door,empty,lamp/json?poll=1&since=latest", &[]);
         let lines = std::iter::from_fn(|| stream.line());
@@ -670,7 +672,7 @@ fn latest_message_per_channel_survives_restart(disk: &Storage) {
 }
 
 #[test]
-fn stopped_servers_channels_are_listed_subject_to_acls() {
+fn channels_of_stopped_server_are_listed_subject_to_acls() {
     // A list may fill a quarter of the queue.
     let limits = [
         "--max-queue",

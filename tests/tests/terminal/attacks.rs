@@ -211,7 +211,7 @@ pub(crate) fn find_leaks(output: &[u8], is_allowed: fn(char) -> bool) -> Vec<Str
                     }
                     let is_known = ["0;", "2;", "10;?", "11;?", "22;"]
                         .iter()
-                        .any(|k| command.starts_with(k));
+                        .any(|prefix| command.starts_with(prefix));
                     if !is_known || command.contains("owned") || command.chars().any(is_forbidden) {
                         found.push(format!("OSC {command:?}"));
                     }

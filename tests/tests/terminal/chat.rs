@@ -128,9 +128,9 @@ fn name_and_topic_changes_reach_other_users() {
 fn direct_message_reaches_every_terminal_of_user() {
     let hub = Hub::with(["--name", "alpha"]);
     let bob = start_user(&hub, "bob");
-    let anns = [start_user(&hub, "ann"), start_user(&hub, "ann")];
+    let ann_terminals = [start_user(&hub, "ann"), start_user(&hub, "ann")];
     bob.type_line("/msg ann are you there?");
-    for ann in &anns {
+    for ann in &ann_terminals {
         wait_for_sidebar_entry(ann, 3, "@bob 1!");
         ann.press("alt-3");
         ann.wait_for_text("bob │ are you there?");
@@ -139,10 +139,10 @@ fn direct_message_reaches_every_terminal_of_user() {
     bob.type_line("anybody else?");
     // Both of Ann's terminals count as one member and show her messages.
     bob.wait_for_text("2 members");
-    anns[0].press("alt-2");
-    anns[0].type_line("only me");
-    anns[1].press("alt-2");
-    for terminal in [&anns[0], &anns[1], &bob] {
+    ann_terminals[0].press("alt-2");
+    ann_terminals[0].type_line("only me");
+    ann_terminals[1].press("alt-2");
+    for terminal in [&ann_terminals[0], &ann_terminals[1], &bob] {
         terminal.wait_for_text("ann │ only me");
     }
     bob.type_line("/whois ann");

@@ -71,7 +71,7 @@ fn config_errors_are_reported_with_location_before_startup() {
         "terminal.toml:2:14: scrollback: ",
     ] {
         bob.wait_for(expected, |screen| {
-            unwrapped(screen).contains(expected).then_some(())
+            unwrapped_text(screen).contains(expected).then_some(())
         });
     }
     assert_ui_never_started(&bob);
@@ -80,7 +80,7 @@ fn config_errors_are_reported_with_location_before_startup() {
     let bob = start_with_home(&hub, &home);
     assert_eq!(bob.exit_code(), 2);
     bob.wait_for("the suggestion", |screen| {
-        unwrapped(screen)
+        unwrapped_text(screen)
             .contains("did you mean switcher?")
             .then_some(())
     });
@@ -92,7 +92,7 @@ fn config_errors_are_reported_with_location_before_startup() {
 }
 
 /// Returns the screen's rows joined without separators, so that wrapped text can be matched.
-fn unwrapped(screen: &vt100::Screen) -> String {
+fn unwrapped_text(screen: &vt100::Screen) -> String {
     screen.rows(0, screen.size().1).collect()
 }
 

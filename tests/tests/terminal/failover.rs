@@ -68,7 +68,7 @@ fn failover_preserves_drafts_and_conversations() {
 /// Waits until the status line counts more than `seconds` without a connection, and returns its
 /// count.
 #[track_caller]
-fn offline_longer_than(terminal: &Terminal, seconds: u64) -> u64 {
+fn wait_until_offline_longer_than(terminal: &Terminal, seconds: u64) -> u64 {
     terminal.wait_for(
         &format!("more than {seconds} s without a connection"),
         |screen| {
@@ -89,11 +89,11 @@ fn outage_shows_elapsed_time_and_allows_typing() {
     wait_for_status(&bob, "· connected");
 
     let (addr, _) = hub.kill();
-    let seconds = offline_longer_than(&bob, 0);
+    let seconds = wait_until_offline_longer_than(&bob, 0);
     bob.wait_for_input("!");
     bob.type_text("typed in the dark");
     bob.wait_for_input("! typed in the dark");
-    offline_longer_than(&bob, seconds);
+    wait_until_offline_longer_than(&bob, seconds);
 
     let hub = hub::builder()
         .name("alpha")

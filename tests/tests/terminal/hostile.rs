@@ -19,7 +19,7 @@ const RESEND_INTERVAL: Duration = Duration::from_millis(300);
 const DEPTH: usize = 30;
 
 /// The vertical borders that must stay intact on the screen.
-pub(crate) struct Frame {
+pub(crate) struct Layout {
     /// The columns that contain a border.
     pub columns: &'static [u16],
     /// The rows that the borders span.
@@ -31,42 +31,43 @@ pub(crate) struct Frame {
 }
 
 /// Line mode has no borders, so tabs and invisible characters are harmless there.
-const NO_FRAME: Frame = Frame {
+const LINE_MODE: Layout = Layout {
     columns: &[],
     rows: 0..0,
     glyphs: "",
     is_allowed: |c| c == '\t' || is_hidden(c),
 };
 
-impl Frame {
+impl Layout {
     /// Describes the first border cell that contains something else.
     fn find_damage(&self, screen: &vt100::Screen) -> Option<String> {
         self.rows
             .clone()
             .flat_map(|row| self.columns.iter().map(move |column| (row, *column)))
             .find_map(|(row, column)| {
-                let found = screen
+                let contents = screen
                     .cell(row, column)
                     .map(vt100::Cell::contents)
                     .unwrap_or_default();
-                let is_intact = !found.is_empty() && self.glyphs.contains(found);
-                (!is_intact).then(|| format!("unexpected {found:?} at row {row}, column {column}"))
+                let is_intact = !contents.is_empty() && self.glyphs.contains(contents);
+                (!is_intact)
+                    .then(|| format!("unexpected {contents:?} at row {row}, column {column}"))
             })
     }
 }
 
 /// Describes a damaged border or a cursor outside the input line, or returns `None` if the screen
 /// is intact.
-fn find_defect(screen: &vt100::Screen, frame: &Frame) -> Option<String> {
+fn find_defect(screen: &vt100::Screen, layout: &Layout) -> Option<String> {
     let row = usize::from(screen.cursor_position().0);
     let input = screen.rows(0, screen.size().1).nth(row).unwrap_or_default();
     let misplaced_cursor = (!input.contains(DRAFT)).then(|| format!("the cursor is in {input:?}"));
-    frame.find_damage(screen).or(misplaced_cursor)
+    layout.find_damage(screen).or(misplaced_cursor)
 }
 
 /// Sends every attack by every route to `bob`, who has a draft in `#ops`, and asserts after each
 /// that the terminal is unaffected.
-pub(crate) fn assert_attacks_are_harmless(hub: &Hub, terminal: &Terminal, frame: &Frame) {
+pub(crate) fn assert_attacks_are_harmless(hub: &Hub, terminal: &Terminal, layout: &Layout) {
     let mut eve = hub.named(Encoding::Json, "eve");
     wait::until("bob to subscribe", || {
         (eve.call("publish ops hello").json()["subscribers"] == 1).then_some(())
@@ -76,7 +77,7 @@ pub(crate) fn assert_attacks_are_harmless(hub: &Hub, terminal: &Terminal, frame:
     terminal.wait_for_text(DRAFT);
 
     let title = terminal.title();
-    let mut checked = 0;
+    let mut scanned_len = 0;
     for (number, (name, text)) in attacks().into_iter().enumerate() {
         send_attack(&mut eve, &text);
         // `/whois` displays the welcome text.
@@ -93,16 +94,17 @@ pub(crate) fn assert_attacks_are_harmless(hub: &Hub, terminal: &Terminal, frame:
                 screen.contents().contains(&sentinel).then_some(())
             })
         });
-        let is_intact = |screen: &vt100::Screen| find_defect(screen, frame).is_none().then_some(());
+        let is_intact =
+            |screen: &vt100::Screen| find_defect(screen, layout).is_none().then_some(());
         if terminal
             .wait_for_within(wait::DEFAULT_TIMEOUT, is_intact)
             .is_none()
         {
-            let defect = terminal.with_screen(|screen| find_defect(screen, frame));
+            let defect = terminal.with_screen(|screen| find_defect(screen, layout));
             panic!(
                 "{name}: {}\n{}",
                 defect.unwrap_or_default(),
-                terminal.framed()
+                terminal.bordered_screen()
             );
         }
 
@@ -124,13 +126,13 @@ pub(crate) fn assert_attacks_are_harmless(hub: &Hub, terminal: &Terminal, frame:
             .iter()
             .rposition(|byte| *byte == b'\x1b')
             .unwrap_or(0)
-            .max(checked);
-        let found = find_leaks(&bytes[checked..end], frame.is_allowed);
+            .max(scanned_len);
+        let leaks = find_leaks(&bytes[scanned_len..end], layout.is_allowed);
         assert!(
-            found.is_empty(),
-            "{name}: unescaped content reached the terminal: {found:?}"
+            leaks.is_empty(),
+            "{name}: unescaped content reached the terminal: {leaks:?}"
         );
-        checked = end;
+        scanned_len = end;
     }
 }
 
@@ -162,18 +164,18 @@ fn attacks_do_not_affect_line_mode() {
         .hub(&hub)
         .args(["--plain", "--name", "bob", "--join", "ops"])
         .start();
-    assert_attacks_are_harmless(&hub, &terminal, &NO_FRAME);
+    assert_attacks_are_harmless(&hub, &terminal, &LINE_MODE);
 }
 
 /// The two sidebar borders of a screen with 50 rows and 100 columns.
-const BOTH_SIDEBARS: Frame = Frame {
+const BOTH_SIDEBARS: Layout = Layout {
     columns: &[17, 83],
     rows: 1..48,
     glyphs: "│",
     is_allowed: |_| false,
 };
 /// A screen that is too narrow for sidebars.
-const NO_SIDEBARS: Frame = Frame {
+const NO_SIDEBARS: Layout = Layout {
     columns: &[],
     rows: 0..0,
     glyphs: "",
@@ -236,7 +238,7 @@ fn flood_loses_no_keystrokes() {
 
 #[test]
 fn find_defect_detects_damaged_border_and_misplaced_cursor() {
-    const FRAME: Frame = Frame {
+    const LAYOUT: Layout = Layout {
         columns: &[3, 9],
         rows: 0..2,
         glyphs: "│┤├",
@@ -246,7 +248,7 @@ fn find_defect_detects_damaged_border_and_misplaced_cursor() {
     let defect_after = |bytes: &str| {
         let mut parser = vt100::Parser::new(4, 40, 0);
         parser.process(bytes.as_bytes());
-        find_defect(parser.screen(), &FRAME)
+        find_defect(parser.screen(), &LAYOUT)
     };
     assert_eq!(defect_after(&intact), None);
     assert!(

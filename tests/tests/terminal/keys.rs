@@ -376,8 +376,8 @@ fn ctrl_z_suspends_and_fg_resumes() {
     shell.press("ctrl-z");
     shell.wait_for_text("in the shell again");
     shell.assert_restored();
-    let stopped = child_of(shell.pid());
-    assert_eq!(state_of(stopped), "T");
+    let ui_pid = child_of(shell.pid());
+    assert_eq!(state_of(ui_pid), "T");
 
     shell.type_line("meanwhile");
     wait::until("the shell to read the line", || {
@@ -389,7 +389,7 @@ fn ctrl_z_suspends_and_fg_resumes() {
     shell.wait_for_input("› a draft");
     assert!(shell.modes().alternate_screen && !shell.local_flags().contains("ICANON"));
 
-    hubbub_tests::process::Process(stopped).signal(Signal::TERM);
+    hubbub_tests::process::Process(ui_pid).signal(Signal::TERM);
     shell.wait_for_text("ended with ");
     assert_eq!(shell.exit_code(), 0);
     shell.assert_restored();

@@ -163,13 +163,13 @@ fn resize_preserves_draft_cursor_and_scroll_position() {
     for (rows, columns) in [(10, 40), (50, 160), (3, 20), (24, 64)] {
         bob.resize(rows, columns);
         bob.wait_for("the cursor in the draft", |screen| {
-            let drawn = screen.contents().contains("newer") || rows == 3;
+            let is_drawn = screen.contents().contains("newer") || rows == 3;
             let (row, column) = screen.cursor_position();
-            let left = column
+            let left_of_cursor = column
                 .checked_sub(1)
                 .and_then(|c| screen.cell(row, c))
                 .map(vt100::Cell::contents);
-            (drawn && left.is_some_and(|c| !c.is_empty())).then_some(())
+            (is_drawn && left_of_cursor.is_some_and(|c| !c.is_empty())).then_some(())
         });
         bob.resize(24, 100);
         bob.wait_for("the original screen", |screen| {
@@ -195,12 +195,12 @@ fn colors(terminal: &Terminal) -> Vec<vt100::Color> {
 /// Returns the color of the sender `name` in front of the message `text`.
 fn sender_color(terminal: &Terminal, name: &str, text: &str) -> vt100::Color {
     let row = terminal.row_of(&format!("{name} │ {text}"));
-    let found = (0..terminal.size().1).find(|column| {
+    let name_column = (0..terminal.size().1).find(|column| {
         let letters = (0..3).map(|n| terminal.cell(row, column + n).contents().to_owned());
         letters.collect::<String>() == name
     });
     terminal
-        .cell(row, found.expect("the row contains the name"))
+        .cell(row, name_column.expect("the row contains the name"))
         .fgcolor()
 }
 
@@ -209,25 +209,25 @@ fn name_colors_are_consistent_and_can_be_disabled() {
     let hub = Hub::with(["--name", "alpha"]);
     let bob = ops_terminal(&hub, "bob").true_color().start_in_ops();
     let dan = ops_terminal(&hub, "dan").true_color().start_in_ops();
-    let light = ops_terminal(&hub, "liz")
+    let light_theme = ops_terminal(&hub, "liz")
         .true_color()
         .env("COLORFGBG", "0;15")
         .start_in_ops();
-    let plain = ops_terminal(&hub, "pat").start_in_ops();
+    let monochrome = ops_terminal(&hub, "pat").start_in_ops();
     let mut eve = hub.named(Encoding::Json, "eve");
     let mut ann = hub.named(Encoding::Json, "ann");
     publish(&mut eve, json!("hello all"));
     publish(&mut ann, json!("hello bob, and dan, and liz, and pat"));
     publish(&mut ann, json!({"number": 7, "text": "x", "yes": true}));
 
-    for terminal in [&bob, &dan, &light, &plain] {
+    for terminal in [&bob, &dan, &light_theme, &monochrome] {
         terminal.wait_for_text("number");
     }
     for (name, text) in [("eve", "hello all"), ("ann", "hello bob")] {
         let color = sender_color(&bob, name, text);
         assert_ne!(color, vt100::Color::Default);
         assert_eq!(color, sender_color(&dan, name, text));
-        assert_ne!(color, sender_color(&light, name, text));
+        assert_ne!(color, sender_color(&light_theme, name, text));
     }
     assert_ne!(
         sender_color(&bob, "eve", "hello all"),
@@ -236,9 +236,9 @@ fn name_colors_are_consistent_and_can_be_disabled() {
     assert!(!colors(&bob).is_empty());
 
     for key in ["f1", "escape", "ctrl-k"] {
-        plain.press(key);
-        plain.wait_until_idle(std::time::Duration::from_millis(50));
-        assert_eq!(colors(&plain), []);
+        monochrome.press(key);
+        monochrome.wait_until_idle(std::time::Duration::from_millis(50));
+        assert_eq!(colors(&monochrome), []);
     }
 }
 

@@ -69,8 +69,9 @@ pub(crate) fn wait_for_sidebar_entry(terminal: &Terminal, number: usize, text: &
     let start = format!("{number} ");
     terminal.wait_for(&format!("{number} {text:?} in the sidebar"), |screen| {
         let rows = (1..screen.size().0).map(|row| row_text(screen, row));
-        let found = rows.filter_map(|row| row.split_once('│').map(|(left, _)| left.to_owned()));
-        found
+        let sidebar_rows =
+            rows.filter_map(|row| row.split_once('│').map(|(left, _)| left.to_owned()));
+        sidebar_rows
             .filter_map(|left| left.strip_prefix(&start).map(collapse_whitespace))
             .any(|rest| rest == text)
             .then_some(())

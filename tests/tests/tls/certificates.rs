@@ -84,7 +84,7 @@ fn changed_certificate_is_used_for_new_connections() {
         .args(certificate_args(&certificate, &key))
         .start();
     let trusting = |name: &str| session(&dir.path().join(name), None);
-    let mut old = hub.client(Encoding::Json);
+    let mut existing_client = hub.client(Encoding::Json);
     assert!(exchange(hub.addr(), trusting("one.pem"), b"close\n").ends_with(b"ok bye\n"));
 
     fs::write(&key, "not a key").unwrap();
@@ -94,7 +94,7 @@ fn changed_certificate_is_used_for_new_connections() {
     two.issue("server", &["localhost"]);
     hub.wait_for_log("reloaded the TLS certificate");
     assert!(exchange(hub.addr(), trusting("two.pem"), b"close\n").ends_with(b"ok bye\n"));
-    old.call("ping").ok();
+    existing_client.call("ping").ok();
 }
 
 #[test]
@@ -162,7 +162,7 @@ fn client_certificate_is_optional_but_verified() {
 }
 
 #[test]
-fn client_certificate_expires_with_account_and_cannot_set_password() {
+fn client_certificate_cannot_set_password_or_access_recreated_account() {
     let dir = tempfile::tempdir().unwrap();
     let authority = Authority::new(dir.path(), "ours");
     let hub = self_signed_hub([

@@ -55,7 +55,7 @@ fn every_encoding_works_over_tls() {
 }
 
 #[test]
-fn persistent_protocol_works_over_tls() {
+fn legacy_persistent_protocol_works_over_tls() {
     use hubbub_shared::legacy::persistent::{CLOSE, Dialect, OPEN, push_request};
     let hub = self_signed_hub([]);
     let mut requests = Vec::new();

@@ -166,19 +166,19 @@ fn malformed_handshakes_are_rejected() {
     let hub = self_signed_hub([]);
     let canary = Canary::start(&hub);
     let hello = client_hello(&hub);
-    let mut damaged = hello.clone();
-    damaged[60..].reverse();
-    let long = [&[0x16, 3, 1, 0xff, 0xff][..], &[7; 70_000]].concat();
-    let endless = [
+    let mut corrupt_hello = hello.clone();
+    corrupt_hello[60..].reverse();
+    let oversized_record = [&[0x16, 3, 1, 0xff, 0xff][..], &[7; 70_000]].concat();
+    let oversized_handshake = [
         &[0x16, 3, 1, 0x40, 0, 1, 0xff, 0xff, 0xff][..],
         &[0; 20_000],
     ]
     .concat();
     for bytes in [
         &b"\x16garbage, and more of it\n"[..],
-        &damaged,
-        &long,
-        &endless,
+        &corrupt_hello,
+        &oversized_record,
+        &oversized_handshake,
     ] {
         let mut socket = hub.socket();
         // The server may close the connection before the write completes.

@@ -157,18 +157,18 @@ pub(crate) async fn channels(globals: &Globals, args: ChannelsArgs) -> Result<()
                 ("CREATED", Align::Left),
                 ("TOPIC", Align::Left),
             ]);
-            for c in &list.channels {
+            for channel in &list.channels {
                 table.add_row([
-                    c.name.clone(),
-                    c.subscribers.to_string(),
-                    c.messages.to_string(),
+                    channel.name.clone(),
+                    channel.subscribers.to_string(),
+                    channel.messages.to_string(),
                     format!(
                         "{}{}",
-                        c.retention,
-                        if c.durable { ", durable" } else { "" }
+                        channel.retention,
+                        if channel.durable { ", durable" } else { "" }
                     ),
-                    c.created_at.clone(),
-                    c.topic.clone(),
+                    channel.created_at.clone(),
+                    channel.topic.clone(),
                 ]);
             }
             print_list(
@@ -231,15 +231,15 @@ pub(crate) async fn services(globals: &Globals, _: ServicesArgs) -> Result<(), F
                 ("P99 µs", Align::Right),
                 ("ABOUT", Align::Left),
             ]);
-            for s in &list.services {
+            for service in &list.services {
                 table.add_row([
-                    s.name.clone(),
-                    s.providers.to_string(),
-                    s.requests.to_string(),
-                    s.errors.to_string(),
-                    s.p50_us.to_string(),
-                    s.p99_us.to_string(),
-                    s.about.clone(),
+                    service.name.clone(),
+                    service.providers.to_string(),
+                    service.requests.to_string(),
+                    service.errors.to_string(),
+                    service.p50_us.to_string(),
+                    service.p99_us.to_string(),
+                    service.about.clone(),
                 ]);
             }
             print_list(
@@ -307,12 +307,12 @@ pub(crate) async fn groups(globals: &Globals, args: GroupsArgs) -> Result<(), Fa
                 ("WAITING", Align::Right),
                 ("IN FLIGHT", Align::Right),
             ]);
-            for g in &list.groups {
+            for group in &list.groups {
                 let [members, waiting, in_flight] =
-                    [g.members, g.waiting, g.in_flight].map(|count| count.to_string());
+                    [group.members, group.waiting, group.in_flight].map(|count| count.to_string());
                 table.add_row([
-                    g.group.clone(),
-                    g.channel.clone(),
+                    group.group.clone(),
+                    group.channel.clone(),
                     members,
                     waiting,
                     in_flight,
@@ -403,10 +403,10 @@ pub(crate) fn print_list(
     table: &str,
     empty_notice: &str,
     truncated: bool,
-    missing: &[String],
+    missing_servers: &[String],
 ) -> Result<(), Failure> {
     out.text(table)?;
-    warn_missing(missing);
+    warn_missing(missing_servers);
     if truncated {
         print_notice("list truncated; use a pattern to narrow it");
     }

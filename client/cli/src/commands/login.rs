@@ -99,8 +99,8 @@ pub(crate) async fn login(globals: &Globals, args: LoginArgs) -> Result<(), Fail
     if has_server_arg {
         credentials::set_default_server(Some(&globals.server))?;
         print_notice(&match std::env::var("HUBBUB_SERVER") {
-            Ok(other) if other != globals.server => {
-                format!("HUBBUB_SERVER is set, so commands still connect to {other}")
+            Ok(env_server) if env_server != globals.server => {
+                format!("HUBBUB_SERVER is set, so commands still connect to {env_server}")
             }
             _ => format!(
                 "the default server is now {}; use --server to override it",

@@ -37,13 +37,13 @@ impl PingArgs {
         let mut times = Vec::new();
         for n in 1..=self.count.get() {
             let start = Instant::now();
-            let (responder, mut line) = ping().await?;
+            let (responder, mut fields) = ping().await?;
             let time = start.elapsed();
 
             if json {
-                line["n"] = n.into();
-                line["rtt_us"] = (time.as_micros() as u64).into();
-                out.text(&format!("{line}\n"))?;
+                fields["n"] = n.into();
+                fields["rtt_us"] = (time.as_micros() as u64).into();
+                out.text(&format!("{fields}\n"))?;
             } else {
                 out.text(&format!(
                     "pong from {responder}: {}\n",

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 pub(super) const PROGRAM: &str = "hubbubd";
 /// The interval between checks of the ready file.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// The maximum number of bytes and lines that [`tail`] returns.
+/// The maximum number of bytes and lines that [`last_log_lines`] returns.
 const TAIL_BYTES: u64 = 8 << 10;
 const TAIL_LINES: usize = 12;
 
@@ -87,7 +87,7 @@ pub(super) async fn wait_until_ready(
 }
 
 /// Returns the last non-empty lines of a log file.
-pub(super) fn tail(log: &Path) -> io::Result<Vec<String>> {
+pub(super) fn last_log_lines(log: &Path) -> io::Result<Vec<String>> {
     let mut file = File::open(log)?;
     let start = file.metadata()?.size().saturating_sub(TAIL_BYTES);
     file.seek(SeekFrom::Start(start))?;
@@ -112,13 +112,13 @@ mod tests {
     use hubbub_console::exit::Exit;
 
     #[test]
-    fn tail_returns_last_lines() {
+    fn only_last_log_lines_are_returned() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        assert!(tail(file.path()).unwrap().is_empty());
+        assert!(last_log_lines(file.path()).unwrap().is_empty());
         let lines: Vec<String> = (0..10_000).map(|n| format!("line {n}")).collect();
         fs::write(file.path(), lines.join("\n")).unwrap();
         assert_eq!(
-            tail(file.path()).unwrap(),
+            last_log_lines(file.path()).unwrap(),
             &lines[lines.len() - TAIL_LINES..]
         );
     }

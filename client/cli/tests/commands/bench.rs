@@ -17,8 +17,8 @@ fn run(hub: &Hub, args: &[&str]) -> Output {
     command(hub, args).output().expect("hubbub runs")
 }
 
-fn report(output: &Output, code: i32) -> Value {
-    assert_eq!(output.status.code(), Some(code), "{output:?}");
+fn parse_report(output: &Output, exit_code: i32) -> Value {
+    assert_eq!(output.status.code(), Some(exit_code), "{output:?}");
     serde_json::from_slice(&output.stdout).expect("one JSON object")
 }
 
@@ -29,7 +29,7 @@ fn every_message_is_accounted_for() {
         "pub", "test", "--pubs", "2", "--subs", "3", "--msgs", "1001", "--size", "16", "--json",
     ];
     for extra_args in [&[][..], &["--ack"], &["--rate", "20k"], &["--window", "1"]] {
-        let report = report(&run(&hub, &[&args[..], extra_args].concat()), 0);
+        let report = parse_report(&run(&hub, &[&args[..], extra_args].concat()), 0);
         assert_eq!(report["publishers"]["messages"], 1001, "{report}");
         assert_eq!(report["subscribers"]["messages"], 3003, "{report}");
         assert_eq!(report["subscribers"]["bytes"], 3003 * 16, "{report}");
@@ -79,7 +79,7 @@ fn subscriber_reports_lost_messages() {
         hub.deliver("beta-1", seq, "test", &format!("{word:?}"));
     }
     let output = child.wait_with_output().expect("hubbub exits");
-    let report = report(&output, 1);
+    let report = parse_report(&output, 1);
     assert_eq!(report["subscribers"]["messages"], 3, "{report}");
     assert_eq!(report["subscribers"]["bytes"], 11, "{report}");
     assert_eq!(
@@ -108,7 +108,7 @@ fn every_request_is_accounted_for() {
         "--json",
     ];
     for extra_args in [&[][..], &["--rate", "5k"]] {
-        let report = report(&run(&hub, &[&args[..], extra_args].concat()), 0);
+        let report = parse_report(&run(&hub, &[&args[..], extra_args].concat()), 0);
         assert_eq!(report["callers"]["messages"], 500, "{report}");
         assert_eq!(report["answered_us"]["count"], 500, "{report}");
         assert_eq!(

@@ -50,9 +50,9 @@ fn expect_success(addr: SocketAddr, args: &str) -> String {
 }
 
 #[track_caller]
-fn expect_failure(addr: SocketAddr, args: &str, code: i32) -> String {
+fn expect_failure(addr: SocketAddr, args: &str, exit_code: i32) -> String {
     let output = run(addr, args);
-    assert_eq!(output.status.code(), Some(code), "{args}: {output:?}");
+    assert_eq!(output.status.code(), Some(exit_code), "{args}: {output:?}");
     String::from_utf8(output.stderr).unwrap()
 }
 
@@ -63,21 +63,21 @@ fn framed(json: &str) -> Vec<u8> {
 /// The 121,212th Fibonacci number, computed by repeated addition.
 static LARGE_FIBONACCI: LazyLock<String> = LazyLock::new(|| {
     const LIMB: u64 = 1_000_000_000_000_000_000;
-    let (mut last, mut next) = (vec![0_u64], vec![1_u64]);
+    let (mut current, mut next) = (vec![0_u64], vec![1_u64]);
     for _ in 0..121_212 {
         let mut carry = 0;
-        last.resize(next.len(), 0);
-        for (a, b) in last.iter_mut().zip(&next) {
+        current.resize(next.len(), 0);
+        for (a, b) in current.iter_mut().zip(&next) {
             let sum = *a + *b + carry;
             carry = u64::from(sum >= LIMB);
             *a = sum - carry * LIMB;
         }
         if carry > 0 {
-            last.push(carry);
+            current.push(carry);
         }
-        std::mem::swap(&mut last, &mut next);
+        std::mem::swap(&mut current, &mut next);
     }
-    let (highest, rest) = last.split_last().unwrap();
+    let (highest, rest) = current.split_last().unwrap();
     let rest: Vec<String> = rest
         .iter()
         .rev()
@@ -104,22 +104,26 @@ fn blob_response(request: &str) -> &str {
 
 fn blob_server() -> SocketAddr {
     spawn_server(|mut client| {
-        let mut head = [0; 4];
-        client.read_exact(&mut head).unwrap();
-        if head[0] != b'{' {
-            let mut body = vec![0; u32::from_le_bytes(head) as usize];
+        let mut prefix = [0; 4];
+        client.read_exact(&mut prefix).unwrap();
+        if prefix[0] != b'{' {
+            let mut body = vec![0; u32::from_le_bytes(prefix) as usize];
             client.read_exact(&mut body).unwrap();
             let _ = client.write_all(&framed(blob_response(std::str::from_utf8(&body).unwrap())));
             return;
         }
-        let mut bare = head.to_vec();
-        while !bare.ends_with(b"}") {
+        let mut unframed_request = prefix.to_vec();
+        while !unframed_request.ends_with(b"}") {
             let mut byte = [0];
             client.read_exact(&mut byte).unwrap();
-            bare.push(byte[0]);
+            unframed_request.push(byte[0]);
         }
         let _ = client.write_all(
-            format!("{}\n", blob_response(std::str::from_utf8(&bare).unwrap())).as_bytes(),
+            format!(
+                "{}\n",
+                blob_response(std::str::from_utf8(&unframed_request).unwrap())
+            )
+            .as_bytes(),
         );
     })
 }
@@ -127,27 +131,30 @@ fn blob_server() -> SocketAddr {
 #[test]
 fn blob_prints_response_verbatim() {
     let server = blob_server();
-    for bare in ["", " --bare"] {
+    for bare_flag in ["", " --bare"] {
         assert_eq!(
-            expect_success(server, &format!("blob factor 75{bare}")),
+            expect_success(server, &format!("blob factor 75{bare_flag}")),
             "[3, 5, 5]\n"
         );
         assert_eq!(
-            expect_success(server, &format!("blob factor 75 --json{bare}")),
+            expect_success(server, &format!("blob factor 75 --json{bare_flag}")),
             "[3,5,5]\n"
         );
         assert_eq!(
-            expect_success(server, &format!("blob palindrome was it a cat i saw{bare}")),
+            expect_success(
+                server,
+                &format!("blob palindrome was it a cat i saw{bare_flag}")
+            ),
             "true\n"
         );
         assert_eq!(
-            expect_success(server, &format!("blob fibonacci 12{bare}")),
+            expect_success(server, &format!("blob fibonacci 12{bare_flag}")),
             "144\n"
         );
-        let long = expect_success(server, &format!("blob fibonacci 121212{bare}"));
-        assert_eq!(long.len(), 25_333);
+        let long_response = expect_success(server, &format!("blob fibonacci 121212{bare_flag}"));
+        assert_eq!(long_response.len(), 25_333);
         assert_eq!(
-            expect_failure(server, &format!("blob factor -7{bare}"), 1),
+            expect_failure(server, &format!("blob factor -7{bare_flag}"), 1),
             "hubbub: invalid request\n"
         );
     }
@@ -182,9 +189,9 @@ fn blob_reports_invalid_responses() {
     assert!(stderr.contains("not valid JSON"), "{stderr}");
     let stderr = expect_failure(fixed_response_server(""), "blob factor 75", 3);
     assert!(stderr.contains("without a response"), "{stderr}");
-    let closed = port::reserve();
-    let stderr = expect_failure(closed, "blob factor 75", 3);
-    assert!(stderr.contains(&closed.to_string()), "{stderr}");
+    let closed_addr = port::reserve();
+    let stderr = expect_failure(closed_addr, "blob factor 75", 3);
+    assert!(stderr.contains(&closed_addr.to_string()), "{stderr}");
     let unresponsive = spawn_server(|mut client| drop(client.read_to_end(&mut Vec::new())));
     let stderr = expect_failure(unresponsive, "blob factor 75 --timeout 200ms", 4);
     assert!(
@@ -220,7 +227,7 @@ fn demo_log_matches_legacy_client_format() {
 }
 
 #[test]
-fn busy_verifies_responses_and_reports_legacy_baseline() {
+fn busy_command_verifies_responses_and_reports_legacy_baseline() {
     let server = blob_server();
     for args in [
         "blob busy --clients 5 --json",
@@ -251,12 +258,12 @@ fn busy_verifies_responses_and_reports_legacy_baseline() {
 }
 
 #[test]
-fn busy_reports_failed_requests() {
-    let wrong = spawn_server(|mut client| {
+fn busy_command_reports_failed_requests() {
+    let faulty_server = spawn_server(|mut client| {
         let _ = client.read(&mut [0; 4096]);
         let _ = client.write_all(&framed("[3,5,5]"));
     });
-    let stderr = expect_failure(wrong, "blob busy --clients 2", 1);
+    let stderr = expect_failure(faulty_server, "blob busy --clients 2", 1);
     assert!(
         stderr.contains("8 of 8 requests failed") && stderr.contains("[3,5,5] instead of"),
         "{stderr}"
@@ -272,7 +279,7 @@ fn busy_reports_failed_requests() {
 }
 
 /// Returns the example response from the protocol's documentation.
-fn points() -> Vec<u8> {
+fn points_response() -> Vec<u8> {
     let numbers = [853_531_890_u32, 3_646_191_456, 2_673_400_256, 1_713_150_221];
     let random: Vec<u8> = numbers
         .iter()
@@ -292,7 +299,7 @@ fn points_server(bytes: Vec<u8>) -> SocketAddr {
 
 #[test]
 fn points_prints_two_lines() {
-    let server = points_server(points());
+    let server = points_server(points_response());
     assert_eq!(
         expect_success(server, "points"),
         "First point:  A ( -0.602543241252, 0.697890207567 )\n\
@@ -306,12 +313,16 @@ fn points_prints_two_lines() {
 
 #[test]
 fn points_rejects_malformed_responses() {
-    let stderr = expect_failure(points_server(points()[..80].to_vec()), "points", 3);
+    let stderr = expect_failure(points_server(points_response()[..80].to_vec()), "points", 3);
     assert!(
         stderr.contains("connection closed after 80 of 81 bytes"),
         "{stderr}"
     );
-    let stderr = expect_failure(points_server([points(), vec![b'x']].concat()), "points", 1);
+    let stderr = expect_failure(
+        points_server([points_response(), vec![b'x']].concat()),
+        "points",
+        1,
+    );
     assert!(stderr.contains("more than the 81 bytes"), "{stderr}");
     let stderr = expect_failure(points_server(b"* welcome".to_vec()), "points", 1);
     assert!(stderr.contains("not a points server"), "{stderr}");
@@ -322,7 +333,7 @@ fn points_rejects_malformed_responses() {
 
 #[test]
 fn load_test_compares_two_servers() {
-    let server = points_server(points());
+    let server = points_server(points_response());
     let dir = tempfile::tempdir().unwrap();
     let svg = dir.path().join("points.svg");
     let args = format!(
@@ -359,7 +370,7 @@ fn load_test_compares_two_servers() {
 #[test]
 fn load_test_reports_failures() {
     let stderr = expect_failure(
-        points_server(points()[..40].to_vec()),
+        points_server(points_response()[..40].to_vec()),
         "points --clients 5 --no-comparison",
         1,
     );

@@ -40,7 +40,7 @@ use futures::future::{Either, select};
 use futures::lock::Mutex;
 use futures::pin_mut;
 use hubbub_shared::DEFAULT_CLIENT_ADDR;
-use hubbub_shared::legacy::persistent::classes::{MODULES, is_module_prefix};
+use hubbub_shared::legacy::persistent::classes::{DEFAULT_MODULE_PREFIX, is_module_prefix};
 use hubbub_shared::legacy::persistent::{CLOSE, Dialect, OPEN, PING, RESERVED_NAMES, SHUTDOWN};
 use hubbub_shared::names::quote;
 use serde::de::{DeserializeOwned, IgnoredAny};
@@ -114,7 +114,7 @@ impl Options {
         Options {
             addr: addr.into(),
             dialect: Dialect::Plain,
-            module_prefix: MODULES.to_owned(),
+            module_prefix: DEFAULT_MODULE_PREFIX.to_owned(),
             connect_timeout: Duration::from_secs(5),
             request_timeout: Duration::from_secs(10),
             keep_alive: Some(Duration::from_secs(20)),
@@ -188,7 +188,7 @@ impl Options {
             let module_prefix = quote(&self.module_prefix);
             return Err(Error::bad_argument(format!(
                 "invalid module prefix {module_prefix}: expected a module path and a letter, such \
-                 as {MODULES}"
+                 as {DEFAULT_MODULE_PREFIX}"
             )));
         }
 

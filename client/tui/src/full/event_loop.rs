@@ -401,7 +401,8 @@ impl EventLoop {
         let start = Instant::now();
         self.dirty = false;
         self.screen.draw(&mut self.app)?;
-        let frame_interval = Duration::from_secs(1) / u32::from(self.app.config.frames.max(1));
+        let frame_interval =
+            Duration::from_secs(1) / u32::from(self.app.config.max_frame_rate.max(1));
         // Lower the frame rate on a slow terminal, so that drawing takes at most half of the time.
         self.next_frame_at = start + frame_interval.max(2 * start.elapsed());
         Ok(())
@@ -458,7 +459,7 @@ impl EventLoop {
             let Some(query) = self.queued_queries.pop_front() else {
                 return;
             };
-            let (client, limit) = (self.session.client().clone(), self.app.config.history);
+            let (client, limit) = (self.session.client().clone(), self.app.config.history_limit);
             self.running_queries
                 .push(run_query(client, query, limit).boxed_local());
         }

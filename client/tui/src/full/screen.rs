@@ -28,7 +28,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 const BUFFER_BYTES: usize = 256 << 10;
 
 /// Whether the terminal is in raw mode and still needs to be restored.
-static ACTIVE: AtomicBool = AtomicBool::new(false);
+static IN_RAW_MODE: AtomicBool = AtomicBool::new(false);
 static PANIC_HOOK: Once = Once::new();
 
 /// Optional terminal features.
@@ -143,7 +143,7 @@ impl Drop for Screen {
 
 fn enter_full_screen(options: ScreenOptions) -> io::Result<()> {
     enable_raw_mode()?;
-    ACTIVE.store(true, Ordering::SeqCst);
+    IN_RAW_MODE.store(true, Ordering::SeqCst);
     let mut out = io::stdout();
     let result = execute!(
         out,
@@ -164,7 +164,7 @@ fn enter_full_screen(options: ScreenOptions) -> io::Result<()> {
 
 /// Leaves raw mode and exits the process without writing to the terminal, which may be blocked.
 pub(super) fn force_exit() -> ! {
-    if ACTIVE.swap(false, Ordering::SeqCst) {
+    if IN_RAW_MODE.swap(false, Ordering::SeqCst) {
         let _ = disable_raw_mode();
     }
     std::process::exit(hubbub_console::exit::Exit::NoConnection as i32)
@@ -172,7 +172,7 @@ pub(super) fn force_exit() -> ! {
 
 /// Restores the terminal. Idempotent.
 fn restore_terminal() {
-    if !ACTIVE.swap(false, Ordering::SeqCst) {
+    if !IN_RAW_MODE.swap(false, Ordering::SeqCst) {
         return;
     }
     // Use separate calls, so that one failure does not skip the rest.

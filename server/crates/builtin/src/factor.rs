@@ -118,11 +118,11 @@ fn pollard_rho(n: u64, constant: u64) -> Option<u64> {
     let mul = |a: u64, b: u64| {
         let product = u128::from(a) * u128::from(b);
         let multiple = u128::from((product as u64).wrapping_mul(inverse)) * u128::from(n);
-        let (high, low) = ((product >> 64) as u64, (multiple >> 64) as u64);
-        if high >= low {
-            high - low
+        let (product_high, multiple_high) = ((product >> 64) as u64, (multiple >> 64) as u64);
+        if product_high >= multiple_high {
+            product_high - multiple_high
         } else {
-            high.wrapping_sub(low).wrapping_add(n)
+            product_high.wrapping_sub(multiple_high).wrapping_add(n)
         }
     };
 

@@ -44,9 +44,9 @@ pub fn fibonacci(n: u64, cancellation: &CancellationFlag) -> Result<BigUint, Pro
     for bit in (0..bits).rev() {
         cancellation.check()?;
         let (is_last, is_odd) = (bit == 0, n >> bit & 1 == 1);
-        let double = &f * &l;
+        let f_2k = &f * &l;
         if is_last && !is_odd {
-            return Ok(double);
+            return Ok(f_2k);
         }
 
         // The sign depends on the parity of k, which is the previously processed bit of `n`.
@@ -56,7 +56,7 @@ pub fn fibonacci(n: u64, cancellation: &CancellationFlag) -> Result<BigUint, Pro
         } else {
             square - 2_u8
         };
-        f = double;
+        f = f_2k;
         if is_odd {
             // F(k + 1) = (F(k) + L(k)) / 2, and L(k + 1) = (5 F(k) + L(k)) / 2.
             let next: BigUint = (&f + &l) >> 1;

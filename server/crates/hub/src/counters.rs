@@ -79,5 +79,5 @@ pub struct Counters {
     /// Totals of closed connections, by format name. Not in `stats`.
     pub closed_traffic: Mutex<BTreeMap<&'static str, Traffic>>,
     /// Number of deferred replies. Not exported.
-    pub replies: Counter,
+    pub deferred_replies: Counter,
 }

@@ -72,7 +72,7 @@ const DIRECT_NAMESPACE: &str = "$msg";
 /// The reason for closing a connection.
 pub enum CloseReason {
     /// The client disconnected or requested the close. No error is sent.
-    ByClient(&'static str),
+    Silent(&'static str),
     /// The server closes the connection and sends this error.
     Error(ProtocolError),
     /// The server sends this error along with a reconnect delay in milliseconds and a list of
@@ -135,7 +135,7 @@ pub struct Hub {
     close_log_limit: Mutex<LogLimit>,
     /// Separate from `close_log_limit`, so that ordinary disconnects cannot suppress the logging of
     /// exceeded limits.
-    eviction_log_limit: Mutex<LogLimit>,
+    violation_log_limit: Mutex<LogLimit>,
 }
 
 impl Hub {
@@ -159,7 +159,7 @@ impl Hub {
             observers,
             draining: AtomicBool::new(false),
             close_log_limit: Mutex::default(),
-            eviction_log_limit: Mutex::default(),
+            violation_log_limit: Mutex::default(),
         }
     }
 
@@ -181,20 +181,20 @@ impl Hub {
             port: addr.port(),
             server: &self.name,
         };
-        self.announce(&event, turn);
+        self.publish_sys_event(&event, turn);
         self.notify_client_updated(&client, turn);
         client
     }
 
     /// Publishes a client's name change and notifies the observers.
-    pub fn announce_rename(&self, client: &Arc<Client>, old: &str, turn: &mut TurnContext) {
+    pub fn publish_rename_event(&self, client: &Arc<Client>, old: &str, turn: &mut TurnContext) {
         let name = client.name();
         let event = SysEvent::ClientNamed {
             client_id: client.id,
             old,
             name: name.as_str(),
         };
-        self.announce(&event, turn);
+        self.publish_sys_event(&event, turn);
         self.notify_client_updated(client, turn);
     }
 
@@ -211,7 +211,7 @@ impl Hub {
     /// Messages still queued for a slow consumer are dropped.
     pub fn close(&self, client: &Arc<Client>, reason: CloseReason, turn: &mut TurnContext) {
         let (description, code) = match &reason {
-            CloseReason::ByClient(text) => ((*text).to_owned(), None),
+            CloseReason::Silent(text) => ((*text).to_owned(), None),
             CloseReason::Error(error) | CloseReason::Reconnect(error, ..) => {
                 (error.to_string(), Some(error.code))
             }
@@ -245,7 +245,7 @@ impl Hub {
         let trailer = closed.trailer.take();
         let push = client.outbox.close(is_slow_consumer, |out| {
             let closing = match &reason {
-                CloseReason::ByClient(_) => None,
+                CloseReason::Silent(_) => None,
                 CloseReason::Error(error) => Some(Outgoing::Closing(error, 0, &[])),
                 CloseReason::Reconnect(error, retry_ms, servers) => {
                     Some(Outgoing::Closing(error, *retry_ms, servers))
@@ -267,7 +267,11 @@ impl Hub {
         if is_slow_consumer || code == Some(Code::TooLarge) {
             // Log the reason, because many clients do not display it and MQTT before 5.0 cannot
             // carry it.
-            if let Some(suppressed) = self.eviction_log_limit.lock().try_acquire(turn.now.instant) {
+            if let Some(suppressed) = self
+                .violation_log_limit
+                .lock()
+                .try_acquire(turn.now.instant)
+            {
                 log::info!(
                     client = info.name.as_str(), addr:% = client.addr, encoding = info.encoding.as_str(),
                     reason = description.as_str(), suppressed;
@@ -300,7 +304,7 @@ impl Hub {
             messages_in: info.messages_in,
             messages_out: info.messages_out,
         };
-        self.announce(&event, turn);
+        self.publish_sys_event(&event, turn);
         for observer in &self.observers {
             observer.client_closed(self, client, &info, turn);
         }
@@ -326,12 +330,17 @@ impl Hub {
     }
 
     /// Publishes a system event about this server.
-    pub fn announce(&self, event: &SysEvent<'_>, turn: &mut TurnContext) {
-        self.announce_for(&self.name, event, turn);
+    pub fn publish_sys_event(&self, event: &SysEvent<'_>, turn: &mut TurnContext) {
+        self.publish_sys_event_for(&self.name, event, turn);
     }
 
     /// Publishes a system event about `server`, to local subscribers only.
-    pub fn announce_for(&self, server: &str, event: &SysEvent<'_>, turn: &mut TurnContext) {
+    pub fn publish_sys_event_for(
+        &self,
+        server: &str,
+        event: &SysEvent<'_>,
+        turn: &mut TurnContext,
+    ) {
         let Ok(channel) = self.channels.open(event.channel(), turn.now) else {
             return;
         };
@@ -568,7 +577,7 @@ impl Hub {
     /// Starts draining, after which the server accepts no new clients or commands.
     pub fn begin_drain(&self, turn: &mut TurnContext) {
         if !self.draining.swap(true, Ordering::Relaxed) {
-            self.announce(
+            self.publish_sys_event(
                 &SysEvent::ServerLeft {
                     name: &self.name,
                     origin: &self.origin,

@@ -59,8 +59,8 @@ thread_local! {
 impl Timestamp {
     pub fn from_unix_ms(unix_ms: i64) -> Timestamp {
         let (second, ms) = (unix_ms.div_euclid(1000), unix_ms.rem_euclid(1000));
-        let (cached, mut text) = CACHED_SECOND.get();
-        if cached != second {
+        let (cached_second, mut text) = CACHED_SECOND.get();
+        if cached_second != second {
             let datetime = chrono::DateTime::from_timestamp(second, 0).unwrap_or_default();
             let formatted = datetime.format("%Y-%m-%dT%H:%M:%S.").to_string();
             // The text overflows only for years beyond 9999.

@@ -58,7 +58,7 @@ pub struct TurnContext {
     /// Total bytes queued to all receivers.
     pub bytes_queued: usize,
     dirty: DirtyOutboxes,
-    spare: Vec<u8>,
+    spare_buffer: Vec<u8>,
     /// Messages published by clients and not yet added to the server's counters.
     pub messages_in: u64,
     /// Messages queued to clients and not yet added to the server's counters.
@@ -77,7 +77,7 @@ impl TurnContext {
             clock: None,
             bytes_queued: 0,
             dirty: DirtyOutboxes::default(),
-            spare: Vec::new(),
+            spare_buffer: Vec::new(),
             messages_in: 0,
             messages_out: 0,
         }
@@ -203,7 +203,7 @@ impl TurnContext {
     /// Returns an empty block, reusing the last recycled buffer if there is one.
     #[inline]
     pub fn new_block(&mut self) -> Block {
-        let mut bytes = std::mem::take(&mut self.spare);
+        let mut bytes = std::mem::take(&mut self.spare_buffer);
         bytes.clear();
         Block::from(bytes)
     }
@@ -215,7 +215,7 @@ impl TurnContext {
             .into_buffer()
             .filter(|b| b.capacity() <= MAX_SPARE_CAPACITY)
         {
-            self.spare = bytes;
+            self.spare_buffer = bytes;
         }
     }
 

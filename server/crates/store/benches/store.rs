@@ -56,9 +56,9 @@ impl Publisher {
     }
 
     /// Appends `batch` durable messages in one transaction.
-    fn append(&mut self, durability: Durability, batch: usize) {
+    fn append(&mut self, durability: Durability, count: usize) {
         let mut transaction = self.database.begin(durability, &[]).unwrap();
-        for _ in 0..batch {
+        for _ in 0..count {
             self.seq += 1;
             let record = Self::record(&mut self.hlc, 0, &self.payload);
             transaction
@@ -102,8 +102,8 @@ fn measure<T>(
         return;
     }
 
-    let mut prepared = prepare();
-    let mut round = || run(&mut prepared);
+    let mut fixture = prepare();
+    let mut round = || run(&mut fixture);
     round();
     let cpu = cpu_time();
     let mut times: Vec<Duration> = (0..rounds)
@@ -212,7 +212,7 @@ fn main() {
         max_messages,
         max_bytes: 1 << 20,
     };
-    let (all, one) = (
+    let (all_channels, one_channel) = (
         query(&|_| true, 1000),
         query(&|name| name == "builds.7", 100),
     );
@@ -236,7 +236,10 @@ fn main() {
         100,
         prepare,
         |(reader, _)| {
-            assert_eq!(history::read(&mut **reader, &all).unwrap().len(), 1000);
+            assert_eq!(
+                history::read(&mut **reader, &all_channels).unwrap().len(),
+                1000
+            );
         },
     );
     measure(
@@ -245,7 +248,10 @@ fn main() {
         100,
         prepare,
         |(reader, _)| {
-            assert_eq!(history::read(&mut **reader, &one).unwrap().len(), 100);
+            assert_eq!(
+                history::read(&mut **reader, &one_channel).unwrap().len(),
+                100
+            );
         },
     );
 }

@@ -43,7 +43,7 @@ pub fn copy(
 ) -> Result<CopyStats, Error> {
     // One reader iterates over the channels while the other reads their messages.
     let (mut channel_reader, mut reader) = (source.reader()?, source.reader()?);
-    commit(target, Durability::Sync, |sql| {
+    transact(target, Durability::Sync, |sql| {
         prepare_target(sql, source.origin())
     })?;
 
@@ -72,7 +72,7 @@ pub fn copy(
         }
     }
 
-    commit(target, Durability::Sync, |sql| {
+    transact(target, Durability::Sync, |sql| {
         sql.advance_sequences()?;
         sql.execute("UPDATE hub SET copying_from = NULL", &[])
             .map(drop)
@@ -130,8 +130,8 @@ fn copy_channel(
     progress: &mut dyn FnMut(u64),
 ) -> Result<(), Error> {
     let name = channel.name;
-    let mut next = Some(0);
-    while let Some(after) = next {
+    let mut next_page_after = Some(0);
+    while let Some(after) = next_page_after {
         let (names, accept) = (Some(&[name][..]), &|channel: &str| channel == name);
         let query = Query {
             after: Some(after),
@@ -142,7 +142,7 @@ fn copy_channel(
             max_bytes: PAGE_BYTES,
         };
         let page = history::read(reader, &query)?;
-        next = page.resume_after();
+        next_page_after = page.resume_after();
 
         let mut transaction = target.begin(
             Durability::Relaxed,
@@ -161,7 +161,7 @@ fn copy_channel(
             channel.created_ms,
         )?;
         channels::copy(reader, &mut *transaction, name)?;
-        if next.is_none() && channel.retention.is_some() {
+        if next_page_after.is_none() && channel.retention.is_some() {
             let last_stored = page.iter().map(|(_, record)| record.seq).max().unwrap_or(0);
             transaction.init_durable_seq(name, channel.last_seq.max(last_stored))?;
         }
@@ -228,7 +228,7 @@ impl TableCopier {
                 .iter()
                 .map(|row| row.0.iter().map(ToParam::to_param).collect())
                 .collect();
-            commit(target, Durability::Relaxed, |sql| {
+            transact(target, Durability::Relaxed, |sql| {
                 sql.execute_many(self.insert, &rows).map(drop)
             })?;
             copied += rows.len() as u64;
@@ -243,7 +243,7 @@ impl TableCopier {
     }
 }
 
-fn commit(
+fn transact(
     database: &mut dyn Database,
     durability: Durability,
     work: impl FnOnce(&mut dyn Transaction) -> Result<(), Error>,

@@ -5,7 +5,7 @@
 //! them must convert the names itself.
 
 use crate::{Error, Param, Sql, ToParam, Value};
-use hubbub_shared::names::migrate_spelling;
+use hubbub_shared::names::migrate_stored_name;
 use hubbub_shared::protocol::access::SubjectKind;
 use serde_json::value::{RawValue, to_raw_value};
 use std::collections::{BTreeMap, HashSet};
@@ -62,7 +62,7 @@ const COLUMNS: &[Column] = &[
     column!("job", "metadata", "id", convert_json),
     column!("attachment", "channel", "id", convert_name),
     column!("acl_rule", "subject", "who", convert_subject),
-    column!("token", "can", "id", convert_rules),
+    column!("token", "can", "id", convert_token_rules),
     column!("mqtt_retained", "reply", "channel", convert_name),
     column!("mqtt_retained", "channel", "0", convert_name),
     column!("legacy_queue", "pattern", "group_name", convert_name),
@@ -83,10 +83,10 @@ pub(crate) fn run(sql: &mut dyn Sql, has_incoming: bool) -> Result<(), Error> {
 
 fn convert_column(sql: &mut dyn Sql, column: &Column) -> Result<(), Error> {
     let rows = sql.query(column.select, &[])?;
-    let id = |scope: &Value, value: &str| format!("{scope:?}{value}");
+    let scoped_name = |scope: &Value, value: &str| format!("{scope:?}{value}");
     let mut used_names = HashSet::new();
     for row in &rows {
-        used_names.insert(id(&row.0[0], row.get(1)?));
+        used_names.insert(scoped_name(&row.0[0], row.get(1)?));
     }
 
     for batch in rows.chunks(BATCH_SIZE) {
@@ -98,7 +98,7 @@ fn convert_column(sql: &mut dyn Sql, column: &Column) -> Result<(), Error> {
             };
             // Only names with a literal `%` can collide: `50%` and `50%25` used to be distinct
             // channels.
-            while new.contains('%') && !used_names.insert(id(scope, &new)) {
+            while new.contains('%') && !used_names.insert(scoped_name(scope, &new)) {
                 new = new.replacen('%', "~%", 1);
                 log::warn!(old = old, new = new.as_str(); "renamed a channel because its converted name is already in use");
                 // Copy the ACL rules so that the renamed channel's history stays protected.
@@ -122,7 +122,7 @@ fn convert_column(sql: &mut dyn Sql, column: &Column) -> Result<(), Error> {
 }
 
 fn convert_name(old: &str) -> Option<String> {
-    Some(migrate_spelling(old).into_owned())
+    Some(migrate_stored_name(old).into_owned())
 }
 
 /// Converts the subject of an ACL rule.
@@ -134,12 +134,12 @@ fn convert_subject(old: &str) -> Option<String> {
     let prefix = prefix.unwrap_or_default();
     Some(format!(
         "{prefix}{}",
-        migrate_spelling(&old[prefix.len()..])
+        migrate_stored_name(&old[prefix.len()..])
     ))
 }
 
 /// Converts a JSON array of rules such as `read=SUBJECT`.
-fn convert_rules(old: &str) -> Option<String> {
+fn convert_token_rules(old: &str) -> Option<String> {
     let convert = |rule: &String| {
         let (access, old) = rule.split_once('=')?;
         Some(format!("{access}={}", convert_subject(old)?))
@@ -151,17 +151,22 @@ fn convert_rules(old: &str) -> Option<String> {
 /// Converts a queue name or a key of the `access` table.
 fn convert_key(old: &str) -> Option<String> {
     if let Some(channel) = old.strip_prefix("value/mqtt/retained/") {
-        return Some(format!("value/mqtt/retained/{}", migrate_spelling(channel)));
+        return Some(format!(
+            "value/mqtt/retained/{}",
+            migrate_stored_name(channel)
+        ));
     }
     if let Some(rule) = old.strip_prefix("policy/keep/") {
         let (pattern, limits) = rule.rsplit_once('=')?;
         return Some(format!(
             "policy/keep/{}={limits}",
-            migrate_spelling(pattern)
+            migrate_stored_name(pattern)
         ));
     }
     match old.splitn(3, '/').collect::<Vec<_>>()[..] {
-        ["group", group, pattern] => Some(format!("group/{group}/{}", migrate_spelling(pattern))),
+        ["group", group, pattern] => {
+            Some(format!("group/{group}/{}", migrate_stored_name(pattern)))
+        }
         ["rule", principal, old] => Some(format!("rule/{principal}/{}", convert_subject(old)?)),
         _ => None,
     }
@@ -171,13 +176,13 @@ fn convert_schedule_key(old: &str) -> Option<String> {
     let [scope, channel, key] = old.splitn(3, '\t').collect::<Vec<_>>()[..] else {
         return None;
     };
-    Some(format!("{scope}\t{}\t{key}", migrate_spelling(channel)))
+    Some(format!("{scope}\t{}\t{key}", migrate_stored_name(channel)))
 }
 
 /// Converts the names in a JSON record, leaving message payloads and headers untouched.
 fn convert_json(old: &str) -> Option<String> {
     let convert_string = |old: &str| {
-        serde_json::to_string(&migrate_spelling(
+        serde_json::to_string(&migrate_stored_name(
             &serde_json::from_str::<String>(old).ok()?,
         ))
         .ok()
@@ -199,7 +204,7 @@ fn convert_json(old: &str) -> Option<String> {
         let new = match key.as_str() {
             "data" | "payload" | "headers" => None,
             "channel" | "reply" => convert_string(value.get()),
-            "can" => convert_rules(value.get()),
+            "can" => convert_token_rules(value.get()),
             _ => convert_json(value.get()),
         };
         if let Some(new) = new.filter(|new| new != value.get()).and_then(raw) {

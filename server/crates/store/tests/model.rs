@@ -442,7 +442,7 @@ fn run(steps: Vec<Step>) {
             }
             Step::Commit | Step::RollBack => {}
             first => {
-                let mut changed = model.clone();
+                let mut uncommitted = model.clone();
                 let mut transaction = database
                     .begin(
                         if hlc.is_multiple_of(2) {
@@ -453,15 +453,15 @@ fn run(steps: Vec<Step>) {
                         &[],
                     )
                     .unwrap();
-                changed.apply(&first, &mut *transaction, &mut hlc);
-                let is_end = |step: &Step| {
+                uncommitted.apply(&first, &mut *transaction, &mut hlc);
+                let ends_transaction = |step: &Step| {
                     matches!(
                         step,
                         Step::Commit | Step::RollBack | Step::Reopen | Step::Clean { .. }
                     )
                 };
-                while let Some(step) = steps.next_if(|step| !is_end(step)) {
-                    changed.apply(&step, &mut *transaction, &mut hlc);
+                while let Some(step) = steps.next_if(|step| !ends_transaction(step)) {
+                    uncommitted.apply(&step, &mut *transaction, &mut hlc);
                 }
                 if steps
                     .peek()
@@ -470,7 +470,7 @@ fn run(steps: Vec<Step>) {
                     drop(transaction);
                 } else {
                     transaction.commit().unwrap();
-                    model = changed;
+                    model = uncommitted;
                 }
             }
         }

@@ -171,7 +171,7 @@ fn staged_messages_are_trimmed() {
 /// seconds, for one full merge cycle.
 #[test]
 #[cfg(target_os = "linux")]
-fn low_rate_writes_under_two_kilobytes_per_message() {
+fn slow_publishing_writes_under_two_kilobytes_per_message() {
     const HISTORY_LIMIT: u64 = 600;
     const MEASURED_MESSAGES: u64 = 24_020;
     let bytes_written = || -> u64 {

@@ -44,7 +44,7 @@ pub(super) fn open(
     name: &str,
     running: &[RunFile],
 ) -> anyhow::Result<OpenDatabase> {
-    let cluster: Vec<_> = running
+    let local_peers: Vec<_> = running
         .iter()
         .filter(|peer| peer.cluster.eq_ignore_ascii_case(&config.cluster.name))
         .collect();
@@ -52,7 +52,7 @@ pub(super) fn open(
 
     let mut opened = match &config.store {
         StoreConfig::Sqlite => {
-            let sqlite = locate(config, data_dir, &cluster)?;
+            let sqlite = locate(config, data_dir, &local_peers)?;
             check_location(config, &sqlite.directory)?;
             restrict_permissions(&sqlite.directory)?;
             let must_exist = sqlite.must_exist || has_own_database(&sqlite.directory)?;
@@ -79,11 +79,11 @@ pub(super) fn open(
                     Postgres::open((**address).clone(), name)
                 }
             };
-            let add_hint = |error| with_recovery_hint(error, data_dir, Some(address));
-            let mut database = retry(open).map_err(add_hint)?;
-            if let Some((file, had_acl)) = unused_file(config, data_dir, location)? {
-                upgrade::run(&mut database).map_err(add_hint)?;
-                if had_acl && !has_acl(&database).map_err(add_hint)? {
+            let add_recovery_hint = |error| with_recovery_hint(error, data_dir, Some(address));
+            let mut database = retry(open).map_err(add_recovery_hint)?;
+            if let Some((file, had_acl)) = ignored_sqlite_file(config, data_dir, location)? {
+                upgrade::run(&mut database).map_err(add_recovery_hint)?;
+                if had_acl && !has_acl(&database).map_err(add_recovery_hint)? {
                     bail!(
                         "the accounts and rules in {} are not in PostgreSQL: run `hubbubd migrate \
                          --to` first",
@@ -103,7 +103,7 @@ pub(super) fn open(
             )?
         }
         StoreConfig::Memory | StoreConfig::MemoryCluster => {
-            if let Some((file, true)) = unused_file(config, data_dir, location)? {
+            if let Some((file, true)) = ignored_sqlite_file(config, data_dir, location)? {
                 bail!(
                     "the hub in {} has accounts or rules, which --store memory would ignore; \
                      remove that option or choose a different --data-dir",
@@ -134,12 +134,12 @@ pub(super) fn open(
             .as_ref()
             .is_some_and(|url| url.starts_with("postgres"))
     };
-    for peer in cluster {
+    for peer in local_peers {
         // Different URLs may refer to the same PostgreSQL database, so they are not compared.
-        let may_link = peer.ready.database == opened.description
+        let shares_database = peer.ready.database == opened.description
             && !matches!(config.store, StoreConfig::Memory)
             || is_postgres(&peer.ready.database) && is_postgres(&opened.description);
-        if !may_link {
+        if !shares_database {
             log::warn!(
                 server = peer.ready.name.as_str();
                 "not linking with a server in this cluster because it does not share this \
@@ -176,15 +176,15 @@ fn prepare(
     postgres: Option<&PostgresUrl>,
     description: String,
 ) -> anyhow::Result<OpenDatabase> {
-    let (marker, add_hint) = (Marker::new(db_dir), |error| {
+    let (marker, add_recovery_hint) = (Marker::new(db_dir), |error| {
         with_recovery_hint(error, db_dir, postgres)
     });
     let marker_context = || format!("cannot use {}", marker.path().display());
-    upgrade::run(&mut *database).map_err(add_hint)?;
+    upgrade::run(&mut *database).map_err(add_recovery_hint)?;
 
-    let has_acl = has_acl(&*database).map_err(add_hint)?;
+    let has_acl = has_acl(&*database).map_err(add_recovery_hint)?;
     if !has_acl && marker.has(Flag::HasAcl).with_context(marker_context)? {
-        return Err(add_hint(Error::new(
+        return Err(add_recovery_hint(Error::new(
             ErrorKind::Corrupt,
             "the database has lost its accounts and rules",
         )));
@@ -221,7 +221,7 @@ fn import_attachments(database: &mut dyn Database, directory: &Path) {
 
 /// Returns the SQLite file that the server would use without `--store`, if it exists, and whether
 /// it has accounts or rules.
-fn unused_file(
+fn ignored_sqlite_file(
     config: &Config,
     data_dir: &Path,
     location: Option<Location>,
@@ -284,17 +284,17 @@ pub(crate) fn load_retention(
 pub(crate) fn with_recovery_hint(
     error: Error,
     data_dir: &Path,
-    store: Option<&PostgresUrl>,
+    postgres: Option<&PostgresUrl>,
 ) -> anyhow::Error {
     let (marker, file) = (Marker::new(data_dir), data_dir.join(SQLITE_FILE));
     let (marker, file) = (marker.path().display(), file.display());
-    match (store, error.kind) {
-        (Some(store), ErrorKind::Corrupt) => anyhow!(
-            "cannot open {store}: {error}. Check --store, or restore a pg_dump backup into an \
+    match (postgres, error.kind) {
+        (Some(postgres), ErrorKind::Corrupt) => anyhow!(
+            "cannot open {postgres}: {error}. Check --store, or restore a pg_dump backup into an \
              empty database. To start an empty hub without accounts instead, use an empty \
              database and delete {marker}"
         ),
-        (Some(store), _) => anyhow!("cannot open {store}: {error}"),
+        (Some(postgres), _) => anyhow!("cannot open {postgres}: {error}"),
         (None, ErrorKind::Corrupt | ErrorKind::Other) => anyhow!(
             "cannot open the database: {error}. To restore a backup, move {file}* to another \
              directory and copy the backup to {file}. To start an empty hub without accounts \

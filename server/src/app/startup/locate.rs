@@ -30,7 +30,7 @@ pub(super) fn locate(
     cluster: &[&RunFile],
 ) -> anyhow::Result<SqliteDir> {
     let marker = Marker::new(data_dir);
-    let in_use = cluster.iter().find_map(|server| {
+    let cluster_database = cluster.iter().find_map(|server| {
         let file = Path::new(server.ready.database.as_deref()?);
         Some((
             &server.ready.name,
@@ -38,13 +38,16 @@ pub(super) fn locate(
         ))
     });
 
-    let (directory, must_exist) = match (&config.database_dir, marker.location()?, in_use) {
+    let (directory, must_exist) = match (&config.database_dir, marker.location()?, cluster_database)
+    {
         (Some(directory), ..) if resolve(directory)? != *directory => (resolve(directory)?, true),
-        (Some(directory), Some(Location::Shared(earlier)), _) if !has_own_database(directory)? => {
+        (Some(directory), Some(Location::Shared(previous_dir)), _)
+            if !has_own_database(directory)? =>
+        {
             bail!(
                 "this server's data is in {}, but its cluster has no database in {}. Check \
                  --cluster, or delete {} to start without that data and its accounts",
-                earlier.display(),
+                previous_dir.display(),
                 directory.display(),
                 marker.path().display()
             )
@@ -77,7 +80,7 @@ pub(super) fn locate(
         )
     })?;
 
-    match in_use {
+    match cluster_database {
         Some((server, other)) if other != directory => bail!(
             "the running server {server} in cluster {} uses the database in {other}, but this \
              server would use the one in {own}. To merge them, stop all servers and run `hubbubd \

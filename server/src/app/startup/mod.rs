@@ -13,9 +13,9 @@ use crate::auth::operator::OperatorToken;
 use crate::auth::{AccessControl, AnonymousPolicy};
 use crate::cluster::ServerManager;
 use crate::cluster::discovery::runtime_dir::{Registration, RuntimeDir};
-use crate::cluster::peer_port::{PeerPort, ROUTE_PROBE_ADDR, advertised, bind_choice};
+use crate::cluster::peer_port::{PeerPort, ROUTE_PROBE_ADDR, bind_with_fallback, routable_addr};
 use crate::config::{Config, MaybeDefault, PID_FILE, TlsConfig};
-use crate::control::{PidFile, ReadyInfo, port_holder};
+use crate::control::{PidFile, ReadyInfo, describe_port_owner};
 use crate::net;
 use crate::net::listener::Listener;
 use crate::net::tls::certificates::{self, TlsFiles};
@@ -76,8 +76,10 @@ pub(crate) fn start(
     };
     let runtime_dir = RuntimeDir::open(&config.cluster.run_dir).with_context(context)?;
     // Serializes concurrent startups until this server has registered its name and ports.
-    let guard = runtime_dir.lock().with_context(context)?;
-    runtime_dir.remove_stale(&guard).with_context(context)?;
+    let startup_lock = runtime_dir.lock().with_context(context)?;
+    runtime_dir
+        .remove_stale(&startup_lock)
+        .with_context(context)?;
     let running = runtime_dir.running().with_context(context)?;
 
     let name = choose_name(&config.name, &config.cluster.name, &running)?;
@@ -99,7 +101,7 @@ pub(crate) fn start(
         Some(socket) => Listener::from_std(socket),
         None => Listener::bind(addr),
     };
-    let (mut listener, busy_ports) = bind_choice(&config.listen, listen)
+    let (mut listener, busy_ports) = bind_with_fallback(&config.listen, listen)
         .with_context(|| format!("cannot listen on {}", config.listen.value))?;
     let client_addr = listener
         .local_addr()
@@ -129,8 +131,8 @@ pub(crate) fn start(
         extra_listeners.push((protocol, extra));
     }
 
-    let (peer_port, busy_ports) =
-        bind_choice(&config.peer_listen, PeerPort::bind).with_context(|| {
+    let (peer_port, busy_ports) = bind_with_fallback(&config.peer_listen, PeerPort::bind)
+        .with_context(|| {
             format!(
                 "cannot listen for other servers on {}",
                 config.peer_listen.value
@@ -204,14 +206,14 @@ pub(crate) fn start(
     };
 
     let registration = runtime_dir
-        .register(&run_file, &guard)
+        .register(&run_file, &startup_lock)
         .with_context(context)?;
     let guards = Guards {
         _registration: registration,
         _data_dir: data_dir_lock,
         pid_file,
     };
-    drop(guard);
+    drop(startup_lock);
     Ok(BoundServer {
         cluster,
         services,
@@ -245,7 +247,7 @@ fn enable_tls(
                 .to_string_lossy()
                 .into_owned();
             let addrs = [
-                advertised(addr, Some(ROUTE_PROBE_ADDR)).ip(),
+                routable_addr(addr, Some(ROUTE_PROBE_ADDR)).ip(),
                 Ipv4Addr::LOCALHOST.into(),
                 Ipv6Addr::LOCALHOST.into(),
             ];
@@ -384,15 +386,15 @@ fn legacy_bind_error(
             .values()
             .any(|bound| bound.port() == addr.port())
     };
-    let holder = match running.iter().find(uses_port) {
+    let port_owner = match running.iter().find(uses_port) {
         Some(server) => format!(
             "the server {} (pid {})",
             server.ready.name, server.ready.pid
         ),
-        None => port_holder(addr).unwrap_or_else(|| "another program".to_owned()),
+        None => describe_port_owner(addr).unwrap_or_else(|| "another program".to_owned()),
     };
     anyhow::anyhow!(
-        "{context}: the port is in use by {holder}; stop it, or choose another port with --legacy \
+        "{context}: the port is in use by {port_owner}; stop it, or choose another port with --legacy \
          {name}=127.0.0.1:PORT"
     )
 }

@@ -186,13 +186,13 @@ impl Balancer {
             .collect();
 
         // A draining server does not count toward the fair share.
-        let own_counts = u32::from(!own.draining);
-        let servers = f64::from(own_counts) + eligible.len() as f64;
+        let own_weight = u32::from(!own.draining);
+        let servers = f64::from(own_weight) + eligible.len() as f64;
         let clients: f64 = eligible
             .iter()
             .map(|(_, clients)| f64::from(*clients))
             .sum();
-        let mean_clients = (clients + f64::from(own.clients * own_counts)) / servers.max(1.0);
+        let mean_clients = (clients + f64::from(own.clients * own_weight)) / servers.max(1.0);
 
         let score = |load: &Load, clients: u32| {
             f64::from(clients) + mean_clients * utilization_penalty(load)
@@ -209,7 +209,7 @@ impl Balancer {
 
         let own_score = score(own, own.clients);
         let total_score: f64 = candidates.iter().map(|candidate| candidate.score).sum();
-        let mean = (total_score + own_score * f64::from(own_counts)) / servers.max(1.0);
+        let mean = (total_score + own_score * f64::from(own_weight)) / servers.max(1.0);
         let margin = (mean_clients * MARGIN_PER_MILLE / 1000.0).max(MIN_MARGIN);
         let lowest = candidates
             .iter()

@@ -5,7 +5,7 @@
 use super::*;
 use proptest::prelude::*;
 
-const OWN: Uuid = Uuid::from_u128(0xa);
+const OWN_ID: Uuid = Uuid::from_u128(0xa);
 
 fn load(clients: u32) -> Load {
     Load {
@@ -57,7 +57,7 @@ fn place(balancer: &mut Balancer, own: &Load, peers: &[PeerLoad]) -> Vec<usize> 
 
 /// Places one client with a new balancer. An empty result means that the client stays.
 fn place_once(own: Load, peers: &[PeerLoad]) -> Vec<usize> {
-    place(&mut Balancer::new(OWN), &own, peers)
+    place(&mut Balancer::new(OWN_ID), &own, peers)
 }
 
 #[test]
@@ -184,7 +184,7 @@ fn full_draining_and_unreported_servers_are_skipped() {
         unreachable,
     ];
     assert!(place_once(load(500), &peers).is_empty());
-    let mut balancer = Balancer::new(OWN);
+    let mut balancer = Balancer::new(OWN_ID);
     assert_eq!(
         server_numbers(&balancer.drain_targets(&peers)),
         [3],
@@ -238,7 +238,7 @@ fn empty_server_receives_clients_in_large_balanced_cluster() {
 #[test]
 fn burst_is_spread_over_several_servers() {
     let peers = peers_with(&[10, 12, 14]);
-    let mut balancer = Balancer::new(OWN);
+    let mut balancer = Balancer::new(OWN_ID);
     let mut counts = [0; 4];
     for _ in 0..300 {
         counts[place(&mut balancer, &load(1000), &peers)[0]] += 1;
@@ -250,7 +250,7 @@ fn burst_is_spread_over_several_servers() {
 #[test]
 fn new_report_replaces_estimate() {
     let mut peers = peers_with(&[10, 20]);
-    let mut balancer = Balancer::new(OWN);
+    let mut balancer = Balancer::new(OWN_ID);
     for _ in 0..5 {
         assert_eq!(place(&mut balancer, &load(1000), &peers)[0], 1);
     }
@@ -270,7 +270,7 @@ fn new_report_replaces_estimate() {
 #[test]
 fn redirects_have_hysteresis() {
     let peers = peers_with(&[100, 100, 100]);
-    let mut balancer = Balancer::new(OWN);
+    let mut balancer = Balancer::new(OWN_ID);
     // With n local clients, the mean is about 75 + n / 4 and the margin is a fifth of the mean.
     let mut redirects_at = |n| balancer.place(&load(n), &peers) != Placement::Local;
     assert!(!redirects_at(120));
@@ -282,7 +282,7 @@ fn redirects_have_hysteresis() {
 
 #[test]
 fn drain_fills_least_loaded_server_then_rotates() {
-    let mut balancer = Balancer::new(OWN);
+    let mut balancer = Balancer::new(OWN_ID);
     let mut drain = |peers: &[PeerLoad], clients: usize| {
         let mut counts = [0; 5];
         for _ in 0..clients {
@@ -311,7 +311,7 @@ fn drain_fills_least_loaded_server_then_rotates() {
 
 #[test]
 fn redirect_counts_are_bounded() {
-    let mut balancer = Balancer::new(OWN);
+    let mut balancer = Balancer::new(OWN_ID);
     for n in 1..=200 {
         balancer.drain_targets(&[candidate(n, load(1))]);
         assert!(balancer.redirects.len() <= 2);
@@ -408,7 +408,7 @@ proptest! {
     fn redirects_avoid_full_draining_and_busier_servers(
         rounds in prop::collection::vec((any_load(), prop::collection::vec(any_load(), 0..6)), 1..20),
     ) {
-        let mut balancer = Balancer::new(OWN);
+        let mut balancer = Balancer::new(OWN_ID);
         for (own, loads) in rounds {
             let peers: Vec<PeerLoad> = (1..).zip(loads).map(|(n, load)| candidate(n, load)).collect();
             let scores = balancer.score_servers(&own, &peers);
@@ -505,7 +505,7 @@ proptest! {
     #[test]
     fn redirecting_does_not_flap(own in 0u32..2_000, peers in prop::collection::vec(0u32..2_000, 1..5)) {
         let peers: Vec<PeerLoad> = (1..).zip(peers).map(|(n, clients)| candidate(n, load(clients))).collect();
-        let mut balancer = Balancer::new(OWN);
+        let mut balancer = Balancer::new(OWN_ID);
         let (mut toggles, mut previous) = (0, None);
         for n in 0..50u32 {
             balancer.redirects.clear();

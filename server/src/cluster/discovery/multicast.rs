@@ -156,9 +156,9 @@ pub(crate) mod beacon {
             }
 
             #[test]
-            fn arbitrary_bytes_do_not_panic(bytes: Vec<u8>, tail: Vec<u8>) {
+            fn arbitrary_bytes_do_not_panic(bytes: Vec<u8>, suffix: Vec<u8>) {
                 let _ = parse(&bytes);
-                let _ = parse(&[MAGIC.as_slice(), &tail].concat());
+                let _ = parse(&[MAGIC.as_slice(), &suffix].concat());
             }
         }
 

@@ -30,7 +30,7 @@ const GRACE_PERIOD: Duration = Duration::from_secs(600);
 pub(crate) struct PeerRegistry {
     store: Arc<Store>,
     keys: KeyRing,
-    local: Peer,
+    own_row: Peer,
     /// The other servers, as of the last read.
     peers: Vec<Peer>,
     /// When each run ID was last seen in the registry.
@@ -50,7 +50,7 @@ impl PeerRegistry {
         cluster: &str,
         member: &Member,
     ) -> Result<PeerRegistry, ProtocolError> {
-        let local = Peer {
+        let own_row = Peer {
             id: member.id.to_string(),
             name: member.name.clone(),
             address: member.peer_addr.to_string(),
@@ -61,7 +61,7 @@ impl PeerRegistry {
         let mut registry = PeerRegistry {
             store,
             keys,
-            local,
+            own_row,
             peers: Vec::new(),
             last_seen: HashMap::new(),
             is_registered: false,
@@ -69,7 +69,7 @@ impl PeerRegistry {
 
         // Register before reading, so that when two servers start concurrently, at least one
         // discovers the other.
-        registry.register(false).await;
+        registry.register(/* expire_stale */ false).await;
         registry.refresh().await?;
         Ok(registry)
     }
@@ -95,11 +95,11 @@ impl PeerRegistry {
                 }
             }
 
-            let is_due = next_renewal <= Instant::now();
-            if is_due {
+            let is_renewal_due = next_renewal <= Instant::now();
+            if is_renewal_due {
                 next_renewal = Instant::now() + RENEW_INTERVAL;
             }
-            if !self.is_registered || is_due && !self.peers.is_empty() {
+            if !self.is_registered || is_renewal_due && !self.peers.is_empty() {
                 // Do not wait for the write, which may block for seconds while new servers need to
                 // be admitted.
                 rt::timeout_at(
@@ -121,12 +121,12 @@ impl PeerRegistry {
     }
 
     async fn register(&self, expire_stale: bool) {
-        let local = self.local.clone();
+        let own_row = self.own_row.clone();
         // Failures are logged by the store.
         let _ = self
             .store
-            .transact_relaxed(move |sql| {
-                peers::register(sql, &local)?;
+            .transact_without_fsync(move |sql| {
+                peers::register(sql, &own_row)?;
                 if expire_stale {
                     peers::expire(sql)?;
                 }
@@ -151,8 +151,8 @@ impl PeerRegistry {
         self.keys
             .update(&secrets, self.last_seen.keys().copied().collect());
 
-        self.is_registered = rows.iter().any(|peer| peer.id == self.local.id);
-        rows.retain(|peer| peer.id != self.local.id);
+        self.is_registered = rows.iter().any(|peer| peer.id == self.own_row.id);
+        rows.retain(|peer| peer.id != self.own_row.id);
         self.peers = rows;
         Ok(())
     }
@@ -182,5 +182,5 @@ impl PeerRegistry {
 
 /// Queues the deletion of a server's registration. Call it after the server has left the cluster.
 pub(crate) fn unregister(store: &Store, run_id: Uuid) {
-    drop(store.transact_relaxed(move |sql| peers::unregister(sql, &run_id.to_string())));
+    drop(store.transact_without_fsync(move |sql| peers::unregister(sql, &run_id.to_string())));
 }

@@ -379,12 +379,12 @@ mod tests {
         fs::write(&link_target, valid.to_json()).unwrap();
         symlink(&link_target, dir.path().join(format!("{}.json", valid.id))).unwrap();
         fs::create_dir(dir.path().join(format!("{}.json", Uuid::now_v7()))).unwrap();
-        let pipe = dir.path().join(format!("{}.json", Uuid::now_v7()));
+        let fifo = dir.path().join(format!("{}.json", Uuid::now_v7()));
         let node = rustix::fs::FileType::Fifo;
-        rustix::fs::mknodat(rustix::fs::CWD, &pipe, node, Mode::RUSR, 0).unwrap();
+        rustix::fs::mknodat(rustix::fs::CWD, &fifo, node, Mode::RUSR, 0).unwrap();
         assert_eq!(names(&runtime_dir.running().unwrap()), [""; 0]);
         runtime_dir.remove_stale(&guard).unwrap();
-        assert!(pipe.exists() && link_target.exists());
+        assert!(fifo.exists() && link_target.exists());
     }
 
     #[test]

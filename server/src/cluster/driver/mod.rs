@@ -211,7 +211,7 @@ impl Driver {
     ///
     /// Never completes for a server that uses a different database, such as a restored copy of this
     /// one.
-    pub async fn wait_until_admitted(&self, run_id: Uuid) {
+    pub async fn wait_until_registered(&self, run_id: Uuid) {
         loop {
             let refreshed = self.registry_refreshed.listen();
             if self.keys.admits(run_id) {
@@ -234,14 +234,15 @@ impl Driver {
             return peer.close();
         }
         let member = &peer.member;
-        let writes =
-            self.drive_node(|node, now| node.on_handshake(now, peer.link_id(), member, outbound));
+        let writes = self.with_node_and_flush(|node, now| {
+            node.on_handshake(now, peer.link_id(), member, outbound)
+        });
         writes.wait(&self.writer).await;
     }
 
     /// Reports that the peer adopted this link.
     pub async fn on_adopted(self: &Arc<Self>, peer: &Arc<Peer>) {
-        self.drive_node(|node, now| node.on_adopted(now, peer.link_id()))
+        self.with_node_and_flush(|node, now| node.on_adopted(now, peer.link_id()))
             .wait(&self.writer)
             .await;
     }
@@ -249,7 +250,7 @@ impl Driver {
     /// Unregisters a closed link.
     pub async fn on_link_lost(self: &Arc<Self>, peer: &Arc<Peer>) {
         self.links.lock().remove(&peer.link_id());
-        self.drive_node(|node, now| node.on_link_lost(now, peer.link_id()))
+        self.with_node_and_flush(|node, now| node.on_link_lost(now, peer.link_id()))
             .wait(&self.writer)
             .await;
         self.link_closed.notify(usize::MAX);
@@ -285,7 +286,7 @@ impl Driver {
 
         let links: Vec<_> = self.links.lock().values().cloned().collect();
         for peer in links {
-            if peer.outbox.close(false, |_| {}) == PushResult::Flush {
+            if peer.outbox.close(/* drop_queued */ false, |_| {}) == PushResult::Flush {
                 let remote: Arc<dyn Remote> = peer;
                 self.writer.flush(&remote);
             }
@@ -307,12 +308,12 @@ impl Driver {
     /// Runs `f` on the node and applies the resulting effects.
     fn with_node(self: &Arc<Self>, f: impl FnOnce(&mut Node, Now)) {
         // The frames are written in the background.
-        let _ = self.drive_node(f);
+        let _ = self.with_node_and_flush(f);
     }
 
     /// Like [`Self::with_node`], but returns a handle to wait for the resulting frames to be
     /// written.
-    fn drive_node(self: &Arc<Self>, f: impl FnOnce(&mut Node, Now)) -> PendingFlush {
+    fn with_node_and_flush(self: &Arc<Self>, f: impl FnOnce(&mut Node, Now)) -> PendingFlush {
         let now = Now::read();
         let mut turn = TurnContext::new(now);
         let mut node = self.node.lock();
@@ -415,7 +416,7 @@ impl Driver {
             Effect::MemberUp(member) => {
                 let (name, origin) = (member.name.as_str(), member.origin());
                 log::info!(server = name, addr:% = member.peer_addr, pid = member.pid; "server joined");
-                hub.announce_for(
+                hub.publish_sys_event_for(
                     name,
                     &SysEvent::ServerJoined {
                         name,
@@ -426,10 +427,10 @@ impl Driver {
             }
             Effect::MemberDown { member, left } => {
                 let (name, origin) = (member.name.as_str(), member.origin());
-                let was_interrupted = peers.take_interrupted(member.id);
+                let may_have_lost_messages = peers.take_interrupted(member.id);
                 let (event, reason) = if left {
                     log::info!(server = name; "server left");
-                    if was_interrupted {
+                    if may_have_lost_messages {
                         notify_gap(
                             hub,
                             name,
@@ -463,7 +464,7 @@ impl Driver {
                     )
                 };
                 peers.remove_server(hub, member.id, name, reason, turn);
-                hub.announce_for(name, &event, turn);
+                hub.publish_sys_event_for(name, &event, turn);
             }
             Effect::Rejoined => {
                 log::warn!("rejoined the cluster after peers declared this server dead")

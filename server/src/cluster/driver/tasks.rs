@@ -45,7 +45,10 @@ pub(super) async fn accept_links(driver: Arc<Driver>, acceptor: Acceptor) {
                             Either::Right((authenticated, _)) => authenticated,
                         };
                     if let Some((session, socket, early_data)) = authenticated {
-                        link::run(driver, socket, session, early_data, false).await;
+                        link::run(
+                            driver, socket, session, early_data, /* outbound */ false,
+                        )
+                        .await;
                     }
                 });
             }

@@ -261,7 +261,7 @@ pub fn encode_batch(batch: &hub::MessageBatch<'_>, audience: Audience<'_>, out: 
     );
     // Only the first frame carries the keys, or the receiver would drop the others as duplicates.
     for chunk in groups {
-        encode_batch_frame(batch, false, chunk, &[], out);
+        encode_batch_frame(batch, /* ungrouped */ false, chunk, &[], out);
     }
 }
 

@@ -69,7 +69,14 @@ pub async fn dial(driver: Arc<Driver>, to: Uuid, addr: SocketAddr) {
 
     match rt::timeout_at(Instant::now() + HANDSHAKE_TIMEOUT, exchange).await {
         Some(Ok((session, early_data))) => {
-            run(driver.clone(), socket, session, early_data, true).await
+            run(
+                driver.clone(),
+                socket,
+                session,
+                early_data,
+                /* outbound */ true,
+            )
+            .await
         }
         Some(Err(handshake::HandshakeError::Rejected(code, message))) => {
             report_failure(DialError::Rejected(code, message))
@@ -111,7 +118,7 @@ pub async fn accept(
             Responder::new(config, &hello, |member| driver.admit(member), &mut response);
         write_all(&socket, &response).await?;
         let session = responder?.finish(&read_message(&socket, &mut received).await?)?;
-        driver.wait_until_admitted(session.peer.id).await;
+        driver.wait_until_registered(session.peer.id).await;
         Ok((session, received))
     };
 
@@ -324,7 +331,7 @@ impl LinkReader {
                 return "link has no stream".into();
             };
             poll_fn(|context| {
-                peer.task.register(context.waker());
+                peer.reader_waker.register(context.waker());
                 if peer.outbox.is_overflowed() {
                     return Poll::Ready(());
                 }

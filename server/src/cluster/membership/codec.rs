@@ -91,8 +91,8 @@ impl foca::Identity for Identity {
         self.addr
     }
 
-    fn win_addr_conflict(&self, adversary: &Self) -> bool {
-        self.precedence() > adversary.precedence()
+    fn win_addr_conflict(&self, other: &Self) -> bool {
+        self.precedence() > other.precedence()
     }
 }
 

@@ -227,7 +227,11 @@ impl Membership {
             .into_iter()
             .map(|member| foca::Member::alive(Identity::new(member)));
         let _ = self.with_foca(now, |foca, runtime| {
-            foca.apply_many(members.take(MAX_MEMBERS), false, runtime)
+            foca.apply_many(
+                members.take(MAX_MEMBERS),
+                /* do_broadcast */ false,
+                runtime,
+            )
         });
     }
 
@@ -415,7 +419,7 @@ impl Membership {
         }
         let suspect = foca::Member::new(identity.clone(), incarnation, foca::State::Suspect);
         let _ = self.with_foca(now, |foca, runtime| {
-            foca.apply_many([suspect].into_iter(), true, runtime)
+            foca.apply_many([suspect].into_iter(), /* do_broadcast */ true, runtime)
         });
         let timeout = self.config.suspect_to_down_after;
         self.begin_suspicion(now, identity, incarnation, timeout);
@@ -430,7 +434,7 @@ impl Membership {
         };
         let down = foca::Member::new(identity, incarnation, foca::State::Down);
         let _ = self.with_foca(now, |foca, runtime| {
-            foca.apply_many([down].into_iter(), true, runtime)
+            foca.apply_many([down].into_iter(), /* do_broadcast */ true, runtime)
         });
     }
 

@@ -29,12 +29,12 @@ impl Membership {
             }
         }
 
-        let (mut received_feed, mut has_new_member) = (false, false);
+        let (mut received_member_list, mut has_new_member) = (false, false);
         for notice in std::mem::take(&mut self.runtime.notices) {
             match notice {
                 Notice::Up(id) => has_new_member |= self.on_member_up(now, &id),
                 Notice::Down(id) => self.on_member_down(now, id.addr, id.left),
-                Notice::Renamed(new) => has_new_member |= self.on_member_renamed(now, &new),
+                Notice::Renamed(new) => has_new_member |= self.on_identity_replaced(now, &new),
                 Notice::Rejoined(id) => {
                     self.me = id.member;
                     self.effects
@@ -45,11 +45,11 @@ impl Membership {
                     self.probe_failed = true;
                     self.timers.health.degrade();
                 }
-                Notice::FeedReceived => received_feed = true,
+                Notice::MemberListReceived => received_member_list = true,
             }
         }
 
-        if received_feed && has_new_member {
+        if received_member_list && has_new_member {
             self.schedule_member_request(now);
         }
         self.retune();
@@ -82,13 +82,13 @@ impl Membership {
 
     /// Handles a new identity at a known address: a new process, or a new generation of the same
     /// one. Returns `true` if it is a new member.
-    fn on_member_renamed(&mut self, now: Now, new: &Identity) -> bool {
+    fn on_identity_replaced(&mut self, now: Now, new: &Identity) -> bool {
         if self
             .roster
             .live_at(new.addr)
             .is_some_and(|entry| entry.member.id != new.member.id)
         {
-            self.on_member_down(now, new.addr, false);
+            self.on_member_down(now, new.addr, /* announced_leave */ false);
         }
         self.foca.iter_members().any(|m| m.id() == new) && self.on_member_up(now, new)
     }

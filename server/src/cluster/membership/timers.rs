@@ -17,7 +17,7 @@ const RESUME_GRACE: Duration = Duration::from_millis(250);
 const MIN_PENALTY_INTERVAL: Duration = Duration::from_secs(1);
 /// The minimum interval between timer shifts, so that timers still fire in a process that always
 /// lags.
-const MIN_SHIFT_INTERVAL: Duration = Duration::from_secs(2);
+const MIN_POSTPONE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The action to perform when a timer expires.
 #[derive(Debug)]
@@ -76,7 +76,7 @@ impl Eq for TimerEntry {}
 pub(super) struct Timers {
     heap: BinaryHeap<Reverse<TimerEntry>>,
     seq: u64,
-    last_shift: Option<Instant>,
+    last_postponed: Option<Instant>,
     last_penalty: Option<Instant>,
     pub(super) health: LocalHealth,
 }
@@ -127,8 +127,8 @@ impl Timers {
             self.last_penalty = Some(now);
             self.health.degrade();
         }
-        if lag >= SUSPEND_LAG && has_elapsed(self.last_shift, MIN_SHIFT_INTERVAL) {
-            self.last_shift = Some(now);
+        if lag >= SUSPEND_LAG && has_elapsed(self.last_postponed, MIN_POSTPONE_INTERVAL) {
+            self.last_postponed = Some(now);
             let mut entries = std::mem::take(&mut self.heap).into_vec();
             for Reverse(entry) in &mut entries {
                 entry.deadline += lag + RESUME_GRACE;
@@ -168,7 +168,7 @@ pub(super) enum Notice {
     Rejoined(Identity),
     ProbeFailed,
     /// A member list was received.
-    FeedReceived,
+    MemberListReceived,
 }
 
 /// A [`foca::Runtime`] that buffers the output of one call.
@@ -194,7 +194,7 @@ impl foca::Runtime<Identity> for BufferedRuntime {
             }
             Notification::ProbeFailed(..) => Notice::ProbeFailed,
             Notification::DataReceived(header) if header.message == Message::Feed => {
-                Notice::FeedReceived
+                Notice::MemberListReceived
             }
             Notification::DataSent(header) => return self.incarnation = header.src_incarnation,
             _ => return,

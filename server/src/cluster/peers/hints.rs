@@ -30,19 +30,19 @@ pub enum Hint {
 /// Distributes hints to subscribers on this server and its peers.
 #[derive(Default)]
 pub struct Hints {
-    subscribers: Mutex<Vec<(Weak<Inbox>, Filter)>>,
-    outgoing: Arc<Inbox>,
+    subscribers: Mutex<Vec<(Weak<HintQueue>, Filter)>>,
+    outgoing: Arc<HintQueue>,
 }
 
 type Filter = Box<dyn Fn(&Hint) -> bool + Send>;
 
 #[derive(Default)]
-struct Inbox {
+struct HintQueue {
     pending: Mutex<BTreeSet<Hint>>,
     changed: Event,
 }
 
-impl Inbox {
+impl HintQueue {
     fn push(&self, hint: Hint) {
         if self.pending.lock().insert(hint) {
             self.changed.notify(usize::MAX);
@@ -52,19 +52,19 @@ impl Inbox {
 
 impl Hints {
     /// Sends a hint to all servers, including this one. Call it after the change is committed.
-    pub fn announce(&self, hint: Hint) {
+    pub fn broadcast(&self, hint: Hint) {
         self.notify_local(&hint);
         self.outgoing.push(hint);
     }
 
     /// Sends a hint to the subscribers on this server only.
     pub fn notify_local(&self, hint: &Hint) {
-        self.subscribers.lock().retain(|(inbox, filter)| {
-            let Some(inbox) = inbox.upgrade() else {
+        self.subscribers.lock().retain(|(queue, filter)| {
+            let Some(queue) = queue.upgrade() else {
                 return false;
             };
             if filter(hint) {
-                inbox.push(hint.clone());
+                queue.push(hint.clone());
             }
             true
         });
@@ -72,11 +72,11 @@ impl Hints {
 
     /// Subscribes to the hints that `filter` accepts, until the subscription is dropped.
     pub fn subscribe(&self, filter: impl Fn(&Hint) -> bool + Send + 'static) -> HintSubscription {
-        let inbox = Arc::<Inbox>::default();
+        let queue = Arc::<HintQueue>::default();
         let mut subscribers = self.subscribers.lock();
-        subscribers.retain(|(inbox, _)| inbox.strong_count() > 0);
-        subscribers.push((Arc::downgrade(&inbox), Box::new(filter)));
-        HintSubscription(inbox)
+        subscribers.retain(|(queue, _)| queue.strong_count() > 0);
+        subscribers.push((Arc::downgrade(&queue), Box::new(filter)));
+        HintSubscription(queue)
     }
 
     /// Returns a subscription to locally announced hints, for the task that forwards them to peers.
@@ -86,7 +86,7 @@ impl Hints {
 }
 
 /// A receiver of hints. Equal hints are coalesced until they are received.
-pub struct HintSubscription(Arc<Inbox>);
+pub struct HintSubscription(Arc<HintQueue>);
 
 impl HintSubscription {
     /// Waits for hints and returns all that are pending. Cancel-safe.

@@ -147,7 +147,7 @@ impl Peers {
     /// block.
     pub fn on_protocol_message<T: DeserializeOwned>(
         &self,
-        topic: &'static str,
+        handler_name: &'static str,
         handle: impl Fn(&Arc<str>, T, &mut TurnContext) + Send + Sync + 'static,
     ) {
         let handler: ProtocolHandler = Box::new(move |from, body, turn| {
@@ -155,7 +155,7 @@ impl Peers {
                 handle(from, message, turn);
             }
         });
-        self.protocol_handlers.write().insert(topic, handler);
+        self.protocol_handlers.write().insert(handler_name, handler);
     }
 
     /// Sends a message to the handler for `topic` on the server with origin `to`. Drops it if that
@@ -163,7 +163,7 @@ impl Peers {
     pub fn send_protocol_message(
         &self,
         to: &str,
-        topic: &str,
+        handler_name: &str,
         message: &impl Serialize,
         turn: &mut TurnContext,
     ) {
@@ -171,7 +171,11 @@ impl Peers {
             return;
         };
         let body = serde_json::to_string(message).expect("protocol messages serialize to JSON");
-        send(&peer, &Control::Protocol(topic.to_owned(), body), turn);
+        send(
+            &peer,
+            &Control::Protocol(handler_name.to_owned(), body),
+            turn,
+        );
     }
 
     /// Locks the directory of remote clients.
@@ -471,9 +475,9 @@ impl Peers {
                 let _ = peer.nats_addr.set(addr);
                 self.changed.notify(usize::MAX);
             }
-            Frame::Control(Control::Protocol(topic, body)) => {
+            Frame::Control(Control::Protocol(handler_name, body)) => {
                 turn.consume_budget(ROW_COST + body.len());
-                if let Some(handle) = self.protocol_handlers.read().get(&*topic) {
+                if let Some(handle) = self.protocol_handlers.read().get(&*handler_name) {
                     handle(&peer.origin, &body, turn);
                 }
             }
@@ -593,7 +597,7 @@ impl Peers {
                             port: *port,
                             server,
                         };
-                        hub.announce_for(server, &opened, turn);
+                        hub.publish_sys_event_for(server, &opened, turn);
                     }
                     Change::Renamed(old, row) => {
                         let renamed = SysEvent::ClientNamed {
@@ -601,7 +605,7 @@ impl Peers {
                             old,
                             name: &row.name,
                         };
-                        hub.announce_for(server, &renamed, turn);
+                        hub.publish_sys_event_for(server, &renamed, turn);
                     }
                 }
             }
@@ -863,5 +867,5 @@ fn announce_closed(
         messages_in: closed.map(|closed| closed.messages_in),
         messages_out: closed.map(|closed| closed.messages_out),
     };
-    hub.announce_for(server, &event, turn);
+    hub.publish_sys_event_for(server, &event, turn);
 }

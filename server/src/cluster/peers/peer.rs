@@ -39,7 +39,7 @@ pub struct Peer {
     /// Whether the peer has sent its `Leaving` frame, which follows all of its messages.
     pub leaving_received: AtomicBool,
     /// Wakes the link's read task.
-    pub task: AtomicWaker,
+    pub reader_waker: AtomicWaker,
     /// The round-trip time in microseconds, or `u32::MAX` before the first measurement.
     pub rtt_us: AtomicU32,
     /// Local clients with subscriptions that the peer has not acknowledged, by client key.
@@ -90,7 +90,7 @@ impl Peer {
             nats_addr: OnceLock::new(),
             outbox: Outbox::for_peer(MAX_LINK_QUEUE_BYTES),
             leaving_received: AtomicBool::new(false),
-            task: AtomicWaker::new(),
+            reader_waker: AtomicWaker::new(),
             rtt_us: AtomicU32::new(u32::MAX),
             unconfirmed: Mutex::default(),
             last_received_ms: AtomicU64::new(0),
@@ -105,7 +105,7 @@ impl Peer {
     /// Shuts down the link in both directions. The read task performs the cleanup.
     pub fn close(&self) {
         self.outbox.fail();
-        self.task.wake();
+        self.reader_waker.wake();
         if let Some(stream) = &self.stream {
             stream.shutdown(Shutdown::Both);
         }
@@ -182,7 +182,7 @@ impl Remote for Peer {
     }
 
     fn wake(&self) {
-        self.task.wake();
+        self.reader_waker.wake();
     }
 
     fn encode_batch(&self, batch: &MessageBatch<'_>, audience: Audience<'_>, out: &mut Vec<u8>) {

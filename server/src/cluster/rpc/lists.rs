@@ -171,20 +171,20 @@ pub(crate) fn clients(
 /// Lists the local clients that receive a channel's messages.
 pub(crate) fn who(channel: String, visibility: Visibility) -> Listing<ClientsReply> {
     let mut rows = BoundedRows::new(MAX_LIST_ROWS);
-    let mut sources = None;
+    let mut subscriber_sets = None;
     let mut by_key = BTreeMap::new();
     let mut receivers = None;
     Box::new(move |hub, _, turn| {
-        if sources.is_none() {
+        if subscriber_sets.is_none() {
             let Some(all) = hub.channels.subscriber_sets(&channel) else {
                 return Some(None);
             };
             turn.consume_budget(ENTRY_COST * all.len());
-            sources = Some(all.into_iter());
+            subscriber_sets = Some(all.into_iter());
         }
         while receivers.is_none() && !turn.should_yield() {
-            if let Some(source) = sources.as_mut()?.next() {
-                let clients = source.clients(usize::MAX);
+            if let Some(set) = subscriber_sets.as_mut()?.next() {
+                let clients = set.clients(usize::MAX);
                 turn.consume_budget(ENTRY_COST * (1 + clients.len()));
                 by_key.extend(clients.into_iter().map(|client| (client.key, client)));
             } else {
@@ -220,11 +220,11 @@ pub(crate) fn channels(pattern: Option<Pattern>, visibility: Visibility) -> List
     let prefix = pattern.as_ref().map_or("", literal_prefix).to_owned();
     let mut rows = BoundedRows::new(MAX_LIST_ROWS);
     let mut last: Arc<str> = list_start(&prefix).into();
-    let (first, mut default_retention) = (prefix.clone(), None);
+    let (first_name, mut default_retention) = (prefix.clone(), None);
     Box::new(move |hub, _, turn| {
         loop {
             let from = if *last == *"" {
-                Bound::Included(&*first)
+                Bound::Included(&*first_name)
             } else {
                 Bound::Excluded(&*last)
             };
@@ -288,18 +288,18 @@ pub(crate) fn channels(pattern: Option<Pattern>, visibility: Visibility) -> List
 /// Counts the local clients that receive a channel's messages. Above [`MAX_DEDUPLICATED`]
 /// subscriptions, counts subscriptions instead.
 fn subscriber_count(hub: &Hub, channel: &str, turn: &mut TurnContext) -> u64 {
-    let mut sources = hub.channels.subscriber_sets(channel).unwrap_or_default();
-    turn.consume_budget(ENTRY_COST * sources.len());
+    let mut subscriber_sets = hub.channels.subscriber_sets(channel).unwrap_or_default();
+    turn.consume_budget(ENTRY_COST * subscriber_sets.len());
     turn.record_command();
-    sources.retain(|source| !source.is_empty());
-    let total: usize = sources.iter().map(SubscriberSet::len).sum();
-    if sources.len() < 2 || total > MAX_DEDUPLICATED {
+    subscriber_sets.retain(|set| !set.is_empty());
+    let total: usize = subscriber_sets.iter().map(SubscriberSet::len).sum();
+    if subscriber_sets.len() < 2 || total > MAX_DEDUPLICATED {
         return total as u64;
     }
     turn.consume_budget(ENTRY_COST * total);
-    let clients = sources
+    let clients = subscriber_sets
         .iter()
-        .flat_map(|source| source.clients(MAX_DEDUPLICATED));
+        .flat_map(|set| set.clients(MAX_DEDUPLICATED));
     clients
         .map(|client| client.key)
         .collect::<HashSet<u64>>()
@@ -404,24 +404,24 @@ pub(crate) fn messages_after(patterns: Vec<Pattern>, hlc: u64) -> Listing<Page> 
     Box::new(move |hub, _, turn| {
         let since = Since::AfterId(MessageId { hlc, server: 0 });
         while !turn.should_yield() {
-            let Some(next) = pattern.take().or_else(|| remaining.next()) else {
+            let Some(current) = pattern.take().or_else(|| remaining.next()) else {
                 return Some(Some(Page::merge([std::mem::take(&mut page)])));
             };
-            let prefix = literal_prefix(&next);
-            let mut channels = match next.to_channel() {
+            let prefix = literal_prefix(&current);
+            let mut channels = match current.to_channel() {
                 Some(name) => hub.channels.find(name.as_str()).into_iter().collect(),
                 None => hub
                     .channels
                     .list_from(Bound::Excluded(prefix.max(&last)), SCAN_CHUNK),
             };
-            page.is_known |= next.has_wildcards() || !channels.is_empty();
+            page.is_known |= current.has_wildcards() || !channels.is_empty();
             turn.consume_budget(ENTRY_COST * channels.len());
             channels.retain(|channel| channel.name.starts_with(prefix));
-            let is_exhausted = !next.has_wildcards() || channels.is_empty();
+            let is_exhausted = !current.has_wildcards() || channels.is_empty();
 
             for channel in &channels {
                 last = channel.name.clone();
-                if !next.matches(&channel.name) {
+                if !current.matches(&channel.name) {
                     continue;
                 }
                 let cached = channel.read_history(since, usize::MAX, &hub.channels.history);
@@ -457,13 +457,13 @@ pub(crate) fn messages_after(patterns: Vec<Pattern>, hlc: u64) -> Listing<Page> 
                 let evicted = hub
                     .channels
                     .history
-                    .unsaved_evictions(&next, prefix)
+                    .unsaved_evictions(&current, prefix)
                     .filter(|evicted| *evicted > hlc);
                 page.evicted.extend(
-                    evicted.map(|evicted| (next.to_string(), hub.channels.history.id(evicted))),
+                    evicted.map(|evicted| (current.to_string(), hub.channels.history.id(evicted))),
                 );
             }
-            pattern = (!is_exhausted).then_some(next);
+            pattern = (!is_exhausted).then_some(current);
         }
         None
     })

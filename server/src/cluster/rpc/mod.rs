@@ -76,7 +76,8 @@ pub(crate) enum PeerRequest {
     Receipts {
         channel: String,
         /// The common prefix of the keys.
-        stem: String,
+        #[serde(rename = "stem")]
+        prefix: String,
         /// The numeric suffix of the first key.
         number: u64,
     },
@@ -195,7 +196,9 @@ pub(crate) fn dispatch(
     access: &Arc<AccessControl>,
 ) -> Result<ResponseBuilder, ProtocolError> {
     let (request, visibility) = match request {
-        PeerRequest::Filtered(viewer, request) => (*request, Visibility::remote(access, viewer)),
+        PeerRequest::Filtered(principal, request) => {
+            (*request, Visibility::remote(access, principal))
+        }
         request => (request, Visibility::default()),
     };
     Ok(match request {
@@ -266,13 +269,13 @@ pub(crate) fn dispatch(
         }
         PeerRequest::Receipts {
             channel,
-            stem,
+            prefix,
             number,
         } => Box::new(move |hub, _, _| {
             let receipts = hub
                 .dedup
                 .lock()
-                .entries_from(&channel, &stem, number, MAX_LIST_ROWS);
+                .entries_from(&channel, &prefix, number, MAX_LIST_ROWS);
             let row = |(number, count, receipt): (u64, u64, PublishReceipt)| RemoteReceipt {
                 number,
                 count,

@@ -58,14 +58,14 @@ impl Engine {
             }
         }
 
-        let write = self.store.transact_relaxed(move |sql| {
+        let write = self.store.transact_without_fsync(move |sql| {
             if groups::advance_backfill(sql, &backfill, next)? {
                 GroupJob::enqueue(sql, &[queue], &jobs)?;
             }
             Ok(())
         });
         write.await?;
-        self.hints.announce(Hint::Queue(queue));
+        self.hints.broadcast(Hint::Queue(queue));
         Ok(())
     }
 
@@ -106,7 +106,7 @@ impl Engine {
                 GroupJob::enqueue(sql, &[id], &jobs).map(|()| jobs.len())
             });
             retried += write.await?;
-            self.hints.announce(Hint::Queue(id));
+            self.hints.broadcast(Hint::Queue(id));
         }
         Ok(retried)
     }

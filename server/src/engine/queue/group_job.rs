@@ -2,7 +2,7 @@
 
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::message::{Headers, Item};
-use hubbub_shared::names::{is_dead_letter_channel, migrate_spelling};
+use hubbub_shared::names::{is_dead_letter_channel, migrate_stored_name};
 use hubbub_store::repository::envelope;
 use hubbub_store::repository::queue::{NewJob, QueueId};
 use hubbub_store::{Error, Record, Transaction};
@@ -89,7 +89,7 @@ impl Failure {
             }
         });
         Some((
-            migrate_spelling(&dead_letter_headers.get("channel")?).into_owned(),
+            migrate_stored_name(&dead_letter_headers.get("channel")?).into_owned(),
             job_headers,
         ))
     }
@@ -139,7 +139,7 @@ impl GroupJob {
     pub fn encode(channel: &str, envelope: &Envelope, item: Item<'_>) -> GroupJob {
         // Normalize the reply channel, since the message may have been stored by an older version.
         let item = Item {
-            reply: item.reply.as_deref().map(migrate_spelling),
+            reply: item.reply.as_deref().map(migrate_stored_name),
             ..item
         };
         GroupJob {

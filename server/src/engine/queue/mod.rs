@@ -60,7 +60,7 @@ impl Engine {
 
         let jobs = self
             .store
-            .transact_relaxed(move |sql| queue::claim(sql, id, claim))
+            .transact_without_fsync(move |sql| queue::claim(sql, id, claim))
             .await?;
         Ok(if jobs.is_empty() {
             ClaimOutcome::NotDue(CONTENTION_PAUSE)
@@ -114,7 +114,7 @@ impl Queue {
     fn wake_consumers(&self) {
         self.engine
             .hints
-            .announce(Hint::NamedQueue(self.name.to_owned()));
+            .broadcast(Hint::NamedQueue(self.name.to_owned()));
     }
 
     /// Returns a consumer, which competes with those on other servers.
@@ -124,7 +124,7 @@ impl Queue {
         Consumer {
             queue: self.clone(),
             wakeups,
-            is_expiry: false,
+            pauses_on_clock_jump: false,
         }
     }
 
@@ -132,7 +132,7 @@ impl Queue {
     /// jump.
     pub fn expiry_consumer(&self) -> Consumer {
         Consumer {
-            is_expiry: true,
+            pauses_on_clock_jump: true,
             ..self.consumer()
         }
     }
@@ -146,7 +146,7 @@ impl Queue {
 pub struct Consumer {
     queue: Queue,
     wakeups: HintSubscription,
-    is_expiry: bool,
+    pauses_on_clock_jump: bool,
 }
 
 impl Consumer {
@@ -168,7 +168,7 @@ impl Consumer {
     /// Leases the jobs that are due now, earliest first. Fails with `storage`.
     pub async fn try_claim(&self, claim: Claim) -> Result<ClaimOutcome, ProtocolError> {
         let Queue { ref engine, name } = self.queue;
-        if self.is_expiry && !engine.store.may_expire() {
+        if self.pauses_on_clock_jump && !engine.store.may_expire() {
             return Ok(ClaimOutcome::NotDue(POLL_INTERVAL));
         }
         engine
@@ -188,7 +188,7 @@ impl Consumer {
         self.queue
             .engine
             .store
-            .transact_relaxed(move |sql| queue::ack(sql, &leases))
+            .transact_without_fsync(move |sql| queue::ack(sql, &leases))
             .await
     }
 
@@ -206,7 +206,7 @@ impl Consumer {
             .queue
             .engine
             .store
-            .transact_relaxed(move |sql| queue::nack(sql, &leases, delay));
+            .transact_without_fsync(move |sql| queue::nack(sql, &leases, delay));
         transaction.await.inspect(|_| self.queue.wake_consumers())
     }
 }

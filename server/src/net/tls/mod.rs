@@ -44,7 +44,7 @@ pub struct TlsAcceptor {
     /// The configuration for new connections, and its certificate's fingerprint. Existing
     /// connections are unaffected by a reload.
     current: Mutex<(Arc<ServerConfig>, Fingerprint)>,
-    version: FileVersions,
+    initial_version: FileVersions,
 }
 
 impl TlsAcceptor {
@@ -69,7 +69,7 @@ impl TlsAcceptor {
             is_required,
             nats_handshake_first,
             current,
-            version,
+            initial_version: version,
         })
     }
 
@@ -81,7 +81,8 @@ impl TlsAcceptor {
     /// Reloads the certificate whenever its files change. Keeps the previous certificate if the new
     /// files are invalid. Never returns.
     pub async fn reload_on_change(self: Arc<Self>) {
-        let (mut loaded, mut last_seen) = (self.version.clone(), self.version.clone());
+        let (mut loaded, mut last_seen) =
+            (self.initial_version.clone(), self.initial_version.clone());
         loop {
             rt::sleep(RELOAD_POLL_INTERVAL).await;
             let files = self.files.clone();
@@ -150,7 +151,7 @@ impl MaybeTlsStream {
             tls.set_buffer_limit(Some(SEND_BUFFER_LIMIT));
             let session = Session {
                 tls,
-                handshake_slot: None,
+                time_slice_wait: None,
                 read_closed: None,
                 bytes_sent: 0,
             };
@@ -256,7 +257,7 @@ struct Session {
     tls: ServerConnection,
     /// A pending wait in the queue for long-running work. Each handshake step waits there, because
     /// a handshake costs up to a millisecond and thousands may start simultaneously.
-    handshake_slot: Option<BoxFuture<'static, ()>>,
+    time_slice_wait: Option<BoxFuture<'static, ()>>,
     /// Set when the input ends: `Ok` after `close_notify`, otherwise the error.
     read_closed: Option<Result<(), ErrorKind>>,
     /// Total ciphertext bytes sent.
@@ -379,7 +380,7 @@ impl Session {
             return tcp.poll_readable(context);
         }
 
-        if self.handshake_slot.is_none() {
+        if self.time_slice_wait.is_none() {
             if self.tls.wants_write() {
                 ready!(tcp.poll_writable(context));
             } else {
@@ -387,11 +388,11 @@ impl Session {
             }
         }
 
-        let slot = self
-            .handshake_slot
+        let wait = self
+            .time_slice_wait
             .get_or_insert_with(|| Box::pin(rt::acquire_time_slice()));
-        ready!(slot.as_mut().poll(context));
-        self.handshake_slot = None;
+        ready!(wait.as_mut().poll(context));
+        self.time_slice_wait = None;
         Poll::Ready(())
     }
 }

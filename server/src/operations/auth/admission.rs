@@ -47,17 +47,18 @@ impl Server {
             .quota
             .as_ref()
             .is_some_and(|old| old.tenant.id == quota.tenant.id);
-        let renew = |held: &Option<Lease>, resource| match held {
+        let reuse_or_acquire = |current: &Option<Lease>, resource| match current {
             Some(lease) if is_same_tenant => Ok(lease.clone()),
             _ => quota.acquire(resource, 1),
         };
-        let leases = renew(&admission.connection, Resource::Connections).and_then(|connection| {
-            let needs_socket = has_permissions || admission.is_public;
-            let socket = needs_socket
-                .then(|| renew(&admission.socket, Resource::Sockets))
-                .transpose()?;
-            Ok((Some(connection), socket))
-        });
+        let leases =
+            reuse_or_acquire(&admission.connection, Resource::Connections).and_then(|connection| {
+                let needs_socket = has_permissions || admission.is_public;
+                let socket = needs_socket
+                    .then(|| reuse_or_acquire(&admission.socket, Resource::Sockets))
+                    .transpose()?;
+                Ok((Some(connection), socket))
+            });
         if leases.is_err() && login.is_some() {
             return leases.map(drop);
         }
@@ -97,7 +98,7 @@ impl Server {
     }
 
     /// Reverts [`Server::admit_public`], if it was called.
-    pub fn end_public(&self, client: &Arc<Client>) {
+    pub fn revoke_public_admission(&self, client: &Arc<Client>) {
         let was_public = std::mem::take(&mut client.admission.lock().is_public);
         if was_public {
             self.reassign_tenant(client, Instant::now());
@@ -159,7 +160,7 @@ impl Server {
 
         let reason = if client.format().name == "http" {
             // An unsolicited response would be mistaken for the response to the next request.
-            CloseReason::ByClient("login timeout")
+            CloseReason::Silent("login timeout")
         } else if is_over_quota() {
             CloseReason::Error(quota::exceeded("connections"))
         } else {

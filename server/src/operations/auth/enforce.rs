@@ -18,7 +18,7 @@ impl Server {
                 .authorize_subscribe(client, std::slice::from_ref(&subscription))
                 .is_ok()
             {
-                self.regroup(client, &subscription, turn);
+                self.update_queue_group(client, &subscription, turn);
             } else {
                 self.revoke_subscription(client, &subscription.pattern, turn);
             }
@@ -70,9 +70,9 @@ impl Server {
             ..
         } = self;
         let login = client.login();
-        let is_admitted =
+        let has_access =
             client.account().is_some() || access.has_any_permission(login.as_deref(), None);
-        client.set_direct_allowed(is_admitted && !access.is_restricted(login.as_deref()));
+        client.set_direct_allowed(has_access && !access.is_restricted(login.as_deref()));
 
         self.enforce_subscriptions(client, turn);
         let is_denied = |key: &hubbub_hub::groups::GroupKey| {
@@ -96,7 +96,7 @@ impl Server {
 
         let name = client.name();
         if access.check_name(&name, login.as_deref()).is_err()
-            || !is_admitted && !name.as_str().starts_with(ANONYMOUS_PREFIX)
+            || !has_access && !name.as_str().starts_with(ANONYMOUS_PREFIX)
         {
             self.assign_name(client, default_name(&client.principal()), turn);
         }

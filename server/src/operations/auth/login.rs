@@ -140,7 +140,7 @@ impl Server {
         let Some((name, not_before_s)) = client.stream().and_then(Stream::peer_identity) else {
             return false;
         };
-        let is_current = |account: &&Account| {
+        let certificate_is_for_this_account = |account: &&Account| {
             account
                 .name_reused_ms
                 .is_none_or(|ms| ms < 1000 * not_before_s as i64)
@@ -149,7 +149,7 @@ impl Server {
             .access
             .cache()
             .account(&name)
-            .filter(is_current)
+            .filter(certificate_is_for_this_account)
             .map(Account::id);
         let Some(account) = account else {
             let message = "the certificate names no account, or predates the deletion of an account of this \

@@ -238,7 +238,7 @@ impl Server {
 
     /// Moves a subscription to the queue group that corresponds to the client's current
     /// permissions, if that has changed.
-    pub(crate) fn regroup(
+    pub(crate) fn update_queue_group(
         &self,
         client: &Arc<Client>,
         subscription: &Subscription,

@@ -73,8 +73,8 @@ impl PasswordVerifier {
         };
         let wrong_password = || ProtocolError::new(Code::NotAllowed, "wrong name or password");
 
-        let cached = throttle.lock().begin(&attempt, Instant::now());
-        match cached.inspect_err(&log_failure)? {
+        let cached_is_correct = throttle.lock().begin(&attempt, Instant::now());
+        match cached_is_correct.inspect_err(&log_failure)? {
             Some(true) => return Ok(None),
             Some(false) => {
                 log_failure(&wrong_password());

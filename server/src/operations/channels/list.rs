@@ -68,7 +68,7 @@ fn gather_channels(
     };
 
     let limits = &ctx.server.hub.limits;
-    let query = StoredQuery {
+    let query = StoredChannelsQuery {
         pattern,
         visibility: Visibility::new(&ctx.server.access, ctx.caller.login.clone()),
         default_retention: retention::format_default(limits),
@@ -82,7 +82,7 @@ fn gather_channels(
 }
 
 /// A query for the channels that have stored messages and are visible to the caller.
-struct StoredQuery {
+struct StoredChannelsQuery {
     pattern: Option<Pattern>,
     visibility: Visibility,
     default_retention: String,
@@ -90,7 +90,7 @@ struct StoredQuery {
     max_bytes: usize,
 }
 
-impl StoredQuery {
+impl StoredChannelsQuery {
     /// Reads pages until the list is full. Queries of other tenants can run between pages.
     async fn run(self: Arc<Self>, store: Arc<Store>, tenant: u64) -> Result<ChannelsReply> {
         let (mut list, mut bytes) = (ChannelsReply::default(), 0);

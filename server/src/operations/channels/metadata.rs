@@ -192,7 +192,7 @@ impl Server {
             reservation: self.reserve_channel(tenant, name, now),
             permanent_count: channels.metadata.permanent_count(),
             is_in_memory: channels.find(name).is_some(),
-            rule: channels.history.rule(name),
+            rule_retention: channels.history.configured_retention(name),
             min_bytes: self.hub.limits.history_bytes as u64,
         };
         let plan = move |sql: &mut dyn Sql, stored: &StoredChannel| plan.run(sql, stored);
@@ -231,7 +231,7 @@ struct UpdatePlan {
     reservation: Result<Lease>,
     permanent_count: usize,
     is_in_memory: bool,
-    rule: Option<Retention>,
+    rule_retention: Option<Retention>,
     /// The smallest retention size that a non-admin may set, in bytes.
     min_bytes: u64,
 }
@@ -269,8 +269,9 @@ impl UpdatePlan {
             is_permanent: true,
             ..stored.metadata.clone()
         };
-        let is_unused =
-            update.is_unused && !stored.is_used() && (self.rule.is_none() || privileges.is_trusted);
+        let is_unused = update.is_unused
+            && !stored.is_used()
+            && (self.rule_retention.is_none() || privileges.is_trusted);
         if is_unused {
             metadata.owner = privileges.identity.clone();
         }
@@ -285,7 +286,7 @@ impl UpdatePlan {
             });
         }
 
-        let rule = self.rule.map(to_stored_retention);
+        let rule = self.rule_retention.map(to_stored_retention);
         metadata.retention = metadata.retention.or(rule);
         // Setting the current retention again is a no-op, so that `create` is idempotent.
         let is_change = |requested: &Option<Retention>| {

@@ -251,10 +251,10 @@ fn parse_replay_start(command: &Command<'_>, now_ms: i64) -> Result<Option<Repla
         .flatten()
         .filter(|text| text.contains('.'));
     if let Some(cursor) = text.and_then(|text| text.parse::<Cursor>().ok()) {
-        return Ok(Some(ReplayStart::After(cursor)));
+        return Ok(Some(ReplayStart::AfterClientCursor(cursor)));
     }
     match parse_since(command, "since", now_ms)? {
-        Since::AfterId(id) => Ok(Some(ReplayStart::After(id.into()))),
+        Since::AfterId(id) => Ok(Some(ReplayStart::AfterClientCursor(id.into()))),
         Since::Time(at_ms) => Ok(Some(ReplayStart::At(at_ms))),
         _ => Err(ProtocolError::bad_argument(
             "since must be a message id, a time or an age here, because seq differs between \

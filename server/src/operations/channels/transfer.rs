@@ -17,7 +17,7 @@ use hubbub_hub::{Since, Timestamp, check_size, is_server_local};
 use hubbub_shared::message::Headers;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::{
-    Pattern, migrate_spelling, quote, validate_channel_name, validate_client_name,
+    Pattern, migrate_stored_name, quote, validate_channel_name, validate_client_name,
 };
 use hubbub_shared::protocol::command::Value;
 use hubbub_shared::protocol::error::ProtocolError;
@@ -128,11 +128,11 @@ pub(crate) fn import(call: Call<'_>) -> Result<Outcome> {
 
     // The export may come from an earlier version.
     for message in &mut messages {
-        message.channel = migrate_spelling(&message.channel).into_owned();
+        message.channel = migrate_stored_name(&message.channel).into_owned();
         message.reply = message
             .reply
             .as_deref()
-            .map(|reply| migrate_spelling(reply).into_owned());
+            .map(|reply| migrate_stored_name(reply).into_owned());
     }
     let (engine, hub) = (server.engine()?.clone(), server.hub.clone());
     turn.consume_budget(raw.len());

@@ -99,7 +99,7 @@ impl Server {
         for recipient in recipients.values().take(MAX_NOTIFIED) {
             hub.send(recipient, &Outgoing::Notice("rename", &notice), 0, turn);
         }
-        hub.announce_rename(&client, old.as_str(), turn);
+        hub.publish_rename_event(&client, old.as_str(), turn);
         Ok(())
     }
 }
@@ -363,11 +363,11 @@ pub(super) fn msg(call: Call<'_>) -> Result<Outcome> {
     client.messages_in.fetch_add(1, Ordering::Relaxed);
     let from = call.caller.name.as_str();
     let local = (!local.is_empty()).then(|| {
-        let stamp = call.turn.timestamp;
+        let timestamp = call.turn.timestamp;
         let direct = DirectRef {
             from,
             origin: &hub.origin,
-            at: stamp.as_str(),
+            at: timestamp.as_str(),
             payload,
         };
         rpc::deliver_direct(

@@ -95,7 +95,7 @@ pub(crate) fn store(
         if let Some(key) = idempotency_key {
             hub.record_direct_key(&key, Instant::now());
         }
-        engine.hints.announce(hint);
+        engine.hints.broadcast(hint);
         Ok(())
     };
     spawn_then(ctx, stored, |_, stored: Result<()>| {

@@ -444,7 +444,7 @@ fn suspend_until<T>(
     Outcome::Suspended(Box::new(move |ctx| {
         let value = poll()?;
         // A draining server waits for this counter to change.
-        ctx.server.hub.counters.replies.add(1);
+        ctx.server.hub.counters.deferred_replies.add(1);
         Some(finish.take()?(ctx, value))
     }))
 }

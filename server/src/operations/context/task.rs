@@ -29,7 +29,7 @@ impl<T: Send + 'static> BlockingTask<T> {
     ) -> Result<BlockingTask<T>, ProtocolError> {
         /// Starts high to avoid collisions with the ids of service requests.
         static NEXT_ID: AtomicU64 = AtomicU64::new(1 << 63);
-        let scheduling = Flow {
+        let flow = Flow {
             caller: client.tenant().id,
             is_long: false,
         };
@@ -37,7 +37,7 @@ impl<T: Send + 'static> BlockingTask<T> {
         let (slot, pending) = (result.clone(), PendingCommand::new(client));
 
         let ticket = pool.submit(
-            scheduling,
+            flow,
             NEXT_ID.fetch_add(1, Ordering::Relaxed),
             move |canceled| {
                 // The result is delivered here, so the pool must not queue an outcome.

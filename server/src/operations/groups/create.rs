@@ -46,7 +46,7 @@ struct CreateGroups {
     max_owned: usize,
     since_ms: Option<i64>,
     /// How far the id clock is ahead of the wall clock, in milliseconds.
-    id_lead_ms: i64,
+    id_clock_offset_ms: i64,
 }
 
 /// The current rows of the groups in a [`CreateGroups`], and the backfills of the new ones.
@@ -125,7 +125,7 @@ impl PendingJoin {
                 usize::MAX
             },
             since_ms: self.since_ms,
-            id_lead_ms: server.hub.channels.history.clock_ms(ctx.turn.now.unix_ms)
+            id_clock_offset_ms: server.hub.channels.history.clock_ms(ctx.turn.now.unix_ms)
                 - ctx.turn.now.unix_ms,
         };
         let tenant = server.tenant_of(caller).id;
@@ -199,7 +199,7 @@ impl CreateGroups {
     /// with its first page of history, so that its members start with the oldest messages.
     async fn commit(self, engine: Engine, tenant: u64) -> Result<Vec<Group>> {
         let (rows, backfills) = engine.store.transact(move |sql| self.write(sql)).await??;
-        engine.hints.announce(Hint::Groups);
+        engine.hints.broadcast(Hint::Groups);
 
         if !backfills.is_empty() {
             rt::sleep(BACKFILL_DELAY).await;
@@ -257,7 +257,7 @@ impl CreateGroups {
             });
         }
 
-        let now_ms = Now::read().unix_ms + self.id_lead_ms;
+        let now_ms = Now::read().unix_ms + self.id_clock_offset_ms;
         let mut backfills = Vec::new();
         for (pattern, name) in absent {
             let row = groups::create(

@@ -151,7 +151,7 @@ fn complete(call: Call<'_>, retry_after: Option<Duration>, action: &str) -> Resu
                 }
             };
             // A draining server waits for this counter to change.
-            hub.counters.replies.add(1);
+            hub.counters.deferred_replies.add(1);
             drop(pending);
         })
     };
@@ -286,7 +286,7 @@ pub(super) fn group(call: Call<'_>) -> Result<Outcome> {
             .store
             .transact(move |sql| repository::delete(sql, id))
             .await?;
-        engine.hints.announce(Hint::Groups);
+        engine.hints.broadcast(Hint::Groups);
         Ok(())
     };
     spawn_then(

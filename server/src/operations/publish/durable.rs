@@ -342,11 +342,11 @@ impl WriteOp for DurableBatch {
         self.messages.memory()
     }
 
-    fn fence(&self) -> Option<&CommitReceipt> {
+    fn pipeline_receipt(&self) -> Option<&CommitReceipt> {
         self.fence.as_ref()
     }
 
-    fn channel_writes(&self) -> Vec<WriteIntent> {
+    fn write_intents(&self) -> Vec<WriteIntent> {
         let key = |keys: &IdempotencyKeys<'_>| {
             (
                 keys.prefix.to_string(),
@@ -536,7 +536,7 @@ impl WriteOp for DurableBatch {
         }
         if self.client.is_some() {
             // A draining server waits for this counter to change.
-            hub.counters.replies.add(1);
+            hub.counters.deferred_replies.add(1);
         }
     }
 }
@@ -552,8 +552,8 @@ impl WriteOp for InDoubtCommit {
         0
     }
 
-    fn channel_writes(&self) -> Vec<WriteIntent> {
-        self.0.iter().flat_map(WriteOp::channel_writes).collect()
+    fn write_intents(&self) -> Vec<WriteIntent> {
+        self.0.iter().flat_map(WriteOp::write_intents).collect()
     }
 
     fn write(&mut self, transaction: &mut dyn Transaction, _: &Hub) -> Result<(), Error> {

@@ -224,7 +224,7 @@ impl WriteOp for EnqueueJobs {
         self.bytes
     }
 
-    fn channel_writes(&self) -> Vec<WriteIntent> {
+    fn write_intents(&self) -> Vec<WriteIntent> {
         if self.keys.is_empty() {
             return Vec::new();
         }
@@ -283,7 +283,7 @@ impl WriteOp for EnqueueJobs {
         if let Some(pending) = &self.publisher {
             self.reply(pending, &result, hub, turn);
             // A draining server waits for this counter to change.
-            hub.counters.replies.add(1);
+            hub.counters.deferred_replies.add(1);
         }
         if let Some(result_tx) = self.result_tx {
             let _ = result_tx.send(result);

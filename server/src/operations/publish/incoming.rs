@@ -22,20 +22,20 @@ use std::sync::mpsc::Sender;
 const MAX_BYTES: usize = 1 << 20;
 
 /// A database job that moves messages from the `incoming` table into the history.
-pub struct Incoming {
+pub struct PublishIncoming {
     channels: Vec<Arc<Channel>>,
     batches: Vec<DurableBatch>,
     committed_tx: Sender<bool>,
 }
 
-impl Incoming {
+impl PublishIncoming {
     /// Maximum messages per transaction (roughly a millisecond of delivery).
     pub const MAX_MESSAGES: usize = 500;
 
     /// Creates a job for the messages of `channels`. `committed_tx` receives whether its
     /// transaction was committed.
-    pub fn new(channels: Vec<Arc<Channel>>, committed_tx: Sender<bool>) -> Incoming {
-        Incoming {
+    pub fn new(channels: Vec<Arc<Channel>>, committed_tx: Sender<bool>) -> PublishIncoming {
+        PublishIncoming {
             channels,
             batches: Vec::new(),
             committed_tx,
@@ -43,12 +43,12 @@ impl Incoming {
     }
 }
 
-impl WriteOp for Incoming {
+impl WriteOp for PublishIncoming {
     fn bytes(&self) -> usize {
         0
     }
 
-    fn channel_writes(&self) -> Vec<WriteIntent> {
+    fn write_intents(&self) -> Vec<WriteIntent> {
         self.channels
             .iter()
             .map(|channel| WriteIntent {
@@ -59,13 +59,13 @@ impl WriteOp for Incoming {
     }
 
     fn write(&mut self, transaction: &mut dyn Transaction, hub: &Hub) -> Result<(), Error> {
-        let Incoming {
+        let PublishIncoming {
             channels, batches, ..
         } = self;
         let names: Vec<&str> = channels.iter().map(|channel| &*channel.name).collect();
         let at = Timestamp::from_unix_ms(Now::read().unix_ms);
         batches.clear();
-        transaction.take_incoming(&names, Incoming::MAX_MESSAGES, MAX_BYTES, &mut |name, record| {
+        transaction.take_incoming(&names, PublishIncoming::MAX_MESSAGES, MAX_BYTES, &mut |name, record| {
             let channel = channels.iter().find(|channel| *channel.name == *name);
             let (Some(channel), Ok(from)) = (channel, ClientName::parse(record.from)) else {
                 return log::warn!(channel = name; "dropping a message in hubbub.incoming: invalid sender");

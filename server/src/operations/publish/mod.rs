@@ -151,7 +151,7 @@ impl Server {
         }
 
         self.require_admitted(caller.client.as_ref())?;
-        self.hub.channels.admit_publish(bare_name)?;
+        self.hub.channels.check_memory_for_publish(bare_name)?;
         let channel =
             self.hub
                 .channels
@@ -325,14 +325,14 @@ impl Server {
         }
 
         let keys = scope_keys(&self.key_scope(caller), keys);
-        let (channel, stem, number) = (
+        let (channel, prefix, number) = (
             grant.name().to_owned(),
             keys.prefix.into_owned(),
             keys.number,
         );
         let request = PeerRequest::Receipts {
             channel: channel.clone(),
-            stem: stem.clone(),
+            prefix: prefix.clone(),
             number,
         };
 
@@ -377,7 +377,7 @@ impl Server {
                 let keys = IdempotencyKeys {
                     index: 0,
                     count,
-                    prefix: stem.as_str().into(),
+                    prefix: prefix.as_str().into(),
                     number,
                 };
                 dedup.record_remote(&channel, &keys, &receipt, gathered.turn.now.instant);
@@ -493,9 +493,9 @@ impl Server {
         published: Option<PublishOutcome>,
         job: Option<Lease>,
     ) -> PublishFuture {
-        let acked = job
-            .zip(self.store.as_ref())
-            .map(|(lease, store)| store.transact_relaxed(move |sql| queue::ack(sql, &[lease])));
+        let acked = job.zip(self.store.as_ref()).map(|(lease, store)| {
+            store.transact_without_fsync(move |sql| queue::ack(sql, &[lease]))
+        });
         async move {
             if let Some(acked) = acked {
                 acked.await?;

@@ -24,7 +24,7 @@ pub fn replay_latest(
     let (server, client) = (ctx.server, ctx.caller.client()?.clone());
     server.authorize_subscribe(&client, &subscriptions)?;
     let position = Some(server.hub.channels.tail.lock().position());
-    let cursor = server.hub.channels.history.next_id(ctx.turn.now.unix_ms, 1);
+    let start_id = server.hub.channels.history.next_id(ctx.turn.now.unix_ms, 1);
     let names: Vec<String> = subscriptions
         .iter()
         .map(|subscription| subscription.pattern.to_string())
@@ -53,7 +53,7 @@ pub fn replay_latest(
                     name,
                     HlcRange {
                         after: 0,
-                        before: cursor.hlc,
+                        before: start_id.hlc,
                     },
                     1,
                     max_bytes,
@@ -68,7 +68,7 @@ pub fn replay_latest(
                 messages.push(
                     page.iter()
                         .next()
-                        .and_then(|(_, record)| store::to_message(name, &record, cursor.server)),
+                        .and_then(|(_, record)| store::to_message(name, &record, start_id.server)),
                 );
             }
             Ok(messages)
@@ -109,8 +109,8 @@ pub fn replay_latest(
         replay(
             ctx,
             subscriptions,
-            ReplayStart::Exactly(Cursor {
-                id: cursor,
+            ReplayStart::AfterLocalCursor(Cursor {
+                id: start_id,
                 position,
             }),
             mode,

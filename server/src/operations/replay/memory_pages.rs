@@ -57,12 +57,12 @@ impl MemoryPages {
         let messages = &mut self.collected.messages;
         messages
             .drain(..messages.partition_point(|message| message.id.is_none_or(|id| id.hlc <= hlc)));
-        let complete = MessageId {
+        let scan_end = MessageId {
             hlc: self.until,
             server: u16::MAX,
         };
         let until = if is_reused {
-            Some(complete)
+            Some(scan_end)
         } else {
             self.collected.until
         };

@@ -52,10 +52,10 @@ type PageResponse = (Page, Vec<String>);
 #[derive(Debug, Clone, Copy)]
 pub enum ReplayStart {
     /// After the last message that a client received, possibly from another server.
-    After(Cursor),
+    AfterClientCursor(Cursor),
     /// After a cursor that this server has just created, so that no allowance for clock skew is
     /// needed.
-    Exactly(Cursor),
+    AfterLocalCursor(Cursor),
     /// At a time, in milliseconds since the Unix epoch.
     At(i64),
 }
@@ -64,7 +64,9 @@ impl ReplayStart {
     /// Returns the id after which the replay starts.
     pub fn id(self) -> MessageId {
         match self {
-            ReplayStart::After(cursor) | ReplayStart::Exactly(cursor) => cursor.id,
+            ReplayStart::AfterClientCursor(cursor) | ReplayStart::AfterLocalCursor(cursor) => {
+                cursor.id
+            }
             ReplayStart::At(at_ms) => MessageId::before(at_ms),
         }
     }
@@ -73,8 +75,8 @@ impl ReplayStart {
     /// epoch.
     pub(super) fn unix_ms(self) -> i64 {
         match self {
-            ReplayStart::After(Cursor { id, position })
-            | ReplayStart::Exactly(Cursor { id, position }) => position
+            ReplayStart::AfterClientCursor(Cursor { id, position })
+            | ReplayStart::AfterLocalCursor(Cursor { id, position }) => position
                 .map_or(id, |position| id.min(MessageId::durable(position)))
                 .unix_ms(),
             ReplayStart::At(at_ms) => at_ms,
@@ -129,23 +131,23 @@ struct Replay {
     gap_cursor: Option<Cursor>,
     /// Whether peers may have accepted messages that the client lacks, with ids slightly before the
     /// start.
-    has_skew: bool,
+    allows_for_skew: bool,
     /// The position up to which durable messages have been sent.
-    position: u64,
+    sent_position: u64,
     /// This server's position when the current page was requested. Later durable messages are
     /// delivered live.
-    delivered: u64,
+    live_position: u64,
     /// The database's position at the first read. The replay does not finish before it reaches this
     /// position.
-    head: Option<u64>,
+    database_position: Option<u64>,
     /// The id after which the next page of non-durable messages starts.
-    after: MessageId,
+    page_start: MessageId,
     /// The ids of the sent non-durable messages that a later page or the buffer may repeat.
-    sent: BTreeSet<MessageId>,
+    sent_ids: BTreeSet<MessageId>,
     /// `sent` is pruned below this id, so `after` must not be rewound beyond it.
-    floor: MessageId,
+    rewind_limit: MessageId,
     /// The source of this server's in-memory messages.
-    local: MemoryPages,
+    memory_pages: MemoryPages,
     response: Arc<Mutex<Option<PageResponse>>>,
     is_request_pending: bool,
     attempts: usize,
@@ -153,7 +155,7 @@ struct Replay {
     missing: BTreeSet<String>,
     /// Whether the database was unavailable, so that the durable messages after `position` were not
     /// sent.
-    is_lagging: bool,
+    database_skipped: bool,
 }
 
 impl Replay {
@@ -165,23 +167,23 @@ impl Replay {
     ) -> Replay {
         let (hub, id) = (&server.hub, start.id());
         let is_peer_id = id.position().is_none() && id.server != hub.channels.history.id(0).server;
-        let may_be_from_peer = matches!(start, ReplayStart::After(_))
+        let may_be_from_peer = matches!(start, ReplayStart::AfterClientCursor(_))
             && (is_peer_id || server.cluster.peers.has_links());
-        let has_skew = may_be_from_peer
+        let allows_for_skew = may_be_from_peer
             && !subscriptions
                 .iter()
                 .all(|subscription| is_durable(&subscription.pattern, hub));
 
         let position = match start {
-            ReplayStart::After(Cursor {
+            ReplayStart::AfterClientCursor(Cursor {
                 position: Some(position),
                 ..
             })
-            | ReplayStart::Exactly(Cursor {
+            | ReplayStart::AfterLocalCursor(Cursor {
                 position: Some(position),
                 ..
             }) => position,
-            ReplayStart::After(_) if id.position().is_none() => {
+            ReplayStart::AfterClientCursor(_) if id.position().is_none() => {
                 let recorded = hub.channels.tail.lock().position_at(id.hlc);
                 let estimate = rewind(id).hlc;
                 recorded.map_or(estimate, |recorded| {
@@ -198,25 +200,25 @@ impl Replay {
             subscriptions,
             mode,
             start,
-            gap_cursor: if let ReplayStart::After(cursor) = start {
+            gap_cursor: if let ReplayStart::AfterClientCursor(cursor) = start {
                 Some(cursor)
             } else {
                 None
             },
-            has_skew,
-            position,
-            delivered: 0,
-            head: None,
-            after: if has_skew { rewind(id) } else { id },
-            sent: BTreeSet::new(),
-            floor: if has_skew { rewind(id) } else { id },
-            local: MemoryPages::default(),
+            allows_for_skew,
+            sent_position: position,
+            live_position: 0,
+            database_position: None,
+            page_start: if allows_for_skew { rewind(id) } else { id },
+            sent_ids: BTreeSet::new(),
+            rewind_limit: if allows_for_skew { rewind(id) } else { id },
+            memory_pages: MemoryPages::default(),
             response: Arc::default(),
             is_request_pending: false,
             attempts: 0,
             buffer: None,
             missing: BTreeSet::new(),
-            is_lagging: false,
+            database_skipped: false,
         }
     }
 
@@ -257,12 +259,12 @@ impl Replay {
                     }
                     self.skip_database(hub)?;
                     // Without the database, the tail cannot reach the head either.
-                    self.head = None;
+                    self.database_position = None;
                 }
 
                 self.attempts = 0;
                 self.missing.extend(missing);
-                self.head = self.head.or(page.head);
+                self.database_position = self.database_position.or(page.head);
                 self.gap_cursor
                     .take_if(|cursor| report_evicted(&page, *cursor, client, hub, ctx.turn));
 
@@ -275,12 +277,16 @@ impl Replay {
                     *self.response.lock() = Some((page, Vec::new()));
                     return Ok(None);
                 }
-                if !self.is_lagging {
-                    let covered = page.until.map_or(u64::MAX, |until| until.hlc);
-                    self.position = self.position.max(covered.min(self.delivered));
+                if !self.database_skipped {
+                    let page_end = page.until.map_or(u64::MAX, |until| until.hlc);
+                    self.sent_position = self.sent_position.max(page_end.min(self.live_position));
                 }
 
-                if !self.is_lagging && self.head.is_some_and(|head| self.delivered < head) {
+                if !self.database_skipped
+                    && self
+                        .database_position
+                        .is_some_and(|target| self.live_position < target)
+                {
                     hub.channels.tail.request_read();
                 } else if page.until.is_none() && self.mode == ReplayMode::Poll {
                     self.report_missing(client, hub, ctx.turn);
@@ -300,7 +306,7 @@ impl Replay {
                     self.start_buffering(client, ctx.server, ctx.turn)?;
                 }
                 if let Some(until) = page.until {
-                    self.after = self.after.max(until);
+                    self.page_start = self.page_start.max(until);
                     self.prune_sent();
                 }
             }
@@ -321,19 +327,21 @@ impl Replay {
         let may_be_durable = |subscription: &Subscription| {
             subscription.pattern.has_wildcards() || is_durable(&subscription.pattern, hub)
         };
-        if self.position >= self.delivered || !self.subscriptions.iter().any(may_be_durable) {
+        if self.sent_position >= self.live_position
+            || !self.subscriptions.iter().any(may_be_durable)
+        {
             return Ok(());
         }
         if !matches!(
             self.start,
-            ReplayStart::After(Cursor {
+            ReplayStart::AfterClientCursor(Cursor {
                 position: Some(_),
                 ..
             })
         ) {
             return Err(database_read_error());
         }
-        self.is_lagging = true;
+        self.database_skipped = true;
         Ok(())
     }
 
@@ -344,8 +352,8 @@ impl Replay {
             .as_ref()
             .is_none_or(|buffer| buffer.has_overflowed())
         {
-            self.floor = self.floor.max(rewind(self.after));
-            self.sent = self.sent.split_off(&self.floor);
+            self.rewind_limit = self.rewind_limit.max(rewind(self.page_start));
+            self.sent_ids = self.sent_ids.split_off(&self.rewind_limit);
         }
     }
 
@@ -358,9 +366,9 @@ impl Replay {
         hub: &Hub,
         turn: &mut TurnContext,
     ) -> Option<usize> {
-        let delivered = self.delivered;
+        let live_position = self.live_position;
         let is_live =
-            |message: &Message| message.id.and_then(MessageId::position) > Some(delivered);
+            |message: &Message| message.id.and_then(MessageId::position) > Some(live_position);
         let last = page.messages.iter().position(|message| {
             !is_live(message)
                 && self.send(message, client, hub, turn)
@@ -378,15 +386,15 @@ impl Replay {
             .iter()
             .map(|subscription| subscription.pattern.clone())
             .collect();
-        let hlc = lists::resume_hlc(self.after, hub);
+        let hlc = lists::resume_hlc(self.page_start, hub);
         let Some(local) = self
-            .local
+            .memory_pages
             .page_after(&patterns, hlc, hub, &server.services, turn)
         else {
             return;
         };
         self.is_request_pending = true;
-        self.delivered = hub.channels.tail.lock().position();
+        self.live_position = hub.channels.tail.lock().position();
 
         let all_durable = patterns.iter().all(|pattern| is_durable(pattern, hub));
         let servers = if all_durable {
@@ -394,11 +402,11 @@ impl Replay {
         } else {
             server.cluster.all_targets()
         };
-        let reads_database = server.services.archive.get().is_some() && !self.is_lagging;
+        let reads_database = server.services.archive.get().is_some() && !self.database_skipped;
         let lookup = reads_database.then(|| Lookup::After {
             patterns: patterns.clone(),
             hlc,
-            position: self.position,
+            position: self.sent_position,
             include_evicted: self.gap_cursor.is_some(),
         });
         let targets = GatherTargets { lookup, ..servers };
@@ -414,7 +422,7 @@ impl Replay {
             .filter(|pattern| !is_server_local(pattern.as_str()));
         let request = PeerRequest::After {
             patterns: shared.map(Pattern::to_string).collect(),
-            id: self.after,
+            id: self.page_start,
         };
         let json = serde_json::to_string(&request).unwrap_or_default();
         let response = self.response.clone();
@@ -461,7 +469,7 @@ impl Replay {
         server.cluster.peers.replicate_changes(&server.hub, turn);
         self.buffer = Some(buffer);
         self.gap_cursor = None;
-        self.after = rewind(self.after).max(self.floor);
+        self.page_start = rewind(self.page_start).max(self.rewind_limit);
         Ok(())
     }
 
@@ -474,12 +482,12 @@ impl Replay {
         // Held throughout, so that the patterns switch at the same position.
         let mut tail = hub.channels.tail.lock();
         if !buffer.close() {
-            self.after = rewind(self.after).max(self.floor);
+            self.page_start = rewind(self.page_start).max(self.rewind_limit);
             return false;
         }
 
-        if self.is_lagging {
-            tail.add_lagging(client, self.position);
+        if self.database_skipped {
+            tail.add_lagging(client, self.sent_position);
         }
         for subscription in &self.subscriptions.clone() {
             let flush = || {
@@ -518,13 +526,16 @@ impl Replay {
             return false;
         };
         match id.position() {
-            Some(position) if self.is_lagging || position <= self.position => return false,
-            Some(position) => self.position = position,
+            Some(position) if self.database_skipped || position <= self.sent_position => {
+                return false;
+            }
+            Some(position) => self.sent_position = position,
             None => {
                 let start = self.start.id();
                 // Ids from the same server are totally ordered.
-                let was_received = id <= start && (!self.has_skew || id.server == start.server);
-                if was_received || !self.sent.insert(id) {
+                let was_received =
+                    id <= start && (!self.allows_for_skew || id.server == start.server);
+                if was_received || !self.sent_ids.insert(id) {
                     return false;
                 }
             }

@@ -28,8 +28,8 @@ pub(super) struct Body {
     /// Bytes received but not yet consumed.
     buffer: Bytes,
     lease: Lease,
-    is_started: bool,
-    is_received: bool,
+    has_started_reading: bool,
+    is_fully_received: bool,
     frames_read: usize,
 }
 
@@ -40,8 +40,8 @@ impl Body {
         activity: &Arc<Mutex<Activity>>,
     ) -> Body {
         Body {
-            is_started: false,
-            is_received: incoming.is_end_stream(),
+            has_started_reading: false,
+            is_fully_received: incoming.is_end_stream(),
             incoming,
             client: client.clone(),
             activity: activity.clone(),
@@ -52,8 +52,8 @@ impl Body {
     }
 
     /// Returns `true` if the entire body has arrived, so the connection can accept another request.
-    pub(super) fn is_received(&self) -> bool {
-        self.is_received
+    pub(super) fn is_fully_received(&self) -> bool {
+        self.is_fully_received
     }
 
     /// Returns a lower bound on the remaining length, which is exact unless a chunked body is still
@@ -72,7 +72,7 @@ impl Body {
 
     /// Reads and ignores the body if reading has not started and it is at most `max` bytes long.
     pub(super) async fn discard_if_unread(&mut self, max: usize) {
-        if !self.is_started {
+        if !self.has_started_reading {
             let _ = self.peek_all(max).await;
         }
     }
@@ -91,15 +91,15 @@ impl Body {
 
     /// Reads until the buffer has `length` bytes, or the body ends.
     async fn fill(&mut self, length: usize) -> Result<(), HttpError> {
-        if self.is_received || self.buffer.len() >= length {
+        if self.is_fully_received || self.buffer.len() >= length {
             return Ok(());
         }
 
-        self.is_started = true;
+        self.has_started_reading = true;
         let mut buffer = std::mem::take(&mut self.buffer).to_vec();
-        while !self.is_received && buffer.len() < length {
+        while !self.is_fully_received && buffer.len() < length {
             let data = self.next_frame().await?;
-            if buffer.is_empty() && self.is_received {
+            if buffer.is_empty() && self.is_fully_received {
                 self.buffer = data;
                 return Ok(());
             }
@@ -131,7 +131,7 @@ impl Body {
                 "truncated request body or malformed chunked encoding",
             )
         })?;
-        self.is_received = frame.is_none() || self.incoming.is_end_stream();
+        self.is_fully_received = frame.is_none() || self.incoming.is_end_stream();
         Ok(frame
             .and_then(|frame| frame.into_data().ok())
             .unwrap_or_default())

@@ -2,7 +2,7 @@
 //! or switches protocols.
 
 use super::request::MAX_HEAD;
-use super::response::{REPLIES, Response};
+use super::response::{REPLY_FORMAT, Response};
 use super::session::{HttpContext, Session, Successor};
 use super::transport::{Activity, SharedSocket, Transport};
 use crate::net::connection_handler::{CLOSED_BY_CLIENT, Input, Protocol, TakeoverOutcome};
@@ -41,7 +41,7 @@ impl HttpConnection {
     /// are read.
     pub(crate) fn new(shared: &Arc<HttpContext>, client: &Arc<Client>) -> HttpConnection {
         let pipe = client.redirect();
-        client.set_format(&REPLIES);
+        client.set_format(&REPLY_FORMAT);
         HttpConnection {
             shared: shared.clone(),
             client: client.clone(),
@@ -106,7 +106,7 @@ impl Protocol for HttpConnection {
             next_completion,
             completion: None,
             timer: rt::LazyTimer::default(),
-            closed_at: None,
+            last_progress_at_close: None,
         });
         Some(driver.serve(successor).boxed())
     }
@@ -174,7 +174,7 @@ struct Driver {
     timer: rt::LazyTimer,
     /// The time of the last progress when the client was first seen closed. Later progress does not
     /// extend the stall timeout.
-    closed_at: Option<Instant>,
+    last_progress_at_close: Option<Instant>,
 }
 
 impl Driver {
@@ -281,7 +281,7 @@ impl Driver {
                 ..
             } = *self.activity.lock();
             if is_write_blocked && !self.client.outbox.is_open() {
-                last_progress = *self.closed_at.get_or_insert(last_progress);
+                last_progress = *self.last_progress_at_close.get_or_insert(last_progress);
             }
             let timeout_s = if is_write_blocked {
                 limits.stall_timeout_s

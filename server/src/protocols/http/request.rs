@@ -267,17 +267,17 @@ fn decode_encoded_word(text: &str) -> Option<(String, usize)> {
     let bytes = match coding {
         "b" | "B" => BASE64_STANDARD.decode(encoded).ok()?,
         "q" | "Q" => {
-            let spaced = encoded
+            let percent_encoded = encoded
                 .replace('_', " ")
                 .replace('%', "%25")
                 .replace('=', "%");
-            percent_encoding::percent_decode_str(&spaced).collect()
+            percent_encoding::percent_decode_str(&percent_encoded).collect()
         }
         _ => return None,
     };
-    let is_latin = charset.eq_ignore_ascii_case("iso-8859-1");
+    let is_latin1 = charset.eq_ignore_ascii_case("iso-8859-1");
     let text = match String::from_utf8(bytes) {
-        Ok(text) if !is_latin => text,
+        Ok(text) if !is_latin1 => text,
         Ok(text) => text.bytes().map(char::from).collect(),
         Err(error) => error
             .as_bytes()

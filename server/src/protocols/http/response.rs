@@ -23,12 +23,12 @@ pub(super) const TEXT: &str = "text/plain; charset=utf-8";
 ///
 /// A command with an id receives an ntfy-style reply. In that case the id holds the pre-encoded
 /// JSON fields that follow `id` and `time` in the response.
-pub(super) static REPLIES: Format = Format::replies_only("http", encode_reply);
+pub(super) static REPLY_FORMAT: Format = Format::replies_only("http", encode_reply);
 
-/// The length of an encoded reply's header: status, `Retry-After` (or [`NO_RETRY`]) and body
+/// The length of an encoded reply's header: status, `Retry-After` (or [`NO_RETRY_AFTER`]) and body
 /// length.
 const REPLY_HEADER_LEN: usize = 2 + 8 + 8;
-const NO_RETRY: u64 = u64::MAX;
+const NO_RETRY_AFTER: u64 = u64::MAX;
 
 /// A response with a type-erased body.
 pub(super) type Response = hyper::Response<UnsyncBoxBody<Bytes, io::Error>>;
@@ -120,10 +120,14 @@ fn with_status_and_headers(
     }
 }
 
-/// Decodes the first reply that [`REPLIES`] wrote to `bytes`. Returns `None` if it is incomplete.
+/// Decodes the first reply that [`REPLY_FORMAT`] wrote to `bytes`. Returns `None` if it is incomplete.
 pub(super) fn decode_reply(bytes: &mut Vec<u8>) -> Option<Response> {
-    let mut head = bytes.get(..REPLY_HEADER_LEN)?;
-    let (status, retry_after_s, length) = (head.get_u16(), head.get_u64(), head.get_u64() as usize);
+    let mut reply_header = bytes.get(..REPLY_HEADER_LEN)?;
+    let (status, retry_after_s, length) = (
+        reply_header.get_u16(),
+        reply_header.get_u64(),
+        reply_header.get_u64() as usize,
+    );
     let body = REPLY_HEADER_LEN..REPLY_HEADER_LEN + length;
     if bytes.len() < body.end {
         return None;
@@ -132,7 +136,7 @@ pub(super) fn decode_reply(bytes: &mut Vec<u8>) -> Option<Response> {
     Some(with_status_and_headers(
         response,
         status,
-        (retry_after_s != NO_RETRY).then_some(retry_after_s),
+        (retry_after_s != NO_RETRY_AFTER).then_some(retry_after_s),
     ))
 }
 
@@ -147,7 +151,7 @@ fn encode_reply(outgoing: &Outgoing<'_>, out: &mut Vec<u8>) {
             push_published(reply.id, at.timestamp_millis(), fields, out);
         }
         Outgoing::Ok(Some(fields), Reply::Published(reply)) => {
-            push_published(reply.id, message::wall_ms(reply.id), fields, out);
+            push_published(reply.id, message::published_at_ms(reply.id), fields, out);
         }
         // A scheduled message was canceled.
         Outgoing::Ok(Some(fields), Reply::Done(_)) => {
@@ -155,7 +159,12 @@ fn encode_reply(outgoing: &Outgoing<'_>, out: &mut Vec<u8>) {
             push_published(MessageId::before(now_ms), now_ms, fields, out);
         }
         Outgoing::Published(Some(fields), _, published) => {
-            push_published(published.id, message::wall_ms(published.id), fields, out);
+            push_published(
+                published.id,
+                message::published_at_ms(published.id),
+                fields,
+                out,
+            );
         }
         Outgoing::Ok(None, reply) => push_json(reply, out),
         Outgoing::Published(None, _, published) => {
@@ -185,10 +194,10 @@ fn encode_reply(outgoing: &Outgoing<'_>, out: &mut Vec<u8>) {
         _ => return out.truncate(start),
     }
 
-    let (mut head, body) = out[start..].split_at_mut(REPLY_HEADER_LEN);
-    head.put_u16(status);
-    head.put_u64(retry_after_s.unwrap_or(NO_RETRY));
-    head.put_u64(body.len() as u64);
+    let (mut reply_header, body) = out[start..].split_at_mut(REPLY_HEADER_LEN);
+    reply_header.put_u16(status);
+    reply_header.put_u64(retry_after_s.unwrap_or(NO_RETRY_AFTER));
+    reply_header.put_u64(body.len() as u64);
 }
 
 fn push_published(id: MessageId, at_ms: i64, fields: &str, out: &mut Vec<u8>) {

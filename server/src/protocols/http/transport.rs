@@ -148,7 +148,7 @@ impl SharedSocket {
         context: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let written = ready!(self.poll_with(context, |stream| stream.try_write(slices)))?;
+        let written = ready!(self.poll_write_op(context, |stream| stream.try_write(slices)))?;
         self.activity.lock().last_progress = Instant::now();
         self.hub.counters.bytes_out.add(written as u64);
         self.pipe.record_forwarded(written);
@@ -156,7 +156,7 @@ impl SharedSocket {
     }
 
     fn poll_flush(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        ready!(self.poll_with(context, |stream| stream.try_flush()))?;
+        ready!(self.poll_write_op(context, |stream| stream.try_flush()))?;
         if self.pipe.record_flush() {
             self.client.on_drained();
         }
@@ -171,7 +171,7 @@ impl SharedSocket {
 
     /// Retries `write` until it no longer returns `WouldBlock`, recording progress for the stall
     /// timeout.
-    fn poll_with<T>(
+    fn poll_write_op<T>(
         &self,
         context: &mut Context<'_>,
         write: impl Fn(&dyn Stream) -> io::Result<T>,
@@ -279,9 +279,9 @@ impl Write for Transport {
 /// curl and many scripts send URLs unescaped, such as `/ops.>/json` or `?title="x"`, and ntfy
 /// accepts them.
 fn escape_target(bytes: &[u8]) -> Option<Vec<u8>> {
-    let is_rejected = |byte: &u8| matches!(byte, b'"' | b'<' | b'>' | b'`' | b'#' | 0x80..);
+    let needs_escaping = |byte: &u8| matches!(byte, b'"' | b'<' | b'>' | b'`' | b'#' | 0x80..);
     let line = &bytes[..memchr::memchr(b'\n', bytes)?];
-    if !line.iter().any(is_rejected) {
+    if !line.iter().any(needs_escaping) {
         return None;
     }
     let (start, end) = (memchr::memchr(b' ', line)?, memchr::memrchr(b' ', line)?);
@@ -291,7 +291,7 @@ fn escape_target(bytes: &[u8]) -> Option<Vec<u8>> {
 
     let mut escaped = line[..start].to_vec();
     for byte in &line[start..end] {
-        if is_rejected(byte) {
+        if needs_escaping(byte) {
             escaped.extend_from_slice(percent_encoding::percent_encode_byte(*byte).as_bytes());
         } else {
             escaped.push(*byte);

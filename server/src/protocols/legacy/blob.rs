@@ -147,13 +147,13 @@ impl BlobConnection {
 
     fn close_if_replied(&mut self, turn: &mut TurnContext) {
         if self.has_work() {
-            self.close(CloseReason::ByClient("answered"), turn);
+            self.close(CloseReason::Silent("answered"), turn);
         }
     }
 
     fn reject(&mut self, error: &ProtocolError, reason: &'static str, turn: &mut TurnContext) {
         self.server.hub.send_error(&self.client, None, error, turn);
-        self.close(CloseReason::ByClient(reason), turn);
+        self.close(CloseReason::Silent(reason), turn);
     }
 
     fn close(&mut self, reason: CloseReason, turn: &mut TurnContext) {
@@ -169,11 +169,11 @@ impl BlobConnection {
 /// A length prefix can also start with the byte `{` (123), but JSON never contains NUL, whereas the
 /// prefix of every permitted length does.
 fn detect_framing(unread: &[u8]) -> Option<State> {
-    let head = &unread[..unread.len().min(LENGTH_PREFIX_BYTES)];
-    match head.first()? {
-        b'{' if head.contains(&0) => Some(State::Framed),
-        b'{' if head.len() == LENGTH_PREFIX_BYTES
-            || BraceScanner::default().find_end(head).is_some() =>
+    let first_bytes = &unread[..unread.len().min(LENGTH_PREFIX_BYTES)];
+    match first_bytes.first()? {
+        b'{' if first_bytes.contains(&0) => Some(State::Framed),
+        b'{' if first_bytes.len() == LENGTH_PREFIX_BYTES
+            || BraceScanner::default().find_end(first_bytes).is_some() =>
         {
             Some(State::Bare(BraceScanner::default()))
         }
@@ -277,10 +277,7 @@ impl Protocol for BlobConnection {
     }
 
     fn on_deadline(&mut self, turn: &mut TurnContext) {
-        self.close(
-            CloseReason::ByClient("timed out waiting for a request"),
-            turn,
-        );
+        self.close(CloseReason::Silent("timed out waiting for a request"), turn);
     }
 
     fn on_eof(&mut self, unread: &[u8], turn: &mut TurnContext) {
@@ -352,13 +349,17 @@ mod tests {
             b"{\0",
             b"{\x01\0\0",
         ];
-        for head in framed {
-            assert_eq!(detect_framing(head), Some(State::Framed), "{head:?}");
+        for first_bytes in framed {
+            assert_eq!(
+                detect_framing(first_bytes),
+                Some(State::Framed),
+                "{first_bytes:?}"
+            );
         }
-        for head in [&b"{\"fa"[..], b"{}", b"{ }\n"] {
+        for first_bytes in [&b"{\"fa"[..], b"{}", b"{ }\n"] {
             assert!(
-                matches!(detect_framing(head), Some(State::Bare(_))),
-                "{head:?}"
+                matches!(detect_framing(first_bytes), Some(State::Bare(_))),
+                "{first_bytes:?}"
             );
         }
         assert_eq!(

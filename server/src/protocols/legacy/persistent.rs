@@ -107,7 +107,7 @@ impl PersistentConnection {
             Err(error) if self.state == State::AwaitingOpen => {
                 // An unparsable first frame has no name to echo, so report the parse error instead.
                 self.reject(&error, turn);
-                self.close(CloseReason::ByClient("invalid open request"), turn);
+                self.close(CloseReason::Silent("invalid open request"), turn);
             }
             Err(error) => self.reject(&error, turn),
         }
@@ -126,7 +126,7 @@ impl PersistentConnection {
             };
             let description = format!("Invalid open request: {description}");
             self.send_legacy_error(status_code(Code::BadArgument), &description, turn);
-            return self.close(CloseReason::ByClient("invalid open request"), turn);
+            return self.close(CloseReason::Silent("invalid open request"), turn);
         }
 
         match request_name {
@@ -134,7 +134,7 @@ impl PersistentConnection {
             PING => self.send_response(response_type, "null", turn),
             CLOSE => {
                 self.send_response(response_type, "null", turn);
-                self.close(CloseReason::ByClient(CLOSED_BY_CLIENT), turn);
+                self.close(CloseReason::Silent(CLOSED_BY_CLIENT), turn);
             }
             SHUTDOWN => self.handle_shutdown(message, response_type, turn),
             "" => {
@@ -163,7 +163,7 @@ impl PersistentConnection {
         if self.server.hub.is_draining() || self.server.drain_timeout().is_some() {
             let description = "Shutting down, not accepting connections.";
             self.send_legacy_error(status_code(Code::BadArgument), description, turn);
-            return self.close(CloseReason::ByClient("open request during shutdown"), turn);
+            return self.close(CloseReason::Silent("open request during shutdown"), turn);
         }
 
         self.state = State::Open;
@@ -183,8 +183,8 @@ impl PersistentConnection {
             Dialect::Plain => "close-res".to_owned(),
             Dialect::Pickle => {
                 let modules =
-                    classes::RequestClass::parse(&open.type_name).map(|class| class.modules);
-                classes::response_class(modules.unwrap_or(classes::MODULES), "Close")
+                    classes::RequestClass::parse(&open.type_name).map(|class| class.module_prefix);
+                classes::response_class(modules.unwrap_or(classes::DEFAULT_MODULE_PREFIX), "Close")
             }
         };
         let mut out = Vec::new();
@@ -287,7 +287,7 @@ impl Protocol for PersistentConnection {
                 }
                 Decoded::Fatal(error) => {
                     self.reject(&error, turn);
-                    self.close(CloseReason::ByClient("frame too large"), turn);
+                    self.close(CloseReason::Silent("frame too large"), turn);
                 }
             }
         }

@@ -13,7 +13,7 @@ use std::sync::Arc;
 pub(crate) static FORMAT: Format = Format::replies_only("points", push);
 
 /// The [`Protocol`] of a connection whose response is already queued. It discards all input.
-struct Served;
+struct PointsConnection;
 
 /// Sends the response and closes the connection.
 pub(crate) fn serve(
@@ -37,13 +37,11 @@ pub(crate) fn serve(
             "points request failed"
         }
     };
-    server
-        .hub
-        .close(client, CloseReason::ByClient(reason), turn);
-    Box::new(Served)
+    server.hub.close(client, CloseReason::Silent(reason), turn);
+    Box::new(PointsConnection)
 }
 
-impl Protocol for Served {
+impl Protocol for PointsConnection {
     fn on_data(&mut self, _: &mut TurnContext, input: Input<'_>) -> usize {
         input.unread().len()
     }

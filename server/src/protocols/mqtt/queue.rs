@@ -124,7 +124,7 @@ pub(super) enum AckOutcome<'a> {
     /// The client has received the QoS 2 message and awaits `PUBREL`.
     Released(&'a mut QueueEntry),
     /// The message expects a different kind of acknowledgment, and is unchanged.
-    Unexpected,
+    WrongAckType,
 }
 
 impl OutboundQueue {
@@ -224,7 +224,7 @@ impl OutboundQueue {
             (PUBACK, 1, _) | (PUBREC, 2, _) | (PUBCOMP, 2, true) => {
                 self.remove(at).map(AckOutcome::Done)
             }
-            _ => Some(AckOutcome::Unexpected),
+            _ => Some(AckOutcome::WrongAckType),
         }
     }
 

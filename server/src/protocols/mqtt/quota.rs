@@ -27,13 +27,13 @@ impl Usage {
     /// Reverts [`Usage::add`].
     pub(super) fn remove(&mut self, owner: Tenant, bytes: usize) {
         self.total -= bytes;
-        if let Some(held) = self.by_tenant.remove(&owner).filter(|held| *held > bytes) {
-            self.by_tenant.insert(owner, held - bytes);
+        if let Some(used) = self.by_tenant.remove(&owner).filter(|used| *used > bytes) {
+            self.by_tenant.insert(owner, used - bytes);
         }
     }
 
     /// Returns the bytes charged to a tenant.
-    pub(super) fn held(&self, owner: Tenant) -> usize {
+    pub(super) fn used_by(&self, owner: Tenant) -> usize {
         self.by_tenant.get(&owner).copied().unwrap_or_default()
     }
 
@@ -55,7 +55,7 @@ impl Usage {
                 format!("no capacity for more {resource}"),
             ));
         }
-        if !owner.may_hold(self.held(owner) + bytes, self.total, capacity) {
+        if !owner.may_hold(self.used_by(owner) + bytes, self.total, capacity) {
             return Err(quota::exceeded(resource));
         }
         Ok(())

@@ -133,7 +133,7 @@ pub(super) struct Outbound {
     /// loaded, which blocks sending.
     pub cursor: Option<i64>,
     /// Delivered entries that have yet to be removed from the stored queue.
-    delivered: Vec<EntryId>,
+    pending_removals: Vec<EntryId>,
     /// When progress is next due to be saved.
     save_at: Option<Instant>,
 }
@@ -152,7 +152,7 @@ impl Outbound {
             max_packet_size,
             queue: OutboundQueue::default(),
             cursor: None,
-            delivered: Vec::new(),
+            pending_removals: Vec::new(),
             save_at: None,
         }
     }
@@ -161,7 +161,7 @@ impl Outbound {
     /// included only if `include_new` is set.
     fn take_progress(&mut self, include_new: bool) -> QueueProgress {
         let mut progress = QueueProgress {
-            remove: std::mem::take(&mut self.delivered),
+            remove: std::mem::take(&mut self.pending_removals),
             ..QueueProgress::default()
         };
         for entry in self.queue.entries() {
@@ -184,7 +184,7 @@ impl Session {
     pub(super) fn subscribe(
         self: &Arc<Self>,
         mut filter: TopicFilter,
-        admit: impl FnOnce() -> Result<(), ProtocolError>,
+        check_quota: impl FnOnce() -> Result<(), ProtocolError>,
         turn: &mut TurnContext,
     ) -> Result<TopicFilter, ProtocolError> {
         let hub = &self.server.hub;
@@ -210,12 +210,12 @@ impl Session {
         drop(state);
 
         if existing.is_none() {
-            admit()?;
+            check_quota()?;
         }
         if filter.retained_pending {
             self.begin_scans();
         }
-        self.route(&filter, turn)?;
+        self.register_filter(&filter, turn)?;
 
         let filters = &mut self.state.lock().filters;
         match filters.binary_search_by_key(&filter.number, |existing| existing.number) {
@@ -232,17 +232,17 @@ impl Session {
 
     /// Registers the filters of a resumed session with the hub. Filters that are now rejected
     /// receive no messages.
-    pub(super) fn route_all(self: &Arc<Self>, turn: &mut TurnContext) {
+    pub(super) fn register_filters(self: &Arc<Self>, turn: &mut TurnContext) {
         let filters = self.state.lock().filters.clone();
         if filters.iter().any(|filter| filter.retained_pending) {
             self.begin_scans();
         }
         for filter in &filters {
-            let _ = self.route(filter, turn);
+            let _ = self.register_filter(filter, turn);
         }
     }
 
-    fn route(
+    fn register_filter(
         self: &Arc<Self>,
         filter: &TopicFilter,
         turn: &mut TurnContext,
@@ -581,7 +581,7 @@ impl Session {
                 };
                 self.schedule_save(outbound, turn.now.instant + delay);
             }
-            Some(AckOutcome::Unexpected) => return false,
+            Some(AckOutcome::WrongAckType) => return false,
             None => {}
         }
         self.send_queued(outbound, turn);
@@ -591,9 +591,9 @@ impl Session {
     /// Submits any progress that is due to the write buffer. Most messages are acknowledged earlier
     /// and never written.
     ///
-    /// While the database `is_failing`, messages stay in memory and their publishers wait for the
+    /// While the database `is_database_failing`, messages stay in memory and their publishers wait for the
     /// client's acknowledgment.
-    pub(super) fn save(&self, is_failing: bool, turn: &mut TurnContext) {
+    pub(super) fn save(&self, is_database_failing: bool, turn: &mut TurnContext) {
         let now = turn.now.instant;
         let mut state = self.state.lock();
         let Some(outbound) = &mut state.outbound else {
@@ -603,7 +603,7 @@ impl Session {
             return;
         }
         turn.consume_budget(MESSAGE_COST + outbound.queue.entries().count());
-        if is_failing {
+        if is_database_failing {
             for entry in outbound.queue.entries() {
                 entry.hold.take_if(|hold| hold.expire(now));
             }
@@ -749,7 +749,7 @@ impl Session {
     fn complete_entry(&self, outbound: &mut Outbound, entry: &QueueEntry, turn: &TurnContext) {
         entry.release_hold();
         if entry.is_stored {
-            outbound.delivered.push(entry.id);
+            outbound.pending_removals.push(entry.id);
             self.schedule_save(outbound, turn.now.instant + WRITE_BEHIND_DELAY);
         }
     }

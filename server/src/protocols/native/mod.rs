@@ -223,7 +223,7 @@ impl Session {
                 server
                     .hub
                     .send(&self.client, &Outgoing::Ok(command.id, &reply), 0, turn);
-                self.close_after_turn(CloseReason::ByClient(CLOSED_BY_CLIENT));
+                self.close_after_turn(CloseReason::Silent(CLOSED_BY_CLIENT));
             }
             Err(error) => {
                 self.reject(command.id, &error, server, turn);
@@ -465,14 +465,15 @@ impl Session {
                 .is_some_and(|grant| grant.is_same_channel(last));
             (payload, (!is_same).then(|| last.clone()))
         } else {
-            let find = |name: &str| match &batch.grant {
+            let find_grant = |name: &str| match &batch.grant {
                 Some(grant) if grant.name() == name => Some(None),
                 _ if name.starts_with('#') => None,
                 _ => server
                     .authorize_publish_existing(&self.caller, name)
                     .map(Some),
             };
-            let Some((payload, grant)) = self.prefix.match_any_name(encoding, unit, find) else {
+            let Some((payload, grant)) = self.prefix.match_any_name(encoding, unit, find_grant)
+            else {
                 return self.try_fast_publish_with_key(unit, batch, server, turn);
             };
             // Cache the channel on the second consecutive publish to it.
@@ -697,12 +698,12 @@ impl Protocol for Session {
         }
         self.caller.refresh();
         self.missed_heartbeats = 0;
-        let undecided = self.decoder.encoding().is_none();
+        let was_encoding_unknown = self.decoder.encoding().is_none();
         self.command_slot.resume(&mut self.caller, &server, turn);
 
         let mut consumed = 0;
         let mut batch = PendingBatch {
-            receive_buffer: input.received(),
+            receive_buffer: input.receive_buffer(),
             ..PendingBatch::default()
         };
         let (mut limits, mut utf8) = (server.limits_for(&self.caller), Utf8Window::new(unread));
@@ -712,7 +713,7 @@ impl Protocol for Session {
             && self.command_slot.is_empty()
         {
             let decoded = self.decoder.decode(&unread[consumed..], limits);
-            if let Some(encoding) = self.decoder.encoding().filter(|_| undecided) {
+            if let Some(encoding) = self.decoder.encoding().filter(|_| was_encoding_unknown) {
                 self.client.set_format(format::for_encoding(encoding));
                 let is_authenticated = self
                     .caller

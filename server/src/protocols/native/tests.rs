@@ -14,7 +14,7 @@ use std::net::SocketAddr;
 /// A hub with a publishing session, and a text client that subscribes to every channel.
 struct Fixture {
     server: Arc<Server>,
-    watcher: Arc<Client>,
+    subscriber: Arc<Client>,
     session: Session,
     now: Now,
 }
@@ -39,13 +39,13 @@ impl Fixture {
         let server = Arc::new(Server::new(Arc::new(hub), services, cluster, None));
         let addr = SocketAddr::from(([127, 0, 0, 1], 9));
         let open = |format| server.hub.clients.open(addr, None, format, now);
-        let (watcher, client) = (open(&format::TEXT), open(&format::UNDECIDED));
+        let (subscriber, client) = (open(&format::TEXT), open(&format::UNDECIDED));
         for pattern in [">", "$inbox.>"] {
             let subscription = Subscription::new(Pattern::parse(pattern).expect("valid pattern"));
             server
                 .hub
                 .channels
-                .subscribe(&watcher, subscription, 10, now)
+                .subscribe(&subscriber, subscription, 10, now)
                 .expect("within the subscription limit");
         }
         server
@@ -60,7 +60,7 @@ impl Fixture {
         Fixture {
             session: Session::new(&server, &client, now),
             server,
-            watcher,
+            subscriber,
             now,
         }
     }
@@ -75,7 +75,7 @@ impl Fixture {
     /// Drains the watcher's outbox and returns its lines.
     fn received_lines(&self) -> Vec<String> {
         let mut lines = Vec::new();
-        let mut next = self.watcher.outbox.next_chunk(Default::default());
+        let mut next = self.subscriber.outbox.next_chunk(Default::default());
         while let NextWrite::Chunk(chunk) = next {
             let bytes: Vec<u8> = chunk
                 .slices()
@@ -89,7 +89,7 @@ impl Fixture {
                     .lines()
                     .map(str::to_owned),
             );
-            next = self.watcher.outbox.next_chunk(chunk);
+            next = self.subscriber.outbox.next_chunk(chunk);
         }
         lines
     }
@@ -148,7 +148,7 @@ fn publish_in_different_form_reaches_its_own_channel() {
     }
 }
 
-fn unit(encoding: Encoding, n: usize, [variant, channel, form]: [usize; 3]) -> Vec<u8> {
+fn encode_command(encoding: Encoding, n: usize, [variant, channel, form]: [usize; 3]) -> Vec<u8> {
     let channel = [
         "a",
         "b",
@@ -207,7 +207,7 @@ proptest! {
         encoding in prop::sample::select(Encoding::ALL.to_vec()),
         choices in prop::collection::vec(prop::array::uniform3(prop_oneof![Just(0usize), Just(1), 0usize..100]), 1..14),
     ) {
-        let units: Vec<_> = choices.into_iter().enumerate().map(|(n, c)| unit(encoding, n, c)).collect();
+        let units: Vec<_> = choices.into_iter().enumerate().map(|(n, c)| encode_command(encoding, n, c)).collect();
         let [batched, one_by_one] = received_both_ways(&units);
         prop_assert_eq!(batched, one_by_one);
     }

@@ -15,7 +15,7 @@ pub(super) fn push_message(
     out: &mut Vec<u8>,
 ) {
     if let Some(payload) = bare_payload(message) {
-        push_head(
+        push_control_line_and_headers(
             |out| push_address(message, sid, out),
             "",
             payload.len(),
@@ -49,7 +49,7 @@ pub(super) fn push_message(
         lines = format!("NATS/1.0{status}\r\n{lines}\r\n");
     }
 
-    push_head(
+    push_control_line_and_headers(
         |out| push_address(message, sid, out),
         &lines,
         payload.len(),
@@ -87,7 +87,7 @@ pub(super) fn push_envelope(
     length: usize,
     out: &mut Vec<u8>,
 ) -> usize {
-    push_head(|out| push_address(message, sid, out), "", length, out);
+    push_control_line_and_headers(|out| push_address(message, sid, out), "", length, out);
     out.extend_from_slice(b"\r\n");
     out.len() - 2
 }
@@ -100,7 +100,7 @@ pub(super) fn push_hub_message(
     out: &mut Vec<u8>,
 ) {
     let payload = payload.to_text();
-    push_head(
+    push_control_line_and_headers(
         |out| out.extend_from_slice(address.as_bytes()),
         headers,
         payload.len(),
@@ -122,8 +122,8 @@ fn push_address(message: &MessageRef<'_>, sid: &str, out: &mut Vec<u8>) {
 }
 
 #[inline]
-fn push_head(
-    address: impl FnOnce(&mut Vec<u8>),
+fn push_control_line_and_headers(
+    write_address: impl FnOnce(&mut Vec<u8>),
     headers: &str,
     payload_len: usize,
     out: &mut Vec<u8>,
@@ -132,7 +132,7 @@ fn push_head(
         out.push(b'H');
     }
     out.extend_from_slice(b"MSG ");
-    address(out);
+    write_address(out);
     for length in (!headers.is_empty())
         .then_some(headers.len())
         .into_iter()

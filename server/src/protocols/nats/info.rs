@@ -81,8 +81,10 @@ impl Nats {
         let cluster = &self.server.cluster;
         loop {
             let changed = cluster.peers.changed.listen();
-            let (serving, peers) = (cluster.serving_peer_names(), cluster.peers.all());
-            let serving_peers = peers.iter().filter(|peer| serving.contains(&peer.name));
+            let (serving_names, peers) = (cluster.serving_peer_names(), cluster.peers.all());
+            let serving_peers = peers
+                .iter()
+                .filter(|peer| serving_names.contains(&peer.name));
             let addrs: Vec<_> = [own_addr]
                 .into_iter()
                 .chain(serving_peers.filter_map(|peer| peer.nats_addr.get().copied()))

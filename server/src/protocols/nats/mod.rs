@@ -280,7 +280,7 @@ impl Connection {
             acl: ReadFilter::new(&server.access, &self.client, &pattern),
             may_be_endpoint: group.is_some() && !pattern.has_wildcards(),
             supports_headers: self.options.headers,
-            delivered: AtomicU64::new(0),
+            matched: AtomicU64::new(0),
             max_messages: AtomicU64::new(u64::MAX),
             exhausted_flag: self.has_exhausted_subscriptions.clone(),
         });
@@ -386,7 +386,7 @@ impl Protocol for Connection {
                 if !unread.is_empty() {
                     server.hub.close(
                         &self.client,
-                        CloseReason::ByClient("expected a TLS handshake first"),
+                        CloseReason::Silent("expected a TLS handshake first"),
                         turn,
                     );
                 }
@@ -401,7 +401,7 @@ impl Protocol for Connection {
         self.remove_exhausted(&server, turn);
         self.command_slot.resume(&mut self.caller, &server, turn);
 
-        let mut batch = PublishBatch::new(input.received());
+        let mut batch = PublishBatch::new(input.receive_buffer());
         let mut result = Ok(());
         while result.is_ok()
             && !turn.should_yield()

@@ -211,7 +211,7 @@ impl Connection {
             .filter(|sub| sub.has_capacity() && sub.pattern.matches(reply));
         // The longest pattern is most likely the client's inbox rather than a catch-all.
         let sub = candidates.max_by_key(|sub| sub.pattern.as_str().len())?;
-        sub.admit(usize::from(is_sole_responder));
+        sub.count_against_limit(usize::from(is_sole_responder));
         Some(ReplyTarget {
             address: format!("{} {}", SUBJECTS.name(reply), sub.sid),
             subject: subject.to_owned(),

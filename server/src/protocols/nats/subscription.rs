@@ -55,11 +55,11 @@ pub(super) fn is_websocket(client: &Client) -> bool {
 #[inline]
 pub(super) fn send(
     client: &Arc<Client>,
-    messages: u64,
+    message_count: u64,
     turn: &mut TurnContext,
     write: impl FnOnce(&mut Vec<u8>),
 ) {
-    turn.write(client, messages, |out| {
+    turn.write(client, message_count, |out| {
         if is_websocket(client) {
             push_binary(out, write)
         } else {
@@ -131,7 +131,7 @@ pub(super) struct NatsSubscription {
     pub may_be_endpoint: bool,
     pub supports_headers: bool,
     /// The number of messages matched so far.
-    pub delivered: AtomicU64,
+    pub matched: AtomicU64,
     /// The auto-unsubscribe limit, or `u64::MAX` for none.
     pub max_messages: AtomicU64,
     /// Shared with the connection, and set when any of its subscriptions reaches its limit.
@@ -142,12 +142,12 @@ impl NatsSubscription {
     /// Counts `messages` against the auto-unsubscribe limit and returns how many of them may be
     /// delivered.
     #[inline]
-    pub(super) fn admit(&self, messages: usize) -> usize {
-        let delivered = self.delivered.fetch_add(messages as u64, Ordering::Relaxed);
+    pub(super) fn count_against_limit(&self, messages: usize) -> usize {
+        let matched = self.matched.fetch_add(messages as u64, Ordering::Relaxed);
         let remaining = self
             .max_messages
             .load(Ordering::Relaxed)
-            .saturating_sub(delivered);
+            .saturating_sub(matched);
         if remaining <= messages as u64 {
             self.exhausted_flag.store(true, Ordering::Release);
             self.client.waker.wake();
@@ -163,7 +163,7 @@ impl Handler for NatsSubscription {
         _: Option<u64>,
         turn: &mut TurnContext,
     ) -> HandlerAction {
-        let count = self.admit(messages.len());
+        let count = self.count_against_limit(messages.len());
         if let Some(sid) = self.numeric_sid {
             return HandlerAction::QueueFirst(
                 count,
@@ -179,11 +179,14 @@ impl Handler for NatsSubscription {
     }
 
     fn accept_templates(&self, count: usize) -> Option<(usize, u64)> {
-        Some((self.admit(count), u64::from(self.supports_headers)))
+        Some((
+            self.count_against_limit(count),
+            u64::from(self.supports_headers),
+        ))
     }
 
     /// Replaces the `sid`, which is the third word of `MSG` and `HMSG`.
-    fn rewrite_head(&self, template: &[u8], out: &mut Vec<u8>) -> usize {
+    fn rewrite_header(&self, template: &[u8], out: &mut Vec<u8>) -> usize {
         let rewrite = |message: &[u8], out: &mut Vec<u8>| {
             let mut spaces = memchr::memchr_iter(b' ', message).skip(1);
             let (sid_start, sid_end) = spaces
@@ -206,6 +209,6 @@ impl Handler for NatsSubscription {
     }
 
     fn has_capacity(&self) -> bool {
-        self.delivered.load(Ordering::Relaxed) < self.max_messages.load(Ordering::Relaxed)
+        self.matched.load(Ordering::Relaxed) < self.max_messages.load(Ordering::Relaxed)
     }
 }

@@ -131,7 +131,7 @@ pub(crate) fn push_message(message: &MessageRef<'_>, out: &mut Vec<u8>) {
 
 /// Returns the timestamp of `id` in Unix milliseconds, capped at the current time because the id
 /// clock may run ahead.
-pub(crate) fn wall_ms(id: MessageId) -> i64 {
+pub(crate) fn published_at_ms(id: MessageId) -> i64 {
     id.unix_ms().min(hubbub_hub::Now::read().unix_ms)
 }
 
@@ -178,7 +178,7 @@ impl<'a> Event<'a> {
             message: self.warning.map(Into::into),
             ..Content::default()
         };
-        push_now(self.cursor.unwrap_or_default(), content, out);
+        push_with_current_time(self.cursor.unwrap_or_default(), content, out);
     }
 }
 
@@ -202,7 +202,7 @@ pub(crate) fn push_remaining_fields(
     out[opening_brace] = b',';
 }
 
-fn push_now(id: MessageId, content: Content<'_>, out: &mut Vec<u8>) {
+fn push_with_current_time(id: MessageId, content: Content<'_>, out: &mut Vec<u8>) {
     push_json(
         &JsonEvent {
             id,

@@ -21,7 +21,7 @@ pub(crate) const MAX_TEXT: usize = 32 << 10;
 const MAX_JSON: usize = 64 << 10;
 /// The maximum length of a title in bytes.
 pub(crate) const MAX_TITLE: usize = 1024;
-const MAX_TAGS: usize = 512;
+const MAX_TAGS_BYTES: usize = 512;
 
 /// A validated message, ready to be published.
 #[derive(Debug, Default)]
@@ -249,16 +249,15 @@ fn json_field(field: &str, value: Value) -> Option<String> {
     }
 }
 
-/// Replaces `
-/// ` with a line break, except inside the `{{ }}` of a template, whose string literals have their
-/// own escapes.
+/// Replaces the two characters `\n` with a line break. Text inside the `{{ }}` of a template is
+/// left unchanged, because its string literals have their own escapes.
 fn unescape_line_breaks(text: &str) -> String {
     let unescape = |part: &str| {
-        let action = part
+        let template_start = part
             .find("{{")
             .filter(|_| part.ends_with("}}"))
             .unwrap_or(part.len());
-        part[..action].replace("\\n", "\n") + &part[action..]
+        part[..template_start].replace("\\n", "\n") + &part[template_start..]
     };
     text.split_inclusive("}}").map(unescape).collect()
 }
@@ -283,7 +282,7 @@ fn build<'a>(
         ..Publication::default()
     };
     let mut set = |name: &str, value: &str| publication.headers.set(name, value);
-    for (name, max, code) in [("title", MAX_TITLE, 40057), ("tags", MAX_TAGS, 40058)] {
+    for (name, max, code) in [("title", MAX_TITLE, 40057), ("tags", MAX_TAGS_BYTES, 40058)] {
         if let Some(value) = get(name) {
             if value.len() > max {
                 return Err(HttpError::new(
@@ -351,8 +350,8 @@ fn build<'a>(
     {
         set("content-type", "text/markdown");
     }
-    if let Some(sequence) = get("sequence_id") {
-        set("sequence", check_sequence(&sequence)?);
+    if let Some(sequence_id) = get("sequence_id") {
+        set("sequence", check_sequence_id(&sequence_id)?);
     }
 
     publication.is_transient = get("cache").is_some_and(|text| !is_truthy(&text));
@@ -476,19 +475,19 @@ pub(crate) fn from_matrix<'a>(
 pub(crate) fn control_message(
     topic: &str,
     event: &str,
-    sequence: &str,
+    sequence_id: &str,
 ) -> Result<Publication<'static>, HttpError> {
-    let sequence = check_sequence(sequence)?;
+    let sequence_id = check_sequence_id(sequence_id)?;
     let mut headers = Headers::default();
     headers.set(message::EVENT, event);
-    headers.set("sequence", sequence);
+    headers.set("sequence", sequence_id);
     let text = if event == "message_delete" {
         "deleted "
     } else {
         "read "
     }
     .to_owned()
-        + sequence;
+        + sequence_id;
     Ok(Publication {
         channel: topic.to_owned().into(),
         text: text.into(),
@@ -498,7 +497,7 @@ pub(crate) fn control_message(
 }
 
 /// Validates a sequence id, which identifies a notification for later replacement or deletion.
-pub(crate) fn check_sequence(text: &str) -> Result<&str, HttpError> {
+pub(crate) fn check_sequence_id(text: &str) -> Result<&str, HttpError> {
     let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
     if (1..=64).contains(&text.len()) && text.bytes().all(is_valid) {
         Ok(text)

@@ -401,7 +401,7 @@ fn parse_since(
             (Ok(id), _) if id.unix_ms() > hub.channels.history.clock_ms(now_ms) + 60_000 => {
                 everything
             }
-            (Ok(id), _) => Since::Replay(ReplayStart::After(id.into())),
+            (Ok(id), _) => Since::Replay(ReplayStart::AfterClientCursor(id.into())),
             // Ids issued by ntfy are random and cannot be used as a cursor.
             _ if text.len() == LENGTH && text.bytes().all(|byte| byte.is_ascii_alphanumeric()) => {
                 everything
@@ -506,6 +506,6 @@ impl Protocol for Stream {
         };
         self.server
             .hub
-            .close(&self.client, CloseReason::ByClient(reason), turn);
+            .close(&self.client, CloseReason::Silent(reason), turn);
     }
 }

@@ -8,13 +8,13 @@ use super::MAX_TYPE_NAME_BYTES;
 const ACRONYMS: &[&str] = &["uuid"];
 
 /// The module path of the legacy clients' request classes, up to `requests`.
-pub const MODULES: &str = "pc_protocol.m";
+pub const DEFAULT_MODULE_PREFIX: &str = "pc_protocol.m";
 
 /// A parsed request class name of the form `M.[m|p]requests.XRequest`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RequestClass<'a> {
     /// Everything before `requests`, such as `pc_protocol.m`.
-    pub modules: &'a str,
+    pub module_prefix: &'a str,
     /// The class name without the `Request` suffix.
     pub stem: &'a str,
 }
@@ -25,14 +25,17 @@ impl<'a> RequestClass<'a> {
         if class.len() > MAX_TYPE_NAME_BYTES || !class.split('.').all(is_identifier) {
             return None;
         }
-        let (modules, name) = class.rsplit_once('.')?;
+        let (module_path, name) = class.rsplit_once('.')?;
         let stem = name
             .strip_suffix("Request")
             .filter(|stem| !stem.is_empty())?;
-        let modules = modules
+        let module_prefix = module_path
             .strip_suffix("requests")
-            .filter(|modules| is_module_prefix(modules))?;
-        Some(RequestClass { modules, stem })
+            .filter(|module_prefix| is_module_prefix(module_prefix))?;
+        Some(RequestClass {
+            module_prefix,
+            stem,
+        })
     }
 
     /// Returns the request name without `-req`: `big-thing` for `BigThing`, `uuid` for `UUID`.
@@ -42,26 +45,28 @@ impl<'a> RequestClass<'a> {
 
     /// Returns the name of the corresponding response class.
     pub fn response_class(&self) -> String {
-        response_class(self.modules, self.stem)
+        response_class(self.module_prefix, self.stem)
     }
 }
 
 /// Returns `true` if `modules` may precede `requests`: a module path, optionally followed by `m` or
 /// `p`.
-pub fn is_module_prefix(modules: &str) -> bool {
-    let (before, letter) = modules.rsplit_once('.').unwrap_or(("", modules));
-    let modules_are_valid = !modules.contains('.') || before.split('.').all(is_identifier);
-    matches!(letter, "" | "m" | "p") && modules_are_valid
+pub fn is_module_prefix(module_prefix: &str) -> bool {
+    let (before, letter) = module_prefix
+        .rsplit_once('.')
+        .unwrap_or(("", module_prefix));
+    let is_path_valid = !module_prefix.contains('.') || before.split('.').all(is_identifier);
+    matches!(letter, "" | "m" | "p") && is_path_valid
 }
 
 /// Returns the full name of a request class.
-pub fn request_class(modules: &str, stem: &str) -> String {
-    format!("{modules}requests.{stem}Request")
+pub fn request_class(module_prefix: &str, stem: &str) -> String {
+    format!("{module_prefix}requests.{stem}Request")
 }
 
 /// Returns the full name of a response class.
-pub fn response_class(modules: &str, stem: &str) -> String {
-    format!("{modules}responses.{stem}Response")
+pub fn response_class(module_prefix: &str, stem: &str) -> String {
+    format!("{module_prefix}responses.{stem}Response")
 }
 
 /// Returns the name of the data class nested in a request or response class.
@@ -242,10 +247,10 @@ mod tests {
         fn names_round_trip(words in prop::collection::vec("[a-z][a-z0-9]{1,7}|uuid", 1..5)) {
             let name = words.join("-");
             let stem = name_to_stem(&name).expect("whole words have a stem");
-            let class = request_class(MODULES, &stem);
+            let class = request_class(DEFAULT_MODULE_PREFIX, &stem);
             let parsed = RequestClass::parse(&class).expect("the class of a request");
             prop_assert_eq!(parsed.name(), name);
-            prop_assert_eq!(parsed.response_class(), response_class(MODULES, &stem));
+            prop_assert_eq!(parsed.response_class(), response_class(DEFAULT_MODULE_PREFIX, &stem));
         }
 
         #[test]
@@ -260,7 +265,7 @@ mod tests {
         #[test]
         fn arbitrary_classes_parse_safely(class in r#"[a-zR.m"\\\x00ü_]{0,12}(\.[mpx]?requests)?\.?[A-Za-z"ß]{0,8}(Request)?"#) {
             if let Some(parsed) = RequestClass::parse(&class) {
-                prop_assert_eq!(request_class(parsed.modules, parsed.stem), class.clone());
+                prop_assert_eq!(request_class(parsed.module_prefix, parsed.stem), class.clone());
                 prop_assert!(class.is_ascii() && !class.contains(['"', '\\', ' ']));
             }
             let _ = (stem_to_name(&class), name_to_stem(&class), data_class(&class));

@@ -104,7 +104,9 @@ impl<'a> Message<'a> {
         };
 
         let data = members.data.unwrap_or("null");
-        if dialect == Dialect::Pickle && (members.state.is_some() || is_indirect(data)) {
+        if dialect == Dialect::Pickle
+            && (members.state.is_some() || uses_jsonpickle_directive(data))
+        {
             let message =
                 "py/id, py/state and py/reduce are not supported; send the data as plain members";
             return Err(ProtocolError::bad_argument(message));
@@ -208,7 +210,7 @@ impl<'a> Message<'a> {
 
 /// Returns `true` if jsonpickle would resolve the value as a reference or construct an object from
 /// it.
-fn is_indirect(raw: &str) -> bool {
+fn uses_jsonpickle_directive(raw: &str) -> bool {
     const KEYS: [&str; 3] = ["py/id", "py/state", "py/reduce"];
     let mut found = false;
     if memchr::memmem::find(raw.as_bytes(), b"\"py/").is_some() {

@@ -56,7 +56,7 @@ pub fn push_error(dialect: Dialect, status: u16, description: &str, out: &mut Ve
 /// Fails if `name` cannot be mapped to a class or `write_data` fails. `out` is then left unchanged.
 pub fn push_request<E>(
     dialect: Dialect,
-    modules: &str,
+    module_prefix: &str,
     name: &str,
     out: &mut Vec<u8>,
     write_data: impl FnOnce(&mut Vec<u8>) -> Result<(), E>,
@@ -66,7 +66,7 @@ pub fn push_request<E>(
         Dialect::Plain => format!("{name}-req"),
         Dialect::Pickle => {
             let stem = name_to_stem(name).ok_or_else(|| EncodeError::Name(name.to_owned()))?;
-            request_class(modules, &stem)
+            request_class(module_prefix, &stem)
         }
     };
     push_message(dialect, &type_name, out, write_data).map_err(|error| {
@@ -156,7 +156,7 @@ fn push_with_class<E>(
 
 #[cfg(test)]
 mod tests {
-    use super::super::classes::MODULES;
+    use super::super::classes::DEFAULT_MODULE_PREFIX;
     use super::super::{Message, PING};
     use super::*;
     use proptest::prelude::*;
@@ -229,20 +229,36 @@ mod tests {
             out.extend_from_slice(b"null");
             Ok::<(), &str>(())
         };
-        push_request(Dialect::Plain, MODULES, PING, &mut out, null).expect("a request");
+        push_request(Dialect::Plain, DEFAULT_MODULE_PREFIX, PING, &mut out, null)
+            .expect("a request");
         assert_eq!(body(&out), r#"{"name":"ping-req","data":null}"#);
         out.clear();
-        push_request(Dialect::Pickle, MODULES, "uuid", &mut out, null).expect("a request");
+        push_request(
+            Dialect::Pickle,
+            DEFAULT_MODULE_PREFIX,
+            "uuid",
+            &mut out,
+            null,
+        )
+        .expect("a request");
         assert_eq!(
             body(&out),
             r#"{"py/object": "pc_protocol.mrequests.UUIDRequest", "data": null}"#
         );
         let before = out.len();
-        let error = push_request(Dialect::Plain, MODULES, "x", &mut out, |_| Err("no"))
-            .expect_err("no data");
+        let error = push_request(Dialect::Plain, DEFAULT_MODULE_PREFIX, "x", &mut out, |_| {
+            Err("no")
+        })
+        .expect_err("no data");
         assert_eq!((error, out.len()), (EncodeError::Data("no"), before));
-        let error =
-            push_request(Dialect::Pickle, MODULES, "a-b", &mut out, null).expect_err("no class");
+        let error = push_request(
+            Dialect::Pickle,
+            DEFAULT_MODULE_PREFIX,
+            "a-b",
+            &mut out,
+            null,
+        )
+        .expect_err("no class");
         assert!(error.to_string().contains("a-b") && out.len() == before);
     }
 
@@ -252,7 +268,7 @@ mod tests {
             let object = serde_json::to_string(&pairs).expect("map serializes");
             for dialect in [Dialect::Plain, Dialect::Pickle] {
                 let mut out = Vec::new();
-                push_request(dialect, MODULES, "some-thing", &mut out, |out| {
+                push_request(dialect, DEFAULT_MODULE_PREFIX, "some-thing", &mut out, |out| {
                     out.extend_from_slice(object.as_bytes());
                     Ok::<(), ()>(())
                 }).expect("a request");

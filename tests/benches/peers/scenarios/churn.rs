@@ -100,7 +100,7 @@ impl Arrivals {
 impl Bench<'_> {
     pub(super) fn churn(mut self, per_second: u32) -> Result<Vec<Sample>> {
         let protocol = self.protocol;
-        let first = self.warm_up(protocol)?;
+        let first_seq = self.warm_up(protocol)?;
         let seconds = self.seconds * CHURN_DURATION_FACTOR;
         let clients = (seconds * f64::from(per_second)) as usize;
         let mut arrivals = Arrivals::new(
@@ -111,7 +111,7 @@ impl Bench<'_> {
 
         let measurement = Measurement::start(self.deployment)?;
         let count = (seconds / MESSAGE_INTERVAL.as_secs_f64()) as u64;
-        let mut latencies = self.send_paced(count, first, Some(&mut arrivals))?;
+        let mut latencies = self.send_paced(count, first_seq, Some(&mut arrivals))?;
         let (_, sample) = measurement.finish(self.deployment, clients as u64)?;
 
         let subscribed_at = arrivals.subscribed_at.iter().enumerate();

@@ -25,7 +25,7 @@ struct Progress<'a> {
     /// The send time of each client's unacknowledged message.
     in_flight: Vec<Option<Instant>>,
     /// The acknowledgment latency of each message, in microseconds.
-    micros: Vec<f64>,
+    latencies_us: Vec<f64>,
     /// Messages sent since the server started.
     sent: usize,
     /// The persistent session that receives the messages, if any.
@@ -74,7 +74,7 @@ impl Bench<'_> {
             &mut progress,
             Duration::from_secs_f64(self.seconds / 5.0),
         )?;
-        progress.micros.clear();
+        progress.latencies_us.clear();
         let measurement = Measurement::start(self.deployment)?;
         self.publish_for(
             durable_publish,
@@ -82,9 +82,11 @@ impl Bench<'_> {
             Duration::from_secs_f64(self.seconds),
         )?;
         let Progress {
-            mut micros, sent, ..
+            mut latencies_us,
+            sent,
+            ..
         } = progress;
-        let (wall, sample) = measurement.finish(self.deployment, micros.len() as u64)?;
+        let (wall, sample) = measurement.finish(self.deployment, latencies_us.len() as u64)?;
 
         let (bytes, min_bytes) = (
             self.deployment.first().bytes_on_disk()?,
@@ -95,9 +97,9 @@ impl Bench<'_> {
             "{sent} messages were acknowledged, but only {bytes} bytes are on disk"
         );
         let values = [
-            micros.len() as f64 / wall,
-            percentile(&mut micros, 0.5),
-            percentile(&mut micros, 0.99),
+            latencies_us.len() as f64 / wall,
+            percentile(&mut latencies_us, 0.5),
+            percentile(&mut latencies_us, 0.99),
         ];
         Ok(values.map(|value| Sample { value, ..sample }).to_vec())
     }
@@ -226,7 +228,9 @@ impl Bench<'_> {
                                 String::from_utf8_lossy(unit)
                             );
                         };
-                        progress.micros.push(sent_at.elapsed().as_secs_f64() * 1e6);
+                        progress
+                            .latencies_us
+                            .push(sent_at.elapsed().as_secs_f64() * 1e6);
                         idle.push(client);
                         waiting -= 1;
                         Ok(())

@@ -25,11 +25,11 @@ impl Bench<'_> {
         // Run longer than other scenarios, because tail percentiles need many samples.
         let count = (self.seconds * 2.5 / MESSAGE_INTERVAL.as_secs_f64()) as u64;
         let measurement = Measurement::start(self.deployment)?;
-        let mut micros = self.send_paced(count, first_seq, None)?;
+        let mut latencies_us = self.send_paced(count, first_seq, None)?;
         let (_, sample) = measurement.finish(self.deployment, count)?;
         Ok(PERCENTILES
             .map(|p| Sample {
-                value: percentile(&mut micros, p),
+                value: percentile(&mut latencies_us, p),
                 ..sample
             })
             .to_vec())
@@ -41,7 +41,7 @@ impl Bench<'_> {
         self.connect(self.subscriber_addr(), 1, 1, subscriber_name, |_, out| {
             protocol.subscribe(&[channel_name(0)], out)
         })?;
-        self.wait_linked(false)?;
+        self.wait_linked(/* bidirectional */ false)?;
         let count = (self.seconds * 200.0) as u64;
         self.send_paced(count, 0, None)?;
         Ok(count)
@@ -57,13 +57,15 @@ impl Bench<'_> {
     ) -> Result<Vec<f64>> {
         let protocol = self.protocol;
         let mut payload = [&[0; STAMP_LEN][..], &filler(PAYLOAD_LEN)].concat();
-        let mut micros = Vec::with_capacity(count as usize);
+        let mut latencies_us = Vec::with_capacity(count as usize);
         let mut bytes = Vec::new();
         let start = Instant::now();
         let due = |n: u64| start + MESSAGE_INTERVAL * (n as u32);
         let mut sent = 0;
 
-        while (micros.len() as u64) < count || arrivals.as_ref().is_some_and(|a| a.pending() > 0) {
+        while (latencies_us.len() as u64) < count
+            || arrivals.as_ref().is_some_and(|a| a.pending() > 0)
+        {
             let now = Instant::now();
             if let Some(arrivals) = &mut arrivals {
                 arrivals.advance(&mut self.net, self.deployment.first().addr, protocol, now)?;
@@ -84,7 +86,7 @@ impl Bench<'_> {
                 now < due(count) + TIMEOUT,
                 "timed out with {} of {count} messages received and {pending} clients not \
                  subscribed",
-                micros.len()
+                latencies_us.len()
             );
 
             self.net.wait(Some(Duration::ZERO))?;
@@ -101,15 +103,15 @@ impl Bench<'_> {
                     let stamp = payload.first_chunk().and_then(read_stamp);
                     let (_, seq) = stamp.context("message has no stamp")?;
                     ensure!(
-                        seq == first_seq + micros.len() as u64,
+                        seq == first_seq + latencies_us.len() as u64,
                         "message {seq} is out of sequence"
                     );
-                    micros.push((now - due(seq - first_seq)).as_secs_f64() * 1e6);
+                    latencies_us.push((now - due(seq - first_seq)).as_secs_f64() * 1e6);
                     Ok(())
                 })
             })?;
         }
-        Ok(micros)
+        Ok(latencies_us)
     }
 }
 

@@ -871,12 +871,12 @@ impl Measurement {
     fn finish(self, deployment: &Deployment, operations: u64) -> Result<(f64, Sample)> {
         let wall = self.started.elapsed().as_secs_f64();
         let (now, load) = (deployment.cpu()?, cpu_seconds("self")? - self.load_cpu);
-        let sides = [now[0] - self.server_cpu[0], now[1] - self.server_cpu[1]];
-        let server = sides[0] + sides[1];
+        let cpu_per_server = [now[0] - self.server_cpu[0], now[1] - self.server_cpu[1]];
+        let server = cpu_per_server[0] + cpu_per_server[1];
         let cpu_us = Some(server * 1e6 / operations as f64);
         let sides_us = deployment
             .is_pair()
-            .then(|| sides.map(|side| side * 1e6 / operations as f64));
+            .then(|| cpu_per_server.map(|seconds| seconds * 1e6 / operations as f64));
         Ok((
             wall,
             Sample {

@@ -28,7 +28,7 @@ impl Bench<'_> {
             |_| publisher_name(1),
             |_, out| request_reply.prepare(out),
         )?;
-        self.wait_linked(true)?;
+        self.wait_linked(/* bidirectional */ true)?;
 
         let mut counts = (0, 0);
         self.send_requests(

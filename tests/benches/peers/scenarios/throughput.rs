@@ -147,7 +147,7 @@ impl Bench<'_> {
                     .subscribe_wildcards(n * MAX_SUBSCRIPTIONS..(n + 1) * MAX_SUBSCRIPTIONS, out);
             },
         )?;
-        self.wait_linked(false)?;
+        self.wait_linked(/* bidirectional */ false)?;
 
         let mut filler = filler(config.payload);
         if config.is_binary {

@@ -6,11 +6,11 @@ use serde_json::json;
 use std::path::Path;
 
 /// Starts `hubbub --plain` in a terminal.
-fn plain(hub: &Hub, args: &[&str]) -> Terminal {
+fn start_plain(hub: &Hub, args: &[&str]) -> Terminal {
     builder(hub, args).start()
 }
 
-fn plain_with_home(hub: &Hub, args: &[&str], home: &Path) -> Terminal {
+fn start_plain_with_home(hub: &Hub, args: &[&str], home: &Path) -> Terminal {
     builder(hub, args).home(home).start()
 }
 
@@ -26,7 +26,7 @@ fn user_joins_sends_receives_and_quits() {
     let hub = Hub::with(["--name", "alpha"]);
     let mut eve = hub.named(Encoding::Text, "eve");
     eve.call("subscribe ops").ok();
-    let terminal = plain(&hub, &["--name", "bob"]);
+    let terminal = start_plain(&hub, &["--name", "bob"]);
     terminal.wait_for_text("* alpha ");
     terminal.type_line("/join ops");
     terminal.wait_for_text("ops");
@@ -45,7 +45,7 @@ fn user_joins_sends_receives_and_quits() {
     terminal.wait_for_text("eve");
     terminal.type_line("/msg eve hush");
     let direct_message = std::iter::repeat_with(|| eve.line())
-        .find(|l| l.starts_with('<'))
+        .find(|line| line.starts_with('<'))
         .unwrap();
     assert_eq!(direct_message, "<bob> hush");
     terminal.type_line("/whois nobody");
@@ -63,7 +63,7 @@ fn user_joins_sends_receives_and_quits() {
 #[test]
 fn incoming_messages_preserve_typed_input() {
     let hub = Hub::start();
-    let terminal = plain(&hub, &["--name", "bob", "--join", "ops"]);
+    let terminal = start_plain(&hub, &["--name", "bob", "--join", "ops"]);
     let mut eve = hub.named(Encoding::Json, "eve");
     wait::until("bob to subscribe", || {
         (eve.call("publish ops first").json()["subscribers"] == 1).then_some(())
@@ -98,7 +98,7 @@ fn incoming_messages_preserve_typed_input() {
 #[test]
 fn remote_escape_sequences_never_reach_terminal() {
     let hub = Hub::start();
-    let terminal = plain(&hub, &["--name", "bob", "--join", "ops"]);
+    let terminal = start_plain(&hub, &["--name", "bob", "--join", "ops"]);
     let mut eve = hub.named(Encoding::Json, "eve");
     wait::until("bob to subscribe", || {
         (eve.call("publish ops before").json()["subscribers"] == 1).then_some(())
@@ -150,7 +150,7 @@ fn remote_escape_sequences_never_reach_terminal() {
         );
     }
     assert!(
-        !text.lines().any(|l| l.starts_with("forged")),
+        !text.lines().any(|line| line.starts_with("forged")),
         "a message injected a line"
     );
 }
@@ -158,7 +158,7 @@ fn remote_escape_sequences_never_reach_terminal() {
 #[test]
 fn first_ctrl_c_warns_and_second_quits() {
     let hub = Hub::start();
-    let terminal = plain(&hub, &["--name", "bob"]);
+    let terminal = start_plain(&hub, &["--name", "bob"]);
     terminal.wait_for_text("/help");
     terminal.type_text("not to be sent\x03");
     terminal.wait_for_text("Ctrl-C again to quit");
@@ -170,14 +170,14 @@ fn first_ctrl_c_warns_and_second_quits() {
 fn terminal_is_restored_on_exit() {
     let hub = Hub::start();
     for quit in ["/quit\r", "\x04", "\x03\x03"] {
-        let terminal = plain(&hub, &[]);
+        let terminal = start_plain(&hub, &[]);
         terminal.wait_for_text("/help");
         terminal.type_text(quit);
         assert_eq!(terminal.exit_code(), 0);
         terminal.assert_restored();
     }
     // `SIGTERM` restores the terminal too.
-    let terminal = plain(&hub, &[]);
+    let terminal = start_plain(&hub, &[]);
     terminal.wait_for_text("/help");
     terminal.process().signal(rustix::process::Signal::TERM);
     terminal.exit_code();
@@ -188,7 +188,7 @@ fn terminal_is_restored_on_exit() {
 fn input_history_persists_without_secrets() {
     let hub = Hub::start();
     let home = tempfile::tempdir().unwrap();
-    let terminal = plain_with_home(&hub, &["--join", "ops"], home.path());
+    let terminal = start_plain_with_home(&hub, &["--join", "ops"], home.path());
     terminal.wait_for_text("/help");
     terminal.type_line("/topic ops a memorable line");
     terminal.wait_for_text("a memorable line");
@@ -201,14 +201,14 @@ fn input_history_persists_without_secrets() {
     let token = hub.token();
     let saved = walk(home.path())
         .iter()
-        .map(|p| std::fs::read_to_string(p).unwrap_or_default())
+        .map(|path| std::fs::read_to_string(path).unwrap_or_default())
         .collect::<String>();
     assert!(
         saved.contains("a memorable line") && !saved.contains(&token),
         "{saved}"
     );
 
-    let restarted = plain_with_home(&hub, &[], home.path());
+    let restarted = start_plain_with_home(&hub, &[], home.path());
     restarted.wait_for_text("/help");
     restarted.type_text("\x1b[A");
     restarted.wait_for_text("/ping");
@@ -218,7 +218,9 @@ fn input_history_persists_without_secrets() {
 
 /// Returns all files below `dir`, recursively.
 fn walk(dir: &Path) -> Vec<std::path::PathBuf> {
-    let entries = std::fs::read_dir(dir).unwrap().map(|e| e.unwrap().path());
+    let entries = std::fs::read_dir(dir)
+        .unwrap()
+        .map(|entry| entry.unwrap().path());
     entries
         .flat_map(|path| {
             if path.is_dir() {
@@ -234,7 +236,7 @@ fn walk(dir: &Path) -> Vec<std::path::PathBuf> {
 fn disconnect_and_reconnect_are_shown() {
     let data = tempfile::tempdir().unwrap();
     let hub = hub::builder().data_dir(data.path()).start();
-    let terminal = plain(&hub, &["--name", "bob", "--join", "ops"]);
+    let terminal = start_plain(&hub, &["--name", "bob", "--join", "ops"]);
     terminal.wait_for_text("/help");
     let mut eve = hub.client(Encoding::Json);
     wait::until("bob to subscribe", || {
@@ -259,7 +261,7 @@ fn disconnect_and_reconnect_are_shown() {
 #[test]
 fn input_stays_responsive_during_flood() {
     let hub = Hub::start();
-    let terminal = plain(&hub, &["--name", "bob", "--join", "flood"]);
+    let terminal = start_plain(&hub, &["--name", "bob", "--join", "flood"]);
     let mut eve = hub.named(Encoding::Json, "eve");
     wait::until("bob to subscribe", || {
         (eve.call("publish flood hi").json()["subscribers"] == 1).then_some(())

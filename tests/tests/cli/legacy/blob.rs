@@ -389,34 +389,34 @@ fn only_one_concurrent_start_succeeds() {
 }
 
 #[test]
-fn failed_start_prints_log_tail() {
+fn failed_start_prints_end_of_log() {
     let occupied = TcpListener::bind("127.0.0.1:0").unwrap();
     let addr = occupied.local_addr().unwrap().to_string();
     let dir = tempfile::tempdir().unwrap();
     binaries::hubbubd();
-    let failed = blob_in(dir.path(), &["start", "--at", &addr]);
+    let finished = blob_in(dir.path(), &["start", "--at", &addr]);
     assert!(
-        failed
+        finished
             .failed(1)
             .contains(&format!("cannot listen for legacy blob clients on {addr}")),
-        "{failed:?}"
+        "{finished:?}"
     );
     assert!(
-        failed
+        finished
             .stderr
             .contains("hubbubd exited during startup with exit code 1"),
-        "{failed:?}"
+        "{finished:?}"
     );
-    assert!(failed.stderr.contains("data/hubbubd.log"), "{failed:?}");
-    let failed = blob_in(dir.path(), &["start", "--hubbubd", "/bin/false"]);
+    assert!(finished.stderr.contains("data/hubbubd.log"), "{finished:?}");
+    let finished = blob_in(dir.path(), &["start", "--hubbubd", "/bin/false"]);
     assert!(
-        failed.failed(1).contains("nothing was logged to"),
-        "{failed:?}"
+        finished.failed(1).contains("nothing was logged to"),
+        "{finished:?}"
     );
 }
 
 #[test]
-fn shutdown_spares_hub_that_also_serves_blob() {
+fn shutdown_does_not_stop_hub_that_also_serves_blob() {
     let dir = tempfile::tempdir().unwrap();
     let args = ["--name", "alpha", "--legacy", "blob=127.0.0.1:0"];
     let mut hub = hub::builder()
@@ -431,17 +431,17 @@ fn shutdown_spares_hub_that_also_serves_blob() {
         )),
         "{status:?}"
     );
-    let failed = blob_in(dir.path(), &["start"]);
+    let finished = blob_in(dir.path(), &["start"]);
     assert_eq!(
-        failed.failed(1),
+        finished.failed(1),
         format!("hubbub: already running: pid {pid}, {addr} (the hub alpha)\n")
     );
-    let failed = blob_in(dir.path(), &["shutdown"]);
+    let finished = blob_in(dir.path(), &["shutdown"]);
     assert!(
-        failed
+        finished
             .failed(1)
             .contains("`hubbubd shutdown --name alpha --cluster hubbub`"),
-        "{failed:?}"
+        "{finished:?}"
     );
     assert!(hub.process().is_alive());
     hub.process().signal(Signal::TERM);

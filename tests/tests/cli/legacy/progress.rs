@@ -23,16 +23,17 @@ fn count_bars(screen: &vt100::Screen) -> usize {
 
 /// Waits for `times` redraws and asserts that none shows more than `max_bars` progress bars.
 fn expect_redraws(terminal: &Terminal, times: u32, max_bars: usize) {
-    let mut before = terminal.bytes_written();
+    let mut last_written = terminal.bytes_written();
     for _ in 0..times {
-        let found = terminal.wait_for_view(wait::DEFAULT_TIMEOUT, |view| {
-            let found = count_bars(view.screen());
-            (found > max_bars || view.bytes_written() > before && found > 0)
-                .then_some((view.bytes_written(), found))
+        let redraw = terminal.wait_for_view(wait::DEFAULT_TIMEOUT, |view| {
+            let bars = count_bars(view.screen());
+            (bars > max_bars || view.bytes_written() > last_written && bars > 0)
+                .then_some((view.bytes_written(), bars))
         });
-        let (written, found) = found.unwrap_or_else(|| panic!("no redraw:\n{}", terminal.framed()));
-        assert!(found <= max_bars, "{}", terminal.screen());
-        before = written;
+        let (written, bars) =
+            redraw.unwrap_or_else(|| panic!("no redraw:\n{}", terminal.bordered_screen()));
+        assert!(bars <= max_bars, "{}", terminal.screen());
+        last_written = written;
     }
 }
 

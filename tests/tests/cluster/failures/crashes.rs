@@ -299,10 +299,10 @@ fn check_suspended_server(duration: Duration, expect_dead: bool) {
 
 #[test]
 fn briefly_suspended_server_loses_nothing() {
-    check_suspended_server(Duration::from_secs(3), false);
+    check_suspended_server(Duration::from_secs(3), /* expect_dead */ false);
 }
 
 #[test]
 fn long_suspended_server_is_declared_dead_and_rejoins() {
-    check_suspended_server(Duration::from_secs(12), true);
+    check_suspended_server(Duration::from_secs(12), /* expect_dead */ true);
 }

@@ -34,15 +34,18 @@ fn first_messages_of_new_server_reach_all_subscribers() {
             let subscribers = first_client.join().unwrap();
             // On a busy machine, linking may outlast the server's startup wait. Subscribers then
             // get a gap notice instead.
-            let is_late = hub
+            let started_without_peers = hub
                 .wait_for_log("ready; open")
                 .contains("not all peers are linked yet");
-            assert!(subscribers == 2 || is_late, "start {n}: {subscribers}");
+            assert!(
+                subscribers == 2 || started_without_peers,
+                "start {n}: {subscribers}"
+            );
             for listener in &mut listeners {
                 let event = listener.event().json;
                 assert!(
                     event["data"].as_str() == Some(n.to_string().as_str())
-                        || is_late && event["code"] == "gap",
+                        || started_without_peers && event["code"] == "gap",
                     "{n}: {event}"
                 );
             }
@@ -75,7 +78,7 @@ fn starting_with_unreachable_peer_reports_gap() {
 }
 
 #[test]
-fn unconfirmed_subscription_gets_gap_notice() {
+fn subscription_not_confirmed_by_peer_gets_gap_notice() {
     // A subscription waits a quarter of the peer timeout, which gives a busy peer time to confirm
     // the second subscription.
     let cluster = Cluster::with(2, |_, builder| builder.args(["--peer-timeout", "3s"]));

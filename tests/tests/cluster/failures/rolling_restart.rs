@@ -160,8 +160,8 @@ impl Received {
 /// [`Delivery::Reconnected`].
 fn receive(deliveries: &TimedStream<Delivery>, mut publishers: usize) -> Received {
     let mut received = Received::default();
-    let mut lost = None;
-    while publishers > 0 || lost.is_some() {
+    let mut disconnected_at = None;
+    while publishers > 0 || disconnected_at.is_some() {
         let (at, delivery) = deliveries.next();
         match delivery {
             Delivery::Message(message) => {
@@ -177,8 +177,12 @@ fn receive(deliveries: &TimedStream<Delivery>, mut publishers: usize) -> Receive
                 publishers -= usize::from(message.data.get() == r#""end""#);
             }
             Delivery::Gap(gap) => *received.gaps.entry(gap.origin).or_default() += gap.missed,
-            Delivery::Disconnected => lost = lost.or(Some(at)),
-            Delivery::Reconnected => received.outages.extend(lost.take().map(|lost| (lost, at))),
+            Delivery::Disconnected => disconnected_at = disconnected_at.or(Some(at)),
+            Delivery::Reconnected => received.outages.extend(
+                disconnected_at
+                    .take()
+                    .map(|disconnected_at| (disconnected_at, at)),
+            ),
         }
     }
     received

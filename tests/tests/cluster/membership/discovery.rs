@@ -134,18 +134,18 @@ fn differently_named_clusters_stay_separate() {
     wait_converged(&[cluster.hub(1), cluster.hub(3)], DEFAULT_TIMEOUT);
     // Even an explicit `--join` does not cross clusters.
     let join = cluster.hub(0).peer_addr().to_string();
-    let stray = hub::builder()
+    let outsider = hub::builder()
         .name("stray")
         .args(["--cluster", "red", "--join", &join])
         .start();
 
-    let mut subscriber = stray.operator();
+    let mut subscriber = outsider.operator();
     subscriber.call("subscribe ops").ok();
     for hub in cluster.hubs() {
         hub.client(Encoding::Json).call("publish ops hello").ok();
     }
 
-    wait_converged(&[&stray], DEFAULT_TIMEOUT);
+    wait_converged(&[&outsider], DEFAULT_TIMEOUT);
     wait_converged(&even, DEFAULT_TIMEOUT);
     subscriber.assert_no_events();
     assert_eq!(
@@ -158,22 +158,19 @@ fn differently_named_clusters_stay_separate() {
 #[test]
 fn duplicate_name_in_runtime_directory_fails_startup() {
     let cluster = Cluster::start(1);
-    let second = cluster
+    let error = cluster
         .builder()
         .name("Alpha")
         .try_start()
         .err()
         .expect("startup should fail");
-    assert!(second.starts_with("exit status: 1\n"), "{second}");
+    assert!(error.starts_with("exit status: 1\n"), "{error}");
     let expected = [
         "the name Alpha is already in use",
         "--name",
         &cluster.hub(0).process().0.to_string(),
     ];
-    assert!(
-        expected.iter().all(|part| second.contains(part)),
-        "{second}"
-    );
+    assert!(expected.iter().all(|part| error.contains(part)), "{error}");
     wait_converged(&[cluster.hub(0)], DEFAULT_TIMEOUT);
 }
 

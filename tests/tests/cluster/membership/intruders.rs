@@ -148,22 +148,26 @@ fn replayed_datagrams_do_not_revive_dead_server() {
     let mut watcher = cluster.client(1, Encoding::Json);
     watcher.call("subscribe $sys.server.*").ok();
     // Capture valid datagrams by pointing a server's `--join` at our own socket.
-    let tap = UdpSocket::bind("127.0.0.1:0").unwrap();
-    tap.set_read_timeout(Some(wait::DEFAULT_TIMEOUT)).unwrap();
-    let join = tap.local_addr().unwrap().to_string();
-    let mut ghost = hub::builder().name("ghost").args(["--join", &join]).start();
+    let capture_socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+    capture_socket
+        .set_read_timeout(Some(wait::DEFAULT_TIMEOUT))
+        .unwrap();
+    let join = capture_socket.local_addr().unwrap().to_string();
+    let mut victim = hub::builder().name("ghost").args(["--join", &join]).start();
     let mut packets: Vec<Vec<u8>> = Vec::new();
     let mut buffer = [0; 2_000];
     while packets.len() < 3 {
-        let length = tap.recv(&mut buffer).unwrap();
+        let length = capture_socket.recv(&mut buffer).unwrap();
         packets.push(buffer[..length].to_vec());
     }
 
-    ghost.process().signal(rustix::process::Signal::KILL);
-    ghost.wait_exit();
+    victim.process().signal(rustix::process::Signal::KILL);
+    victim.wait_exit();
     for _ in 0..200 {
         for packet in &packets {
-            tap.send_to(packet, cluster.hub(0).peer_addr()).unwrap();
+            capture_socket
+                .send_to(packet, cluster.hub(0).peer_addr())
+                .unwrap();
         }
     }
     // The first replayed datagram may be accepted until failure detection catches up.
@@ -177,7 +181,9 @@ fn replayed_datagrams_do_not_revive_dead_server() {
             .then_some(())
     });
     for packet in packets.iter().cycle().take(300) {
-        tap.send_to(packet, cluster.hub(0).peer_addr()).unwrap();
+        capture_socket
+            .send_to(packet, cluster.hub(0).peer_addr())
+            .unwrap();
     }
     wait_converged(&[cluster.hub(0), cluster.hub(1)], wait::DEFAULT_TIMEOUT);
     // A joining server triggers gossip, which would spread any remaining record of the ghost.

@@ -7,11 +7,12 @@ use hubbub_tests::{Client, Cluster, Encoding, wait};
 use serde_json::{Value, json};
 
 /// Sends `hello` to the first server, and returns the client and the full reply.
-fn hello(cluster: &Cluster, encoding: Encoding, follow: bool) -> (Client, Value) {
+fn hello(cluster: &Cluster, encoding: Encoding, follow_redirects: bool) -> (Client, Value) {
     let mut client = cluster.client(0, encoding);
-    let reply = client.call_json(json!({"op": "hello", "follow": follow, "name": "newcomer"}));
-    let whole = reply.raw_json().clone();
-    (client, whole)
+    let reply =
+        client.call_json(json!({"op": "hello", "follow": follow_redirects, "name": "newcomer"}));
+    let reply = reply.raw_json().clone();
+    (client, reply)
 }
 
 #[test]
@@ -68,8 +69,9 @@ fn clients_are_redirected_to_less_loaded_server() {
         lib.events.drain().is_empty(),
         "a redirect should emit no events"
     );
-    let pinned = block_on(Options::new(&addr).follow_redirects(false).connect()).unwrap();
-    assert_eq!(pinned.server_info().server, "alpha");
+    let without_redirects =
+        block_on(Options::new(&addr).follow_redirects(false).connect()).unwrap();
+    assert_eq!(without_redirects.server_info().server, "alpha");
 
     // Most new clients go to the less loaded server.
     let newcomers: Vec<_> = (0..30)

@@ -60,7 +60,7 @@ fn only_servers_with_correct_secret_join() {
 
 #[test]
 fn non_loopback_peering_requires_secret() {
-    for (store, fix) in [
+    for (store, suggestion) in [
         ("memory", "--cluster-secret-file"),
         ("hubbub.db", "--store postgres://"),
     ] {
@@ -71,7 +71,7 @@ fn non_loopback_peering_requires_secret() {
             .err()
             .expect("startup should fail");
         assert!(
-            error.contains(fix) && error.contains("peer-listen"),
+            error.contains(suggestion) && error.contains("peer-listen"),
             "{error}"
         );
         let error = builder()
@@ -80,7 +80,7 @@ fn non_loopback_peering_requires_secret() {
             .err()
             .expect("startup should fail");
         assert!(
-            error.contains(fix) && error.contains("192.0.2.1"),
+            error.contains(suggestion) && error.contains("192.0.2.1"),
             "{error}"
         );
     }

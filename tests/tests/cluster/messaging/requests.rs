@@ -123,12 +123,12 @@ fn request_fails_over_when_provider_disconnects(encoding: Encoding) {
     let mut client = cluster.named(0, encoding, "bob");
     client.send("request work important");
     while providers.len() > 1 {
-        let holder = wait::until("a provider to receive the request", || {
+        let assigned = wait::until("a provider to receive the request", || {
             providers
                 .iter_mut()
                 .position(|provider| !provider.drain_events().is_empty())
         });
-        drop(providers.swap_remove(holder));
+        drop(providers.swap_remove(assigned));
     }
     let line = respond(&mut providers[0], "work", "done at last");
     assert!(line.ends_with(" work bob: important"), "{line}");

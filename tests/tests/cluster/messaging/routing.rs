@@ -76,22 +76,22 @@ fn remote_group_members_share_messages_without_duplicates() {
     }
 
     let mut seen = HashSet::new();
-    let mut shares = [0; 3];
+    let mut counts = [0; 3];
     wait::until("all jobs to be delivered", || {
-        for (member, share) in members.iter_mut().zip(&mut shares) {
+        for (member, count) in members.iter_mut().zip(&mut counts) {
             for event in member.drain_events() {
                 assert!(
                     seen.insert(event.get("seq").as_u64().unwrap()),
                     "delivered twice: {event:?}"
                 );
-                *share += 1;
+                *count += 1;
             }
         }
         (seen.len() == JOBS).then_some(())
     });
     assert!(
-        shares.iter().all(|share| *share >= JOBS / 6),
-        "uneven distribution: {shares:?}"
+        counts.iter().all(|count| *count >= JOBS / 6),
+        "uneven distribution: {counts:?}"
     );
 }
 
@@ -342,10 +342,10 @@ fn forwarding_stops_after_last_unsubscribe() {
     for _ in 0..20 {
         assert_eq!(publish(), 0);
     }
-    let after = received() - before;
+    let unwanted_bytes = received() - before;
     assert!(
-        after < PAYLOAD_LEN as u64 / 2,
-        "{after} bytes were forwarded without subscribers"
+        unwanted_bytes < PAYLOAD_LEN as u64 / 2,
+        "{unwanted_bytes} bytes were forwarded without subscribers"
     );
     for reader in &mut readers {
         reader.assert_no_events();

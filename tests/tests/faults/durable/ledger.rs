@@ -62,7 +62,7 @@ pub(crate) const KINDS: [Kind; 7] = [
 /// An observation by a client or the harness. `slot` is the index of a server, which its
 /// replacements inherit.
 #[derive(Debug, Clone)]
-pub(crate) enum Fact {
+pub(crate) enum Observation {
     /// A server is about to start.
     Starting {
         slot: usize,
@@ -130,7 +130,7 @@ struct Item {
     /// Set once the hub has acknowledged the item.
     kind: Option<Kind>,
     /// The path of an attachment, or the secret of a token.
-    handle: String,
+    path_or_secret: String,
     /// The subscribers or slots that have confirmed the item. Kinds with a single observer use 0.
     observers: BTreeSet<usize>,
     /// The highest attempt number with which a job was delivered.
@@ -140,7 +140,7 @@ struct Item {
     seqs: BTreeSet<u64>,
     /// The servers that may not have applied a revocation yet, because they were frozen or the
     /// database was down.
-    lagging: BTreeSet<String>,
+    stale_servers: BTreeSet<String>,
 }
 
 /// An acknowledged item that an observer has not confirmed.
@@ -148,40 +148,41 @@ struct Item {
 pub(crate) struct Outstanding {
     pub kind: Kind,
     pub id: u64,
-    pub handle: String,
+    pub path_or_secret: String,
     pub observer: usize,
 }
 
 /// Tracks the items of the last [`RETAINED_ROUNDS`] rounds.
 #[derive(Debug, Default)]
-pub(crate) struct Ledger {
+pub(crate) struct DurabilityChecker {
     pub violations: Violations,
     round: usize,
     items: BTreeMap<u64, Item>,
     /// Items up to this id were dropped.
-    dropped: u64,
+    last_dropped_id: u64,
     servers: [String; SERVERS],
     /// The last id received, keyed by subscriber and stream.
     last_received: HashMap<(usize, String), u64>,
 }
 
-impl Ledger {
+impl DurabilityChecker {
     /// Records a fact, and the violation if it causes one.
-    pub(crate) fn observe(&mut self, at: Time, fact: &Fact) {
-        if let Some(promise) = self.apply(fact) {
-            self.violations.push(promise, at, format!("{fact:?}"));
+    pub(crate) fn observe(&mut self, at: Time, observation: &Observation) {
+        if let Some(promise) = self.apply(observation) {
+            self.violations
+                .push(promise, at, format!("{observation:?}"));
         }
     }
 
-    fn apply(&mut self, fact: &Fact) -> Option<Promise> {
-        match fact {
-            Fact::Starting { slot, server } => self.servers[*slot].clone_from(server),
-            Fact::Acknowledged(kind, id) => {
+    fn apply(&mut self, observation: &Observation) -> Option<Promise> {
+        match observation {
+            Observation::Starting { slot, server } => self.servers[*slot].clone_from(server),
+            Observation::Acknowledged(kind, id) => {
                 let item = self.item(*id)?;
                 item.kind = Some(*kind);
                 return (*kind == Kind::Cancellation && !item.seqs.is_empty()).then_some(CANCELED);
             }
-            Fact::Received {
+            Observation::Received {
                 id,
                 subscriber,
                 stream,
@@ -196,7 +197,7 @@ impl Ledger {
             }
             // A slow worker may read an earlier attempt after the acknowledgment, so only attempt
             // numbers establish the order.
-            Fact::JobDelivered { id, attempt } => {
+            Observation::JobDelivered { id, attempt } => {
                 let item = self.item(*id)?;
                 item.last_attempt = item.last_attempt.max(*attempt);
                 return item
@@ -205,13 +206,13 @@ impl Ledger {
                     .any(|acked| acked < attempt)
                     .then_some(ACK_IS_FINAL);
             }
-            Fact::JobAcked { id, attempt } => {
+            Observation::JobAcked { id, attempt } => {
                 let item = self.item(*id)?;
                 item.acked_attempts.push(*attempt);
                 return (item.acked_attempts.len() > 1 || item.last_attempt > *attempt)
                     .then_some(ACK_IS_FINAL);
             }
-            Fact::Fired { id, seq } => {
+            Observation::Fired { id, seq } => {
                 let item = self.item(*id)?;
                 item.observers.insert(0);
                 if item.seqs.insert(*seq) {
@@ -221,34 +222,34 @@ impl Ledger {
                         .or((item.seqs.len() > 1).then_some(SCHEDULE_ONCE));
                 }
             }
-            Fact::JobProcessed(id) | Fact::MqttReceived(id) => {
+            Observation::JobProcessed(id) | Observation::MqttReceived(id) => {
                 self.item(*id)?.observers.insert(0);
             }
-            Fact::SessionLost => return Some(SESSION),
-            Fact::Uploaded { id, path } => {
+            Observation::SessionLost => return Some(SESSION),
+            Observation::Uploaded { id, path } => {
                 let item = self.item(*id)?;
-                (item.kind, item.handle) = (Some(Kind::Attachment), path.clone());
+                (item.kind, item.path_or_secret) = (Some(Kind::Attachment), path.clone());
             }
-            Fact::Downloaded { id, slot } => drop(self.item(*id)?.observers.insert(*slot)),
-            Fact::Damaged { id, slot } => {
+            Observation::Downloaded { id, slot } => drop(self.item(*id)?.observers.insert(*slot)),
+            Observation::Damaged { id, slot } => {
                 return self
                     .item(*id)?
                     .observers
                     .insert(*slot)
                     .then_some(ATTACHMENT);
             }
-            Fact::Revoked { id, secret, server } => {
-                let lagging = self
+            Observation::Revoked { id, secret, server } => {
+                let stale_servers = self
                     .servers
                     .iter()
                     .filter(|other| *other != server)
                     .cloned()
                     .collect();
                 let item = self.item(*id)?;
-                (item.kind, item.handle, item.lagging) =
-                    (Some(Kind::Revocation), secret.clone(), lagging);
+                (item.kind, item.path_or_secret, item.stale_servers) =
+                    (Some(Kind::Revocation), secret.clone(), stale_servers);
             }
-            Fact::Login {
+            Observation::Login {
                 id,
                 slot,
                 server,
@@ -256,7 +257,7 @@ impl Ledger {
             } => {
                 let item = self.item(*id)?;
                 if *is_accepted {
-                    return (!item.lagging.contains(server)).then_some(REVOKED);
+                    return (!item.stale_servers.contains(server)).then_some(REVOKED);
                 }
                 item.observers.insert(*slot);
             }
@@ -266,7 +267,7 @@ impl Ledger {
 
     fn item(&mut self, id: u64) -> Option<&mut Item> {
         let round = self.round;
-        (id > self.dropped).then(|| {
+        (id > self.last_dropped_id).then(|| {
             self.items.entry(id).or_insert_with(|| Item {
                 round,
                 ..Item::default()
@@ -275,7 +276,7 @@ impl Ledger {
     }
 
     /// Returns how many items of a kind the hub has acknowledged in this round.
-    pub(crate) fn acknowledged(&self, kind: Kind) -> usize {
+    pub(crate) fn acknowledged_count(&self, kind: Kind) -> usize {
         self.items
             .values()
             .filter(|item| item.round == self.round && item.kind == Some(kind))
@@ -291,13 +292,13 @@ impl Ledger {
             .filter(|(_, item)| item.kind == Some(Kind::Revocation));
         revoked
             .take(count)
-            .map(|(id, item)| (*id, item.handle.clone()))
+            .map(|(id, item)| (*id, item.path_or_secret.clone()))
             .collect()
     }
 
     /// Requires every server to confirm all attachments and revocations again. Call it when the
     /// faults are over.
-    pub(crate) fn reverify(&mut self) {
+    pub(crate) fn reset_confirmations(&mut self) {
         for item in self.items.values_mut() {
             if matches!(item.kind, Some(Kind::Attachment | Kind::Revocation)) {
                 item.observers.clear();
@@ -323,7 +324,7 @@ impl Ledger {
             outstanding.extend(missing.map(|observer| Outstanding {
                 kind,
                 id: *id,
-                handle: item.handle.clone(),
+                path_or_secret: item.path_or_secret.clone(),
                 observer,
             }));
         }
@@ -354,13 +355,13 @@ impl Ledger {
         self.round += 1;
         self.last_received.clear();
         for item in self.items.values_mut() {
-            item.lagging.clear();
+            item.stale_servers.clear();
         }
         while let Some(oldest) = self.items.first_entry() {
             if oldest.get().round + RETAINED_ROUNDS > self.round {
                 break;
             }
-            self.dropped = oldest.remove_entry().0;
+            self.last_dropped_id = oldest.remove_entry().0;
         }
     }
 

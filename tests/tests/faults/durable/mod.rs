@@ -14,7 +14,7 @@ use crate::env_number;
 use fastrand::Rng;
 use hubbub_tests::environment::storage::Backend;
 use hubbub_tests::wait;
-use ledger::{Fact, KINDS, Ledger};
+use ledger::{DurabilityChecker, KINDS, Observation};
 use rig::{Plan, Rig};
 use std::fmt::Arguments;
 use std::fs::File;
@@ -31,25 +31,25 @@ const DEFAULT_SEED: u64 = 1;
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The ledger, and a transcript of the current round for debugging.
-struct Journal {
-    ledger: Mutex<Ledger>,
-    transcript: Mutex<Option<LineWriter<File>>>,
+struct Recorder {
+    checker: Mutex<DurabilityChecker>,
+    debug_log: Mutex<Option<LineWriter<File>>>,
     started: Instant,
 }
 
-impl Journal {
-    fn ledger(&self) -> MutexGuard<'_, Ledger> {
-        self.ledger.lock().unwrap()
+impl Recorder {
+    fn checker(&self) -> MutexGuard<'_, DurabilityChecker> {
+        self.checker.lock().unwrap()
     }
 
-    fn record(&self, fact: Fact) {
-        self.comment(format_args!("{fact:?}"));
-        self.ledger().observe(self.started.elapsed(), &fact);
+    fn record(&self, observation: Observation) {
+        self.log(format_args!("{observation:?}"));
+        self.checker().observe(self.started.elapsed(), &observation);
     }
 
     /// Writes only to the transcript.
-    fn comment(&self, text: Arguments<'_>) {
-        if let Some(file) = &mut *self.transcript.lock().unwrap() {
+    fn log(&self, text: Arguments<'_>) {
+        if let Some(file) = &mut *self.debug_log.lock().unwrap() {
             writeln!(file, "{:.3} {text}", self.started.elapsed().as_secs_f64()).unwrap();
         }
     }
@@ -69,12 +69,12 @@ fn run(store: Backend) {
     let seed = env_number("HUBBUB_SEED").unwrap_or(DEFAULT_SEED);
     let duration = Duration::from_secs(60 * env_number("HUBBUB_FAULTS_MINUTES").unwrap_or(0));
     let mut rng = Rng::with_seed(seed);
-    let journal = Journal {
-        ledger: Mutex::default(),
-        transcript: Mutex::default(),
+    let recorder = Recorder {
+        checker: Mutex::default(),
+        debug_log: Mutex::default(),
         started: Instant::now(),
     };
-    let Some(mut rig) = Rig::start(store, &journal) else {
+    let Some(mut rig) = Rig::start(store, &recorder) else {
         return;
     };
 
@@ -95,45 +95,45 @@ fn run(store: Backend) {
             login().raw_json().get("ok").map(drop)
         });
     }
-    let workload = Workload::new(&journal, rig.addrs, token);
+    let workload = Workload::new(&recorder, rig.addrs, token);
 
     let mut failures = String::new();
     for round in 0.. {
         let path = Path::new(env!("CARGO_TARGET_TMPDIR"))
             .join(format!("faults-{store:?}-{seed}-{round}.log"));
-        *journal.transcript.lock().unwrap() = Some(LineWriter::new(File::create(&path).unwrap()));
-        let plan = Plan::choose(&mut rng);
+        *recorder.debug_log.lock().unwrap() = Some(LineWriter::new(File::create(&path).unwrap()));
+        let plan = Plan::generate(&mut rng);
         println!(
             "{store:?}, HUBBUB_SEED={seed}, round {round} at {:.1?}: {plan:?}",
-            journal.started.elapsed()
+            recorder.started.elapsed()
         );
 
         let faults = || {
-            let has_started = |kind: &_| journal.ledger().acknowledged(*kind) > 0;
+            let has_started = |kind: &_| recorder.checker().acknowledged_count(*kind) > 0;
             wait::until("an item of every kind", || {
                 KINDS.iter().all(has_started).then_some(())
             });
-            rig.inject(&plan, &journal);
+            rig.inject(&plan, &recorder);
         };
-        workload.run(&mut rng, faults, || wait_for_recovery(&workload, &journal));
+        workload.run(&mut rng, faults, || wait_for_recovery(&workload, &recorder));
         rig.wait_joined();
 
-        let mut ledger = journal.ledger();
-        let counts = KINDS.map(|kind| (kind, ledger.acknowledged(kind)));
+        let mut checker = recorder.checker();
+        let counts = KINDS.map(|kind| (kind, checker.acknowledged_count(kind)));
         println!(
             "{store:?}, round {round} ended at {:.1?}: {counts:?}; {} in memory",
-            journal.started.elapsed(),
-            ledger.len()
+            recorder.started.elapsed(),
+            checker.len()
         );
-        ledger.finish_round(journal.started.elapsed());
-        let violations = std::mem::take(&mut ledger.violations);
+        checker.finish_round(recorder.started.elapsed());
+        let violations = std::mem::take(&mut checker.violations);
         if violations.0.is_empty() {
             std::fs::remove_file(&path).unwrap();
         } else {
             for violation in &violations.0 {
-                journal.comment(format_args!("{violation:?}"));
+                recorder.log(format_args!("{violation:?}"));
             }
-            rig.save_logs(&journal);
+            rig.save_logs(&recorder);
             let failure = format!(
                 "round {round}: {plan:?}\n{}the transcript is in {}\n\n",
                 violations.report(),
@@ -142,7 +142,7 @@ fn run(store: Backend) {
             print!("{failure}");
             failures += &failure;
         }
-        if journal.started.elapsed() >= duration {
+        if recorder.started.elapsed() >= duration {
             break;
         }
     }
@@ -153,13 +153,13 @@ fn run(store: Backend) {
 }
 
 /// Waits until every acknowledged item is confirmed and no further deliveries are possible.
-fn wait_for_recovery(workload: &Workload<'_>, journal: &Journal) {
-    journal.comment(format_args!("waiting for recovery"));
-    journal.ledger().reverify();
+fn wait_for_recovery(workload: &Workload<'_>, recorder: &Recorder) {
+    recorder.log(format_args!("waiting for recovery"));
+    recorder.checker().reset_confirmations();
     let mut audit = Ok(false);
     let recovered = wait::within(RECOVERY_TIMEOUT, || {
         audit = workload.audit();
-        let is_done = matches!(audit, Ok(true)) && journal.ledger().outstanding().is_empty();
+        let is_done = matches!(audit, Ok(true)) && recorder.checker().outstanding().is_empty();
         if !is_done {
             // An audit is too expensive to repeat at the default polling interval.
             std::thread::sleep(Duration::from_millis(500));
@@ -167,12 +167,12 @@ fn wait_for_recovery(workload: &Workload<'_>, journal: &Journal) {
         is_done.then_some(())
     });
 
-    let mut ledger = journal.ledger();
-    if recovered.is_none() && ledger.outstanding().is_empty() {
+    let mut checker = recorder.checker();
+    if recovered.is_none() && checker.outstanding().is_empty() {
         let details = format!("jobs or schedules are stuck in the database: {audit:?}");
-        ledger.violations.push(
+        checker.violations.push(
             ledger::JOB_AT_LEAST_ONCE,
-            journal.started.elapsed(),
+            recorder.started.elapsed(),
             details,
         );
     }

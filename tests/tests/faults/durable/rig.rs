@@ -1,7 +1,7 @@
 //! Three disposable servers on one database, and the faults that are injected into them.
 
-use super::Journal;
-use super::ledger::{Fact, SERVERS};
+use super::Recorder;
+use super::ledger::{Observation, SERVERS};
 use fastrand::Rng;
 use hubbub_tests::cluster::wait_converged;
 use hubbub_tests::environment::postgres::Postgres;
@@ -41,7 +41,7 @@ pub(super) struct Plan {
 impl Plan {
     /// Generates three episodes, each starting with a different kind of fault. At least one server
     /// always keeps running.
-    pub(super) fn choose(rng: &mut Rng) -> Plan {
+    pub(super) fn generate(rng: &mut Rng) -> Plan {
         let mut kinds = [0, 1, 2];
         rng.shuffle(&mut kinds);
         let fault = |kind, slot| [Fault::Replace(slot), Fault::Freeze(slot), Fault::Outage][kind];
@@ -81,7 +81,7 @@ pub(super) struct Rig {
     /// The client address of each slot, which a replacement takes over.
     pub addrs: [SocketAddr; SERVERS],
     clocks: Vec<Clock>,
-    started: usize,
+    start_count: usize,
     postgres: Option<(Postgres, String)>,
     sqlite_lock: Option<File>,
     dir: tempfile::TempDir,
@@ -89,7 +89,7 @@ pub(super) struct Rig {
 
 impl Rig {
     /// Starts the database and the servers. Returns `None` if a prerequisite is missing.
-    pub(super) fn start(store: Backend, journal: &Journal) -> Option<Rig> {
+    pub(super) fn start(store: Backend, recorder: &Recorder) -> Option<Rig> {
         let clocks = (0..SERVERS).map(|_| Clock::new()).collect::<Option<_>>()?;
         let postgres = match store {
             Backend::Sqlite => None,
@@ -103,13 +103,13 @@ impl Rig {
             hubs: Default::default(),
             addrs: std::array::from_fn(|_| port::reserve()),
             clocks,
-            started: 0,
+            start_count: 0,
             postgres,
             sqlite_lock: None,
             dir: tempfile::tempdir().unwrap(),
         };
         for slot in 0..SERVERS {
-            rig.start_server(slot, journal);
+            rig.start_server(slot, recorder);
         }
         rig.wait_joined();
         Some(rig)
@@ -123,7 +123,7 @@ impl Rig {
     }
 
     /// Injects the faults. On return, all servers are running and no clock is skewed.
-    pub(super) fn inject(&mut self, plan: &Plan, journal: &Journal) {
+    pub(super) fn inject(&mut self, plan: &Plan, recorder: &Recorder) {
         let (skewed, seconds) = plan.skew;
         self.clocks[skewed].set_offset(seconds);
         for episode in &plan.episodes {
@@ -131,8 +131,8 @@ impl Rig {
             // condition.
             sleep(Duration::from_millis(1_500));
             for (fault, duration) in episode {
-                journal.comment(format_args!("begin {fault:?}"));
-                self.begin(*fault, journal);
+                recorder.log(format_args!("begin {fault:?}"));
+                self.begin(*fault, recorder);
                 sleep(*duration);
             }
 
@@ -141,25 +141,25 @@ impl Rig {
             let mut faults: Vec<Fault> = episode.iter().map(|(fault, _)| *fault).collect();
             faults.sort_by_key(|fault| matches!(fault, Fault::Replace(_)));
             for fault in faults {
-                self.end(fault, journal);
-                journal.comment(format_args!("end {fault:?}"));
+                self.end(fault, recorder);
+                recorder.log(format_args!("end {fault:?}"));
             }
         }
         self.clocks[skewed].set_offset(0);
     }
 
     /// Copies the logs of the running servers to the journal.
-    pub(super) fn save_logs(&self, journal: &Journal) {
+    pub(super) fn save_logs(&self, recorder: &Recorder) {
         for hub in self.hubs.iter().flatten() {
-            save_log(hub, journal);
+            save_log(hub, recorder);
         }
     }
 
-    fn begin(&mut self, fault: Fault, journal: &Journal) {
+    fn begin(&mut self, fault: Fault, recorder: &Recorder) {
         match (fault, &mut self.postgres) {
             (Fault::Replace(slot), _) => {
                 let mut hub = self.hubs[slot].take().expect("slot has no running server");
-                save_log(&hub, journal);
+                save_log(&hub, recorder);
                 assert!(hub.is_running(), "server exited unexpectedly");
                 hub.kill();
             }
@@ -174,9 +174,9 @@ impl Rig {
         }
     }
 
-    fn end(&mut self, fault: Fault, journal: &Journal) {
+    fn end(&mut self, fault: Fault, recorder: &Recorder) {
         match (fault, &mut self.postgres) {
-            (Fault::Replace(slot), _) => self.start_server(slot, journal),
+            (Fault::Replace(slot), _) => self.start_server(slot, recorder),
             (Fault::Freeze(slot), _) => self.hub(slot).process().resume(),
             (Fault::Outage, Some((server, _))) => server.restart(),
             (Fault::Outage, None) => {
@@ -187,8 +187,8 @@ impl Rig {
         }
     }
 
-    fn start_server(&mut self, slot: usize, journal: &Journal) {
-        let server = format!("pod-{}", self.started);
+    fn start_server(&mut self, slot: usize, recorder: &Recorder) {
+        let server = format!("pod-{}", self.start_count);
         let builder = hub::builder()
             .name(&server)
             .listen(self.addrs[slot])
@@ -200,14 +200,14 @@ impl Rig {
             Some((_, url)) => builder.args(["--store", url]),
             // The database file is in the first server's data directory. The others find it through
             // the runtime directory.
-            None if self.started == 0 => builder
+            None if self.start_count == 0 => builder
                 .run_dir(&self.dir.path().join("run"))
                 .data_dir(&self.dir.path().join("data")),
             None => builder.run_dir(&self.dir.path().join("run")),
         };
-        journal.record(Fact::Starting { slot, server });
+        recorder.record(Observation::Starting { slot, server });
         self.hubs[slot] = Some(builder.start());
-        self.started += 1;
+        self.start_count += 1;
     }
 
     /// Waits until the servers are linked.
@@ -219,6 +219,6 @@ impl Rig {
     }
 }
 
-fn save_log(hub: &Hub, journal: &Journal) {
-    journal.comment(format_args!("log of {}:\n{}", hub.origin(), hub.log()));
+fn save_log(hub: &Hub, recorder: &Recorder) {
+    recorder.log(format_args!("log of {}:\n{}", hub.origin(), hub.log()));
 }

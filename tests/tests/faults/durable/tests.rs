@@ -1,7 +1,7 @@
 //! Tests of the ledger: it must detect every kind of violation in handwritten histories, and none
 //! in valid ones.
 
-use super::ledger::{self, Fact, KINDS, Kind, Ledger, RETAINED_ROUNDS};
+use super::ledger::{self, DurabilityChecker, KINDS, Kind, Observation, RETAINED_ROUNDS};
 use crate::guarantees::Promise;
 use crate::history::Time;
 use std::collections::BTreeSet;
@@ -71,61 +71,61 @@ const VALID: &[&str] = &[
     "revoked 1 s0, accepted 1 2 s2, rejected-by-all 1",
 ];
 
-fn parse_facts(step: &str) -> Vec<Fact> {
+fn parse_observations(step: &str) -> Vec<Observation> {
     let words: Vec<&str> = step.split(' ').collect();
     let number = |index: usize| words[index].parse::<usize>().unwrap();
     let id = || number(1) as u64;
-    let login = |slot, server: String| Fact::Login {
+    let login = |slot, server: String| Observation::Login {
         id: id(),
         slot,
         server,
         is_accepted: words[0] == "accepted",
     };
     vec![match words[0] {
-        "starting" => Fact::Starting {
+        "starting" => Observation::Starting {
             slot: number(1),
             server: words[2].into(),
         },
-        "received" => Fact::Received {
+        "received" => Observation::Received {
             id: id(),
             subscriber: number(2),
             stream: "a".into(),
         },
-        "delivered" => Fact::JobDelivered {
+        "delivered" => Observation::JobDelivered {
             id: id(),
             attempt: number(2) as u32,
         },
-        "processed" => Fact::JobProcessed(id()),
-        "acked" => Fact::JobAcked {
+        "processed" => Observation::JobProcessed(id()),
+        "acked" => Observation::JobAcked {
             id: id(),
             attempt: number(2) as u32,
         },
-        "fired" => Fact::Fired {
+        "fired" => Observation::Fired {
             id: id(),
             seq: number(2) as u64,
         },
-        "mqtt-received" => Fact::MqttReceived(id()),
-        "session-lost" => Fact::SessionLost,
-        "uploaded" => Fact::Uploaded {
+        "mqtt-received" => Observation::MqttReceived(id()),
+        "session-lost" => Observation::SessionLost,
+        "uploaded" => Observation::Uploaded {
             id: id(),
             path: "/file/a".into(),
         },
-        "downloaded" => Fact::Downloaded {
+        "downloaded" => Observation::Downloaded {
             id: id(),
             slot: number(2),
         },
-        "damaged" => Fact::Damaged {
+        "damaged" => Observation::Damaged {
             id: id(),
             slot: number(2),
         },
-        "revoked" => Fact::Revoked {
+        "revoked" => Observation::Revoked {
             id: id(),
             secret: "tk".into(),
             server: words[2].into(),
         },
         "accepted" | "rejected" => login(number(2), words[3].into()),
         "rejected-by-all" => return (0..3).map(|slot| login(slot, format!("s{slot}"))).collect(),
-        name => Fact::Acknowledged(
+        name => Observation::Acknowledged(
             *KINDS
                 .iter()
                 .find(|kind| format!("{kind:?}") == name)
@@ -136,20 +136,20 @@ fn parse_facts(step: &str) -> Vec<Fact> {
 }
 
 fn violated_by(history: &str) -> BTreeSet<Promise> {
-    let mut ledger = Ledger::default();
+    let mut checker = DurabilityChecker::default();
     let now = Time::ZERO;
     for step in
         format!("starting 0 s0, starting 1 s1, starting 2 s2, {history}, settle").split(", ")
     {
         match step {
-            "settle" => ledger.finish_round(now),
-            "reverify" => ledger.reverify(),
-            _ => parse_facts(step)
+            "settle" => checker.finish_round(now),
+            "reverify" => checker.reset_confirmations(),
+            _ => parse_observations(step)
                 .iter()
-                .for_each(|fact| ledger.observe(now, fact)),
+                .for_each(|observation| checker.observe(now, observation)),
         }
     }
-    ledger
+    checker
         .violations
         .0
         .iter()
@@ -183,13 +183,13 @@ fn valid_histories_have_no_violations() {
 
 #[test]
 fn memory_is_bounded_across_rounds() {
-    let mut ledger = Ledger::default();
+    let mut checker = DurabilityChecker::default();
     for id in 1..100 {
-        ledger.observe(Time::ZERO, &Fact::Acknowledged(Kind::Schedule, id));
+        checker.observe(Time::ZERO, &Observation::Acknowledged(Kind::Schedule, id));
         // The history is read again in every round.
-        (1..=id).for_each(|id| ledger.observe(Time::ZERO, &Fact::Fired { id, seq: id }));
-        assert!(ledger.len() <= RETAINED_ROUNDS);
-        ledger.finish_round(Time::ZERO);
+        (1..=id).for_each(|id| checker.observe(Time::ZERO, &Observation::Fired { id, seq: id }));
+        assert!(checker.len() <= RETAINED_ROUNDS);
+        checker.finish_round(Time::ZERO);
     }
-    assert!(ledger.violations.0.is_empty());
+    assert!(checker.violations.0.is_empty());
 }

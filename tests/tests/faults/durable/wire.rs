@@ -117,11 +117,14 @@ impl Mqtt {
     }
 
     fn read(&mut self) -> io::Result<(u8, Vec<u8>)> {
-        let mut head = [0; 2];
-        self.stream.read_exact(&mut head)?;
-        assert!(head[1] < 0x80, "expected a one-byte remaining length");
-        let mut body = vec![0; head[1].into()];
+        let mut fixed_header = [0; 2];
+        self.stream.read_exact(&mut fixed_header)?;
+        assert!(
+            fixed_header[1] < 0x80,
+            "expected a one-byte remaining length"
+        );
+        let mut body = vec![0; fixed_header[1].into()];
         self.stream.read_exact(&mut body)?;
-        Ok((head[0], body))
+        Ok((fixed_header[0], body))
     }
 }

@@ -3,8 +3,8 @@
 //!
 //! A failed operation may or may not have taken effect, so it is not recorded.
 
-use super::Journal;
-use super::ledger::{Fact, Kind, Outstanding, SERVERS};
+use super::Recorder;
+use super::ledger::{Kind, Observation, Outstanding, SERVERS};
 use super::wire::{self, Mqtt};
 use fastrand::Rng;
 use futures::executor::{block_on, block_on_stream};
@@ -22,7 +22,7 @@ use std::time::Duration;
 
 const MQTT_CLIENT_ID: &str = "device";
 const MQTT_TOPIC: &str = "home/door";
-const ALARMS: &str = "alarms.durable.a";
+const SCHEDULED_CHANNEL: &str = "alarms.durable.a";
 /// Matches three durable channels and `feed.live`.
 const FEED: &str = "feed.>";
 /// The subscriber that tracks its own cursor. The others rely on the library to reconnect and
@@ -32,7 +32,7 @@ const ACK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// State shared by all clients.
 pub(super) struct Workload<'a> {
-    journal: &'a Journal,
+    recorder: &'a Recorder,
     addrs: [SocketAddr; SERVERS],
     /// An admin's token.
     token: String,
@@ -59,7 +59,7 @@ impl Drop for StopGuard<'_> {
 
 impl<'a> Workload<'a> {
     /// Creates the persistent MQTT session, which lasts for all rounds.
-    pub(super) fn new(journal: &'a Journal, addrs: [SocketAddr; SERVERS], token: String) -> Self {
+    pub(super) fn new(recorder: &'a Recorder, addrs: [SocketAddr; SERVERS], token: String) -> Self {
         wait::until("the MQTT session", || {
             Mqtt::connect(addrs[0], MQTT_CLIENT_ID, &token)
                 .and_then(|mut mqtt| mqtt.subscribe(MQTT_TOPIC))
@@ -67,7 +67,7 @@ impl<'a> Workload<'a> {
         });
         let (is_producing, is_consuming) = Default::default();
         Workload {
-            journal,
+            recorder,
             addrs,
             token,
             last_id: AtomicU64::new(0),
@@ -99,7 +99,7 @@ impl<'a> Workload<'a> {
                 let jobs = wait::until("the worker to join its group", || {
                     block_on(worker.subscribe_jobs("workers", ["jobs.>"], config.clone())).ok()
                 });
-                scope.spawn(move || self.worker(&worker, jobs));
+                scope.spawn(move || self.run_worker(&worker, jobs));
 
                 let subscriber = self.client(slot);
                 let feed = wait::until("a subscription", || {
@@ -107,7 +107,7 @@ impl<'a> Workload<'a> {
                 });
                 if slot == ROAMING_SUBSCRIBER {
                     let (start, rng) = (feed.start_cursor().unwrap(), rng.fork());
-                    scope.spawn(move || self.roam(start, rng));
+                    scope.spawn(move || self.run_roaming_subscriber(start, rng));
                 } else {
                     guard.consumers.push(subscriber);
                     scope.spawn(move || {
@@ -117,7 +117,7 @@ impl<'a> Workload<'a> {
                 }
             }
             let device_rng = rng.fork();
-            scope.spawn(|| self.mqtt_device(device_rng));
+            scope.spawn(|| self.run_mqtt_device(device_rng));
 
             let producers = self.spawn_producers(scope, rng);
             faults();
@@ -170,7 +170,7 @@ impl<'a> Workload<'a> {
         repeat(300, Box::new(|rng| drop(self.mqtt_publish(rng))));
         repeat(1_000, Box::new(|rng| self.upload(rng)));
         repeat(1_000, Box::new(|rng| drop(self.revoke(rng))));
-        repeat(300, Box::new(|rng| self.try_revoked(rng)));
+        repeat(300, Box::new(|rng| self.try_revoked_token(rng)));
         threads
     }
 
@@ -223,7 +223,7 @@ impl<'a> Workload<'a> {
         let mut sent = Vec::new();
         for _ in 0..rng.u32(1..8) {
             let (id, channel) = (self.next_id(), channels[rng.usize(..channels.len())]);
-            self.journal.comment(format_args!(
+            self.recorder.log(format_args!(
                 "publishing {id} to {channel} through {}",
                 client.server_info().server
             ));
@@ -235,10 +235,10 @@ impl<'a> Workload<'a> {
         match block_on(client.flush()) {
             Ok(()) => sent
                 .into_iter()
-                .for_each(|id| self.journal.record(Fact::Acknowledged(kind, id))),
+                .for_each(|id| self.recorder.record(Observation::Acknowledged(kind, id))),
             Err(error) => self
-                .journal
-                .comment(format_args!("in doubt: {sent:?}: {error}")),
+                .recorder
+                .log(format_args!("in doubt: {sent:?}: {error}")),
         }
     }
 
@@ -249,20 +249,20 @@ impl<'a> Workload<'a> {
                 let (id, publisher): (u64, usize) =
                     serde_json::from_str(message.data.get()).unwrap();
                 let stream = format!("{publisher} {}", message.channel);
-                self.journal.record(Fact::Received {
+                self.recorder.record(Observation::Received {
                     id,
                     subscriber,
                     stream,
                 });
             }
             other => self
-                .journal
-                .comment(format_args!("subscriber {subscriber}: {other:?}")),
+                .recorder
+                .log(format_args!("subscriber {subscriber}: {other:?}")),
         }
     }
 
     /// Repeatedly resumes from `cursor` on a random server, as a program with a resume file would.
-    fn roam(&self, mut cursor: Cursor, mut rng: Rng) {
+    fn run_roaming_subscriber(&self, mut cursor: Cursor, mut rng: Rng) {
         while self.is_consuming.load(Ordering::Relaxed) {
             thread::sleep(Duration::from_millis(rng.u64(..300)));
             let slot = rng.usize(..SERVERS);
@@ -272,7 +272,7 @@ impl<'a> Workload<'a> {
             let Ok(mut feed) = block_on(client.subscribe_since([FEED], cursor)) else {
                 continue;
             };
-            self.journal.comment(format_args!(
+            self.recorder.log(format_args!(
                 "subscriber {ROAMING_SUBSCRIBER} resumes at {cursor} on slot {slot}"
             ));
 
@@ -290,7 +290,7 @@ impl<'a> Workload<'a> {
         }
     }
 
-    fn worker(&self, client: &Client, jobs: Subscription) {
+    fn run_worker(&self, client: &Client, jobs: Subscription) {
         for delivery in block_on_stream(jobs) {
             let Delivery::Message(job) = delivery else {
                 continue;
@@ -299,14 +299,15 @@ impl<'a> Workload<'a> {
                 serde_json::from_str::<(u64, usize)>(job.data.get()).unwrap(),
                 job.attempt,
             );
-            self.journal.record(Fact::JobDelivered { id, attempt });
+            self.recorder
+                .record(Observation::JobDelivered { id, attempt });
             // Abandon the first attempt of some jobs, so that their lease must expire.
             if attempt == 1 && id % 50 == 0 {
                 continue;
             }
-            self.journal.record(Fact::JobProcessed(id));
+            self.recorder.record(Observation::JobProcessed(id));
             if block_on(client.ack(&job)).is_ok() {
-                self.journal.record(Fact::JobAcked { id, attempt });
+                self.recorder.record(Observation::JobAcked { id, attempt });
             }
         }
     }
@@ -316,7 +317,11 @@ impl<'a> Workload<'a> {
     fn schedule(&self, rng: &mut Rng) -> Result<(), Error> {
         // Faults start only after a round's first cancellation, so that one must succeed even on a
         // busy machine.
-        let is_first = self.journal.ledger().acknowledged(Kind::Cancellation) == 0;
+        let is_first = self
+            .recorder
+            .checker()
+            .acknowledged_count(Kind::Cancellation)
+            == 0;
         let (id, delay_ms) = (
             self.next_id(),
             if is_first {
@@ -325,13 +330,15 @@ impl<'a> Workload<'a> {
                 rng.u64(100..2_000)
             },
         );
-        let schedule = json!({"channel": ALARMS, "at": format!("{delay_ms}ms"), "data": id});
+        let schedule =
+            json!({"channel": SCHEDULED_CHANNEL, "at": format!("{delay_ms}ms"), "data": id});
         let scheduled: ScheduleReply = block_on(
             self.login(rng.usize(..SERVERS), &self.token)?
                 .command("schedule", schedule),
         )?;
         if !is_first && rng.u32(..3) > 0 {
-            self.journal.record(Fact::Acknowledged(Kind::Schedule, id));
+            self.recorder
+                .record(Observation::Acknowledged(Kind::Schedule, id));
             return Ok(());
         }
 
@@ -345,28 +352,28 @@ impl<'a> Workload<'a> {
                 Err(Error::Rejected(error)) if error.code == Code::BadArgument => Kind::Schedule,
                 Err(error) => return Err(error),
             };
-        self.journal.record(Fact::Acknowledged(kind, id));
+        self.recorder.record(Observation::Acknowledged(kind, id));
         Ok(())
     }
 
     /// Repeatedly connects to a random server, receives a few messages, and goes offline for a
     /// while.
-    fn mqtt_device(&self, mut rng: Rng) {
+    fn run_mqtt_device(&self, mut rng: Rng) {
         while self.is_consuming.load(Ordering::Relaxed) {
             let slot = rng.usize(..SERVERS);
             if let Ok(mut device) = Mqtt::connect(self.addrs[slot], MQTT_CLIENT_ID, &self.token) {
-                self.journal
-                    .comment(format_args!("the MQTT device is connected to slot {slot}"));
+                self.recorder
+                    .log(format_args!("the MQTT device is connected to slot {slot}"));
                 if !device.is_resumed {
-                    self.journal.record(Fact::SessionLost);
+                    self.recorder.record(Observation::SessionLost);
                 }
                 let record = |payload: &str| {
-                    self.journal
-                        .record(Fact::MqttReceived(payload.parse().unwrap()))
+                    self.recorder
+                        .record(Observation::MqttReceived(payload.parse().unwrap()))
                 };
                 let _ = (0..rng.u32(1..60)).try_for_each(|_| device.receive(record));
-                self.journal
-                    .comment(format_args!("the MQTT device is offline"));
+                self.recorder
+                    .log(format_args!("the MQTT device is offline"));
             }
             thread::sleep(Duration::from_millis(rng.u64(..700)));
         }
@@ -377,10 +384,11 @@ impl<'a> Workload<'a> {
         let mut sensor = Mqtt::connect(self.addrs[slot], "", &self.token)?;
         for _ in 0..rng.u32(1..4) {
             let id = self.next_id();
-            self.journal
-                .comment(format_args!("publishing MQTT message {id} to slot {slot}"));
+            self.recorder
+                .log(format_args!("publishing MQTT message {id} to slot {slot}"));
             sensor.publish(MQTT_TOPIC, &id.to_string())?;
-            self.journal.record(Fact::Acknowledged(Kind::Mqtt, id));
+            self.recorder
+                .record(Observation::Acknowledged(Kind::Mqtt, id));
         }
         Ok(())
     }
@@ -391,11 +399,11 @@ impl<'a> Workload<'a> {
             addr,
             "PUT /photos?filename=a.bin",
             &self.token,
-            &content(id),
+            &attachment_content(id),
         ) {
             let reply: Value = serde_json::from_slice(&body).unwrap();
             let url = reply["attachment"]["url"].as_str().unwrap();
-            self.journal.record(Fact::Uploaded {
+            self.recorder.record(Observation::Uploaded {
                 id,
                 path: url[url.find("/file/").unwrap()..].to_owned(),
             });
@@ -415,7 +423,7 @@ impl<'a> Workload<'a> {
 
         let admin = self.login(rng.usize(..SERVERS), &self.token)?;
         block_on(admin.command::<Value>("token", json!({"action": "delete", "of": token.id})))?;
-        self.journal.record(Fact::Revoked {
+        self.recorder.record(Observation::Revoked {
             id: self.next_id(),
             secret: token.token,
             server: admin.server_info().server,
@@ -423,8 +431,8 @@ impl<'a> Workload<'a> {
         Ok(())
     }
 
-    fn try_revoked(&self, rng: &mut Rng) {
-        let revoked = self.journal.ledger().last_revoked(5);
+    fn try_revoked_token(&self, rng: &mut Rng) {
+        let revoked = self.recorder.checker().last_revoked(5);
         if let Some((id, secret)) = rng.choice(revoked) {
             self.try_login(id, &secret, rng.usize(..SERVERS));
         }
@@ -436,7 +444,7 @@ impl<'a> Workload<'a> {
             Err(Error::Rejected(error)) if error.code == Code::NotAllowed => (String::new(), false),
             Err(_) => return,
         };
-        self.journal.record(Fact::Login {
+        self.recorder.record(Observation::Login {
             id,
             slot,
             server,
@@ -454,31 +462,41 @@ impl<'a> Workload<'a> {
             command("schedules", json!({}))?,
             command("groups", json!({}))?,
         );
-        let history = command("history", json!({"channel": ALARMS, "limit": 1_000}))?;
+        let history = command(
+            "history",
+            json!({"channel": SCHEDULED_CHANNEL, "limit": 1_000}),
+        )?;
         for message in history["messages"].as_array().unwrap() {
             let (id, seq) = (
                 message["data"].as_u64().unwrap(),
                 message["seq"].as_u64().unwrap(),
             );
-            self.journal.record(Fact::Fired { id, seq });
+            self.recorder.record(Observation::Fired { id, seq });
         }
 
-        let outstanding = self.journal.ledger().outstanding();
+        let outstanding = self.recorder.checker().outstanding();
         for Outstanding {
             kind,
             id,
-            handle,
+            path_or_secret,
             observer: slot,
         } in outstanding
         {
             match kind {
-                Kind::Revocation => self.try_login(id, &handle, slot),
+                Kind::Revocation => self.try_login(id, &path_or_secret, slot),
                 Kind::Attachment => {
-                    match wire::http(self.addrs[slot], &format!("GET {handle}"), &self.token, b"") {
-                        Ok((200, body)) if body == content(id) => {
-                            self.journal.record(Fact::Downloaded { id, slot })
+                    match wire::http(
+                        self.addrs[slot],
+                        &format!("GET {path_or_secret}"),
+                        &self.token,
+                        b"",
+                    ) {
+                        Ok((200, body)) if body == attachment_content(id) => {
+                            self.recorder.record(Observation::Downloaded { id, slot })
                         }
-                        Ok((200 | 404, _)) => self.journal.record(Fact::Damaged { id, slot }),
+                        Ok((200 | 404, _)) => {
+                            self.recorder.record(Observation::Damaged { id, slot })
+                        }
                         _ => {}
                     }
                 }
@@ -491,7 +509,7 @@ impl<'a> Workload<'a> {
 }
 
 /// Returns the content of an attachment. One in ten has several chunks.
-fn content(id: u64) -> Vec<u8> {
+fn attachment_content(id: u64) -> Vec<u8> {
     let mut rng = Rng::with_seed(id);
     let mut content = vec![
         0;

@@ -50,7 +50,7 @@ impl ScratchDir {
     }
 
     /// Waits for the directory to become empty. Cleanup may finish after the client has exited.
-    pub(crate) fn assert_empty(&self) {
+    pub(crate) fn wait_until_empty(&self) {
         let entries = || {
             std::fs::read_dir(self.path())
                 .unwrap()
@@ -129,7 +129,7 @@ fn client_writes_files_and_passes() {
         .ok()
         .strip_prefix("client 100 done: ")
         .and_then(|summary| summary.split_once(" s,"));
-    let ran: f64 = summary
+    let run_time_s: f64 = summary
         .unwrap_or_else(|| panic!("{finished:?}"))
         .0
         .parse()
@@ -149,13 +149,13 @@ fn client_writes_files_and_passes() {
     );
     // The run times measured by the client and by the coordinator must agree.
     assert!(
-        ran >= 6.0 && (row.ran_s - ran).abs() < 2.0,
-        "{ran} s: {row:?}"
+        run_time_s >= 6.0 && (row.ran_s - run_time_s).abs() < 2.0,
+        "{run_time_s} s: {row:?}"
     );
     assert!(
         row.cpu_percent.is_some_and(|cpu| cpu > 0.0) && row.memory_percent.is_some_and(|m| m > 0.0)
     );
-    scratch.assert_empty();
+    scratch.wait_until_empty();
 
     let text = hubbub(&hub, ["fleet", "report"]);
     assert_eq!(text.ok(), report.to_text());
@@ -264,7 +264,7 @@ fn client_is_compatible_with_original_coordinator() {
             .contains("unexpected line from the coordinator: what is this"),
         "{finished:?}"
     );
-    scratch.assert_empty();
+    scratch.wait_until_empty();
 }
 
 #[test]
@@ -281,7 +281,7 @@ fn invalid_options_are_rejected_before_connecting() {
             finished.failed(2).contains(message),
             "{extra_args:?}: {finished:?}"
         );
-        scratch.assert_empty();
+        scratch.wait_until_empty();
     };
     assert_rejected(&["--chunk-size", "9"], "--chunk-size must be at least 10");
     assert_rejected(&["--chunk-size", "60"], "larger than its file");
@@ -313,7 +313,7 @@ fn unreachable_coordinator_leaves_no_files() {
         finished.failed(3).contains("hubbubd --legacy fleet"),
         "{finished:?}"
     );
-    scratch.assert_empty();
+    scratch.wait_until_empty();
 }
 
 #[test]
@@ -358,7 +358,7 @@ fn killed_client_is_aborted_and_writer_cleans_up() {
     program.process().signal(Signal::KILL);
     assert_eq!(watcher.report().clients[0].status, Status::Aborted);
     wait::until("the writer to exit", || (!writer.is_alive()).then_some(()));
-    scratch.assert_empty();
+    scratch.wait_until_empty();
 }
 
 #[test]
@@ -377,7 +377,7 @@ fn client_cleans_up_on_sigterm_and_sigint() {
         );
         assert!(!writer.is_alive());
         assert_eq!(watcher.report().clients[0].status, Status::Aborted);
-        scratch.assert_empty();
+        scratch.wait_until_empty();
     }
 }
 
@@ -394,7 +394,7 @@ fn client_stops_writing_when_coordinator_is_killed() {
         "{finished:?}"
     );
     assert!(!writer.is_alive());
-    scratch.assert_empty();
+    scratch.wait_until_empty();
 }
 
 #[test]
@@ -405,28 +405,28 @@ fn writer_pauses_and_resumes_with_client() {
     program.wait_for_stderr("file 1 is full");
     let writer = writer_of(program.process());
     program.process().pause();
-    let paused = writer.bytes_written();
+    let written_at_pause = writer.bytes_written();
     // The writer blocks after at most eight more chunks, plus the one in progress.
-    let mut last = (paused, Instant::now());
+    let mut last_progress = (written_at_pause, Instant::now());
     wait::until("the writer to block", || {
-        let now = writer.bytes_written();
+        let total_written = writer.bytes_written();
         assert!(
-            now < paused + 100_000_000,
+            total_written < written_at_pause + 100_000_000,
             "{} bytes written since the client was suspended",
-            now - paused
+            total_written - written_at_pause
         );
-        if now > last.0 {
-            last = (now, Instant::now());
+        if total_written > last_progress.0 {
+            last_progress = (total_written, Instant::now());
         }
-        (last.1.elapsed() > Duration::from_millis(700)).then_some(())
+        (last_progress.1.elapsed() > Duration::from_millis(700)).then_some(())
     });
     program.process().resume();
     wait::until("the writer to resume", || {
-        (writer.bytes_written() > last.0).then_some(())
+        (writer.bytes_written() > last_progress.0).then_some(())
     });
     assert!(program.finish().ok().starts_with("client 100 done: "));
     assert_eq!(watcher.report().clients[0].status, Status::Pass);
-    scratch.assert_empty();
+    scratch.wait_until_empty();
 }
 
 #[test]
@@ -442,21 +442,22 @@ fn client_suspended_past_deadline_reports_all_writes() {
     let writer = writer_of(program.process());
     program.process().pause();
     // Wait until the run time has elapsed and the last chunk has been written.
-    let mut last = (0, Instant::now());
+    let mut last_progress = (0, Instant::now());
     wait::within(
         wait::DEFAULT_TIMEOUT + Duration::from_secs(seconds.into()),
         || {
-            let now = writer.bytes_written();
-            if now > last.0 {
-                last = (now, Instant::now());
+            let total_written = writer.bytes_written();
+            if total_written > last_progress.0 {
+                last_progress = (total_written, Instant::now());
             }
             let is_past_deadline = started.elapsed() > Duration::from_secs(u64::from(seconds) + 1);
-            (is_past_deadline && last.1.elapsed() > Duration::from_millis(700)).then_some(())
+            (is_past_deadline && last_progress.1.elapsed() > Duration::from_millis(700))
+                .then_some(())
         },
     )
     .unwrap();
     // Each file is one chunk. Subtract the trial write, and round down to whole files.
-    let written = last.0 / 10_000_000 - 1;
+    let files_written = last_progress.0 / 10_000_000 - 1;
     program.process().resume();
     let summary = program.finish().json().remove(0);
     let count = |key: &str| {
@@ -466,7 +467,7 @@ fn client_suspended_past_deadline_reports_all_writes() {
     };
     assert_eq!(
         (count("files"), count("bytes"), count("id")),
-        (written, written * 10_000_000, 100)
+        (files_written, files_written * 10_000_000, 100)
     );
     assert!(
         summary["ran_s"]
@@ -475,8 +476,12 @@ fn client_suspended_past_deadline_reports_all_writes() {
         "{summary}"
     );
     let row = &watcher.report().clients[0];
-    assert_eq!((row.status, row.files), (Status::Pass, written), "{row:?}");
-    scratch.assert_empty();
+    assert_eq!(
+        (row.status, row.files),
+        (Status::Pass, files_written),
+        "{row:?}"
+    );
+    scratch.wait_until_empty();
 }
 
 #[test]
@@ -495,7 +500,7 @@ fn hung_writer_fails_run_and_is_cleaned_up() {
     );
     assert!(!writer.is_alive());
     assert_eq!(watcher.report().clients[0].status, Status::Aborted);
-    scratch.assert_empty();
+    scratch.wait_until_empty();
 }
 
 #[test]
@@ -509,12 +514,12 @@ fn short_final_interval_produces_no_stats_sample() {
     let mut coordinator = FakeCoordinator::accept(&listener);
     assert_eq!(coordinator.line(), "get_cid\n");
     coordinator.send("set_cid:107\nrun_tests\n");
-    let mut stats = 0;
+    let mut sample_count = 0;
     loop {
         match &*coordinator.line() {
             "done\n" => break,
             "" => panic!("connection closed before `done`"),
-            line => stats += usize::from(line.starts_with("send_stats:")),
+            line => sample_count += usize::from(line.starts_with("send_stats:")),
         }
     }
     drop(coordinator);
@@ -527,7 +532,11 @@ fn short_final_interval_produces_no_stats_sample() {
             .matches(&format!("after {seconds} s: cpu"))
             .count()
     };
-    assert_eq!((stats, logged(10) + logged(11)), (1, 1), "{finished:?}");
+    assert_eq!(
+        (sample_count, logged(10) + logged(11)),
+        (1, 1),
+        "{finished:?}"
+    );
 }
 
 #[test]
@@ -540,11 +549,11 @@ fn failures_before_first_write_are_reported_accurately() {
             60,
         ))
     };
-    let closed = start();
+    let disconnected = start();
     let mut coordinator = FakeCoordinator::accept(&listener);
     assert_eq!(coordinator.line(), "get_cid\n");
     drop(coordinator);
-    let finished = closed.finish();
+    let finished = disconnected.finish();
     let stderr = finished.failed(3);
     assert!(
         stderr.contains("nothing was written: it is not a coordinator")
@@ -552,10 +561,10 @@ fn failures_before_first_write_are_reported_accurately() {
         "{stderr}"
     );
 
-    let other = start();
+    let wrong_protocol = start();
     let mut coordinator = FakeCoordinator::accept(&listener);
     coordinator.send("SSH-2.0-OpenSSH\n");
-    let finished = other.finish();
+    let finished = wrong_protocol.finish();
     assert!(
         finished.failed(3).contains("no coordinator at")
             && finished.stderr.contains("unexpected response SSH-2.0")
@@ -570,7 +579,7 @@ fn failures_before_first_write_are_reported_accurately() {
         finished.failed(3).contains("while this client was queued"),
         "{finished:?}"
     );
-    scratch.assert_empty();
+    scratch.wait_until_empty();
 }
 
 #[test]
@@ -588,7 +597,7 @@ fn killed_writer_fails_client() {
         "{finished:?}"
     );
     assert_eq!(watcher.report().clients[0].status, Status::Aborted);
-    scratch.assert_empty();
+    scratch.wait_until_empty();
 }
 
 #[test]
@@ -610,17 +619,17 @@ fn full_disk_error_reports_free_and_needed_space() {
         "{finished:?}"
     );
     std::fs::remove_file(&ballast).unwrap();
-    scratch.assert_empty();
+    scratch.wait_until_empty();
 
     let mut program = start_client(&hub, &scratch, 60);
     program.wait_for_stderr("started");
     // Consume all space that becomes free while the writer runs.
     let writer = writer_of(program.process());
-    let mut greedy = std::fs::File::create(&ballast).unwrap();
+    let mut ballast_file = std::fs::File::create(&ballast).unwrap();
     while writer.is_alive() {
-        let _ = greedy.write_all(&[1; 100_000]);
+        let _ = ballast_file.write_all(&[1; 100_000]);
     }
-    drop(greedy);
+    drop(ballast_file);
     let finished = program.finish();
     let stderr = finished.failed(2);
     assert!(
@@ -629,7 +638,7 @@ fn full_disk_error_reports_free_and_needed_space() {
     );
     assert_eq!(watcher.report().clients[0].status, Status::Aborted);
     std::fs::remove_file(&ballast).unwrap();
-    scratch.assert_empty();
+    scratch.wait_until_empty();
 }
 
 #[test]

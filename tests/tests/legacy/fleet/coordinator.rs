@@ -78,12 +78,12 @@ fn full_session_produces_events_and_report() {
     );
 
     let mut events = Vec::new();
-    let mut from = None;
+    let mut first_sender = None;
     let report: Report = loop {
         let (sender, channel, data) = watcher.next_message();
         let run = channel.split('.').nth(1).unwrap().to_owned();
         assert_eq!(
-            *from.get_or_insert(sender.clone()),
+            *first_sender.get_or_insert(sender.clone()),
             sender,
             "all events must come from the same client"
         );
@@ -318,7 +318,7 @@ fn done_before_get_cid_closes_connection() {
 }
 
 #[test]
-fn invalid_line_flood_spares_log_and_other_clients() {
+fn invalid_lines_neither_flood_log_nor_block_other_clients() {
     let hub = with_legacy("fleet");
     let mut good = join(&hub, 100);
     let mut bad = join(&hub, 101);
@@ -348,9 +348,9 @@ fn oversized_line_disconnects_only_its_sender() {
     assert_eq!(watcher.wait_for("ended")["id"], 101);
     good.send("ready\n");
     assert_eq!(good.expect_line(), "run_tests");
-    let mut exact = vec![b'y'; 64 << 10];
-    exact.push(b'\n');
-    good.send(&exact);
+    let mut longest_line = vec![b'y'; 64 << 10];
+    longest_line.push(b'\n');
+    good.send(&longest_line);
     good.send("done\n");
     assert_eq!(good.read_to_end(), b"");
     let report = watcher.report();
@@ -454,17 +454,17 @@ fn report_is_published_when_directory_is_unwritable() {
 fn report_is_written_before_shutdown() {
     let mut hub = with_legacy_options("fleet", &["--drain-deadline", "60s"]);
     let mut done = join(&hub, 100);
-    let (mut running, mut waiting) = (join(&hub, 101), hub.legacy("fleet"));
+    let (mut running, mut unregistered) = (join(&hub, 101), hub.legacy("fleet"));
     running.send("ready\nstart\n");
     assert_eq!(running.expect_line(), "run_tests");
     done.send("done\n");
     assert_eq!(done.read_to_end(), b"");
     hub.terminate();
     assert_eq!(
-        (running.read_to_end(), waiting.read_to_end()),
+        (running.read_to_end(), unregistered.read_to_end()),
         (vec![], vec![])
     );
-    drop((running, waiting));
+    drop((running, unregistered));
     assert!(hub.wait_exit().success());
     let reports = std::fs::read_dir(hub.data_dir().join("fleet"))
         .unwrap()
@@ -485,7 +485,7 @@ fn concurrent_clients_are_served_and_reported_in_order() {
     let mut watcher = Watcher::new(&hub);
     // This client stays connected throughout, so that all others belong to the same run.
     let mut first = join(&hub, 100);
-    let testers: Vec<_> = (0..CLIENTS)
+    let threads: Vec<_> = (0..CLIENTS)
         .map(|n| {
             let mut client = hub.legacy("fleet");
             std::thread::spawn(move || {
@@ -509,9 +509,9 @@ fn concurrent_clients_are_served_and_reported_in_order() {
             })
         })
         .collect();
-    let mut ids: Vec<u64> = testers
+    let mut ids: Vec<u64> = threads
         .into_iter()
-        .map(|tester| tester.join().unwrap())
+        .map(|thread| thread.join().unwrap())
         .collect();
     ids.sort_unstable();
     assert_eq!(ids, (101..101 + CLIENTS as u64).collect::<Vec<_>>());

@@ -53,7 +53,7 @@ fn demo_runs_three_clients_and_cleans_up() {
             .all(|size| sizes.iter().filter(|other| *other == size).count() == 1),
         "{sizes:?}"
     );
-    scratch.assert_empty();
+    scratch.wait_until_empty();
 
     let mut stopped = demo(&scratch, &["--runtime", "60"]);
     stopped.wait_for_stderr("coordinator listening on");
@@ -63,7 +63,7 @@ fn demo_runs_three_clients_and_cleans_up() {
     for child in &children {
         assert!(!child.is_alive(), "{child:?} is still running");
     }
-    scratch.assert_empty();
+    scratch.wait_until_empty();
 }
 
 #[test]
@@ -89,7 +89,7 @@ fn demo_accepts_relative_directory() {
         program.finish().failed(130);
     }
     std::fs::remove_dir(scratch.path().join("demo")).unwrap();
-    scratch.assert_empty();
+    scratch.wait_until_empty();
 }
 
 #[test]
@@ -101,7 +101,7 @@ fn demo_reports_server_exit_status() {
         stderr.contains("/bin/false exited during startup with exit code 1; its log is empty"),
         "{stderr}"
     );
-    scratch.assert_empty();
+    scratch.wait_until_empty();
 }
 
 #[test]
@@ -129,5 +129,5 @@ fn demo_reports_missing_server_binary() {
             .failed(2)
             .contains("/nowhere/hubbubd is not an executable file")
     );
-    scratch.assert_empty();
+    scratch.wait_until_empty();
 }

@@ -1,23 +1,23 @@
 //! Malformed input produces a protocol error. The connection stays open as long as the framing is
 //! intact.
 
-use super::{Connection, FORMS, Form};
+use super::{Connection, FORMATS, Format};
 use hubbub_tests::client::codec::frame;
 use hubbub_tests::{Encoding, Hub};
 
 #[test]
 fn malformed_message_is_rejected_without_disconnecting() {
     let hub = Hub::start();
-    for form in FORMS {
-        let mut conn = Connection::open(&hub, form);
-        let key = if form == Form::Plain {
+    for format in FORMATS {
+        let mut conn = Connection::open(&hub, format);
+        let key = if format == Format::Plain {
             "name"
         } else {
             "py/object"
         };
         let deep = format!(r#"{{"{key}":"echo-req","data":{}}}"#, "[".repeat(100_000));
         let long = format!(r#"{{"{key}":"{}"}}"#, "x".repeat(1000));
-        let many: String = (0..20_000).map(|n| format!(r#","k{n}":{n}"#)).collect();
+        let many_keys: String = (0..20_000).map(|n| format!(r#","k{n}":{n}"#)).collect();
         for (body, fragment) in [
             ("", "invalid JSON"),
             ("\0\0\0\0", "invalid JSON"),
@@ -35,7 +35,7 @@ fn malformed_message_is_rejected_without_disconnecting() {
             (&format!(r#"{{"{key}":"a","{key}":"b"}}"#), "duplicate key"),
             (&long, "must be a string of at most 400 bytes"),
             (&deep, "deep"),
-            (&format!(r#"{{"x":1{many}}}"#), "missing key"),
+            (&format!(r#"{{"x":1{many_keys}}}"#), "missing key"),
         ] {
             conn.send(body);
             conn.expect_error_containing(400, fragment);
@@ -47,10 +47,13 @@ fn malformed_message_is_rejected_without_disconnecting() {
 }
 
 #[test]
-fn forms_cannot_be_mixed_on_one_connection() {
+fn formats_cannot_be_mixed_on_one_connection() {
     let hub = Hub::start();
-    for (form, other) in [(Form::Plain, Form::Pickle), (Form::Pickle, Form::Plain)] {
-        let mut conn = Connection::open(&hub, form);
+    for (format, other) in [
+        (Format::Plain, Format::Pickle),
+        (Format::Pickle, Format::Plain),
+    ] {
+        let mut conn = Connection::open(&hub, format);
         conn.send(other.request("Ping", "null"));
         conn.expect_error_containing(400, "the connection's first frame");
         conn.assert_alive();
@@ -66,7 +69,7 @@ fn first_frame_selects_protocol_permanently() {
         "[]",
         r#"{"op":"name","name":"open-req"}"#,
     ] {
-        let mut conn = Connection::connect(&hub, Form::Plain);
+        let mut conn = Connection::connect(&hub, Format::Plain);
         conn.send(first);
         let expects_reply = first != r#"{"op":"name","name":"open-req"}"#;
         if expects_reply {
@@ -82,7 +85,7 @@ fn first_frame_selects_protocol_permanently() {
 }
 
 #[test]
-fn malformed_first_frame_gets_persistent_error() {
+fn malformed_first_frame_gets_error_in_legacy_format() {
     let hub = Hub::start();
     let deep = format!(r#"{{"name":"open-req","data":{}}}"#, "[".repeat(1000));
     for (body, fragment) in [
@@ -90,7 +93,7 @@ fn malformed_first_frame_gets_persistent_error() {
         (r#"{"name":"open-req","data":"#, "JSON"),
         (&deep, "deep"),
     ] {
-        let mut conn = Connection::connect(&hub, Form::Plain);
+        let mut conn = Connection::connect(&hub, Format::Plain);
         conn.send(body);
         conn.expect_error_containing(400, fragment);
         conn.expect_closed();
@@ -100,14 +103,14 @@ fn malformed_first_frame_gets_persistent_error() {
 #[test]
 fn large_frame_is_accepted_and_oversized_frame_disconnects() {
     let hub = Hub::start();
-    for form in FORMS {
-        let mut conn = Connection::open(&hub, form);
+    for format in FORMATS {
+        let mut conn = Connection::open(&hub, format);
         let text = format!("\"{}\"", "ü".repeat(500_000));
         conn.send_request("Echo", &text);
-        conn.expect_frame(&form.raw_response("Echo", &text));
+        conn.expect_frame(&format.raw_response("Echo", &text));
         let object = format!(r#""t": {text}"#);
         conn.send_request("Echo", &format!("{{{object}}}"));
-        conn.expect_frame(&form.response("Echo", &object));
+        conn.expect_frame(&format.response("Echo", &object));
         conn.socket.send((1_u32 << 20 | 1).to_be_bytes());
         conn.expect_error(
             413,
@@ -116,7 +119,7 @@ fn large_frame_is_accepted_and_oversized_frame_disconnects() {
         conn.expect_closed();
         // The protocol is native until the first frame is complete, and an oversized frame is never
         // read.
-        let mut conn = Connection::connect(&hub, form);
+        let mut conn = Connection::connect(&hub, format);
         conn.socket.send([0x08, 0xff, 0xff, 0xff]);
         assert!(conn.read_frame().unwrap().contains("too-large"));
     }
@@ -125,7 +128,7 @@ fn large_frame_is_accepted_and_oversized_frame_disconnects() {
 #[test]
 fn frames_may_be_fragmented_or_pipelined() {
     let hub = Hub::start();
-    for form in FORMS {
+    for format in FORMATS {
         let bytes: Vec<u8> = [
             ("Open", "null"),
             ("Echo", "1"),
@@ -133,17 +136,17 @@ fn frames_may_be_fragmented_or_pipelined() {
             ("Close", "null"),
         ]
         .iter()
-        .flat_map(|(stem, data)| frame(form.request(stem, data).as_bytes()))
+        .flat_map(|(kind, data)| frame(format.request(kind, data).as_bytes()))
         .collect();
         for chunk_size in [1, 7, bytes.len()] {
-            let mut conn = Connection::connect(&hub, form);
+            let mut conn = Connection::connect(&hub, format);
             for chunk in bytes.chunks(chunk_size) {
                 conn.socket.send(chunk);
             }
-            conn.expect_frame(&form.open_response(&hub));
-            conn.expect_frame(&form.raw_response("Echo", "1"));
-            conn.expect_frame(&form.raw_response("Ping", "null"));
-            conn.expect_frame(&form.raw_response("Close", "null"));
+            conn.expect_frame(&format.open_response(&hub));
+            conn.expect_frame(&format.raw_response("Echo", "1"));
+            conn.expect_frame(&format.raw_response("Ping", "null"));
+            conn.expect_frame(&format.raw_response("Close", "null"));
             conn.expect_closed();
         }
     }
@@ -152,9 +155,9 @@ fn frames_may_be_fragmented_or_pipelined() {
 #[test]
 fn truncated_frame_is_not_executed() {
     let hub = Hub::start();
-    for form in FORMS {
-        let mut conn = Connection::open(&hub, form);
-        let ping = frame(form.request("Ping", "null").as_bytes());
+    for format in FORMATS {
+        let mut conn = Connection::open(&hub, format);
+        let ping = frame(format.request("Ping", "null").as_bytes());
         conn.socket.send(&ping[..ping.len() - 1]);
         conn.socket.shutdown_write();
         conn.expect_error(400, "the last frame is incomplete and was not executed");
@@ -165,9 +168,9 @@ fn truncated_frame_is_not_executed() {
 #[test]
 fn hostile_clients_do_not_affect_others() {
     let hub = Hub::start();
-    let mut good = Connection::open(&hub, Form::Pickle);
+    let mut good = Connection::open(&hub, Format::Pickle);
     for n in 0_u32..200 {
-        let mut conn = Connection::connect(&hub, Form::Plain);
+        let mut conn = Connection::connect(&hub, Format::Plain);
         let body = format!(
             r#"{{"name":"{}","data":{}"#,
             "\u{1}".repeat(n as usize % 9),

@@ -1,17 +1,17 @@
 //! The client library's `persistent` module and the `hubbub persistent` command, against a real
 //! hub.
 
-use super::{Connection, FORMS, Form};
+use super::{Connection, FORMATS, Format};
 use futures::executor::block_on;
 use hubbub_client::legacy::persistent::{Error, Options};
 use hubbub_tests::{Hub, hubbub};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-fn options(hub: &Hub, form: Form) -> Options {
-    match form {
-        Form::Plain => Options::new(hub.addr().to_string()),
-        Form::Pickle => Options::new(hub.addr().to_string()).pickle(),
+fn options(hub: &Hub, format: Format) -> Options {
+    match format {
+        Format::Plain => Options::new(hub.addr().to_string()),
+        Format::Pickle => Options::new(hub.addr().to_string()).pickle(),
     }
 }
 
@@ -29,8 +29,8 @@ fn typed_request_gets_typed_response() {
     }
     let hub = Hub::start();
     block_on(async {
-        for form in FORMS {
-            let connection = options(&hub, form).connect().await.unwrap();
+        for format in FORMATS {
+            let connection = options(&hub, format).connect().await.unwrap();
             assert_eq!(connection.process_id(), u64::from(hub.process().0));
             let UuidResponse { title, uuid } = connection
                 .call("uuid", &UuidRequest { title: "a book" })
@@ -53,14 +53,14 @@ fn keep_alive_outlasts_idle_timeout() {
     let hub = Hub::with(["--persistent-timeout", "3s"]);
     block_on(async {
         let mut connections = Vec::new();
-        for form in FORMS {
-            let options = options(&hub, form).keep_alive(Some(Duration::from_millis(200)));
+        for format in FORMATS {
+            let options = options(&hub, format).keep_alive(Some(Duration::from_millis(200)));
             connections.push(options.connect().await.unwrap());
         }
         // Wait for two idle timeouts, measured by letting two idle connections expire in turn.
-        for form in FORMS {
-            let mut idle = Connection::open(&hub, form);
-            idle.expect_frame(&form.raw_response("Close", "null"));
+        for format in FORMATS {
+            let mut idle = Connection::open(&hub, format);
+            idle.expect_frame(&format.raw_response("Close", "null"));
         }
         for connection in connections {
             assert_eq!(
@@ -72,7 +72,7 @@ fn keep_alive_outlasts_idle_timeout() {
 }
 
 #[test]
-fn cli_works_in_both_forms() {
+fn cli_works_in_both_formats() {
     let hub = Hub::start();
     let pid = hub.process().0;
     for extra_args in [&[][..], &["--pickle"]] {

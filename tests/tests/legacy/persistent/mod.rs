@@ -11,52 +11,52 @@ use hubbub_tests::{Encoding, Hub, Socket};
 
 /// The message format of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Form {
+enum Format {
     Plain,
     Pickle,
 }
 
-const FORMS: [Form; 2] = [Form::Plain, Form::Pickle];
+const FORMATS: [Format; 2] = [Format::Plain, Format::Pickle];
 
-impl Form {
+impl Format {
     /// Formats a request with the JSON `data`. `stem` is the class name without its suffix, such as
     /// `Open` or `UUID`.
-    fn request(self, stem: &str, data: &str) -> String {
+    fn request(self, kind: &str, data: &str) -> String {
         match self {
-            Form::Plain => format!(
+            Format::Plain => format!(
                 r#"{{"name":"{}-req","data":{data}}}"#,
-                stem.to_ascii_lowercase()
+                kind.to_ascii_lowercase()
             ),
-            Form::Pickle => {
-                format!(r#"{{"py/object": "pc_protocol.mrequests.{stem}Request", "data": {data}}}"#)
+            Format::Pickle => {
+                format!(r#"{{"py/object": "pc_protocol.mrequests.{kind}Request", "data": {data}}}"#)
             }
         }
     }
 
     /// Formats a response whose data is an object. `members` is the JSON text between its braces.
-    fn response(self, stem: &str, members: &str) -> String {
+    fn response(self, kind: &str, members: &str) -> String {
         match self {
-            Form::Plain => self.raw_response(stem, &format!("{{{members}}}")),
-            Form::Pickle => {
-                let class = format!("pc_protocol.mresponses.{stem}Response");
+            Format::Plain => self.raw_response(kind, &format!("{{{members}}}")),
+            Format::Pickle => {
+                let class = format!("pc_protocol.mresponses.{kind}Response");
                 self.raw_response(
-                    stem,
-                    &format!(r#"{{"py/object": "{class}.{stem}Data", {members}}}"#),
+                    kind,
+                    &format!(r#"{{"py/object": "{class}.{kind}Data", {members}}}"#),
                 )
             }
         }
     }
 
     /// Formats a response with `data` inserted verbatim.
-    fn raw_response(self, stem: &str, data: &str) -> String {
+    fn raw_response(self, kind: &str, data: &str) -> String {
         match self {
-            Form::Plain => format!(
+            Format::Plain => format!(
                 r#"{{"name":"{}-res","data":{data}}}"#,
-                stem.to_ascii_lowercase()
+                kind.to_ascii_lowercase()
             ),
-            Form::Pickle => {
+            Format::Pickle => {
                 format!(
-                    r#"{{"py/object": "pc_protocol.mresponses.{stem}Response", "data": {data}}}"#
+                    r#"{{"py/object": "pc_protocol.mresponses.{kind}Response", "data": {data}}}"#
                 )
             }
         }
@@ -64,12 +64,12 @@ impl Form {
 
     fn error(self, code: u16, description: &str) -> String {
         match self {
-            Form::Plain => {
+            Format::Plain => {
                 format!(
                     r#"{{"name":"error","data":{{"code":{code},"description":"{description}"}}}}"#
                 )
             }
-            Form::Pickle => format!(
+            Format::Pickle => format!(
                 r#"{{"py/object": "pc_protocol.error.ErrorResponse", "data": {{"py/object": "pc_protocol.error.ErrorResponse.ErrorData", "code": {code}, "description": "{description}"}}}}"#
             ),
         }
@@ -78,8 +78,8 @@ impl Form {
     fn open_response(self, hub: &Hub) -> String {
         let pid = hub.process().0;
         match self {
-            Form::Plain => self.response("Open", &format!(r#""status":"OK","process_id":{pid}"#)),
-            Form::Pickle => {
+            Format::Plain => self.response("Open", &format!(r#""status":"OK","process_id":{pid}"#)),
+            Format::Pickle => {
                 self.response("Open", &format!(r#""status": "OK", "process_id": {pid}"#))
             }
         }
@@ -88,23 +88,23 @@ impl Form {
 
 /// A raw connection that uses the `persistent` protocol.
 struct Connection {
-    form: Form,
+    format: Format,
     socket: Socket,
 }
 
 impl Connection {
-    fn connect(hub: &Hub, form: Form) -> Connection {
+    fn connect(hub: &Hub, format: Format) -> Connection {
         Connection {
-            form,
+            format,
             socket: hub.socket(),
         }
     }
 
     /// Connects and completes the `Open` handshake.
-    fn open(hub: &Hub, form: Form) -> Connection {
-        let mut conn = Connection::connect(hub, form);
+    fn open(hub: &Hub, format: Format) -> Connection {
+        let mut conn = Connection::connect(hub, format);
         conn.send_request("Open", "null");
-        conn.expect_frame(&form.open_response(hub));
+        conn.expect_frame(&format.open_response(hub));
         conn
     }
 
@@ -112,8 +112,8 @@ impl Connection {
         self.socket.send(frame(body.as_ref()));
     }
 
-    fn send_request(&mut self, stem: &str, data: &str) {
-        self.send(self.form.request(stem, data));
+    fn send_request(&mut self, kind: &str, data: &str) {
+        self.send(self.format.request(kind, data));
     }
 
     /// Reads the next frame, or returns `None` at end of stream.
@@ -130,7 +130,7 @@ impl Connection {
 
     #[track_caller]
     fn expect_error(&mut self, code: u16, description: &str) {
-        let error = self.form.error(code, description);
+        let error = self.format.error(code, description);
         self.expect_frame(&error);
     }
 
@@ -138,7 +138,7 @@ impl Connection {
     #[track_caller]
     fn expect_error_containing(&mut self, code: u16, fragment: &str) {
         let actual = self.read_frame().expect("an error");
-        let prefix = self.form.error(code, "");
+        let prefix = self.format.error(code, "");
         let prefix = prefix.trim_end_matches(['"', '}']);
         assert!(
             actual.starts_with(prefix) && actual.contains(fragment),
@@ -155,7 +155,7 @@ impl Connection {
     #[track_caller]
     fn assert_alive(&mut self) {
         self.send_request("Ping", "null");
-        let pong = self.form.raw_response("Ping", "null");
+        let pong = self.format.raw_response("Ping", "null");
         self.expect_frame(&pong);
     }
 }
@@ -163,15 +163,15 @@ impl Connection {
 #[test]
 fn connection_opens_pings_and_closes() {
     let hub = Hub::start();
-    for form in FORMS {
-        let mut conn = Connection::open(&hub, form);
+    for format in FORMATS {
+        let mut conn = Connection::open(&hub, format);
         conn.send_request("Ping", "null");
-        conn.expect_frame(&form.raw_response("Ping", "null"));
+        conn.expect_frame(&format.raw_response("Ping", "null"));
         // A repeated `Open` succeeds, and unexpected data is ignored.
         conn.send_request("Open", r#"{"x":1}"#);
-        conn.expect_frame(&form.open_response(&hub));
+        conn.expect_frame(&format.open_response(&hub));
         conn.send_request("Close", "null");
-        conn.expect_frame(&form.raw_response("Close", "null"));
+        conn.expect_frame(&format.raw_response("Close", "null"));
         conn.expect_closed();
     }
 }
@@ -180,12 +180,12 @@ fn connection_opens_pings_and_closes() {
 fn wire_format_matches_original_server() {
     let hub = Hub::start();
     let pid = hub.process().0;
-    let mut conn = Connection::connect(&hub, Form::Plain);
+    let mut conn = Connection::connect(&hub, Format::Plain);
     conn.send(r#"{"name":"open","data":null}"#);
     conn.expect_frame(&format!(
         r#"{{"name":"open-res","data":{{"status":"OK","process_id":{pid}}}}}"#
     ));
-    let mut conn = Connection::connect(&hub, Form::Pickle);
+    let mut conn = Connection::connect(&hub, Format::Pickle);
     conn.send(r#"{"py/object": "pc_protocol.mrequests.OpenRequest", "data": null}"#);
     conn.expect_frame(&format!(
         r#"{{"py/object": "pc_protocol.mresponses.OpenResponse", "data": {{"py/object": "pc_protocol.mresponses.OpenResponse.OpenData", "status": "OK", "process_id": {pid}}}}}"#
@@ -203,7 +203,7 @@ fn response_class_uses_module_of_request() {
         ("a.b.prequests", "a.b.presponses"),
         ("requests", "responses"),
     ] {
-        let mut conn = Connection::connect(&hub, Form::Pickle);
+        let mut conn = Connection::connect(&hub, Format::Pickle);
         conn.send(format!(r#"{{"py/object": "{request}.OpenRequest"}}"#));
         assert!(
             conn.read_frame()
@@ -222,19 +222,19 @@ fn response_class_uses_module_of_request() {
 #[test]
 fn first_message_must_be_open() {
     let hub = Hub::start();
-    for form in FORMS {
-        for (stem, name) in [
+    for format in FORMATS {
+        for (kind, name) in [
             ("Ping", "ping-req"),
             ("UUID", "uuid-req"),
             ("Close", "close-req"),
         ] {
-            let mut conn = Connection::connect(&hub, form);
-            conn.send_request(stem, "null");
+            let mut conn = Connection::connect(&hub, format);
+            conn.send_request(kind, "null");
             conn.expect_error(400, &format!("Invalid open request: {name}"));
             conn.expect_closed();
         }
-        let mut conn = Connection::connect(&hub, form);
-        let key = if form == Form::Plain {
+        let mut conn = Connection::connect(&hub, format);
+        let key = if format == Format::Plain {
             "name"
         } else {
             "py/object"
@@ -244,7 +244,7 @@ fn first_message_must_be_open() {
         conn.expect_error(400, &format!("Invalid open request: {}…", "x".repeat(64)));
         conn.expect_closed();
     }
-    let mut conn = Connection::connect(&hub, Form::Plain);
+    let mut conn = Connection::connect(&hub, Format::Plain);
     conn.send(r#"{"name":"say \"hi\""}"#);
     conn.expect_frame(
         r#"{"name":"error","data":{"code":400,"description":"Invalid open request: say \"hi\""}}"#,
@@ -255,21 +255,21 @@ fn first_message_must_be_open() {
 #[test]
 fn unknown_request_is_rejected_without_disconnecting() {
     let hub = Hub::start();
-    for form in FORMS {
-        let mut conn = Connection::open(&hub, form);
+    for format in FORMATS {
+        let mut conn = Connection::open(&hub, format);
         conn.send_request("Nonsense", "null");
         conn.expect_error(
             404,
             "no such service: nonsense; list them with the services command",
         );
-        let key = if form == Form::Plain {
+        let key = if format == Format::Plain {
             "name"
         } else {
             "py/object"
         };
-        for title in ["nonsense", "os.system", "open-res", ""] {
-            conn.send(format!(r#"{{"{key}":"{title}"}}"#));
-            conn.expect_error(404, &format!("unknown request {title}"));
+        for name in ["nonsense", "os.system", "open-res", ""] {
+            conn.send(format!(r#"{{"{key}":"{name}"}}"#));
+            conn.expect_error(404, &format!("unknown request {name}"));
         }
         conn.assert_alive();
     }
@@ -278,9 +278,9 @@ fn unknown_request_is_rejected_without_disconnecting() {
 #[test]
 fn persistent_clients_appear_in_client_list() {
     let hub = Hub::start();
-    for form in FORMS {
+    for format in FORMATS {
         let mut watcher = hub.client(Encoding::Json);
-        let mut conn = Connection::open(&hub, form);
+        let mut conn = Connection::open(&hub, format);
         let port = conn.socket.local_addr().port();
         let clients = watcher.call("clients").json()["clients"].clone();
         let has_port = |c: &&serde_json::Value| c["port"] == port;
@@ -299,7 +299,7 @@ fn persistent_clients_appear_in_client_list() {
         );
         conn.assert_alive();
         conn.send_request("Close", "null");
-        conn.expect_frame(&form.raw_response("Close", "null"));
+        conn.expect_frame(&format.raw_response("Close", "null"));
         conn.expect_closed();
         let closed = watcher.call("clients closed").json()["clients"][0].clone();
         assert_eq!(

@@ -1,7 +1,7 @@
 //! Service requests over the `persistent` protocol: built-in services, client providers, and
 //! provider failures.
 
-use super::{Connection, FORMS, Form};
+use super::{Connection, FORMATS, Format};
 use hubbub_tests::client::codec::frame;
 use hubbub_tests::{Cluster, Encoding, Hub, wait};
 use serde_json::{Value, json};
@@ -10,14 +10,14 @@ use std::time::{Duration, Instant};
 #[test]
 fn built_in_services_respond() {
     let hub = Hub::start();
-    for form in FORMS {
-        let mut conn = Connection::open(&hub, form);
+    for format in FORMATS {
+        let mut conn = Connection::open(&hub, format);
         conn.send_request("Reverse", r#""stressed""#);
-        conn.expect_frame(&form.raw_response("Reverse", r#""desserts""#));
+        conn.expect_frame(&format.raw_response("Reverse", r#""desserts""#));
         conn.send_request("Echo", r#"{"a": [1, {"b": null}]}"#);
-        conn.expect_frame(&form.response("Echo", r#""a": [1, {"b": null}]"#));
+        conn.expect_frame(&format.response("Echo", r#""a": [1, {"b": null}]"#));
         conn.send_request("Echo", "[3, 5, 5]");
-        conn.expect_frame(&form.raw_response("Echo", "[3, 5, 5]"));
+        conn.expect_frame(&format.raw_response("Echo", "[3, 5, 5]"));
         conn.send_request("UUID", r#"{"title": "a \"book\""}"#);
         let response: Value = serde_json::from_str(&conn.read_frame().unwrap()).unwrap();
         assert_eq!(response["data"]["title"], "a \"book\"");
@@ -35,21 +35,21 @@ fn built_in_services_respond() {
 #[test]
 fn pickle_class_is_stripped_from_request_data() {
     let hub = Hub::start();
-    let mut conn = Connection::open(&hub, Form::Pickle);
+    let mut conn = Connection::open(&hub, Format::Pickle);
     let class = "pc_protocol.mrequests.EchoRequest.EchoData";
     conn.send_request(
         "Echo",
         &format!(r#"{{"py/object": "{class}", "a": 1, "b": {{"py/object": "x.Y"}}}}"#),
     );
-    conn.expect_frame(&Form::Pickle.response("Echo", r#""a": 1, "b": {"py/object": "x.Y"}"#));
+    conn.expect_frame(&Format::Pickle.response("Echo", r#""a": 1, "b": {"py/object": "x.Y"}"#));
     conn.send_request("Echo", &format!(r#"{{"a":1,"py/object":"{class}"}}"#));
-    conn.expect_frame(&Form::Pickle.response("Echo", r#""a": 1"#));
+    conn.expect_frame(&Format::Pickle.response("Echo", r#""a": 1"#));
     conn.send_request("Echo", &format!(r#"{{"py/object": "{class}"}}"#));
     conn.expect_frame(r#"{"py/object": "pc_protocol.mresponses.EchoResponse", "data": {"py/object": "pc_protocol.mresponses.EchoResponse.EchoData"}}"#);
     // In the plain form, `py/object` is ordinary data.
-    let mut conn = Connection::open(&hub, Form::Plain);
+    let mut conn = Connection::open(&hub, Format::Plain);
     conn.send_request("Echo", r#"{"py/object":"x.Y"}"#);
-    conn.expect_frame(&Form::Plain.raw_response("Echo", r#"{"py/object":"x.Y"}"#));
+    conn.expect_frame(&Format::Plain.raw_response("Echo", r#"{"py/object":"x.Y"}"#));
 }
 
 #[test]
@@ -57,11 +57,11 @@ fn client_provider_receives_request_and_responds() {
     let hub = Hub::start();
     let mut worker = hub.client(Encoding::Json);
     worker.call("serve big-thing").ok();
-    for form in FORMS {
-        let mut conn = Connection::open(&hub, form);
-        match form {
-            Form::Plain => conn.send(r#"{"name":"big-thing-req","data":{"n":7}}"#),
-            Form::Pickle => conn.send_request("BigThing", r#"{"py/object": "x.Y", "n":7}"#),
+    for format in FORMATS {
+        let mut conn = Connection::open(&hub, format);
+        match format {
+            Format::Plain => conn.send(r#"{"name":"big-thing-req","data":{"n":7}}"#),
+            Format::Pickle => conn.send_request("BigThing", r#"{"py/object": "x.Y", "n":7}"#),
         }
         let request = worker.event();
         assert_eq!(request.get("data"), &json!({"n": 7}));
@@ -69,14 +69,14 @@ fn client_provider_receives_request_and_responds() {
         worker
             .call_json(json!({"op": "respond", "request_id": id, "data": {"twice": 14}}))
             .ok();
-        match form {
-            Form::Plain => conn.expect_frame(r#"{"name":"big-thing-res","data":{"twice":14}}"#),
-            Form::Pickle => conn.expect_frame(&form.response("BigThing", r#""twice": 14"#)),
+        match format {
+            Format::Plain => conn.expect_frame(r#"{"name":"big-thing-res","data":{"twice":14}}"#),
+            Format::Pickle => conn.expect_frame(&format.response("BigThing", r#""twice": 14"#)),
         }
 
-        match form {
-            Form::Plain => conn.send(r#"{"name":"big-thing-req"}"#),
-            Form::Pickle => conn.send_request("BigThing", "null"),
+        match format {
+            Format::Plain => conn.send(r#"{"name":"big-thing-req"}"#),
+            Format::Pickle => conn.send_request("BigThing", "null"),
         }
         let request = worker.event();
         assert_eq!(request.get("data"), &Value::Null);
@@ -92,13 +92,13 @@ fn client_provider_receives_request_and_responds() {
 #[test]
 fn request_fails_over_when_provider_disconnects() {
     let hub = Hub::start();
-    for form in FORMS {
+    for format in FORMATS {
         let mut workers =
             [hub.client(Encoding::Json), hub.client(Encoding::Json)].map(|mut worker| {
                 worker.call("serve shout").ok();
                 worker
             });
-        let mut conn = Connection::open(&hub, form);
+        let mut conn = Connection::open(&hub, format);
         conn.send_request("Shout", r#""hi""#);
         // The provider that receives the request disconnects without responding.
         let chosen = wait::until("a provider to receive the request", || {
@@ -113,7 +113,7 @@ fn request_fails_over_when_provider_disconnects() {
         other
             .call_json(json!({"op": "respond", "request_id": id, "data": "HI"}))
             .ok();
-        conn.expect_frame(&form.raw_response("Shout", r#""HI""#));
+        conn.expect_frame(&format.raw_response("Shout", r#""HI""#));
 
         conn.send_request("Shout", r#""hi""#);
         other.event();
@@ -133,7 +133,7 @@ fn request_without_response_times_out() {
     let hub = Hub::start();
     let mut worker = hub.client(Encoding::Json);
     worker.call("serve slow").ok();
-    let mut conns = FORMS.map(|form| Connection::open(&hub, form));
+    let mut conns = FORMATS.map(|format| Connection::open(&hub, format));
     for conn in &mut conns {
         conn.send_request("Slow", "null");
     }
@@ -148,8 +148,8 @@ fn responses_preserve_request_order() {
     let hub = Hub::start();
     let mut worker = hub.client(Encoding::Json);
     worker.call("serve slow").ok();
-    for form in FORMS {
-        let mut conn = Connection::open(&hub, form);
+    for format in FORMATS {
+        let mut conn = Connection::open(&hub, format);
         let requests = [
             ("Slow", "1"),
             ("Ping", "null"),
@@ -159,7 +159,7 @@ fn responses_preserve_request_order() {
         ];
         let pipelined: Vec<u8> = requests
             .iter()
-            .flat_map(|(stem, data)| frame(form.request(stem, data).as_bytes()))
+            .flat_map(|(kind, data)| frame(format.request(kind, data).as_bytes()))
             .collect();
         conn.socket.send(pipelined);
         for n in [1, 3] {
@@ -172,11 +172,11 @@ fn responses_preserve_request_order() {
                 .call_json(json!({"op": "respond", "request_id": id, "data": n * 10}))
                 .ok();
         }
-        conn.expect_frame(&form.raw_response("Slow", "10"));
-        conn.expect_frame(&form.raw_response("Ping", "null"));
-        conn.expect_frame(&form.raw_response("Echo", "2"));
-        conn.expect_frame(&form.raw_response("Slow", "30"));
-        conn.expect_frame(&form.raw_response("Echo", "4"));
+        conn.expect_frame(&format.raw_response("Slow", "10"));
+        conn.expect_frame(&format.raw_response("Ping", "null"));
+        conn.expect_frame(&format.raw_response("Echo", "2"));
+        conn.expect_frame(&format.raw_response("Slow", "30"));
+        conn.expect_frame(&format.raw_response("Echo", "4"));
     }
 }
 
@@ -185,8 +185,8 @@ fn disconnect_cancels_pending_request() {
     let hub = Hub::start();
     let mut worker = hub.client(Encoding::Json);
     worker.call("serve slow").ok();
-    for form in FORMS {
-        let mut conn = Connection::open(&hub, form);
+    for format in FORMATS {
+        let mut conn = Connection::open(&hub, format);
         conn.send_request("Slow", "null");
         let id = worker.event().get("request_id").clone();
         drop(conn);
@@ -203,15 +203,15 @@ fn disconnect_cancels_pending_request() {
 #[test]
 fn split_write_does_not_stall_on_delayed_ack() {
     let hub = Hub::start();
-    for form in FORMS {
-        let mut conn = Connection::open(&hub, form);
+    for format in FORMATS {
+        let mut conn = Connection::open(&hub, format);
         conn.socket.stream().set_nodelay(false).unwrap();
-        let request = frame(form.request("Echo", "7").as_bytes());
+        let request = frame(format.request("Echo", "7").as_bytes());
         let mut round_trip = || {
             let started = Instant::now();
             conn.socket.send(&request[..4]);
             conn.socket.send(&request[4..]);
-            conn.expect_frame(&form.raw_response("Echo", "7"));
+            conn.expect_frame(&format.raw_response("Echo", "7"));
             started.elapsed()
         };
         // Linux acknowledges the first segments immediately, so warm up. Delayed ACKs would then
@@ -240,8 +240,8 @@ fn request_reaches_provider_on_peer() {
             .any(|s| s["name"] == "far")
             .then_some(())
     });
-    for form in FORMS {
-        let mut conn = Connection::open(hub, form);
+    for format in FORMATS {
+        let mut conn = Connection::open(hub, format);
         conn.send_request("Far", r#"{"n":1}"#);
         let request = worker.event();
         assert_eq!(request.get("data"), &json!({"n": 1}));
@@ -249,6 +249,6 @@ fn request_reaches_provider_on_peer() {
         worker
             .call_json(json!({"op": "respond", "request_id": id, "data": "far away"}))
             .ok();
-        conn.expect_frame(&form.raw_response("Far", r#""far away""#));
+        conn.expect_frame(&format.raw_response("Far", r#""far away""#));
     }
 }

@@ -1,7 +1,7 @@
 //! Closing of connections by idle timeout, drain and shutdown, and authorization of shutdown
 //! requests.
 
-use super::{Connection, FORMS, Form};
+use super::{Connection, FORMATS, Format};
 use hubbub_tests::client::codec::frame;
 use hubbub_tests::{Encoding, Hub};
 use serde_json::json;
@@ -13,10 +13,10 @@ const NOT_ALLOWED: &str = "shutdown requires the operator token in the token fie
 #[test]
 fn idle_connection_receives_close_response() {
     let hub = Hub::with(["--persistent-timeout", "1s"]);
-    for form in FORMS {
+    for format in FORMATS {
         let started = Instant::now();
-        let mut conn = Connection::open(&hub, form);
-        conn.expect_frame(&form.raw_response("Close", "null"));
+        let mut conn = Connection::open(&hub, format);
+        conn.expect_frame(&format.raw_response("Close", "null"));
         conn.expect_closed();
         assert!(
             started.elapsed() >= Duration::from_secs(1),
@@ -33,24 +33,24 @@ fn pending_request_suspends_idle_timeout() {
     let hub = Hub::with(["--persistent-timeout", "3s"]);
     let mut worker = hub.client(Encoding::Json);
     worker.call("serve slow").ok();
-    let mut conn = Connection::open(&hub, Form::Plain);
+    let mut conn = Connection::open(&hub, Format::Plain);
     conn.send_request("Slow", "null");
     conn.expect_error(408, "slow did not respond within 5000 ms");
     conn.assert_alive();
-    conn.expect_frame(&Form::Plain.raw_response("Close", "null"));
+    conn.expect_frame(&Format::Plain.raw_response("Close", "null"));
     conn.expect_closed();
 }
 
 #[test]
 fn drain_sends_close_response() {
     let mut hub = Hub::start();
-    let mut conns = FORMS.map(|form| Connection::open(&hub, form));
-    let mut custom_module = Connection::connect(&hub, Form::Pickle);
+    let mut conns = FORMATS.map(|format| Connection::open(&hub, format));
+    let mut custom_module = Connection::connect(&hub, Format::Pickle);
     custom_module.send(r#"{"py/object": "a.prequests.OpenRequest", "data": null}"#);
     custom_module.read_frame().unwrap();
     hub.terminate();
     for conn in &mut conns {
-        let close = conn.form.raw_response("Close", "null");
+        let close = conn.format.raw_response("Close", "null");
         conn.expect_frame(&close);
         conn.expect_closed();
     }
@@ -63,8 +63,8 @@ fn drain_sends_close_response() {
 #[test]
 fn shutdown_requires_operator() {
     let hub = Hub::start();
-    for form in FORMS {
-        let mut conn = Connection::open(&hub, form);
+    for format in FORMATS {
+        let mut conn = Connection::open(&hub, format);
         conn.send_request("Shutdown", "null");
         conn.expect_error(403, NOT_ALLOWED);
         conn.assert_alive();
@@ -73,14 +73,14 @@ fn shutdown_requires_operator() {
 
 #[test]
 fn allow_shutdown_permits_any_local_client() {
-    for form in FORMS {
+    for format in FORMATS {
         let mut hub = Hub::with(["--allow-shutdown"]);
-        let mut other = Connection::open(&hub, form);
-        let mut conn = Connection::open(&hub, form);
+        let mut other = Connection::open(&hub, format);
+        let mut conn = Connection::open(&hub, format);
         conn.send_request("Shutdown", "null");
-        conn.expect_frame(&form.raw_response("Shutdown", "null"));
+        conn.expect_frame(&format.raw_response("Shutdown", "null"));
         for conn in [&mut conn, &mut other] {
-            conn.expect_frame(&form.raw_response("Close", "null"));
+            conn.expect_frame(&format.raw_response("Close", "null"));
             conn.expect_closed();
         }
         drop((conn, other));
@@ -90,16 +90,16 @@ fn allow_shutdown_permits_any_local_client() {
 
 #[test]
 fn open_during_shutdown_is_rejected() {
-    for form in FORMS {
+    for format in FORMATS {
         let mut hub = Hub::with(["--allow-shutdown"]);
-        let mut conn = Connection::open(&hub, form);
+        let mut conn = Connection::open(&hub, format);
         let both = [
-            form.request("Shutdown", "null"),
-            form.request("Open", "null"),
+            format.request("Shutdown", "null"),
+            format.request("Open", "null"),
         ];
         conn.socket
             .send(both.map(|body| frame(body.as_bytes())).concat());
-        conn.expect_frame(&form.raw_response("Shutdown", "null"));
+        conn.expect_frame(&format.raw_response("Shutdown", "null"));
         conn.expect_error(400, "Shutting down, not accepting connections.");
         conn.expect_closed();
         drop(conn);
@@ -109,14 +109,14 @@ fn open_during_shutdown_is_rejected() {
 
 #[test]
 fn operator_token_authorizes_shutdown() {
-    for form in FORMS {
+    for format in FORMATS {
         let mut hub = Hub::start();
-        let mut conn = Connection::open(&hub, form);
+        let mut conn = Connection::open(&hub, format);
         conn.send_request("Shutdown", r#"{"token": "wrong"}"#);
         conn.expect_error(403, NOT_ALLOWED);
         conn.send_request("Shutdown", &format!(r#"{{"token": "{}"}}"#, hub.token()));
-        conn.expect_frame(&form.raw_response("Shutdown", "null"));
-        conn.expect_frame(&form.raw_response("Close", "null"));
+        conn.expect_frame(&format.raw_response("Shutdown", "null"));
+        conn.expect_frame(&format.raw_response("Close", "null"));
         conn.expect_closed();
         drop(conn);
         assert!(hub.wait_exit().success());
@@ -125,22 +125,25 @@ fn operator_token_authorizes_shutdown() {
 
 #[test]
 fn shutdown_waits_for_pending_responses() {
-    for form in FORMS {
+    for format in FORMATS {
         let mut hub = Hub::with(["--allow-shutdown"]);
-        let (mut other, mut conn) = (Connection::open(&hub, form), Connection::open(&hub, form));
+        let (mut other, mut conn) = (
+            Connection::open(&hub, format),
+            Connection::open(&hub, format),
+        );
         let mut worker = hub.client(Encoding::Json);
         worker.call("serve slow").ok();
         other.send_request("Slow", "null");
         let request = worker.event();
         conn.send_request("Shutdown", "null");
-        conn.expect_frame(&form.raw_response("Shutdown", "null"));
-        conn.expect_frame(&form.raw_response("Close", "null"));
+        conn.expect_frame(&format.raw_response("Shutdown", "null"));
+        conn.expect_frame(&format.raw_response("Close", "null"));
         let id = request.get("request_id").clone();
         worker
             .call_json(json!({"op": "respond", "request_id": id, "data": "done"}))
             .ok();
-        other.expect_frame(&form.raw_response("Slow", r#""done""#));
-        other.expect_frame(&form.raw_response("Close", "null"));
+        other.expect_frame(&format.raw_response("Slow", r#""done""#));
+        other.expect_frame(&format.raw_response("Close", "null"));
         for conn in [&mut conn, &mut other] {
             conn.expect_closed();
         }

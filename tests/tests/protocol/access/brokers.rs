@@ -35,7 +35,7 @@ fn assert_permissions(rows: &[Row]) {
             .unwrap()
             .to_owned()
     };
-    let narrow = |permission| {
+    let scoped_token_args = |permission| {
         format!(
             "root can={permission}=team.>,{permission}=service:>,read-write=lobby,read-write=%24SRV.>"
         )
@@ -44,9 +44,9 @@ fn assert_permissions(rows: &[Row]) {
         ("anonymous", "anonymous", String::new()),
         ("no-rules", "anonymous", token("target")),
         ("reader", "reader", token("reader")),
-        ("read-token", "reader", token(&narrow("read"))),
+        ("read-token", "reader", token(&scoped_token_args("read"))),
         ("writer", "writer", token("writer")),
-        ("write-token", "writer", token(&narrow("write"))),
+        ("write-token", "writer", token(&scoped_token_args("write"))),
         ("admin", "admin", token("root")),
     ];
 

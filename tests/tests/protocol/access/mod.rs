@@ -287,7 +287,7 @@ fn scoped_token_restricts_account_permissions(encoding: Encoding) {
 }
 
 #[test]
-fn token_caps_child_expiry_and_can_revoke_itself() {
+fn derived_token_expires_with_parent_and_token_can_revoke_itself() {
     let hub = restricted_hub();
     let mut admin = hub.operator();
     let token = |client: &mut Client, line: &str| {
@@ -296,14 +296,14 @@ fn token_caps_child_expiry_and_can_revoke_itself() {
             .unwrap()
             .to_owned()
     };
-    let narrow = token(
+    let scoped_token = token(
         &mut admin,
         "token create writer can=publish=team.x expires=30m",
     );
-    let wide = token(&mut admin, "token create writer expires=1h");
+    let unscoped_token = token(&mut admin, "token create writer expires=1h");
 
     let mut writer = hub.client(Encoding::Json);
-    writer.call(&format!("login {wide}")).ok();
+    writer.call(&format!("login {unscoped_token}")).ok();
     let error = writer.call("token create writer").error();
     assert!(
         error.1.contains("requires admin privileges"),
@@ -322,12 +322,14 @@ fn token_caps_child_expiry_and_can_revoke_itself() {
         .collect();
     assert_eq!((tokens.len(), expirations.len()), (3, 2), "{expirations:?}");
 
-    writer.call(&format!("login {narrow}")).ok();
+    writer.call(&format!("login {scoped_token}")).ok();
     assert_eq!(
-        writer.call(&format!("token delete {wide}")).code(),
+        writer
+            .call(&format!("token delete {unscoped_token}"))
+            .code(),
         "not-allowed"
     );
-    writer.send(&format!("token delete {narrow}"));
+    writer.send(&format!("token delete {scoped_token}"));
     assert!(writer.expect_close("not-allowed").contains("revoked"));
 }
 
@@ -575,14 +577,17 @@ fn token_scope_is_evaluated_like_acl_rules() {
         .call("token create root can=read-write=>,none=private.>")
         .json()["token"]
         .clone();
-    let mut script = hub.client(Encoding::Text);
+    let mut scoped_client = hub.client(Encoding::Text);
     admin.call("msg root for a person").ok();
-    script
+    scoped_client
         .call(&format!("login {}", token.as_str().unwrap()))
         .ok();
-    script.call("publish open hi").ok();
-    assert_eq!(script.call("publish private.x hi").code(), "not-allowed");
-    script.assert_no_events();
+    scoped_client.call("publish open hi").ok();
+    assert_eq!(
+        scoped_client.call("publish private.x hi").code(),
+        "not-allowed"
+    );
+    scoped_client.assert_no_events();
     assert!(
         logged_in(&hub, Encoding::Text, "root")
             .line()

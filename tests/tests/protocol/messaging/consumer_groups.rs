@@ -12,11 +12,11 @@ in_every_encoding!(
 
 /// Parses a job event into its delivery ID, attempt number and payload.
 fn parse_job(event: &Event) -> (String, u64, String) {
-    let (head, data) = event
+    let (prefix, data) = event
         .line
         .split_once("] ")
         .unwrap_or_else(|| panic!("{event:?}"));
-    let words: Vec<&str> = head.split(' ').collect();
+    let words: Vec<&str> = prefix.split(' ').collect();
     let attempt = words.get(3).map_or(1, |attempt| attempt.parse().unwrap());
     (
         words[1].to_owned(),

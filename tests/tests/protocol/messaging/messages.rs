@@ -57,7 +57,7 @@ fn concurrent_publishers_preserve_order_and_sequence(encoding: Encoding) {
         let n: i64 = n.parse().unwrap();
         let previous = last.insert(source.to_owned(), n);
         assert!(
-            previous.is_none_or(|b| b == n - 2),
+            previous.is_none_or(|previous| previous == n - 2),
             "{line} after {previous:?}"
         );
     }
@@ -153,7 +153,7 @@ fn check_order(client: &mut Client, count: usize) -> HashMap<String, Vec<String>
         let n: i64 = text("data").parse().unwrap();
         let previous = publishers.insert((text("channel"), text("from")), n);
         assert!(
-            previous.is_none_or(|b| b == n - 2),
+            previous.is_none_or(|previous| previous == n - 2),
             "{event:?} after {previous:?}"
         );
         received.push(format!("{} {n}", text("from")));
@@ -235,14 +235,14 @@ fn message_event_matches_documented_format() {
     let event: serde_json::Value = serde_json::from_str(&line).unwrap();
     assert_eq!(event["origin"], ok["origin"]);
     assert_eq!(hub.ready()["origin"], ok["origin"]);
-    let run_id = ok["origin"]
+    let origin_suffix = ok["origin"]
         .as_str()
         .unwrap()
         .strip_prefix("alpha-")
         .unwrap();
     assert!(
-        run_id.len() == 6 && run_id.bytes().all(|b| b.is_ascii_hexdigit()),
-        "{run_id}"
+        origin_suffix.len() == 6 && origin_suffix.bytes().all(|b| b.is_ascii_hexdigit()),
+        "{origin_suffix}"
     );
     let at = event["at"].as_str().unwrap();
     assert!(
@@ -268,9 +268,9 @@ fn message_event_matches_documented_format() {
 #[test]
 fn multiline_json_is_delivered_on_one_line() {
     let hub = Hub::start();
-    let mut line = hub.client(Encoding::Json);
+    let mut json_client = hub.client(Encoding::Json);
     let mut text = hub.client(Encoding::Text);
-    for client in [&mut line, &mut text] {
+    for client in [&mut json_client, &mut text] {
         client.call("subscribe ops").ok();
     }
     let mut framed = hub.named(Encoding::Frame, "bob");
@@ -280,7 +280,7 @@ fn multiline_json_is_delivered_on_one_line() {
     let bytes = hubbub_tests::client::codec::frame(pretty.as_bytes());
     framed.socket().send(bytes);
     framed.reply("a pretty command").ok();
-    let line = line.socket().expect_line();
+    let line = json_client.socket().expect_line();
     assert!(line.contains(r#""data":{"a b":[1,2]}}"#), "{line}");
     assert_eq!(text.line(), r#"[ops] bob: {"a b":[1,2]}"#);
 }

@@ -10,7 +10,7 @@ in_every_encoding!(
 );
 
 /// Returns the number of pending events on each client, consuming them.
-fn counts(clients: &mut [Client]) -> Vec<usize> {
+fn drain_event_counts(clients: &mut [Client]) -> Vec<usize> {
     clients.iter_mut().map(|c| c.drain_events().len()).collect()
 }
 
@@ -35,19 +35,19 @@ fn assert_load_balanced(encoding: Encoding, pattern: &str, channel: &str) {
             format!("published {channel} to 3")
         );
     }
-    let shares = counts(&mut members);
+    let shares = drain_event_counts(&mut members);
     assert_eq!(shares.iter().sum::<usize>(), 30, "{shares:?}");
     assert!(
         shares.iter().all(|n| *n > 0),
         "a member received nothing: {shares:?}"
     );
-    assert_eq!(counts(&mut non_members), [30, 30]);
+    assert_eq!(drain_event_counts(&mut non_members), [30, 30]);
 
     members.pop().unwrap().call("close").ok();
     for _ in 0..10 {
         writer.call(&format!("publish {channel} job")).ok();
     }
-    let shares = counts(&mut members);
+    let shares = drain_event_counts(&mut members);
     assert_eq!(
         shares.iter().sum::<usize>(),
         10,
@@ -80,7 +80,7 @@ fn resubscribing_replaces_group(encoding: Encoding) {
         writer.call("publish jobs three").ok(),
         "published jobs to 1"
     );
-    assert_eq!(counts(&mut members).iter().sum::<usize>(), 4);
+    assert_eq!(drain_event_counts(&mut members).iter().sum::<usize>(), 4);
     members[0].call("unsubscribe jobs").ok();
     members[1].call("unsubscribe jobs").ok();
     assert_eq!(writer.call("publish jobs four").ok(), "published jobs to 0");

@@ -97,7 +97,7 @@ fn sigterm_notifies_all_clients(encoding: Encoding) {
 }
 
 #[test]
-fn closing_event_includes_retry_hint() {
+fn closing_event_includes_retry_delay_and_alternatives() {
     let hub = Hub::start();
     let mut client = hub.client(Encoding::Json);
     client.call("ping").ok();
@@ -217,7 +217,7 @@ fn pending_request_fails_at_drain_deadline() {
 }
 
 #[test]
-fn first_signal_does_not_abort_commanded_drain() {
+fn first_signal_does_not_abort_drain_started_by_operator() {
     let mut hub = Hub::start();
     let (mut worker, mut caller) = (hub.client(Encoding::Json), hub.client(Encoding::Json));
     worker.call("serve deploy").ok();

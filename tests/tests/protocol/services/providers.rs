@@ -9,8 +9,8 @@ in_every_encoding!(
     provider_serves_requesters_in_any_encoding,
     requests_are_balanced_across_providers,
     provider_disconnect_fails_pending_requests,
-    only_assigned_provider_can_respond_once,
-    services_lists_counters_and_descriptions,
+    only_assigned_provider_can_respond_and_only_once,
+    service_list_shows_counters_and_descriptions,
     unserve_removes_provider,
     request_fails_over_to_next_provider,
 );
@@ -136,7 +136,7 @@ fn provider_disconnect_fails_pending_requests(encoding: Encoding) {
     assert_eq!(hub.stat("requests_open"), 0);
 }
 
-fn only_assigned_provider_can_respond_once(encoding: Encoding) {
+fn only_assigned_provider_can_respond_and_only_once(encoding: Encoding) {
     let hub = Hub::start();
     let mut provider = hub.client(encoding);
     provider.call("serve work").ok();
@@ -157,7 +157,7 @@ fn only_assigned_provider_can_respond_once(encoding: Encoding) {
     client.assert_no_events();
 }
 
-fn services_lists_counters_and_descriptions(encoding: Encoding) {
+fn service_list_shows_counters_and_descriptions(encoding: Encoding) {
     let hub = Hub::start();
     let mut provider = hub.client(encoding);
     provider.call("serve work does things").ok();
@@ -170,11 +170,11 @@ fn services_lists_counters_and_descriptions(encoding: Encoding) {
         .filter_map(|r| r.split_whitespace().next())
         .collect();
     let row = |name: &str| {
-        let at = names
+        let index = names
             .iter()
             .position(|n| *n == name)
             .unwrap_or_else(|| panic!("no {name} in {names:?}"));
-        rows[at].as_str()
+        rows[index].as_str()
     };
     for name in [
         "echo",
@@ -378,13 +378,13 @@ fn requests_complete_out_of_order() {
     let ids: Vec<Value> = (0..2)
         .map(|_| provider.event().get("request_id").clone())
         .collect();
-    for (at, re) in [(1, "second"), (0, "first")] {
+    for (index, command_id) in [(1, "second"), (0, "first")] {
         provider
-            .call_json(json!({"op": "respond", "request_id": ids[at], "data": re}))
+            .call_json(json!({"op": "respond", "request_id": ids[index], "data": command_id}))
             .ok();
         assert_eq!(
             client.socket().expect_line(),
-            format!(r#"{{"re":"{re}","ok":{{"data":"{re}"}}}}"#)
+            format!(r#"{{"re":"{command_id}","ok":{{"data":"{command_id}"}}}}"#)
         );
     }
 }

@@ -179,7 +179,7 @@ fn operator_cannot_be_banned() {
 }
 
 #[test]
-fn account_created_on_unlinked_server_disables_anonymous_access() {
+fn account_created_on_non_peer_server_disables_anonymous_access() {
     let Some(postgres) = postgres::shared() else {
         return;
     };

@@ -16,7 +16,7 @@ fn cancel_requires_write_access_and_ownership() {
     operator.call("allow everyone status read").ok();
     let [bob, eve] = ["bob", "eve"].map(|name| account(&mut operator, name, "write=status"));
     let read_only = token(&mut operator, "bob can=read=status");
-    let schedule = |client: &mut Client| {
+    let schedule_and_build_cancel = |client: &mut Client| {
         format!(
             "cancel {}",
             client.call("schedule status 1h x").json()["id"]
@@ -24,9 +24,9 @@ fn cancel_requires_write_access_and_ownership() {
                 .unwrap()
         )
     };
-    let cancels = [
-        schedule(&mut login(cluster.hub(0), &bob)),
-        schedule(&mut operator),
+    let cancel_commands = [
+        schedule_and_build_cancel(&mut login(cluster.hub(0), &bob)),
+        schedule_and_build_cancel(&mut operator),
     ];
 
     for hub in cluster.hubs() {
@@ -36,12 +36,14 @@ fn cancel_requires_write_access_and_ownership() {
             hub.client(Encoding::Json),
         ] {
             assert_eq!(
-                cancels.each_ref().map(|cancel| client.call(cancel).code()),
+                cancel_commands
+                    .each_ref()
+                    .map(|cancel| client.call(cancel).code()),
                 ["not-allowed"; 2]
             );
         }
     }
-    login(cluster.hub(1), &bob).call(&cancels[0]).ok();
+    login(cluster.hub(1), &bob).call(&cancel_commands[0]).ok();
 }
 
 #[test]
@@ -75,7 +77,7 @@ fn reader_cannot_steal_jobs_of_another_account() {
 }
 
 #[test]
-fn reader_groups_are_limited_per_account() {
+fn consumer_groups_are_limited_per_read_only_account() {
     let hub = Hub::start();
     let mut operator = with_admin(&hub);
     let [mut eve, mut bob] =
@@ -182,12 +184,12 @@ fn scoped_tokens_do_not_receive_direct_messages() {
     let cluster = Cluster::joined(2);
     let mut operator = with_admin(cluster.hub(0));
     for (hub, name) in cluster.hubs().iter().zip(["bob", "carol"]) {
-        let full = account(&mut operator, name, "read-write=>");
-        let mut script = login(
+        let unscoped_token = account(&mut operator, name, "read-write=>");
+        let mut scoped_client = login(
             hub,
             &token(&mut operator, &format!("{name} can=write=builds.>")),
         );
-        script
+        scoped_client
             .call_json(json!({"op": "hello", "direct": true}))
             .ok();
         wait::until("presence", || {
@@ -199,8 +201,11 @@ fn scoped_tokens_do_not_receive_direct_messages() {
         });
 
         operator.call(&format!("msg {name} secret")).ok();
-        script.assert_no_events();
-        assert_eq!(login(cluster.hub(0), &full).event().get("data"), "secret");
+        scoped_client.assert_no_events();
+        assert_eq!(
+            login(cluster.hub(0), &unscoped_token).event().get("data"),
+            "secret"
+        );
     }
 }
 
@@ -337,10 +342,10 @@ fn losing_write_access_removes_member_from_shared_group() {
     let hub = Hub::with(["--nats", "127.0.0.1:0"]);
     let mut operator = with_admin(&hub);
     let [bob, eve] = ["bob", "eve"].map(|name| account(&mut operator, name, "read-write=jobs"));
-    let narrow = token(&mut operator, "bob can=read=jobs");
-    let [mut worker, mut demoted, mut narrowed] =
-        [&bob, &eve, &narrow].map(|token| login(&hub, token));
-    for client in [&mut worker, &mut demoted, &mut narrowed] {
+    let read_only_token = token(&mut operator, "bob can=read=jobs");
+    let [mut worker, mut demoted, mut read_only] =
+        [&bob, &eve, &read_only_token].map(|token| login(&hub, token));
+    for client in [&mut worker, &mut demoted, &mut read_only] {
         client.call("subscribe jobs group=g").ok();
     }
     let mut nats = Nats::connect(&hub, &eve);
@@ -359,7 +364,7 @@ fn losing_write_access_removes_member_from_shared_group() {
 
     operator.call("allow eve jobs read").ok();
     pipeline(&mut operator, &["publish jobs x"; 12]);
-    let counts = [worker, demoted, narrowed].map(|mut client| client.drain_events().len());
+    let counts = [worker, demoted, read_only].map(|mut client| client.drain_events().len());
     assert_eq!(
         counts,
         [12, 4, 12],
@@ -408,8 +413,11 @@ fn dead_letter_access_requires_explicit_rule() {
     ] {
         assert_eq!(bob.call(line).code(), "not-allowed", "{line}");
     }
-    let mut narrow = login(&hub, &token(&mut operator, "bob can=read=>"));
-    assert_eq!(narrow.call("subscribe $dead.workers").code(), "not-allowed");
+    let mut scoped_client = login(&hub, &token(&mut operator, "bob can=read=>"));
+    assert_eq!(
+        scoped_client.call("subscribe $dead.workers").code(),
+        "not-allowed"
+    );
     assert_eq!(operator.call("allow bob $sys.> read").code(), "bad-channel");
 }
 
@@ -429,7 +437,7 @@ fn reader_rename_is_not_announced_to_subscribers() {
 }
 
 #[test]
-fn anonymous_visitors_share_no_keys_schedules_or_channels() {
+fn anonymous_addresses_do_not_share_keys_schedules_or_channels() {
     let hub = Hub::start();
     let mut operator = with_admin(&hub);
     operator.call("allow everyone > read-write").ok();

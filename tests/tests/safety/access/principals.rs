@@ -87,7 +87,7 @@ fn schedule_is_reauthorized_when_due() {
 }
 
 #[test]
-fn schedule_may_outlive_only_session_tokens() {
+fn schedule_may_outlive_token_only_if_obtained_by_password() {
     let hub = Hub::start();
     let mut ann = login(&hub, &token(&mut with_admin(&hub), "ann expires=1h"));
     assert!(
@@ -118,13 +118,13 @@ fn logout_and_password_change_preserve_other_accounts_tokens() {
     operator.call("account add ci can=write=builds").ok();
     let laptop = session_token(&hub, "ann");
     let mut ann = login(&hub, &laptop);
-    let (own, ci) = (token(&mut ann, "ann"), token(&mut ann, "ci"));
+    let (derived, ci_token) = (token(&mut ann, "ann"), token(&mut ann, "ci"));
     ann.call("schedule ops 1h reminder").ok();
 
     ann.send(&format!("token delete {laptop}"));
     ann.expect_close("not-allowed");
     assert_eq!(
-        [&laptop, &own, &ci].map(|token| try_login(&hub, token).is_some()),
+        [&laptop, &derived, &ci_token].map(|token| try_login(&hub, token).is_some()),
         [false, false, true]
     );
     assert_eq!(schedule_count(&mut operator), 1);
@@ -133,10 +133,10 @@ fn logout_and_password_change_preserve_other_accounts_tokens() {
     ann.call("password another-horse").ok();
     thief.expect_close("not-allowed");
     ann.call("publish ops x").ok();
-    assert!(try_login(&hub, &ci).is_some());
+    assert!(try_login(&hub, &ci_token).is_some());
 
     operator.call("account change ann reset-by-operator").ok();
-    assert!(try_login(&hub, &ci).is_none());
+    assert!(try_login(&hub, &ci_token).is_none());
     assert_eq!(operator.call("access").json()["tokens"], json!([]));
 }
 
@@ -314,8 +314,8 @@ fn address_ban_cancels_anonymous_schedules() {
 
 #[test]
 fn startup_completes_interrupted_ban_cleanup() {
-    let disk = Backend::Sqlite.storage().unwrap();
-    let mut hub = disk.hub().start();
+    let storage = Backend::Sqlite.storage().unwrap();
+    let mut hub = storage.hub().start();
     let token = account(&mut with_admin(&hub), "eve", "read-write=>");
     login(&hub, &token).call("schedule ops 1h late").ok();
     let mut device = Connect {
@@ -330,9 +330,9 @@ fn startup_completes_interrupted_ban_cleanup() {
     hub.terminate();
     hub.wait_exit();
     // Simulate a crash right after the ban was committed.
-    disk.sql("INSERT INTO ban VALUES ('eve', NULL, '', 'eve')");
+    storage.sql("INSERT INTO ban VALUES ('eve', NULL, '', 'eve')");
 
-    let hub = disk.hub().start();
+    let hub = storage.hub().start();
     let mut operator = hub.operator();
     wait::until("the schedule and the session to end", || {
         let subscribers = operator.call("publish news x").json()["subscribers"].clone();

@@ -176,7 +176,7 @@ fn rules_are_limited_per_token_and_per_account() {
 }
 
 #[test]
-fn list_length_is_checked_before_items() {
+fn list_length_is_checked_before_items_are_authorized() {
     let hub = Hub::with(["--max-subscriptions", "2"]);
     hub.operator().call("deny everyone c").ok();
     assert_eq!(
@@ -342,9 +342,9 @@ fn wildcards_per_replay_are_limited() {
 }
 
 #[test]
-fn simultaneously_due_schedules_are_paced() {
-    let disk = Backend::Sqlite.storage().unwrap();
-    let hub = disk.hub().start();
+fn schedules_due_together_are_rate_limited() {
+    let storage = Backend::Sqlite.storage().unwrap();
+    let hub = storage.hub().start();
     // This encodes to 1.2 MB, more than an eighth of the outbox limit.
     let schedule =
         json!({"op": "schedule", "channel": "ops", "at": "1h", "data": "\u{7f}".repeat(200_000)});
@@ -352,10 +352,10 @@ fn simultaneously_due_schedules_are_paced() {
         hub.operator().call_json(schedule.clone()).ok();
     }
     hub.kill();
-    disk.sql("UPDATE job SET due_ms = 1");
+    storage.sql("UPDATE job SET due_ms = 1");
 
     // Overdue schedules wait five seconds for subscribers. `since` covers a slower startup.
-    let hub = disk.hub().args(["--history-bytes", "8MiB"]).start();
+    let hub = storage.hub().args(["--history-bytes", "8MiB"]).start();
     let mut subscriber = hub.client(Encoding::Json);
     subscriber
         .call_json(json!({"op": "hello", "ids": true}))

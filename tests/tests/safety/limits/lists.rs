@@ -114,7 +114,7 @@ fn history_returns_message_larger_than_list_limit() {
 
     for hub in cluster.hubs() {
         let mut client = hub.client(Encoding::Json);
-        for (arguments, expected, truncated) in [
+        for (arguments, payload_index, truncated) in [
             (String::new(), 1, true),
             (format!("since={first}"), 1, false),
             ("after=0".to_owned(), 0, false),
@@ -130,7 +130,7 @@ fn history_returns_message_larger_than_list_limit() {
                 "{arguments}"
             );
             assert_eq!(
-                reply["messages"][0]["data"], payloads[expected],
+                reply["messages"][0]["data"], payloads[payload_index],
                 "{arguments}"
             );
             assert_eq!(reply["truncated"] == true, truncated, "{arguments}");

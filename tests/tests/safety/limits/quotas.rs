@@ -78,7 +78,7 @@ fn unauthenticated_connections_are_evicted_on_every_port() {
         "--nats",
         any,
     ]);
-    let mut member = login(&hub, &eve).unwrap();
+    let mut logged_in = login(&hub, &eve).unwrap();
     for addr in [
         hub.addr(),
         hub.port("http"),
@@ -86,7 +86,7 @@ fn unauthenticated_connections_are_evicted_on_every_port() {
         hub.port("nats"),
     ] {
         let mut total = || {
-            member.call("stats").json()["clients_total"]
+            logged_in.call("stats").json()["clients_total"]
                 .as_u64()
                 .unwrap()
         };
@@ -102,10 +102,10 @@ fn unauthenticated_connections_are_evicted_on_every_port() {
 #[test]
 fn ping_does_not_extend_login_timeout() {
     let (hub, [eve, _]) = hub_with_accounts(&["--idle-timeout", "2s"]);
-    let (mut member, mut anonymous) = (login(&hub, &eve).unwrap(), hub.client(Encoding::Json));
+    let (mut logged_in, mut anonymous) = (login(&hub, &eve).unwrap(), hub.client(Encoding::Json));
     anonymous.call("ping").ok();
     anonymous.expect_close("timeout");
-    member.call("ping").ok();
+    logged_in.call("ping").ok();
 }
 
 #[test]
@@ -183,7 +183,7 @@ fn only_trusted_proxies_set_client_address() {
 }
 
 #[test]
-fn filter_quota_is_half_of_limit() {
+fn account_may_use_half_of_stream_filter_limit() {
     let (hub, [eve, bob]) = hub_with_accounts(&[]);
     let open = |token: &str, n: usize| get(&hub, &format!("/ops/json?title={n}"), &bearer(token));
     let connections: Vec<_> = (0..500).map_while(|n| open(&eve, n)).collect();
@@ -192,7 +192,7 @@ fn filter_quota_is_half_of_limit() {
 }
 
 #[test]
-fn channel_quota_is_half_of_limit() {
+fn account_may_use_half_of_channel_limit() {
     for command in ["subscribe", "create"] {
         let (hub, [eve, bob]) = hub_with_accounts(&["--max-channels", "40"]);
         let mut clients = [(); 2].map(|()| login(&hub, &eve).unwrap());
@@ -373,7 +373,7 @@ fn worker_time_is_shared_by_account_not_by_connection() {
 }
 
 #[test]
-fn per_channel_group_quota_is_half_of_limit() {
+fn account_may_use_half_of_groups_per_channel() {
     let (hub, [eve, bob]) = hub_with_accounts(&[]);
     let mut eve = Connect {
         token: &eve,

@@ -13,13 +13,13 @@ on_every_store!(
     corrupt_row_prevents_startup,
     emptied_access_tables_prevent_startup,
     disabling_database_does_not_bypass_accounts,
-    tombstones_do_not_displace_rules,
+    many_deleted_records_do_not_hide_rules,
     orphaned_rule_still_denies_anonymous_access,
 );
 
 /// Creates a hub that denies anonymous access, stops it, and returns an admin's token.
-fn create_restricted_hub(disk: &Storage) -> String {
-    let mut hub = disk.hub().start();
+fn create_restricted_hub(storage: &Storage) -> String {
+    let mut hub = storage.hub().start();
     let mut operator = hub.operator();
     for line in [
         "account add ann role=admin",
@@ -47,11 +47,11 @@ fn assert_requires_login(hub: &Hub, token: &str) {
 
 /// Asserts that startup fails with `hint`, and fails again when retried, as by a service manager.
 #[track_caller]
-fn assert_startup_fails(server: impl Fn() -> Builder, hint: &str) {
+fn assert_startup_fails(server: impl Fn() -> Builder, expected: &str) {
     for _ in 0..2 {
         let log = server().try_start().err().expect("startup should fail");
         assert!(
-            log.starts_with("exit status: 1") && log.contains(hint),
+            log.starts_with("exit status: 1") && log.contains(expected),
             "{log}"
         );
     }
@@ -67,9 +67,9 @@ fn remove_sqlite_files(directory: &Path) {
 
 #[test]
 fn corrupt_or_missing_file_prevents_startup_until_resolved() {
-    let disk = Backend::Sqlite.storage().unwrap();
-    let token = create_restricted_hub(&disk);
-    let file = disk.path().join("hubbub.db");
+    let storage = Backend::Sqlite.storage().unwrap();
+    let token = create_restricted_hub(&storage);
+    let file = storage.path().join("hubbub.db");
     let backup = fs::read(&file).unwrap();
     let mut bad_page = backup.clone();
     let page = backup
@@ -87,22 +87,23 @@ fn corrupt_or_missing_file_prevents_startup_until_resolved() {
         b"",
     ] {
         fs::write(&file, content).unwrap();
-        assert_startup_fails(|| disk.hub(), "restore a backup");
+        assert_startup_fails(|| storage.hub(), "restore a backup");
         assert!(
             fs::read(&file).unwrap() == content,
             "the corrupt file was modified"
         );
     }
-    remove_sqlite_files(disk.path());
-    assert_startup_fails(|| disk.hub(), "missing");
+    remove_sqlite_files(storage.path());
+    assert_startup_fails(|| storage.hub(), "missing");
 
     fs::write(&file, backup).unwrap();
-    assert_requires_login(&disk.hub().start(), &token);
+    assert_requires_login(&storage.hub().start(), &token);
 
-    remove_sqlite_files(disk.path());
-    assert_startup_fails(|| disk.hub(), "missing");
-    fs::remove_file(disk.path().join("store")).unwrap();
-    disk.hub()
+    remove_sqlite_files(storage.path());
+    assert_startup_fails(|| storage.hub(), "missing");
+    fs::remove_file(storage.path().join("store")).unwrap();
+    storage
+        .hub()
         .start()
         .client(Encoding::Json)
         .call("subscribe ops")
@@ -111,23 +112,23 @@ fn corrupt_or_missing_file_prevents_startup_until_resolved() {
 
 #[test]
 fn accounts_and_revocations_survive_wal_loss() {
-    let disk = Backend::Sqlite.storage().unwrap();
-    let hub = disk.hub().start();
+    let storage = Backend::Sqlite.storage().unwrap();
+    let hub = storage.hub().start();
     let mut operator = with_admin(&hub);
     let [valid, revoked] = [(); 2].map(|()| token(&mut operator, "ann"));
     operator.call(&format!("token delete {revoked}")).ok();
     hub.kill();
-    fs::remove_file(disk.path().join("hubbub.db-wal")).unwrap();
+    fs::remove_file(storage.path().join("hubbub.db-wal")).unwrap();
 
-    let hub = disk.hub().start();
+    let hub = storage.hub().start();
     assert_requires_login(&hub, &valid);
     assert!(try_login(&hub, &revoked).is_none());
 }
 
 #[test]
 fn logout_survives_wal_loss() {
-    let disk = Backend::Sqlite.storage().unwrap();
-    let hub = disk.hub().start();
+    let storage = Backend::Sqlite.storage().unwrap();
+    let hub = storage.hub().start();
     let mut operator = with_admin(&hub);
     operator
         .call(&format!("account change ann {PASSWORD}"))
@@ -142,13 +143,13 @@ fn logout_survives_wal_loss() {
     // trigger a checkpoint.
     token(&mut operator, "ann");
     hub.kill();
-    fs::remove_file(disk.path().join("hubbub.db-wal")).unwrap();
+    fs::remove_file(storage.path().join("hubbub.db-wal")).unwrap();
 
-    assert!(try_login(&disk.hub().start(), &session).is_none());
+    assert!(try_login(&storage.hub().start(), &session).is_none());
 }
 
 #[test]
-fn rows_lost_in_salvage_fail_check_and_startup() {
+fn missing_rows_fail_check_and_startup_until_repaired() {
     for (loss, remedy) in [
         (
             "DELETE FROM channel",
@@ -159,56 +160,56 @@ fn rows_lost_in_salvage_fail_check_and_startup() {
             "INSERT INTO hub (origin) VALUES ('hub-repaired')",
         ),
     ] {
-        let disk = Backend::Sqlite.storage().unwrap();
-        let token = create_restricted_hub(&disk);
-        disk.sql(loss);
+        let storage = Backend::Sqlite.storage().unwrap();
+        let token = create_restricted_hub(&storage);
+        storage.sql(loss);
         let mut check = std::process::Command::new(hubbub_tests::process::binaries::hubbubd());
         check
             .args(["check", "--database", "--data-dir"])
-            .arg(disk.path());
+            .arg(storage.path());
         let report = hubbub_tests::Program::start(check).finish();
         assert!(
             report.code == Some(1) && report.stdout.contains(remedy),
             "{report:?}"
         );
 
-        assert_startup_fails(|| disk.hub(), remedy);
-        disk.sql(remedy);
-        assert_requires_login(&disk.hub().start(), &token);
+        assert_startup_fails(|| storage.hub(), remedy);
+        storage.sql(remedy);
+        assert_requires_login(&storage.hub().start(), &token);
     }
 }
 
 #[test]
 fn data_directory_without_marker_is_protected() {
-    let disk = Backend::Sqlite.storage().unwrap();
-    create_restricted_hub(&disk);
-    fs::remove_file(disk.path().join("store")).unwrap();
-    assert_startup_fails(|| disk.hub().args(["--store=memory"]), "has accounts");
-    fs::remove_file(disk.path().join("hubbub.db")).unwrap();
-    assert_startup_fails(|| disk.hub(), "missing");
+    let storage = Backend::Sqlite.storage().unwrap();
+    create_restricted_hub(&storage);
+    fs::remove_file(storage.path().join("store")).unwrap();
+    assert_startup_fails(|| storage.hub().args(["--store=memory"]), "has accounts");
+    fs::remove_file(storage.path().join("hubbub.db")).unwrap();
+    assert_startup_fails(|| storage.hub(), "missing");
 }
 
 #[test]
 fn omitted_or_emptied_postgres_prevents_startup() {
-    let Some(disk) = Backend::Postgres.storage() else {
+    let Some(storage) = Backend::Postgres.storage() else {
         return;
     };
-    let token = create_restricted_hub(&disk);
+    let token = create_restricted_hub(&storage);
     assert_startup_fails(
-        || hub::builder().data_dir(disk.path()),
+        || hub::builder().data_dir(storage.path()),
         "start it with --store",
     );
 
-    disk.sql("ALTER SCHEMA hubbub RENAME TO backup");
-    assert_startup_fails(|| disk.hub(), "pg_dump");
-    disk.sql("ALTER SCHEMA backup RENAME TO hubbub");
-    assert_requires_login(&disk.hub().start(), &token);
+    storage.sql("ALTER SCHEMA hubbub RENAME TO backup");
+    assert_startup_fails(|| storage.hub(), "pg_dump");
+    storage.sql("ALTER SCHEMA backup RENAME TO hubbub");
+    assert_requires_login(&storage.hub().start(), &token);
 
-    let empty = disk.new_like();
-    fs::remove_file(disk.path().join("store")).unwrap();
+    let empty = storage.new_with_same_backend();
+    fs::remove_file(storage.path().join("store")).unwrap();
     empty
         .hub()
-        .data_dir(disk.path())
+        .data_dir(storage.path())
         .start()
         .client(Encoding::Json)
         .call("subscribe ops")
@@ -220,17 +221,17 @@ fn switching_to_postgres_requires_migration() {
     let Some(postgres) = Backend::Postgres.storage() else {
         return;
     };
-    let disk = Backend::Sqlite.storage().unwrap();
-    let token = create_restricted_hub(&disk);
+    let storage = Backend::Sqlite.storage().unwrap();
+    let token = create_restricted_hub(&storage);
     assert_startup_fails(
-        || postgres.hub().data_dir(disk.path()),
+        || postgres.hub().data_dir(storage.path()),
         "hubbubd migrate --to",
     );
-    assert_requires_login(&disk.hub().start(), &token);
+    assert_requires_login(&storage.hub().start(), &token);
 }
 
-fn invalid_access_record_prevents_startup(disk: &Storage) {
-    let token = create_restricted_hub(disk);
+fn invalid_access_record_prevents_startup(storage: &Storage) {
+    let token = create_restricted_hub(storage);
     for (key, entry) in [
         ("rule/everyone/hr", r#"{"Rule":"nome"}"#),
         ("rule/everyone/hr", r#""Used""#),
@@ -241,47 +242,48 @@ fn invalid_access_record_prevents_startup(disk: &Storage) {
         ),
         ("rume/everyone/hr", r#"{"Rule":"none"}"#),
     ] {
-        disk.sql(&format!(
+        storage.sql(&format!(
             "INSERT INTO access VALUES ('{key}', 1, '{entry}')"
         ));
-        assert_startup_fails(|| disk.hub(), key);
-        disk.sql(&format!("DELETE FROM access WHERE key = '{key}'"));
+        assert_startup_fails(|| storage.hub(), key);
+        storage.sql(&format!("DELETE FROM access WHERE key = '{key}'"));
     }
-    assert_requires_login(&disk.hub().start(), &token);
+    assert_requires_login(&storage.hub().start(), &token);
 }
 
-fn corrupt_row_prevents_startup(disk: &Storage) {
-    let token = create_restricted_hub(disk);
+fn corrupt_row_prevents_startup(storage: &Storage) {
+    let token = create_restricted_hub(storage);
     for (table, column, bad, good) in [
         ("acl_rule", "access", "'nome'", "'none'"),
         ("acl_rule", "subject", "'h..r'", "'>'"),
         ("account", "role", "'admim'", "'admin'"),
         ("token", "can", "'[\"raed=x\"]'", "NULL"),
     ] {
-        disk.sql(&format!("UPDATE {table} SET {column} = {bad}"));
-        assert_startup_fails(|| disk.hub(), &format!("in table {table} is corrupt"));
-        disk.sql(&format!("UPDATE {table} SET {column} = {good}"));
+        storage.sql(&format!("UPDATE {table} SET {column} = {bad}"));
+        assert_startup_fails(|| storage.hub(), &format!("in table {table} is corrupt"));
+        storage.sql(&format!("UPDATE {table} SET {column} = {good}"));
     }
-    assert_requires_login(&disk.hub().start(), &token);
+    assert_requires_login(&storage.hub().start(), &token);
 }
 
-fn emptied_access_tables_prevent_startup(disk: &Storage) {
-    create_restricted_hub(disk);
+fn emptied_access_tables_prevent_startup(storage: &Storage) {
+    create_restricted_hub(storage);
     for table in ["token", "acl_rule", "account", "account_name"] {
-        disk.sql(&format!("DELETE FROM {table}"));
+        storage.sql(&format!("DELETE FROM {table}"));
     }
-    assert_startup_fails(|| disk.hub(), "had accounts, but they are missing");
-    disk.sql("DELETE FROM acl_state");
-    assert_startup_fails(|| disk.hub(), "lost its accounts");
+    assert_startup_fails(|| storage.hub(), "had accounts, but they are missing");
+    storage.sql("DELETE FROM acl_state");
+    assert_startup_fails(|| storage.hub(), "lost its accounts");
 }
 
-fn orphaned_rule_still_denies_anonymous_access(disk: &Storage) {
-    create_restricted_hub(disk);
-    disk.sql("DELETE FROM account");
-    disk.sql("DELETE FROM account_name");
-    disk.sql("UPDATE acl_rule SET who = 'ann', subject = 'hr'");
+fn orphaned_rule_still_denies_anonymous_access(storage: &Storage) {
+    create_restricted_hub(storage);
+    storage.sql("DELETE FROM account");
+    storage.sql("DELETE FROM account_name");
+    storage.sql("UPDATE acl_rule SET who = 'ann', subject = 'hr'");
     assert_eq!(
-        disk.hub()
+        storage
+            .hub()
             .start()
             .client(Encoding::Json)
             .call("subscribe ops")
@@ -290,39 +292,39 @@ fn orphaned_rule_still_denies_anonymous_access(disk: &Storage) {
     );
 }
 
-fn disabling_database_does_not_bypass_accounts(disk: &Storage) {
-    let token = create_restricted_hub(disk);
+fn disabling_database_does_not_bypass_accounts(storage: &Storage) {
+    let token = create_restricted_hub(storage);
     assert_startup_fails(
         || {
             hub::builder()
-                .data_dir(disk.path())
+                .data_dir(storage.path())
                 .args(["--store=memory"])
         },
         "accounts",
     );
-    assert_requires_login(&disk.hub().start(), &token);
+    assert_requires_login(&storage.hub().start(), &token);
 }
 
-fn tombstones_do_not_displace_rules(disk: &Storage) {
-    let token = create_restricted_hub(disk);
-    disk.sql(
+fn many_deleted_records_do_not_hide_rules(storage: &Storage) {
+    let token = create_restricted_hub(storage);
+    storage.sql(
         "WITH RECURSIVE numbers(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM numbers WHERE n < 100000)
          INSERT INTO access SELECT 'ban/user' || n, 1, NULL FROM numbers",
     );
-    assert_requires_login(&disk.hub().start(), &token);
+    assert_requires_login(&storage.hub().start(), &token);
 }
 
 #[test]
 fn data_files_are_private_in_existing_directory() {
-    let disk = Backend::Sqlite.storage().unwrap();
+    let storage = Backend::Sqlite.storage().unwrap();
     let make_public = |name: &str| {
-        fs::set_permissions(disk.path().join(name), Permissions::from_mode(0o755)).unwrap()
+        fs::set_permissions(storage.path().join(name), Permissions::from_mode(0o755)).unwrap()
     };
     make_public(".");
 
     // The first start creates the files; the second finds them world-readable.
     for _ in 0..2 {
-        let server = disk
+        let server = storage
             .hub()
             .wrapper(["sh", "-c", "umask 0; exec \"$@\"", "sh"]);
         let hub = server.args(["--tls", "self-signed"]).start();
@@ -338,7 +340,7 @@ fn data_files_are_private_in_existing_directory() {
             "operator.token",
         ] {
             assert_eq!(
-                fs::metadata(disk.path().join(name))
+                fs::metadata(storage.path().join(name))
                     .unwrap()
                     .permissions()
                     .mode()
@@ -352,10 +354,10 @@ fn data_files_are_private_in_existing_directory() {
 }
 
 #[test]
-fn new_local_server_loads_accounts_before_linking() {
-    let disk = Backend::Sqlite.storage().unwrap();
-    let token = create_restricted_hub(&disk);
-    let alpha = disk.hub().start();
+fn new_local_server_loads_accounts_while_peer_is_paused() {
+    let storage = Backend::Sqlite.storage().unwrap();
+    let token = create_restricted_hub(&storage);
+    let alpha = storage.hub().start();
     alpha.pause();
 
     assert_requires_login(

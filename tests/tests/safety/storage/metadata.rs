@@ -21,8 +21,8 @@ fn stop(mut hub: Hub) {
     assert!(hub.wait_exit().success());
 }
 
-fn change_applies_on_every_server_before_reply(disk: &Storage) {
-    let store = disk.store_args();
+fn change_applies_on_every_server_before_reply(storage: &Storage) {
+    let store = storage.store_args();
     let cluster = Cluster::with(2, move |_, builder| builder.args(store.clone()));
     cluster.wait_joined();
     let [mut admin, mut publisher] = [0, 1].map(|index| cluster.hub(index).operator());
@@ -50,14 +50,14 @@ fn change_applies_on_every_server_before_reply(disk: &Storage) {
     assert_eq!(history(&mut admin, "ops"), ["new"]);
 }
 
-fn unflushed_messages_do_not_survive_channel_recreation(disk: &Storage) {
-    let hub = disk.hub().start();
+fn unflushed_messages_do_not_survive_channel_recreation(storage: &Storage) {
+    let hub = storage.hub().start();
     let mut client = hub.operator();
     client.call("create ops first").ok();
 
     // Simulate a peer that recreates the channel without an invalidation hint. Its lock prevents
     // the message from being flushed first.
-    let mut database = disk.open("beta");
+    let mut database = storage.open("beta");
     let intents = [WriteIntent {
         channel: "ops".to_owned(),
         keys: Vec::new(),
@@ -86,13 +86,13 @@ fn unflushed_messages_do_not_survive_channel_recreation(disk: &Storage) {
     drop(client);
     stop(hub);
     assert_eq!(
-        disk.sql("SELECT message FROM history WHERE channel = 'ops'"),
+        storage.sql("SELECT message FROM history WHERE channel = 'ops'"),
         ["new"]
     );
 }
 
-fn account_ownership_and_quota_survive_restart(disk: &Storage) {
-    let start = || disk.hub().args(["--max-channels", "20"]).start();
+fn account_ownership_and_quota_survive_restart(storage: &Storage) {
+    let start = || storage.hub().args(["--max-channels", "20"]).start();
     let hub = start();
     let bob = account(&mut with_admin(&hub), "bob", "read-write=>");
     for n in 0..10 {
@@ -111,13 +111,13 @@ fn account_ownership_and_quota_survive_restart(disk: &Storage) {
     operator
         .call_json(json!({"op": "account", "action": "delete", "name": "bob"}))
         .ok();
-    let mut namesake = login(&hub, &account(&mut operator, "bob", "read-write=>"));
-    assert_eq!(namesake.call("delete more").code(), "not-allowed");
+    let mut new_bob = login(&hub, &account(&mut operator, "bob", "read-write=>"));
+    assert_eq!(new_bob.call("delete more").code(), "not-allowed");
     operator.call("delete more").ok();
 }
 
-fn admins_are_notified_of_orphaned_channels(disk: &Storage) {
-    let hub = disk.hub().start();
+fn admins_are_notified_of_orphaned_channels(storage: &Storage) {
+    let hub = storage.hub().start();
     let mut operator = with_admin(&hub);
     operator.call("account add zoe role=admin").ok();
     let [bob, _] = ["bob", "eve"].map(|name| account(&mut operator, name, "read-write=>"));
@@ -141,12 +141,12 @@ fn admins_are_notified_of_orphaned_channels(disk: &Storage) {
     }
 }
 
-fn stored_messages_of_uncached_channel_are_protected(disk: &Storage) {
-    let hub = disk.hub().args(["--history-age=100y"]).start();
+fn stored_messages_of_uncached_channel_are_protected(storage: &Storage) {
+    let hub = storage.hub().args(["--history-age=100y"]).start();
     let mut operator = with_admin(&hub);
     let mut eve = login(&hub, &account(&mut operator, "eve", "read-write=>"));
 
-    let mut database = disk.open("beta");
+    let mut database = storage.open("beta");
     let mut transaction = database.begin(Durability::Sync, &[]).unwrap();
     let record = hubbub_store::Record {
         hlc: 1 << 53,
@@ -165,20 +165,20 @@ fn stored_messages_of_uncached_channel_are_protected(disk: &Storage) {
     assert_eq!(eve.call("delete audit").code(), "not-allowed");
     operator.call("delete unseen").ok();
     assert_eq!(
-        disk.sql("SELECT channel FROM history WHERE origin = 'beta-1'"),
+        storage.sql("SELECT channel FROM history WHERE origin = 'beta-1'"),
         ["audit"]
     );
 }
 
 #[test]
 fn uncommitted_change_has_no_effect() {
-    let disk = Backend::Sqlite.storage().unwrap();
-    let hub = disk.hub().start();
+    let storage = Backend::Sqlite.storage().unwrap();
+    let hub = storage.hub().start();
     let mut client = hub.operator();
     client.call("create ops first").ok();
     client.call("publish ops evidence").ok();
 
-    disk.sql(
+    storage.sql(
         "CREATE TRIGGER outage BEFORE UPDATE OF version ON channel BEGIN SELECT raise(ABORT, \
          'injected'); END",
     );

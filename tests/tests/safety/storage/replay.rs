@@ -13,7 +13,7 @@ use std::sync::mpsc::{TryRecvError, channel};
 const ROUNDS: usize = 40;
 
 /// Runs `test` while several clients publish to the durable channel `k.a`.
-fn under_load(threads: &str, test: impl FnOnce(&Hub)) {
+fn with_concurrent_publishers(threads: &str, test: impl FnOnce(&Hub)) {
     let hub = Hub::with(["--keep", "k.>=1d", "--threads", threads]);
     hub.operator().call("publish k.a first").ok();
     std::thread::scope(|scope| {
@@ -50,7 +50,7 @@ fn assert_contiguous(mut seqs: Vec<u64>) {
 
 #[test]
 fn replayed_messages_include_matching_pattern() {
-    under_load("1", |hub| {
+    with_concurrent_publishers("1", |hub| {
         for _ in 0..ROUNDS {
             let mut client = hub.client(Encoding::Json);
             client
@@ -65,7 +65,7 @@ fn replayed_messages_include_matching_pattern() {
 
 #[test]
 fn overlapping_replay_and_live_subscription_are_both_complete() {
-    under_load("1", |hub| {
+    with_concurrent_publishers("1", |hub| {
         for [live, replayed] in [["k.a", "k.>"], ["k.>", "k.a"], ["k.*", "k.>"]].repeat(ROUNDS / 2)
         {
             let mut socket = hub.socket();
@@ -99,7 +99,7 @@ fn overlapping_replay_and_live_subscription_are_both_complete() {
 
 #[test]
 fn http_stream_filter_applies_during_switch_to_live() {
-    under_load("1", |hub| {
+    with_concurrent_publishers("1", |hub| {
         for _ in 0..ROUNDS {
             let path = format!("/k.a/json?poll=1&priority=5&since={}", latest(hub).0);
             let body = hub.stream(&path, &[]).read_lines_to_end().concat();
@@ -110,7 +110,7 @@ fn http_stream_filter_applies_during_switch_to_live() {
 
 #[test]
 fn resumed_pattern_prints_every_durable_message() {
-    under_load("1", |hub| {
+    with_concurrent_publishers("1", |hub| {
         let state = tempfile::tempdir().unwrap();
         let mut printed = 0;
         for _ in 0..ROUNDS / 4 {
@@ -134,7 +134,7 @@ fn resumed_pattern_prints_every_durable_message() {
 /// as a duplicate.
 #[test]
 fn ids_ascend_with_sequence_numbers_on_several_threads() {
-    under_load("3", |hub| {
+    with_concurrent_publishers("3", |hub| {
         let mut client = hub.client(Encoding::Json);
         client.call_json(json!({"op": "hello", "ids": true})).ok();
         client.call("subscribe k.a").ok();
@@ -194,9 +194,9 @@ fn replay_from_memory_may_exceed_outbox_limit() {
 
 hubbub_tests::on_every_store!(replay_from_database_may_exceed_outbox_limit);
 
-fn replay_from_database_may_exceed_outbox_limit(disk: &Storage) {
+fn replay_from_database_may_exceed_outbox_limit(storage: &Storage) {
     assert_replays_all(
-        &[disk
+        &[storage
             .hub()
             .args(["--max-queue", "128KiB", "--keep", "k.>=1d"])
             .start()],

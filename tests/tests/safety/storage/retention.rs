@@ -5,45 +5,46 @@ use hubbub_tests::environment::storage::Backend;
 use hubbub_tests::{Client, Cluster, Hub, Storage, cluster, hub, on_every_store, wait};
 
 on_every_store!(
-    restart_without_keep_preserves_durable_channel,
+    restart_without_keep_option_preserves_durable_channel,
     retention_is_committed_with_first_message,
     broader_rule_does_not_shorten_stored_retention,
     explicit_change_replaces_stored_retention,
     omitted_history_limit_keeps_stored_value,
     channel_beyond_channel_limit_stays_durable,
-    omitted_rule_is_adopted_when_channels_exceed_cache,
+    stored_keep_rule_applies_when_channels_exceed_cache,
     dead_letters_survive_sigkill,
     dead_letter_retention_is_configurable,
 );
 
 /// Starts a hub, runs `commands` as the operator, and shuts down, which flushes and trims every
 /// modified channel.
-fn run_and_stop(disk: &Storage, options: &[&str], commands: &[&str]) {
-    let mut hub = disk.hub().args(options.iter().copied()).start();
+fn run_and_stop(storage: &Storage, options: &[&str], commands: &[&str]) {
+    let mut hub = storage.hub().args(options.iter().copied()).start();
     pipeline(&mut hub.operator(), commands);
     hub.terminate();
     assert!(hub.wait_exit().success());
 }
 
-fn stored_messages(disk: &Storage, channel: &str) -> usize {
-    disk.sql(&format!(
-        "SELECT seq FROM history WHERE channel = '{channel}'"
-    ))
-    .len()
+fn stored_messages(storage: &Storage, channel: &str) -> usize {
+    storage
+        .sql(&format!(
+            "SELECT seq FROM history WHERE channel = '{channel}'"
+        ))
+        .len()
 }
 
 /// Returns each durable channel with its retention in hours.
-fn durable_channels(disk: &Storage) -> Vec<String> {
-    disk.sql("SELECT name, keep_ms / 3600000 FROM channel WHERE kept ORDER BY name")
+fn durable_channels(storage: &Storage) -> Vec<String> {
+    storage.sql("SELECT name, keep_ms / 3600000 FROM channel WHERE kept ORDER BY name")
 }
 
-fn restart_without_keep_preserves_durable_channel(disk: &Storage) {
-    run_and_stop(disk, &["--keep", "audit=9h"], &["publish audit x"; 300]);
+fn restart_without_keep_option_preserves_durable_channel(storage: &Storage) {
+    run_and_stop(storage, &["--keep", "audit=9h"], &["publish audit x"; 300]);
     for command in ["ping", "create audit", "topic audit logins", "ping"] {
-        run_and_stop(disk, &[], &[command, "publish audit y"]);
+        run_and_stop(storage, &[], &[command, "publish audit y"]);
     }
-    assert_eq!(durable_channels(disk), ["audit|9"]);
-    let hub = disk.hub().start();
+    assert_eq!(durable_channels(storage), ["audit|9"]);
+    let hub = storage.hub().start();
     assert_eq!(
         hub.operator().call("history audit").json()["messages"]
             .as_array()
@@ -53,8 +54,8 @@ fn restart_without_keep_preserves_durable_channel(disk: &Storage) {
     );
 }
 
-fn retention_is_committed_with_first_message(disk: &Storage) {
-    let hub = disk.hub().args(["--keep", "audit.>=9h"]).start();
+fn retention_is_committed_with_first_message(storage: &Storage) {
+    let hub = storage.hub().args(["--keep", "audit.>=9h"]).start();
     let channels = ["audit.a", "audit.b", "audit.c"];
     pipeline(
         &mut hub.operator(),
@@ -62,31 +63,31 @@ fn retention_is_committed_with_first_message(disk: &Storage) {
     );
     hub.kill();
     assert_eq!(
-        durable_channels(disk),
+        durable_channels(storage),
         channels.map(|channel| format!("{channel}|9"))
     );
 }
 
-fn broader_rule_does_not_shorten_stored_retention(disk: &Storage) {
+fn broader_rule_does_not_shorten_stored_retention(storage: &Storage) {
     run_and_stop(
-        disk,
+        storage,
         &["--keep", "a=9h,>=1h"],
         &["publish a x", "create b keep=8h", "publish c x"],
     );
-    run_and_stop(disk, &["--keep", ">=1h"], &[]);
-    assert_eq!(durable_channels(disk), ["a|9", "b|8", "c|1"]);
+    run_and_stop(storage, &["--keep", ">=1h"], &[]);
+    assert_eq!(durable_channels(storage), ["a|9", "b|8", "c|1"]);
 }
 
-fn explicit_change_replaces_stored_retention(disk: &Storage) {
+fn explicit_change_replaces_stored_retention(storage: &Storage) {
     run_and_stop(
-        disk,
+        storage,
         &["--keep", ">=9h"],
         &["publish a x", "publish b x", "publish c x"],
     );
-    run_and_stop(disk, &["--keep", "a=2h,>=5h"], &[]);
-    assert_eq!(durable_channels(disk), ["a|2", "b|5", "c|5"]);
+    run_and_stop(storage, &["--keep", "a=2h,>=5h"], &[]);
+    assert_eq!(durable_channels(storage), ["a|2", "b|5", "c|5"]);
     run_and_stop(
-        disk,
+        storage,
         &[],
         &[
             "create a keep=1h",
@@ -95,10 +96,10 @@ fn explicit_change_replaces_stored_retention(disk: &Storage) {
             "publish c y",
         ],
     );
-    assert_eq!(durable_channels(disk), ["a|1"]);
+    assert_eq!(durable_channels(storage), ["a|1"]);
 }
 
-fn omitted_history_limit_keeps_stored_value(disk: &Storage) {
+fn omitted_history_limit_keeps_stored_value(storage: &Storage) {
     let publish = format!("publish ops {}", "x".repeat(20_000));
     let limits = [
         "--history-messages=20000",
@@ -106,51 +107,55 @@ fn omitted_history_limit_keeps_stored_value(disk: &Storage) {
         "--history-age=90d",
         "--history-disk-bytes=2GiB",
     ];
-    run_and_stop(disk, &limits, &[publish.as_str(); 300]);
-    disk.sql(&format!(
+    run_and_stop(storage, &limits, &[publish.as_str(); 300]);
+    storage.sql(&format!(
         "UPDATE message SET at_ms = at_ms - {}",
         60 * 86_400_000_u64
     ));
-    disk.sql("UPDATE channel SET oldest_ms = 0");
-    run_and_stop(disk, &[], &["publish ops y"]);
-    assert_eq!(stored_messages(disk, "ops"), 301);
+    storage.sql("UPDATE channel SET oldest_ms = 0");
+    run_and_stop(storage, &[], &["publish ops y"]);
+    assert_eq!(stored_messages(storage, "ops"), 301);
 
-    let limits = disk.hub().start().operator().call("hello").json()["limits"].clone();
+    let limits = storage.hub().start().operator().call("hello").json()["limits"].clone();
     assert_eq!(
         (&limits["history_messages"], &limits["history_disk_bytes"]),
         (&20_000.into(), &(2_u64 << 30).into())
     );
-    run_and_stop(disk, &["--history-messages", "10"], &["publish ops y"]);
-    assert_eq!(stored_messages(disk, "ops"), 10);
+    run_and_stop(storage, &["--history-messages", "10"], &["publish ops y"]);
+    assert_eq!(stored_messages(storage, "ops"), 10);
 }
 
-fn channel_beyond_channel_limit_stays_durable(disk: &Storage) {
-    run_and_stop(disk, &[], &["publish a x", "publish b x"]);
+fn channel_beyond_channel_limit_stays_durable(storage: &Storage) {
+    run_and_stop(storage, &[], &["publish a x", "publish b x"]);
     run_and_stop(
-        disk,
+        storage,
         &[],
         &["create z keep=9h", "publish z 1", "publish z 2"],
     );
     run_and_stop(
-        disk,
+        storage,
         &["--max-channels", "2", "--history-messages", "1"],
         &["publish z 3"],
     );
-    assert_eq!(stored_messages(disk, "z"), 3);
+    assert_eq!(stored_messages(storage, "z"), 3);
 }
 
-fn omitted_rule_is_adopted_when_channels_exceed_cache(disk: &Storage) {
+fn stored_keep_rule_applies_when_channels_exceed_cache(storage: &Storage) {
     let publishes: Vec<_> = (0..30).map(|n| format!("publish audit.{n} x")).collect();
     run_and_stop(
-        disk,
+        storage,
         &["--keep", "audit.>=9h"],
         &publishes.iter().map(String::as_str).collect::<Vec<_>>(),
     );
-    run_and_stop(disk, &["--max-channels", "100"], &["publish audit.plain x"]);
-    assert_eq!(durable_channels(disk).len(), 30);
+    run_and_stop(
+        storage,
+        &["--max-channels", "100"],
+        &["publish audit.plain x"],
+    );
+    assert_eq!(durable_channels(storage).len(), 30);
 
     run_and_stop(
-        disk,
+        storage,
         &["--max-channels", "20"],
         &[
             "publish audit.29 y",
@@ -159,10 +164,10 @@ fn omitted_rule_is_adopted_when_channels_exceed_cache(disk: &Storage) {
         ],
     );
     assert_eq!(
-        disk.sql("SELECT count(*) FROM message WHERE server = 0"),
+        storage.sql("SELECT count(*) FROM message WHERE server = 0"),
         ["32"]
     );
-    assert_eq!(durable_channels(disk)[30..], ["audit.new|9"]);
+    assert_eq!(durable_channels(storage)[30..], ["audit.new|9"]);
 }
 
 /// Publishes `count` jobs to a non-durable channel and nacks each one. Returns a client subscribed
@@ -181,15 +186,15 @@ fn fail_jobs(hub: &Hub, count: usize) -> Client {
     subscriber
 }
 
-fn dead_letters_survive_sigkill(disk: &Storage) {
-    let hub = disk.hub().start();
+fn dead_letters_survive_sigkill(storage: &Storage) {
+    let hub = storage.hub().start();
     let mut subscriber = fail_jobs(&hub, 500);
     for _ in 0..500 {
         assert_eq!(subscriber.event().get("data"), "x");
     }
     hub.kill();
 
-    let hub = disk.hub().start();
+    let hub = storage.hub().start();
     assert_eq!(
         hub.operator().call("history $dead.w").json()["messages"]
             .as_array()
@@ -199,40 +204,40 @@ fn dead_letters_survive_sigkill(disk: &Storage) {
     );
 }
 
-fn dead_letter_retention_is_configurable(disk: &Storage) {
-    let mut hub = disk.hub().start();
+fn dead_letter_retention_is_configurable(storage: &Storage) {
+    let mut hub = storage.hub().start();
     fail_jobs(&hub, 1);
     hub.terminate();
     assert!(hub.wait_exit().success());
     assert_eq!(
-        disk.sql("SELECT count(*) FROM job WHERE channel IS NOT NULL"),
+        storage.sql("SELECT count(*) FROM job WHERE channel IS NOT NULL"),
         ["0"]
     );
-    assert_eq!(durable_channels(disk), ["$dead.w|720"]);
+    assert_eq!(durable_channels(storage), ["$dead.w|720"]);
 
     for hours in [1, 9_000] {
-        run_and_stop(disk, &["--keep", &format!("$dead.>={hours}h")], &[]);
-        run_and_stop(disk, &[], &[]);
-        assert_eq!(durable_channels(disk), [format!("$dead.w|{hours}")]);
+        run_and_stop(storage, &["--keep", &format!("$dead.>={hours}h")], &[]);
+        run_and_stop(storage, &[], &[]);
+        assert_eq!(durable_channels(storage), [format!("$dead.w|{hours}")]);
     }
 }
 
 #[test]
 fn dead_letter_is_retried_until_committed() {
-    let disk = Backend::Sqlite.storage().unwrap();
-    run_and_stop(&disk, &[], &[]);
-    disk.sql(
+    let storage = Backend::Sqlite.storage().unwrap();
+    run_and_stop(&storage, &[], &[]);
+    storage.sql(
         "CREATE TRIGGER outage BEFORE INSERT ON message WHEN new.headers LIKE '%attempts%'
          BEGIN SELECT raise(ABORT, 'injected failure'); END",
     );
-    let hub = disk.hub().start();
+    let hub = storage.hub().start();
     let mut subscriber = fail_jobs(&hub, 1);
     hub.wait_for_log("injected failure");
     subscriber.assert_no_events();
 
-    disk.sql("DROP TRIGGER outage");
+    storage.sql("DROP TRIGGER outage");
     assert_eq!(subscriber.event().get("data"), "x");
-    assert_eq!(stored_messages(&disk, "$dead.w"), 1);
+    assert_eq!(stored_messages(&storage, "$dead.w"), 1);
 }
 
 #[test]
@@ -243,34 +248,35 @@ fn dead_letters_are_delivered_without_database() {
 
 #[test]
 fn omitted_attachment_budget_keeps_stored_value() {
-    let disk = Backend::Sqlite.storage().unwrap();
-    run_and_stop(&disk, &["--files", "100GiB"], &[]);
+    let storage = Backend::Sqlite.storage().unwrap();
+    run_and_stop(&storage, &["--files", "100GiB"], &[]);
     // An attachment above the default budget.
-    disk.sql(
+    storage.sql(
         "INSERT INTO attachment (name, state, owner, created_ms, size, charged)
         VALUES ('large.bin', 1, 'a7', unixepoch() * 1000, 0, 2 << 30)",
     );
-    disk.sql("INSERT INTO attachment_usage VALUES ('a7', 2 << 30), ('*', 2 << 30)");
+    storage.sql("INSERT INTO attachment_usage VALUES ('a7', 2 << 30), ('*', 2 << 30)");
 
-    disk.hub()
+    storage
+        .hub()
         .start()
         .http("PUT /ops", &["Filename: a.txt"], "small")
         .ok();
     assert_eq!(
-        disk.sql("SELECT state FROM attachment WHERE name = 'large.bin'"),
+        storage.sql("SELECT state FROM attachment WHERE name = 'large.bin'"),
         ["1"]
     );
 }
 
 #[test]
 fn peer_removes_stored_retention_only_with_keep_none() {
-    let disk = Backend::Sqlite.storage().unwrap();
+    let storage = Backend::Sqlite.storage().unwrap();
     run_and_stop(
-        &disk,
+        &storage,
         &["--keep", ">=9h"],
         &["create a first", "create b first"],
     );
-    let mut alpha = disk.hub().start();
+    let mut alpha = storage.hub().start();
     let beta = hub::builder().name("beta").run_dir(alpha.run_dir()).start();
     cluster::wait_converged(&[&alpha, &beta], wait::DEFAULT_TIMEOUT);
 
@@ -285,14 +291,14 @@ fn peer_removes_stored_retention_only_with_keep_none() {
     drop(operator);
     alpha.terminate();
     assert!(alpha.wait_exit().success());
-    assert_eq!(durable_channels(&disk), ["a|9"]);
+    assert_eq!(durable_channels(&storage), ["a|9"]);
 }
 
 #[test]
-fn topic_change_on_configured_peer_preserves_retention() {
-    let disk = Backend::Sqlite.storage().unwrap();
-    run_and_stop(&disk, &["--keep", "audit=9h"], &["create audit first"]);
-    let mut alpha = disk.hub().start();
+fn topic_change_on_peer_with_keep_option_preserves_retention() {
+    let storage = Backend::Sqlite.storage().unwrap();
+    run_and_stop(&storage, &["--keep", "audit=9h"], &["create audit first"]);
+    let mut alpha = storage.hub().start();
     let beta = hub::builder()
         .name("beta")
         .args(["--keep", "audit=9h"])
@@ -307,7 +313,7 @@ fn topic_change_on_configured_peer_preserves_retention() {
     drop(operator);
     alpha.terminate();
     assert!(alpha.wait_exit().success());
-    assert_eq!(durable_channels(&disk), ["audit|9"]);
+    assert_eq!(durable_channels(&storage), ["audit|9"]);
 }
 
 #[test]

@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime};
 
 on_every_store!(
     pattern_cursor_resumes_across_servers_under_load,
-    ids_follow_fastest_clock_and_ages_use_timestamps,
+    ids_follow_fastest_clock_but_time_filters_use_timestamps,
     narrow_pattern_replays_past_many_unrelated_messages,
     cursor_older_than_retention_reports_gap,
     expired_messages_report_gap_before_deletion,
@@ -21,15 +21,15 @@ on_every_store!(
 /// One year in units of the hybrid logical clock.
 const YEAR: u64 = MessageId::hlc_at(365 * 86_400_000);
 
-fn start(disk: &Storage, name: &str) -> Hub {
-    let mut hub = disk.hub_named(name).run_dir(&disk.path().join("run"));
+fn start(storage: &Storage, name: &str) -> Hub {
+    let mut hub = storage.hub_named(name).run_dir(&storage.path().join("run"));
     if name != "alpha" {
-        hub = hub.data_dir(&disk.path().join(name));
+        hub = hub.data_dir(&storage.path().join(name));
     }
     hub.args(["--keep", "k.*.durable=forever"]).start()
 }
 
-fn wait_linked<const N: usize>(hubs: [Hub; N]) -> [Hub; N] {
+fn wait_until_clustered<const N: usize>(hubs: [Hub; N]) -> [Hub; N] {
     hubbub_tests::cluster::wait_converged(&hubs.each_ref(), wait::DEFAULT_TIMEOUT);
     hubs
 }
@@ -53,8 +53,8 @@ fn messages(client: &mut Client) -> Vec<Value> {
 }
 
 /// Uses raw connections, because the client library would hide duplicates.
-fn pattern_cursor_resumes_across_servers_under_load(disk: &Storage) {
-    let hubs = wait_linked(["alpha", "beta"].map(|name| start(disk, name)));
+fn pattern_cursor_resumes_across_servers_under_load(storage: &Storage) {
+    let hubs = wait_until_clustered(["alpha", "beta"].map(|name| start(storage, name)));
     let mut received = Vec::new();
     let mut cursor = Cursor {
         id: MessageId::default(),
@@ -94,17 +94,17 @@ fn pattern_cursor_resumes_across_servers_under_load(disk: &Storage) {
     assert_eq!((acknowledged.len(), received), (200, acknowledged));
 }
 
-fn ids_follow_fastest_clock_and_ages_use_timestamps(disk: &Storage) {
-    let slow = start(disk, "alpha");
+fn ids_follow_fastest_clock_but_time_filters_use_timestamps(storage: &Storage) {
+    let slow = start(storage, "alpha");
     let mut bob = slow.client(Encoding::Json);
     let now = parse_id(&bob.call("publish k.a.durable first").json()["id"]);
     // Simulate a write by a server whose clock was a year ahead. A new server initializes its clock
     // from this value.
-    disk.sql(&format!(
+    storage.sql(&format!(
         "UPDATE channel SET last_place = {} WHERE name = 'k.a.durable'",
         now.hlc + YEAR
     ));
-    let [slow, fast] = wait_linked([slow, start(disk, "beta")]);
+    let [slow, fast] = wait_until_clustered([slow, start(storage, "beta")]);
 
     let ahead = parse_id(
         &fast
@@ -151,8 +151,8 @@ fn ids_follow_fastest_clock_and_ages_use_timestamps(disk: &Storage) {
 }
 
 /// The first pages are empty, because a scan is bounded.
-fn narrow_pattern_replays_past_many_unrelated_messages(disk: &Storage) {
-    let hub = start(disk, "alpha");
+fn narrow_pattern_replays_past_many_unrelated_messages(storage: &Storage) {
+    let hub = start(storage, "alpha");
     let mut bob = hub.client(Encoding::Json);
     let noise = json!({"op": "publish", "channel": "k.noise.durable", "data": 0});
     bob.socket().send(format!("{noise}\n").repeat(9_000));
@@ -171,9 +171,10 @@ fn narrow_pattern_replays_past_many_unrelated_messages(disk: &Storage) {
 }
 
 /// After a restart the origin differs, so `seq` does not show the gap.
-fn cursor_older_than_retention_reports_gap(disk: &Storage) {
+fn cursor_older_than_retention_reports_gap(storage: &Storage) {
     let start = || {
-        disk.hub()
+        storage
+            .hub()
             .args(["--history-messages", "4", "--keep", "k.durable=1d/1KiB"])
             .start()
     };
@@ -227,8 +228,8 @@ fn replayed(hub: &Hub, pattern: &str, since: MessageId) -> Vec<Value> {
         .collect()
 }
 
-fn expired_messages_report_gap_before_deletion(disk: &Storage) {
-    let start = || disk.hub().args(["--keep", "durable.a=1d"]).start();
+fn expired_messages_report_gap_before_deletion(storage: &Storage) {
+    let start = || storage.hub().args(["--keep", "durable.a=1d"]).start();
     let mut hub = start();
     let cursors = ["durable", "live"].map(|kind| {
         let mut bob = hub.client(Encoding::Json);
@@ -241,13 +242,17 @@ fn expired_messages_report_gap_before_deletion(disk: &Storage) {
     hub.terminate();
     hub.wait_exit();
     // The retention sweep misses these rows, because `oldest_ms` is unchanged.
-    disk.sql("UPDATE message SET at_ms = 1 WHERE payload LIKE '%old%'");
+    storage.sql("UPDATE message SET at_ms = 1 WHERE payload LIKE '%old%'");
 
     let hub = start();
-    for (kind, [seen, old, _]) in cursors {
+    for (kind, [seen_id, old_id, _]) in cursors {
         for pattern in [format!("{kind}.a"), format!("{kind}.*")] {
-            assert_eq!(replayed(&hub, &pattern, seen), ["gap", "new"], "{pattern}");
-            assert_eq!(replayed(&hub, &pattern, old), ["new"], "{pattern}");
+            assert_eq!(
+                replayed(&hub, &pattern, seen_id),
+                ["gap", "new"],
+                "{pattern}"
+            );
+            assert_eq!(replayed(&hub, &pattern, old_id), ["new"], "{pattern}");
         }
     }
 }
@@ -259,8 +264,8 @@ fn flood(client: &mut Client) {
     }
 }
 
-fn evicted_channel_reports_gap(disk: &Storage) {
-    let start = || disk.hub().args(["--max-channels", "20"]).start();
+fn evicted_channel_reports_gap(storage: &Storage) {
+    let start = || storage.hub().args(["--max-channels", "20"]).start();
     let stop = |mut hub: Hub| {
         hub.terminate();
         hub.wait_exit();
@@ -281,7 +286,7 @@ fn evicted_channel_reports_gap(disk: &Storage) {
     flood(&mut hub.client(Encoding::Json));
     stop(hub);
 
-    let hub = disk.hub().args(["--max-channels", "1000"]).start();
+    let hub = storage.hub().args(["--max-channels", "1000"]).start();
     let later = parse_id(&hub.client(Encoding::Json).call("publish stable new").json()["id"]);
     for pattern in ["ops.a", "ops.*"] {
         assert_eq!(replayed(&hub, pattern, seen), ["gap"], "{pattern}");
@@ -290,11 +295,11 @@ fn evicted_channel_reports_gap(disk: &Storage) {
     assert_eq!(replayed(&hub, "stable", seen), ["new"]);
 }
 
-fn eviction_reports_gap_before_watermark_is_stored(disk: &Storage) {
-    let hub = disk.hub().args(["--max-channels", "20"]).start();
+fn eviction_reports_gap_before_watermark_is_stored(storage: &Storage) {
+    let hub = storage.hub().args(["--max-channels", "20"]).start();
     let mut bob = hub.client(Encoding::Json);
     // Nothing can be saved while this transaction is open.
-    let mut database = disk.open("blocker");
+    let mut database = storage.open("blocker");
     let intents = [hubbub_store::WriteIntent {
         channel: "ops.a".into(),
         keys: Vec::new(),
@@ -310,7 +315,7 @@ fn eviction_reports_gap_before_watermark_is_stored(disk: &Storage) {
 
     drop(transaction);
     wait::until("the watermark", || {
-        (disk.sql("SELECT count(*) FROM eviction_watermark") == ["1"]).then_some(())
+        (storage.sql("SELECT count(*) FROM eviction_watermark") == ["1"]).then_some(())
     });
     assert_eq!(replayed(&hub, "ops.a", seen), ["gap"]);
 }

@@ -22,21 +22,21 @@ on_every_store!(
     message_is_committed_before_ack_and_delivery,
     oversized_history_reply_is_marked_truncated,
     channel_recreated_as_durable_starts_empty,
-    existing_publisher_commits_after_channel_becomes_durable,
+    connected_publisher_gets_durability_after_channel_is_recreated,
     retention_rules_delete_old_messages,
     idempotency_key_survives_crash,
     message_count_includes_publishes_on_killed_server,
     pipelined_lines_are_retried_in_order_and_stored_once,
-    failed_publish_fences_pipeline_until_resumed,
+    failed_publish_blocks_ordered_client_until_resumed,
     acknowledged_messages_survive_repeated_crashes,
 );
 
-fn start(disk: &Storage) -> Hub {
-    disk.hub().args(["--keep", "audit.>=forever"]).start()
+fn start(storage: &Storage) -> Hub {
+    storage.hub().args(["--keep", "audit.>=forever"]).start()
 }
 
-fn message_count_includes_publishes_on_killed_server(disk: &Storage) {
-    let store = disk.store_args();
+fn message_count_includes_publishes_on_killed_server(storage: &Storage) {
+    let store = storage.store_args();
     let mut cluster = Cluster::with(2, move |_, builder| builder.args(store.clone()));
     cluster.wait_joined();
     cluster
@@ -59,8 +59,8 @@ fn message_count_includes_publishes_on_killed_server(disk: &Storage) {
     });
 }
 
-fn message_is_committed_before_ack_and_delivery(disk: &Storage) {
-    let hub = start(disk);
+fn message_is_committed_before_ack_and_delivery(storage: &Storage) {
+    let hub = start(storage);
     let script = "
         bob> create alerts keep=30d what went wrong
         bob= ok created alerts
@@ -77,7 +77,7 @@ fn message_is_committed_before_ack_and_delivery(disk: &Storage) {
     ";
     play(&hub, Encoding::Text, script);
     hub.kill();
-    let hub = start(disk);
+    let hub = start(storage);
     let script = "
         bob> history alerts
         bob= …[alerts] bob: disk full
@@ -91,8 +91,8 @@ fn message_is_committed_before_ack_and_delivery(disk: &Storage) {
     play(&hub, Encoding::Text, script);
 }
 
-fn oversized_history_reply_is_marked_truncated(disk: &Storage) {
-    let hub = start(disk);
+fn oversized_history_reply_is_marked_truncated(storage: &Storage) {
+    let hub = start(storage);
     let mut bob = hub.client(Encoding::Json);
     let text = "x".repeat(50_000);
     for _ in 0..60 {
@@ -123,8 +123,8 @@ fn history_texts(hub: &Hub, channel: &str) -> Vec<String> {
         .collect()
 }
 
-fn channel_recreated_as_durable_starts_empty(disk: &Storage) {
-    let hub = start(disk);
+fn channel_recreated_as_durable_starts_empty(storage: &Storage) {
+    let hub = start(storage);
     let mut bob = hub.named(Encoding::Text, "bob");
     for line in [
         "create alerts",
@@ -137,11 +137,11 @@ fn channel_recreated_as_durable_starts_empty(disk: &Storage) {
     }
     assert_eq!(history_texts(&hub, "alerts"), ["new"]);
     hub.kill();
-    assert_eq!(history_texts(&start(disk), "alerts"), ["new"]);
+    assert_eq!(history_texts(&start(storage), "alerts"), ["new"]);
 }
 
-fn existing_publisher_commits_after_channel_becomes_durable(disk: &Storage) {
-    let hub = start(disk);
+fn connected_publisher_gets_durability_after_channel_is_recreated(storage: &Storage) {
+    let hub = start(storage);
     let (mut bob, mut eve) = (hub.named(Encoding::Json, "bob"), hub.operator());
     for n in 1..=3 {
         bob.call(&format!("publish alerts {n}")).ok();
@@ -150,11 +150,11 @@ fn existing_publisher_commits_after_channel_becomes_durable(disk: &Storage) {
     eve.call("create alerts keep=30d").ok();
     bob.call("publish alerts kept").ok();
     hub.kill();
-    assert_eq!(history_texts(&start(disk), "alerts"), ["kept"]);
+    assert_eq!(history_texts(&start(storage), "alerts"), ["kept"]);
 }
 
-fn retention_rules_delete_old_messages(disk: &Storage) {
-    let hub = disk
+fn retention_rules_delete_old_messages(storage: &Storage) {
+    let hub = storage
         .hub()
         .args(["--keep", "audit.>=1s,small=forever/2500"])
         .start();
@@ -166,22 +166,22 @@ fn retention_rules_delete_old_messages(disk: &Storage) {
     }
     wait::until("retention to delete the old messages", || {
         let remaining =
-            disk.sql("SELECT channel FROM history WHERE channel IN ('audit.a', 'small')");
+            storage.sql("SELECT channel FROM history WHERE channel IN ('audit.a', 'small')");
         (remaining == ["small", "small"]).then_some(())
     });
 }
 
-fn idempotency_key_survives_crash(disk: &Storage) {
+fn idempotency_key_survives_crash(storage: &Storage) {
     let publish = json!({"op": "publish", "channel": "audit.a", "data": "once", "once": "k1"});
     let ids = [0, 1].map(|_| {
-        start(disk)
+        start(storage)
             .client(Encoding::Json)
             .call_json(publish.clone())
             .json()["id"]
             .clone()
     });
     assert_eq!(ids[0], ids[1]);
-    assert_eq!(history_texts(&start(disk), "audit.a"), ["once"]);
+    assert_eq!(history_texts(&start(storage), "audit.a"), ["once"]);
 }
 
 /// The message ID and sequence number of each acknowledged publish of one publisher, by counter
@@ -221,7 +221,7 @@ fn publish_until_closed(hub: &Hub, name: &str, mut next: u64, acknowledged: &Ack
     }
 }
 
-fn acknowledged_messages_survive_repeated_crashes(disk: &Storage) {
+fn acknowledged_messages_survive_repeated_crashes(storage: &Storage) {
     const PUBLISHERS: usize = 3;
     let acknowledged: Vec<Acknowledged> =
         (0..PUBLISHERS).map(|_| Acknowledged::default()).collect();
@@ -229,7 +229,7 @@ fn acknowledged_messages_survive_repeated_crashes(disk: &Storage) {
     let mut rng = fastrand::Rng::with_seed(1);
 
     for _ in 0..kill_count() {
-        let hub = start(disk);
+        let hub = start(storage);
         let count = || acknowledged[0].lock().unwrap().len();
         let before = count();
         thread::scope(|scope| {
@@ -251,9 +251,9 @@ fn acknowledged_messages_survive_repeated_crashes(disk: &Storage) {
         drop(hub);
     }
 
-    let hub = start(disk);
+    let hub = start(storage);
     drop(hub);
-    let rows = disk
+    let rows = storage
         .sql("SELECT id, seq, message FROM history WHERE channel = 'audit.load' ORDER BY place");
     let mut stored: Vec<BTreeMap<u64, (String, u64)>> = vec![BTreeMap::new(); PUBLISHERS];
     let (mut last_id, mut last_seq) = (String::new(), 0);
@@ -301,13 +301,13 @@ fn acknowledged_messages_survive_repeated_crashes(disk: &Storage) {
 }
 
 /// Makes publishes with an idempotency key fail or succeed, by renaming the table of keys.
-fn set_failing(disk: &Storage, is_failing: bool) {
+fn set_failing(storage: &Storage, is_failing: bool) {
     let (from, to) = if is_failing {
         ("once", "unavailable")
     } else {
         ("unavailable", "once")
     };
-    disk.sql(&format!("ALTER TABLE {from} RENAME TO {to}"));
+    storage.sql(&format!("ALTER TABLE {from} RENAME TO {to}"));
 }
 
 fn stored_orders(hub: &Hub) -> Vec<Value> {
@@ -320,16 +320,16 @@ fn stored_orders(hub: &Hub) -> Vec<Value> {
         .collect()
 }
 
-fn pipelined_lines_are_retried_in_order_and_stored_once(disk: &Storage) {
-    let hub = disk.hub().args(["--keep", "orders=1d"]).start();
+fn pipelined_lines_are_retried_in_order_and_stored_once(storage: &Storage) {
+    let hub = storage.hub().args(["--keep", "orders=1d"]).start();
     let mut publisher = Program::hubbub(&hub, ["-t", "1d", "pub", "orders", "-"]);
     let mut input = publisher.stdin();
     let lines: Vec<String> = (0..900).map(|n| n.to_string()).collect();
 
-    set_failing(disk, true);
+    set_failing(storage, true);
     writeln!(input, "{}", lines[..600].join("\n")).unwrap();
     hub.wait_for_log("durable channels reject messages");
-    set_failing(disk, false);
+    set_failing(storage, false);
     writeln!(input, "{}", lines[600..].join("\n")).unwrap();
     drop(input);
 
@@ -337,18 +337,18 @@ fn pipelined_lines_are_retried_in_order_and_stored_once(disk: &Storage) {
     assert_eq!(stored_orders(&hub), lines);
 }
 
-fn failed_publish_fences_pipeline_until_resumed(disk: &Storage) {
-    let hub = disk.hub().args(["--keep", "orders=1d"]).start();
+fn failed_publish_blocks_ordered_client_until_resumed(storage: &Storage) {
+    let hub = storage.hub().args(["--keep", "orders=1d"]).start();
     let publish = |n: u32, resume: bool| json!({"op": "publish", "channel": "orders", "data": n, "once": format!("k{n}"), "resume": resume});
     let (mut ordered, mut other) = (hub.client(Encoding::Json), hub.client(Encoding::Json));
     ordered
         .call_json(json!({"op": "hello", "ordered": true}))
         .ok();
 
-    set_failing(disk, true);
+    set_failing(storage, true);
     assert_eq!(ordered.call_json(publish(1, false)).code(), "storage");
     assert_eq!(other.call_json(publish(8, false)).code(), "storage");
-    set_failing(disk, false);
+    set_failing(storage, false);
     other.call_json(publish(9, false)).ok();
     assert_eq!(ordered.call_json(publish(2, false)).code(), "storage");
     ordered.call("publish chat live").ok();

@@ -30,9 +30,9 @@ fn import(hub: &Hub, path: &Path) -> String {
     .to_owned()
 }
 
-fn export_and_import_preserve_durable_message_ids(disk: &Storage) {
-    let other = disk.new_like();
-    let (old, new) = (disk.hub().start(), other.hub().start());
+fn export_and_import_preserve_durable_message_ids(storage: &Storage) {
+    let other = storage.new_with_same_backend();
+    let (old, new) = (storage.hub().start(), other.hub().start());
     for hub in [&old, &new] {
         hub.client(Encoding::Text)
             .call("create alerts keep=forever")
@@ -78,8 +78,8 @@ fn export_and_import_preserve_durable_message_ids(disk: &Storage) {
     );
 }
 
-fn import_into_non_durable_channel_applies_retention(disk: &Storage) {
-    let hub = disk
+fn import_into_non_durable_channel_applies_retention(storage: &Storage) {
+    let hub = storage
         .hub()
         .args(["--history-messages=100", "--history-age=100y"])
         .start();
@@ -93,7 +93,8 @@ fn import_into_non_durable_channel_applies_retention(disk: &Storage) {
     let file = dir.path().join("ops.jsonl");
     std::fs::write(&file, (1..=300).map(message).collect::<String>()).unwrap();
     assert!(
-        import(&disk.new_like().hub().start(), &file).starts_with("imported 0 messages"),
+        import(&storage.new_with_same_backend().hub().start(), &file)
+            .starts_with("imported 0 messages"),
         "the messages are older than the default retention"
     );
     assert_eq!(import(&hub, &file), "imported 300 messages\n");
@@ -103,8 +104,8 @@ fn import_into_non_durable_channel_applies_retention(disk: &Storage) {
     assert_eq!(history.lines().collect::<Vec<_>>(), expected);
 }
 
-fn invalid_import_is_rejected_with_line_numbers(disk: &Storage) {
-    let hub = disk.hub().start();
+fn invalid_import_is_rejected_with_line_numbers(storage: &Storage) {
+    let hub = storage.hub().start();
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("wrong.jsonl");
     let valid = r#"{"channel":"ops","from":"bob","seq":1,"origin":"a-1","at":"2026-05-01T09:30:00.000Z","data":1}"#;

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 on_every_store!(
     history_is_identical_in_every_encoding,
-    history_entry_equals_event_without_event_key,
+    history_entry_matches_message_event,
     since_omits_earlier_messages,
     history_respects_count_and_size_limits,
     oversized_message_is_delivered_but_not_stored,
@@ -19,14 +19,14 @@ on_every_store!(
     eviction_before_flush_keeps_history_contiguous,
 );
 
-fn history_is_identical_in_every_encoding(disk: &Storage) {
+fn history_is_identical_in_every_encoding(storage: &Storage) {
     for encoding in [Encoding::Text, Encoding::Json, Encoding::Frame] {
-        check_recent_messages_are_returned(&disk.new_like(), encoding);
-        check_oldest_messages_are_evicted(&disk.new_like(), encoding);
+        check_recent_messages_are_returned(&storage.new_with_same_backend(), encoding);
+        check_oldest_messages_are_evicted(&storage.new_with_same_backend(), encoding);
     }
 }
 
-fn check_recent_messages_are_returned(disk: &Storage, encoding: Encoding) {
+fn check_recent_messages_are_returned(storage: &Storage, encoding: Encoding) {
     let script = "
         bob> publish ops one
         bob= ok published ops to 0
@@ -50,11 +50,11 @@ fn check_recent_messages_are_returned(disk: &Storage, encoding: Encoding) {
         eve> history nope
         eve= error no-such-channel: …
     ";
-    play(&disk.hub().start(), encoding, script);
+    play(&storage.hub().start(), encoding, script);
 }
 
-fn check_oldest_messages_are_evicted(disk: &Storage, encoding: Encoding) {
-    let hub = disk.hub().args(["--history-messages", "100"]).start();
+fn check_oldest_messages_are_evicted(storage: &Storage, encoding: Encoding) {
+    let hub = storage.hub().args(["--history-messages", "100"]).start();
     let mut client = hub.client(encoding);
     for n in 1..=130 {
         client.call(&format!("publish ops {n}")).ok();
@@ -70,8 +70,8 @@ fn check_oldest_messages_are_evicted(disk: &Storage, encoding: Encoding) {
     assert_eq!(client.call("history ops 1000000").rows().len(), 100);
 }
 
-fn history_entry_equals_event_without_event_key(disk: &Storage) {
-    let hub = disk.hub().start();
+fn history_entry_matches_message_event(storage: &Storage) {
+    let hub = storage.hub().start();
     let mut client = hub.named(Encoding::Json, "bob");
     client.call_json(json!({"op": "hello", "ids": true})).ok();
     client.call("subscribe ops").ok();
@@ -83,8 +83,8 @@ fn history_entry_equals_event_without_event_key(disk: &Storage) {
     assert_eq!(history.json()["messages"], json!([event]));
 }
 
-fn since_omits_earlier_messages(disk: &Storage) {
-    let hub = disk.hub().start();
+fn since_omits_earlier_messages(storage: &Storage) {
+    let hub = storage.hub().start();
     let mut client = hub.client(Encoding::Json);
     for n in 1..=5 {
         client.call(&format!("publish ops {n}")).ok();
@@ -105,8 +105,8 @@ fn since_omits_earlier_messages(disk: &Storage) {
     assert_eq!(text.call("history ops since=4").rows().len(), 1);
 }
 
-fn history_respects_count_and_size_limits(disk: &Storage) {
-    let hub = disk
+fn history_respects_count_and_size_limits(storage: &Storage) {
+    let hub = storage
         .hub()
         .args([
             "--history-messages",
@@ -153,15 +153,15 @@ fn history_respects_count_and_size_limits(disk: &Storage) {
     );
     assert!(count(&mut client, "many.19") >= 1);
 
-    let other = disk.new_like();
+    let other = storage.new_with_same_backend();
     let without_history = other.hub().args(["--history-messages", "0"]).start();
     let mut client = without_history.client(Encoding::Json);
     client.call("publish ops hi").ok();
     assert_eq!(count(&mut client, "ops"), 0);
 }
 
-fn oversized_message_is_delivered_but_not_stored(disk: &Storage) {
-    let hub = disk.hub().args(["--history-bytes", "1000"]).start();
+fn oversized_message_is_delivered_but_not_stored(storage: &Storage) {
+    let hub = storage.hub().args(["--history-bytes", "1000"]).start();
     let mut client = hub.client(Encoding::Json);
     client.call("subscribe ops").ok();
     client
@@ -183,8 +183,8 @@ fn replay(client: &mut hubbub_tests::Client, since: Value) -> Vec<String> {
         .collect()
 }
 
-fn subscribe_since_replays_missed_messages(disk: &Storage) {
-    let hub = disk.hub().start();
+fn subscribe_since_replays_missed_messages(storage: &Storage) {
+    let hub = storage.hub().start();
     let (mut bob, mut eve) = (hub.named(Encoding::Json, "bob"), hub.client(Encoding::Json));
     let ids: Vec<Value> = (1..=5)
         .map(|n| bob.call(&format!("publish ops {n}")).json()["id"].clone())
@@ -215,8 +215,8 @@ fn subscribe_since_replays_missed_messages(disk: &Storage) {
     play(&hub, Encoding::Text, script);
 }
 
-fn replay_continues_past_message_that_fills_page(disk: &Storage) {
-    let hub = disk.hub().args(["--keep", "ops=1h"]).start();
+fn replay_continues_past_message_that_fills_page(storage: &Storage) {
+    let hub = storage.hub().args(["--keep", "ops=1h"]).start();
     let mut bob = hub.client(Encoding::Json);
     for length in [600_000, 1, 600_000, 2] {
         bob.call(&format!("publish ops {}", "x".repeat(length)))
@@ -229,8 +229,8 @@ fn replay_continues_past_message_that_fills_page(disk: &Storage) {
     assert_eq!(lengths, [600_000, 1, 600_000, 2]);
 }
 
-fn nul_characters_can_be_stored(disk: &Storage) {
-    let hub = disk.hub().args(["--keep", "ops=1h"]).start();
+fn nul_characters_can_be_stored(storage: &Storage) {
+    let hub = storage.hub().args(["--keep", "ops=1h"]).start();
     let mut bob = hub.client(Encoding::Json);
     bob.call_json(json!({"op": "create", "channel": "ops", "topic": "a\0b"}))
         .ok();
@@ -238,7 +238,7 @@ fn nul_characters_can_be_stored(disk: &Storage) {
     assert_eq!(replay(&mut bob, "1h".into()), ["c\0d"]);
 }
 
-fn retention_covers_imported_messages(disk: &Storage) {
+fn retention_covers_imported_messages(storage: &Storage) {
     let source = Hub::start();
     let mut client = source.client(Encoding::Json);
     for n in 1..=10 {
@@ -246,7 +246,7 @@ fn retention_covers_imported_messages(disk: &Storage) {
     }
     let messages = client.call("history ops").json()["messages"].clone();
 
-    let hub = disk.hub().args(["--history-messages", "10"]).start();
+    let hub = storage.hub().args(["--history-messages", "10"]).start();
     let mut operator = hub.operator();
     operator
         .call_json(json!({"op": "import", "messages": messages}))
@@ -260,8 +260,8 @@ fn retention_covers_imported_messages(disk: &Storage) {
     }
 }
 
-fn oversized_message_evicts_nothing(disk: &Storage) {
-    let start = |bytes: &str| disk.hub().args(["--history-bytes", bytes]).start();
+fn oversized_message_evicts_nothing(storage: &Storage) {
+    let start = |bytes: &str| storage.hub().args(["--history-bytes", bytes]).start();
     let mut hub = start("10000");
     let mut client = hub.client(Encoding::Json);
     for text in ["one", "two", &"x".repeat(2000)] {
@@ -277,13 +277,14 @@ fn oversized_message_evicts_nothing(disk: &Storage) {
     );
 }
 
-fn eviction_before_flush_keeps_history_contiguous(disk: &Storage) {
-    let start = || disk.hub().args(["--history-bytes", "1000"]).start();
+fn eviction_before_flush_keeps_history_contiguous(storage: &Storage) {
+    let start = || storage.hub().args(["--history-bytes", "1000"]).start();
     let mut hub = start();
     let mut client = hub.client(Encoding::Json);
     client.call("publish ops short").ok();
     wait::until("the flush", || {
-        disk.sql("SELECT seq FROM history WHERE channel = 'ops'")
+        storage
+            .sql("SELECT seq FROM history WHERE channel = 'ops'")
             .pop()
     });
 
@@ -309,7 +310,7 @@ fn eviction_before_flush_keeps_history_contiguous(disk: &Storage) {
 }
 
 #[test]
-fn unlinked_server_returns_full_history_of_durable_channel() {
+fn non_peer_server_returns_full_history_of_durable_channel() {
     let Some(server) = hubbub_tests::environment::postgres::shared() else {
         return;
     };

@@ -21,8 +21,8 @@ pub(crate) fn history_texts(client: &mut Client, channel: &str) -> Vec<String> {
     texts.collect()
 }
 
-fn graceful_restart_preserves_channels_and_history(disk: &Storage) {
-    let mut hub = disk.hub().start();
+fn graceful_restart_preserves_channels_and_history(storage: &Storage) {
+    let mut hub = storage.hub().start();
     let mut bob = hub.named(Encoding::Json, "bob");
     bob.call("create ops deploys of the shop").ok();
     for n in 1..=150 {
@@ -31,7 +31,7 @@ fn graceful_restart_preserves_channels_and_history(disk: &Storage) {
     hub.terminate();
     assert!(hub.wait_exit().success());
 
-    let hub = disk.hub().start();
+    let hub = storage.hub().start();
     let mut eve = hub.client(Encoding::Json);
     let channel = eve.call("channels").json()["channels"][0].clone();
     assert_eq!(
@@ -40,27 +40,27 @@ fn graceful_restart_preserves_channels_and_history(disk: &Storage) {
     );
     let expected: Vec<String> = (1..=150).map(|n| n.to_string()).collect();
     assert_eq!(history_texts(&mut eve, "ops"), expected);
-    // Sequence numbers and IDs continue from before the restart.
 
+    // Sequence numbers and IDs continue from before the restart.
     let last = eve.call("history ops 1").json()["messages"][0].clone();
     let next = eve.call("publish ops next").json().clone();
     assert_eq!(next["seq"], 151);
     assert!(next["id"].as_str() > last["id"].as_str());
 }
 
-fn flushed_history_survives_crash(disk: &Storage) {
-    let hub = disk.hub().start();
+fn flushed_history_survives_crash(storage: &Storage) {
+    let hub = storage.hub().start();
     let mut bob = hub.named(Encoding::Json, "bob");
     bob.call("publish ops hello").ok();
     let seen: Value = bob.call("publish ops seen").json()["id"].clone();
     bob.call("publish ops missed").ok();
     wait::until("the last message to be flushed", || {
-        let rows = disk.sql("SELECT count(*) FROM history WHERE channel = 'ops'");
+        let rows = storage.sql("SELECT count(*) FROM history WHERE channel = 'ops'");
         (rows == ["3"]).then_some(())
     });
 
     hub.kill();
-    let hub = disk.hub().start();
+    let hub = storage.hub().start();
     let mut eve = hub.client(Encoding::Json);
     assert_eq!(history_texts(&mut eve, "ops"), ["hello", "seen", "missed"]);
     eve.call_json(json!({"op": "subscribe", "channel": "ops", "since": seen}))
@@ -73,12 +73,12 @@ fn flushed_history_survives_crash(disk: &Storage) {
     assert_eq!(missed, ["missed"]);
 }
 
-fn unsubscribe_after_restart_does_not_remove_channel(disk: &Storage) {
-    let mut hub = disk.hub().start();
+fn unsubscribe_after_restart_does_not_remove_channel(storage: &Storage) {
+    let mut hub = storage.hub().start();
     hub.client(Encoding::Json).call("publish ops hello").ok();
     hub.terminate();
     assert!(hub.wait_exit().success());
-    let hub = disk.hub().start();
+    let hub = storage.hub().start();
     let mut eve = hub.client(Encoding::Json);
     eve.call("subscribe ops").ok();
     eve.call("unsubscribe ops").ok();
@@ -86,9 +86,10 @@ fn unsubscribe_after_restart_does_not_remove_channel(disk: &Storage) {
     assert_eq!(eve.call("channels").json()["channels"][0]["messages"], 1);
 }
 
-fn retention_counts_flushed_and_unflushed_messages(disk: &Storage) {
+fn retention_counts_flushed_and_unflushed_messages(storage: &Storage) {
     let start = || {
-        disk.hub()
+        storage
+            .hub()
             .args(["--history-messages", "10", "--history-bytes", "5000"])
             .start()
     };

@@ -75,8 +75,8 @@ fn replay(reader: &mut dyn Reader, accept: impl Fn(&str) -> bool) -> (Vec<u64>, 
     (seqs, examined.get())
 }
 
-fn replay_examines_few_channels_per_message(disk: &Storage) {
-    let mut database = disk.open("alpha");
+fn replay_examines_few_channels_per_message(storage: &Storage) {
+    let mut database = storage.open("alpha");
     let mut messages: Vec<_> = (0..3_000)
         .map(|seq| (format!("c{}", seq % 1_000), record(seq)))
         .collect();
@@ -94,17 +94,17 @@ fn replay_examines_few_channels_per_message(disk: &Storage) {
     assert_eq!(all, Vec::from_iter(0..3_000));
     assert!(examined < 5 * 3_000, "{examined}");
 
-    let (tenth, examined) = replay(&mut *reader, |name| name.ends_with('5'));
-    assert_eq!(tenth, Vec::from_iter((5..3_000).step_by(10)));
+    let (every_tenth, examined) = replay(&mut *reader, |name| name.ends_with('5'));
+    assert_eq!(every_tenth, Vec::from_iter((5..3_000).step_by(10)));
     assert!(examined < 2 * 3_000, "{examined}");
 
-    let (narrow, examined) = replay(&mut *reader, |name| name == "c5");
-    assert_eq!(narrow, [5, 1_005, 2_005]);
+    let (single_channel, examined) = replay(&mut *reader, |name| name == "c5");
+    assert_eq!(single_channel, [5, 1_005, 2_005]);
     assert!(examined < 1_500, "{examined}");
 }
 
-fn pages_are_full_and_complete_for_any_distribution(disk: &Storage) {
-    let mut database = disk.open("alpha");
+fn pages_are_full_and_complete_for_any_distribution(storage: &Storage) {
+    let mut database = storage.open("alpha");
     // The channels are written consecutively at first, then round-robin. Three messages share each
     // clock value, and some are durable.
     let message = |seq: u64| {
@@ -125,7 +125,7 @@ fn pages_are_full_and_complete_for_any_distribution(disk: &Storage) {
 
     let mut reader = database.reader().unwrap();
     let all: Vec<_> = (0..12).map(|n| format!("c{n}")).collect();
-    for (count, is_named) in [(1, true), (3, true), (11, true), (1, false), (11, false)] {
+    for (count, pass_names) in [(1, true), (3, true), (11, true), (1, false), (11, false)] {
         let names: Vec<&str> = all.iter().rev().take(count).map(String::as_str).collect();
         let accept = &|name: &str| names.contains(&name);
         let mut seqs = Vec::new();
@@ -135,7 +135,7 @@ fn pages_are_full_and_complete_for_any_distribution(disk: &Storage) {
             let query = Query {
                 after,
                 position,
-                names: is_named.then_some(&names),
+                names: pass_names.then_some(&names),
                 accept,
                 max_messages: 20,
                 max_bytes: 1 << 20,
@@ -159,7 +159,7 @@ fn pages_are_full_and_complete_for_any_distribution(disk: &Storage) {
             .map(|(_, record)| record.seq);
         assert_eq!(seqs, Vec::from_iter(expected), "{names:?}");
         assert!(
-            !is_named || pages <= seqs.len() / 15 + 1,
+            !pass_names || pages <= seqs.len() / 15 + 1,
             "{pages} pages for {names:?}"
         );
     }
@@ -169,9 +169,9 @@ fn clean(database: &mut dyn Database, expiry: Expiry, mut budget: Option<Budget>
     while database.clean(expiry, budget.take(), 3).unwrap() {}
 }
 
-fn messages_expire_by_their_timestamps(disk: &Storage) {
+fn messages_expire_by_their_timestamps(storage: &Storage) {
     const DAY_MS: i64 = 86_400_000;
-    let mut database = disk.open("alpha");
+    let mut database = storage.open("alpha");
     let at = |day: i64| NOW_MS + day * DAY_MS;
     // Each message's ID clock and timestamp, in days. The first and fourth come from clocks that
     // were ahead.
@@ -196,8 +196,8 @@ fn messages_expire_by_their_timestamps(disk: &Storage) {
         }
     }
     save(&mut *database, &messages);
-    disk.sql("UPDATE channel SET kept = true WHERE name <> 'recent'");
-    disk.sql(&format!(
+    storage.sql("UPDATE channel SET kept = true WHERE name <> 'recent'");
+    storage.sql(&format!(
         "UPDATE channel SET keep_ms = {} WHERE name = 'durable'",
         20 * DAY_MS
     ));
@@ -243,11 +243,11 @@ fn messages_expire_by_their_timestamps(disk: &Storage) {
             clean(&mut *database, expiry, None);
         }
     }
-    assert_eq!(disk.sql("SELECT sum(messages) FROM channel"), ["8"]);
+    assert_eq!(storage.sql("SELECT sum(messages) FROM channel"), ["8"]);
 }
 
-fn disk_budget_evicts_from_largest_non_durable_channels(disk: &Storage) {
-    let mut database = disk.open("alpha");
+fn disk_budget_evicts_from_largest_non_durable_channels(storage: &Storage) {
+    let mut database = storage.open("alpha");
     let counts = [("small", 5), ("durable", 90), ("medium", 30), ("large", 60)];
     let names = counts
         .iter()
@@ -256,11 +256,11 @@ fn disk_budget_evicts_from_largest_non_durable_channels(disk: &Storage) {
         &mut *database,
         &names.zip((0..).map(record)).collect::<Vec<_>>(),
     );
-    disk.sql("UPDATE channel SET kept = true WHERE name = 'durable'");
+    storage.sql("UPDATE channel SET kept = true WHERE name = 'durable'");
 
     // Each message counts as 101 bytes.
     let stored = || {
-        disk.sql(
+        storage.sql(
             "SELECT channel, count(*), min(seq) FROM history GROUP BY channel ORDER BY channel",
         )
     };
@@ -290,15 +290,15 @@ fn disk_budget_evicts_from_largest_non_durable_channels(disk: &Storage) {
     );
 }
 
-fn empty_channels_are_evicted_near_channel_limit(disk: &Storage) {
-    let mut database = disk.open("alpha");
+fn empty_channels_are_evicted_near_channel_limit(storage: &Storage) {
+    let mut database = storage.open("alpha");
     save(
         &mut *database,
         &(0..8)
             .map(|seq| (format!("c{seq}"), record(seq)))
             .collect::<Vec<_>>(),
     );
-    disk.sql("UPDATE channel SET stays = true WHERE name = 'c0'");
+    storage.sql("UPDATE channel SET stays = true WHERE name = 'c0'");
     clean(
         &mut *database,
         Expiry {
@@ -308,24 +308,26 @@ fn empty_channels_are_evicted_near_channel_limit(disk: &Storage) {
         None,
     );
 
-    let mut names = |channels| {
+    let mut channels_after_clean = |max_channels| {
         clean(
             &mut *database,
             Expiry::NEVER,
             Some(Budget {
-                channels,
+                channels: max_channels,
                 ..Budget::UNLIMITED
             }),
         );
-        disk.sql("SELECT name FROM channel ORDER BY name").join(" ")
+        storage
+            .sql("SELECT name FROM channel ORDER BY name")
+            .join(" ")
     };
-    assert_eq!(names(100), "c0 c1 c2 c3 c4 c5 c6 c7");
-    assert_eq!(names(8), "c0 c3 c4 c5 c6 c7");
-    assert_eq!(names(1), "c0 c6 c7");
+    assert_eq!(channels_after_clean(100), "c0 c1 c2 c3 c4 c5 c6 c7");
+    assert_eq!(channels_after_clean(8), "c0 c3 c4 c5 c6 c7");
+    assert_eq!(channels_after_clean(1), "c0 c6 c7");
 }
 
-fn server_applies_retention_options(disk: &Storage) {
-    let hub = disk
+fn server_applies_retention_options(storage: &Storage) {
+    let hub = storage
         .hub()
         .args(["--history-age=1s", "--keep=audit=1h/1MiB"])
         .start();
@@ -350,8 +352,8 @@ fn server_applies_retention_options(disk: &Storage) {
         ["x"]
     );
 
-    let disk = disk.new_like();
-    let hub = disk.hub().args(["--history-disk-bytes=50000"]).start();
+    let storage = storage.new_with_same_backend();
+    let hub = storage.hub().args(["--history-disk-bytes=50000"]).start();
     let mut client = hub.client(Encoding::Json);
     for _ in 0..10 {
         client
@@ -359,7 +361,7 @@ fn server_applies_retention_options(disk: &Storage) {
             .ok();
     }
     wait::until("the eviction", || {
-        (disk.sql("SELECT seq FROM history WHERE channel = 'ops' ORDER BY seq") == ["9", "10"])
+        (storage.sql("SELECT seq FROM history WHERE channel = 'ops' ORDER BY seq") == ["9", "10"])
             .then_some(())
     });
 }

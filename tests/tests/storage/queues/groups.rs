@@ -12,9 +12,9 @@ on_every_store!(
     dead_letters_are_retried_once_and_only_by_their_group,
     duplicate_publish_enqueues_one_job,
     group_with_since_receives_history_before_new_jobs,
-    same_named_group_cannot_evict_dead_letters,
+    group_cannot_evict_dead_letters_of_same_named_group,
     oldest_jobs_over_quota_become_dead_letters,
-    staged_queues_of_several_servers_are_merged,
+    legacy_queues_of_several_servers_are_merged,
 );
 
 const JOIN: &str = "subscribe jobs group=workers ack=on";
@@ -59,14 +59,14 @@ fn login(hub: &Hub, name: &str, rules: &str) -> Client {
     client
 }
 
-fn new_group_and_leased_job_survive_crash(disk: &Storage) {
-    let hub = disk.hub().start();
+fn new_group_and_leased_job_survive_crash(storage: &Storage) {
+    let hub = storage.hub().start();
     let mut worker = connect_subscriber(&hub, &format!("{JOIN} wait=1d"));
     hub.operator().call("publish jobs resize").ok();
     let first = worker.event();
     hub.kill();
 
-    let hub = disk.hub().start();
+    let hub = storage.hub().start();
     let second = connect_subscriber(&hub, JOIN).event();
     assert_eq!(second.get("attempt"), 2);
     for field in ["data", "from", "origin", "seq", "at"] {
@@ -74,17 +74,17 @@ fn new_group_and_leased_job_survive_crash(disk: &Storage) {
     }
 }
 
-fn acked_job_is_not_redelivered_after_crash(disk: &Storage) {
-    let hub = disk.hub().start();
+fn acked_job_is_not_redelivered_after_crash(storage: &Storage) {
+    let hub = storage.hub().start();
     let mut worker = connect_subscriber(&hub, JOIN);
     hub.operator().call("publish jobs resize").ok();
     settle_next(&mut worker, "ack");
     hub.kill();
-    assert_eq!(job_count(&mut disk.hub().start().operator()), 0);
+    assert_eq!(job_count(&mut storage.hub().start().operator()), 0);
 }
 
-fn deleting_channel_deletes_its_jobs(disk: &Storage) {
-    let hub = disk.hub().start();
+fn deleting_channel_deletes_its_jobs(storage: &Storage) {
+    let hub = storage.hub().start();
     connect_subscriber(&hub, "subscribe jobs.* group=workers ack=on")
         .call("unsubscribe jobs.*")
         .ok();
@@ -112,8 +112,8 @@ fn deleting_channel_deletes_its_jobs(disk: &Storage) {
     );
 }
 
-fn deleting_group_removes_jobs_and_subscriptions(disk: &Storage) {
-    let hub = disk.hub().start();
+fn deleting_group_removes_jobs_and_subscriptions(storage: &Storage) {
+    let hub = storage.hub().start();
     let mut worker = connect_subscriber(&hub, JOIN);
     let mut operator = hub.operator();
     operator.call("publish jobs first").ok();
@@ -141,12 +141,12 @@ fn deleting_group_removes_jobs_and_subscriptions(disk: &Storage) {
     operator.call("publish jobs new").ok();
     assert_eq!(settle_next(&mut worker, "ack").get("data"), "new");
     wait::until("the old jobs to be purged", || {
-        (disk.sql("SELECT count(*) FROM job WHERE channel = 'jobs'") == ["0"]).then_some(())
+        (storage.sql("SELECT count(*) FROM job WHERE channel = 'jobs'") == ["0"]).then_some(())
     });
 }
 
-fn dead_letters_are_retried_once_and_only_by_their_group(disk: &Storage) {
-    let hub = disk.hub().start();
+fn dead_letters_are_retried_once_and_only_by_their_group(storage: &Storage) {
+    let hub = storage.hub().start();
     let mut watcher = connect_subscriber(&hub, "subscribe $dead.workers");
     let [mut worker, mut other_worker] = ["jobs", "other"].map(|channel| {
         connect_subscriber(
@@ -178,7 +178,7 @@ fn dead_letters_are_retried_once_and_only_by_their_group(disk: &Storage) {
         0
     );
     assert_eq!(
-        disk.sql("SELECT count(*) FROM job JOIN consumer_group USING (queue)"),
+        storage.sql("SELECT count(*) FROM job JOIN consumer_group USING (queue)"),
         ["0"]
     );
 }
@@ -227,8 +227,8 @@ fn keyed_publish(data: &str) -> Value {
     json!({"op": "publish", "channel": "jobs", "data": data, "once": format!("{data}-1")})
 }
 
-fn duplicate_publish_enqueues_one_job(disk: &Storage) {
-    let hub = disk.hub().start();
+fn duplicate_publish_enqueues_one_job(storage: &Storage) {
+    let hub = storage.hub().start();
     let (mut worker, mut publisher) = (connect_subscriber(&hub, JOIN), hub.operator());
     let first = publisher.call_json(keyed_publish("resize")).json().clone();
     settle_next(&mut worker, "ack");
@@ -238,13 +238,13 @@ fn duplicate_publish_enqueues_one_job(disk: &Storage) {
 
 #[test]
 fn failed_enqueue_delivers_live_and_can_be_retried() {
-    let disk = Backend::Sqlite.storage().unwrap();
-    let hub = disk.hub().start();
+    let storage = Backend::Sqlite.storage().unwrap();
+    let hub = storage.hub().start();
     let (mut worker, mut subscriber) = (
         connect_subscriber(&hub, JOIN),
         connect_subscriber(&hub, "subscribe jobs"),
     );
-    disk.sql(
+    storage.sql(
         "CREATE TRIGGER outage BEFORE INSERT ON job BEGIN SELECT raise(ABORT, 'injected \
          failure'); END",
     );
@@ -261,7 +261,7 @@ fn failed_enqueue_delivers_live_and_can_be_retried() {
         ["resize", "by http"]
     );
 
-    disk.sql("DROP TRIGGER outage");
+    storage.sql("DROP TRIGGER outage");
     publisher.call_json(keyed_publish("resize")).ok();
     assert_eq!(settle_next(&mut worker, "ack").get("data"), "resize");
     assert_eq!(job_count(&mut publisher), 0);
@@ -270,8 +270,8 @@ fn failed_enqueue_delivers_live_and_can_be_retried() {
 
 #[test]
 fn retried_publishes_keep_distinct_job_ids() {
-    let disk = Backend::Sqlite.storage().unwrap();
-    let hub = disk.hub().start();
+    let storage = Backend::Sqlite.storage().unwrap();
+    let hub = storage.hub().start();
     let _worker = connect_subscriber(&hub, "subscribe jobs.* group=workers ack=on");
     let mut publisher = hub.client(Encoding::Json);
     // The idempotency keys of `jobs.a` are consecutive, but its message IDs are not.
@@ -279,7 +279,7 @@ fn retried_publishes_keep_distinct_job_ids() {
         |(channel, key)| json!({"op": "publish", "channel": channel, "data": key, "once": key}),
     );
 
-    disk.sql(
+    storage.sql(
         "CREATE TRIGGER outage BEFORE INSERT ON job BEGIN SELECT raise(ABORT, 'injected \
          failure'); END",
     );
@@ -294,7 +294,7 @@ fn retried_publishes_keep_distinct_job_ids() {
         assert!(socket.expect_line().contains("storage"));
     }
 
-    disk.sql("DROP TRIGGER outage");
+    storage.sql("DROP TRIGGER outage");
     for publish in publishes {
         publisher.call_json(publish).ok();
     }
@@ -325,17 +325,18 @@ fn text_replies_stay_in_order_while_jobs_are_committed() {
     }
 }
 
-fn group_with_since_receives_history_before_new_jobs(disk: &Storage) {
-    let hub = disk.hub().start();
+fn group_with_since_receives_history_before_new_jobs(storage: &Storage) {
+    let hub = storage.hub().start();
     let mut publisher = hub.operator();
     // After several flushes in a row, the next one is delayed by two seconds.
     for n in 0..4 {
         publisher.call(&format!("publish busy.{n} x")).ok();
         wait::until("the flush", || {
-            disk.sql(&format!(
-                "SELECT seq FROM history WHERE channel = 'busy.{n}'"
-            ))
-            .pop()
+            storage
+                .sql(&format!(
+                    "SELECT seq FROM history WHERE channel = 'busy.{n}'"
+                ))
+                .pop()
         });
     }
     for line in [
@@ -355,8 +356,8 @@ fn group_with_since_receives_history_before_new_jobs(disk: &Storage) {
     assert_eq!(job_count(&mut publisher), 0);
 }
 
-fn same_named_group_cannot_evict_dead_letters(disk: &Storage) {
-    let hub = disk.hub().args(["--keep", "$dead.>=30d/100KiB"]).start();
+fn group_cannot_evict_dead_letters_of_same_named_group(storage: &Storage) {
+    let hub = storage.hub().args(["--keep", "$dead.>=30d/100KiB"]).start();
     let mut admin = login(&hub, "ann", "role=admin");
     let dead_letter = |client: &mut Client, channel: &str, data: &str| {
         client.call(&format!("publish {channel} {data}")).ok();
@@ -427,8 +428,8 @@ fn users_cannot_exhaust_group_capacity_reserved_for_admins() {
     admin.call(JOIN).ok();
 }
 
-fn oldest_jobs_over_quota_become_dead_letters(disk: &Storage) {
-    let hub = disk.hub().args(["--max-job-bytes", "70000"]).start();
+fn oldest_jobs_over_quota_become_dead_letters(storage: &Storage) {
+    let hub = storage.hub().args(["--max-job-bytes", "70000"]).start();
     let mut operator = hub.operator();
     operator.call("account add ann role=admin").ok();
     let mut eve = login(&hub, "eve", "can=read=>");
@@ -451,26 +452,26 @@ fn oldest_jobs_over_quota_become_dead_letters(disk: &Storage) {
             .ok();
     }
     for n in 0..5 {
-        let letter = operator.event();
+        let dead_letter = operator.event();
         assert!(
-            letter
+            dead_letter
                 .get("data")
                 .as_str()
                 .unwrap()
                 .starts_with(&n.to_string())
         );
         assert_eq!(
-            letter.get("headers")["reason"],
+            dead_letter.get("headers")["reason"],
             "the group has exceeded its quota of waiting jobs"
         );
     }
     let waiting = "SELECT name, count(*) FROM job JOIN consumer_group USING (queue) GROUP BY name ORDER BY \
          name";
-    assert_eq!(disk.sql(waiting), ["idle|3", "workers|8"]);
+    assert_eq!(storage.sql(waiting), ["idle|3", "workers|8"]);
 }
 
-fn staged_queues_of_several_servers_are_merged(disk: &Storage) {
-    let hub = disk.hub().start();
+fn legacy_queues_of_several_servers_are_merged(storage: &Storage) {
+    let hub = storage.hub().start();
     for line in [
         "create jobs keep=1h",
         "publish jobs done",
@@ -487,22 +488,23 @@ fn staged_queues_of_several_servers_are_merged(disk: &Storage) {
         "server, 'workers', 'jobs', 0, 0, place",
         "(server + 1) % 65536, 'workers', 'jobs', 0, 0, 0",
     ] {
-        disk.sql(&format!(
+        storage.sql(&format!(
             "INSERT INTO legacy_queue (server, group_name, pattern, start_ms, used_ms, seen)
             SELECT {values} FROM message WHERE seq = 1 AND channel = (SELECT id FROM channel WHERE name = 'jobs')"
         ));
     }
-    disk.sql(&format!(
+    storage.sql(&format!(
         "INSERT INTO legacy_job SELECT id, 1, 2, '{message}' FROM legacy_queue WHERE seen = 0"
     ));
-    disk.sql(r#"INSERT INTO access VALUES ('group/workers/jobs', 1, '{"GroupOwner":"Operator"}')"#);
+    storage
+        .sql(r#"INSERT INTO access VALUES ('group/workers/jobs', 1, '{"GroupOwner":"Operator"}')"#);
 
-    let hub = disk.hub().start();
+    let hub = storage.hub().start();
     wait::until("the backfills", || {
-        (disk.sql("SELECT count(*) FROM group_backfill") == ["0"]).then_some(())
+        (storage.sql("SELECT count(*) FROM group_backfill") == ["0"]).then_some(())
     });
     assert_eq!(
-        disk.sql("SELECT owner FROM consumer_group"),
+        storage.sql("SELECT owner FROM consumer_group"),
         [r#""Operator""#]
     );
     let mut worker = connect_subscriber(&hub, JOIN);

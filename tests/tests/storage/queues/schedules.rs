@@ -5,8 +5,8 @@ use hubbub_tests::{Encoding, Storage, on_every_store, wait};
 
 on_every_store!(overdue_schedules_are_published_in_order_after_crash);
 
-fn overdue_schedules_are_published_in_order_after_crash(disk: &Storage) {
-    let hub = disk.hub().start();
+fn overdue_schedules_are_published_in_order_after_crash(storage: &Storage) {
+    let hub = storage.hub().start();
     let mut bob = hub.named(Encoding::Json, "bob");
     let ids = [("2h", "second"), ("1h", "first"), ("3h", "third")].map(|(delay, text)| {
         let reply = bob.call(&format!("schedule ops {delay} {text}"));
@@ -14,10 +14,10 @@ fn overdue_schedules_are_published_in_order_after_crash(disk: &Storage) {
     });
     hub.kill();
     // Simulate 2.5 hours of downtime.
-    let moved = disk.sql("UPDATE job SET due_ms = due_ms - 9000000 RETURNING id");
+    let moved = storage.sql("UPDATE job SET due_ms = due_ms - 9000000 RETURNING id");
     assert_eq!(moved.len(), 3);
 
-    let mut hub = disk.hub().start();
+    let mut hub = storage.hub().start();
     let mut eve = hub.named(Encoding::Json, "eve");
     // A client that reconnects promptly receives the overdue messages live.
     eve.call("subscribe ops").ok();
@@ -47,7 +47,7 @@ fn overdue_schedules_are_published_in_order_after_crash(disk: &Storage) {
         .ok();
     hub.terminate();
     assert!(hub.wait_exit().success());
-    let hub = disk.hub().start();
+    let hub = storage.hub().start();
     let mut eve = hub.client(Encoding::Json);
     assert!(
         eve.call("schedules").json()["schedules"]

@@ -41,14 +41,14 @@ fn log_in_new_account(hub: &Hub, name: &str) -> Client {
     client
 }
 
-fn start_with_admin(disk: &Storage) -> Hub {
-    let hub = disk.hub().start();
+fn start_with_admin(storage: &Storage) -> Hub {
+    let hub = storage.hub().start();
     hub.operator().call("account add root role=admin").ok();
     hub
 }
 
-fn another_server_lists_and_cancels_schedule(disk: &Storage) {
-    let hub = disk.hub().start();
+fn another_server_lists_and_cancels_schedule(storage: &Storage) {
+    let hub = storage.hub().start();
     let id = hub
         .named(Encoding::Json, "bob")
         .call("schedule ops 1h x")
@@ -56,19 +56,19 @@ fn another_server_lists_and_cancels_schedule(disk: &Storage) {
         .clone();
     hub.kill();
 
-    let hub = disk.hub_named("beta").start();
+    let hub = storage.hub_named("beta").start();
     let mut bob = hub.named(Encoding::Json, "bob");
     assert_eq!(list_schedules(&mut bob, "id"), std::slice::from_ref(&id));
     bob.call_json(json!({"op": "cancel", "schedule_id": id}))
         .ok();
     assert_eq!(
-        disk.sql("SELECT (SELECT count(*) FROM job) + (SELECT count(*) FROM schedule)"),
+        storage.sql("SELECT (SELECT count(*) FROM job) + (SELECT count(*) FROM schedule)"),
         ["0"]
     );
 }
 
-fn schedule_keys_are_scoped_to_account_and_channel(disk: &Storage) {
-    let hub = start_with_admin(disk);
+fn schedule_keys_are_scoped_to_account_and_channel(storage: &Storage) {
+    let hub = start_with_admin(storage);
     let [mut bob, mut eve] = ["bob", "eve"].map(|name| log_in_new_account(&hub, name));
     let id = bob.call("schedule ops key=backup 1h first").json()["id"].clone();
     bob.call("schedule dev key=backup 2h other channel").ok();
@@ -100,8 +100,8 @@ fn schedule_keys_are_scoped_to_account_and_channel(disk: &Storage) {
     });
 }
 
-fn sequence_id_postpones_and_cancels_delayed_notification(disk: &Storage) {
-    let hub = disk.hub().start();
+fn sequence_id_postpones_and_cancels_delayed_notification(storage: &Storage) {
+    let hub = storage.hub().start();
     let mut operator = hub.operator();
     let mut stream = hub.stream("/ops/json", &[]);
     stream.expect_line();
@@ -148,8 +148,8 @@ fn sequence_id_postpones_and_cancels_delayed_notification(disk: &Storage) {
     });
 }
 
-fn ban_deletes_schedules_permanently(disk: &Storage) {
-    let hub = start_with_admin(disk);
+fn ban_deletes_schedules_permanently(storage: &Storage) {
+    let hub = start_with_admin(storage);
     for name in ["bob", "eve"] {
         log_in_new_account(&hub, name)
             .call("schedule ops 1h x")
@@ -159,24 +159,24 @@ fn ban_deletes_schedules_permanently(disk: &Storage) {
     hub.operator().call("unban eve").ok();
     hub.kill();
     assert_eq!(
-        list_schedules(&mut disk.hub().start().operator(), "from"),
+        list_schedules(&mut storage.hub().start().operator(), "from"),
         ["bob"]
     );
 }
 
-fn anonymous_quota_usage_survives_restart(disk: &Storage) {
+fn anonymous_quota_usage_survives_restart(storage: &Storage) {
     let schedule = |hub: &Hub, key: u8| {
         let data = "x".repeat(1_000_000);
         let command = json!({"op": "schedule", "channel": "ops", "key": key.to_string(), "at": "1h", "data": data});
         hub.client(Encoding::Json).call_json(command)
     };
-    let hub = disk.hub().start();
+    let hub = storage.hub().start();
     for key in 0..8 {
         schedule(&hub, key).ok();
     }
     hub.kill();
 
-    let hub = disk.hub().start();
+    let hub = storage.hub().start();
     assert_eq!(schedule(&hub, 8).code(), "too-many");
     // A replacement uses no additional quota.
     schedule(&hub, 0).ok();

@@ -56,22 +56,22 @@ pub(crate) async fn access(globals: &Globals, args: AccessArgs) -> Result<(), Fa
 
     let params = args.account.map_or(json!({}), |who| json!({ "who": who }));
     globals
-        .run_command_on(client, "access", params, |list: &AccessReply, out| {
-            out.text(&render_access(list, out.style))
+        .run_command_on(client, "access", params, |reply: &AccessReply, out| {
+            out.text(&render_access(reply, out.style))
         })
         .await
 }
 
 /// Renders the permissions, followed by the tokens and bans, if any.
-fn render_access(list: &AccessReply, style: Style) -> String {
+fn render_access(reply: &AccessReply, style: Style) -> String {
     let mut permissions = Table::new(&[
         ("ACCOUNT", Align::Left),
         ("ACCESS", Align::Left),
         ("SUBJECT", Align::Left),
         ("", Align::Left),
     ]);
-    for account in &list.accounts {
-        let rules: Vec<_> = list
+    for account in &reply.accounts {
+        let rules: Vec<_> = reply
             .rules
             .iter()
             .filter(|r| r.who.eq_ignore_ascii_case(&account.name))
@@ -91,12 +91,12 @@ fn render_access(list: &AccessReply, style: Style) -> String {
         }
     }
 
-    let everyone: Vec<_> = list
+    let everyone_rules: Vec<_> = reply
         .rules
         .iter()
         .filter(|rule| rule.who == "everyone")
         .collect();
-    for rule in &everyone {
+    for rule in &everyone_rules {
         permissions.add_row([
             rule.who.clone(),
             rule.access.to_string(),
@@ -104,7 +104,7 @@ fn render_access(list: &AccessReply, style: Style) -> String {
             String::new(),
         ]);
     }
-    if everyone.is_empty() {
+    if everyone_rules.is_empty() {
         permissions.add_row(["everyone", "none", ">", "login required"].map(str::to_owned));
     }
 
@@ -113,7 +113,7 @@ fn render_access(list: &AccessReply, style: Style) -> String {
         ("UNTIL", Align::Left),
         ("REASON", Align::Left),
     ]);
-    for ban in &list.bans {
+    for ban in &reply.bans {
         let until = ban
             .until
             .as_deref()
@@ -121,7 +121,7 @@ fn render_access(list: &AccessReply, style: Style) -> String {
         bans.add_row([ban.whom.clone(), until, ban.reason.clone()]);
     }
 
-    let tables = [permissions, token_table(&list.tokens), bans].map(|table| table.render(style));
+    let tables = [permissions, token_table(&reply.tokens), bans].map(|table| table.render(style));
     let tables: Vec<String> = tables
         .into_iter()
         .filter(|table| !table.is_empty())
@@ -145,17 +145,20 @@ fn token_table(list: &[TokenInfo]) -> Table {
             .flatten()
             .map(ToString::to_string)
             .collect();
-        let time = |at: &Option<String>| {
+        let time_or_never = |at: &Option<String>| {
             at.as_deref()
                 .map_or_else(|| "never".to_owned(), format_timestamp)
         };
-        let (used, expires) = (time(&token.used_at), time(&token.expires_at));
+        let (last_used, expires) = (
+            time_or_never(&token.used_at),
+            time_or_never(&token.expires_at),
+        );
         tokens.add_row([
             token.id.clone(),
             token.account.clone(),
             token.label.clone(),
             quoted_list(&scope),
-            used,
+            last_used,
             expires,
         ]);
     }
@@ -178,7 +181,7 @@ pub(crate) async fn list_accounts(globals: &Globals) -> Result<(), Failure> {
             password.to_owned(),
         ]);
     }
-    print(globals, &json!({ "accounts": accounts }), &table)
+    print_json_or_table(globals, &json!({ "accounts": accounts }), &table)
 }
 
 /// Runs `hubbub token list`.
@@ -201,7 +204,7 @@ pub(crate) async fn list_tokens(globals: &Globals, account: Option<&str>) -> Res
         }
         tokens.retain(|token| token.account.eq_ignore_ascii_case(name));
     }
-    print(globals, &json!({ "tokens": tokens }), &token_table(&tokens))
+    print_json_or_table(globals, &json!({ "tokens": tokens }), &token_table(&tokens))
 }
 
 async fn fetch_access(globals: &Globals) -> Result<AccessReply, Failure> {
@@ -211,7 +214,7 @@ async fn fetch_access(globals: &Globals) -> Result<AccessReply, Failure> {
     Ok(reply)
 }
 
-fn print(globals: &Globals, json: &Value, table: &Table) -> Result<(), Failure> {
+fn print_json_or_table(globals: &Globals, json: &Value, table: &Table) -> Result<(), Failure> {
     let mut out = Output::lock();
     let text = if globals.json {
         format!("{json}\n")

@@ -22,8 +22,8 @@ fn command_params<const N: usize>(args: [(&str, Option<String>); N]) -> Map<Stri
 }
 
 /// Joins rules with commas, or returns `None` if there are none.
-fn join_rules(can: &[String]) -> Option<String> {
-    (!can.is_empty()).then(|| can.join(","))
+fn join_rules(rules: &[String]) -> Option<String> {
+    (!rules.is_empty()).then(|| rules.join(","))
 }
 
 /// Joins words with spaces, or returns `None` if there are none.
@@ -230,13 +230,16 @@ async fn change_password(globals: &Globals) -> Result<(), Failure> {
             ));
         }
     };
-    let old = prompt::read_secret(&format!("Current password for {}", escape_text(&name)))?;
+    let old_password =
+        prompt::read_secret(&format!("Current password for {}", escape_text(&name)))?;
     let client = globals
-        .connect_with(OnDisconnect::Exit, |options| options.login(&name, old))
+        .connect_with(OnDisconnect::Exit, |options| {
+            options.login(&name, old_password)
+        })
         .await?;
-    let new = prompt::read_new_password("")?;
+    let new_password = prompt::read_new_password("")?;
     let reply: Box<RawValue> = client
-        .command("password", json!({ "password": new }))
+        .command("password", json!({ "password": new_password }))
         .await?;
 
     // The saved token was revoked with the old password.

@@ -4,8 +4,8 @@ use super::common::{
     DEFAULT_TIMEOUT, MAX_CLIENTS, connect, parse_size, sleep_until, spawn, with_progress,
 };
 use super::receiver::{Item, Receiver};
-use super::report::{Latencies, Report, Role};
-use super::schedule::{Schedule, share};
+use super::report::{Latencies, Report, RoleTotals};
+use super::schedule::{Schedule, client_share};
 use super::stamp::{self, Stamp};
 use super::tally::Tally;
 use super::window::Window;
@@ -77,17 +77,17 @@ struct Benchmark {
     sent: AtomicU64,
     received: AtomicU64,
     /// Set once the hub has accepted the messages of all publishers.
-    published: AtomicBool,
+    is_publishing_done: AtomicBool,
 }
 
 /// Runs `hubbub bench pub`.
 pub(super) async fn run(globals: &Globals, args: PubArgs) -> Result<(), Failure> {
     let mut publishers = Vec::new();
-    let mut totals = Vec::new();
+    let mut publisher_totals = Vec::new();
     let mut subscribers = Vec::new();
     for number in 0..args.pubs {
         let client = connect(globals, "pub", number + 1).await?;
-        totals.push((client.name(), share(args.msgs, args.pubs, number)));
+        publisher_totals.push((client.name(), client_share(args.msgs, args.pubs, number)));
         publishers.push(client);
     }
 
@@ -99,16 +99,17 @@ pub(super) async fn run(globals: &Globals, args: PubArgs) -> Result<(), Failure>
         subscribers.push((receiver, client));
     }
 
-    let bounded = args.subs > 0 && args.rate.is_none();
+    let needs_window = args.subs > 0 && args.rate.is_none();
     let start = Instant::now();
     let bench = Arc::new(Benchmark {
         start,
         schedule: Schedule::new(start, args.rate),
-        window: bounded.then(|| Window::new(args.pubs, args.subs, window_size(&args) / args.pubs)),
+        window: needs_window
+            .then(|| Window::new(args.pubs, args.subs, window_size(&args) / args.pubs)),
         idle_timeout,
         sent: AtomicU64::new(0),
         received: AtomicU64::new(0),
-        published: AtomicBool::new(false),
+        is_publishing_done: AtomicBool::new(false),
         args,
     });
     let publishing: Vec<_> = (0..)
@@ -123,14 +124,14 @@ pub(super) async fn run(globals: &Globals, args: PubArgs) -> Result<(), Failure>
                 index,
                 receiver,
                 client,
-                Tally::new(totals.clone()),
+                Tally::new(publisher_totals.clone()),
             ))
         })
         .collect();
 
     let work = async {
         let sent = try_join_all(publishing).await?;
-        bench.published.store(true, Ordering::Relaxed);
+        bench.is_publishing_done.store(true, Ordering::Relaxed);
         Ok::<_, Failure>((sent, join_all(receiving).await))
     };
     let total = bench.args.msgs * bench.args.subs.max(1);
@@ -157,11 +158,11 @@ async fn publish(
 ) -> Result<PublisherStats, Failure> {
     let args = &bench.args;
     let mut events = client.events();
-    let mut text = stamp::blank(args.size);
+    let mut text = stamp::blank_payload(args.size);
     let mut ack_latencies = Latencies::new();
     let mut limit = 0;
-    for number in 0..share(args.msgs, args.pubs, index) {
-        let sent_at = match bench.schedule.due(number * args.pubs + index) {
+    for number in 0..client_share(args.msgs, args.pubs, index) {
+        let sent_at = match bench.schedule.send_time(number * args.pubs + index) {
             Some(due) => {
                 sleep_until(due).await;
                 due
@@ -267,7 +268,7 @@ fn check_event(event: Option<Event>) -> Result<(), Failure> {
 struct SubscriberStats {
     tally: Tally,
     gaps: u64,
-    last: Duration,
+    last_arrival: Duration,
     latencies: Latencies,
 }
 
@@ -280,7 +281,7 @@ async fn receive(
     mut tally: Tally,
 ) -> SubscriberStats {
     let mut gaps = 0;
-    let mut last = Duration::ZERO;
+    let mut last_arrival = Duration::ZERO;
     let mut latencies = Latencies::new();
     let mut idle_periods = 0;
     while !tally.is_complete() {
@@ -290,8 +291,10 @@ async fn receive(
                 let Some((publisher, position)) = tally.record(&message.from, stamp) else {
                     continue;
                 };
-                last = bench.start.elapsed();
-                latencies.record(last.saturating_sub(stamp.map_or(last, |stamp| stamp.at)));
+                last_arrival = bench.start.elapsed();
+                latencies.record(
+                    last_arrival.saturating_sub(stamp.map_or(last_arrival, |stamp| stamp.at)),
+                );
                 bench.received.fetch_add(1, Ordering::Relaxed);
                 if let Some(window) = &bench.window {
                     window.advance(index, publisher, position);
@@ -299,7 +302,7 @@ async fn receive(
             }
             Item::Gap(missed) => gaps += missed,
             // The first idle period may have started before the publishers finished.
-            Item::Idle if bench.published.load(Ordering::Relaxed) => {
+            Item::Idle if bench.is_publishing_done.load(Ordering::Relaxed) => {
                 idle_periods += 1;
                 if idle_periods > 1 {
                     print_notice(&format!("subscriber {} timed out", index + 1));
@@ -326,7 +329,7 @@ async fn receive(
     SubscriberStats {
         tally,
         gaps,
-        last,
+        last_arrival,
         latencies,
     }
 }
@@ -335,7 +338,7 @@ fn report(bench: &Benchmark, sent: &[PublisherStats], received: &[SubscriberStat
     let args = &bench.args;
     let role = |name, clients, messages, time: Option<Duration>| {
         let bytes = messages * args.size as u64;
-        Role {
+        RoleTotals {
             name,
             clients,
             messages,
@@ -361,7 +364,7 @@ fn report(bench: &Benchmark, sent: &[PublisherStats], received: &[SubscriberStat
             "subscribers",
             args.subs,
             messages,
-            received.iter().map(|r| r.last).max(),
+            received.iter().map(|r| r.last_arrival).max(),
         ));
         latencies.push(("end to end", merge(received.iter().map(|r| &r.latencies))));
         let (lost, repeated) = (total(|r| r.tally.missing()), total(|r| r.tally.repeated));
@@ -378,7 +381,7 @@ fn report(bench: &Benchmark, sent: &[PublisherStats], received: &[SubscriberStat
             );
         }
     }
-    let since = if args.rate.is_some() {
+    let measured_from = if args.rate.is_some() {
         "due"
     } else {
         "sending"
@@ -389,7 +392,7 @@ fn report(bench: &Benchmark, sent: &[PublisherStats], received: &[SubscriberStat
         target,
         roles,
         latencies,
-        since,
+        measured_from,
         rate: args.rate,
         counts,
         error,

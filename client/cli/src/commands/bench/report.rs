@@ -58,11 +58,13 @@ impl Latencies {
 
     /// Returns the percentiles and the maximum in microseconds, as JSON fields.
     pub(crate) fn json(&self) -> Map<String, Value> {
-        let all = PERCENTILES.map(|(percentile, _, key)| (key, self.percentile(percentile)));
-        let us = |latency: Duration| round(latency.as_nanos() as f64 / 1e3, 1).into();
-        all.into_iter()
+        let percentiles =
+            PERCENTILES.map(|(percentile, _, key)| (key, self.percentile(percentile)));
+        let to_micros = |latency: Duration| round(latency.as_nanos() as f64 / 1e3, 1).into();
+        percentiles
+            .into_iter()
             .chain([("max", self.max())])
-            .map(|(key, latency)| (key.to_owned(), us(latency)))
+            .map(|(key, latency)| (key.to_owned(), to_micros(latency)))
             .collect()
     }
 
@@ -86,7 +88,7 @@ impl Latencies {
 
 /// The combined totals of the clients in one role, such as the publishers.
 #[derive(Debug)]
-pub(crate) struct Role {
+pub(crate) struct RoleTotals {
     pub name: &'static str,
     pub clients: u64,
     pub messages: u64,
@@ -101,11 +103,11 @@ pub(crate) struct Report {
     pub kind: &'static str,
     /// The channels or the service.
     pub target: String,
-    pub roles: Vec<Role>,
+    pub roles: Vec<RoleTotals>,
     /// The latency histograms, each with the label from which its JSON key is derived.
     pub latencies: Vec<(&'static str, Latencies)>,
     /// The point from which latency is measured: `due` or `sending`.
-    pub since: &'static str,
+    pub measured_from: &'static str,
     /// The target rate of the first role, in messages per second.
     pub rate: Option<u64>,
     /// Additional counters, with their JSON keys.
@@ -148,7 +150,7 @@ impl Report {
         for (label, latencies) in &self.latencies {
             let mut fields = latencies.json();
             fields.insert("count".into(), latencies.count().into());
-            fields.insert("since".into(), self.since.into());
+            fields.insert("since".into(), self.measured_from.into());
             object.insert(format!("{}_us", label.replace(' ', "_")), fields.into());
         }
         if let Some(rate) = self.rate {
@@ -194,7 +196,7 @@ impl Report {
         for (label, latencies) in &self.latencies {
             let [p50, p90, p99, p99_9, max] = latencies.cells();
             table.add_row([
-                format!("{label}, from {}", self.since),
+                format!("{label}, from {}", self.measured_from),
                 p50,
                 p90,
                 p99,
@@ -266,7 +268,7 @@ mod tests {
         Report {
             kind: "pub",
             target: "ops".into(),
-            roles: vec![Role {
+            roles: vec![RoleTotals {
                 name: "publishers",
                 clients: 2,
                 messages: 100_000,
@@ -274,7 +276,7 @@ mod tests {
                 time,
             }],
             latencies: vec![("end to end", latencies)],
-            since: "sending",
+            measured_from: "sending",
             rate: Some(400_000),
             counts: vec![("lost", 0), ("gaps", 0), ("repeated", 3)],
             error: String::new(),
@@ -310,7 +312,7 @@ mod tests {
     #[test]
     fn zero_duration_has_no_rate() {
         assert_eq!(per_second(5, Duration::ZERO), None);
-        let roles = vec![Role {
+        let roles = vec![RoleTotals {
             name: "subscribers",
             clients: 1,
             messages: 1,

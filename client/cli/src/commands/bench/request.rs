@@ -3,7 +3,7 @@
 use super::common::{
     DEFAULT_TIMEOUT, MAX_CLIENTS, connect, parse_size, sleep_until, spawn, with_progress,
 };
-use super::report::{Latencies, Report, Role};
+use super::report::{Latencies, Report, RoleTotals};
 use super::schedule::Schedule;
 use super::stamp::{self, Stamp};
 use clap::Args;
@@ -101,7 +101,7 @@ pub(super) async fn run(globals: &Globals, args: RequestArgs) -> Result<(), Fail
         let client = connect(globals, "caller", number + 1).await?;
         // Check that the service exists before measuring.
         client
-            .request_timeout(&args.service, stamp::blank(args.size), timeout)
+            .request_timeout(&args.service, stamp::blank_payload(args.size), timeout)
             .await?;
         callers.push(client);
     }
@@ -147,13 +147,13 @@ async fn echo(requests: Requests) {
 /// Sends requests sequentially until none remain or too many have failed.
 async fn send_requests(bench: Arc<Benchmark>, client: Client) -> Result<Latencies, Failure> {
     let mut latencies = Latencies::new();
-    let mut text = stamp::blank(bench.args.size);
+    let mut text = stamp::blank_payload(bench.args.size);
     loop {
         let number = bench.next.fetch_add(1, Ordering::Relaxed);
         if number >= bench.args.msgs || bench.failed.load(Ordering::Relaxed) >= MAX_FAILURES {
             return Ok(latencies);
         }
-        let sent_at = match bench.schedule.due(number) {
+        let sent_at = match bench.schedule.send_time(number) {
             Some(due) => {
                 sleep_until(due).await;
                 due
@@ -211,7 +211,7 @@ fn report(bench: &Benchmark, latencies: &[Latencies], time: Duration) -> Report 
     Report {
         kind: "request",
         target: args.service.clone(),
-        roles: vec![Role {
+        roles: vec![RoleTotals {
             name: "callers",
             clients: args.callers,
             messages,
@@ -219,7 +219,7 @@ fn report(bench: &Benchmark, latencies: &[Latencies], time: Duration) -> Report 
             time,
         }],
         latencies: vec![("answered", merged)],
-        since: if args.rate.is_some() {
+        measured_from: if args.rate.is_some() {
             "due"
         } else {
             "sending"

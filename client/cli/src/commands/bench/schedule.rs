@@ -16,7 +16,7 @@ impl Schedule {
     }
 
     /// Returns the send time of the zero-based message `number`, or `None` if there is no rate.
-    pub(super) fn due(&self, number: u64) -> Option<Instant> {
+    pub(super) fn send_time(&self, number: u64) -> Option<Instant> {
         let rate = u128::from(self.rate?.max(1));
         let nanos = u128::from(number) * 1_000_000_000 / rate;
         Some(self.start + Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX / 4)))
@@ -25,7 +25,7 @@ impl Schedule {
 
 /// Returns how many of `total` items go to client `index` when they are distributed round-robin
 /// among `clients`.
-pub(super) fn share(total: u64, clients: u64, index: u64) -> u64 {
+pub(super) fn client_share(total: u64, clients: u64, index: u64) -> u64 {
     total / clients + u64::from(index < total % clients)
 }
 
@@ -37,19 +37,19 @@ mod tests {
     fn send_times_are_evenly_spaced_without_drift() {
         let start = Instant::now();
         let schedule = Schedule::new(start, Some(3));
-        let after = |n| schedule.due(n).map(|due| (due - start).as_nanos());
-        assert_eq!(after(0), Some(0));
-        assert_eq!(after(1), Some(333_333_333));
-        assert_eq!(after(3), Some(1_000_000_000));
-        assert_eq!(after(3_000_000_000), Some(1_000_000_000_000_000_000));
-        assert_eq!(Schedule::new(start, None).due(7), None);
+        let offset_nanos = |n| schedule.send_time(n).map(|due| (due - start).as_nanos());
+        assert_eq!(offset_nanos(0), Some(0));
+        assert_eq!(offset_nanos(1), Some(333_333_333));
+        assert_eq!(offset_nanos(3), Some(1_000_000_000));
+        assert_eq!(offset_nanos(3_000_000_000), Some(1_000_000_000_000_000_000));
+        assert_eq!(Schedule::new(start, None).send_time(7), None);
     }
 
     #[test]
     fn shares_add_up() {
         let shares = |total, clients| {
             (0..clients)
-                .map(|i| share(total, clients, i))
+                .map(|i| client_share(total, clients, i))
                 .collect::<Vec<_>>()
         };
         assert_eq!(shares(10, 4), [3, 3, 2, 2]);

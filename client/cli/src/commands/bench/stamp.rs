@@ -19,12 +19,12 @@ pub(super) struct Stamp {
 }
 
 /// Returns a padding payload of `size` bytes, but at least [`SIZE`].
-pub(super) fn blank(size: usize) -> String {
+pub(super) fn blank_payload(size: usize) -> String {
     ".".repeat(size.max(SIZE))
 }
 
 impl Stamp {
-    /// Overwrites the start of a payload from [`blank`] with this stamp.
+    /// Overwrites the start of a payload from [`blank_payload`] with this stamp.
     pub(super) fn write(&self, text: &mut String) {
         let nanos = u64::try_from(self.at.as_nanos()).unwrap_or(u64::MAX);
         let mut bytes = std::mem::take(text).into_bytes();
@@ -71,7 +71,7 @@ mod tests {
 
     #[test]
     fn stamp_round_trips() {
-        let mut text = blank(20);
+        let mut text = blank_payload(20);
         for (nanos, number) in [
             (0, 0),
             (1, 63),

@@ -2,7 +2,7 @@
 
 use super::common::{DEFAULT_TIMEOUT, MAX_CLIENTS, connect, spawn, with_progress};
 use super::receiver::{Item, Receiver};
-use super::report::{Report, Role};
+use super::report::{Report, RoleTotals};
 use clap::Args;
 use futures::future::join_all;
 use hubbub_client::Client;
@@ -132,7 +132,7 @@ fn report(args: &SubArgs, results: &[SubscriberStats]) -> Report {
     let time = first
         .zip(last)
         .map_or(Duration::ZERO, |(first, last)| last - first);
-    let role = Role {
+    let role = RoleTotals {
         name: "subscribers",
         clients: args.subs,
         messages,
@@ -154,7 +154,7 @@ fn report(args: &SubArgs, results: &[SubscriberStats]) -> Report {
         target: args.channels.join(" "),
         roles: vec![role],
         latencies: Vec::new(),
-        since: "",
+        measured_from: "",
         rate: None,
         counts: vec![("lost", lost), ("gaps", gaps)],
         error,

@@ -7,7 +7,7 @@ use super::stamp::Stamp;
 pub(super) struct Tally {
     publishers: Vec<Publisher>,
     /// The index of the most recent publisher, which likely also sent the next message.
-    last: usize,
+    last_publisher: usize,
     /// The number of messages received in order.
     pub received: u64,
     /// The number of duplicate or out-of-order messages.
@@ -38,7 +38,7 @@ impl Tally {
             .collect();
         Tally {
             publishers,
-            last: 0,
+            last_publisher: 0,
             received: 0,
             repeated: 0,
             unrelated: 0,
@@ -49,14 +49,14 @@ impl Tally {
     /// index and next expected message number.
     pub(super) fn record(&mut self, from: &str, stamp: Option<Stamp>) -> Option<(usize, u64)> {
         let is_sender = |index: &usize| self.publishers.get(*index).is_some_and(|p| p.name == from);
-        let index = Some(self.last)
+        let index = Some(self.last_publisher)
             .filter(is_sender)
             .or_else(|| self.publishers.iter().position(|p| p.name == from));
         let Some((index, number)) = index.zip(stamp.map(|stamp| stamp.number)) else {
             self.unrelated += 1;
             return None;
         };
-        self.last = index;
+        self.last_publisher = index;
 
         let publisher = &mut self.publishers[index];
         if number < publisher.next {

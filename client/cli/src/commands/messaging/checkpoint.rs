@@ -23,7 +23,7 @@ const SAVE_INTERVAL: Duration = Duration::from_millis(100);
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum number of (channel, origin) pairs in the file. The least recently active are
 /// evicted, so their duplicates and gaps go undetected.
-const MAX_SEEN: usize = 1000;
+const MAX_SEEN_ENTRIES: usize = 1000;
 
 /// The last processed message per channel and origin.
 type Seen = HashMap<(String, String), LastSeen>;
@@ -57,7 +57,7 @@ pub(crate) struct Checkpoint {
     seen: Seen,
     /// The previous invocation's last sequence numbers, for channels that have had no new message
     /// since.
-    previous: HashMap<(String, String), u64>,
+    previous_seqs: HashMap<(String, String), u64>,
     /// A logical clock that advances with each processed message.
     clock: u64,
     /// The messages being processed, oldest first, each with a flag that is set on completion.
@@ -119,9 +119,9 @@ impl Checkpoint {
 
         let saved: Option<CheckpointFile> = match std::fs::read(&path) {
             Ok(text) => {
-                let synced =
+                let read_backup =
                     || serde_json::from_slice(&std::fs::read(backup_path(&path)).ok()?).ok();
-                let saved = serde_json::from_slice(&text).ok().or_else(synced);
+                let saved = serde_json::from_slice(&text).ok().or_else(read_backup);
                 Some(saved.ok_or_else(|| file_error(&"file is corrupt; delete it to start over"))?)
             }
             Err(e) if e.kind() == ErrorKind::NotFound => None,
@@ -133,10 +133,10 @@ impl Checkpoint {
             .transpose()
             .map_err(|e| file_error(&e))?;
 
-        let (mut seen, mut previous) = (Seen::new(), HashMap::new());
+        let (mut seen, mut previous_seqs) = (Seen::new(), HashMap::new());
         for (channel, origin, seq) in saved.unwrap_or_default().seen {
             seen.insert((channel.clone(), origin.clone()), LastSeen { seq, tick: 0 });
-            previous.insert((channel, origin), seq);
+            previous_seqs.insert((channel, origin), seq);
         }
         Ok(Checkpoint {
             path,
@@ -144,7 +144,7 @@ impl Checkpoint {
             since,
             resumed_at: since.and_then(Since::cursor),
             seen,
-            previous,
+            previous_seqs,
             clock: 0,
             in_flight: VecDeque::new(),
             committed: 0,
@@ -170,21 +170,21 @@ impl Checkpoint {
     /// Checks a message for duplicates and gaps across invocations. The client library does this
     /// within one invocation.
     pub(crate) fn check_continuity(&mut self, message: &Message) -> Continuity {
-        if self.previous.is_empty() || message.seq == TRANSIENT_SEQ {
+        if self.previous_seqs.is_empty() || message.seq == TRANSIENT_SEQ {
             return Continuity::InOrder;
         }
         let key = (message.channel.clone(), message.origin.clone());
         // After the database is restored from a backup, `seq` repeats, but positions do not.
         let durable_id = message.id.filter(|id| id.position().is_some());
-        let is_new = self
+        let is_beyond_cursor = self
             .resumed_at
             .zip(durable_id)
             .is_some_and(|(cursor, id)| cursor.precedes(id));
-        match self.previous.get(&key) {
-            Some(seq) if message.seq <= *seq && !is_new => Continuity::Duplicate,
+        match self.previous_seqs.get(&key) {
+            Some(seq) if message.seq <= *seq && !is_beyond_cursor => Continuity::Duplicate,
             Some(seq) => {
                 let missed = message.seq.saturating_sub(seq + 1);
-                self.previous.remove(&key);
+                self.previous_seqs.remove(&key);
                 match missed {
                     0 => Continuity::InOrder,
                     _ => Continuity::AfterGap(Gap {
@@ -242,16 +242,16 @@ impl Checkpoint {
                 },
             );
         }
-        if self.seen.len() > 2 * MAX_SEEN {
+        if self.seen.len() > 2 * MAX_SEEN_ENTRIES {
             self.evict();
         }
     }
 
-    /// Evicts the least recently active channels beyond [`MAX_SEEN`].
+    /// Evicts the least recently active channels beyond [`MAX_SEEN_ENTRIES`].
     fn evict(&mut self) {
         let mut ticks: Vec<u64> = self.seen.values().map(|last| last.tick).collect();
         ticks.sort_unstable_by(|a, b| b.cmp(a));
-        if let Some(oldest) = ticks.get(MAX_SEEN - 1) {
+        if let Some(oldest) = ticks.get(MAX_SEEN_ENTRIES - 1) {
             self.seen.retain(|_, last| last.tick >= *oldest);
         }
     }
@@ -414,13 +414,13 @@ mod tests {
     fn least_recent_channels_are_evicted() {
         let dir = tempfile::tempdir().unwrap();
         let mut checkpoint = open(dir.path());
-        for seq in 1..=3 * MAX_SEEN as u64 {
+        for seq in 1..=3 * MAX_SEEN_ENTRIES as u64 {
             checkpoint.begin(&message(&format!("c{seq}"), seq));
             checkpoint.complete_all();
         }
         drop(checkpoint);
         let mut checkpoint = open(dir.path());
-        assert_eq!(checkpoint.previous.len(), MAX_SEEN);
+        assert_eq!(checkpoint.previous_seqs.len(), MAX_SEEN_ENTRIES);
         assert_eq!(
             checkpoint.check_continuity(&message("c3000", 3000)),
             Continuity::Duplicate

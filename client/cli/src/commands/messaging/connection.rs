@@ -54,7 +54,7 @@ impl RetryingConnection {
         let started = Instant::now();
         let mut backoff = INITIAL_BACKOFF;
         let mut status = StatusLine::default();
-        let mut is_reported = false;
+        let mut is_notice_printed = false;
         loop {
             let error = match options.clone().connect().await {
                 Ok(client) => {
@@ -87,10 +87,12 @@ impl RetryingConnection {
             }
 
             let message = format!("waiting for a hub: {}", failure.message);
-            if !is_reported && !std::io::stderr().is_terminal() && started.elapsed() >= NOTICE_DELAY
+            if !is_notice_printed
+                && !std::io::stderr().is_terminal()
+                && started.elapsed() >= NOTICE_DELAY
             {
                 print_notice(&message);
-                is_reported = true;
+                is_notice_printed = true;
             }
             status.show(message);
             async_io::Timer::after(backoff).await;

@@ -76,10 +76,10 @@ impl std::fmt::Display for ExecError {
 }
 
 /// Runs a command to completion. Dropping the future kills its process group.
-pub(crate) async fn run(run: ShellCommand<'_>) -> Result<ExecOutput, ExecError> {
+pub(crate) async fn run(spec: ShellCommand<'_>) -> Result<ExecOutput, ExecError> {
     let mut command = std::process::Command::new("/bin/sh");
-    command.arg("-c").arg(run.command).process_group(0);
-    for (key, value) in run.env {
+    command.arg("-c").arg(spec.command).process_group(0);
+    for (key, value) in spec.env {
         if value.len() <= MAX_ENV_VALUE_BYTES && !value.contains('\0') {
             command.env(key, value);
         }
@@ -87,19 +87,19 @@ pub(crate) async fn run(run: ShellCommand<'_>) -> Result<ExecOutput, ExecError> 
 
     let mut command = Command::from(command);
     command.stdin(Stdio::piped());
-    let output = || {
-        if run.capture_limit.is_some() {
+    let output_stdio = || {
+        if spec.capture_limit.is_some() {
             Stdio::piped()
         } else {
             Stdio::inherit()
         }
     };
-    command.stdout(output()).stderr(output());
+    command.stdout(output_stdio()).stderr(output_stdio());
     let mut child = command.spawn().map_err(ExecError::Io)?;
 
     let guard = KillGuard::new(&child);
-    let work = Box::pin(communicate(&mut child, &run.input, run.capture_limit));
-    let result = match run.timeout {
+    let work = Box::pin(communicate(&mut child, &spec.input, spec.capture_limit));
+    let result = match spec.timeout {
         None => work.await,
         Some(timeout) => match select(work, Timer::after(timeout)).await {
             Either::Left((result, _)) => result,
@@ -246,7 +246,7 @@ mod tests {
             "hi\n",
             None,
         );
-        let output = output.unwrap_or_else(|b| panic!("{b}"));
+        let output = output.unwrap_or_else(|error| panic!("{error}"));
         assert_eq!(output.stdout, b"hi bob none\n");
         assert_eq!(describe_status(output.status), "exit code 3");
     }

@@ -127,7 +127,7 @@ struct NotificationArgs {
 
 impl NotificationArgs {
     fn headers(&self) -> impl Iterator<Item = (String, String)> {
-        let all = [
+        let headers = [
             ("title", self.title.clone()),
             ("priority", self.priority.clone()),
             (
@@ -141,15 +141,16 @@ impl NotificationArgs {
                 self.markdown.then(|| "text/markdown".to_owned()),
             ),
         ];
-        all.into_iter()
+        headers
+            .into_iter()
             .filter_map(|(name, value)| Some((name.to_owned(), value?)))
     }
 }
 
 fn parse_priority(text: &str) -> Result<String, String> {
     let level = notification::parse_priority(text);
-    let word = level.and_then(|level| PRIORITIES.get(usize::from(level) - 1));
-    word.map(|word| (*word).to_owned())
+    let name = level.and_then(|level| PRIORITIES.get(usize::from(level) - 1));
+    name.map(|name| (*name).to_owned())
         .ok_or_else(|| format!("must be one of {}", PRIORITIES.join(", ")))
 }
 
@@ -171,8 +172,8 @@ fn parse_header(text: &str) -> Result<(String, String), String> {
 /// Runs `hubbub pub`.
 pub(crate) async fn run(globals: &Globals, mut args: PubArgs) -> Result<(), Failure> {
     args.headers.extend(args.notification.headers());
-    let expand = args.template && !args.no_templates;
-    if expand && (args.text.is_empty() || args.text == ["-"]) {
+    let expand_templates = args.template && !args.no_templates;
+    if expand_templates && (args.text.is_empty() || args.text == ["-"]) {
         return Err(Failure::usage(
             "--template requires TEXT and cannot be used with standard input",
         ));
@@ -203,7 +204,7 @@ pub(crate) async fn run(globals: &Globals, mut args: PubArgs) -> Result<(), Fail
         ([], Some(path)) => file_name(&args, path),
         (words, _) => words.join(" "),
     };
-    publish_text(globals, args, &text, expand).await
+    publish_text(globals, args, &text, expand_templates).await
 }
 
 fn file_name(args: &PubArgs, path: &Path) -> String {
@@ -222,12 +223,12 @@ fn file_name(args: &PubArgs, path: &Path) -> String {
 async fn upload(globals: &Globals, args: &PubArgs, path: &Path) -> Result<Attachment, Failure> {
     let limit = MAX_ATTACHMENT_BYTES as u64 + 1;
     let mut content = Vec::new();
-    let read = if path == Path::new("-") {
+    let result = if path == Path::new("-") {
         std::io::stdin().take(limit).read_to_end(&mut content)
     } else {
         File::open(path).and_then(|file| file.take(limit).read_to_end(&mut content))
     };
-    read.map_err(|error| Failure::usage(format!("cannot read {}: {error}", path.display())))?;
+    result.map_err(|error| Failure::usage(format!("cannot read {}: {error}", path.display())))?;
     if content.len() > MAX_ATTACHMENT_BYTES {
         return Err(Failure::usage(format!(
             "{} is too large: attachments are limited to {} MiB",
@@ -265,10 +266,10 @@ async fn publish_text(
     globals: &Globals,
     mut args: PubArgs,
     text: &str,
-    expand: bool,
+    expand_templates: bool,
 ) -> Result<(), Failure> {
     // Validate the payload before connecting.
-    let first_text = if expand {
+    let first_text = if expand_templates {
         template::expand(text, &template_context(1))
     } else {
         text.to_owned()
@@ -276,13 +277,13 @@ async fn publish_text(
     let data =
         parse_payload(&first_text, globals.json).map_err(|e| invalid_json("the message", &e))?;
     let Some(path) = &args.file else {
-        return send(globals, &args, text, data, expand).await;
+        return send(globals, &args, text, data, expand_templates).await;
     };
 
     let file = upload(globals, &args, path).await?;
     args.headers
         .push(("attachment".to_owned(), serde_json::json!(file).to_string()));
-    send(globals, &args, text, data, expand).await?;
+    send(globals, &args, text, data, expand_templates).await?;
     if !args.quiet && !globals.json {
         let mut out = Output::lock();
         out.text(&format!(
@@ -301,11 +302,11 @@ async fn send(
     args: &PubArgs,
     text: &str,
     data: OutgoingPayload<'_>,
-    expand: bool,
+    expand_templates: bool,
 ) -> Result<(), Failure> {
     let count = args.count.map_or(1, NonZeroU64::get);
     if let Some(when) = args.at.clone().or(args.after.map(ScheduleTime::In)) {
-        let headers = if expand {
+        let headers = if expand_templates {
             expand_headers(&args.headers, &template_context(1))
         } else {
             args.headers.clone()
@@ -326,18 +327,18 @@ async fn send(
         .headers
         .iter()
         .any(|(_, value)| template::is_template(value));
-    let is_constant = !(expand && (template::is_template(text) || headers_vary));
+    let is_constant = !(expand_templates && (template::is_template(text) || headers_vary));
     if count == 1 {
-        return publisher.publish_one(args, text, expand).await;
+        return publisher.publish_one(args, text, expand_templates).await;
     }
 
     for n in 1..=count {
         if is_constant {
-            publisher.push(text, &args.headers).await?;
+            publisher.publish_pipelined(text, &args.headers).await?;
         } else {
             let context = template_context(n);
             publisher
-                .push(
+                .publish_pipelined(
                     &template::expand(text, &context),
                     &expand_headers(&args.headers, &context),
                 )
@@ -381,7 +382,7 @@ async fn publish_lines(globals: &Globals, args: &PubArgs) -> Result<(), Failure>
                 let failure = invalid_json(&format!("line {line_number} of standard input"), &e);
                 return publisher.flush_on_error(Err(failure)).await;
             }
-            publisher.push(&line, &args.headers).await?;
+            publisher.publish_pipelined(&line, &args.headers).await?;
             if let Some(interval) = args.interval {
                 publisher.flush().await?;
                 Timer::after(interval).await;
@@ -476,15 +477,15 @@ impl<'a> Publisher<'a> {
         mut self,
         args: &PubArgs,
         text: &str,
-        expand: bool,
+        expand_templates: bool,
     ) -> Result<(), Failure> {
         let context = template_context(1);
-        let text = if expand {
+        let text = if expand_templates {
             template::expand(text, &context)
         } else {
             text.to_owned()
         };
-        let headers = if expand {
+        let headers = if expand_templates {
             expand_headers(&args.headers, &context)
         } else {
             args.headers.clone()
@@ -514,7 +515,11 @@ impl<'a> Publisher<'a> {
     }
 
     /// Sends a message without waiting for its reply, periodically checking for errors.
-    async fn push(&mut self, text: &str, headers: &[(String, String)]) -> Result<(), Failure> {
+    async fn publish_pipelined(
+        &mut self,
+        text: &str,
+        headers: &[(String, String)],
+    ) -> Result<(), Failure> {
         let data = parse_payload(text, self.format == OutputFormat::Json)
             .map_err(|e| invalid_json("the message", &e))?;
         let client = self.connection.client.clone();
@@ -535,7 +540,7 @@ impl<'a> Publisher<'a> {
             Ok(()) => self.sent += 1,
             // This message was not sent, but earlier ones may still be in flight.
             Err(e) if e.exit == Exit::Rejected => return self.flush_on_error(Err(e)).await,
-            Err(e) => return Err(self.with_progress(e)),
+            Err(e) => return Err(self.with_accepted_count(e)),
         }
 
         if self.sent.is_multiple_of(MESSAGES_PER_CHECK) {
@@ -551,13 +556,13 @@ impl<'a> Publisher<'a> {
     /// Waits until the hub reports an error or the client shuts down.
     async fn wait_for_failure(&mut self) -> Failure {
         let failure = self.connection.wait_for_failure().await;
-        self.with_progress(failure)
+        self.with_accepted_count(failure)
     }
 
     /// Fails if the hub has rejected a message.
     fn check_errors(&mut self) -> Result<(), Failure> {
         match self.connection.take_error() {
-            Some(error) => Err(self.with_progress(error.into())),
+            Some(error) => Err(self.with_accepted_count(error.into())),
             None => Ok(()),
         }
     }
@@ -568,7 +573,7 @@ impl<'a> Publisher<'a> {
         let outcome = self.connection.drive(client.flush()).await;
         // Report a rejection in preference to the disconnect that may follow it.
         self.check_errors()?;
-        outcome.map_err(|e| self.with_progress(e))?;
+        outcome.map_err(|e| self.with_accepted_count(e))?;
         self.confirmed = self.sent;
         self.progress.tick(self.sent, None);
         Ok(())
@@ -613,7 +618,7 @@ impl<'a> Publisher<'a> {
     }
 
     /// Appends to `failure` how many messages are known to have been accepted.
-    fn with_progress(&mut self, mut failure: Failure) -> Failure {
+    fn with_accepted_count(&mut self, mut failure: Failure) -> Failure {
         self.progress.clear();
         if self.sent > 0 {
             let sent = render::pluralize(self.sent, "message");

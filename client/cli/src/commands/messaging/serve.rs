@@ -104,14 +104,14 @@ pub(crate) async fn run(globals: &Globals, args: ServeArgs) -> Result<(), Failur
     }
 
     let finish = async {
-        let unserved = unserve(requests).await;
+        let unserve_result = unserve(requests).await;
         while running.next().await.is_some() {}
-        unserved
+        unserve_result
     };
     let abort = select(signals.next(), Timer::after(SHUTDOWN_GRACE_PERIOD));
     futures::pin_mut!(finish);
     match select(finish, abort).await {
-        Either::Left((unserved, _)) => unserved?,
+        Either::Left((unserve_result, _)) => unserve_result?,
         Either::Right(_) => {
             return Err(Failure::timeout("shut down with requests still in flight"));
         }

@@ -315,22 +315,22 @@ impl Subscriber {
 
 fn gap_notice(gap: &Gap) -> Item {
     let text = render::gap(gap);
-    let mut object = Vec::new();
-    json::push_notice("gap", &text, &mut object);
-    Item::Notice(text, Some(object))
+    let mut json_line = Vec::new();
+    json::push_notice("gap", &text, &mut json_line);
+    Item::Notice(text, Some(json_line))
 }
 
 /// Converts an event to a notice. It has a JSON form only if the event may indicate lost messages.
 fn event_notice(event: &Event) -> Option<Item> {
-    let mut object = None;
+    let mut json_line = None;
     if matches!(
         event,
         Event::Disconnected { .. } | Event::Reconnected { .. }
     ) {
         let (code, text) = render::event_as_notice(event)?;
-        json::push_notice(code, &text, object.insert(Vec::new()));
+        json::push_notice(code, &text, json_line.insert(Vec::new()));
     }
-    Some(Item::Notice(render::event_text(event)?, object))
+    Some(Item::Notice(render::event_text(event)?, json_line))
 }
 
 async fn print(mut subscriber: Subscriber, count: Option<NonZeroU64>) -> Result<(), Failure> {
@@ -383,9 +383,9 @@ async fn print_to(
                 out.bytes(&line)?;
                 remaining -= 1;
             }
-            Item::Notice(_, Some(mut object)) if subscriber.format == OutputFormat::Json => {
-                object.push(b'\n');
-                out.bytes(&object)?;
+            Item::Notice(_, Some(mut json_line)) if subscriber.format == OutputFormat::Json => {
+                json_line.push(b'\n');
+                out.bytes(&json_line)?;
             }
             Item::Notice(text, _) => {
                 out.flush()?;

@@ -44,8 +44,8 @@ pub(crate) async fn export(
     // Progress output would interleave with the messages on a terminal.
     let mut progress = Progress::new(!std::io::stdout().is_terminal());
     let mut count = 0;
-    let mut first = None;
-    let mut missing = BTreeSet::new();
+    let mut first_time = None;
+    let mut missing_servers = BTreeSet::new();
     let mut after = since.unwrap_or_else(|| MessageId::default().to_string());
     loop {
         let page: HistoryReply = client
@@ -62,17 +62,24 @@ pub(crate) async fn export(
         }
         out.bytes(&lines)?;
         count += page.messages.len() as u64;
-        missing.extend(page.missing);
+        missing_servers.extend(page.missing);
 
-        let time = |at: &str| {
+        let to_millis = |at: &str| {
             DateTime::parse_from_rfc3339(at)
                 .ok()
                 .map(|at| at.timestamp_millis() as f64)
         };
-        let last = page.messages.last().and_then(|message| time(&message.at));
-        first = first.or_else(|| page.messages.first().and_then(|message| time(&message.at)));
-        let fraction = first.zip(last).map(|(first, last)| {
-            (last - first) / (Utc::now().timestamp_millis() as f64 - first).max(1.0)
+        let last_time = page
+            .messages
+            .last()
+            .and_then(|message| to_millis(&message.at));
+        first_time = first_time.or_else(|| {
+            page.messages
+                .first()
+                .and_then(|message| to_millis(&message.at))
+        });
+        let fraction = first_time.zip(last_time).map(|(first_time, last_time)| {
+            (last_time - first_time) / (Utc::now().timestamp_millis() as f64 - first_time).max(1.0)
         });
         progress.tick(count, fraction);
         match page.until {
@@ -84,10 +91,13 @@ pub(crate) async fn export(
     progress.clear();
     out.flush()?;
     let _ = client.close().await;
-    if missing.is_empty() {
+    if missing_servers.is_empty() {
         return Ok(());
     }
-    let names: Vec<String> = missing.iter().map(|name| escape_text(name)).collect();
+    let names: Vec<String> = missing_servers
+        .iter()
+        .map(|name| escape_text(name))
+        .collect();
     Err(Failure::new(
         Exit::Rejected,
         format!(
@@ -222,9 +232,9 @@ struct Importer {
 
 impl Importer {
     /// Sends the current batch, which ends at line `last`.
-    async fn send(&mut self, last: u64) -> Result<(), Failure> {
+    async fn send(&mut self, last_line: u64) -> Result<(), Failure> {
         let batch = std::mem::take(&mut self.batch);
-        let first = std::mem::replace(&mut self.first_line, last + 1);
+        let first_line = std::mem::replace(&mut self.first_line, last_line + 1);
         if batch.is_empty() {
             return Ok(());
         }
@@ -249,7 +259,7 @@ impl Importer {
                     "; start the server with a larger --max-frame or --max-queue, and import the \
                      file again";
             }
-            Failure::new(exit, format!("lines {first} to {last}: {message}"))
+            Failure::new(exit, format!("lines {first_line} to {last_line}: {message}"))
         })?;
         self.added += reply.added;
         Ok(())

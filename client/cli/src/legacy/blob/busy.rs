@@ -304,11 +304,11 @@ impl Report {
             ("P99", Align::Right),
             ("MAX", Align::Right),
         ]);
-        for (label, delays) in [
+        for (label, latencies) in [
             ("request, including connect", &self.request_latencies),
             (self.completion_label(), &self.completion_times),
         ] {
-            let [p50, p90, p99, _, max] = delays.cells();
+            let [p50, p90, p99, _, max] = latencies.cells();
             table.add_row([label.into(), p50, p90, p99, max]);
         }
         text.push('\n');

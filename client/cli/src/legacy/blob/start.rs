@@ -5,7 +5,9 @@
 
 use super::control::{BLOB, RunningServer, find_servers};
 use crate::legacy::connection::{RequestError, with_timeout};
-use crate::legacy::hubbubd::{PROGRAM, find_program, path_failure, tail, wait_until_ready};
+use crate::legacy::hubbubd::{
+    PROGRAM, find_program, last_log_lines, path_failure, wait_until_ready,
+};
 use async_process::{Command, Stdio};
 use clap::Args;
 use hubbub_console::connect::{Globals, default_data_dir};
@@ -311,7 +313,7 @@ fn rotate_log(path: &Path) -> io::Result<File> {
 
 /// Prints the tail of the server's log and adds the log's path to the failure message.
 fn with_log_tail(failure: Failure, log: &Path) -> Failure {
-    let lines = tail(log).unwrap_or_default();
+    let lines = last_log_lines(log).unwrap_or_default();
     for line in &lines {
         print_notice(line);
     }

@@ -98,30 +98,32 @@ impl ResponseDecoder {
     ///
     /// The buffer grows only as data arrives, regardless of the declared length.
     fn feed(&mut self, bytes: &[u8]) -> Result<Option<String>, String> {
-        let offset = self.bytes.len();
+        let previous_len = self.bytes.len();
         self.bytes.extend_from_slice(bytes);
         match self.framing {
             Framing::LengthPrefixed => {
-                let Some((head, body)) = self.bytes.split_first_chunk::<4>() else {
+                let Some((length_prefix, body)) = self.bytes.split_first_chunk::<4>() else {
                     return Ok(None);
                 };
-                let declared = u32::from_le_bytes(*head) as usize;
-                if declared > MAX_RESPONSE_LEN {
+                let declared_len = u32::from_le_bytes(*length_prefix) as usize;
+                if declared_len > MAX_RESPONSE_LEN {
                     return Err(format!(
-                        "response length of {declared} bytes exceeds the limit of \
+                        "response length of {declared_len} bytes exceeds the limit of \
                          {MAX_RESPONSE_LEN}"
                     ));
                 }
                 match body.len() {
-                    len if len < declared => Ok(None),
-                    len if len == declared => validate_json(body).map(Some),
-                    _ => Err(format!("trailing data after the {declared}-byte response")),
+                    len if len < declared_len => Ok(None),
+                    len if len == declared_len => validate_json(body).map(Some),
+                    _ => Err(format!(
+                        "trailing data after the {declared_len}-byte response"
+                    )),
                 }
             }
             // Only the new bytes need searching: earlier ones contained no line feed.
             Framing::Bare => match memchr::memchr(b'\n', bytes) {
                 Some(end) if end + 1 == bytes.len() => {
-                    validate_json(&self.bytes[..offset + end]).map(Some)
+                    validate_json(&self.bytes[..previous_len + end]).map(Some)
                 }
                 Some(_) => Err("trailing data after the response line".into()),
                 None if self.bytes.len() > MAX_RESPONSE_LEN => {
@@ -136,11 +138,11 @@ impl ResponseDecoder {
     fn truncation_message(&self) -> String {
         match (self.framing, self.bytes.split_first_chunk::<4>()) {
             (_, None) if self.bytes.is_empty() => "connection closed without a response".into(),
-            (Framing::LengthPrefixed, Some((head, body))) => {
+            (Framing::LengthPrefixed, Some((length_prefix, body))) => {
                 format!(
                     "response truncated after {} of {} bytes",
                     body.len(),
-                    u32::from_le_bytes(*head)
+                    u32::from_le_bytes(*length_prefix)
                 )
             }
             _ => format!("response truncated after {} bytes", self.bytes.len()),

@@ -414,11 +414,11 @@ impl Session<'_> {
                 Event::Tick => {}
                 Event::Coordinator(line) => self.log(&unexpected_line_message(&line)),
                 Event::Writer(Progress::Finished(elapsed)) => return Ok(elapsed),
-                Event::Writer(Progress::Wrote(bytes)) => {
+                Event::Writer(Progress::ChunkWritten(bytes)) => {
                     writer.acknowledge().await;
                     self.bytes = bytes;
                 }
-                Event::Writer(Progress::Rolled(files)) => {
+                Event::Writer(Progress::FileCompleted(files)) => {
                     self.files = files;
                     self.coordinator.send("file_roll").await?;
                     self.log(&format!("file {files} is full"));

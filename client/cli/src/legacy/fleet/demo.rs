@@ -5,7 +5,7 @@ use super::abort::{Abort, interruptible, local_error, stop_signals};
 use super::plan::Plan;
 use super::reports;
 use super::work_dir::WorkDir;
-use crate::legacy::hubbubd::{find_program, tail, wait_until_ready};
+use crate::legacy::hubbubd::{find_program, last_log_lines, wait_until_ready};
 use crate::progress::{
     REFRESH_INTERVAL, draw_target, elapsed_fraction, fraction_bar, set_fraction,
 };
@@ -61,8 +61,8 @@ pub(super) struct DemoArgs {
 /// Runs `hubbub legacy fleet demo`.
 pub(super) async fn run(globals: &Globals, args: DemoArgs) -> Result<(), Abort> {
     // Validate the longest-running client's plan before starting any process.
-    let (_, chunk, file) = CLIENTS[CLIENTS.len() - 1];
-    Plan::new(args.runtime, chunk.into(), file.into()).map_err(local_error)?;
+    let (_, chunk_mb, file_mb) = CLIENTS[CLIENTS.len() - 1];
+    Plan::new(args.runtime, chunk_mb.into(), file_mb.into()).map_err(local_error)?;
 
     let mut signals = stop_signals()?;
     let parent = args.dir.clone().unwrap_or_else(std::env::temp_dir);
@@ -135,7 +135,7 @@ async fn run_demo(
         report: None,
     };
     let mut client_stderrs = Vec::new();
-    for (fraction, chunk, file) in CLIENTS {
+    for (fraction, chunk_mb, file_mb) in CLIENTS {
         let runtime = args.runtime.mul_f64(fraction);
         let mut command = isolated_command("hubbub", std::env::current_exe());
         let command = command
@@ -148,9 +148,9 @@ async fn run_demo(
         command.args(["--runtime", &format!("{}ms", runtime.as_millis())]);
         command.args([
             "--chunk-size",
-            &chunk.to_string(),
+            &chunk_mb.to_string(),
             "--file-size",
-            &file.to_string(),
+            &file_mb.to_string(),
         ]);
         command
             .stdin(Stdio::null())
@@ -283,7 +283,7 @@ async fn start_hub(
         let Some(status) = exit else {
             return Failure::timeout("timed out waiting for the hub to start").into();
         };
-        let last_line = tail(&log).unwrap_or_default().pop();
+        let last_line = last_log_lines(&log).unwrap_or_default().pop();
         let last_line = last_line.map_or("its log is empty".to_owned(), |line| {
             format!("last log line: {}", escape_text(&line))
         });
@@ -332,8 +332,8 @@ struct RunMonitor {
 struct ClientRow {
     id: u64,
     bar: ProgressBar,
-    chunk: u32,
-    file: u32,
+    chunk_mb: u32,
+    file_mb: u32,
     started: Option<Instant>,
     files: u64,
     cpu: Option<f64>,
@@ -364,8 +364,8 @@ impl RunMonitor {
                 let row = ClientRow {
                     id,
                     bar: self.bars.add(fraction_bar().with_prefix(format!("{id}  "))),
-                    chunk: 0,
-                    file: 0,
+                    chunk_mb: 0,
+                    file_mb: 0,
                     started: None,
                     files: 0,
                     cpu: None,
@@ -379,7 +379,7 @@ impl RunMonitor {
                 file_mb,
             } => {
                 self.update_row(id, |row| {
-                    (row.chunk, row.file) = (chunk_mb as u32, file_mb as u32)
+                    (row.chunk_mb, row.file_mb) = (chunk_mb as u32, file_mb as u32)
                 });
             }
             Event::Started { id } => self.update_row(id, |row| row.started = Some(Instant::now())),
@@ -410,10 +410,10 @@ impl RunMonitor {
 
 impl ClientRow {
     fn draw(&self, runtime: Duration) {
-        let fraction = CLIENTS
+        let settings = CLIENTS
             .iter()
-            .find(|(_, chunk, file)| (*chunk, *file) == (self.chunk, self.file));
-        let total = runtime.mul_f64(fraction.map_or(1.0, |(fraction, ..)| *fraction));
+            .find(|(_, chunk_mb, file_mb)| (*chunk_mb, *file_mb) == (self.chunk_mb, self.file_mb));
+        let total = runtime.mul_f64(settings.map_or(1.0, |(fraction, ..)| *fraction));
         let elapsed = self
             .started
             .map_or(Duration::ZERO, |started| started.elapsed());
@@ -428,10 +428,10 @@ impl ClientRow {
         let state = self
             .status
             .map_or_else(String::new, |status| format!("  {status}"));
-        let files = match (self.files, self.file) {
+        let files = match (self.files, self.file_mb) {
             (_, 0) => String::new(),
-            (1, file) => format!("  1 file of {file} MB"),
-            (files, file) => format!("  {files} files of {file} MB"),
+            (1, file_mb) => format!("  1 file of {file_mb} MB"),
+            (files, file_mb) => format!("  {files} files of {file_mb} MB"),
         };
         let message = format!("{files}{cpu}{state}");
         set_fraction(&self.bar, progress, message.trim_start().to_owned());

@@ -64,7 +64,9 @@ pub(super) async fn run(globals: &Globals, args: FleetArgs) -> Result<(), Failur
     }
 
     match args.command {
-        FleetCommand::Client(inner) => client::run(globals, args.at.as_deref(), inner).await,
+        FleetCommand::Client(client_args) => {
+            client::run(globals, args.at.as_deref(), client_args).await
+        }
         FleetCommand::Demo(args) => demo::run(globals, args).await,
         FleetCommand::Report(args) => return reports::report(globals, args).await,
         FleetCommand::Runs(args) => return reports::runs(globals, args).await,

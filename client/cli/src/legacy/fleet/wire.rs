@@ -16,7 +16,7 @@ use std::time::Duration;
 const MAX_LINE_LEN: usize = 8 << 10;
 
 /// The hint in errors about a missing coordinator.
-const HINT: &str = "start one with: hubbubd --legacy fleet";
+const START_COORDINATOR_HINT: &str = "start one with: hubbubd --legacy fleet";
 
 /// The client's progress through the protocol, which selects the error message for a lost
 /// connection.
@@ -54,7 +54,7 @@ impl Coordinator {
         let connect_failure = |reason: String| {
             Failure::new(
                 Exit::NoConnection,
-                format!("no coordinator at {at}: {reason}; {HINT}"),
+                format!("no coordinator at {at}: {reason}; {START_COORDINATOR_HINT}"),
             )
         };
         let addrs = resolve(at, timeout).await?;
@@ -92,7 +92,7 @@ impl Coordinator {
     /// a coordinator.
     pub(super) fn not_a_coordinator(&self, response: &str) -> Abort {
         let message = format!(
-            "no coordinator at {}: unexpected response {}; {HINT}",
+            "no coordinator at {}: unexpected response {}; {START_COORDINATOR_HINT}",
             self.addr,
             escape_text(response)
         );
@@ -104,7 +104,7 @@ impl Coordinator {
         let message = match self.stage {
             Stage::IdRequested => format!(
                 "no id from {addr} ({reason}), so nothing was written: it is not a coordinator, \
-                 or its queue is full; {HINT}"
+                 or its queue is full; {START_COORDINATOR_HINT}"
             ),
             Stage::Queued => {
                 format!(

@@ -43,11 +43,11 @@ pub(super) struct WriterArgs {
     /// The directory to write to, which is removed on exit
     dir: PathBuf,
     /// Chunk size in bytes
-    chunk: u64,
+    chunk_bytes: u64,
     /// File size in bytes
-    file: u64,
+    file_bytes: u64,
     /// How long to write, in microseconds
-    runtime: u64,
+    runtime_us: u64,
 }
 
 /// Runs `hubbub legacy fleet writer`.
@@ -72,7 +72,7 @@ pub(super) fn run(args: &WriterArgs) -> Result<(), Failure> {
     let mut stdin = io::stdin().lock();
     let result = (|| {
         let started = Instant::now();
-        writer.write_chunk(args.chunk.min(args.file), None)?;
+        writer.write_chunk(args.chunk_bytes.min(args.file_bytes), None)?;
         let elapsed = started.elapsed();
         writer.discard_trial()?;
         report(&format!("trial {}", elapsed.as_micros()))?;
@@ -85,7 +85,7 @@ pub(super) fn run(args: &WriterArgs) -> Result<(), Failure> {
 
         let started = Instant::now();
         let acks = spawn_ack_reader(args.dir.clone())?;
-        writer.write_until(started + Duration::from_micros(args.runtime), &acks)?;
+        writer.write_until(started + Duration::from_micros(args.runtime_us), &acks)?;
         report(&format!("over {}", started.elapsed().as_micros()))?;
         // Stay alive until stdin closes, so that the parent can take its final sample.
         while acks.recv().is_ok() {}
@@ -188,7 +188,7 @@ impl<'a> Writer<'a> {
             unacked += 1;
             let file_len = self.current_file.as_ref().map_or(0, |(_, bytes)| *bytes);
             if !self.write_chunk(
-                self.args.chunk.min(self.args.file - file_len),
+                self.args.chunk_bytes.min(self.args.file_bytes - file_len),
                 Some(deadline),
             )? {
                 return Ok(());
@@ -197,7 +197,7 @@ impl<'a> Writer<'a> {
             if self
                 .current_file
                 .as_ref()
-                .is_some_and(|(_, bytes)| *bytes >= self.args.file)
+                .is_some_and(|(_, bytes)| *bytes >= self.args.file_bytes)
             {
                 self.current_file = None;
                 self.completed_files += 1;
@@ -263,7 +263,7 @@ impl<'a> Writer<'a> {
         format!(
             "the disk is full: file {} needed {:.1} MB more, and {free} were free in {dir}",
             self.completed_files + 1,
-            mb(self.args.file - file_len.min(self.args.file)),
+            mb(self.args.file_bytes - file_len.min(self.args.file_bytes)),
         )
     }
 }

@@ -22,9 +22,9 @@ pub(super) enum Progress {
     /// The trial chunk was written in this time.
     Trial(Duration),
     /// A chunk was written. Holds the total number of bytes so far.
-    Wrote(u64),
+    ChunkWritten(u64),
     /// A file was completed. Holds the total number of files so far.
-    Rolled(u64),
+    FileCompleted(u64),
     /// The run time has elapsed. Holds the actual time spent writing.
     Finished(Duration),
 }
@@ -121,8 +121,8 @@ impl WriterProcess {
             let number = argument.parse().unwrap_or(0);
             match keyword {
                 "trial" => return Ok(Progress::Trial(Duration::from_micros(number))),
-                "wrote" => return Ok(Progress::Wrote(number)),
-                "roll" => return Ok(Progress::Rolled(number)),
+                "wrote" => return Ok(Progress::ChunkWritten(number)),
+                "roll" => return Ok(Progress::FileCompleted(number)),
                 "over" => return Ok(Progress::Finished(Duration::from_micros(number))),
                 "failed" => return Err(local_error(argument)),
                 other => print_error(&format!("unexpected message from the writer: {other}")),

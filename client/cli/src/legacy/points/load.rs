@@ -140,7 +140,7 @@ pub(super) async fn run_load(
     completed: &AtomicU64,
 ) -> LoadResult {
     let (in_flight, peak) = (Cell::new(0), Cell::new(0));
-    let client = || async {
+    let run_client = || async {
         let start = Instant::now();
         let _guard = InFlightGuard::new(&in_flight, &peak);
         fetch_points(addr, timeout).await.map(|_| start.elapsed())
@@ -148,8 +148,9 @@ pub(super) async fn run_load(
 
     let mut result = LoadResult::new(clients);
     let start = Instant::now();
-    let mut running: FuturesUnordered<_> =
-        (0..concurrency.min(clients)).map(|_| client()).collect();
+    let mut running: FuturesUnordered<_> = (0..concurrency.min(clients))
+        .map(|_| run_client())
+        .collect();
     let mut remaining = clients - running.len() as u64;
     while let Some(finished) = running.next().await {
         match finished {
@@ -159,7 +160,7 @@ pub(super) async fn run_load(
         completed.fetch_add(1, Ordering::Relaxed);
         if remaining > 0 {
             remaining -= 1;
-            running.push(client());
+            running.push(run_client());
         }
     }
 
@@ -233,11 +234,11 @@ mod tests {
         // port.
         let reserved = socket(AddressFamily::INET, SocketType::STREAM, None).expect("a socket");
         bind(&reserved, &SocketAddr::from(([127, 0, 0, 1], 0))).expect("a free port");
-        let closed = getsockname(&reserved)
+        let closed_addr = getsockname(&reserved)
             .ok()
             .and_then(|addr| addr.try_into().ok())
             .expect("an address");
-        let refused = run_test(closed, 3, 3, TIMEOUT);
+        let refused = run_test(closed_addr, 3, 3, TIMEOUT);
         assert_eq!(
             (
                 refused.served(),
@@ -256,10 +257,10 @@ mod tests {
             truncated.first_failure.as_deref(),
             Some("connection closed after 80 of 81 bytes")
         );
-        let full = run_test(spawn_server(drop), 2, 2, TIMEOUT);
-        assert_eq!(full.failure_count(FailureKind::Closed), 2);
+        let at_capacity = run_test(spawn_server(drop), 2, 2, TIMEOUT);
+        assert_eq!(at_capacity.failure_count(FailureKind::Closed), 2);
         assert_eq!(
-            full.first_failure.as_deref(),
+            at_capacity.first_failure.as_deref(),
             Some("connection closed before any data was received")
         );
         let connections = std::sync::Mutex::new(Vec::new());

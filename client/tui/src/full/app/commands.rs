@@ -84,7 +84,7 @@ impl App {
         self.active_mut().scroll_to_newest();
         let is_bare_part = hub_op(&line) == Some(Op::Unsubscribe) && !line.trim().contains(' ');
         if is_bare_part && self.active().kind == ConversationKind::Anonymous {
-            return self.remove(self.active_index);
+            return self.remove_conversation(self.active_index);
         }
 
         // Local commands need no connection.

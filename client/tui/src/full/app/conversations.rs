@@ -88,7 +88,7 @@ impl App {
         let has_bare_name = |c: &Conversation| {
             c.kind
                 .user()
-                .is_some_and(|p| split_user(p).0.eq_ignore_ascii_case(bare))
+                .is_some_and(|user| split_user(user).0.eq_ignore_ascii_case(bare))
         };
         let all = || self.conversations.iter();
         match server {
@@ -107,9 +107,9 @@ impl App {
             Some(index) => index,
             // The bare name is in use for another server, so keep the qualified name.
             None if self.find_direct(bare).is_some() => {
-                self.add(ConversationKind::Direct(name.to_owned()))
+                self.add_conversation(ConversationKind::Direct(name.to_owned()))
             }
-            None => self.add(ConversationKind::Direct(bare.to_owned())),
+            None => self.add_conversation(ConversationKind::Direct(bare.to_owned())),
         };
         if let Some(server) = server {
             self.conversations[index].server = Some(server.to_owned());
@@ -161,8 +161,8 @@ impl App {
             return None;
         }
         let index = match self.find_direct(name) {
-            Some(_) => self.add(ConversationKind::Direct(qualified_name)),
-            None => self.add(ConversationKind::Direct(name.to_owned())),
+            Some(_) => self.add_conversation(ConversationKind::Direct(qualified_name)),
+            None => self.add_conversation(ConversationKind::Direct(name.to_owned())),
         };
         self.conversations[index].server = Some(server.to_owned());
         Some(index)
@@ -174,7 +174,7 @@ impl App {
             .conversations
             .iter()
             .position(|c| c.kind == ConversationKind::Anonymous);
-        existing.unwrap_or_else(|| self.add(ConversationKind::Anonymous))
+        existing.unwrap_or_else(|| self.add_conversation(ConversationKind::Anonymous))
     }
 
     /// Restores the anonymous messages saved by the previous session.
@@ -201,21 +201,21 @@ impl App {
         }
         let idle =
             |c: &Conversation| is_direct(c) && c.unread == 0 && c.draft.is_empty() && !c.pinned;
-        let all = self
+        let candidates = self
             .conversations
             .iter()
             .enumerate()
             .filter(|(index, c)| idle(c) && *index != self.active_index);
         let oldest =
-            all.min_by_key(|(_, c)| c.scrollback.last().map_or(0, |entry| entry.timestamp));
+            candidates.min_by_key(|(_, c)| c.scrollback.last().map_or(0, |entry| entry.timestamp));
         match oldest.map(|(index, _)| index) {
-            Some(index) => self.remove(index),
+            Some(index) => self.remove_conversation(index),
             None => return false,
         }
         true
     }
 
-    pub(super) fn add(&mut self, kind: ConversationKind) -> usize {
+    pub(super) fn add_conversation(&mut self, kind: ConversationKind) -> usize {
         // Channels are listed before direct conversations.
         let is_channel = |kind: &ConversationKind| {
             matches!(kind, ConversationKind::Hub | ConversationKind::Channel(_))
@@ -239,7 +239,7 @@ impl App {
         index
     }
 
-    pub(super) fn remove(&mut self, index: usize) {
+    pub(super) fn remove_conversation(&mut self, index: usize) {
         if index == 0 || index >= self.conversations.len() {
             return;
         }
@@ -263,7 +263,7 @@ impl App {
             _ => false,
         };
         while let Some(index) = self.conversations.iter().position(is_unsubscribed) {
-            self.remove(index);
+            self.remove_conversation(index);
         }
 
         let mut added = None;
@@ -272,7 +272,7 @@ impl App {
             if self.conversations.iter().any(|c| c.kind == kind) {
                 continue;
             }
-            let index = self.add(kind);
+            let index = self.add_conversation(kind);
             added = Some(index);
             if let Some(channel) = self.conversations[index].channel() {
                 self.load_channel(&channel);
@@ -284,7 +284,7 @@ impl App {
     /// Closes the direct conversation with `user`.
     pub(crate) fn close_direct(&mut self, user: &str) {
         if let Some(index) = self.find_direct(user) {
-            self.remove(index);
+            self.remove_conversation(index);
         }
     }
 

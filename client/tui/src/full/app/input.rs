@@ -155,10 +155,10 @@ impl App {
             KeyAction::PageDown => self.scroll(-self.page_rows()),
             KeyAction::ScrollUp => self.scroll(1),
             KeyAction::ScrollDown => self.scroll(-1),
-            KeyAction::Oldest => self.scroll_to_oldest(),
-            KeyAction::Newest => self.active_mut().scroll_to_newest(),
-            KeyAction::People => self.show_members = !self.show_members,
-            KeyAction::Conversations => self.show_list = !self.show_list,
+            KeyAction::ScrollToOldest => self.scroll_to_oldest(),
+            KeyAction::ScrollToNewest => self.active_mut().scroll_to_newest(),
+            KeyAction::ToggleMemberList => self.show_members = !self.show_members,
+            KeyAction::ToggleConversationList => self.show_list = !self.show_list,
             KeyAction::Search => self.start_search(),
             KeyAction::CopyMode if matches!(self.mode, Mode::Copy(_)) => self.stop_copying(),
             KeyAction::CopyMode => self.start_copying(),
@@ -177,15 +177,15 @@ impl App {
             }
             KeyAction::Up => self.move_or_recall(true),
             KeyAction::Down => self.move_or_recall(false),
-            KeyAction::HistoryEarlier => self.recall(true),
-            KeyAction::HistoryLater => self.recall(false),
+            KeyAction::HistoryEarlier => self.recall_history(true),
+            KeyAction::HistoryLater => self.recall_history(false),
             KeyAction::HistorySearch => self.open_history_search(),
             KeyAction::Left => self.move_cursor(CursorMove::Back),
             KeyAction::Right => self.move_cursor(CursorMove::Forward),
             KeyAction::WordLeft => self.move_cursor(CursorMove::WordBack),
             KeyAction::WordRight => self.move_cursor(CursorMove::WordForward),
             KeyAction::LineStart => self.move_cursor(CursorMove::Head),
-            KeyAction::LineEnd => self.line_end(key),
+            KeyAction::LineEnd => self.scroll_to_newest_or_line_end(key),
             KeyAction::DeleteBack => { self.active_mut().draft.editor_mut().delete_char(); }
             // As in a shell, Ctrl-D on an empty line means end of input.
             KeyAction::DeleteForward if self.active().draft.is_empty() && key.code != KeyCode::Delete => self.interrupt(),
@@ -196,12 +196,12 @@ impl App {
             KeyAction::Undo => { self.active_mut().draft.editor_mut().undo(); }
             KeyAction::Cancel => self.flash = None,
 
-            KeyAction::ListUp => self.list_step(false),
-            KeyAction::ListDown => self.list_step(true),
-            KeyAction::ListAccept => self.list_accept(key),
-            KeyAction::ListErase => self.list_erase(false),
-            KeyAction::ListEraseAll => self.list_erase(true),
-            KeyAction::ListClose => self.list_close(),
+            KeyAction::ListUp => self.move_list_selection(false),
+            KeyAction::ListDown => self.move_list_selection(true),
+            KeyAction::ListAccept => self.accept_list_selection(key),
+            KeyAction::ListErase => self.erase_in_list(false),
+            KeyAction::ListEraseAll => self.erase_in_list(true),
+            KeyAction::ListClose => self.close_list(),
 
             KeyAction::SearchOlder => self.find_next(true),
             KeyAction::SearchNewer => self.find_next(false),
@@ -209,13 +209,13 @@ impl App {
             KeyAction::SearchEraseAll => self.edit_search(String::clear),
             KeyAction::SearchClose => self.mode = Mode::Typing,
 
-            KeyAction::CopyUp => self.copy_step(false),
-            KeyAction::CopyDown => self.copy_step(true),
-            KeyAction::CopyTop => self.copy_jump(0),
-            KeyAction::CopyBottom => self.copy_jump(usize::MAX),
-            KeyAction::CopyMark => self.copy_mark(),
+            KeyAction::CopyUp => self.step_copy_cursor(false),
+            KeyAction::CopyDown => self.step_copy_cursor(true),
+            KeyAction::CopyTop => self.move_copy_cursor_to(0),
+            KeyAction::CopyBottom => self.move_copy_cursor_to(usize::MAX),
+            KeyAction::CopyMark => self.toggle_selection_mark(),
             KeyAction::CopySelection => self.copy_selection(),
-            KeyAction::CopyExpand => self.copy_expand(),
+            KeyAction::CopyExpand => self.toggle_expanded_at_cursor(),
             KeyAction::CopyClose => self.stop_copying(),
         }
     }
@@ -236,7 +236,7 @@ impl App {
                 self.stash_in_history(&line);
             }
             Mode::Copy(_) => self.stop_copying(),
-            _ => self.list_close(),
+            _ => self.close_list(),
         }
         self.mode = Mode::Typing;
         let key = self.key_name(KeyAction::Interrupt);
@@ -303,7 +303,7 @@ impl App {
         self.active_mut().scroll = position;
     }
 
-    fn line_end(&mut self, key: &KeyEvent) {
+    fn scroll_to_newest_or_line_end(&mut self, key: &KeyEvent) {
         let has_unseen = !self.active().scroll.is_following() || self.active().skipped > 0;
         if key.code == KeyCode::End && has_unseen {
             self.active_mut().scroll_to_newest();
@@ -318,19 +318,19 @@ impl App {
 
     fn move_or_recall(&mut self, up: bool) {
         if self.active().draft.is_at_edge(up) {
-            self.recall(up);
+            self.recall_history(up);
         } else {
             self.move_cursor(if up { CursorMove::Up } else { CursorMove::Down });
         }
     }
 
-    fn recall(&mut self, older: bool) {
+    fn recall_history(&mut self, older: bool) {
         let history = std::mem::take(&mut self.input_history);
         self.active_mut().draft.recall(older, &history);
         self.input_history = history;
     }
 
-    fn list_step(&mut self, down: bool) {
+    fn move_list_selection(&mut self, down: bool) {
         match &mut self.mode {
             Mode::Completion(_) => self.cycle_completion(down),
             Mode::Switcher(picker) | Mode::HistorySearch(picker) => {
@@ -344,7 +344,7 @@ impl App {
         }
     }
 
-    fn list_accept(&mut self, key: &KeyEvent) {
+    fn accept_list_selection(&mut self, key: &KeyEvent) {
         match &self.mode {
             // As in a shell, Tab cycles through the candidates and Enter accepts one.
             Mode::Completion(_) if key.code == KeyCode::Tab => self.cycle_completion(true),
@@ -353,15 +353,15 @@ impl App {
         }
     }
 
-    fn list_erase(&mut self, all: bool) {
+    fn erase_in_list(&mut self, all: bool) {
         match &mut self.mode {
             Mode::Completion(_) => {
                 self.close_completion(true);
-                let area = self.active_mut().draft.editor_mut();
+                let editor = self.active_mut().draft.editor_mut();
                 if all {
-                    area.delete_line_by_head();
+                    editor.delete_line_by_head();
                 } else {
-                    area.delete_char();
+                    editor.delete_char();
                 }
             }
             Mode::Switcher(picker) | Mode::HistorySearch(picker) => erase(picker, all),
@@ -369,7 +369,7 @@ impl App {
         }
     }
 
-    fn list_close(&mut self) {
+    fn close_list(&mut self) {
         if let Mode::Completion(_) = self.mode {
             self.close_completion(false);
         }
@@ -404,7 +404,7 @@ impl App {
         self.mode = Mode::Copy(Selection { cursor, mark: None });
         // Anchor the view so that new messages do not move it.
         if let Some(id) = newest.filter(|_| self.active().scroll.is_following()) {
-            self.active_mut().scroll = ScrollPosition::Anchored { id, below: 0 };
+            self.active_mut().scroll = ScrollPosition::Anchored { id, rows_below: 0 };
         }
     }
 
@@ -412,7 +412,7 @@ impl App {
         self.mode = Mode::Typing;
     }
 
-    fn copy_step(&mut self, down: bool) {
+    fn step_copy_cursor(&mut self, down: bool) {
         let Mode::Copy(selection) = &self.mode else {
             return;
         };
@@ -421,14 +421,14 @@ impl App {
             .scrollback
             .index_of(selection.cursor)
             .unwrap_or(0);
-        self.copy_jump(if down {
+        self.move_copy_cursor_to(if down {
             index + 1
         } else {
             index.saturating_sub(1)
         });
     }
 
-    fn copy_jump(&mut self, index: usize) {
+    fn move_copy_cursor_to(&mut self, index: usize) {
         let (width, height) = (
             self.last_frame.messages.width,
             usize::from(self.last_frame.messages.height),
@@ -453,7 +453,7 @@ impl App {
         }
     }
 
-    fn copy_mark(&mut self) {
+    fn toggle_selection_mark(&mut self) {
         if let Mode::Copy(selection) = &mut self.mode {
             selection.mark = if selection.mark.is_some() {
                 None
@@ -463,7 +463,7 @@ impl App {
         }
     }
 
-    fn copy_expand(&mut self) {
+    fn toggle_expanded_at_cursor(&mut self) {
         let Mode::Copy(Selection { cursor, .. }) = self.mode else {
             return;
         };

@@ -216,8 +216,8 @@ impl App {
         let live_servers = vec![identity.server.clone()];
         App {
             keymap: config.keys.clone(),
-            show_list: config.conversations,
-            show_members: config.people,
+            show_list: config.show_conversations,
+            show_members: config.show_members,
             config,
             theme,
             identity,
@@ -314,7 +314,7 @@ impl App {
         LayoutOptions {
             width: width.max(1),
             theme: &self.theme,
-            time_format: &self.config.time,
+            time_format: &self.config.time_format,
             clock: self.clock,
             search,
             expand_key: self.key_name(KeyAction::Expand),

@@ -106,7 +106,7 @@ impl App {
     /// Requests the topic and recent history of a channel.
     pub(super) fn load_channel(&mut self, channel: &str) {
         self.send_query(Query::Topic(channel.to_owned()));
-        if self.config.history > 0 {
+        if self.config.history_limit > 0 {
             self.send_query(Query::History(channel.to_owned()));
         }
     }

@@ -35,9 +35,9 @@ pub(super) struct Config {
     /// Whether to rejoin the previous session's channels.
     pub rejoin: bool,
     /// Whether to show the member list, if the terminal is wide enough.
-    pub people: bool,
+    pub show_members: bool,
     /// Whether to show the conversation list, if the terminal is wide enough.
-    pub conversations: bool,
+    pub show_conversations: bool,
     /// Whether to capture the mouse for scrolling and clicking. The terminal's own selection then
     /// requires Shift.
     pub mouse: bool,
@@ -45,11 +45,11 @@ pub(super) struct Config {
     /// bytes.
     pub scrollback: usize,
     /// Number of messages to fetch when joining a channel, from 0 to 1,000.
-    pub history: u32,
+    pub history_limit: u32,
     /// Messages with more lines than this require confirmation. From 0 (always confirm) to 1,000.
     pub paste_lines: usize,
     /// The `strftime` format of timestamps, at most 12 columns wide. Empty to hide them.
-    pub time: String,
+    pub time_format: String,
     /// Up to 100 words that count as mentions, in addition to the user's name.
     pub highlight: Vec<String>,
     /// Idle time after which the user is marked as away, from 10 s to 7 days. `None` disables this.
@@ -60,7 +60,7 @@ pub(super) struct Config {
     pub title: bool,
     /// Maximum frame rate, from 10 to 240 per second. Higher rates reduce input latency but use
     /// more CPU under heavy traffic.
-    pub frames: u16,
+    pub max_frame_rate: u16,
     pub keys: Keymap,
 }
 
@@ -81,18 +81,18 @@ impl Default for Config {
             theme: theme::ThemeChoice::Auto,
             join: Vec::new(),
             rejoin: true,
-            people: true,
-            conversations: true,
+            show_members: true,
+            show_conversations: true,
             mouse: true,
             scrollback: 10_000,
-            history: 50,
+            history_limit: 50,
             paste_lines: 5,
-            time: "%H:%M".into(),
+            time_format: "%H:%M".into(),
             highlight: Vec::new(),
             away_after: Some(Duration::from_secs(15 * 60)),
             bell: BellPolicy::Mentions,
             title: true,
-            frames: 100,
+            max_frame_rate: 100,
             keys: Keymap::default(),
         }
     }
@@ -118,10 +118,10 @@ const OPTIONS: &[(&str, Setter)] = &[
         values::boolean(value).map(|rejoin| config.rejoin = rejoin)
     }),
     ("people", |config, value| {
-        values::boolean(value).map(|people| config.people = people)
+        values::boolean(value).map(|people| config.show_members = people)
     }),
     ("conversations", |config, value| {
-        values::boolean(value).map(|shown| config.conversations = shown)
+        values::boolean(value).map(|shown| config.show_conversations = shown)
     }),
     ("mouse", |config, value| {
         values::boolean(value).map(|mouse| config.mouse = mouse)
@@ -130,13 +130,13 @@ const OPTIONS: &[(&str, Setter)] = &[
         values::integer(value, 100..=1_000_000).map(|n| config.scrollback = n)
     }),
     ("history", |config, value| {
-        values::integer(value, 0..=1000).map(|n| config.history = n)
+        values::integer(value, 0..=1000).map(|n| config.history_limit = n)
     }),
     ("paste-lines", |config, value| {
         values::integer(value, 0..=1000).map(|n| config.paste_lines = n)
     }),
     ("time", |config, value| {
-        values::time(value).map(|time| config.time = time)
+        values::time(value).map(|time| config.time_format = time)
     }),
     ("highlight", |config, value| {
         values::words(value).map(|words| config.highlight = words)
@@ -151,7 +151,7 @@ const OPTIONS: &[(&str, Setter)] = &[
         values::boolean(value).map(|title| config.title = title)
     }),
     ("frames", |config, value| {
-        values::integer(value, 10..=240).map(|n| config.frames = n)
+        values::integer(value, 10..=240).map(|n| config.max_frame_rate = n)
     }),
     ("keys", |config, value| {
         values::keys(value).map(|keys| config.keys = keys)

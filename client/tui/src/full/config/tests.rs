@@ -57,19 +57,23 @@ fn every_setting_is_parsed() {
         ["ops", "build.>"]
     );
     assert!(
-        !config.rejoin && !config.people && !config.conversations && !config.mouse && !config.title
+        !config.rejoin
+            && !config.show_members
+            && !config.show_conversations
+            && !config.mouse
+            && !config.title
     );
     assert_eq!(
         (
             config.scrollback,
-            config.history,
+            config.history_limit,
             config.paste_lines,
-            config.frames
+            config.max_frame_rate
         ),
         (256, 0, 1, 100)
     );
     assert_eq!(
-        (config.time.as_str(), config.highlight.join(",")),
+        (config.time_format.as_str(), config.highlight.join(",")),
         ("%d.%m. %H:%M", "deploy,ø".into())
     );
     assert_eq!(config.away_after, Some(Duration::from_secs(5400)));
@@ -77,7 +81,7 @@ fn every_setting_is_parsed() {
     assert_eq!(config.keys.keys_for(KeyAction::Switcher), ["Ctrl-G"]);
     assert!(config.keys.keys_for(KeyAction::Undo).is_empty());
     assert_eq!(parse("away-after = 'never'").unwrap().away_after, None);
-    assert_eq!(parse("time = ''").unwrap().time, "");
+    assert_eq!(parse("time = ''").unwrap().time_format, "");
 }
 
 #[test]
@@ -300,7 +304,7 @@ fn explicit_file_must_exist_and_be_readable() {
         absent.message
     );
     assert!(load(Some(dir.path())).is_err(), "a directory is rejected");
-    assert_eq!(load_bytes(b"frames = 60").unwrap().frames, 60);
+    assert_eq!(load_bytes(b"frames = 60").unwrap().max_frame_rate, 60);
     assert_eq!(
         load_bytes(b"\nframes = 1").unwrap_err(),
         "FILE:2:10: frames: expected an integer from 10 to 240, found 1"
@@ -312,7 +316,7 @@ proptest! {
     fn arbitrary_config_does_not_panic(text in "\\PC{0,80}|(time|away-after|name|theme) = '\\PC{0,20}'|time = '(%[ -~]{1,3}){0,4}'") {
         if let Ok(config) = parse(&text) {
             // An accepted format must not panic when used.
-            let _ = chrono::Local::now().format(&config.time).to_string();
+            let _ = chrono::Local::now().format(&config.time_format).to_string();
         }
     }
 }

@@ -61,7 +61,7 @@ pub(crate) struct Theme {
     /// A conversation with unread messages.
     pub unread: Style,
     /// A conversation with unread mentions.
-    pub mentioned: Style,
+    pub unread_mention: Style,
     /// A muted conversation.
     pub muted: Style,
     /// The title bar.
@@ -150,7 +150,7 @@ impl Theme {
             mention: reversed,
             selected: reversed,
             unread: bold,
-            mentioned: bold.add_modifier(Modifier::UNDERLINED),
+            unread_mention: bold.add_modifier(Modifier::UNDERLINED),
             muted: dim,
             title: reversed,
             border: dim,
@@ -176,7 +176,7 @@ impl Theme {
         let dim = plain.add_modifier(Modifier::DIM);
         let reversed = plain.add_modifier(Modifier::REVERSED);
         // Bright colors, yellow and cyan are unreadable on white.
-        let on = |on_light, on_dark| plain.fg(if light { on_light } else { on_dark });
+        let by_background = |on_light, on_dark| plain.fg(if light { on_light } else { on_dark });
         // Eight-color terminals have no bright colors, but render bold as bright.
         let is_basic = matches!(name_palette, NamePalette::Basic(_));
         let white = if is_basic { Color::Gray } else { Color::White };
@@ -186,8 +186,8 @@ impl Theme {
             dim,
             time: dim,
             own: bold,
-            notice: on(Color::Blue, Color::Cyan),
-            gap: on(Color::Magenta, Color::Yellow),
+            notice: by_background(Color::Blue, Color::Cyan),
+            gap: by_background(Color::Magenta, Color::Yellow),
             error: bright(Color::Red, Color::LightRed).add_modifier(Modifier::BOLD),
             mention: plain
                 .fg(white)
@@ -195,16 +195,17 @@ impl Theme {
                 .add_modifier(Modifier::BOLD),
             selected: reversed,
             unread: bold,
-            mentioned: bright(Color::Magenta, Color::LightMagenta).add_modifier(Modifier::BOLD),
+            unread_mention: bright(Color::Magenta, Color::LightMagenta)
+                .add_modifier(Modifier::BOLD),
             muted: dim,
             title: plain.fg(white).bg(Color::Blue),
             border: dim,
             status: plain.fg(white).bg(Color::Blue),
             status_warning: plain.fg(white).bg(Color::Red).add_modifier(Modifier::BOLD),
-            json_key: on(Color::Blue, Color::Cyan),
+            json_key: by_background(Color::Blue, Color::Cyan),
             json_string: plain.fg(Color::Green),
             json_number: bright(Color::Magenta, Color::LightMagenta),
-            json_literal: on(Color::Red, Color::Yellow),
+            json_literal: by_background(Color::Red, Color::Yellow),
             json_punctuation: dim,
             search_match: plain.fg(Color::Black).bg(Color::Yellow),
             popup: plain,
@@ -311,7 +312,7 @@ mod tests {
             mention,
             selected,
             unread,
-            mentioned,
+            unread_mention,
             muted,
             title,
             border,
@@ -338,7 +339,7 @@ mod tests {
             mention,
             selected,
             unread,
-            mentioned,
+            unread_mention,
             muted,
             title,
             border,
@@ -443,7 +444,7 @@ mod tests {
                 theme.text,
                 theme.mention,
                 theme.unread,
-                theme.mentioned,
+                theme.unread_mention,
                 theme.dim,
                 theme.search_match,
             ];

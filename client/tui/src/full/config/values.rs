@@ -121,7 +121,7 @@ fn list<T>(
     value: Value<'_>,
     max_len: usize,
     expected: &str,
-    check: impl Fn(&str) -> Result<T, String>,
+    convert: impl Fn(&str) -> Result<T, String>,
 ) -> Result<Vec<T>, ConfigError> {
     let items = value
         .get_ref()
@@ -138,7 +138,7 @@ fn list<T>(
             .get_ref()
             .as_str()
             .ok_or_else(|| mismatch(item, "a string"))?;
-        check(text).map_err(|message| ConfigError::new(item.span(), message))
+        convert(text).map_err(|message| ConfigError::new(item.span(), message))
     };
     items.iter().map(item).collect()
 }

@@ -7,7 +7,7 @@
 use crate::parser::parse_user;
 use hubbub_console::connect::state_dir;
 use hubbub_console::private_file::{create_private_dir, open_private, replace};
-use hubbub_shared::names::{Pattern, migrate_spelling};
+use hubbub_shared::names::{Pattern, migrate_stored_name};
 use serde::{Deserialize, Serialize};
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};
@@ -156,9 +156,9 @@ impl ServerEntry {
     fn new(server: &str, state: &SavedState) -> ServerEntry {
         ServerEntry {
             server: server.to_owned(),
-            channels: bounded(state.channels.iter().map(Pattern::to_string)),
+            channels: collect_within_limits(state.channels.iter().map(Pattern::to_string)),
             people: state.users.iter().take(MAX_LIST_LEN).cloned().collect(),
-            muted: bounded(
+            muted: collect_within_limits(
                 state
                     .muted
                     .iter()
@@ -175,7 +175,7 @@ impl ServerEntry {
         let channels = self
             .channels
             .iter()
-            .filter_map(|name| Pattern::parse(&migrate_spelling(name)).ok());
+            .filter_map(|name| Pattern::parse(&migrate_stored_name(name)).ok());
         let users = self
             .people
             .into_iter()
@@ -304,7 +304,7 @@ fn update_file(dir: &Path, entry: ServerEntry) -> io::Result<()> {
 }
 
 /// Collects leading names, up to [`MAX_LIST_LEN`] and [`MAX_LIST_BYTES`].
-fn bounded(names: impl Iterator<Item = String>) -> Vec<String> {
+fn collect_within_limits(names: impl Iterator<Item = String>) -> Vec<String> {
     let mut bytes = 0;
     let fits = |name: &String| {
         bytes += name.len();

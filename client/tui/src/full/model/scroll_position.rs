@@ -15,7 +15,7 @@ pub(crate) enum ScrollPosition {
         /// The entry's ID.
         id: u64,
         /// The number of the entry's rows that are below the viewport.
-        below: usize,
+        rows_below: usize,
     },
 }
 
@@ -23,7 +23,7 @@ pub(crate) enum ScrollPosition {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Anchor {
     index: usize,
-    below: usize,
+    rows_below: usize,
 }
 
 impl ScrollPosition {
@@ -58,7 +58,7 @@ impl ScrollPosition {
             return Vec::new();
         };
         let mut visible: Vec<Row> = Vec::new();
-        let mut hidden = anchor.below;
+        let mut hidden = anchor.rows_below;
         for index in (0..=anchor.index).rev() {
             let mut entry_rows = rows_at(scrollback, index, options);
             entry_rows.truncate(entry_rows.len().saturating_sub(hidden));
@@ -92,11 +92,11 @@ impl ScrollPosition {
         moved
             .and_then(|moved| fill_viewport(moved, scrollback, options, height))
             .map_or(ScrollPosition::Newest, |anchor| {
-                let is_newest = anchor.index + 1 >= scrollback.len() && anchor.below == 0;
+                let is_newest = anchor.index + 1 >= scrollback.len() && anchor.rows_below == 0;
                 match scrollback.get(anchor.index) {
                     Some(entry) if !is_newest => ScrollPosition::Anchored {
                         id: entry.id,
-                        below: anchor.below,
+                        rows_below: anchor.rows_below,
                     },
                     _ => ScrollPosition::Newest,
                 }
@@ -112,7 +112,7 @@ impl ScrollPosition {
         match scrollback.get(0) {
             Some(entry) => ScrollPosition::Anchored {
                 id: entry.id,
-                below: 0,
+                rows_below: 0,
             }
             .scrolled(0, scrollback, options, height),
             None => ScrollPosition::Newest,
@@ -126,7 +126,7 @@ impl ScrollPosition {
         options: &LayoutOptions<'_>,
         height: usize,
     ) -> ScrollPosition {
-        let position = ScrollPosition::Anchored { id, below: 0 };
+        let position = ScrollPosition::Anchored { id, rows_below: 0 };
         position.scrolled(
             -isize::try_from(height / 3).unwrap_or(0),
             scrollback,
@@ -140,16 +140,19 @@ impl ScrollPosition {
         Some(match self {
             ScrollPosition::Newest => Anchor {
                 index: last,
-                below: 0,
+                rows_below: 0,
             },
-            ScrollPosition::Anchored { id, below } => {
+            ScrollPosition::Anchored {
+                id,
+                rows_below: below,
+            } => {
                 // Fall back to the oldest entry if the anchor was evicted.
                 let index = scrollback.index_of(id).unwrap_or(0);
                 // The entry may have fewer rows after a resize.
                 let max_below = rows_at(scrollback, index, options).len().saturating_sub(1);
                 Anchor {
                     index,
-                    below: below.min(max_below),
+                    rows_below: below.min(max_below),
                 }
             }
         })
@@ -175,20 +178,25 @@ fn move_up(
     loop {
         let above = rows_at(scrollback, anchor.index, options)
             .len()
-            .saturating_sub(anchor.below);
+            .saturating_sub(anchor.rows_below);
         if up < above {
             return Some(Anchor {
-                below: anchor.below + up,
+                rows_below: anchor.rows_below + up,
                 ..anchor
             });
         }
         up -= above;
         match anchor.index.checked_sub(1) {
-            Some(index) => anchor = Anchor { index, below: 0 },
+            Some(index) => {
+                anchor = Anchor {
+                    index,
+                    rows_below: 0,
+                }
+            }
             None => {
                 return Some(Anchor {
                     index: 0,
-                    below: above.saturating_sub(1) + anchor.below,
+                    rows_below: above.saturating_sub(1) + anchor.rows_below,
                 });
             }
         }
@@ -202,20 +210,23 @@ fn move_down(
     options: &LayoutOptions<'_>,
 ) -> Option<Anchor> {
     loop {
-        if down <= anchor.below {
+        if down <= anchor.rows_below {
             return Some(Anchor {
-                below: anchor.below - down,
+                rows_below: anchor.rows_below - down,
                 ..anchor
             });
         }
-        down -= anchor.below;
+        down -= anchor.rows_below;
         let index = anchor.index + 1;
         if index >= scrollback.len() {
-            return Some(Anchor { below: 0, ..anchor });
+            return Some(Anchor {
+                rows_below: 0,
+                ..anchor
+            });
         }
         anchor = Anchor {
             index,
-            below: rows_at(scrollback, index, options).len(),
+            rows_below: rows_at(scrollback, index, options).len(),
         };
     }
 }
@@ -229,7 +240,7 @@ fn fill_viewport(
 ) -> Option<Anchor> {
     let mut available = rows_at(scrollback, anchor.index, options)
         .len()
-        .saturating_sub(anchor.below);
+        .saturating_sub(anchor.rows_below);
     let mut index = anchor.index;
     while available < height && index > 0 {
         index -= 1;

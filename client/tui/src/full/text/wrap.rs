@@ -17,22 +17,22 @@ const MAX_FAST_PATH_WIDTH: usize = 1024;
 /// point are dropped, while leading spaces of a line are preserved as far as they fit. An empty
 /// line yields an empty row, so the result is never empty. A wide character that does not fit in a
 /// one-column row overflows it.
-pub(crate) fn wrap(text: &str, first: usize, rest: usize) -> Vec<Range<usize>> {
-    rows(text, first, rest).collect()
+pub(crate) fn wrap(text: &str, first_width: usize, rest_width: usize) -> Vec<Range<usize>> {
+    rows(text, first_width, rest_width).collect()
 }
 
 /// Returns the number of rows that [`wrap`] would produce.
-pub(crate) fn count_rows(text: &str, first: usize, rest: usize) -> usize {
-    rows(text, first, rest).count()
+pub(crate) fn count_rows(text: &str, first_width: usize, rest_width: usize) -> usize {
+    rows(text, first_width, rest_width).count()
 }
 
 /// Lazy version of [`wrap`].
-pub(crate) fn rows(text: &str, first: usize, rest: usize) -> Rows<'_> {
+pub(crate) fn rows(text: &str, first_width: usize, rest_width: usize) -> Rows<'_> {
     Rows {
         text,
         next_start: Some(0),
-        width: first.max(1),
-        rest: rest.max(1),
+        width: first_width.max(1),
+        rest_width: rest_width.max(1),
     }
 }
 
@@ -43,7 +43,7 @@ pub(crate) struct Rows<'a> {
     /// The offset of the next row, or `None` after the last.
     next_start: Option<usize>,
     width: usize,
-    rest: usize,
+    rest_width: usize,
 }
 
 impl Iterator for Rows<'_> {
@@ -51,7 +51,7 @@ impl Iterator for Rows<'_> {
 
     fn next(&mut self) -> Option<Range<usize>> {
         let start = self.next_start?;
-        let width = std::mem::replace(&mut self.width, self.rest);
+        let width = std::mem::replace(&mut self.width, self.rest_width);
         // Fast path: the remainder is ASCII and fits in one row.
         if self.text.len() - start <= width.min(MAX_FAST_PATH_WIDTH)
             && is_printable_ascii(&self.text.as_bytes()[start..])
@@ -69,13 +69,13 @@ impl Iterator for Rows<'_> {
 /// Fast path of [`break_row`] for a full row of printable ASCII, where each byte is one column.
 fn break_ascii_row(text: &str, start: usize, width: usize) -> Option<(usize, Option<usize>)> {
     let bytes = &text.as_bytes()[start..];
-    let (row, tail) = bytes.split_at_checked(width.min(MAX_FAST_PATH_WIDTH + 1))?;
-    let (&overflow, tail) = tail.split_first()?;
+    let (row, following) = bytes.split_at_checked(width.min(MAX_FAST_PATH_WIDTH + 1))?;
+    let (&overflow, following) = following.split_first()?;
     // The first character that does not fit may be followed by combining marks.
     if width > MAX_FAST_PATH_WIDTH
         || !is_printable_ascii(row)
         || !is_printable_ascii(&[overflow])
-        || tail.first().is_some_and(|b| !b.is_ascii())
+        || following.first().is_some_and(|b| !b.is_ascii())
     {
         return None;
     }

@@ -236,16 +236,16 @@ pub(super) fn draw_input(app: &mut App, buffer: &mut Buffer, area: Rect) -> Opti
     // Hide the editor's drawn cursor, because the terminal's own is used.
     editor.set_cursor_style(text_style);
     (&*editor).render(area, buffer);
-    let (cursor, top) = (editor.screen_cursor(), editor.scroll_offset());
+    let (cursor, scroll_offset) = (editor.screen_cursor(), editor.scroll_offset());
     let to_u16 = |n: usize| u16::try_from(n).unwrap_or(u16::MAX);
     let x = area
         .x
         .saturating_add(to_u16(cursor.col))
-        .saturating_sub(top.1);
+        .saturating_sub(scroll_offset.1);
     let y = area
         .y
         .saturating_add(to_u16(cursor.row))
-        .saturating_sub(top.0);
+        .saturating_sub(scroll_offset.0);
     Some(Position::new(
         x.min(area.right() - 1),
         y.min(area.bottom() - 1),

@@ -138,15 +138,15 @@ fn push_message(
     };
 
     let mut body = message_body(message, entry.expanded, options.theme);
-    let mut head = Head {
+    let mut label = SenderLabel {
         name: sanitize_line(&message.from).into_owned(),
         name_style,
     };
     if !json::is_structured(message.data.get()) && body.text.starts_with(ACTION_PREFIX) {
         body.text
-            .replace_range(..ACTION_PREFIX.len(), &format!("{} ", head.name));
-        body.spans.insert(0, (0..head.name.len(), name_style));
-        head = Head {
+            .replace_range(..ACTION_PREFIX.len(), &format!("{} ", label.name));
+        body.spans.insert(0, (0..label.name.len(), name_style));
+        label = SenderLabel {
             name: "*".to_owned(),
             name_style: options.theme.notice,
         };
@@ -167,7 +167,7 @@ fn push_message(
         body.text.push_str(&sanitize_line(&message.suffix));
         body.spans.push((end..body.text.len(), options.theme.dim));
     }
-    push_rows(&head, &body, text_style, entry, options, rows);
+    push_rows(&label, &body, text_style, entry, options, rows);
 }
 
 fn push_block(
@@ -178,7 +178,7 @@ fn push_block(
     options: &LayoutOptions<'_>,
     rows: &mut Vec<Row>,
 ) {
-    let head = Head {
+    let label = SenderLabel {
         name: marker.to_owned(),
         name_style: marker_style,
     };
@@ -193,7 +193,7 @@ fn push_block(
         kind: EntryKind::Notice("".into()),
         ..*entry
     };
-    push_rows(&head, &body, style, &entry, options, rows);
+    push_rows(&label, &body, style, &entry, options, rows);
 }
 
 fn trim_end(text: &str) -> &str {
@@ -201,7 +201,7 @@ fn trim_end(text: &str) -> &str {
 }
 
 /// The sender name or marker in the first row of an entry.
-struct Head {
+struct SenderLabel {
     name: String,
     name_style: Style,
 }
@@ -273,7 +273,7 @@ fn floor_boundary(text: &str, max_bytes: usize) -> usize {
 }
 
 fn push_rows(
-    head: &Head,
+    label: &SenderLabel,
     body: &Body,
     style: Style,
     entry: &Entry,
@@ -283,10 +283,14 @@ fn push_rows(
     let time = (options.clock)(entry.timestamp)
         .format(options.time_format)
         .to_string();
-    let (first, rest) = gutters(head, &time, options);
+    let (first_gutter, continuation_gutter) = gutters(label, &time, options);
     let columns = |gutter: &[Segment]| gutter.iter().map(|(text, _)| width(text)).sum::<usize>();
     let available = |gutter: &[Segment]| options.width.saturating_sub(columns(gutter)).max(1);
-    let ranges = wrap(&body.text, available(&first), available(&rest));
+    let ranges = wrap(
+        &body.text,
+        available(&first_gutter),
+        available(&continuation_gutter),
+    );
     let max_rows = if entry.expanded {
         MAX_EXPANDED_ROWS
     } else {
@@ -301,9 +305,9 @@ fn push_rows(
 
     for (index, range) in ranges.iter().take(visible).enumerate() {
         let mut segments = if index == 0 {
-            first.clone()
+            first_gutter.clone()
         } else {
-            rest.clone()
+            continuation_gutter.clone()
         };
         push_segments(
             &body.text,
@@ -331,7 +335,7 @@ fn push_rows(
                 "… {hidden} more rows and {truncated_bytes} bytes (use copy mode for the full text)"
             ),
         };
-        let mut segments = rest;
+        let mut segments = continuation_gutter;
         let available = available(&segments);
         segments.push((truncate(&hint, available).into_owned(), options.theme.dim));
         rows.push(Row {
@@ -342,16 +346,20 @@ fn push_rows(
 }
 
 /// Returns the left margin of the first row and that of the continuation rows.
-fn gutters(head: &Head, time: &str, options: &LayoutOptions<'_>) -> (Vec<Segment>, Vec<Segment>) {
+fn gutters(
+    label: &SenderLabel,
+    time: &str,
+    options: &LayoutOptions<'_>,
+) -> (Vec<Segment>, Vec<Segment>) {
     let (dim, plain) = (options.theme.dim, options.theme.text);
-    let name = truncate(&head.name, NAME_COLUMNS).into_owned();
+    let name = truncate(&label.name, NAME_COLUMNS).into_owned();
     // Entries without a sender or marker do not need the sender column.
     if options.width >= WIDE_LAYOUT_COLUMNS && !name.is_empty() {
         let pad = " ".repeat(NAME_COLUMNS.saturating_sub(width(&name)));
         let first = vec![
             (format!("{time} "), options.theme.time),
             (pad, plain),
-            (name, head.name_style),
+            (name, label.name_style),
             (" │ ".to_owned(), dim),
         ];
         let blank = " ".repeat(width(time) + 1 + NAME_COLUMNS);
@@ -363,7 +371,7 @@ fn gutters(head: &Head, time: &str, options: &LayoutOptions<'_>) -> (Vec<Segment
         first.push((format!("{time} "), options.theme.time));
     }
     if !name.is_empty() {
-        first.push((name, head.name_style));
+        first.push((name, label.name_style));
         first.push((" ".to_owned(), plain));
     }
     (

@@ -27,7 +27,7 @@ const MAX_DRAFT_ROWS: u16 = 8;
 /// The area of each pane. Hidden panes are empty.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct Panes {
-    topic: Rect,
+    title: Rect,
     list: Rect,
     messages: Rect,
     members: Rect,
@@ -38,12 +38,12 @@ struct Panes {
 fn split_panes(app: &App, area: Rect) -> Panes {
     let is_copying = matches!(app.mode, Mode::Copy(_));
     let is_channel = matches!(app.active().kind, ConversationKind::Channel(_));
-    let list = if app.show_list && !is_copying && area.width >= LIST_MIN_SCREEN_WIDTH {
+    let list_width = if app.show_list && !is_copying && area.width >= LIST_MIN_SCREEN_WIDTH {
         LIST_WIDTH
     } else {
         0
     };
-    let members = if app.show_members
+    let members_width = if app.show_members
         && !is_copying
         && is_channel
         && area.width >= MEMBERS_MIN_SCREEN_WIDTH
@@ -55,40 +55,40 @@ fn split_panes(app: &App, area: Rect) -> Panes {
 
     let draft_width = usize::from(area.width).saturating_sub(footer::PROMPT_WIDTH);
     let max_rows = usize::from((area.height / 3).clamp(1, MAX_DRAFT_ROWS));
-    let draft = u16::try_from(app.active().draft.height(draft_width, max_rows)).unwrap_or(1);
+    let draft_height = u16::try_from(app.active().draft.height(draft_width, max_rows)).unwrap_or(1);
     // The title bar and status line take one row each, and the messages get the rest.
-    let draft = draft
+    let draft_height = draft_height
         .min(area.height.saturating_sub(3))
         .max(1)
         .min(area.height);
-    let status = u16::from(area.height > draft);
-    let topic = u16::from(area.height > draft + status + 1);
-    let middle = area.height - draft - status - topic;
+    let status_height = u16::from(area.height > draft_height);
+    let title_height = u16::from(area.height > draft_height + status_height + 1);
+    let body_height = area.height - draft_height - status_height - title_height;
 
     let row = |y: u16, height: u16| Rect {
         y: area.y + y,
         height,
         ..area
     };
-    let body = row(topic, middle);
+    let body = row(title_height, body_height);
     Panes {
-        topic: row(0, topic),
+        title: row(0, title_height),
         list: Rect {
-            width: list,
+            width: list_width,
             ..body
         },
         messages: Rect {
-            x: body.x + list,
-            width: body.width - list - members,
+            x: body.x + list_width,
+            width: body.width - list_width - members_width,
             ..body
         },
         members: Rect {
-            x: body.x + body.width - members,
-            width: members,
+            x: body.x + body.width - members_width,
+            width: members_width,
             ..body
         },
-        status: row(topic + middle, status),
-        draft: row(topic + middle + status, draft),
+        status: row(title_height + body_height, status_height),
+        draft: row(title_height + body_height + status_height, draft_height),
     }
 }
 
@@ -106,7 +106,7 @@ pub(super) fn draw(app: &mut App, frame: &mut Frame<'_>) -> FrameLayout {
         messages: panes.messages,
         ..FrameLayout::default()
     };
-    messages::draw_title(app, buffer, panes.topic);
+    messages::draw_title(app, buffer, panes.title);
     layout.list_rows = sidebars::draw_conversations(app, buffer, panes.list);
     sidebars::draw_members(app, buffer, panes.members);
     layout.row_entries = messages::draw_messages(app, buffer, panes.messages);

@@ -213,15 +213,15 @@ fn help_rows(app: &App, columns: usize) -> Vec<Vec<Segment>> {
             } else {
                 5
             };
-            let mut head = fit(&format!("   {keys}"), indent);
+            let mut row_prefix = fit(&format!("   {keys}"), indent);
             if columns < HELP_TWO_COLUMN_WIDTH || width(&keys) > HELP_KEY_COLUMNS - 2 {
                 rows.push(vec![(format!("   {keys}"), plain)]);
-                head = " ".repeat(indent);
+                row_prefix = " ".repeat(indent);
             }
             let text_width = columns.saturating_sub(indent + 1).max(1);
             for range in wrap(line.about, text_width, text_width) {
-                rows.push(vec![(format!("{head}{}", &line.about[range]), plain)]);
-                head = " ".repeat(indent);
+                rows.push(vec![(format!("{row_prefix}{}", &line.about[range]), plain)]);
+                row_prefix = " ".repeat(indent);
             }
         }
         rows.push(vec![(String::new(), plain)]);

@@ -68,10 +68,10 @@ pub(super) fn unread_badge(app: &App, conversation: &Conversation) -> (String, S
         (0, _) => (String::new(), app.theme.dim),
         (n, _) if conversation.muted => (format!(" {}", abbreviate(n)), app.theme.muted),
         (n, 0) => (format!(" {}", abbreviate(n)), app.theme.unread),
-        (n, m) if n == m => (format!(" {}!", abbreviate(m)), app.theme.mentioned),
+        (n, m) if n == m => (format!(" {}!", abbreviate(m)), app.theme.unread_mention),
         (n, m) => (
             format!(" {} {}!", abbreviate(n), abbreviate(m)),
-            app.theme.mentioned,
+            app.theme.unread_mention,
         ),
     }
 }
@@ -85,7 +85,7 @@ fn label_style(app: &App, conversation: &Conversation) -> Style {
         (true, ..) => app.theme.muted,
         (false, 0, _) => app.theme.text,
         (false, _, 0) => app.theme.unread,
-        _ => app.theme.mentioned,
+        _ => app.theme.unread_mention,
     }
 }
 

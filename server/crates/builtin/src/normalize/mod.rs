@@ -18,7 +18,7 @@ const MAX_NAME_CHARS: usize = 1_000;
 
 /// The maximum number of passes. The rules are applied until a fixed point, because one rule can
 /// enable another. Real names need at most three passes.
-const MAX_ROUNDS: usize = 32;
+const MAX_PASSES: usize = 32;
 
 /// The kind of entity that a name refers to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -87,8 +87,9 @@ fn normalize(name: &str, kind: Option<Kind>) -> Result<(String, Kind), ProtocolE
     };
 
     check_length(name)?;
-    let blank = || ProtocolError::bad_argument("normalize requires a name with visible characters");
-    let result = canonicalize(name, kind).ok_or_else(blank)?;
+    let blank_error =
+        || ProtocolError::bad_argument("normalize requires a name with visible characters");
+    let result = canonicalize(name, kind).ok_or_else(blank_error)?;
     // NFKC can expand a name, and every response must also be valid as a request.
     check_length(&result.0)?;
     Ok(result)
@@ -112,7 +113,7 @@ fn canonicalize(name: &str, kind: Option<Kind>) -> Option<(String, Kind)> {
     };
 
     let mut current = apply_rules(name)?;
-    for _ in 1..MAX_ROUNDS {
+    for _ in 1..MAX_PASSES {
         match apply_rules(&current.0) {
             Some(next) if next != current => current = next,
             _ => break,
@@ -310,23 +311,23 @@ fn normalize_person(name: &str) -> String {
     });
 
     // Reorder "Last, First" to "First Last".
-    let last = parts.next().unwrap_or_default();
-    let words: Vec<&str> = parts.flatten().chain(last).copied().collect();
+    let family_name = parts.next().unwrap_or_default();
+    let words: Vec<&str> = parts.flatten().chain(family_name).copied().collect();
 
     let is_name_mixed_case = is_mixed_case(&words.concat());
     let fix_case = |(n, word): (usize, &&str)| {
         let (word, lower) = (*word, word.to_lowercase());
-        let is_letter = word.chars().nth(1).is_none() && lower != word.to_uppercase();
-        let is_lower = is_name_mixed_case && word == lower;
+        let is_single_letter = word.chars().nth(1).is_none() && lower != word.to_uppercase();
+        let is_deliberately_lower = is_name_mixed_case && word == lower;
         // Preserve deliberate capitalization, as in "Costa e Silva".
         if is_mixed_case(word)
-            || is_lower && is_letter
+            || is_deliberately_lower && is_single_letter
             || is_name_mixed_case && word.starts_with('(')
         {
             word.to_owned()
-        } else if (n > 0 || is_lower) && PARTICLES.contains(&lower.as_str()) {
+        } else if (n > 0 || is_deliberately_lower) && PARTICLES.contains(&lower.as_str()) {
             lower
-        } else if is_letter && n + 1 < words.len() {
+        } else if is_single_letter && n + 1 < words.len() {
             format!("{}.", capitalize(word))
         } else {
             capitalize(word)
@@ -341,11 +342,11 @@ fn normalize_person(name: &str) -> String {
 
     // Remove a trailing period unless it follows an initial.
     let bare = name.trim_end_matches('.');
-    let ends_with_letter = bare
+    let ends_with_initial = bare
         .rsplit([' ', '-'])
         .next()
         .is_some_and(|last| last.chars().nth(1).is_none());
-    let name = if ends_with_letter { &name } else { bare };
+    let name = if ends_with_initial { &name } else { bare };
     generation.map_or(name.to_owned(), |generation| format!("{name} {generation}"))
 }
 

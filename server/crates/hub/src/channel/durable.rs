@@ -49,13 +49,18 @@ impl Channel {
 
         let mut fan_out = FanOut::new(batch, publisher, None, turn);
         fan_out.restrict_to_groups();
-        let served = fan_out.deliver_local(exact, nodes);
+        let served_groups = fan_out.deliver_local(exact, nodes);
         let receivers = fan_out.receivers;
 
-        let exact = state.remote.iter().flat_map(|interests| interests.iter());
+        let exact_interests = state.remote.iter().flat_map(|interests| interests.iter());
         let wildcard: SmallVec<[_; 4]> = nodes.iter().map(|node| node.remote.read()).collect();
-        let interests = exact.chain(wildcard.iter().flat_map(|interests| interests.iter()));
-        let is_served = |group: &str| served.as_ref().is_some_and(|served| served.contains(group));
+        let interests =
+            exact_interests.chain(wildcard.iter().flat_map(|interests| interests.iter()));
+        let is_served = |group: &str| {
+            served_groups
+                .as_ref()
+                .is_some_and(|served| served.contains(group))
+        };
         Ok((
             receivers + remote::forward(batch, interests, is_served, turn),
             ungrouped as u64,

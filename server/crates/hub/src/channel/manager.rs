@@ -112,16 +112,16 @@ pub struct ChannelManager {
     pub tail: Tail,
     /// The highest sequence number of any removed channel. Inboxes are removed often, so they have
     /// their own watermark.
-    last_seq: AtomicU64,
-    last_inbox_seq: AtomicU64,
-    subscriptions: AtomicU64,
+    channel_watermark: AtomicU64,
+    inbox_watermark: AtomicU64,
+    subscription_count: AtomicU64,
     /// Peers' subscriptions by channel name, including channels that do not exist locally.
     remote: DashMap<Arc<str>, RemoteInterests, foldhash::fast::RandomState>,
     /// Subscription changes not yet advertised to peers.
     pub interest: InterestLog,
     pub metadata: MetadataCache,
     /// The metadata version at which new channels start.
-    epoch: AtomicI64,
+    metadata_version: AtomicI64,
     max_channels: usize,
 }
 
@@ -134,13 +134,13 @@ impl ChannelManager {
             idle: Mutex::default(),
             history: History::new(limits),
             tail: Tail::default(),
-            last_seq: AtomicU64::new(0),
-            last_inbox_seq: AtomicU64::new(0),
-            subscriptions: AtomicU64::new(0),
+            channel_watermark: AtomicU64::new(0),
+            inbox_watermark: AtomicU64::new(0),
+            subscription_count: AtomicU64::new(0),
             remote: DashMap::default(),
             interest: InterestLog::default(),
             metadata: MetadataCache::new(limits.max_channels.min(MAX_PERMANENT_CHANNELS)),
-            epoch: AtomicI64::new(0),
+            metadata_version: AtomicI64::new(0),
             max_channels: limits.max_channels,
         }
     }
@@ -198,7 +198,7 @@ impl ChannelManager {
             let mut channel = Channel::new(name, now.unix_ms, base, 0);
             // The entry is locked, so `set_metadata` has either updated the cache already or will
             // find this channel.
-            channel.clamp_epoch(self.epoch.load(Ordering::Acquire));
+            channel.clamp_epoch(self.metadata_version.load(Ordering::Acquire));
             let _ = self.configure(&channel);
             channel.eviction_key = eviction_key;
             channel.set_remote(remote);
@@ -238,7 +238,7 @@ impl ChannelManager {
         }
 
         let base = self
-            .last_inbox_seq
+            .inbox_watermark
             .fetch_add(messages as u64, Ordering::AcqRel);
         let channel = Channel::unregistered(validate_channel_name(name)?.into(), now.unix_ms, base);
         if let Some(interests) = self.remote.get(bare) {
@@ -252,7 +252,7 @@ impl ChannelManager {
     ///
     /// Evicted channels remain in memory until they are saved, so a flood of new channels would
     /// exhaust the reserve.
-    pub fn admit_publish(&self, name: &str) -> Result<(), ProtocolError> {
+    pub fn check_memory_for_publish(&self, name: &str) -> Result<(), ProtocolError> {
         let is_new = || !is_inbox(name) && !self.by_name.contains_key(name);
         if memory::fair_share() == 0
             && is_new()
@@ -266,11 +266,11 @@ impl ChannelManager {
     /// Restores a stored channel at startup. Returns `false` if it was skipped for lack of
     /// capacity.
     pub fn restore(&self, row: RestoredChannel<'_>) -> bool {
-        let is_only_deleted = !row.is_permanent && row.messages == 0 && !row.has_stored_messages;
-        if is_only_deleted || self.by_name.len() >= self.max_channels || memory::is_low() {
+        let is_tombstone = !row.is_permanent && row.messages == 0 && !row.has_stored_messages;
+        if is_tombstone || self.by_name.len() >= self.max_channels || memory::is_low() {
             self.seq_watermark(row.name)
                 .fetch_max(row.last_seq, Ordering::Relaxed);
-            return is_only_deleted;
+            return is_tombstone;
         }
 
         let name: Arc<str> = row.name.into();
@@ -280,7 +280,7 @@ impl ChannelManager {
             row.last_seq,
             row.messages,
         ));
-        channel.clamp_epoch(self.epoch.load(Ordering::Acquire));
+        channel.clamp_epoch(self.metadata_version.load(Ordering::Acquire));
         // A new channel cannot have been removed.
         let _ = self.configure(&channel);
         self.by_name.insert(name.clone(), channel.clone());
@@ -308,8 +308,8 @@ impl ChannelManager {
         let mut channel = Cow::Borrowed(channel);
         loop {
             match channel.publish(publisher, items, origin, &self.matcher, &self.history, turn) {
-                Ok((published, is_full)) => {
-                    if is_full {
+                Ok((published, is_log_full)) => {
+                    if is_log_full {
                         self.history.reclaim();
                     }
                     return Ok(published);
@@ -328,13 +328,13 @@ impl ChannelManager {
         batch: &MessageBatch<'_>,
         turn: &mut TurnContext,
     ) -> Result<u64, ProtocolError> {
-        let delivered = self.deliver_durable(batch, turn);
+        let local_receivers = self.deliver_durable(batch, turn);
         let mut channel = Cow::Borrowed(channel);
         loop {
             match channel.accept_committed(batch, publisher, &self.matcher, turn) {
                 Ok((grouped_and_remote, ungrouped)) => {
                     self.history.mark_changed(&channel);
-                    return Ok(grouped_and_remote + delivered.unwrap_or(ungrouped));
+                    return Ok(grouped_and_remote + local_receivers.unwrap_or(ungrouped));
                 }
                 Err(ChannelRemoved) => channel = Cow::Owned(self.reopen(&channel, turn.now)?),
             }
@@ -354,21 +354,21 @@ impl ChannelManager {
                 .after(batch.items.len().saturating_sub(1))
                 .hlc,
         );
-        let Some((delivered, local)) = tail.advance(batch, last_hlc) else {
+        let Some((already_delivered, local_publisher)) = tail.advance(batch, last_hlc) else {
             self.tail.request_read();
             return None;
         };
-        if delivered == batch.items.len() {
+        if already_delivered == batch.items.len() {
             return None;
         }
 
         let publisher = Publisher {
-            client: local.as_ref().map(|local| &local.client),
-            echo: local.as_ref().is_none_or(|local| local.echo),
+            client: local_publisher.as_ref().map(|local| &local.client),
+            echo: local_publisher.as_ref().is_none_or(|local| local.echo),
             ..Publisher::named(batch.from, DeliveryScope::Server)
         };
         let (batch, audience) = (
-            batch.skip(delivered),
+            batch.skip(already_delivered),
             Audience {
                 ungrouped: true,
                 groups: &[],
@@ -523,14 +523,15 @@ impl ChannelManager {
 
     /// Returns the channel's retention, or `None` if it is not durable.
     pub fn retention(&self, name: &str) -> Option<Retention> {
-        self.metadata.retention(name, self.history.rule(name))
+        self.metadata
+            .retention(name, self.history.configured_retention(name))
     }
 
     /// Returns the retention that the rules assign to a channel when it receives its first durable
     /// message.
     pub fn rule_retention(&self, name: &str) -> Option<Retention> {
         self.history
-            .rule(name)
+            .configured_retention(name)
             .or_else(|| self.metadata.adopted_rule(name))
     }
 
@@ -539,7 +540,7 @@ impl ChannelManager {
     ///
     /// Moving the version backward visits every channel.
     pub fn set_metadata_version(&self, version: i64) {
-        if self.epoch.swap(version, Ordering::AcqRel) > version {
+        if self.metadata_version.swap(version, Ordering::AcqRel) > version {
             let channels: Vec<_> = self.by_name.iter().map(|channel| channel.clone()).collect();
             for channel in &channels {
                 channel.clamp_epoch(version);
@@ -553,7 +554,8 @@ impl ChannelManager {
     /// A deletion that was not yet applied drops the history but leaves the subscribers in place.
     pub fn set_metadata(&self, name: &str, metadata: Metadata, deleted_version: i64, now: Now) {
         let is_permanent = metadata.is_permanent;
-        self.metadata.set(name, metadata, self.history.rule(name));
+        self.metadata
+            .set(name, metadata, self.history.configured_retention(name));
         if let Some(channel) = self.find(name) {
             let freed = channel.delete(deleted_version, self.seq_watermark(name));
             self.history.record_spill(&channel, -(freed as isize));
@@ -664,7 +666,7 @@ impl ChannelManager {
             match old {
                 Some(old) => self.remove_subscriber(client, old),
                 None => {
-                    self.subscriptions.fetch_add(1, Ordering::Relaxed);
+                    self.subscription_count.fetch_add(1, Ordering::Relaxed);
                 }
             }
             while let Some(opened) = &channel {
@@ -714,7 +716,7 @@ impl ChannelManager {
 
     /// Unregisters a subscription that was already removed from the client's own list.
     pub fn remove_subscription(&self, client: &Client, subscription: &Subscription) {
-        self.subscriptions.fetch_sub(1, Ordering::Relaxed);
+        self.subscription_count.fetch_sub(1, Ordering::Relaxed);
         self.remove_subscriber(client, subscription);
         self.interest.record(&subscription.pattern);
     }
@@ -745,16 +747,16 @@ impl ChannelManager {
     }
 
     pub fn subscription_count(&self) -> u64 {
-        self.subscriptions.load(Ordering::Relaxed)
+        self.subscription_count.load(Ordering::Relaxed)
     }
 
     /// Returns the counter for the highest sequence number of removed channels that applies to
     /// `name`.
     fn seq_watermark(&self, name: &str) -> &AtomicU64 {
         if is_inbox(name) {
-            &self.last_inbox_seq
+            &self.inbox_watermark
         } else {
-            &self.last_seq
+            &self.channel_watermark
         }
     }
 

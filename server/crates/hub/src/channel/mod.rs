@@ -249,7 +249,7 @@ impl Channel {
             return Ok((published, false));
         }
 
-        let mut is_full = false;
+        let mut is_log_full = false;
         if history.limits.messages > 0 && !is_inbox(&self.name) {
             state.unsaved_hlc = first_id.hlc + (items.len() as u64).saturating_sub(1);
             let mut log = history.log.lock();
@@ -262,12 +262,12 @@ impl Channel {
                 log.register(self.clone(), first_offset);
                 history.notify_writer();
             }
-            is_full = log.is_full();
+            is_log_full = log.is_full();
         } else {
             // The message count must still be saved.
             history.mark_changed(self);
         }
-        Ok((published, is_full))
+        Ok((published, is_log_full))
     }
 
     /// Returns the maximum batch length. It shrinks with the number of groups, because each costs
@@ -420,7 +420,7 @@ impl Channel {
         &self,
         client: &Client,
         subscription: &Subscription,
-        last_seq: &AtomicU64,
+        seq_watermark: &AtomicU64,
     ) -> bool {
         let mut state = self.state.lock();
         if let Some(subscribers) = state.subscribers.as_mut() {
@@ -434,7 +434,7 @@ impl Channel {
             state.seq == self.base_seq && self.restored_messages == 0 && state.durable_seq == 0
                 || is_inbox(&self.name);
         if is_disposable && state.is_idle() {
-            last_seq.fetch_max(state.seq, Ordering::AcqRel);
+            seq_watermark.fetch_max(state.seq, Ordering::AcqRel);
             state.is_removed = true;
             self.is_removed.store(true, Ordering::Relaxed);
         }
@@ -466,7 +466,7 @@ impl Channel {
     ///
     /// Drops the history, and removes the channel if it has no subscribers. See
     /// [`Channel::try_evict`] for `last_seq`.
-    pub(crate) fn delete(&self, version: i64, last_seq: &AtomicU64) -> usize {
+    pub(crate) fn delete(&self, version: i64, seq_watermark: &AtomicU64) -> usize {
         let mut state = self.state.lock();
         if state.epoch >= version {
             return 0;
@@ -476,7 +476,7 @@ impl Channel {
         } else {
             // Leave the epoch unchanged, so that the history writer does not save the channel's
             // counts.
-            last_seq.fetch_max(state.seq, Ordering::AcqRel);
+            seq_watermark.fetch_max(state.seq, Ordering::AcqRel);
             state.is_removed = true;
             self.is_removed.store(true, Ordering::Relaxed);
         }
@@ -552,11 +552,11 @@ impl Channel {
             ..
         } = *state;
         let mut log = history.log.lock();
-        let (log_only, needed_from) = (
+        let (unspilled, needed_from) = (
             history_index.unspilled_count(seq),
             history_index.needed_from(),
         );
-        let is_still_needed = !is_saving && log_only > 0 && !is_removed;
+        let is_still_needed = !is_saving && unspilled > 0 && !is_removed;
 
         if is_still_needed && !log.is_in_oldest_segment(needed_from) {
             log.check_in(0);
@@ -566,7 +566,7 @@ impl Channel {
         if is_still_needed
             && log.is_under_pressure()
             && !is_permanent
-            && log_only > QUIET_CHANNEL_MESSAGES
+            && unspilled > QUIET_CHANNEL_MESSAGES
         {
             // Spill space is scarce, so reserve it for quiet channels.
             log.check_in(0);
@@ -576,7 +576,7 @@ impl Channel {
         }
 
         history_index.is_registered = false;
-        if log_only == 0 || is_removed {
+        if unspilled == 0 || is_removed {
             log.check_in(0);
             return None;
         }
@@ -632,13 +632,13 @@ impl Channel {
     ///
     /// `last_seq` is raised to the channel's last sequence number before the removal becomes
     /// visible.
-    pub fn try_evict(&self, force: bool, last_seq: &AtomicU64) -> Option<usize> {
+    pub fn try_evict(&self, force: bool, seq_watermark: &AtomicU64) -> Option<usize> {
         let mut state = self.state.lock();
         if !state.is_idle() || std::mem::take(&mut state.recently_used) && !force {
             return None;
         }
 
-        last_seq.fetch_max(state.seq, Ordering::AcqRel);
+        seq_watermark.fetch_max(state.seq, Ordering::AcqRel);
         state.is_removed = true;
         self.is_removed.store(true, Ordering::Relaxed);
         (state.matched, state.matched_version) = Default::default();

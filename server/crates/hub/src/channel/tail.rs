@@ -27,7 +27,7 @@ pub struct Tail {
     state: Mutex<TailState>,
     /// Whether the server must catch up from the database.
     is_behind: AtomicBool,
-    reader: AtomicWaker,
+    catch_up_task: AtomicWaker,
 }
 
 /// The state of a [`Tail`]. Holding its lock blocks the delivery of durable messages.
@@ -84,12 +84,12 @@ impl Tail {
     /// Wakes the task that catches up from the database.
     pub fn request_read(&self) {
         self.is_behind.store(true, Ordering::Release);
-        self.reader.wake();
+        self.catch_up_task.wake();
     }
 
     /// Polls for a call to [`Tail::request_read`].
     pub fn poll_behind(&self, context: &mut Context<'_>) -> Poll<()> {
-        self.reader.register(context.waker());
+        self.catch_up_task.register(context.waker());
         if self.is_behind.swap(false, Ordering::AcqRel) {
             Poll::Ready(())
         } else {
@@ -118,7 +118,7 @@ impl TailState {
         let overtaken = self
             .overtaken
             .iter()
-            .find(|(_, overtaking)| hlc <= *overtaking);
+            .find(|(_, highest_seen)| hlc <= *highest_seen);
         (hlc > self.started_after).then(|| {
             overtaken
                 .map_or(self.position, |(before, _)| *before)
@@ -175,7 +175,7 @@ impl TailState {
     /// `position`.
     ///
     /// Returns `false` if the tail has not reached `previous`, or if any client is lagging.
-    pub fn skip(&mut self, previous: u64, position: u64) -> bool {
+    pub fn try_advance_to(&mut self, previous: u64, position: u64) -> bool {
         if previous > self.position || !self.lagging.is_empty() {
             return false;
         }
@@ -194,7 +194,7 @@ impl TailState {
     ) -> Option<(usize, Option<LocalPublisher>)> {
         let (before, first) = (self.position, batch.first_id.hlc);
         let last = first + batch.items.len().saturating_sub(1) as u64;
-        if !self.skip(batch.previous_position, last) {
+        if !self.try_advance_to(batch.previous_position, last) {
             return None;
         }
         if last <= before {
@@ -279,7 +279,7 @@ mod tests {
         assert_eq!(advance(&mut tail, 0, 10, 0), Some(3));
 
         // A page read from the database ended in the middle of the next batch.
-        assert!(tail.skip(12, 20));
+        assert!(tail.try_advance_to(12, 20));
         assert_eq!(
             (advance(&mut tail, 12, 20, 0), tail.position()),
             (Some(1), 22)

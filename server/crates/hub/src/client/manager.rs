@@ -40,7 +40,7 @@ type Connections = SmallVec<[Arc<Client>; 1]>;
 /// Tracks connected clients and recently closed connections.
 pub struct ClientManager {
     by_name: DashMap<Arc<str>, Connections, foldhash::fast::RandomState>,
-    count: AtomicUsize,
+    client_count: AtomicUsize,
     next_key: AtomicU64,
     closed: Mutex<VecDeque<Arc<ClientInfo>>>,
     max_queue: usize,
@@ -50,7 +50,7 @@ impl ClientManager {
     pub fn new(max_queue: usize) -> Self {
         ClientManager {
             by_name: DashMap::default(),
-            count: AtomicUsize::new(0),
+            client_count: AtomicUsize::new(0),
             next_key: AtomicU64::new(1),
             closed: Mutex::new(VecDeque::new()),
             max_queue,
@@ -81,7 +81,7 @@ impl ClientManager {
                     now,
                 ));
                 vacant.insert(smallvec![client.clone()]);
-                self.count.fetch_add(1, Ordering::Relaxed);
+                self.client_count.fetch_add(1, Ordering::Relaxed);
                 return client;
             }
         }
@@ -117,7 +117,7 @@ impl ClientManager {
         if old.folded() != name.folded() {
             let owner = client.owner();
             let entry = self.by_name.entry(name.folded());
-            let last = match &entry {
+            let latest = match &entry {
                 // Skip closed clients, which are about to be removed.
                 Entry::Occupied(connections) => connections
                     .get()
@@ -126,7 +126,7 @@ impl ClientManager {
                     .find(|other| !other.is_closed()),
                 Entry::Vacant(_) => None,
             };
-            if !is_reserved && last.is_some_and(|last| last.owner() != owner) {
+            if !is_reserved && latest.is_some_and(|latest| latest.owner() != owner) {
                 let message =
                     format!("{name} is taken by another user on this server; choose another name");
                 return Err(ProtocolError::new(Code::NameTaken, message));
@@ -175,7 +175,7 @@ impl ClientManager {
     }
 
     pub fn count(&self) -> usize {
-        self.count.load(Ordering::Relaxed)
+        self.client_count.load(Ordering::Relaxed)
     }
 
     /// Returns all connected clients, oldest first.
@@ -210,7 +210,7 @@ impl ClientManager {
         let mut info = client.info(server, now);
         let removed = client.mark_closed()?;
         self.unregister_name(client, &removed.name);
-        self.count.fetch_sub(1, Ordering::Relaxed);
+        self.client_count.fetch_sub(1, Ordering::Relaxed);
 
         info.name = removed.name.to_string();
         info.closed_at = Some(Timestamp::from_unix_ms(now.unix_ms).to_string());
@@ -252,14 +252,14 @@ mod tests {
         clients: &ClientManager,
         ip: &str,
         account: Option<&str>,
-        text: &str,
+        new_name: &str,
     ) -> Result<Arc<Client>, Code> {
         let addr = SocketAddr::new(ip.parse().expect("valid address"), 9);
         let client = clients.open(addr, None, &TEXT, Now::read());
         login(&client, account);
-        let is_reserved = text.eq_ignore_ascii_case("ann");
+        let is_reserved = new_name.eq_ignore_ascii_case("ann");
         clients
-            .rename(&client, name(text), is_reserved)
+            .rename(&client, name(new_name), is_reserved)
             .map_err(|error| error.code)
             .map(|()| client)
     }
@@ -280,7 +280,7 @@ mod tests {
         }));
     }
 
-    fn keys(clients: &ClientManager, name: &str) -> Vec<u64> {
+    fn keys_named(clients: &ClientManager, name: &str) -> Vec<u64> {
         clients.find(name).iter().map(|client| client.key).collect()
     }
 
@@ -290,7 +290,7 @@ mod tests {
         let bob = connect(&clients, "127.0.0.1", None, "Bob").expect("name is available");
         let second =
             connect(&clients, "::1", None, "bOB").expect("loopback addresses share one owner");
-        assert_eq!(keys(&clients, "BOB"), [second.key, bob.key]);
+        assert_eq!(keys_named(&clients, "BOB"), [second.key, bob.key]);
         assert_eq!(
             connect(&clients, "192.0.2.1", None, "bob").err(),
             Some(Code::NameTaken)
@@ -305,7 +305,7 @@ mod tests {
         clients
             .rename(&bob, name("carl"), false)
             .expect("name is available");
-        assert_eq!(keys(&clients, "bob"), [second.key]);
+        assert_eq!(keys_named(&clients, "bob"), [second.key]);
         clients.close(&second, "test", "alpha", Now::read());
         connect(&clients, "192.0.2.1", None, "bob").expect("name was released");
         connect(&clients, "::ffff:192.0.2.1", None, "bob")
@@ -336,9 +336,9 @@ mod tests {
             .expect("name is available");
         let ann = connect(&clients, "192.0.2.1", Some("Ann"), "ann")
             .expect("name is reserved for the account");
-        assert_eq!(keys(&clients, "ann"), [ann.key]);
+        assert_eq!(keys_named(&clients, "ann"), [ann.key]);
         login(&old, Some("Ann"));
-        assert_eq!(keys(&clients, "ann"), [ann.key, old.key]);
+        assert_eq!(keys_named(&clients, "ann"), [ann.key, old.key]);
     }
 
     #[test]
@@ -351,7 +351,7 @@ mod tests {
             .rename(&first, name("carl"), false)
             .expect("name is available");
         assert_eq!(
-            (keys(&clients, "carl"), keys(&clients, "bob")),
+            (keys_named(&clients, "carl"), keys_named(&clients, "bob")),
             (vec![], vec![other.key])
         );
         clients.close(&other, "test", "alpha", Now::read());

@@ -124,7 +124,7 @@ struct ExtraState {
     /// Keys of the local clients whose welcome text this client has been shown.
     welcomed_by: HashSet<u64>,
     /// IDs of the remote clients that have been shown this client's welcome text.
-    greeted: HashSet<Box<str>>,
+    welcomed_senders: HashSet<Box<str>>,
     /// Protocol-specific bytes that replace the close reason.
     close_frame: Option<Box<[u8]>>,
     trailer: Option<Trailer>,
@@ -230,7 +230,7 @@ pub trait Handler: Send + Sync {
 
     /// Appends this subscription's version of a template's header, and returns the offset at which
     /// the shared remainder starts.
-    fn rewrite_head(&self, _template: &[u8], _out: &mut Vec<u8>) -> usize {
+    fn rewrite_header(&self, _template: &[u8], _out: &mut Vec<u8>) -> usize {
         0
     }
 }
@@ -718,8 +718,8 @@ impl Client {
     /// client's welcome text is due.
     pub fn record_remote_sender(&self, sender_id: &str) -> bool {
         let mut state = self.state.lock();
-        let greeted = &mut state.extra.get_or_insert_default().greeted;
-        greeted.len() < MAX_WELCOMED && greeted.insert(sender_id.into())
+        let senders = &mut state.extra.get_or_insert_default().welcomed_senders;
+        senders.len() < MAX_WELCOMED && senders.insert(sender_id.into())
     }
 
     /// Returns the details shown by `whoami`, `whois` and `clients`.

@@ -125,23 +125,23 @@ impl Groups {
         let _guard = self.update_lock.lock();
         self.cache.write().version = None;
         let ids: BTreeSet<GroupId> = snapshot.iter().map(|group| group.id).collect();
-        let mut is_exact = true;
+        let mut matches_snapshot = true;
         for group in self.all().iter().filter(|group| !ids.contains(&group.id)) {
             if group.added_at < read_at {
                 self.evict(group, channels, turn);
             } else {
                 // The group may be newer than the snapshot.
-                is_exact = false;
+                matches_snapshot = false;
             }
         }
 
         for definition in snapshot {
             if let Err(error) = self.insert(definition, channels, turn) {
                 log::debug!("cannot load a group yet: {error}");
-                is_exact = false;
+                matches_snapshot = false;
             }
         }
-        self.cache.write().version = is_exact.then_some(version);
+        self.cache.write().version = matches_snapshot.then_some(version);
     }
 
     /// Notifies the dispatcher that jobs were committed for these groups.
@@ -187,7 +187,7 @@ impl Groups {
                 *existing.owner.lock() = owner;
                 return Ok(());
             }
-            Some(successor) if successor.id > id => return Ok(()),
+            Some(newer) if newer.id > id => return Ok(()),
             Some(deleted) => self.evict(&deleted, channels, turn),
             None => {}
         }

@@ -140,17 +140,18 @@ impl HistoryIndex {
     ) -> RecordBuffer {
         let (mut records, mut reason) =
             take_newest(log.records(self.newest), since, limit, limits, last_seq);
-        let next = last_seq - records.len() as u64;
-        let has_next =
-            |spilled: &&RecordBuffer| (spilled.first_seq()..=spilled.last_seq()).contains(&next);
+        let next_older_seq = last_seq - records.len() as u64;
+        let has_next_older = |spilled: &&RecordBuffer| {
+            (spilled.first_seq()..=spilled.last_seq()).contains(&next_older_seq)
+        };
         if let Some(spilled) = self
             .spilled
             .as_deref()
-            .filter(|spilled| reason == StopReason::Exhausted && has_next(spilled))
+            .filter(|spilled| reason == StopReason::Exhausted && has_next_older(spilled))
         {
             let mut older: Vec<RawRecord<'_>> = spilled
                 .raw_records()
-                .take((next + 1 - spilled.first_seq()) as usize)
+                .take((next_older_seq + 1 - spilled.first_seq()) as usize)
                 .collect();
             older.reverse();
             let content_len: usize = records.iter().map(|record| record.content_len()).sum();
@@ -163,7 +164,7 @@ impl HistoryIndex {
                 since,
                 limit - records.len(),
                 remaining,
-                next,
+                next_older_seq,
             );
             records.extend(older);
             reason = older_reason;

@@ -25,7 +25,7 @@ const SPILL_DIVISOR: usize = 8;
 
 /// Size of the link that precedes each record and holds the offset of the channel's previous
 /// record.
-const LINK_LEN: usize = 8;
+const BACK_POINTER_LEN: usize = 8;
 
 /// The location of a record: a segment number and a byte offset. The default value points to no
 /// record.
@@ -52,7 +52,7 @@ struct Segment {
     /// Payloads stored by reference, with the offsets of their records.
     shared: Vec<(usize, SharedSlice)>,
     /// Bytes kept alive by `shared`.
-    pinned: usize,
+    pinned_bytes: usize,
     /// Channels whose oldest unspilled record is in this segment or a later one.
     channels: Vec<Arc<Channel>>,
 }
@@ -64,7 +64,7 @@ pub struct Log {
     dropped: u64,
     /// The buffer of the last dropped segment, for reuse.
     spare: Vec<u8>,
-    pinned: usize,
+    pinned_bytes: usize,
     segment_bytes: usize,
     /// The current limit on the number of segments, which can grow up to `max_segments`.
     segment_limit: usize,
@@ -85,7 +85,7 @@ impl Log {
             segments: VecDeque::new(),
             dropped: 0,
             spare: Vec::new(),
-            pinned: 0,
+            pinned_bytes: 0,
             segment_bytes,
             segment_limit: MIN_SEGMENTS.min(max_bytes / segment_bytes),
             max_segments: max_bytes / segment_bytes,
@@ -103,12 +103,12 @@ impl Log {
         record: &RecordParts<'_>,
         shared: Option<SharedSlice>,
     ) -> LogOffset {
-        let length = LINK_LEN + record.len();
+        let length = BACK_POINTER_LEN + record.len();
         let mut number = self.dropped + self.segments.len() as u64;
         let segment = match self.segments.back_mut() {
             Some(last)
                 if last.bytes.capacity() - last.bytes.len() >= length
-                    && last.pinned < self.segment_bytes =>
+                    && last.pinned_bytes < self.segment_bytes =>
             {
                 last
             }
@@ -123,8 +123,8 @@ impl Log {
         segment.bytes.extend_from_slice(&previous.0.to_le_bytes());
         record.append_to(&mut segment.bytes);
         if let Some(shared) = shared {
-            self.pinned += shared.pinned;
-            segment.pinned += shared.pinned;
+            self.pinned_bytes += shared.pinned;
+            segment.pinned_bytes += shared.pinned;
             segment.shared.push((offset, shared));
         }
         LogOffset::new(number, offset)
@@ -132,7 +132,11 @@ impl Log {
 
     #[cold]
     fn add_segment(&mut self, length: usize) {
-        if let Some(last) = self.segments.back_mut().filter(|last| last.pinned > 0) {
+        if let Some(last) = self
+            .segments
+            .back_mut()
+            .filter(|last| last.pinned_bytes > 0)
+        {
             last.bytes.shrink_to_fit();
         }
         let mut bytes = std::mem::take(&mut self.spare);
@@ -151,8 +155,9 @@ impl Log {
             let index = next.segment().checked_sub(self.dropped + 1)?;
             let segment = self.segments.get(index as usize)?;
             let offset = next.offset();
-            let (link, rest) = segment.bytes[offset..].split_first_chunk::<LINK_LEN>()?;
-            next = LogOffset(u64::from_le_bytes(*link));
+            let (back_pointer, rest) =
+                segment.bytes[offset..].split_first_chunk::<BACK_POINTER_LEN>()?;
+            next = LogOffset(u64::from_le_bytes(*back_pointer));
             let bytes = &rest[..record::length(rest)];
             let shared = record::is_shared(bytes).then(|| {
                 let index = segment
@@ -260,17 +265,22 @@ impl Log {
     }
 
     fn drop_oldest(&mut self) {
-        let Some(Segment { bytes, pinned, .. }) = self.segments.pop_front() else {
+        let Some(Segment {
+            bytes,
+            pinned_bytes: pinned,
+            ..
+        }) = self.segments.pop_front()
+        else {
             return;
         };
         self.dropped += 1;
-        self.pinned -= pinned;
+        self.pinned_bytes -= pinned;
         if bytes.capacity() == self.segment_bytes {
             self.spare = bytes;
         }
-        let is_too_long = self.spilled_bytes == 0 && self.segment_limit > MIN_SEGMENTS
+        let should_shrink = self.spilled_bytes == 0 && self.segment_limit > MIN_SEGMENTS
             || self.segment_limit > self.max_segments;
-        self.segment_limit -= usize::from(is_too_long && self.segment_limit > 1);
+        self.segment_limit -= usize::from(should_shrink && self.segment_limit > 1);
         self.spilled_bytes = 0;
     }
 
@@ -280,6 +290,6 @@ impl Log {
             .iter()
             .map(|segment| segment.bytes.len())
             .sum::<usize>()
-            + self.pinned
+            + self.pinned_bytes
     }
 }

@@ -94,14 +94,14 @@ pub struct History {
     /// The hybrid logical clock for message IDs: the highest HLC value assigned or seen.
     last_hlc: AtomicU64,
     /// This server's number, as embedded in message IDs.
-    server: AtomicU32,
+    server_number: AtomicU32,
     /// Rules that make channels durable based on their names.
     rules: OnceLock<Vec<(Pattern, Retention)>>,
     /// Whether a history writer saves changes to a database.
     is_persistent: AtomicBool,
     /// Whether the history writer is waiting for `callback` to signal the next change.
     is_writer_waiting: AtomicBool,
-    callback: OnceLock<Box<dyn Fn() + Send + Sync>>,
+    change_callback: OnceLock<Box<dyn Fn() + Send + Sync>>,
     /// Changed channels, in addition to those registered with the log.
     changed: Mutex<VecDeque<Arc<Channel>>>,
     /// Channels that were evicted with unsaved messages, with the sequence number and HLC value of
@@ -124,11 +124,11 @@ impl History {
             spilled_channels: Mutex::new(EvictionQueue::new(|channel| &channel.spill_ticket)),
             spilled_bytes: AtomicIsize::new(0),
             last_hlc: AtomicU64::new(0),
-            server: AtomicU32::new(fastrand::u32(1..=u32::from(u16::MAX))),
+            server_number: AtomicU32::new(fastrand::u32(1..=u32::from(u16::MAX))),
             rules: OnceLock::new(),
             is_persistent: AtomicBool::new(false),
             is_writer_waiting: AtomicBool::new(false),
-            callback: OnceLock::new(),
+            change_callback: OnceLock::new(),
             changed: Mutex::default(),
             evicted: Mutex::default(),
         }
@@ -142,14 +142,15 @@ impl History {
     /// Restores the ID clock from the previous incarnation, and enables change tracking for the
     /// history writer.
     pub fn resume(&self, server: u16, last_hlc: u64) {
-        self.server.store(u32::from(server), Ordering::Relaxed);
+        self.server_number
+            .store(u32::from(server), Ordering::Relaxed);
         self.last_hlc.fetch_max(last_hlc, Ordering::Relaxed);
         self.is_persistent.store(true, Ordering::Relaxed);
     }
 
     /// Returns the retention for a channel without a stored one, from the first matching rule or
     /// the default.
-    pub fn rule(&self, channel: &str) -> Option<Retention> {
+    pub fn configured_retention(&self, channel: &str) -> Option<Retention> {
         let rules = self.rules.get().filter(|_| !is_inbox(channel))?;
         let rule = rules
             .iter()
@@ -204,7 +205,7 @@ impl History {
     pub fn id(&self, hlc: u64) -> MessageId {
         MessageId {
             hlc,
-            server: self.server.load(Ordering::Relaxed) as u16,
+            server: self.server_number.load(Ordering::Relaxed) as u16,
         }
     }
 
@@ -340,7 +341,7 @@ impl History {
 
     /// Sets the callback to run on the first change after [`History::request_notification`].
     pub fn on_change(&self, callback: Box<dyn Fn() + Send + Sync>) {
-        let _ = self.callback.set(callback);
+        let _ = self.change_callback.set(callback);
     }
 
     /// Requests a callback on the next change. Returns `true` if changes are already pending.
@@ -354,7 +355,7 @@ impl History {
     pub fn notify_writer(&self) {
         if self.is_writer_waiting.load(Ordering::Relaxed)
             && self.is_writer_waiting.swap(false, Ordering::AcqRel)
-            && let Some(callback) = self.callback.get()
+            && let Some(callback) = self.change_callback.get()
         {
             callback();
         }

@@ -209,7 +209,7 @@ impl Outbox {
     #[inline]
     pub fn push(&self, encoded: &EncodedBlock, messages: u64, congested: &mut bool) -> PushResult {
         let mut queue = self.queue.lock();
-        let push = queue.admit(encoded.len(), messages, congested);
+        let push = queue.try_reserve(encoded.len(), messages, congested);
         match encoded {
             _ if !push.is_queued() => {}
             EncodedBlock::Shared(block)
@@ -251,7 +251,7 @@ impl Outbox {
             }
             return PushResult::Queued;
         }
-        let push = queue.admit(added, messages, congested);
+        let push = queue.try_reserve(added, messages, congested);
         if !push.is_queued() {
             queue.tail.truncate(before);
         }
@@ -262,7 +262,7 @@ impl Outbox {
     pub fn overflow(&self) -> PushResult {
         let mut queue = self.queue.lock();
         let excess = queue.max + 1;
-        queue.admit(excess, 0, &mut false)
+        queue.try_reserve(excess, 0, &mut false)
     }
 
     /// Queues a final message and closes the outbox.
@@ -379,7 +379,7 @@ impl Outbox {
 impl Queue {
     /// Accounts for `bytes` additional bytes, or closes the queue if they do not fit.
     #[inline]
-    fn admit(&mut self, bytes: usize, messages: u64, congested: &mut bool) -> PushResult {
+    fn try_reserve(&mut self, bytes: usize, messages: u64, congested: &mut bool) -> PushResult {
         if !self.open {
             return PushResult::Closed;
         }
@@ -448,7 +448,7 @@ mod tests {
         }
     }
 
-    fn text(chunk: &Chunk) -> Vec<u8> {
+    fn unwritten_bytes(chunk: &Chunk) -> Vec<u8> {
         chunk
             .slices()
             .0
@@ -474,13 +474,13 @@ mod tests {
             PushResult::Queued
         );
         assert_eq!(
-            text(&chunk),
+            unwritten_bytes(&chunk),
             [vec![b'x'; MIN_SHARED_LEN], b"own".to_vec()].concat()
         );
         chunk.advance(MIN_SHARED_LEN + 1);
-        assert_eq!(text(&chunk), b"wn");
+        assert_eq!(unwritten_bytes(&chunk), b"wn");
         let chunk = next(&outbox, chunk).expect("data queued during the write");
-        assert_eq!(text(&chunk), b"xxx");
+        assert_eq!(unwritten_bytes(&chunk), b"xxx");
         assert!(next(&outbox, chunk).is_none());
         assert_eq!(
             (outbox.messages(), outbox.queued(), congested),
@@ -526,7 +526,7 @@ mod tests {
             PushResult::Queued
         );
         let chunk = next(&outbox, chunk).expect("final message");
-        assert_eq!(text(&chunk), b"bye");
+        assert_eq!(unwritten_bytes(&chunk), b"bye");
         assert!(matches!(outbox.next_chunk(chunk), NextWrite::Ended) && outbox.is_overflowed());
         assert_eq!(outbox.messages(), 2);
     }
@@ -553,9 +553,9 @@ mod tests {
             ]
         );
         // All bytes are written once and in order, however the writes are split.
-        let (whole, mut written) = (text(&chunk), Vec::new());
+        let (whole, mut written) = (unwritten_bytes(&chunk), Vec::new());
         for step in (1..).map(|n| n * 777) {
-            let bytes: Vec<u8> = text(&chunk).into_iter().take(step).collect();
+            let bytes: Vec<u8> = unwritten_bytes(&chunk).into_iter().take(step).collect();
             chunk.advance(bytes.len());
             written.extend(bytes);
             assert_eq!(chunk.remaining(), whole.len() - written.len());

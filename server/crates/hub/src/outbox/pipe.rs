@@ -22,7 +22,7 @@ const SMALL_CAPACITY: usize = 8 << 10;
 pub struct Pipe {
     state: Mutex<State>,
     is_detached: AtomicBool,
-    forwarded: AtomicU64,
+    forwarded_bytes: AtomicU64,
 }
 
 /// Limits how much a [`Pipe`] buffers.
@@ -113,7 +113,8 @@ impl Pipe {
     /// Records that the reader wrote `bytes` bytes to the socket, which shows that the client has
     /// not stalled.
     pub fn record_forwarded(&self, bytes: usize) {
-        self.forwarded.fetch_add(bytes as u64, Ordering::Relaxed);
+        self.forwarded_bytes
+            .fetch_add(bytes as u64, Ordering::Relaxed);
     }
 }
 
@@ -153,7 +154,7 @@ impl Stream for Pipe {
     }
 
     fn bytes_sent(&self) -> u64 {
-        self.forwarded.load(Ordering::Relaxed)
+        self.forwarded_bytes.load(Ordering::Relaxed)
     }
 
     fn is_socket(&self) -> bool {

@@ -42,22 +42,22 @@ pub fn check_size(
     }
 }
 
-/// Slow path of [`check_size`]. `unescaped_bytes` is the size of additional data that needs no
+/// Slow path of [`check_size`]. `extra_bytes` is the size of additional data that needs no
 /// escaping.
-fn check_large(parts: [&str; 2], unescaped_bytes: usize, max: usize) -> Result<(), ProtocolError> {
+fn check_large(parts: [&str; 2], extra_bytes: usize, max: usize) -> Result<(), ProtocolError> {
     // Leave a margin, because encoding allocates too before the message is queued.
     let fits = |bytes: usize| {
         bytes <= max && (bytes <= MAX_UNCHECKED_BYTES || memory::may_hold(bytes + bytes / 2))
     };
     let length = parts[0].len() + parts[1].len();
-    if fits(unescaped_bytes + length * MAX_EXPANSION)
-        || fits(unescaped_bytes + length * MAX_PLAIN_EXPANSION)
+    if fits(extra_bytes + length * MAX_EXPANSION)
+        || fits(extra_bytes + length * MAX_PLAIN_EXPANSION)
             && parts.iter().all(|part| is_printable_ascii(part.as_bytes()))
     {
         return Ok(());
     }
 
-    let bytes = unescaped_bytes + parts.into_iter().map(escaped_len).sum::<usize>();
+    let bytes = extra_bytes + parts.into_iter().map(escaped_len).sum::<usize>();
     if bytes > max {
         let message = format!(
             "message too large: {bytes} bytes including headers and escapes, limit is {max}"

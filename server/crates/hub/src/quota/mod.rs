@@ -50,20 +50,20 @@ pub struct Quotas {
     limits: Limits,
     tenant_limits: TenantLimits,
     hasher: RandomState,
-    ledger: Mutex<Ledger>,
+    usage: Mutex<Usage>,
     rates: Mutex<HashMap<u64, Arc<RateLimiter>>>,
 }
 
 impl Quotas {
     pub fn new(limits: Limits, tenant_limits: TenantLimits) -> Arc<Quotas> {
         let hasher = RandomState::default();
-        let ledger = Mutex::default();
+        let usage = Mutex::default();
         let rates = Mutex::default();
         Arc::new(Quotas {
             limits,
             tenant_limits,
             hasher,
-            ledger,
+            usage,
             rates,
         })
     }
@@ -110,7 +110,7 @@ impl Quotas {
             amount: 1,
             item,
         }
-        .apply(&mut self.ledger.lock())
+        .apply(&mut self.usage.lock())
     }
 
     fn check(
@@ -215,20 +215,20 @@ impl Quota {
             return Ok(Lease::default());
         }
 
-        let (own, total) = (Some(tenant.id), None);
-        let mut ledger = quotas.ledger.lock();
-        let has_item = |holder| item.is_some() && ledger.get((holder, resource, item)) > 0;
-        if !has_item(own) {
+        let (this_tenant, all_tenants) = (Some(tenant.id), None);
+        let mut usage = quotas.usage.lock();
+        let has_item = |tenant_id| item.is_some() && usage.get((tenant_id, resource, item)) > 0;
+        if !has_item(this_tenant) {
             // Sharing another tenant's item needs no free capacity.
-            let used = if has_item(total) {
+            let used = if has_item(all_tenants) {
                 0
             } else {
-                ledger.get((total, resource, None))
+                usage.get((all_tenants, resource, None))
             };
             quotas.check(
                 tenant,
                 resource,
-                ledger.get((own, resource, None)) + amount,
+                usage.get((this_tenant, resource, None)) + amount,
                 used,
             )?;
         }
@@ -239,7 +239,7 @@ impl Quota {
             amount,
             item,
         }
-        .apply(&mut ledger))
+        .apply(&mut usage))
     }
 }
 
@@ -285,10 +285,10 @@ struct Charge {
 }
 
 impl Charge {
-    fn apply(self, ledger: &mut Ledger) -> Lease {
-        for holder in [Some(self.tenant), None] {
-            if self.item.is_none() || ledger.add((holder, self.resource, self.item), 1) == 1 {
-                ledger.add((holder, self.resource, None), self.amount);
+    fn apply(self, usage: &mut Usage) -> Lease {
+        for tenant_id in [Some(self.tenant), None] {
+            if self.item.is_none() || usage.add((tenant_id, self.resource, self.item), 1) == 1 {
+                usage.add((tenant_id, self.resource, None), self.amount);
             }
         }
         Lease {
@@ -299,10 +299,11 @@ impl Charge {
 
 impl Drop for Charge {
     fn drop(&mut self) {
-        let mut ledger = self.quotas.ledger.lock();
-        for holder in [Some(self.tenant), None] {
-            if self.item.is_none() || ledger.subtract((holder, self.resource, self.item), 1) == 0 {
-                ledger.subtract((holder, self.resource, None), self.amount);
+        let mut usage = self.quotas.usage.lock();
+        for tenant_id in [Some(self.tenant), None] {
+            if self.item.is_none() || usage.subtract((tenant_id, self.resource, self.item), 1) == 0
+            {
+                usage.subtract((tenant_id, self.resource, None), self.amount);
             }
         }
     }
@@ -310,17 +311,17 @@ impl Drop for Charge {
 
 /// Identifies a counter by tenant (`None` for the total), resource, and shared item. With an item,
 /// the counter is its reference count. Without one, it is the amount in use.
-type LedgerKey = (Option<u64>, Resource, Option<u64>);
+type UsageKey = (Option<u64>, Resource, Option<u64>);
 
 #[derive(Default)]
-struct Ledger(HashMap<LedgerKey, usize, foldhash::fast::RandomState>);
+struct Usage(HashMap<UsageKey, usize, foldhash::fast::RandomState>);
 
-impl Ledger {
-    fn get(&self, key: LedgerKey) -> usize {
+impl Usage {
+    fn get(&self, key: UsageKey) -> usize {
         self.0.get(&key).copied().unwrap_or_default()
     }
 
-    fn add(&mut self, key: LedgerKey, amount: usize) -> usize {
+    fn add(&mut self, key: UsageKey, amount: usize) -> usize {
         *self
             .0
             .entry(key)
@@ -328,7 +329,7 @@ impl Ledger {
             .or_insert(amount)
     }
 
-    fn subtract(&mut self, key: LedgerKey, amount: usize) -> usize {
+    fn subtract(&mut self, key: UsageKey, amount: usize) -> usize {
         let Entry::Occupied(mut entry) = self.0.entry(key) else {
             return 0;
         };
@@ -373,7 +374,7 @@ mod tests {
         );
         assert_eq!(exhaust(&quotas, 4, Tier::Unlimited).len(), 100);
         drop(held);
-        assert!(quotas.ledger.lock().0.is_empty());
+        assert!(quotas.usage.lock().0.is_empty());
     }
 
     #[test]

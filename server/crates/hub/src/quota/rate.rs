@@ -117,17 +117,17 @@ mod tests {
             },
             start,
         );
-        let sent = |from: Instant| {
+        let count_accepted = |from: Instant| {
             (0..1_000)
                 .take_while(|_| limiter.try_acquire(1, 1_000_000, from).is_ok())
                 .count()
         };
-        assert_eq!(sent(start), 51);
+        assert_eq!(count_accepted(start), 51);
         let error = limiter
             .try_acquire(1, 1, start)
             .expect_err("burst is exhausted");
         assert_eq!((error.code, error.retry_ms), (Code::RateLimited, Some(100)));
-        assert_eq!(sent(start + Duration::from_secs(1)), 10);
+        assert_eq!(count_accepted(start + Duration::from_secs(1)), 10);
         assert!(
             !limiter.is_idle(start + Duration::from_secs(1))
                 && limiter.is_idle(start + Duration::from_secs(60))

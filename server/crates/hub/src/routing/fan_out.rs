@@ -181,7 +181,7 @@ impl<'a, 'b> FanOut<'a, 'b> {
             self.deliver_overlapping(exact, nodes)
         } else if let Some(exact) = exact {
             self.deliver_ungrouped(exact, None, |_| true);
-            self.deliver_to_groups(&[exact], |client| exact.contains(client))
+            self.deliver_to_groups(&[exact], |client| exact.is_in_encoding_group(client))
         } else {
             None
         };
@@ -344,7 +344,7 @@ impl<'a, 'b> FanOut<'a, 'b> {
                     self.turn.consume_budget(encoded.len());
                     encoded.into_boxed_slice().into()
                 });
-            let rest = template.slice(handler.rewrite_head(template, block.buffer_mut())..);
+            let rest = template.slice(handler.rewrite_header(template, block.buffer_mut())..);
             if rest.len() < MIN_SHARED_LEN {
                 block.buffer_mut().extend_from_slice(&rest);
             } else {
@@ -528,17 +528,19 @@ impl<'a, 'b> FanOut<'a, 'b> {
         let has_groups = sources
             .iter()
             .any(|subscribers| !subscribers.groups().is_empty());
-        let is_exact = |client: &Client| exact.is_some_and(|exact| exact.contains(client));
+        let is_exact_subscriber =
+            |client: &Client| exact.is_some_and(|exact| exact.is_in_encoding_group(client));
 
         let mut seen = ClientKeys::default();
         for (node, subscribers) in nodes.iter().zip(&guards) {
             let skip_dedup = nodes.len() == 1 && !has_groups;
-            let needs_copy =
-                |client: &Client| !is_exact(client) && (skip_dedup || seen.insert(client.key));
+            let needs_copy = |client: &Client| {
+                !is_exact_subscriber(client) && (skip_dedup || seen.insert(client.key))
+            };
             self.deliver_ungrouped(subscribers, Some(node.pattern.as_str()), needs_copy);
         }
         self.deliver_to_groups(&sources, |client| {
-            is_exact(client) || seen.contains(&client.key)
+            is_exact_subscriber(client) || seen.contains(&client.key)
         })
     }
 
@@ -576,16 +578,16 @@ impl<'a, 'b> FanOut<'a, 'b> {
         }
 
         let skipped = Cell::new(0);
-        let mut unserved = vec![false; by_name.len()];
+        let mut exhausted = vec![false; by_name.len()];
         for n in 0..self.items.len() {
-            for (groups, is_unserved) in by_name.values().zip(&mut unserved) {
-                if *is_unserved {
+            for (groups, is_exhausted) in by_name.values().zip(&mut exhausted) {
+                if *is_exhausted {
                     continue;
                 }
                 let skip = |Member {
                                 client, handler, ..
                             }: &Member| {
-                    let is_saturated = || {
+                    let is_unavailable = || {
                         handler.as_ref().map_or_else(
                             || already_receives(client),
                             |handler| !handler.has_capacity(),
@@ -594,13 +596,13 @@ impl<'a, 'b> FanOut<'a, 'b> {
                     let acl = handler.as_ref().and_then(|handler| handler.filter());
                     let skip = self.is_suppressed_echo(client)
                         || !client.outbox.is_open()
-                        || is_saturated()
+                        || is_unavailable()
                         || acl.is_some_and(|acl| !acl.passes(self.header.0.channel, self.turn));
                     skipped.set(skipped.get() + usize::from(skip));
                     skip
                 };
                 let Some(member) = select_member(groups, skip) else {
-                    *is_unserved = true;
+                    *is_exhausted = true;
                     continue;
                 };
                 if self.deliver_to_member(member, n..n + 1, by_name.len() == 1)

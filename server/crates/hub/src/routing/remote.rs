@@ -61,7 +61,9 @@ pub(crate) fn set_interest(
     peer: &Arc<dyn Remote>,
     interest: Option<Interest>,
 ) {
-    let index = interests.iter().position(|s| s.peer.key() == peer.key());
+    let index = interests
+        .iter()
+        .position(|entry| entry.peer.key() == peer.key());
     match (index, interest.filter(|interest| !interest.is_empty())) {
         (Some(index), Some(interest)) => interests[index].interest = interest,
         (None, Some(interest)) => interests.push(RemoteInterest {
@@ -206,12 +208,18 @@ fn select_peer<'a>(
     rotation: u64,
 ) -> Option<&'a Arc<dyn Remote>> {
     let candidates = || {
-        let members =
-            |s: &RemoteInterest| s.interest.groups.get(group).copied().map_or(0, u64::from);
+        let members = |entry: &RemoteInterest| {
+            entry
+                .interest
+                .groups
+                .get(group)
+                .copied()
+                .map_or(0, u64::from)
+        };
         interests
             .clone()
-            .filter(|s| s.peer.outbox().is_open())
-            .map(move |s| (s, members(s)))
+            .filter(|entry| entry.peer.outbox().is_open())
+            .map(move |entry| (entry, members(entry)))
     };
     let total: u64 = candidates().map(|(_, members)| members).sum();
     let mut rotation = rotation.checked_rem(total)?;

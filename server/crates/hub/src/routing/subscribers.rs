@@ -159,9 +159,9 @@ impl Subscribers {
         }
     }
 
-    fn find_group(&self, group: &str, is_durable: bool) -> Option<usize> {
+    fn find_group(&self, group: &str, is_consumer_group: bool) -> Option<usize> {
         self.groups.iter().position(|existing| {
-            *existing.name == *group && existing.consumer_group.is_some() == is_durable
+            *existing.name == *group && existing.consumer_group.is_some() == is_consumer_group
         })
     }
 
@@ -219,7 +219,7 @@ impl Subscribers {
     }
 
     /// Returns `true` if the client is in an encoding group.
-    pub fn contains(&self, client: &Client) -> bool {
+    pub fn is_in_encoding_group(&self, client: &Client) -> bool {
         self.encoding_groups
             .iter()
             .any(|group| group.clients.contains_key(&client.key))

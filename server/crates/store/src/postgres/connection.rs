@@ -28,10 +28,10 @@ const STATEMENT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Session settings that override the operator's defaults:
 ///
-/// - A hung or unreachable server releases its channel locks before its peers time out waiting for
-///   them.
-/// - Statements are never canceled by a timeout, and the warning about a canceled commit is
-///   delivered.
+/// - If a Hubbub server hangs or becomes unreachable, PostgreSQL releases its channel locks before
+///   other servers time out waiting for them.
+/// - PostgreSQL never cancels a statement because of a timeout. If a commit is canceled for another
+///   reason, the resulting warning reaches this connection.
 /// - Index scans are preferred, because a cached plan made for an empty table must also suit a full
 ///   one.
 const SETTINGS: &str =
@@ -54,7 +54,7 @@ pub(super) struct Connection {
     /// The first warning received since the last call to [`Connection::take_warning`].
     warning: Option<String>,
     /// Whether a `NOTIFY` has been received and not yet consumed.
-    is_notified: bool,
+    has_notification: bool,
     is_closed: bool,
 }
 
@@ -68,13 +68,13 @@ impl Connection {
 
     /// Fails if the URL points to a pooler in transaction mode, which does not forward
     /// notifications.
-    pub(super) fn check_direct(url: &PostgresUrl) -> Result<(), Error> {
+    pub(super) fn check_listen_support(url: &PostgresUrl) -> Result<(), Error> {
         let mut listener = Connection::connect(url)?;
         listener.execute_batch("LISTEN hubbub_probe")?;
         Connection::connect(url)?.execute_batch("NOTIFY hubbub_probe")?;
-        let is_notified = listener.wait_for_notification(STATEMENT_TIMEOUT / 2)?;
+        let has_notification = listener.wait_for_notification(STATEMENT_TIMEOUT / 2)?;
         listener.execute_batch("UNLISTEN hubbub_probe")?;
-        if !is_notified {
+        if !has_notification {
             let message = "LISTEN does not work on this connection, as with PgBouncer in transaction mode; \
                  connect to PostgreSQL directly or use session pooling";
             return Err(Error::new(ErrorKind::Other, message));
@@ -130,7 +130,7 @@ impl Connection {
             driver,
             statements: HashMap::new(),
             warning: None,
-            is_notified: false,
+            has_notification: false,
             is_closed: false,
         };
 
@@ -163,13 +163,13 @@ impl Connection {
             socket,
             driver,
             warning,
-            is_notified,
+            has_notification,
             is_closed,
             ..
         } = self;
         let closed = poll_fn(|context| {
             while let Some(Ok(message)) = ready!(driver(context)) {
-                handle_async_message(message, warning, is_notified);
+                handle_async_message(message, warning, has_notification);
             }
             Poll::Ready(())
         });
@@ -188,7 +188,7 @@ impl Connection {
             client,
             driver,
             warning,
-            is_notified,
+            has_notification,
             is_closed,
             ..
         } = self;
@@ -211,7 +211,7 @@ impl Connection {
                     }
                     match driver(context) {
                         Poll::Ready(Some(Ok(message))) => {
-                            handle_async_message(message, warning, is_notified)
+                            handle_async_message(message, warning, has_notification)
                         }
                         Poll::Ready(Some(Err(error))) => return Poll::Ready(Some(Err(error))),
                         Poll::Ready(None) => return Poll::Ready(None),
@@ -326,14 +326,14 @@ impl Connection {
 
     /// Waits for a `NOTIFY`. Returns `false` if `timeout` elapses first.
     pub(super) fn wait_for_notification(&mut self, timeout: Duration) -> Result<bool, Error> {
-        if std::mem::take(&mut self.is_notified) {
+        if std::mem::take(&mut self.has_notification) {
             return Ok(true);
         }
         let Connection {
             socket,
             driver,
             warning,
-            is_notified,
+            has_notification,
             ..
         } = self;
         let result = socket.block_on(
@@ -342,7 +342,7 @@ impl Connection {
                 loop {
                     match driver(context) {
                         Poll::Ready(Some(Ok(message))) => {
-                            handle_async_message(message, warning, is_notified)
+                            handle_async_message(message, warning, has_notification)
                         }
                         Poll::Ready(Some(Err(error))) => {
                             return Poll::Ready(Err(convert_error(&error)));
@@ -351,7 +351,7 @@ impl Connection {
                             let message = "PostgreSQL closed the connection";
                             return Poll::Ready(Err(Error::new(ErrorKind::Unavailable, message)));
                         }
-                        Poll::Pending if std::mem::take(is_notified) => {
+                        Poll::Pending if std::mem::take(has_notification) => {
                             return Poll::Ready(Ok(true));
                         }
                         Poll::Pending => return Poll::Pending,
@@ -403,13 +403,13 @@ impl Sql for Connection {
 fn handle_async_message(
     message: AsyncMessage,
     warning: &mut Option<String>,
-    is_notified: &mut bool,
+    has_notification: &mut bool,
 ) {
     match message {
         AsyncMessage::Notice(notice) if notice.parsed_severity() == Some(Severity::Warning) => {
             warning.get_or_insert_with(|| notice.message().to_owned());
         }
-        AsyncMessage::Notification(_) => *is_notified = true,
+        AsyncMessage::Notification(_) => *has_notification = true,
         _ => {}
     }
 }

@@ -58,7 +58,7 @@ struct Session {
 impl Postgres {
     /// Opens the database for the server called `name`, creating or migrating the schema as needed.
     pub fn open(url: PostgresUrl, name: &str) -> Result<Postgres, Error> {
-        Connection::check_direct(&url)?;
+        Connection::check_listen_support(&url)?;
         let mut connection = Connection::open(&url)?;
         // A server must be able to start while the replica is down. Its first durable commit also
         // replicates these writes.
@@ -114,7 +114,7 @@ impl Postgres {
     /// Like [`Postgres::open`], but fails with [`ErrorKind::Corrupt`] instead of creating the
     /// schema.
     pub fn open_existing(url: PostgresUrl, name: &str) -> Result<Postgres, Error> {
-        Connection::check_direct(&url)?;
+        Connection::check_listen_support(&url)?;
         if !schema::exists(&mut Connection::open(&url)?)? {
             return Err(Error::new(
                 ErrorKind::Corrupt,
@@ -239,10 +239,10 @@ impl Database for Postgres {
                 &[&server],
             )?;
             // Skip this round if another server is already cleaning.
-            let is_locked: bool = connection
+            let has_lock: bool = connection
                 .fetch_one("SELECT pg_try_advisory_xact_lock(7411, -2)", &[])?
                 .get(0);
-            Ok(is_locked
+            Ok(has_lock
                 && cleaner.clean(connection, expiry, limit.saturating_mul(CLEAN_BATCH_FACTOR))?)
         };
 

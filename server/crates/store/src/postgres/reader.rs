@@ -13,7 +13,7 @@ pub(super) struct PostgresReader {
     url: PostgresUrl,
     connection: Option<Connection>,
     generation: u64,
-    failed_at: Option<Instant>,
+    connect_failed_at: Option<Instant>,
     expiry: Expiry,
     server: i32,
 }
@@ -24,7 +24,7 @@ impl PostgresReader {
             url,
             connection: None,
             generation: 0,
-            failed_at: None,
+            connect_failed_at: None,
             expiry: Expiry::NEVER,
             server,
         }
@@ -34,12 +34,12 @@ impl PostgresReader {
         self.connection.take_if(|connection| !connection.is_open());
         if self.connection.is_none()
             && self
-                .failed_at
+                .connect_failed_at
                 .is_none_or(|at| at.elapsed() > RECONNECT_DELAY)
         {
             self.connection = Some(
                 Connection::open(&self.url)
-                    .inspect_err(|_| self.failed_at = Some(Instant::now()))?,
+                    .inspect_err(|_| self.connect_failed_at = Some(Instant::now()))?,
             );
             self.generation += 1;
         }

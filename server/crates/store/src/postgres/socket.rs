@@ -130,7 +130,7 @@ fn connect_tcp(name: &str, port: u16, timeout: Duration) -> io::Result<socket2::
 }
 
 /// Tries an operation, unless it has blocked since the last wait.
-fn attempt(
+fn try_io(
     is_blocked: &AtomicBool,
     operation: impl FnOnce() -> io::Result<usize>,
 ) -> Poll<io::Result<usize>> {
@@ -152,9 +152,9 @@ impl AsyncRead for Socket {
         _: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let read = ready!(attempt(&self.0.wants_read, || (&self.0.socket)
+        let len = ready!(try_io(&self.0.wants_read, || (&self.0.socket)
             .read(buffer.initialize_unfilled())))?;
-        buffer.advance(read);
+        buffer.advance(len);
         Poll::Ready(Ok(()))
     }
 }
@@ -165,7 +165,7 @@ impl AsyncWrite for Socket {
         _: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        attempt(&self.0.wants_write, || (&self.0.socket).write(bytes))
+        try_io(&self.0.wants_write, || (&self.0.socket).write(bytes))
     }
 
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {

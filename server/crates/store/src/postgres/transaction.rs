@@ -79,7 +79,7 @@ const CREATE_CHANNELS: &str =
 const ASYNC_COMMIT: &str = "SET LOCAL synchronous_commit = off";
 /// Locks the position if `$1`, and makes the commit synchronous if `$2`. Preserves the stronger
 /// `remote_apply` if the operator has set it.
-const SET_UP: &str =
+const CONFIGURE_TRANSACTION: &str =
     "SELECT (SELECT position FROM hubbub.durable_position WHERE (SELECT $1::boolean) FOR UPDATE),
     set_config('synchronous_commit', CASE WHEN NOT $2 THEN 'off'
         WHEN current_setting('synchronous_commit') = 'remote_apply' THEN 'remote_apply' ELSE 'on' END, true)";
@@ -107,7 +107,7 @@ impl<'a> PostgresTransaction<'a> {
             position: None,
             is_committed: false,
         };
-        let mut missing = this.lock(durability, intents)?;
+        let mut missing = this.begin_and_lock(durability, intents)?;
         while !missing.is_empty() {
             // Create the rows in a separate transaction; otherwise, they would be locked out of
             // order.
@@ -120,7 +120,7 @@ impl<'a> PostgresTransaction<'a> {
                 create,
                 without_params("COMMIT"),
             ])?;
-            missing = this.lock(durability, intents)?;
+            missing = this.begin_and_lock(durability, intents)?;
         }
         // Discard earlier warnings, so that any warning after the commit belongs to it.
         this.connection.take_warning();
@@ -129,7 +129,7 @@ impl<'a> PostgresTransaction<'a> {
 
     /// Begins the transaction, locks the channels and prefetches their idempotency keys. Returns
     /// the channels that have no row yet.
-    fn lock(
+    fn begin_and_lock(
         &mut self,
         durability: Durability,
         intents: &[WriteIntent],
@@ -152,7 +152,7 @@ impl<'a> PostgresTransaction<'a> {
         let mut statements: Vec<(&'static str, Values)> = vec![
             ("BEGIN", Vec::new()),
             (
-                SET_UP,
+                CONFIGURE_TRANSACTION,
                 vec![
                     Box::new(is_synchronous && !names.is_empty()),
                     Box::new(is_synchronous),

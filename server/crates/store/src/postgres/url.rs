@@ -92,7 +92,7 @@ impl FromStr for PostgresUrl {
         if text.matches('@').count() > 1
             || text
                 .split_once('@')
-                .is_some_and(|(login, _)| login.contains('?'))
+                .is_some_and(|(credentials, _)| credentials.contains('?'))
         {
             return Err("encode @ as %40 and ? as %3F in user names and passwords".to_owned());
         }
@@ -152,7 +152,7 @@ fn redact_password(text: &str) -> String {
     };
     let rest = match rest
         .split_once('@')
-        .and_then(|(login, location)| Some((login.split_once(':')?.0, location)))
+        .and_then(|(credentials, location)| Some((credentials.split_once(':')?.0, location)))
     {
         Some((user, location)) => format!("{user}:***@{location}"),
         None => rest.to_owned(),

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 pub const CHUNK_BYTES: usize = 256 << 10;
 /// The `attachment_usage` owner whose row holds the total. Locking that row serializes all usage
 /// changes.
-const TOTAL: &str = "*";
+const ALL_OWNERS: &str = "*";
 
 /// An attachment to create.
 #[derive(Debug, Clone, Copy)]
@@ -44,7 +44,7 @@ pub struct StoredAttachment {
 
 /// A candidate for eviction.
 #[derive(Debug, Clone, Copy)]
-pub struct Candidate {
+pub struct EvictionCandidate {
     /// The sort key: creation time and id.
     pub cursor: (i64, i64),
     /// The bytes counted toward quotas.
@@ -55,7 +55,7 @@ pub struct Candidate {
 pub fn lock_usage(sql: &mut dyn Sql) -> Result<usize, Error> {
     let upsert = "INSERT INTO attachment_usage (owner, bytes) VALUES ($1, 0)
         ON CONFLICT (owner) DO UPDATE SET bytes = attachment_usage.bytes RETURNING bytes";
-    sql.query_one(upsert, &[&TOTAL])?.get(0)
+    sql.query_one(upsert, &[&ALL_OWNERS])?.get(0)
 }
 
 /// Returns the charged bytes of an owner's attachments.
@@ -69,7 +69,7 @@ pub fn usage(sql: &mut dyn Sql, owner: &str) -> Result<usize, Error> {
 
 /// Returns the charged bytes of all attachments, without locking them.
 pub fn total_usage(sql: &mut dyn Sql) -> Result<usize, Error> {
-    usage(sql, TOTAL)
+    usage(sql, ALL_OWNERS)
 }
 
 fn charge(sql: &mut dyn Sql, owner: &str, bytes: usize) -> Result<(), Error> {
@@ -77,7 +77,7 @@ fn charge(sql: &mut dyn Sql, owner: &str, bytes: usize) -> Result<(), Error> {
         ON CONFLICT (owner) DO UPDATE SET bytes = attachment_usage.bytes + excluded.bytes";
     sql.execute_many(
         upsert,
-        &[TOTAL, owner].map(|owner| vec![Param::Text(owner), Param::Int(bytes as i64)]),
+        &[ALL_OWNERS, owner].map(|owner| vec![Param::Text(owner), Param::Int(bytes as i64)]),
     )
     .map(drop)
 }
@@ -180,13 +180,13 @@ pub fn read_chunk(sql: &mut dyn Sql, id: i64, offset: usize) -> Result<Option<Ve
         .transpose()
 }
 
-/// Returns the next page of `owner`'s charged attachments after a [`Candidate::cursor`], oldest
+/// Returns the next page of `owner`'s charged attachments after a [`EvictionCandidate::cursor`], oldest
 /// first.
 pub fn oldest_of(
     sql: &mut dyn Sql,
     owner: &str,
     after: (i64, i64),
-) -> Result<Vec<Candidate>, Error> {
+) -> Result<Vec<EvictionCandidate>, Error> {
     let select = "SELECT created_ms, id, charged FROM attachment
         WHERE owner = $1 AND state < 2 AND charged > 0 AND (created_ms, id) > ($2, $3)
         ORDER BY created_ms, id LIMIT 64";
@@ -201,7 +201,7 @@ pub fn oldest_of_others(
     sql: &mut dyn Sql,
     owner: &str,
     after: (i64, i64),
-) -> Result<Vec<Candidate>, Error> {
+) -> Result<Vec<EvictionCandidate>, Error> {
     let select =
         "SELECT created_ms, id, charged FROM attachment
         WHERE state = 1 AND owner <> $1 AND (created_ms, id) > ($2, $3) ORDER BY created_ms, id LIMIT 64";
@@ -231,7 +231,7 @@ pub fn delete(sql: &mut dyn Sql, ids: &[i64]) -> Result<(), Error> {
     let rows = sql.query(update, &[&ids])?;
     let mut released = BTreeMap::<&str, i64>::new();
     for row in &rows {
-        for owner in [TOTAL, row.get(0)?] {
+        for owner in [ALL_OWNERS, row.get(0)?] {
             *released.entry(owner).or_default() += row.get::<i64>(1)?;
         }
     }
@@ -243,7 +243,7 @@ pub fn delete(sql: &mut dyn Sql, ids: &[i64]) -> Result<(), Error> {
     sql.execute_many(release, &params.collect::<Vec<_>>())?;
     let owners: Vec<String> = released
         .into_keys()
-        .filter(|owner| *owner != TOTAL)
+        .filter(|owner| *owner != ALL_OWNERS)
         .map(str::to_owned)
         .collect();
     sql.execute(
@@ -283,13 +283,13 @@ pub fn purge(sql: &mut dyn Sql) -> Result<bool, Error> {
         return Ok(false);
     }
 
-    let chunks = "DELETE FROM attachment_chunk WHERE (attachment, start) IN
+    let delete_chunks = "DELETE FROM attachment_chunk WHERE (attachment, start) IN
         (SELECT attachment, start FROM attachment_chunk WHERE attachment = ANY($1) LIMIT 16)";
-    sql.execute(chunks, &[&ids])?;
-    let empty =
+    sql.execute(delete_chunks, &[&ids])?;
+    let delete_empty =
         "DELETE FROM attachment WHERE id = ANY($1)
         AND NOT EXISTS (SELECT 1 FROM attachment_chunk WHERE attachment_chunk.attachment = attachment.id)";
-    sql.execute(empty, &[&ids])?;
+    sql.execute(delete_empty, &[&ids])?;
     Ok(true)
 }
 
@@ -304,10 +304,10 @@ pub fn is_imported(sql: &mut dyn Sql, name: &str) -> Result<bool, Error> {
 /// Like [`complete`], for a file from an earlier version. Backdates the attachment and records the
 /// import.
 pub fn complete_import(sql: &mut dyn Sql, id: i64, created_ms: i64) -> Result<bool, Error> {
-    let record =
+    let record_import =
         "INSERT INTO imported_file (name) SELECT name FROM attachment WHERE id = $1 AND state = 0
         ON CONFLICT DO NOTHING";
-    sql.execute(record, &[&id])?;
+    sql.execute(record_import, &[&id])?;
     let update = "UPDATE attachment SET state = 1, created_ms = $2 WHERE id = $1 AND state = 0";
     Ok(sql.execute(update, &[&id, &created_ms])? > 0)
 }
@@ -316,8 +316,8 @@ fn decode_ids(rows: Vec<Row>) -> Result<Vec<i64>, Error> {
     rows.iter().map(|row| row.get(0)).collect()
 }
 
-fn decode_candidate(row: &Row) -> Result<Candidate, Error> {
-    Ok(Candidate {
+fn decode_candidate(row: &Row) -> Result<EvictionCandidate, Error> {
+    Ok(EvictionCandidate {
         cursor: (row.get(0)?, row.get(1)?),
         charged: row.get(2)?,
     })

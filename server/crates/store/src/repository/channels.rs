@@ -227,11 +227,11 @@ pub fn put(sql: &mut dyn Transaction, name: &str, metadata: &Metadata) -> Result
     Ok(())
 }
 
-/// Sets the retention of channels, skipping any that were changed after the version `read_at`.
+/// Sets the retention of channels, skipping any that were changed after the version `read_version`.
 pub fn set_retention(
     sql: &mut dyn Transaction,
     channels: &[(&str, RetentionLimits)],
-    read_at: i64,
+    read_version: i64,
 ) -> Result<(), Error> {
     channels
         .iter()
@@ -249,7 +249,7 @@ pub fn set_retention(
             Param::Int(version),
             ms,
             bytes,
-            Param::Int(read_at),
+            Param::Int(read_version),
         ]
     });
     sql.execute_many(upsert, &rows.collect::<Vec<_>>())

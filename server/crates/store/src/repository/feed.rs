@@ -25,7 +25,7 @@ impl FeedCursor {
     /// Returns `true` if this cursor can be reached incrementally from `earlier`. That is not the
     /// case if the database may have lost commits and reused their versions, or was restored from a
     /// backup.
-    pub fn continues(self, earlier: FeedCursor) -> bool {
+    pub fn is_reachable_from(self, earlier: FeedCursor) -> bool {
         self.generation == earlier.generation && self.version >= earlier.version
     }
 }
@@ -109,12 +109,13 @@ impl Version {
         sql.execute_many(upsert, &rows.collect::<Vec<_>>())?;
 
         // A single version can have many deletions, so bound the number of entries too.
-        let nth = "SELECT version FROM mqtt_deletion WHERE feed = $1 ORDER BY version DESC LIMIT 1 \
+        let select_nth = "SELECT version FROM mqtt_deletion WHERE feed = $1 ORDER BY version DESC LIMIT 1 \
              OFFSET $2";
         let mut horizon = self.number - DELETION_LOG_VERSIONS;
         if keys.len() > 1 {
-            let nth = sql.query_opt(nth, &[&self.feed, &(5 * DELETION_LOG_VERSIONS)])?;
-            horizon = horizon.max(nth.map_or(Ok(0), |row| row.get(0))?);
+            let nth_newest =
+                sql.query_opt(select_nth, &[&self.feed, &(5 * DELETION_LOG_VERSIONS)])?;
+            horizon = horizon.max(nth_newest.map_or(Ok(0), |row| row.get(0))?);
         }
         let prune = "DELETE FROM mqtt_deletion WHERE feed = $1 AND version <= $2";
         if sql.execute(prune, &[&self.feed, &horizon])? > 0 {
@@ -145,11 +146,11 @@ pub(super) fn changes<T>(
         });
     }
 
-    if cursor.continues(since) && horizon <= since.version {
+    if cursor.is_reachable_from(since) && horizon <= since.version {
         let select = "SELECT key FROM mqtt_deletion WHERE feed = $1 AND version > $2";
         let keys = sql.query(select, &[&feed, &since.version])?;
         // The horizon may have moved meanwhile.
-        if head(sql, feed)?.1 <= since.version {
+        if version_and_horizon(sql, feed)?.1 <= since.version {
             let deleted = keys
                 .iter()
                 .map(|row| row.get(0))
@@ -172,7 +173,7 @@ pub(super) fn changes<T>(
 
 /// Returns the cursor at the end of a feed and the feed's horizon.
 pub(super) fn cursor(sql: &mut dyn Reader, feed: &str) -> Result<(FeedCursor, i64), Error> {
-    let (version, horizon) = head(sql, feed)?;
+    let (version, horizon) = version_and_horizon(sql, feed)?;
     Ok((
         FeedCursor {
             generation: sql.generation(),
@@ -184,7 +185,7 @@ pub(super) fn cursor(sql: &mut dyn Reader, feed: &str) -> Result<(FeedCursor, i6
 
 /// Returns a feed's latest version and its horizon, the version up to which the deletion log has
 /// been pruned.
-pub(super) fn head(sql: &mut dyn Sql, feed: &str) -> Result<(i64, i64), Error> {
+pub(super) fn version_and_horizon(sql: &mut dyn Sql, feed: &str) -> Result<(i64, i64), Error> {
     let row = sql.query_opt(
         "SELECT version, horizon FROM mqtt_feed WHERE name = $1",
         &[&feed],

@@ -60,19 +60,21 @@ pub fn import(
         let state = sql.channel_state(channel)?;
         let is_full =
             |(messages, bytes)| state.messages >= messages || state.bytes + record.bytes() > bytes;
-        let is_oldest = "SELECT coalesce(min(place), 0) > $2 FROM message WHERE channel = (SELECT id FROM \
+        let select_is_oldest = "SELECT coalesce(min(place), 0) > $2 FROM message WHERE channel = (SELECT id FROM \
              channel WHERE name = $1)";
         if limits.is_some_and(is_full)
-            && sql.query_one(is_oldest, &[&channel, &record.hlc])?.get(0)?
+            && sql
+                .query_one(select_is_oldest, &[&channel, &record.hlc])?
+                .get(0)?
         {
             return Ok(false);
         }
 
-        let is_same =
+        let select_is_same =
             "SELECT seq = $4 AND (SELECT name FROM origin WHERE id = message.origin) = $5 FROM message
             WHERE channel = (SELECT id FROM channel WHERE name = $1) AND place = $2 AND server = $3";
         while let Some(row) = sql.query_opt(
-            is_same,
+            select_is_same,
             &[
                 &channel,
                 &record.hlc,
@@ -116,7 +118,7 @@ pub fn record_evicted_channels(
         .map(|(name, ..)| (*name).to_owned())
         .collect();
     let rows = sql.query("SELECT name FROM channel WHERE name = ANY($1)", &[&names])?;
-    let remaining: HashSet<&str> = rows
+    let names_with_row: HashSet<&str> = rows
         .iter()
         .map(|row| row.get(0))
         .collect::<Result<_, _>>()?;
@@ -124,7 +126,7 @@ pub fn record_evicted_channels(
     let mut watermark = 0;
     for &(name, unsaved, stored) in channels {
         watermark = watermark.max(unsaved);
-        if !remaining.contains(name) {
+        if !names_with_row.contains(name) {
             watermark = watermark.max(stored);
         } else if unsaved > 0 {
             record_eviction(sql, name, unsaved)?;
@@ -404,7 +406,7 @@ impl Search<'_> {
             position, names, ..
         } = *self.query;
         let Some(names) = names.filter(|names| names.len() <= MAX_INDEXED_CHANNELS) else {
-            let end = self.scan_all(
+            let end = self.scan_repeatedly(
                 Source::Durable,
                 select_keys!("message WHERE server = 0"),
                 position,
@@ -443,7 +445,7 @@ impl Search<'_> {
             )?;
         } else {
             let previous_len = self.keys.len();
-            let end = self.scan_all(
+            let end = self.scan_repeatedly(
                 Source::WriteBehind,
                 select_keys!("message WHERE server <> 0"),
                 after,
@@ -464,7 +466,7 @@ impl Search<'_> {
             "staged_message AS message WHERE id > $1 AND ($4 OR channel IN (SELECT id FROM \
              channel WHERE name = ANY($5)))"
         );
-        let end = self.scan_all(
+        let end = self.scan_repeatedly(
             Source::Staged,
             select,
             after,
@@ -500,7 +502,7 @@ impl Search<'_> {
         // have n messages up to some HLC value, and k * n fills a page, the page ends no later than
         // that value. Only those k channels can have more than n messages before it, so repeat for
         // them with a greater n.
-        let nth =
+        let select_nth =
             "SELECT id, (SELECT place FROM message WHERE message.channel = channel.id AND server + 0 <> 0
                 AND place > $2 AND place <= write_behind_place ORDER BY place LIMIT 1 OFFSET $3)
             FROM channel WHERE id = ANY($1)";
@@ -509,7 +511,7 @@ impl Search<'_> {
         while !busiest.is_empty() && n < limit * SCAN_FACTOR {
             let mut hlcs: Vec<(u64, i64)> = Vec::new();
             for chunk in busiest.chunks(MAX_CHANNELS) {
-                for row in self.sql.query(nth, &[&chunk, &after, &(n - 1)])? {
+                for row in self.sql.query(select_nth, &[&chunk, &after, &(n - 1)])? {
                     hlcs.extend(row.get::<Option<u64>>(1)?.zip(Some(row.get(0)?)));
                 }
             }
@@ -530,7 +532,7 @@ impl Search<'_> {
     }
 
     /// Repeats [`Search::scan`] until a page is full, at most [`SCAN_FACTOR`] times.
-    fn scan_all(
+    fn scan_repeatedly(
         &mut self,
         source: Source,
         select: &'static str,

@@ -303,11 +303,11 @@ pub fn usage(sql: &mut dyn Sql, queue: QueueId, owner: &str) -> Result<Usage, Er
 }
 
 /// Counts the jobs of all queues whose names match a `LIKE` pattern, up to `limit`.
-pub fn depth(sql: &mut dyn Sql, names: &str, limit: usize) -> Result<u64, Error> {
+pub fn depth(sql: &mut dyn Sql, name_pattern: &str, limit: usize) -> Result<u64, Error> {
     let select =
         "SELECT count(*) FROM
         (SELECT 1 FROM queue JOIN job ON job.queue = queue.id WHERE queue.name LIKE $1 LIMIT $2) AS counted";
-    sql.query_one(select, &[&names, &limit])?.get(0)
+    sql.query_one(select, &[&name_pattern, &limit])?.get(0)
 }
 
 /// Deletes an owner's jobs in all queues, and returns their number.

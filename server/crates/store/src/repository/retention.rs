@@ -24,7 +24,7 @@ const MAX_TRIMMED: usize = 25_000;
 /// Maximum channels cleaned per transaction. Their publishers block until it commits.
 const MAX_CHANNELS: usize = 100;
 /// Maximum channels selected per sweep.
-const MAX_SWEPT: usize = 10_000;
+const MAX_SWEEP_CHANNELS: usize = 10_000;
 /// The size of a database page. Deleting this many bytes costs as much as deleting one short
 /// message.
 const PAGE_BYTES: i64 = 4_096;
@@ -148,8 +148,8 @@ pub(crate) struct Cleaner {
     /// ordered largest first.
     oversized: VecDeque<i64>,
     /// The size to which non-durable channels are shrunk, until `excess` bytes have been freed.
-    level: i64,
-    excess: i64,
+    target_size: i64,
+    excess_bytes: i64,
 }
 
 impl Cleaner {
@@ -178,7 +178,7 @@ impl Cleaner {
         let is_idle = self.oversized.is_empty();
         if let Some(budget) = self.sweep.take_if(|_| is_idle) {
             let evicted_hlc = purge_channels(sql, expiry.now_ms, budget.channels)?;
-            self.plan(sql, budget)?;
+            self.select_oversized(sql, budget)?;
             if evicted_hlc > 0 {
                 // The remaining work locks channels, so it needs a separate transaction.
                 return raise_watermark(sql, evicted_hlc).map(|()| true);
@@ -187,7 +187,7 @@ impl Cleaner {
 
         let step_ms = (expiry.max_age_ms / EXPIRY_STEPS).max(1);
         let default_cutoff = expiry.now_ms.saturating_sub(expiry.max_age_ms) / step_ms * step_ms;
-        let due =
+        let select_due =
             "SELECT id FROM (SELECT id FROM channel WHERE name IS NULL LIMIT $3) AS deleted
             UNION ALL SELECT id FROM (
                 SELECT id FROM channel WHERE kept AND oldest_ms + keep_ms < $1 ORDER BY oldest_ms + keep_ms LIMIT $3) AS durable
@@ -195,7 +195,7 @@ impl Cleaner {
                 SELECT id FROM channel WHERE NOT kept AND oldest_ms < $2 ORDER BY oldest_ms LIMIT $3) AS others";
         let mut ids: Vec<i64> = self.oversized.iter().copied().take(MAX_CHANNELS).collect();
         for row in sql.query(
-            due,
+            select_due,
             &[&expiry.now_ms, &default_cutoff, &(MAX_CHANNELS - ids.len())],
         )? {
             ids.push(row.get(0)?);
@@ -234,42 +234,43 @@ impl Cleaner {
     }
 
     /// Scans all channels and selects the oversized ones.
-    fn plan(&mut self, sql: &mut dyn Sql, budget: Budget) -> Result<(), Error> {
-        let durable = "SELECT id FROM channel WHERE kept AND bytes > keep_bytes LIMIT $1";
+    fn select_oversized(&mut self, sql: &mut dyn Sql, budget: Budget) -> Result<(), Error> {
+        let select_durable = "SELECT id FROM channel WHERE kept AND bytes > keep_bytes LIMIT $1";
         self.oversized = sql
-            .query(durable, &[&MAX_SWEPT])?
+            .query(select_durable, &[&MAX_SWEEP_CHANNELS])?
             .iter()
             .map(|row| row.get(0))
             .collect::<Result<_, _>>()?;
 
-        let total = "SELECT CAST(coalesce(sum(bytes + $1 * messages), 0) AS BIGINT) FROM channel
+        let select_total =
+            "SELECT CAST(coalesce(sum(bytes + $1 * messages), 0) AS BIGINT) FROM channel
             WHERE NOT kept AND name IS NOT NULL";
-        self.excess = sql
-            .query_one(total, &[&DISK.1])?
+        self.excess_bytes = sql
+            .query_one(select_total, &[&DISK.1])?
             .get::<u64>(0)?
             .saturating_sub(budget.bytes) as i64;
-        if self.excess == 0 {
+        if self.excess_bytes == 0 {
             return Ok(());
         }
 
         // Water-filling: add channels in descending size until cutting them all down to a common
         // level frees `excess` bytes.
-        let largest =
+        let select_largest =
             "SELECT id, bytes + $1 * messages AS size FROM channel
             WHERE NOT kept AND name IS NOT NULL AND messages > 0 ORDER BY size DESC, last_place LIMIT $2";
         let mut sum = 0;
-        self.level = 0;
-        for (count, row) in (1..).zip(sql.query(largest, &[&DISK.1, &MAX_SWEPT])?) {
+        self.target_size = 0;
+        for (count, row) in (1..).zip(sql.query(select_largest, &[&DISK.1, &MAX_SWEEP_CHANNELS])?) {
             let size: i64 = row.get(1)?;
-            if size <= self.level {
+            if size <= self.target_size {
                 break;
             }
             self.oversized.push_back(row.get(0)?);
             sum += size;
-            self.level = (sum - self.excess).max(0) / count;
+            self.target_size = (sum - self.excess_bytes).max(0) / count;
         }
         // Schedule another sweep if the selected channels cannot free enough.
-        self.sweep = (sum < self.excess && sum > 0).then_some(budget);
+        self.sweep = (sum < self.excess_bytes && sum > 0).then_some(budget);
         Ok(())
     }
 
@@ -303,10 +304,14 @@ impl Cleaner {
         if channel.is_durable {
             let max_bytes = channel.max_bytes.unwrap_or(i64::MAX);
             is_done &= deleter.shrink(&mut channel, BYTES, max_bytes)?;
-        } else if !self.oversized.is_empty() && self.excess > 0 {
+        } else if !self.oversized.is_empty() && self.excess_bytes > 0 {
             let size = channel.size(DISK);
-            is_done &= deleter.shrink(&mut channel, DISK, self.level.max(size - self.excess))?;
-            self.excess -= size - channel.size(DISK);
+            is_done &= deleter.shrink(
+                &mut channel,
+                DISK,
+                self.target_size.max(size - self.excess_bytes),
+            )?;
+            self.excess_bytes -= size - channel.size(DISK);
         }
 
         channel.store(deleter.sql).map(|()| is_done)
@@ -330,7 +335,7 @@ fn purge_channels(sql: &mut dyn Sql, now_ms: i64, max: usize) -> Result<u64, Err
             SELECT id FROM channel WHERE messages = 0 AND NOT stays AND NOT kept AND deleted_ms IS NULL
                 AND id NOT IN (SELECT channel FROM staged_message)
             ORDER BY last_place LIMIT $1 FOR UPDATE SKIP LOCKED) RETURNING evicted_place";
-        for row in sql.query(delete, &[&excess.min(MAX_SWEPT)])? {
+        for row in sql.query(delete, &[&excess.min(MAX_SWEEP_CHANNELS)])? {
             evicted_hlc = row.get::<u64>(0)?.max(evicted_hlc);
         }
     }

@@ -61,8 +61,8 @@ fn scan(connection: &Connection, report: &mut CheckReport) -> rusqlite::Result<(
     report.corruption.retain(|line| line != "ok");
 
     // The file may be from an earlier version.
-    let has_bytes = connection.column_exists(None, "message", "payload_bytes")?;
-    let size = if has_bytes {
+    let has_payload_bytes = connection.column_exists(None, "message", "payload_bytes")?;
+    let size = if has_payload_bytes {
         MESSAGE_BYTES_SQL.to_owned()
     } else {
         MESSAGE_BYTES_SQL.replace("payload_bytes", "NULL")

@@ -98,7 +98,7 @@ impl WriteLock {
                 .map_err(|error| lock_error(&self.path, error));
         }
 
-        let holder = self.holder().map_or_else(
+        let holder = self.holder_pid().map_or_else(
             || "another process".to_owned(),
             |pid| format!("process {pid}"),
         );
@@ -113,7 +113,7 @@ impl WriteLock {
 
     /// Looks up the holder's pid in `/proc/locks`, whose lines have the form `1: FLOCK ADVISORY
     /// WRITE PID MAJOR:MINOR:INODE 0 EOF` (see proc_locks(5)).
-    fn holder(&self) -> Option<u32> {
+    fn holder_pid(&self) -> Option<u32> {
         let inode = format!(":{}", self.shared.file.metadata().ok()?.ino());
         fs::read_to_string("/proc/locks")
             .ok()?

@@ -58,17 +58,17 @@ impl Sqlite {
             .execute("ATTACH ?1 AS source", [file.to_string_lossy()])?;
         let mut transaction = self.begin_write(Durability::Sync, Purpose::Other)?;
         let path = &*source.to_string_lossy();
-        let merged_from = "SELECT path FROM source.server JOIN main.merged_file ON merged_file.server = number \
+        let select_merged_path = "SELECT path FROM source.server JOIN main.merged_file ON merged_file.server = number \
              WHERE slot = 0";
-        if let Some(row) = transaction.query_opt(merged_from, &[])? {
-            let Some(earlier) = row
+        if let Some(row) = transaction.query_opt(select_merged_path, &[])? {
+            let Some(earlier_path) = row
                 .get::<Option<&str>>(0)?
-                .filter(|earlier| *earlier != path)
+                .filter(|earlier_path| *earlier_path != path)
             else {
                 return Ok(false);
             };
             let message = format!(
-                "the source has the same server number as the database from {earlier} and is \
+                "the source has the same server number as the database from {earlier_path} and is \
                  probably a copy, so message ids would collide; move its channels with `hubbub \
                  history --export` and `hubbub import`"
             );

@@ -90,11 +90,11 @@ mod tests {
     #[test]
     fn delayed_wills_move_to_dedicated_queue() {
         let (connection, steps) = (Connection::open_in_memory().unwrap(), migrations());
-        let with_sessions = steps
+        let sessions_step = steps
             .iter()
             .position(|step| step.contains("CREATE TABLE mqtt_session"))
             .unwrap();
-        upgrade(&connection, &steps[..=with_sessions]).unwrap();
+        upgrade(&connection, &steps[..=sessions_step]).unwrap();
         let old = "INSERT INTO queue (id, name) VALUES (70, 'mqtt/timers');
             INSERT INTO job (queue, key, created_ms, due_ms, bytes, metadata, payload)
             VALUES (70, 'expiry/1', 0, 9, 0, '', x''), (70, 'will/0a', 0, 5, 0, '{}', x'');";

@@ -65,9 +65,9 @@ impl SqliteTransaction<'_> {
 
         // The channel's row must keep showing that it has messages, so a stored message must
         // outlive the next merge.
-        let is_current = cached.messages > 0
+        let has_recent_message = cached.messages > 0
             && last.hlc.saturating_sub(cached.last_hlc) >> 13 < MAX_AGE_MS as u64;
-        if cached.is_durable || !is_current || needs_trim(cached.state(), limits) {
+        if cached.is_durable || !has_recent_message || needs_trim(cached.state(), limits) {
             return Ok(false);
         }
 

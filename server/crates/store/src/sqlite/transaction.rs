@@ -425,11 +425,11 @@ impl Transaction for SqliteTransaction<'_> {
     fn evict_channel(&mut self, name: &str) -> Result<u64, Error> {
         // Merge all channels, because evictions come in the thousands.
         self.run(|this| this.merge_staged(None))?;
-        let is_used =
+        let select_is_used =
             "SELECT 1 FROM channel WHERE name = $1 AND (stays OR kept OR deleted_ms IS NOT NULL
             OR EXISTS (SELECT * FROM message WHERE channel = channel.id AND server <> $2))";
         let server = self.writer.server;
-        if self.query_opt(is_used, &[&name, &server])?.is_some() {
+        if self.query_opt(select_is_used, &[&name, &server])?.is_some() {
             return Ok(0);
         }
         let last_hlc = self.last_hlc_of(name)?;

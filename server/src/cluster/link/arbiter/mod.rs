@@ -434,19 +434,19 @@ impl LinkArbiter {
             let Some(peer) = self.peers.get_mut(&id) else {
                 continue;
             };
-            let stale = peer
+            let expired_count = peer
                 .pending
                 .iter()
                 .take_while(|(_, since)| *since + ADOPTION_TIMEOUT <= now)
                 .count();
-            for (link, _) in peer.pending.drain(..stale) {
+            for (link, _) in peer.pending.drain(..expired_count) {
                 self.links.remove(&link);
                 self.actions.push_back(Action::Close {
                     link,
                     reason: LinkCloseReason::NotAdopted,
                 });
             }
-            if stale > 0 {
+            if expired_count > 0 {
                 peer.back_off(now, earliest);
             }
             peer.apply_jitter(id, jitter);

@@ -13,9 +13,9 @@ const FAULTS_END_MS: u64 = 20_000;
 const CONVERGED_BY_MS: u64 = FAULTS_END_MS + 10_000;
 const END_MS: u64 = CONVERGED_BY_MS + 10_000;
 /// The maximum duration of a dial.
-const DIAL_MS: u64 = 3_000;
+const MAX_DIAL_MS: u64 = 3_000;
 /// The maximum time for an end to detect a broken link.
-const HEARTBEAT_MS: u64 = 2_000;
+const MAX_DETECTION_MS: u64 = 2_000;
 
 #[derive(Debug, Clone)]
 enum Event {
@@ -73,7 +73,7 @@ struct World {
     now: u64,
     rng: Rng,
     events: BTreeMap<(u64, u64), Event>,
-    counter: u64,
+    event_seq: u64,
     servers: Vec<Server>,
     server_by_run_id: BTreeMap<Uuid, usize>,
     links: Vec<Link>,
@@ -91,7 +91,7 @@ impl World {
             now: 0,
             rng: Rng::with_seed(seed),
             events: BTreeMap::new(),
-            counter: 0,
+            event_seq: 0,
             servers: Vec::new(),
             server_by_run_id: BTreeMap::new(),
             links: Vec::new(),
@@ -159,8 +159,8 @@ impl World {
     }
 
     fn schedule_at(&mut self, time: u64, event: Event) {
-        self.counter += 1;
-        self.events.insert((time, self.counter), event);
+        self.event_seq += 1;
+        self.events.insert((time, self.event_seq), event);
     }
 
     fn schedule_within(&mut self, min_ms: u64, max_ms: u64, event: Event) {
@@ -191,7 +191,7 @@ impl World {
     fn break_link(&mut self, link: usize) {
         self.links[link].is_broken = true;
         for end in 0..2 {
-            self.schedule_within(0, HEARTBEAT_MS, Event::Lost { link, end });
+            self.schedule_within(0, MAX_DETECTION_MS, Event::Lost { link, end });
         }
     }
 
@@ -273,7 +273,7 @@ impl World {
         match self.rng.u8(..20) {
             0 if !self.faults_ended() => self.schedule_within(
                 1,
-                DIAL_MS,
+                MAX_DIAL_MS,
                 Event::DialFailed {
                     link,
                     error: DialError::Unreachable,
@@ -324,8 +324,8 @@ impl World {
                 let [(a, _), remote] = self.links[link].ends;
                 if self.is_partitioned(a, remote.0) || self.one_way.contains(&(a, remote.0)) {
                     self.schedule_within(
-                        DIAL_MS,
-                        DIAL_MS,
+                        MAX_DIAL_MS,
+                        MAX_DIAL_MS,
                         Event::DialFailed {
                             link,
                             error: DialError::Unreachable,
@@ -365,7 +365,11 @@ impl World {
                 if self.links[link].is_broken {
                     if end == 0 {
                         let error = DialError::Unreachable;
-                        self.schedule_within(0, HEARTBEAT_MS, Event::DialFailed { link, error });
+                        self.schedule_within(
+                            0,
+                            MAX_DETECTION_MS,
+                            Event::DialFailed { link, error },
+                        );
                     }
                     return;
                 }

@@ -71,19 +71,22 @@ impl Fixture {
     /// Applies jitter to pending backoffs and returns the next deadline, in milliseconds after the
     /// start.
     fn next_deadline(&mut self, ms: u64) -> Option<u64> {
-        assert_eq!(self.at(ms, |s, now| s.handle_timeout(now, 0.5)), []);
+        assert_eq!(
+            self.at(ms, |arbiter, now| arbiter.handle_timeout(now, 0.5)),
+            []
+        );
         let deadline = self.arbiter.deadline()?;
         Some(deadline.saturating_duration_since(self.start).as_millis() as u64)
     }
 
     /// Returns a fixture that has dialed server 3 and adopted link 1 at 0 ms.
-    fn linked_with_three() -> Self {
+    fn linked_to_server_3() -> Self {
         let mut fixture = Fixture::new();
         assert_eq!(
-            fixture.at(0, |s, now| s.add_peer(now, &member(3))),
+            fixture.at(0, |arbiter, now| arbiter.add_peer(now, &member(3))),
             [dial(3)]
         );
-        let adopted = fixture.at(0, |s, now| s.on_handshake(now, 1, id(3), true));
+        let adopted = fixture.at(0, |arbiter, now| arbiter.on_handshake(now, 1, id(3), true));
         assert_eq!(adopted, [Action::Adopt { link: 1 }, activate(1, 3)]);
         fixture
     }
@@ -91,15 +94,15 @@ impl Fixture {
 
 #[test]
 fn lower_id_dials_immediately_and_adopts() {
-    let mut fixture = Fixture::linked_with_three();
+    let mut fixture = Fixture::linked_to_server_3();
     assert_eq!(fixture.arbiter.deadline(), None);
     assert_eq!(
-        fixture.at(9, |s, now| s.add_peer(now, &member(3))),
+        fixture.at(9, |arbiter, now| arbiter.add_peer(now, &member(3))),
         [],
         "already known"
     );
     assert_eq!(
-        fixture.at(9, |s, now| s.add_peer(now, &member(2))),
+        fixture.at(9, |arbiter, now| arbiter.add_peer(now, &member(2))),
         [],
         "own ID is ignored"
     );
@@ -108,17 +111,25 @@ fn lower_id_dials_immediately_and_adopts() {
 #[test]
 fn higher_id_waits_for_dial_and_adoption() {
     let mut fixture = Fixture::new();
-    assert_eq!(fixture.at(0, |s, now| s.add_peer(now, &member(1))), []);
     assert_eq!(
-        fixture.at(100, |s, now| s.on_handshake(now, 1, id(1), false)),
+        fixture.at(0, |arbiter, now| arbiter.add_peer(now, &member(1))),
         []
     );
     assert_eq!(
-        fixture.at(200, |s, now| s.on_adopted(now, 1)),
+        fixture.at(100, |arbiter, now| arbiter.on_handshake(
+            now,
+            1,
+            id(1),
+            false
+        )),
+        []
+    );
+    assert_eq!(
+        fixture.at(200, |arbiter, now| arbiter.on_adopted(now, 1)),
         [activate(1, 1)]
     );
     assert_eq!(
-        fixture.at(300, |s, now| s.on_adopted(now, 1)),
+        fixture.at(300, |arbiter, now| arbiter.on_adopted(now, 1)),
         [],
         "adopted twice"
     );
@@ -128,19 +139,24 @@ fn higher_id_waits_for_dial_and_adoption() {
 #[test]
 fn higher_id_dials_after_fallback_delay() {
     let mut fixture = Fixture::new();
-    fixture.at(0, |s, now| s.add_peer(now, &member(1)));
+    fixture.at(0, |arbiter, now| arbiter.add_peer(now, &member(1)));
     assert_eq!(fixture.next_deadline(2_999), Some(3_000));
     assert_eq!(
-        fixture.at(3_000, |s, now| s.handle_timeout(now, 0.5)),
+        fixture.at(3_000, |arbiter, now| arbiter.handle_timeout(now, 0.5)),
         [dial(1)]
     );
     assert_eq!(
-        fixture.at(3_100, |s, now| s.on_handshake(now, 1, id(1), true)),
+        fixture.at(3_100, |arbiter, now| arbiter.on_handshake(
+            now,
+            1,
+            id(1),
+            true
+        )),
         []
     );
     assert_eq!(fixture.next_deadline(3_100), Some(8_100));
     assert_eq!(
-        fixture.at(8_100, |s, now| s.handle_timeout(now, 0.5)),
+        fixture.at(8_100, |arbiter, now| arbiter.handle_timeout(now, 0.5)),
         [close(1, LinkCloseReason::NotAdopted)]
     );
     assert!(fixture.next_deadline(8_100) > Some(8_100));
@@ -149,15 +165,20 @@ fn higher_id_dials_after_fallback_delay() {
 #[test]
 fn higher_id_switches_to_newly_adopted_link() {
     let mut fixture = Fixture::new();
-    fixture.at(0, |s, now| s.add_peer(now, &member(1)));
+    fixture.at(0, |arbiter, now| arbiter.add_peer(now, &member(1)));
     for link in 1..=3 {
         assert_eq!(
-            fixture.at(10, |s, now| s.on_handshake(now, link, id(1), false)),
+            fixture.at(10, |arbiter, now| arbiter.on_handshake(
+                now,
+                link,
+                id(1),
+                false
+            )),
             []
         );
     }
     assert_eq!(
-        fixture.at(20, |s, now| s.on_adopted(now, 2)),
+        fixture.at(20, |arbiter, now| arbiter.on_adopted(now, 2)),
         [
             close(1, LinkCloseReason::Replaced),
             close(3, LinkCloseReason::Replaced),
@@ -165,27 +186,36 @@ fn higher_id_switches_to_newly_adopted_link() {
         ]
     );
     assert_eq!(
-        fixture.at(30, |s, now| s.on_adopted(now, 1)),
+        fixture.at(30, |arbiter, now| arbiter.on_adopted(now, 1)),
         [],
         "already closed"
     );
-    fixture.at(40, |s, now| s.on_handshake(now, 4, id(1), false));
+    fixture.at(40, |arbiter, now| {
+        arbiter.on_handshake(now, 4, id(1), false)
+    });
     assert_eq!(
-        fixture.at(50, |s, now| s.on_adopted(now, 4)),
+        fixture.at(50, |arbiter, now| arbiter.on_adopted(now, 4)),
         [lost(1), close(2, LinkCloseReason::Replaced), activate(4, 1)]
     );
 }
 
 #[test]
 fn simultaneous_dial_keeps_first_link() {
-    let mut fixture = Fixture::linked_with_three();
+    let mut fixture = Fixture::linked_to_server_3();
     assert_eq!(
-        fixture.at(1_999, |s, now| s.on_handshake(now, 2, id(3), false)),
+        fixture.at(1_999, |arbiter, now| arbiter.on_handshake(
+            now,
+            2,
+            id(3),
+            false
+        )),
         [close(2, LinkCloseReason::Redundant)]
     );
-    let newer = fixture.at(2_000, |s, now| s.on_handshake(now, 3, id(3), false));
+    let actions = fixture.at(2_000, |arbiter, now| {
+        arbiter.on_handshake(now, 3, id(3), false)
+    });
     assert_eq!(
-        newer,
+        actions,
         [
             lost(3),
             close(1, LinkCloseReason::Replaced),
@@ -199,32 +229,41 @@ fn simultaneous_dial_keeps_first_link() {
 fn late_outbound_link_is_closed_as_redundant() {
     let mut fixture = Fixture::new();
     assert_eq!(
-        fixture.at(0, |s, now| s.add_peer(now, &member(3))),
+        fixture.at(0, |arbiter, now| arbiter.add_peer(now, &member(3))),
         [dial(3)]
     );
-    fixture.at(10, |s, now| s.on_handshake(now, 1, id(3), false));
+    fixture.at(10, |arbiter, now| {
+        arbiter.on_handshake(now, 1, id(3), false)
+    });
     assert_eq!(
-        fixture.at(2_900, |s, now| s.on_handshake(now, 2, id(3), true)),
+        fixture.at(2_900, |arbiter, now| arbiter.on_handshake(
+            now,
+            2,
+            id(3),
+            true
+        )),
         [close(2, LinkCloseReason::Redundant)]
     );
 }
 
 #[test]
 fn only_stable_link_is_redialed_without_backoff() {
-    let mut fixture = Fixture::linked_with_three();
+    let mut fixture = Fixture::linked_to_server_3();
     assert_eq!(
-        fixture.at(10_000, |s, now| s.on_link_lost(now, 1)),
+        fixture.at(10_000, |arbiter, now| arbiter.on_link_lost(now, 1)),
         [lost(3), suspect(3), dial(3)]
     );
-    fixture.at(10_000, |s, now| s.on_handshake(now, 2, id(3), true));
+    fixture.at(10_000, |arbiter, now| {
+        arbiter.on_handshake(now, 2, id(3), true)
+    });
     assert_eq!(
-        fixture.at(19_999, |s, now| s.on_link_lost(now, 2)),
+        fixture.at(19_999, |arbiter, now| arbiter.on_link_lost(now, 2)),
         [lost(3), suspect(3)]
     );
     let due = fixture.next_deadline(19_999).expect("a dial is scheduled");
     assert!((20_049..=20_099).contains(&due), "{due}");
     assert_eq!(
-        fixture.at(due + 1, |s, now| s.handle_timeout(now, 0.0)),
+        fixture.at(due + 1, |arbiter, now| arbiter.handle_timeout(now, 0.0)),
         [dial(3)]
     );
 }
@@ -234,12 +273,12 @@ fn backoff_doubles_up_to_five_seconds() {
     let mut fixture = Fixture::new();
     let (mut now_ms, mut backoff) = (0, 100);
     assert_eq!(
-        fixture.at(0, |s, now| s.add_peer(now, &member(3))),
+        fixture.at(0, |arbiter, now| arbiter.add_peer(now, &member(3))),
         [dial(3)]
     );
     for round in 0..100 {
-        let actions = fixture.at(now_ms, |s, now| {
-            s.on_dial_failed(now, id(3), DialError::Unreachable)
+        let actions = fixture.at(now_ms, |arbiter, now| {
+            arbiter.on_dial_failed(now, id(3), DialError::Unreachable)
         });
         assert_eq!(
             actions.len(),
@@ -253,7 +292,7 @@ fn backoff_doubles_up_to_five_seconds() {
         );
         (now_ms, backoff) = (due + 1, (backoff * 2).min(5_000));
         assert_eq!(
-            fixture.at(now_ms, |s, now| s.handle_timeout(now, 0.9)),
+            fixture.at(now_ms, |arbiter, now| arbiter.handle_timeout(now, 0.9)),
             [dial(3)]
         );
     }
@@ -261,23 +300,24 @@ fn backoff_doubles_up_to_five_seconds() {
 
 #[test]
 fn dead_process_is_reported_once_per_outage() {
-    let mut fixture = Fixture::linked_with_three();
+    let mut fixture = Fixture::linked_to_server_3();
     for (link, ms) in [(1, 20_000), (2, 40_000)] {
         assert_eq!(
-            fixture.at(ms, |s, now| s.on_link_lost(now, link)),
+            fixture.at(ms, |arbiter, now| arbiter.on_link_lost(now, link)),
             [lost(3), suspect(3), dial(3)]
         );
-        let refused =
-            |s: &mut LinkArbiter, now| s.on_dial_failed(now, id(3), DialError::ConnectionRefused);
+        let refused = |arbiter: &mut LinkArbiter, now| {
+            arbiter.on_dial_failed(now, id(3), DialError::ConnectionRefused)
+        };
         assert_eq!(fixture.at(ms, refused), [Action::Dead { peer: id(3) }]);
         fixture.next_deadline(ms);
         assert_eq!(
-            fixture.at(ms + 200, |s, now| s.handle_timeout(now, 0.0)),
+            fixture.at(ms + 200, |arbiter, now| arbiter.handle_timeout(now, 0.0)),
             [dial(3)]
         );
         assert_eq!(fixture.at(ms + 200, refused), []);
-        fixture.at(ms + 300, |s, now| {
-            s.on_handshake(now, link + 1, id(3), false)
+        fixture.at(ms + 300, |arbiter, now| {
+            arbiter.on_handshake(now, link + 1, id(3), false)
         });
     }
 }
@@ -285,10 +325,10 @@ fn dead_process_is_reported_once_per_outage() {
 #[test]
 fn conflict_is_reported_once_and_retried_periodically() {
     let mut fixture = Fixture::new();
-    fixture.at(0, |s, now| s.add_peer(now, &member(3)));
+    fixture.at(0, |arbiter, now| arbiter.add_peer(now, &member(3)));
     let reject = |text: &'static str| {
-        move |s: &mut LinkArbiter, now| {
-            s.on_dial_failed(
+        move |arbiter: &mut LinkArbiter, now| {
+            arbiter.on_dial_failed(
                 now,
                 id(3),
                 DialError::Rejected(RejectCode::NameTaken, text.to_owned()),
@@ -306,12 +346,12 @@ fn conflict_is_reported_once_and_retried_periodically() {
     );
     assert_eq!(fixture.next_deadline(0), Some(5_000));
     assert_eq!(
-        fixture.at(5_000, |s, now| s.handle_timeout(now, 0.0)),
+        fixture.at(5_000, |arbiter, now| arbiter.handle_timeout(now, 0.0)),
         [dial(3)]
     );
     assert_eq!(fixture.at(5_000, reject("s2 is taken")), []);
     assert_eq!(
-        fixture.at(10_000, |s, now| s.handle_timeout(now, 0.0)),
+        fixture.at(10_000, |arbiter, now| arbiter.handle_timeout(now, 0.0)),
         [dial(3)]
     );
     assert_eq!(
@@ -322,47 +362,57 @@ fn conflict_is_reported_once_and_retried_periodically() {
 
 #[test]
 fn removing_peer_closes_links_without_duplicating_dials() {
-    let mut fixture = Fixture::linked_with_three();
-    let actions = fixture.at(5, |s, _| s.remove_peer(id(3)));
+    let mut fixture = Fixture::linked_to_server_3();
+    let actions = fixture.at(5, |arbiter, _| arbiter.remove_peer(id(3)));
     assert_eq!(actions, [lost(3), close(1, LinkCloseReason::NotMember)]);
     assert_eq!(
-        fixture.at(6, |s, now| s.on_handshake(now, 2, id(3), false)),
+        fixture.at(6, |arbiter, now| arbiter.on_handshake(now, 2, id(3), false)),
         [close(2, LinkCloseReason::NotMember)]
     );
     assert_eq!(
-        fixture.at(7, |s, now| s.add_peer(now, &member(3))),
+        fixture.at(7, |arbiter, now| arbiter.add_peer(now, &member(3))),
         [dial(3)]
     );
-    assert_eq!(fixture.at(8, |s, _| s.remove_peer(id(3))), []);
+    assert_eq!(fixture.at(8, |arbiter, _| arbiter.remove_peer(id(3))), []);
     assert_eq!(
-        fixture.at(9, |s, now| s.add_peer(now, &member(3))),
+        fixture.at(9, |arbiter, now| arbiter.add_peer(now, &member(3))),
         [],
         "a dial is in progress"
     );
-    let adopted = fixture.at(10, |s, now| s.on_handshake(now, 3, id(3), true));
+    let adopted = fixture.at(10, |arbiter, now| arbiter.on_handshake(now, 3, id(3), true));
     assert_eq!(adopted, [Action::Adopt { link: 3 }, activate(3, 3)]);
 }
 
 #[test]
 fn unexpected_adopt_and_excess_links_are_closed() {
-    let mut fixture = Fixture::linked_with_three();
+    let mut fixture = Fixture::linked_to_server_3();
     assert_eq!(
-        fixture.at(1, |s, now| s.on_adopted(now, 1)),
+        fixture.at(1, |arbiter, now| arbiter.on_adopted(now, 1)),
         [
             lost(3),
             suspect(3),
             close(1, LinkCloseReason::UnexpectedAdopt)
         ]
     );
-    fixture.at(2, |s, now| s.add_peer(now, &member(1)));
+    fixture.at(2, |arbiter, now| arbiter.add_peer(now, &member(1)));
     for link in 10..10 + MAX_PENDING_LINKS as u64 {
         assert_eq!(
-            fixture.at(3, |s, now| s.on_handshake(now, link, id(1), false)),
+            fixture.at(3, |arbiter, now| arbiter.on_handshake(
+                now,
+                link,
+                id(1),
+                false
+            )),
             []
         );
     }
     assert_eq!(
-        fixture.at(4, |s, now| s.on_handshake(now, 99, id(1), false)),
+        fixture.at(4, |arbiter, now| arbiter.on_handshake(
+            now,
+            99,
+            id(1),
+            false
+        )),
         [close(10, LinkCloseReason::NotAdopted)]
     );
 }

@@ -350,10 +350,10 @@ impl Encryptor {
     pub fn encrypt(&mut self, plaintext: &[&[u8]], out: &mut Vec<u8>) {
         for mut piece in plaintext.iter().copied() {
             while !piece.is_empty() {
-                let (head, tail) =
+                let (fitting, rest) =
                     piece.split_at(piece.len().min(MAX_PLAINTEXT - self.plaintext.len()));
-                self.plaintext.extend_from_slice(head);
-                piece = tail;
+                self.plaintext.extend_from_slice(fitting);
+                piece = rest;
                 if self.plaintext.len() == MAX_PLAINTEXT {
                     self.finish_record(out);
                 }

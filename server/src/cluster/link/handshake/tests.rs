@@ -159,12 +159,12 @@ fn handshake_succeeds_during_secret_rotation() {
 #[test]
 fn unauthenticated_peer_gets_no_response() {
     let (a, b) = pair();
-    for outsider in [
+    for misconfigured in [
         Server::new("a", 1, "dev", &["guess"]),
         Server::new("a", 1, "prod", &["secret"]),
     ] {
         assert!(matches!(
-            b.respond(outsider.initiate(&b).1),
+            b.respond(misconfigured.initiate(&b).1),
             Err(HandshakeError::Unauthenticated)
         ));
     }
@@ -363,15 +363,15 @@ proptest! {
         for message in &messages { encryptor.encrypt(&[message], &mut wire); }
 
         // The records follow the last handshake message directly.
-        let (mut waiting, mut decryptor) = (Some(responder), None);
+        let (mut pending_responder, mut decryptor) = (Some(responder), None);
         let (mut received, mut plaintext, mut rest) = (Vec::new(), Vec::new(), &wire[..]);
         for size in chunk_sizes.iter().cycle() {
-            let (chunk, tail) = rest.split_at((*size).min(rest.len()));
+            let (chunk, remainder) = rest.split_at((*size).min(rest.len()));
             received.extend_from_slice(chunk);
-            rest = tail;
-            if waiting.is_some() {
+            rest = remainder;
+            if pending_responder.is_some() {
                 let Some(proof) = take_message(&mut received).expect("data is intact") else { continue };
-                decryptor = waiting.take().map(|end| end.finish(&proof).expect("handshake succeeds").decryptor);
+                decryptor = pending_responder.take().map(|end| end.finish(&proof).expect("handshake succeeds").decryptor);
             }
             decryptor.as_mut().expect("handshake is complete").decrypt(&mut received, &mut plaintext).expect("data is intact");
             if rest.is_empty() { break }

@@ -137,7 +137,7 @@ impl Session {
             self.require_open()?;
             self.caller.refresh();
             self.authorize_file(kind, subject)?;
-            if body.is_received() && body.known_length() == 0 {
+            if body.is_fully_received() && body.known_length() == 0 {
                 break self.wait_for(upload.finish(chunk)).await?;
             }
             self.wait_for(upload.write(chunk)).await?;
@@ -225,7 +225,7 @@ pub(crate) fn download(
         session.begin_download(),
     );
     let chunks = futures::stream::try_unfold(start, move |offset| {
-        let _owned = &guards;
+        let _guards = &guards;
         let (attachments, client) = (attachments.clone(), client.clone());
         async move {
             if offset == end {

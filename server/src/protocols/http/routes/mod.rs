@@ -8,11 +8,11 @@ pub(crate) mod websocket;
 
 use self::attachments::NewFile;
 use self::commands::Arguments;
-use self::websocket::{WebSocketTunnel, upgrade};
+use self::websocket::{WebSocketTunnel, handshake_response};
 use super::body::Body;
 use super::error::HttpError;
 use super::request::{MAX_HEAD, Request};
-use super::response::{self, JSON, REPLIES, Response, ResponseExt, TEXT};
+use super::response::{self, JSON, REPLY_FORMAT, Response, ResponseExt, TEXT};
 use super::session::{HttpContext, Session};
 use super::web;
 use crate::engine::attachments::RETENTION_MS;
@@ -55,7 +55,7 @@ impl Session {
                 // Consume a short body so that the connection can be reused.
                 body.discard_if_unread(MAX_HEAD.min(self.max_body())).await;
             }
-            should_close = !body.is_received();
+            should_close = !body.is_fully_received();
             result
         }
         .await;
@@ -67,11 +67,11 @@ impl Session {
         });
 
         // An open-ended stream lasts until the connection closes.
-        should_close |= self.completion.is_none() && *self.client.format() != REPLIES;
+        should_close |= self.completion.is_none() && *self.client.format() != REPLY_FORMAT;
         if should_close && response.status() != StatusCode::SWITCHING_PROTOCOLS {
             response = response.with_header(header::CONNECTION, "close");
         } else if !should_close && self.completion.is_none() {
-            self.release();
+            self.release_quota();
         }
 
         // The `origin` module decides which requests are allowed, so any page may read the
@@ -87,12 +87,12 @@ impl Session {
         request: &Request<'_>,
         body: &mut Body,
     ) -> Result<Response, HttpError> {
-        self.authorize_head(request)?;
+        self.authorize_path(request)?;
         let path: Vec<&str> = request.path.iter().map(|segment| &**segment).collect();
-        let (topic, sequence) = match (request.method, &path[..]) {
+        let (topic, sequence_id) = match (request.method, &path[..]) {
             _ if request.is_upload() => return Box::pin(self.upload(request, body)).await,
             ("PUT" | "POST", &[topic]) if topic != "v1" => (topic, None),
-            ("PUT" | "POST", &[topic, sequence]) if topic != "v1" => (topic, Some(sequence)),
+            ("PUT" | "POST", &[topic, sequence_id]) if topic != "v1" => (topic, Some(sequence_id)),
             ("GET", &[topic, "publish" | "send" | "trigger"])
                 if !["v1", "static", "file"].contains(&topic) =>
             {
@@ -112,10 +112,10 @@ impl Session {
         };
         draft.set_body(bytes.as_deref());
         let mut publication = self.finish_draft(draft).await?;
-        if let Some(sequence) = sequence {
+        if let Some(sequence_id) = sequence_id {
             publication
                 .headers
-                .set("sequence", publication::check_sequence(sequence)?);
+                .set("sequence", publication::check_sequence_id(sequence_id)?);
         }
         self.publish(publication, request, body).await
     }
@@ -152,7 +152,7 @@ impl Session {
     }
 
     /// Authorizes the channels in the request path before the body is buffered or parsed.
-    fn authorize_head(&self, request: &Request<'_>) -> Result<(), HttpError> {
+    fn authorize_path(&self, request: &Request<'_>) -> Result<(), HttpError> {
         let server = &self.shared.server;
         let segment = |index: usize| request.path.get(index).map(|segment| &**segment);
         match (request.method, segment(0), segment(1)) {
@@ -217,10 +217,10 @@ impl Session {
         &mut self,
         path: &[&str],
         request: &Request<'_>,
-        source: &mut Body,
+        raw_body: &mut Body,
     ) -> Result<Response, HttpError> {
         let shared = self.shared.clone();
-        let body = &self.read_body(source).await?;
+        let body = &self.read_body(raw_body).await?;
         let not_found = || HttpError::new(40401, "page not found");
         let publication = match (request.method, path) {
             ("PUT" | "POST", []) => self.finish_draft(Draft::from_json(request, body)?).await?,
@@ -247,13 +247,15 @@ impl Session {
                     .await?
                     .ok_or_else(not_found);
             }
-            ("PUT" | "POST", [topic, sequence, "clear" | "read"]) => {
-                publication::control_message(topic, "message_clear", sequence)?
+            ("PUT" | "POST", [topic, sequence_id, "clear" | "read"]) => {
+                publication::control_message(topic, "message_clear", sequence_id)?
             }
-            ("DELETE", [topic, sequence]) => return Box::pin(self.delete(topic, sequence)).await,
+            ("DELETE", [topic, sequence_id]) => {
+                return Box::pin(self.delete(topic, sequence_id)).await;
+            }
             _ => return Err(not_found()),
         };
-        self.publish(publication, request, source).await
+        self.publish(publication, request, raw_body).await
     }
 
     /// Routes a request under `/v1`.
@@ -266,7 +268,7 @@ impl Session {
         match (request.method, path) {
             ("GET", ["stats"]) => Ok(response::json(&account::Stats::from(self.stats().await?))),
             ("GET", ["connect"]) => {
-                let response = upgrade(request, None)?;
+                let response = handshake_response(request, None)?;
                 self.upgrade(|Session { shared, client, .. }, turn| {
                     let inner = (shared.native_protocol)(client, turn);
                     Ok(Box::new(WebSocketTunnel::native(
@@ -316,7 +318,7 @@ impl Session {
                         "unknown WebSocket endpoint; subscribe to a channel at /CHANNEL/ws",
                     )
                 })?;
-                let response = upgrade(request, Some(name))?;
+                let response = handshake_response(request, Some(name))?;
                 self.upgrade(|Session { client, .. }, turn| {
                     Ok(Box::new(WebSocketTunnel::byte_stream(
                         server.clone(),
@@ -390,8 +392,8 @@ impl Session {
         request: &Request<'_>,
     ) -> Result<Response, HttpError> {
         let server = self.shared.server.clone();
-        let upgrade = (kind.name == "ws")
-            .then(|| upgrade(request, None))
+        let handshake = (kind.name == "ws")
+            .then(|| handshake_response(request, None))
             .transpose()?;
         let mut stream_request =
             StreamRequest::parse(&server, &self.client, kind, topics, request)?;
@@ -419,7 +421,7 @@ impl Session {
                 turn,
             )?))
         };
-        if let Some(response) = upgrade {
+        if let Some(response) = handshake {
             self.upgrade(start).await?;
             return Ok(response);
         }
@@ -432,7 +434,7 @@ impl Session {
         } else if is_poll {
             response::stream(
                 kind.media_type,
-                body.take_until(self.begin_poll(start).await?),
+                body.take_until(self.begin_ntfy_poll(start).await?),
             )
         } else {
             self.stream_body(start).await?;
@@ -472,7 +474,7 @@ impl Session {
     ) -> Result<Publication<'a>, HttpError> {
         if let Some(job) = draft.take_template() {
             let server = &self.shared.server;
-            // A JSON body specifies its own channel, which `authorize_head` has not checked.
+            // A JSON body specifies its own channel, which `authorize_path` has not checked.
             self.caller.authorize(
                 Permission::Write,
                 SubjectKind::Channel,
@@ -596,13 +598,13 @@ impl Session {
 
     /// Cancels any scheduled message with the given sequence id, and publishes an event that
     /// removes the notification from subscribers.
-    async fn delete(&mut self, topic: &str, sequence: &str) -> Result<Response, HttpError> {
+    async fn delete(&mut self, topic: &str, sequence_id: &str) -> Result<Response, HttpError> {
         let Publication {
             channel,
             text,
             headers,
             ..
-        } = publication::control_message(topic, "message_delete", sequence)?;
+        } = publication::control_message(topic, "message_delete", sequence_id)?;
         let response_fields = encode_response_fields(&channel, &headers, &text);
         let publish = move |context: RequestContext<'_>, was_only_scheduled| {
             if was_only_scheduled {
@@ -633,7 +635,7 @@ impl Session {
                     turn,
                 },
                 topic,
-                sequence,
+                sequence_id,
                 publish,
             )
         })

@@ -58,7 +58,7 @@ fn without_newline(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
 
 /// Builds the response to a WebSocket handshake (RFC 6455 §4.2), selecting the first offered
 /// subprotocol that starts with `protocol`.
-pub(crate) fn upgrade(
+pub(crate) fn handshake_response(
     request: &Request<'_>,
     protocol: Option<&str>,
 ) -> Result<Response, HttpError> {
@@ -159,11 +159,11 @@ impl WebSocketTunnel {
             self.inner = next;
             return self.process_pending(turn);
         }
-        let has_stopped = self.is_native
+        let may_have_stopped_early = self.is_native
             || turn.should_yield()
             || self.inner.is_blocked()
             || self.inner.has_work();
-        self.has_commands = has_stopped && !self.pending.is_empty();
+        self.has_commands = may_have_stopped_early && !self.pending.is_empty();
     }
 
     /// Charges buffered input to the client's memory quota. Fails with `too-many` if the quota is
@@ -292,7 +292,7 @@ impl Protocol for WebSocketTunnel {
         if self.is_closing {
             self.server
                 .hub
-                .close(&self.client, CloseReason::ByClient(CLOSED_BY_CLIENT), turn);
+                .close(&self.client, CloseReason::Silent(CLOSED_BY_CLIENT), turn);
         }
     }
 

@@ -15,7 +15,7 @@ use std::net::Shutdown;
 /// not reading.
 pub(crate) enum Completion {
     /// Runs the protocol that produces the body, then signals the end of the body.
-    Poll(Box<dyn Protocol>, oneshot::Sender<()>),
+    NtfyPoll(Box<dyn Protocol>, oneshot::Sender<()>),
     /// Waits until the body is dropped.
     Download(oneshot::Receiver<()>),
 }
@@ -23,12 +23,12 @@ pub(crate) enum Completion {
 impl Session {
     /// Starts a protocol that writes the response body to the pipe. The returned future resolves
     /// once all of its output is sent.
-    pub(crate) async fn begin_poll(
+    pub(crate) async fn begin_ntfy_poll(
         &mut self,
         start: impl FnOnce(&mut Session, &mut TurnContext) -> Result<Box<dyn Protocol>, HttpError>,
     ) -> Result<BoxFuture<'static, ()>, HttpError> {
         let (sender, sent) = oneshot::channel();
-        self.completion = Some(Completion::Poll(
+        self.completion = Some(Completion::NtfyPoll(
             self.start_protocol(FlowControl::Bounded, start).await?,
             sender,
         ));
@@ -50,7 +50,7 @@ impl Session {
     /// Completes a response and prepares the connection for the next request.
     pub(crate) async fn complete_response(&mut self, completion: Completion) {
         match completion {
-            Completion::Poll(mut protocol, sent) => {
+            Completion::NtfyPoll(mut protocol, sent_tx) => {
                 if self.run_to_end(&mut *protocol).await.is_err() {
                     if protocol.has_work() {
                         // Omitting the final chunk lets the client detect that the response is
@@ -59,13 +59,13 @@ impl Session {
                     }
                     return;
                 }
-                let _ = sent.send(());
+                let _ = sent_tx.send(());
                 self.client.end_stream();
                 self.pipe.set_flow(FlowControl::Unbounded);
             }
             Completion::Download(dropped) => drop(dropped.await),
         }
-        self.release();
+        self.release_quota();
     }
 
     /// Drives a protocol to completion without input. Fails if the hub closes the client first.

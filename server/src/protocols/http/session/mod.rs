@@ -81,7 +81,7 @@ pub(super) struct Session {
     /// Whether a trusted proxy has forwarded a request on this connection.
     is_forwarded: bool,
     /// The value of [`HttpContext::request_count`] at this connection's previous request.
-    last_request: Option<u64>,
+    last_request_count: Option<u64>,
 }
 
 impl Session {
@@ -109,7 +109,7 @@ impl Session {
             acl_version: 0,
             is_named: false,
             is_forwarded: false,
-            last_request: None,
+            last_request_count: None,
         }
     }
 
@@ -117,7 +117,7 @@ impl Session {
     /// connection's previous one.
     pub(super) fn count_request(&mut self) -> bool {
         let count = self.shared.request_count.fetch_add(1, Ordering::Relaxed);
-        self.last_request
+        self.last_request_count
             .replace(count)
             .is_some_and(|last| last + 1 < count)
     }
@@ -172,7 +172,7 @@ impl Session {
         result
     }
 
-    /// Executes a command to completion and returns its reply. See [`response::REPLIES`] for the
+    /// Executes a command to completion and returns its reply. See [`response::REPLY_FORMAT`] for the
     /// meaning of `id`.
     pub(super) async fn execute(
         &mut self,
@@ -222,7 +222,7 @@ impl Session {
         let output = work.await;
         drop(pending);
         // A draining server waits for this counter to change.
-        self.shared.server.hub.counters.replies.add(1);
+        self.shared.server.hub.counters.deferred_replies.add(1);
         output
     }
 
@@ -311,8 +311,8 @@ impl Session {
 
     /// Releases the leases of a request. A proxied connection releases all its leases, because the
     /// next request may belong to another tenant.
-    pub(super) fn release(&self) {
-        self.shared.server.end_public(&self.client);
+    pub(super) fn release_quota(&self) {
+        self.shared.server.revoke_public_admission(&self.client);
         if self.is_forwarded && self.successor.lock().is_none() {
             self.shared.server.park(&self.client, Now::read().instant);
         }

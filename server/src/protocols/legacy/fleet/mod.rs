@@ -71,11 +71,11 @@ impl FleetConnection {
         match outcome {
             LineOutcome::Accepted => {}
             LineOutcome::QueueFull => self.close(
-                CloseReason::ByClient("the queue is full"),
+                CloseReason::Silent("the queue is full"),
                 "the queue is full",
                 turn,
             ),
-            LineOutcome::Done => self.close(CloseReason::ByClient("done"), "done", turn),
+            LineOutcome::Done => self.close(CloseReason::Silent("done"), "done", turn),
             LineOutcome::Invalid(reason) => {
                 self.fleet
                     .handle_invalid_line(&self.member, line, reason, turn)
@@ -192,6 +192,6 @@ impl Protocol for FleetConnection {
         } else {
             reason
         };
-        self.close(CloseReason::ByClient(reason), reason, turn);
+        self.close(CloseReason::Silent(reason), reason, turn);
     }
 }

@@ -134,7 +134,7 @@ pub(crate) fn decode(
     version: Version,
     max_len: usize,
 ) -> Result<Option<(Packet<'_>, usize)>> {
-    let Some((&kind, rest)) = bytes.split_first() else {
+    let Some((&first_byte, rest)) = bytes.split_first() else {
         return Ok(None);
     };
     if rest.len() < 4 && rest.iter().all(|byte| byte & 0x80 != 0) {
@@ -155,10 +155,10 @@ pub(crate) fn decode(
         return Ok(None);
     };
     reader.rest = rest;
-    let packet = if kind & 0xf0 == PUBLISH {
-        reader.publish(kind)?
+    let packet = if first_byte & 0xf0 == PUBLISH {
+        reader.publish(first_byte)?
     } else {
-        reader.control_packet(kind)?
+        reader.control_packet(first_byte)?
     };
     ensure(
         reader.rest.is_empty(),

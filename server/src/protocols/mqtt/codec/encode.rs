@@ -37,16 +37,19 @@ impl WireFormat {
     pub fn push_packet(
         self,
         kind: u8,
-        head: &[u8],
+        variable_header: &[u8],
         properties: &[u8],
-        tail: &[u8],
+        payload: &[u8],
         out: &mut Vec<u8>,
     ) {
         let mut encoded_properties = Vec::new();
         self.push_properties(properties, &mut encoded_properties);
         out.push(kind);
-        push_varint(head.len() + encoded_properties.len() + tail.len(), out);
-        for part in [head, &encoded_properties, tail] {
+        push_varint(
+            variable_header.len() + encoded_properties.len() + payload.len(),
+            out,
+        );
+        for part in [variable_header, &encoded_properties, payload] {
             out.extend_from_slice(part);
         }
     }

@@ -178,13 +178,13 @@ impl Delivery {
     /// Appends a `PUBLISH` packet for `item`.
     #[inline]
     pub fn push_publish(self, channel: &str, item: &Item<'_>, wire: WireFormat, out: &mut Vec<u8>) {
-        let payload = self.push_head(channel, item, wire, out);
+        let payload = self.push_headers(channel, item, wire, out);
         out.extend_from_slice(&payload);
     }
 
     /// Appends a `PUBLISH` up to its payload, and returns the payload.
     #[inline]
-    fn push_head<'a>(
+    fn push_headers<'a>(
         self,
         channel: &str,
         item: &Item<'a>,
@@ -276,7 +276,7 @@ pub(crate) fn encoding_key(subscription_id: u32, retain_as_published: bool) -> u
 }
 
 #[inline]
-fn delivery_for_key(message: &MessageRef<'_>, key: u64) -> Delivery {
+fn delivery_for_encoding_key(message: &MessageRef<'_>, key: u64) -> Delivery {
     Delivery {
         subscription_id: (key / 2) as u32,
         retain: key % 2 == 1 && MessageAttributes::from_headers(message.headers).retain,
@@ -296,7 +296,7 @@ const fn format_of<const IS_V5: bool, const IS_WEBSOCKET: bool>() -> Format {
     Format {
         encode_message: |message, key, out| {
             wire!().push_framed(out, |out| {
-                delivery_for_key(message, key).push_publish(
+                delivery_for_encoding_key(message, key).push_publish(
                     message.channel,
                     &to_item(message),
                     wire!(),
@@ -318,7 +318,7 @@ const fn format_of<const IS_V5: bool, const IS_WEBSOCKET: bool>() -> Format {
                 _ => None,
             },
             encode_envelope: |message, key, _, out| {
-                delivery_for_key(message, key).push_head(
+                delivery_for_encoding_key(message, key).push_headers(
                     message.channel,
                     &to_item(message),
                     wire!(),

@@ -179,8 +179,8 @@ impl Handshake {
             will,
             replaced: None,
         };
-        if !self.mqtt.admit(&mut request, turn)? {
-            return Ok(Some(self.mqtt.open_clean(request, turn)));
+        if !self.mqtt.prepare_open(&mut request, turn)? {
+            return Ok(Some(self.mqtt.open_in_memory(request, turn)));
         }
 
         let mqtt = self.mqtt.clone();
@@ -207,13 +207,13 @@ impl Handshake {
         }
 
         // The Session Present flag is reserved in MQTT 3.1.
-        let head = [
+        let variable_header = [
             u8::from(opened.is_resumed && connect.version != Version::V31),
             reason::SUCCESS,
         ];
         turn.write(client, 0, |out| {
             wire.push_framed(out, |out| {
-                wire.push_packet(CONNACK, &head, &properties, &[], out)
+                wire.push_packet(CONNACK, &variable_header, &properties, &[], out)
             })
         });
 
@@ -300,7 +300,7 @@ impl Protocol for Handshake {
             self.mqtt
                 .server
                 .hub
-                .close(&self.client, CloseReason::ByClient(reason), turn);
+                .close(&self.client, CloseReason::Silent(reason), turn);
             self.mqtt.disconnect(opening.key, &self.client, turn);
         }
     }
@@ -308,7 +308,7 @@ impl Protocol for Handshake {
     fn on_deadline(&mut self, turn: &mut TurnContext) {
         self.mqtt.server.hub.close(
             &self.client,
-            CloseReason::ByClient("timed out waiting for CONNECT"),
+            CloseReason::Silent("timed out waiting for CONNECT"),
             turn,
         );
     }

@@ -67,7 +67,7 @@ pub(super) struct Connection {
     needs_subscription_sync: bool,
     /// Whether the retained cache must catch up once the peers have confirmed the new
     /// subscriptions.
-    needs_catch_up: bool,
+    needs_retained_refresh: bool,
     /// Whether the unread packets have already waited for a session index refresh.
     has_awaited_index: bool,
     sends_large_frames: bool,
@@ -172,7 +172,7 @@ impl Connection {
             unsaved_bytes: 0,
             filter_request: None,
             needs_subscription_sync: false,
-            needs_catch_up: false,
+            needs_retained_refresh: false,
             has_awaited_index: false,
             sends_large_frames: false,
             is_closing: false,
@@ -274,11 +274,11 @@ impl Connection {
                 let filters = filters.into_iter().map(|(text, options)| {
                     TopicFilter::new(text, options | implied_options, subscription_id)
                 });
-                self.begin_request(SUBACK, packet_id, filters.collect());
+                self.begin_filter_request(SUBACK, packet_id, filters.collect());
                 return Ok(());
             }
             Packet::Unsubscribe(packet_id, filters) => {
-                self.begin_request(
+                self.begin_filter_request(
                     UNSUBACK,
                     packet_id,
                     filters
@@ -307,7 +307,7 @@ impl Connection {
         Ok(())
     }
 
-    fn begin_request(&mut self, ack_type: u8, packet_id: u16, filters: Vec<TopicFilter>) {
+    fn begin_filter_request(&mut self, ack_type: u8, packet_id: u16, filters: Vec<TopicFilter>) {
         self.filter_request = Some(Box::new(FilterRequest {
             ack_type,
             packet_id,
@@ -358,12 +358,12 @@ impl Connection {
     fn subscribe(&mut self, filter: TopicFilter, turn: &mut TurnContext) -> u8 {
         // The index does not account for unacknowledged filters yet.
         let bytes = self.unsaved_bytes + filter_bytes(&filter.text);
-        let admit = || {
+        let check_quota = || {
             self.session.fence.map_or(Ok(()), |_| {
                 self.mqtt.check_growth(self.client.tenant(), bytes)
             })
         };
-        match self.session.subscribe(filter, admit, turn) {
+        match self.session.subscribe(filter, check_quota, turn) {
             Ok(filter) => {
                 let qos = filter.qos();
                 self.unsaved_bytes = bytes;
@@ -413,12 +413,12 @@ impl Connection {
             return;
         }
         if let Some(fence) = self.session.fence.filter(|_| !self.changes.is_empty()) {
-            let (changes, hold) = (
+            let (changes, pending) = (
                 std::mem::take(&mut self.changes),
                 PendingCommand::new(&self.client),
             );
             self.session.buffer.push(
-                SessionWrite::Change(self.session.key, fence, changes, Some(hold)),
+                SessionWrite::Change(self.session.key, fence, changes, Some(pending)),
                 turn.now.instant,
             );
         }
@@ -428,16 +428,16 @@ impl Connection {
     fn send_responses(&mut self, turn: &mut TurnContext) -> Result<(), MqttError> {
         if std::mem::take(&mut self.needs_subscription_sync) {
             self.mqtt.server.sync_subscriptions(&self.caller, turn);
-            self.needs_catch_up = !self.scans.is_empty();
+            self.needs_retained_refresh = !self.scans.is_empty();
         }
         // Catch up only after the subscriptions are confirmed. Otherwise, an update accepted by a
         // peer in between would arrive neither live nor as a retained message.
-        if self.needs_catch_up && !self.client.is_waiting() {
-            self.needs_catch_up = false;
+        if self.needs_retained_refresh && !self.client.is_waiting() {
+            self.needs_retained_refresh = false;
             self.mqtt.catch_up(&self.client);
         }
 
-        let is_waiting = self.needs_catch_up || self.client.is_waiting();
+        let is_waiting = self.needs_retained_refresh || self.client.is_waiting();
         self.reads_left = is_waiting.then(|| self.reads_left.unwrap_or(MAX_READ_AHEAD));
         if self.reads_left.is_some() {
             return Ok(());
@@ -532,7 +532,7 @@ impl Connection {
     ) -> Result<(), MqttError> {
         let server = self.mqtt.server.clone();
         let mut pending = PendingPublishes {
-            batch: PublishBatch::new(input.received()),
+            batch: PublishBatch::new(input.receive_buffer()),
             acks: Vec::new(),
             receipt: None,
         };
@@ -624,7 +624,7 @@ impl Protocol for Connection {
         // Close first, so that the client does not receive its own will.
         self.mqtt.server.hub.close(
             &self.client,
-            CloseReason::ByClient(if self.is_closing {
+            CloseReason::Silent(if self.is_closing {
                 CLOSED_BY_CLIENT
             } else {
                 reason

@@ -49,7 +49,7 @@ const WRITE_BEHIND_DELAY: Duration = Duration::from_millis(200);
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of buffered updates (roughly 10 MB) above which deletions of uncached messages are
 /// dropped.
-const MAX_BLIND_DELETIONS: usize = 50_000;
+const MAX_UNCACHED_DELETIONS: usize = 50_000;
 /// The share of [`quota::capacity`] for retained messages.
 const CAPACITY_PERCENT: usize = 90;
 /// The number of rows applied to the cache per turn: roughly half a millisecond of work.
@@ -237,10 +237,10 @@ impl RetainedStore {
     pub(super) fn set(&self, owner: Tenant, channel: &str, message: Message<'_>) {
         let (channel, message) = (Arc::from(channel), to_retained(message, owner));
         let mut state = self.state.lock();
-        let is_blind = message.is_none() && !state.cache.messages.contains_key(&channel);
+        let deletes_uncached = message.is_none() && !state.cache.messages.contains_key(&channel);
         if self.barrier.get().is_none() {
             state.cache.put_stored(&channel, message);
-        } else if !is_blind || state.cache.unsaved().len() < MAX_BLIND_DELETIONS {
+        } else if !deletes_uncached || state.cache.unsaved().len() < MAX_UNCACHED_DELETIONS {
             let now = Instant::now();
             state.cache.replace(&channel, message, now);
             if state.save_within(WRITE_BEHIND_DELAY, now) {
@@ -459,7 +459,7 @@ impl SyncTask {
             retained::save(sql, &updates.collect::<Vec<_>>())
         };
         let saved = if awaited.is_empty() {
-            store.transact_relaxed(work).await
+            store.transact_without_fsync(work).await
         } else {
             store.transact(work).await
         };
@@ -481,7 +481,7 @@ impl SyncTask {
                 }
                 state.cache.saved_ms = saved.now_ms;
                 self.has_expired &= !has_expired;
-                self.engine.hints.announce(Hint::Retained);
+                self.engine.hints.broadcast(Hint::Retained);
             }
             Err(error) => {
                 for update in &awaited {

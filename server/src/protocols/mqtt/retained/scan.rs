@@ -36,13 +36,13 @@ impl RetainedScan {
     /// Starts a scan. Returns `None` if the subscription has no retained messages pending.
     pub(crate) fn new(filter: TopicFilter) -> Option<RetainedScan> {
         let parsed = filter.retained_pending.then(|| filter.parse())?.ok()?;
-        let literal = parsed
+        let literal_prefix = parsed
             .pattern
             .as_str()
             .split('.')
             .take_while(|level| !matches!(*level, "*" | ">"));
         Some(RetainedScan {
-            cursor: literal.collect::<Vec<_>>().join("."),
+            cursor: literal_prefix.collect::<Vec<_>>().join("."),
             filter,
             parsed,
             unsettled: None,

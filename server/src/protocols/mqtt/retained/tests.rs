@@ -76,11 +76,13 @@ fn save(task: &mut SyncTask, number: u64) -> String {
 
 #[test]
 fn staged_update_does_not_overwrite_newer_peer_update() {
-    for later in ["later", ""] {
+    for peer_payload in ["later", ""] {
         let mut task = task();
         let staged = [stage(&task, "first", 60), stage(&task, "second", 60)];
         let peer_update = task.engine.store.transact(move |sql| {
-            let message = message(later).as_deref().map(RetainedMessage::to_row);
+            let message = message(peer_payload)
+                .as_deref()
+                .map(RetainedMessage::to_row);
             retained::save(
                 sql,
                 &[Update {
@@ -97,7 +99,7 @@ fn staged_update_does_not_overwrite_newer_peer_update() {
         // timestamp.
         block_on(task.save());
         for number in staged {
-            assert_eq!(save(&mut task, number), later);
+            assert_eq!(save(&mut task, number), peer_payload);
         }
     }
 }

@@ -28,7 +28,7 @@ pub(super) fn commit(
     writes: &[SessionWrite],
     limits: &Limits,
 ) -> Result<HashSet<i64>, Error> {
-    let (mut stale_tokens, mut full) = (HashSet::new(), HashSet::new());
+    let (mut stale_tokens, mut full_queues) = (HashSet::new(), HashSet::new());
     let mut queues = BTreeMap::<SessionId, Writes<'_>>::new();
     // Each payload is decoded once for all its targets.
     let payloads = writes.iter().map(|write| match write {
@@ -87,9 +87,9 @@ pub(super) fn commit(
                     .map(|entry| EncodedJob::from_entry(entry, None))
                     .collect();
                 let jobs: Vec<_> = encoded.iter().map(EncodedJob::as_new_job).collect();
-                let admit =
+                let fits =
                     |occupancy: &Occupancy<'_>, bytes| is_within_quota(occupancy, bytes, limits);
-                let added = redeliveries::add(sql, owner, principal, &jobs, admit)?;
+                let added = redeliveries::add(sql, owner, principal, &jobs, fits)?;
                 dropped.store(jobs.len() - added, Ordering::Relaxed);
             }
             // Deleting a session redelivers its remaining jobs, so its queue is updated first.
@@ -124,7 +124,7 @@ pub(super) fn commit(
     let deleted = session_queue::write(sql, &queues, |session, occupancy, job| {
         let fits = has_capacity(occupancy, job.bytes(), limits);
         if !fits {
-            full.insert(session);
+            full_queues.insert(session);
         }
         fits
     })?;
@@ -132,8 +132,8 @@ pub(super) fn commit(
     if !deleted.is_empty() {
         redeliver_orphans(sql, writes, &payloads, &deleted, limits)?;
     }
-    if !full.is_empty() {
-        report_dropped(sql, writes, full)?;
+    if !full_queues.is_empty() {
+        report_dropped(sql, writes, full_queues)?;
     }
 
     for (fence, changes) in deletions {
@@ -181,15 +181,15 @@ fn redeliver_orphans(
         let jobs = encoded
             .iter()
             .map(EncodedJob::as_new_job)
-            .filter(|job| job.metadata.starts_with(redeliveries::REDELIVERABLE));
+            .filter(|job| job.metadata.starts_with(redeliveries::REDELIVERABLE_PREFIX));
         let jobs: Vec<_> = jobs.collect();
         if jobs.is_empty() {
             return Ok(());
         }
         let principal = login.map_or(&Principal::Anonymous, |login| &login.principal);
         let principal = principal.to_json();
-        let admit = |occupancy: &Occupancy<'_>, bytes| is_within_quota(occupancy, bytes, limits);
-        redeliveries::add(sql, &owner.to_string(), &principal, &jobs, admit).map(drop)
+        let fits = |occupancy: &Occupancy<'_>, bytes| is_within_quota(occupancy, bytes, limits);
+        redeliveries::add(sql, &owner.to_string(), &principal, &jobs, fits).map(drop)
     };
 
     for (write, payloads) in writes.iter().zip(payloads) {
@@ -235,7 +235,7 @@ fn redeliver_orphans(
 fn report_dropped(
     sql: &mut dyn Sql,
     writes: &[SessionWrite],
-    mut full: HashSet<SessionId>,
+    mut full_queues: HashSet<SessionId>,
 ) -> Result<(), Error> {
     for write in writes {
         let SessionWrite::Enqueue(batch) = write else {
@@ -244,7 +244,7 @@ fn report_dropped(
         for Target { session, .. } in batch
             .targets
             .iter()
-            .filter(|target| full.remove(&target.session.fence.session))
+            .filter(|target| full_queues.remove(&target.session.fence.session))
         {
             session_queue::record_overflow(sql, session.fence.session)?;
             if !session.has_warned.swap(true, Ordering::Relaxed) {
@@ -253,7 +253,7 @@ fn report_dropped(
         }
     }
     // The remaining sessions are connected, and still have the dropped messages in memory.
-    for session in full {
+    for session in full_queues {
         log::debug!(session; "MQTT session queue is full; cannot store in-flight messages");
     }
     Ok(())

@@ -43,21 +43,21 @@ impl PublishHook for Mqtt {
         // A durable batch was already queued by its own transaction, except for groups, whose
         // member is chosen only now.
         let is_durable = batch.first_id.position().is_some();
-        let mut offline = 0;
-        let mut has_holder = false;
+        let mut offline_count = 0;
+        let mut any_connected = false;
         for Target { session, .. } in
             targets.extract_if(.., |target| is_durable && target.route().group.is_none())
         {
             let is_local = self
                 .connected_session_by_id(session.key, session.fence.session)
                 .is_some();
-            offline += u64::from(!is_local && !self.is_connected_to_peer(&session));
-            has_holder |= is_local || session.holder.is_some();
+            offline_count += u64::from(!is_local && !self.is_connected_to_peer(&session));
+            any_connected |= is_local || session.connected_server.is_some();
         }
-        if has_holder {
-            self.runtime().engine.hints.announce(Hint::Sessions);
+        if any_connected {
+            self.runtime().engine.hints.broadcast(Hint::Sessions);
         }
-        offline + self.dispatch(batch, targets, None, turn)
+        offline_count + self.dispatch(batch, targets, None, turn)
     }
 
     fn on_forwarded(
@@ -85,7 +85,7 @@ impl PublishHook for Mqtt {
         }
 
         // The last local member may have disconnected while the batch was in transit.
-        let is_served = |target: &Target, group: &str| {
+        let skip_group = |target: &Target, group: &str| {
             !groups.contains(&group)
                 || self
                     .server
@@ -104,7 +104,7 @@ impl PublishHook for Mqtt {
         };
         self.dispatch(
             &batch,
-            self.select_targets(channel, ungrouped, is_served, turn),
+            self.select_targets(channel, ungrouped, skip_group, turn),
             None,
             turn,
         );
@@ -182,8 +182,8 @@ impl Mqtt {
     fn select_targets(
         &self,
         channel: &str,
-        ungrouped: bool,
-        is_served: impl Fn(&Target, &str) -> bool,
+        include_ungrouped: bool,
+        skip_group: impl Fn(&Target, &str) -> bool,
         turn: &mut TurnContext,
     ) -> Vec<Target> {
         if is_live_only(channel) {
@@ -200,7 +200,7 @@ impl Mqtt {
         {
             let route = target.route();
             let Some(name) = &route.group else {
-                if ungrouped {
+                if include_ungrouped {
                     targets.push(target);
                 }
                 continue;
@@ -222,7 +222,7 @@ impl Mqtt {
                 )
             };
             if let Some(best) = chosen {
-                *chosen = (!is_served(&target, &group))
+                *chosen = (!skip_group(&target, &group))
                     .then(|| std::cmp::max_by_key(best.clone(), target, rank));
             }
         }
@@ -235,13 +235,13 @@ impl Mqtt {
     fn select_accepted(
         &self,
         channel: &str,
-        ungrouped: bool,
+        include_ungrouped: bool,
         turn: &mut TurnContext,
     ) -> Vec<Target> {
         let channels = &self.server.hub.channels;
         self.select_targets(
             channel,
-            ungrouped,
+            include_ungrouped,
             |target, group| channels.member_count(&target.route().pattern, group) > 0,
             turn,
         )
@@ -354,7 +354,7 @@ impl Mqtt {
             false
         });
 
-        let offline = targets
+        let offline_count = targets
             .iter()
             .filter(|target| !self.is_connected_to_peer(&target.session))
             .count();
@@ -362,7 +362,7 @@ impl Mqtt {
         let must_store =
             !targets.is_empty() || connected.iter().any(|session| session.is_backed_up());
         if !must_store || messages.is_empty() {
-            return offline as u64;
+            return offline_count as u64;
         }
 
         let hold = hold();
@@ -390,7 +390,7 @@ impl Mqtt {
                 .map(|(.., item)| MESSAGE_COST / 4 + item.payload.len())
                 .sum(),
         );
-        let is_urgent = hold.is_some() || offline < targets.len();
+        let is_urgent = hold.is_some() || offline_count < targets.len();
         // A retransmission is dropped once its packet ID is stored, so the in-memory copies must be
         // committed no later than the ID.
         for session in &connected {
@@ -405,20 +405,20 @@ impl Mqtt {
             write,
             turn.now.instant + if is_urgent { Duration::ZERO } else { LINGER },
         );
-        offline as u64
+        offline_count as u64
     }
 
     /// Returns `true` if the session is connected to a linked peer.
     pub(super) fn is_connected_to_peer(&self, session: &StoredSession) -> bool {
         session
-            .holder
+            .connected_server
             .as_ref()
-            .is_some_and(|holder| self.server.cluster.peers.is_linked(holder))
+            .is_some_and(|server_id| self.server.cluster.peers.is_linked(server_id))
     }
 
     /// Subscribes a session's proxy, so that peers without a shared database forward matching
     /// messages to this server.
-    pub(super) fn announce_interest(
+    pub(super) fn subscribe_proxy(
         &self,
         proxy: &Arc<Client>,
         targets: impl IntoIterator<Item = Target>,

@@ -40,7 +40,7 @@ pub(crate) struct StoredSession {
     /// The bytes charged for the will and the packet IDs.
     pub extra_bytes: usize,
     /// The origin of the server that the session is connected to.
-    pub holder: Option<Arc<str>>,
+    pub connected_server: Option<Arc<str>>,
     /// When the last connection closed, in milliseconds since the Unix epoch.
     pub disconnected_ms: Option<i64>,
     /// The session expiry interval in seconds.
@@ -89,7 +89,7 @@ impl StoredSession {
     /// Returns `true` if `row` differs from this session only in its subscriptions.
     pub(crate) fn has_same_state(&self, row: &sessions::Session) -> bool {
         let Identity {
-            holder,
+            connected_server: holder,
             expiry_s,
             extra_bytes,
             ..
@@ -97,12 +97,12 @@ impl StoredSession {
         (
             self.fence,
             self.disconnected_ms,
-            self.holder.as_deref(),
+            self.connected_server.as_deref(),
             self.expiry_s,
             self.extra_bytes,
         ) == (
             row.fence,
-            row.left_ms,
+            row.disconnected_ms,
             holder.as_deref(),
             *expiry_s,
             *extra_bytes,
@@ -118,14 +118,14 @@ impl StoredSession {
             principal: self.login.principal.to_json(),
             owner: self.owner.to_string(),
             extra_bytes: self.extra_bytes,
-            holder: self.holder.as_deref().map(str::to_owned),
+            connected_server: self.connected_server.as_deref().map(str::to_owned),
             expiry_s: self.expiry_s,
         };
         sessions::Session {
             fence: self.fence,
             version: self.version.load(Ordering::Relaxed),
             identity,
-            left_ms: self.disconnected_ms,
+            disconnected_ms: self.disconnected_ms,
             queued: 0,
             subscriptions: self.filters().iter().map(Into::into).collect(),
         }
@@ -215,7 +215,7 @@ pub(crate) struct SessionIndex {
     /// The number of sessions per tenant.
     pub counts: Usage,
     /// The number of connected sessions per server origin.
-    holders: HashMap<Arc<str>, usize>,
+    sessions_per_server: HashMap<Arc<str>, usize>,
     /// The table version up to which all changes have been applied.
     version: i64,
     /// Newer sessions that peers pushed because this server did not refresh in time.
@@ -244,10 +244,10 @@ impl SessionIndex {
     }
 
     /// Returns the origin of each server that has connected sessions, with their count.
-    pub(crate) fn holders(&self) -> Vec<(Arc<str>, usize)> {
-        self.holders
+    pub(crate) fn sessions_per_server(&self) -> Vec<(Arc<str>, usize)> {
+        self.sessions_per_server
             .iter()
-            .map(|(origin, count)| (origin.clone(), *count))
+            .map(|(server_id, count)| (server_id.clone(), *count))
             .collect()
     }
 
@@ -324,13 +324,13 @@ impl SessionIndex {
         if let Some(old) = &old {
             self.usage.remove(old.owner, old.bytes());
             self.counts.remove(old.owner, 1);
-            if let Some((holder, count)) = old
-                .holder
+            if let Some((server_id, count)) = old
+                .connected_server
                 .as_ref()
-                .and_then(|holder| self.holders.remove_entry(holder))
+                .and_then(|server_id| self.sessions_per_server.remove_entry(server_id))
             {
-                self.holders
-                    .extend((count > 1).then(|| (holder, count - 1)));
+                self.sessions_per_server
+                    .extend((count > 1).then(|| (server_id, count - 1)));
             }
             for target in old.targets() {
                 self.remove_target(&target);
@@ -340,8 +340,11 @@ impl SessionIndex {
         if let Some(new) = new {
             self.usage.add(new.owner, new.bytes());
             self.counts.add(new.owner, 1);
-            if let Some(holder) = &new.holder {
-                *self.holders.entry(holder.clone()).or_default() += 1;
+            if let Some(server_id) = &new.connected_server {
+                *self
+                    .sessions_per_server
+                    .entry(server_id.clone())
+                    .or_default() += 1;
             }
             for target in new.targets() {
                 self.add_target(target);
@@ -355,11 +358,11 @@ impl SessionIndex {
     pub(crate) fn replace_subscriptions(
         &mut self,
         session: &Arc<StoredSession>,
-        numbers: &[u64],
-        new: Vec<StoredSubscription>,
+        removed: &[u64],
+        added: Vec<StoredSubscription>,
     ) {
         let mut subscriptions = session.subscriptions.write();
-        for old in numbers
+        for old in removed
             .iter()
             .filter_map(|number| subscriptions.remove(number))
         {
@@ -368,12 +371,12 @@ impl SessionIndex {
                 self.remove_target(&target);
             }
         }
-        for new in new {
-            self.usage.add(session.owner, new.bytes());
-            for target in new.targets(session) {
+        for subscription in added {
+            self.usage.add(session.owner, subscription.bytes());
+            for target in subscription.targets(session) {
                 self.add_target(target);
             }
-            subscriptions.insert(new.filter.number, new);
+            subscriptions.insert(subscription.filter.number, subscription);
         }
     }
 

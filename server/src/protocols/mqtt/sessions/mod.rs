@@ -97,7 +97,7 @@ pub(super) struct SessionRequest {
     pub expiry_s: u32,
     pub will: Option<Box<Will>>,
     pub outbound: Outbound,
-    /// The connection being replaced and its will, set by [`Mqtt::admit`]. The will is published
+    /// The connection being replaced and its will, set by [`Mqtt::prepare_open`]. The will is published
     /// only if the new connection fails to open the session.
     pub replaced: Option<(Arc<Session>, Box<Will>)>,
 }
@@ -213,7 +213,7 @@ impl Mqtt {
     /// Authorizes a request and closes any local connection to the same session.
     ///
     /// Returns `true` if opening the session requires the database.
-    pub(super) fn admit(
+    pub(super) fn prepare_open(
         &self,
         request: &mut SessionRequest,
         turn: &mut TurnContext,
@@ -242,7 +242,7 @@ impl Mqtt {
     }
 
     /// Opens a session that ends with its connection.
-    pub(super) fn open_clean(
+    pub(super) fn open_in_memory(
         &self,
         request: SessionRequest,
         turn: &mut TurnContext,
@@ -293,15 +293,15 @@ impl Mqtt {
         let mut opened = opened?;
 
         // The previous connection's server closes it and commits its queue before confirming.
-        runtime.engine.hints.announce(Hint::Sessions);
+        runtime.engine.hints.broadcast(Hint::Sessions);
         let _ = futures::join!(self.buffer.sync(), self.await_peers(&[]));
-        let current = self
+        let current_token = self
             .stored_session(opened.session.key)
             .map(|stored| stored.fence.token);
         if opened
             .session
             .fence
-            .is_some_and(|fence| Some(fence.token) < current)
+            .is_some_and(|fence| Some(fence.token) < current_token)
         {
             return Err(ProtocolError::new(
                 Code::Storage,
@@ -335,7 +335,7 @@ impl Mqtt {
         } = opened;
         session.state.lock().will = will;
         session.load(backlog, position, turn);
-        session.route_all(turn);
+        session.register_filters(turn);
         if session.fence.is_some() {
             // Peers may have queued more messages since the backlog was read.
             self.runtime().engine.hints.notify_local(&Hint::Sessions);
@@ -366,7 +366,7 @@ impl Mqtt {
     async fn await_stored_messages(self: Arc<Self>) {
         let store = &self.runtime().engine.store;
         // Transactions complete in order.
-        let _ = store.transact_relaxed(|_| Ok(())).await;
+        let _ = store.transact_without_fsync(|_| Ok(())).await;
         await_commits(store, &self.server.hub).await;
         if self.has_targets.load(Ordering::Acquire) {
             let _ = self.buffer.sync().await;
@@ -417,7 +417,7 @@ impl Mqtt {
             principal: client.principal().to_json(),
             owner: client.tenant().to_string(),
             extra_bytes: extra_bytes(request),
-            holder: Some(self.server.hub.origin.clone()),
+            connected_server: Some(self.server.hub.origin.clone()),
             expiry_s: request.expiry_s,
         };
 
@@ -519,7 +519,7 @@ impl Mqtt {
         }
         let max = self.server.access.quota.connections as usize;
         if owner.tier == Tier::Anonymous
-            && (1..=self.index.read().counts.held(owner)).contains(&max)
+            && (1..=self.index.read().counts.used_by(owner)).contains(&max)
         {
             return Err(exceeded("persistent sessions"));
         }

@@ -95,9 +95,9 @@ impl From<Subscription> for TopicFilter {
 #[derive(Serialize, Deserialize)]
 struct JobMetadata<'a> {
     /// The group that receives the message if the session ends. This must be the first field; see
-    /// [`REDELIVERABLE`].
+    /// [`REDELIVERABLE_PREFIX`].
     ///
-    /// [`REDELIVERABLE`]: hubbub_store::repository::mqtt::redeliveries::REDELIVERABLE
+    /// [`REDELIVERABLE_PREFIX`]: hubbub_store::repository::mqtt::redeliveries::REDELIVERABLE
     #[serde(default, skip_serializing_if = "Option::is_none")]
     group: Option<Cow<'a, str>>,
     /// The topic filter of `group`.

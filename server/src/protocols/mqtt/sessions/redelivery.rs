@@ -131,7 +131,7 @@ impl Mqtt {
             // If these fail, the jobs are claimed again when their leases expire.
             let _ = engine
                 .store
-                .transact_relaxed(move |sql| redeliveries::ack(sql, &done))
+                .transact_without_fsync(move |sql| redeliveries::ack(sql, &done))
                 .await;
             let _ = consumer.nack(failed, RETRY_DELAY).await;
             if is_congested {

@@ -22,7 +22,8 @@ pub(super) struct RelayRequest {
     session: SessionId,
     entries: Vec<QueueEntry>,
     /// Whether the publisher is waiting for the reply.
-    is_held: bool,
+    #[serde(rename = "is_held")]
+    is_publisher_waiting: bool,
 }
 
 impl Mqtt {
@@ -40,8 +41,8 @@ impl Mqtt {
     ) {
         targets.retain(|target| {
             let (session, filter) = (&target.session, &target.route().filter);
-            let Some(holder) = session
-                .holder
+            let Some(peer) = session
+                .connected_server
                 .clone()
                 .filter(|_| self.is_connected_to_peer(session))
             else {
@@ -59,12 +60,9 @@ impl Mqtt {
                 key: session.key.to_string(),
                 session: session.fence.session,
                 entries: entries.collect(),
-                is_held: hold.is_some(),
+                is_publisher_waiting: hold.is_some(),
             };
-            let reply = self
-                .runtime()
-                .relay_rpc
-                .call(holder, request, self.timeout());
+            let reply = self.runtime().relay_rpc.call(peer, request, self.timeout());
             let hold = hold.as_ref().and_then(AckHold::fork);
             rt::spawn(async move {
                 if let (true, Some(hold)) = (reply.await, hold) {
@@ -86,12 +84,12 @@ impl Mqtt {
             key,
             session: id,
             entries,
-            is_held,
+            is_publisher_waiting,
         } = request;
         let (sender, failures) = async_channel::bounded(1);
         let now = turn.now.instant;
         let waiter = Arc::new(AckWaiter::Task(sender));
-        let hold = || is_held.then(|| AckHold::new(&waiter, now + self.timeout()));
+        let hold = || is_publisher_waiting.then(|| AckHold::new(&waiter, now + self.timeout()));
 
         if let Some(session) =
             SessionKey::parse(&key).and_then(|key| self.connected_session_by_id(key, id))

@@ -45,7 +45,7 @@ impl Mqtt {
             changed: HashSet::new(),
             acl_version: None,
             unverified_principals: HashMap::new(),
-            missing_holders: HashMap::new(),
+            missing_servers: HashMap::new(),
         };
         task.refresh().await?;
         rt::spawn(task.run());
@@ -92,8 +92,8 @@ impl Mqtt {
             login,
             owner: Tenant::parse(&identity.owner).unwrap_or_default(),
             extra_bytes: identity.extra_bytes,
-            holder: identity.holder.map(Arc::from),
-            disconnected_ms: row.left_ms,
+            connected_server: identity.connected_server.map(Arc::from),
+            disconnected_ms: row.disconnected_ms,
             expiry_s: identity.expiry_s,
             subscriptions: RwLock::new(subscriptions.collect()),
             proxy: None,
@@ -122,7 +122,7 @@ struct SyncTask {
     /// observed.
     unverified_principals: HashMap<SessionKey, Instant>,
     /// The unlinked servers that still hold sessions, and when that was first observed.
-    missing_holders: HashMap<Arc<str>, Instant>,
+    missing_servers: HashMap<Arc<str>, Instant>,
 }
 
 impl SyncTask {
@@ -199,7 +199,7 @@ impl SyncTask {
             let result = if needs_fsync {
                 store.transact(work).await
             } else {
-                store.transact_relaxed(work).await
+                store.transact_without_fsync(work).await
             };
 
             let writes = std::mem::take(&mut *writes.lock());
@@ -217,7 +217,7 @@ impl SyncTask {
     }
 
     fn on_committed(&mut self, writes: Vec<SessionWrite>, stale_tokens: &HashSet<i64>) {
-        let mut should_announce = false;
+        let mut should_notify_peers = false;
         let mut turn = TurnContext::new(Now::read());
         for write in writes {
             match write {
@@ -228,10 +228,10 @@ impl SyncTask {
                     {
                         batch.hold.inspect(AckHold::release);
                     }
-                    should_announce |= batch
+                    should_notify_peers |= batch
                         .targets
                         .iter()
-                        .any(|target| target.session.holder.is_some());
+                        .any(|target| target.session.connected_server.is_some());
                 }
                 SessionWrite::Progress(_, progress) => {
                     progress.add.iter().for_each(QueueEntry::release_hold)
@@ -250,7 +250,7 @@ impl SyncTask {
                     if stale_tokens.contains(&fence.token) {
                         self.evict(key, fence.token, &mut turn);
                     } else if changes.iter().any(Change::is_cached) {
-                        should_announce = true;
+                        should_notify_peers = true;
                         self.is_stale = true;
                         if let Some(hold) = hold {
                             self.unconfirmed.push(hold);
@@ -263,8 +263,8 @@ impl SyncTask {
 
         let runtime = self.mqtt.runtime();
         let _ = runtime.writer.submit(turn);
-        if should_announce {
-            runtime.engine.hints.announce(Hint::Sessions);
+        if should_notify_peers {
+            runtime.engine.hints.broadcast(Hint::Sessions);
         }
     }
 
@@ -444,10 +444,10 @@ impl SyncTask {
         }
         let _ = runtime.writer.submit(turn);
 
-        let lagging = backlogs.into_iter().filter_map(
+        let queue_reads = backlogs.into_iter().filter_map(
             |Backlog {
                  key,
-                 last_position: last,
+                 last_position: last_queued,
                  ..
              }| {
                 let session = mqtt.connected_session(SessionKey::parse(&key)?)?;
@@ -457,7 +457,7 @@ impl SyncTask {
                     .outbound
                     .as_ref()?
                     .cursor
-                    .filter(|cursor| *cursor < last)?;
+                    .filter(|cursor| *cursor < last_queued)?;
                 let (fence, tenant) = (session.fence?, session.client.tenant().id);
                 Some((
                     runtime
@@ -465,14 +465,14 @@ impl SyncTask {
                         .store
                         .query(tenant, move |sql| read_queue(sql, fence, cursor)),
                     session,
-                    last,
+                    last_queued,
                 ))
             },
         );
-        for (read, session, last) in lagging.collect::<Vec<_>>() {
+        for (read, session, last_queued) in queue_reads.collect::<Vec<_>>() {
             let (entries, position) = read.await?;
             let mut turn = TurnContext::new(Now::read());
-            session.load(entries, position.max(last), &mut turn);
+            session.load(entries, position.max(last_queued), &mut turn);
             let _ = runtime.writer.submit(turn);
         }
         Ok(())
@@ -506,11 +506,8 @@ impl SyncTask {
                     .channels
                     .unsubscribe_number(proxy, *number);
             }
-            self.mqtt.announce_interest(
-                proxy,
-                new.iter().flat_map(|new| new.targets(session)),
-                turn,
-            );
+            self.mqtt
+                .subscribe_proxy(proxy, new.iter().flat_map(|new| new.targets(session)), turn);
         }
         self.mqtt
             .update_index(|index| index.replace_subscriptions(session, &numbers, new));
@@ -556,7 +553,7 @@ impl SyncTask {
         let old = mqtt.update_index(|index| index.put(key, new.clone()));
         if let Some(new) = &new {
             if let Some(proxy) = &new.proxy {
-                mqtt.announce_interest(proxy, new.targets(), turn);
+                mqtt.subscribe_proxy(proxy, new.targets(), turn);
             }
             self.check_principal(new, turn.now);
         }
@@ -575,14 +572,14 @@ impl SyncTask {
         }
 
         let id = new.as_ref().map(|new| new.fence.session);
-        let is_member = |old: Arc<StoredSession>| {
+        let has_shared_subscription = |old: Arc<StoredSession>| {
             old.targets()
                 .iter()
                 .any(|target| target.route().group.is_some())
         };
         if old
             .filter(|old| Some(old.fence.session) != id)
-            .is_some_and(is_member)
+            .is_some_and(has_shared_subscription)
         {
             mqtt.wake_redelivery();
         }
@@ -604,7 +601,7 @@ impl SyncTask {
         }
         match new {
             Some(new) if new.fence.token > fence.token => self.evict(key, fence.token, turn),
-            Some(new) if new.fence == fence && new.holder.is_none() => {
+            Some(new) if new.fence == fence && new.connected_server.is_none() => {
                 let reattach = Change::Reattach(mqtt.server.hub.origin.clone());
                 mqtt.buffer.push(
                     SessionWrite::Change(key, fence, vec![reattach], None),
@@ -700,12 +697,12 @@ impl SyncTask {
     /// server that was merely partitioned reattaches its sessions later.
     fn detach_orphans(&mut self) {
         let (mqtt, now) = (&self.mqtt, Instant::now());
-        let (own_origin, peers) = (&mqtt.server.hub.origin, &mqtt.server.cluster.peers);
-        let holders = mqtt.index.read().holders();
+        let (own_id, peers) = (&mqtt.server.hub.origin, &mqtt.server.cluster.peers);
+        let sessions_per_server = mqtt.index.read().sessions_per_server();
         // This server can have orphans of its own, if a claim committed but was reported as failed.
-        let is_missing = |(holder, count): &(Arc<str>, usize)| {
-            if **holder != **own_origin {
-                return !peers.is_linked(holder);
+        let is_missing = |(server_id, count): &(Arc<str>, usize)| {
+            if **server_id != **own_id {
+                return !peers.is_linked(server_id);
             }
             let connected = mqtt
                 .connected
@@ -716,18 +713,18 @@ impl SyncTask {
             *count > connected && mqtt.opening.load(Ordering::Relaxed) == 0
         };
 
-        let with_since = |(holder, _): (Arc<str>, usize)| {
-            let since = self.missing_holders.get(&holder).copied().unwrap_or(now);
-            (holder, since)
+        let with_missing_since = |(server_id, _): (Arc<str>, usize)| {
+            let since = self.missing_servers.get(&server_id).copied().unwrap_or(now);
+            (server_id, since)
         };
-        self.missing_holders = holders
+        self.missing_servers = sessions_per_server
             .into_iter()
             .filter(is_missing)
-            .map(with_since)
+            .map(with_missing_since)
             .collect();
         if self.is_failing
             || self
-                .missing_holders
+                .missing_servers
                 .values()
                 .all(|since| now - *since < GRACE_PERIOD)
         {
@@ -737,9 +734,9 @@ impl SyncTask {
         let sessions = mqtt.index.read().all();
         for session in sessions {
             let since = session
-                .holder
+                .connected_server
                 .as_ref()
-                .and_then(|holder| self.missing_holders.get(holder));
+                .and_then(|server_id| self.missing_servers.get(server_id));
             let is_local = mqtt
                 .connected_session(session.key)
                 .is_some_and(|local| local.fence == Some(session.fence));
@@ -754,7 +751,7 @@ impl SyncTask {
                 );
             }
         }
-        self.missing_holders
+        self.missing_servers
             .retain(|_, since| now - *since < GRACE_PERIOD);
     }
 }

@@ -114,12 +114,12 @@ async fn expire_sessions(engine: Engine) {
     let consumer = engine.queue(sessions::EXPIRIES).expiry_consumer();
     loop {
         let jobs = consumer.claim(CLAIM).await;
-        let expire = engine.store.transact_relaxed(move |sql| {
+        let expire = engine.store.transact_without_fsync(move |sql| {
             jobs.iter().try_for_each(|job| sessions::expire(sql, job))
         });
         // After a failure, the timers are claimed again when their leases expire.
         if expire.await.is_ok() {
-            engine.hints.announce(Hint::Sessions);
+            engine.hints.broadcast(Hint::Sessions);
             // Deleting a session makes its delayed will due immediately.
             engine
                 .hints

@@ -142,13 +142,13 @@ fn first_element(layout: &str) -> Option<(Element, usize)> {
         _ => None,
     };
     // `Month` and `Janet` are ordinary words.
-    let is_word = |name: &str| {
+    let starts_longer_word = |name: &str| {
         ["Jan", "Mon"].contains(&name) && layout[3..].starts_with(|c: char| c.is_ascii_lowercase())
     };
     let field = || {
         let (name, specifier) = FIELDS
             .iter()
-            .find(|(name, _)| layout.starts_with(name) && !is_word(name))?;
+            .find(|(name, _)| layout.starts_with(name) && !starts_longer_word(name))?;
         Some((Element::Field(specifier), name.len()))
     };
     special

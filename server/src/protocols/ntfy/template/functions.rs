@@ -324,12 +324,12 @@ fn printf(args: &[Value]) -> Result {
     let mut rest = format.as_str();
     let mut operands = args.iter_mut().skip(1);
     while let Some((_, after)) = rest.split_once('%') {
-        let mut tail = after
+        let mut after_flags = after
             .trim_start_matches(|c: char| "#+- .".contains(c) || c.is_ascii_digit())
             .chars();
-        let flags = &after[..after.len() - tail.as_str().len()];
-        let verb = tail.next();
-        rest = tail.as_str();
+        let flags = &after[..after.len() - after_flags.as_str().len()];
+        let verb = after_flags.next();
+        rest = after_flags.as_str();
 
         let mut numbers = flags
             .split(|c: char| !c.is_ascii_digit())

@@ -153,7 +153,7 @@ fn template_error(code: u32, error: &impl ToString) -> HttpError {
 fn instrument(mut rest: &str) -> Result<String, HttpError> {
     let mut out = String::new();
     // `outer` holds the depth to restore at the end of each open block or parenthesis.
-    let (mut depth, mut outer) = (0, Vec::new());
+    let (mut depth, mut outer_depths) = (0, Vec::new());
     while let Some(start) = rest.find("{{") {
         out.push_str(&rest[..start + 2]);
         rest = &rest[start + 2..];
@@ -178,15 +178,15 @@ fn instrument(mut rest: &str) -> Result<String, HttpError> {
                     if out
                         .trim_end()
                         .strip_suffix("else")
-                        .is_some_and(starts_action) =>
+                        .is_some_and(ends_with_open_delimiter) =>
                 {
                     depth += 1
                 }
                 "if" | "with" | "range" | "(" => {
-                    outer.push(depth);
+                    outer_depths.push(depth);
                     depth += 1;
                 }
-                "end" | ")" => depth = outer.pop().unwrap_or(depth),
+                "end" | ")" => depth = outer_depths.pop().unwrap_or(depth),
                 _ => {}
             }
             if depth > MAX_DEPTH {
@@ -196,13 +196,13 @@ fn instrument(mut rest: &str) -> Result<String, HttpError> {
                 ));
             }
 
-            let is_declared = || {
+            let is_assigned = || {
                 [":=", "=", ","]
                     .iter()
                     .any(|operator| after.trim_start().starts_with(operator))
             };
             let is_reference = match token.as_bytes() {
-                [b'$', ..] => !is_declared(),
+                [b'$', ..] => !is_assigned(),
                 [b'.', b'0'..=b'9', ..] => false,
                 // A field of a parenthesized result was already charged as part of that result.
                 [b'.', ..] => !out.ends_with(')'),
@@ -282,7 +282,7 @@ fn unescape(mut rest: &str) -> Option<String> {
 }
 
 /// Returns `true` if `text` ends with the opening delimiter of an action.
-fn starts_action(text: &str) -> bool {
+fn ends_with_open_delimiter(text: &str) -> bool {
     text.trim_end().trim_end_matches('-').ends_with("{{")
 }
 

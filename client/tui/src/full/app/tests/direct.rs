@@ -90,8 +90,8 @@ fn anonymous_senders_share_one_saved_conversation() {
     );
     assert_eq!(unread_counts(&app, "(anonymous)"), (4, 4));
     press(&mut app, "alt-4");
-    let all = [0, 1, 2, 3].map(|n| format!("anon-00000{n}: backup {n} done"));
-    assert_eq!(entry_texts(&app), all);
+    let expected_texts = [0, 1, 2, 3].map(|n| format!("anon-00000{n}: backup {n} done"));
+    assert_eq!(entry_texts(&app), expected_texts);
     type_text(&mut app, "thanks");
     press(&mut app, "enter");
     assert_eq!(
@@ -123,7 +123,7 @@ fn anonymous_senders_share_one_saved_conversation() {
     restored.activate_initial(&[saved.active.unwrap()]);
     assert_eq!(
         (names(&restored), entry_texts(&restored)),
-        (vec!["(hub)", "(anonymous)"], all.to_vec())
+        (vec!["(hub)", "(anonymous)"], expected_texts.to_vec())
     );
     assert_eq!(restored.saved_state().anonymous, saved.anonymous);
     type_text(&mut restored, "/part");
@@ -170,7 +170,7 @@ fn message_to_disconnected_user_fails_without_redirect() {
 }
 
 #[test]
-fn flood_of_senders_does_not_evict_pinned_conversation() {
+fn flood_of_senders_does_not_evict_opened_conversation() {
     let mut app = app_in_ops();
     receive_direct(&mut app, "boss", "beta-1234ab", "call me");
     app.activate_target(&Target::User("boss@beta".into()));

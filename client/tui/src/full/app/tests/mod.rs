@@ -305,15 +305,15 @@ fn bell_rings_for_mentions_unless_watching_or_muted() {
         "only the two direct messages count"
     );
 
-    let mut all = new_app("bell = \"all\"");
-    join(&mut all, &["ops"]);
-    receive(&mut all, "ops", "eve", json!("anything"));
-    assert!(rings(&mut all));
-    let mut never = new_app("bell = \"never\"\nhighlight = [\"outage\"]");
-    join(&mut never, &["ops"]);
-    receive(&mut never, "ops", "eve", json!("bob: an Outage!"));
-    assert!(!rings(&mut never));
-    assert_eq!(unread_counts(&never, "ops"), (1, 1));
+    let mut bell_all = new_app("bell = \"all\"");
+    join(&mut bell_all, &["ops"]);
+    receive(&mut bell_all, "ops", "eve", json!("anything"));
+    assert!(rings(&mut bell_all));
+    let mut bell_never = new_app("bell = \"never\"\nhighlight = [\"outage\"]");
+    join(&mut bell_never, &["ops"]);
+    receive(&mut bell_never, "ops", "eve", json!("bob: an Outage!"));
+    assert!(!rings(&mut bell_never));
+    assert_eq!(unread_counts(&bell_never, "ops"), (1, 1));
 }
 
 #[test]
@@ -325,7 +325,7 @@ fn notification_shows_metadata_and_rings_by_priority() {
         app.take_effects().contains(&Effect::Bell)
     };
     let mut app = app_in_ops();
-    for (priority, rang) in [
+    for (priority, should_ring) in [
         ("min", false),
         ("default", false),
         ("high", true),
@@ -333,7 +333,7 @@ fn notification_shows_metadata_and_rings_by_priority() {
     ] {
         assert_eq!(
             rings(&mut app, json!({ "priority": priority })),
-            rang,
+            should_ring,
             "{priority}"
         );
     }
@@ -352,9 +352,9 @@ fn notification_shows_metadata_and_rings_by_priority() {
         entry_texts(&app)[5],
         "eve: db1: disk full #disk #eu-1 df.txt https://hub/file/1 https://db1"
     );
-    let mut all = new_app("bell = \"all\"");
-    join(&mut all, &["dev"]);
-    assert!(rings(&mut all, json!({})) && !rings(&mut all, json!({"priority": "low"})));
+    let mut bell_all = new_app("bell = \"all\"");
+    join(&mut bell_all, &["dev"]);
+    assert!(rings(&mut bell_all, json!({})) && !rings(&mut bell_all, json!({"priority": "low"})));
 }
 
 #[test]

@@ -337,7 +337,7 @@ fn expand_key_toggles_json_folding() {
 }
 
 #[test]
-fn late_join_does_not_interrupt_typing() {
+fn delayed_join_reply_does_not_interrupt_typing() {
     let mut app = app_in_ops();
     let source = app.active().kind.clone();
     type_text(&mut app, "to ops");

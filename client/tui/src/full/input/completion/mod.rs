@@ -280,10 +280,10 @@ pub(crate) fn complete(
         WordContext::Text => text_candidates(prefix, line[..start].trim().is_empty(), sources),
     };
     // If the word is already complete, append a space.
-    if let [only] = &mut candidates[..]
-        && only.text == line[start..end]
+    if let [single_candidate] = &mut candidates[..]
+        && single_candidate.text == line[start..end]
     {
-        only.text.push(' ');
+        single_candidate.text.push(' ');
     }
     // Avoid a double space after the completion.
     if line[end..].starts_with(' ') && candidates.iter().all(|c| c.text.ends_with(' ')) {

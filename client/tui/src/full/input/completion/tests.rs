@@ -67,12 +67,12 @@ fn slash_completes_commands() {
 #[test]
 fn aliases_are_offered_on_prefix_match() {
     assert_eq!(candidates("/jo|"), ["/join "]);
-    let join = tab("/jo|")
+    let description = tab("/jo|")
         .map(|completion| completion.candidates[0].about.clone())
         .unwrap_or_default();
     assert!(
-        join.starts_with("= subscribe CHANNEL… [group=NAME"),
-        "{join}"
+        description.starts_with("= subscribe CHANNEL… [group=NAME"),
+        "{description}"
     );
     assert_eq!(candidates("/nick|"), ["/nick "]);
     assert_eq!(candidates("/pub|"), ["/publish "]);

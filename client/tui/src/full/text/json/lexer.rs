@@ -113,7 +113,7 @@ fn string_len(bytes: &[u8]) -> usize {
 }
 
 /// Returns a string token verbatim, except that unprintable characters become `\u` escapes.
-pub(super) fn verbatim(token: &str) -> Cow<'_, str> {
+pub(super) fn escape_unprintable(token: &str) -> Cow<'_, str> {
     sanitize_with(token, |ch, _, out| escape(ch, out))
 }
 
@@ -127,7 +127,7 @@ fn escape(ch: char, out: &mut String) {
 ///
 /// Escapes of printable characters are decoded, because many encoders escape all non-ASCII text.
 /// Invisible characters are dropped.
-pub(super) fn readable(token: &str, max_columns: usize) -> (String, bool) {
+pub(super) fn render_string(token: &str, max_columns: usize) -> (String, bool) {
     let inner = &token[1..token.len() - usize::from(token.len() > 1 && token.ends_with('"'))];
     let mut text = String::from('"');
     let mut rest = inner;

@@ -7,7 +7,7 @@
 mod lexer;
 
 use super::sanitize::{sanitize, sanitize_line, truncate, width};
-use lexer::{Lexer, TokenKind, is_space, readable, verbatim};
+use lexer::{Lexer, TokenKind, escape_unprintable, is_space, render_string};
 use serde_json::value::RawValue;
 use std::ops::Range;
 
@@ -29,7 +29,7 @@ const MAX_SCALAR_COLUMNS: usize = 60;
 const MIN_SCALAR_COLUMNS: usize = 12;
 
 /// Columns reserved for `, …N more}`, allowing 11 digits for the count.
-const TAIL_COLUMNS: usize = 20;
+const OMITTED_COUNT_COLUMNS: usize = 20;
 
 /// Text annotated for syntax highlighting.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -114,7 +114,7 @@ pub(crate) fn expanded(raw: &str) -> HighlightedText {
         let mut lexer = Lexer { raw, pos: 0 };
         let mut depth = 0usize;
         while let Some((kind, token)) = lexer.next() {
-            let breaks = match kind {
+            let break_after = match kind {
                 TokenKind::Open if lexer.peek() == Some(TokenKind::Close) => false,
                 TokenKind::Open => {
                     depth += 1;
@@ -125,16 +125,18 @@ pub(crate) fn expanded(raw: &str) -> HighlightedText {
             };
             if lines <= MAX_EXPANDED_LINES {
                 match kind {
-                    TokenKind::String => out.push(&verbatim(token), string_highlight(&lexer)),
+                    TokenKind::String => {
+                        out.push(&escape_unprintable(token), string_highlight(&lexer))
+                    }
                     TokenKind::Colon => out.push(": ", Highlight::Punctuation),
                     _ => out.push(token, kind.highlight()),
                 }
             }
-            let closes = lexer.peek() == Some(TokenKind::Close) && kind != TokenKind::Open;
-            if closes {
+            let next_is_close = lexer.peek() == Some(TokenKind::Close) && kind != TokenKind::Open;
+            if next_is_close {
                 depth = depth.saturating_sub(1);
             }
-            if breaks || closes {
+            if break_after || next_is_close {
                 lines += 1;
                 if lines <= MAX_EXPANDED_LINES {
                     out.text.push('\n');
@@ -203,7 +205,7 @@ impl<'a> FoldWriter<'a> {
             self.write(&text, Highlight::Key);
             text.len() == inner.len()
         } else {
-            let (text, truncated) = readable(token, max_columns);
+            let (text, truncated) = render_string(token, max_columns);
             self.write(&text, Highlight::Key);
             !truncated
         }
@@ -222,7 +224,7 @@ impl<'a> FoldWriter<'a> {
                     self.write_key(token, remaining)
                 }
                 TokenKind::String => {
-                    let (text, truncated) = readable(token, remaining);
+                    let (text, truncated) = render_string(token, remaining);
                     self.write(&text, Highlight::String);
                     !truncated
                 }
@@ -270,7 +272,9 @@ impl<'a> FoldWriter<'a> {
 
     fn write_scalar(&mut self, kind: TokenKind, token: &str, max_columns: usize) {
         match kind {
-            TokenKind::String => self.write(&readable(token, max_columns).0, Highlight::String),
+            TokenKind::String => {
+                self.write(&render_string(token, max_columns).0, Highlight::String)
+            }
             _ => self.write(&truncate(token, max_columns), kind.highlight()),
         }
     }
@@ -285,17 +289,18 @@ impl<'a> FoldWriter<'a> {
             if written > 0 {
                 self.write(", ", Highlight::Punctuation);
             }
-            let Some(end) = self.write_member(pos, limit.saturating_sub(TAIL_COLUMNS), depth)
+            let Some(end) =
+                self.write_member(pos, limit.saturating_sub(OMITTED_COUNT_COLUMNS), depth)
             else {
                 self.rollback(checkpoint);
                 let mut lexer = Lexer { raw: self.raw, pos };
                 let omitted = lexer.skip_members();
-                let tail = if written > 0 {
+                let omitted_note = if written > 0 {
                     format!(", …{omitted} more{close}")
                 } else {
                     format!("…{omitted}{close}")
                 };
-                self.write(&tail, Highlight::Punctuation);
+                self.write(&omitted_note, Highlight::Punctuation);
                 return lexer.pos;
             };
             let mut lexer = Lexer {
@@ -348,7 +353,7 @@ impl<'a> FoldWriter<'a> {
         } else {
             remaining / 2
         };
-        if depth < MAX_FOLDED_DEPTH && budget > TAIL_COLUMNS {
+        if depth < MAX_FOLDED_DEPTH && budget > OMITTED_COUNT_COLUMNS {
             return Some(self.write_container(
                 token,
                 contents_start,

@@ -15,7 +15,7 @@ use std::collections::HashMap;
 /// The name of the queue.
 pub const QUEUE: &str = "mqtt/redeliveries";
 /// The metadata prefix that marks a session's job for redelivery when the session ends.
-pub const REDELIVERABLE: &str = r#"{"group":"#;
+pub const REDELIVERABLE_PREFIX: &str = r#"{"group":"#;
 
 /// Adds jobs that a session held only in memory, and returns how many were added. `admit` receives
 /// each job's size and returns `false` to drop it.
@@ -24,7 +24,7 @@ pub fn add(
     owner: &str,
     principal: &str,
     jobs: &[NewJob<'_>],
-    admit: impl Fn(&Occupancy<'_>, usize) -> bool,
+    has_capacity: impl Fn(&Occupancy<'_>, usize) -> bool,
 ) -> Result<usize, Error> {
     lock_hub(sql)?;
     let select = "SELECT CAST(coalesce(sum(CASE WHEN owner = $1 THEN bytes END), 0) AS BIGINT),
@@ -39,12 +39,12 @@ pub fn add(
         total_bytes,
     };
 
-    let prefix = prefix(principal);
+    let prefix = principal_prefix(principal);
     let metadata: Vec<_> = jobs
         .iter()
         .map(|job| job.metadata.replacen('{', &prefix, 1))
         .collect();
-    let mut admitted = Vec::new();
+    let mut accepted = Vec::new();
     for (job, metadata) in jobs.iter().zip(&metadata) {
         let job = NewJob {
             key: None,
@@ -52,16 +52,16 @@ pub fn add(
             metadata,
             ..*job
         };
-        if admit(&occupancy, job.bytes()) {
+        if has_capacity(&occupancy, job.bytes()) {
             occupancy.grow(job.bytes());
-            admitted.push(job);
+            accepted.push(job);
         }
     }
 
     let id = queue::open(sql, QUEUE)?;
-    queue::enqueue(sql, id, &admitted)?;
+    queue::enqueue(sql, id, &accepted)?;
     charge(sql, owner, occupancy.queue.bytes as i64)?;
-    Ok(admitted.len())
+    Ok(accepted.len())
 }
 
 /// Deletes completed jobs whose leases are still valid, and releases their quota.
@@ -86,7 +86,7 @@ pub fn ack(sql: &mut dyn Sql, leases: &[Lease]) -> Result<(), Error> {
         .try_for_each(|(owner, bytes)| charge(sql, owner, -bytes))
 }
 
-/// Moves a session's [`REDELIVERABLE`] jobs to this queue and returns their size in bytes, which
+/// Moves a session's [`REDELIVERABLE_PREFIX`] jobs to this queue and returns their size in bytes, which
 /// the caller must leave charged to `owner`.
 pub(crate) fn move_from_session(
     sql: &mut dyn Sql,
@@ -104,8 +104,8 @@ pub(crate) fn move_from_session(
             &session,
             &id,
             &owner,
-            &prefix(principal),
-            &format!("{REDELIVERABLE}%"),
+            &principal_prefix(principal),
+            &format!("{REDELIVERABLE_PREFIX}%"),
         ],
     )?;
     moved.iter().map(|row| row.get::<i64>(0)).sum()
@@ -123,6 +123,6 @@ pub(crate) fn release_channel_usage(sql: &mut dyn Sql, channel: &str) -> Result<
 }
 
 /// Returns the replacement for the opening brace of a job's metadata. `principal` is JSON.
-fn prefix(principal: &str) -> String {
+fn principal_prefix(principal: &str) -> String {
     format!(r#"{{"principal":{principal},"#)
 }

@@ -97,7 +97,7 @@ pub fn save(sql: &mut dyn Sql, updates: &[Update<'_>]) -> Result<SaveOutcome, Er
 
     let select =
         "SELECT owner, expires_ms, headers, reply, payload FROM mqtt_retained WHERE channel = $1";
-    let winner = |update: &Update<'_>| {
+    let stored_message = |update: &Update<'_>| {
         let row = sql.query_opt(select, &[&update.channel])?;
         Ok((
             update.channel.to_owned(),
@@ -110,7 +110,7 @@ pub fn save(sql: &mut dyn Sql, updates: &[Update<'_>]) -> Result<SaveOutcome, Er
         published_ms: updates.iter().map(published_ms).collect(),
         superseded: superseded
             .into_iter()
-            .map(winner)
+            .map(stored_message)
             .collect::<Result<_, Error>>()?,
     })
 }

@@ -64,7 +64,7 @@ impl Occupancy<'_> {
 pub fn write(
     sql: &mut dyn Sql,
     writes: &BTreeMap<QueueId, Writes<'_>>,
-    mut admit: impl FnMut(QueueId, &Occupancy<'_>, &NewJob<'_>) -> bool,
+    mut has_capacity: impl FnMut(QueueId, &Occupancy<'_>, &NewJob<'_>) -> bool,
 ) -> Result<HashSet<QueueId>, Error> {
     let mut missing: HashSet<QueueId> = writes.keys().copied().collect();
     if writes.is_empty() {
@@ -102,10 +102,10 @@ pub fn write(
         };
 
         let mut jobs = Vec::new();
-        let floor = row.get::<i64>(8)? * POSITIONS_PER_MS;
+        let min_position = row.get::<i64>(8)? * POSITIONS_PER_MS;
         for job in add {
-            if admit(id, &occupancy, job) {
-                position = floor.max(position + 1);
+            if has_capacity(id, &occupancy, job) {
+                position = min_position.max(position + 1);
                 occupancy.grow(job.bytes());
                 jobs.push(NewJob {
                     due_ms: Some(position),
@@ -172,7 +172,7 @@ pub struct Backlog {
 
 /// Returns the sessions connected to the server incarnation `holder` that have queued jobs or have
 /// missed one.
-pub fn backlogs(sql: &mut dyn Sql, holder: &str) -> Result<Vec<Backlog>, Error> {
+pub fn backlogs(sql: &mut dyn Sql, server_origin: &str) -> Result<Vec<Backlog>, Error> {
     let select = "SELECT key, last_position, overflow_token FROM mqtt_session
         WHERE holder = $1 AND (queued > 0 OR overflow_token = token)";
     let backlog = |row: &Row| {
@@ -182,7 +182,10 @@ pub fn backlogs(sql: &mut dyn Sql, holder: &str) -> Result<Vec<Backlog>, Error> 
             overflow_token: row.get(2)?,
         })
     };
-    sql.query(select, &[&holder])?.iter().map(backlog).collect()
+    sql.query(select, &[&server_origin])?
+        .iter()
+        .map(backlog)
+        .collect()
 }
 
 /// Records that the session's current connection, if any, missed a message because the queue was

@@ -48,7 +48,8 @@ pub struct Identity {
     /// The bytes charged for the will and the packet ids.
     pub extra_bytes: usize,
     /// The `origin` of the server that the client is connected to, if any.
-    pub holder: Option<String>,
+    #[serde(rename = "holder")]
+    pub connected_server: Option<String>,
     /// The session expiry interval, in seconds.
     pub expiry_s: u32,
 }
@@ -62,7 +63,8 @@ pub struct Session {
     pub version: i64,
     pub identity: Identity,
     /// The time of the last disconnect, in milliseconds since the Unix epoch.
-    pub left_ms: Option<i64>,
+    #[serde(rename = "left_ms")]
+    pub disconnected_ms: Option<i64>,
     /// The number of undelivered messages.
     pub queued: u64,
     /// The subscriptions, ordered by number.
@@ -178,7 +180,8 @@ pub fn attach(sql: &mut dyn Sql, request: &AttachRequest) -> Result<Option<Attac
 
     let starts_fresh = request.is_clean
         || row.map_or(Ok(true), |row| {
-            row.get(2).map(|is_due: bool| is_due && request.may_expire)
+            row.get(2)
+                .map(|is_expired: bool| is_expired && request.may_expire)
         })?;
     let wills = queue::open(sql, WILLS)?;
     let will = queue::get(sql, wills, &identity.key)?;
@@ -235,7 +238,7 @@ pub fn attach(sql: &mut dyn Sql, request: &AttachRequest) -> Result<Option<Attac
         principal,
         owner,
         extra_bytes,
-        holder,
+        connected_server,
         expiry_s,
     } = identity;
     let extra_bytes = extra_bytes + PACKET_BYTES * outcome.received.len();
@@ -251,7 +254,7 @@ pub fn attach(sql: &mut dyn Sql, request: &AttachRequest) -> Result<Option<Attac
             principal,
             owner,
             &extra_bytes,
-            holder,
+            connected_server,
             expiry_s,
         ],
     )?;
@@ -353,10 +356,10 @@ pub fn apply(sql: &mut dyn Sql, fence: Fence, changes: &[Change]) -> Result<bool
             Change::Detach { expiry_s, will } => {
                 detach(sql, id, row.get(0)?, *expiry_s, will.as_ref())?
             }
-            Change::Reattach(holder) => {
+            Change::Reattach(server_origin) => {
                 sql.execute(
                     "UPDATE mqtt_session SET holder = $2, left_ms = NULL WHERE id = $1",
-                    &[&id, holder],
+                    &[&id, server_origin],
                 )?;
                 cancel_expiry(sql, id)?;
             }
@@ -494,12 +497,12 @@ fn detach(
             extra_bytes = $3 + $4 * (SELECT count(*) FROM mqtt_received WHERE session = $1)
         WHERE id = $1 RETURNING left_ms";
     let will_bytes = will.map_or(0, |(_, will)| will.len());
-    let left_ms: i64 = sql
+    let disconnected_ms: i64 = sql
         .query_one(update, &[&id, &expiry_s, &will_bytes, &PACKET_BYTES])?
         .get(0)?;
 
     let mut set_timer = |name, key, seconds: u32, metadata| {
-        let due_ms = Some(left_ms + 1000 * i64::from(seconds.min(expiry_s)));
+        let due_ms = Some(disconnected_ms + 1000 * i64::from(seconds.min(expiry_s)));
         let timers = queue::open(sql, name)?;
         queue::enqueue(
             sql,
@@ -577,10 +580,10 @@ fn with_subscriptions(sql: &mut dyn Sql, rows: &[Row], after: i64) -> Result<Vec
                 principal: row.get(6)?,
                 owner: row.get(7)?,
                 extra_bytes: row.get(8)?,
-                holder: row.get(9)?,
+                connected_server: row.get(9)?,
                 expiry_s: row.get(10)?,
             },
-            left_ms: row.get(11)?,
+            disconnected_ms: row.get(11)?,
             queued: row.get(12)?,
             subscriptions: subscriptions
                 .remove(&row.get::<i64>(0)?)

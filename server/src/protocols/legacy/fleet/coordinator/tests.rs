@@ -311,10 +311,10 @@ fn queued_clients_start_next_run_after_full_run() {
         MAX_CLIENTS_PER_RUN
     );
     assert_eq!(sent_lines(&effects), [(5000, "set_cid:100".to_owned())]);
-    let json = report(&effects)
+    let json_len = report(&effects)
         .map(|report| report.to_json().len())
         .expect("a report");
-    assert!(json < 256 << 10, "a full report has {json} bytes");
+    assert!(json_len < 256 << 10, "a full report has {json_len} bytes");
 }
 
 const LINES: [&str; 8] = [
