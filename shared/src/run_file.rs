@@ -1,7 +1,10 @@
 //! The formats of the ready file and the run file.
 //!
-//! A server writes these files so that peers and command-line tools on the same machine can
-//! discover it. This module performs no I/O.
+//! A server writes both files so that peers and command-line tools on the same machine can discover
+//! it. The *ready file* signals that the server accepts clients. The *run file* adds the server's
+//! cluster and paths, and is named after its run ID (unique to each start of a server).
+//!
+//! This module performs no I/O.
 
 use crate::names::ClientName;
 use serde::{Deserialize, Serialize};
@@ -23,7 +26,7 @@ pub struct ReadyInfo {
     pub pid: u32,
     /// The server's name.
     pub name: String,
-    /// The `origin` of the messages that this incarnation of the server accepts.
+    /// The `origin` field of the messages that the server accepts. It changes at every start.
     pub origin: String,
     /// The bound address of the client listener, with the actual port if 0 was configured.
     pub client_addr: SocketAddr,
@@ -99,7 +102,8 @@ fn to_json_line(value: &impl Serialize) -> Vec<u8> {
     json
 }
 
-/// The name of the file in the data directory that holds the operator token.
+/// The name of the file in the data directory that holds the operator token, which grants admin
+/// access.
 pub const TOKEN_FILE: &str = "operator.token";
 /// The data directory of the service installed by the Debian package. Command-line tools also
 /// search it.

@@ -55,6 +55,7 @@ pub fn parse(text: &str) -> Result<Command<'_>, ParseError<'_>> {
     let members = &members[..count];
     let find = |name: &str| members.iter().find(|(k, _)| *k == name).map(|(_, v)| *v);
     let id = find("id").filter(|raw| *raw != "null");
+    // An id must be a string or a number, not an object, an array or a boolean.
     let valid_id =
         id.filter(|raw| raw.len() <= MAX_ID_BYTES && !raw.starts_with(['{', '[', 't', 'f']));
     let with_id = |error| ParseError {
@@ -108,6 +109,7 @@ pub fn parse(text: &str) -> Result<Command<'_>, ParseError<'_>> {
         );
         return Err(with_id(ProtocolError::bad_argument(message)));
     }
+    // Only a name longer than the canonical one can be a `get …` or `set …` alias.
     if op.len() > spec.name.len() {
         command.check_alias(&op).map_err(with_id)?;
     }
@@ -187,8 +189,8 @@ pub fn push_payload(payload: Payload<'_>, out: &mut Vec<u8>) {
     match payload {
         Payload::Text(text) => push_json_string(text, out),
         Payload::Bytes(_) => push_json_string(&payload.to_str(), out),
-        // In valid JSON, a raw line feed can only be whitespace between tokens. Only frames can
-        // carry one.
+        // In valid JSON, a raw line feed can only be whitespace between tokens. A payload can
+        // contain one only if it was published in a length-prefixed frame.
         Payload::Json(raw) if !raw.starts_with('"') && has_line_feed(raw) => {
             push_reformatted(raw, b",", b":", out);
         }
@@ -246,6 +248,7 @@ impl<'a> BatchPrefixes<'a> {
     /// at 0.
     #[inline]
     pub(crate) fn push(&mut self, n: usize, out: &mut Vec<u8>) {
+        // The template can be patched only while `seq` differs from it in just the last digit.
         let (start, seq) = (out.len(), self.first.seq + n as u64);
         let Some((template, last_digit)) =
             self.template.as_ref().filter(|_| !seq.is_multiple_of(10))

@@ -1,4 +1,4 @@
-//! Lossy decoding of text in an unknown character set, such as the output of a job.
+//! Lossy decoding of text in an unknown character set, such as the output of a shell command.
 //!
 //! The CLI and the HTTP API use it so that an invalid byte does not cause a notification to be
 //! rejected. It must not be used for names, credentials or paths.

@@ -47,7 +47,8 @@ pub struct MessageRef<'a> {
     pub seq: u64,
     /// The message's id, if the recipient requested ids.
     pub id: Option<MessageId>,
-    /// The run ID of the server that accepted the message.
+    /// The source that numbered the message: one run of a server, or the database for a durable
+    /// channel.
     pub origin: &'a str,
     /// When the server accepted the message (RFC 3339).
     pub at: &'a str,
@@ -66,7 +67,7 @@ pub struct MessageRef<'a> {
 pub struct DirectRef<'a> {
     /// The sender's name.
     pub from: &'a str,
-    /// The run ID of the server that accepted the message.
+    /// Identifies the server that accepted the message. Changes when that server restarts.
     pub origin: &'a str,
     /// When the server accepted the message (RFC 3339).
     pub at: &'a str,
@@ -77,7 +78,7 @@ pub struct DirectRef<'a> {
 /// A borrowed reply to `publish`, for encoding.
 #[derive(Debug, Clone, Copy)]
 pub struct PublishedRef<'a> {
-    /// The run ID of the server that accepted the message.
+    /// The source that numbered the message; see [`MessageRef::origin`].
     pub origin: &'a str,
     /// The message's sequence number within its channel and origin.
     pub seq: u64,
@@ -196,7 +197,8 @@ impl Encoding {
         }
     }
 
-    /// Returns the encoded payload if it is a slice of the original.
+    /// Returns the encoded payload if encoding needs no copy, that is, if the result is a slice of
+    /// the original.
     ///
     /// The caller can then share these bytes between recipients and encode the rest with
     /// [`Encoding::push_without_payload`].
@@ -267,7 +269,7 @@ pub(crate) fn set_frame_length(out: &mut [u8], at: usize, deferred_len: usize) {
     out[at..at + 4].copy_from_slice(&length.to_be_bytes());
 }
 
-/// Returns `true` if `text` is blank. Checks the first byte first, which settles it for most lines.
+/// Returns `true` if `text` is blank. For most lines, checking the first byte is enough.
 #[inline]
 fn is_blank(text: &str) -> bool {
     text.as_bytes().first().is_none_or(u8::is_ascii_whitespace) && text.trim().is_empty()

@@ -13,8 +13,8 @@ pub enum Payload<'a> {
     Text(&'a str),
     /// One valid JSON value.
     Json(&'a str),
-    /// Arbitrary bytes. Text-only encodings write them as Base64, so the message carries the header
-    /// `encoding: base64`.
+    /// Arbitrary bytes. Encodings that cannot carry binary data write them as Base64, and the
+    /// message has the header `encoding: base64` to indicate that.
     Bytes(&'a [u8]),
 }
 

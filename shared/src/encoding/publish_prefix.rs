@@ -1,8 +1,8 @@
 //! A parsing fast path for repeated publishes.
 //!
 //! Consecutive publishes on a connection usually differ only in their payload and channel name.
-//! [`PublishPrefix`] caches the bytes before the payload, so that a unit with the same prefix needs
-//! no full parse.
+//! [`PublishPrefix`] caches the bytes before the payload. A later *unit* (a line or frame) with the
+//! same prefix then needs no full parse.
 
 use super::scan::Scanner;
 use super::utf8::offset;
@@ -17,16 +17,19 @@ const MAX_PREFIX_LEN: usize = 300;
 #[derive(Debug, Default)]
 pub struct PublishPrefix {
     bytes: Vec<u8>,
-    /// The range of the channel name or idempotency key in `bytes`. Uses `u16` because every
+    /// The range in `bytes` of the *name*, the part that may vary between publishes. It is either
+    /// the channel name or the idempotency key. The offsets are `u16` to save memory, because every
     /// connection has a prefix.
     name: (u16, u16),
 }
 
 impl PublishPrefix {
-    /// Caches the prefix of `command` if it is a publish without options whose payload comes last.
-    /// Otherwise clears the cache.
+    /// Caches the prefix of `command` if it is a publish that has no options and ends with its
+    /// payload. Otherwise clears the cache.
     pub fn update(&mut self, unit: &[u8], command: &Command<'_>) {
         self.bytes.clear();
+        // The values are channel, data, headers, reply, once (the idempotency key), repeat and
+        // resume.
         let [Some(channel), Some(data), None, None, None, _, None, ..] = command.values else {
             return;
         };
@@ -64,10 +67,13 @@ impl PublishPrefix {
         }
     }
 
+    /// Caches the bytes of `unit` before `payload`. `quote_len` is 1 for JSON and 0 for text. It is
+    /// the length of each quote around `name`, and also of the closing brace after `payload`.
     fn store(&mut self, unit: &[u8], quote_len: usize, name: &str, payload: &str) {
         let (name, payload) = (range_in(unit, name), range_in(unit, payload));
-        // Later names are scanned up to the same delimiter, and scanning for a tab would run past a
-        // space.
+        // `match_any_name` finds the end of a later name by searching for the byte that followed
+        // this one. Do not cache a name that is followed by a tab: if a later name ended at a
+        // space, the search would run past it.
         let has_usable_delimiter = unit.get(name.end) != Some(&b'\t');
         if has_usable_delimiter
             && payload.start <= MAX_PREFIX_LEN

@@ -3,8 +3,8 @@
 //! The scanner yields the keys and values of an object as slices of the input. Payloads are
 //! validated once, here, and then forwarded to subscribers unchanged.
 //!
-//! So that every subscriber can parse them, the scanner is stricter than RFC 8259: it rejects lone
-//! surrogates in `\u` escapes and numbers that overflow an IEEE 754 double.
+//! The scanner is stricter than RFC 8259, so that every subscriber can parse the payloads. It
+//! rejects lone surrogates in `\u` escapes and numbers that overflow an IEEE 754 double.
 
 use crate::protocol::error::{Code, ProtocolError};
 use crate::protocol::limits::MAX_JSON_DEPTH;
@@ -350,7 +350,8 @@ impl<'a> Scanner<'a> {
     }
 }
 
-/// The length after which [`long_plain_prefix_len`] is used. Must be a multiple of 32.
+/// After this many plain bytes, [`plain_prefix_len`] switches to [`long_plain_prefix_len`]. Must be
+/// a multiple of 32.
 const LONG_SPAN: usize = 256;
 
 /// Returns the number of bytes before the first quote, backslash or control character.
@@ -398,8 +399,9 @@ fn long_plain_prefix_len(bytes: &[u8]) -> usize {
     len
 }
 
-/// Sets the high bit of each byte in `word` that is a quote, backslash or control character (SWAR).
-/// Only the lowest set bit is reliable.
+/// Sets the high bit of each byte in `word` that is a quote, backslash or control character,
+/// testing all eight bytes at once. Only the lowest set bit is reliable, because a borrow can set
+/// higher ones.
 fn special_bytes(word: u64) -> u64 {
     const ONES: u64 = 0x0101_0101_0101_0101;
     const HIGH_BITS: u64 = 0x8080_8080_8080_8080;

@@ -1,7 +1,7 @@
 //! Batched UTF-8 validation of many short slices of one buffer.
 
-/// The number of bytes to validate ahead. In benchmarks, a separate pass over 130 bytes cost as
-/// much as extending a pass by 600 bytes.
+/// The number of bytes to validate ahead. One long pass is much cheaper than many short ones: in
+/// benchmarks, validating 130 bytes separately cost as much as 600 additional bytes in a long pass.
 const WINDOW: usize = 8 << 10;
 
 /// Converts slices of a buffer to `str`, validating a window ahead to amortize the cost.

@@ -1,6 +1,7 @@
 //! Events and reports published by the coordinator of the legacy fleet protocol.
 //!
-//! The wire protocol of the test clients is implemented in the server.
+//! The fleet protocol coordinates a *test run*, in which test clients write files and report
+//! statistics. The server implements the wire protocol of these clients.
 
 use serde::{Deserialize, Serialize, Serializer};
 
@@ -31,8 +32,9 @@ impl Status {
 
 /// An event in a test run.
 ///
-/// Events are published to `fleet.RUN.ID`. Events of queued clients, which have no id yet, are
-/// published to `fleet.RUN.line`, and the report to `fleet.RUN.report`.
+/// Events are published to `fleet.RUN.ID`, where `RUN` is the name of the run and `ID` is the
+/// client's id. Queued clients have no id yet, so their events are published to `fleet.RUN.line`.
+/// The report is published to `fleet.RUN.report`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
 #[allow(missing_docs)] // the fields are described in docs/reference/legacy-protocols.md
@@ -67,7 +69,7 @@ pub enum Event {
     Started { id: u64 },
     /// The client sent a heartbeat.
     Heartbeat { id: u64 },
-    /// The client reported the resource usage of its writer.
+    /// The client reported the resource usage of its file-writing process.
     Stats {
         id: u64,
         #[serde(serialize_with = "serialize_rounded")]

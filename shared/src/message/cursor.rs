@@ -5,17 +5,18 @@ use crate::protocol::error::ProtocolError;
 use std::fmt;
 use std::str::FromStr;
 
-/// A subscriber's read position. Its text form, `ID_LEN` or `ID.ID`, is accepted by
-/// `subscribe … since`.
+/// The point from which a subscriber resumes. Its text form is accepted by `subscribe … since`:
+/// either `id` alone, or `id` and `position` as two message ids separated by a dot.
 ///
-/// Durable messages are tracked separately: they are delivered only after their commit, so
-/// non-durable messages with greater ids can overtake them.
+/// Durable messages are tracked separately, in `position`. They are delivered only after they have
+/// been committed, so non-durable messages with greater ids can overtake them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Cursor {
     /// The greatest id received.
     pub id: MessageId,
-    /// The position ([`MessageId::position`]) up to which all durable messages were received. If
-    /// `None`, the hub estimates it from `id` and may redeliver some messages.
+    /// The position in the database's commit order ([`MessageId::position`]) up to which all
+    /// durable messages were received. If `None`, the hub estimates it from `id` and may redeliver
+    /// some messages.
     pub position: Option<u64>,
 }
 

@@ -3,8 +3,11 @@
 use super::Item;
 use crate::encoding::{Encoding, MessageRef, json};
 
-/// Appends a batch of messages. Equivalent to calling [`Encoding::push_message`] on
-/// [`Item::in_batch`] of each item, but faster.
+/// Appends a batch of messages. `first` supplies the fields that they share, and the sequence
+/// number and id of the first message.
+///
+/// The output is the same as from converting each item with [`Item::in_batch`] and passing it to
+/// [`Encoding::push_message`], but this function is faster.
 pub fn push_batch(
     encoding: Encoding,
     first: &MessageRef<'_>,

@@ -8,8 +8,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::value::RawValue;
 use std::borrow::Cow;
 
-/// The header that marks a binary payload, which text encodings carry as Base64. ntfy's apps also
-/// recognize it.
+/// The header that marks a binary payload, which text encodings carry as Base64. The apps of the
+/// ntfy notification service also recognize it.
 pub const BASE64: (&str, &str) = ("encoding", "base64");
 
 const INVALID_HEADERS: &str = r#"headers must be an object of strings, such as {"k":"v"}"#;
@@ -108,6 +108,7 @@ impl<'a> Headers<'a> {
     /// Appends a header without checking for an existing one of the same name.
     pub fn append(&mut self, name: &str, value: &str) {
         let json = self.0.get_or_insert(Cow::Borrowed("{}")).to_mut();
+        // Remove the closing brace and any whitespace before it.
         json.truncate(json.rfind(['"', '{']).map_or(0, |last| last + 1));
         if json.ends_with('"') {
             json.push(',');
@@ -186,9 +187,9 @@ impl Serialize for Headers<'_> {
 }
 
 impl<'de> Deserialize<'de> for Headers<'_> {
-    /// Accepts any object of strings, so that stored messages remain readable: the hub adds headers
-    /// to dead letters, and earlier versions accepted duplicate names that were escaped
-    /// differently.
+    /// Accepts any object of strings, without the checks of [`Headers::parse`], so that stored
+    /// messages remain readable. A dead letter may have too many headers, because the hub adds its
+    /// own. Earlier versions also accepted duplicate names if they were escaped differently.
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let Some(json) = Option::<Box<RawValue>>::deserialize(deserializer)? else {
             return Ok(Headers(None));

@@ -2,8 +2,9 @@
 //! time.
 //!
 //! An id combines a hybrid logical clock (HLC) value, made of milliseconds and a counter, with the
-//! number of the server that accepted the message. The clock is monotonic and follows the fastest
-//! server, so use a message's timestamp to compute its age.
+//! number of the server that accepted the message. The HLC never goes backward, and it follows
+//! whichever server's clock is furthest ahead. It may therefore run ahead of real time, so compute
+//! a message's age from its timestamp and not from its id.
 
 use crate::protocol::error::ProtocolError;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
@@ -14,7 +15,7 @@ use std::str::FromStr;
 const DIGITS: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 /// The length of an id in characters.
 pub const LENGTH: usize = 12;
-/// The number of digits for the Unix time in milliseconds, which lasts until the year 2081.
+/// The number of digits that encode the Unix time in milliseconds. Seven are enough until the year 2081.
 const TIME_LENGTH: usize = 7;
 const MAX_MS: u64 = 62u64.pow(TIME_LENGTH as u32);
 /// The width of the counter within a millisecond. On overflow, it carries into the next
@@ -40,7 +41,7 @@ impl MessageId {
     /// The server number reserved for durable messages, whose ids are assigned by the database.
     pub const DURABLE: u16 = 0;
 
-    /// Returns the id of the durable message at `position`.
+    /// Returns the id of the durable message at `position` in the database's commit order.
     pub const fn durable(position: u64) -> MessageId {
         MessageId {
             hlc: position,

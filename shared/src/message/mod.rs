@@ -149,7 +149,8 @@ impl<'a> Item<'a> {
 
 /// Returns the raw payload, decoding it if it was published as Base64 text.
 ///
-/// Calls `visit` for each header except [`BASE64`], which is passed on only if decoding fails.
+/// Calls `visit` for each header. The [`BASE64`] header is skipped, unless the payload turns out
+/// not to be valid Base64.
 #[inline]
 pub fn unpack<'a>(
     payload: Payload<'a>,

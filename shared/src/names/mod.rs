@@ -1,7 +1,7 @@
 //! Validated names of clients, channels, patterns and services.
 //!
-//! `docs/reference/protocol.md` defines the grammars. No valid character needs escaping in JSON or
-//! text, so names are copied to the wire verbatim.
+//! `docs/reference/protocol.md` defines the grammars. Valid names contain no characters that need
+//! escaping in JSON or text, so they are copied to the wire verbatim.
 
 pub mod token;
 
@@ -176,7 +176,8 @@ fn is_nats_inbox(channel: &str) -> bool {
     channel.starts_with("_INBOX.")
 }
 
-/// Returns `true` if `channel` is a native or NATS inbox.
+/// Returns `true` if `channel` is an inbox (a channel on which one client receives replies), in
+/// either the native or the NATS form.
 pub fn is_inbox(channel: &str) -> bool {
     channel.starts_with("$inbox.") || is_nats_inbox(channel)
 }
@@ -396,8 +397,9 @@ fn is_wildcard(token: &str) -> bool {
 /// Converts a channel name or pattern stored by an earlier version to its canonical form. Valid
 /// names are unchanged.
 ///
-/// Earlier versions percent-encoded spaces and non-ASCII characters in MQTT and NATS names, as in
-/// `b%C3%BCro`. In other names `%` had no special meaning, so `%41` does not become `A`.
+/// Earlier versions percent-encoded spaces and non-ASCII characters in names that came from MQTT or
+/// NATS, as in `b%C3%BCro`. Such tokens are decoded. In all other names, `%` was an ordinary
+/// character and remains one, so `%41` does not become `A`.
 pub fn migrate_stored_name(old: &str) -> Cow<'_, str> {
     let name = old.strip_prefix('#').unwrap_or(old);
     if !name.contains('%') || check_tokens(name, true).is_ok() {

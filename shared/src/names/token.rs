@@ -1,9 +1,11 @@
 //! Canonical encoding of the tokens in a channel name.
 //!
-//! A token can represent any text, such as a level of an MQTT topic. Characters that are invisible
-//! or have a syntactic meaning in some protocol are percent-encoded, and all others are literal.
-//! [`encode`] is injective and only its output is valid, so every channel has exactly one name and
-//! names can be compared bytewise.
+//! A token is one dot-separated part of a channel name. It can represent any text, such as a level
+//! of an MQTT topic. Characters that are invisible or have a syntactic meaning in some protocol are
+//! percent-encoded, and all others are literal.
+//!
+//! [`encode`] maps different texts to different tokens, and a token is valid only if `encode`
+//! produces it. Every channel therefore has exactly one name, and names can be compared bytewise.
 
 use crate::encoding::escape::needs_escape;
 use percent_encoding::{percent_decode_str, percent_encode_byte};
@@ -61,7 +63,8 @@ pub fn encode(text: &str, is_first: bool, out: &mut String) {
             '$' => !(is_first && at == 0),
             _ if ch.is_ascii() => is_plain(ch as u8),
             _ if is_invisible(ch) => previous.is_some_and(|previous| is_valid_joiner(previous, ch)),
-            // Otherwise a decomposed `ü` would look like the composed one.
+            // In text that is not normalized, escape combining characters. Otherwise a decomposed
+            // `ü` would look like the composed one.
             _ => is_normalized || is_stable_under_nfc(ch),
         };
         if is_literal {

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
 
-/// A permission on a [`Subject`].
+/// A permission on a [`Subject`], which is a set of channels, services or users.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Permission {
     /// Allows subscribing to and listing a channel, providing a service, or looking up a user.
@@ -105,8 +105,8 @@ impl SubjectKind {
     }
 }
 
-/// The set of channels, services or users that a rule applies to. A bare `>` matches all three
-/// kinds.
+/// The set of channels, services or users that a rule applies to. The subject `>`, without a
+/// prefix, matches resources of all three kinds.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Subject {
     /// The kind of resource.

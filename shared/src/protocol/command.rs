@@ -46,11 +46,11 @@ pub enum RequiredAccess {
     /// No permission: the command is open to anonymous clients, or affects only the caller's own
     /// state.
     Public,
-    /// Read or write permission on at least one subject.
+    /// Read or write permission on at least one channel, service or user.
     AnyPermission,
-    /// Read permission on the subjects named in the arguments.
+    /// Read permission on the channels, services or users named in the arguments.
     Read(SubjectKind),
-    /// Write permission on the subjects named in the arguments.
+    /// Write permission on the channels, services or users named in the arguments.
     Write(SubjectKind),
     /// The admin role.
     Admin,
@@ -74,8 +74,9 @@ pub struct CommandSpec {
     pub op: Op,
     /// The canonical name, in every encoding.
     pub name: &'static str,
-    /// Alternative names, mostly from IRC and similar systems. An alias may have two words: `get …`
-    /// forbids the last argument, and `set …` requires it.
+    /// Alternative names, mostly from IRC and similar systems. An alias may have two words. With an
+    /// alias such as `get name`, the last argument must be absent, and with `set name` it must be
+    /// present.
     pub aliases: &'static [&'static str],
     /// The arguments, in the order of the text syntax.
     pub args: &'static [Arg],
@@ -160,6 +161,8 @@ macro_rules! commands {
 
 use ArgKind::{Choice, Data, Flag, JsonOnly, RestOfLine, Word, Words};
 
+// Each entry is: `Op` variant, name, [aliases], usage, description, [arguments], required access,
+// and optionally the only encoding that supports the command.
 commands! {
     Publish "publish" ["pub", "publish_message"] "CHANNEL TEXT…"
         "publish a message to a channel"
@@ -315,7 +318,8 @@ impl CommandSpec {
         let names = COMMANDS
             .iter()
             .flat_map(|spec| std::iter::once(spec.name).chain(spec.aliases.iter().copied()));
-        // Do not suggest the input itself: `hello` is a command, but not in the text encoding.
+        // Do not suggest the input itself. That could happen for `hello`, which is in the table but
+        // is unknown in the text encoding.
         let names = names.filter(|name| !name.eq_ignore_ascii_case(word));
         ProtocolError::new(
             Code::BadCommand,

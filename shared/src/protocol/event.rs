@@ -104,7 +104,8 @@ pub struct Message {
     pub from: String,
     /// The message's sequence number within its channel and origin. It starts at 1 and has no gaps.
     pub seq: u64,
-    /// The run ID of the server that accepted the message.
+    /// The source that numbered the message: one run of a server, or the database for a durable
+    /// channel.
     pub origin: String,
     /// When the server accepted the message (RFC 3339).
     pub at: String,
@@ -113,7 +114,7 @@ pub struct Message {
     pub id: Option<MessageId>,
     /// The payload: any JSON value, exactly as published.
     pub data: Box<RawValue>,
-    /// The pattern that matched, for wildcard subscriptions.
+    /// The wildcard pattern that matched, if the message was received through one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub via: Option<String>,
     /// The message's headers.
@@ -125,8 +126,8 @@ pub struct Message {
     /// The delivery id to pass to `ack`, in a consumer group with acknowledgements.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub delivery: Option<String>,
-    /// The number of deliveries to the consumer group, including this one; 0 outside of such
-    /// groups.
+    /// How many times the message has been delivered to the consumer group, including this time. It
+    /// is 0 unless the group uses acknowledgements.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub attempt: u32,
 }
@@ -178,7 +179,8 @@ impl Message {
     /// Parses a message in the exact form that the hub emits: keys in order, no whitespace before
     /// the payload, and no escapes in names.
     ///
-    /// Returns `None` for any other form, which the caller passes to serde at about twice the cost.
+    /// Returns `None` for any other form. The caller then falls back to serde, which takes about
+    /// twice as long.
     fn parse_canonical(json: &str) -> Option<Message> {
         let mut rest = json.strip_prefix(r#"{"event":"message","channel":""#)?;
         let channel = take_string(&mut rest, r#"","from":""#)?;
@@ -262,7 +264,7 @@ fn take_string(rest: &mut &str, suffix: &str) -> Option<String> {
 pub struct Direct {
     /// The sender's name.
     pub from: String,
-    /// The run ID of the server that accepted the message.
+    /// Identifies the server that accepted the message. Changes when that server restarts.
     pub origin: String,
     /// When the server accepted the message (RFC 3339).
     pub at: String,

@@ -1,8 +1,8 @@
 //! Resource limits.
 //!
 //! Every resource that a client or peer can grow is bounded here. The constants are fixed, and
-//! [`Limits`] holds the configurable limits. An error code in parentheses is returned when the
-//! limit is exceeded.
+//! [`Limits`] holds the configurable limits. Where a comment names an error code in parentheses,
+//! the hub returns that error when the limit is exceeded.
 
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -25,15 +25,16 @@ pub const MAX_CHANNEL_BYTES: usize = 1024;
 pub const MAX_ENCODED_CHANNEL_BYTES: usize = 2 * MAX_CHANNEL_BYTES;
 /// Maximum number of tokens in a channel name or pattern (`bad-channel`).
 pub const MAX_CHANNEL_TOKENS: usize = 32;
-/// Maximum length of a topic, welcome text or service description (`too-large`).
+/// Maximum length of a channel's topic (its description), a welcome text or a service description
+/// (`too-large`).
 pub const MAX_SHORT_TEXT_BYTES: usize = 1024;
 /// Maximum number of connections per server that receive a copy of a direct message. The most
 /// recent connections are chosen.
 pub const MAX_RECIPIENTS: usize = 100;
 /// Maximum number of headers in a message (`too-many`).
 pub const MAX_HEADERS: usize = 64;
-/// Maximum number of rows in a list reply. A list is marked `truncated` if it reaches this limit or
-/// a quarter of [`Limits::max_queue`].
+/// Maximum number of rows in a list reply. A list is marked `truncated` if it reaches this many
+/// rows, or if its size reaches a quarter of [`Limits::max_queue`].
 pub const MAX_LIST_ROWS: usize = 10_000;
 /// Default number of rows in the reply to `clients`.
 pub const DEFAULT_LIST_ROWS: usize = 1_000;
@@ -45,8 +46,8 @@ pub const MAX_ACCOUNT_RULES: usize = 1_000;
 /// Maximum number of distinct HTTP stream filters per server (status 429). Bounds filtering to
 /// roughly 1 ms per message.
 pub const MAX_STREAM_FILTERS: usize = 500;
-/// Maximum number of channels or patterns in a command or URL (`too-many`). All of them are
-/// authorized in a single turn.
+/// Maximum number of channels or patterns in a command or URL (`too-many`). The server authorizes
+/// all of them without yielding to other connections.
 pub const MAX_COMMAND_CHANNELS: usize = 1_000;
 /// Maximum number of wildcard patterns in a subscription with `since` (`too-many`). Each is matched
 /// against every channel.
@@ -73,8 +74,9 @@ pub const MAX_MISSED_HEARTBEATS: u8 = 3;
 pub const MAX_HEARTBEAT_S: u64 = 86_400;
 /// Number of closed connections retained for `clients closed`. The oldest are evicted first.
 pub const MAX_CLOSED_CLIENTS: usize = 10_000;
-/// Maximum number of commands per client that are waiting for peers. Further commands are delayed
-/// until one completes, because each may collect lists from every server.
+/// Maximum number of commands per client that are waiting for responses from other servers. The
+/// limit exists because each command may collect a list from every server. Further commands are
+/// delayed until one completes.
 pub const MAX_PENDING_COMMANDS: u32 = 16;
 /// Maximum number of groups per channel or pattern (`too-many`). Every message requires selecting a
 /// member of each group.
@@ -89,19 +91,20 @@ pub const MAX_TOKENS: usize = 200;
 /// Maximum number of expired and logged-out tokens retained per account. The oldest are deleted
 /// first.
 pub const MAX_INACTIVE_TOKENS: usize = 1_000;
-/// Maximum number of tokens that an account may create per day and server (`too-many`). Each costs
-/// a commit that all servers read. Admins are exempt.
+/// Maximum number of tokens that an account may create per day and server (`too-many`). Creating a
+/// token costs a database commit, which every server then has to read. Admins are exempt.
 pub const MAX_TOKENS_PER_DAY: u64 = 1_000;
 /// Maximum length of a chain of tokens, each created with the previous one. Bounds the cost of
 /// validating a token.
 pub const MAX_TOKEN_DEPTH: usize = 8;
 /// How long a consumer group with acknowledgements is retained without members.
 pub const CONSUMER_GROUP_TTL: Duration = Duration::from_secs(30 * 86_400);
-/// Maximum size of a group's dead letters, which are retained for [`CONSUMER_GROUP_TTL`] unless a
-/// `--keep` rule applies. The oldest are deleted first.
+/// Maximum size of a group's dead letters (jobs that are no longer retried). The oldest are deleted
+/// first. Dead letters are retained for [`CONSUMER_GROUP_TTL`] unless a `--keep` rule applies.
 pub const MAX_DEAD_LETTER_BYTES: u64 = 1 << 30;
-/// Maximum size of the dead letters that an account's groups may produce per [`CONSUMER_GROUP_TTL`]
-/// on channels where it has only read access. Further failed jobs are discarded.
+/// Maximum size of the dead letters that an account's groups may produce from channels that the
+/// account can read but not write. The limit applies per [`CONSUMER_GROUP_TTL`]. Beyond it, failed
+/// jobs are discarded.
 pub const MAX_READER_DEAD_LETTER_BYTES: u64 = 32 << 20;
 /// Maximum number of unacknowledged jobs that a consumer may request (`bad-argument`).
 pub const MAX_IN_FLIGHT: u64 = 10_000;
@@ -114,19 +117,22 @@ pub const MAX_PERMANENT_CHANNELS: usize = 100_000;
 pub const MAX_CREATED_CHANNELS: usize = 1_000;
 /// Maximum number of existing channels created by one account or anonymous address (`too-many`).
 pub const MAX_CREATED_PER_TENANT: usize = 10_000;
-/// Maximum length of the idempotency key in `once` (`bad-argument`).
+/// Maximum length of an idempotency key, the `once` argument of a command (`bad-argument`).
 pub const MAX_IDEMPOTENCY_KEY_BYTES: usize = 64;
 /// How long an idempotency key is retained for deduplication. Must exceed the time for which
 /// clients retry.
 pub const DEDUP_WINDOW: Duration = Duration::from_secs(120);
-/// Maximum number of entries in a server's deduplication cache (about 15 MB). Consecutive keys
-/// share one entry. The oldest are evicted first, after which a retry is delivered again.
+/// Maximum number of entries in a server's deduplication cache (about 15 MB). Consecutive
+/// idempotency keys share one entry. The oldest entries are evicted first. A message that is
+/// retried after its key was evicted is delivered twice.
 pub const MAX_DEDUP_ENTRIES: usize = 1 << 17;
-/// Maximum size of a server's cached responses to requests with an idempotency key. The oldest are
-/// evicted first, after which a retry is executed again.
+/// Maximum size of a server's cached responses to requests with an idempotency key. The oldest
+/// responses are evicted first. A request that is retried after its response was evicted is
+/// executed twice.
 pub const MAX_DEDUP_RESPONSE_BYTES: usize = 16 << 20;
-/// Maximum size of the pending requests with an idempotency key whose clients have disconnected.
-/// The oldest are canceled first, after which a retry is executed again.
+/// Maximum size of the requests that a server keeps running after their clients have disconnected.
+/// It does so for requests with an idempotency key, which may be retried. The oldest are canceled
+/// first, and retrying a canceled request executes it again.
 pub const MAX_ORPHANED_REQUEST_BYTES: u64 = 16 << 20;
 /// Maximum size of an attachment.
 pub const MAX_ATTACHMENT_BYTES: usize = 16 << 20;
@@ -142,21 +148,25 @@ pub const MAX_SCHEDULE_KEY_BYTES: usize = 64;
 pub const MAX_SCHEDULED_BYTES: usize = 64 << 20;
 /// Maximum size of the scheduled messages of one account or anonymous address (`too-many`).
 pub const MAX_SCHEDULED_BYTES_PER_TENANT: usize = 8 << 20;
-/// Maximum size of each kind of stored MQTT state, capped at an eighth of the memory limit
-/// (`too-many`). Every server caches the retained messages and subscriptions.
+/// Maximum size of each kind of stored MQTT state (`too-many`). The effective limit is at most an
+/// eighth of the memory limit, because every server caches the retained messages and subscriptions.
 pub const MAX_MQTT_BYTES: usize = 256 << 20;
 /// Maximum number of messages queued for an offline MQTT session; ten times Mosquitto's default.
 /// Their total size is limited to [`Limits::max_queue`]. Newer messages are dropped.
 pub const MAX_SESSION_MESSAGES: usize = 10_000;
-/// Maximum number of times a message of an MQTT shared subscription is sent to a member whose
-/// session ends without acknowledging it. The message is then dropped. With a limit of 10, members
-/// that kept reconnecting caused losses even though another member was healthy.
+/// Maximum number of delivery attempts for a message of an MQTT shared subscription, after which
+/// the message is dropped. An attempt fails when the member's session ends without acknowledging
+/// the message.
+///
+/// A limit of 10 proved too low: members that kept reconnecting used up the attempts even though
+/// another member was healthy.
 pub const MAX_SHARED_ATTEMPTS: u8 = 100;
 /// Maximum expiry interval of an MQTT session, in seconds.
 pub const MAX_SESSION_EXPIRY_S: u32 = CONSUMER_GROUP_TTL.as_secs() as u32;
-/// Maximum size of the send queue to a peer, excluding the initial snapshot: about one second of a
-/// burst on a fast network. The effective limit is at least twice [`Limits::max_frame`]. On
-/// overflow the link reconnects, and lost messages appear as gaps in `seq`.
+/// Maximum size of the send queue to another server, excluding the state snapshot that is sent when
+/// the two connect. This is about one second of a burst on a fast network. The effective limit is
+/// at least twice [`Limits::max_frame`]. If the queue overflows, the servers reconnect, and the
+/// lost messages appear as gaps in `seq`.
 pub const MAX_LINK_QUEUE_BYTES: usize = 64 << 20;
 
 /// The limits that an operator can configure. Clients receive them in the reply to `hello`.
@@ -186,8 +196,9 @@ pub struct Limits {
     /// Maximum number of clients per server; by default the file descriptor limit minus 64. Further
     /// connections are closed with `too-many`.
     pub max_clients: usize,
-    /// Maximum number of channels per server. At the limit, the least recently used implicit
-    /// channels without subscribers are evicted; if there are none, the error is `too-many`.
+    /// Maximum number of channels per server. At the limit, the server evicts the least recently
+    /// used channels that have no subscribers and were not created explicitly. If there are none,
+    /// the error is `too-many`.
     pub max_channels: usize,
     /// Maximum bytes of jobs per account, divided equally among its groups. Beyond it, the oldest
     /// waiting jobs are dead-lettered. Admins are exempt.
@@ -199,7 +210,7 @@ pub struct Limits {
     /// How long a non-durable channel retains a message, in seconds.
     pub history_age_s: usize,
     /// Maximum size of the history cache in bytes, across all channels. Beyond it, busy channels
-    /// lose messages that have not been flushed.
+    /// lose messages that have not yet been written to the database.
     pub history_total_bytes: usize,
     /// Maximum bytes of non-durable history in the database. Beyond it, the largest channels lose
     /// their oldest messages.
@@ -222,7 +233,8 @@ impl Limits {
     /// Returns the maximum size in bytes of a message's payload and headers after Base64 encoding
     /// and escaping (`too-large`).
     ///
-    /// This is half of a client's queue, because backpressure starts once the other half is full.
+    /// This is half of a client's queue. Backpressure starts when a queue is half full, so the
+    /// remaining half must be able to hold one more message.
     #[inline]
     pub fn max_message(&self) -> usize {
         self.max_queue / 2

@@ -98,7 +98,7 @@ pub struct HelloReply {
     pub restricted: bool,
     /// The server's name.
     pub server: String,
-    /// The server's run ID, which is the `origin` of its messages.
+    /// The `origin` of the messages that this server accepts. It changes when the server restarts.
     pub origin: String,
     /// The server's version.
     pub version: String,
@@ -264,8 +264,9 @@ pub struct ChannelInfo {
     pub topic: String,
     /// The number of subscribers, including those with a matching wildcard.
     pub subscribers: u64,
-    /// The number of messages accepted by the running servers, including before their restarts, or
-    /// the number of stored messages if that is greater.
+    /// The number of messages that the currently running servers have accepted, including messages
+    /// from before a restart. If the channel stores more messages than that, this is the number of
+    /// stored messages.
     pub messages: u64,
     /// When the channel was created (RFC 3339).
     pub created_at: String,
@@ -313,8 +314,8 @@ pub struct TopicReply {
 pub struct SubscribedReply {
     /// The normalized channels and patterns from the command.
     pub channels: Vec<String>,
-    /// The id after which messages are delivered live, if the client requested ids. Use it as
-    /// `since` to resume if no message has arrived.
+    /// The message id after which live delivery starts. Present only if the client requested ids.
+    /// If the connection is lost before any message arrives, pass this id as `since` to resume.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub id: Option<MessageId>,
     /// The id up to which the connection has received all durable messages. Together with `id`, it
@@ -330,7 +331,8 @@ pub struct SubscribedReply {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct PublishedReply {
-    /// The run ID of the server that accepted the message.
+    /// The source that numbered the message: one run of a server, or the database for a durable
+    /// channel.
     pub origin: String,
     /// The message's sequence number within its channel and origin.
     pub seq: u64,
@@ -417,7 +419,7 @@ pub struct ScheduleInfo {
     pub reply: Option<String>,
     /// When the message was scheduled (RFC 3339).
     pub created_at: String,
-    /// The server that listed the message. Any server may publish it.
+    /// The server that produced this listing. The message may be published by any server.
     pub server: String,
 }
 

@@ -7,10 +7,11 @@ use super::MAX_TYPE_NAME_BYTES;
 /// Words that are upper case in class names.
 const ACRONYMS: &[&str] = &["uuid"];
 
-/// The module path of the legacy clients' request classes, up to `requests`.
+/// The default module prefix: the part of a class name before `requests`, as in
+/// `pc_protocol.mrequests.OpenRequest`.
 pub const DEFAULT_MODULE_PREFIX: &str = "pc_protocol.m";
 
-/// A parsed request class name of the form `M.[m|p]requests.XRequest`.
+/// A parsed request class name of the form `{module_prefix}requests.{stem}Request`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RequestClass<'a> {
     /// Everything before `requests`, such as `pc_protocol.m`.
@@ -38,7 +39,8 @@ impl<'a> RequestClass<'a> {
         })
     }
 
-    /// Returns the request name without `-req`: `big-thing` for `BigThing`, `uuid` for `UUID`.
+    /// Returns the request name that corresponds to the stem: `big-thing` for `BigThing`, `uuid`
+    /// for `UUID`.
     pub fn name(&self) -> String {
         stem_to_name(self.stem)
     }
@@ -49,8 +51,8 @@ impl<'a> RequestClass<'a> {
     }
 }
 
-/// Returns `true` if `modules` may precede `requests`: a module path, optionally followed by `m` or
-/// `p`.
+/// Returns `true` if `module_prefix` may precede `requests`: a module path, optionally followed by
+/// `m` or `p`.
 pub fn is_module_prefix(module_prefix: &str) -> bool {
     let (before, letter) = module_prefix
         .rsplit_once('.')

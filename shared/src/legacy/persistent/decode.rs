@@ -1,4 +1,7 @@
-//! Zero-copy parsing of persistent protocol messages.
+//! Zero-copy parsing of messages in the legacy *persistent* protocol.
+//!
+//! The protocol has two dialects: plain JSON, and the format of Python's jsonpickle library, which
+//! identifies a message by the class name in its `py/object` member.
 
 use super::classes::RequestClass;
 use super::{CLOSE, Dialect, ERROR, ERROR_CLASS, MAX_TYPE_NAME_BYTES, OPEN};

@@ -1,7 +1,7 @@
-//! Encoding of persistent protocol frames.
+//! Encoding of frames for the legacy *persistent* protocol.
 //!
 //! The plain dialect is compact JSON. The jsonpickle dialect has a space after each comma and
-//! colon, matching the original server.
+//! colon, matching the legacy Python server.
 
 use super::classes::{data_class, name_to_stem, request_class};
 use super::decode::without_class;
@@ -48,7 +48,7 @@ pub fn push_error(dialect: Dialect, status: u16, description: &str, out: &mut Ve
 
 /// Appends a request frame for `name`, such as `ping` or `uuid`.
 ///
-/// `write_data` appends the payload as JSON. `modules` is the part of the class name before
+/// `write_data` appends the payload as JSON. `module_prefix` is the part of the class name before
 /// `requests`.
 ///
 /// # Errors

@@ -1,4 +1,4 @@
-//! The codec of the legacy persistent protocol.
+//! The codec of the legacy *persistent* protocol, which sends many requests over one connection.
 //!
 //! Its clients send frames on the client port, either as plain JSON such as
 //! `{"name":"open-req","data":null}` or in jsonpickle format, with a class in place of the name.
