@@ -1,5 +1,5 @@
-//! Server-wide counters for `stats` and metrics. They are updated once per turn or batch rather
-//! than per message.
+//! Server-wide counters for the `stats` command and for metrics. They are updated in bulk rather
+//! than once per message.
 
 use parking_lot::Mutex;
 use prometheus_client::metrics::histogram::Histogram;
@@ -66,7 +66,9 @@ pub struct Counters {
     pub messages_out: Counter,
     pub bytes_in: Counter,
     pub bytes_out: Counter,
+    /// Bytes received from other servers.
     pub link_bytes_in: Counter,
+    /// Bytes sent to other servers.
     pub link_bytes_out: Counter,
     pub slow_consumers: Counter,
     pub errors: Counter,
@@ -74,10 +76,11 @@ pub struct Counters {
     pub delivery_latency: DurationHistogram,
     /// Time from the start of a transaction until it commits or fails. Not in `stats`.
     pub commit_latency: DurationHistogram,
-    /// Not in `stats`.
+    /// Number of transactions that failed. Not in `stats`.
     pub failed_commits: Counter,
     /// Totals of closed connections, by format name. Not in `stats`.
     pub closed_traffic: Mutex<BTreeMap<&'static str, Traffic>>,
-    /// Number of deferred replies. Not exported.
+    /// Number of replies sent after a command completed in the background. A draining server
+    /// watches it for progress. Not exported.
     pub deferred_replies: Counter,
 }

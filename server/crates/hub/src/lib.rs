@@ -1,11 +1,12 @@
 //! The core of the server: connected clients, their subscriptions, and message delivery.
 //!
-//! This crate is synchronous and performs no I/O. Callers pass in a [`TurnContext`], which supplies
-//! the current time and collects the outboxes that need flushing.
+//! This crate is synchronous and performs no I/O. Work happens in *turns*, the scheduling slices of
+//! a connection. Callers pass in a [`TurnContext`], which supplies the current time and collects
+//! the outboxes (output queues) that need flushing.
 //!
 //! The rest of the server plugs in through traits: a [`Stream`] carries bytes, a [`Format`] encodes
-//! messages for one protocol, a [`Remote`] represents a peer, and an [`Observer`] receives client
-//! lifecycle events.
+//! messages for one protocol, a [`Remote`] represents another server of the cluster (a *peer*), and
+//! an [`Observer`] receives client lifecycle events.
 
 pub mod channel;
 mod client;
@@ -60,7 +61,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
-/// Estimated cost of closing a client, in work units (about 30 µs).
+/// Estimated cost of closing a client (about 30 µs), in the work units of a turn's budget.
 const CLOSE_COST: usize = 8 << 10;
 /// Estimated cost of removing one subscription, in work units (about 1 µs).
 const UNSUBSCRIBE_COST: usize = 256;
@@ -71,7 +72,8 @@ const DIRECT_NAMESPACE: &str = "$msg";
 
 /// The reason for closing a connection.
 pub enum CloseReason {
-    /// The client disconnected or requested the close. No error is sent.
+    /// Closes the connection without sending an error, for example because the client has
+    /// disconnected. The text is recorded as the reason.
     Silent(&'static str),
     /// The server closes the connection and sends this error.
     Error(ProtocolError),
@@ -103,7 +105,8 @@ pub trait PublishHook: Send + Sync {
     /// Handles a batch published on this server. Returns the number of offline subscribers it was
     /// stored for.
     fn on_accepted(&self, batch: &AcceptedBatch<'_>, turn: &mut TurnContext) -> u64;
-    /// Handles a batch that a peer forwarded for `audience`. The batch may be transient.
+    /// Handles a batch that a peer forwarded for the subscribers in `audience`. The batch may be
+    /// transient (see [`DeliveryScope::Transient`]).
     fn on_forwarded(
         &self,
         batch: &MessageBatch<'_>,
@@ -116,14 +119,16 @@ pub trait PublishHook: Send + Sync {
 pub struct Hub {
     /// This server's name.
     pub name: String,
-    /// The ID of this server incarnation, used as the `origin` of its messages.
+    /// An ID that is unique to each start of this server. Messages carry it as their `origin`, the
+    /// source of their sequence numbers.
     pub origin: String,
     pub clients: ClientManager,
-    /// Connections that may be evicted when the server is full.
+    /// Connections that may be evicted when the server is full, usually because they have not
+    /// logged in yet.
     pub provisional: quota::ProvisionalConnections<Client>,
     pub channels: ChannelManager,
-    /// Recently used idempotency keys. Locked before any channel, and held while a batch with keys
-    /// is published.
+    /// Recently used idempotency keys. This lock is acquired before any channel's lock, and is held
+    /// while a batch with keys is published.
     pub dedup: Mutex<DedupCache>,
     /// Consumer groups, whose members acknowledge messages.
     pub groups: Groups,
@@ -133,8 +138,8 @@ pub struct Hub {
     observers: Vec<Arc<dyn Observer>>,
     draining: AtomicBool,
     close_log_limit: Mutex<LogLimit>,
-    /// Separate from `close_log_limit`, so that ordinary disconnects cannot suppress the logging of
-    /// exceeded limits.
+    /// Rate-limits the log lines about clients that exceeded a limit. It is separate from
+    /// `close_log_limit` so that ordinary disconnects cannot suppress those lines.
     violation_log_limit: Mutex<LogLimit>,
 }
 
@@ -186,7 +191,7 @@ impl Hub {
         client
     }
 
-    /// Publishes a client's name change and notifies the observers.
+    /// Publishes the system event for a client's name change and notifies the observers.
     pub fn publish_rename_event(&self, client: &Arc<Client>, old: &str, turn: &mut TurnContext) {
         let name = client.name();
         let event = SysEvent::ClientNamed {
@@ -316,7 +321,8 @@ impl Hub {
         self.channels.history.clock.lock().is_steady(now)
     }
 
-    /// Returns the expiry cutoff for a channel's messages, in milliseconds since the Unix epoch.
+    /// Returns the time before which a channel's messages have expired, in milliseconds since the
+    /// Unix epoch. Returns `i64::MIN` if there is no age limit or expiry is paused.
     pub fn expired_before(&self, channel: &str, now: Now) -> i64 {
         let default = Some(self.limits.history_age_s as u64);
         let seconds = self
@@ -435,7 +441,8 @@ impl Hub {
             .add(std::mem::take(&mut turn.messages_out));
     }
 
-    /// Encodes `output` in the client's format and queues it. Returns `true` if it was queued.
+    /// Encodes `output` in the client's format and queues it, counting it as `messages` messages.
+    /// Returns `true` if it was queued.
     pub fn send(
         &self,
         client: &Arc<Client>,
@@ -483,8 +490,8 @@ impl Hub {
     /// Queues a direct message to each of `recipients` and returns the IDs of the clients that
     /// accepted it.
     ///
-    /// Fails only if every recipient rejects the message. A duplicate of an earlier idempotency key
-    /// is not delivered again.
+    /// Fails only if every recipient rejects the message. If the idempotency `key` was used
+    /// recently, the message is a duplicate and is not delivered again.
     pub fn send_direct_to_all(
         &self,
         recipients: &[Arc<Client>],
@@ -608,8 +615,8 @@ fn is_duplicate_direct(dedup: &mut DedupCache, keys: &[IdempotencyKeys], now: In
 /// Records the idempotency keys of a delivered direct message.
 fn record_direct(dedup: &mut DedupCache, keys: &[IdempotencyKeys], now: Instant) {
     for key in keys {
-        // Using the key's number as the sequence number lets consecutive keys merge into one cache
-        // entry.
+        // A direct message has no sequence number, so use the key's numeric suffix as one. This
+        // lets consecutive keys merge into one cache entry.
         let published = PublishOutcome {
             first_seq: key.number,
             receivers: 1,

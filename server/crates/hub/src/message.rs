@@ -18,7 +18,8 @@ pub struct Publisher<'a> {
     pub name: &'a str,
     /// The publisher's connection, if any.
     pub client: Option<&'a Arc<Client>>,
-    /// Records the failure of any commit that the publisher's acknowledgment depends on.
+    /// If the publisher's acknowledgment must wait for database commits, this receipt records
+    /// whether any of them failed.
     pub receipt: Option<&'a CommitReceipt>,
     /// Whether the publisher receives its own messages.
     pub echo: bool,
@@ -38,7 +39,7 @@ pub struct CommitInfo {
     pub first_id: MessageId,
     /// When the server accepted the batch.
     pub at: Timestamp,
-    /// The position of the preceding durable message, in any channel.
+    /// The position of the preceding durable message in the global order across all channels.
     pub previous_position: u64,
 }
 
@@ -81,7 +82,8 @@ pub enum DeliveryScope {
 /// Consecutive messages from one publisher to one channel.
 pub struct MessageBatch<'a> {
     pub channel: &'a str,
-    /// The ID of the server incarnation that accepted the batch.
+    /// The source that assigned the sequence numbers: one run of a server process, or the database
+    /// if the batch is durable.
     pub origin: &'a str,
     /// The publisher's name.
     pub from: &'a str,
@@ -93,8 +95,8 @@ pub struct MessageBatch<'a> {
     pub first_id: MessageId,
     pub items: &'a [Item<'a>],
     pub idempotency_keys: &'a [IdempotencyKeys<'a>],
-    /// The position of the preceding durable message in any channel, or 0 if this batch is not
-    /// durable.
+    /// The position of the preceding durable message in the global order across all channels, or 0
+    /// if this batch is not durable.
     pub previous_position: u64,
 }
 
@@ -116,7 +118,7 @@ impl<'a> MessageBatch<'a> {
     }
 }
 
-/// A batch as passed to a [`crate::PublishHook`].
+/// A batch that was published on this server, as passed to a [`crate::PublishHook`].
 pub struct AcceptedBatch<'a> {
     pub channel: &'a str,
     /// The ID of the first message. The remaining IDs are consecutive.
@@ -129,7 +131,7 @@ pub struct AcceptedBatch<'a> {
 }
 
 impl PublishOutcome {
-    /// Returns the outcome for the message `n` places after the first.
+    /// Returns the outcome for the part of the batch that starts at index `n`.
     pub fn advanced_by(self, n: usize) -> PublishOutcome {
         PublishOutcome {
             first_seq: self.first_seq + n as u64,
@@ -144,7 +146,7 @@ impl PublishOutcome {
 pub struct Audience<'a> {
     /// Whether subscribers outside any group are included.
     pub ungrouped: bool,
-    /// The groups in which one member receives each message.
+    /// The groups to deliver to. Each message goes to one member of each group.
     pub groups: &'a [&'a str],
 }
 

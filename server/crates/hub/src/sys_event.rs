@@ -6,6 +6,8 @@ use uuid::Uuid;
 
 /// A system event. Its fields form the JSON payload and are documented in
 /// `docs/reference/protocol.md`.
+///
+/// In server events, `origin` is the ID that is unique to each start of that server.
 #[derive(Debug, Serialize)]
 #[serde(untagged)]
 pub enum SysEvent<'a> {
@@ -16,6 +18,7 @@ pub enum SysEvent<'a> {
         port: u16,
         server: &'a str,
     },
+    /// A client changed its name.
     ClientNamed {
         client_id: Uuid,
         old: &'a str,
@@ -36,14 +39,17 @@ pub enum SysEvent<'a> {
         name: &'a str,
         origin: &'a str,
     },
+    /// A server left the cluster deliberately.
     ServerLeft {
         name: &'a str,
         origin: &'a str,
     },
+    /// A peer became unreachable.
     ServerDown {
         name: &'a str,
         origin: &'a str,
     },
+    /// A server's database failed or, if `problem` is `None`, recovered.
     ServerDisk {
         name: &'a str,
         origin: &'a str,

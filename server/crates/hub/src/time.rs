@@ -1,6 +1,5 @@
-//! Clock readings and timestamps.
-//!
-//! The clocks are read once per turn and passed down as a [`Now`], which lets tests control time.
+//! The clocks are read once per turn (scheduling slice) and passed down as a [`Now`], which lets
+//! tests control time.
 
 use arrayvec::ArrayString;
 use std::cell::Cell;
@@ -51,8 +50,8 @@ pub struct Timestamp {
 }
 
 thread_local! {
-    /// The last formatted second, up to the decimal point. Caching it avoids calling chrono on
-    /// every turn.
+    /// The most recently formatted second, and its text up to the decimal point. Caching it avoids
+    /// most calls to chrono.
     static CACHED_SECOND: Cell<(i64, ArrayString<24>)> = const { Cell::new((i64::MIN, ArrayString::new_const())) };
 }
 

@@ -1,7 +1,8 @@
 //! Per-turn state: the current time, the work budget, and the outboxes that need flushing.
 //!
-//! A turn is one scheduling slice of a connection. Each outbox is listed once, however many
-//! messages the turn queued to it.
+//! A turn is one scheduling slice of a connection. An outbox is the output queue of a client or of
+//! a peer (another server). Each outbox is listed for flushing once, however many messages the turn
+//! queued to it.
 
 use crate::client::Client;
 use crate::outbox::PushResult;
@@ -11,13 +12,13 @@ use crate::time::{Now, Timestamp};
 use std::sync::Arc;
 use std::time::Instant;
 
-/// The work budget of one turn, in work units. It amounts to about a millisecond: a thousand
-/// receivers, or a few hundred kilobytes of replies.
+/// The work budget of one turn, in work units. It amounts to about a millisecond, which is enough
+/// to queue to a thousand receivers or to write a few hundred kilobytes of replies.
 pub const MAX_WORK: usize = 256 << 10;
 /// Approximate duration of one work unit.
 pub const NANOS_PER_WORK_UNIT: usize = 4;
-/// Number of commands between clock reads, which catch commands that underestimate their cost. A
-/// read takes about 20 ns.
+/// Number of commands between clock reads. Measuring the elapsed time catches commands that
+/// underestimate their cost, but each read takes about 20 ns.
 const COMMANDS_PER_CLOCK_CHECK: u8 = 4;
 /// Fixed cost of queueing to one outbox, in work units.
 const ENQUEUE_COST: usize = 256;
@@ -46,14 +47,15 @@ pub struct TurnContext {
     pub timestamp: Timestamp,
     /// Whether any receiver's outbox is more than half full, which calls for backpressure.
     pub congested: bool,
-    /// Number of consumer groups matched by publishes. A publisher that increases it must enqueue
-    /// their jobs.
+    /// Number of consumer groups that this turn's publishes have matched. If a publish increases
+    /// it, the caller must enqueue jobs for those groups.
     pub matched_groups: usize,
     /// Work done so far. One unit is roughly the time needed to write one byte of a reply.
     work: usize,
     /// The work budget.
     max_work: usize,
-    /// The start time and the number of commands since the last clock read. `None` in simulations.
+    /// The start of the turn, and the number of commands since the last clock read. `None` until
+    /// [`TurnContext::start_timing`] is called.
     clock: Option<(Instant, u8)>,
     /// Total bytes queued to all receivers.
     pub bytes_queued: usize,
@@ -179,7 +181,8 @@ impl TurnContext {
         self.record_push(client, push)
     }
 
-    /// Queues encoded data to a peer. If the outbox overflows, the link's task closes the link.
+    /// Queues encoded data to a peer. If the outbox overflows, the task that serves the peer's
+    /// connection is woken to close it.
     pub fn send_to_peer(&mut self, peer: &Arc<dyn Remote>, encoded: &EncodedBlock) {
         let push = peer.outbox().push(encoded, 0, &mut self.congested);
         self.record_peer_push(peer, push);

@@ -1,7 +1,7 @@
-//! Delivery of committed messages.
+//! Delivery of messages that were committed to the database.
 //!
-//! Ungrouped subscribers receive them in the order defined by the [`crate::channel::tail::Tail`].
-//! Groups receive them immediately from the server that accepted them.
+//! Subscribers outside any group receive them in commit order, which [`crate::channel::tail::Tail`]
+//! enforces. Groups receive them immediately from the server that accepted them.
 
 use super::{Channel, ChannelRemoved, PUBLISH_COST};
 use crate::message::{MessageBatch, Publisher};
@@ -18,10 +18,11 @@ impl Channel {
         self.state.lock().durable_seq
     }
 
-    /// Counts a batch that this server has committed, and delivers it to groups on all servers.
+    /// Adds a batch that this server has committed to the channel's counts, and delivers it to
+    /// groups on all servers.
     ///
-    /// Returns the number of receivers in groups or on peers, and the number of local ungrouped
-    /// subscriptions.
+    /// Returns two numbers: the receivers that are in groups or on other servers, and the local
+    /// subscriptions outside any group.
     pub(crate) fn accept_committed(
         &self,
         batch: &MessageBatch<'_>,

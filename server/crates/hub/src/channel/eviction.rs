@@ -6,22 +6,24 @@ use crate::quota::{Tenant, Tier};
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// The idle channels, in one CLOCK queue per creating tenant.
+/// The idle channels, in one CLOCK (second-chance) queue for each tenant that created some. A
+/// tenant is an account or an anonymous address.
 ///
-/// Eviction deletes a channel's history. Victims come from the longest queue, so a tenant that
-/// keeps creating channels displaces its own.
+/// Eviction deletes a channel's history. Channels are evicted from the longest queue, so a tenant
+/// that keeps creating channels displaces only its own.
 #[derive(Default)]
 pub(crate) struct IdleChannels(HashMap<u64, EvictionQueue, foldhash::fast::RandomState>);
 
 impl IdleChannels {
-    /// The tenant for channels created by messages from peers, whose publishers are unknown.
+    /// The tenant for channels created by messages from other servers, whose publishers are
+    /// unknown. Its ID differs from the fixed keys in [`IdleChannels::key`].
     pub(crate) const PEERS: Tenant = Tenant {
         id: 2,
         tier: Tier::Account,
     };
 
-    /// Returns the key of a tenant's queue. Anonymous clients share one queue, because addresses
-    /// are cheap to obtain.
+    /// Returns the key of a tenant's queue. Unlimited tenants share one queue. So do anonymous
+    /// clients, because an attacker can easily obtain more addresses.
     pub(crate) fn key(tenant: Tenant) -> u64 {
         match tenant.tier {
             Tier::Unlimited => 0,

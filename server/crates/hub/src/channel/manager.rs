@@ -32,8 +32,8 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 /// Maximum number of channels examined per eviction, which bounds the latency of a publish.
 const MAX_SECOND_CHANCES: usize = 64;
-/// Backlog of unsaved channels (about 0.5 MB) beyond which publishers cannot create channels while
-/// memory is exhausted.
+/// While memory is exhausted, publishers cannot create channels if more than this many are waiting
+/// to be saved. That many use about 0.5 MB.
 const MAX_UNSAVED_CHANNELS: usize = 1_000;
 /// Memory used by one subscription, measured with short patterns of 16 tokens.
 const SUBSCRIPTION_BYTES: usize = 1 << 10;
@@ -45,7 +45,7 @@ fn subscription_bytes(pattern: &Pattern) -> usize {
     SUBSCRIPTION_BYTES.max(2 * text.len() + per_token * text.split('.').count())
 }
 
-/// Returns `true` if `name` is a system channel of which each server has its own instance.
+/// Returns `true` if `name` is a system channel whose messages are not forwarded to other servers.
 pub fn is_server_local(name: &str) -> bool {
     is_system_channel(name) && !is_inbox(name) && !is_dead_letter_channel(name)
 }
@@ -108,14 +108,17 @@ pub struct ChannelManager {
     /// Eviction candidates: channels that are not permanent and have no subscribers.
     idle: Mutex<IdleChannels>,
     pub history: History,
-    /// This server's position in the global order of durable messages.
+    /// Tracks how far this server has delivered the durable messages, which have one global order.
     pub tail: Tail,
-    /// The highest sequence number of any removed channel. Inboxes are removed often, so they have
-    /// their own watermark.
+    /// The highest sequence number of any removed channel. New channels start after it, so that a
+    /// recreated channel never reuses a number.
     channel_watermark: AtomicU64,
+    /// Like `channel_watermark`, for inboxes (temporary reply channels), which are removed much
+    /// more often.
     inbox_watermark: AtomicU64,
     subscription_count: AtomicU64,
-    /// Peers' subscriptions by channel name, including channels that do not exist locally.
+    /// The subscriptions of peers (other servers) by channel name, including channels that do not
+    /// exist locally.
     remote: DashMap<Arc<str>, RemoteInterests, foldhash::fast::RandomState>,
     /// Subscription changes not yet advertised to peers.
     pub interest: InterestLog,
@@ -185,7 +188,8 @@ impl ChannelManager {
         }
 
         let name: Arc<str> = name.into();
-        // The interest is read again after insertion, because it may change in between.
+        // The peers' subscriptions may change before the channel is inserted, so they are read
+        // again below.
         let remote = self
             .remote
             .get(&name)
@@ -196,8 +200,8 @@ impl ChannelManager {
             is_new = true;
             let base = self.seq_watermark(&name).load(Ordering::Acquire);
             let mut channel = Channel::new(name, now.unix_ms, base, 0);
-            // The entry is locked, so `set_metadata` has either updated the cache already or will
-            // find this channel.
+            // The map entry is locked here. A concurrent `set_metadata` has therefore either
+            // updated the cache already, or will find this channel afterwards.
             channel.clamp_epoch(self.metadata_version.load(Ordering::Acquire));
             let _ = self.configure(&channel);
             channel.eviction_key = eviction_key;
@@ -223,8 +227,9 @@ impl ChannelManager {
     /// Returns the channel to which `tenant` is about to publish `messages` messages, creating it
     /// if necessary.
     ///
-    /// An inbox without subscribers is not registered, because every reply uses a new one and even
-    /// read-only clients may publish to them.
+    /// An inbox without subscribers gets a temporary channel that is not registered. Otherwise
+    /// inboxes would fill the registry, because every reply uses a new one and even read-only
+    /// clients may publish to them.
     pub fn open_for_publish(
         &self,
         name: &str,
@@ -247,11 +252,11 @@ impl ChannelManager {
         Ok(Arc::new(channel))
     }
 
-    /// Fails with `too-many` if a publish would create a channel while memory is low and the
-    /// history writer is behind.
+    /// Fails with `too-many` if a publish would create a channel while memory is low and many
+    /// channels are waiting to be saved.
     ///
     /// Evicted channels remain in memory until they are saved, so a flood of new channels would
-    /// exhaust the reserve.
+    /// otherwise use up the remaining memory.
     pub fn check_memory_for_publish(&self, name: &str) -> Result<(), ProtocolError> {
         let is_new = || !is_inbox(name) && !self.by_name.contains_key(name);
         if memory::fair_share() == 0
@@ -266,6 +271,7 @@ impl ChannelManager {
     /// Restores a stored channel at startup. Returns `false` if it was skipped for lack of
     /// capacity.
     pub fn restore(&self, row: RestoredChannel<'_>) -> bool {
+        // The row of a deleted channel is kept only for its last sequence number.
         let is_tombstone = !row.is_permanent && row.messages == 0 && !row.has_stored_messages;
         if is_tombstone || self.by_name.len() >= self.max_channels || memory::is_low() {
             self.seq_watermark(row.name)
@@ -320,7 +326,7 @@ impl ChannelManager {
     }
 
     /// Delivers a batch that this server has committed. Returns the number of receivers, including
-    /// deferred ones.
+    /// those that will receive the batch later because it is out of order.
     pub(crate) fn publish_committed(
         &self,
         channel: &Arc<Channel>,
@@ -447,7 +453,7 @@ impl ChannelManager {
         }
     }
 
-    /// Records a peer's interest in a channel or pattern.
+    /// Records how many subscribers a peer has for a channel or pattern.
     pub fn set_remote(
         &self,
         pattern: &Pattern,
@@ -527,8 +533,8 @@ impl ChannelManager {
             .retention(name, self.history.configured_retention(name))
     }
 
-    /// Returns the retention that the rules assign to a channel when it receives its first durable
-    /// message.
+    /// Returns the retention that the `--keep` rules assign to a channel when it receives its first
+    /// durable message.
     pub fn rule_retention(&self, name: &str) -> Option<Retention> {
         self.history
             .configured_retention(name)
@@ -538,7 +544,7 @@ impl ChannelManager {
     /// Sets the metadata version at which new channels start. Call this before applying the changes
     /// up to that version.
     ///
-    /// Moving the version backward visits every channel.
+    /// If the version decreases, every existing channel is updated too.
     pub fn set_metadata_version(&self, version: i64) {
         if self.metadata_version.swap(version, Ordering::AcqRel) > version {
             let channels: Vec<_> = self.by_name.iter().map(|channel| channel.clone()).collect();
@@ -548,10 +554,11 @@ impl ChannelManager {
         }
     }
 
-    /// Applies a channel's stored metadata. `deleted_version` is the version of its last deletion,
-    /// or 0.
+    /// Applies a channel's stored metadata. `deleted_version` is the metadata version at which the
+    /// channel was last deleted, or 0 if it never was.
     ///
-    /// A deletion that was not yet applied drops the history but leaves the subscribers in place.
+    /// If this server has not applied that deletion yet, the channel's history is dropped. Its
+    /// subscribers remain.
     pub fn set_metadata(&self, name: &str, metadata: Metadata, deleted_version: i64, now: Now) {
         let is_permanent = metadata.is_permanent;
         self.metadata
@@ -750,8 +757,8 @@ impl ChannelManager {
         self.subscription_count.load(Ordering::Relaxed)
     }
 
-    /// Returns the counter for the highest sequence number of removed channels that applies to
-    /// `name`.
+    /// Returns the watermark that applies to `name`: the highest sequence number of any removed
+    /// channel of the same kind.
     fn seq_watermark(&self, name: &str) -> &AtomicU64 {
         if is_inbox(name) {
             &self.inbox_watermark
@@ -790,7 +797,8 @@ impl ChannelManager {
         idle.set(channel, channel.is_idle());
     }
 
-    /// Evicts one idle channel. Returns `false` if there is none.
+    /// Evicts one idle channel. Returns `false` if there is none. With `discard_history`, the
+    /// channel's history is also deleted from the database.
     fn evict_one(&self, discard_history: bool) -> bool {
         for step in 1.. {
             let mut idle = self.idle.lock();

@@ -16,9 +16,10 @@ pub struct Metadata {
     /// Whether the channel is exempt from eviction and exists until it is deleted.
     pub is_permanent: bool,
     pub topic: Option<Topic>,
-    /// The stored retention, which overrides any `--keep` rule.
+    /// The retention stored in the database. It overrides the `--keep` rules, which make all
+    /// channels that match a pattern durable.
     pub retention: Option<Retention>,
-    /// The charge against the quota of the channel's creator.
+    /// The channel's share of its creator's quota, released on drop.
     pub lease: Lease,
 }
 
@@ -33,10 +34,12 @@ pub struct Topic {
     pub at_ms: i64,
 }
 
-/// Caches the metadata of channels that are permanent or whose retention differs from the rules.
+/// Caches the metadata of channels that are permanent or whose retention differs from this server's
+/// `--keep` rules.
 ///
-/// Another server's `--keep` rule may have made any number of channels durable. Once they exceed
-/// the capacity, the cache adopts the rule instead of listing them.
+/// Another server may have different rules, which can make any number of channels durable. If those
+/// channels exceed the capacity, the cache *adopts* the other server's rule: it applies the rule
+/// itself instead of storing an entry for each channel.
 pub struct MetadataCache(RwLock<Entries>);
 
 #[derive(Default)]
@@ -45,13 +48,15 @@ struct Entries {
     permanent_count: usize,
     /// Maximum number of non-permanent entries.
     capacity: usize,
+    /// The rules that all servers have stored in the database, newest first.
     stored_rules: Vec<(Pattern, Retention)>,
+    /// The stored rules that this server has adopted.
     adopted_rules: Vec<(Pattern, Retention)>,
 }
 
 impl Entries {
-    /// Returns `true` if an adopted rule covers the channel, adopting a stored rule if the cache is
-    /// full.
+    /// Returns `true` if an adopted rule matches the channel. If none does and the cache is full,
+    /// first adopts a matching stored rule.
     fn try_adopt_rule(&mut self, name: &str) -> bool {
         if matching_rule(&self.adopted_rules, name).is_some() {
             return true;
@@ -135,7 +140,8 @@ impl MetadataCache {
     /// Replaces a channel's entry. `rule` is the retention that applies without an entry.
     pub(crate) fn set(&self, name: &str, metadata: Metadata, rule: Option<Retention>) {
         let entries = &mut *self.0.write();
-        // A rule may cover any number of channels, so do not store entries that merely repeat it.
+        // A rule may match any number of channels, so store no entry that merely repeats the rule's
+        // retention.
         let is_needed = metadata.is_permanent
             || metadata.retention.or(rule) != rule && !entries.try_adopt_rule(name);
         entries.permanent_count += usize::from(metadata.is_permanent);

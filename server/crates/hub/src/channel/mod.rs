@@ -1,7 +1,11 @@
 //! A channel: its sequence counter, subscribers and history, behind one lock.
 //!
-//! The lock orders messages. Each batch is numbered, encoded and queued while it is held, so
-//! subscribers see every origin's sequence numbers in order. No socket I/O happens under the lock.
+//! The lock orders messages. Each batch is numbered, encoded and queued while the lock is held, so
+//! subscribers receive the messages of any one server in sequence order. No socket I/O happens
+//! under the lock.
+//!
+//! Recent messages are cached in a log that all channels share. Before the log drops a channel's
+//! messages, they are *spilled*: copied to a buffer of the channel's own. See [`History`].
 
 mod durable;
 pub(crate) mod eviction;
@@ -30,14 +34,15 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 /// repeats the lookup.
 const MAX_CACHED_MATCHES: usize = 8;
 
-/// Cost of publishing a batch without subscribers, in work units (about 0.5 µs with warm caches).
+/// Cost of publishing a batch without subscribers (about 0.5 µs with warm caches), in the work
+/// units of a turn's budget.
 const PUBLISH_COST: usize = 128;
 /// Estimated cost of comparing a channel with one pattern, in work units.
 const PATTERN_COMPARE_COST: usize = 64;
 /// Maximum batch length while the number of receiving groups is unknown.
 const INITIAL_BATCH_LEN: usize = 16;
-/// Limit on batch length times the number of receiving groups. Amounts to about a millisecond of
-/// work.
+/// Limit on the product of a batch's length and the number of groups that receive it. Amounts to
+/// about a millisecond of work.
 const MAX_GROUP_MESSAGES: usize = 2_000;
 /// A value that never equals a matcher version.
 const UNKNOWN_VERSION: u64 = u64::MAX;
@@ -50,16 +55,16 @@ pub struct Channel {
     /// Sequence numbers start after this value. It is at least the last sequence number of any
     /// removed channel, so a recreated channel never reuses one.
     base_seq: u64,
-    /// Number of messages published in earlier incarnations of the server.
+    /// Number of messages published before the server last started.
     restored_messages: u64,
     /// Selects the channel's queue in [`crate::channel::eviction::IdleChannels`].
     pub(crate) eviction_key: u64,
-    /// The channel's ticket in the queue of idle channels, or 0 if it is not queued.
+    /// The channel's key in the eviction queue of idle channels, or 0 if it is not queued.
     pub idle_ticket: AtomicU64,
-    /// The channel's ticket in the queue of channels with spilled history, or 0 if it is not
+    /// The channel's key in the eviction queue of channels with spilled history, or 0 if it is not
     /// queued.
     pub spill_ticket: AtomicU64,
-    /// Whether the channel is queued for the history writer.
+    /// Whether the channel is waiting for the history writer to save it to the database.
     pub is_dirty: AtomicBool,
     /// Whether the channel was evicted because of the channel limit, which also deletes its stored
     /// history.
@@ -68,9 +73,9 @@ pub struct Channel {
     is_durable: AtomicBool,
     /// Whether the channel is no longer in the channel table. References to it may still exist.
     is_removed: AtomicBool,
-    /// Number of groups that received the last batch. Valid while the matcher is at
-    /// `group_count_version`.
+    /// Number of groups that received the last batch.
     group_count: AtomicUsize,
+    /// The matcher version for which `group_count` is valid.
     group_count_version: AtomicU64,
     state: Mutex<State>,
 }
@@ -79,20 +84,23 @@ pub struct Channel {
 struct State {
     seq: u64,
     is_permanent: bool,
-    /// The metadata version that the messages postdate. Deletions up to this version do not affect
-    /// them.
+    /// The metadata version at which the channel was created or last cleared. Deletions up to this
+    /// version happened before its messages, and so do not affect them.
     epoch: i64,
     subscribers: Option<Box<Subscribers>>,
-    /// Peers' subscriptions to exactly this channel.
+    /// The non-wildcard subscriptions of peers (other servers) to this channel.
     remote: Option<Box<RemoteInterests>>,
     history_index: HistoryIndex,
-    /// The HLC value of the last non-durable message, or 0 once it is saved.
+    /// The hybrid logical clock (HLC) value of the last non-durable message, or 0 once that message
+    /// is saved.
     unsaved_hlc: u64,
     /// The highest sequence number seen on a durable message. The database assigns these.
     durable_seq: u64,
     /// Number of durable messages committed by this server.
     committed_count: u64,
+    /// The matcher version for which `matched` is valid.
     matched_version: Option<u64>,
+    /// The cached wildcard patterns that match the channel.
     matched: Box<[Arc<PatternNode>]>,
     recently_used: bool,
     is_removed: bool,
@@ -115,12 +123,12 @@ pub struct UnsavedState {
     pub last_seq: u64,
     /// Total number of messages ever published to the channel.
     pub message_count: u64,
-    /// The metadata version that the messages postdate. A later deletion makes the snapshot
-    /// obsolete.
+    /// The metadata version at which the channel was created or last cleared. A deletion with a
+    /// higher version makes the snapshot obsolete.
     pub epoch: i64,
     /// Messages that are not in the database yet.
     pub records: Option<Arc<RecordBuffer>>,
-    /// The HLC value up to which messages were dropped since the last save, if any were.
+    /// If messages were dropped before they could be saved, the HLC value of the last of them.
     pub dropped_until: Option<u64>,
     /// Whether the channel was removed from memory.
     pub is_removed: bool,
@@ -131,8 +139,8 @@ pub struct UnsavedState {
 pub struct ChannelRemoved;
 
 impl Channel {
-    /// Creates a channel. `restored_messages` is its message count from earlier incarnations of the
-    /// server.
+    /// Creates a channel. `restored_messages` is the number of messages published to it before the
+    /// server last started.
     pub fn new(name: Arc<str>, created_ms: i64, base_seq: u64, restored_messages: u64) -> Self {
         let history_index = HistoryIndex::starting_after(base_seq);
         let state = State {
@@ -167,8 +175,10 @@ impl Channel {
         }
     }
 
-    /// Numbers a batch, delivers it and appends it to the history. Also returns whether the history
-    /// log is full.
+    /// Numbers a batch, delivers it and appends it to the history. `origin` identifies the current
+    /// run of this server.
+    ///
+    /// Returns the outcome, and whether the history log is now full.
     pub fn publish(
         self: &Arc<Self>,
         publisher: &Publisher<'_>,
@@ -270,8 +280,10 @@ impl Channel {
         Ok((published, is_log_full))
     }
 
-    /// Returns the maximum batch length. It shrinks with the number of groups, because each costs
-    /// as much per message as a subscriber costs per batch.
+    /// Returns the maximum batch length.
+    ///
+    /// The limit shrinks as the number of groups grows. An ordinary subscriber is served once per
+    /// batch, but a group must select a member for every message.
     #[inline]
     pub fn max_batch_len(&self, matcher: &Matcher) -> usize {
         if self.group_count_version.load(Ordering::Relaxed) != matcher.version_with_groups() {
@@ -339,7 +351,7 @@ impl Channel {
         Ok(remote::forward_to_group(batch, interests, group, turn))
     }
 
-    /// Replaces the peers' interest in this channel.
+    /// Replaces the peers' subscriber counts for this channel.
     pub fn set_remote(&self, interests: RemoteInterests) {
         self.state.lock().remote = (!interests.is_empty()).then(|| Box::new(interests));
         self.group_count_version
@@ -414,8 +426,8 @@ impl Channel {
 
     /// Removes a subscriber. Returns `true` if the channel is now removed.
     ///
-    /// An idle channel is removed if it is an inbox or was never published to. `last_seq` is then
-    /// raised to its last sequence number.
+    /// An idle channel is removed if it is an inbox (a temporary reply channel) or was never
+    /// published to. `seq_watermark` is then raised to the channel's last sequence number.
     pub fn unsubscribe(
         &self,
         client: &Client,
@@ -455,17 +467,18 @@ impl Channel {
         Ok(())
     }
 
-    /// Lowers the channel's epoch to at most `epoch`. A new channel starts at `i64::MAX`.
+    /// Lowers the channel's epoch, the metadata version at which it was created, to at most
+    /// `epoch`. A new channel starts at `i64::MAX`.
     pub(crate) fn clamp_epoch(&self, epoch: i64) {
         let mut state = self.state.lock();
         state.epoch = state.epoch.min(epoch);
     }
 
-    /// Applies the deletion with this metadata version, unless the channel is newer. Returns the
-    /// number of bytes freed.
+    /// Applies a deletion that happened at metadata version `version`, unless the channel was
+    /// created after it. Returns the number of bytes freed.
     ///
     /// Drops the history, and removes the channel if it has no subscribers. See
-    /// [`Channel::try_evict`] for `last_seq`.
+    /// [`Channel::try_evict`] for `seq_watermark`.
     pub(crate) fn delete(&self, version: i64, seq_watermark: &AtomicU64) -> usize {
         let mut state = self.state.lock();
         if state.epoch >= version {
@@ -474,8 +487,8 @@ impl Channel {
         if state.subscribers.is_some() {
             state.epoch = version;
         } else {
-            // Leave the epoch unchanged, so that the history writer does not save the channel's
-            // counts.
+            // Leave the epoch unchanged. The history writer then treats the channel's counts as
+            // obsolete and does not save them.
             seq_watermark.fetch_max(state.seq, Ordering::AcqRel);
             state.is_removed = true;
             self.is_removed.store(true, Ordering::Relaxed);
@@ -537,11 +550,12 @@ impl Channel {
             .read(&history.log.lock(), since, limit, state.seq, history.limits)
     }
 
-    /// Processes the channel after it was checked out from the log, either to drop a segment or to
-    /// save the channel.
+    /// Spills the channel's messages after the log has checked the channel out. The log does so
+    /// before it drops a segment, or with `is_saving` set before the channel is saved.
     ///
-    /// Copies its records into the spill buffer, or registers it with a later segment. If records
-    /// were copied, returns the change in the spill buffer's size in bytes.
+    /// If the messages can stay in the log for now, the channel is registered with a later segment
+    /// instead. Returns the change in the spill buffer's size in bytes, or `None` if nothing was
+    /// spilled.
     pub fn spill_from_log(self: &Arc<Self>, history: &History, is_saving: bool) -> Option<isize> {
         let mut state = self.state.lock();
         let State {
@@ -568,7 +582,8 @@ impl Channel {
             && !is_permanent
             && unspilled > QUIET_CHANNEL_MESSAGES
         {
-            // Spill space is scarce, so reserve it for quiet channels.
+            // Spill space is scarce, so reserve it for channels with few messages. This channel
+            // loses the messages in the oldest segment.
             log.check_in(0);
             let end = log.end();
             log.register(self.clone(), end);
@@ -627,11 +642,11 @@ impl Channel {
         !state.is_removed && state.is_idle()
     }
 
-    /// Removes the channel if it is idle and, unless `force` is set, unused since the last call.
-    /// Returns the number of bytes freed.
+    /// Removes the channel if it is idle and was not used since the last call. With `force`, recent
+    /// use is ignored. Returns the number of bytes freed, or `None` if the channel remains.
     ///
-    /// `last_seq` is raised to the channel's last sequence number before the removal becomes
-    /// visible.
+    /// `seq_watermark` is raised to the channel's last sequence number before the removal becomes
+    /// visible, so that a recreated channel never reuses a number.
     pub fn try_evict(&self, force: bool, seq_watermark: &AtomicU64) -> Option<usize> {
         let mut state = self.state.lock();
         if !state.is_idle() || std::mem::take(&mut state.recently_used) && !force {
@@ -645,8 +660,10 @@ impl Channel {
         Some(state.clear_history())
     }
 
-    /// Drops the spill buffer if it exceeds `threshold` bytes, and returns the number of bytes
-    /// freed. Permanent channels are exempt unless `threshold` is 0.
+    /// Drops the spill buffer if it exceeds `threshold` bytes and the channel is not permanent. A
+    /// `threshold` of 0 drops it unconditionally.
+    ///
+    /// Returns the number of bytes freed, or `None` if the buffer was not dropped.
     pub fn drop_spilled(&self, threshold: usize) -> Option<usize> {
         let mut state = self.state.lock();
         let freed = state.history_index.memory();

@@ -1,10 +1,13 @@
-//! This server's position in the global order of durable messages.
+//! Follows ("tails") the durable messages in their global order.
 //!
-//! The database assigns each durable message a position under its commit lock, and every server
-//! delivers these messages in position order across all channels. The next batch in order is
-//! delivered as it arrives, from a local commit or a link. An out-of-order batch is dropped, and
-//! the server catches up from the database instead. The same mechanism covers lost links, crashed
-//! servers and in-doubt commits.
+//! The database assigns each durable message a *position* while it holds its commit lock. Positions
+//! are values of the hybrid logical clock (HLC) that also generates message IDs. Every server
+//! delivers durable messages in position order, across all channels.
+//!
+//! A batch arrives from a local commit or from another server. If it is next in order, it is
+//! delivered immediately. Otherwise it is dropped, and the server catches up by reading the
+//! database. This also recovers from lost connections between servers, crashed servers, and commits
+//! whose outcome is unknown.
 
 use crate::client::Client;
 use crate::message::MessageBatch;
@@ -17,7 +20,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::task::{Context, Poll};
 
-/// Maximum number of overtaken batches to track, typically a few minutes' worth.
+/// Maximum number of entries in `TailState::overtaken`, typically a few minutes' worth.
 const MAX_OVERTAKEN: usize = 4_096;
 
 /// Orders the delivery of durable messages. Must not be locked while a channel or client is locked.
@@ -34,15 +37,16 @@ pub struct Tail {
 #[derive(Default)]
 pub struct TailState {
     position: u64,
-    /// The highest HLC value assigned by earlier incarnations.
+    /// The highest HLC value assigned before this server started.
     started_after: u64,
     /// The local publishers of undelivered batches, in position order.
     publishers: VecDeque<LocalPublisher>,
-    /// Batches that were delivered after a message with a higher ID. Each entry holds the position
-    /// before the batch and the highest HLC value seen by then.
+    /// Batches that were overtaken: a message with a higher ID was delivered before them. Each
+    /// entry holds the position before the batch, and the highest HLC value seen when the batch was
+    /// delivered.
     overtaken: VecDeque<(u64, u64)>,
-    /// Clients that have missed durable messages, by client key, each with the last position it
-    /// received.
+    /// The *lagging* clients, which missed durable messages while the database was unavailable.
+    /// Maps each client's key to the client and the last position that it received.
     lagging: HashMap<u64, (Weak<Client>, u64)>,
 }
 
@@ -70,7 +74,8 @@ impl Tail {
         };
     }
 
-    /// Returns the `origin` of all durable messages, or `None` if the servers share no database.
+    /// Returns the ID that durable messages carry in their `origin` field, or `None` if the servers
+    /// share no database.
     #[inline]
     pub fn origin(&self) -> Option<&Arc<str>> {
         self.origin.get()
@@ -112,8 +117,11 @@ impl TailState {
             .map_or(self.position, |(_, position)| *position)
     }
 
-    /// Returns a position that had already been delivered when this server delivered the
-    /// non-durable message at `hlc`, or `None` if that message predates this incarnation.
+    /// Maps the HLC value of a non-durable message to a position, so that a client can resume from
+    /// that message.
+    ///
+    /// All durable messages up to the returned position were delivered before the message at `hlc`.
+    /// Returns `None` if that message is older than the current run of this server.
     pub fn position_at(&self, hlc: u64) -> Option<u64> {
         let overtaken = self
             .overtaken
@@ -126,8 +134,8 @@ impl TailState {
         })
     }
 
-    /// Registers the publisher of a batch. Call this before committing, because the batch may be
-    /// read back before the commit returns.
+    /// Registers the publisher of a batch. Call this before committing, because the catch-up task
+    /// may read the batch from the database before the commit returns.
     pub fn add_publisher(&mut self, publisher: LocalPublisher) {
         self.publishers.push_back(publisher);
     }
@@ -146,8 +154,9 @@ impl TailState {
     /// Records that a client missed the durable messages after `position` because the database was
     /// unavailable.
     ///
-    /// A later message would move the client's cursor past the gap, so durable delivery pauses
-    /// until the client is closed.
+    /// Delivering a later message would make the client resume after the gap and never receive the
+    /// missed messages. The delivery of all durable messages therefore pauses until the client is
+    /// closed.
     pub fn add_lagging(&mut self, client: &Arc<Client>, position: u64) {
         if self.lagging.len() == self.lagging.capacity() {
             self.lagging
@@ -158,8 +167,8 @@ impl TailState {
             .insert(client.key, (Arc::downgrade(client), position));
     }
 
-    /// Returns the lagging clients. Each must be closed and then passed to
-    /// [`TailState::remove_lagging`].
+    /// Returns the clients that have missed durable messages, with their keys. The caller must
+    /// close each client and then call [`TailState::remove_lagging`].
     pub fn lagging(&self) -> Vec<(u64, Option<Arc<Client>>)> {
         self.lagging
             .iter()
@@ -171,10 +180,11 @@ impl TailState {
         self.lagging.remove(&key);
     }
 
-    /// Advances to `position`, given that no undelivered messages lie between `previous` and
-    /// `position`.
+    /// Advances to `position`. The caller guarantees that no undelivered messages lie between
+    /// `previous` and `position`.
     ///
-    /// Returns `false` if the tail has not reached `previous`, or if any client is lagging.
+    /// Returns `false`, and does not advance, if delivery has not reached `previous` or any client
+    /// is lagging.
     pub fn try_advance_to(&mut self, previous: u64, position: u64) -> bool {
         if previous > self.position || !self.lagging.is_empty() {
             return false;
@@ -183,8 +193,8 @@ impl TailState {
         true
     }
 
-    /// Advances past a batch if it is next in order. Returns the number of its messages that were
-    /// already delivered, and its local publisher.
+    /// Advances past a batch. Returns the number of its messages that were already delivered, and
+    /// its local publisher. Returns `None` if the batch cannot be delivered yet.
     ///
     /// `last_hlc` is the highest HLC value that this server has seen.
     pub(crate) fn advance(
@@ -213,7 +223,8 @@ impl TailState {
             .pop_front_if(|publisher| publisher.positions.end <= first)
             .is_some()
         {}
-        // After a rollback, a peer may have reused the same positions.
+        // Compare the name too: after a rollback, another server may have reused the same
+        // positions.
         let matches_batch = |publisher: &&LocalPublisher| {
             publisher.positions.contains(&first) && *publisher.name == *batch.from
         };
@@ -226,8 +237,8 @@ impl TailState {
         Some(((before + 1).saturating_sub(first) as usize, publisher))
     }
 
-    /// Returns the end of the registered batch that contains `position`, or else the start of the
-    /// next registered batch.
+    /// Returns the next boundary between locally published batches: the end of the batch that
+    /// contains `position`, or else the start of the next batch.
     pub fn batch_boundary(&self, position: u64) -> Option<u64> {
         let next = self
             .publishers

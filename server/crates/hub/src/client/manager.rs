@@ -19,7 +19,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-/// Maximum number of channels recorded per closed connection, to bound the size of that list.
+/// Maximum number of subscribed channels recorded for a closed connection. Bounds the memory used
+/// by the list of recently closed connections.
 const MAX_CLOSED_CHANNELS: usize = 16;
 
 /// The prefix of generated client names.
@@ -87,8 +88,8 @@ impl ClientManager {
         }
     }
 
-    /// Creates an unregistered client without a connection. All of its subscriptions must have
-    /// handlers.
+    /// Creates a client that has no connection and is not registered. It cannot queue output, so
+    /// each of its subscriptions must have a [`Handler`](crate::Handler).
     pub fn detached(&self, name: ClientName, format: &'static Format, now: Now) -> Arc<Client> {
         let key = self.next_key.fetch_add(1, Ordering::Relaxed);
         Arc::new(Client::new(
@@ -102,8 +103,10 @@ impl ClientManager {
         ))
     }
 
-    /// Renames a client. If the name `is_reserved` for the client's account, the rename succeeds
-    /// even if the name is in use.
+    /// Renames a client.
+    ///
+    /// `is_reserved` means that the name is reserved for the client's account. The rename then
+    /// succeeds even if the name is in use.
     ///
     /// # Errors
     /// `name-taken` if a client with a different owner uses the name.
@@ -136,7 +139,7 @@ impl ClientManager {
         }
 
         client.set_name(name.clone());
-        // A concurrent close would have removed only the old name.
+        // If the client was closed concurrently, only its old name was unregistered.
         if client.is_closed() {
             self.unregister_name(client, &name);
         }
@@ -156,8 +159,8 @@ impl ClientManager {
 
     /// Returns the connections with this name, ignoring case, most recent claim first.
     ///
-    /// Only connections with the same owner as the first are included, because others may have
-    /// switched accounts since.
+    /// A client may log in to another account after it has claimed the name. The result therefore
+    /// includes only connections that have the same owner as the most recent one.
     pub fn find(&self, name: &str) -> Vec<Arc<Client>> {
         let Some(connections) = self.by_name.get(&*fold_case(name)) else {
             return Vec::new();
@@ -247,7 +250,7 @@ mod tests {
         ClientName::parse(text).expect(text)
     }
 
-    /// Connects a client from `ip`, logs it in to `account` if given, and renames it to `text`.
+    /// Connects a client from `ip`, logs it in to `account` if given, and renames it to `new_name`.
     fn connect(
         clients: &ClientManager,
         ip: &str,

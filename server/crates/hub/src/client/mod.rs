@@ -1,4 +1,4 @@
-//! A connected client: its identity, subscriptions and outbox.
+//! A connected client: its identity, subscriptions and outbox (output queue).
 
 pub(crate) mod manager;
 pub(crate) mod pending;
@@ -27,8 +27,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use uuid::Uuid;
 
-/// Maximum number of welcome texts tracked per client, after which no more are shown. Bounds the
-/// memory of a client that messages many others.
+/// Maximum number of other clients that are tracked so that a welcome text is shown only once.
+/// Beyond this limit, welcome texts are no longer shown.
 const MAX_WELCOMED: usize = 1_000;
 
 /// A connected client.
@@ -50,13 +50,14 @@ pub struct Client {
     pub awaits_drain: AtomicBool,
     /// Wakes the connection's task when the client is closed or an awaited reply arrives.
     pub waker: AtomicWaker,
-    /// The quota and connection leases. No other client lock may be acquired while this one is
-    /// held.
+    /// The client's quota and the shares of it that the connection holds. No other client lock may
+    /// be acquired while this one is held.
     pub admission: Mutex<Admission>,
-    /// Set while the client is anonymous and its address has too many connections. It may then only
-    /// log in.
+    /// Set while the client is anonymous and its address has too many connections. Logging in is
+    /// then the only command allowed.
     pub is_over_quota: AtomicBool,
     stream: Option<Box<dyn Stream>>,
+    /// Receives the output instead of `stream` while the HTTP library owns the socket.
     pipe: OnceLock<Arc<Pipe>>,
     /// The format used until the protocol is detected.
     initial_format: &'static Format,
@@ -83,8 +84,10 @@ struct State {
 }
 
 impl State {
-    /// Returns the index of the subscription that `new` replaces. Uses a binary search if `new` has
-    /// a handler.
+    /// Returns the index of the subscription that `new` replaces.
+    ///
+    /// A subscription with a handler can only replace one with the same number, so a binary search
+    /// suffices in that case.
     fn find(&self, new: &Subscription) -> Option<usize> {
         let range = if new.handler.is_some() {
             self.range_with_number(new.number)
@@ -117,6 +120,7 @@ impl State {
 
 #[derive(Default)]
 struct ExtraState {
+    /// The text shown to other clients the first time they send this client a direct message.
     welcome: Option<String>,
     agent: Option<String>,
     /// The original client address, as reported by a proxy.
@@ -125,7 +129,7 @@ struct ExtraState {
     welcomed_by: HashSet<u64>,
     /// IDs of the remote clients that have been shown this client's welcome text.
     welcomed_senders: HashSet<Box<str>>,
-    /// Protocol-specific bytes that replace the close reason.
+    /// Protocol-specific bytes to send instead of the encoded error when the connection is closed.
     close_frame: Option<Box<[u8]>>,
     trailer: Option<Trailer>,
 }
@@ -137,7 +141,7 @@ type Trailer = Box<dyn FnOnce(Option<Code>, &mut Vec<u8>) + Send>;
 /// The authentication state of a connection.
 #[derive(Debug)]
 pub struct Login {
-    /// Unique per login.
+    /// Unique to each login, so that cached authorization decisions can be tied to it.
     pub number: u32,
     pub principal: Principal,
 }
@@ -218,12 +222,14 @@ pub trait Handler: Send + Sync {
         true
     }
 
-    /// Replaces [`Handler::on_messages`] for batches with very large messages, so that
-    /// subscriptions can share the encoded bytes.
+    /// Called instead of [`Handler::on_messages`] for batches with very large messages.
+    ///
+    /// Each such message is encoded once, as a *template*. Subscriptions share most of its bytes
+    /// and rewrite only the header, in [`Handler::rewrite_header`].
     ///
     /// Returns how many of the `count` messages to deliver, and the subscription number with which
-    /// to encode a template of each. Handlers that return the same number share the templates.
-    /// Returning `None` falls back to `on_messages`.
+    /// to encode the templates. Handlers that return the same number share templates. Returning
+    /// `None` falls back to `on_messages`.
     fn accept_templates(&self, _count: usize) -> Option<(usize, u64)> {
         None
     }
@@ -257,18 +263,21 @@ pub struct Subscription {
     pub pattern: Pattern,
     /// The group among whose members the messages are distributed, if any.
     pub group: Option<Arc<str>>,
-    /// The name that the client chose for a group without acknowledgments. `group` is derived from
-    /// it and the client's permissions.
+    /// The group name that the client asked for, if the group has no acknowledgments. The internal
+    /// name in `group` is derived from this name and the client's permissions.
     pub group_name: Option<Arc<str>>,
     /// A client-assigned identifier, which some protocols include in each message.
     pub number: u64,
     /// Set if the client is a member of a consumer group (see [`crate::groups`]).
     pub consumer_config: Option<ConsumerConfig>,
-    /// A subscription with a handler receives its own copy of each message, and may coexist with
-    /// differently numbered subscriptions to the same pattern. Subscriptions without one share a
-    /// single copy per client.
+    /// Intercepts the subscription's messages.
+    ///
+    /// A subscription with a handler receives its own copy of each message. A client may have
+    /// several of them for one pattern, if their numbers differ. By contrast, a client receives a
+    /// message only once for all of its subscriptions without a handler.
     pub handler: Option<Arc<dyn Handler>>,
-    /// Quota leases for memory, the channel and the group. Set when the subscription is added.
+    /// The shares of the client's quota held for the subscription's memory, channel and group, in
+    /// that order. Set when the subscription is added.
     pub leases: [Lease; 3],
 }
 
@@ -286,8 +295,8 @@ impl Subscription {
         }
     }
 
-    /// Returns `true` if the subscription may need per-message work, because it has a group, a
-    /// handler or a filter.
+    /// Returns `true` if the subscription may need per-message work, because it has a group or a
+    /// handler, or because its number may select a filter.
     pub(crate) fn limits_batch_size(&self) -> bool {
         self.group.is_some() || self.handler.is_some() || self.number != 0
     }
@@ -302,7 +311,7 @@ impl Subscription {
 pub struct ClosedClient {
     pub name: ClientName,
     pub subscriptions: Vec<Subscription>,
-    /// Protocol-specific bytes that replace the close reason.
+    /// Protocol-specific bytes to send instead of the encoded error.
     pub close_frame: Option<Box<[u8]>>,
     /// See [`Client::set_trailer`].
     pub trailer: Option<Trailer>,
@@ -354,7 +363,8 @@ impl Client {
         self.stream.as_deref()
     }
 
-    /// Redirects the client's output to a pipe until that pipe is detached.
+    /// Redirects the client's output from its stream to an in-memory [`Pipe`], until
+    /// [`Pipe::detach`] is called.
     pub fn redirect(&self) -> Arc<Pipe> {
         self.pipe.get_or_init(Arc::default).clone()
     }
@@ -458,11 +468,11 @@ impl Client {
         self.pending_bytes.load(Ordering::Acquire) > 0 || self.pending_commands() > 0
     }
 
-    /// Returns `true` if all output has been sent. Otherwise, the connection's task is woken once
-    /// it has.
+    /// Returns `true` if all output has been sent. If it has not, the connection's task is woken
+    /// when the outbox has drained.
     pub fn is_drained(&self) -> bool {
-        // Set the flag first, or the outbox could drain between the check and the store and the
-        // wakeup would be lost.
+        // Set the flag before checking. Otherwise, the outbox could drain in between and the wakeup
+        // would be lost.
         self.awaits_drain.store(true, Ordering::SeqCst);
         self.outbox.queued() == 0 && !self.pipe.get().is_some_and(|pipe| pipe.has_unsent())
     }
@@ -538,8 +548,8 @@ impl Client {
         })
     }
 
-    /// Charges a channel or filter to the client's quota. Fails with `too-many` if that exceeds the
-    /// quota.
+    /// Charges a channel or filter to the client's quota, counting each distinct `item` only once.
+    /// Fails with `too-many` if that exceeds the quota.
     pub fn lease_shared(
         &self,
         resource: Resource,
@@ -551,8 +561,8 @@ impl Client {
         })
     }
 
-    /// Acquires the leases for a subscription of size `bytes`, reusing those of the subscription it
-    /// replaces.
+    /// Charges a subscription of size `bytes` to the client's quota. If it replaces another
+    /// subscription, the leases of that one are reused.
     pub(crate) fn lease_subscription(
         &self,
         new: &Subscription,
@@ -610,7 +620,7 @@ impl Client {
         state.subscriptions.len() < max || state.find(new).is_some()
     }
 
-    /// Returns the subscription that `new` would replace.
+    /// Returns the existing subscription that `new` would replace.
     pub fn replaced_by(&self, new: &Subscription) -> Option<Subscription> {
         let state = self.state.lock();
         state
@@ -621,8 +631,9 @@ impl Client {
     /// Adds or replaces a subscription. Fails with `too-many` if that would exceed `max`
     /// subscriptions.
     ///
-    /// `register` receives the old and the new subscription. It runs under the client's lock, so
-    /// that a concurrent close cannot leak the subscription.
+    /// `register` receives the old and the new subscription, and adds the new one to its channel or
+    /// pattern. It runs under the client's lock, so that a concurrent close cannot leak the
+    /// subscription.
     pub fn subscribe(
         &self,
         new: Subscription,
@@ -695,7 +706,8 @@ impl Client {
         self.state.lock().extra.get_or_insert_default().agent = Some(agent);
     }
 
-    /// Sets protocol-specific bytes to send instead of the close reason.
+    /// Sets protocol-specific bytes to send instead of the encoded error when the connection is
+    /// closed.
     pub fn set_close_frame(&self, frame: Box<[u8]>) {
         self.state.lock().extra.get_or_insert_default().close_frame = Some(frame);
     }
@@ -706,16 +718,16 @@ impl Client {
         self.state.lock().extra.get_or_insert_default().trailer = Some(Box::new(trailer));
     }
 
-    /// Records that this client messaged a local client. Returns `true` the first time, when the
-    /// recipient's welcome text is due.
+    /// Records that this client sent a direct message to a local client. Returns `true` the first
+    /// time, in which case the recipient's welcome text should be shown.
     pub fn record_recipient(&self, recipient_key: u64) -> bool {
         let mut state = self.state.lock();
         let welcomed = &mut state.extra.get_or_insert_default().welcomed_by;
         welcomed.len() < MAX_WELCOMED && welcomed.insert(recipient_key)
     }
 
-    /// Records that a remote client messaged this client. Returns `true` the first time, when this
-    /// client's welcome text is due.
+    /// Records that a client on another server sent this client a direct message. Returns `true`
+    /// the first time, in which case this client's welcome text should be shown.
     pub fn record_remote_sender(&self, sender_id: &str) -> bool {
         let mut state = self.state.lock();
         let senders = &mut state.extra.get_or_insert_default().welcomed_senders;

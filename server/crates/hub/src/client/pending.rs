@@ -6,11 +6,11 @@ use std::any::Any;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
-/// The combined outcome of the commits for one message batch: history, jobs and copies for MQTT
-/// sessions.
+/// The combined outcome of the database commits for one message batch. A batch may need several:
+/// for the history, for consumer group jobs, and for MQTT sessions.
 ///
-/// Used by protocols that acknowledge messages themselves, and by pipelines that must preserve
-/// order. Clones share the outcome.
+/// Used by protocols that send their own acknowledgments, and for pipelined commands whose order
+/// must be preserved. Clones share the outcome.
 #[derive(Clone, Default)]
 pub struct CommitReceipt(Arc<Outcome>);
 
@@ -50,7 +50,8 @@ impl CommitReceipt {
         completion.downcast_ref()
     }
 
-    /// Returns the first failure. It is final once the publisher has no [`PendingCommand`].
+    /// Returns the first failure. The result is final once all of the publisher's
+    /// [`PendingCommand`] guards have been dropped.
     pub fn failure(&self) -> Option<&ProtocolError> {
         self.0.failure.get()
     }

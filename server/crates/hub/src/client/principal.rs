@@ -1,4 +1,5 @@
-//! The identity on whose behalf a connection or deferred work acts.
+//! The identity that a connection acts under. Deferred work, such as a scheduled message, acts
+//! under the identity that requested it.
 //!
 //! Names cannot serve as identities, because clients choose their own and account names can be
 //! reused. Validating a principal is the job of the server's authorization code.
@@ -22,8 +23,8 @@ pub enum Credential {
     Password(u64),
     /// A token, identified by its ID.
     Token(Box<str>),
-    /// A credential that the hub does not store, such as a TLS client certificate. Valid as long as
-    /// the account is.
+    /// A credential that the hub does not store, such as a TLS client certificate. It remains valid
+    /// for as long as the account does.
     External,
 }
 
@@ -61,7 +62,8 @@ impl Principal {
         }
     }
 
-    /// Returns the same account without the restrictions and the lifetime of its credential.
+    /// Returns the same account with [`Credential::External`]. The result is free of the original
+    /// credential's restrictions, and remains valid if that credential expires or is revoked.
     pub fn without_credential(&self) -> Principal {
         match self {
             Principal::Account(account, _) => {

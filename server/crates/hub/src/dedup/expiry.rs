@@ -1,4 +1,4 @@
-//! Expiry and eviction order for a cache shared by several tenants.
+//! Expiry and eviction order for a cache that several accounts share.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -6,8 +6,10 @@ use std::time::{Duration, Instant};
 /// How often all queues are checked for expired keys.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The keys of a cache, in one FIFO queue per scope. A full cache evicts from the heaviest queue,
-/// so that one scope cannot displace the entries of others.
+/// The keys of a cache, in one FIFO queue per scope, such as an account.
+///
+/// Each key has a weight that counts toward the capacity. A full cache evicts from the heaviest
+/// queue, so that one scope cannot displace the entries of others.
 #[derive(Debug)]
 pub(crate) struct ExpiryQueue<K> {
     queues: HashMap<Box<str>, ScopeQueue<K>>,
@@ -53,8 +55,8 @@ impl<K> ExpiryQueue<K> {
         self.weight += weight;
     }
 
-    /// Calls `remove` for keys older than `ttl` (up to a second late), and then for further keys
-    /// until the total weight is within `capacity`.
+    /// Calls `remove` for each key older than `ttl`, possibly up to a second late. Then removes
+    /// further keys until the total weight is within `capacity`.
     pub(crate) fn evict(
         &mut self,
         now: Instant,

@@ -1,10 +1,12 @@
 //! Deduplication of retried publishes by idempotency key.
 //!
 //! The cache stores the outcome for each key and channel for two minutes. The server consults it
-//! before publishing a message with a key, and before delivering such a message from a peer.
+//! before it publishes a message with a key, and before it delivers such a message from another
+//! server.
 //!
 //! Publishers typically number their keys (`a1`, `a2`, …). Keys are therefore split into a prefix
-//! and a number, so that a consecutive range needs only one entry, both in the cache and on links.
+//! and a number. A consecutive range then needs only one entry, both in the cache and when it is
+//! sent to other servers.
 
 pub(crate) mod expiry;
 
@@ -22,7 +24,8 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How long an entry can absorb consecutive keys. Entries live this much longer to compensate.
+/// How long after its creation an entry can be extended with consecutive keys. Entries expire this
+/// much later, so that their newest key is still cached for the full [`DEDUP_WINDOW`].
 const MERGE_WINDOW: Duration = Duration::from_secs(10);
 /// Maximum digits in a key's number, so that it fits in a `u64`.
 const MAX_DIGITS: usize = 18;
@@ -56,7 +59,8 @@ impl<'a> IdempotencyKeys<'a> {
         Ok(IdempotencyKeys::split(key, index))
     }
 
-    /// Splits an already validated key, which may include a scope, into prefix and number.
+    /// Splits an already validated key into prefix and number. The key may start with the
+    /// publisher's [`scope`].
     pub(crate) fn split(key: Cow<'a, str>, index: usize) -> Self {
         let digits = key
             .bytes()
@@ -125,7 +129,8 @@ impl<'a> IdempotencyKeys<'a> {
 /// The outcome of the original publish of an idempotency key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PublishReceipt {
-    /// The server incarnation that accepted the messages, or `None` for this one.
+    /// The ID of the server run that accepted the messages, or `None` if it is the current run of
+    /// this server.
     pub origin: Option<Arc<str>>,
     pub published: PublishOutcome,
 }
@@ -144,17 +149,17 @@ pub struct BatchSegment {
 struct Entry {
     count: u64,
     created_at: Instant,
-    /// Number of references from the expiry queue: one, plus one per renewal.
+    /// Number of times that the entry is in the expiry queue: once, plus once for each renewal.
     expiry_refs: u32,
     receipt: PublishReceipt,
 }
 
-/// Maps recent idempotency keys to their outcomes. Beyond [`MAX_DEDUP_ENTRIES`], the largest scope
-/// loses its oldest entries.
+/// Maps recent idempotency keys to their outcomes. Beyond [`MAX_DEDUP_ENTRIES`], the publisher with
+/// the most entries loses its oldest ones.
 #[derive(Debug, Default)]
 pub struct DedupCache {
-    /// Keyed by the hash of channel and prefix, and by the first number. The hash is a keyed 64-bit
-    /// one, so collisions are negligible even with hostile input.
+    /// Indexed by two values: the hash of channel and prefix, and the first number of the range.
+    /// The 64-bit hash has a secret seed, so collisions are negligible even with hostile input.
     entries: BTreeMap<(u64, u64), Entry>,
     expiry: ExpiryQueue<(u64, u64)>,
     hasher: RandomState,
@@ -178,8 +183,11 @@ impl ResponseCache {
     }
 }
 
-/// Returns a key's eviction scope: the text before the tab, a character that client keys cannot
-/// contain. Addresses (which start with `@`) are cheap to obtain, so they share one scope.
+/// Returns the scope that a key is evicted from.
+///
+/// The server prefixes each key with the publisher's identity and a tab, which clients cannot use
+/// in keys. Anonymous publishers are identified by `@` and their address. They all share one scope,
+/// because an attacker can easily obtain more addresses.
 fn scope(key: &str) -> &str {
     key.split_once('\t')
         .map(|(scope, _)| scope)
@@ -270,8 +278,8 @@ impl DedupCache {
                 let continuation = PublishReceipt {
                     published: PublishOutcome {
                         first_seq: last.receipt.published.first_seq + last.count,
-                        // Ignore gaps between IDs. IDs derived from a merged entry are then
-                        // slightly too early, which is harmless.
+                        // IDs need not be consecutive for entries to merge. The ID reported for a
+                        // duplicate may then be slightly too early, which is harmless.
                         first_id: receipt.published.first_id,
                         ..last.receipt.published
                     },
@@ -315,8 +323,8 @@ impl DedupCache {
         }
     }
 
-    /// Records keys that a peer has accepted, skipping known ones. `receipt` describes the first
-    /// key.
+    /// Records keys that another server has accepted, skipping those already cached. `receipt`
+    /// describes the first key.
     pub fn record_remote(
         &mut self,
         channel: &str,

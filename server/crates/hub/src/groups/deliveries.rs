@@ -1,5 +1,8 @@
-//! Tracks the jobs in flight to local group members, and the completions that the dispatcher has
-//! yet to commit.
+//! Tracks the jobs that were delivered to local members of consumer groups and are not yet
+//! acknowledged.
+//!
+//! A finished delivery becomes a [`Completion`], which the server's dispatcher task commits to the
+//! database.
 
 use super::group::{Activity, ConsumerGroup, GroupId, GroupKey};
 use crate::client::{Client, ConsumerConfig};
@@ -13,12 +16,12 @@ use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Estimated cost of delivering one job, in work units (about 5 µs).
+/// Estimated cost of delivering one job (about 5 µs), in the work units of a turn's budget.
 const DELIVERY_COST: usize = 1_280;
 /// Estimated cost of completing a delivery, in work units (about 1 µs).
 const COMPLETION_COST: usize = 256;
 
-/// A job that this server has leased.
+/// A job on which this server holds a lease, a time-limited claim in the database.
 #[derive(Clone)]
 pub struct LeasedJob {
     pub group: Arc<ConsumerGroup>,
@@ -43,8 +46,8 @@ pub enum Disposition {
     DeadLetter(String),
 }
 
-/// A callback that replies to a member. Receives whether the lease was still valid, or the commit
-/// error.
+/// A callback that replies to a member once its completion is committed. The argument is `Ok(true)`
+/// if the job's lease was still valid, `Ok(false)` if it was not, or the commit error.
 pub type OnCommit = Box<dyn FnOnce(Result<bool, ProtocolError>, &mut TurnContext) + Send + Sync>;
 
 /// A finished delivery that is waiting to be committed.
@@ -230,7 +233,7 @@ impl Deliveries {
             .ids_for_client(client)
             .map(|id| (id, state.by_id[&id].job.group.clone()))
             .collect();
-        // `is_denied` acquires other locks.
+        // Release the lock first, because `is_denied` acquires other locks.
         drop(state);
         let denied = held
             .iter()
@@ -330,8 +333,10 @@ impl State {
             .ok_or_else(|| unknown_delivery(delivery))
     }
 
-    /// Returns a member's free capacity. A backlogged member has none, unless it holds no jobs at
-    /// all, so that its other subscriptions cannot starve it.
+    /// Returns a member's free capacity.
+    ///
+    /// A member whose outbox is backlogged normally has none. The exception is a member without any
+    /// jobs, which could otherwise be starved by the traffic of its other subscriptions.
     fn capacity(&self, group: GroupId, client: &Client, config: &ConsumerConfig) -> Capacity {
         let jobs = config.max_in_flight.saturating_sub(
             self.in_flight

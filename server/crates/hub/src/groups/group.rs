@@ -44,11 +44,11 @@ pub struct ConsumerGroup {
 #[derive(Default)]
 struct Members {
     by_key: IndexMap<u64, (Arc<Client>, ConsumerConfig)>,
-    /// The round-robin position.
+    /// The index of the next member in round-robin order.
     next: usize,
 }
 
-/// Pending notifications for the dispatcher.
+/// Pending notifications for the dispatcher, the task that delivers jobs from the database.
 #[derive(Default)]
 pub(super) struct Activity {
     pub event: Event,

@@ -35,7 +35,8 @@ pub struct Groups {
 
 #[derive(Default)]
 struct Cache {
-    /// The database version that the cache reflects exactly, if any.
+    /// The version of the groups in the database that the cache matches, or `None` if the cache may
+    /// differ from the database.
     version: Option<i64>,
     by_key: BTreeMap<GroupKey, Arc<ConsumerGroup>>,
     by_id: HashMap<GroupId, Arc<ConsumerGroup>>,
@@ -76,7 +77,8 @@ impl Groups {
         counts.filter(|(_, members)| *members > 0).collect()
     }
 
-    /// Returns the database version that the cache reflects exactly, if any.
+    /// Returns the version of the groups in the database that the cache matches, or `None` if the
+    /// cache may differ from the database.
     pub fn version(&self) -> Option<i64> {
         self.cache.read().version
     }
@@ -91,7 +93,8 @@ impl Groups {
         (groups.map(|group| group.id).collect(), cache.version)
     }
 
-    /// Adds a committed group ahead of the next [`Groups::reload`], or updates its owner.
+    /// Adds a group that was just committed, without waiting for the next [`Groups::reload`]. If
+    /// the group is already cached, updates its owner.
     ///
     /// # Errors
     /// Fails if the group's channel cannot be created.
@@ -106,7 +109,8 @@ impl Groups {
         self.insert(definition, channels, turn)
     }
 
-    /// Removes a deleted group ahead of the next [`Groups::reload`], and unsubscribes its members.
+    /// Removes a group that was just deleted, without waiting for the next [`Groups::reload`], and
+    /// unsubscribes its members.
     pub fn remove(&self, group: &ConsumerGroup, channels: &ChannelManager, turn: &mut TurnContext) {
         let _guard = self.update_lock.lock();
         self.cache.write().version = None;

@@ -3,8 +3,8 @@
 use crate::time::Now;
 use std::time::{Duration, Instant};
 
-/// Drift between the wall clock and the monotonic clock that counts as a jump. NTP slews by far
-/// less.
+/// Drift between the wall clock and the monotonic clock that counts as a jump. Gradual NTP
+/// corrections are far smaller.
 const TOLERANCE_MS: i64 = 60_000;
 /// How long expiry pauses after a jump, to allow time for correcting the clock.
 const EXPIRY_PAUSE: Duration = Duration::from_secs(3_600);

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// Channels in the order in which they are considered for eviction. Callers requeue a channel to
 /// give it a second chance, as in the CLOCK algorithm.
 pub(crate) struct EvictionQueue {
+    /// The queued channels by *ticket*, a number that increases with each insertion.
     by_ticket: BTreeMap<u64, Arc<Channel>>,
     last_ticket: u64,
     /// Returns the field in which a channel stores its ticket for this queue. A ticket of 0 means
@@ -24,8 +25,8 @@ impl EvictionQueue {
         }
     }
 
-    /// Appends the channel if `is_member` is set and it is not already queued, or removes it if
-    /// `is_member` is not set.
+    /// Adds the channel to the back of the queue or removes it, according to `is_member`. A channel
+    /// that is already queued keeps its place.
     pub(crate) fn set(&mut self, channel: &Arc<Channel>, is_member: bool) {
         let ticket = (self.ticket_of)(channel);
         let old = ticket.load(Ordering::Relaxed);

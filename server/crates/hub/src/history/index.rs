@@ -1,4 +1,7 @@
-//! Locates one channel's cached messages, in the shared log and in the channel's spill buffer.
+//! Locates one channel's cached messages.
+//!
+//! New messages are in the log that all channels share. Older ones may have been *spilled*, that
+//! is, copied from the log to a buffer of the channel's own.
 
 use super::log::{Log, LogOffset};
 use super::record::{RawRecord, RecordParts};
@@ -12,8 +15,11 @@ use std::sync::Arc;
 pub(crate) struct HistoryIndex {
     /// The offset of the channel's newest record in the log.
     newest: LogOffset,
-    /// Rolling checkpoints, oldest first. A checkpoint is added after half the message limit or the
-    /// full byte limit, so every record within the limits comes after the first checkpoint.
+    /// The last three checkpoints, oldest first.
+    ///
+    /// A checkpoint is added whenever the channel has appended half of its message limit, or all of
+    /// its byte limit, since the previous one. Records before the oldest checkpoint are therefore
+    /// beyond the limits and no longer needed.
     checkpoints: [LogOffset; 3],
     checkpoint_seq: u64,
     bytes_since_checkpoint: usize,
@@ -32,8 +38,8 @@ pub(crate) struct HistoryIndex {
 enum StopReason {
     /// All requested messages were found.
     Complete,
-    /// The channel's limits were reached. Holds the HLC value of the next older message, if it is
-    /// still available.
+    /// The channel's limits were reached. Holds the hybrid logical clock (HLC) value of the next
+    /// older message, if that message is still available.
     Limit(Option<u64>),
     /// There are no more records.
     Exhausted,
@@ -90,7 +96,7 @@ impl HistoryIndex {
         first
     }
 
-    /// Returns an offset before which the channel needs no records.
+    /// Returns the offset from which the channel may still need its records.
     pub(crate) fn needed_from(&self) -> LogOffset {
         self.checkpoints[0]
     }
@@ -184,13 +190,14 @@ impl HistoryIndex {
         self.spilled.clone()
     }
 
-    /// Returns the HLC value up to which messages were dropped since the last save, if any were.
+    /// If messages were dropped before they could be saved, returns the HLC value of the last of
+    /// them.
     pub(crate) fn dropped_until(&self) -> Option<u64> {
         self.lost_before(self.spilled.as_ref()?)
     }
 
-    /// Returns the HLC value just before `buffer` if there is a gap between it and the saved
-    /// messages.
+    /// If messages are missing between the saved ones and `buffer`, returns the HLC value just
+    /// before the first record of `buffer`.
     fn lost_before(&self, buffer: &RecordBuffer) -> Option<u64> {
         let first = buffer.raw_records().next()?;
         (buffer.first_seq() > self.saved_seq + 1).then_some(first.hlc() - 1)
@@ -223,8 +230,8 @@ impl HistoryIndex {
     }
 }
 
-/// Collects records, which must be ordered newest first, until `since`, `limit` or the channel's
-/// limits are reached.
+/// Collects records until one precedes `since`, `limit` records are collected, or the channel's
+/// limits are reached. `records` must be ordered newest first.
 fn take_newest<'a>(
     records: impl Iterator<Item = RawRecord<'a>>,
     since: Since,

@@ -5,7 +5,9 @@
 //! one.
 //!
 //! The log consists of segments, and drops the oldest when it is full. Each segment lists the
-//! channels that may still need its records, so that [`super::History`] can spill them first.
+//! channels that may still need its records. Before the segment is dropped, [`super::History`]
+//! *checks out* each of these channels and *spills* its records, that is, copies them to a buffer
+//! of the channel's own.
 
 use super::record::{self, RawRecord, RecordParts};
 use crate::channel::Channel;
@@ -19,12 +21,12 @@ const MAX_SEGMENT_BYTES: usize = 1 << 20;
 const MIN_SEGMENT_BYTES: usize = 1 << 10;
 /// The initial segment limit. Measurements show that a short log stays in the CPU cache.
 const MIN_SEGMENTS: usize = 8;
-/// The log grows if more than this fraction (1/n) of a segment has to be spilled, because spilling
-/// a record costs as much as several appends.
+/// The log grows if more than 1/n of a segment has to be spilled, because spilling a record costs
+/// as much as several appends.
 const SPILL_DIVISOR: usize = 8;
 
-/// Size of the link that precedes each record and holds the offset of the channel's previous
-/// record.
+/// Size of the back pointer that precedes each record and holds the offset of the channel's
+/// previous record.
 const BACK_POINTER_LEN: usize = 8;
 
 /// The location of a record: a segment number and a byte offset. The default value points to no
@@ -51,7 +53,7 @@ struct Segment {
     bytes: Vec<u8>,
     /// Payloads stored by reference, with the offsets of their records.
     shared: Vec<(usize, SharedSlice)>,
-    /// Bytes kept alive by `shared`.
+    /// Total size of the receive buffers that `shared` keeps alive, in bytes.
     pinned_bytes: usize,
     /// Channels whose oldest unspilled record is in this segment or a later one.
     channels: Vec<Arc<Channel>>,
@@ -64,6 +66,7 @@ pub struct Log {
     dropped: u64,
     /// The buffer of the last dropped segment, for reuse.
     spare: Vec<u8>,
+    /// The sum of `pinned_bytes` over all segments.
     pinned_bytes: usize,
     segment_bytes: usize,
     /// The current limit on the number of segments, which can grow up to `max_segments`.
@@ -190,8 +193,8 @@ impl Log {
             .sum()
     }
 
-    /// Removes a channel from the oldest segment that has one. Call [`Log::check_in`] once it is
-    /// spilled or registered again.
+    /// Removes and returns a registered channel, from the oldest segment that has one. Call
+    /// [`Log::check_in`] once the channel has been spilled or registered again.
     pub fn check_out(&mut self) -> Option<Arc<Channel>> {
         let channel = self
             .segments
@@ -201,8 +204,10 @@ impl Log {
         Some(channel)
     }
 
-    /// Takes one step toward shrinking a full log: checks out a channel from the oldest segment, or
-    /// drops that segment if none is left. Grows the log instead if too much was spilled.
+    /// Takes one step toward shrinking a full log.
+    ///
+    /// Checks out and returns a channel that is registered with the oldest segment. If none is
+    /// left, drops that segment. If too much has been spilled, grows the log instead.
     pub fn reclaim(&mut self) -> Option<Arc<Channel>> {
         if !self.is_full() {
             return None;
@@ -223,7 +228,8 @@ impl Log {
         channel
     }
 
-    /// Completes the processing of a checked-out channel, of which `spilled_bytes` were spilled.
+    /// Ends the checkout of a channel. `spilled_bytes` is the size of the records that were spilled
+    /// for it.
     pub fn check_in(&mut self, spilled_bytes: usize) {
         self.checked_out -= 1;
         self.spilled_bytes += spilled_bytes;

@@ -7,7 +7,7 @@
 //! With a database, the history writer calls [`History::next_changed`] in the background to save
 //! changed channels. Spilled records are dropped once they are saved.
 //!
-//! Lock order: channel state, then the log, then the channel queues.
+//! Locks are acquired in this order: a channel's state, the log, and the queues of channels.
 
 pub(crate) mod clock_monitor;
 mod eviction_queue;
@@ -36,11 +36,11 @@ use std::ops::Bound;
 use std::sync::atomic::{AtomicBool, AtomicIsize, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-/// Number of channels processed per publish while the log is full. Must exceed 1, so that the
-/// backlog shrinks.
+/// Number of channels spilled per publish while the log is full. A publish adds at most one channel
+/// to the log, so this must exceed 1 for the backlog to shrink.
 const RECLAIM_STEPS: usize = 8;
-/// A channel with at most this many new messages counts as quiet, and is spilled even when the log
-/// is under pressure.
+/// A channel with at most this many unspilled messages counts as quiet. Quiet channels are spilled
+/// even when the log is under pressure, whereas busy ones then lose their oldest messages.
 pub(crate) const QUIET_CHANNEL_MESSAGES: u64 = 4;
 /// Number of channels examined before spilled records are evicted unconditionally. Bounds the
 /// latency of a publish.
@@ -91,18 +91,20 @@ pub struct History {
     /// Channels with spilled records, in eviction order.
     spilled_channels: Mutex<EvictionQueue>,
     spilled_bytes: AtomicIsize,
-    /// The hybrid logical clock for message IDs: the highest HLC value assigned or seen.
+    /// The hybrid logical clock (HLC) that generates message IDs: the highest value assigned or
+    /// seen.
     last_hlc: AtomicU64,
     /// This server's number, as embedded in message IDs.
     server_number: AtomicU32,
-    /// Rules that make channels durable based on their names.
+    /// The `--keep` rules, which make channels durable based on their names.
     rules: OnceLock<Vec<(Pattern, Retention)>>,
     /// Whether a history writer saves changes to a database.
     is_persistent: AtomicBool,
-    /// Whether the history writer is waiting for `callback` to signal the next change.
+    /// Whether the history writer is waiting for `change_callback` to signal the next change.
     is_writer_waiting: AtomicBool,
     change_callback: OnceLock<Box<dyn Fn() + Send + Sync>>,
-    /// Changed channels, in addition to those registered with the log.
+    /// Channels that need saving. Channels registered with the log need saving too, but are not
+    /// listed here.
     changed: Mutex<VecDeque<Arc<Channel>>>,
     /// Channels that were evicted with unsaved messages, with the sequence number and HLC value of
     /// the last message.
@@ -139,8 +141,8 @@ impl History {
         let _ = self.rules.set(rules);
     }
 
-    /// Restores the ID clock from the previous incarnation, and enables change tracking for the
-    /// history writer.
+    /// Restores the server's number and the HLC from the previous run, and enables change tracking
+    /// for the history writer.
     pub fn resume(&self, server: u16, last_hlc: u64) {
         self.server_number
             .store(u32::from(server), Ordering::Relaxed);
@@ -148,8 +150,8 @@ impl History {
         self.is_persistent.store(true, Ordering::Relaxed);
     }
 
-    /// Returns the retention for a channel without a stored one, from the first matching rule or
-    /// the default.
+    /// Returns the retention from the first rule that matches the channel, or else the default. It
+    /// applies unless the database stores a retention for the channel.
     pub fn configured_retention(&self, channel: &str) -> Option<Retention> {
         let rules = self.rules.get().filter(|_| !is_inbox(channel))?;
         let rule = rules
@@ -189,14 +191,15 @@ impl History {
         }
     }
 
-    /// Advances the ID clock to a value used by a peer or the database. Returns the previous value.
+    /// Advances the HLC to a value used by another server or the database. Returns the previous
+    /// value.
     #[inline]
     pub fn observe(&self, hlc: u64) -> u64 {
         self.last_hlc.fetch_max(hlc, Ordering::Relaxed)
     }
 
-    /// Returns the ID clock in milliseconds since the Unix epoch. No ID seen by this server is
-    /// later.
+    /// Returns the HLC's time in milliseconds since the Unix epoch, or `now_ms` if that is later.
+    /// This server has seen no message ID with a later time.
     pub fn clock_ms(&self, now_ms: i64) -> i64 {
         now_ms.max(self.id(self.last_hlc.load(Ordering::Relaxed)).unix_ms())
     }
@@ -228,8 +231,8 @@ impl History {
         }
     }
 
-    /// Spills the records of a channel that was checked out from the log, or registers the channel
-    /// again.
+    /// Spills the records of a channel that was checked out from the log, unless they can stay
+    /// there for now. `is_saving` is set if the channel is about to be saved.
     fn spill(&self, channel: &Arc<Channel>, is_saving: bool) {
         let delta = channel.spill_from_log(self, is_saving);
         if let Some(delta) = delta {
@@ -293,8 +296,8 @@ impl History {
         }
     }
 
-    /// Queues an evicted channel for the history writer, and tracks its lost messages until
-    /// [`History::eviction_saved`].
+    /// Queues an evicted channel for the history writer. If the eviction dropped unsaved messages,
+    /// the loss is tracked until [`History::eviction_saved`] is called.
     pub(crate) fn record_eviction(&self, channel: &Arc<Channel>) {
         let unsaved = channel.unsaved();
         if let Some(hlc) = unsaved.dropped_until.filter(|_| self.is_persistent()) {
@@ -314,11 +317,11 @@ impl History {
         }
     }
 
-    /// Returns the highest HLC value that channels matching `pattern` lost in evictions not yet
-    /// recorded in the database.
+    /// Returns the HLC value of the newest message that a channel matching `pattern` lost when it
+    /// was evicted. Considers only losses that the database has not recorded yet.
     ///
-    /// `prefix` is the pattern up to its first wildcard. If too many channels share it, the result
-    /// is only an upper bound.
+    /// `prefix` is the pattern up to its first wildcard. If too many evicted channels have that
+    /// prefix, the result is only an upper bound.
     pub fn unsaved_evictions(&self, pattern: &Pattern, prefix: &str) -> Option<u64> {
         let evicted = self.evicted.lock();
         let end = if pattern.has_wildcards() {

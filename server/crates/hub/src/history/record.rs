@@ -10,7 +10,7 @@ use hubbub_shared::encoding::Payload;
 /// A decoded history record. Its channel and sequence number are implied by its location.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Record<'a> {
-    /// The HLC value of the message's ID (see [`hubbub_shared::message::id`]).
+    /// The hybrid logical clock value of the message's ID (see [`hubbub_shared::message::id`]).
     pub hlc: u64,
     /// When the message was accepted, in milliseconds since the Unix epoch.
     pub at_ms: i64,
@@ -39,11 +39,13 @@ pub struct RawRecord<'a> {
 
 const HLC_OFFSET: usize = 0;
 const TIMESTAMP_OFFSET: usize = 8;
+/// The lengths of the publisher's name, payload, headers and reply channel, as four `u32`s.
 const LENGTHS_OFFSET: usize = 16;
 const FLAGS_OFFSET: usize = 32;
 const HEADER_LEN: usize = 33;
 
 const IS_JSON: u8 = 1;
+/// The payload is stored by reference, outside the record.
 const IS_SHARED: u8 = 2;
 /// The message was too large to cache. The record occupies its sequence number but has no content.
 const IS_PLACEHOLDER: u8 = 4;

@@ -1,5 +1,5 @@
-//! A contiguous buffer of one channel's records, used for replies, database writes and records
-//! spilled from the log.
+//! A contiguous buffer of one channel's records. Used for replies, for database writes, and for
+//! records that are copied out of the shared history log.
 
 use super::record::{self, RawRecord, Record, RecordParts};
 use crate::message::Item;
@@ -16,8 +16,9 @@ pub struct RecordBuffer {
     shared: Vec<SharedSlice>,
     /// Total content length of the records, in bytes.
     content_len: usize,
-    /// The HLC value up to which requested messages are lost, because they exceeded the channel's
-    /// limits or were dropped before being saved.
+    /// Set if some of the requested messages are missing, because they exceeded the channel's
+    /// limits or were dropped before being saved. Holds the hybrid logical clock value up to which
+    /// they are missing.
     pub evicted_hlc: Option<u64>,
 }
 

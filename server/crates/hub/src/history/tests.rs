@@ -165,8 +165,8 @@ fn saved_messages_leave_spill_buffer() {
 }
 
 proptest! {
-    /// Within the memory budget, each channel's history equals a bounded list, whether its records
-    /// are in the log or spilled.
+    /// As long as the memory budget suffices, a channel's history consists of its last `messages`
+    /// messages. This holds whether the records are in the shared log or were spilled from it.
     #[test]
     fn agrees_with_vec_model(
         batches in prop::collection::vec((0usize..8, 1usize..30, 0usize..700), 1..400),
@@ -182,7 +182,7 @@ proptest! {
             publish(&channels, &name, &texts);
             model.entry(name).or_default().extend(texts);
             if n % save_every == 0 {
-                // Simulate a failed save.
+                // Simulate a failed save, which spills the records but never marks them as saved.
                 channels.history.next_changed();
             }
         }

@@ -1,4 +1,4 @@
-//! Encoded messages that are shared between outboxes.
+//! Encoded messages that are shared between outboxes (the output queues of connections).
 
 use bytes::Bytes;
 use std::sync::Arc;

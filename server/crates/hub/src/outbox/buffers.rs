@@ -5,9 +5,10 @@ use std::cell::RefCell;
 
 /// Slices shorter than this many bytes are copied instead of shared.
 const MIN_SHARED_LEN: usize = 16 << 10;
-/// A shared slice may pin a buffer of at most this many times its own length.
+/// A shared slice keeps its whole buffer alive ("pins" it). The buffer may be at most this many
+/// times as large as the slice.
 pub const MAX_PINNED_RATIO: usize = 6;
-/// Total capacity of one thread's pool, in bytes. Sized for a turn with a few hundred receivers.
+/// Total capacity of one thread's pool, in bytes. Sized for a fan-out to a few hundred receivers.
 const MAX_POOL_BYTES: usize = 4 << 20;
 const MAX_POOLED_CAPACITY: usize = 128 << 10;
 
@@ -21,8 +22,8 @@ pub struct ReceiveBuffer {
 #[derive(Debug, Clone)]
 pub struct SharedSlice {
     pub bytes: Bytes,
-    /// Capacity of the buffer that this slice keeps alive, in bytes. Each slice of a buffer counts
-    /// it in full.
+    /// Capacity of the buffer that this slice keeps alive, in bytes. If a buffer has several
+    /// slices, each reports the full capacity.
     pub pinned: usize,
 }
 

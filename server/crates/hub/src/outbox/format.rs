@@ -19,8 +19,9 @@ pub struct Format {
     pub encode_output: fn(&Outgoing<'_>, &mut Vec<u8>),
     /// Encodes large payloads without copying them, if the protocol allows it.
     pub zero_copy: Option<ZeroCopyEncoder>,
-    /// Set if subscription numbers select a filter instead of affecting the encoding. Returns
-    /// `true` if a message passes the filter. Filter 0 passes everything.
+    /// Set for formats in which a subscription's number selects a filter and does not affect the
+    /// encoding. The function returns `true` if a message passes the filter with that number.
+    /// Filter 0 passes everything.
     pub filter: Option<fn(u64, &MessageRef<'_>) -> bool>,
     /// Whether clients can receive messages from other clients.
     pub receives_messages: bool,
@@ -36,11 +37,11 @@ pub type EncodeBatch = fn(&MessageRef<'_>, &[Item<'_>], &mut Vec<u8>);
 /// Encodes a message around a payload that is passed through unchanged.
 #[derive(Clone, Copy)]
 pub struct ZeroCopyEncoder {
-    /// Returns the encoded payload if it is a slice of the original, that is, if it needs no
+    /// Returns the payload's bytes if they can be sent as they are, or `None` if they need
     /// escaping.
     pub payload: for<'a> fn(&MessageRef<'a>) -> Option<&'a [u8]>,
-    /// Encodes a message without its payload, whose length is given. Returns the offset at which to
-    /// insert the payload.
+    /// Encodes a message without its payload, given the subscription number and the payload's
+    /// length. Returns the offset at which to insert the payload.
     pub encode_envelope: fn(&MessageRef<'_>, u64, usize, &mut Vec<u8>) -> usize,
 }
 
@@ -112,7 +113,8 @@ static JSON_IDS: Format = native!("json", Json, true, None);
 /// Length-prefixed JSON frames.
 pub static FRAME: Format = native!("frame", Frame, false, Some(&FRAME_IDS));
 static FRAME_IDS: Format = native!("frame", Frame, true, None);
-/// Text lines, for a client that has not sent anything yet.
+/// The format of a client that has not sent anything yet, and whose encoding is therefore unknown.
+/// Uses text lines.
 pub static UNDECIDED: Format = native!("undecided", Text, false, None);
 
 pub fn for_encoding(encoding: Encoding) -> &'static Format {

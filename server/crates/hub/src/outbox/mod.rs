@@ -1,5 +1,8 @@
 //! The bounded output queue of a client or peer, independent of the transport that drains it.
 //!
+//! The queue is a list of blocks, which may be shared with other outboxes, followed by a *tail*: a
+//! private buffer that small messages are copied into.
+//!
 //! An outbox has one writer at a time. A caller that receives [`PushResult::Flush`] becomes the
 //! writer, and must call [`Outbox::next_chunk`] (or have a task do so) until it returns no more
 //! data.
@@ -20,15 +23,16 @@ use std::io::IoSlice;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 
-/// Minimum size of a block that is queued by reference behind a non-empty tail. Higher than
-/// [`crate::outbox::block::MIN_SHARED_LEN`], because the tail must first be sealed into a block.
+/// If the tail is not empty, a block must have at least this many bytes to be queued by reference.
+/// The threshold is higher than [`crate::outbox::block::MIN_SHARED_LEN`], because the tail must
+/// first be sealed, that is, converted into a block.
 const SEAL_THRESHOLD: usize = 16 << 10;
 
 /// Maximum number of slices per vectored write. The OS accepts 1,024, but this is usually enough to
 /// fill a socket buffer.
 const MAX_SLICES: usize = 64;
 
-/// No further slices are added to a write of this size, which takes about half a millisecond.
+/// A vectored write is limited to about this many bytes, which take about half a millisecond.
 const MAX_WRITE_BYTES: usize = 1 << 20;
 
 /// Queue growth between checks of the memory limit, in bytes. Must be a power of two.
@@ -350,8 +354,8 @@ impl Outbox {
         (free / 2).min(queue.max / 4).min(memory::fair_share() / 2)
     }
 
-    /// Returns the maximum size of a reply that cannot be split, in bytes. An eighth of the limit
-    /// is reserved for other output.
+    /// Returns the maximum size of a reply that cannot be split, in bytes. An eighth of the
+    /// outbox's limit is reserved for other output.
     pub fn max_reply_size(&self) -> usize {
         let queue = self.queue.lock();
         (queue.max.min(memory::fair_share()) / 8 * 7).saturating_sub(queue.length + queue.in_flight)
@@ -384,7 +388,8 @@ impl Queue {
             return PushResult::Closed;
         }
         let total = self.length + self.in_flight + bytes;
-        // Check the memory limit only when the size crosses a multiple of the interval.
+        // Check the memory limit only when the size crosses a multiple of the interval. The XOR
+        // then has a bit set at or above the interval's bit.
         let crossed_interval = (total ^ (total - bytes)) >= MEMORY_CHECK_INTERVAL;
         if total > self.max
             || crossed_interval && self.respects_memory_limit && !memory::may_hold(total)
@@ -400,6 +405,7 @@ impl Queue {
         self.schedule()
     }
 
+    /// Marks the outbox as having a writer. If it had none, the caller becomes the writer.
     fn schedule(&mut self) -> PushResult {
         match std::mem::replace(&mut self.writer, WriterState::Busy) {
             WriterState::Idle => PushResult::Flush,
@@ -508,7 +514,8 @@ mod tests {
             outbox.push(&block(1), 1, &mut congested),
             PushResult::Closed
         );
-        // The writer may finish before the close reason is queued.
+        // An overflowed outbox must not end before its final message is queued, even if the writer
+        // drains it first.
         let drained_outbox = Outbox::new(1_000);
         drained_outbox.push(&block(600), 1, &mut congested);
         let sent = next(&drained_outbox, Chunk::default()).expect("queued data");

@@ -1,4 +1,8 @@
-//! A buffer between an outbox and a protocol library that owns the socket.
+//! An in-memory buffer between a client's outbox (its output queue) and a protocol library that
+//! owns the socket.
+//!
+//! The server's writer fills the pipe. The *reader* is the task that passes the bytes on to the
+//! library.
 
 use crate::outbox::stream::Stream;
 use crate::quota::memory;
@@ -8,9 +12,11 @@ use std::net::Shutdown;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker};
 
-/// Capacity of a bounded pipe, in bytes. One read from a publisher usually produces less.
+/// Capacity of a bounded pipe, in bytes. This usually suffices for the messages from one read of a
+/// publisher's socket.
 const CAPACITY: usize = 128 << 10;
-/// Capacity under memory pressure. Unlike outboxes, pipes cannot share bytes.
+/// Capacity under memory pressure. It is small because each pipe holds its own copy of the bytes,
+/// whereas outboxes share them.
 const SMALL_CAPACITY: usize = 8 << 10;
 
 /// Receives a client's output in place of its socket. See
@@ -43,7 +49,8 @@ struct State {
     /// Whether bytes were accepted since the reader last flushed the socket.
     has_unsent: bool,
     flow: FlowControl,
-    /// [`Shutdown::Write`] after the last byte, and [`Shutdown::Both`] if bytes were lost.
+    /// [`Shutdown::Write`] once the last byte is written, or [`Shutdown::Both`] if the connection
+    /// was aborted.
     shutdown: Option<Shutdown>,
     reader: Option<Waker>,
     writer: Option<Waker>,

@@ -1,7 +1,7 @@
 //! Enforces the message size limit.
 //!
-//! The limit applies to the encoded size, because a message that does not fit into an outbox would
-//! disconnect its receivers.
+//! The limit applies to the encoded size, because a message that does not fit into a receiver's
+//! outbox (its output queue) would disconnect that receiver.
 
 use crate::quota::memory;
 use hubbub_shared::encoding::Payload;
@@ -13,7 +13,8 @@ use hubbub_shared::protocol::limits::Limits;
 const MAX_EXPANSION: usize = 6;
 /// Worst-case expansion factor for printable ASCII: JSON's `\b` may be re-encoded as `\u0008`.
 const MAX_PLAIN_EXPANSION: usize = 3;
-/// Encoded size up to which free memory is not checked. Matches the outbox's threshold.
+/// Encoded size up to which free memory is not checked. Matches the interval at which an outbox
+/// checks it.
 const MAX_UNCHECKED_BYTES: usize = 16 << 10;
 
 /// Checks that a payload and its headers fit into a receiver's outbox in every format.
@@ -45,7 +46,7 @@ pub fn check_size(
 /// Slow path of [`check_size`]. `extra_bytes` is the size of additional data that needs no
 /// escaping.
 fn check_large(parts: [&str; 2], extra_bytes: usize, max: usize) -> Result<(), ProtocolError> {
-    // Leave a margin, because encoding allocates too before the message is queued.
+    // Leave a margin of 50%, because encoding the message also allocates memory.
     let fits = |bytes: usize| {
         bytes <= max && (bytes <= MAX_UNCHECKED_BYTES || memory::may_hold(bytes + bytes / 2))
     };
@@ -81,6 +82,7 @@ pub fn escaped_len(text: &str) -> usize {
     for c in text.chars() {
         bytes += match c {
             '"' | '\\' | '\t' => 2,
+            // A short JSON escape such as `\b` may be re-encoded in six bytes.
             'b' | 'f' | 'r' if previous == '\\' => 4,
             ' '..='~' => 1,
             '\n' => 3,

@@ -1,7 +1,7 @@
 //! The transport abstraction, implemented by TCP sockets, encrypted sessions and streaming
 //! responses.
 //!
-//! The hub only stores a stream next to its outbox. All I/O happens outside this crate.
+//! The hub only stores each connection's stream. All I/O happens outside this crate.
 
 use std::io::{self, IoSlice};
 use std::net::Shutdown;
@@ -22,13 +22,13 @@ pub trait Stream: Send + Sync {
     }
 
     /// Returns the total bytes sent by a stream that buffers internally. A growing value shows that
-    /// the peer is reading.
+    /// the other end is reading.
     fn bytes_sent(&self) -> u64 {
         0
     }
 
-    /// Returns `true` if written bytes count as network traffic. For a pipe, the reader counts them
-    /// instead.
+    /// Returns `true` if written bytes count as network traffic. Returns `false` for an in-memory
+    /// [`Pipe`](crate::Pipe), whose bytes are counted when they reach the socket.
     fn is_socket(&self) -> bool {
         true
     }
@@ -55,8 +55,8 @@ pub trait Stream: Send + Sync {
         false
     }
 
-    /// Returns the name in the peer's verified certificate, and the start of its validity in
-    /// seconds since the Unix epoch.
+    /// Returns the name in the client's verified TLS certificate, and the start of the
+    /// certificate's validity in seconds since the Unix epoch.
     fn peer_identity(&self) -> Option<(String, u64)> {
         None
     }

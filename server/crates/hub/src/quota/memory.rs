@@ -1,6 +1,7 @@
 //! Process-wide memory accounting, based on a counting allocator.
 //!
-//! Each consumer may hold only a fraction of the memory that is still free. Heavy consumers
+//! A *consumer* is anything that holds memory for a client, such as an output queue or an input
+//! buffer. Each consumer may hold only a fraction of the memory that is still free. Heavy consumers
 //! therefore reach their limit first, light ones can always be served, and no limit depends on the
 //! number of clients.
 
@@ -16,16 +17,16 @@ static LIMIT: AtomicUsize = AtomicUsize::new(usize::MAX);
 
 /// Measured footprint of an idle process: code and thread stacks.
 const BASELINE_BYTES: usize = 16 << 20;
-/// Eighths of the remaining memory that may be allocated. Fragmentation was measured to add up to
-/// two thirds.
+/// How many eighths of the memory above the baseline may be allocated. The rest is a margin for
+/// fragmentation, which was measured to add up to two thirds to the allocated size.
 const USABLE_EIGHTHS: usize = 5;
 /// One consumer may hold this fraction (1/n) of the free memory.
 const FAIR_SHARE_DIVISOR: usize = 8;
 /// Caches shrink when less than this fraction (1/n) of the limit is free, which leaves enough for a
 /// maximum-size frame.
 const LOW_MEMORY_DIVISOR: usize = 4;
-/// Consumers that hold at most this many bytes may use the reserve. Roughly the baseline of one
-/// connection.
+/// Consumers that hold at most this many bytes may use the reserve (see [`RESERVE_DIVISOR`]). One
+/// idle connection needs roughly this much.
 const SMALL_USAGE_BYTES: usize = 4 << 10;
 /// This fraction (1/n) of the limit is reserved for consumers within [`SMALL_USAGE_BYTES`].
 const RESERVE_DIVISOR: usize = 16;

@@ -1,9 +1,11 @@
-//! Per-tenant quotas. A connection's [`Quota`] issues a [`Lease`] for each shared resource that the
-//! connection uses, and dropping the lease releases the resource. Stored data outlives leases, so
-//! it records its [`Tenant`] instead.
+//! Per-tenant quotas. A tenant is an account, or the network of an anonymous client.
 //!
-//! The server decides which tenant a connection belongs to; this module only counts. Its locks are
-//! innermost.
+//! A connection's [`Quota`] issues a [`Lease`] for each shared resource that the connection uses.
+//! Dropping the lease releases the resource. Stored data outlives the process, so it records its
+//! [`Tenant`] instead of holding a lease.
+//!
+//! The server decides which tenant a connection belongs to; this module only counts. No other lock
+//! is acquired while one of its locks is held.
 
 pub(crate) mod log_limit;
 pub mod memory;
@@ -71,11 +73,12 @@ impl Quotas {
     /// Returns the handle through which `tenant` is charged.
     pub fn for_tenant(self: &Arc<Self>, tenant: Tenant, now: Instant) -> Quota {
         let has_rate = self.tenant_limits.messages > 0 || self.tenant_limits.bytes > 0;
+        // The default tenant is the operator, who is not rate-limited.
         let rate = (has_rate && tenant != Tenant::default()).then(|| {
             let mut rates = self.rates.lock();
             if rates.len() == rates.capacity() {
                 rates.retain(|_, rate| Arc::strong_count(rate) > 1 || !rate.is_idle(now));
-                // Doubling amortizes the scan.
+                // Double the capacity, so that the scan above runs rarely.
                 let live = rates.len();
                 rates.reserve(live);
             }
@@ -91,8 +94,8 @@ impl Quotas {
         }
     }
 
-    /// Leases a shared item that was granted earlier, possibly by another server, even if that
-    /// exceeds the quota.
+    /// Records a shared item that was granted earlier, possibly by another server. Unlike
+    /// [`Quota::acquire_shared`], this succeeds even if it exceeds the quota.
     pub fn record_shared(
         self: &Arc<Self>,
         tenant: Tenant,
@@ -113,6 +116,8 @@ impl Quotas {
         .apply(&mut self.usage.lock())
     }
 
+    /// Checks that the tenant's usage of a resource may grow to `requested`, while all tenants
+    /// together use `used`.
     fn check(
         &self,
         tenant: Tenant,
@@ -134,7 +139,8 @@ impl Quotas {
         let fits = |capacity| tenant.may_hold(requested, used, capacity);
         let (is_allowed, description) = match resource {
             Resource::Connections => (requested <= connections, "connections"),
-            // An explicit limit replaces the fair share, so that one account can run a whole fleet.
+            // With `--user-connections`, that limit replaces the usual fair share, so that one
+            // account can connect a large number of devices.
             Resource::Sockets if connections > 0 && tenant.is_limited() => (
                 used < tenant.usable_capacity(sockets) && requested <= connections + sockets / 4,
                 "connections",
@@ -163,7 +169,7 @@ pub fn exceeded(description: &str) -> ProtocolError {
     )
 }
 
-/// One tenant's handle to the ledger.
+/// The handle through which one tenant's usage is charged.
 #[derive(Clone)]
 pub struct Quota {
     /// The tenant that is charged.
@@ -189,7 +195,7 @@ impl Quota {
         self.charge(resource, 1, Some(self.quotas.hasher.hash_one(item)))
     }
 
-    /// Leases one of the groups of a pattern. Fails with `too-many` if that exceeds the quota.
+    /// Leases a slot for a group on a pattern. Fails with `too-many` if that exceeds the quota.
     pub fn acquire_group(&self, pattern: &str, group: &str) -> Result<Lease, ProtocolError> {
         self.acquire_shared(
             Resource::Groups(self.quotas.hasher.hash_one(pattern)),
@@ -219,7 +225,7 @@ impl Quota {
         let mut usage = quotas.usage.lock();
         let has_item = |tenant_id| item.is_some() && usage.get((tenant_id, resource, item)) > 0;
         if !has_item(this_tenant) {
-            // Sharing another tenant's item needs no free capacity.
+            // If another tenant already holds the item, sharing it needs no free capacity.
             let used = if has_item(all_tenants) {
                 0
             } else {
@@ -267,7 +273,8 @@ pub struct Admission {
     pub socket: Option<Lease>,
     /// The lease on [`Resource::Memory`] for incomplete input.
     pub input: Lease,
-    /// Set while the connection has no socket lease and may be evicted.
+    /// Set while the connection has no socket lease, usually because it has not logged in yet. It
+    /// may then be evicted when the server is full.
     pub provisional: Option<Box<Registration>>,
     /// Whether this is a proxy's idle keep-alive connection, which belongs to no tenant.
     pub is_parked: bool,
@@ -286,6 +293,8 @@ struct Charge {
 
 impl Charge {
     fn apply(self, usage: &mut Usage) -> Lease {
+        // Update both the tenant's counters and the totals. A shared item counts only for its first
+        // lease.
         for tenant_id in [Some(self.tenant), None] {
             if self.item.is_none() || usage.add((tenant_id, self.resource, self.item), 1) == 1 {
                 usage.add((tenant_id, self.resource, None), self.amount);
@@ -309,8 +318,11 @@ impl Drop for Charge {
     }
 }
 
-/// Identifies a counter by tenant (`None` for the total), resource, and shared item. With an item,
-/// the counter is its reference count. Without one, it is the amount in use.
+/// Identifies a counter by tenant ID (`None` for the total of all tenants), resource, and hash of a
+/// shared item.
+///
+/// With an item, the counter is the number of leases on that item. Without one, it is the amount of
+/// the resource in use.
 type UsageKey = (Option<u64>, Resource, Option<u64>);
 
 #[derive(Default)]

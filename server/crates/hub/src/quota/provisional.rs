@@ -1,5 +1,6 @@
-//! Tracks provisional connections, which hold no share of `--max-clients`, usually because they
-//! have not logged in yet. The listener evicts them when the server is full.
+//! Tracks provisional connections: those not yet charged to any quota for a slot of
+//! `--max-clients`, usually because they have not logged in. The listener evicts them when the
+//! server is full.
 
 use event_listener::Event;
 use parking_lot::Mutex;
@@ -72,8 +73,8 @@ impl<T: Send + Sync + 'static> ProvisionalConnections<T> {
         }
     }
 
-    /// Removes the oldest connection of the network with the most connections, so that a flood
-    /// displaces itself first.
+    /// Removes and returns the oldest connection of the network that has the most connections. A
+    /// connection flood therefore evicts its own connections first.
     pub fn pop_victim(&self) -> Option<Arc<T>> {
         let mut state = self.state.lock();
         loop {

@@ -1,11 +1,12 @@
-//! Per-tenant rate limits on messages and bytes, using the generic cell rate algorithm (GCRA).
+//! Rate limits on messages and bytes for each tenant (an account or an anonymous address), using
+//! the generic cell rate algorithm (GCRA).
 
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// The burst allowance, as time at the permitted rate. Accommodates a script publishing a file, or
-/// a reconnecting client.
+/// A tenant may send this many seconds' worth of traffic in one burst. Accommodates a script that
+/// publishes a file, or a client that reconnects.
 const BURST: Duration = Duration::from_secs(5);
 
 /// The configured limits for each tenant. A value of 0 means unlimited.
@@ -40,8 +41,10 @@ impl RateLimiter {
         }
     }
 
-    /// Returns the maximum number of messages per call to [`try_acquire`](Self::try_acquire).
-    /// Batches are admitted whole, so longer ones would overshoot the limit.
+    /// Returns the maximum number of messages per call to [`try_acquire`](Self::try_acquire), a
+    /// tenth of a second's worth.
+    ///
+    /// A batch is accepted or rejected as a whole, so longer batches would overshoot the limit.
     pub fn max_batch_len(&self) -> usize {
         match self.limits.messages {
             0 => usize::MAX,

@@ -3,7 +3,8 @@
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
 
-/// An account, or the network of an anonymous client. The default is the operator.
+/// An account, or the network of an anonymous client. The default value represents the server's
+/// operator.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub struct Tenant {
     /// A hash of the account or network, stable across servers and restarts.
@@ -20,8 +21,8 @@ pub enum Tier {
     Unlimited,
     /// An ordinary account.
     Account,
-    /// An anonymous client. Addresses are cheap to obtain, so the last quarter of each resource is
-    /// reserved for accounts.
+    /// An anonymous client. An attacker can easily obtain more addresses, so the last quarter of
+    /// each resource is reserved for accounts.
     Anonymous,
 }
 
@@ -39,12 +40,12 @@ impl Tenant {
         }
     }
 
-    /// Returns `true` if the tenant's usage may grow to `requested` while `used` of `capacity` is
-    /// allocated.
+    /// Returns `true` if the tenant's usage of a resource may grow to `requested`. `used` is the
+    /// part of `capacity` that all tenants together are using.
     ///
-    /// A tenant may hold half of the capacity, and no more than is still free (the dynamic
-    /// threshold of Choudhury and Hahne, 1998). This leaves capacity for new tenants without
-    /// knowing their number.
+    /// This is the fair-share rule: a tenant may hold at most half of the capacity, and no more
+    /// than is still free. It always leaves capacity for new tenants, however many there are (the
+    /// dynamic threshold of Choudhury and Hahne, 1998).
     pub fn may_hold(self, requested: usize, used: usize, capacity: usize) -> bool {
         let capacity = self.usable_capacity(capacity);
         !self.is_limited() || requested <= capacity.div_ceil(2).min(capacity.saturating_sub(used))

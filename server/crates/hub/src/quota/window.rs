@@ -1,4 +1,5 @@
-//! Fixed-window quotas, for stored data whose rows do not record their owner.
+//! Fixed-window quotas on how much an account may store per period. Used where the database does
+//! not record the owner of the data, so that a total cannot be computed.
 
 use parking_lot::Mutex;
 use std::collections::HashMap;

@@ -1,7 +1,10 @@
 //! Delivers a message batch to this server's subscribers.
 //!
-//! The batch is encoded once per encoding group and queued once per subscriber. See
-//! [`crate::routing::remote`] for delivery to peers.
+//! Subscribers that receive identical bytes form an *encoding group*. The batch is encoded once per
+//! encoding group and queued once per subscriber. A plain *group* is different: each message goes
+//! to only one of its members.
+//!
+//! See [`crate::routing::remote`] for delivery to other servers.
 
 use crate::client::{Client, Handler, HandlerAction};
 use crate::message::{Audience, DeliveryScope, Item, MessageBatch, Publisher};
@@ -21,16 +24,18 @@ use std::sync::Arc;
 
 type ClientKeys = HashSet<u64, foldhash::fast::RandomState>;
 
-/// Cost of skipping a receiver, in work units.
+/// Cost of skipping a receiver, in the work units of a turn's budget.
 const SKIP_COST: usize = 64;
 /// Number of skipped group members that cost as much as one delivery.
 const SKIPS_PER_DELIVERY: usize = 8;
-/// Number of encodings per batch that do not reduce the length of later batches. Covers the
-/// commonly used formats.
+/// Number of times that a batch may be encoded before this counts toward
+/// [`FanOut::per_message_load`]. Enough for the commonly used formats.
 const FREE_ENCODINGS: usize = 8;
-/// Message size from which filtered streams share one encoding. Encoding it takes about 20 µs.
+/// Messages of at least this size are encoded once for all HTTP streams with filters, instead of
+/// once per filter. Encoding such a message takes about 20 µs.
 const LARGE_MESSAGE_BYTES: usize = 4 << 10;
-/// Message size from which handlers share a template instead of each making a copy.
+/// Messages of at least this size are encoded once as a template, which subscriptions with handlers
+/// share. See [`Handler::accept_templates`].
 const TEMPLATE_MESSAGE_BYTES: usize = 32 << 10;
 
 /// The fields that all messages of a batch have in common, and the subscription number to encode.
@@ -38,6 +43,7 @@ const TEMPLATE_MESSAGE_BYTES: usize = 32 << 10;
 struct BatchHeader<'a>(MessageRef<'a>, u64);
 
 impl<'a> BatchHeader<'a> {
+    /// Returns the header for one subscription. `via` is the wildcard pattern that matched, if any.
     fn for_subscription(self, via: Option<&'a str>, number: u64) -> BatchHeader<'a> {
         BatchHeader(MessageRef { via, ..self.0 }, number)
     }
@@ -99,8 +105,9 @@ pub(crate) struct FanOut<'a, 'b> {
     cached: Option<(EncodingKey<'a>, EncodedBlock)>,
     /// Number of clients that each message was queued to.
     pub receivers: u64,
-    /// An estimate of the work per message, expressed as a number of groups. Includes handlers,
-    /// skipped members and extra encodings.
+    /// An estimate of the work per message, which limits the length of later batches. The unit is
+    /// the cost of delivering to one group. Handlers, skipped members and extra encodings count
+    /// too.
     pub per_message_load: usize,
     /// Number of times that the first message was encoded.
     encodings: usize,
@@ -121,7 +128,8 @@ struct EncodingKey<'a> {
     range: Range<usize>,
 }
 
-/// The names of the groups that a local member has served, or `None` if there are no groups.
+/// The names of the groups in which a local member received the batch, or `None` if there are no
+/// groups.
 pub(crate) type ServedGroups = Option<HashSet<Arc<str>, foldhash::fast::RandomState>>;
 
 impl<'a, 'b> FanOut<'a, 'b> {
@@ -362,7 +370,7 @@ impl<'a, 'b> FanOut<'a, 'b> {
     /// Delivers a range of messages to one member, through its handler if it has one. Returns
     /// `true` if any were queued.
     ///
-    /// `is_unshared` hints that no other member is likely to need the same bytes.
+    /// Set `is_unshared` if no other member is likely to need the same bytes.
     fn deliver_to_member(
         &mut self,
         member: &Member,
@@ -438,6 +446,8 @@ impl<'a, 'b> FanOut<'a, 'b> {
             return;
         }
         if self.groups_only {
+            // Deliver nothing, but let `needs_copy` record these clients. They receive the batch
+            // separately, so groups must not select them.
             for client in subscribers
                 .encoding_groups()
                 .iter()
@@ -473,10 +483,11 @@ impl<'a, 'b> FanOut<'a, 'b> {
                 filtered.extend(clients.map(|client| (format, number, client)));
                 continue;
             }
-            // The text format omits `via`, so all text clients can share one encoding.
+            // The text format omits the matching pattern (`via`), so all text clients can share one
+            // encoding.
             let via = via.filter(|_| *format != TEXT);
-            // Encode lazily. When patterns overlap, most encoding groups have no client left to
-            // serve.
+            // Encode lazily. When patterns overlap, the clients of most encoding groups already
+            // have the batch.
             let mut is_encoded = false;
             for client in clients.values() {
                 if self.is_suppressed_echo(client) || !needs_copy(client) {
@@ -509,7 +520,8 @@ impl<'a, 'b> FanOut<'a, 'b> {
     /// Delivers the batch when wildcard patterns match. Each client receives one copy, however many
     /// of its subscriptions match.
     ///
-    /// The channel's own subscribers are served first, so their copy has no `via`.
+    /// The channel's own subscribers come first, so that their copy does not name a pattern in
+    /// `via`.
     fn deliver_overlapping(
         &mut self,
         exact: Option<&Subscribers>,
@@ -578,6 +590,7 @@ impl<'a, 'b> FanOut<'a, 'b> {
         }
 
         let skipped = Cell::new(0);
+        // Marks the groups that have no eligible member left.
         let mut exhausted = vec![false; by_name.len()];
         for n in 0..self.items.len() {
             for (groups, is_exhausted) in by_name.values().zip(&mut exhausted) {

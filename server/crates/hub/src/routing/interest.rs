@@ -1,4 +1,5 @@
-//! Tracks changes to local subscriptions that must be advertised to peers.
+//! Tracks changes to this server's *interest*: the channels and patterns that it has subscribers
+//! for. The changes must be advertised to its peers, the other servers of the cluster.
 
 use crate::channel::manager::is_server_local;
 use hubbub_shared::names::Pattern;

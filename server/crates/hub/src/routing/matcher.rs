@@ -1,7 +1,8 @@
 //! Finds the wildcard patterns that match a channel.
 //!
-//! Patterns are stored in a trie keyed by token, so lookups do not scan unrelated patterns. Small
-//! subtrees are stored as flat lists, so long patterns need little more memory than short ones.
+//! Patterns are stored in a trie keyed by token (a dot-separated part of a name), so lookups do not
+//! scan unrelated patterns. Small subtrees are stored as flat lists, so long patterns need little
+//! more memory than short ones.
 
 use crate::client::{Client, Subscription};
 use crate::groups::group::ConsumerGroup;
@@ -18,7 +19,7 @@ pub struct PatternNode {
     pub pattern: Pattern,
     /// The local subscribers.
     pub subscribers: RwLock<Subscribers>,
-    /// The peers' interest in the pattern.
+    /// The subscriber counts of peers (other servers) for the pattern.
     pub remote: RwLock<RemoteInterests>,
 }
 
@@ -120,7 +121,7 @@ impl Matcher {
         }
     }
 
-    /// Records a peer's interest in a pattern.
+    /// Records a peer's subscriber counts for a pattern.
     pub fn set_remote(
         &self,
         pattern: &Pattern,
@@ -148,7 +149,7 @@ impl Matcher {
             .unwrap_or_default()
     }
 
-    /// Returns the peers' interest in a pattern.
+    /// Returns the peers' subscriber counts for a pattern.
     pub fn remote(&self, pattern: &Pattern) -> RemoteInterests {
         let node = self.tree.read().find(pattern);
         node.map(|node| node.remote.read().clone())
@@ -319,8 +320,8 @@ impl<T: AsRef<Pattern>> PatternTree<T> {
         }
     }
 
-    /// `path` is the remainder of the channel name at this depth. Recursion is bounded by the limit
-    /// of 16 tokens per name.
+    /// Visits the matches in this subtree. `path` is the remainder of the channel name at this
+    /// depth. Recursion is bounded by the limit of 16 tokens per name.
     fn visit(
         &self,
         channel: &str,

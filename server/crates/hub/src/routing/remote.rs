@@ -1,4 +1,4 @@
-//! Forwards message batches to peers that have matching subscribers.
+//! Forwards message batches to the peers (other servers) that have matching subscribers.
 //!
 //! A batch is queued once per peer, however many subscribers the peer has. Batches received from
 //! peers never pass through this module, which prevents forwarding loops.
@@ -20,11 +20,11 @@ pub trait Remote: Send + Sync {
     fn key(&self) -> u64;
     fn name(&self) -> &Arc<str>;
     fn outbox(&self) -> &Outbox;
-    /// Returns the link's stream, or `None` in tests.
+    /// Returns the connection to the peer, or `None` in tests.
     fn stream(&self) -> Option<&dyn Stream>;
-    /// Wakes the link's reader task, so that it can close the link if necessary.
+    /// Wakes the task that reads from the peer, so that it can close the connection if necessary.
     fn wake(&self);
-    /// Appends `batch` to `out` in the link protocol's encoding.
+    /// Appends `batch` to `out`, encoded in the protocol that servers use with each other.
     fn encode_batch(&self, batch: &MessageBatch<'_>, audience: Audience<'_>, out: &mut Vec<u8>);
 }
 
@@ -110,8 +110,9 @@ impl<'a> Targets<'a> {
     }
 }
 
-/// Forwards a batch to every peer with ungrouped subscribers, and to one peer for each group that
-/// was not served locally.
+/// Forwards a batch to every peer with ungrouped subscribers, and to one peer for each group.
+/// Groups for which `is_served` returns `true` are skipped, because a local member has received the
+/// batch.
 ///
 /// Returns the expected number of remote receivers.
 pub(crate) fn forward<'a>(
@@ -134,6 +135,8 @@ pub(crate) fn forward<'a>(
             if is_served(group) || targets.serves(group) {
                 continue;
             }
+            // Transient messages all have the same sequence number, so it cannot drive the
+            // round-robin.
             let rotation = if batch.first_seq == TRANSIENT_SEQ {
                 fastrand::u64(..)
             } else {
@@ -184,7 +187,8 @@ fn enqueue(batch: &MessageBatch<'_>, targets: &[Target<'_>], turn: &mut TurnCont
 
     let mut shared_block: Option<EncodedBlock> = None;
     for target in targets {
-        // There is usually a single peer, so encode directly into its outbox.
+        // Encode directly into the outbox if the bytes cannot be shared: there is only one peer, or
+        // the batch names groups for this peer.
         if targets.len() == 1 || !target.groups.is_empty() {
             turn.write_to_peer(target.peer, |out| encode(target, out));
             continue;
@@ -201,7 +205,8 @@ fn enqueue(batch: &MessageBatch<'_>, targets: &[Target<'_>], turn: &mut TurnCont
     }
 }
 
-/// Selects a peer for `group` by round-robin, weighted by member count.
+/// Selects a peer for `group` by round-robin, weighted by member count. `rotation` is a counter
+/// that determines whose turn it is.
 fn select_peer<'a>(
     interests: impl Iterator<Item = &'a RemoteInterest> + Clone,
     group: &str,

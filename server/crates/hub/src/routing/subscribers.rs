@@ -1,8 +1,7 @@
 //! The subscribers of one channel or pattern.
 //!
-//! Subscribers that receive identical bytes form an [`EncodingGroup`], so a fan-out needs one
-//! encoding and one loop for each. In a [`Group`], by contrast, each message goes to a single
-//! member.
+//! Subscribers that receive identical bytes form an [`EncodingGroup`], so that a batch is encoded
+//! only once for all of them. In a [`Group`], by contrast, each message goes to a single member.
 
 use crate::client::{Client, Handler, Subscription};
 use crate::groups::group::ConsumerGroup;
@@ -181,8 +180,8 @@ impl Subscribers {
         });
     }
 
-    /// Calls `flush`, then removes the subscription's handler, which moves it into an encoding
-    /// group.
+    /// Calls `flush`, then removes the subscription's handler. The subscription thereby moves into
+    /// an encoding group.
     pub fn remove_handler(
         &mut self,
         client: &Arc<Client>,
