@@ -8,14 +8,15 @@ use hubbub_shared::protocol::error::{Code, ProtocolError};
 
 /// The bound for trial division, beyond which Pollard's rho is expected to be faster.
 const TRIAL_DIVISION_LIMIT: u64 = 256;
-/// The number of rho steps per GCD computation, which costs about as much as 30 steps.
+/// The number of rho steps between GCD computations. One GCD costs about as much as 30 steps.
 const STEPS_PER_GCD: usize = 128;
 /// Inputs below this limit take at most about 10 µs (`cargo bench -p hubbub-builtin`).
 const INLINE_LIMIT: u64 = 1 << 40;
 
 const USAGE: &str = "factor requires a positive integer, such as 75";
 
-/// Estimates the cost from the size of the input. Invalid input is rejected inline.
+/// Estimates the cost from the size of the input. Invalid input counts as [`Cost::Inline`], because
+/// rejecting it is cheap.
 pub(crate) fn cost(task: &Task<'_>) -> Cost {
     match parse(task) {
         Ok(n) if n >= INLINE_LIMIT => Cost::Short,
@@ -109,8 +110,8 @@ fn find_divisor(n: u64) -> u64 {
 /// Runs Brent's variant of Pollard's rho with the polynomial x² + `constant`. Returns `None` if it
 /// finds only the trivial divisor `n`.
 fn pollard_rho(n: u64, constant: u64) -> Option<u64> {
-    // Montgomery multiplication (a·b / 2^64 mod n) avoids division, and its constant factor does
-    // not affect rho.
+    // Montgomery multiplication computes a·b / 2^64 mod n without a division. The extra factor of
+    // 2^-64 does not affect the algorithm.
     let mut inverse = n; // n⁻¹ mod 2^64 by Newton's method: each round doubles the correct bits, starting from 3
     for _ in 0..5 {
         inverse = inverse.wrapping_mul(2_u64.wrapping_sub(n.wrapping_mul(inverse)));

@@ -21,7 +21,8 @@ pub struct Task<'a> {
 /// The estimated CPU time needed to handle a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cost {
-    /// At most about 20 µs, which is less than a round trip to a worker thread.
+    /// At most about 20 µs. The request is handled on the calling thread, because a round trip to a
+    /// worker thread would take longer.
     Inline,
     /// At most a few milliseconds.
     Short,

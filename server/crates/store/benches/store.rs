@@ -9,6 +9,8 @@ use hubbub_store::repository::retention;
 use hubbub_store::{Database, Durability, HlcRange, Payload, Record, Sqlite};
 use std::time::{Duration, Instant};
 
+/// An arbitrary current time. A hybrid logical clock (HLC) value is such a time shifted left by 13
+/// bits.
 const NOW_MS: i64 = 1_797_532_800_000;
 
 /// Publishes to its channels round-robin.
@@ -55,7 +57,7 @@ impl Publisher {
         }
     }
 
-    /// Appends `batch` durable messages in one transaction.
+    /// Appends `count` durable messages in one transaction.
     fn append(&mut self, durability: Durability, count: usize) {
         let mut transaction = self.database.begin(durability, &[]).unwrap();
         for _ in 0..count {
@@ -72,7 +74,7 @@ impl Publisher {
         transaction.commit().unwrap();
     }
 
-    /// Saves `count` new messages per channel, and trims each channel to 100.
+    /// Saves `count` new non-durable messages per channel, and trims each channel to 100 messages.
     fn save(&mut self, count: u64) {
         let mut transaction = self.database.begin(Durability::Relaxed, &[]).unwrap();
         for name in &self.names {
@@ -104,6 +106,7 @@ fn measure<T>(
 
     let mut fixture = prepare();
     let mut round = || run(&mut fixture);
+    // Warm up.
     round();
     let cpu = cpu_time();
     let mut times: Vec<Duration> = (0..rounds)
@@ -203,6 +206,7 @@ fn main() {
         }
         (publisher.database.reader().unwrap(), publisher)
     };
+    // The HLC value of the middle one of the 300,000 messages.
     let middle = ((NOW_MS as u64) << 13) + 150_000 * 7;
     let query = |accept, max_messages| Query {
         after: Some(middle),

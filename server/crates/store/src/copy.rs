@@ -63,6 +63,7 @@ pub fn copy(
     })?;
     result?;
 
+    // An empty SQLite database provides the column names and primary keys of the tables.
     let schema = Sqlite::in_memory(usize::MAX >> 32)?;
     for table in tables() {
         let rows =
@@ -95,12 +96,14 @@ pub fn check_complete(sql: &mut dyn Sql) -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns the tables to copy, parents first. `access` holds stored options and imported keys.
+/// Returns the tables to copy, with each referenced table before the tables that refer to it. The
+/// `access` table holds stored options and the keys imported from earlier versions.
 fn tables() -> impl DoubleEndedIterator<Item = &'static str> {
     TABLES.iter().copied().chain(["access"])
 }
 
-/// Clears the target and marks it as an incomplete copy of the hub with the given origin.
+/// Clears the target and marks it as an incomplete copy of the source. `origin` is the source's
+/// [`Database::origin`], which uniquely identifies the source.
 fn prepare_target(sql: &mut dyn Transaction, origin: &str) -> Result<(), Error> {
     let has_other_data =
         "SELECT 1 FROM hub WHERE coalesce(copying_from <> $1,
@@ -190,7 +193,7 @@ impl TableCopier {
             .iter()
             .map(|row| row.get(0))
             .collect::<Result<Vec<&str>, _>>()?;
-        // The first column of a table without a primary key must be unique.
+        // If a table has no primary key, its first column is used as the key and must be unique.
         let key_columns = rows
             .iter()
             .filter(|row| row.get(1).unwrap_or(false))
@@ -243,6 +246,7 @@ impl TableCopier {
     }
 }
 
+/// Runs `work` in a transaction and commits it.
 fn transact(
     database: &mut dyn Database,
     durability: Durability,

@@ -7,12 +7,13 @@
 /// The lifetime of a key: the two minutes that the protocol guarantees, plus a margin for clock
 /// skew.
 const LIFETIME_MS: i64 = 150_000;
-/// A longer gap between two cleanups counts as an outage. After a shorter one, clients retry within
-/// the key lifetime.
+/// A longer gap between two cleanups counts as a database outage. A shorter outage needs no special
+/// handling, because clients retry before their keys expire.
 const MAX_PAUSE_MS: i64 = 100_000;
 
-/// Tracks the current period of availability as the times of its first and latest cleanup, in Unix
-/// milliseconds. Must be reset if a cleanup fails.
+/// Tracks how long the database has been continuously available. Must be reset if a cleanup fails.
+///
+/// Holds the times of the first and the latest cleanup since the last outage, in Unix milliseconds.
 #[derive(Debug, Default)]
 pub(crate) struct KeyExpiry(Option<(i64, i64)>);
 

@@ -5,8 +5,8 @@
 //! [`Record`] to avoid an allocation per message.
 //!
 //! Some SQL names differ from their Rust counterparts: `place` is a hybrid logical clock (HLC)
-//! value, `kept` means durable, `stays` means permanent, and the table `once` stores idempotency
-//! keys, whose prefix is the column `stem`.
+//! value, `kept` means durable, and `stays` means permanent. The table `once` stores idempotency
+//! keys, and its column `stem` is a key's prefix.
 //!
 //! ```
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -62,7 +62,7 @@ pub struct Record<'a> {
     pub hlc: u64,
     /// The sequence number within the channel.
     pub seq: u64,
-    /// The server incarnation that accepted the message.
+    /// Identifies the source of `seq`: one run of a server or, for a durable message, the database.
     pub origin: &'a str,
     /// The number of the server that accepted the message. When writing, `None` means this server.
     pub server: Option<u16>,
@@ -136,7 +136,7 @@ pub struct ChannelRow<'a> {
 pub struct ChannelState {
     /// Whether the channel has stored retention limits.
     pub is_durable: bool,
-    /// The metadata version of the last deletion, or 0.
+    /// The version of the channel metadata feed at which the channel was last deleted, or 0.
     pub deleted_version: i64,
     /// The number of stored messages.
     pub messages: u64,

@@ -15,14 +15,16 @@ const BATCH_SIZE: usize = 1_000;
 
 /// A column that contains channel names.
 struct Column {
-    /// Selects the scope and value of each row that may need conversion. Values are unique within a
-    /// scope.
+    /// Selects the scope and value of each row that may need conversion. The scope is another
+    /// column that identifies the row together with the value, or the constant 0 if the value alone
+    /// is unique.
     select: &'static str,
     /// Updates one row, given the new value, the scope and the old value.
     update: &'static str,
     convert: fn(&str) -> Option<String>,
 }
 
+/// Defines a [`Column`] from its table, name, scope and conversion function.
 macro_rules! column {
     ($table:literal, $column:literal, $scope:literal, $convert:expr) => {
         Column {
@@ -101,7 +103,8 @@ fn convert_column(sql: &mut dyn Sql, column: &Column) -> Result<(), Error> {
             while new.contains('%') && !used_names.insert(scoped_name(scope, &new)) {
                 new = new.replacen('%', "~%", 1);
                 log::warn!(old = old, new = new.as_str(); "renamed a channel because its converted name is already in use");
-                // Copy the ACL rules so that the renamed channel's history stays protected.
+                // If this is the `channel` table, copy the ACL rules so that the renamed channel's
+                // history stays protected.
                 let copy_rules =
                     "INSERT INTO acl_rule SELECT who, $1, access, account FROM acl_rule WHERE subject = $2
                     ON CONFLICT DO NOTHING";

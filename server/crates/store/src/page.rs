@@ -31,7 +31,8 @@ pub(crate) use select_messages;
 #[derive(Debug, Default, Clone)]
 pub struct Page {
     rows: Vec<(MessageId, Row)>,
-    /// The last HLC value covered, if the page was truncated by its limits.
+    /// The hybrid logical clock (HLC) value at which the page ends, if it was truncated by its
+    /// limits.
     pub(crate) end: Option<u64>,
     /// The channel and id of each message that was omitted because it has expired.
     pub expired: Vec<(String, MessageId)>,

@@ -106,7 +106,8 @@ to_param! {
     u32 => |number| Param::Int((*number).into());
     u16 => |number| Param::Int((*number).into());
     bool => |flag| Param::Int((*flag).into());
-    // Counts and limits saturate. Cast a hash or a random number to `i64` instead.
+    // Values above `i64::MAX` saturate, which suits counts and limits. To store all bits of a hash
+    // or a random number, cast it to `i64` first.
     u64 => |number| Param::Int(i64::try_from(*number).unwrap_or(i64::MAX));
     usize => |number| Param::Int(i64::try_from(*number).unwrap_or(i64::MAX));
     str => |text| Param::Text(text);

@@ -14,7 +14,7 @@ pub enum Durability {
     Relaxed,
 }
 
-/// An exclusive range of hybrid logical clock values.
+/// An exclusive range of hybrid logical clock (HLC) values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HlcRange {
     /// The exclusive lower bound. To start at a given time, use `MessageId::hlc_at(time) - 1`.
@@ -42,13 +42,14 @@ pub struct WriteIntent {
 
 /// The write side of a database. Each server has exactly one.
 pub trait Database: Send {
-    /// Returns this server's number in message ids, which was chosen at random when it first opened
-    /// the database.
+    /// Returns this server's number in message ids. The number was chosen at random when the server
+    /// first opened the database.
     fn server(&self) -> u16;
     /// Returns the greatest HLC value ever written. New values must be greater, even if the system
     /// clock went backward.
     fn last_hlc(&self) -> u64;
-    /// Returns the `origin` of durable messages, whose sequence numbers are shared by all servers.
+    /// Returns the [`Record::origin`] of all durable messages. It names the database as the source
+    /// of their sequence numbers, which all servers share.
     fn origin(&self) -> &str;
     /// Opens a reader, which can run on any thread concurrently with this writer.
     fn reader(&self) -> Result<Box<dyn Reader>, Error>;
@@ -97,8 +98,9 @@ pub trait Transaction: Sql {
     /// sequence number and `floor`, the last sequence number in the hub's memory. If the message is
     /// already stored because this is a retry, its original sequence number is returned.
     fn append(&mut self, channel: &str, floor: u64, record: &Record<'_>) -> Result<u64, Error>;
-    /// Acquires the commit lock for durable messages and returns the last position. Adding a
-    /// message with the server number `MessageId::DURABLE` advances the position.
+    /// Acquires the commit lock for durable messages, and returns the position of the last one in
+    /// the order across all channels. Adding a message with the server number `MessageId::DURABLE`
+    /// advances the position.
     fn last_position(&mut self) -> Result<u64, Error>;
     /// Returns the HLC value of a channel's last message, or 0. New messages must have a greater
     /// one.
@@ -143,7 +145,8 @@ pub trait Transaction: Sql {
     /// Removes a channel that was evicted from memory, unless it is permanent, durable, marked as
     /// deleted or used by other servers.
     ///
-    /// Returns the HLC value of its last message if it may have been removed, and 0 otherwise.
+    /// Returns the HLC value of the channel's last message, or 0 if the channel is known to remain.
+    /// A backend may not know that until the commit.
     fn evict_channel(&mut self, name: &str) -> Result<u64, Error>;
     /// Returns the records of earlier publishes to a channel whose idempotency keys have this
     /// prefix and a suffix in `numbers`.

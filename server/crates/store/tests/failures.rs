@@ -19,6 +19,7 @@ fn open(dir: &Path) -> Sqlite {
 
 /// Appends one message to `ops` and returns its HLC value and sequence number.
 fn append(database: &mut Sqlite, durability: Durability, text: &str) -> Result<(u64, u64), Error> {
+    // A hybrid logical clock (HLC) value is the time in milliseconds, shifted left by 13 bits.
     let hlc = database.last_hlc().max((NOW_MS as u64) << 13) + 1;
     let mut transaction = database.begin(durability, &[])?;
     let record = Record {
@@ -191,6 +192,7 @@ fn writes_resume_after_full_disk_is_freed() {
     let Some(_disk) = Tmpfs::mount(dir, 3 << 20) else {
         return;
     };
+    // A file that takes up space, so that deleting it later frees the disk.
     let ballast = dir.join("ballast");
     fs::write(&ballast, vec![0; 1 << 20]).unwrap();
     let mut database = open(dir);

@@ -14,6 +14,8 @@ use proptest::prelude::*;
 use std::collections::BTreeMap;
 
 const CHANNELS: [&str; 4] = ["ops", "builds.512", "alerts.disk", "größe"];
+/// An arbitrary start time. A hybrid logical clock (HLC) value is such a time shifted left by 13
+/// bits.
 const NOW_MS: i64 = 1_797_532_800_000;
 
 /// A random operation. Channels are indexes into [`CHANNELS`].
@@ -26,11 +28,13 @@ enum Step {
     },
     RetryAppend {
         channel: usize,
+        /// Selects the message to append again, counting back from the channel's newest.
         from_end: usize,
     },
     Save {
         channel: usize,
         count: usize,
+        /// The number of sequence numbers to skip before the first message.
         skipped: u64,
     },
     Trim {

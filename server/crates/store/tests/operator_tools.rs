@@ -11,7 +11,7 @@ use std::process::Command;
 
 const NOW_MS: i64 = 1_797_532_800_000;
 
-/// Creates a database with three messages in two channels.
+/// Creates a database with three messages in two channels. Sequence numbers start at 42.
 fn create_database(dir: &Path) -> Sqlite {
     let mut database = Sqlite::open(dir).unwrap();
     let mut transaction = database.begin(Durability::Sync, &[]).unwrap();
@@ -91,7 +91,7 @@ fn history_view_is_readable_with_sqlite3() {
         plan.contains("SEARCH message USING INDEX sqlite_autoindex_message_1 (channel=?)"),
         "{plan}"
     );
-    // Only the staged messages are sorted.
+    // The main table is read in index order. Only the rows of the staging table need sorting.
     let (stored, _) = plan.split_once("SCAN staged_message").unwrap();
     assert!(
         stored.contains("MERGE") && !stored.contains("TEMP B-TREE"),
@@ -107,6 +107,7 @@ fn history_view_ids_match_protocol_ids() {
     let dir = tempfile::tempdir().unwrap();
     let mut database = Sqlite::open(dir.path()).unwrap();
     let mut transaction = database.begin(Durability::Relaxed, &[]).unwrap();
+    // Spread the clock values over a wide range, to exercise all digits of the id.
     let hlcs: Vec<u64> = (0..1000).map(|n| 1 + n * n * n * 28_000_017 + n).collect();
     for hlc in &hlcs {
         transaction

@@ -1,4 +1,5 @@
-//! Tests that staged messages behave like merged ones and reduce write amplification.
+//! Tests SQLite's staging table, which buffers messages before they are merged into the main table.
+//! Staged messages must behave like merged ones and reduce write amplification.
 
 #![allow(clippy::unwrap_used)]
 
@@ -69,6 +70,8 @@ fn staged_messages_are_read_restored_deleted_and_expired() {
     commit(&mut database, |transaction| {
         for n in 0..12 {
             let (channel, record) = (["a", "b"][n as usize % 2], record(n, n / 2 + 1));
+            // Store one message directly, so that staged and merged messages are interleaved. The
+            // first message of each channel is never staged.
             if n == 6 {
                 transaction.save(channel, &record).unwrap();
             } else {

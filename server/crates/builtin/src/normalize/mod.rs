@@ -1,9 +1,9 @@
 //! The `normalize` service: converts the name of a person or organization to a canonical form.
 //!
 //! The rules, described in `docs/reference/normalize-service.md`, are heuristics for common
-//! European names and legal forms. They do not handle exceptions: `MACARTHUR` becomes `Macarthur`.
-//! Other names are only trimmed and capitalized. A client can replace the service with a better
-//! implementation.
+//! European names and legal forms (company suffixes such as `Inc.` and `GmbH`). They do not handle
+//! exceptions: `MACARTHUR` becomes `Macarthur`. Other names are only trimmed and capitalized. A
+//! client can replace the service with a better implementation.
 
 use crate::task::{Task, to_json};
 use hubbub_shared::encoding::{Payload, json};
@@ -16,8 +16,8 @@ use unicode_normalization::UnicodeNormalization;
 /// 750 characters.
 const MAX_NAME_CHARS: usize = 1_000;
 
-/// The maximum number of passes. The rules are applied until a fixed point, because one rule can
-/// enable another. Real names need at most three passes.
+/// The maximum number of passes. One rule can enable another, so the rules are applied until the
+/// name stops changing. Real names need at most three passes.
 const MAX_PASSES: usize = 32;
 
 /// The kind of entity that a name refers to.
@@ -95,7 +95,8 @@ fn normalize(name: &str, kind: Option<Kind>) -> Result<(String, Kind), ProtocolE
     Ok(result)
 }
 
-/// Applies the rules until a fixed point. Returns `None` if the name has no visible characters.
+/// Applies the rules until the name stops changing. Returns `None` if the name has no visible
+/// characters.
 fn canonicalize(name: &str, kind: Option<Kind>) -> Option<(String, Kind)> {
     let apply_rules = |name: &str| {
         let name = clean(name);
@@ -138,8 +139,8 @@ fn clean(name: &str) -> String {
         _ if ch.is_control() && !ch.is_whitespace() => None,
         _ => Some(ch),
     };
-    // Unify both before and after NFKC: it would turn ´ into a space and an accent, and turns ŉ
-    // into an apostrophe and an n.
+    // Unify before NFKC, which would turn ´ into a space and an accent. Unify again afterwards,
+    // because NFKC produces an apostrophe from ŉ.
     let name: String = name
         .chars()
         .filter_map(unify)
@@ -350,8 +351,8 @@ fn normalize_person(name: &str) -> String {
     generation.map_or(name.to_owned(), |generation| format!("{name} {generation}"))
 }
 
-/// Strips titles, degrees and a generational suffix from one comma-separated part of a name,
-/// storing the suffix in `generation`.
+/// Strips titles, degrees and a generational suffix such as `Jr` from one comma-separated part of a
+/// name. The suffix is stored in `generation`.
 ///
 /// The first part contains the family name, so at least one of its words is preserved.
 fn strip_affixes<'a, 'b>(

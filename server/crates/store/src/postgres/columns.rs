@@ -1,9 +1,9 @@
 //! Columnar row buffers. Each column is sent as one array parameter, so that thousands of rows need
 //! a single statement.
 //!
-//! `(SELECT $1)` hides the length of an array from the planner. Otherwise a plan for one row looks
-//! cheaper than the cached generic plan, and PostgreSQL plans the statement again for each commit,
-//! which takes longer than running it.
+//! The statements wrap an array in `(SELECT $1)` to hide its length from the planner. If the
+//! planner saw a short array, it would prefer a custom plan to the cached generic one. It would
+//! then replan the statement for each commit, which takes longer than running it.
 
 use super::connection::Values;
 
@@ -33,6 +33,8 @@ macro_rules! columns {
     };
 }
 
+/// Expands to a statement that inserts messages and updates the counters of their channels. Durable
+/// messages have `origin = 1` and `server = 0`.
 macro_rules! add_messages {
     ($on_conflict:literal) => {
         concat!(
@@ -56,7 +58,7 @@ macro_rules! add_messages {
 }
 
 /// A variant of the [`MessageRows`] statement for rows that are known to be new. It is cheaper
-/// because it avoids speculative insertion.
+/// because it has no `ON CONFLICT` clause.
 pub(super) const INSERT_NEW_MESSAGES: &str = add_messages!("");
 
 columns! {
@@ -86,8 +88,9 @@ columns! {
 }
 
 columns! {
-    /// Ranges of idempotency keys to look up. Stored ranges with the same prefix do not overlap, so
-    /// at most one match starts before `first`.
+    /// Ranges of idempotency keys to look up. A key consists of a prefix and a number. Stored
+    /// ranges with the same prefix do not overlap, so at most one matching range starts before
+    /// `first`.
     DedupLookups { channel: String, prefix: String, first: i64, last: i64 }
     "SELECT DISTINCT wanted.channel, wanted.stem, once.number, count, seq, place, server
     FROM unnest($1::text[], $2::text[], $3::bigint[], $4::bigint[]) AS wanted (channel, stem, first, last)

@@ -4,9 +4,9 @@
 //! the `durable_position` row and on the rows of its channels until it commits. To avoid deadlocks,
 //! it locks `durable_position` first, and then the channels in id order.
 //!
-//! Advisory locks use the class 7411. While a server is connected, it holds the lock whose key is
-//! its server number. Lock -1 guards schema migrations, -2 cleanup, and -3 the processing of
-//! messages published through SQL.
+//! All advisory locks use 7411 as their first key. While a server is connected, it holds the lock
+//! whose second key is its server number. The second key -1 guards schema migrations, -2 guards
+//! cleanup, and -3 guards the processing of messages that applications publish through SQL.
 
 mod columns;
 mod connection;
@@ -40,10 +40,12 @@ pub struct Postgres {
     url: PostgresUrl,
     /// `None` after a connection failure. The next transaction reconnects.
     session: Option<Session>,
+    /// This server's number in message ids.
     server: i32,
     /// The PostgreSQL backend process of the latest session.
     backend_pid: i32,
     last_hlc: u64,
+    /// See [`Database::origin`].
     origin: String,
     cleaner: Cleaner,
 }
@@ -51,7 +53,7 @@ pub struct Postgres {
 /// A connection and the caches that are valid for its lifetime.
 struct Session {
     connection: Connection,
-    /// Origin ids by name.
+    /// A cache of the `origin` table, which assigns an id to each [`crate::Record::origin`].
     origins: HashMap<Box<str>, i32>,
 }
 
@@ -60,11 +62,12 @@ impl Postgres {
     pub fn open(url: PostgresUrl, name: &str) -> Result<Postgres, Error> {
         Connection::check_listen_support(&url)?;
         let mut connection = Connection::open(&url)?;
-        // A server must be able to start while the replica is down. Its first durable commit also
-        // replicates these writes.
+        // A server must be able to start while the replica is down, so do not wait for replication.
+        // These writes are replicated no later than the server's first durable commit.
         connection.execute_batch("SET synchronous_commit = local")?;
         schema::upgrade(&mut connection)?;
 
+        // Assign a random unused number to this server, unless its name already has one.
         let insert =
             "INSERT INTO hubbub.server (number, name)
             SELECT number, $1 FROM (
@@ -226,7 +229,7 @@ impl Database for Postgres {
         budget: Option<Budget>,
         limit: usize,
     ) -> Result<bool, Error> {
-        // Take the cleaner so that an error discards its plan.
+        // Move the cleaner out of `self`, so that an error resets its progress.
         let mut cleaner = std::mem::take(&mut self.cleaner);
         let server = self.server;
         cleaner.sweep = budget.or(cleaner.sweep);

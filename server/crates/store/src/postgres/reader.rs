@@ -12,9 +12,11 @@ const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 pub(super) struct PostgresReader {
     url: PostgresUrl,
     connection: Option<Connection>,
+    /// Incremented on each connect. See [`Reader::generation`].
     generation: u64,
     connect_failed_at: Option<Instant>,
     expiry: Expiry,
+    /// This server's number in message ids.
     server: i32,
 }
 

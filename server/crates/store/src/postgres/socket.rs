@@ -1,7 +1,7 @@
 //! A socket for futures that run on a dedicated thread, which blocks in `poll(2)`.
 //!
-//! The runtime's reactor belongs to the thread that serves clients. Using it would wake that thread
-//! for every database response and every new timeout.
+//! The async runtime's reactor is not used, because it belongs to the thread that serves clients.
+//! That thread would be woken for every database response and every new timeout.
 
 use super::url::Host;
 use rustix::event::{self, PollFd, PollFlags, Timespec};
@@ -129,7 +129,8 @@ fn connect_tcp(name: &str, port: u16, timeout: Duration) -> io::Result<socket2::
     Ok(socket)
 }
 
-/// Tries an operation, unless it has blocked since the last wait.
+/// Tries a non-blocking I/O operation. Skips it if it has already returned `WouldBlock` since the
+/// last [`Socket::wait`].
 fn try_io(
     is_blocked: &AtomicBool,
     operation: impl FnOnce() -> io::Result<usize>,

@@ -22,18 +22,22 @@ use tokio_postgres::types::ToSql;
 /// A PostgreSQL write transaction. Rolled back if it is dropped.
 pub(super) struct PostgresTransaction<'a> {
     connection: &'a mut Connection,
+    /// This server's number in message ids.
     server: i32,
-    /// Origin ids by name.
+    /// A cache of the `origin` table, which assigns an id to each [`Record::origin`].
     origins: &'a mut HashMap<Box<str>, i32>,
     channels: HashMap<Box<str>, LockedChannel>,
+    /// The known idempotency keys, by channel and key prefix.
     dedup_records: HashMap<(Box<str>, Box<str>), Vec<DedupRecord>>,
     rows: BufferedRows,
     /// Statements to send after the buffered rows, in order.
     deferred: Vec<(&'static str, Values)>,
-    /// Read together with the locks, so that a publish needs no further round trip.
+    /// The versions of the consumer groups and the MQTT sessions. They are read when the locks are
+    /// acquired, so that a publish needs no further round trip.
     groups_version: i64,
     sessions_version: i64,
-    /// The last durable position and whether it has changed, or `None` until its row is locked.
+    /// The position of the last durable message in the global order, and whether this transaction
+    /// has advanced it. `None` until the `durable_position` row is locked.
     position: Option<(u64, bool)>,
     is_committed: bool,
 }
@@ -62,11 +66,11 @@ struct BufferedRows {
 
 /// Locks channel rows in id order.
 ///
-/// Row locks are written to the WAL, so even a commit that contains only duplicates waits until the
-/// replica has all earlier commits.
+/// Row locks are written to the WAL. A commit that contains only duplicates therefore still writes
+/// something, and waits until the replica has all earlier commits.
 ///
-/// The subquery keeps the plan cached, as in [`super::columns`]. `+ 0` stops the planner from
-/// scanning the primary key to get the order.
+/// The subquery lets PostgreSQL reuse its cached plan, as explained in [`super::columns`]. `+ 0`
+/// stops the planner from scanning the primary key index to obtain the order.
 const LOCK_CHANNELS: &str =
     "SELECT name, id, last_seq, last_place, messages, bytes, kept, deleted_version FROM hubbub.channel
     WHERE name = ANY((SELECT $1::text[])::text[]) ORDER BY id + 0 FOR UPDATE";
@@ -77,8 +81,8 @@ const CREATE_CHANNELS: &str =
     "INSERT INTO hubbub.channel (name, created_ms)
     SELECT name, extract(epoch FROM now()) * 1000 FROM unnest($1::text[]) AS name ON CONFLICT (name) DO NOTHING";
 const ASYNC_COMMIT: &str = "SET LOCAL synchronous_commit = off";
-/// Locks the position if `$1`, and makes the commit synchronous if `$2`. Preserves the stronger
-/// `remote_apply` if the operator has set it.
+/// Locks the `durable_position` row if `$1` is true, and makes the commit synchronous if `$2` is
+/// true. Preserves the stronger `remote_apply` if the operator has set it.
 const CONFIGURE_TRANSACTION: &str =
     "SELECT (SELECT position FROM hubbub.durable_position WHERE (SELECT $1::boolean) FOR UPDATE),
     set_config('synchronous_commit', CASE WHEN NOT $2 THEN 'off'
@@ -109,8 +113,8 @@ impl<'a> PostgresTransaction<'a> {
         };
         let mut missing = this.begin_and_lock(durability, intents)?;
         while !missing.is_empty() {
-            // Create the rows in a separate transaction; otherwise, they would be locked out of
-            // order.
+            // Create the missing channel rows in a separate transaction. Creating them in this one
+            // would lock them out of id order.
             let without_params = |sql| (sql, Values::new());
             let create = (CREATE_CHANNELS, vec![Box::new(missing) as _]);
             this.connection.pipeline(&[
@@ -212,7 +216,8 @@ impl<'a> PostgresTransaction<'a> {
         }
     }
 
-    /// Returns a channel's row, creating and locking it now if it was not declared at the start.
+    /// Returns a channel's row. If no [`WriteIntent`] declared the channel, the row is locked now,
+    /// and created if necessary.
     fn channel(&mut self, name: &str) -> Result<&mut LockedChannel, Error> {
         if !self.channels.contains_key(name) {
             let names = || -> Values { vec![Box::new(vec![name.to_owned()])] };
@@ -322,8 +327,8 @@ impl Sql for PostgresTransaction<'_> {
 }
 
 impl Transaction for PostgresTransaction<'_> {
-    /// `floor` exceeds the stored sequence number if a failover lost messages that had already been
-    /// delivered.
+    /// `floor` is the last sequence number in the server's memory. It exceeds the stored one if a
+    /// database failover lost messages that had already been delivered.
     fn append(&mut self, channel: &str, floor: u64, record: &Record<'_>) -> Result<u64, Error> {
         let locked = self.channel(channel)?;
         locked.last_seq = locked.last_seq.max(floor as i64) + 1;
@@ -601,7 +606,7 @@ impl Transaction for PostgresTransaction<'_> {
             result => drop(result?),
         }
         self.is_committed = true;
-        // After a warning, the commit succeeded but may not have been replicated.
+        // A warning at this point means that the commit succeeded but may not have been replicated.
         self.connection
             .take_warning()
             .map_or(Ok(()), |warning| in_doubt(&warning))
@@ -611,6 +616,7 @@ impl Transaction for PostgresTransaction<'_> {
 impl Drop for PostgresTransaction<'_> {
     fn drop(&mut self) {
         if !self.is_committed {
+            // The cache may contain ids that this transaction inserted.
             self.origins.clear();
             let _ = self.connection.execute_batch("ROLLBACK");
         }

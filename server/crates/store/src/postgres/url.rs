@@ -24,8 +24,8 @@ pub struct PostgresUrl {
 pub enum TlsVerification {
     /// Accept any certificate (`sslmode=prefer` or `require`).
     Disabled,
-    /// Verify the host name and the chain (`verify-full`), against the root certificates in this
-    /// file or else those of the system.
+    /// Verify the host name and the certificate chain (`verify-full`). The path names a file of
+    /// root certificates. If it is `None`, the system's root certificates are used.
     Full(Option<PathBuf>),
 }
 
@@ -88,7 +88,8 @@ impl FromStr for PostgresUrl {
         if !PostgresUrl::has_scheme(text) {
             return Err("expected a URL such as postgres://USER@HOST/DATABASE".to_owned());
         }
-        // Otherwise, part of the password would be displayed as the host.
+        // Reject an unescaped `@` or `?` in the credentials, because part of the password would
+        // then be displayed as the host.
         if text.matches('@').count() > 1
             || text
                 .split_once('@')

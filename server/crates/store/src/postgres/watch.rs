@@ -46,6 +46,7 @@ impl Watch for PostgresWatch {
     }
 
     fn incoming(&mut self, limit: usize) -> Result<Vec<String>, Error> {
+        // The server that holds this advisory lock is the leader.
         if !self.is_leader {
             self.is_leader = self
                 .connection()?
@@ -64,8 +65,9 @@ impl Watch for PostgresWatch {
     }
 
     fn replication(&mut self) -> Result<Replication, Error> {
-        // Without the `pg_monitor` role, the state columns are null. Commits still wait for the
-        // right replica.
+        // Without the `pg_monitor` role, the state columns are null, and any connected replica is
+        // assumed to be synchronous. That affects only the reported state, not which replica a
+        // commit waits for.
         let select =
             "SELECT current_setting('synchronous_standby_names') <> '',
                 count(*) FILTER (WHERE coalesce(sync_state, 'sync') IN ('sync', 'quorum')) > 0, count(*) > 0

@@ -1,16 +1,18 @@
 //! Attachments, stored in chunks to keep transactions short.
 //!
-//! An upload starts with [`create`], writes one chunk per transaction, and becomes visible and
-//! counts toward quotas after [`complete`]. Deleting an attachment hides it and releases its quota
-//! immediately; [`purge`] removes the chunks later.
+//! An upload starts with [`create`] and writes one chunk per transaction. After [`complete`], the
+//! attachment is visible and counts toward quotas. Deleting an attachment hides it and releases its
+//! quota immediately; [`purge`] removes the chunks later.
+//!
+//! The `state` column is 0 during the upload, 1 once it is complete, and 2 after deletion.
 
 use crate::{Error, Param, Row, Sql};
 use std::collections::BTreeMap;
 
 /// The maximum size of a chunk in bytes.
 pub const CHUNK_BYTES: usize = 256 << 10;
-/// The `attachment_usage` owner whose row holds the total. Locking that row serializes all usage
-/// changes.
+/// The pseudo-owner whose row in `attachment_usage` holds the total of all owners. Locking that row
+/// serializes all usage changes.
 const ALL_OWNERS: &str = "*";
 
 /// An attachment to create.
@@ -42,7 +44,7 @@ pub struct StoredAttachment {
     pub filename: Option<String>,
 }
 
-/// A candidate for eviction.
+/// An attachment that may be deleted to free space.
 #[derive(Debug, Clone, Copy)]
 pub struct EvictionCandidate {
     /// The sort key: creation time and id.
@@ -51,14 +53,15 @@ pub struct EvictionCandidate {
     pub charged: usize,
 }
 
-/// Locks the usage until the transaction ends, and returns the charged bytes of all attachments.
+/// Locks the usage counters until the transaction ends, and returns the bytes that all attachments
+/// count toward quotas.
 pub fn lock_usage(sql: &mut dyn Sql) -> Result<usize, Error> {
     let upsert = "INSERT INTO attachment_usage (owner, bytes) VALUES ($1, 0)
         ON CONFLICT (owner) DO UPDATE SET bytes = attachment_usage.bytes RETURNING bytes";
     sql.query_one(upsert, &[&ALL_OWNERS])?.get(0)
 }
 
-/// Returns the charged bytes of an owner's attachments.
+/// Returns the bytes that an owner's attachments count toward quotas.
 pub fn usage(sql: &mut dyn Sql, owner: &str) -> Result<usize, Error> {
     sql.query_opt(
         "SELECT bytes FROM attachment_usage WHERE owner = $1",
@@ -67,7 +70,7 @@ pub fn usage(sql: &mut dyn Sql, owner: &str) -> Result<usize, Error> {
     .map_or(Ok(0), |row| row.get(0))
 }
 
-/// Returns the charged bytes of all attachments, without locking them.
+/// Like [`lock_usage`], but without taking the lock.
 pub fn total_usage(sql: &mut dyn Sql) -> Result<usize, Error> {
     usage(sql, ALL_OWNERS)
 }
@@ -130,8 +133,8 @@ pub fn touch(sql: &mut dyn Sql, id: i64) -> Result<(), Error> {
     .map(drop)
 }
 
-/// Makes an attachment visible and charges its owner, without checking quotas. It must have been
-/// created with no charge.
+/// Makes an attachment visible and charges its owner, without checking quotas. The attachment must
+/// have been created with [`NewAttachment::charged`] set to 0.
 ///
 /// Returns the new creation time, or `None` if the attachment was deleted or is missing a chunk.
 /// Chunks are committed without an fsync, so a database crash can lose the latest ones.

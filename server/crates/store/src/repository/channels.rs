@@ -1,8 +1,9 @@
-//! Channel metadata: topic, retention, owner and permanence.
+//! Channel metadata: topic (a short description), retention, owner and permanence.
 //!
-//! Every change tags the channel's row with the next version of a change feed. A deleted channel
-//! leaves an empty row as a tombstone, so the feed needs no deletion log. A transaction must
-//! declare a [`crate::WriteIntent`] for each channel that it changes, which locks the row.
+//! Every change tags the channel's row with the next version of a change feed, from which servers
+//! update their caches. A deleted channel leaves an empty row as a tombstone, so the feed needs no
+//! deletion log. A transaction must lock each channel that it changes by declaring a
+//! [`crate::WriteIntent`].
 
 use super::mqtt::{retained, session_queue};
 use super::{FeedCursor, attachment, feed, queue};
@@ -11,7 +12,8 @@ use crate::{Error, Param, Reader, RetentionLimits, Row, Sql, ToParam, Transactio
 const FEED: &str = "channels";
 /// Rows per page in [`for_each`] and [`with_messages`]. A topic is at most a kilobyte.
 const PAGE_ROWS: usize = 1_000;
-/// The largest retention limit. An age in milliseconds must fit in an HLC value.
+/// The largest retention limit. Small enough that an age in milliseconds fits in a hybrid logical
+/// clock (HLC) value.
 const MAX_LIMIT: u64 = i64::MAX as u64 >> 14;
 
 /// The settings of a channel. The default applies to channels that were never explicitly created.
@@ -64,7 +66,7 @@ pub struct Summary {
     pub topic: String,
     /// The retention limits, if the channel is durable.
     pub retention: Option<RetentionLimits>,
-    /// The number of stored messages, excluding staged ones.
+    /// The number of stored messages, excluding any that are still in SQLite's staging table.
     pub messages: u64,
     /// The creation time, in milliseconds since the Unix epoch.
     pub created_ms: i64,
@@ -227,7 +229,8 @@ pub fn put(sql: &mut dyn Transaction, name: &str, metadata: &Metadata) -> Result
     Ok(())
 }
 
-/// Sets the retention of channels, skipping any that were changed after the version `read_version`.
+/// Sets the retention of channels, skipping any that were changed after the feed version
+/// `read_version`.
 pub fn set_retention(
     sql: &mut dyn Transaction,
     channels: &[(&str, RetentionLimits)],
@@ -256,8 +259,8 @@ pub fn set_retention(
         .map(drop)
 }
 
-/// Deletes a channel with its settings, messages, jobs, retained message and attachments. Its
-/// sequence numbers continue.
+/// Deletes a channel with its settings, messages, jobs, retained message and attachments. If the
+/// name is used again, sequence numbers continue from the deleted channel's last one.
 pub fn delete(sql: &mut dyn Transaction, name: &str) -> Result<(), Error> {
     sql.reset_channel(name)?;
     let version = feed::advance(sql, FEED)?;

@@ -1,8 +1,11 @@
 //! Change feeds, which let caches follow a table incrementally.
 //!
 //! A transaction that modifies the table allocates the next version under a lock, so versions
-//! increase in commit order. It tags its rows with that version and logs its deletions. A reader
-//! that is too far behind receives a snapshot.
+//! increase in commit order. The transaction tags its rows with that version and records its
+//! deletions in a log.
+//!
+//! The log is pruned up to a version called the *horizon*. A reader whose cursor is older than the
+//! horizon receives a snapshot of the whole table.
 
 use super::lock_hub;
 use crate::{Error, Param, Reader, Sql};
@@ -22,9 +25,10 @@ pub struct FeedCursor {
 }
 
 impl FeedCursor {
-    /// Returns `true` if this cursor can be reached incrementally from `earlier`. That is not the
-    /// case if the database may have lost commits and reused their versions, or was restored from a
-    /// backup.
+    /// Returns `true` if a cache at `earlier` can be updated incrementally to this cursor.
+    ///
+    /// That is impossible after a reconnect, because a failover may have lost commits and reused
+    /// their versions. It is also impossible if the database was restored from a backup.
     pub fn is_reachable_from(self, earlier: FeedCursor) -> bool {
         self.generation == earlier.generation && self.version >= earlier.version
     }
@@ -33,7 +37,8 @@ impl FeedCursor {
 /// The changes to a table since a given version.
 #[derive(Debug)]
 pub struct Changes<T> {
-    /// The cursor for the next read. Rows that are newer than it will be returned again.
+    /// The cursor for the next read. `rows` may include changes that are newer than this cursor,
+    /// and the next read returns those again.
     pub cursor: FeedCursor,
     /// Whether `rows` is the entire table, which replaces the cache's contents.
     pub is_snapshot: bool,
@@ -149,7 +154,7 @@ pub(super) fn changes<T>(
     if cursor.is_reachable_from(since) && horizon <= since.version {
         let select = "SELECT key FROM mqtt_deletion WHERE feed = $1 AND version > $2";
         let keys = sql.query(select, &[&feed, &since.version])?;
-        // The horizon may have moved meanwhile.
+        // Check the horizon again, because the log may have been pruned in the meantime.
         if version_and_horizon(sql, feed)?.1 <= since.version {
             let deleted = keys
                 .iter()

@@ -32,13 +32,13 @@ pub struct Backfill {
     pub pattern: String,
     /// If set, only messages accepted by this server are copied.
     pub server: Option<u16>,
-    /// The HLC value after which copying resumes.
+    /// The hybrid logical clock (HLC) value after which copying resumes.
     pub after: u64,
     /// The last HLC value to copy.
     pub until: u64,
 }
 
-/// The state that every server polls.
+/// The state of the groups that every server checks periodically.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Status {
     /// See [`version`].
@@ -96,8 +96,10 @@ pub fn count(sql: &mut dyn Sql, owner: Option<&str>) -> Result<(usize, usize), E
     Ok((row.get(0)?, row.get(1)?))
 }
 
-/// Creates a group, which must not exist yet. Dead letters up to `hlc` predate the group and are
-/// excluded from its retries.
+/// Creates a group, which must not exist yet.
+///
+/// `hlc` is the initial value of [`retried_hlc`]. Dead letters up to that value predate the group,
+/// so they are never retried for it.
 pub fn create(
     sql: &mut dyn Sql,
     name: &str,
@@ -168,8 +170,8 @@ pub fn touch(sql: &mut dyn Sql, groups: &[QueueId]) -> Result<(), Error> {
     .map(drop)
 }
 
-/// Deletes groups that have been unused for `lifetime`, and dead letter quotas of that age. Returns
-/// the deleted groups.
+/// Deletes and returns the groups that have been unused for `lifetime`. Also resets the dead letter
+/// quotas whose accounting period began more than `lifetime` ago.
 pub fn expire(sql: &mut dyn Sql, lifetime: Duration) -> Result<Vec<Group>, Error> {
     let lifetime = lifetime.as_millis() as i64;
     super::lock_hub(sql)?;
@@ -304,8 +306,8 @@ pub fn dead_letter(sql: &mut dyn Sql, job: i64, metadata: &str) -> Result<(), Er
     sql.execute(update, &[&job, &queue, &metadata]).map(drop)
 }
 
-/// Charges a dead letter to a quota of `limit` bytes. Returns false, and charges nothing, if it
-/// does not fit.
+/// Adds `bytes` to the dead letter usage of `scope`. Returns `false`, and adds nothing, if the
+/// usage would exceed `limit`.
 pub fn charge_dead_letter(
     sql: &mut dyn Sql,
     scope: &str,
@@ -381,8 +383,8 @@ pub fn backfills(sql: &mut dyn Sql, hlc: u64) -> Result<Vec<Backfill>, Error> {
     sql.query(select, &[&hlc])?.iter().map(decode).collect()
 }
 
-/// Advances a backfill to the HLC value `after`, or completes it if that is `None`. Returns `false`
-/// if another server has already advanced it.
+/// Advances a backfill to the HLC value `after`, or completes the backfill if `after` is `None`.
+/// Returns `false` if another server has already advanced it.
 pub fn advance_backfill(
     sql: &mut dyn Sql,
     backfill: &Backfill,

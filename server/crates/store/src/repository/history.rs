@@ -1,5 +1,9 @@
-//! History queries. Forward reads merge durable messages, ordered by position, with write-behind
-//! messages; backward reads return the newest messages of one channel.
+//! History queries.
+//!
+//! Messages are ordered by their hybrid logical clock (HLC) value, which is the column `place`.
+//! Durable messages have the server number 0, and their HLC value is their *position* in commit
+//! order. All other messages are *write-behind*: they are stored after they have been delivered.
+//! Forward reads merge both kinds, and backward reads return the newest messages of one channel.
 //!
 //! A read first finds the HLC values and sizes of matching messages, and then fetches the messages
 //! that fit in the page. Each statement has only one usable index, so that a plan cached for an
@@ -47,9 +51,9 @@ pub fn last_position(sql: &mut dyn Sql) -> Result<u64, Error> {
 /// Imports a historical message and returns `true` if it was stored. If a different message has the
 /// same id, the next free HLC value is used.
 ///
-/// A channel that has reached its `limits` (messages and bytes) skips messages older than its
-/// oldest one. `record.server` must be set, and [`Transaction::flush_channel`] must have been
-/// called.
+/// If the channel has reached its `limits` (messages and bytes), a message that is older than all
+/// stored ones is skipped. `record.server` must be set, and [`Transaction::flush_channel`] must
+/// have been called.
 pub fn import(
     sql: &mut dyn Transaction,
     channel: &str,
@@ -101,11 +105,14 @@ pub fn record_eviction(sql: &mut dyn Sql, channel: &str, hlc: u64) -> Result<(),
     .map(drop)
 }
 
-/// Records the messages lost by evicted channels. Each entry is a channel name and the HLC values
-/// of its last unsaved and last stored message, or 0.
+/// Records the messages that were lost when channels were evicted from memory.
 ///
-/// A channel that still has a row has lost only its unsaved messages. The shared watermark covers
-/// those too, in case the row is deleted later.
+/// Each entry holds a channel's name, the HLC value of its last unsaved message, and the HLC value
+/// of its last stored message. Either value is 0 if there is no such message.
+///
+/// A channel that still has a row has lost only its unsaved messages. That loss is recorded in the
+/// row. It also raises the eviction watermark that all channels share, in case the row is deleted
+/// later.
 pub fn record_evicted_channels(
     sql: &mut dyn Sql,
     channels: &[(&str, u64, u64)],
@@ -135,8 +142,10 @@ pub fn record_evicted_channels(
     raise_watermark(sql, watermark)
 }
 
-/// Raises the watermark up to which evicted channels may have lost messages. Locking a channel
-/// afterward in the same transaction could deadlock.
+/// Raises the eviction watermark: the HLC value up to which channels whose rows were deleted may
+/// have lost messages. All channels share one watermark.
+///
+/// Locking a channel afterward in the same transaction could deadlock.
 pub(super) fn raise_watermark(sql: &mut dyn Sql, hlc: u64) -> Result<(), Error> {
     if hlc == 0 {
         return Ok(());
@@ -150,8 +159,8 @@ pub(super) fn raise_watermark(sql: &mut dyn Sql, hlc: u64) -> Result<(), Error> 
 /// Returns the channels and patterns that may have lost messages newer than `after` because a
 /// channel's row was evicted. Each comes with the greatest id that could have been lost.
 ///
-/// The watermark does not identify its channels, so the result includes every wildcard and every
-/// channel whose row may be newer than `after`.
+/// The watermark does not record which channels were evicted. The result therefore includes every
+/// pattern with wildcards, and every channel whose row may have been created since `after`.
 pub fn possible_evictions<'a>(
     sql: &mut dyn Sql,
     patterns: impl Iterator<Item = &'a str>,
@@ -202,7 +211,8 @@ pub fn evicted_hlc(sql: &mut dyn Sql, channel: &str) -> Result<u64, Error> {
 /// Returns the matching channels that have lost messages after the query's start, each with the id
 /// of the last lost message.
 ///
-/// The server number in that id only indicates whether the channel is durable.
+/// The server number in that id does not identify a server. It is `MessageId::DURABLE` for a
+/// durable channel, and `u16::MAX` otherwise.
 pub fn evictions(sql: &mut dyn Sql, query: &Query<'_>) -> Result<Vec<(String, MessageId)>, Error> {
     let after = query.after.unwrap_or(u64::MAX);
     let rows = match query.names {
@@ -316,10 +326,11 @@ pub fn newest(
 /// Returns the first page of a query, ordered by id. Continue from [`Page::resume_after`], even if
 /// the page is empty.
 ///
-/// A page costs at most one scan of the channel names, and none if the query matches at least a few
-/// percent of all messages.
+/// Reading a page scans the channel names at most once. That scan is avoided if the query matches
+/// at least a few percent of all messages.
 pub fn read(reader: &mut dyn Reader, query: &Query<'_>) -> Result<Page, Error> {
-    // Live delivery, which reads only durable messages, ignores retention.
+    // A query without `after` reads durable messages for live delivery, which must include expired
+    // ones.
     let expiry = if query.after.is_some() {
         reader.expiry()
     } else {
@@ -375,6 +386,7 @@ fn count_fitting(
 enum Source {
     Durable,
     WriteBehind,
+    /// SQLite's staging table, which holds recent write-behind messages.
     Staged,
 }
 
@@ -451,6 +463,8 @@ impl Search<'_> {
                 after,
                 &[],
             )?;
+            // If the scan over all channels found few matches, discard them and search the matching
+            // channels individually.
             if end.is_none()
                 || self.keys.len() - previous_len > SCAN_FACTOR + self.query.max_messages / 16
             {
@@ -498,10 +512,12 @@ impl Search<'_> {
 
     /// Finds write-behind messages using the per-channel index.
     fn scan_channels(&mut self, after: u64, ids: &[i64]) -> Result<(), Error> {
-        // Narrow the range first, so that only about one page has to be sorted. If k channels each
-        // have n messages up to some HLC value, and k * n fills a page, the page ends no later than
-        // that value. Only those k channels can have more than n messages before it, so repeat for
-        // them with a greater n.
+        // Narrow the range of HLC values first, so that only about one page has to be sorted.
+        //
+        // Find the nth message of each channel, and choose k such that k * n messages fill a page.
+        // Take the k channels whose nth message comes earliest. The page ends no later than the
+        // last of these k messages. No other channel has more than n messages before that point, so
+        // repeat the step for these k channels with a greater n.
         let select_nth =
             "SELECT id, (SELECT place FROM message WHERE message.channel = channel.id AND server + 0 <> 0
                 AND place > $2 AND place <= write_behind_place ORDER BY place LIMIT 1 OFFSET $3)
@@ -570,13 +586,15 @@ impl Search<'_> {
             if row.get::<Option<&str>>(2)?.is_some_and(self.query.accept) {
                 self.keys.push((row.get(0)?, row.get(1)?, source));
             } else if count == limit {
-                // The limit may have cut off a matching message with the same HLC value.
+                // This message does not match, but the limit may have cut off a matching one with
+                // the same HLC value. Record the value so that `fetch` looks it up.
                 self.keys.push((row.get(0)?, 0, source));
             }
         }
         rows.get(limit - 1).map(|row| row.get(0)).transpose()
     }
 
+    /// Lowers the end of the page to `end`, unless it is already lower.
     fn stop_at(&mut self, end: Option<u64>) {
         self.end = self.end.into_iter().chain(end).min();
     }

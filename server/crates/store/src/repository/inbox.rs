@@ -34,8 +34,8 @@ pub struct Usage {
     pub conversation_messages: usize,
 }
 
-/// Returns the inbox of the account with this name and serial number, if it has ever received a
-/// message.
+/// Returns the inbox of an account, if it has ever received a message. `serial` distinguishes the
+/// account from deleted accounts with the same name.
 pub fn find(sql: &mut dyn Sql, account: &str, serial: u64) -> Result<Option<QueueId>, Error> {
     let select = "SELECT queue FROM inbox JOIN account ON key = inbox.account WHERE key = $1 AND serial = \
          $2";
@@ -121,8 +121,8 @@ pub fn delete(sql: &mut dyn Sql, account: &str) -> Result<(), Error> {
     .map(drop)
 }
 
-/// Returns the job owner for a sender. It differs from the owner of the account's own jobs, because
-/// sent messages outlive the account.
+/// Returns the job owner string for a sender's messages. Deleting an account deletes the jobs that
+/// it owns. Its sent messages must survive, so they use a different owner string.
 fn owner(sender: u64) -> String {
     format!("$sender/{sender}")
 }

@@ -1,8 +1,8 @@
 //! The registry of running servers, and the secret with which they authenticate each other.
 //!
-//! Each server registers its random run ID at startup. Peers admit a server only if they find that
-//! ID in their own database, so a server on a restored copy cannot join even though it has the
-//! secret.
+//! Each server registers its run ID (a UUID unique to each start of a server) at startup. Peers
+//! admit a server only if they find that ID in their own database. A server that uses a restored
+//! copy of the database therefore cannot join, even though it has the secret.
 
 use crate::{Error, Sql};
 use std::time::Duration;
@@ -21,7 +21,7 @@ pub struct Peer {
     /// The run ID, a UUID.
     pub id: String,
     pub name: String,
-    /// The address for cluster links, as `IP:DEFAULT_PORT`.
+    /// The address for cluster links, as `IP:PORT`.
     pub address: String,
     /// The time of the last renewal, in milliseconds since the Unix epoch. Ignored by [`register`].
     pub renewed_ms: i64,
@@ -65,7 +65,7 @@ pub fn list(sql: &mut dyn Sql) -> Result<Vec<Peer>, Error> {
         .collect()
 }
 
-/// Returns the currently valid secrets, starting with the one to use for new links.
+/// Returns the currently valid secrets, starting with the one to use for new connections.
 pub fn secrets(sql: &mut dyn Sql) -> Result<Vec<String>, Error> {
     let select =
         "SELECT secret FROM cluster_secret

@@ -184,8 +184,10 @@ pub fn ack(sql: &mut dyn Sql, leases: &[Lease]) -> Result<Vec<bool>, Error> {
     )
 }
 
-/// Ends leases after a failed attempt. The jobs become due after `delay`, or return to their
-/// original position if it is zero. Returns for each lease whether it was still valid.
+/// Ends leases after a failed attempt. The jobs become due after `delay`. If `delay` is zero, they
+/// return to their original position in the queue.
+///
+/// Returns for each lease whether it was still valid.
 pub fn nack(sql: &mut dyn Sql, leases: &[Lease], delay: Duration) -> Result<Vec<bool>, Error> {
     let update = "UPDATE job SET is_leased = false, fence = fence + 1,
             due_ms = CASE WHEN CAST($3 AS BIGINT) > 0 THEN now_ms() + $3 ELSE created_ms END

@@ -1,9 +1,10 @@
 //! Retention: deletes messages that have expired, exceed a byte limit or the disk budget, or belong
 //! to deleted channels.
 //!
-//! Channels with expired messages are found through the indexes on `oldest_ms`. A message's HLC
-//! value is normally within `MAX_SKEW_MS` of its timestamp, so a channel's expired messages come
-//! first in HLC order. The partial index `message_skewed` covers the exceptions.
+//! Channels with expired messages are found through the indexes on `oldest_ms`. A message's hybrid
+//! logical clock (HLC) value is the column `place`, and `place >> 13` is its time in milliseconds.
+//! That time is normally within `MAX_SKEW_MS` of the message's timestamp, so a channel's expired
+//! messages come first in HLC order. The partial index `message_skewed` covers the exceptions.
 
 use super::history::raise_watermark;
 use crate::key_expiry::KeyExpiry;
@@ -13,8 +14,9 @@ use std::collections::{HashMap, VecDeque};
 
 /// Must match the constant in the definition of `message_skewed`.
 const MAX_SKEW_MS: i64 = 2_000;
-/// The number of expiry steps per retention period for non-durable history; for 30 days, that is
-/// one per hour. Deleting from all channels together writes far fewer pages.
+/// The expiry cutoff for non-durable history advances in this many steps per retention period. For
+/// 30 days, that is one step per hour. Each step deletes from all channels together, which writes
+/// far fewer pages than deleting continuously.
 const EXPIRY_STEPS: i64 = 720;
 /// How long a deleted channel's tombstone is retained, in milliseconds. Allows for a server that is
 /// offline for a month.
@@ -23,7 +25,7 @@ const TOMBSTONE_TTL_MS: i64 = 30 * 86_400_000;
 const MAX_TRIMMED: usize = 25_000;
 /// Maximum channels cleaned per transaction. Their publishers block until it commits.
 const MAX_CHANNELS: usize = 100;
-/// Maximum channels selected per sweep.
+/// Maximum channels selected per sweep, which is a scan of the sizes of all channels.
 const MAX_SWEEP_CHANNELS: usize = 10_000;
 /// The size of a database page. Deleting this many bytes costs as much as deleting one short
 /// message.
@@ -142,13 +144,14 @@ pub(crate) fn trim_now(
 #[derive(Debug, Default)]
 pub(crate) struct Cleaner {
     key_expiry: KeyExpiry,
-    /// The budget, if a sweep is pending.
+    /// The budget to enforce in the next sweep, or `None` if no sweep is pending.
     pub sweep: Option<Budget>,
     /// The ids of the channels that the last sweep found too large. Non-durable channels are
     /// ordered largest first.
     oversized: VecDeque<i64>,
-    /// The size to which non-durable channels are shrunk, until `excess` bytes have been freed.
+    /// The size to which oversized non-durable channels are shrunk.
     target_size: i64,
+    /// The bytes that must still be freed to meet the budget.
     excess_bytes: i64,
 }
 
@@ -253,8 +256,8 @@ impl Cleaner {
             return Ok(());
         }
 
-        // Water-filling: add channels in descending size until cutting them all down to a common
-        // level frees `excess` bytes.
+        // Compute `target_size` by water-filling. Add channels in descending order of size, until
+        // shrinking all of them to one common size frees `excess_bytes`.
         let select_largest =
             "SELECT id, bytes + $1 * messages AS size FROM channel
             WHERE NOT kept AND name IS NOT NULL AND messages > 0 ORDER BY size DESC, last_place LIMIT $2";
@@ -318,8 +321,8 @@ impl Cleaner {
     }
 }
 
-/// Deletes old tombstones and, if there are more than 75% of `max` channels, the least recently
-/// used empty ones.
+/// Deletes old tombstones. If the number of channels exceeds 75% of `max`, also deletes the least
+/// recently used empty channels.
 ///
 /// Returns the greatest HLC value up to which the deleted channels had lost messages, or 0.
 fn purge_channels(sql: &mut dyn Sql, now_ms: i64, max: usize) -> Result<u64, Error> {
@@ -402,7 +405,8 @@ impl LockedChannel {
 /// finished.
 struct Deleter<'a> {
     sql: &'a mut dyn Sql,
-    /// The remaining budget, in short messages.
+    /// The remaining budget. A short message costs 1, and each [`PAGE_BYTES`] of its size costs 1
+    /// more.
     remaining: usize,
 }
 
@@ -493,8 +497,8 @@ impl Deleter<'_> {
     }
 }
 
-/// Returns a lower bound on a channel's timestamps, given that none is before `cutoff_ms`, or
-/// `None` if the channel is empty.
+/// Returns a lower bound on the timestamps of a channel's messages, or `None` if the channel is
+/// empty. The messages before `cutoff_ms` must already have been deleted.
 fn oldest_ms(sql: &mut dyn Sql, channel: i64, cutoff_ms: i64) -> Result<Option<i64>, Error> {
     let select =
         "SELECT (SELECT place >> 13 FROM message WHERE channel = $1 AND place >= $2 ORDER BY place LIMIT 1),

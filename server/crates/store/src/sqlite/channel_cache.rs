@@ -18,17 +18,18 @@ pub(crate) struct CachedChannel {
     pub durable_seq: u64,
     /// Whether the channel is stored as durable.
     pub is_durable: bool,
-    /// The metadata version of the last deletion, or 0.
+    /// The version of the channel metadata feed at which the channel was last deleted, or 0.
     pub deleted_version: i64,
+    /// The total number of messages ever published.
     pub published: u64,
     /// The number of stored messages. `bytes` is their total size.
     pub messages: u64,
     pub bytes: u64,
     pub last_hlc: u64,
-    /// The HLC value of the last write-behind message, that is, one whose server number is not 0.
+    /// The hybrid logical clock (HLC) value of the last non-durable (write-behind) message.
     pub write_behind_hlc: u64,
-    /// A lower bound on the message timestamps, or `None` if there are no messages. Written through
-    /// immediately.
+    /// A lower bound on the message timestamps, or `None` if there are no messages. Unlike the
+    /// counters, it is written to the database as soon as it changes.
     pub oldest_ms: Option<i64>,
     /// The counters as last read from or written to the database.
     stored_counters: [u64; 7],

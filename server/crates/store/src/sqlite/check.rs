@@ -60,7 +60,7 @@ fn scan(connection: &Connection, report: &mut CheckReport) -> rusqlite::Result<(
     report.corruption = query_strings(connection, "PRAGMA integrity_check")?;
     report.corruption.retain(|line| line != "ok");
 
-    // The file may be from an earlier version.
+    // A file from an earlier version may lack this column.
     let has_payload_bytes = connection.column_exists(None, "message", "payload_bytes")?;
     let size = if has_payload_bytes {
         MESSAGE_BYTES_SQL.to_owned()
@@ -96,6 +96,8 @@ fn scan(connection: &Connection, report: &mut CheckReport) -> rusqlite::Result<(
         Ok(())
     })?;
 
+    // Also count the messages in the staging table. `place >> 13` is a message's time in
+    // milliseconds.
     if connection.table_exists(None, "staged_message")? {
         let select = format!(
             "SELECT count(*), ifnull(sum({size}), 0), max(place) >> 13 FROM staged_message"

@@ -43,6 +43,7 @@ pub struct Sqlite {
     pub(super) connection: Connection,
     pub(super) writer: WriterState,
     cleaner: Cleaner,
+    /// See [`Database::origin`].
     origin: String,
     durability: Durability,
     /// `None` for an in-memory database.
@@ -122,8 +123,9 @@ impl Sqlite {
 
     fn open_with(dir: &Path, may_create: bool) -> Result<Sqlite, Error> {
         let files = Files::new(dir);
-        // Check first, because SQLite deletes the write-ahead log of an empty file, and a lock file
-        // marks the directory as used.
+        // Check before opening any file, because opening has side effects. SQLite deletes the
+        // write-ahead log of an empty database file, and creating the lock file would mark the
+        // directory as used.
         if !may_create && !files.database.metadata().is_ok_and(|file| file.len() > 0) {
             return Err(missing_error(&files));
         }
@@ -133,13 +135,14 @@ impl Sqlite {
         let guard = lock.acquire(BUSY_TIMEOUT)?;
         let slot = Slot::acquire(&files, &guard)?;
         if slot.is_alone(&files, &guard) {
-            // Remove the rows of crashed servers. They only delay startup, so ignore errors such as
-            // a full disk.
+            // Remove crashed servers from the registry. Stale rows only delay startup, so ignore
+            // errors such as a full disk.
             let _ = connection.execute("DELETE FROM peer WHERE true", []);
         }
         let mut database = Sqlite::from_connection(connection, files, Some((lock, slot)))?;
         drop(guard);
-        // Channel counters are restored from the `channel` table, which excludes staged messages.
+        // Merge the staging table first. The server restores its channel counters from the
+        // `channel` table, which does not count staged messages.
         database.merge_staged(None);
         Ok(database)
     }
@@ -158,6 +161,8 @@ impl Sqlite {
         let insert =
             "INSERT INTO server SELECT number, 0, ?1 FROM (SELECT random() & 65535 AS number LIMIT 1)
             WHERE number <> 0 AND number NOT IN (SELECT number FROM server UNION SELECT server FROM merged_file)";
+        // Look up the server number for this process's slot. If the slot has none, try random
+        // numbers until an unused one is found.
         loop {
             let decode = |row: &rusqlite::Row<'_>| {
                 Ok((row.get(0)?, row.get(1)?, row.get::<_, i64>(2)? as u64))
@@ -204,8 +209,10 @@ impl Sqlite {
         result.map_err(|error| files.convert_error(error))
     }
 
-    /// Merges staged messages; with an `expiry`, only if they are old. If the merge fails, for
-    /// example on a full disk, they remain readable.
+    /// Moves the messages in the staging table to the main table. If `expiry` is given, does so
+    /// only once they have been staged for too long.
+    ///
+    /// If the merge fails, for example on a full disk, the messages remain readable.
     fn merge_staged(&mut self, expiry: Option<Expiry>) {
         if staging::needs_merge(&self.connection, expiry) == Ok(true) {
             let result = self
@@ -224,8 +231,8 @@ impl Sqlite {
     fn prepare_write(&mut self, durability: Durability) -> rusqlite::Result<()> {
         if self.writer.needs_wal_reset {
             // The kernel may have failed to write parts of the log, which now exist only in the
-            // page cache. Checkpoint everything and restart the log; otherwise, a power failure
-            // would lose all commits after the hole.
+            // page cache. A power failure would then lose every commit after the first unwritten
+            // part. To prevent that, checkpoint everything and restart the log.
             let restart = "PRAGMA wal_checkpoint(TRUNCATE)";
             let is_busy: bool = self.connection.query_row(restart, [], |row| row.get(0))?;
             if is_busy && durability == Durability::Sync {
@@ -334,7 +341,7 @@ impl Database for Sqlite {
     ) -> Result<bool, Error> {
         self.merge_staged(Some(expiry));
 
-        // Take the cleaner so that an error discards its plan.
+        // Move the cleaner out of `self`, so that an error resets its progress.
         let mut cleaner = std::mem::take(&mut self.cleaner);
         cleaner.sweep = budget.or(cleaner.sweep);
         let mut transaction = self.begin_write(Durability::Relaxed, Purpose::Deletion)?;
@@ -430,7 +437,8 @@ pub(super) fn check_consistency(connection: &Connection) -> Result<(), Error> {
         }
     }
 
-    // A new channel would reuse the id that orphaned messages refer to, and expose their contents.
+    // Reject messages whose channel row is missing. A new channel could be assigned the same id,
+    // which would expose these messages to its subscribers.
     let select =
         "SELECT count(*) FROM message WHERE channel > ifnull((SELECT max(id) FROM channel), 0)";
     let orphans: i64 = connection.query_row(select, [], |row| row.get(0))?;

@@ -1,5 +1,5 @@
-//! File locks that let several processes share one database: a write lock, and one slot per
-//! process.
+//! File locks that let several processes share one database: a write lock, and one numbered lock
+//! file ([`Slot`]) per process.
 //!
 //! SQLite's own busy handler polls, which can starve a writer for up to a second. Writers therefore
 //! queue in the kernel, using `flock` on a separate file.
@@ -64,8 +64,8 @@ impl WriteLock {
         Ok(WriteLock { path, shared })
     }
 
-    /// Acquires the lock. After `timeout`, fails with [`ErrorKind::Unavailable`] and an error that
-    /// names the holder's pid.
+    /// Acquires the lock. After `timeout`, fails with [`ErrorKind::Unavailable`] and a message that
+    /// names the process holding the lock.
     pub(super) fn acquire(&mut self, timeout: Duration) -> Result<WriteGuard, Error> {
         let mut waiter = self
             .shared

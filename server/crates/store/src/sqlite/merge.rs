@@ -13,8 +13,8 @@ const ALWAYS_USED: &[&str] = &["queue", "mqtt_feed"];
 
 impl Sqlite {
     /// Merges the history of the database in `source` into this one, and copies its other data into
-    /// the tables that await import. Ids are preserved, deletions take precedence, and the source
-    /// is not modified.
+    /// the tables from which the server imports it at startup. Ids are preserved, and the source is
+    /// not modified. If the two databases conflict, a deletion takes precedence.
     ///
     /// Runs as a single transaction. Returns `false` if the source was already merged.
     ///
@@ -23,7 +23,8 @@ impl Sqlite {
     /// [`ErrorKind::Other`] if the source was already upgraded and contains more than history, or
     /// is a copy of a merged database.
     pub fn merge(&mut self, source: &Path) -> Result<bool, Error> {
-        // The schema migrations run on a copy.
+        // The source's schema must be migrated first. Do that on a copy, so that the source is not
+        // modified.
         let scratch = self.writer.files.companion(".merging");
         let _ = fs::remove_dir_all(&scratch);
         fs::create_dir(&scratch)

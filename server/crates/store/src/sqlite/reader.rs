@@ -133,6 +133,8 @@ impl Reader for SqliteReader {
     }
 
     fn channels(&mut self, visit: &mut dyn FnMut(ChannelRow<'_>)) -> Result<(), Error> {
+        // Only the server in slot 0 restores the `published` counts, because channel lists add up
+        // the counts of all running servers.
         let select =
             "SELECT name, created_ms, last_seq,
                 CASE WHEN EXISTS (SELECT 1 FROM server WHERE number = ?1 AND slot > 0) THEN 0 ELSE published END,

@@ -9,11 +9,12 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 const PAGE_BYTES: u64 = 4_096;
-/// The space reserved for the log: twice its size at a checkpoint. On a small disk, a quarter of
-/// the disk is reserved instead.
+/// The disk space reserved for the write-ahead log: twice the size at which it is checkpointed. On
+/// a small disk, a quarter of the disk is reserved instead.
 const MAX_RESERVE: u64 = 2 * MAX_LOG_PAGES * PAGE_BYTES;
 const MAX_LOG_PAGES: u64 = 4_000;
-/// Free space above which no limit applies. It cannot be used up within [`RECHECK_INTERVAL`].
+/// No limit applies while at least this much disk space is free. The amount is too large to be used
+/// up within [`RECHECK_INTERVAL`].
 const AMPLE_FREE_BYTES: u64 = 4 << 30;
 const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// SQLite's largest `max_page_count`.
@@ -22,7 +23,8 @@ const UNLIMITED: u64 = 0xffff_fffe;
 /// flap.
 const MIN_FREE_PAGES: u64 = 128;
 
-/// The purpose of a transaction. Later variants may use more of the reserve.
+/// The purpose of a transaction, which determines how much of the reserved space it may use: none
+/// for messages, a sixteenth for other writes, and all of it for deletions.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Purpose {
     Messages = 0,
@@ -35,6 +37,7 @@ pub(super) enum Purpose {
 pub(super) struct SpaceLimit {
     /// The page limit for [`Purpose::Messages`] and the reserve in pages, or `None` if unlimited.
     pages: Option<(u64, u64)>,
+    /// The `max_page_count` that is currently set on the connection.
     applied: Option<u64>,
     measured_at: Option<Instant>,
 }

@@ -1,10 +1,11 @@
-//! A staging table for low-rate write-behind messages, similar to the first level of an LSM tree.
+//! A staging table for non-durable messages that arrive at a low rate, similar to the first level
+//! of an LSM tree.
 //!
-//! Inserting into `message` writes an index page, the channel's row and, later, the pages touched
-//! by trimming: about 9 kB per message, unless many messages of one channel share those pages.
-//! `staged_message` has no index, so a commit appends to a single page. Its rows are merged into
-//! `message` thousands at a time. Until then, readers scan them, and the channel's counters exclude
-//! them.
+//! Inserting a message into `message` writes an index page and the channel's row, and trimming it
+//! later writes more pages. That adds up to about 9 kB per message, unless many messages of one
+//! channel share those pages. `staged_message` has no index, so a commit appends to a single page.
+//! Its rows are merged into `message` thousands at a time. Until then, readers scan them, and the
+//! channel's counters exclude them.
 
 use super::SqliteTransaction;
 use super::transaction::MESSAGE_BYTES_SQL;
@@ -16,8 +17,8 @@ use rusqlite::{Connection, OptionalExtension, Result, params};
 /// The row count that triggers a merge. With 200 channels, a merge of this size was measured to
 /// write about 1 kB per row.
 const MAX_ROWS: i64 = 24_000;
-/// The maximum size in bytes of a channel's new messages for staging. Larger batches are not worth
-/// writing twice.
+/// A channel's new messages are staged only if they total at most this many bytes. Larger batches
+/// are not worth writing twice.
 const MAX_BYTES: u64 = 1_024;
 /// The maximum time that a row stays staged, in milliseconds. Rows can only expire after they are
 /// merged.
@@ -63,8 +64,9 @@ impl SqliteTransaction<'_> {
             return Ok(false);
         };
 
-        // The channel's row must keep showing that it has messages, so a stored message must
-        // outlive the next merge.
+        // The channel's row does not count staged messages, but must keep showing that the channel
+        // has messages. So stage only if the row counts a recent message, which will outlive the
+        // next merge. `>> 13` converts a hybrid logical clock (HLC) difference to milliseconds.
         let has_recent_message = cached.messages > 0
             && last.hlc.saturating_sub(cached.last_hlc) >> 13 < MAX_AGE_MS as u64;
         if cached.is_durable || !has_recent_message || needs_trim(cached.state(), limits) {

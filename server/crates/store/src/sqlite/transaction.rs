@@ -21,15 +21,16 @@ pub(crate) struct WriterState {
     pub(super) space: SpaceLimit,
     /// The number of this process in message ids.
     pub server: u16,
-    /// Whether this process stores its message counts. Channel lists sum the counts of all running
-    /// servers, so only one server may store and restore them.
+    /// Whether this process stores the number of messages published to each channel. Channel lists
+    /// add up the counts of all running servers, so only one server may store and restore them.
     pub(super) stores_counts: bool,
     /// `PRAGMA data_version` at the last transaction. It changes when another connection commits.
     data_version: i64,
     /// `None` until first read, and whenever a statement or another connection may have changed the
     /// values.
     pub(super) versions: Option<Versions>,
-    /// The name and id of the most recently used origin.
+    /// The most recently used row of the `origin` table, which assigns an id to each
+    /// [`Record::origin`].
     last_origin: Option<(Box<str>, i64)>,
     pub last_hlc: u64,
     /// Whether an I/O error requires the write-ahead log to be restarted before the next
@@ -40,8 +41,11 @@ pub(crate) struct WriterState {
 /// The values that every durable commit needs.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Versions {
+    /// The position of the last durable message in the global order.
     position: u64,
+    /// The version of the consumer groups.
     groups: i64,
+    /// The version of the MQTT sessions.
     sessions: i64,
 }
 
@@ -423,7 +427,8 @@ impl Transaction for SqliteTransaction<'_> {
     }
 
     fn evict_channel(&mut self, name: &str) -> Result<u64, Error> {
-        // Merge all channels, because evictions come in the thousands.
+        // Merge the staged messages of all channels at once, because channels are usually evicted
+        // thousands at a time.
         self.run(|this| this.merge_staged(None))?;
         let select_is_used =
             "SELECT 1 FROM channel WHERE name = $1 AND (stays OR kept OR deleted_ms IS NOT NULL

@@ -17,8 +17,8 @@ pub const QUEUE: &str = "mqtt/redeliveries";
 /// The metadata prefix that marks a session's job for redelivery when the session ends.
 pub const REDELIVERABLE_PREFIX: &str = r#"{"group":"#;
 
-/// Adds jobs that a session held only in memory, and returns how many were added. `admit` receives
-/// each job's size and returns `false` to drop it.
+/// Adds jobs that a session held only in memory, and returns how many were added. `has_capacity`
+/// receives the current usage and a job's size, and returns `false` to drop the job.
 pub fn add(
     sql: &mut dyn Sql,
     owner: &str,
@@ -86,8 +86,8 @@ pub fn ack(sql: &mut dyn Sql, leases: &[Lease]) -> Result<(), Error> {
         .try_for_each(|(owner, bytes)| charge(sql, owner, -bytes))
 }
 
-/// Moves a session's [`REDELIVERABLE_PREFIX`] jobs to this queue and returns their size in bytes, which
-/// the caller must leave charged to `owner`.
+/// Moves a session's jobs that are marked with [`REDELIVERABLE_PREFIX`] to this queue, and returns
+/// their size in bytes. The caller must not release these bytes from `owner`'s quota.
 pub(crate) fn move_from_session(
     sql: &mut dyn Sql,
     session: SessionId,
@@ -122,7 +122,8 @@ pub(crate) fn release_channel_usage(sql: &mut dyn Sql, channel: &str) -> Result<
     Ok(())
 }
 
-/// Returns the replacement for the opening brace of a job's metadata. `principal` is JSON.
+/// Returns the text that replaces the opening brace of a job's metadata in order to add a
+/// `principal` field. `principal` is JSON.
 fn principal_prefix(principal: &str) -> String {
     format!(r#"{{"principal":{principal},"#)
 }

@@ -31,9 +31,10 @@ pub struct Update<'a> {
     pub message: Option<Retained>,
     /// The publish time.
     pub at: Instant,
-    /// A lower bound on the recorded publish time, in milliseconds since the Unix epoch. Converting
-    /// `at` to the database clock is imprecise, so this orders the update after the caller's
-    /// earlier ones for the channel.
+    /// A lower bound on the recorded publish time, in milliseconds since the Unix epoch.
+    ///
+    /// Converting `at` to the database clock is imprecise. This bound ensures that the update is
+    /// still ordered after the caller's earlier updates to the channel.
     pub not_before_ms: i64,
 }
 
@@ -80,7 +81,8 @@ pub fn save(sql: &mut dyn Sql, updates: &[Update<'_>]) -> Result<SaveOutcome, Er
         .map(|update| update.channel.to_owned())
         .collect();
     let last_updated = last_updates(sql, &channels)?;
-    // A time in the future means that the database clock was set back.
+    // An update is superseded if the stored one is later. A stored time in the future is ignored,
+    // because it means that the database clock was set back.
     let (superseded, current): (Vec<_>, Vec<_>) = updates.iter().partition(|update| {
         last_updated
             .get(update.channel)

@@ -1,9 +1,9 @@
 //! The undelivered messages of MQTT sessions, stored as keyed jobs in one durable queue per
 //! session.
 //!
-//! The fencing token gives a session a single consumer, so its jobs need no leases. The consumer
-//! reads with a cursor instead: a job's due time serves as its position, which is assigned in
-//! commit order.
+//! Only the connection with the session's current fencing token consumes the queue, so jobs are not
+//! leased. The consumer reads with a cursor instead. Each job's due time field holds its position
+//! in the queue, and positions are assigned in commit order.
 //!
 //! A database crash or failover can roll back commits that a cursor has already passed. Positions
 //! are therefore derived from the database clock, so that the positions of lost jobs are never
@@ -57,8 +57,8 @@ impl Occupancy<'_> {
     }
 }
 
-/// Applies the writes of several sessions. `admit` is called for each new job and returns `false`
-/// to drop it.
+/// Applies the writes of several sessions. `has_capacity` is called for each new job and returns
+/// `false` to drop it.
 ///
 /// Returns the sessions that no longer exist, whose writes are ignored.
 pub fn write(
@@ -170,8 +170,8 @@ pub struct Backlog {
     pub overflow_token: i64,
 }
 
-/// Returns the sessions connected to the server incarnation `holder` that have queued jobs or have
-/// missed one.
+/// Returns the sessions connected to one server that have queued jobs or have missed a message.
+/// `server_origin` identifies the current run of that server.
 pub fn backlogs(sql: &mut dyn Sql, server_origin: &str) -> Result<Vec<Backlog>, Error> {
     let select = "SELECT key, last_position, overflow_token FROM mqtt_session
         WHERE holder = $1 AND (queued > 0 OR overflow_token = token)";

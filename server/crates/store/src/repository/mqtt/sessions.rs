@@ -18,7 +18,8 @@ const ALL_VERSIONS: i64 = -1;
 pub const EXPIRIES: &str = "mqtt/timers";
 /// The queue of delayed will timers. Each job's metadata is the will.
 pub const WILLS: &str = "mqtt/wills";
-/// The bytes charged per received packet id, as an estimate of its row and index entry.
+/// The bytes charged per QoS 2 packet id that a client has not yet released, as an estimate of its
+/// row and index entry.
 pub const PACKET_BYTES: usize = 32;
 
 /// The id of a session and of its queue. It is never reused.
@@ -45,9 +46,10 @@ pub struct Identity {
     pub principal: String,
     /// The tenant that the session is charged to.
     pub owner: String,
-    /// The bytes charged for the will and the packet ids.
+    /// The bytes that the will and the QoS 2 packet ids count toward the tenant's quota.
     pub extra_bytes: usize,
-    /// The `origin` of the server that the client is connected to, if any.
+    /// The server that the client is connected to, if any. It is identified by its origin, a name
+    /// that is unique to each start of a server.
     #[serde(rename = "holder")]
     pub connected_server: Option<String>,
     /// The session expiry interval, in seconds.
@@ -116,7 +118,7 @@ pub enum Change {
         will: Option<(u32, String)>,
     },
     /// Reverts a [`Change::Detach`] made by a peer that wrongly considered this server dead.
-    /// Contains this server's `origin`.
+    /// Contains the value to restore in [`Identity::connected_server`].
     Reattach(String),
     /// Deletes the session.
     Delete,
@@ -124,7 +126,7 @@ pub enum Change {
 
 impl Change {
     /// Returns `true` if the change affects state that servers cache. Packet ids are not cached, so
-    /// QoS 2 writes only one small row.
+    /// each step of a QoS 2 exchange writes only one small row.
     pub fn is_cached(&self) -> bool {
         !matches!(
             self,
@@ -427,8 +429,9 @@ macro_rules! select_sessions {
 
 /// Returns the changes after a cursor. Deletions are reported by key.
 ///
-/// A session includes all its subscriptions only if a connection has attached to it since the
-/// cursor, so the cost of a `SUBSCRIBE` does not grow with the number of existing subscriptions.
+/// A session is returned with all its subscriptions only if a connection has attached to it since
+/// the cursor. Otherwise, only the changed subscriptions are returned, so that the cost of a
+/// `SUBSCRIBE` does not grow with the number of existing subscriptions.
 pub fn changes(sql: &mut dyn Reader, since: FeedCursor) -> Result<Changes<SessionUpdate>, Error> {
     let mut changes = feed::changes(sql, FEED, since, |sql, after| {
         let rows = sql.query(select_sessions!("WHERE version > $1"), &[&after])?;
@@ -450,6 +453,7 @@ pub fn changes(sql: &mut dyn Reader, since: FeedCursor) -> Result<Changes<Sessio
             .collect())
     })?;
 
+    // A deleted key of the form `SESSION/NUMBER` stands for a subscription rather than a session.
     let mut unsubscribed = HashMap::<String, Vec<u64>>::new();
     changes.deleted.retain(|key| {
         let Some((key, number)) = key.split_once('/') else {
