@@ -1,6 +1,7 @@
 //! The cluster key ring, authenticated encryption of gossip packets, and replay protection.
 //!
-//! The pre-shared keys for link handshakes are derived from the same ring.
+//! The pre-shared keys for the TCP links between servers are derived from the same ring. Senders
+//! are identified by their run ID, a UUIDv7 that is unique to each start of a server.
 
 use chacha20poly1305::aead::{Aead, Payload};
 use chacha20poly1305::{KeyInit, XChaCha20Poly1305, XNonce};
@@ -42,7 +43,7 @@ pub enum PacketError {
     /// The sender is not registered in this server's database.
     #[error("sender is not registered in this database")]
     Unregistered,
-    /// The packet is a duplicate or precedes the sender's replay window.
+    /// The packet is a duplicate, or is older than the sender's replay window.
     #[error("packet is a duplicate or too old")]
     Replayed,
     /// The timestamp in the sender's first packet is too far from the local clock.
@@ -151,7 +152,8 @@ impl KeyRing {
         self.has_secret
     }
 
-    /// Derives a key for `purpose` from each secret. Initiators use the first.
+    /// Derives a key for `purpose` from each secret. The server that initiates a handshake uses the
+    /// first key.
     pub fn derive<'a>(&'a self, purpose: &'a [u8]) -> impl Iterator<Item = [u8; 32]> + 'a {
         let derive = |key: &Key| expand(&key.hkdf, &[purpose, b"\0", self.cluster.as_bytes()]);
         self.keys
@@ -204,8 +206,8 @@ impl KeyRing {
         self.seal_message(nonce, PACKET_AAD, &plaintext)
     }
 
-    /// Decrypts a gossip packet and checks that its sender is admitted. Use [`ReplayFilter`] to
-    /// detect duplicates.
+    /// Decrypts a gossip packet and checks that its sender may join the cluster. Use
+    /// [`ReplayFilter`] to detect duplicates.
     pub fn open_packet(&self, packet: &[u8]) -> Result<(PacketHeader, Vec<u8>), PacketError> {
         if packet.first().is_some_and(|version| *version != VERSION) {
             return Err(PacketError::VersionMismatch);
@@ -281,6 +283,7 @@ impl ReplayWindow {
         was_set
     }
 
+    /// Records `sequence`. Returns `false` if it was already recorded or is older than the window.
     fn insert(&mut self, sequence: u64) -> bool {
         if sequence > self.highest {
             if sequence - self.highest >= WINDOW_SIZE {

@@ -1,10 +1,14 @@
 //! Clustering: several servers that behave as one hub.
 //!
-//! `discovery` finds the addresses of other servers, `membership` tracks them by gossip, and `link`
-//! maintains one TCP connection to each. Over the links, `peers` replicates interest, services and
-//! clients, and `rpc` carries requests. Membership and link arbitration are sans-I/O state
-//! machines; `driver` connects them to sockets and timers. [`ServerManager`] starts and stops
-//! these parts, and the rest of the server queries the cluster through it.
+//! - `discovery` finds the addresses of other servers, which are called peers.
+//! - `membership` tracks the peers by gossip.
+//! - `link` maintains one TCP connection, called a link, to each peer.
+//! - `peers` replicates each server's subscriptions, services and clients over the links.
+//! - `rpc` carries requests over the links.
+//!
+//! Membership and the choice between duplicate links are sans-I/O state machines, which `driver`
+//! connects to sockets and timers. [`ServerManager`] starts and stops all of these parts, and the
+//! rest of the server queries the cluster through it.
 
 pub(crate) mod balancer;
 pub mod crypto;

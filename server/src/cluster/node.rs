@@ -1,7 +1,8 @@
 //! The sans-I/O state machine of one cluster node.
 //!
-//! [`Node`] combines [`Membership`] with [`LinkArbiter`]. Its inputs are packets, timeouts and
-//! connection events; its output is a queue of [`Effect`]s for the driver.
+//! [`Node`] combines [`Membership`], which tracks the other servers by gossip, with
+//! [`LinkArbiter`], which maintains one TCP link to each of them. Its inputs are packets, timeouts
+//! and connection events. Its output is a queue of [`Effect`]s for the I/O driver.
 
 use super::crypto::PacketError;
 use super::link::arbiter::{Action, DialError, LinkArbiter, LinkCloseReason};
@@ -14,11 +15,11 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 use uuid::Uuid;
 
-/// How long after startup a name conflict shuts this server down, provided that the cluster has a
-/// secret.
+/// If this server discovers within this time of starting that its name is taken, it shuts down.
+/// This applies only if the cluster has a secret.
 ///
-/// After that, clients depend on the server, so it keeps running without a link to the conflicting
-/// peer. Joining takes a small fraction of this time.
+/// Joining takes a small fraction of this time. Later, clients depend on the server, so it keeps
+/// running without a link to the conflicting peer.
 const FATAL_CONFLICT_WINDOW: Duration = Duration::from_secs(30);
 /// How long a peer with a working link has to refute a report of its death.
 ///
@@ -33,7 +34,7 @@ pub enum Effect {
     Send { to: SocketAddr, packet: Vec<u8> },
     /// Connect to a peer and perform the handshake.
     Dial { peer: Uuid, addr: SocketAddr },
-    /// Send an `Adopt` frame on a link.
+    /// Send an `Adopt` frame, which selects this link to carry all traffic between the two servers.
     Adopt { link: u64 },
     /// Start routing traffic over a link.
     Activate { link: u64 },
@@ -68,8 +69,8 @@ pub struct Node {
     /// the report.
     awaiting_refutation: BTreeMap<Uuid, (Member, Instant)>,
     started: Instant,
-    /// Whether peers authenticate with a secret. Without one, any local user can join, so a
-    /// conflict must never be fatal.
+    /// Whether peers authenticate with a secret. Without one, any local user could join under this
+    /// server's name, so a name conflict must not shut the server down.
     has_secret: bool,
     /// The last reported conflict. Suppresses duplicate reports while the peer keeps redialing.
     last_conflict: Option<String>,
@@ -111,7 +112,8 @@ impl Node {
         self.membership.traffic()
     }
 
-    /// Announces this server to `seed`, unless a live member already has that address.
+    /// Announces this server to `seed`, an address where a peer may be listening. Does nothing if a
+    /// live member already has that address.
     pub fn add_seed(&mut self, now: Now, seed: SocketAddr) {
         let is_known = self
             .members()
@@ -140,8 +142,8 @@ impl Node {
         self.drain_events(now);
     }
 
-    /// Checks whether an authenticated peer may link, which requires that its name differs from
-    /// this server's.
+    /// Checks whether an authenticated peer may open a link to this server. The peer is rejected if
+    /// it has the same name as this server.
     pub fn admit(&mut self, now: Now, member: &Member) -> Result<(), (RejectCode, String)> {
         if !member.name.eq_ignore_ascii_case(&self.me().name) {
             return Ok(());
@@ -292,7 +294,8 @@ impl Node {
                 self.effects.push_back(Effect::LinkLost { peer });
                 return self.confirm_dead(now, peer);
             }
-            // If no link has ever worked, the refused connection may be due to a firewall.
+            // A refused connection proves that the peer is dead only if a link to it has worked
+            // before. Otherwise a firewall may be the cause.
             Action::Dead { peer } if self.ever_linked.contains(&peer) => {
                 return self.membership.mark_dead(now, peer);
             }
@@ -313,15 +316,15 @@ impl Node {
         self.effects.push_back(effect);
     }
 
-    /// Removes a member that failed to refute a report of its death. Has no effect on other
-    /// members.
+    /// Removes the member `id` if it is in `awaiting_refutation`, and otherwise does nothing.
     fn confirm_dead(&mut self, now: Now, id: Uuid) {
         if let Some((member, _)) = self.awaiting_refutation.remove(&id) {
             self.remove_member(now, member, /* left */ false);
         }
     }
 
-    /// Closes the links to a member that has died or `left`, and emits [`Effect::MemberDown`].
+    /// Closes the links to a departed member and emits [`Effect::MemberDown`]. `left` is `true` if
+    /// the member left gracefully.
     fn remove_member(&mut self, now: Now, member: Member, left: bool) {
         self.arbiter.remove_peer(member.id);
         // `LinkLost` must precede `MemberDown`.

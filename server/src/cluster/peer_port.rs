@@ -1,7 +1,8 @@
 //! Port binding and address selection.
 //!
-//! The peer port uses the same number for TCP (links) and UDP (gossip). If a default port is in
-//! use, the next free one is chosen.
+//! The peer port is the port for other servers. It uses the same number for UDP, which carries
+//! gossip, and for TCP, which carries all other traffic. If a default port is in use, the next free
+//! one is chosen.
 
 use crate::config::{ClusterConfig, JoinAddr, MaybeDefault};
 use socket2::{Domain, Protocol, Socket, Type};
@@ -20,7 +21,7 @@ const MAX_EPHEMERAL_ATTEMPTS: usize = 64;
 /// The bound sockets of the peer port, both non-blocking.
 #[derive(Debug)]
 pub(crate) struct PeerPort {
-    /// The listener for links.
+    /// The listener for connections from other servers.
     pub tcp: TcpListener,
     /// The gossip socket.
     pub udp: UdpSocket,
@@ -59,8 +60,8 @@ impl PeerPort {
 
 fn bind(addr: SocketAddr, kind: Type, protocol: Protocol) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(addr), kind, Some(protocol))?;
-    // TCP only: a restarted server need not wait until its old connections time out. On UDP the
-    // option would let two servers share a port.
+    // `SO_REUSEADDR` lets a restarted server bind without waiting for its old TCP connections to
+    // time out. It is not set for UDP, where it would let two servers share a port.
     if protocol == Protocol::TCP {
         socket.set_reuse_address(true)?;
     }
@@ -160,7 +161,7 @@ mod tests {
         assert_ne!(port.addr.port(), 0);
         assert_eq!(port.tcp.local_addr().unwrap(), port.addr);
         assert_eq!(port.udp.local_addr().unwrap(), port.addr);
-        // Neither blocks.
+        // Both sockets are non-blocking.
         assert_eq!(
             port.tcp.accept().unwrap_err().kind(),
             io::ErrorKind::WouldBlock

@@ -1,11 +1,12 @@
-//! Load balancing by redirecting new clients, and the clients of a draining server.
+//! Load balancing between the servers of a cluster.
 //!
-//! Connected clients are otherwise never moved, so load evens out only through churn. The balancer
-//! performs no I/O: its inputs are the gossiped load reports and its own recent decisions.
+//! The balancer redirects new clients and the clients of a draining server. Other clients are never
+//! moved, so load evens out only as clients connect and disconnect. The balancer performs no I/O:
+//! its inputs are the gossiped load reports and its own recent decisions.
 //!
-//! A server's own load is exact, but its peers' loads are stale. When clients arrive faster than
-//! reports, every server overestimates its share and redirects some clients needlessly, at most
-//! once each.
+//! A server's own load is exact, but its peers' reports are stale. When clients arrive faster than
+//! reports, every server overestimates its share and redirects some clients needlessly. No client
+//! is redirected more than once.
 
 use super::membership::member::Load;
 use std::cmp::Ordering;
@@ -23,12 +24,12 @@ pub(crate) const MAX_TARGETS: usize = 3;
 const MARGIN_PER_MILLE: f64 = 200.0;
 /// The minimum margin, in clients. Spreading only a handful of clients has no benefit.
 const MIN_MARGIN: f64 = 8.0;
-/// The weight of one saturated core, as a fraction of the mean client count.
+/// The score penalty for one saturated core, as a fraction of the mean client count.
 ///
-/// At 0.5, a difference of 40% of a core equals the margin. Servers under equal load fluctuate by
-/// less.
+/// With this weight, CPU usage alone causes redirects only if it differs by at least 40% of a core.
+/// Servers under equal load differ by less than that.
 const CPU_WEIGHT: f64 = 0.5;
-/// The weight of full outboxes, as a fraction of the mean client count.
+/// The score penalty for full client outboxes, as a fraction of the mean client count.
 ///
 /// Lower than [`CPU_WEIGHT`], because a backlog is often due to a slow consumer that would be as
 /// slow on any server.
@@ -40,7 +41,7 @@ const FULL_QUEUE_BYTES: f64 = (64 << 20) as f64;
 /// A peer's client address and latest load report.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct PeerLoad {
-    /// The run ID.
+    /// The run ID, which is unique to each start of a server.
     pub id: Uuid,
     /// The address that clients connect to.
     pub addr: SocketAddr,
@@ -60,8 +61,9 @@ pub(crate) enum Placement {
 #[derive(Debug)]
 pub(crate) struct Balancer {
     own_id: Uuid,
-    /// Whether clients are being redirected. For hysteresis, this is set above the fair share plus
-    /// the margin and cleared below the fair share plus half the margin.
+    /// Whether new clients are being redirected. Redirecting starts when this server's score
+    /// exceeds its fair share by the margin. It stops when the excess falls below half the margin.
+    /// The gap between the two thresholds prevents flapping.
     is_redirecting: bool,
     redirects: HashMap<Uuid, RedirectCount>,
 }
@@ -109,8 +111,8 @@ impl Balancer {
                 scores.own_score > scores.fair_share + scores.margin
             };
             if self.is_redirecting {
-                // Even with one more client, a target must exceed neither the mean nor this
-                // server's score.
+                // Keep only the targets whose score, with this client added, is at most the mean
+                // and at most this server's score.
                 let max_score = scores.mean.max(1.0).min(scores.own_score);
                 scores
                     .candidates
@@ -139,7 +141,7 @@ impl Balancer {
         };
         let scores = self.score_servers(&draining, peers);
         let mut targets = self.choose(scores.candidates);
-        // A server without a report is new and probably has capacity, so it beats having no target.
+        // Fall back to servers without a report. They are new and probably have capacity.
         let unreported = peers
             .iter()
             .filter(|candidate| is_unreported(&candidate.load) && is_reachable(candidate));
@@ -249,8 +251,9 @@ impl Balancer {
 struct Scores {
     own_score: f64,
     mean: f64,
-    /// The mean score, capped at the lowest score plus the margin. Without the cap, a new server
-    /// could stay empty next to many that are just above the mean.
+    /// The mean score, capped at the lowest score plus the margin. Without the cap, one empty
+    /// server among many equally loaded ones would barely lower the mean, so no clients would be
+    /// redirected to it.
     fair_share: f64,
     margin: f64,
     candidates: Vec<Candidate>,

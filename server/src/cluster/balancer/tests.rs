@@ -359,6 +359,7 @@ impl Cluster {
         }
     }
 
+    /// Connects one client to `server`, which may redirect it.
     fn connect(&mut self, server: usize) {
         let peers: Vec<PeerLoad> = self
             .reported
@@ -374,6 +375,7 @@ impl Cluster {
         self.loads[target.unwrap_or(server)].clients += 1;
     }
 
+    /// Returns the difference between the highest and the lowest client count.
     fn spread(&self) -> u32 {
         let clients = || self.loads.iter().map(|load| load.clients);
         clients().max().unwrap() - clients().min().unwrap()
@@ -403,7 +405,7 @@ fn any_load() -> impl Strategy<Value = Load> {
 }
 
 proptest! {
-    /// Holds for arbitrary loads and earlier decisions.
+    /// Checks the redirect targets for arbitrary loads and arbitrary earlier decisions.
     #[test]
     fn redirects_avoid_full_draining_and_busier_servers(
         rounds in prop::collection::vec((any_load(), prop::collection::vec(any_load(), 0..6)), 1..20),

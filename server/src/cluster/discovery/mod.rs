@@ -1,6 +1,8 @@
-//! Peer discovery through the database, the runtime directory, `--join` addresses and multicast beacons.
+//! Peer discovery through the database, the runtime directory, `--join` addresses and multicast
+//! beacons.
 //!
-//! Discovered addresses are passed to the [`Driver`] as gossip seeds.
+//! Each discovered address is passed to the [`Driver`] as a seed: an address that the driver
+//! contacts in order to join the gossip.
 
 pub(crate) mod multicast;
 pub(crate) mod registry;

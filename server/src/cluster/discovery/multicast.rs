@@ -1,6 +1,7 @@
 //! Multicast discovery on the local network: the beacon format, send schedule and socket.
 //!
-//! A beacon grants no trust. It only supplies an address to contact.
+//! A beacon is a datagram that announces a server's address. Receiving one does not admit the
+//! sender to the cluster; it only supplies an address to contact.
 
 use socket2::{Domain, Protocol, Socket, Type};
 use std::io;
@@ -72,7 +73,7 @@ pub(crate) mod beacon {
     pub(crate) struct Beacon {
         /// The cluster name.
         pub cluster: String,
-        /// The sender's run ID.
+        /// The sender's run ID, which is unique to each start of a server.
         pub id: Uuid,
         /// The bound address of the sender's peer port. The IP address may be unspecified.
         pub peer_addr: SocketAddr,

@@ -1,5 +1,7 @@
-//! Peer discovery through the database: registers this server and tracks the other servers and the
-//! cluster secret.
+//! Peer discovery through the database.
+//!
+//! Each server registers a row under its run ID, which is unique to each start of a server. It
+//! periodically reads the other servers' rows and the cluster secret.
 
 use crate::cluster::Member;
 use crate::cluster::crypto::KeyRing;
@@ -21,9 +23,10 @@ const MIN_INTERVAL: Duration = Duration::from_millis(20);
 /// Interval at which a server renews its row. A server without peers skips renewal, so an idle hub
 /// performs no writes.
 const RENEW_INTERVAL: Duration = Duration::from_secs(20);
-/// How long a run ID is still accepted after its row disappears. A server sends its last packets
-/// after deleting its row, and a restored backup lacks the rows of running servers until they
-/// register again.
+/// How long a server's packets are still accepted after its row disappears.
+///
+/// This covers two cases. A stopping server sends its last packets after deleting its row. And a
+/// database restored from a backup has no rows for the running servers until they register again.
 const GRACE_PERIOD: Duration = Duration::from_secs(600);
 
 /// This server's registration and its view of the registered peers.
@@ -100,8 +103,8 @@ impl PeerRegistry {
                 next_renewal = Instant::now() + RENEW_INTERVAL;
             }
             if !self.is_registered || is_renewal_due && !self.peers.is_empty() {
-                // Do not wait for the write, which may block for seconds while new servers need to
-                // be admitted.
+                // The write may block for seconds. Do not wait for it, because this loop must keep
+                // admitting new servers.
                 rt::timeout_at(
                     Instant::now() + MIN_INTERVAL,
                     self.register(self.is_registered),
@@ -120,6 +123,8 @@ impl PeerRegistry {
         }
     }
 
+    /// Writes this server's row. With `expire_stale`, also deletes the rows that have not been
+    /// renewed in time.
     async fn register(&self, expire_stale: bool) {
         let own_row = self.own_row.clone();
         // Failures are logged by the store.
@@ -157,8 +162,8 @@ impl PeerRegistry {
         Ok(())
     }
 
-    /// Logs a warning for each server that is renewing its registration but has no link to this
-    /// one.
+    /// Logs a warning for each server that is alive, judging by its renewed registration, but has
+    /// no TCP link to this server.
     fn warn_about_unlinked_peers(&self, previous: &[Peer], driver: &Driver) {
         for peer in &self.peers {
             let has_renewed = previous

@@ -19,8 +19,8 @@ use uuid::Uuid;
 /// The file that is locked while a server chooses its name, ports and data directory. Never
 /// removed.
 const LOCK_FILE: &str = "lock";
-/// How long to wait for [`LOCK_FILE`]. Each holder needs only milliseconds; the margin allows for a
-/// busy host or a slow disk.
+/// How long to wait for the lock on [`LOCK_FILE`]. A starting server holds it for only
+/// milliseconds, but a busy host or a slow disk can stretch that.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -220,7 +220,8 @@ struct Entry {
 impl Entry {
     fn parse(file: &str) -> Option<Entry> {
         let (id, rest) = file.split_once(RUN_FILE_SUFFIX)?;
-        // Accept only the canonical UUID format, so that each run ID maps to one file.
+        // The file is named after the server's run ID, a UUID. Accept only the canonical format, so
+        // that each ID maps to one file.
         let is_canonical = Uuid::parse_str(id).is_ok_and(|uuid| uuid.to_string() == id);
         let temporary = rest.ends_with(files::TEMPORARY_SUFFIX);
         (is_canonical && (rest.is_empty() || temporary)).then(|| Entry {

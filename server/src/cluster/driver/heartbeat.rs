@@ -1,4 +1,5 @@
-//! The heartbeat task, which also detects dead links and measures this server's load.
+//! The task that sends heartbeats over the TCP links to other servers. It also detects dead links
+//! and measures this server's load.
 
 use super::{Driver, member_statuses};
 use crate::cluster::Load;
@@ -12,8 +13,8 @@ use std::time::{Duration, Instant};
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a link may receive nothing before it is closed.
 const LINK_TIMEOUT: Duration = Duration::from_secs(5);
-/// A longer gap between ticks means that this process was suspended, so idle links must not time
-/// out.
+/// If two ticks are further apart than this, the process was suspended. It could not read from its
+/// links in that time, so their timeouts are restarted.
 const SUSPEND_THRESHOLD: Duration = Duration::from_millis(2_500);
 
 /// Sends heartbeats, closes dead links and updates the load once per [`HEARTBEAT_INTERVAL`]. Never
@@ -74,6 +75,7 @@ fn cpu_time() -> Duration {
     Duration::from_millis(10 * ticks)
 }
 
+/// Builds this server's load report. `cpu` is the CPU usage in thousandths of one core.
 pub(super) fn measure_load(driver: &Driver, cpu: u16, now: Now) -> Load {
     let (hub, servers) = (&driver.hub, &driver.servers);
     let clients = hub.clients.all();

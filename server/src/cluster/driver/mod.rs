@@ -1,7 +1,7 @@
-//! The I/O driver for [`Node`].
+//! The I/O driver for [`Node`], the cluster's state machine.
 //!
-//! The driver feeds packets, timeouts and link events to the state machine and applies the
-//! resulting effects in order.
+//! The driver feeds it gossip packets, timeouts and events from the TCP links to other servers, and
+//! applies the resulting effects in order.
 
 mod heartbeat;
 mod tasks;
@@ -64,10 +64,10 @@ pub struct Driver {
     pub keys: KeyRing,
     /// The cluster name.
     pub cluster: String,
-    /// Notified when a peer has the secret but is not admitted. It may have registered since the
-    /// registry was last read.
+    /// Notified when a peer has the cluster secret but is missing from the cached list of
+    /// registered servers. This triggers a reload, because the peer may have just registered.
     pub(crate) unregistered_peer: Event,
-    /// Notified after the set of admitted servers has been reloaded from the database.
+    /// Notified after the list of registered servers has been reloaded from the database.
     pub(crate) registry_refreshed: Event,
     node: Mutex<Node>,
     udp: DatagramSocket,
@@ -123,8 +123,9 @@ impl Driver {
             conflict_detected: Event::new(),
         });
 
-        // Publish the load immediately. Peers redirect no clients to a server with unknown load,
-        // and without its own limit this server would consider itself full.
+        // Report the load immediately, for two reasons. Peers redirect no clients to a server whose
+        // load is unknown. And the default load has a client limit of 0, so this server would
+        // consider itself full.
         let load = heartbeat::measure_load(&driver, 0, now);
         servers.set_load(load);
         driver.with_node(|node, now| node.set_load(now, load));
@@ -194,7 +195,7 @@ impl Driver {
         self.last_link_id.fetch_add(1, Ordering::Relaxed) + 1
     }
 
-    /// Checks whether an authenticated peer may link.
+    /// Checks whether an authenticated peer may open a link to this server.
     pub fn admit(self: &Arc<Self>, member: &Member) -> Result<(), (RejectCode, String)> {
         if self.leaving.load(Ordering::Acquire) {
             return Err((
@@ -207,7 +208,8 @@ impl Driver {
         admitted
     }
 
-    /// Waits until `run_id` appears in the registry.
+    /// Waits until the server with this run ID (unique to each start of a server) is registered in
+    /// the database.
     ///
     /// Never completes for a server that uses a different database, such as a restored copy of this
     /// one.
@@ -240,7 +242,7 @@ impl Driver {
         writes.wait(&self.writer).await;
     }
 
-    /// Reports that the peer adopted this link.
+    /// Reports that the peer has selected this link to carry all traffic between the two servers.
     pub async fn on_adopted(self: &Arc<Self>, peer: &Arc<Peer>) {
         self.with_node_and_flush(|node, now| node.on_adopted(now, peer.link_id()))
             .wait(&self.writer)

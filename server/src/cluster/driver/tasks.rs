@@ -1,4 +1,4 @@
-//! The driver's accept, gossip and timer loops.
+//! The driver's loops, which accept TCP links from other servers, receive gossip and fire timers.
 
 use super::{Driver, MAX_PACKET};
 use crate::cluster::link;
@@ -14,11 +14,11 @@ use std::time::Duration;
 
 /// The number of packets processed before yielding to other tasks.
 const PACKETS_PER_TURN: usize = 64;
-/// The maximum number of concurrent inbound handshakes.
+/// The maximum number of concurrent inbound handshakes. It is lower than the number of file
+/// descriptors that the server reserves for purposes other than clients.
 ///
-/// Stays below the number of file descriptors that are withheld from clients. At the limit the
-/// oldest handshake is aborted: a real peer finishes in two round trips, so idle connections cannot
-/// lock it out.
+/// At the limit, the oldest handshake is aborted. A real peer finishes in two round trips, so idle
+/// connections cannot lock it out.
 const MAX_HANDSHAKES: usize = 48;
 
 pub(super) async fn accept_links(driver: Arc<Driver>, acceptor: Acceptor) {

@@ -1,4 +1,4 @@
-//! The wire format of link frames.
+//! The wire format of the frames that servers exchange over their TCP links.
 //!
 //! A frame is a 4-byte big-endian length, a kind byte and a body. Messages, requests and responses
 //! are frequent and have binary bodies; control frames are JSON.
@@ -85,7 +85,8 @@ pub struct RemoteBatch<'a> {
     pub items: Items<'a>,
     /// The idempotency keys of the messages that have one.
     pub keys: Vec<IdempotencyKeys<'a>>,
-    /// For durable messages, the position of the preceding durable message. Otherwise 0.
+    /// For a durable batch, the position of the preceding message in the global order of durable
+    /// messages. The receiver uses it to detect gaps. 0 for other batches.
     pub previous_position: u64,
 }
 
@@ -93,10 +94,10 @@ pub struct RemoteBatch<'a> {
 /// publishers.
 pub type Items<'a> = SmallVec<[Item<'a>; 2]>;
 
-/// An update to one of the replicated tables.
+/// An update to one of the tables that each server replicates to its peers.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Row {
-    /// The sender's interest in a pattern, or `None` if it has no subscribers left.
+    /// A summary of the sender's subscribers to a pattern, or `None` if it has none left.
     Interest(String, Option<Interest>),
     /// The sender's providers of a service, or `None` if it has none left.
     Service(String, Option<Offer>),
@@ -118,31 +119,32 @@ pub enum Control {
     SnapshotEnd,
     /// A liveness signal, sent every second.
     Heartbeat {
-        /// The digests of the interest, service and client tables, covering all updates sent so
-        /// far.
+        /// The digests of the sender's replicated tables, in the order interest, services, clients.
+        /// They cover all updates sent so far.
         digests: [u64; 3],
         /// The sender's clock, in microseconds. Echoed in the acknowledgement.
         sent_us: u64,
-        /// The sender's message ID clock. The receiver advances its own clock to at least this
-        /// value.
+        /// The hybrid logical clock from which the sender generates message IDs. The receiver
+        /// advances its own clock to at least this value.
         id_clock: u64,
     },
     /// Acknowledges a heartbeat, and thereby all frames that preceded it.
     HeartbeatAck {
         /// The `sent_us` of the acknowledged heartbeat.
         sent_us: u64,
-        /// Whether the sender has never had a client, in which case no messages from it can have
-        /// been missed.
+        /// Whether the sender has had no clients since it started. If so, it has published nothing
+        /// that the receiver could have missed.
         #[serde(default)]
         is_new: bool,
     },
     /// Requests a new snapshot after a digest mismatch.
     Resync,
-    /// Invalidation hints for changes that the sender made to the database.
+    /// Cache invalidation hints, which name the parts of the database that the sender has changed.
     Changed(Vec<Hint>),
     /// The address of the sender's NATS listener.
     NatsAddr(SocketAddr),
-    /// A message between the adapters of a client protocol, as a topic and a JSON body.
+    /// A message from a client protocol's adapter, such as MQTT's, to the same adapter on the
+    /// receiver. The fields are the name of the message handler and a JSON body.
     Protocol(String, String),
     /// The sender is shutting down and will close the link once its queued frames are delivered.
     Leaving,
@@ -259,7 +261,8 @@ pub fn encode_batch(batch: &hub::MessageBatch<'_>, audience: Audience<'_>, out: 
         batch.idempotency_keys,
         out,
     );
-    // Only the first frame carries the keys, or the receiver would drop the others as duplicates.
+    // Only the first frame carries the idempotency keys. Otherwise the receiver would drop the
+    // later frames as duplicates.
     for chunk in groups {
         encode_batch_frame(batch, /* ungrouped */ false, chunk, &[], out);
     }

@@ -28,19 +28,19 @@ use uuid::Uuid;
 /// Allows for several round trips on a slow network.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The buffer space for one read. Large reads batch many publishers' messages into fewer writes per
-/// subscriber.
+/// The buffer space for one read. A large read picks up messages from many publishers, which can
+/// then be sent to each subscriber in fewer writes.
 const READ_SIZE: usize = 256 << 10;
 /// The buffer space for one read while a large frame is arriving.
 const LARGE_READ_SIZE: usize = 1 << 20;
-/// How long the backlog task sleeps while the link is congested.
+/// How long [`send_backlog`] sleeps while too much data is queued for the peer.
 const CONGESTION_BACKOFF: Duration = Duration::from_millis(5);
 /// The maximum number of frame bytes processed in one turn, which is roughly a few milliseconds of
 /// work.
 const MAX_BYTES_PER_TURN: usize = 4 << 20;
 
-/// Connects to the server with run ID `to`, performs the handshake and runs the link until it
-/// closes.
+/// Connects to the server at `addr`, performs the handshake and runs the link until it closes. `to`
+/// is the run ID that the server is expected to have; a restarted server has a different one.
 pub async fn dial(driver: Arc<Driver>, to: Uuid, addr: SocketAddr) {
     let report_failure = |error| driver.on_dial_failed(to, error);
     let socket = match rt::timeout_at(Instant::now() + CONNECT_TIMEOUT, rt::connect(addr)).await {
@@ -159,7 +159,8 @@ struct WriteState {
 
 struct ReadState {
     decryptor: Decryptor,
-    /// Ciphertext that has not been decrypted yet. Less than one record between reads.
+    /// Ciphertext that has not been decrypted yet. After each read, at most one incomplete record
+    /// remains.
     received: Vec<u8>,
 }
 
@@ -400,8 +401,8 @@ impl LinkReader {
     }
 }
 
-/// Spawns a task to send the rest of the peer's snapshot and responses, unless there are none or a
-/// task is already running.
+/// Spawns a task that sends the peer's backlog: the rest of the snapshot of this server's tables,
+/// and any pending responses. Does nothing if there is no backlog or the task is already running.
 pub fn spawn_backlog_task(driver: &Arc<Driver>, peer: &Arc<Peer>) {
     let has_snapshot = peer.snapshot.lock().is_some();
     let responses = &mut *peer.responses.lock();

@@ -1,8 +1,10 @@
 //! The binary encoding of gossip headers and members, as a [`foca::Codec`].
 //!
-//! Senders and membership updates are encoded in full. Recipients and the third parties of indirect
-//! probes are encoded as a short key of run ID, generation and address. Names, addresses and
-//! lengths are validated during decoding.
+//! A member has two encodings. The full one is used for the sender and for membership updates. The
+//! short *key* is used for the recipient and for the third server in an indirect probe. It holds
+//! only the run ID (unique to each start of a server), the generation and the address.
+//!
+//! Names, addresses and lengths are validated during decoding.
 
 use super::member::{MAX_VERSION_BYTES, Member};
 use bytes::{Buf, BufMut};
@@ -103,8 +105,8 @@ pub(super) struct CodecError(&'static str);
 
 /// The encoder and decoder for foca's packets.
 pub(super) struct Codec {
-    /// This server's peer address, which is the implied recipient of packets addressed to a
-    /// placeholder.
+    /// This server's peer address. A packet that is addressed to a placeholder identity is treated
+    /// as addressed to this server.
     pub(super) local_addr: SocketAddr,
     /// This server's run ID.
     pub(super) run_id: Uuid,
@@ -115,9 +117,11 @@ pub(super) struct Codec {
     pub(super) leaving: Arc<AtomicBool>,
 }
 
+// Flags in the first byte of a fully encoded member.
 const V6_PEER: u8 = 1;
 const V6_CLIENT: u8 = 2;
 const SAME_IP: u8 = 4;
+/// The state byte of a member that left gracefully. It extends foca's three states, 0 to 2.
 const STATE_LEFT: u8 = 3;
 
 fn ensure_remaining(buf: &impl Buf, bytes: usize) -> Result<(), CodecError> {

@@ -1,4 +1,7 @@
-//! The latest load report of each member, disseminated as a custom foca broadcast.
+//! The latest load report of each member, disseminated as a custom broadcast of the gossip library
+//! foca.
+//!
+//! Members are identified by their run ID, which is unique to each start of a server.
 
 use crate::cluster::Load;
 use bytes::{Buf, BufMut};
@@ -8,7 +11,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use uuid::Uuid;
 
-/// How many reports from unknown servers are buffered, in addition to one per known member.
+/// Limits the reports that are buffered for servers that are not yet members. The limit is this
+/// value plus the number of members.
 const MAX_PENDING: usize = 64;
 const ENCODED_LEN: usize = 16 + 4 * 4 + 8 + 2 + 4 + 1;
 /// The maximum accepted size of a report. Later versions may append fields, which are ignored.
@@ -68,8 +72,8 @@ impl Invalidates for LoadKey {
 #[error("invalid load report")]
 pub(super) struct InvalidLoad;
 
-/// The broadcast handler for load reports. The table is shared because foca does not expose its
-/// handler.
+/// The broadcast handler for load reports. foca owns the handler and provides no access to it, so
+/// the table is shared through an `Arc`.
 pub(super) struct LoadHandler(pub(super) Arc<Mutex<LoadTable>>);
 
 impl<T> BroadcastHandler<T> for LoadHandler {

@@ -10,7 +10,8 @@ pub(crate) const MAX_VERSION_BYTES: usize = 32;
 /// The identity of a server process. A restarted server is a new member.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Member {
-    /// The run ID. It is a UUIDv7, so later processes have greater IDs.
+    /// The run ID, generated each time a server starts. It is a UUIDv7, so later processes have
+    /// greater IDs.
     pub id: Uuid,
     /// How many times this process has rejoined after being declared dead.
     pub generation: u16,
@@ -19,18 +20,18 @@ pub struct Member {
     pub pid: u32,
     /// The address that clients connect to.
     pub client_addr: SocketAddr,
-    /// The address for gossip (UDP) and links (TCP).
+    /// The address for other servers: UDP for gossip, and TCP for all other traffic.
     pub peer_addr: SocketAddr,
     /// The software version, such as `0.1.0`.
     pub version: String,
 }
 
 impl Member {
-    /// Returns the `origin` of this member's messages: its name and the last six hex digits of its
-    /// run ID.
+    /// Returns the `origin` field of this member's messages, which identifies the process that
+    /// accepted them. It consists of the server name and the last six hex digits of the run ID.
     ///
-    /// The leading digits of a UUIDv7 are a timestamp, which servers that start together would
-    /// share.
+    /// The leading digits would not work: in a UUIDv7 they are a timestamp, which servers that
+    /// start together share.
     pub fn origin(&self) -> String {
         origin(&self.name, self.id)
     }

@@ -7,10 +7,13 @@
 //!
 //! This module extends foca in four ways:
 //!
-//! - A suspect is pinged immediately and then every 500 ms. The ping carries the suspicion, so the ack refutes it.
-//! - The suspicion timeout grows while local health is poor.
-//! - Seeds and former members are contacted periodically, which heals partitions.
-//! - A server that leaves gracefully marks its `Down` update, which distinguishes it from a failure.
+//! - A suspected member is pinged immediately and then every 500 ms. The ping informs the member of
+//!   the suspicion, so that its ack can refute it.
+//! - The suspicion timeout grows while this server's own timers run late or its probes fail.
+//! - Seeds (addresses from discovery) and former members are contacted periodically, which heals
+//!   partitions.
+//! - A server that leaves gracefully sets a flag in its `Down` update, so that peers do not report
+//!   a failure.
 
 mod codec;
 mod loads;
@@ -56,13 +59,13 @@ const MIN_PACKET_LIMIT: usize = 576;
 const PROBE_PERIOD: Duration = Duration::from_secs(1);
 const PROBE_RTT: Duration = Duration::from_millis(400);
 const SEED_PERIOD: Duration = Duration::from_secs(2);
-/// A server that has members retries a missing seed only once in this many rounds.
+/// Once a server has found other members, it contacts a missing seed only once in this many rounds.
 const SEED_RETRY_ROUNDS: u32 = 5;
 const SUSPECT_PING_PERIOD: Duration = Duration::from_millis(500);
-/// The delay before requesting another member list, after one that contained new members.
+/// When a member list reveals new members, another list is requested after this delay.
 const MEMBER_REQUEST_DELAY: Duration = Duration::from_millis(100);
-/// The minimum interval between load reports, per member. Scaling it with the cluster size keeps
-/// each server's load traffic constant.
+/// The minimum interval between load reports is this value times the number of members. That keeps
+/// each server's load traffic constant as the cluster grows.
 const LOAD_PERIOD_PER_MEMBER: Duration = Duration::from_millis(100);
 const MIN_LOAD_PERIOD: Duration = Duration::from_secs(1);
 /// The number of members that are notified directly of a graceful leave. Gossip reaches the rest.
@@ -77,7 +80,9 @@ pub struct Membership {
     codec: Codec,
     runtime: BufferedRuntime,
     config: Config,
+    /// The number of members that `config` was last tuned for.
     tuned_member_count: usize,
+    /// foca's current token. foca ignores timers that carry any other token.
     timer_token: TimerToken,
     timers: Timers,
     roster: Roster,
@@ -147,11 +152,12 @@ impl Membership {
         } = settings;
         let identity = Identity::new(me);
         let me = identity.member.clone();
+        // 65,507 bytes is the largest UDP payload over IPv4.
         let max_packet = max_packet.clamp(MIN_PACKET_LIMIT, 65_507);
         let mut config = foca_config(max_packet - SEAL_OVERHEAD - PACKET_HEADER_LEN);
         tune(&mut config, 1);
 
-        // Half of the run ID is random.
+        // Without a fixed seed, derive one from this server's ID, a UUID that is partly random.
         let entropy = seed.unwrap_or_else(|| (me.id.as_u128() ^ (me.id.as_u128() >> 64)) as u64);
         let mut rng = StdRng::seed_from_u64(entropy);
         let loads = Arc::new(Mutex::new(LoadTable::default()));
@@ -394,18 +400,19 @@ impl Membership {
         let bytes = loads::encode(self.me.id, &self.load);
         if self.foca.num_members() == 0 {
             let _ = LoadHandler(self.loads.clone()).receive_item(&bytes, None::<&Identity>);
-            // There was no recipient, so do not rate limit the report to the first member that
-            // joins.
+            // The report was not sent because there are no other members. Reset the rate limit, so
+            // that the first member to join receives a report immediately.
             self.last_load_broadcast = None;
         } else {
             let _ = self.foca.add_broadcast(&bytes);
         }
     }
 
-    /// Marks a member as suspect after its link broke.
+    /// Marks a member as suspect after the TCP link to it broke.
     ///
-    /// Has no effect while this server is draining: it then closes links itself, and a suspicion
-    /// would stop peers from redirecting clients to a healthy server.
+    /// Has no effect while this server is draining, because it then closes the links itself.
+    /// Suspecting a healthy member would stop other servers from redirecting clients to that
+    /// member.
     pub fn suspect(&mut self, now: Now, id: Uuid) {
         if self.load.draining {
             return;
@@ -452,8 +459,9 @@ impl Membership {
         self.leaving.store(true, Ordering::Relaxed);
         self.load.draining = true;
         self.broadcast_load(now);
-        // foca sends the leave to `num_indirect_probes` members in one call. The update must stay
-        // queued until the last of those packets.
+        // foca sends the leave to `num_indirect_probes` members in one call. Raise
+        // `max_transmissions` to match, or foca would discard the update before it has sent all of
+        // those packets.
         self.config.num_indirect_probes =
             NonZeroUsize::from(NonZeroU8::new(LEAVE_FANOUT).unwrap_or(NonZeroU8::MAX));
         self.config.max_transmissions = NonZeroU8::new(LEAVE_FANOUT).unwrap_or(NonZeroU8::MAX);

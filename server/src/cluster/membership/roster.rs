@@ -1,7 +1,8 @@
 //! The current and former members, as exposed outside the membership module.
 //!
-//! foca tracks addresses and generations. The roster translates its notifications into one event
-//! per process that joins or departs.
+//! The gossip library foca treats a process that rejoins the cluster as a new identity, or
+//! *generation*. The roster tracks processes instead, by their unique run ID, and emits one event
+//! for each process that joins or departs.
 
 use super::codec::Identity;
 use super::{Event, State};
@@ -51,8 +52,8 @@ impl Roster {
         Some(Event::Up((*id.member).clone()))
     }
 
-    /// Records the departure of the member at `addr`. Also returns the run ID of the entry that
-    /// this evicted, if any.
+    /// Records the departure of the member at `addr` and returns the event to emit. If the list of
+    /// departed members overflows, also returns the run ID of the evicted entry.
     pub(super) fn mark_down(
         &mut self,
         addr: SocketAddr,

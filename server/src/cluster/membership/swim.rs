@@ -1,5 +1,5 @@
-//! The integration with foca: applies its output and implements the extensions listed in the parent
-//! module.
+//! The integration with foca, a library for the SWIM gossip protocol. Applies foca's output and
+//! implements the extensions that the parent module lists.
 
 use super::*;
 
@@ -54,7 +54,7 @@ impl Membership {
         }
         self.retune();
         if has_new_member && self.load.seq > 0 {
-            self.schedule_load_broadcast(now); // new members have not received it yet
+            self.schedule_load_broadcast(now); // New members do not have this server's load yet.
         }
         result
     }
@@ -80,8 +80,8 @@ impl Membership {
         }
     }
 
-    /// Handles a new identity at a known address: a new process, or a new generation of the same
-    /// one. Returns `true` if it is a new member.
+    /// Handles a new identity at a known address. It belongs either to a new process or to the same
+    /// process after rejoining. Returns `true` if it is a new member.
     fn on_identity_replaced(&mut self, now: Now, new: &Identity) -> bool {
         if self
             .roster
@@ -149,8 +149,8 @@ impl Membership {
         Some(nonce)
     }
 
-    /// Starts the suspicion timeout for a member and begins pinging it. Poor local health extends
-    /// the timeout.
+    /// Starts the suspicion timeout for a member and begins pinging it. The timeout is extended if
+    /// this server is itself overloaded or failing its probes.
     pub(super) fn begin_suspicion(
         &mut self,
         now: Now,
@@ -173,8 +173,8 @@ impl Membership {
         }
     }
 
-    /// Sends a suspect a ping that carries the suspicion, and repeats until it is refuted or the
-    /// member is down.
+    /// Sends a suspected member a ping that informs it of the suspicion. Repeats until the member
+    /// refutes the suspicion or is declared down.
     pub(super) fn ping_suspect(&mut self, now: Now, addr: SocketAddr) {
         let is_suspect =
             |m: &&foca::Member<Identity>| m.id().addr == addr && m.state() == foca::State::Suspect;
@@ -190,6 +190,7 @@ impl Membership {
         };
         let mut data = Vec::with_capacity(MIN_PACKET_LIMIT);
         let encoded = self.codec.encode_header(&header, &mut data).and_then(|()| {
+            // The number of member updates that follow.
             data.put_u16(1);
             self.codec.encode_member(&suspect, &mut data)
         });
@@ -202,7 +203,8 @@ impl Membership {
         );
     }
 
-    /// Announces this server to seeds that are not members, and prunes expired state.
+    /// Announces this server to seeds (addresses from discovery) at which no member is known, and
+    /// prunes expired state.
     ///
     /// An isolated server contacts seeds and former members on every call. Otherwise one seed is
     /// contacted every [`SEED_RETRY_ROUNDS`] calls.
@@ -275,7 +277,7 @@ impl Membership {
         let _ = self.with_foca(now, |foca, runtime| foca.announce(member, runtime));
     }
 
-    /// Drops the `RemoveDown` timers of identities that have since been replaced at their address.
+    /// Drops the `RemoveDown` timers of dead members whose address now belongs to a newer identity.
     fn drop_obsolete_timers(&mut self) {
         let key = |id: &Identity| (id.addr, id.member.id, id.member.generation);
         let down = self

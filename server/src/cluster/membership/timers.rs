@@ -1,4 +1,5 @@
-//! The timer queue, the local health score and the [`foca::Runtime`] implementation.
+//! The timer queue of the gossip protocol, the local health score, and the [`foca::Runtime`]
+//! implementation.
 
 use super::codec::Identity;
 use foca::{Incarnation, Message, Notification, Timer, TimerToken};
@@ -7,16 +8,16 @@ use std::collections::BinaryHeap;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-/// Timer lag that indicates an overloaded host.
+/// If a timer is this late, the host is considered overloaded.
 const OVERLOAD_LAG: Duration = Duration::from_millis(100);
-/// Timer lag that indicates a suspended process.
+/// If a timer is this late, the process is considered to have been suspended.
 const SUSPEND_LAG: Duration = Duration::from_millis(500);
 /// The extra time after a suspension for reading queued packets before any timer fires.
 const RESUME_GRACE: Duration = Duration::from_millis(250);
-/// The minimum interval between health penalties for lag.
+/// Late timers worsen the health score at most once per this interval.
 const MIN_PENALTY_INTERVAL: Duration = Duration::from_secs(1);
-/// The minimum interval between timer shifts, so that timers still fire in a process that always
-/// lags.
+/// Timers are postponed at most once per this interval. Otherwise they would never fire in a
+/// process that is always late.
 const MIN_POSTPONE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The action to perform when a timer expires.
@@ -28,7 +29,7 @@ pub(super) enum TimerKind {
     PingSuspect(SocketAddr),
     /// Request the member list from a random member.
     RequestMembers,
-    /// Contact seeds and former members.
+    /// Contact former members and seeds, which are addresses from discovery.
     ContactSeeds,
     /// Gossip this server's load.
     BroadcastLoad,
@@ -112,7 +113,7 @@ impl Timers {
         self.heap.retain(|Reverse(entry)| predicate(&entry.kind));
     }
 
-    /// Lowers the health score if timers are overdue, and postpones them all if the process was
+    /// Worsens the health score if timers are overdue, and postpones all timers if the process was
     /// suspended.
     ///
     /// Call this before handling any input. Postponing lets the packets that were queued during the
@@ -139,7 +140,7 @@ impl Timers {
 }
 
 /// The local health score, from 0 (healthy) to 8. A higher score lengthens the suspicion timeout,
-/// as in Lifeguard.
+/// as in the Lifeguard extensions to SWIM.
 #[derive(Default)]
 pub(super) struct LocalHealth(u8);
 
@@ -167,7 +168,7 @@ pub(super) enum Notice {
     Renamed(Identity),
     Rejoined(Identity),
     ProbeFailed,
-    /// A member list was received.
+    /// foca received a `Feed` message.
     MemberListReceived,
 }
 
@@ -210,8 +211,8 @@ impl foca::Runtime<Identity> for BufferedRuntime {
     }
 }
 
-/// Returns the token of `timer`, if it has one. The most recently issued token is foca's current
-/// one.
+/// Returns the token of `timer`, if it has one. foca invalidates its timers by changing its token,
+/// so the newest timer always carries the current token.
 pub(super) fn token(timer: &Timer<Identity>) -> Option<TimerToken> {
     match timer {
         Timer::ProbeRandomMember(token)

@@ -6,8 +6,8 @@ use std::net::SocketAddr;
 
 /// The configuration of a [`Membership`](super::Membership).
 pub struct Settings {
-    /// A seed for all randomness, including nonces. Only for simulations; `None` takes nonces from
-    /// the OS.
+    /// A seed for all randomness, including nonces. Set it only in simulations. With `None`, nonces
+    /// come from the OS.
     pub seed: Option<u64>,
     pub keys: KeyRing,
     /// The maximum size of a packet, in bytes.
@@ -43,7 +43,7 @@ pub enum Effect {
 pub enum State {
     /// The member responds to probes.
     Alive,
-    /// The member failed a probe and has a few seconds to refute the suspicion.
+    /// The member failed a probe. It is declared down unless it responds within a few seconds.
     Suspect,
     /// The member is dead or unreachable.
     Down,

@@ -1,7 +1,8 @@
 //! The directory of clients connected to other servers.
 //!
-//! Entries outlive a lost link, since a briefly unreachable server still has its clients. They are
-//! removed when the server leaves or is declared dead.
+//! Each server sends a full snapshot of its clients when it connects, followed by updates. Entries
+//! are kept when the connection is lost, since a briefly unreachable server still has its clients.
+//! They are removed when the server leaves or is declared dead.
 
 use super::tables::{ClientRow, Table};
 use hubbub_hub::Owner;
@@ -28,7 +29,8 @@ pub struct ClientDirectory {
 
 type NameIndex = HashMap<Arc<str>, Vec<NameEntry>, foldhash::fast::RandomState>;
 
-/// The connections that one owner has under one name on one server.
+/// The number of connections that use a client name on one server and have the same owner. An owner
+/// is an account, or the IP address of an anonymous client.
 struct NameEntry {
     server: Uuid,
     owner: Owner,
@@ -141,10 +143,10 @@ impl ClientDirectory {
         removed
     }
 
-    /// Returns the run ID and name of each server that has a client named `name`, along with the
-    /// name's owner there.
+    /// Returns the ID and name of each server that has a client named `name`, together with that
+    /// client's owner.
     ///
-    /// If several owners share the name on one server, the most recent wins, as in
+    /// If several owners use the name on one server, only the most recent is returned, as in
     /// [`hubbub_hub::ClientManager::find`].
     pub fn servers_of(&self, name: &str) -> Vec<(Uuid, Arc<str>, Owner)> {
         let entries = self

@@ -1,7 +1,7 @@
 //! Cache invalidation hints: notices that something in the database has changed.
 //!
-//! A hint carries no data, and is lost if a link is down or its sender crashes. Subscribers must
-//! also poll the database.
+//! A hint does not contain the changed data. It is lost if the connection between two servers is
+//! down or its sender crashes, so subscribers must also check the database periodically.
 
 use event_listener::Event;
 use hubbub_store::repository::queue::QueueId;
@@ -79,7 +79,8 @@ impl Hints {
         HintSubscription(queue)
     }
 
-    /// Returns a subscription to locally announced hints, for the task that forwards them to peers.
+    /// Returns a subscription to the hints that this server broadcasts, for the task that forwards
+    /// them to peers.
     pub fn outgoing(&self) -> HintSubscription {
         HintSubscription(self.outgoing.clone())
     }

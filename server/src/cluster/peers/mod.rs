@@ -1,8 +1,11 @@
-//! The set of linked peers, and the replication of interest, services and clients between them.
+//! The peers that this server has a link (TCP connection) to, and the state that is replicated over
+//! those links.
 //!
-//! Each server sends a snapshot of its tables over a new link, followed by incremental updates.
-//! Heartbeats carry table digests, and a mismatch triggers a new snapshot. This module only queues
-//! frames and performs no I/O.
+//! Each server replicates three tables: its *interest* (the patterns that it has subscribers for),
+//! its services and its clients. It sends a snapshot of them over a new link, followed by
+//! incremental updates. Heartbeats carry table digests, and a mismatch triggers a new snapshot.
+//!
+//! This module only queues frames and performs no I/O.
 
 pub(crate) mod directory;
 pub(crate) mod hints;
@@ -42,11 +45,12 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use uuid::Uuid;
 
-/// The maximum number of clients that are notified of a possible gap. The rest must detect it from
-/// sequence numbers.
+/// The maximum number of clients that receive a gap notice, which warns that messages may be
+/// missing. The remaining clients must detect the gap from sequence numbers.
 const MAX_GAP_NOTICES: usize = 10_000;
 
-/// The budget cost of sending or applying one row, roughly two microseconds.
+/// The share of a turn's work budget that sending or applying one row consumes, roughly two
+/// microseconds.
 const ROW_COST: usize = 512;
 
 /// The peers that have an active link.
@@ -64,9 +68,10 @@ pub struct Peers {
     /// Servers whose link was lost without a `Leaving` frame, and that have not reconnected or left
     /// since.
     interrupted: Mutex<HashSet<Uuid>>,
-    /// Notified when a link is confirmed or lost, and when the member list is updated.
+    /// Notified when a peer first acknowledges a heartbeat, when a link is lost, and when the
+    /// member list is updated.
     pub changed: Event,
-    /// Invalidation hints from this server and its peers.
+    /// Cache invalidation hints from this server and its peers.
     pub hints: Arc<Hints>,
     /// The address of this server's NATS listener. Must be set before the first link is
     /// established.
@@ -74,7 +79,8 @@ pub struct Peers {
     protocol_handlers: RwLock<HashMap<&'static str, ProtocolHandler>>,
 }
 
-/// A handler for [`Control::Protocol`], called with the sender's origin and the JSON body.
+/// A handler for [`Control::Protocol`], called with the sender's origin and the JSON body. An
+/// origin is the string that identifies a server process in messages.
 type ProtocolHandler = Box<dyn Fn(&Arc<str>, &str, &mut TurnContext) + Send + Sync>;
 
 /// This server's tables as replicated to its peers. Maintained only while at least one link is
@@ -120,7 +126,7 @@ impl Peers {
         self.list.read().clone()
     }
 
-    /// Returns the linked peer with the run ID `server`.
+    /// Returns the linked peer whose run ID (unique to each start of a server) is `server`.
     pub fn get(&self, server: Uuid) -> Option<Arc<Peer>> {
         self.list
             .read()
@@ -143,8 +149,8 @@ impl Peers {
         self.has_links() && self.list.read().iter().any(|peer| *peer.origin == *origin)
     }
 
-    /// Registers the handler for a topic. The handler receives the sender's origin and must not
-    /// block.
+    /// Registers a handler for the messages that a client protocol's adapter receives from its
+    /// counterparts on other servers. The handler is passed the sender's origin and must not block.
     pub fn on_protocol_message<T: DeserializeOwned>(
         &self,
         handler_name: &'static str,
@@ -158,8 +164,8 @@ impl Peers {
         self.protocol_handlers.write().insert(handler_name, handler);
     }
 
-    /// Sends a message to the handler for `topic` on the server with origin `to`. Drops it if that
-    /// server is not linked.
+    /// Sends a message to the named handler on the server whose origin is `to`. Drops the message
+    /// if that server is not linked.
     pub fn send_protocol_message(
         &self,
         to: &str,
@@ -200,8 +206,8 @@ impl Peers {
         }
 
         let now_us = self.clock_us(turn.now);
-        // Later subscriptions wait for the new peer's confirmation, so only existing ones are at
-        // risk.
+        // Only existing subscriptions can miss messages. A subscription made from now on waits
+        // until the new peer confirms it.
         *peer.unconfirmed.lock() = local_subscribers(hub)
             .map(|client| (client.key, (client, now_us)))
             .collect();
@@ -251,7 +257,8 @@ impl Peers {
         };
 
         turn.consume_budget(ROW_COST * rows.len().max(1));
-        // Rows that have not been replicated yet must go to all peers.
+        // A row that differs from `local_tables` has not been replicated yet, so every peer needs
+        // it. The other rows go only to this peer.
         let (new, existing): (Vec<Row>, Vec<Row>) =
             rows.into_iter().partition(|row| tables.apply(row));
         self.broadcast_rows(&new, turn);
@@ -260,8 +267,8 @@ impl Peers {
         }
     }
 
-    /// Records that `servers` did not confirm a subscription in time. The client receives a gap
-    /// notice once they do.
+    /// Records that `servers` did not confirm a client's subscription in time. When a server
+    /// confirms it later, the client receives a gap notice.
     pub fn mark_unconfirmed(&self, servers: &[String], client: &Arc<Client>, now: Now) {
         for peer in self
             .list
@@ -376,8 +383,8 @@ impl Peers {
         }
     }
 
-    /// Sends a durable batch to all peers, including those without subscribers, which need every
-    /// batch to detect gaps.
+    /// Sends a batch of durable messages to all peers. Peers without subscribers receive it too,
+    /// because they need every batch in order to detect gaps.
     pub fn send_committed(&self, batch: &MessageBatch<'_>, turn: &mut TurnContext) {
         if self.has_links() {
             let mut bytes = Vec::new();
@@ -396,7 +403,7 @@ impl Peers {
         }
     }
 
-    /// Forwards hints to all peers.
+    /// Forwards cache invalidation hints to all peers.
     pub fn send_hints(&self, hints: Vec<Hint>, turn: &mut TurnContext) {
         if self.has_links() {
             self.broadcast(&Control::Changed(hints), turn);
@@ -515,6 +522,7 @@ impl Peers {
             Frame::Control(Control::HeartbeatAck { sent_us, is_new }) => {
                 let rtt_us = self.clock_us(turn.now).saturating_sub(sent_us);
                 let rtt_us = u32::try_from(rtt_us).unwrap_or(u32::MAX);
+                // `u32::MAX` means that this is the first acknowledgement.
                 if peer.rtt_us.swap(rtt_us, Ordering::Relaxed) == u32::MAX {
                     self.changed.notify(usize::MAX);
                 }
@@ -759,8 +767,8 @@ pub fn client_row(client: &Client) -> ClientRow {
 
 /// Delivers a peer's batch to local subscribers, without forwarding it further.
 ///
-/// Skips messages with a known idempotency key, which occur when a publisher retries on a different
-/// server.
+/// Skips messages whose idempotency key is already recorded. Such duplicates occur when a publisher
+/// retries on a different server.
 fn deliver(hub: &Hub, peer: &Arc<Peer>, batch: &frame::RemoteBatch<'_>, turn: &mut TurnContext) {
     if batch.keys.is_empty() {
         deliver_range(hub, peer, batch, 0..batch.items.len(), turn);
@@ -805,6 +813,8 @@ fn deliver_range(
     turn: &mut TurnContext,
 ) -> u64 {
     let at = Timestamp::from_unix_ms(batch.at_ms);
+    // Durable messages are numbered by the database, so their origin is the database rather than
+    // the peer.
     let durable_origin = hub
         .channels
         .tail

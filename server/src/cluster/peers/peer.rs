@@ -1,4 +1,5 @@
-//! The per-link state of a peer: its outbox and the replicas of its tables.
+//! The state of one link (TCP connection) to another server: its outbox and the replicas of that
+//! server's tables.
 
 use super::snapshot::Snapshot;
 use super::tables::Table;
@@ -24,11 +25,11 @@ const PEER_KEY_BIT: u64 = 1 << 63;
 
 /// A server at the other end of a link. Each new link creates a new `Peer`.
 pub struct Peer {
-    /// The link ID with a tag bit that distinguishes it from client keys.
+    /// The link ID with [`PEER_KEY_BIT`] set, which distinguishes it from client keys.
     pub key: u64,
     pub member: Member,
     pub name: Arc<str>,
-    /// The `origin` of the peer's messages.
+    /// The string that identifies the peer's process in the `origin` field of its messages.
     pub origin: Arc<str>,
     /// The fingerprint of the peer's certificate at the time of the handshake.
     pub tls: Option<Fingerprint>,
@@ -50,17 +51,18 @@ pub struct Peer {
     /// When data was last received, in milliseconds since this server started.
     pub last_received_ms: AtomicU64,
     pub replicas: Mutex<Replicas>,
-    /// Whether this is the active link to the peer. Held while a frame is processed, so that no
-    /// state is added after teardown.
+    /// Whether this is the active link to the peer. The lock is held while a frame is processed, so
+    /// that a frame cannot add state after the link has been deactivated.
     pub is_active: Mutex<bool>,
-    /// The snapshot that is being sent to the peer, if any.
+    /// The snapshot of this server's tables that is being sent to the peer, if any.
     pub snapshot: Mutex<Option<Snapshot>>,
     /// Large responses that are waiting to be sent to the peer.
     pub responses: Mutex<ResponseQueue>,
     stream: Option<Box<dyn Stream>>,
 }
 
-/// The local replicas of a peer's interest and service tables.
+/// The local replicas of two of a peer's tables: the patterns that it has subscribers for
+/// (`interest`), and its services.
 #[derive(Default)]
 pub struct Replicas {
     pub interest: Table<Interest>,
@@ -120,8 +122,8 @@ impl Peer {
         acknowledged.map(|(_, (client, _))| client).collect()
     }
 
-    /// Returns `true` if both servers have each other's subscriptions, which the first heartbeat
-    /// acknowledgement proves.
+    /// Returns `true` once the peer has acknowledged a heartbeat. From then on, each server has
+    /// received the other's subscriptions.
     pub fn is_confirmed(&self) -> bool {
         self.rtt_us() != u32::MAX
     }

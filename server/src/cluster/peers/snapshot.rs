@@ -1,7 +1,8 @@
-//! Incremental snapshots of this server's interest, services and clients.
+//! Snapshots of the tables that this server replicates to its peers: its services, its clients, and
+//! its *interest* (the channels and patterns that it has subscribers for).
 //!
-//! The tables can hold a million rows, so a snapshot is produced in chunks. Concurrent changes are
-//! replicated as usual.
+//! The tables can hold a million rows, so a snapshot is produced in chunks. Changes that occur in
+//! the meantime are sent as ordinary updates.
 
 use super::client_row;
 use crate::cluster::link::frame::Row;
@@ -14,15 +15,16 @@ use std::sync::Arc;
 /// The number of entries scanned per chunk, roughly half a millisecond of work.
 const CHUNK_ROWS: usize = 250;
 
-/// The maximum number of patterns that are sorted. Sorting keeps simulations deterministic, but is
-/// too slow for large sets.
+/// Patterns are sorted only if there are at most this many. Sorting keeps simulations
+/// deterministic, but is too slow for large sets.
 const MAX_SORTED: usize = 1_000;
 
 /// The progress of a snapshot that is being sent to one peer.
 pub struct Snapshot {
     stage: Stage,
-    /// The timestamp of the peer's latest heartbeat. Its acknowledgement is deferred until the
-    /// snapshot ends, because it implies that the peer has all local subscriptions.
+    /// The timestamp of the peer's latest heartbeat, which has not been acknowledged yet. The peer
+    /// treats an acknowledgement as proof that it has all of this server's subscriptions, so none
+    /// is sent until the snapshot ends.
     pub pending_heartbeat: Option<u64>,
 }
 

@@ -1,7 +1,8 @@
-//! The replicated tables of interest, services and clients.
+//! The tables that each server replicates to its peers: its services, its clients, and its
+//! *interest* (the patterns that it has subscribers for).
 //!
-//! Each server owns its tables, and its peers hold replicas. An order-independent digest lets every
-//! heartbeat verify a replica.
+//! Each table has a digest that does not depend on the order of its rows. Heartbeats carry the
+//! digests, so that peers can verify their replicas.
 
 use crate::services::Offer;
 use hubbub_hub::{Interest, Owner};

@@ -27,7 +27,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// The budget cost of visiting one list entry.
+/// The share of a turn's work budget that visiting one list entry consumes.
 pub(crate) const ENTRY_COST: usize = 64;
 
 /// The budget cost of one service row, which includes computing quantiles from histograms.
@@ -43,8 +43,8 @@ pub(crate) const PAGE_MESSAGES: usize = 1_000;
 /// The approximate maximum size of a page, in bytes. The requester holds one page per server.
 const PAGE_BYTES: usize = 2 << 20;
 
-/// The maximum number of subscriptions to a channel for which subscriber counts are deduplicated by
-/// client.
+/// A client can receive a channel through several subscriptions. It is counted only once if the
+/// channel has at most this many subscriptions.
 const MAX_DEDUPLICATED: usize = 1_000;
 
 /// A list that is built incrementally.
@@ -86,8 +86,8 @@ impl<T> BoundedRows<T> {
 }
 
 impl BoundedRows<ClientInfo> {
-    /// Adds clients until they run out or the list is full. Returns `false` if the turn must yield
-    /// first.
+    /// Adds rows until `clients` is exhausted or the list is full, and then returns `true`. Returns
+    /// `false` if it stopped early because the turn must yield.
     fn fill<C>(
         &mut self,
         clients: &mut impl Iterator<Item = C>,
@@ -208,8 +208,8 @@ pub(crate) fn literal_prefix(pattern: &Pattern) -> &str {
         .unwrap_or_default()
 }
 
-/// Returns the exclusive lower bound of a channel scan. Without a prefix, it skips the system
-/// channels, which begin with `$`.
+/// Returns the name after which a channel scan starts. Without a prefix, the scan skips the system
+/// channels: they begin with `$`, which sorts just before `%`.
 pub(crate) fn list_start(prefix: &str) -> &'static str {
     if prefix.is_empty() { "%" } else { "" }
 }
@@ -306,10 +306,10 @@ fn subscriber_count(hub: &Hub, channel: &str, turn: &mut TurnContext) -> u64 {
         .len() as u64
 }
 
-/// Returns the latest cached messages that this server accepted on a channel, or `None` if the
-/// channel is not in memory.
+/// Returns the latest messages that were published to a channel through this server and are still
+/// cached. Returns `None` if the channel is not in memory.
 ///
-/// If there is a database, also returns the query for the remaining messages.
+/// If there is a database, also returns the query for the messages that are not cached.
 pub(crate) fn history(
     hub: &Hub,
     name: &str,
@@ -355,8 +355,8 @@ pub(crate) fn history(
     )
 }
 
-/// Converts up to `limit` unexpired records. Also returns the HLC timestamp of the last expired
-/// record that was skipped.
+/// Converts up to `limit` unexpired records to messages. Also returns the hybrid logical clock
+/// (HLC) timestamp of the last expired record that was skipped.
 fn to_messages<'a>(
     hub: &Hub,
     channel: &Channel,
@@ -469,15 +469,16 @@ pub(crate) fn messages_after(patterns: Vec<Pattern>, hlc: u64) -> Listing<Page> 
     })
 }
 
-/// Returns the HLC timestamp after which this server's messages sort later than `id`.
+/// Converts `id` to an HLC timestamp for this server. A local message sorts after `id` exactly if
+/// its timestamp is greater than the result.
 pub(crate) fn resume_hlc(id: MessageId, hub: &Hub) -> u64 {
     // IDs with equal timestamps are ordered by server number.
     id.hlc
         .saturating_sub(u64::from(hub.channels.history.id(0).server > id.server))
 }
 
-/// Merges the local page with those from peers and the database. The flag is `true` if a page could
-/// not be read.
+/// Merges the local page with the pages from peers and the database. Also returns `true` if any
+/// page could not be read.
 pub(crate) fn merge_pages(local: Page, responses: GatheredResponses<'_>) -> (Page, bool) {
     let mut has_failed = false;
     let mut pages = vec![local];
@@ -616,7 +617,8 @@ pub(crate) trait Merge: DeserializeOwned + Send + 'static {
     fn merge(&mut self, other: Self);
     /// Removes the rows that the caller may not see.
     fn retain(&mut self, is_visible: &VisibilityFilter<'_>);
-    /// Returns the size of a row that should be sent even if it alone exceeds the byte limit.
+    /// Returns a lower bound for the byte limit, so that the most important row is sent however
+    /// large it is.
     fn min_bytes(&self) -> usize {
         0
     }

@@ -67,8 +67,8 @@ pub(crate) enum PeerRequest {
     Services,
     /// Returns the ID and member count of each consumer group that has members on the server.
     GroupMembers,
-    /// Adds committed consumer groups to the server's cache. The response confirms that its
-    /// publishes now reach them.
+    /// Adds newly committed consumer groups to the server's cache. The response confirms that
+    /// messages published through that server now reach the groups.
     AddGroups(Vec<GroupDefinition>),
     /// Looks up idempotency keys in the server's deduplication cache. The response is a list of
     /// [`RemoteReceipt`]s.
@@ -96,7 +96,7 @@ pub(crate) struct RemoteReceipt {
     pub count: u64,
     /// Whether the responding server accepted the messages itself.
     pub is_own: bool,
-    /// The origin of the server that accepted the messages.
+    /// Identifies the server process that accepted the messages, as in a message's `origin` field.
     pub origin: String,
     /// The `seq` of the first message.
     pub seq: u64,
@@ -113,7 +113,8 @@ pub(crate) struct ForwardedDirect {
     pub to: String,
     /// The sender's name.
     pub from: String,
-    /// The sender's client ID, used to send the recipient's welcome only once.
+    /// The sender's client ID. It ensures that each sender receives the recipient's welcome text
+    /// only once.
     pub from_id: String,
     /// The send time, in milliseconds since the Unix epoch.
     pub at_ms: i64,
@@ -143,8 +144,8 @@ impl PeerRequest {
         }
     }
 
-    /// Returns `true` if the response may be large, in which case it waits while the link is
-    /// congested.
+    /// Returns `true` if the response may be large. A large response is held back while the
+    /// connection to the requesting server is congested.
     pub(crate) fn has_large_response(&self) -> bool {
         !matches!(
             self,
@@ -174,8 +175,8 @@ impl PeerRequest {
     /// Returns the timeout for this request, given this server's `--peer-timeout`.
     pub(crate) fn timeout(&self, peer_timeout: Duration) -> Duration {
         match self {
-            // A late confirmation is followed by a gap notice, so a subscription need not wait as
-            // long as a list.
+            // A new subscription waits for this response. It can time out sooner than a list,
+            // because the subscriber is notified of a possible gap if the response arrives late.
             PeerRequest::Sync => peer_timeout / 4,
             PeerRequest::After { .. } => peer_timeout.max(DATABASE_TIMEOUT),
             _ => peer_timeout,
@@ -189,7 +190,8 @@ pub(crate) type ResponseBuilder = Box<
     dyn FnMut(&Hub, &Services, &mut TurnContext) -> Option<Result<String, ProtocolError>> + Send,
 >;
 
-/// Returns the builder for the response to a request from the server `origin`.
+/// Returns the builder for the response to a request. `origin` identifies the server that sent the
+/// request.
 pub(crate) fn dispatch(
     request: PeerRequest,
     origin: &Arc<str>,

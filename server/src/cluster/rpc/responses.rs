@@ -1,7 +1,7 @@
 //! Sends the responses to requests from peers.
 //!
-//! Large responses are built incrementally and wait while the link is congested, so that they never
-//! crowd out messages.
+//! Large responses are built incrementally. They wait while the link (TCP connection) to the peer
+//! is congested, so that they never crowd out published messages.
 
 use super::{PeerRequest, ResponseBuilder};
 use crate::auth::AccessControl;
@@ -15,15 +15,15 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// The number of queued bytes above which large responses wait. Together with the largest response,
-/// it stays well below the link's queue limit.
+/// Large responses wait while more than this many bytes are queued for the peer. This value plus
+/// the largest response is well below the size limit of the peer's outbox.
 const CONGESTION_THRESHOLD: usize = 4 << 20;
 
 /// The large responses that are pending for one peer.
 #[derive(Default)]
 pub struct ResponseQueue {
     pending: VecDeque<PendingResponse>,
-    /// Whether a backlog task is running for the peer.
+    /// Whether a task is already sending the queued responses to the peer.
     pub has_task: bool,
 }
 
@@ -106,8 +106,8 @@ pub(crate) fn is_congested(peer: &Peer) -> bool {
 }
 
 fn send(peer: &Arc<Peer>, id: u64, response: Result<&str, &ProtocolError>, turn: &mut TurnContext) {
-    // Sent as text rather than JSON, because wrapping a maximally nested payload in a list would
-    // exceed the depth limit.
+    // The response is JSON but is sent as text, which the receiver does not validate. A list that
+    // contains a message with the maximum nesting depth would fail that validation.
     let remote: Arc<dyn Remote> = peer.clone();
     turn.write_to_peer(&remote, |out| {
         frame::encode_response(id, response.map(Payload::Text), out)

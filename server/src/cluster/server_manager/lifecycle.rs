@@ -18,7 +18,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-/// How long a starting server waits for its links before serving clients.
+/// How long a starting server waits for its links (TCP connections) to the other servers before it
+/// serves clients.
 ///
 /// Linking normally takes far less, and an unreachable peer must not delay a restart for long.
 const STARTUP_LINK_TIMEOUT: Duration = Duration::from_secs(1);
@@ -33,10 +34,11 @@ pub(crate) enum Discovery {
 
 /// The state that exists once [`ServerManager::start`] has succeeded.
 pub(super) struct Running {
-    /// The driver also references the manager. Both live until the process exits.
+    /// The driver holds a reference back to the manager. The cycle is harmless, because both live
+    /// until the process exits.
     driver: Arc<Driver>,
     discovery: Discovery,
-    /// The run IDs of the servers that were registered at startup.
+    /// The run IDs (unique to each start of a server) of the peers that were registered at startup.
     expected_peers: Vec<String>,
     /// Whether `--join` or `--lan` implies that there is at least one peer.
     expects_remote_peers: bool,
@@ -123,8 +125,8 @@ impl ServerManager {
     /// Waits until all discoverable servers are linked, so that the first published messages reach
     /// the whole cluster.
     ///
-    /// Gives up after `STARTUP_LINK_TIMEOUT`; subscribers then receive a gap notice when the
-    /// missing links come up.
+    /// Gives up after `STARTUP_LINK_TIMEOUT`. When a missing link comes up later, subscribers are
+    /// notified that they may have missed messages.
     pub(crate) async fn wait_for_links(&self) {
         let Some(running) = self.running.get() else {
             return;

@@ -1,4 +1,5 @@
-//! The entry point to the cluster: owns discovery and gossip, and tracks members and linked peers.
+//! The entry point to the cluster. Owns discovery and gossip, and tracks the members and the links
+//! (TCP connections) to them.
 
 mod lifecycle;
 
@@ -24,8 +25,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use uuid::Uuid;
 
-/// How long undiscovered servers are assumed to exist after a startup that timed out waiting for
-/// links.
+/// If startup timed out waiting for links, some servers may not have been discovered yet. This is
+/// how long after startup that is still considered possible.
 const DISCOVERY_GRACE: Duration = Duration::from_secs(60);
 
 /// The gossiped state and load of another server.
@@ -45,9 +46,10 @@ pub struct MemberStatus {
 pub struct ServerManager {
     /// This server's name.
     pub name: String,
-    /// This server's run ID.
+    /// This server's run ID, which is unique to each start.
     pub id: Uuid,
-    /// The `origin` of this server's messages; see [`Member::origin`].
+    /// The string that identifies this process in the `origin` field of its messages; see
+    /// [`Member::origin`].
     pub origin: String,
     pub started: Now,
     /// Accounts and ACLs, which are the same on all servers.
@@ -233,8 +235,8 @@ impl ServerManager {
             .collect()
     }
 
-    /// Returns the targets of a cluster-wide request: all linked peers, with unlinked live members
-    /// listed as missing.
+    /// Returns the targets of a cluster-wide request, which are all linked peers. Live members
+    /// without a link are listed as missing.
     pub fn all_targets(&self) -> GatherTargets {
         let peers = self.peers.all();
         let members = self.members.lock();
@@ -247,9 +249,10 @@ impl ServerManager {
         }
     }
 
-    /// Returns `true` if a server may be running whose subscriptions this server has not received.
+    /// Returns `true` if another server may have subscriptions that this server has not received.
     ///
-    /// A server that is marked down counts, because it may only be partitioned.
+    /// This includes servers that are marked down, because they may still be running behind a
+    /// network partition.
     pub fn may_have_unknown_interest(&self, now: Now) -> bool {
         let peers = self.peers.all();
         let is_synced = |id| {
@@ -317,8 +320,8 @@ impl ServerManager {
         locations
     }
 
-    /// Returns the owner of a local client, in a form that is comparable with
-    /// [`ClientLocation::owner`].
+    /// Returns the owner of a local client: its account, or its IP address if it is anonymous. The
+    /// result can be compared with [`ClientLocation::owner`].
     pub fn owner(&self, client: &Client) -> Owner {
         let owner = client.owner();
         match self.addrs.lock().peer {
@@ -382,7 +385,7 @@ impl ServerManager {
 
         let mut rows = vec![me];
         let members = self.members.lock();
-        // Hide the previous incarnation of a restarted server.
+        // After a restart, hide the entry of the server's previous process.
         let is_replaced = |old: &MemberStatus| {
             let is_newer = |new: &MemberStatus| {
                 new.member.name.eq_ignore_ascii_case(&old.member.name)

@@ -1,10 +1,16 @@
-//! Link arbitration: a sans-I/O state machine that selects one active link per pair of servers.
+//! Link arbitration: a sans-I/O state machine that selects one active link (TCP connection) per
+//! pair of servers.
 //!
-//! Either server may dial, but **the one with the lower run ID decides**. It dials immediately, and
-//! adopts a link by sending an `Adopt` frame right after the handshake. The other server activates
-//! a link only when it receives that frame, and then closes any others. It also dials after
-//! [`FALLBACK_DIAL_DELAY`] without a link, in case connections work in only one direction, and
-//! [`REDIAL_DELAY`] after losing a link, to find out whether the peer's process is still alive.
+//! Either server may dial, but **the one with the lower run ID decides** which link is used. A run
+//! ID is a UUID that is unique to each start of a server.
+//!
+//! The deciding server dials immediately. It *adopts* a link by sending an `Adopt` frame right
+//! after the handshake.
+//!
+//! The other server activates a link only when it receives that frame, and then closes any other
+//! links. It dials in two cases. If it has no link after [`FALLBACK_DIAL_DELAY`], it dials because
+//! connections may work in only one direction. If it loses a link, it dials after [`REDIAL_DELAY`]
+//! to check whether the peer's process is still alive.
 //!
 //! The caller must:
 //!
@@ -22,13 +28,14 @@ use uuid::Uuid;
 /// How long the server with the higher ID waits to be dialed before it dials. Allows for several
 /// intercontinental round trips.
 pub const FALLBACK_DIAL_DELAY: Duration = Duration::from_secs(3);
-/// How long the server with the higher ID waits before redialing after a lost link. A live peer
-/// redials first.
+/// How long the server with the higher ID waits before redialing after a lost link. The delay lets
+/// the deciding server redial first.
 pub const REDIAL_DELAY: Duration = Duration::from_millis(500);
-/// An inbound link within this time of an adoption is treated as a simultaneous dial and closed.
+/// If an inbound link arrives within this time of an adoption, both servers are assumed to have
+/// dialed simultaneously, and the new link is closed.
 ///
-/// Must be shorter than [`FALLBACK_DIAL_DELAY`], after which an inbound link means that the peer
-/// has no working link.
+/// A later inbound link means that the peer has no working link, so it replaces the active one. The
+/// window must therefore be shorter than [`FALLBACK_DIAL_DELAY`].
 pub const SIMULTANEOUS_DIAL_WINDOW: Duration = Duration::from_secs(2);
 /// How long a link may wait for the `Adopt` frame, which normally takes one round trip.
 pub const ADOPTION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -36,8 +43,8 @@ pub const ADOPTION_TIMEOUT: Duration = Duration::from_secs(5);
 pub const STABLE_LINK_AGE: Duration = Duration::from_secs(10);
 /// The backoff after the first failure. It doubles with each further failure.
 pub const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
-/// The maximum backoff, which is also the retry interval after a rejection that requires an
-/// operator.
+/// The maximum backoff. It is also the retry interval after a rejection that only an operator can
+/// resolve, such as a duplicate name.
 pub const MAX_BACKOFF: Duration = Duration::from_secs(5);
 /// The maximum number of links per peer that await adoption. Beyond that, the oldest is closed.
 pub const MAX_PENDING_LINKS: usize = 4;
@@ -87,8 +94,8 @@ pub enum Action {
     Dead { peer: Uuid },
     /// The peer may be dead. Emitted once per outage.
     Suspect { peer: Uuid },
-    /// The peer rejects this server for a reason that requires an operator. Emitted again only if
-    /// the reason changes.
+    /// The peer rejects this server for a reason that only an operator can resolve. Emitted again
+    /// only if the reason changes.
     Conflict {
         peer: Uuid,
         code: RejectCode,
@@ -100,7 +107,8 @@ pub enum Action {
 #[derive(Debug, Clone, Copy)]
 enum NextDial {
     At(Instant),
-    /// After `backoff` with jitter that has yet to be applied, and not before `earliest`.
+    /// Dial `backoff` after `since`, but not before `earliest`. The next timeout adds jitter and
+    /// converts this to [`NextDial::At`].
     Backoff {
         since: Instant,
         backoff: Duration,
@@ -111,7 +119,8 @@ enum NextDial {
 #[derive(Debug)]
 struct PeerState {
     addr: SocketAddr,
-    /// `false` if the entry only remains to track a dial in progress.
+    /// `false` if the peer was removed during a dial. The entry is then kept until that dial
+    /// completes.
     is_member: bool,
     is_dialing: bool,
     /// The active link and when it was activated.
@@ -236,9 +245,10 @@ impl LinkArbiter {
         peer.is_dialing &= !outbound;
         if is_decider {
             match peer.active {
-                // This server only dials while it has no link, so an outbound link that finds one
-                // active lost a race. An inbound link means that the peer lost the active one,
-                // unless both sides dialed simultaneously.
+                // This server dials only while it has no link. If its dial completes and a link is
+                // already active, the dial lost a race. An inbound link is redundant only if both
+                // servers dialed simultaneously. Otherwise the peer has lost the active link, and
+                // the new one replaces it.
                 Some((_, since))
                     if outbound
                         || now.saturating_duration_since(since) < SIMULTANEOUS_DIAL_WINDOW =>
@@ -500,6 +510,7 @@ impl PeerState {
             earliest,
         } = self.next_dial
         {
+            // Maps the ID to a value between 0 and 1. The modulus is an arbitrary prime.
             let offset = (id.as_u128() % 1009) as f64 / 1009.0;
             let fraction = (jitter + offset).rem_euclid(1.0);
             let fraction = if fraction.is_finite() { fraction } else { 0.5 };

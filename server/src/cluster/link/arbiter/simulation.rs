@@ -1,7 +1,8 @@
 //! A deterministic simulation of several [`LinkArbiter`]s.
 //!
 //! The network injects delays, resets, partitions and one-way connectivity while servers restart.
-//! Once the faults stop, every pair of servers must converge on one link.
+//! Each start of a server has a new run ID. Once the faults stop, every pair of servers must
+//! converge on one link (TCP connection).
 
 use super::*;
 use fastrand::Rng;
@@ -14,7 +15,7 @@ const CONVERGED_BY_MS: u64 = FAULTS_END_MS + 10_000;
 const END_MS: u64 = CONVERGED_BY_MS + 10_000;
 /// The maximum duration of a dial.
 const MAX_DIAL_MS: u64 = 3_000;
-/// The maximum time for an end to detect a broken link.
+/// The maximum time until each end of a broken link detects the break.
 const MAX_DETECTION_MS: u64 = 2_000;
 
 #[derive(Debug, Clone)]
@@ -52,6 +53,7 @@ enum Event {
 
 /// A TCP connection. End 0 is the dialer.
 struct Link {
+    /// The server index and run ID at each end.
     ends: [(usize, Uuid); 2],
     is_open: [bool; 2],
     is_broken: bool,

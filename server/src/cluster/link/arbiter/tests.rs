@@ -1,5 +1,7 @@
-//! Scripted tests of the arbiter of server 2. Server 1 has a lower run ID and server 3 a higher
-//! one.
+//! Scripted tests of [`LinkArbiter`], which selects one link (TCP connection) per pair of servers.
+//!
+//! The server with the lower ID selects, or *adopts*, the link. The arbiter under test belongs to
+//! server 2, so it decides for server 3 and defers to server 1.
 
 use super::*;
 

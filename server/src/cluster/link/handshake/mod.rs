@@ -1,9 +1,9 @@
-//! The sans-I/O link handshake and record layer, built on the [Noise
-//! protocol](https://noiseprotocol.org/noise.html).
+//! The handshake and record encryption for the TCP links between servers. Built on the
+//! [Noise](https://noiseprotocol.org/noise.html) protocol; performs no I/O.
 //!
 //! Both ends prove knowledge of the cluster secret and exchange their identities:
 //!
-//! 1. The initiator sends its identity and the run ID that it expects to reach.
+//! 1. The initiator sends its identity and the run ID (process UUID) of the server that it dialed.
 //! 2. The responder sends its identity or a rejection.
 //! 3. The initiator sends an empty record, which proves that it could decrypt the response.
 //!
@@ -31,7 +31,7 @@ const NOISE_PATTERN: &str = "Noise_NNpsk0_25519_ChaChaPoly_SHA256";
 const KEY_LABEL: &[u8] = b"hubbub link";
 /// The minimum and maximum supported versions of the link protocol.
 const PROTOCOL_VERSIONS: [u16; 2] = [3, 3];
-/// The maximum size of a handshake message, in bytes. Typical messages have 300 to 500.
+/// The maximum size of a handshake message, in bytes. A typical message has 300 to 500 bytes.
 const MAX_MESSAGE: usize = 4 * 1024;
 /// The size of the length prefix.
 const PREFIX_LEN: usize = 2;
@@ -248,8 +248,9 @@ impl Responder {
         admit: impl FnOnce(&Member) -> Result<(), (RejectCode, String)>,
         response: &mut Vec<u8>,
     ) -> Result<Self, HandshakeError> {
-        // An unauthenticated client costs only a few hashes per secret. The expensive key exchange
-        // happens when the response is written.
+        // Try each secret in turn. This takes only a few hashes per secret, so unauthenticated
+        // clients cause little load. The expensive key exchange happens later, when the response is
+        // written.
         let mut attempts = config.keys.derive(KEY_LABEL).map(|key| {
             let mut noise = builder(&key)
                 .build_responder()

@@ -425,7 +425,7 @@ proptest! {
         attack in 0..3,
     ) {
         let (mut records, mut decryptor) = encrypt_each(&messages);
-        let at = at.index(records.len() - 1); // not the last record: truncation is not a forgery
+        let at = at.index(records.len() - 1); // Never the last record, because dropping that one looks like a stream that has not arrived yet.
         match attack {
             0 => drop(records.remove(at)),
             1 => records.insert(at, records[at].clone()),
