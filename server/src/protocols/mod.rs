@@ -1,7 +1,7 @@
 //! Client protocols, and the ports that serve them.
 //!
-//! Each protocol translates between its wire format and operations. Protocols never import each
-//! other.
+//! Each protocol translates between its wire format and the functions in [`crate::operations`].
+//! Protocols never import each other.
 
 pub(crate) mod http;
 pub(crate) mod legacy;
@@ -98,8 +98,8 @@ impl Protocols {
         self.mqtt.start(writer).await
     }
 
-    /// Catches up with the cluster. Call this after linking to the peers and before accepting
-    /// clients.
+    /// Loads the state that changed while the server was joining the cluster. Call this after
+    /// connecting to the other servers and before accepting clients.
     pub async fn on_linked(&self) {
         self.mqtt.on_linked().await;
     }
@@ -109,7 +109,8 @@ impl Protocols {
         self.mqtt.flush().await;
     }
 
-    /// Returns a future that gives NATS clients time to move to other servers, before a drain.
+    /// Returns a future that asks NATS clients to move to other servers, and gives them time to do
+    /// so. Await it before draining the server.
     pub fn lame_duck(&self, writer: &Arc<Writer>) -> BoxFuture<'static, ()> {
         let (nats, writer) = (self.nats.clone(), writer.clone());
         Box::pin(async move { nats.lame_duck(&writer).await })
@@ -196,7 +197,7 @@ fn legacy_port(name: &str, server: &Arc<Server>, data_dir: &Path) -> Option<Port
     })
 }
 
-/// Wraps `factory` so that admission control runs before the protocol starts.
+/// Wraps `factory` so that the server can reject a new client before its protocol starts.
 fn with_admission(server: &Arc<Server>, factory: ProtocolFactory) -> ProtocolFactory {
     let server = server.clone();
     Box::new(move |client, turn| {

@@ -3,9 +3,9 @@
 //! The mapping is a bijection, so a name reaches subscribers byte for byte and no channel can
 //! impersonate another.
 //!
-//! Each level corresponds to the [`token`] with the same text. Characters that the protocol forbids
-//! in a level are percent-encoded. Text that merely looks like such an escape has its `%` escaped:
-//! `%2F` becomes `%252F`.
+//! Each level of a topic or subject corresponds to one dot-separated [`token`] of the channel name.
+//! Characters that the protocol forbids in a level are percent-encoded. Text that merely looks like
+//! such an escape has its `%` escaped: `%2F` becomes `%252F`.
 
 use super::is_printable;
 use hubbub_shared::names::{
@@ -23,7 +23,7 @@ pub struct NameSyntax {
     wildcards: [&'static str; 2],
     /// The printable characters that a level cannot contain.
     reserved: &'static [char],
-    /// Whether a level may be empty, unless it is the only one.
+    /// Whether a name with several levels may have empty ones.
     allows_empty_levels: bool,
 }
 
@@ -75,7 +75,7 @@ impl NameSyntax {
         let mut out = String::with_capacity(name.len() + 1);
         for (index, level) in name.split(self.separator).enumerate() {
             match level {
-                // The empty token makes the name invalid.
+                // Leave the token empty, so that validation rejects the name.
                 "" if !allows_empty => {}
                 _ if index == 0 && SYSTEM_PREFIXES.contains(&level) => out.push_str(level),
                 _ if allow_wildcards && level == self.wildcards[0] => out.push('*'),
@@ -92,6 +92,7 @@ impl NameSyntax {
     #[inline]
     pub fn push(&self, channel: &str, out: &mut Vec<u8>) {
         let separator = self.separator as u8;
+        // Use the slow path if the channel has an escape or a character that the protocol reserves.
         let [reserved_a, reserved_b] = if separator == b'.' {
             [b' '; 2]
         } else {
@@ -126,6 +127,7 @@ impl NameSyntax {
     /// Escapes `text` as one level and appends it to `out`.
     fn escape(&self, text: &str, allows_empty: bool, out: &mut String) {
         if !allows_empty && (text.is_empty() || is_escaped_empty(text)) {
+            // Empty text becomes `%`. Text that already looks like that gets another `25`.
             return out.extend([text, if text.is_empty() { token::EMPTY } else { "25" }]);
         }
         for (at, ch) in text.char_indices() {
@@ -185,8 +187,10 @@ impl NameSyntax {
     }
 }
 
-/// Returns `true` for `%`, `%25`, `%2525` and so on. Where empty levels are forbidden, `%` encodes
-/// the empty text and the others escape it.
+/// Returns `true` for `%`, `%25`, `%2525` and so on.
+///
+/// If a protocol forbids empty levels, `%` stands for the empty text. A literal `%` then becomes
+/// `%25`, a literal `%25` becomes `%2525`, and so on.
 fn is_escaped_empty(text: &str) -> bool {
     text.trim_end_matches("25") == token::EMPTY
 }

@@ -13,8 +13,8 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// The number of frames to read before yielding to other connections. Estimated to take well under
-/// a millisecond.
+/// The number of body frames to read before yielding to other connections. Reading this many is
+/// estimated to take well under a millisecond.
 const FRAMES_PER_TURN: usize = 128;
 
 /// A request body. The first read triggers the response to `Expect: 100-continue`.
@@ -27,6 +27,7 @@ pub(super) struct Body {
     activity: Arc<Mutex<Activity>>,
     /// Bytes received but not yet consumed.
     buffer: Bytes,
+    /// The share of the client's memory quota that is reserved for `buffer`.
     lease: Lease,
     has_started_reading: bool,
     is_fully_received: bool,
@@ -56,8 +57,8 @@ impl Body {
         self.is_fully_received
     }
 
-    /// Returns a lower bound on the remaining length, which is exact unless a chunked body is still
-    /// arriving.
+    /// Returns a lower bound on the number of bytes not yet consumed. It is exact unless a chunked
+    /// body is still arriving.
     pub(super) fn known_length(&self) -> usize {
         let declared = usize::try_from(self.incoming.size_hint().lower()).unwrap_or(usize::MAX);
         self.buffer.len().saturating_add(declared)
@@ -107,6 +108,7 @@ impl Body {
             let needed = buffer.len() + data.len();
             if needed > buffer.capacity() {
                 let capacity = (2 * buffer.capacity()).min(length).max(needed);
+                // Release the old reservation first, so that the buffer is not charged twice.
                 self.lease = Lease::default();
                 self.lease = lease_buffer(&self.client, capacity)?;
                 buffer.reserve_exact(capacity - buffer.len());

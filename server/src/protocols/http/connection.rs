@@ -21,24 +21,25 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
-/// The limit on hyper's read buffer, and on the output it buffers before it stops polling a
-/// response body.
+/// The size limit of hyper's read buffer and of its write buffer. hyper stops polling a response
+/// body while the write buffer is full.
 const MAX_BUFFER: usize = 2 * MAX_HEAD;
-/// The number of pipelined requests that share one flush to subscribers. Only one request per batch
-/// waits for the flush.
+/// The number of pipelined requests in a batch. Only the first request of each batch waits until
+/// its messages have been flushed to subscribers.
 const PIPELINE_BATCH: usize = 32;
 
 /// The [`Protocol`] of an HTTP client. It hands the connection over to hyper.
 pub(crate) struct HttpConnection {
     shared: Arc<HttpContext>,
     client: Arc<Client>,
-    /// `None` once hyper has taken over the connection.
+    /// The in-memory pipe that receives the client's output. `None` once hyper has taken over the
+    /// connection.
     pipe: Option<Arc<Pipe>>,
 }
 
 impl HttpConnection {
-    /// Creates the protocol and redirects the client's output to a pipe, from which response bodies
-    /// are read.
+    /// Creates the protocol and redirects the client's output to an in-memory pipe. Response bodies
+    /// are read from that pipe.
     pub(crate) fn new(shared: &Arc<HttpContext>, client: &Arc<Client>) -> HttpConnection {
         let pipe = client.redirect();
         client.set_format(&REPLY_FORMAT);
@@ -112,12 +113,14 @@ impl Protocol for HttpConnection {
     }
 }
 
+/// The hyper service that passes each request to the connection's [`Session`].
 struct Service {
     /// Locked from the start of a request until its
     /// [`Completion`](super::session::completion::Completion) finishes.
     session: Arc<futures::lock::Mutex<Session>>,
     activity: Arc<Mutex<Activity>>,
-    /// The slot through which a response's completion is handed to the [`Driver`].
+    /// Passes a response's completion to the [`Driver`]. A completion is work that continues while
+    /// the response body is being sent.
     completion: Arc<Mutex<Option<BoxFuture<'static, ()>>>>,
 }
 
@@ -148,8 +151,8 @@ impl hyper::service::Service<hyper::Request<Incoming>> for Service {
                     session.complete_response(completion).await
                 }));
             } else if pipeline_index == 0 && session.count_request() {
-                // Let all other ready connections run before responding. Otherwise each client's
-                // next request would interrupt them, at the cost of a context switch.
+                // Other connections are active, so let them run before responding. Otherwise this
+                // client's next request would interrupt them, which costs a context switch.
                 rt::yield_now().await;
             }
             Ok(response)
@@ -172,8 +175,8 @@ struct Driver {
     /// The completion of the response currently being sent.
     completion: Option<BoxFuture<'static, ()>>,
     timer: rt::LazyTimer,
-    /// The time of the last progress when the client was first seen closed. Later progress does not
-    /// extend the stall timeout.
+    /// The value of `last_progress` when a write was first found blocked after the hub closed the
+    /// client. The stall timeout runs from this time, even if the client reads more afterwards.
     last_progress_at_close: Option<Instant>,
 }
 
@@ -201,8 +204,9 @@ impl Driver {
 
         match (outcome, successor) {
             (None, Some(Successor::Body(protocol))) => {
-                // hyper does not read while it sends a response, so the new protocol detects the
-                // disconnect.
+                // hyper does not read while it sends a response, so it cannot detect a disconnect.
+                // The new protocol does that, while hyper keeps sending the body in a separate
+                // task.
                 rt::spawn(async move {
                     let result = supervisor::isolate_task(poll_fn(|context| {
                         self.poll(context, false).map(Some)

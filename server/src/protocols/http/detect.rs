@@ -76,8 +76,8 @@ enum FirstLine {
 const METHODS: [&[u8]; 10] = [
     b"GET", b"HEAD", b"POST", b"PUT", b"DELETE", b"CONNECT", b"OPTIONS", b"TRACE", b"PATCH", b"PRI",
 ];
-/// The maximum length of an incomplete request line to wait for. Browsers send up to 2 MB, but
-/// servers typically accept 8 KiB.
+/// The maximum number of bytes to buffer while waiting for the end of the request line. Browsers
+/// send lines of up to 2 MB, but servers typically accept only 8 KiB.
 const MAX_REQUEST_LINE: usize = 16 << 10;
 
 /// Classifies the first bytes of a connection.
@@ -101,7 +101,8 @@ fn classify_first_line(bytes: &[u8]) -> FirstLine {
         // JSON may arrive without a trailing newline.
         None if method.starts_with(b"{") => FirstLine::Other,
         None if bytes.len() <= MAX_REQUEST_LINE => FirstLine::Incomplete,
-        // Browsers send a CORS preflight before using any other method.
+        // The line is too long to wait for its end. Checking for standard methods is enough,
+        // because browsers send a CORS preflight (`OPTIONS`) before they use any other method.
         None if METHODS.contains(&method) && !target.is_empty() => FirstLine::Http,
         None => FirstLine::Other,
         Some(_) => match line.rsplit(|byte| *byte == b' ').next() {

@@ -21,6 +21,6 @@ pub(crate) use session::HttpContext;
 
 use hubbub_hub::Format;
 
-/// The format of a client on the HTTP port before its first request. A client rejected at this
-/// stage is closed without a response.
+/// The output format of a client on the HTTP port before its first request. It encodes nothing, so
+/// a client that is rejected at this stage is closed without a response.
 pub(crate) static UNDECIDED: Format = Format::replies_only("http", |_, _| {});

@@ -203,13 +203,13 @@ impl<'a> Request<'a> {
     }
 }
 
-/// Rejects a body that would need too much memory as a [`serde_json::Value`], which can be 90 times
-/// the size of the text.
+/// Rejects a body that would need too much memory when parsed into a [`serde_json::Value`]. The
+/// parsed form can be 90 times the size of the text.
 pub(crate) fn check_json_size(body: &[u8]) -> Result<(), HttpError> {
     let mut strings = StringTracker::default();
     let cost = |byte: &u8| match byte {
         _ if strings.advance(*byte) => 0,
-        // A B-tree node.
+        // Estimated bytes per object (one B-tree node) and per element.
         b'{' => 640,
         b'[' | b',' => 128,
         _ => 0,
@@ -267,6 +267,7 @@ fn decode_encoded_word(text: &str) -> Option<(String, usize)> {
     let bytes = match coding {
         "b" | "B" => BASE64_STANDARD.decode(encoded).ok()?,
         "q" | "Q" => {
+            // The Q encoding is percent-encoding with `=` in place of `%`, and `_` for a space.
             let percent_encoded = encoded
                 .replace('_', " ")
                 .replace('%', "%25")

@@ -19,10 +19,11 @@ use std::io;
 pub(super) const JSON: &str = "application/json";
 pub(super) const TEXT: &str = "text/plain; charset=utf-8";
 
-/// The format that encodes command replies for [`decode_reply`].
+/// The output format of HTTP clients. It writes each command reply as a binary header and a JSON
+/// body, which [`decode_reply`] converts to a response.
 ///
-/// A command with an id receives an ntfy-style reply. In that case the id holds the pre-encoded
-/// JSON fields that follow `id` and `time` in the response.
+/// HTTP needs no command ids, so the id is reused to request an ntfy-style reply. If present, it
+/// holds the pre-encoded JSON fields that follow `id` and `time` in that reply.
 pub(super) static REPLY_FORMAT: Format = Format::replies_only("http", encode_reply);
 
 /// The length of an encoded reply's header: status, `Retry-After` (or [`NO_RETRY_AFTER`]) and body
@@ -120,7 +121,8 @@ fn with_status_and_headers(
     }
 }
 
-/// Decodes the first reply that [`REPLY_FORMAT`] wrote to `bytes`. Returns `None` if it is incomplete.
+/// Decodes the first reply in `bytes`, which were encoded with [`REPLY_FORMAT`]. Returns `None` if
+/// the reply is incomplete.
 pub(super) fn decode_reply(bytes: &mut Vec<u8>) -> Option<Response> {
     let mut reply_header = bytes.get(..REPLY_HEADER_LEN)?;
     let (status, retry_after_s, length) = (

@@ -40,17 +40,21 @@ pub(super) struct Transport {
 
 /// The socket behind a [`Transport`], which remains accessible while hyper owns the transport.
 ///
-/// Responses to pipelined requests are coalesced, so the caller must call
-/// [`SharedSocket::poll_drain`] after polling hyper. hyper's own `pipeline_flush` is unsuitable: it
-/// buffers streams without limit and delays responses while the next request is incomplete.
+/// Responses to pipelined requests are coalesced into one write, so [`SharedSocket::poll_drain`]
+/// must be called after each poll of the hyper connection.
+///
+/// hyper's own `pipeline_flush` option is unsuitable. It buffers streamed bodies without limit, and
+/// it delays responses while the next request is incomplete.
 pub(super) struct SharedSocket {
     hub: Arc<Hub>,
     client: Arc<Client>,
+    /// The in-memory pipe through which the client's output reaches hyper.
     pipe: Arc<Pipe>,
     pub activity: Arc<Mutex<Activity>>,
     coalesced: Mutex<Coalesced>,
 }
 
+/// Responses that are buffered to be sent in one write.
 #[derive(Default)]
 struct Coalesced {
     bytes: Vec<u8>,

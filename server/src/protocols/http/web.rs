@@ -42,8 +42,8 @@ files! {
     "views/messages/message-list.js" "views/messages/message.js" "views/messages/scheduled.js"
 }
 
-/// The entity tag shared by all files, without the `W/` prefix. It is sent as a weak tag because it
-/// covers both content encodings.
+/// The entity tag shared by all files, without the `W/` prefix. It is sent as a weak tag because
+/// the plain and gzip versions of a file share it.
 static ETAG: LazyLock<String> = LazyLock::new(|| {
     format!(
         "\"{:x}\"",
@@ -83,7 +83,7 @@ pub(super) async fn respond(name: &str, request: &Request<'_>) -> Option<Respons
         .with_header(header::VARY, "Accept, Accept-Encoding")
         .with_header(header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY)
         .with_header(header::REFERRER_POLICY, "no-referrer")
-        // Prefetching would reveal to the sender of a link that it was displayed.
+        // DNS prefetching would let the sender of a link detect that the message was displayed.
         .with_header(header::X_DNS_PREFETCH_CONTROL, "off");
     Some(response)
 }

@@ -166,8 +166,8 @@ impl BlobConnection {
 
 /// Detects the framing of a request, or returns `None` if more bytes are needed.
 ///
-/// A length prefix can also start with the byte `{` (123), but JSON never contains NUL, whereas the
-/// prefix of every permitted length does.
+/// A length prefix can also start with the byte `{` (123). However, every permitted length has a
+/// zero byte in its prefix, and JSON never contains one.
 fn detect_framing(unread: &[u8]) -> Option<State> {
     let first_bytes = &unread[..unread.len().min(LENGTH_PREFIX_BYTES)];
     match first_bytes.first()? {
@@ -260,8 +260,9 @@ impl Protocol for BlobConnection {
         self.state == State::AwaitingReply && !self.client.is_waiting()
     }
 
-    /// Interactive `nc` users half-close after sending the request. The original clients keep the
-    /// connection open until they receive the response.
+    /// Interactive clients such as `nc` half-close after sending the request, so they get the full
+    /// request timeout. The original clients keep the connection open until they receive the
+    /// response.
     fn half_close_timeout(&self) -> Duration {
         if *self.client.format() == BARE {
             DEFAULT_REQUEST_TIMEOUT

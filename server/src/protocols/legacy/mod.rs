@@ -10,8 +10,8 @@ pub(crate) mod points;
 
 use std::time::Duration;
 
-/// How long a reply is awaited after the client half-closes the connection, in protocols without a
-/// keepalive.
+/// How long the server waits for a service's reply after the client half-closes the connection.
+/// These protocols have no keepalive with which to check that the client is still connected.
 ///
 /// This is long enough for a request that does not have to queue. The original clients never
 /// half-close, so EOF usually means that the client has disconnected.

@@ -24,11 +24,11 @@ use serde::Deserialize;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The format of the plain dialect, whose frames carry a name.
+/// The format of the plain dialect, whose frames identify their message type by name.
 static PLAIN: Format = Format::replies_only("persistent", |outgoing, out| {
     push(Dialect::Plain, outgoing, out)
 });
-/// The format of the jsonpickle dialect, whose frames carry a class.
+/// The format of the jsonpickle dialect, whose frames identify their message type by Python class.
 static PICKLE: Format = Format::replies_only("persistent", |outgoing, out| {
     push(Dialect::Pickle, outgoing, out)
 });
@@ -197,8 +197,8 @@ impl PersistentConnection {
         out.into()
     }
 
-    /// Shuts down the server if the request has the operator token, or comes from loopback and the
-    /// configuration allows that.
+    /// Shuts down the server. The request must have the operator token, unless it comes from a
+    /// loopback address and the configuration allows that.
     fn handle_shutdown(
         &mut self,
         message: &Message<'_>,
@@ -299,8 +299,8 @@ impl Protocol for PersistentConnection {
         self.state == State::Closed
     }
 
-    /// Reading continues during a pending request until more input arrives, so that a disconnect is
-    /// detected and cancels the request.
+    /// Keeps reading during a pending request, so that a disconnect is detected and cancels the
+    /// request. Blocks only once more input has arrived.
     fn is_blocked(&self) -> bool {
         self.state == State::AwaitingReply && self.has_buffered_input && !self.has_reply()
     }

@@ -71,9 +71,11 @@ impl TopicFilter {
             .map(Pattern::parse)
             .transpose()?;
 
-        // A shared subscription is identified by its name and its filter (MQTT 5.0, section 4.8.2),
-        // but the hub merges groups with the same name and overlapping patterns. Filters without
-        // wildcards cannot overlap, so they keep the plain name, which other protocols also use.
+        // In MQTT, shared subscriptions form one group only if both the share name and the filter
+        // are equal (MQTT 5.0, section 4.8.2). The hub instead merges groups that have the same
+        // name and overlapping patterns. To prevent that, a filter with wildcards uses its whole
+        // text as the group name. Other filters cannot overlap, so they use the plain share name,
+        // which clients of other protocols can also join.
         let group = group.map(|name| {
             translate::group_name(if pattern.has_wildcards() {
                 &self.text
@@ -93,6 +95,7 @@ impl TopicFilter {
     /// A leading wildcard does not match topics that start with `$` (MQTT 5.0, section 4.7.2).
     #[inline]
     pub fn excludes(&self, channel: &str) -> bool {
+        // `%24` is the encoding of a leading `$` in a channel name.
         channel.starts_with("%24") && split_share(&self.text).1.starts_with(['+', '#'])
     }
 
@@ -105,8 +108,10 @@ impl TopicFilter {
         self.options & 3
     }
 
-    /// Applies the Retain Handling option (always, only if `is_new`, or never). Shared
-    /// subscriptions never receive retained messages.
+    /// Returns `true` if the subscription should be sent the matching retained messages.
+    ///
+    /// The Retain Handling option decides: 0 means always, 1 only if the subscription `is_new`, and
+    /// 2 never. Shared subscriptions never receive retained messages.
     pub fn wants_retained(&self, is_new: bool) -> bool {
         self.options >> 4 <= u8::from(is_new) && !self.text.starts_with(SHARE_PREFIX)
     }

@@ -1,5 +1,7 @@
-//! The outgoing message queue of one connection: QoS 1 and 2 messages that are in flight or
-//! waiting, and deferred messages.
+//! The outgoing message queue of one connection.
+//!
+//! It holds the QoS 1 and 2 messages that are in flight or waiting to be sent. It also holds
+//! *deferred* messages, which wait until a new subscription's retained messages have been sent.
 
 use super::codec::message::Delivery;
 use super::codec::packet::{PUBACK, PUBCOMP, PUBREC, reason};
@@ -73,7 +75,7 @@ impl QueueEntry {
     /// Returns the group that receives the message if the session ends now.
     ///
     /// A QoS 2 message that has been sent must not go to another member (MQTT 5.0, section 4.8.2).
-    /// Messages on live-only channels are never redelivered.
+    /// Messages on live-only channels (server events and inboxes) are never redelivered.
     pub(super) fn redelivery_group(&self) -> Option<&SharedGroup> {
         let group = self
             .group
@@ -171,13 +173,14 @@ impl OutboundQueue {
         Some(entry)
     }
 
-    /// Appends an entry. Entries with a packet ID from a previous connection must be queued first.
+    /// Appends an entry. The caller must push retransmissions, which already have a packet ID,
+    /// before any new entries.
     pub(super) fn push(&mut self, entry: QueueEntry) {
         self.bytes += entry.bytes();
         self.entries.push_back(entry);
     }
 
-    /// Inserts entries at the front. No entry may be in flight.
+    /// Inserts entries at the front. Call this only while no entry is in flight.
     pub(super) fn prepend(&mut self, entries: Vec<QueueEntry>) {
         for entry in entries.into_iter().rev() {
             self.bytes += entry.bytes();

@@ -5,12 +5,13 @@ use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{Limits, MAX_MQTT_BYTES};
 use std::collections::HashMap;
 
-/// Returns the total byte budget, of which each kind of state may use a fraction.
+/// Returns the total byte budget for MQTT state. Retained messages, sessions and queued messages
+/// are each limited to a fraction of it.
 pub(super) fn capacity(limits: &Limits) -> usize {
     MAX_MQTT_BYTES.min(limits.max_memory / 8)
 }
 
-/// Per-tenant byte counts for one kind of state.
+/// The bytes that each tenant (an account or an anonymous address) uses for one kind of state.
 #[derive(Default)]
 pub(super) struct Usage {
     total: usize,

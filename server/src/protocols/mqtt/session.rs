@@ -5,8 +5,8 @@
 //! sent atomically. A burst of large QoS 0 messages is also deferred when the outbox is nearly
 //! full.
 //!
-//! The session lock is acquired inside channel locks, so never publish or subscribe while holding
-//! it.
+//! The hub acquires the session lock while it holds a channel lock. To avoid a deadlock, never
+//! publish or subscribe while holding the session lock.
 
 use super::codec::encode::WireFormat;
 use super::codec::message::{self, Delivery, MessageAttributes};
@@ -32,14 +32,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-/// The turn budget for copying or decoding one message, excluding its bytes: roughly two
-/// microseconds.
+/// The work budget charged for copying or decoding one message, in addition to its size in bytes.
+/// Corresponds to roughly two microseconds.
 pub(super) const MESSAGE_COST: usize = 512;
-/// How long a persistent session's progress is buffered. Matches the delay for the history of
-/// non-durable channels.
+/// How long changes to a persistent session's queue are buffered before they are written. The
+/// history of non-durable channels uses the same delay.
 const WRITE_BEHIND_DELAY: Duration = Duration::from_millis(200);
-/// How long a publisher waits for the subscriber's acknowledgment before the message is committed
-/// instead: roughly one LAN round trip.
+/// How long to wait for a subscriber's acknowledgment while the publisher is waiting: roughly one
+/// LAN round trip. After that, the message is stored so that the publisher can be acknowledged.
 const ACK_WAIT: Duration = Duration::from_millis(2);
 
 /// The payload size from which a QoS 0 message is deferred if the outbox is nearly full. Smaller
@@ -61,8 +61,8 @@ pub(super) struct Session {
     /// persistent.
     pub fence: Option<Fence>,
     pub buffer: Arc<WriteBuffer>,
-    /// Whether live messages are being deferred behind a scan or a burst. Modified only while
-    /// `state` is locked.
+    /// Whether live messages are being deferred, either during a scan of the retained messages or
+    /// because the outbox is nearly full. Modified only while `state` is locked.
     pub is_deferring: AtomicBool,
     pub state: Mutex<SessionState>,
 }
@@ -82,8 +82,9 @@ pub(super) struct SessionState {
     pub will: Option<Box<Will>>,
     /// Whether any subscription still has retained messages pending.
     pub is_scanning: bool,
-    /// The `(subscription number, channel)` of retained messages that a deferred message replaces.
-    /// Scans skip these to avoid sending the new value twice.
+    /// The `(subscription number, channel)` pairs for which a deferred message carries a new
+    /// retained value. Scans of the retained messages skip these channels, so that the value is not
+    /// sent twice.
     pub superseded: HashSet<(u64, Box<str>)>,
 }
 
@@ -129,12 +130,12 @@ pub(super) struct Outbound {
     /// The size of the largest packet that the client accepts, in bytes.
     max_packet_size: usize,
     queue: OutboundQueue,
-    /// The position up to which the stored queue has been loaded. `None` until the backlog is
-    /// loaded, which blocks sending.
+    /// The position up to which the session's durable queue has been loaded. `None` until the first
+    /// load, and no queued message is sent before then.
     pub cursor: Option<i64>,
     /// Delivered entries that have yet to be removed from the stored queue.
     pending_removals: Vec<EntryId>,
-    /// When progress is next due to be saved.
+    /// When the queue's unsaved changes (its *progress*) are next due to be saved.
     save_at: Option<Instant>,
 }
 
@@ -157,8 +158,8 @@ impl Outbound {
         }
     }
 
-    /// Takes the changes that have not been written to the stored queue. Unstored entries are
-    /// included only if `include_new` is set.
+    /// Takes the changes that have not been written to the stored queue. Entries that have never
+    /// been stored are included only if `include_new` is set.
     fn take_progress(&mut self, include_new: bool) -> QueueProgress {
         let mut progress = QueueProgress {
             remove: std::mem::take(&mut self.pending_removals),
@@ -179,8 +180,8 @@ impl Outbound {
 }
 
 impl Session {
-    /// Adds a subscription, or replaces the one with the same filter text. `admit` is called only
-    /// for a new subscription.
+    /// Adds a subscription, or replaces the one with the same filter text. `check_quota` is called
+    /// only for a new subscription, and can reject it.
     pub(super) fn subscribe(
         self: &Arc<Self>,
         mut filter: TopicFilter,
@@ -242,6 +243,7 @@ impl Session {
         }
     }
 
+    /// Subscribes the client to the hub patterns of `filter`.
     fn register_filter(
         self: &Arc<Self>,
         filter: &TopicFilter,
@@ -314,7 +316,7 @@ impl Session {
         self.is_deferring.store(true, Ordering::Relaxed);
     }
 
-    /// Marks all scans as complete and sends the oldest deferred message.
+    /// Marks all scans of retained messages as complete, and sends the oldest deferred message.
     pub(super) fn resume_live(&self, turn: &mut TurnContext) {
         let mut state = self.state.lock();
         if std::mem::take(&mut state.is_scanning) {
@@ -380,8 +382,8 @@ impl Session {
             .is_ok()
     }
 
-    /// Returns `true` if messages are waiting for window space, or the queue has reached a quarter
-    /// of its limit.
+    /// Returns `true` if messages are waiting to be sent, or the queue has reached a quarter of its
+    /// size limit.
     pub(super) fn is_backed_up(&self) -> bool {
         let is_filling = |queue: &OutboundQueue| {
             queue.has_unsent() || queue.bytes() > self.server.hub.limits.max_queue / 4
@@ -476,8 +478,10 @@ impl Session {
         }
     }
 
-    /// Copies a message into `entry` and schedules it for storage. Closes the client as a slow
-    /// consumer if its queue is full.
+    /// Copies a message into `entry` and schedules it for storage.
+    ///
+    /// If the queue is full, disconnects the client as a slow consumer. Returns `None` in that
+    /// case, unless the subscription is shared.
     fn copy_for_queue(
         &self,
         outbound: &mut Outbound,
@@ -493,14 +497,14 @@ impl Session {
             self.server.hub.limits.max_queue,
         );
         if bytes > 2 * max || !memory::may_hold(bytes) {
-            // A session over its quota loses new messages. Otherwise, any subscriber could make
-            // publishes fail.
+            // If the session exceeds its own limit, drop the message but let the publish succeed.
+            // Otherwise, any subscriber could make publishes fail.
             if bytes > 2 * max {
                 entry.release_hold();
             }
             turn.record_push(&self.client, self.client.outbox.overflow());
-            // Keep a group message for redelivery to the other members. The closed outbox prevents
-            // more from arriving.
+            // Keep a shared subscription's message, so that it can be redelivered to another
+            // member. The outbox is now closed, so no more messages will arrive.
             entry.group.as_ref()?;
         }
 
@@ -519,8 +523,8 @@ impl Session {
         Some(entry.with_message(channel, item))
     }
 
-    /// Queues the entries read from the stored queue up to `position`. The first call enables
-    /// sending.
+    /// Queues entries that were read from the stored queue, and advances the cursor to `position`.
+    /// No queued message is sent before the first call.
     pub(super) fn load(&self, mut entries: Vec<QueueEntry>, position: i64, turn: &mut TurnContext) {
         let mut state = self.state.lock();
         let Some(outbound) = &mut state.outbound else {
@@ -545,8 +549,8 @@ impl Session {
         self.send_queued(outbound, turn);
     }
 
-    /// Takes the unstored shared-subscription messages that must be redelivered to other members
-    /// when the session ends.
+    /// Takes the shared-subscription messages that exist only in memory and must be redelivered to
+    /// other members when the session ends.
     pub(super) fn take_redeliverable(&self) -> Vec<QueueEntry> {
         let Some(outbound) = &mut self.state.lock().outbound else {
             return Vec::new();
@@ -588,11 +592,11 @@ impl Session {
         true
     }
 
-    /// Submits any progress that is due to the write buffer. Most messages are acknowledged earlier
-    /// and never written.
+    /// Submits the queue's unsaved changes to the write buffer if they are due. Most messages are
+    /// acknowledged before they are due, and so are never written.
     ///
-    /// While the database `is_database_failing`, messages stay in memory and their publishers wait for the
-    /// client's acknowledgment.
+    /// If `is_database_failing`, the messages stay in memory instead. Their publishers then wait
+    /// for this client's acknowledgment.
     pub(super) fn save(&self, is_database_failing: bool, turn: &mut TurnContext) {
         let now = turn.now.instant;
         let mut state = self.state.lock();
@@ -629,8 +633,8 @@ impl Session {
         }
     }
 
-    /// Submits the queue's unsaved changes to the write buffer. Unstored entries are included only
-    /// if `include_new` is set.
+    /// Submits the queue's unsaved changes to the write buffer. Entries that have never been stored
+    /// are included only if `include_new` is set.
     pub(super) fn push_progress(
         &self,
         outbound: &mut Outbound,
@@ -675,6 +679,7 @@ impl Session {
                 return;
             };
             let delivery = entry.delivery;
+            // An entry without content is a QoS 2 message that the client has already received.
             let Some((channel, message)) = entry.message.as_deref() else {
                 turn.write(&self.client, 0, |out| {
                     wire.push_framed(out, |out| wire.push_ack(PUBREL, delivery.packet_id, 0, out))
@@ -700,7 +705,8 @@ impl Session {
         }
     }
 
-    /// Returns `true` if a queued message has not expired and the client may still read it.
+    /// Returns `true` if a queued message has not expired and the client still has permission to
+    /// read it.
     fn is_deliverable(
         &self,
         entry: &QueueEntry,
@@ -764,7 +770,8 @@ struct Route {
     group: Mutex<Option<Box<SharedGroup>>>,
     /// Whether messages can use the hub's shared QoS 0 encoding and bypass the session.
     uses_shared_encoding: bool,
-    /// Whether QoS 1 and 2 messages arrive through the persistent session index instead.
+    /// Whether QoS 1 and 2 messages bypass this handler, because the index of persistent sessions
+    /// dispatches them.
     is_indexed: bool,
 }
 
@@ -783,6 +790,7 @@ impl Handler for Route {
             .peek()
             .is_some_and(|first| filter.excludes(first.channel))
         {
+            // Deliver none of the messages.
             return HandlerAction::QueueFirst(0, 0);
         }
         if filter.has_option(NO_LOCAL) && publisher == Some(session.client.key) {

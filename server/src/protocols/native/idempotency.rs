@@ -1,8 +1,8 @@
 //! Publishes with idempotency keys.
 //!
 //! Keys are collected alongside the pending batch and deduplicated by the hub. When a client marks
-//! a publish as a retry, its commands block until the peers have reported whether they accepted the
-//! original.
+//! a publish as a retry, the original may have been accepted by another server (a peer). The
+//! client's commands then block during a *peer lookup*, which asks the peers for their receipts.
 
 use super::{PendingBatch, Session};
 use crate::operations::{PublishGrant, Server};
@@ -12,8 +12,8 @@ use hubbub_shared::encoding::PublishPrefix;
 use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::error::ProtocolError;
 
-/// The maximum number of non-consecutive key ranges per batch. Small, because each new key is
-/// compared with every range.
+/// The maximum number of key ranges per batch. A range holds keys with a common prefix and
+/// consecutive numbers. The limit is small because each new key is compared with every range.
 const MAX_KEY_RANGES: usize = 32;
 /// The number of peer lookups cached per client. A client usually retries on only a few channels.
 const MAX_PEER_LOOKUPS: usize = 64;
@@ -21,8 +21,8 @@ const MAX_PEER_LOOKUPS: usize = 64;
 /// The state of a client that publishes with idempotency keys.
 #[derive(Default)]
 pub(super) struct IdempotencyState {
-    /// The bytes around the previous key, for the fast path. Usable only if the payload was the
-    /// last field.
+    /// The bytes of the previous publish around its key, which let the next publish skip parsing.
+    /// Usable only if the payload was the last field.
     pub prefix: PublishPrefix,
     /// The `(channel, key prefix, first key number)` of recent peer lookups, newest first.
     peer_lookups: Vec<(Box<str>, Box<str>, u64)>,
@@ -42,6 +42,7 @@ impl Session {
         server: &Server,
         turn: &mut TurnContext,
     ) -> Result<bool, ProtocolError> {
+        // On the wire, `once` is the idempotency key and `repeat` marks a retry.
         let (Some(key), Some(grant)) = (command.text("once")?, batch.grant.clone()) else {
             return Ok(true);
         };
@@ -76,8 +77,8 @@ impl Session {
         Ok(true)
     }
 
-    /// Adds the next message's key to `batch`, flushing the batch first if it has the same key or
-    /// too many key ranges.
+    /// Adds the next message's key to `batch`. Flushes the batch first if it already contains that
+    /// key, or has too many key ranges.
     fn add_key<'b>(
         &mut self,
         mut keys: IdempotencyKeys<'b>,
@@ -109,7 +110,7 @@ impl Session {
     /// Handles a publish without parsing it, if it matches the previous one apart from its key and
     /// payload.
     ///
-    /// Returns `false` if the unit must take the slow path.
+    /// Returns `false` if `unit` (one line or frame) must be parsed in full.
     pub(super) fn try_fast_publish_with_key<'b>(
         &mut self,
         unit: &'b str,
@@ -149,8 +150,10 @@ impl Session {
         true
     }
 
-    /// Marks the peer lookup as complete. Called before each command, since a retried one may fail
-    /// before its key is checked.
+    /// Marks the peer lookup as complete.
+    ///
+    /// This is called before each command, because a retried publish may fail before it reaches the
+    /// key check.
     pub(super) fn clear_awaiting_peers(&mut self) {
         if let Some(state) = &mut self.idempotency {
             state.awaiting_peers = false;

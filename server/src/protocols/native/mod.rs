@@ -38,9 +38,10 @@ pub struct Session {
     client: Arc<Client>,
     caller: Caller,
     decoder: Decoder,
-    /// The grant for the channel named in `prefix`, if known.
+    /// The publish authorization for the channel named in `prefix`, if known.
     last_grant: Option<PublishGrant>,
-    /// The leading bytes of the previous publish, for the fast path.
+    /// The leading bytes of the previous publish. A publish that starts with the same bytes skips
+    /// parsing.
     prefix: PublishPrefix,
     /// Whether the client receives its own messages.
     echo: bool,
@@ -56,7 +57,7 @@ pub struct Session {
     /// Allocated on the first publish that has an idempotency key.
     idempotency: Option<Box<IdempotencyState>>,
     command_slot: CommandSlot,
-    /// Whether the last unit was large enough to be forwarded without copying.
+    /// Whether the last line or frame (a *unit*) was large enough to be forwarded without copying.
     sends_large_frames: bool,
     /// The idle time after which the server pings the client, if requested in `hello`.
     heartbeat: Option<Duration>,
@@ -137,7 +138,8 @@ impl Session {
 
     /// Returns `true` if a text client has yet to be greeted.
     ///
-    /// The greeting follows the first reply, because a script may read only one line.
+    /// The greeting is sent after the first reply, because a script may read only one line and
+    /// expect it to be the reply.
     fn needs_greeting(&self) -> bool {
         self.received_line
             && !self.is_greeted
@@ -347,7 +349,8 @@ impl Session {
 
     /// Adds a publish to `batch`, flushing the batch first if the channel differs.
     ///
-    /// Returns `false` if the command must be retried after the replies to the flushed batch.
+    /// Returns `false` if the command must wait for the replies to the flushed batch, and be
+    /// retried afterwards.
     fn publish<'b>(
         &mut self,
         command: &Command<'b>,
@@ -356,6 +359,8 @@ impl Session {
         turn: &mut TurnContext,
     ) -> Result<bool, ProtocolError> {
         self.received_command = true;
+        // After a failed publish, an `ordered` client's later publishes are rejected until one sets
+        // `resume`.
         if command.values[RESUME].is_some() && command.flag("resume")? == Some(true) {
             self.flush_batch(batch, server, turn);
             self.caller.fence = Some(Default::default());
@@ -408,6 +413,7 @@ impl Session {
         if command.values[ONCE].is_some()
             && !self.check_idempotency_key(command, batch, server, turn)?
         {
+            // The caller sees that the peers are being awaited, and retries the command.
             return Ok(true);
         }
         if let Some(id) = command.id {
@@ -445,7 +451,7 @@ impl Session {
     /// Handles a publish without parsing it, if it matches the previous one apart from its payload
     /// and channel.
     ///
-    /// Returns `false` if the unit must take the slow path.
+    /// Returns `false` if `unit` (one line or frame) must be parsed in full.
     #[inline]
     fn try_fast_publish<'b>(
         &mut self,
@@ -465,6 +471,8 @@ impl Session {
                 .is_some_and(|grant| grant.is_same_channel(last));
             (payload, (!is_same).then(|| last.clone()))
         } else {
+            // `Some(None)` means that the batch already has the right grant, and `None` that the
+            // fast path does not apply.
             let find_grant = |name: &str| match &batch.grant {
                 Some(grant) if grant.name() == name => Some(None),
                 _ if name.starts_with('#') => None,
@@ -499,8 +507,8 @@ impl Session {
 
     /// Flushes `batch` and returns `true` if the next command may run.
     ///
-    /// Text replies have no IDs, so a text client's next command must wait for a batch that is
-    /// acknowledged on commit.
+    /// Text replies have no IDs, so they must be sent in order. If the batch is acknowledged only
+    /// after a commit, a text client's next command must wait for that.
     #[inline]
     fn flush_in_order(
         &mut self,
@@ -815,7 +823,8 @@ impl Protocol for Session {
         } else if self.missed_heartbeats == MAX_MISSED_HEARTBEATS {
             format!("no response to {MAX_MISSED_HEARTBEATS} heartbeats")
         } else {
-            // The client gets the full interval after each ping, even if the server was suspended.
+            // Restart the interval now, so that the client has all of it to respond even if the
+            // server was suspended.
             self.missed_heartbeats += 1;
             self.last_activity = turn.now.instant;
             self.server.hub.send(&self.client, &Outgoing::Ping, 0, turn);
@@ -827,7 +836,7 @@ impl Protocol for Session {
         )));
     }
 
-    /// Rejects a trailing incomplete unit, since the missing bytes could change its meaning.
+    /// Rejects an incomplete last line or frame, since the missing bytes could change its meaning.
     fn on_eof(&mut self, unread: &[u8], turn: &mut TurnContext) {
         if !unread.trim_ascii().is_empty() {
             let message = "the last line has no line feed, so it was not executed";

@@ -72,7 +72,7 @@ impl Fixture {
         self.server.hub.finish_turn(&mut turn);
     }
 
-    /// Drains the watcher's outbox and returns its lines.
+    /// Drains the subscriber's outbox and returns its lines.
     fn received_lines(&self) -> Vec<String> {
         let mut lines = Vec::new();
         let mut next = self.subscriber.outbox.next_chunk(Default::default());
@@ -95,8 +95,8 @@ impl Fixture {
     }
 }
 
-/// Returns the lines that the watcher receives when `units` arrive in one read, and when they
-/// arrive one by one.
+/// Returns the lines that the subscriber receives in two cases: when the encoded commands in
+/// `units` arrive in one read, and when they arrive one by one.
 fn received_both_ways(units: &[Vec<u8>]) -> [Vec<String>; 2] {
     let [mut batched, mut one_by_one] = [Fixture::new(), Fixture::new()];
     batched.feed(&units.concat());
@@ -148,6 +148,8 @@ fn publish_in_different_form_reaches_its_own_channel() {
     }
 }
 
+/// Encodes a command, possibly an invalid one, whose payload contains `n`. The three indexes select
+/// the command's spelling, its channel, and the form of its payload and trailing fields.
 fn encode_command(encoding: Encoding, n: usize, [variant, channel, form]: [usize; 3]) -> Vec<u8> {
     let channel = [
         "a",

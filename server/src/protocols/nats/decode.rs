@@ -1,8 +1,8 @@
 //! Zero-copy decoder for NATS client operations.
 //!
 //! It accepts and rejects the same input as nats-server (see `tests/interop/compare_nats.py`).
-//! Every error closes the connection. The message of a `bad-command` error is sent in `-ERR`, while
-//! that of a `bad-argument` error is only recorded.
+//! Every error closes the connection. The client is sent the message of a `bad-command` error in
+//! `-ERR`, but not that of a `bad-argument` error.
 
 use crate::translate::HeadersBuilder;
 use hubbub_shared::message::Headers;
@@ -54,7 +54,7 @@ pub(super) enum Op<'a> {
     Connect(&'a [u8]),
     /// `PUB` or `HPUB`.
     Publish(Publish<'a>),
-    /// `SUB`, with the subject, the queue group and the `sid`.
+    /// `SUB`, with the subject, the queue group and the subscription ID (`sid`).
     Subscribe(&'a str, Option<&'a str>, &'a str),
     /// `UNSUB`, with the `sid` and the total number of messages after which the subscription ends.
     Unsubscribe(&'a str, u64),

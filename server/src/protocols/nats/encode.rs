@@ -70,8 +70,8 @@ pub(super) fn bare_payload<'a>(message: &MessageRef<'a>) -> Option<&'a [u8]> {
     }
 }
 
-/// Returns `true` if `text` starts with a three-digit status code. Libraries fail on any other
-/// status.
+/// Returns `true` if `text` starts with a three-digit status code. Client libraries fail to parse
+/// any other status.
 fn is_status(text: &str) -> bool {
     text.split(' ')
         .next()
@@ -155,10 +155,10 @@ pub(super) fn push_error(text: &str, out: &mut Vec<u8>) {
     out.extend_from_slice(format!("-ERR '{}'\r\n", one_line(text)).as_bytes());
 }
 
-/// Formats the error for a rejected `Publish` or `Subscription`.
+/// Formats the error for a rejected `operation`, which is `Publish` or `Subscription`.
 ///
-/// Every rejection is reported as a permissions violation, because libraries close the connection
-/// permanently after other errors.
+/// Every rejection is reported as a permissions violation, because client libraries close the
+/// connection permanently after any other error.
 pub(super) fn permissions_violation(
     operation: &str,
     subject: &str,
@@ -173,7 +173,8 @@ pub(super) fn permissions_violation(
 
 /// Appends the `-ERR` that explains a disconnect.
 ///
-/// Appends nothing if the client should reconnect, because libraries treat an error as final.
+/// Appends nothing if the client should reconnect, because client libraries do not reconnect after
+/// an `-ERR`.
 pub(super) fn push_closing(error: &ProtocolError, out: &mut Vec<u8>) {
     let text = match error.code {
         Code::BadCommand => &error.message,

@@ -17,8 +17,8 @@ use std::time::{Duration, Instant};
 /// The nats-server version to report. Client libraries use it for feature detection.
 const VERSION: &str = "2.10.0";
 
-/// How long clients may stay connected in lame duck mode. Matches nats-server's default
-/// `lame_duck_grace_period`.
+/// How long clients may stay connected in lame duck mode, which precedes a shutdown. Matches
+/// nats-server's default `lame_duck_grace_period`.
 const GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 /// The state shared by all NATS connections of a server.
@@ -136,8 +136,8 @@ impl Nats {
 
     /// Registers a client for `INFO` updates.
     ///
-    /// The peer addresses are sent again, because libraries distrust an `INFO` received before the
-    /// TLS handshake.
+    /// Also sends the peer addresses again, because client libraries distrust an `INFO` received
+    /// before the TLS handshake.
     pub(super) fn subscribe_to_info(&self, client: &Arc<Client>, turn: &mut TurnContext) {
         self.info_clients.lock().insert(client.key, client.clone());
         if self.is_lame_duck() || self.addrs.lock().len() > 1 {
@@ -183,6 +183,7 @@ impl Nats {
             auth_required: access.has_accounts() || !access.has_any_permission(None, None),
             tls_required: tls.is_some_and(|tls| tls.is_required || tls.nats_handshake_first),
             tls_available: tls.is_some(),
+            // The first address is this server's own, which is omitted in lame duck mode.
             connect_urls: addrs
                 .iter()
                 .copied()

@@ -38,7 +38,7 @@ const PING_INTERVAL: Duration = Duration::from_secs(120);
 /// The number of unanswered pings after which a client is disconnected. Matches nats-server's
 /// default.
 const MAX_PINGS_OUT: u8 = 2;
-/// The estimated turn budget for examining one subscription.
+/// The work budget charged for examining one subscription.
 const SUBSCRIPTION_SCAN_COST: usize = 16;
 
 /// Returns the factory for NATS connections over TCP or WebSocket.
@@ -102,18 +102,18 @@ struct Connection {
     pending_login: Option<Box<PendingLogin>>,
     /// Whether the client has been admitted, with or without a `CONNECT`.
     is_connected: bool,
-    /// Subscriptions by `sid`.
+    /// Subscriptions by their client-chosen ID (`sid`).
     subscriptions: HashMap<Arc<str>, Arc<NatsSubscription>>,
     last_subscription_number: u64,
     /// Set when a subscription reaches its auto-unsubscribe limit.
     has_exhausted_subscriptions: Arc<AtomicBool>,
-    /// Whether the client subscribes to `$SRV.PING`, in which case its endpoints are registered as
-    /// hub services.
+    /// Whether the client subscribes to `$SRV.PING`, which identifies a NATS service. Its queue
+    /// subscriptions (endpoints) are then registered as hub services.
     is_service: bool,
     /// Whether the client has subscribed since its last `PING`.
     needs_subscription_sync: bool,
-    /// Whether parsing is paused until the pending commands complete. An unfinished operation is
-    /// then parsed again.
+    /// Whether parsing is paused until the pending commands complete. An operation that could not
+    /// finish is parsed again afterwards.
     is_paused: bool,
     command_slot: CommandSlot,
     sends_large_frames: bool,
@@ -228,8 +228,9 @@ impl Connection {
 
     /// Handles a `PING`.
     ///
-    /// Libraries use it to flush, so the `PONG` is withheld until all peers have applied earlier
-    /// subscriptions and earlier durable messages are committed.
+    /// Client libraries use `PING` to flush. The `PONG` is therefore withheld until the other
+    /// servers have applied the client's earlier subscriptions, and its earlier durable messages
+    /// are committed.
     fn ping(&mut self, server: &Server, turn: &mut TurnContext) {
         if std::mem::take(&mut self.needs_subscription_sync) {
             server.sync_subscriptions(&self.caller, turn);
@@ -304,8 +305,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Registers an endpoint as a hub service. Errors are ignored, since NATS clients can still
-    /// reach the endpoint.
+    /// Registers a subscription as a hub service if it is an endpoint of a NATS service. Errors are
+    /// ignored, since NATS clients can still reach the endpoint.
     fn register_endpoint(&self, sub: &NatsSubscription, server: &Server) {
         if self.is_service && sub.may_be_endpoint {
             let name = sub.pattern.as_str();
@@ -356,6 +357,7 @@ impl Connection {
                 .withdraw(&self.client, sub.pattern.as_str())
                 .is_ok()
         {
+            // Another subscription to the same subject can take over the service.
             for other in self
                 .subscriptions
                 .values()

@@ -15,15 +15,16 @@ pub(super) const DISCOVERY_PREFIX: &str = "$SRV.";
 pub(super) const RESPONSE_PREFIX: &str = "$HUB.";
 /// The header that marks a reply as an error.
 pub(super) const ERROR_HEADER: &str = "Nats-Service-Error";
-/// The description given to services provided by NATS clients. These respond to `$SRV` requests
-/// themselves.
+/// The description given to services provided by NATS clients. Those clients respond to `$SRV`
+/// requests themselves, so the hub omits their services from discovery.
 pub(super) const SERVICE_DESCRIPTION: &str = "a NATS service";
 /// The reply to every JetStream request, using nats-server's error codes.
 pub(super) const NO_JETSTREAM_REPLY: &str = r#"{"error":{"code":503,"err_code":10076,"description":"JetStream not enabled: this server is Hubbub, which has durable channels instead"}}"#;
 
 /// The destination of a reply that the hub generates for a NATS request.
 ///
-/// It is serialized into the command ID, so it is returned with the command's result.
+/// It is serialized as the ID of the hub command that handles the request. The hub returns that ID
+/// with the result, so no other state is needed.
 #[derive(Serialize, Deserialize)]
 pub(super) struct ReplyTarget {
     /// The reply subject and the receiving subscription's `sid`, separated by a space.
@@ -86,8 +87,8 @@ impl ReplyTarget {
     pub(super) fn push_discovery_replies(&self, services: &[ServiceInfo], out: &mut Vec<u8>) {
         let mut tokens = self.subject.split('.').skip(1);
         let (verb, start_len) = (tokens.next().unwrap_or_default(), out.len());
-        // Many callers read only the first reply, so built-in services must not preempt deployed
-        // ones.
+        // Many callers read only the first reply. Hide the built-in services if a user's service
+        // may reply too, unless the request names a service.
         let is_hidden = |service: &ServiceInfo| {
             self.has_subscribers
                 && tokens.clone().next().is_none()

@@ -18,7 +18,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// The NATS wire format.
 ///
-/// A subscription's encoding key is `2 * sid`, plus 1 if the client supports headers.
+/// Subscriptions with equal encoding keys receive identical bytes. The key is twice the numeric
+/// subscription ID (`sid`), plus 1 if the client supports headers.
 pub(crate) static FORMAT: Format = Format {
     encode_message: push_for_encoding_key,
     zero_copy: Some(ZeroCopyEncoder {
@@ -50,8 +51,8 @@ pub(super) fn is_websocket(client: &Client) -> bool {
     *client.format() == WEBSOCKET_FORMAT
 }
 
-/// Queues the bytes that `write` appends, framing them for WebSocket clients. `messages` is the
-/// number of messages in them.
+/// Queues the bytes that `write` appends, framing them for WebSocket clients. `message_count` is
+/// the number of messages in those bytes.
 #[inline]
 pub(super) fn send(
     client: &Arc<Client>,
@@ -127,7 +128,8 @@ pub(super) struct NatsSubscription {
     pub pattern: Pattern,
     /// Filters out matching channels that the client may not read.
     pub acl: Option<ReadFilter>,
-    /// Whether it has a queue group and no wildcards, as service endpoints do.
+    /// Whether the subscription has a queue group and no wildcards, as the endpoints of a NATS
+    /// service do.
     pub may_be_endpoint: bool,
     pub supports_headers: bool,
     /// The number of messages matched so far.
@@ -185,7 +187,8 @@ impl Handler for NatsSubscription {
         ))
     }
 
-    /// Replaces the `sid`, which is the third word of `MSG` and `HMSG`.
+    /// Adapts a message that was encoded for another subscription by replacing its `sid`, which is
+    /// the third word of `MSG` and `HMSG`.
     fn rewrite_header(&self, template: &[u8], out: &mut Vec<u8>) -> usize {
         let rewrite = |message: &[u8], out: &mut Vec<u8>| {
             let mut spaces = memchr::memchr_iter(b' ', message).skip(1);

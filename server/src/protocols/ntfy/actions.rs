@@ -28,7 +28,7 @@ pub(crate) fn parse(text: &str) -> Result<Vec<Action>, String> {
 }
 
 fn normalize(mut fields: Fields) -> Result<Action, String> {
-    // Libraries send the zero value for a field that is not set.
+    // Client libraries send an empty string or object for a field that is not set.
     fields.retain(|_, value| *value != "" && !value.as_object().is_some_and(Map::is_empty));
     if let Some(Value::String(kind)) = fields.get_mut("action") {
         kind.make_ascii_lowercase();

@@ -1,7 +1,8 @@
 //! Stream filters on a message's id, title, text, priority and tags.
 //!
-//! Filters are interned, and the filter's id is used as the subscription number. Streams with equal
-//! filters therefore share encoded messages, and the hub itself needs no filter support.
+//! Filters are interned, so equal filters have the same id. A stream stores that id as its
+//! subscription number, which the hub passes to the message encoder. Streams with equal filters
+//! therefore share encoded messages, and the hub itself needs no filter support.
 
 use super::publication::parameter_names;
 use crate::protocols::http::error::HttpError;
@@ -43,6 +44,7 @@ struct Filter {
 pub(super) struct FilterHandle {
     /// The id of the filter, or 0 if the stream is unfiltered.
     pub filter_id: u64,
+    /// The share of the client's filter quota, released on drop.
     _lease: Lease,
 }
 
@@ -152,8 +154,8 @@ pub(super) fn matches_filter(filter_id: u64, message: &MessageRef<'_>) -> bool {
     let matches_field = |expected: &Option<String>, actual: Option<&str>| {
         expected.as_deref().is_none_or(|text| actual == Some(text))
     };
-    // A JSON escape takes at most six bytes, so a longer payload cannot match and need not be
-    // decoded.
+    // One byte of text takes at most six bytes as a JSON escape, and the quotes add two. A payload
+    // that is longer than this cannot match, so it is not decoded.
     let matches_payload = |expected: &String| {
         message.payload.len() <= 6 * expected.len() + 2 && message.payload.to_text() == *expected
     };

@@ -40,6 +40,8 @@ fn replace_unpaired_surrogates(mut text: Cow<'_, str>) -> Cow<'_, str> {
         .and_then(|rest| memchr::memchr(b'\\', rest))
     {
         at += offset;
+        // Skip a surrogate pair (12 bytes), a replaced `\uXXXX` (6), or the start of any other
+        // escape (2).
         at += match (code_unit(&text, at), code_unit(&text, at + 6)) {
             (Some(0xd800..=0xdbff), Some(0xdc00..=0xdfff)) => 12,
             (Some(0xd800..=0xdfff), _) => {

@@ -1,4 +1,5 @@
-//! Encodes messages and stream events in ntfy's JSON format.
+//! Encodes messages and stream events in ntfy's JSON format, in which a channel is called a
+//! *topic*.
 
 use hubbub_shared::encoding::{MessageRef, Payload};
 use hubbub_shared::message::id::MessageId;
@@ -26,8 +27,8 @@ pub(crate) fn control_event(headers: &Headers<'_>) -> Option<&'static str> {
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Event")]
 pub(crate) struct JsonEvent<'a> {
-    /// The value of `since` that resumes a stream after this event. For `gap` and `error` events,
-    /// it precedes all messages.
+    /// Pass this as `since` to resume a stream after this event. The id of a `gap` or `error` event
+    /// sorts before all message ids.
     id: MessageId,
     /// When the message was or will be published, or when the event occurred, in Unix seconds.
     time: i64,
@@ -129,8 +130,8 @@ pub(crate) fn push_message(message: &MessageRef<'_>, out: &mut Vec<u8>) {
     );
 }
 
-/// Returns the timestamp of `id` in Unix milliseconds, capped at the current time because the id
-/// clock may run ahead.
+/// Returns the timestamp embedded in `id`, in Unix milliseconds. It is capped at the current time,
+/// because the clock that generates ids may run ahead of the system clock.
 pub(crate) fn published_at_ms(id: MessageId) -> i64 {
     id.unix_ms().min(hubbub_hub::Now::read().unix_ms)
 }
@@ -140,7 +141,7 @@ pub(crate) fn published_at_ms(id: MessageId) -> i64 {
 pub(crate) struct Event<'a> {
     /// The event type, such as `open`.
     pub name: &'a str,
-    /// The cursor from which a client can resume. It may be older than the event.
+    /// The message id after which a client can resume the stream. It may be older than the event.
     pub cursor: Option<MessageId>,
     /// The stream's topics, separated by commas.
     pub topics: &'a str,
@@ -169,8 +170,8 @@ impl<'a> Event<'a> {
         }
     }
 
-    /// Appends the event as JSON. Without a cursor, its id precedes all others, so a client that
-    /// resumes from it skips nothing.
+    /// Appends the event as JSON. An event without a cursor gets the lowest possible id, so a
+    /// client that resumes from it skips no messages.
     pub(crate) fn push(self, out: &mut Vec<u8>) {
         let content = Content {
             event: self.name,

@@ -21,6 +21,7 @@ pub(crate) const MAX_TEXT: usize = 32 << 10;
 const MAX_JSON: usize = 64 << 10;
 /// The maximum length of a title in bytes.
 pub(crate) const MAX_TITLE: usize = 1024;
+/// The maximum length of the comma-separated tags in bytes.
 const MAX_TAGS_BYTES: usize = 512;
 
 /// A validated message, ready to be published.
@@ -83,8 +84,8 @@ pub(crate) fn parameter_names(field: &str) -> &'static [&'static str] {
 pub(crate) struct Draft<'r, 'a> {
     pub channel: Cow<'a, str>,
     request: &'r Request<'a>,
-    /// Whether the request head may contain fields. Most requests have none and can skip the
-    /// lookups.
+    /// Whether the headers or the query string may contain fields. Most requests have none, so the
+    /// lookups can be skipped.
     has_parameters: bool,
     /// The fields from a JSON body or a template. They override parameters.
     overrides: Fields,
@@ -209,8 +210,8 @@ impl<'r, 'a> Draft<'r, 'a> {
             (Some(text), _) => text.clone().into(),
             (None, _) if !self.has_parameters => return None,
             (None, "priority") => self.request.priority()?,
-            // A header cannot contain a line break, so ntfy defines an escape for parameters. JSON
-            // has its own.
+            // A header cannot contain a line break, so ntfy defines an escape sequence for it. The
+            // escape applies only to parameters, because JSON has its own.
             (None, "message") => {
                 unescape_line_breaks(&self.request.parameter(parameter_names(field))?).into()
             }
@@ -228,8 +229,8 @@ impl<'r, 'a> Draft<'r, 'a> {
 /// Fields that are ignored in a JSON body.
 const PARAMETERS_ONLY: [&str; 2] = ["template", "unifiedpush"];
 
-/// Converts a JSON field to its parameter form, in which the zero value is empty. Returns `None` if
-/// the type is wrong.
+/// Converts a JSON field to the text it would have as a parameter. `0`, `false` and `[]` mean that
+/// the field is not set, and become an empty string. Returns `None` if the type is wrong.
 fn json_field(field: &str, value: Value) -> Option<String> {
     match (field, value) {
         ("priority", value) => value
@@ -262,6 +263,8 @@ fn unescape_line_breaks(text: &str) -> String {
     text.split_inclusive("}}").map(unescape).collect()
 }
 
+/// Validates the fields of `draft` and converts them to a message. The five-digit numbers are
+/// ntfy's error codes.
 fn build<'a>(
     channel: Cow<'a, str>,
     draft: &Draft<'_, 'a>,
@@ -397,6 +400,7 @@ fn build<'a>(
         (Some(text), _) => text.into(),
         (None, Some("")) => "You received a file".into(),
         (None, Some(name)) => format!("You received a file: {name}").into(),
+        // ntfy's default text for an empty message.
         (None, None) => "triggered".into(),
     };
     Ok(publication)
@@ -443,7 +447,7 @@ fn into_text(bytes: Cow<'_, [u8]>) -> Result<Cow<'_, str>, Cow<'_, [u8]>> {
 
 /// Converts a Matrix push notification to a message for the channel named by its `pushkey`.
 ///
-/// The inner error contains the `pushkey` if it is not a URL under `base_url`.
+/// Returns `Ok(Err(pushkey))` if the `pushkey` is not a URL under `base_url`.
 pub(crate) fn from_matrix<'a>(
     body: &'a [u8],
     base_url: &str,

@@ -2,6 +2,9 @@
 //!
 //! Each stream is an ordinary subscriber, so a message is encoded once for all streams of the same
 //! kind.
+//!
+//! In ntfy's terms, a *topic* is a channel, and a *poll* (`?poll=1`) is a stream that ends after
+//! the stored messages.
 
 use super::filter::{FilterHandle, matches_filter};
 use super::message::{Event, control_event, push_message};
@@ -49,7 +52,7 @@ macro_rules! stream_format {
                 }
             },
             encode_output: |outgoing, out| match outgoing {
-                // The subscription is confirmed on all servers.
+                // This reply is sent once all servers have confirmed the subscription.
                 Outgoing::Ok(Some(_), Reply::Subscribed(reply)) => {
                     $event(
                         Event::with_cursor(
@@ -169,6 +172,7 @@ pub(crate) struct Stream {
     server: Arc<Server>,
     client: Arc<Client>,
     caller: Caller,
+    /// The subscribe or replay command, while it is in progress.
     command_slot: CommandSlot,
     kind: &'static StreamKind,
     topics: String,
@@ -180,7 +184,7 @@ pub(crate) struct Stream {
     last_activity: Instant,
     awaits_pong: bool,
     is_done: bool,
-    /// See [`StreamRequest::add_scheduled`].
+    /// The encoded scheduled messages that are still to be sent after the replay.
     scheduled: Vec<u8>,
 }
 
@@ -241,8 +245,8 @@ impl StreamRequest {
         self.is_poll && !matches!(self.since, Since::Now)
     }
 
-    /// Returns the patterns whose scheduled messages should be included, if requested. As in ntfy,
-    /// they are only included in a replay.
+    /// Returns the subscribed patterns if the request asks for scheduled messages. As in ntfy,
+    /// scheduled messages are included only if history is replayed.
     pub(crate) fn scheduled_patterns(&self, request: &Request<'_>) -> Option<Vec<Pattern>> {
         let is_requested = !matches!(self.since, Since::Now)
             && request.is_enabled(&["x-scheduled", "scheduled", "sched"]);
@@ -391,13 +395,14 @@ fn parse_since(
         "none" => Since::Now,
         "latest" => Since::Latest,
         "all" => everything,
-        // A short number is a Unix time. An id could also consist of digits only.
+        // A short number is a Unix time. The length check is needed because a message id could also
+        // consist only of digits.
         text if text.bytes().all(|byte| byte.is_ascii_digit()) && text.len() < 12 => {
             at(text.parse::<i64>().unwrap_or_default().saturating_mul(1000))
         }
         text => match (text.parse::<MessageId>(), duration::parse(text)) {
-            // An id issued by a server that the client used before migrating may appear to be in
-            // the future.
+            // An id more than a minute in the future was not issued by this hub. It probably comes
+            // from a server that the client used before, so replay everything.
             (Ok(id), _) if id.unix_ms() > hub.channels.history.clock_ms(now_ms) + 60_000 => {
                 everything
             }
@@ -472,7 +477,8 @@ impl Protocol for Stream {
     }
 
     fn on_deadline(&mut self, turn: &mut TurnContext) {
-        // The client has lost access to all its channels. It receives the error when it reconnects.
+        // A client without subscriptions has lost access to all its channels. End the stream, so
+        // that the client receives the error when it reconnects.
         let has_no_subscriptions =
             self.command_slot.is_empty() && self.client.subscription_count() == 0;
         if has_no_subscriptions || self.awaits_pong {

@@ -54,8 +54,8 @@ impl Session {
     pub(crate) fn authorize_file(&self, kind: SubjectKind, name: &str) -> Result<(), HttpError> {
         self.caller
             .authorize(Permission::Write, kind, name, &self.shared.server.access)?;
-        // Replying to an inbox requires no write permission, so it must not be a way to store
-        // files.
+        // Any client may publish a reply to an inbox, even without write permission. That must not
+        // become a way to store files.
         if is_system_channel(name) {
             return Err(HttpError::new(
                 40301,
@@ -85,6 +85,7 @@ impl Session {
         let shared = self.shared.clone();
         let tenant = self.client.tenant();
         self.authorize_file(kind, subject)?;
+        // Fail early if the server has no database.
         shared.server.engine()?;
         let files = shared
             .files
@@ -111,6 +112,7 @@ impl Session {
         let stored_name = format!("{}.{extension}", random_secret()?);
         let url = format!("{}/file/{stored_name}", self.base_url(request));
         let filename = (!name.is_empty()).then(|| {
+            // Keep the end of an overlong name, which has the extension.
             name[name.ceil_char_boundary(name.len().saturating_sub(MAX_FILENAME_BYTES))..]
                 .replace(char::is_control, "")
         });
@@ -164,11 +166,12 @@ impl Session {
         }
     }
 
-    /// Waits until the rate limit admits `bytes` more bytes of a chunked upload. Rejecting them
-    /// instead would make large uploads fail every time.
+    /// Waits until the rate limit allows `bytes` more bytes of a chunked upload. Returning an error
+    /// instead would make every large upload fail.
     async fn throttle(&self, bytes: usize) -> Result<(), HttpError> {
         while let Err(error) = self.caller.charge_rate_limit(0, || bytes, Now::read()) {
             let wait = Duration::from_millis(error.retry_ms.unwrap_or_default().max(1));
+            // The condition is never true, so this resolves only if the client is closed.
             let closed = wait_until(&self.client, || false);
             self.wait_for(rt::timeout_at(Instant::now() + wait, closed))
                 .await;
@@ -225,13 +228,15 @@ pub(crate) fn download(
         session.begin_download(),
     );
     let chunks = futures::stream::try_unfold(start, move |offset| {
+        // Move the guards into the stream, so that they are dropped with the response body.
         let _guards = &guards;
         let (attachments, client) = (attachments.clone(), client.clone());
         async move {
             if offset == end {
                 return Ok(None);
             }
-            // The client detects a failure because the body is shorter than `Content-Length`.
+            // A failed read aborts the response. The client notices because the body is shorter
+            // than `Content-Length`.
             let chunk = attachments
                 .read(id, offset, client.tenant().id)
                 .await

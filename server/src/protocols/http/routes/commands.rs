@@ -130,7 +130,7 @@ impl<'a> Arguments<'a> {
                     })?;
                 query_values[index] = Some(value);
             }
-            // With a second argument, these commands modify state.
+            // These commands only read, unless their second argument supplies a new text.
             if request.method == "GET"
                 && matches!(spec.op, Op::Topic | Op::Welcome)
                 && query_values[1].is_some()

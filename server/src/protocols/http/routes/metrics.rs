@@ -27,8 +27,8 @@ const QUEUES: [(&str, &str); 4] = [
     ("inbox", "inbox/%"),
     ("mqtt", "mqtt/session/%"),
 ];
-/// The maximum number of jobs counted per kind of queue. Estimated to occupy the database reader
-/// for 10 ms.
+/// The maximum number of jobs counted per kind of queue. Counting this many is estimated to occupy
+/// the database reader for 10 ms.
 const MAX_COUNTED_JOBS: usize = 100_000;
 /// How long a scrape waits for the database. Prometheus times out after ten seconds by default.
 const DATABASE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -1,4 +1,7 @@
 //! Request routing and handlers.
+//!
+//! In the ntfy-compatible routes, a *topic* is a channel. A *sequence id* is a name that a
+//! publisher gives a notification in order to replace or delete it later.
 
 pub(crate) mod attachments;
 pub(crate) mod commands;
@@ -37,7 +40,8 @@ use hyper::body::Incoming;
 use hyper::{StatusCode, header};
 use serde_json::json;
 
-/// The size from which parsing a body counts as long-running work. Estimated to take 0.1 ms.
+/// The body size from which parsing counts as long-running work. Parsing this many bytes is
+/// estimated to take 0.1 ms.
 const LARGE_BODY_BYTES: usize = 32 << 10;
 
 impl Session {
@@ -66,7 +70,8 @@ impl Session {
             response::error(&error)
         });
 
-        // An open-ended stream lasts until the connection closes.
+        // A handler that changed the output format without setting a completion has started an
+        // open-ended stream. Such a stream lasts until the connection closes.
         should_close |= self.completion.is_none() && *self.client.format() != REPLY_FORMAT;
         if should_close && response.status() != StatusCode::SWITCHING_PROTOCOLS {
             response = response.with_header(header::CONNECTION, "close");
@@ -74,8 +79,8 @@ impl Session {
             self.release_quota();
         }
 
-        // The `origin` module decides which requests are allowed, so any page may read the
-        // response. `nosniff` stops browsers from interpreting untrusted text as a script or HTML.
+        // Any page may read the response, because `admit` has already rejected unwanted cross-site
+        // requests. `nosniff` stops browsers from interpreting untrusted text as a script or HTML.
         response
             .with_header(header::ACCESS_CONTROL_ALLOW_ORIGIN, "*")
             .with_header(header::X_CONTENT_TYPE_OPTIONS, "nosniff")
@@ -567,7 +572,8 @@ impl Session {
                 &arguments,
             );
             if file.is_some() {
-                // The rate limit was charged before the upload. The next turn restores the limiter.
+                // The rate limit was already charged before the upload, so disable it for this
+                // command. The next turn restores it.
                 caller.rate = None;
             }
             match due {
@@ -585,8 +591,8 @@ impl Session {
         });
         let result = published.await;
 
-        // Discard the file only on a 4xx status. After any other failure, the message may have been
-        // delivered.
+        // A 4xx status means that the message was rejected, so its file can be deleted. After any
+        // other failure, the message may have been delivered.
         let status = result.as_ref().map_or_else(HttpError::status, |response| {
             response.status().as_u16().into()
         });
@@ -596,8 +602,8 @@ impl Session {
         result
     }
 
-    /// Cancels any scheduled message with the given sequence id, and publishes an event that
-    /// removes the notification from subscribers.
+    /// Cancels any scheduled message with the given sequence id. Then publishes an event that makes
+    /// subscribers remove the notification.
     async fn delete(&mut self, topic: &str, sequence_id: &str) -> Result<Response, HttpError> {
         let Publication {
             channel,
@@ -693,8 +699,10 @@ fn command_spec(op: Op) -> &'static CommandSpec {
         .expect("every command is in the table")
 }
 
-/// Builds a command, ignoring any `arguments` that it does not accept. `response_fields` comes from
-/// [`encode_response_fields`].
+/// Builds a command, ignoring any `arguments` that it does not accept.
+///
+/// `response_fields` comes from [`encode_response_fields`]. It is passed as the command's id, from
+/// which [`REPLY_FORMAT`] builds the ntfy-style response.
 fn ntfy_command<'a>(
     op: Op,
     response_fields: &'a str,

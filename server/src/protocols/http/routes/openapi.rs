@@ -165,8 +165,8 @@ impl Builder {
             Op::Token => self.any_of::<reply::TokenReply, reply::Done>(),
             Op::Topic => self.schema::<reply::TopicReply>(),
             Op::Whois => self.schema::<reply::ClientInfo>(),
-            // `tests/interop/openapi.py` fails for a new command until it calls that command and
-            // the reply matches the schema.
+            // A new command that needs its own arm is caught by `tests/interop/openapi.py`, which
+            // requires every command to be called and validates each reply against its schema.
             _ => self.schema::<reply::Done>(),
         }
     }

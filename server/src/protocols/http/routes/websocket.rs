@@ -46,8 +46,9 @@ macro_rules! json_format {
     };
 }
 
-/// The format of native clients on a WebSocket.
+/// The output format of native clients on a WebSocket, without message ids.
 pub(crate) static JSON: Format = json_format!(false, Some(&WITH_IDS));
+/// The same format with message ids.
 static WITH_IDS: Format = json_format!(true, None);
 
 /// Calls `write` and removes the trailing newline, since the frame already delimits the object.
@@ -159,6 +160,8 @@ impl WebSocketTunnel {
             self.inner = next;
             return self.process_pending(turn);
         }
+        // Leftover input is normally an incomplete command. It may hold complete commands if the
+        // inner protocol stopped early, and always does for the native protocol.
         let may_have_stopped_early = self.is_native
             || turn.should_yield()
             || self.inner.is_blocked()
@@ -233,8 +236,8 @@ impl Protocol for WebSocketTunnel {
             self.caller.refresh();
             let batch_start = used;
             let limits = self.server.limits_for(&self.caller);
-            // One WebSocket message may hold several MQTT packets, so a small `max_packet` must not
-            // lower the limit.
+            // One WebSocket message may hold several MQTT packets, so use the larger of the two
+            // limits.
             let max = if self.is_native {
                 limits.max_frame
             } else {
@@ -249,7 +252,8 @@ impl Protocol for WebSocketTunnel {
                 match decoded {
                     Decoded::Pending => {}
                     Decoded::Message(_, message) => self.push_message(&message, turn),
-                    // The ping is decoded again after the preceding commands have run.
+                    // Leave the ping unconsumed. It is decoded again after the preceding commands
+                    // have run.
                     Decoded::Ping(_) if self.has_commands => break,
                     Decoded::Ping(payload) => {
                         turn.write(&self.client, 0, |out| push_pong(&payload, out));

@@ -1,5 +1,7 @@
-//! Finite streamed responses: polls and downloads. The next request on the connection waits until
-//! they complete.
+//! Streamed responses of finite length: file downloads, and ntfy polls (`?poll=1`), which return
+//! the stored messages and then end.
+//!
+//! The next request on the connection waits until such a response is complete.
 
 use super::Session;
 use crate::net::connection_handler::{Input, Protocol, wait_until};
@@ -14,15 +16,15 @@ use std::net::Shutdown;
 /// It cannot run inside the body stream, because hyper stops polling the body while the client is
 /// not reading.
 pub(crate) enum Completion {
-    /// Runs the protocol that produces the body, then signals the end of the body.
+    /// An ntfy poll. Runs the protocol that produces the body, then signals the end of the body.
     NtfyPoll(Box<dyn Protocol>, oneshot::Sender<()>),
-    /// Waits until the body is dropped.
+    /// A file download. Waits until hyper drops the body.
     Download(oneshot::Receiver<()>),
 }
 
 impl Session {
-    /// Starts a protocol that writes the response body to the pipe. The returned future resolves
-    /// once all of its output is sent.
+    /// Starts a protocol that writes the response body to the client's output pipe. The returned
+    /// future resolves once all of that output has been sent.
     pub(crate) async fn begin_ntfy_poll(
         &mut self,
         start: impl FnOnce(&mut Session, &mut TurnContext) -> Result<Box<dyn Protocol>, HttpError>,
@@ -34,13 +36,14 @@ impl Session {
         ));
         Ok(Box::pin(async {
             if sent.await.is_err() {
-                // The hub closed the client, so the body ends when the pipe closes.
+                // The hub closed the client. Never resolve, so that the body ends only when the
+                // pipe closes.
                 std::future::pending::<()>().await;
             }
         }))
     }
 
-    /// Holds the request's leases until the returned guard is dropped.
+    /// Keeps the request charged to its quotas until the returned guard is dropped.
     pub(crate) fn begin_download(&mut self) -> oneshot::Sender<()> {
         let (guard, dropped) = oneshot::channel();
         self.completion = Some(Completion::Download(dropped));

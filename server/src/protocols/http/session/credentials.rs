@@ -16,7 +16,8 @@ impl Credentials {
     /// Extracts the credentials of a request.
     ///
     /// The query parameter exists because browsers cannot set headers on every kind of request.
-    /// Unknown schemes are ignored, since UnifiedPush application servers send their own.
+    /// Unknown authorization schemes are ignored, because UnifiedPush application servers send a
+    /// scheme of their own, such as `vapid`.
     pub(crate) fn from_request(request: &Request<'_>) -> Option<Credentials> {
         let from_query = request.query_parameter(&["auth"]).and_then(|text| {
             let bytes = BASE64_URL_SAFE_NO_PAD

@@ -60,12 +60,13 @@ pub(super) struct Session {
     pub shared: Arc<HttpContext>,
     pub client: Arc<Client>,
     pub caller: Caller,
+    /// The in-memory pipe that receives the client's output: command replies and streamed bodies.
     pub pipe: Arc<Pipe>,
     pub activity: Arc<Mutex<Activity>>,
     /// Whether the current request body is large enough to fill subscribers' outboxes.
     pub has_large_body: bool,
-    /// Whether the current request may skip waiting for the flush to subscribers, because a later
-    /// pipelined request will wait.
+    /// Whether the current request is pipelined and need not wait until its messages have been
+    /// flushed to subscribers. Only one request in each pipelined batch waits.
     pub is_batched: bool,
     /// The remaining work for the current response.
     pub completion: Option<Completion>,
@@ -113,8 +114,8 @@ impl Session {
         }
     }
 
-    /// Counts a request. Returns `true` if another connection has had a request since this
-    /// connection's previous one.
+    /// Counts a request. Returns `true` if any other connection has received a request since the
+    /// previous request on this connection.
     pub(super) fn count_request(&mut self) -> bool {
         let count = self.shared.request_count.fetch_add(1, Ordering::Relaxed);
         self.last_request_count
@@ -132,8 +133,8 @@ impl Session {
         }
     }
 
-    /// Runs `work` in a turn and waits until the output it queued for other clients has been
-    /// flushed.
+    /// Runs `work` in a turn (one scheduling slice of the connection). Then waits until the output
+    /// that it queued for other clients has been flushed.
     ///
     /// Fails without running `work` if the client is closed.
     pub(super) async fn run_turn<T>(
@@ -172,8 +173,10 @@ impl Session {
         result
     }
 
-    /// Executes a command to completion and returns its reply. See [`response::REPLY_FORMAT`] for the
-    /// meaning of `id`.
+    /// Executes a command to completion and returns its reply.
+    ///
+    /// `id` is `None`, or holds the pre-encoded fields of an ntfy-style reply. See
+    /// [`response::REPLY_FORMAT`].
     pub(super) async fn execute(
         &mut self,
         id: Option<&str>,
@@ -215,8 +218,8 @@ impl Session {
         Err(closed_error())
     }
 
-    /// Awaits server-side work. In the meantime the connection does not time out, and a drain waits
-    /// for it.
+    /// Awaits server-side work. In the meantime the connection does not time out, and a server that
+    /// is draining waits for the work to finish.
     pub(super) async fn wait_for<T>(&self, work: impl Future<Output = T>) -> T {
         let pending = PendingCommand::new(&self.client);
         let output = work.await;
@@ -258,7 +261,8 @@ impl Session {
             .inspect_err(|_| self.pipe.set_flow(FlowControl::Unbounded))
     }
 
-    /// Authenticates a request and checks the sender's quota and origin.
+    /// Authenticates a request and checks the sender's quota. Also rejects cross-site requests from
+    /// browsers.
     pub(super) async fn admit(&mut self, request: &Request<'_>) -> Result<(), HttpError> {
         let shared = self.shared.clone();
         let HttpContext { server, web, .. } = &*shared;
@@ -309,8 +313,8 @@ impl Session {
         origin::check_get_publish(request, is_authenticated)
     }
 
-    /// Releases the leases of a request. A proxied connection releases all its leases, because the
-    /// next request may belong to another tenant.
+    /// Releases the quota that the finished request held. A connection from a proxy also stops
+    /// counting against its tenant's quotas, because the next request may come from another tenant.
     pub(super) fn release_quota(&self) {
         self.shared.server.revoke_public_admission(&self.client);
         if self.is_forwarded && self.successor.lock().is_none() {
@@ -333,11 +337,11 @@ impl Session {
         let addr = forwarded.unwrap_or(self.client.addr.ip());
         if addr != self.client.ip() {
             self.client.set_ip(addr);
-            // A new address inherits no state from the previous one. Even identical credentials
-            // must pass the login throttle.
+            // A request from a new address inherits no state from the previous request. Log out, so
+            // that even identical credentials are subject to the login rate limit.
             self.credentials = None;
             server.log_out(&self.client, turn);
-            // An address that is over quota may still log in.
+            // Ignore the error, because an address that is over quota may still log in.
             let _ = server.assign_tenant(&self.client, None, turn.now.instant);
             server.hub.notify_client_updated(&self.client, turn);
             self.caller.refresh();
@@ -429,6 +433,7 @@ impl Session {
             Err(rejection) => {
                 let error = HttpError::from(rejection);
                 return Err(HttpError {
+                    // ntfy's codes for "too many failed logins" and "unauthorized".
                     code: if error.status() == 429 { 42909 } else { 40101 },
                     ..error
                 });

@@ -40,8 +40,8 @@ pub(crate) fn check(
         (Some(origin), _) if is_allowed(origin) => return Ok(()),
         (Some(origin), _) => origin,
         (None, Some("cross-site" | "same-site")) => "another site",
-        // Browsers omit Fetch Metadata on plain HTTP, and send `Origin` with every method except
-        // GET.
+        // Browsers omit the `Sec-Fetch-*` headers on plain HTTP, and omit `Origin` from a GET. The
+        // source of a GET that publishes is then unknown.
         (None, None) if is_publish_path(request) && is_browser(request) => {
             "an unidentified web page"
         }
@@ -52,11 +52,12 @@ pub(crate) fn check(
     Err(HttpError::new(40301, message))
 }
 
-/// Rejects with 403 a `GET` publish triggered by a link, image, frame or prefetch.
+/// Rejects with 403 a publish by `GET` that was triggered by a link, image, frame or prefetch.
 ///
-/// Messages can contain such URLs, so the check also applies to the hub's own origin, and to
-/// requests with an `Authorization` header, which a browser or proxy may add automatically.
-/// Requests authenticated only by `?auth=` are exempt, because they carry no ambient authority.
+/// Messages can contain such URLs, so the check also applies to the hub's own pages. It applies to
+/// requests with an `Authorization` header too, because a browser or proxy may add that header
+/// automatically. Requests authenticated only by `?auth=` are exempt, because the author of the URL
+/// already has the credentials.
 pub(crate) fn check_get_publish(
     request: &Request<'_>,
     is_authenticated: bool,
@@ -83,9 +84,12 @@ fn is_caused_by_markup(request: &Request<'_>) -> bool {
     }
 
     match ["sec-fetch-site", "sec-fetch-mode", "sec-fetch-dest"].map(|name| request.header(name)) {
+        // A script called `fetch` or `XMLHttpRequest`.
         [_, Some("cors" | "same-origin"), None | Some("empty")] => false,
+        // The user typed the URL or opened a bookmark.
         [Some("none"), _, None | Some("document")] => false,
-        // Browsers omit Fetch Metadata on plain HTTP, except to loopback.
+        // Browsers omit these headers on plain HTTP, except to loopback addresses. Look for other
+        // signs of a navigation or an image request.
         [None, None, None] => {
             request.header("upgrade-insecure-requests").is_some()
                 || request
@@ -141,7 +145,8 @@ fn is_publish_path(request: &Request<'_>) -> bool {
 /// Returns `true` if the request may come from a browser.
 ///
 /// PowerShell and uptime monitors also identify as Mozilla, but send neither a rendering engine nor
-/// `Accept-Language`. A page cannot override `User-Agent` without CORS, which adds `Origin`.
+/// `Accept-Language`. A page can override `User-Agent` only in a CORS request, and such a request
+/// has an `Origin` header that is checked instead.
 fn is_browser(request: &Request<'_>) -> bool {
     let agent = request.header("user-agent").unwrap_or_default();
     let has_engine = ["AppleWebKit/", "Gecko", "Trident/"]

@@ -6,8 +6,8 @@ use std::net::{IpAddr, SocketAddr};
 
 /// Returns the forwarded client address, if `peer` is a trusted proxy and provides one.
 ///
-/// Each proxy appends its own peer's address to a list that the client can forge, so the list is
-/// read from the right, up to the first untrusted address.
+/// Each proxy appends the address from which it received the request. The client can forge the
+/// start of the list, so the list is read from the right, up to the first untrusted address.
 pub(crate) fn forwarded_for(
     trusted: &[IpNet],
     request: &Request<'_>,

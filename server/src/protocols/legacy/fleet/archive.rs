@@ -1,4 +1,4 @@
-//! Archives the reports of finished runs in the data directory, as `fleet/RUN.txt` and
+//! Archives the report of each finished test run in the data directory, as `fleet/RUN.txt` and
 //! `fleet/RUN.json`.
 //!
 //! Files are written atomically and old reports are pruned. All functions block, so they must not
@@ -37,7 +37,8 @@ pub(super) fn write(data_dir: &Path, report: &Report) -> io::Result<PathBuf> {
     Ok(text)
 }
 
-/// Removes the oldest reports. Failures are ignored, because the next report retries.
+/// Removes the oldest reports. Failures are ignored, because pruning runs again after the next
+/// report.
 fn prune(dir: &Path) {
     let Ok(entries) = fs::read_dir(dir) else {
         return;
@@ -65,7 +66,8 @@ fn prune(dir: &Path) {
     }
 }
 
-/// Returns `true` if a file stem has the form of a run name. Other files are never removed.
+/// Returns `true` if a file stem is a run name, such as `alpha-20260501T093000Z` or
+/// `alpha-20260501T093000Z-2`. Other files are never removed.
 fn is_run_name(stem: &str) -> bool {
     let is_timestamp = |part: &str| {
         let bytes = part.as_bytes();

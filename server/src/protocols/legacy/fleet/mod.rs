@@ -34,7 +34,8 @@ pub(crate) struct FleetConnection {
     member: Arc<Member>,
     /// When the client last sent a line or was assigned its id.
     last_activity: Option<Instant>,
-    /// Whether this connection has observed the id assignment, which another task may make.
+    /// Whether this connection has noticed that its client was assigned an id. Another connection's
+    /// task may make the assignment.
     has_seen_id: bool,
     /// Whether a complete line is buffered while the client is queued.
     has_pending_line: bool,
@@ -95,7 +96,8 @@ impl FleetConnection {
         }
     }
 
-    /// Closes the connection. `reason` appears in the report if the client is aborted.
+    /// Closes the connection. If the client has not finished, the report lists it as aborted with
+    /// `reason`.
     fn close(&mut self, close_reason: CloseReason, reason: &str, turn: &mut TurnContext) {
         if !std::mem::replace(&mut self.is_closed, true) {
             self.fleet.handle_disconnect(&self.member, reason, turn);

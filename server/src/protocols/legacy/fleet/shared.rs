@@ -1,7 +1,7 @@
 //! State shared by all fleet connections.
 //!
-//! The coordinator is protected by a single lock. Its effects are performed in order, outside that
-//! lock.
+//! The coordinator is protected by a single lock. The actions that it requests (its [`Effect`]s)
+//! are performed in order, outside that lock.
 
 use super::archive;
 use super::coordinator::{ClientIdentity, Coordinator, Effect, LineOutcome};
@@ -23,10 +23,10 @@ use std::sync::atomic::{AtomicU8, Ordering};
 /// The length to which an invalid line is truncated in logs and events.
 const MAX_REPORTED_LINE_BYTES: usize = 200;
 
-/// The per-client state that other connections' tasks can access.
+/// The state of one fleet client that other connections' tasks can access.
 pub(crate) struct Member {
     pub client: Arc<Client>,
-    /// The caller for publishing the client's events.
+    /// The identity and permissions with which the client's events are published.
     caller: Caller,
     /// Captured at connection time, since fleet clients cannot change their names.
     identity: ClientIdentity,

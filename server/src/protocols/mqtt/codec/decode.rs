@@ -119,6 +119,7 @@ impl Version {
             .and_then(|_| reader.read_binary())
             .and_then(|_| reader.read_u8())
         {
+            // The high bit of the protocol level marks a Mosquitto bridge.
             Ok(3 | 0x83) => Version::V31,
             Ok(5) => Version::V5,
             _ => Version::V311,
@@ -137,6 +138,7 @@ pub(crate) fn decode(
     let Some((&first_byte, rest)) = bytes.split_first() else {
         return Ok(None);
     };
+    // The remaining length has up to four bytes, and the high bit means that another follows.
     if rest.len() < 4 && rest.iter().all(|byte| byte & 0x80 != 0) {
         return Ok(None);
     }
@@ -245,6 +247,8 @@ impl<'a> Reader<'a> {
                 let id = self.properties(&[SUBSCRIPTION_ID])?.number(SUBSCRIPTION_ID);
                 let filters = self.filters(|reader| {
                     let (filter, options) = (reader.filter()?, reader.read_u8()?);
+                    // The low two bits are the QoS. MQTT 5 adds flags, and Retain Handling (0 to 2)
+                    // in bits 4 and 5.
                     let is_valid =
                         options & 3 < 3 && options < if reader.is_v5() { 0x30 } else { 3 };
                     ensure(is_valid, MALFORMED, "invalid subscription options")?;
@@ -271,7 +275,8 @@ impl<'a> Reader<'a> {
                 Packet::Disconnect(reason, properties.number(SESSION_EXPIRY))
             }
             _ => {
-                // Either clients may not send this packet type, or its flags are invalid.
+                // A packet type that clients may send can reach this arm only if its flags are
+                // invalid.
                 let is_client_packet = matches!(kind >> 4, 1 | 3..=8 | 10 | 12 | 14);
                 let reason = if is_client_packet {
                     MALFORMED
@@ -288,6 +293,7 @@ impl<'a> Reader<'a> {
 
     fn connect(&mut self) -> Result<Connect<'a>> {
         let (name, level) = (self.read_binary()?, self.read_u8()?);
+        // The high bit of the protocol level marks a Mosquitto bridge.
         let is_supported = matches!(
             (name, level),
             (b"MQIsdp", 3 | 0x83) | (b"MQTT", 4 | 0x84 | 5)
@@ -388,7 +394,7 @@ impl<'a> Reader<'a> {
         Ok(filters)
     }
 
-    /// Reads a reason code and properties. A packet may omit the properties, or both.
+    /// Reads a reason code and properties. A packet may end before either of them.
     fn reason(&mut self, allowed: &[u8]) -> Result<(u8, Properties<'a>)> {
         let reason = if self.is_v5() && !self.rest.is_empty() {
             self.read_u8()?
@@ -405,7 +411,8 @@ impl<'a> Reader<'a> {
         ))
     }
 
-    /// Reads the properties common to messages and wills, also allowing `extra_id`.
+    /// Reads the properties of a message or a will. `extra_id` is the one property that is allowed
+    /// in addition to those that the two have in common.
     #[inline]
     fn message_properties(&mut self, extra_id: u8) -> Result<Properties<'a>> {
         self.properties(&[

@@ -33,7 +33,8 @@ impl WireFormat {
         }
     }
 
-    /// Appends a packet whose body consists of `head`, the properties and `tail`.
+    /// Appends a packet of type `kind`, whose body consists of `variable_header`, `properties` and
+    /// `payload`.
     pub fn push_packet(
         self,
         kind: u8,
@@ -68,6 +69,7 @@ impl WireFormat {
     /// Appends a `CONNACK` that rejects the connection. Before MQTT 5, appends nothing if `code`
     /// has no equivalent return code.
     pub fn push_connack_error(self, code: u8, message: &str, out: &mut Vec<u8>) {
+        // Older versions have their own return codes (MQTT 3.1.1, section 3.2.2.3).
         let code = match code {
             _ if self.is_v5 => code,
             reason::UNSUPPORTED_VERSION => 1,
@@ -85,8 +87,8 @@ impl WireFormat {
         );
     }
 
-    /// Appends a `DISCONNECT` that lists `alternatives` as server references. Before MQTT 5,
-    /// servers do not send `DISCONNECT`.
+    /// Appends a `DISCONNECT` that refers the client to the servers in `alternatives`. Appends
+    /// nothing before MQTT 5, where only clients send `DISCONNECT`.
     pub fn push_disconnect(
         self,
         code: u8,
@@ -124,8 +126,8 @@ pub(crate) fn push_bytes(bytes: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(&bytes[..length.into()]);
 }
 
-/// Appends a length-prefixed string. It may come from another protocol, so characters that MQTT
-/// forbids become spaces.
+/// Appends a length-prefixed string, replacing the characters that MQTT forbids with spaces. Text
+/// from other protocols may contain such characters.
 pub(crate) fn push_text(text: &str, out: &mut Vec<u8>) {
     let text = &text[..text.floor_char_boundary(u16::MAX.into())];
     push_bytes(text.replace(|c| !is_printable(c), " ").as_bytes(), out);

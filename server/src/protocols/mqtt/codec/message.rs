@@ -150,8 +150,11 @@ impl MessageAttributes {
         attrs
     }
 
-    /// Returns `true` if the message is transient, so that sessions must not store it. Redeliveries
-    /// also lack a sequence number, but are not transient.
+    /// Returns `true` if the message with sequence number `seq` is transient. Sessions must not
+    /// store transient messages.
+    ///
+    /// A transient message has the placeholder `TRANSIENT_SEQ`. So does a redelivery, which is
+    /// distinguished by its `attempts`.
     #[inline]
     pub fn is_transient(&self, seq: u64) -> bool {
         seq == TRANSIENT_SEQ && self.attempts.is_none()
@@ -182,7 +185,7 @@ impl Delivery {
         out.extend_from_slice(&payload);
     }
 
-    /// Appends a `PUBLISH` up to its payload, and returns the payload.
+    /// Appends a `PUBLISH` packet without its payload, and returns the payload.
     #[inline]
     fn push_headers<'a>(
         self,
@@ -232,6 +235,7 @@ impl Delivery {
     }
 }
 
+/// Appends the MQTT property that corresponds to a hub header, if there is one.
 fn push_property(name: &str, value: &str, out: &mut Vec<u8>) {
     match (name, original_header_name(name)) {
         (CONTENT_TYPE_HEADER, _) => out.extend(text_property(CONTENT_TYPE, value)),
@@ -275,6 +279,7 @@ pub(crate) fn encoding_key(subscription_id: u32, retain_as_published: bool) -> u
     2 * u64::from(subscription_id) + u64::from(retain_as_published)
 }
 
+/// Returns the `PUBLISH` fields for subscribers whose [`encoding_key`] is `key`.
 #[inline]
 fn delivery_for_encoding_key(message: &MessageRef<'_>, key: u64) -> Delivery {
     Delivery {

@@ -38,6 +38,7 @@ pub(crate) struct Handshake {
     pending_login: Option<PendingLogin>,
     /// The stored session being opened. `CONNECT` is decoded again when it is ready.
     opening: Option<PendingOpen>,
+    /// The established connection, which takes over once `CONNECT` is accepted.
     successor: Option<Box<dyn Protocol>>,
 }
 
@@ -236,6 +237,7 @@ impl Handshake {
     }
 
     fn requested_expiry_s(&self, connect: &Connect<'_>) -> u32 {
+        // Before MQTT 5, a session without Clean Session never expires.
         let default = if self.wire.is_v5 || connect.clean_start {
             0
         } else {

@@ -1,7 +1,7 @@
 //! An established MQTT connection.
 //!
-//! Packets are processed and acknowledged in order. An acknowledgment is withheld until its effect
-//! is committed and applied by the peers.
+//! Packets are processed and acknowledged in order. An acknowledgment is withheld until the
+//! packet's effect has been committed, and applied by the other servers (peers).
 
 pub(crate) mod handshake;
 mod publish;
@@ -30,8 +30,9 @@ use std::time::{Duration, Instant};
 /// The maximum number of topic aliases per client. Mosquitto allows 10.
 pub(super) const MAX_TOPIC_ALIASES: u8 = 64;
 
-/// The number of reads allowed while responses wait for a commit. Reading ahead picks up a
-/// `DISCONNECT`, and the limit keeps new packets from delaying the responses indefinitely.
+/// The number of socket reads allowed while responses wait for a commit. Reading ahead lets the
+/// server notice a `DISCONNECT`. It is limited because each new packet may delay the responses
+/// further.
 const MAX_READ_AHEAD: u8 = 8;
 /// The pause between chunks of retained messages, during which the client's packets are read.
 const SCAN_PAUSE: Duration = Duration::from_millis(1);
@@ -49,26 +50,29 @@ pub(super) struct Connection {
     keep_alive_s: u16,
     last_activity: Instant,
     aliases: BTreeMap<u32, Box<str>>,
+    /// The subscriptions whose retained messages are still being sent.
     scans: VecDeque<RetainedScan>,
     next_scan: Instant,
     /// Responses that have not been sent yet, in order.
     responses: Vec<Response>,
     /// The packet IDs whose `PUBREC` or `PUBCOMP` has not been sent yet.
     unacked_packet_ids: BTreeSet<u16>,
-    /// The remaining read-ahead allowance. `Some` while responses wait for pending commands.
+    /// The reads that remain of `MAX_READ_AHEAD`. `Some` while responses wait for pending commands.
     reads_left: Option<u8>,
     /// Changes to the persistent session that have not been submitted to the write buffer.
     changes: Vec<Change>,
-    /// The bytes that the index will charge for subscriptions that have not been acknowledged yet.
+    /// The size of the subscriptions that await their `SUBACK`, and so do not count against the
+    /// tenant's quota yet.
     unsaved_bytes: usize,
     /// The partially applied `SUBSCRIBE` or `UNSUBSCRIBE`, which blocks later packets.
     filter_request: Option<Box<FilterRequest>>,
     /// Whether there are new subscriptions that the peers have yet to confirm.
     needs_subscription_sync: bool,
-    /// Whether the retained cache must catch up once the peers have confirmed the new
+    /// Whether to refresh the retained message cache once the peers have confirmed the new
     /// subscriptions.
     needs_retained_refresh: bool,
-    /// Whether the unread packets have already waited for a session index refresh.
+    /// Whether the next packet has already waited for a refresh of the index of persistent
+    /// sessions.
     has_awaited_index: bool,
     sends_large_frames: bool,
     /// Set after a `DISCONNECT` or a fatal error.
@@ -90,8 +94,8 @@ struct FilterRequest {
 enum Response {
     /// The packet type, the packet ID and the reason code.
     Ack(u8, u16, u8),
-    /// Like `Ack`, for an accepted message. The reason code applies unless the receipt reports a
-    /// failure.
+    /// The acknowledgment of an accepted message, with the fields of `Ack`. If the receipt reports
+    /// a failed commit, an error is sent instead.
     Accepted(u8, u16, u8, CommitReceipt),
     /// A `SUBACK` or `UNSUBACK`, with one reason code per filter.
     FilterAck(u8, u16, Box<[u8]>),
@@ -222,8 +226,8 @@ impl Connection {
                 Packet::Ack(PUBREL, packet_id, _) => Some(*packet_id),
                 _ => None,
             };
-            // The steps of a QoS 2 exchange commit on different paths, so each must wait for the
-            // previous one.
+            // The `PUBLISH` and `PUBREL` of one packet ID are committed by different tasks. To keep
+            // them in order, send the response to one before processing the next.
             if qos2_packet_id.is_some_and(|packet_id| !self.unacked_packet_ids.insert(packet_id)) {
                 return Ok(true);
             }
@@ -296,6 +300,7 @@ impl Connection {
                     PROTOCOL_ERROR,
                     "only CONNECT can make a session persistent",
                 )?;
+                // A normal disconnect discards the will.
                 state.will.take_if(|_| code == SUCCESS);
                 state.expiry_s = expiry_s;
                 self.is_closing = true;
@@ -356,7 +361,7 @@ impl Connection {
 
     /// Adds a subscription and returns its `SUBACK` reason code.
     fn subscribe(&mut self, filter: TopicFilter, turn: &mut TurnContext) -> u8 {
-        // The index does not account for unacknowledged filters yet.
+        // Include the filters that await their `SUBACK`, because the quota does not count them yet.
         let bytes = self.unsaved_bytes + filter_bytes(&filter.text);
         let check_quota = || {
             self.session.fence.map_or(Ok(()), |_| {
@@ -408,8 +413,8 @@ impl Connection {
     /// committed.
     fn submit_changes(&mut self, turn: &TurnContext) {
         if self.filter_request.is_some() && self.responses.is_empty() {
-            // Each commit costs an fsync and a refresh on every server, so a packet's filters are
-            // saved together.
+            // Wait until all of the packet's filters are applied, and save them together. Each
+            // commit costs an fsync and an index refresh on every server.
             return;
         }
         if let Some(fence) = self.session.fence.filter(|_| !self.changes.is_empty()) {
@@ -430,8 +435,9 @@ impl Connection {
             self.mqtt.server.sync_subscriptions(&self.caller, turn);
             self.needs_retained_refresh = !self.scans.is_empty();
         }
-        // Catch up only after the subscriptions are confirmed. Otherwise, an update accepted by a
-        // peer in between would arrive neither live nor as a retained message.
+        // Refresh the retained messages only after the peers have confirmed the subscriptions.
+        // Otherwise, an update that a peer accepts between the two steps would arrive neither live
+        // nor as a retained message.
         if self.needs_retained_refresh && !self.client.is_waiting() {
             self.needs_retained_refresh = false;
             self.mqtt.catch_up(&self.client);
@@ -594,6 +600,7 @@ impl Protocol for Connection {
         if self.can_scan() {
             return Some(self.next_scan);
         }
+        // Clients get one and a half keep-alive intervals (MQTT 5.0, section 3.1.2.10).
         (self.keep_alive_s > 0).then(|| {
             self.last_activity + Duration::from_millis(1500 * u64::from(self.keep_alive_s))
         })

@@ -15,8 +15,8 @@ use hubbub_shared::protocol::limits::MAX_ENCODED_CHANNEL_BYTES;
 use hubbub_store::repository::mqtt::sessions::PACKET_BYTES;
 use std::borrow::Cow;
 
-/// The number of unreleased packet IDs that a persistent session may have even when over quota:
-/// about a typical client's window.
+/// The number of QoS 2 packet IDs awaiting `PUBREL` that a persistent session may have even when it
+/// is over quota. A typical client has about this many messages in flight.
 const UNCHARGED_PACKET_IDS: usize = 64;
 
 impl Connection {
@@ -182,6 +182,8 @@ impl Connection {
         server: &Server,
         turn: &mut TurnContext,
     ) -> Result<Option<PublishOutcome>, ProtocolError> {
+        // If a single transaction completes the batch, store the QoS 2 packet IDs in that
+        // transaction.
         batch.session = PacketIds::from_receipt(receipt)
             .filter(|_| batch.is_durable() && !self.mqtt.has_offline_group(batch.channel(), turn))
             .map(PacketIds::claim);
@@ -192,8 +194,8 @@ impl Connection {
         published
     }
 
-    /// Attaches the batch's QoS 2 packet IDs to `receipt`. Returns `None` if no message requires an
-    /// acknowledgment.
+    /// Returns a receipt that wraps `receipt` and persists the batch's QoS 2 packet IDs. Returns
+    /// `None` if no message requires an acknowledgment.
     #[inline]
     fn track_packet_ids(
         &self,

@@ -59,8 +59,8 @@ pub(super) struct BufferedUpdate {
     pub message: Option<Arc<RetainedMessage>>,
     /// When the update was published.
     pub at: Instant,
-    /// A lower bound for the publish time on the database clock. It is never earlier than this
-    /// server's saved updates of the channel.
+    /// The earliest timestamp, on the database's clock, with which the update may be saved. It
+    /// keeps the update ordered after those that this server has already saved for the channel.
     pub not_before_ms: i64,
 }
 
@@ -73,7 +73,7 @@ pub(super) struct Cache {
     pub usage: Usage,
     /// The database time of the previous save, in milliseconds since the Unix epoch.
     pub saved_ms: i64,
-    /// The latest [`RetainedMessage::seen_at`].
+    /// When the newest message entered the cache: the maximum [`RetainedMessage::seen_at`].
     pub last_seen_at: Option<Instant>,
     expiries: BTreeSet<(i64, Arc<str>)>,
     unsaved: HashMap<Arc<str>, Unsaved>,

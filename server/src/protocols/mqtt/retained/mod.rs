@@ -1,15 +1,17 @@
 //! Retained messages: a cache of the `mqtt_retained` table with a write-behind buffer.
 //!
-//! Updates are applied to the cache immediately. A single task saves them, coalesced by channel,
-//! and reads the changes made by peers. Without a store, retained messages exist only in the cache.
+//! Updates are applied to the cache immediately. A single task saves the latest update of each
+//! channel, and reads the changes made by other servers (peers). Without a database, retained
+//! messages exist only in the cache.
 //!
 //! An update whose publisher expects an acknowledgment is *staged*: it is not saved until the
 //! message's other commits have succeeded, and it is rolled back if the publish fails.
 //!
-//! A message can reach the cache before its live copy reaches local subscriptions, because that
-//! copy may be delayed by a commit, a cluster link or a session queue. The message is *settled*
-//! once all of these paths have been drained. Only then can a scan determine whether its
-//! subscription receives the live copy instead.
+//! A retained message is also delivered as a *live copy* to existing subscriptions. The live copy
+//! can arrive later than the cache entry, because it may wait for a commit, a link between servers
+//! or a session queue. The message is *settled* once all of these paths have been drained. Only
+//! then is it known whether a new subscription receives the live copy or must be sent the cached
+//! message.
 
 mod cache;
 pub(crate) mod scan;
@@ -42,13 +44,13 @@ use std::ops::Bound;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-/// How long a QoS 0 update is buffered. Matches the delay for the history of non-durable channels.
+/// How long a QoS 0 update is buffered. The history of non-durable channels uses the same delay.
 const WRITE_BEHIND_DELAY: Duration = Duration::from_millis(200);
 /// How long a new subscription waits for a refresh before it is served from the possibly stale
 /// cache.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
-/// The number of buffered updates (roughly 10 MB) above which deletions of uncached messages are
-/// dropped.
+/// The number of buffered updates (roughly 10 MB) above which a deletion is ignored if the channel
+/// has no cached message.
 const MAX_UNCACHED_DELETIONS: usize = 50_000;
 /// The share of [`quota::capacity`] for retained messages.
 const CAPACITY_PERCENT: usize = 90;
@@ -62,8 +64,7 @@ pub(super) struct RetainedStore {
     wake: Event,
     /// Notified when an update is no longer staged.
     unstaged: Event,
-    /// Makes the peers flush their buffers. Set when the task starts, so it is unset without a
-    /// store.
+    /// Makes the peers save their buffered updates. Remains unset if the server has no database.
     barrier: OnceLock<Arc<Barrier>>,
 }
 
@@ -274,11 +275,12 @@ impl RetainedStore {
         ))
     }
 
-    /// Blocks a client's acknowledgments until every update accepted so far by any server is cached
-    /// and settled.
+    /// Withholds a client's acknowledgments until every update that any server has accepted so far
+    /// is cached and settled.
     ///
-    /// Without this, a new subscription could miss an update that it is too late to receive live,
-    /// or receive one twice. The wait times out if the database or a peer is unavailable.
+    /// Without this, a new subscription could miss an update that was published just before it, or
+    /// receive one twice. The wait times out if the database or a peer is unavailable.
+    ///
     /// `stored_messages` must complete once the live copies routed through the database have been
     /// delivered.
     pub(super) fn catch_up(
@@ -316,7 +318,8 @@ impl RetainedStore {
                 return;
             }
             if has_shared_database {
-                // Links are ordered, so each peer's reply follows the messages it sent earlier.
+                // The link to each peer is ordered, so its reply arrives after the live copies that
+                // it sent earlier.
                 barrier.wait(timeout).await;
             }
             rt::timeout_at(
@@ -417,8 +420,8 @@ impl SyncTask {
         }
     }
 
-    /// Commits the buffered updates. On failure, awaited updates are rejected and the rest remain
-    /// buffered.
+    /// Commits the buffered updates. On failure, updates whose publishers are waiting are rejected,
+    /// and the rest remain buffered.
     async fn save(&mut self) {
         let (retained, store) = (&self.retained, &self.engine.store);
         let (updates, awaited) = {
@@ -476,6 +479,8 @@ impl SyncTask {
                         .cache
                         .put_stored(&channel.into(), winner.map(RetainedMessage::from_row));
                 }
+                // If no peer has written since the last refresh, skip this transaction's rows in
+                // the next one.
                 if saved.versions.start == self.cursor.version {
                     self.cursor.version = saved.versions.end;
                 }

@@ -17,7 +17,8 @@ pub(crate) struct RetainedScan {
     parsed: ParsedFilter,
     /// The inclusive lower bound of the remaining channels.
     cursor: String,
-    /// The message at `cursor`, while the scan waits for it to settle.
+    /// The message at `cursor`, while the scan waits to find out whether the subscription receives
+    /// it as a live message instead.
     unsettled: Option<Arc<RetainedMessage>>,
 }
 
@@ -25,7 +26,7 @@ pub(crate) struct RetainedScan {
 pub(crate) enum ScanStep {
     /// There may be more messages.
     More,
-    /// The live copy of the next message may still be in flight. Call [`RetainedStore::catch_up`],
+    /// The next message may also be on its way as a live message. Call [`RetainedStore::catch_up`],
     /// then step again.
     Unsettled,
     /// The scan is complete.
@@ -71,8 +72,8 @@ impl RetainedScan {
             && !self.filter.excludes(&channel)
             && session.can_read(&channel)
         {
-            // Check settlement before locking the session, because the live copy may arrive in
-            // between.
+            // Check this first. In the other order, the live message could arrive between the two
+            // checks and be sent twice.
             let is_settled = retained.is_settled(&message);
             let mut state = session.state.lock();
             let should_send = !state.is_superseded(number, &channel);
@@ -82,8 +83,8 @@ impl RetainedScan {
                     self.unsettled = Some(message);
                     return ScanStep::Unsettled;
                 };
-                // The message was replaced during the wait, and its replacement will follow as a
-                // live message.
+                // The cached message was replaced during the wait. Send the old one, because its
+                // replacement will follow as a live message.
                 message = awaited;
             }
 
@@ -125,8 +126,8 @@ impl RetainedScan {
     }
 }
 
-/// Returns a lower bound for the next channel after `channel` that `pattern` or its parent can
-/// match, or `None` if there is none.
+/// Returns a lower bound for the next channel after `channel` that `pattern` can match, or `None`
+/// if there is none. A pattern such as `a.>` is taken to match `a` as well.
 ///
 /// This is a skip scan: it jumps over the subtrees that a trie traversal would not enter.
 fn seek(pattern: &str, channel: &str) -> Option<String> {

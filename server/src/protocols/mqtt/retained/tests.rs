@@ -1,4 +1,4 @@
-//! Tests the ordering of updates that remain staged across saves.
+//! Tests the ordering of staged updates, which are held back while other updates are saved.
 
 #![allow(clippy::unwrap_used)]
 
@@ -76,6 +76,7 @@ fn save(task: &mut SyncTask, number: u64) -> String {
 
 #[test]
 fn staged_update_does_not_overwrite_newer_peer_update() {
+    // An empty payload is a deletion.
     for peer_payload in ["later", ""] {
         let mut task = task();
         let staged = [stage(&task, "first", 60), stage(&task, "second", 60)];
@@ -106,7 +107,8 @@ fn staged_update_does_not_overwrite_newer_peer_update() {
 
 #[test]
 fn local_updates_keep_their_order() {
-    // The ages exaggerate the error of converting to the database clock.
+    // Converting a publish time to the database's clock is inexact. Simulate a large error by
+    // making the later updates appear a minute older.
     let mut task = task();
     let (first, second) = (stage(&task, "first", 0), stage(&task, "second", 60));
     assert_eq!(save(&mut task, first), "first");

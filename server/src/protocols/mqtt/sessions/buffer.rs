@@ -23,7 +23,7 @@ use std::time::Instant;
 
 /// The number of rows after which a new transaction is started: roughly ten milliseconds of work.
 const MAX_ROWS_PER_TRANSACTION: usize = 4_096;
-/// The row cost of a session change, which takes several statements.
+/// The number of rows that a session change counts as, because it takes several statements.
 const ROWS_PER_CHANGE: usize = 16;
 /// The estimated memory overhead of a buffered message or target.
 const OVERHEAD_BYTES: usize = 96;
@@ -32,7 +32,7 @@ const OVERHEAD_BYTES: usize = 96;
 pub(crate) enum SessionWrite {
     /// Queues messages for sessions that have no connection on this server.
     Enqueue(EnqueueBatch),
-    /// Saves the progress of a connection's queue.
+    /// Saves the changes to a connection's outgoing queue.
     Progress(Fence, QueueProgress),
     /// Queues messages for other members of their shared subscriptions.
     Redeliver(Redelivery),
@@ -58,8 +58,8 @@ pub(crate) struct EnqueueBatch {
     pub targets: Vec<Target>,
     /// Set if the publisher waits for the commit.
     pub hold: Option<AckHold>,
-    /// The publisher's QoS 2 packet IDs, stored in the same transaction. Nothing is queued if its
-    /// session was taken over.
+    /// The publisher's QoS 2 packet IDs, which are stored in the same transaction. If the
+    /// publisher's session was taken over, the whole batch is skipped.
     pub packet_ids: Option<(Fence, Vec<Change>)>,
 }
 
@@ -94,8 +94,8 @@ pub(crate) struct QueueProgress {
     pub update: Vec<QueueEntry>,
     /// Stored entries that have been delivered.
     pub remove: Vec<EntryId>,
-    /// The connection's login and tenant, on whose behalf `add` is redelivered if the session has
-    /// been deleted.
+    /// The connection's login and tenant. If the session has been deleted, the shared-subscription
+    /// messages in `add` are redelivered with this login and charged to this tenant.
     pub member: Option<(Option<Arc<Login>>, Tenant)>,
 }
 
@@ -219,8 +219,8 @@ impl WriteBuffer {
         dirty.pop_first().map(|(_, key)| key)
     }
 
-    /// Takes all writes, split into transactions, if any is due by `now`. If `now` is `None`, takes
-    /// them unconditionally.
+    /// If any write is due by `now`, takes all writes and splits them into transactions. If `now`
+    /// is `None`, takes them unconditionally.
     pub(crate) fn take_writes(&self, now: Option<Instant>) -> VecDeque<Vec<SessionWrite>> {
         let writes = {
             let mut state = self.state.lock();

@@ -17,8 +17,9 @@ use std::sync::atomic::Ordering;
 
 /// The size from which a queue counts as long.
 ///
-/// Long queues of offline clients may fill only half of the capacity, and other queues three
-/// quarters, so that abandoned sessions do not crowd out active ones.
+/// New messages are dropped once all queues together reach three quarters of the capacity. For a
+/// long queue of an offline client, the threshold is one half, so that abandoned sessions do not
+/// crowd out active ones.
 const LONG_QUEUE_BYTES: usize = 64 << 10;
 
 /// Applies `writes` and returns the fencing tokens that turned out to be stale. Runs on the store's
@@ -46,8 +47,9 @@ pub(super) fn commit(
         match write {
             SessionWrite::Enqueue(batch) => {
                 if let Some((fence, changes)) = &batch.packet_ids {
-                    // After a takeover, the new connection has not loaded these packet IDs, so it
-                    // publishes the messages when they are retransmitted.
+                    // If the publisher's session was taken over, skip the batch. The new connection
+                    // has not loaded these packet IDs, so it will publish the messages when the
+                    // client retransmits them.
                     if !sessions::apply(sql, *fence, changes)? {
                         stale_tokens.insert(fence.token);
                         continue;
@@ -92,7 +94,8 @@ pub(super) fn commit(
                 let added = redeliveries::add(sql, owner, principal, &jobs, fits)?;
                 dropped.store(jobs.len() - added, Ordering::Relaxed);
             }
-            // Deleting a session redelivers its remaining jobs, so its queue is updated first.
+            // Defer deletions until the queues are updated, because deleting a session redelivers
+            // the messages left in its queue.
             SessionWrite::Change(_, fence, changes, _)
                 if changes.iter().any(Change::is_deletion) =>
             {
@@ -229,9 +232,10 @@ fn redeliver_orphans(
     Ok(())
 }
 
-/// Records that the queues in `full` have dropped messages.
+/// Records that the sessions in `full_queues` have dropped messages.
 ///
-/// A connected client is then disconnected. The warning is logged once per offline period.
+/// If such a session is connected, its server then disconnects it. The warning is logged once per
+/// offline period.
 fn report_dropped(
     sql: &mut dyn Sql,
     writes: &[SessionWrite],

@@ -40,8 +40,8 @@ impl PublishHook for Mqtt {
         }
         let mut targets = self.select_accepted(batch.channel, true, turn);
 
-        // A durable batch was already queued by its own transaction, except for groups, whose
-        // member is chosen only now.
+        // A durable batch was queued for non-shared subscriptions in the transaction that committed
+        // it. Only shared subscriptions remain, because their member is chosen now.
         let is_durable = batch.first_id.position().is_some();
         let mut offline_count = 0;
         let mut any_connected = false;
@@ -84,7 +84,8 @@ impl PublishHook for Mqtt {
             return;
         }
 
-        // The last local member may have disconnected while the batch was in transit.
+        // A group's last local member may have disconnected while the batch was in transit. In that
+        // case, an offline member receives the batch.
         let skip_group = |target: &Target, group: &str| {
             !groups.contains(&group)
                 || self
@@ -177,8 +178,9 @@ impl Mqtt {
 
     /// Returns the persistent subscriptions that should receive a channel's messages.
     ///
-    /// Non-shared subscriptions are included if `ungrouped` is set. For each group that no
-    /// connected member serves, the most recently disconnected member is chosen.
+    /// Non-shared subscriptions are included if `include_ungrouped` is set. For each shared
+    /// subscription, the most recently disconnected member is chosen, unless `skip_group` returns
+    /// `true` for its group.
     fn select_targets(
         &self,
         channel: &str,
@@ -230,8 +232,8 @@ impl Mqtt {
         targets
     }
 
-    /// Like [`Mqtt::select_targets`], for a locally accepted message. A group counts as served if
-    /// it has a member on any server.
+    /// Like [`Mqtt::select_targets`], for a message that this server accepted. Skips the groups
+    /// that have a connected member on any server.
     fn select_accepted(
         &self,
         channel: &str,
@@ -295,10 +297,11 @@ impl Mqtt {
         })
     }
 
-    /// Delivers a batch to the locally connected targets and buffers it for the rest.
+    /// Delivers a batch to the targets connected to this server, and buffers it for the rest.
     ///
     /// Returns the number of offline targets, which the hub has not counted as subscribers. If
-    /// `waiter` is given, it waits for the copies instead of the publisher.
+    /// `waiter` is given, it takes the publisher's place in waiting for the copies to be stored or
+    /// acknowledged.
     fn dispatch(
         &self,
         batch: &AcceptedBatch<'_>,
@@ -311,8 +314,8 @@ impl Mqtt {
         }
 
         let messages = queueable_messages(batch);
-        // Only MQTT publishers have a receipt, because other protocols give no guarantees about
-        // sessions.
+        // Only MQTT publishers have a receipt and wait for the copies. Other protocols do not
+        // guarantee delivery to persistent sessions.
         let publisher = batch
             .publisher
             .filter(|_| !messages.is_empty() && batch.receipt.is_some());
@@ -321,7 +324,8 @@ impl Mqtt {
         let deadline = turn.now.instant + self.timeout();
         let hold = || waiter.as_ref().map(|waiter| AckHold::new(waiter, deadline));
 
-        // Durable history and consumer group jobs are written in separate transactions.
+        // The QoS 2 packet IDs can be stored with the queued copies only if nothing else is
+        // written. Durable history and consumer group jobs would need separate transactions.
         let is_only_write = batch.first_id.position().is_none() && turn.matched_groups == 0;
         let packet_ids = || PacketIds::from_receipt(batch.receipt).filter(|_| is_only_write);
         let mut connected = Vec::new();
@@ -391,8 +395,8 @@ impl Mqtt {
                 .sum(),
         );
         let is_urgent = hold.is_some() || offline_count < targets.len();
-        // A retransmission is dropped once its packet ID is stored, so the in-memory copies must be
-        // committed no later than the ID.
+        // Once a packet ID is stored, retransmissions of its message are ignored. The in-memory
+        // copies must therefore be committed no later than the ID.
         for session in &connected {
             session.save_all(turn);
         }
@@ -408,7 +412,8 @@ impl Mqtt {
         offline_count as u64
     }
 
-    /// Returns `true` if the session is connected to a linked peer.
+    /// Returns `true` if the session is connected to another server that this one can currently
+    /// reach.
     pub(super) fn is_connected_to_peer(&self, session: &StoredSession) -> bool {
         session
             .connected_server
@@ -416,8 +421,8 @@ impl Mqtt {
             .is_some_and(|server_id| self.server.cluster.peers.is_linked(server_id))
     }
 
-    /// Subscribes a session's proxy, so that peers without a shared database forward matching
-    /// messages to this server.
+    /// Subscribes `proxy`, a session's placeholder client, to the session's patterns. Peers that do
+    /// not share the database then forward matching messages to this server.
     pub(super) fn subscribe_proxy(
         &self,
         proxy: &Arc<Client>,
@@ -465,8 +470,8 @@ fn queueable_messages<'a>(
     all.filter(|(_, attrs, _)| attrs.qos > 0).collect()
 }
 
-/// A handler that discards all messages. A proxy's session receives them through
-/// [`PublishHook::on_forwarded`] instead.
+/// The handler of a placeholder client, which discards all messages. The session receives them
+/// through [`PublishHook::on_forwarded`] instead.
 struct Discard;
 
 impl Handler for Discard {

@@ -1,5 +1,5 @@
 //! Delays a publisher's `PUBACK` or `PUBREC` until every persistent session's copy of the message
-//! is safe.
+//! has been stored or delivered.
 //!
 //! Each copy has an [`AckHold`], which is released when the copy is committed or its subscriber
 //! acknowledges it. A hold that is dropped or expires fails the publish, so no code path can
@@ -50,12 +50,14 @@ impl AckHold {
             .map(|waiter| AckHold::new(waiter, self.0.deadline))
     }
 
-    /// Releases the hold, because the copy is committed, acknowledged, or not owed to its session.
+    /// Releases the hold, because the copy has been committed or acknowledged, or need not be
+    /// delivered.
     pub(crate) fn release(&self) {
         self.0.waiter.lock().take();
     }
 
-    /// Returns `true` if the deadline has passed, in which case an unreleased hold fails the batch.
+    /// Returns `true` if the deadline has passed. In that case, also fails the batch unless the
+    /// hold was released.
     pub(crate) fn expire(&self, now: Instant) -> bool {
         let is_due = self.0.deadline <= now;
         if is_due {

@@ -39,7 +39,7 @@ pub(crate) struct StoredSession {
     pub owner: Tenant,
     /// The bytes charged for the will and the packet IDs.
     pub extra_bytes: usize,
-    /// The origin of the server that the session is connected to.
+    /// The ID of the server that the session is connected to, or `None` if it is disconnected.
     pub connected_server: Option<Arc<str>>,
     /// When the last connection closed, in milliseconds since the Unix epoch.
     pub disconnected_ms: Option<i64>,
@@ -47,11 +47,11 @@ pub(crate) struct StoredSession {
     pub expiry_s: u32,
     /// The subscriptions by number. Modified only by the [`SessionIndex`].
     pub subscriptions: RwLock<BTreeMap<u64, StoredSubscription>>,
-    /// A placeholder client whose subscriptions attract messages from peers that do not share the
-    /// database.
+    /// A placeholder client that subscribes on the session's behalf, so that peers forward matching
+    /// messages to this server. Needed only if the servers do not share a database.
     pub proxy: Option<Arc<Client>>,
-    /// Whether this server has ever seen the principal as valid. If not, the access cache may
-    /// simply be lagging.
+    /// Whether this server has ever found the login's principal to be valid. If not, the principal
+    /// may be too new for this server's account cache, rather than revoked.
     pub was_valid: AtomicBool,
     /// Whether the "queue full" warning has been logged.
     pub has_warned: AtomicBool,
@@ -77,7 +77,7 @@ impl StoredSession {
             .collect()
     }
 
-    /// Returns a target for each route that can queue messages.
+    /// Returns a [`Target`] for each pattern of the session's QoS 1 and 2 subscriptions.
     pub(crate) fn targets(self: &Arc<Self>) -> Vec<Target> {
         self.subscriptions
             .read()
@@ -186,7 +186,7 @@ pub(crate) struct StoredRoute {
     pub group: Option<Arc<str>>,
 }
 
-/// A session and one of its routes.
+/// A destination for messages: a session, and one pattern that it subscribes to.
 #[derive(Clone)]
 pub(crate) struct Target {
     pub session: Arc<StoredSession>,
@@ -214,11 +214,12 @@ pub(crate) struct SessionIndex {
     pub usage: Usage,
     /// The number of sessions per tenant.
     pub counts: Usage,
-    /// The number of connected sessions per server origin.
+    /// The number of connected sessions, by server ID.
     sessions_per_server: HashMap<Arc<str>, usize>,
     /// The table version up to which all changes have been applied.
     version: i64,
-    /// Newer sessions that peers pushed because this server did not refresh in time.
+    /// Sessions that are newer than `version`. A peer pushes a session to this server if this
+    /// server fails to refresh its index in time.
     pushed: Option<Box<SessionIndex>>,
 }
 
@@ -243,7 +244,7 @@ impl SessionIndex {
         self.sessions.values().cloned().collect()
     }
 
-    /// Returns the origin of each server that has connected sessions, with their count.
+    /// Returns the ID of each server that has connected sessions, with their count.
     pub(crate) fn sessions_per_server(&self) -> Vec<(Arc<str>, usize)> {
         self.sessions_per_server
             .iter()
@@ -269,8 +270,10 @@ impl SessionIndex {
         found
     }
 
-    /// Updates the `targets` that an older index found for `channel`. For each session in this
-    /// index, its non-shared subscriptions replace the older ones.
+    /// Updates the `targets` that an older index found for `channel`.
+    ///
+    /// For each session in this index, the targets of its non-shared subscriptions are replaced
+    /// with current ones.
     pub(crate) fn overlay(&self, channel: &str, targets: &mut Vec<Target>) {
         targets.retain(|target| {
             target.route().group.is_some() || self.get(target.session.key).is_none()
@@ -291,8 +294,8 @@ impl SessionIndex {
     /// that are now obsolete.
     pub(crate) fn advance(&mut self, version: i64, is_snapshot: bool) {
         self.version = version;
-        // A snapshot drops them all, because the table may never reach their versions after a
-        // failover.
+        // After a full reload (a snapshot), drop all pushed sessions. The database may have failed
+        // over and lost commits, in which case the table may never reach their versions.
         let pushed = self.pushed.take().filter(|_| !is_snapshot);
         for session in pushed.iter().flat_map(|pushed| pushed.all()) {
             self.push(session);
@@ -354,7 +357,8 @@ impl SessionIndex {
         old
     }
 
-    /// Removes the subscriptions in `numbers` from an indexed session, then adds those in `new`.
+    /// Removes the subscriptions whose numbers are in `removed` from an indexed session, then adds
+    /// those in `added`.
     pub(crate) fn replace_subscriptions(
         &mut self,
         session: &Arc<StoredSession>,

@@ -1,9 +1,12 @@
 //! Guarantees that every server applies a subscription to all messages published after its
 //! `SUBACK`.
 //!
-//! The subscriber's server waits until each linked peer confirms the subscription, or for one
-//! [`INDEX_LEASE`]. In turn, a server accepts QoS 1 and 2 messages only within one lease of
-//! refreshing its index. Every poll renews the lease, so publishers wait only on a server that has
+//! Each server's index of persistent sessions is valid for [`INDEX_LEASE`] after a refresh, and the
+//! server accepts QoS 1 and 2 messages only while it is valid. Before sending `SUBACK`, the
+//! subscriber's server waits until each peer confirms the subscription. If a peer does not respond,
+//! it waits until that peer's lease must have expired.
+//!
+//! Every periodic refresh renews the lease, so publishers have to wait only if their server has
 //! stalled.
 
 use super::index::StoredSession;
@@ -14,11 +17,12 @@ use hubbub_hub::{Client, PendingCommand};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How long the index is valid after a refresh begins: one and a half poll intervals.
+/// How long the index is valid after a refresh begins. This is one and a half times the interval
+/// between periodic refreshes.
 pub(super) const INDEX_LEASE: Duration = Duration::from_millis(1_500);
 
 impl Mqtt {
-    /// Waits until the linked peers have applied all committed session changes.
+    /// Waits until the connected peers have applied all committed session changes.
     ///
     /// A peer that fails or times out is sent the `changed` sessions directly. Otherwise, it would
     /// acknowledge messages without delivering them to those sessions.
@@ -49,8 +53,8 @@ impl Mqtt {
     /// If the database fails or hangs, the lease is suspended until it recovers, so that live
     /// traffic continues.
     pub(in super::super) fn await_index(self: &Arc<Self>, client: &Arc<Client>) -> bool {
-        // Read the clock, because the process may have been suspended between the start of the turn
-        // and the socket read.
+        // Use the current time, not the time at which the turn started. The process may have been
+        // suspended before it read the socket.
         let Some(expiry) = self
             .index_expiry
             .lock()

@@ -2,10 +2,14 @@
 //!
 //! The database holds all persistent sessions, and every server keeps an index of their
 //! subscriptions. The server that accepts a message delivers it to each matching session by exactly
-//! one path: directly if the session is connected to that server, and otherwise through the
-//! session's durable queue, which the connected server tails. A disconnected session therefore
-//! belongs to no server. Messages on durable channels are always queued, in the transaction that
-//! commits them.
+//! one of two paths:
+//!
+//! - directly, if the session is connected to that server;
+//! - otherwise, through the session's durable queue, which is read by the server that the session
+//!   is connected to.
+//!
+//! A disconnected session therefore belongs to no server. Messages on durable channels always take
+//! the second path, and are queued in the transaction that commits them.
 
 pub(crate) mod buffer;
 mod commit;
@@ -55,26 +59,28 @@ const ATTACH_ATTEMPTS: usize = 3;
 pub(crate) struct Mqtt {
     pub(super) server: Arc<Server>,
     pub(super) retained: Arc<RetainedStore>,
-    /// Whether the peers use the same database.
+    /// Whether the other servers of the cluster (the peers) use the same database.
     has_shared_database: bool,
     /// The sessions connected to this server. No other lock is acquired while this one is held.
     connected: Mutex<HashMap<SessionKey, Arc<Session>>>,
     /// The number of connections that are claiming a stored session.
     opening: AtomicUsize,
     index: RwLock<SessionIndex>,
-    /// When the index lease expires. `None` if it is suspended or the database is not shared.
+    /// When `index` must be refreshed before more QoS 1 and 2 messages are accepted (see
+    /// [`lease`]). `None` during a database outage, or if the database is not shared.
     index_expiry: Mutex<Option<Instant>>,
     /// Mirrors [`SessionIndex::has_targets`], so that a hub without persistent sessions pays only
     /// one atomic load per batch.
     has_targets: AtomicBool,
     buffer: Arc<WriteBuffer>,
-    /// Set by [`Mqtt::start`] if the server has a store. Without it, no session is persistent.
+    /// Set by [`Mqtt::start`] if the server has a database. Otherwise, no session is persistent.
     runtime: OnceLock<Runtime>,
     log_limit: Mutex<LogLimit>,
 }
 
 struct Runtime {
-    /// In a cluster without a shared database, this stores only this server's sessions.
+    /// Access to the database. If the cluster does not share one, it holds only this server's
+    /// sessions.
     engine: Engine,
     writer: Arc<Writer>,
     /// Makes a peer commit its buffer and refresh its index. Fails if the peer cannot read the
@@ -97,8 +103,8 @@ pub(super) struct SessionRequest {
     pub expiry_s: u32,
     pub will: Option<Box<Will>>,
     pub outbound: Outbound,
-    /// The connection being replaced and its will, set by [`Mqtt::prepare_open`]. The will is published
-    /// only if the new connection fails to open the session.
+    /// The connection being replaced and its will, set by [`Mqtt::prepare_open`]. The will is
+    /// published only if the new connection fails to open the session.
     pub replaced: Option<(Arc<Session>, Box<Will>)>,
 }
 
@@ -108,7 +114,9 @@ pub(super) struct OpenedSession {
     /// Whether an existing session was resumed.
     pub is_resumed: bool,
     will: Option<Box<Will>>,
+    /// The messages that were stored in the session's durable queue.
     backlog: Vec<QueueEntry>,
+    /// The queue position of the last message in `backlog`.
     position: i64,
 }
 
@@ -167,13 +175,13 @@ impl Mqtt {
         Ok(())
     }
 
-    /// Catches up with the cluster and starts processing delayed wills and redeliveries. Call this
-    /// after linking to the peers.
+    /// Refreshes the session index and starts processing delayed wills and redeliveries. Call this
+    /// after connecting to the peers.
     pub(crate) async fn on_linked(self: &Arc<Self>) {
         let Some(runtime) = self.runtime.get() else {
             return;
         };
-        // Invalidation hints sent before the links came up were missed.
+        // Peers could not notify this server of session changes before it was connected to them.
         let _ = self.buffer.sync().await;
         self.start_timers(runtime);
         rt::spawn(self.clone().run_redelivery());
@@ -212,7 +220,8 @@ impl Mqtt {
 
     /// Authorizes a request and closes any local connection to the same session.
     ///
-    /// Returns `true` if opening the session requires the database.
+    /// Returns `true` if the caller must continue with [`Mqtt::open_stored`], and `false` for
+    /// [`Mqtt::open_in_memory`].
     pub(super) fn prepare_open(
         &self,
         request: &mut SessionRequest,
@@ -292,7 +301,8 @@ impl Mqtt {
         self.opening.fetch_sub(1, Ordering::Relaxed);
         let mut opened = opened?;
 
-        // The previous connection's server closes it and commits its queue before confirming.
+        // Wait for all servers to apply the takeover. The server that had the previous connection
+        // closes it and commits its queue before it responds.
         runtime.engine.hints.broadcast(Hint::Sessions);
         let _ = futures::join!(self.buffer.sync(), self.await_peers(&[]));
         let current_token = self
@@ -365,7 +375,7 @@ impl Mqtt {
     /// submitted so far.
     async fn await_stored_messages(self: Arc<Self>) {
         let store = &self.runtime().engine.store;
-        // Transactions complete in order.
+        // Transactions complete in order, so an empty one waits for all earlier ones.
         let _ = store.transact_without_fsync(|_| Ok(())).await;
         await_commits(store, &self.server.hub).await;
         if self.has_targets.load(Ordering::Acquire) {
@@ -517,6 +527,8 @@ impl Mqtt {
                 self.check_growth(owner, extra_bytes(request))
             };
         }
+        // An anonymous address may have as many persistent sessions as connections. A limit of 0
+        // means unlimited.
         let max = self.server.access.quota.connections as usize;
         if owner.tier == Tier::Anonymous
             && (1..=self.index.read().counts.used_by(owner)).contains(&max)
@@ -529,10 +541,12 @@ impl Mqtt {
         )
     }
 
-    /// Checks that a restricted token may take over a session.
+    /// Checks that a client may take over a session. Only clients with a restricted token can fail
+    /// this check.
     ///
-    /// If the session belongs to another credential, the token must be able to read all of its
-    /// filters. Otherwise, the takeover would discard messages that the token has no access to.
+    /// If the session belongs to another credential, the token must be able to read all of the
+    /// session's filters. Otherwise, the takeover would discard messages that the token has no
+    /// access to.
     fn check_takeover(
         &self,
         client: &Client,
@@ -618,8 +632,8 @@ impl Mqtt {
         }
     }
 
-    /// Buffers the write that detaches a persistent session. A delayed will is taken from `will`
-    /// and stored with it.
+    /// Buffers the write that detaches a persistent session. If `will` has a delay, it is taken and
+    /// stored in the same write.
     fn push_detach(
         &self,
         session: &Session,

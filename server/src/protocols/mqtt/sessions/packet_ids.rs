@@ -1,9 +1,9 @@
-//! Persists the packet IDs of the QoS 2 messages accepted from a persistent session, even if its
-//! connection closes first.
+//! Persists the packet IDs of the QoS 2 messages that a persistent session publishes, so that
+//! retransmissions are recognized after a reconnect.
 //!
-//! The transaction that completes a batch claims its IDs, so the batch is stored exactly once.
-//! Unclaimed IDs are written after the last commit, so a failure can duplicate a message but never
-//! lose it.
+//! If possible, the last transaction that stores a batch *claims* the batch's IDs and writes them
+//! too. The batch is then stored exactly once. Otherwise, the IDs are written after the batch is
+//! committed, so a failure can duplicate a message but never lose it.
 
 use super::buffer::{SessionWrite, WriteBuffer};
 use super::record::SessionKey;
@@ -27,8 +27,8 @@ pub(crate) struct PacketIds {
 }
 
 impl PacketIds {
-    /// Returns the receipt with which to publish a batch so that its `ids` are persisted. Failures
-    /// propagate to `receipt`.
+    /// Wraps `receipt` in one that also persists `ids`. Publish the batch with the returned
+    /// receipt. Its failures propagate to `receipt`.
     #[inline]
     pub(crate) fn track(
         ids: impl Iterator<Item = u16>,
@@ -87,8 +87,9 @@ impl Completion for PacketIds {
 
         let change = match (failure, is_claimed.into_inner()) {
             (None, false) => Change::Receive,
-            // A client that receives an error code reuses the IDs, which an in-doubt commit may
-            // have stored. Other clients retransmit instead.
+            // The commit was reported as failed, but may still have stored the IDs. A connected
+            // MQTT 5 client receives an error code and reuses the IDs for new messages, so release
+            // them. Other clients retransmit the same messages.
             (Some(_), true) if is_v5 && publisher.client().outbox.is_open() => Change::Release,
             _ => return,
         };

@@ -13,8 +13,8 @@ use std::borrow::Cow;
 use std::fmt;
 use std::net::IpAddr;
 
-/// Identifies a session. Client IDs are scoped to an account, so one account cannot take over
-/// another's session.
+/// Identifies a session by a hash of its account and client ID. Including the account prevents one
+/// account from taking over another's session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct SessionKey(u128);
 
@@ -91,13 +91,13 @@ impl From<Subscription> for TopicFilter {
     }
 }
 
-/// The metadata of a queued message's job.
+/// The metadata that is stored with a message in the durable queue.
 #[derive(Serialize, Deserialize)]
 struct JobMetadata<'a> {
     /// The group that receives the message if the session ends. This must be the first field; see
     /// [`REDELIVERABLE_PREFIX`].
     ///
-    /// [`REDELIVERABLE_PREFIX`]: hubbub_store::repository::mqtt::redeliveries::REDELIVERABLE
+    /// [`REDELIVERABLE_PREFIX`]: hubbub_store::repository::mqtt::redeliveries::REDELIVERABLE_PREFIX
     #[serde(default, skip_serializing_if = "Option::is_none")]
     group: Option<Cow<'a, str>>,
     /// The topic filter of `group`.
@@ -197,8 +197,10 @@ pub(crate) fn job_key((message, subscription): EntryId) -> String {
     format!("{message}/{subscription}")
 }
 
-/// Decodes a job. Returns `None` if it is invalid, or was stored by the connection with `token` and
-/// so is already in memory.
+/// Decodes a job. Returns `None` if it is invalid.
+///
+/// Also returns `None` if the job was stored by the connection with fencing token `token`, because
+/// that connection still has the message in memory.
 pub(crate) fn decode(job: Job, token: i64) -> Option<QueueEntry> {
     let metadata: JobMetadata<'_> = serde_json::from_str(&job.metadata).ok()?;
     if metadata.token == Some(token) {

@@ -23,13 +23,13 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::{Duration, Instant};
 
-/// The pause after redeliveries have half filled a member's queue, so that one slow member's
-/// backlog does not overwhelm the next.
+/// How long redelivery pauses once it has half filled a member's queue. Without the pause, the
+/// backlog of a slow member would overwhelm the member that inherits it.
 const BACKPRESSURE_DELAY: Duration = Duration::from_millis(100);
 /// The delay before a failed job is claimed again.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
-/// The maximum number of claims while no member is reachable. This allows about a minute for links
-/// to recover.
+/// The maximum number of times that a job is claimed while no member is reachable. This gives other
+/// servers about a minute to reconnect.
 const MAX_CLAIMS: u32 = 30;
 
 /// The result of redelivering one message.
@@ -75,7 +75,8 @@ impl Mqtt {
         }
     }
 
-    /// Wakes the local consumer of the redelivery queue ahead of its next poll.
+    /// Wakes this server's consumer of the redelivery queue, so that it checks for new jobs
+    /// immediately.
     pub(super) fn wake_redelivery(&self) {
         self.runtime()
             .engine
@@ -226,8 +227,8 @@ impl Mqtt {
             origin: &hub.origin,
             from: &hub.name,
             at: &at,
-            // A redelivery is not part of any history. Its attempts header distinguishes it from a
-            // transient message.
+            // A redelivery is not part of any history, so it has no sequence number. Transient
+            // messages have none either, but lack the attempts header.
             first_seq: 0,
             first_id,
             items,

@@ -1,7 +1,9 @@
-//! Delivers messages to sessions connected to peers during a database outage.
+//! Delivers messages to sessions that are connected to other servers (peers) during a database
+//! outage.
 //!
-//! The accepting server sends the messages over the cluster link. The publisher waits for the
-//! peer's reply, which is sent once the peer's holds are released or have failed.
+//! The server that accepted the messages sends them directly to the peer, and the publisher waits
+//! for the peer's reply. The peer replies once each message has been acknowledged or stored, or has
+//! failed (see [`AckHold`]).
 
 use super::super::queue::QueueEntry;
 use super::Mqtt;
@@ -27,8 +29,8 @@ pub(super) struct RelayRequest {
 }
 
 impl Mqtt {
-    /// Sends a batch that failed to commit to the peers its targets are connected to, and removes
-    /// those targets from it.
+    /// Relays a batch that failed to commit. Each target session that is connected to a peer is
+    /// sent the messages through that peer, and is removed from the batch.
     pub(super) fn relay(
         &self,
         EnqueueBatch {
@@ -106,6 +108,7 @@ impl Mqtt {
             // retransmits.
             drop(hold);
         } else {
+            // No publisher is waiting, so queue the messages. Token 0 belongs to no connection.
             let progress = QueueProgress {
                 add: entries,
                 ..QueueProgress::default()
@@ -121,6 +124,7 @@ impl Mqtt {
                 now,
             );
         }
+        // The channel closes without a message if no hold fails.
         async move { failures.recv().await.is_err() }
     }
 }

@@ -1,5 +1,7 @@
-//! The task that commits the write-behind buffer, refreshes the session index, and tails the queues
-//! of connected sessions.
+//! The task that synchronizes persistent sessions with the database.
+//!
+//! It commits the write-behind buffer, refreshes the session index, and loads newly queued messages
+//! into the sessions connected to this server.
 
 use super::super::queue::QueueEntry;
 use super::super::session::MESSAGE_COST;
@@ -29,8 +31,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::{Duration, Instant};
 
-/// How long a server or a principal must be unknown before its sessions are detached or deleted.
-/// Links and the access cache can lag by a few polls.
+/// How long a server must be unreachable before its sessions are detached, and how long a principal
+/// (an account or token) must be unknown before its sessions are deleted.
+///
+/// It can take a few seconds for a server to connect to this one, or for a new account to reach the
+/// account cache.
 const GRACE_PERIOD: Duration = Duration::from_secs(4);
 
 impl Mqtt {
@@ -52,7 +57,8 @@ impl Mqtt {
         Ok(())
     }
 
-    /// Routes messages to a session pushed by a peer, until the index catches up.
+    /// Adds a session that a peer sent directly. It receives messages until the next index refresh
+    /// replaces it.
     pub(super) fn receive_session(&self, row: sessions::Session, turn: &mut TurnContext) {
         let Some(key) = SessionKey::parse(&row.identity.key) else {
             return;
@@ -69,7 +75,7 @@ impl Mqtt {
         result
     }
 
-    /// Decodes a session row, without creating a proxy.
+    /// Decodes a session row, leaving [`StoredSession::proxy`] unset.
     pub(super) fn decode_session(
         &self,
         key: SessionKey,
@@ -121,7 +127,8 @@ struct SyncTask {
     /// The sessions whose principal has never been valid on this server, and when that was first
     /// observed.
     unverified_principals: HashMap<SessionKey, Instant>,
-    /// The unlinked servers that still hold sessions, and when that was first observed.
+    /// The servers that are unreachable but still recorded as having connected sessions, and when
+    /// that was first observed.
     missing_servers: HashMap<Arc<str>, Instant>,
 }
 
@@ -151,8 +158,8 @@ impl SyncTask {
                 is_refreshed = self.refresh().await.is_ok();
             }
             if is_awaited && !self.is_failing {
-                // The refresh may have evicted a connection whose successor is waiting for its
-                // queue.
+                // The refresh may have closed a connection whose session was taken over. Commit its
+                // queue now, because the new connection is waiting for it.
                 self.commit_buffer(true).await;
             }
             for waiter in waiters.into_iter().filter(|_| is_refreshed) {
@@ -180,8 +187,8 @@ impl SyncTask {
         let engine = &mqtt.runtime().engine;
         let mut transactions = mqtt.buffer.take_writes((!is_forced).then(Instant::now));
         while let Some(writes) = transactions.pop_front() {
-            // Connected sessions skip the fsync. Their writes still survive a process crash, though
-            // not a power failure.
+            // Writes for connected sessions skip the fsync. They still survive a process crash,
+            // though not a power failure.
             let needs_fsync = writes.iter().any(|write| match write {
                 SessionWrite::Enqueue(batch) => {
                     let is_offline = |target: &Target| !mqtt.is_connected_to_peer(&target.session);
@@ -268,8 +275,10 @@ impl SyncTask {
         }
     }
 
-    /// Handles a failed commit: relays messages for sessions connected to peers, fails other
-    /// awaited writes, and requeues the rest.
+    /// Handles a failed commit.
+    ///
+    /// Messages for sessions connected to peers are sent to those peers directly. Other writes fail
+    /// if a client is waiting for them, and are retried otherwise.
     fn on_commit_failed(
         &mut self,
         writes: impl Iterator<Item = SessionWrite>,
@@ -427,6 +436,7 @@ impl SyncTask {
         mqtt.update_index(|index| index.advance(changes.cursor.version, changes.is_snapshot));
         *mqtt.index_expiry.lock() = expiry;
 
+        // Disconnect the clients whose durable queues have overflowed.
         for Backlog {
             key,
             overflow_token,
@@ -444,6 +454,7 @@ impl SyncTask {
         }
         let _ = runtime.writer.submit(turn);
 
+        // Read the messages that were queued for connected sessions since their last load.
         let queue_reads = backlogs.into_iter().filter_map(
             |Backlog {
                  key,
@@ -478,8 +489,8 @@ impl SyncTask {
         Ok(())
     }
 
-    /// Applies a row that contains only a session's changed subscriptions. `numbers` lists the
-    /// deleted ones.
+    /// Applies a row that contains only a session's changed subscriptions. `numbers` identifies the
+    /// subscriptions that were deleted.
     fn update_subscriptions(
         &self,
         session: &Arc<StoredSession>,
@@ -514,7 +525,8 @@ impl SyncTask {
         session.version.store(row.version, Ordering::Relaxed);
     }
 
-    /// Decodes a session row for the index, creating a proxy if the database is not shared.
+    /// Decodes a session row for the index. If the database is not shared, also creates the
+    /// session's proxy: a placeholder client that makes peers forward its messages.
     fn decode_with_proxy(
         &self,
         key: SessionKey,
@@ -534,7 +546,8 @@ impl SyncTask {
                 proxy.set_login(stored.login.clone());
                 proxy
             });
-        // At startup, the access cache is newer than any disconnected session.
+        // At startup, the account cache was loaded after any stored session disconnected. If such a
+        // session's principal is unknown, it was revoked and needs no grace period.
         stored.was_valid =
             AtomicBool::new(self.acl_version.is_none() && stored.disconnected_ms.is_some());
         Arc::new(stored)
@@ -584,8 +597,8 @@ impl SyncTask {
             mqtt.wake_redelivery();
         }
 
-        // Fencing tokens are table versions, so a connection with a token newer than `version` is
-        // unaffected.
+        // A fencing token is the table version at which the connection attached. If the token is
+        // newer than `version`, this change predates the connection and does not affect it.
         let Some((fence, session)) = mqtt
             .connected_session(key)
             .and_then(|session| Some((session.fence?, session)))
@@ -601,6 +614,7 @@ impl SyncTask {
         }
         match new {
             Some(new) if new.fence.token > fence.token => self.evict(key, fence.token, turn),
+            // A peer detached the session while this server was unreachable.
             Some(new) if new.fence == fence && new.connected_server.is_none() => {
                 let reattach = Change::Reattach(mqtt.server.hub.origin.clone());
                 mqtt.buffer.push(
@@ -693,13 +707,14 @@ impl SyncTask {
         self.unverified_principals.remove(&session.key);
     }
 
-    /// Starts the expiry timers of sessions whose server disappeared without detaching them. A
-    /// server that was merely partitioned reattaches its sessions later.
+    /// Detaches the sessions whose server disappeared without doing so, which starts their expiry
+    /// timers. A server that was merely partitioned reattaches its sessions later.
     fn detach_orphans(&mut self) {
         let (mqtt, now) = (&self.mqtt, Instant::now());
         let (own_id, peers) = (&mqtt.server.hub.origin, &mqtt.server.cluster.peers);
         let sessions_per_server = mqtt.index.read().sessions_per_server();
-        // This server can have orphans of its own, if a claim committed but was reported as failed.
+        // This server can also have orphaned sessions, if the transaction that attached one
+        // committed but was reported as failed.
         let is_missing = |(server_id, count): &(Arc<str>, usize)| {
             if **server_id != **own_id {
                 return !peers.is_linked(server_id);

@@ -17,8 +17,10 @@ use hubbub_store::repository::queue::{Claim, Lease};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The limits for each claim of jobs. The lease is the longest outage that should not duplicate a
-/// will or a message.
+/// The limits for claiming jobs from a durable queue.
+///
+/// A job that is not completed within its lease is claimed again. An outage longer than the lease
+/// may therefore cause a will or a message to be published twice.
 pub(super) const CLAIM: Claim = Claim {
     jobs: 128,
     bytes: 1 << 20,
@@ -36,7 +38,8 @@ impl Mqtt {
         let consumer = engine.queue(sessions::WILLS).consumer();
         loop {
             let jobs = consumer.claim(CLAIM).await;
-            // Links may already be closed, so leave these jobs to another server.
+            // The connections to other servers may already be closed, so let another server publish
+            // these wills.
             if writer.hub.is_draining() {
                 let _ = consumer
                     .nack(jobs.iter().map(|job| job.lease).collect(), Duration::ZERO)
@@ -63,8 +66,8 @@ impl Mqtt {
         }
     }
 
-    /// Publishes a will and completes its timer. Returns `None` if the client is no longer allowed
-    /// to publish it.
+    /// Publishes a will. If the will was delayed, also completes its `timer`. Returns `None` if the
+    /// client is no longer allowed to publish the will.
     pub(super) fn publish_will(
         &self,
         pending: PendingWill,

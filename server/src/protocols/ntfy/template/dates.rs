@@ -1,6 +1,9 @@
-//! Sprig's date and duration functions, and Go's time layouts.
+//! The date and duration functions of Sprig, the Go template function library, and Go's time
+//! layouts.
 //!
-//! gtmpl has no time type, so a time is represented as a string in Go's default format.
+//! A layout describes a format by showing how Go's reference time, `Mon Jan 2 15:04:05 MST 2006`,
+//! would be written in it. gtmpl has no time type, so a time is represented as a string in Go's
+//! default format.
 
 use super::functions::{Result, error, exact_args, integer, text};
 use super::sandbox::{charge, check_deadline};
@@ -41,7 +44,7 @@ pub(super) const FUNCTIONS: &[(&str, Func)] = &[
     ("dateModify", |args| {
         modify(args)?.map_or_else(|| Ok(args[1].clone()), time_to_value)
     }),
-    // The spelling of an example in ntfy's documentation.
+    // An alias, because an example in ntfy's documentation uses this spelling.
     ("date_modify", |args| {
         modify(args)?.map_or_else(|| Ok(args[1].clone()), time_to_value)
     }),
@@ -78,8 +81,8 @@ enum Element {
     Literal(char),
 }
 
-/// The fields of Go's reference time with their `strftime` specifiers. A field must be listed
-/// before any of its prefixes.
+/// The fields of Go's reference time with their `strftime` specifiers. The first match wins, so
+/// `January` must be listed before `Jan`.
 const FIELDS: [(&str, &str); 21] = [
     ("January", "%B"),
     ("Jan", "%b"),
@@ -141,7 +144,8 @@ fn first_element(layout: &str) -> Option<(Element, usize)> {
         '_' if rest.starts_with("2006") => Some((Element::Literal('_'), 1)),
         _ => None,
     };
-    // `Month` and `Janet` are ordinary words.
+    // As in Go, `Mon` and `Jan` are literal text when they start a longer word, such as `Month` or
+    // `Janet`.
     let starts_longer_word = |name: &str| {
         ["Jan", "Mon"].contains(&name) && layout[3..].starts_with(|c: char| c.is_ascii_lowercase())
     };
@@ -193,7 +197,7 @@ fn parse(layout: &str, mut text: &str) -> Option<Time> {
     let mut parsed = Parsed::new();
     for element in elements(layout) {
         let specifier = match element {
-            // Seconds may always have a fraction.
+            // As in Go, a fraction may follow the seconds even if the layout has none.
             Element::Field("%S" | "%-S") => "%S%.f",
             Element::Field(specifier) => specifier,
             Element::Offset(..) => "%#z",
@@ -265,7 +269,8 @@ fn require_time(value: &Value) -> Result<Time> {
         .ok_or_else(|| error("expected a time, such as the result of now or toDate"))
 }
 
-/// Converts a time or Unix seconds. As in Sprig, any other value yields the current time.
+/// Converts a time string or a number of Unix seconds to a time. As in Sprig, any other value
+/// yields the current time.
 fn time_or_now(value: &Value) -> Result<Time> {
     let Value::Number(_) = value else {
         return Ok(require_time(value).unwrap_or_else(|_| now()));
@@ -335,8 +340,8 @@ fn format_seconds(seconds: i64) -> String {
     }
 }
 
-/// Formats a duration string, a number of nanoseconds or the age of a time, using the largest unit
-/// that it exceeds.
+/// Formats a duration in the largest unit that it exceeds, such as `3d`. `value` is a duration
+/// string, a number of nanoseconds, or a time whose age is used.
 fn round_duration(value: &Value) -> String {
     const DAY: i64 = 86_400;
     const UNITS: [(i64, &str); 6] = [

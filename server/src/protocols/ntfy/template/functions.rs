@@ -1,4 +1,5 @@
-//! Template functions: Go's built-ins and the commonly used Sprig functions that ntfy provides.
+//! Template functions: Go's built-ins, and the commonly used functions that ntfy provides from the
+//! Sprig library.
 //!
 //! A function whose result can be larger than its arguments charges the sandbox's memory budget
 //! before allocating.
@@ -207,8 +208,8 @@ pub(super) const FUNCTIONS: &[(&str, Func)] = &[
     ("round", round),
 ];
 
-/// Converts JSON. Unlike in ntfy, integers stay integers, so that an id is not printed as
-/// `1.234567e+06`.
+/// Converts JSON to a template value. Unlike in ntfy, integers stay integers, so that an id is not
+/// printed as `1.234567e+06`.
 pub(super) fn from_json(json: Json) -> Value {
     match json {
         Json::Null => Value::Nil,
@@ -251,8 +252,8 @@ pub(super) fn exact_args<const N: usize>(args: &[Value]) -> Result<&[Value; N]> 
         .map_err(|_| FuncError::ExactlyXArgs("the function".to_owned(), N))
 }
 
-/// Charges for and calls a function whose result is at most [`MAX_EXPANSION`] times the size of its
-/// arguments.
+/// Calls a function whose result is at most [`MAX_EXPANSION`] times the size of its arguments. That
+/// size is charged to the memory budget first.
 fn call_expanding(args: &[Value], function: impl FnOnce(&[Value]) -> Result) -> Result {
     charge(MAX_EXPANSION * args.iter().map(estimated_size).sum::<usize>())?;
     function(args)
@@ -346,7 +347,8 @@ fn printf(args: &[Value]) -> Result {
             continue;
         };
         match operand {
-            // Go would pad each element.
+            // Convert a collection to a string. Otherwise each element would be padded, which is
+            // more than was charged.
             Value::Array(_) | Value::Map(_) => *operand = operand.to_string().into(),
             Value::Number(_) if verb.is_some_and(|verb| "eEfFgG".contains(verb)) => {
                 *operand = Value::Number(Number::float(float(operand)));
@@ -354,7 +356,8 @@ fn printf(args: &[Value]) -> Result {
             _ => {}
         }
     }
-    // After a malformed verb, gtmpl may pair verbs and operands differently.
+    // After a malformed verb, gtmpl may pair verbs and operands differently from the loop above.
+    // Convert the leftover operands to strings too, in case gtmpl pads them.
     for operand in operands {
         *operand = operand.to_string().into();
     }

@@ -1,4 +1,4 @@
-//! Sprig's regular expression functions.
+//! The regular expression functions of Sprig, the Go template function library.
 //!
 //! Search time is proportional to the haystack size times the compiled program size, so that
 //! product is limited. The sandbox deadline is checked between searches.
@@ -12,13 +12,15 @@ use regex_lite::{Regex, RegexBuilder};
 const MAX_PATTERN: usize = 4 << 10;
 /// The maximum number of capture groups. Every search state stores the offsets of all groups.
 const MAX_GROUPS: usize = 32;
-/// Size limits in bytes, tried in order to estimate the size of a compiled program. One state takes
-/// about 32 bytes.
+/// Size limits in bytes for a compiled program. The smallest limit under which a pattern compiles
+/// serves as the estimate of its size. One state takes about 32 bytes.
 const PROGRAM_SIZES: [usize; 4] = [1 << 10, 4 << 10, 16 << 10, 64 << 10];
-/// The maximum product of haystack bytes and program bytes. Estimated to take one second.
+/// The maximum product of haystack bytes and program bytes. A search of this size is estimated to
+/// take one second.
 const MAX_SEARCH: usize = 1 << 29;
 
-/// The regex functions. All except `regexMatch` return errors like their `must` variants.
+/// The regex functions. In Sprig, only the `must` variants return an error for an invalid pattern.
+/// Here, all functions do except `regexMatch`.
 pub(super) const FUNCTIONS: &[(&str, Func)] = &[
     ("regexMatch", is_match),
     ("mustRegexMatch", must_match),
@@ -136,7 +138,8 @@ fn split(args: &[Value]) -> Result {
 fn replace_all(args: &[Value], expand_groups: bool) -> Result {
     let [pattern, haystack, replacement] = exact_args(args)?.each_ref().map(text);
     let regex = compile(&pattern, &haystack)??;
-    // The expansion scans the rest of the replacement for each unclosed `${`.
+    // Expansion can take quadratic time, because it scans the rest of the replacement for each
+    // unclosed `${`.
     if expand_groups && replacement.len() > MAX_PATTERN {
         return Err(error("the replacement is too long"));
     }

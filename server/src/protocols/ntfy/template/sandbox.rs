@@ -1,9 +1,11 @@
 //! Runs untrusted Go templates within limits on time, output, memory and stack.
 //!
-//! gtmpl bounds output, iterations and time, but it copies a value on each use and recurses without
-//! limit. `{{print . . .}}` could thus exhaust memory, and `{{(((…` the stack. [`instrument`]
-//! checks the nesting depth first, and routes every data reference through a function that charges
-//! the copy to a budget.
+//! The gtmpl template engine bounds output, iterations and time, but it copies a value on each use
+//! and recurses without limit. `{{print . . .}}` could thus exhaust memory, and `{{(((…` could
+//! overflow the stack.
+//!
+//! [`instrument`] therefore rewrites each template first. It checks the nesting depth, and wraps
+//! every data reference in a function that charges the copy to a memory budget.
 
 use super::{dates, functions, regex};
 use crate::protocols::http::error::HttpError;
@@ -12,16 +14,16 @@ use gtmpl_ng::{Context, FuncError, Limits, Template, Value};
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
-/// The total bytes that the templates of one message may copy or allocate: twice the largest JSON
-/// tree.
+/// The total bytes that the templates of one message may copy or allocate. This is twice the memory
+/// limit of a parsed JSON body.
 const MAX_COPIED: usize = 16 << 20;
-/// The maximum loop iterations per template, which exceeds the number of values in the largest JSON
-/// tree.
+/// The maximum number of loop iterations per template. This is enough to visit every value of the
+/// largest JSON body that is accepted.
 const MAX_ITERATIONS: usize = 100_000;
 /// The time limit for all templates of one message. Typical templates take a millisecond.
 const MAX_TIME: Duration = Duration::from_secs(2);
-/// The maximum combined nesting of blocks, `else` branches and parentheses. Fits in a 2 MiB stack
-/// in debug builds.
+/// The maximum combined nesting of blocks, `else` branches and parentheses. This depth fits in a 2
+/// MiB stack even in debug builds.
 const MAX_DEPTH: usize = 32;
 /// The maximum length in bytes of a gtmpl error message, which may quote the data.
 const MAX_ERROR: usize = 300;
@@ -58,7 +60,8 @@ impl Sandbox {
             return Ok(source.to_owned());
         }
 
-        // The budget replaces gtmpl's limit on the results of functions.
+        // gtmpl's size limit on function results is not needed, because the memory budget covers
+        // them.
         let limits = Limits::unlimited()
             .with_total_iterations(MAX_ITERATIONS)
             .with_deadline(DEADLINE.get().saturating_duration_since(Instant::now()));
@@ -119,6 +122,7 @@ pub(super) fn estimated_size(value: &Value) -> usize {
     size_of::<Value>() + heap
 }
 
+/// Charges the size of its argument to the memory budget and returns the argument.
 fn meter(args: &[Value]) -> Result<Value, FuncError> {
     let [value] = args else {
         return Err(FuncError::ExactlyXArgs(METER.to_owned(), 1));
@@ -148,11 +152,11 @@ fn template_error(code: u32, error: &impl ToString) -> HttpError {
     HttpError::new(code, message)
 }
 
-/// Wraps each use of the dot, a field or a variable in a call to [`METER`]. Rejects deep nesting
-/// and, like ntfy, recursion.
+/// Wraps each use of `.`, a field or a variable in a call to [`METER`]. Rejects deep nesting. Like
+/// ntfy, also rejects the keywords that allow recursion.
 fn instrument(mut rest: &str) -> Result<String, HttpError> {
     let mut out = String::new();
-    // `outer` holds the depth to restore at the end of each open block or parenthesis.
+    // `outer_depths` holds the depth to restore at the end of each open block or parenthesis.
     let (mut depth, mut outer_depths) = (0, Vec::new());
     while let Some(start) = rest.find("{{") {
         out.push_str(&rest[..start + 2]);
@@ -163,7 +167,7 @@ fn instrument(mut rest: &str) -> Result<String, HttpError> {
             rest = after;
             has_parenthesis |= token == "(";
             match token {
-                // Each assignment copies its value without a charge.
+                // An assignment in parentheses would copy its value without charging the budget.
                 "=" if has_parenthesis => {
                     return Err(HttpError::new(
                         40043,
@@ -173,7 +177,7 @@ fn instrument(mut rest: &str) -> Result<String, HttpError> {
                 "define" | "template" | "block" | "call" => {
                     return Err(HttpError::new(40044, format!("{token} is not allowed")));
                 }
-                // The `end` of the enclosing block also ends an `else if`.
+                // An `else if` has no `end` of its own, so no depth is saved for it.
                 "if" | "with"
                     if out
                         .trim_end()
@@ -247,6 +251,7 @@ fn requote(literal: &str) -> Option<String> {
         .replace('\\', r"\\")
         .replace('"', "\\\"")
         .replace('\n', r"\n");
+    // Write a final backslash as `\x5c`, so that the literal does not end in `\\"`.
     Some(match escaped.strip_suffix(r"\\") {
         Some(start) => format!(r#""{start}\x5c""#),
         None => format!(r#""{escaped}""#),
@@ -281,13 +286,13 @@ fn unescape(mut rest: &str) -> Option<String> {
     String::from_utf8(bytes).ok()
 }
 
-/// Returns `true` if `text` ends with the opening delimiter of an action.
+/// Returns `true` if `text` ends with `{{` or `{{-`, ignoring white space.
 fn ends_with_open_delimiter(text: &str) -> bool {
     text.trim_end().trim_end_matches('-').ends_with("{{")
 }
 
-/// Returns the length in bytes of the first token in an action: a literal, a comment, a name with
-/// its fields, or a single character.
+/// Returns the length in bytes of the first token in a `{{ }}` action. A token is a literal, a
+/// comment, a name with its fields, or a single character.
 fn token_length(text: &str) -> usize {
     let is_name = |c: char| c.is_alphanumeric() || c == '_';
     let mut chars = text.char_indices();

@@ -7,8 +7,8 @@ use serde_json::Value;
 
 /// The maximum length of a message in bytes. Push services accept up to 4 KiB.
 const MAX_MESSAGE: usize = 4000;
-/// The maximum bytes for an alert's annotations, and for its labels, so that one alert cannot
-/// displace the rest of its group.
+/// The maximum length in bytes of one alert's annotations. The same limit applies to its labels. It
+/// keeps one alert from crowding the others out of the message.
 const MAX_ALERT: usize = 1500;
 /// The space reserved for the note about omitted content.
 const TRUNCATION_NOTE_BYTES: usize = 64;
@@ -61,8 +61,8 @@ pub(super) fn grafana(json: &Value) -> Fields {
     } else {
         "🚨"
     };
-    // Grafana's message describes every alert in full. If it is too long, the compact list fits
-    // more alerts.
+    // Grafana's own message describes every alert in full. If that message is empty, too long or
+    // incomplete, use the compact list instead, which fits more alerts.
     let original = text(&json["message"]);
     let has_alerts = !list(&json["alerts"]).is_empty();
     let is_complete = (1..=MAX_MESSAGE).contains(&original.len()) && truncated_alerts(json) == 0;
@@ -246,7 +246,8 @@ fn format_alerts(json: &Value) -> String {
                     .map(|(_, line)| line),
             );
         }
-        // The labels identify the alert, so long annotations must not displace them.
+        // Truncate annotations and labels separately, so that long annotations cannot crowd out the
+        // labels that identify the alert.
         let annotations = truncate(
             &lines
                 .iter()

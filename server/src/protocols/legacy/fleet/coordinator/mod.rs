@@ -43,7 +43,8 @@ pub(crate) enum LineOutcome {
     QueueFull,
 }
 
-/// An action for the caller to perform. The first field is the key of the client concerned.
+/// An action for the caller to perform. The first field is the client's key, which identifies its
+/// connection and is distinct from its id in the run.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Effect {
     /// Send a line to the client.
@@ -483,6 +484,7 @@ fn client_channel(run: &TestRun, id: u64) -> String {
     format!("fleet.{}.{id}", run.name)
 }
 
+/// Returns the channel for events about clients that are waiting in line.
 fn queue_channel(run: &TestRun) -> String {
     format!("fleet.{}.line", run.name)
 }
