@@ -33,7 +33,8 @@ pub struct TokenUsage {
     pub usable: usize,
     /// The memory used by all of the account's tokens, in bytes.
     pub bytes: usize,
-    /// The ids of the expired and logged-out tokens on which no other token depends, oldest first.
+    /// The ids of the tokens that can be deleted, oldest first. They are expired or logged out, and
+    /// no other token was issued with them.
     pub prunable: Vec<String>,
 }
 

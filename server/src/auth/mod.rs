@@ -43,8 +43,8 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 /// Maximum total number of accounts, tokens, rules and bans (roughly ten megabytes).
 const MAX_RECORDS: usize = 100_000;
 
-/// The permissions of anonymous clients until the first account is created. Afterwards, they have
-/// only the permissions that rules grant.
+/// The permissions of anonymous clients until the first account is created. After that, anonymous
+/// clients have only the permissions that rules grant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AnonymousPolicy {
     /// Allow everything that no rule denies. Applies if the hub listens on loopback or runs with
@@ -68,8 +68,8 @@ pub struct AccessControl {
     /// Whether access control has never been configured, so that every client has full access.
     is_open: AtomicBool,
     last_login_number: AtomicU32,
-    /// Notified after every cache update. [`AccessControl::acl_version`] shows whether permissions
-    /// may have changed.
+    /// Notified after every cache update, even one that leaves permissions unchanged. Compare
+    /// [`AccessControl::acl_version`] to tell the two apart.
     pub changed: Event,
 }
 
@@ -120,8 +120,8 @@ impl AccessControl {
 
     /// Locks the cache for reading.
     pub fn cache(&self) -> impl std::ops::Deref<Target = AclCache> + '_ {
-        // Callers nest read locks, which would deadlock with a waiting writer unless the lock is
-        // recursive.
+        // Callers nest read locks. With a non-recursive lock, the inner read would deadlock if a
+        // writer were waiting.
         self.cache.read_recursive()
     }
 
@@ -144,8 +144,8 @@ impl AccessControl {
     ///
     /// `has_acl` is whether the database has ever contained an account, a rule or a ban.
     pub fn replace(&self, mut cache: AclCache, has_acl: bool) {
-        // Retain known account names, so that restoring a backup from before the first account does
-        // not open up a running hub.
+        // Keep the account names from the old cache. Otherwise, restoring a backup from before the
+        // first account would give anonymous clients full access to a running hub.
         let is_missing = |(name, _): &(&String, &Option<i64>)| !cache.was_account(name);
         let names = self
             .cache()
@@ -262,8 +262,8 @@ impl AccessControl {
         })
     }
 
-    /// Returns `true` if the caller may be able to read some of the channels that match `pattern`.
-    /// Each channel must still be authorized.
+    /// Returns `true` if the rules let the caller read at least part of `pattern`. This is only an
+    /// estimate, so each channel must still be authorized.
     pub fn can_read_subset(&self, login: Option<&Login>, pattern: &str) -> bool {
         let Ok(subject) = Subject::new(SubjectKind::Channel, pattern) else {
             return false;
@@ -279,7 +279,8 @@ impl AccessControl {
             ))
     }
 
-    /// Returns the rule that allows the access or, as the error, the rule that denies it, if any.
+    /// Returns `Ok` with the rule that allows the access. Otherwise returns `Err` with the rule
+    /// that denies it, or `Err(None)` if no rule applies.
     fn evaluate<'a>(
         &self,
         cache: &'a AclCache,
@@ -389,7 +390,8 @@ impl AccessControl {
         let mut tokens = pattern[1..].split('.');
         let first = tokens.next();
         if permission == Permission::Write {
-            // A client that may read any messages may also reply to them.
+            // A client with read access to anything may publish to inboxes, so that it can reply to
+            // the messages it receives.
             return match first.filter(|_| tokens.next().is_some()) {
                 Some("inbox") if self.has_any_permission(login, Some(Permission::Read)) => Ok(()),
                 Some("inbox") => Err(ProtocolError::denied(
@@ -527,8 +529,8 @@ impl AccessControl {
         self.cache().token_restrictions(login).is_some()
     }
 
-    /// Returns a key for the restrictions of the caller's token. Logins of one account with the
-    /// same restrictions have equal keys.
+    /// Returns a string that identifies the restrictions of the caller's token. Tokens with the
+    /// same restrictions yield the same string.
     pub fn token_scope(&self, login: Option<&Login>) -> String {
         let cache = self.cache();
         cache
@@ -538,8 +540,8 @@ impl AccessControl {
             })
     }
 
-    /// Returns `true` if an account has ever been created. Deleting the last account does not
-    /// reopen the hub.
+    /// Returns `true` if an account has ever been created. This remains `true` after the last
+    /// account is deleted, so that anonymous clients do not regain full access.
     pub fn has_accounts(&self) -> bool {
         self.cache().has_accounts()
     }
@@ -705,7 +707,7 @@ impl AclCache {
     }
 
     /// Returns the rules that restrict the caller's token, or `None` if it is unrestricted. A
-    /// revoked principal has an empty list.
+    /// revoked principal gets an empty list, which denies everything.
     fn token_restrictions(&self, login: Option<&Login>) -> Option<&[Rule]> {
         let principal = &login?.principal;
         if self.check_current(principal).is_err() {
@@ -739,8 +741,8 @@ pub fn is_localhost(addr: IpAddr) -> bool {
     .contains(&addr.to_canonical())
 }
 
-/// Returns `true` if a channel maps to an MQTT topic for broker statistics. The state topics of
-/// bridges are exempt.
+/// Returns `true` if a channel maps to an MQTT topic below `$SYS/broker`, where brokers publish
+/// statistics. The topics in which MQTT bridges report their connection state are excluded.
 #[inline]
 fn is_broker_statistic(channel: &str) -> bool {
     let topic = channel

@@ -1,6 +1,7 @@
-//! Validity of principals. Logins, open connections and deferred work are all checked here.
+//! Checks whether a principal (an account together with the credential that it used) is still
+//! valid. These checks apply to new logins, open connections and deferred work.
 //!
-//! A token records the principal that issued it, and is valid only while that principal is.
+//! A token records the principal that issued it, and is valid only while that principal is valid.
 //! Revoking a credential therefore revokes everything derived from it.
 
 use super::records::{Account, Changes, Role, Token};
@@ -67,7 +68,8 @@ impl<'a> Overlay<'a> {
                 .account()
                 .and_then(|id| self.account(&id.name))
                 .map(|account| account.role);
-            // Only admins can issue tokens to other accounts.
+            // Only admins can issue tokens to other accounts, so such a token is revoked when its
+            // issuer is demoted.
             self.check_current(&issuer).is_err()
                 || if is_same_account {
                     self.is_logged_out(&issuer)
@@ -101,8 +103,7 @@ impl AclCache {
         Overlay(self, None).check_current(principal)
     }
 
-    /// Adds to `changes` the deletion of every token whose account or issuer is revoked by
-    /// `changes`.
+    /// Extends `changes` to delete every token whose account or issuer those changes revoke.
     pub fn revoke_orphans(&self, changes: &mut Changes) {
         let after = Overlay(self, Some(changes));
         let owners = changes
@@ -117,7 +118,8 @@ impl AclCache {
             .collect();
         let mut visited = BTreeSet::new();
         let mut ids = BTreeSet::from_iter(changes.tokens.keys().map(|id| &**id));
-        // A depth-first search from issuers to the owners of their tokens.
+        // Collect all tokens that may be affected. Starting from the changed accounts, follow each
+        // token to the account that owns it.
         while let Some(account) = accounts.pop() {
             if visited.insert(fold_case(account)) {
                 for (id, token) in self.related_tokens(account) {
@@ -174,10 +176,11 @@ impl AccessControl {
         Some((account.password.clone()?, account.password_principal()))
     }
 
-    /// Returns the principal of a schedule from an earlier version, which stores only the sender's
+    /// Returns the principal of a schedule that an earlier version stored with only the sender's
     /// name.
     ///
-    /// Such a schedule belongs to the account that had this name, or otherwise to the operator.
+    /// Such a schedule belongs to the account that had this name, or to the operator if there was
+    /// none.
     pub fn legacy_schedule_owner(&self, sender: &str) -> Principal {
         if self.is_open() {
             Principal::Anonymous

@@ -1,7 +1,7 @@
 //! Per-channel ACL filtering for the wildcard subscriptions of MQTT and NATS clients.
 //!
-//! Such a subscription receives the readable subset of its pattern. Fan-out consults the filter for
-//! every message batch, so a rule change applies from the next message.
+//! Such a subscription receives messages only from the matching channels that the client may read.
+//! The filter is consulted for every message batch, so a rule change applies from the next message.
 
 use super::AccessControl;
 use hubbub_hub::{ChannelFilter, Client, Login, TurnContext};
@@ -10,11 +10,11 @@ use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The turn budget that one authorization consumes (roughly two microseconds).
+/// The cost of one authorization (roughly two microseconds), in units of a turn's work budget.
 pub const AUTHORIZATION_COST: usize = 512;
 
-/// Flags of a cached decision. They occupy the lower half of [`AccessControl::acl_version`], which
-/// is 0 without a login.
+/// Flags that are combined with [`AccessControl::acl_version`] to form a cached decision. The low
+/// 32 bits of that version are free, because they are 0 if no login is passed.
 const FULLY_READABLE: u64 = 1;
 const PARTLY_READABLE: u64 = 2;
 
@@ -23,8 +23,8 @@ pub struct ReadFilter {
     access: Arc<AccessControl>,
     login: Option<Arc<Login>>,
     pattern: Pattern,
-    /// Whether the whole pattern is readable, and the version of the ACLs under which that was
-    /// decided.
+    /// The cached decision: the ACL version at which it was made, combined with [`FULLY_READABLE`]
+    /// or [`PARTLY_READABLE`].
     decision: AtomicU64,
 }
 
@@ -59,8 +59,8 @@ impl ReadFilter {
 
 impl ChannelFilter for ReadFilter {
     fn passes(&self, channel: &str, turn: &mut TurnContext) -> bool {
-        // The version is read first, so a decision is never cached under a version that is newer
-        // than its rules.
+        // Read the version before the rules. If the rules change in between, the decision is cached
+        // under the old version and is recomputed on the next call.
         let version = self.access.acl_version(None);
         let mut decision = self.decision.load(Ordering::Relaxed);
         if decision != version | FULLY_READABLE && decision != version | PARTLY_READABLE {

@@ -39,10 +39,12 @@ pub struct Account {
     pub role: Role,
     /// The Argon2id hash of the password, if one is set.
     pub password: Option<String>,
-    /// See [`AccountId::serial`].
+    /// Distinguishes this account from deleted accounts of the same name. See
+    /// [`AccountId::serial`].
     #[serde(default)]
     pub serial: u64,
-    /// 0 for the first password, and a random number for each later one.
+    /// Identifies the current password, so that changing it revokes older logins. It is 0 for the
+    /// first password, and a random number for each later one.
     #[serde(default)]
     pub password_version: u64,
     /// When an earlier account with this name was deleted, in milliseconds since the Unix epoch.
@@ -95,9 +97,10 @@ pub struct Token {
     /// The principal that created the token. `None` for tokens that predate this field.
     #[serde(default)]
     pub issued_by: Option<Principal>,
-    /// Whether this is a login session that has ended. The token no longer authenticates, but its
-    /// schedules, and the tokens that it created for other accounts, remain valid until the
-    /// password changes.
+    /// Whether this token belongs to a login session that has ended.
+    ///
+    /// The token no longer authenticates. Its schedules, and the tokens that it created for other
+    /// accounts, remain valid until the password changes.
     #[serde(default)]
     pub logged_out: bool,
     /// The creation time, in milliseconds since the Unix epoch.
@@ -118,8 +121,8 @@ impl Token {
         Principal::Account(self.account_id(), Credential::Token(id.into()))
     }
 
-    /// Returns the principal that created the token. Defaults to the account's first password if
-    /// none was recorded.
+    /// Returns the principal that created the token. If none was recorded, the token counts as
+    /// created with the account's first password.
     pub fn issuer(&self) -> Principal {
         let password = || Principal::Account(self.account_id(), Credential::Password(0));
         self.issued_by.clone().unwrap_or_else(password)

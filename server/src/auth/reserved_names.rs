@@ -1,8 +1,10 @@
-//! Display names that are reserved for accounts, so that no client can impersonate one.
+//! Display names that are reserved for accounts, so that no client can impersonate an account.
 //!
 //! The account `alice` reserves its name, confusable spellings (`alice.`, `a_lice`, `a1ice`), and
-//! names that extend it after punctuation (`alice-phone`). Names are compared by their skeleton, an
-//! ASCII version of UTS #39, section 4.
+//! names that extend it after punctuation (`alice-phone`).
+//!
+//! Names are compared by their *skeleton*, a form without punctuation in which similar-looking
+//! characters are equal. This is an ASCII version of Unicode Technical Standard #39, section 4.
 
 use hubbub_hub::ANONYMOUS_PREFIX;
 use hubbub_shared::names::fold_case;
@@ -24,7 +26,8 @@ impl ReservedNames {
         self.0.is_empty()
     }
 
-    /// Returns the account that reserves a name. The longest match wins.
+    /// Returns the account that reserves a name. If several do, the one that matches the longest
+    /// prefix wins. Generated anonymous names are never reserved.
     pub(super) fn reserving_account(&self, name: &str) -> Option<&str> {
         if name
             .strip_prefix(ANONYMOUS_PREFIX)

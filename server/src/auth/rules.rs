@@ -35,17 +35,18 @@ pub(crate) fn set(rules: &mut Vec<Rule>, subject: Subject, access: Option<Access
     }
 }
 
-/// Returns the rule that grants `permission` on `subject` or, as the error, the rule that denies
-/// it, if any.
+/// Returns `Ok` with the rule that grants `permission` on `subject`. Otherwise returns `Err` with
+/// the rule that denies it, or `Err(None)` if no rule applies.
 ///
-/// A pattern must be allowed in its entirety, because a subscriber to `team.>` could not detect
-/// that some channels are omitted.
+/// A pattern is allowed only if all channels that it matches are allowed. A subscriber to `team.>`
+/// would otherwise miss some channels without noticing.
 pub(crate) fn evaluate<'a>(
     rules: impl Iterator<Item = &'a Rule>,
     permission: Permission,
     subject: &Subject,
 ) -> Result<&'a Rule, Option<&'a Rule>> {
-    // Only a wildcard covers a subject other than itself, so only wildcards need a scan.
+    // A rule that denies part of `subject` has no effect if an earlier rule has allowed that part.
+    // Track the allowed subjects in a set, and the allowed wildcards in a list that can be scanned.
     let (mut allowed, mut wildcards) = (HashSet::new(), Vec::new());
     for rule in rules.filter(|rule| rule.subject.overlaps(subject)) {
         let grants = rule.access.grants(permission);
@@ -67,8 +68,8 @@ pub(crate) fn evaluate<'a>(
     Err(None)
 }
 
-/// Returns `true` if a rule grants `permission` on part of `subject` before another rule denies all
-/// of it.
+/// Returns `true` if some rule grants `permission` on part of `subject`, and no rule before it
+/// denies the whole of `subject`.
 pub(crate) fn grants_subset<'a>(
     rules: impl Iterator<Item = &'a Rule>,
     permission: Permission,

@@ -10,9 +10,11 @@
 //! | address, and IPv6 /48 | spraying many names |
 //! | name | guessing from many addresses; slows logins down but never rejects them |
 //!
-//! Only the first scope applies to an address from which the account has logged in before.
-//! Repeating a wrong password does not count as a new guess and throttles only that password, so a
-//! misconfigured device affects no other client.
+//! If the account has logged in from an address before, only the first scope applies to that
+//! address.
+//!
+//! Repeating the same wrong password does not count as a new guess. Only that password is
+//! throttled, so a misconfigured device affects no other client.
 
 use super::secrets::{constant_time_eq, hash_token};
 use hubbub_hub::quota::network;
@@ -35,8 +37,9 @@ const MAX_ENTRIES: usize = 50_000;
 pub(crate) struct Attempt {
     network: IpAddr,
     name: String,
-    /// Digests of the account's password hash, and of the attempted password salted with that hash.
+    /// A digest of the account's stored password hash. It changes when the password does.
     stored_hash_digest: String,
+    /// A digest of the attempted password, salted with the stored hash.
     password_digest: String,
 }
 
@@ -53,18 +56,21 @@ impl Attempt {
     }
 }
 
+/// The group of attempts that a failure counter applies to.
 #[derive(Clone, Copy, Hash)]
 enum Scope {
+    /// One particular password, tried from one address for one name.
     Password,
     AddressAndName,
     Address,
+    /// An IPv6 /48, or a single IPv4 address.
     Site,
     Name,
 }
 
 impl Scope {
-    /// Returns the number of failures at which the backoff starts, and the time it takes one
-    /// failure to leak from the bucket.
+    /// Returns the number of failures at which the backoff starts, and the interval at which the
+    /// failure count decreases by one.
     fn policy(self) -> (u32, Duration) {
         match self {
             Scope::Password | Scope::AddressAndName => (5, Duration::from_secs(600)),
@@ -98,9 +104,11 @@ impl Throttle {
     /// Returns whether the password is correct, or `None` on a cache miss. After a miss, hash the
     /// password and call [`Throttle::finish`].
     ///
-    /// Fails with `rate-limited` during a backoff. A mismatch with the cache is counted
-    /// immediately, because the absence of an instant reply reveals the result even if the client
-    /// disconnects.
+    /// A password that differs from the cached one is counted as a failure immediately. A correct
+    /// password would get an instant reply, so an attacker could otherwise detect a wrong guess
+    /// from the delay and disconnect before it is counted.
+    ///
+    /// Fails with `rate-limited` during a backoff.
     pub(crate) fn begin(
         &mut self,
         attempt: &Attempt,
@@ -122,8 +130,10 @@ impl Throttle {
         Ok(is_correct)
     }
 
-    /// Records the result of hashing. Fails with `rate-limited` if parallel attempts have started a
-    /// backoff in the meantime; the result must then be withheld.
+    /// Records the result of hashing.
+    ///
+    /// Fails with `rate-limited` if parallel attempts have started a backoff in the meantime. The
+    /// caller must then not reveal whether the password was correct.
     pub(crate) fn finish(
         &mut self,
         attempt: &Attempt,
@@ -255,8 +265,9 @@ impl Throttle {
     }
 }
 
-/// Drops the lower-ranked half of a full table. Full buckets rank highest, so a flood of single
-/// failures cannot evict them.
+/// If `table` is full, drops the half of its entries with the lowest `rank`.
+///
+/// Buckets with many failures rank highest, so a flood of single failures cannot evict them.
 fn prune<T>(table: &mut HashMap<u64, T>, rank: impl Fn(&T) -> Instant) {
     if table.len() >= MAX_ENTRIES {
         let mut ranks: Vec<Instant> = table.values().map(&rank).collect();

@@ -1,7 +1,7 @@
 //! ACL filtering of list replies.
 //!
-//! Each server applies the filter while it collects rows, so hidden rows do not count toward limits
-//! or affect `truncated`.
+//! Each server applies the filter while it collects rows. Hidden rows therefore do not count toward
+//! limits, and do not cause a reply to be marked as truncated.
 
 use super::AccessControl;
 use hubbub_hub::{Login, Principal};
@@ -24,7 +24,7 @@ impl Visibility {
         }
     }
 
-    /// Creates the filter for a caller on a peer.
+    /// Creates the filter for a caller that is connected to another server.
     pub fn remote(access: &Arc<AccessControl>, viewer: Principal) -> Visibility {
         Visibility::new(access, Some(Arc::new(access.login(viewer))))
     }

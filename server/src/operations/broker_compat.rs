@@ -1,7 +1,8 @@
 //! Operations for the protocols of other brokers, such as MQTT and NATS.
 //!
-//! Their clients neither send the hub's commands nor expect its replies. Asynchronous work is
-//! counted as a pending command of the client, and the protocol responds once none is pending.
+//! Their clients neither send the hub's commands nor expect its replies. Instead, each asynchronous
+//! operation increments the client's count of pending commands, and the protocol sends its own
+//! response once that count is zero.
 
 use super::auth::login::PendingLogin;
 use super::context::{Caller, RequestContext, Result, Server, reply_after_sync};
@@ -25,7 +26,8 @@ pub struct PublishBatch<'b> {
     pub name: Cow<'b, str>,
     /// The accumulated messages. The protocol clears them after it has acknowledged them.
     pub messages: Vec<Message<'b>>,
-    /// The value of [`Messages::session`] for the next [`PublishBatch::publish`].
+    /// Changes to the publisher's MQTT session, which the next [`PublishBatch::publish`] commits
+    /// together with the messages.
     pub session: Option<(Fence, Vec<Change>)>,
     grant: Option<PublishGrant>,
     max_len: usize,
@@ -120,8 +122,8 @@ impl<'b> PublishBatch<'b> {
 }
 
 impl Server {
-    /// Authenticates a client by its certificate, a token in either field, or a name and password.
-    /// A hub without accounts requires no credentials.
+    /// Authenticates a client by its certificate, by a token in `user` or `secret`, or by a name
+    /// and password. A hub without accounts requires no credentials.
     ///
     /// Call [`Server::finish_connect`] afterwards.
     pub fn authenticate(
@@ -149,8 +151,10 @@ impl Server {
         )
     }
 
-    /// Completes a handshake. An anonymous client is rejected if it has no permissions, and is
-    /// otherwise renamed to `name` if that is valid and available.
+    /// Completes a handshake. Does nothing for an authenticated client.
+    ///
+    /// An anonymous client is rejected if it has no permissions. Otherwise it is renamed to `name`,
+    /// if that name is valid and available.
     pub fn finish_connect(
         &self,
         caller: &mut Caller,
@@ -173,8 +177,8 @@ impl Server {
         Ok(())
     }
 
-    /// Starts synchronizing the caller's subscriptions with all linked peers. This counts as a
-    /// pending command until they confirm.
+    /// Starts sending the caller's subscriptions to all connected peers. The caller has a pending
+    /// command until the peers confirm.
     pub fn sync_subscriptions(&self, caller: &Caller, turn: &mut TurnContext) {
         if self.cluster.peers.has_links() {
             let ctx = RequestContext {
@@ -214,10 +218,11 @@ impl Server {
     /// Returns `true` if a request to the channel `name` should be routed to the service of that
     /// name.
     ///
-    /// A subscriber to the exact name takes precedence, as on nats-server. Once ACLs are
-    /// configured, that applies only to built-in services and to services with the description
-    /// `endpoint`, which are themselves subscriptions. Otherwise, read access to a channel would be
-    /// enough to intercept a service's requests.
+    /// If a client is subscribed to exactly that channel, the request goes to the subscriber
+    /// instead, as on nats-server. This would let any reader of the channel intercept requests.
+    /// Once ACLs are configured, a service that a client provides therefore takes precedence over
+    /// subscribers. The exception is a service whose description is `endpoint_description`, because
+    /// such a service is itself a subscription.
     pub fn is_for_service(&self, name: &str, endpoint_description: &str) -> bool {
         let is_protected = || {
             !self.access.is_open()

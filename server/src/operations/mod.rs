@@ -1,8 +1,8 @@
 //! The commands of the hub, shared by all protocols.
 //!
 //! Each command is a function that parses its arguments, authorizes the caller and calls into the
-//! hub. [`run`] first checks the permissions that the command table declares. Publishes bypass it,
-//! and are authorized by [`Server::authorize_publish`] in the `publish` module.
+//! hub. [`run`] first checks the permissions that the command table declares. Publishes do not go
+//! through [`run`]; they are authorized by [`Server::authorize_publish`] in the `publish` module.
 
 mod auth;
 mod broker_compat;
@@ -153,8 +153,8 @@ fn check_permissions(call: &Call<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Applies the connection quota, and the rate limit if the command stores content or sends it to
-/// other clients.
+/// Checks the connection quota. Also charges the rate limit if the command stores content or sends
+/// it to other clients.
 ///
 /// Publishes and requests are charged later, in the code path that all protocols share.
 fn check_quotas(call: &Call<'_>) -> Result<()> {

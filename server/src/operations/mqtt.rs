@@ -65,7 +65,8 @@ pub(super) fn unretain(call: Call<'_>) -> Result<Outcome> {
     let deleted = store(call.server)?.transact(move |sql| retained::delete(sql, &channel));
     spawn_then(call.into_context(), deleted, move |ctx, deleted| {
         let existed = deleted?;
-        // Even if none was stored, a server may have buffered one.
+        // Notify all servers even if the database had no retained message, because a server may
+        // have one that is not written yet.
         ctx.server.cluster.peers.hints.broadcast(Hint::Retained);
         if !existed {
             return Err(not_found);
@@ -83,7 +84,7 @@ pub(super) fn sessions(call: Call<'_>) -> Result<Outcome> {
     let rows = store(call.server)?.query(tenant, move |sql| {
         let info = |row: sessions::Session| SessionInfo {
             id: row.fence.session.to_string(),
-            // A client id may have 65,535 bytes.
+            // Truncate the client id, which may be up to 65,535 bytes long.
             client_id: row.identity.client_id.chars().take(ROW_BYTES / 4).collect(),
             name: row.identity.name,
             subscriptions: row.subscriptions.len() as u64,
@@ -128,8 +129,8 @@ pub(super) fn discard(call: Call<'_>) -> Result<Outcome> {
     })
 }
 
-/// Returns the store. In a cluster without a shared database, it holds only this server's MQTT
-/// state.
+/// Returns the database. If the cluster has no shared database, this one holds only the MQTT state
+/// of this server.
 fn store(server: &Server) -> Result<&Arc<Store>> {
     server
         .store

@@ -1,7 +1,7 @@
-//! Commands that schedule, list and cancel messages, and the authorization of a schedule when it is
-//! due.
+//! Commands that schedule, list and cancel messages.
 //!
-//! Schedules are stored by [`crate::engine::schedules`].
+//! A schedule is authorized twice: when it is created, and again when it is due. Schedules are
+//! stored by [`crate::engine::schedules`].
 
 use super::context::{
     Call, Caller, Outcome, RequestContext, Result, Server, reply_done, spawn_then,
@@ -39,8 +39,10 @@ pub(super) fn schedule(call: Call<'_>) -> Result<Outcome> {
     store_schedule(call, due, false)
 }
 
-/// Runs a `schedule` command for ntfy. A message without a key gets the schedule's id as its header
-/// `sequence`, so that the id in the reply also names the published notification.
+/// Runs a `schedule` command for ntfy.
+///
+/// If the command has no key, the schedule's id is stored in the message's `sequence` header. The
+/// id in the reply then also identifies the notification once it is published.
 pub fn schedule_notification(call: Call<'_>, due: DueTime) -> Result<Outcome> {
     super::check_permissions(&call)?;
     super::check_quotas(&call)?;
@@ -113,7 +115,8 @@ fn store_schedule(
     );
     let commit = async move {
         let stored = schedules.put(schedule, delay, tenant).await?;
-        // A revocation that was processed before this commit would have missed the schedule.
+        // The sender may have been revoked during the commit. The cleanup after that revocation
+        // would have missed this schedule, so check again.
         if let Err(error) = check_not_revoked(&sender, &access) {
             schedules.delete_by_senders(&[sender]).await?;
             return Err(error);
@@ -186,8 +189,8 @@ pub fn parse_due(text: &str, now_ms: i64) -> Result<DueTime> {
     })
 }
 
-/// Checks that a principal's token will still be valid at `due_ms`. Login sessions are exempt,
-/// because their schedules outlive them.
+/// Checks that a principal's token will still be valid at `due_ms`. Session tokens, which a
+/// password login creates, are exempt because their schedules remain valid after they expire.
 fn check_token_outlives(principal: &Principal, due_ms: i64, access: &AccessControl) -> Result<()> {
     let is_session = |id| access.cache().token(id).is_some_and(Token::is_session);
     let expiry = access
@@ -297,7 +300,7 @@ async fn list(
     tenant: Tenant,
     server: String,
 ) -> Result<SchedulesReply> {
-    /// Bytes that are converted to rows between yields (roughly a millisecond or two).
+    /// The page size in bytes. Converting a page to rows takes a millisecond or two.
     const PAGE_BYTES: usize = 256 << 10;
     let (mut list, mut cursor) = (SchedulesReply::default(), Some((i64::MIN, 0)));
     while let Some(after) = cursor.filter(|_| !list.truncated) {
@@ -309,6 +312,7 @@ async fn list(
             .into_iter()
             .filter_map(|schedule| row(schedule, &server))
         {
+            // The fixed-size fields of a row take about 300 bytes.
             let bytes = 300 + row.channel.len() + row.data.get().len() + row.headers.bytes();
             if bytes > capacity || list.schedules.len() == MAX_LIST_ROWS {
                 list.truncated = true;
@@ -319,7 +323,8 @@ async fn list(
         }
     }
 
-    // A claim moves a schedule in the queue, so it can appear late or twice.
+    // When a server claims a due schedule, the schedule moves within the queue. It can therefore be
+    // listed out of order or twice.
     list.schedules
         .sort_by(|a, b| (&a.at, a.id).cmp(&(&b.at, b.id)));
     list.schedules.dedup_by_key(|row| row.id);
@@ -400,12 +405,12 @@ pub(super) fn cancel(call: Call<'_>) -> Result<Outcome> {
 /// Cancels the schedule that has the ntfy sequence id `sequence` in a channel, if there is one, and
 /// then calls `finish`.
 ///
-/// `finish` receives `true` if `sequence` was the schedule's own id, in which case no published
-/// notification can have it.
+/// `finish` receives `true` if `sequence` was the id of the canceled schedule itself. In that case,
+/// no notification with this sequence id has been published.
 ///
 /// # Errors
-/// `not-allowed` if the caller may not write to the channel, or the id is that of another sender's
-/// schedule.
+/// `not-allowed` if the caller may not write to the channel, or if the id belongs to another
+/// sender's schedule.
 pub fn cancel_notification(
     ctx: RequestContext<'_>,
     channel: &str,
@@ -510,8 +515,8 @@ impl CancelRequest {
             Principal::Anonymous if access.has_accounts() => {
                 matches!(sender, Sender::Address(ip) if network(*ip) == network(self.ip))
             }
-            // A generated name does not outlive its connection, so any client with write access may
-            // cancel its schedules.
+            // A generated name is lost when its connection closes. Any client with write access may
+            // therefore cancel schedules that were created under such a name.
             Principal::Anonymous => {
                 from.eq_ignore_ascii_case(&self.name) || from.starts_with(ANONYMOUS_PREFIX)
             }
@@ -528,7 +533,8 @@ impl CancelRequest {
 }
 
 impl Server {
-    /// Publishes a schedule with the current permissions of its sender, and completes its timer.
+    /// Publishes a due schedule with the current permissions of its sender, and removes it from the
+    /// queue.
     ///
     /// # Errors
     /// `not-allowed` if the sender was revoked or may no longer write to the channel, and any error

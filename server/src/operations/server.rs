@@ -9,7 +9,8 @@ use hubbub_shared::protocol::reply::{
 };
 use std::time::Duration;
 
-/// The default drain timeout, which leaves time for outboxes to empty.
+/// The default time allowed for a drain (a graceful shutdown), during which clients receive their
+/// queued output.
 pub const DEFAULT_DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest drain timeout that an operator may request.
 const MAX_DRAIN_TIMEOUT: Duration = Duration::from_secs(3600);

@@ -93,8 +93,8 @@ impl Server {
     }
 }
 
-/// Returns the authorizer for pending requests, whose caller or provider may have lost a permission
-/// or its login in the meantime.
+/// Returns a callback that re-authorizes pending requests. The caller or the provider may have lost
+/// a permission or its login since the request was sent.
 pub(super) fn authorizer(access: Arc<AccessControl>) -> Authorizer {
     Box::new(move |client, permission, service, now_ms| {
         if access.is_open() {

@@ -1,8 +1,11 @@
 //! Admission control: assigns each connection to a tenant and charges it to that tenant's quota.
 //!
+//! A tenant is an account, or the address of an anonymous client. The connection holds its share of
+//! the quota as a `Lease`, which returns the share when it is dropped.
+//!
 //! A connection's account is unknown until it logs in, so an anonymous connection is never rejected
-//! outright. If it has no permissions, or its address is over quota, it is *provisional*: it may
-//! log in, but times out and may be evicted.
+//! outright. If it has no permissions, or its address is over quota, it is *provisional*. A
+//! provisional connection may log in, but it is closed after a timeout and may be evicted earlier.
 
 use crate::operations::context::{Caller, Result, Server};
 use hubbub_hub::quota::{self, Admission, Lease, Resource, Tenant, Tier, network};
@@ -14,8 +17,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-/// The time allowed to start a login from an address that is over quota. Enough for a TLS handshake
-/// on a slow link.
+/// The time that a connection has to start a login if its address is over quota. This is enough for
+/// a TLS handshake on a slow network.
 const OVER_QUOTA_GRACE: Duration = Duration::from_secs(3);
 
 impl Server {
@@ -30,8 +33,8 @@ impl Server {
 
     /// Charges a connection to the tenant of `login`, or to its address if it is anonymous.
     ///
-    /// Fails with `too-many` if the tenant is over quota. An anonymous connection then becomes
-    /// provisional, and an authenticated one keeps its previous tenant.
+    /// Fails with `too-many` if the tenant is over quota. In that case, an anonymous connection
+    /// becomes provisional, and an authenticated one keeps its previous tenant.
     pub fn assign_tenant(
         &self,
         client: &Arc<Client>,
@@ -81,7 +84,7 @@ impl Server {
         leases.map(drop)
     }
 
-    /// Updates a connection's assignment after its login or the ACLs have changed.
+    /// Recomputes a connection's tenant after its login or the ACLs have changed.
     pub fn reassign_tenant(&self, client: &Arc<Client>, now: Instant) {
         let is_parked = client.admission.lock().is_parked;
         if !is_parked {
@@ -90,8 +93,8 @@ impl Server {
         }
     }
 
-    /// Exempts a connection from the login timeout. Fails with `too-many` if its tenant is over
-    /// quota.
+    /// Exempts a connection from the login timeout while it uses a public feature, such as a
+    /// download. Fails with `too-many` if its tenant is over quota.
     pub fn admit_public(&self, client: &Arc<Client>, now: Instant) -> Result<()> {
         client.admission.lock().is_public = true;
         self.assign_tenant(client, client.login().as_deref(), now)
@@ -114,8 +117,8 @@ impl Server {
         }
     }
 
-    /// Releases the leases of a proxy's idle connection, whose next request may come from another
-    /// tenant.
+    /// Releases the quota that an idle connection from a reverse proxy holds, because its next
+    /// request may come from another tenant.
     pub fn park(&self, client: &Arc<Client>, now: Instant) {
         let provisional = Some(
             self.hub
@@ -159,7 +162,8 @@ impl Server {
         }
 
         let reason = if client.format().name == "http" {
-            // An unsolicited response would be mistaken for the response to the next request.
+            // Close without sending an error. An HTTP client would mistake it for the response to
+            // its next request.
             CloseReason::Silent("login timeout")
         } else if is_over_quota() {
             CloseReason::Error(quota::exceeded("connections"))

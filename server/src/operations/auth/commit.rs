@@ -34,8 +34,10 @@ impl<'a> AclContext<'a> {
 /// Commits the changes that `plan` returns, and replies once they are enforced.
 ///
 /// `plan` runs inside the transaction against the current state of the database, so it must check
-/// the caller's permissions and all other preconditions. The caller's next command waits, so it
-/// cannot reach a client whose access this change revokes.
+/// the caller's permissions and all other preconditions.
+///
+/// The caller's next command waits until the change is enforced. A message that the caller sends
+/// next therefore cannot reach a client whose access was just revoked.
 pub(crate) fn commit(
     ctx: RequestContext<'_>,
     reply: Reply,
@@ -109,8 +111,8 @@ fn adds_rows(
             .any(|(target, new)| new.is_some() && cache.ban(target).is_none())
 }
 
-/// Updates the login of a connection that has changed its own password, so that the change does not
-/// revoke it.
+/// Updates the login of a connection that has changed its own password. Otherwise the change would
+/// disconnect it, like every other connection that used the old password.
 fn renew_login(client: &Client, access: &AccessControl, changes: &Changes) {
     let Principal::Account(id, _) = client.principal() else {
         return;

@@ -1,5 +1,5 @@
-//! Re-authorizes connected clients after an ACL change or a login, and revokes whatever is no
-//! longer permitted.
+//! Re-authorizes connected clients after an ACL change or a login, and revokes the subscriptions,
+//! jobs and services that are no longer permitted.
 
 use crate::auth::AUTHORIZATION_COST;
 use crate::operations::context::{Caller, Server, default_name};
@@ -110,7 +110,7 @@ impl Server {
         turn: &mut TurnContext,
     ) {
         let mut caller = Caller::new(client.clone());
-        // A generated name may be in use.
+        // A generated name may already be in use, so keep generating names until one is free.
         let fallbacks = std::iter::from_fn(hubbub_hub::random_name);
         for name in name.into_iter().chain(fallbacks) {
             if self.rename(&mut caller, name, turn).is_ok() {

@@ -17,8 +17,8 @@ use std::sync::Arc;
 /// A login whose password is still being verified.
 pub struct PendingLogin {
     verification: Verification,
-    /// The login as of the time the password hash was read, or `None` if the account does not
-    /// exist.
+    /// The login that a correct password grants, or `None` if the account does not exist. It is
+    /// created when the password hash is read, so that a later password change invalidates it.
     login: Option<Login>,
 }
 
@@ -114,7 +114,8 @@ impl Server {
             self.access
                 .has_any_permission(caller.login.as_deref(), None)
         }) {
-            // A rename notifies other clients only if this client has subscriptions.
+            // Charge the rate limit only if the rename will notify other clients, which requires a
+            // subscription.
             if client.subscription_count() > 0 {
                 caller.charge_rate_limit(1, || name.as_str().len(), turn.now)?;
             }
@@ -140,6 +141,8 @@ impl Server {
         let Some((name, not_before_s)) = client.stream().and_then(Stream::peer_identity) else {
             return false;
         };
+        // If the account's name was reused, reject certificates that were issued to the earlier
+        // account.
         let certificate_is_for_this_account = |account: &&Account| {
             account
                 .name_reused_ms

@@ -1,7 +1,7 @@
 //! Commands that manage accounts, tokens, rules and bans.
 //!
-//! Each command parses its arguments and builds a plan, which [`commit`] validates and writes in
-//! one transaction.
+//! Each command parses its arguments and builds a *plan*: a closure that validates the request and
+//! returns the rows to change. [`commit`] runs the plan and writes the rows in one transaction.
 
 pub(crate) mod admission;
 pub(crate) mod commit;
@@ -108,7 +108,8 @@ fn parse_rules(command: &Command<'_>, max: usize) -> Result<Option<Vec<Rule>>> {
 
     let mut rules: Vec<Rule> = texts.map(str::parse).collect::<Result<_>>()?;
     if rules.is_empty() && command.value("can").is_some() {
-        // Probably an unset variable in a script. Do not treat it as unrestricted.
+        // An empty list probably comes from an unset variable in a script. Reject it, because the
+        // absence of rules means unrestricted access.
         return Err(ProtocolError::bad_argument(
             "can must be one or more rules, such as write=builds.>",
         ));
@@ -124,8 +125,8 @@ fn too_many_rules(max: usize) -> ProtocolError {
     )
 }
 
-/// Checks that `grantee` has at most [`MAX_ACCOUNT_RULES`] after `changes`, which must contain only
-/// its rules.
+/// Checks that `grantee` has at most [`MAX_ACCOUNT_RULES`] rules once `changes` is applied. All
+/// rules in `changes` must belong to `grantee`.
 fn check_rule_count(cache: &AclCache, grantee: &str, changes: &Changes) -> Result<()> {
     let is_added = |((_, subject), access): &(&(String, Subject), &Option<Access>)| {
         access.is_some() && cache.rule(grantee, subject).is_none()
@@ -209,7 +210,7 @@ pub(super) fn account(call: Call<'_>) -> Result<Outcome> {
         let (cache, key) = (context.access.cache(), String::from(fold_case(&name)));
         let mut changes = Changes::default();
         let mut account = if is_new {
-            // A corrupt database may have rules and a ban without their account.
+            // Remove any rules or ban that a corrupt database has left under this name.
             cache.delete_account(&name, now_ms, &mut changes);
             changes.names.insert(key.clone(), cache.deleted_ms(&name));
             new_account(&cache, &name, now_ms)?
@@ -295,8 +296,10 @@ fn commit_with_password(
     })
 }
 
-/// Sets an account's password. If the caller changes its own password, the tokens that it issued to
-/// other accounts remain valid.
+/// Sets an account's password.
+///
+/// A new password normally revokes all tokens that were issued under the old one. If the caller
+/// changes its own password, the tokens that it issued to other accounts are kept.
 fn set_password(context: AclContext<'_>, account: &mut Account, hash: &str, changes: &mut Changes) {
     account.set_password(hash.to_owned());
     if !context.is_own_account(&account.name) {
@@ -491,6 +494,8 @@ fn delete_token(call: Call<'_>, id: String) -> Result<Outcome> {
                 authorize_token_management(context, &token.account)?;
             }
 
+            // A session token is marked as logged out instead of being deleted, so that its
+            // schedules remain valid.
             let token = (is_logout && token.is_session()).then_some(Token {
                 logged_out: true,
                 ..token
@@ -527,7 +532,8 @@ fn set_rule(call: Call<'_>, access: Option<Access>) -> Result<Outcome> {
         let message = "rules cannot apply to channels that start with $, except those below $dead";
         return Err(ProtocolError::new(Code::BadChannel, message));
     }
-    // Such a rule would match no topic, so a denial would fail open.
+    // The `+` would be taken literally. The rule would then match nothing, and a denial would
+    // silently have no effect.
     if access.is_some() && subject.pattern.split(['.', '/']).any(|level| level == "+") {
         return Err(ProtocolError::new(
             Code::BadChannel,

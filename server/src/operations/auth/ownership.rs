@@ -1,7 +1,7 @@
 //! Ownership of channels and consumer groups.
 //!
-//! ACLs grant reading and publishing. Deleting a channel's history, or consuming messages on behalf
-//! of other subscribers, additionally requires ownership, which is checked here.
+//! ACLs grant reading and publishing. Two actions also require ownership, because they affect other
+//! users: deleting a channel's history, and consuming the messages of a shared group.
 
 use crate::auth::digest;
 use crate::cluster::rpc::{PeerRequest, lists};
@@ -46,10 +46,11 @@ impl ChannelPrivileges {
             return ChannelPrivileges::OPERATOR;
         }
         let is_anonymous = *caller.principal() == Principal::Anonymous;
-        // Neither identity is ever reused, so the channels of a deleted account or a closed
-        // connection pass to the operator.
+        // An identity is never reused. Once an account is deleted or a connection is closed, only
+        // admins can manage its channels.
         let identity = if is_anonymous {
-            // A proxy's connection carries the requests of several addresses.
+            // Include the tenant, because a reverse proxy sends the requests of several clients
+            // over one connection.
             let connection = caller
                 .client
                 .as_ref()
@@ -90,11 +91,11 @@ impl ChannelPrivileges {
     }
 }
 
-/// Checks whether a channel has no messages in the memory of any server, and passes the result to
-/// `finish`.
+/// Determines whether a channel is unused, meaning that no server holds messages for it in memory,
+/// and passes the result to `finish`.
 ///
-/// The database does not contain the unflushed messages of peers. If a peer does not respond, the
-/// channel counts as used.
+/// Peers are queried because they may have messages that are not in the database yet. If a peer
+/// does not respond, the channel counts as used.
 pub(crate) fn check_unused_then(
     ctx: RequestContext<'_>,
     channel: String,
@@ -199,12 +200,13 @@ impl Server {
     /// Returns the internal name of a group without acknowledgments: a NATS queue group or an MQTT
     /// shared subscription.
     ///
-    /// Each member diverts messages from the other members. Accounts therefore share a group only
-    /// if they may write to its channels; any other principal gets a private group.
+    /// Each message goes to only one member, so joining a group takes messages away from the other
+    /// members. Accounts therefore share a group only if they may write to its channels. Any other
+    /// principal gets a private group.
     ///
-    /// Members that may read only part of the pattern share a group only with members that have the
-    /// same permissions. The server for a message is chosen without regard to ACLs, so the message
-    /// could otherwise be routed to a member that may not read it, and be lost.
+    /// A member that may read only part of the pattern shares a group only with members that have
+    /// the same permissions. The reason is that a message is routed to a server without regard to
+    /// ACLs. It would be lost if no member on that server could read it.
     pub fn queue_group_name(
         &self,
         login: Option<&Login>,
@@ -228,8 +230,8 @@ impl Server {
         if !self.can_share_groups(principal, pattern) {
             return digest(&[&principal.namespace(), group]).into();
         }
-        // Names as long as a digest are always hashed, so a client cannot forge the name of a
-        // private group.
+        // A private group's name is a digest. Any name of that length is hashed too, so that a
+        // client cannot join a private group by using its digest as the name.
         if group.len() < MAX_NAME_BYTES {
             return group.clone();
         }

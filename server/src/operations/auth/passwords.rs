@@ -13,11 +13,11 @@ use std::time::{Duration, Instant};
 
 /// Maximum number of concurrent hashes. Each uses 19 MiB.
 const MAX_THREADS: usize = 4;
-/// The delay before each suspect attempt, which caps a distributed attack at two guesses per
-/// second.
+/// The delay before each attempt on an account that is under a distributed attack. It limits the
+/// attack to two guesses per second.
 const TARPIT_DELAY: Duration = Duration::from_millis(500);
-/// Names and passwords are truncated to this many bytes. Valid ones are shorter, so truncation
-/// cannot cause a match.
+/// Names and passwords are truncated to this many bytes. Valid names and passwords are shorter, so
+/// a truncated input never matches.
 const MAX_INPUT_BYTES: usize = 2048;
 
 /// A verification in progress.
@@ -27,14 +27,15 @@ pub(crate) type Verification = BlockingTask<Result<(), ProtocolError>>;
 pub struct PasswordVerifier {
     throttle: Arc<Mutex<Throttle>>,
     pool: WorkerPool,
-    /// A single thread for attempts on accounts that are under a distributed attack.
+    /// A single, deliberately slow thread for attempts on accounts that are under a distributed
+    /// attack.
     tarpit: WorkerPool,
 }
 
 impl Default for PasswordVerifier {
     fn default() -> Self {
-        // At low priority, logins time out on a busy machine. `--workers` and the throttle bound
-        // the CPU time.
+        // Use normal priority, because at low priority logins would time out on a busy machine. The
+        // CPU time is already limited by `--workers` and the throttle.
         let pool = WorkerPool::new(Priority::Normal);
         PasswordVerifier {
             throttle: Arc::default(),
@@ -50,8 +51,8 @@ impl PasswordVerifier {
         self.pool.set_max_threads(threads.min(MAX_THREADS));
     }
 
-    /// Starts verifying `password` against `hash`, and logs any failure. Returns `None` if the
-    /// password is cached as correct.
+    /// Starts verifying `password` against `hash`, and logs any failure. Returns `None` if the same
+    /// password was verified recently, so that no hashing is needed.
     ///
     /// Fails with `rate-limited` during a backoff, and with `too-many` if the queue is full.
     pub(crate) fn verify(
@@ -97,7 +98,8 @@ impl PasswordVerifier {
             if is_suspect {
                 std::thread::sleep(TARPIT_DELAY);
             } else if throttle.lock().is_suspect(&attempt, Instant::now()) {
-                // The attack began after this attempt was queued. The retry will use the tarpit.
+                // The attack began after this attempt was queued on the normal pool. Make the
+                // client retry, so that its next attempt goes to the tarpit thread.
                 let message = "too many failed logins to this account; try again in a second";
                 return Err(ProtocolError::new(Code::RateLimited, message)
                     .retry_after(Duration::from_secs(1)));

@@ -164,7 +164,8 @@ impl StoredChannelsQuery {
 /// least the number of stored messages.
 fn add_stored(list: &mut ChannelsReply, mut stored: ChannelsReply) {
     if let Some(last) = list.channels.last().filter(|_| list.truncated) {
-        // The subscribers of later channels are unknown.
+        // The in-memory list was truncated, so the subscriber counts of the channels after its last
+        // row are unknown. Omit those channels.
         stored.channels.retain(|row| row.name <= last.name);
     }
     list.truncated |= stored.truncated;

@@ -24,15 +24,17 @@ use hubbub_store::repository::channels::{self, Metadata, StoredChannel, Topic};
 use hubbub_store::{Error, Sql};
 use std::future::Future;
 
-/// A request to make a channel permanent, and to change its settings.
+/// A request to change a channel's settings. It also makes the channel permanent, so that it is not
+/// evicted when idle.
 #[derive(Default)]
 pub struct ChannelUpdate {
-    /// The new topic. An empty string removes the topic.
+    /// The new topic (the channel's description, as in IRC). An empty string removes the topic.
     pub topic: Option<String>,
-    /// The new retention. `Some(None)` removes it, unless a rule covers the channel.
+    /// The new retention. `Some(None)` removes the channel's own retention, leaving any retention
+    /// rule that matches the channel in effect.
     pub retention: Option<Option<Retention>>,
-    /// Whether no server has messages of the channel in memory. If the database has none either,
-    /// the caller becomes its owner.
+    /// Whether the channel has no messages in the memory of any server. If it has none in the
+    /// database either, the caller becomes its owner.
     pub is_unused: bool,
     /// Whether to fail with `no-such-channel` instead of creating the channel.
     pub must_exist: bool,
@@ -202,7 +204,8 @@ impl Server {
             .commit(engine, tenant.id, name.to_owned(), plan))
     }
 
-    /// Reserves this server's resources for one more permanent channel.
+    /// Reserves memory and quota for one more permanent channel. Dropping the returned lease
+    /// releases the quota.
     fn reserve_channel(&self, tenant: Tenant, name: &str, now: Now) -> Result<Lease> {
         if self.hub.channels.metadata.permanent_count() >= MAX_PERMANENT_CHANNELS {
             let message = format!(
@@ -226,11 +229,13 @@ struct UpdatePlan {
     author: String,
     now_ms: i64,
     tenant: Tenant,
-    /// Held until the cache has charged the channel to its tenant. Needed only if the channel is
-    /// not yet permanent.
+    /// The quota reserved for the channel, or the error from reserving it. It is held until the
+    /// metadata cache has charged the channel to its tenant. The error is ignored if the channel is
+    /// already permanent.
     reservation: Result<Lease>,
     permanent_count: usize,
     is_in_memory: bool,
+    /// The retention from the configured rule that matches the channel, if any.
     rule_retention: Option<Retention>,
     /// The smallest retention size that a non-admin may set, in bytes.
     min_bytes: u64,
@@ -300,7 +305,7 @@ impl UpdatePlan {
                 self.check_minimum(requested.unwrap_or_default())?;
             }
             if privileges.is_admin() {
-                // Clear the owner, who could otherwise undo the admin's change.
+                // Remove the owner, who could otherwise undo the admin's change.
                 metadata.owner = None;
             }
             metadata.retention = requested.map(to_stored_retention).or(rule);
@@ -321,8 +326,10 @@ impl UpdatePlan {
         Ok(())
     }
 
-    /// Checks that the caller may create another channel. `usage` is the result of
-    /// [`channels::usage`], or `None` for an admin.
+    /// Checks that the caller may create another channel.
+    ///
+    /// `usage` holds the number of channels that are charged to the caller's tenant and the number
+    /// that the caller owns. It is `None` for an admin.
     fn check_quota(&self, usage: Option<(usize, usize)>) -> Result<()> {
         self.reservation.as_ref().map_err(ProtocolError::clone)?;
         let Some((charged, owned)) = usage else {

@@ -27,7 +27,7 @@ use std::sync::Arc;
 
 /// Number of subscriptions that are added between checks of the turn budget.
 const SUBSCRIBE_CHUNK: usize = 32;
-/// The turn budget that adding one subscription consumes, as measured.
+/// The measured cost of adding one subscription, in units of a turn's work budget.
 const SUBSCRIBE_COST: usize = 512;
 
 /// Parses the patterns in the `channel` and `channels` arguments.
@@ -286,8 +286,8 @@ pub(super) fn subscribe_reply<'a>(
 }
 
 impl super::Server {
-    /// Subscribes a caller, and replies once all linked peers have applied the subscriptions. With
-    /// `since`, earlier messages are replayed first.
+    /// Subscribes a caller, and replies once all connected peers have applied the subscriptions.
+    /// With `since`, earlier messages are replayed first.
     pub fn subscribe_and_reply(
         &self,
         caller: &Caller,

@@ -25,14 +25,16 @@ use hubbub_shared::protocol::event::Message;
 use hubbub_shared::protocol::reply::{HistoryReply, ImportReply, Reply};
 use std::collections::BTreeSet;
 
-/// Maximum length of an origin, in bytes. A server name with its numeric suffix needs about 40.
+/// Maximum length in bytes of a message's `origin`, which names the server that numbered it. A
+/// server name with its numeric suffix needs about 40.
 const MAX_ORIGIN_BYTES: usize = 64;
 
-/// Replies with up to `limit` messages of a channel after an id or a time, gathered from all
-/// servers. If more exist, the reply includes the id from which to continue.
+/// Replies with up to `limit` messages of a channel that follow a given id or time. The messages
+/// are gathered from all servers. If more exist, the reply includes the id from which to continue.
 pub(crate) fn history_page(call: Call<'_>, channel: String, limit: usize) -> Result<Outcome> {
     let since = parse_since(call.command, "after", call.turn.now.unix_ms)?;
-    // Ids can run ahead of the wall clock, so also filter by timestamp.
+    // The time within a message id can be ahead of the wall clock, so also filter by the message's
+    // timestamp.
     let not_before = Timestamp::from_unix_ms(if let Since::Time(at_ms) = since {
         at_ms
     } else {
@@ -126,7 +128,7 @@ pub(crate) fn import(call: Call<'_>) -> Result<Outcome> {
         ))
     })?;
 
-    // The export may come from an earlier version.
+    // The export may come from an earlier version, which encoded channel names differently.
     for message in &mut messages {
         message.channel = migrate_stored_name(&message.channel).into_owned();
         message.reply = message
@@ -148,7 +150,8 @@ pub(crate) fn import(call: Call<'_>) -> Result<Outcome> {
         )?;
     }
 
-    // A channel that is not permanent could be evicted, together with its stored messages.
+    // Make the channels permanent first. Otherwise they could be evicted together with the imported
+    // messages.
     let channels: BTreeSet<String> = messages
         .iter()
         .map(|message| message.channel.clone())

@@ -48,8 +48,8 @@ pub(super) fn name(call: Call<'_>) -> Result<Outcome> {
 }
 
 impl Server {
-    /// Renames a client, and notifies the other subscribers of each subscribed channel that it may
-    /// write to.
+    /// Renames a client. The rename is announced to the subscribers of each channel that the client
+    /// both subscribes to and may write to.
     pub fn rename(
         &self,
         caller: &mut Caller,

@@ -73,7 +73,8 @@ pub(crate) fn store(
         let Some(id) = inbox::open(sql, &fold_case(&name), serial)? else {
             return Ok(Err(account_deleted(&name)));
         };
-        // A peer, or an earlier incarnation of this server, may have stored the message already.
+        // A peer may already have stored this message, or this server may have done so before a
+        // restart.
         if key
             .as_deref()
             .map(|key| queue::get(sql, id, key))
@@ -89,6 +90,7 @@ pub(crate) fn store(
         inbox::push(sql, id, sender.id, key.as_deref(), &message).map(Ok)
     });
 
+    // After the commit, notify all servers, in case the recipient has logged in meanwhile.
     let hint = Hint::Inbox(fold_case(to).into());
     let stored = async move {
         transaction.await??;

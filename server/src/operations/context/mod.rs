@@ -1,7 +1,7 @@
 //! The context in which commands run, and helpers for commands that cannot reply immediately.
 //!
-//! Such a command can run incrementally over several turns, wait for a task, or scatter-gather a
-//! request to peers.
+//! Such a command can spread its work over several turns (the scheduling slices of a connection),
+//! wait for a task, or send a request to peers and gather their responses.
 
 pub(crate) mod suspended;
 pub(crate) mod task;
@@ -48,7 +48,7 @@ pub struct Server {
     pub hub: Arc<Hub>,
     /// Registered services and pending requests.
     pub services: Arc<Services>,
-    /// Cluster membership and links to peers.
+    /// Cluster membership and the connections to other servers.
     pub cluster: Arc<ServerManager>,
     /// Authentication and authorization.
     pub access: Arc<AccessControl>,
@@ -71,7 +71,7 @@ pub struct Server {
     pub store: Option<Arc<Store>>,
     engine: Option<Engine>,
     schedules: OnceLock<Schedules>,
-    /// Notified when a drain is requested.
+    /// Notified when a drain (a graceful shutdown) is requested.
     pub drain_requested: Event,
     drain_timeout: Mutex<Option<Duration>>,
     /// The reduced limits for clients that must log in before they can do anything else.
@@ -178,11 +178,12 @@ impl Server {
         *self.drain_timeout.lock()
     }
 
-    /// Closes all clients with a hint about when and where to reconnect. The delays are jittered to
-    /// avoid a thundering herd.
+    /// Closes all clients, with advice on when and where to reconnect. The suggested delays are
+    /// jittered to avoid a thundering herd.
     ///
-    /// If `skip_busy` is set, clients that are waiting for a reply or owe one remain connected, and
-    /// the caller should repeat the call as replies arrive. Otherwise their pending requests fail.
+    /// If `skip_busy` is set, a client stays connected while it is waiting for a reply or still has
+    /// to send one. Call this method again as those replies arrive. If `skip_busy` is not set, all
+    /// pending requests fail.
     pub fn drain_clients(&self, skip_busy: bool, turn: &mut TurnContext) {
         let Server {
             hub,
@@ -229,8 +230,8 @@ pub struct Caller {
     pub client: Option<Arc<Client>>,
     /// The rate limiter that the caller's messages are charged to, if any.
     pub rate: Option<Arc<RateLimiter>>,
-    /// Preserves the order of the caller's durable publishes across failed commits, if it has opted
-    /// in.
+    /// Set if the client has asked for its durable publishes to stay in order. Once a commit fails,
+    /// this receipt records the failure, and the publishes queued behind that commit fail too.
     pub fence: Option<CommitReceipt>,
 }
 
@@ -246,11 +247,11 @@ impl Caller {
         }
     }
 
-    /// Creates the caller for deferred work, such as a schedule or an MQTT will, when that work
-    /// runs.
+    /// Creates a caller without a connection, for deferred work such as a scheduled message or an
+    /// MQTT will. Call this when the work runs.
     ///
-    /// If an account has reserved `name` in the meantime, the caller falls back to its default
-    /// name.
+    /// If an account has reserved `name` since the work was deferred, the caller gets its default
+    /// name instead.
     ///
     /// # Errors
     /// `not-allowed` if the principal was revoked.
@@ -413,7 +414,8 @@ pub fn reply_done(text: impl Into<String>) -> Result<Outcome> {
     })))
 }
 
-/// Runs `work` now and, if it returns `None`, again in later turns until it returns a result.
+/// Runs `work` now. If it returns `None`, the command is suspended, and `work` runs again in later
+/// turns until it returns a result.
 pub(super) fn run_incrementally<'a>(
     ctx: impl Into<RequestContext<'a>>,
     mut work: impl FnMut(RequestContext<'_>) -> Option<Result<Outcome>> + Send + Sync + 'static,
@@ -443,7 +445,7 @@ fn suspend_until<T>(
     let mut finish = Some(finish);
     Outcome::Suspended(Box::new(move |ctx| {
         let value = poll()?;
-        // A draining server waits for this counter to change.
+        // A draining server watches this counter to detect that a reply has been sent.
         ctx.server.hub.counters.deferred_replies.add(1);
         Some(finish.take()?(ctx, value))
     }))
@@ -481,10 +483,10 @@ pub(super) fn scatter_gather(
     Ok(Outcome::Deferred)
 }
 
-/// Like [`scatter_gather`], for a command that continues afterwards.
+/// Like [`scatter_gather`], for a command that has more work to do after the responses arrive.
 ///
-/// `collect` reduces the responses that arrive within `timeout`, and `finish` receives its result.
-/// The caller's next command waits.
+/// `collect` combines the responses that arrive within `timeout`, and `finish` receives its result.
+/// The caller's next command waits until then.
 pub(super) fn scatter_gather_then<T: Send + 'static>(
     ctx: RequestContext<'_>,
     request: &PeerRequest,
@@ -533,8 +535,8 @@ fn send_peer_request(
     Ok(())
 }
 
-/// Replies with the local list, merged with those of all peers if `include_peers` is set, and with
-/// the result of the database `lookup`, if any.
+/// Replies with a list that is merged from up to three sources: this server, all peers if
+/// `include_peers` is set, and the database if `lookup` is given.
 ///
 /// Fails with `no-such-channel` if the list is for a channel that exists on no server.
 pub(super) fn gather_list<L: Merge + Default>(
@@ -582,8 +584,8 @@ pub(super) fn merge_lists<L: Merge + Default>(
             .responses
             .iter()
             .filter_map(|response| response.as_ref().err());
-        // A list from memory alone may be incomplete, because the database also holds messages from
-        // earlier incarnations and from peers.
+        // Fail if the database could not be read. A list from memory alone may be incomplete,
+        // because the database also holds messages from peers and from before the last restart.
         if let Some(error) = errors.find(|error| error.code == Code::Storage) {
             return Err(error.clone());
         }
@@ -595,7 +597,7 @@ pub(super) fn merge_lists<L: Merge + Default>(
             }
         }
 
-        // This server's ACLs are authoritative: those of another server may lag behind.
+        // Filter again with this server's ACLs, because those of a peer may be out of date.
         if let Some(list) = &mut list {
             // Read access to a channel includes seeing its subscribers.
             let is_subscriber = |kind| kind == SubjectKind::Person && channel.is_some();
@@ -620,10 +622,10 @@ pub(super) fn merge_lists<L: Merge + Default>(
     })
 }
 
-/// Sends `reply` once all linked peers have applied the caller's new subscription or service.
+/// Sends `reply` once all connected peers have applied the caller's new subscription or service.
 ///
-/// The wait for slow peers is bounded. If the caller misses messages from such a peer, it receives
-/// a notice later.
+/// If a peer is too slow, the reply is sent anyway. The caller then receives a notice later if it
+/// has missed messages from that peer.
 pub(super) fn reply_after_sync(ctx: RequestContext<'_>, reply: Reply) -> Result<Outcome> {
     let (cluster, client) = (ctx.server.cluster.clone(), ctx.caller.client()?.clone());
     let targets = GatherTargets {

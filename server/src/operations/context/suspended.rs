@@ -1,4 +1,5 @@
-//! Suspension and resumption of commands that span several turns.
+//! Suspension and resumption of commands that span several turns (the scheduling slices of a
+//! connection).
 
 use super::{Caller, Continuation, Outcome, RequestContext, Server};
 use hubbub_hub::{Client, PendingCommand, TurnContext};
@@ -7,7 +8,8 @@ use hubbub_shared::protocol::error::ProtocolError;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// The turn budget that formatting an error consumes, excluding the cost of its bytes.
+/// The fixed cost of formatting an error, in units of a turn's work budget. The error's bytes are
+/// charged separately.
 const ERROR_COST: usize = 2 << 10;
 
 /// A connection's suspended command, if any. The connection's next command must wait until the slot
@@ -18,10 +20,10 @@ pub struct CommandSlot(Option<Box<SuspendedCommand>>);
 struct SuspendedCommand {
     id: Option<Box<str>>,
     continuation: Continuation,
-    /// The command can resume once fewer than this many of the client's commands are pending. The
-    /// count includes its own task or peer request.
+    /// The command can resume once the client's count of pending commands drops below this value.
+    /// That count includes this command, and the task or peer request that it is waiting for.
     resume_threshold: u32,
-    /// Delays a drain until the command completes.
+    /// Counts this command as pending, so that a graceful shutdown waits for it.
     _pending: PendingCommand,
 }
 
@@ -49,8 +51,8 @@ impl CommandSlot {
     pub fn is_blocked(&self, client: &Client) -> bool {
         self.0.as_ref().is_some_and(|command| {
             let pending = client.pending_commands();
-            // `is_drained` re-arms the wake-up, which an earlier drain of the outbox may have
-            // consumed.
+            // Call `is_drained` for its side effect: it asks for the connection to be woken when
+            // the outbox empties. An earlier request may already have been used up.
             pending >= command.resume_threshold
                 || !client.is_drained() && client.outbox.is_backlogged()
         })
@@ -91,6 +93,8 @@ impl CommandSlot {
     /// outbox capacity.
     fn suspend(&mut self, client: &Client, mut command: Box<SuspendedCommand>, turn: &TurnContext) {
         let pending = client.pending_commands();
+        // A command that has only run out of budget can resume in the next turn. Otherwise it waits
+        // for one pending operation to finish. The minimum of 2 keeps it from waiting for itself.
         command.resume_threshold = if turn.should_yield() {
             u32::MAX
         } else {

@@ -40,7 +40,8 @@ impl<T: Send + 'static> BlockingTask<T> {
             flow,
             NEXT_ID.fetch_add(1, Ordering::Relaxed),
             move |canceled| {
-                // The result is delivered here, so the pool must not queue an outcome.
+                // This closure stores the result itself. Mark the job as canceled, so that the pool
+                // does not also queue its return value as a service response.
                 canceled.set();
                 match supervisor::isolate(work) {
                     Some(value) => *slot.lock() = Some(value),

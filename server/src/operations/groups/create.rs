@@ -1,4 +1,4 @@
-//! Creates the consumer groups that a `subscribe … ack=on` names, before its caller joins them.
+//! Creates the consumer groups named in `subscribe … ack=on`, so that the caller can join them.
 
 use crate::cluster::peers::hints::Hint;
 use crate::cluster::rpc::PeerRequest;
@@ -17,10 +17,10 @@ use hubbub_store::repository::groups::{self, Backfill, Group};
 use hubbub_store::{Error, Sql, repository};
 use std::time::{Duration, Instant};
 
-/// The time within which every server with database access loads a new group.
+/// The maximum time until every server has loaded a new group by polling the database.
 const PROPAGATION_DELAY: Duration = POLL_INTERVAL.saturating_mul(2);
-/// The time allowed for peers to load a new group and to flush their non-durable messages for its
-/// backfill.
+/// How long to wait before a new group is backfilled with history. In that time, peers load the
+/// group and write their buffered non-durable messages to the database.
 const BACKFILL_DELAY: Duration = Duration::from_secs(1);
 /// Maximum number of attempts to write the groups. Only a concurrent change causes a retry.
 const MAX_ATTEMPTS: usize = 3;
@@ -45,7 +45,7 @@ struct CreateGroups {
     max_groups: usize,
     max_owned: usize,
     since_ms: Option<i64>,
-    /// How far the id clock is ahead of the wall clock, in milliseconds.
+    /// How far the clock that generates message ids is ahead of the wall clock, in milliseconds.
     id_clock_offset_ms: i64,
 }
 
@@ -72,11 +72,12 @@ pub fn group_definition(
 }
 
 impl PendingJoin {
-    /// Authorizes the caller, commits the missing groups and owners, waits until all servers have
-    /// them, and joins.
+    /// Authorizes the caller, creates any missing groups, and makes the caller the owner of those
+    /// that have none. Then waits until all servers have loaded the groups, and joins them.
     ///
     /// # Errors
-    /// `not-allowed` if the caller may not join a group, `too-many` beyond a quota, and `storage`.
+    /// `not-allowed` if the caller may not join a group, `too-many` if a quota is exceeded, and
+    /// `storage` if the commit fails.
     pub(crate) fn run(self, ctx: RequestContext<'_>) -> Result<Outcome> {
         self.attempt(ctx, MAX_ATTEMPTS)
     }
@@ -89,8 +90,9 @@ impl PendingJoin {
         let mut missing = Vec::new();
         for key in &self.keys {
             let group = server.hub.groups.find(key);
-            // Read access suffices to create a group, but not to take over the jobs of one that has
-            // lost its owner.
+            // An account needs only read access to create a group. Joining an existing group is
+            // checked more strictly, even if it has lost its owner, because it exposes the group's
+            // jobs.
             if group.is_some() || *caller.principal() == Principal::Anonymous {
                 server.authorize_join(login, key)?;
             }
@@ -139,8 +141,11 @@ impl PendingJoin {
         })
     }
 
-    /// Sends recently created groups to the linked peers, so that no later publish misses them. If
-    /// a peer does not confirm, waits until it must have polled the database.
+    /// Sends recently created groups to the connected peers, and then joins. This ensures that
+    /// every server enqueues jobs for later publishes.
+    ///
+    /// If a peer does not confirm, the join is delayed until that peer must have loaded the groups
+    /// from the database.
     fn propagate(self, ctx: RequestContext<'_>) -> Result<Outcome> {
         let (server, now) = (ctx.server, ctx.turn.now.instant);
         let groups = self
@@ -227,7 +232,8 @@ impl CreateGroups {
             {
                 ownerless.push(row);
             } else {
-                // The caller must be authorized against this row first.
+                // The row differs from the cached one. Return it unchanged, so that the next
+                // attempt authorizes the caller against it.
                 rows.push(row);
             }
         }

@@ -1,8 +1,8 @@
 //! Dead letters: consumer group jobs that have exhausted their delivery attempts.
 //!
-//! One transaction charges a failed job to its quotas and moves it to a staging queue. Any server
-//! then publishes it to `$dead.GROUP` in the transaction that deletes it, so a crash can neither
-//! lose nor duplicate a dead letter.
+//! A failed job is handled in two transactions. The first charges it to the dead-letter quotas and
+//! moves it to a staging queue. The second, on any server, publishes it to `$dead.GROUP` and
+//! deletes it from that queue. A crash can therefore neither lose nor duplicate a dead letter.
 
 use crate::engine::{Envelope, Failure};
 use crate::operations::context::{Result, Server};
@@ -17,7 +17,8 @@ use hubbub_store::repository::{envelope, groups};
 use hubbub_store::{Error, Sql};
 use std::collections::HashSet;
 
-/// The quotas on a group's dead letters, as pairs of a scope and a limit in bytes per 30 days.
+/// The quotas on a group's dead letters. Each entry is the name of a usage counter and its limit,
+/// in bytes per 30 days.
 #[derive(Clone, Default)]
 pub struct DeadLetterQuotas(Vec<(String, u64)>);
 
@@ -28,7 +29,7 @@ pub enum StageOutcome {
     Queued,
     /// The job exceeded a quota, and was deleted.
     Discarded,
-    /// The lease was invalid.
+    /// The lease on the job was no longer valid, so nothing changed.
     LeaseLost,
 }
 
@@ -70,11 +71,12 @@ impl Server {
         })
     }
 
-    /// Returns the quotas on a group's dead letters.
+    /// Returns the quotas on a group's dead letters. Up to two apply:
     ///
-    /// An owner with only read access to the group's channels has one small quota for all such
-    /// groups. Groups with the same name share a dead-letter channel, so each of their owners is
-    /// limited to a share that cannot evict the dead letters of the others.
+    /// - If the owner may only read the group's channels, all such groups of that owner share one
+    ///   small quota.
+    /// - Groups with the same name share a dead-letter channel. Each owner is limited to a share of
+    ///   that channel's retention, so that it cannot evict the dead letters of the other owners.
     pub fn dead_letter_quotas(&self, group: &ConsumerGroup) -> DeadLetterQuotas {
         let (pattern, name) = &group.key;
         let Some(owner) = self.charged_owner(group) else {
@@ -100,7 +102,8 @@ impl Server {
             .and_then(|retention| retention.bytes)
             .filter(|_| owners > 1)
         {
-            // Halved, because the retained dead letters can span two windows of the quota.
+            // The share is halved, because the channel can hold dead letters from two consecutive
+            // quota periods.
             quotas.push((format!("{}/{name}", owner.namespace()), bytes / owners / 2));
         }
         DeadLetterQuotas(quotas)
@@ -129,7 +132,8 @@ impl Server {
             ));
         };
         if failure.is_cycle(source, &message.headers) {
-            // The message is already in that channel, and publishing a copy would create a loop.
+            // The message has already passed through this group's dead-letter channel. Publishing
+            // it there again would create a loop.
             return Ok(self.ack_job(None, Some(job.lease)));
         }
         message.headers = failure.add_headers(source, &message.headers);

@@ -119,8 +119,10 @@ fn parse_duration(command: &Command<'_>, name: &str) -> Result<Option<Duration>>
     }
 }
 
-/// Acks or nacks a delivery, and replies after the commit. JSON clients may pipeline these
-/// commands, so that they share a commit.
+/// Acknowledges a delivery, or requeues its job if `retry_after` is given. Replies after the
+/// commit, with `action` as the verb.
+///
+/// JSON clients may pipeline these commands, so that they share a commit.
 fn complete(call: Call<'_>, retry_after: Option<Duration>, action: &str) -> Result<Outcome> {
     let (client, delivery) = (call.caller.client()?, call.command.required("delivery")?);
     let on_commit: OnCommit = {
@@ -150,7 +152,7 @@ fn complete(call: Call<'_>, retry_after: Option<Duration>, action: &str) -> Resu
                     )
                 }
             };
-            // A draining server waits for this counter to change.
+            // A draining server watches this counter to detect that a reply has been sent.
             hub.counters.deferred_replies.add(1);
             drop(pending);
         })
@@ -268,7 +270,7 @@ pub(super) fn group(call: Call<'_>) -> Result<Outcome> {
         });
     }
 
-    // Anonymous clients share one identity, so none of them is the owner.
+    // All anonymous clients share one identity, so none of them counts as the owner.
     let principal = caller.principal();
     let is_owner = *principal != Principal::Anonymous
         && server

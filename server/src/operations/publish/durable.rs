@@ -36,7 +36,7 @@ pub struct PublishAck {
     pub id: Option<Box<str>>,
 }
 
-/// A batch of messages for a durable channel, as a job for the database writer.
+/// A batch of messages for a durable channel, queued as one operation for the database writer.
 #[derive(Clone)]
 pub(crate) struct DurableBatch {
     channel: Arc<Channel>,
@@ -54,12 +54,14 @@ pub(crate) struct DurableBatch {
     segments: Vec<Segment>,
     /// The consumer groups for which the transaction has enqueued jobs.
     groups: Vec<GroupId>,
-    /// A job to acknowledge in the same transaction. Nothing is published if its lease is no longer
-    /// valid.
+    /// A queue job that this publish completes, and that is acknowledged in the same transaction.
+    /// If the lease on the job is no longer valid, nothing is published.
     job: Option<Lease>,
     /// Changes to the publisher's MQTT session, applied in the same transaction. The batch is
-    /// rejected if the session was taken over.
+    /// rejected if another connection has taken over the session.
     session: Option<(Fence, Vec<Change>)>,
+    /// Shared by the batches of a publisher that must stay in order. See
+    /// [`DurableBatch::with_fence`].
     fence: Option<CommitReceipt>,
     /// Receives the result of a single-message batch.
     result_tx: Option<async_channel::Sender<Result<Option<PublishOutcome>, ProtocolError>>>,
@@ -73,7 +75,7 @@ struct Segment {
     is_duplicate: bool,
     first_seq: u64,
     first_id: MessageId,
-    /// The position of the preceding durable message.
+    /// The position of the preceding message in the global order of durable messages.
     previous_position: u64,
 }
 
@@ -112,7 +114,8 @@ impl DurableBatch {
         }
     }
 
-    /// Makes the batch fail if an earlier batch with the same fence fails.
+    /// Makes the batch fail if an earlier batch with the same `fence` has failed, so that a
+    /// publisher's messages are never committed out of order.
     pub(crate) fn with_fence(self, fence: Option<CommitReceipt>) -> DurableBatch {
         DurableBatch { fence, ..self }
     }
@@ -143,7 +146,7 @@ impl DurableBatch {
         }
     }
 
-    /// Clones the batch without its reply target, to recover an in-doubt commit.
+    /// Clones the batch without its connection to the publisher, for use in an [`InDoubtCommit`].
     pub(crate) fn clone_detached(&self) -> DurableBatch {
         DurableBatch {
             client: None,
@@ -293,8 +296,8 @@ impl DurableBatch {
         }
     }
 
-    /// Returns the index ranges of the messages that are already in the database, with their stored
-    /// keys.
+    /// Returns the index ranges of the messages that are already in the database, each with the
+    /// deduplication record of its first message.
     fn find_duplicates(
         &self,
         transaction: &mut dyn Transaction,
@@ -367,8 +370,9 @@ impl WriteOp for DurableBatch {
             return Ok(());
         }
         if let Some((fence, changes)) = &self.session {
-            // The session was taken over. The new connection has not loaded these packet ids, so it
-            // will publish the messages when the client resends them.
+            // If another connection has taken over the session, publish nothing. That connection
+            // has no record of these packet ids, so it will publish the messages when the client
+            // resends them.
             if !sessions::apply(transaction, *fence, changes)? {
                 return Ok(());
             }
@@ -376,8 +380,9 @@ impl WriteOp for DurableBatch {
 
         let name = &self.channel.name;
         if !transaction.channel_state(name)?.is_durable {
-            // Store the retention, or a server without the rule would treat the channel as
-            // non-durable and trim it.
+            // The channel is durable only because of a retention rule on this server. Store that
+            // retention in the database. Otherwise a server without the rule would treat the
+            // channel as non-durable and trim its history.
             if let Some(rule) = hub.channels.rule_retention(name) {
                 channels::set_retention(
                     transaction,
@@ -387,7 +392,8 @@ impl WriteOp for DurableBatch {
             }
         }
 
-        // The ids of a channel that has become durable must continue to ascend.
+        // Advance the message id clock past all stored ids. Ids must keep ascending even if the
+        // channel has only just become durable.
         let (history, mut previous_position) =
             (&hub.channels.history, transaction.last_position()?);
         history.observe(previous_position.max(transaction.last_hlc_of(name)?));
@@ -396,8 +402,8 @@ impl WriteOp for DurableBatch {
                 .next_id(Now::read().unix_ms, self.messages.len())
                 .hlc,
         );
-        // A failover may have lost messages that were already delivered. Do not reuse their
-        // sequence numbers.
+        // A database failover may have lost messages that were already delivered. Do not reuse
+        // their sequence numbers.
         let min_seq = self.channel.durable_seq();
 
         let mut duplicates = self.find_duplicates(transaction)?.into_iter().peekable();
@@ -535,16 +541,17 @@ impl WriteOp for DurableBatch {
             }
         }
         if self.client.is_some() {
-            // A draining server waits for this counter to change.
+            // A draining server watches this counter to detect that a reply has been sent.
             hub.counters.deferred_replies.add(1);
         }
     }
 }
 
-/// Batches whose commit was not confirmed.
+/// Batches whose commit may or may not have succeeded, because the database did not confirm it.
 ///
-/// This job checks whether they were committed and, if so, delivers them to queue groups, which
-/// only the accepting server does.
+/// This operation checks whether they were committed and, if so, delivers them. Ordinary
+/// subscribers would receive them anyway when their server catches up from the database. Queue
+/// groups would not, because only the server that accepted a message delivers it to them.
 pub(crate) struct InDoubtCommit(pub Vec<DurableBatch>);
 
 impl WriteOp for InDoubtCommit {
@@ -562,7 +569,8 @@ impl WriteOp for InDoubtCommit {
             let Some(first) = batch.segments.first() else {
                 continue;
             };
-            // After a rollback, another server may have used the same position.
+            // Compare more than the position, because after a rollback another server may have
+            // reused it.
             let select = "SELECT 1 FROM message JOIN channel ON channel.id = message.channel
                 WHERE server = 0 AND place = $1 AND name = $2 AND at_ms = $3 AND sender = $4";
             let (position, at_ms) = (first.first_id.hlc, batch.at.unix_ms());
@@ -596,7 +604,8 @@ impl WriteOp for InDoubtCommit {
     }
 }
 
-/// Returns the `origin` of durable messages.
+/// Returns the value of the `origin` field of durable messages. It identifies the database, which
+/// assigns their sequence numbers.
 fn origin(hub: &Hub) -> &str {
     hub.channels
         .tail

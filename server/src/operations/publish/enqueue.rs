@@ -22,7 +22,8 @@ use hubbub_store::repository::queue::{self, JOB_OVERHEAD, Lease};
 use hubbub_store::{self as store, Error, Transaction, WriteIntent};
 use std::sync::Arc;
 
-/// Returns the groups that cover a channel, including those that this server has not cached yet.
+/// Returns the consumer groups whose pattern matches a channel. Reads them from the database if
+/// this server's cache is out of date.
 pub(crate) fn matching_groups(
     transaction: &mut dyn Transaction,
     hub: &Hub,
@@ -42,23 +43,24 @@ pub(crate) fn matching_groups(
         .collect())
 }
 
-/// A database job that enqueues the consumer group jobs for a batch delivered on a non-durable
-/// channel.
+/// A database operation that enqueues the consumer group jobs for a batch. The batch has already
+/// been delivered on a non-durable channel.
 pub(crate) struct EnqueueJobs {
     channel: Arc<str>,
     messages: RecordBuffer,
     receipt: PublishReceipt,
     /// The id of the first job. The other jobs have consecutive ids.
     first_id: MessageId,
-    /// Committed together with the jobs, so that a retried publish enqueues them only if the first
-    /// attempt did not.
+    /// The batch's idempotency keys. They are committed together with the jobs, so that a retried
+    /// publish enqueues the jobs only if the first attempt did not.
     keys: Vec<IdempotencyKeys<'static>>,
     publisher: Option<PendingCommand>,
     acks: Vec<PublishAck>,
     at_ms: i64,
-    /// An estimate of the bytes to write, which bounds transactions and the writer's queue.
+    /// The estimated number of bytes to write. It counts toward the size limits of a transaction
+    /// and of the database writer's queue.
     bytes: usize,
-    /// A job to acknowledge in the same transaction.
+    /// A queue job that this publish completes, and that is acknowledged in the same transaction.
     job: Option<Lease>,
     result_tx: Option<oneshot::Sender<Result<()>>>,
     groups: Vec<GroupId>,
@@ -97,8 +99,10 @@ impl EnqueueJobs {
         }
     }
 
-    /// Assigns new ids to the jobs of a duplicate batch. The ids in its receipt are only estimates,
-    /// and a job is dropped if its group already has one with the same id.
+    /// Assigns new ids to the jobs of a batch that is being published again.
+    ///
+    /// The ids in the receipt of such a batch are only estimates, so they could collide with those
+    /// of other jobs. A job is dropped if its group already has one with the same id.
     pub(crate) fn with_new_ids(self, hub: &Hub) -> EnqueueJobs {
         EnqueueJobs {
             first_id: hub
@@ -282,7 +286,7 @@ impl WriteOp for EnqueueJobs {
         }
         if let Some(pending) = &self.publisher {
             self.reply(pending, &result, hub, turn);
-            // A draining server waits for this counter to change.
+            // A draining server watches this counter to detect that a reply has been sent.
             hub.counters.deferred_replies.add(1);
         }
         if let Some(result_tx) = self.result_tx {

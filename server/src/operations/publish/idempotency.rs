@@ -1,8 +1,8 @@
-//! Scopes idempotency keys to an account and a target.
+//! Scopes idempotency keys, so that the keys of different accounts never collide.
 //!
-//! Clients choose their keys, so keys are predictable. Without a scope, one account could suppress
-//! another's messages or read the cached replies to its requests. A scoped key is `SCOPE<TAB>KEY`;
-//! a client's key cannot contain a tab.
+//! Clients choose their own keys, so keys are predictable. Without a scope, one account could
+//! suppress another's messages or read the cached replies to its requests. A scoped key has the
+//! form `SCOPE<TAB>KEY`. A client cannot forge one, because its own keys cannot contain a tab.
 
 use crate::auth::digest;
 use crate::operations::context::{Caller, Result, Server};
@@ -25,7 +25,8 @@ impl Server {
         }
     }
 
-    /// Scopes the key of a request or a direct message. The result has the same sequence number.
+    /// Scopes the key of a request or a direct message to the caller and to `target`, the service
+    /// or recipient. The key's trailing number is preserved.
     ///
     /// # Errors
     /// `bad-argument` if the key is malformed.
@@ -51,7 +52,8 @@ impl Server {
     }
 }
 
-/// Scopes the keys of publishes. The deduplication cache already separates channels.
+/// Scopes the keys of publishes. The channel is not part of the scope, because the deduplication
+/// cache already keeps channels apart.
 pub(crate) fn scope_keys<'a>(scope: &str, keys: &IdempotencyKeys<'a>) -> IdempotencyKeys<'a> {
     if scope.is_empty() {
         return keys.clone();

@@ -1,9 +1,10 @@
-//! Publishes the messages that applications insert into PostgreSQL with `hubbub_publish`.
-//! [`crate::app::database_watcher`] detects them.
+//! Publishes the messages that applications insert into PostgreSQL with the SQL function
+//! `hubbub_publish`. [`crate::app::database_watcher`] detects them.
 //!
 //! One transaction locks the channels, removes the oldest messages from the `incoming` table and
 //! appends them to the history. Each message is therefore published exactly once and in order, even
-//! if a server crashes. PostgreSQL has already checked the application's privileges.
+//! if a server crashes. No ACLs are checked, because PostgreSQL has already checked the
+//! application's privileges.
 
 use super::durable::{DurableBatch, InDoubtCommit};
 use crate::store::WriteOp;
@@ -21,7 +22,7 @@ use std::sync::mpsc::Sender;
 /// Maximum bytes per transaction, chosen to be well below the size of a subscriber's outbox.
 const MAX_BYTES: usize = 1 << 20;
 
-/// A database job that moves messages from the `incoming` table into the history.
+/// A database operation that moves messages from the `incoming` table into the history.
 pub struct PublishIncoming {
     channels: Vec<Arc<Channel>>,
     batches: Vec<DurableBatch>,
@@ -29,11 +30,11 @@ pub struct PublishIncoming {
 }
 
 impl PublishIncoming {
-    /// Maximum messages per transaction (roughly a millisecond of delivery).
+    /// Maximum messages per transaction. Delivering them takes roughly a millisecond.
     pub const MAX_MESSAGES: usize = 500;
 
-    /// Creates a job for the messages of `channels`. `committed_tx` receives whether its
-    /// transaction was committed.
+    /// Creates an operation for the messages of `channels`. `committed_tx` receives `true` if the
+    /// transaction was committed, and `false` otherwise.
     pub fn new(channels: Vec<Arc<Channel>>, committed_tx: Sender<bool>) -> PublishIncoming {
         PublishIncoming {
             channels,
@@ -103,7 +104,8 @@ impl WriteOp for PublishIncoming {
 
 fn item<'a>(record: &Record<'a>) -> Item<'a> {
     let payload = match record.payload {
-        // PostgreSQL allows more deeply nested JSON than clients can parse.
+        // PostgreSQL allows more deeply nested JSON than clients can parse. Send such a payload as
+        // text.
         Payload::Json(raw) if Scanner::new(&format!("[{raw}]")).value().is_err() => {
             Payload::Text(raw)
         }

@@ -1,8 +1,8 @@
 //! The publish path that all protocols share.
 //!
 //! A protocol obtains a [`PublishGrant`] from [`Server::authorize_publish`] and passes it to
-//! [`Server::publish`], which authorizes the caller again if the ACLs or its login have changed
-//! since.
+//! [`Server::publish`]. If the ACLs or the caller's login have changed since the grant was issued,
+//! the caller is authorized again.
 
 pub(crate) mod durable;
 pub(crate) mod enqueue;
@@ -73,8 +73,8 @@ pub struct Messages<'a> {
     pub items: &'a [Item<'a>],
     /// Whether the publisher also receives the messages if it is subscribed.
     pub echo: bool,
-    /// The receive buffer that contains the payloads, if large ones may be retained without
-    /// copying.
+    /// The receive buffer that contains the payloads. If it is set, large payloads are shared with
+    /// it instead of being copied.
     pub receive_buffer: Option<&'a ReceiveBuffer>,
     /// Records the failure of any commit that the messages depend on.
     pub receipt: Option<&'a CommitReceipt>,
@@ -100,8 +100,8 @@ impl<'a> Messages<'a> {
 
 /// The pending result of [`Server::publish_message`].
 ///
-/// Resolves to `None` if another consumer has taken over the job, in which case nothing was
-/// published.
+/// Resolves to `None` if the publish was meant to complete a queue job, but another consumer has
+/// taken that job over. Nothing is published in that case.
 pub type PublishFuture = BoxFuture<'static, Result<Option<PublishOutcome>, ProtocolError>>;
 
 /// The state of an accepted batch.
@@ -182,11 +182,12 @@ impl Server {
     /// Returns the maximum number of messages that may be published in one batch.
     #[inline]
     pub fn max_batch_len(&self, grant: &PublishGrant) -> usize {
-        /// Upper bound on the bytes that an encoding adds to a payload: channel, sender, origin, id
-        /// and time.
+        /// Upper bound on the bytes that an encoding adds to a payload for metadata such as the
+        /// channel, sender, id and time.
         const MAX_ENVELOPE_BYTES: usize = 512;
-        // A batch is queued atomically, and a small input can expand greatly: an MQTT publish with
-        // a topic alias is only eight bytes.
+        // A batch is added to an outbox all at once, so limit it to a quarter of the outbox. The
+        // size of the input is no guide, because it can expand greatly: an MQTT publish with a
+        // topic alias is only eight bytes.
         let outbox_limit = self.hub.limits.max_queue.div_ceil(4 * MAX_ENVELOPE_BYTES);
         self.hub
             .channels
@@ -195,10 +196,12 @@ impl Server {
             .min(grant.max_batch_len)
     }
 
-    /// Publishes a batch with idempotency keys, and returns the result of each segment.
+    /// Publishes a batch with idempotency keys. The batch is split into segments of consecutive
+    /// messages that are all new or all duplicates, and each segment gets its own result.
     ///
     /// Duplicates are not published again, and get the receipt of the original. A segment that must
-    /// be committed first has no result yet; `acks` supplies the replies to send after the commit.
+    /// be committed first has no receipt yet. For such a segment, `acks` supplies the replies to
+    /// send after the commit.
     pub fn publish_idempotent(
         &self,
         caller: &Caller,
@@ -304,7 +307,8 @@ impl Server {
         segments.into_iter().map(publish).collect()
     }
 
-    /// Fetches the peers' receipts for `keys` and later keys into the local deduplication cache.
+    /// Asks the peers whether they have accepted messages with `keys` or with later keys of the
+    /// same prefix. Their receipts are added to the local deduplication cache.
     ///
     /// Call this before publishing a message that a peer may already have accepted. Returns `false`
     /// if no request was sent.
@@ -336,7 +340,7 @@ impl Server {
             number,
         };
 
-        // Without an id, the reply is not sent.
+        // The request has no id, so the client is not sent a reply.
         let ctx = RequestContext {
             server: self,
             caller,
@@ -348,7 +352,8 @@ impl Server {
             let rows = responses
                 .filter_map(|response| serde_json::from_str::<Vec<RemoteReceipt>>(response).ok());
             let mut rows: Vec<_> = rows.flatten().collect();
-            // Only the server that accepted a message has its complete subscriber count.
+            // Prefer the receipt from the server that accepted the message, because only that
+            // server has the complete subscriber count.
             rows.sort_by_key(|row| !row.is_own);
 
             let mut dedup = gathered.hub.dedup.lock();
@@ -407,9 +412,9 @@ impl Server {
 
     /// Authorizes and publishes one message. The caller does not need a connection.
     ///
-    /// `job` is a job that this publish completes. On a durable channel it is acknowledged in the
-    /// same transaction, so the message is published exactly once. Otherwise it is acknowledged
-    /// after delivery.
+    /// `job` is the lease on a queue job, such as a schedule, that this publish completes. On a
+    /// durable channel, the job is acknowledged in the same transaction, so the message is
+    /// published exactly once. On other channels, the job is acknowledged after delivery.
     ///
     /// # Errors
     /// Fails immediately if the message is invalid or permission is denied. The future can fail
@@ -486,8 +491,8 @@ impl Server {
         Ok(self.ack_job(Some(published), job))
     }
 
-    /// Returns the result of a publish that needs no commit of its own. The future resolves once
-    /// `job` is acknowledged.
+    /// Acknowledges `job`, if any, in a transaction of its own. The future then resolves to
+    /// `published`.
     pub(super) fn ack_job(
         &self,
         published: Option<PublishOutcome>,
@@ -520,8 +525,8 @@ impl Server {
             return self.publish_keyed(caller, &renewed, messages, keys, acks, turn);
         }
 
-        // The cost of authorization is not charged to the budget, so count a command toward the
-        // next clock check.
+        // Authorization consumes no work budget. Count this publish as a command instead, so that
+        // the turn is charged for the elapsed time after every few commands.
         turn.record_command();
         let Messages {
             items,
@@ -578,8 +583,9 @@ impl Server {
                     acks(),
                     turn.timestamp,
                 );
-                // Only publishes with idempotency keys are retried, and only a retry reopens the
-                // fence.
+                // After a failed commit, the fence rejects all publishes until the client retries.
+                // Clients retry only publishes with idempotency keys, so the fence applies only to
+                // those.
                 let fence = caller.fence.clone().filter(|_| !keys.is_empty());
                 return batch
                     .with_fence(fence)

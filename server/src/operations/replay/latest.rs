@@ -11,7 +11,7 @@ use hubbub_store::HlcRange;
 use hubbub_store::repository::history;
 
 /// Sends the latest message of each subscribed channel, oldest first, and then replays all later
-/// messages. Wildcard patterns have no latest message.
+/// messages. No latest message is sent for wildcard patterns.
 ///
 /// # Errors
 /// `not-allowed` if the caller may not read all channels, and `storage` if the database cannot be
@@ -23,6 +23,8 @@ pub fn replay_latest(
 ) -> Result<Outcome> {
     let (server, client) = (ctx.server, ctx.caller.client()?.clone());
     server.authorize_subscribe(&client, &subscriptions)?;
+    // Mark the current point in the history. The latest messages precede it, and the replay starts
+    // after it.
     let position = Some(server.hub.channels.tail.lock().position());
     let start_id = server.hub.channels.history.next_id(ctx.turn.now.unix_ms, 1);
     let names: Vec<String> = subscriptions
@@ -93,7 +95,8 @@ pub fn replay_latest(
             .zip(&subscriptions)
             .filter_map(|(message, subscription)| Some((message.as_ref()?, subscription)))
             .collect();
-        // The replay sends the durable messages that this server had not delivered yet.
+        // Skip durable messages that this server had not yet delivered at the start. The replay
+        // will send them.
         latest.retain(|(message, _)| message.id.and_then(|id| id.position()) <= position);
         latest.sort_by_key(|(message, _)| message.id);
         for (message, subscription) in latest {

@@ -1,7 +1,7 @@
 //! Pagination of this server's in-memory messages, for replay.
 //!
-//! A scan visits every channel that matches a pattern, so its result is reused for as many pages as
-//! possible.
+//! Scanning is expensive, because it visits every channel that matches a pattern. The result of one
+//! scan is therefore reused for as many pages as possible.
 
 use crate::cluster::rpc::lists::{self, Listing, PAGE_MESSAGES};
 use crate::services::{Page, Services};
@@ -17,7 +17,8 @@ pub(crate) struct MemoryPages {
     listing: Option<Listing<Page>>,
     /// The result of the last scan.
     collected: Page,
-    /// The hybrid logical clock (HLC) value up to which `collected` is complete.
+    /// `collected` contains every message up to this time, which is a value of the hybrid logical
+    /// clock (HLC) in message ids.
     until: u64,
     /// The HLC value after which the last page started.
     after: u64,
@@ -27,8 +28,8 @@ impl MemoryPages {
     /// Returns the next page after `hlc`, or `None` if the turn has to yield. In that case, call it
     /// again with the same arguments.
     ///
-    /// A page without `until` includes every message that was published before the page was first
-    /// requested.
+    /// If the page's `until` is `None`, it is the last page. It then includes every message that
+    /// was published before the page was first requested.
     pub(crate) fn page_after(
         &mut self,
         patterns: &[Pattern],

@@ -1,12 +1,17 @@
 //! Replay for `subscribe … since=…`: sends a client the messages that it has missed, and then
 //! switches to live delivery.
 //!
-//! A replay reads pages from the database and from the memory of all servers until it has caught
-//! up. It then subscribes with a [`ReplayBuffer`] and reads once more, so that every message is in
-//! a page, in the buffer, or in both. Finally, it flushes the buffer and detaches it from the
-//! subscription. In poll mode, the replay stops instead of subscribing.
+//! A replay has three phases:
 //!
-//! Durable messages are read by position, up to the last position that this server has delivered.
+//! 1. It reads pages from the database and from the memory of all servers until it has caught up.
+//! 2. It subscribes with a [`ReplayBuffer`], which holds back live messages, and reads once more.
+//!    Every message is now in a page, in the buffer, or in both.
+//! 3. It sends the buffered messages and removes the buffer from the subscription.
+//!
+//! With [`ReplayMode::Poll`], the replay stops after the first phase.
+//!
+//! Durable messages are read by *position*, their place in the global order that the database
+//! assigns. A replay sends them only up to the last position that this server has delivered live.
 //! Non-durable messages are read by id, and ids are only approximately ordered across servers.
 
 pub(crate) mod latest;
@@ -39,8 +44,8 @@ use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// How far the id clocks of linked servers may differ, in milliseconds. They synchronize with each
-/// heartbeat, once a second.
+/// The maximum difference between the clocks from which connected servers generate message ids, in
+/// milliseconds. These clocks are synchronized by each heartbeat, once a second.
 const MAX_SKEW_MS: i64 = 5_000;
 /// Number of attempts to read a page before the database is considered unavailable.
 const MAX_ATTEMPTS: usize = 4;
@@ -51,10 +56,10 @@ type PageResponse = (Page, Vec<String>);
 /// Where a replay starts.
 #[derive(Debug, Clone, Copy)]
 pub enum ReplayStart {
-    /// After the last message that a client received, possibly from another server.
+    /// After the last message that a client received. The client may have received it from another
+    /// server, so the replay allows for clock skew.
     AfterClientCursor(Cursor),
-    /// After a cursor that this server has just created, so that no allowance for clock skew is
-    /// needed.
+    /// After a cursor that this server has just created. No allowance for clock skew is needed.
     AfterLocalCursor(Cursor),
     /// At a time, in milliseconds since the Unix epoch.
     At(i64),
@@ -89,7 +94,7 @@ impl ReplayStart {
 pub enum ReplayMode {
     /// After the replay, confirm the subscription and deliver live messages.
     Follow,
-    /// Stop after the replay, without subscribing.
+    /// Send the stored messages and then stop, without subscribing.
     Poll,
 }
 
@@ -126,25 +131,28 @@ struct Replay {
     subscriptions: Vec<Subscription>,
     mode: ReplayMode,
     start: ReplayStart,
-    /// The client's cursor, for as long as retention could still delete messages after it. Cleared
-    /// once a gap is reported or buffering starts.
+    /// The last message that the client has received. It is used to detect that retention has
+    /// deleted later messages before they could be sent. Cleared once such a gap is reported or
+    /// buffering starts.
     gap_cursor: Option<Cursor>,
-    /// Whether peers may have accepted messages that the client lacks, with ids slightly before the
-    /// start.
+    /// Whether clock skew must be allowed for. If so, the client may have missed messages from
+    /// peers whose ids are slightly lower than the starting id.
     allows_for_skew: bool,
-    /// The position up to which durable messages have been sent.
+    /// The position up to which this replay has sent durable messages.
     sent_position: u64,
-    /// This server's position when the current page was requested. Later durable messages are
-    /// delivered live.
+    /// The position up to which this server had delivered durable messages live when the current
+    /// page was requested. The replay does not send messages beyond it from that page.
     live_position: u64,
-    /// The database's position at the first read. The replay does not finish before it reaches this
-    /// position.
+    /// The last position in the database at the first read. The replay does not finish until
+    /// `live_position` has reached it.
     database_position: Option<u64>,
     /// The id after which the next page of non-durable messages starts.
     page_start: MessageId,
-    /// The ids of the sent non-durable messages that a later page or the buffer may repeat.
+    /// The ids of the non-durable messages that were already sent. A later page or the buffer may
+    /// contain them again.
     sent_ids: BTreeSet<MessageId>,
-    /// `sent` is pruned below this id, so `after` must not be rewound beyond it.
+    /// The lowest value to which `page_start` may be rewound. Lower ids have been pruned from
+    /// `sent_ids`, so their messages would be sent twice.
     rewind_limit: MessageId,
     /// The source of this server's in-memory messages.
     memory_pages: MemoryPages,
@@ -152,9 +160,10 @@ struct Replay {
     is_request_pending: bool,
     attempts: usize,
     buffer: Option<Arc<ReplayBuffer>>,
+    /// The names of the servers, and possibly the database, that did not respond.
     missing: BTreeSet<String>,
-    /// Whether the database was unavailable, so that the durable messages after `position` were not
-    /// sent.
+    /// Whether the replay has given up on an unavailable database. If so, the durable messages
+    /// after `sent_position` have not been sent.
     database_skipped: bool,
 }
 
@@ -258,7 +267,8 @@ impl Replay {
                         continue;
                     }
                     self.skip_database(hub)?;
-                    // Without the database, the tail cannot reach the head either.
+                    // This server cannot catch up without the database, so stop waiting for it to
+                    // do so.
                     self.database_position = None;
                 }
 
@@ -269,8 +279,9 @@ impl Replay {
                     .take_if(|cursor| report_evicted(&page, *cursor, client, hub, ctx.turn));
 
                 if let Some(count) = self.send_page(&page, client, hub, ctx.turn) {
-                    // Keep as much of the remainder as memory allows, because the history may drop
-                    // it before the next read.
+                    // The outbox is full. Keep as much of the page's remainder as memory allows,
+                    // because those messages may be evicted from the history before they could be
+                    // read again.
                     page.messages.drain(..count);
                     page.truncate(usize::MAX, memory::fair_share() / 2);
                     page.messages.shrink_to_fit();
@@ -282,6 +293,8 @@ impl Replay {
                     self.sent_position = self.sent_position.max(page_end.min(self.live_position));
                 }
 
+                // If this server is behind the database, make it catch up first. Otherwise, a page
+                // without `until` is the last one and ends the current phase.
                 if !self.database_skipped
                     && self
                         .database_position
@@ -321,7 +334,8 @@ impl Replay {
     /// Continues without the database.
     ///
     /// # Errors
-    /// `storage` if durable messages may be missing, and other messages would move the client's
+    /// Fails with `storage` if durable messages may be missing and the client's cursor has no
+    /// position. Such a client could not request them later, because newer messages would move its
     /// cursor past them.
     fn skip_database(&mut self, hub: &Hub) -> Result<()> {
         let may_be_durable = |subscription: &Subscription| {
@@ -345,7 +359,8 @@ impl Replay {
         Ok(())
     }
 
-    /// Drops the ids that no later page can repeat, unless the buffer may still hold them.
+    /// Removes the entries of `sent_ids` that no later page can contain. Does nothing while the
+    /// buffer is collecting messages, because it may hold the same ones.
     fn prune_sent(&mut self) {
         if self
             .buffer
@@ -415,8 +430,8 @@ impl Replay {
             return;
         }
 
-        // Each server publishes its own events about all servers, so peers are not queried for
-        // those channels.
+        // Omit server-local channels from the request. Every server publishes its own copy of their
+        // events.
         let shared = patterns
             .iter()
             .filter(|pattern| !is_server_local(pattern.as_str()));
@@ -445,7 +460,8 @@ impl Replay {
         server.services.scatter_gather(hub, scatter, turn);
     }
 
-    /// Subscribes the client with a buffer, and rewinds to read what was published just before.
+    /// Subscribes the client with a buffer for live messages. Also rewinds the next page, so that
+    /// it covers the messages that were published just before the subscription.
     fn start_buffering(
         &mut self,
         client: &Arc<Client>,
@@ -479,7 +495,8 @@ impl Replay {
         let Some(buffer) = self.buffer.clone() else {
             return true;
         };
-        // Held throughout, so that the patterns switch at the same position.
+        // Holding this lock pauses the delivery of durable messages, so that all patterns switch at
+        // the same position.
         let mut tail = hub.channels.tail.lock();
         if !buffer.close() {
             self.page_start = rewind(self.page_start).max(self.rewind_limit);
@@ -540,7 +557,8 @@ impl Replay {
                 }
             }
         }
-        // Ids can run ahead of the wall clock, so also filter by timestamp.
+        // The time within a message id can be ahead of the wall clock, so also filter by the
+        // message's timestamp.
         if matches!(self.start, ReplayStart::At(at_ms) if *message.at < *Timestamp::from_unix_ms(at_ms).as_str())
         {
             return false;
@@ -566,10 +584,11 @@ impl Replay {
     }
 }
 
-/// Probes the database, if there is one. Fails with `storage` if the read fails or times out.
+/// Checks that the database, if there is one, can be read. Fails with `storage` if the read fails
+/// or times out.
 ///
-/// A replay tolerates an unavailable database, so protocols that can report errors only before the
-/// first message call this first.
+/// A replay may continue without the database and report the gap in a notice. Some protocols cannot
+/// report an error once they have sent a message, so they call this before the replay.
 pub async fn check_database(server: &Server, caller: &Caller) -> Result<()> {
     let Ok(engine) = server.engine() else {
         return Ok(());
@@ -677,12 +696,14 @@ fn is_durable(pattern: &Pattern, hub: &Hub) -> bool {
     !pattern.has_wildcards() && is_in_shared_database(pattern.as_str(), hub)
 }
 
-/// Returns an id that precedes every id that a peer can have assigned at the same time as `id`.
+/// Moves `id` back by the maximum clock skew. The result precedes every id that a peer may have
+/// assigned at the same moment.
 fn rewind(id: MessageId) -> MessageId {
     MessageId::before(id.unix_ms() - MAX_SKEW_MS)
 }
 
-/// Queues a history message for the client's subscription with the given `number`.
+/// Queues a replayed message for a client. `number` identifies the client's subscription, and `via`
+/// is the wildcard pattern that matched, if any.
 pub(super) fn deliver(
     message: &Message,
     via: Option<&str>,
