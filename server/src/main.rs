@@ -63,8 +63,8 @@ fn main() -> ExitCode {
 
 fn serve(matches: ArgMatches, host: HostInfo) -> anyhow::Result<u8> {
     let loaded = config::load(&matches, &host)?;
-    // A fatal error is also printed to standard error, unless the log already goes to a terminal or
-    // the journal.
+    // A fatal error is always logged. It is also printed to standard error, unless the log is
+    // already visible on a terminal or in the journal.
     let log_is_visible = host.prefers_text_logs && loaded.config.log_level != LevelFilter::Off;
     let reloader = Reloader::new(
         Arc::new(move || config::load(&matches, &host)),
@@ -290,15 +290,16 @@ fn preallocate_fd_table(clients: usize) {
         .unwrap_or(u64::MAX)
         .min(MAX_PREALLOCATED_FDS);
     let highest = max_fds.min(clients as u64 + RESERVED_FDS).saturating_sub(1);
-    // On failure, the table just grows on demand.
+    // Duplicating a descriptor to a high number makes the kernel grow the table. If this fails, the
+    // table just grows on demand.
     drop(
         i32::try_from(highest)
             .map(|highest| rustix::io::fcntl_dupfd_cloexec(io::stderr(), highest)),
     );
 }
 
-/// Returns `$XDG_RUNTIME_DIR` if it is a directory owned by this user, which may not be the case
-/// after `su`.
+/// Returns `$XDG_RUNTIME_DIR` if it is a directory owned by this user. After `su`, it may belong to
+/// another user.
 fn runtime_dir() -> Option<PathBuf> {
     let path = PathBuf::from(std::env::var_os("XDG_RUNTIME_DIR")?);
     let metadata = std::fs::metadata(&path).ok()?;

@@ -28,7 +28,8 @@ pub(crate) type Mutex<T> = async_std::sync::Mutex<T>;
 /// Has no effect once a task has been spawned.
 pub(crate) fn init(threads: usize) {
     let config = async_global_executor::GlobalExecutorConfig::default()
-        // No variable has an empty name, so the environment cannot override `threads`.
+        // The executor reads its thread count from this environment variable. An empty name matches
+        // no variable, so `threads` always applies.
         .with_env_var("")
         .with_min_threads(threads)
         .with_thread_name_fn(|| "async-std/runtime".to_owned());
@@ -91,10 +92,11 @@ pub(crate) async fn yield_now() {
     }
 }
 
-/// Waits until the caller may run its next slice, about a millisecond, of a long computation.
+/// Waits until the caller may run the next slice of a long computation. A slice should take about a
+/// millisecond.
 ///
-/// All long-running tasks share one queue, which periodically yields to the other tasks. The
-/// latency that they add is therefore bounded regardless of their number.
+/// All long-running tasks wait in one queue, which periodically lets the other tasks run. The delay
+/// for those other tasks is therefore bounded, no matter how many long-running tasks there are.
 pub(crate) async fn acquire_time_slice() {
     /// How long slices may run back to back, delaying all other tasks.
     const YIELD_INTERVAL: Duration = Duration::from_millis(5);
@@ -109,8 +111,9 @@ pub(crate) async fn acquire_time_slice() {
 
 /// A timer for a deadline that changes frequently.
 ///
-/// Arming a timer wakes the reactor, so the inner timer is only re-armed when it has fired early or
-/// would fire late.
+/// Arming a timer wakes the reactor, so the inner timer is re-armed as rarely as possible. If the
+/// deadline moves later, the timer is left to fire early and is re-armed then. If the deadline
+/// moves earlier, it is re-armed immediately.
 #[derive(Default)]
 pub(crate) struct LazyTimer(Option<Box<(Instant, async_io::Timer)>>);
 

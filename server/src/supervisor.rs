@@ -1,8 +1,9 @@
 //! The panic policy.
 //!
 //! A panic inside [`isolate`] or [`isolate_task`] fails one connection or request. Any other panic
-//! exits the process so that the service manager can restart it, because a server that has lost its
-//! writer, timers or ACL enforcement must not keep accepting clients.
+//! exits the process, so that the service manager can restart it. Such a panic may have killed the
+//! task that writes output, runs timers or enforces ACLs, and the server must not keep accepting
+//! clients without it.
 
 use crate::logging;
 use std::cell::Cell;
@@ -12,8 +13,8 @@ use std::task::Poll;
 use std::time::Duration;
 use std::{process, thread};
 
-/// How long a fatal panic waits for the log to flush. The panicking thread may be one of the
-/// logger's own.
+/// How long a fatal panic waits for the log to flush. A limit is needed because the panicking
+/// thread may be one of the logger's own, in which case the flush cannot complete.
 const LOG_TIMEOUT: Duration = Duration::from_secs(2);
 
 thread_local! {

@@ -1,5 +1,5 @@
-//! A thread that watches the database for messages published through SQL and for changes in
-//! replication status.
+//! A thread that watches PostgreSQL for two things: messages that applications publish through SQL,
+//! which wait in the `incoming` table, and changes in the status of database replication.
 
 use crate::operations::PublishIncoming;
 use crate::store::Store;
@@ -39,7 +39,8 @@ struct Watcher {
     watch: Box<dyn Watch>,
     store: Arc<Store>,
     hub: Arc<Hub>,
-    /// Receives the outcome of the [`PublishIncoming`] job in flight, if any.
+    /// Reports whether the [`PublishIncoming`] job that the database writer is running succeeded.
+    /// `None` if no job is in flight.
     in_flight: Option<Receiver<bool>>,
 }
 
@@ -77,8 +78,8 @@ impl Watcher {
         self.in_flight = None;
 
         let channel_names = self.watch.incoming(PublishIncoming::MAX_MESSAGES)?;
-        // Messages stay queued in the database while their channel cannot be opened for lack of
-        // capacity.
+        // A channel cannot be opened while the server is at capacity. Its messages then stay queued
+        // in the database.
         let open = |name: &String| self.hub.channels.open(name, Now::read()).ok();
         let channels: Vec<_> = channel_names.iter().filter_map(open).collect();
         if channels.is_empty() {

@@ -37,13 +37,13 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How long before the drain deadline to fail pending requests, leaving a few round trips to
-/// deliver the errors.
+/// How long before the drain deadline pending requests are failed. The margin leaves time to
+/// deliver the errors to the clients.
 const DRAIN_CLOSE_MARGIN: Duration = Duration::from_millis(500);
 /// The minimum time allowed for each flush during shutdown, even if the drain deadline has passed.
 const MIN_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
-/// The longest uninterrupted wait. Bounds the error if the wall clock is changed or the machine is
-/// suspended.
+/// The longest that a task sleeps before it checks the time again. This limits how late the task
+/// wakes up if the wall clock is changed or the machine is suspended.
 const MAX_SLEEP: Duration = Duration::from_secs(60);
 
 /// Runs the server, blocking until it has shut down.
@@ -141,8 +141,8 @@ async fn serve(
         .context("cannot write the pid file's metadata")?;
     let ready_file = RemoveOnDrop(config.ready_file.clone());
 
-    // The first call opens a socket pair. Do it now, before clients can exhaust the file
-    // descriptors.
+    // The first call to `yield_now` opens a socket pair. Make that call now, before clients can
+    // exhaust the file descriptors.
     rt::yield_now().await;
     let mut turn = TurnContext::new(now);
     hub.publish_sys_event(
@@ -227,8 +227,9 @@ async fn serve(
         let accepting = pin!(async {
             cluster.wait_for_links().await;
             if let Ok(engine) = server.engine() {
-                // Until now, peers committed channel changes without waiting for this server. If
-                // the refresh fails, the next poll retries it.
+                // Peers wait only for linked servers when they commit a channel change, so this
+                // server may have missed some changes. If the refresh fails, the periodic refresh
+                // retries it.
                 let _ = server.channel_sync.refresh(engine).await;
             }
             protocols.on_linked().await;
@@ -236,8 +237,8 @@ async fn serve(
                 groups.on_peers_connected().await;
             }
             if let Some(watch) = watch {
-                // Start only once linked, so that messages published through SQL also reach queue
-                // groups on peers.
+                // Start the watcher only after connecting to the peers, so that messages published
+                // through SQL also reach queue groups on those peers.
                 let (store, hub) = (store.clone(), hub.clone());
                 rt::unblock(move || database_watcher::start(watch, &store, &hub))
                     .await
@@ -294,7 +295,8 @@ async fn serve(
         protocols.flush(),
     )
     .await;
-    // Allow the links time to flush even if a slow client has used up the deadline.
+    // Allow time to flush the links to other servers, even if a slow client has used up the
+    // deadline.
     cluster
         .leave(deadline.max(Instant::now() + MIN_FLUSH_TIMEOUT))
         .await;
@@ -385,8 +387,8 @@ async fn wait_for_drain_request(server: &Server) -> Duration {
     }
 }
 
-/// Disconnects all clients, those with requests in flight last, and waits until their sockets are
-/// flushed and closed or `deadline` passes.
+/// Disconnects all clients and waits until their sockets are flushed and closed, or until
+/// `deadline`. Clients with requests in flight are disconnected last.
 async fn drain(server: &Server, writer: &Writer, deadline: Instant) {
     let timeout = deadline.saturating_duration_since(Instant::now());
     let (clients, sockets) = (&server.hub.clients, &writer.sockets);

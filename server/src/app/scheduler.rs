@@ -1,9 +1,10 @@
-//! Tasks that publish scheduled messages when they are due and delete the schedules of revoked
-//! senders. They run on every server.
+//! Tasks that publish scheduled messages when they are due. They also delete the schedules of
+//! senders whose credentials have been revoked. The tasks run on every server.
 //!
-//! A message for a durable channel is committed together with the deletion of its timer, so it is
-//! published exactly once. Any other message is published again if its server fails before the
-//! deletion.
+//! Each schedule is a job in a database queue. A server claims the job with a time-limited lease,
+//! publishes the message and deletes the job. For a durable channel, the last two steps are one
+//! transaction, so the message is published exactly once. Any other message is published again if
+//! the server fails between those steps.
 
 use crate::engine::schedules::Schedule;
 use crate::engine::{Consumer, POLL_INTERVAL};
@@ -24,8 +25,8 @@ use std::time::Duration;
 const STARTUP_GRACE: Duration = Duration::from_secs(5);
 /// The rate limit for messages that fall due together, chosen so that subscribers can keep up.
 const BYTES_PER_SECOND: f64 = 10e6;
-/// The limits of one claim. Small enough to publish well within the lease, even if escaping expands
-/// the payloads sixfold.
+/// The limits on the jobs that are claimed at a time. They are low enough to publish all of the
+/// jobs well before the lease expires, even if escaping makes the payloads six times larger.
 const CLAIM: Claim = Claim {
     jobs: 256,
     bytes: 1 << 20,
@@ -52,16 +53,19 @@ pub(crate) async fn publish_due(server: Arc<Server>, writer: Arc<Writer>, stop: 
     let consumer = schedules.timers.consumer();
     let mut stop = pin!(stop);
     while let Either::Right((due, _)) = select(stop.as_mut(), pin!(consumer.claim(CLAIM))).await {
-        // The sender's credentials may be newer than this server's cache. On failure, the leases
-        // expire.
+        // Refresh the ACL cache first, because a sender's credentials may be newer than the cache.
+        // If the refresh fails, the leases expire and the jobs are claimed again.
         if server.refresh_acl().await.is_ok() {
             publish(&server, &writer, &consumer, due).await;
         }
     }
 }
 
-/// Deletes the schedules of revoked senders, and retries until that succeeds. Drops `waiters` after
-/// the first attempt.
+/// Deletes the schedules of senders whose credentials have been revoked, retrying until that
+/// succeeds.
+///
+/// `waiters` belongs to the ACL changes that are waiting for this cleanup. It is dropped after the
+/// first attempt, which lets those changes complete.
 pub(crate) async fn delete_revoked(server: Arc<Server>, waiters: impl Send) {
     let mut result = server.delete_revoked_schedules().await;
     drop(waiters);
@@ -111,7 +115,7 @@ async fn publish(server: &Server, writer: &Writer, consumer: &Consumer, due: Vec
             }
         }
 
-        // If any of these fails, the leases expire.
+        // Errors can be ignored: the leases then expire, and the jobs are claimed again.
         let _ = consumer.ack(rejected).await;
         let _ = consumer.nack(over_capacity, RETRY_WHEN_FULL).await;
         let _ = consumer.nack(storage_failed, RETRY_AFTER_FAILURE).await;

@@ -17,6 +17,7 @@ pub(super) fn register() -> io::Result<Signals> {
         let mask = status
             .lines()
             .find_map(|line| line.strip_prefix("SigIgn:"))?;
+        // Bit 0 of the mask stands for signal 1, which is SIGHUP.
         Some(u64::from_str_radix(mask.trim(), 16).ok()? & 1 == 1)
     };
     let mut signals = vec![Signal::Term, Signal::Int, Signal::Usr1, Signal::Usr2];
@@ -30,7 +31,8 @@ pub(super) fn register() -> io::Result<Signals> {
 ///
 /// - SIGTERM and SIGINT request a drain. A second such signal exits immediately.
 /// - SIGHUP reloads the configuration, or acts as SIGTERM if the terminal was closed.
-/// - SIGUSR2 awaits `lame_duck` and then requests a drain.
+/// - SIGUSR2 awaits `lame_duck`, which asks NATS clients to move to other servers, and then
+///   requests a drain.
 pub(super) async fn watch(
     mut signals: Signals,
     server: Arc<Server>,

@@ -8,7 +8,7 @@ use hubbub_hub::{Now, TurnContext};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Closes provisional connections that do not authenticate in time.
+/// Closes provisional connections, which have not logged in yet, when their login timeout expires.
 pub(super) async fn expire_provisional(server: Arc<Server>, writer: Arc<Writer>) {
     const INTERVAL: Duration = Duration::from_millis(500);
     loop {
@@ -38,7 +38,7 @@ pub(super) async fn deliver_results(server: Arc<Server>, writer: Arc<Writer>) {
     }
 }
 
-/// Forwards this server's invalidation hints to its peers.
+/// Forwards this server's cache invalidation hints to its peers.
 pub(super) async fn forward_hints(server: Arc<Server>, writer: Arc<Writer>) {
     let peers = &server.cluster.peers;
     let outgoing = peers.hints.outgoing();
@@ -70,6 +70,8 @@ pub(super) async fn enforce_acls(server: Arc<Server>, writer: Arc<Writer>) {
                 writer.yield_if_needed(&mut turn).await;
             }
         }
+        // The ACL changes that wait for enforcement complete once `delete_revoked` has dropped its
+        // clone as well.
         drop(waiters);
         writer.finish_turn(turn).await;
         let remaining = next_expiry.map_or(MAX_SLEEP, |at_ms| {

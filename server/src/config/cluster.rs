@@ -16,8 +16,8 @@ pub const DEFAULT_PEER_PORT: u16 = 7412;
 pub const DEFAULT_CLUSTER: &str = "hubbub";
 /// The minimum length of a secret. Sixteen random letters are enough to resist brute force.
 const MIN_SECRET_CHARS: usize = 16;
-/// The maximum number of secrets in a file. Decryption tries each in turn, and a rotation needs
-/// only three.
+/// The maximum number of secrets in a file. The limit is low because decryption tries each secret
+/// in turn. Rotating a secret needs only three.
 const MAX_SECRETS: usize = 16;
 const MAX_SECRET_FILE_BYTES: u64 = 64 << 10;
 const MAX_JOIN_ADDRS: usize = 64;
@@ -410,7 +410,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("secrets");
         let read = |content: &[u8], mode: u32| {
-            // Only root can overwrite a read-only file.
+            // Remove the old file first, because it may be read-only.
             let _ = fs::remove_file(&path);
             fs::write(&path, content).unwrap();
             fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();

@@ -32,8 +32,8 @@ impl Resolver {
     }
 }
 
-/// Parses a comma-separated list of `NAME[=ADDR]`. `all` enables the unlisted protocols at their
-/// default addresses.
+/// Parses a comma-separated list of `NAME[=ADDR]`. The keyword `all` also enables every protocol
+/// that is not in the list, at its default address.
 fn parse_listeners(text: &str) -> ParseResult<Listeners> {
     let mut listeners = Listeners::new();
     let mut all = false;

@@ -40,7 +40,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use values::{ParseResult, bytes, count, duration, format_bytes, format_duration, one_of, seconds};
 
-/// The default of `--peer-timeout`: about a hundred round trips between machines.
+/// The default of `--peer-timeout`. It allows about a hundred round trips between machines.
 pub const DEFAULT_PEER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// File descriptors reserved for listeners, the log, files and the runtime.
@@ -48,8 +48,8 @@ pub const RESERVED_FDS: u64 = 64;
 /// The upper bound of `--max-clients`, and its default if file descriptors are unlimited.
 const MAX_CLIENTS: usize = 1 << 20;
 
-/// The upper bound of `--max-fibonacci`. The result has two million digits, takes a worker several
-/// seconds, and fills a quarter of a client's outbox.
+/// The upper bound of `--max-fibonacci`. The Fibonacci number at this index has two million digits,
+/// takes several seconds to compute, and fills a quarter of a client's outbox.
 const MAX_FIBONACCI: u64 = 10_000_000;
 
 const LOG_LEVELS: &[(&str, LevelFilter)] = &[
@@ -112,11 +112,11 @@ pub struct Config {
     pub tenant_limits: TenantLimits,
     pub log_level: LevelFilter,
     pub log_format: LogFormat,
-    /// The maximum duration of a drain.
+    /// How long a stopping server waits for clients to receive their queued output.
     pub drain_deadline: Duration,
     /// How long a command waits for responses from peers.
     pub peer_timeout: Duration,
-    /// The options that were set by a flag, the environment or the file.
+    /// The names of the options that were set by a flag, the environment or the file.
     pub explicit: Vec<&'static str>,
 }
 
@@ -160,8 +160,8 @@ pub struct LoadedConfig {
     pub settings: Vec<Setting>,
     /// Non-fatal problems.
     pub warnings: Vec<String>,
-    /// The default data directory, if it is inside the temporary directory, where another user may
-    /// have created it first.
+    /// The default data directory, if it is inside the system's temporary directory. Startup must
+    /// check that it is private, because another user may have created it first.
     pub temporary_dir: Option<PathBuf>,
 }
 
@@ -269,6 +269,7 @@ impl Resolver {
         self.resolve(name, None, |text| values::path(text).map(Some), display)
     }
 
+    /// Records a validation error for an option, prefixed with where the option was set.
     fn reject(&mut self, name: &'static str, message: String) {
         let location = self
             .raw
@@ -423,8 +424,9 @@ impl Resolver {
             count(1..=MAX_CLIENTS),
             usize::to_string,
         );
-        // The minimum of 128 fits an `operator` command with its token. A frame's first byte is at
-        // most 8, so its length must stay below 144 MiB.
+        // The minimum of 128 bytes fits an `operator` command with its token. Frames must stay
+        // below 144 MiB, because protocol detection requires the first byte of a frame's length
+        // prefix to be at most 8.
         let max_line = self.resolve(
             "max-line",
             defaults.max_line,

@@ -460,7 +460,8 @@ pub fn example() -> String {
         }
 
         let about = wrap_words(option.about, 98).join("\n# ");
-        // Use the placeholder if there is no default, or if the default is a description.
+        // Show the placeholder instead of a value if there is no default, or if the default is
+        // described in words.
         let is_literal = option.default != "none" && !option.default.contains(' ');
         let value = if is_literal {
             option.default

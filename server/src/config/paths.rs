@@ -86,8 +86,8 @@ impl Resolver {
             self.temporary_dir = Some(base.clone());
         }
 
-        // A named server gets its own subdirectory, so that it finds its data regardless of start
-        // order.
+        // A named server gets its own subdirectory, so that it finds its data regardless of the
+        // order in which servers start.
         let default_dir = if name.is_default {
             base
         } else {
@@ -116,8 +116,8 @@ impl Resolver {
     }
 }
 
-/// Returns the default directory of a cluster's SQLite file, which depends only on the user and the
-/// cluster's name.
+/// Returns the default directory of a cluster's SQLite file, or `None` if `--data-dir` is set. The
+/// directory depends only on the user and the cluster's name.
 pub(super) fn database_dir(
     data_dir: &MaybeDefault<PathBuf>,
     cluster: &str,

@@ -172,7 +172,7 @@ fn typo_warning(key: &str) -> Option<String> {
             .chain(former())
     };
     let option_name = rest.to_ascii_lowercase().replace('_', "-");
-    // The listed names are read by the command-line client.
+    // The variables in this list belong to the command-line client, so they are not typos.
     if names().any(|name| env_var(name) == key)
         || ["server", "timeout", "json", "cert", "key", "fingerprint"].contains(&&*option_name)
     {

@@ -15,7 +15,7 @@ pub enum StoreConfig {
     Postgres(Box<PostgresUrl>),
     /// An in-memory SQLite database, for a standalone server.
     Memory,
-    /// No shared database: the servers link for live traffic only.
+    /// A cluster without a shared database. Its servers exchange only live messages.
     MemoryCluster,
 }
 

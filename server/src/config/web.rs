@@ -1,4 +1,5 @@
-//! HTTP options: the public URL, allowed origins, trusted proxies and the attachment budget.
+//! HTTP options: the public URL, allowed origins, trusted proxies and the storage limit for
+//! attachments.
 
 use super::Resolver;
 use super::values::{self, ParseResult};
@@ -121,7 +122,7 @@ fn parse_network(text: &str) -> ParseResult<IpNet> {
     })
 }
 
-/// Parses a URL without a path, the only form that ntfy clients accept.
+/// Parses a URL that has no path. ntfy clients do not accept a base URL with a path.
 fn parse_origin(text: &str) -> ParseResult<String> {
     let bare = text.trim().trim_end_matches('/');
     let host = bare

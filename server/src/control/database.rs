@@ -137,7 +137,7 @@ pub fn rotate_secret(
 }
 
 /// Returns the directory of the selected SQLite file. If the hub uses PostgreSQL, fails with an
-/// error that ends in `postgres_hint`.
+/// error that ends with the advice in `postgres_hint`.
 fn sqlite_dir(
     selector: &ServerSelector,
     store: &StoreConfig,

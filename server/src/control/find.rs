@@ -70,8 +70,8 @@ pub(super) fn find(selector: &ServerSelector) -> anyhow::Result<Target> {
     })
 }
 
-/// Returns the directory that contains or references the selected hub's database. The hub need not
-/// be running.
+/// Returns the directory that contains the selected hub's database, or a marker file that points to
+/// the database. The hub need not be running.
 ///
 /// # Errors
 /// Fails if the matching servers use different databases, or if the hub runs with `--store memory`.
@@ -107,8 +107,9 @@ pub(super) fn database_dir(selector: &ServerSelector) -> anyhow::Result<PathBuf>
             _ if !selector.is_exact && pid_file.starts_with(SERVICE_DATA_DIR) => {
                 SERVICE_DATA_DIR.into()
             }
-            // A default data directory has its own marker only with PostgreSQL or after an upgrade
-            // from an earlier version.
+            // Use the cluster's shared directory, unless a named server's data directory has its
+            // own marker file. It has one only with PostgreSQL or after an upgrade from an earlier
+            // version.
             (None, Some(shared))
                 if selector.name.is_none()
                     || Marker::new(&selector.data_dir).location()?.is_none() =>

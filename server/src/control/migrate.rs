@@ -1,5 +1,8 @@
 //! The `migrate` subcommand: merges per-server SQLite files, and copies data to or from PostgreSQL.
 //!
+//! Each data directory has a marker file ([`Marker`]) that records where its database is. A
+//! migration updates these markers.
+//!
 //! All servers must be stopped. Source databases and replaced files are never deleted.
 
 use crate::config::ServerSelector;
@@ -32,8 +35,8 @@ pub fn merge(
         sources = upgrade::unmerged_directories(&db_dir)?;
     }
     if sources.is_empty() || has_own_database(&db_dir)? {
-        // Open the database read-only first, because opening it for writing would create it if
-        // missing.
+        // Open the database read-only first, so that a missing one is an error. Opening it for
+        // writing would create it.
         SqliteReader::open(&db_dir)?;
     }
 
@@ -98,12 +101,13 @@ pub fn migrate_to(
     Ok(())
 }
 
-/// Copies a PostgreSQL database to a new SQLite file, renaming any existing file. Then points the
-/// default data directories and `directories` to the new file.
+/// Copies a PostgreSQL database to a new SQLite file. An existing file is renamed and kept as a
+/// backup. The markers of `directories` and of the default data directories are then updated to
+/// point to the new file.
 ///
 /// # Errors
-/// Fails if the hub has already switched back to the existing file, which may then be newer than
-/// the PostgreSQL database.
+/// Fails if the hub has already been migrated back to the existing file, because that file may be
+/// newer than the PostgreSQL database.
 pub fn migrate_from(
     selector: &ServerSelector,
     store: &PostgresUrl,
@@ -121,14 +125,16 @@ pub fn migrate_from(
         bail!("{store} contains no Hubbub data; check the database URL");
     }
 
+    // If the two databases have the same `origin` identifier, one is a copy of the other.
     if old_sqlite
         .as_ref()
         .is_some_and(|old_sqlite| old_sqlite.origin() == postgres.origin())
         && has_own_database(&db_dir)?
     {
         let file = path.display();
-        // The file may instead be stale, if the servers later returned to PostgreSQL. Only link
-        // directories to it when the user has listed them explicitly.
+        // The file could also be outdated, if the servers went back to PostgreSQL after it was
+        // created. So only point other directories to it if the user has listed directories
+        // explicitly.
         if other_dirs.is_empty() || directories.is_empty() {
             bail!(
                 "this hub already uses {file}, which may be newer than {store}. To replace it \
@@ -191,8 +197,9 @@ fn other_directories(
         }
     }
 
-    // A default directory may belong to any cluster, so its recorded address must match. Also
-    // accept the address in the marker of `db_dir`, which may be spelled differently from `store`.
+    // A default data directory may belong to any cluster, so include it only if its marker names
+    // this database. The marker of `db_dir` may spell the same address differently from `store`, so
+    // accept both spellings.
     let addresses = [
         Some(Location::Postgres(store.to_string())),
         Marker::new(db_dir).location()?,
@@ -246,6 +253,7 @@ fn target_dir(selector: &ServerSelector) -> anyhow::Result<PathBuf> {
     )?)
 }
 
+/// Opens the SQLite database in `directory`. Fails if a server is using it.
 fn open_sqlite(directory: &Path) -> anyhow::Result<Sqlite> {
     drop(Sqlite::lock_exclusive(directory).map_err(add_shutdown_hint)?);
     Ok(Sqlite::open(directory)?)

@@ -73,7 +73,7 @@ impl PidFile {
         loop {
             let file = open_to_lock(path).with_context(context)?;
             match flock(&file, FlockOperation::NonBlockingLockExclusive).map_err(io::Error::from) {
-                // The previous holder may have removed the file between our `open` and `flock`.
+                // The previous server may have removed the file between our `open` and `flock`.
                 Ok(()) if !is_same_file(&file, path) => continue,
                 Ok(()) => return Self::initialize(path, file).with_context(context),
                 Err(error) if error.kind() != io::ErrorKind::WouldBlock => {
@@ -82,7 +82,8 @@ impl PidFile {
                 Err(_) => {}
             }
 
-            // A server holds the lock exclusively, whereas a probe holds it shared.
+            // A server locks the file exclusively, whereas `probe` takes a shared lock. So if a
+            // shared lock is available, only a probe is in the way.
             let is_probed = flock(&file, FlockOperation::NonBlockingLockShared).is_ok();
             if started.elapsed()
                 >= if is_probed {
@@ -119,8 +120,8 @@ impl PidFile {
         })
     }
 
-    /// Writes the server's addresses next to the pid file, for `status` and for the error message
-    /// of a competing server.
+    /// Writes the server's addresses next to the pid file. They are read by `status`, and by a
+    /// second server that fails to acquire the pid file and reports the conflict.
     pub fn write_ready_info(&self, ready_info: &ReadyInfo) -> io::Result<()> {
         files::write_atomic(&ready_info_path(&self.path), &ready_info.to_json(), 0o644)
     }
@@ -205,8 +206,8 @@ impl RunningServer {
     }
 }
 
-/// Opens or creates the pid file with mode 0600. Any user who can read the file could lock it and
-/// prevent the server from starting.
+/// Opens or creates the pid file. Its mode is 0600, because any user who could read the file could
+/// also lock it and prevent the server from starting.
 fn open_to_lock(path: &Path) -> io::Result<File> {
     OpenOptions::new()
         .read(true)
@@ -339,7 +340,7 @@ mod tests {
             "{error}"
         );
         assert!(error.contains("hubbubd shutdown"), "{error}");
-        // The failed attempts did not touch the holder's files.
+        // The failed attempts did not touch the running server's files.
         assert_eq!(expect_running(&path).ready_info, Some(example()));
     }
 

@@ -18,12 +18,12 @@ const EXIT_STILL_RUNNING: u8 = 4;
 /// How often to update the progress line on a terminal.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Stops the selected server or, with `all`, each server of its cluster on this machine in turn.
-/// Waits up to `timeout` for each, and returns the exit code.
+/// Stops the selected server. With `all`, also stops the other servers of its cluster on this
+/// machine, one at a time. Waits up to `timeout` for each server, and returns the exit code.
 ///
 /// # Errors
-/// Fails without stopping anything if several servers match or, with `all`, if several clusters
-/// match.
+/// Fails without stopping anything if the selection is ambiguous: several servers match without
+/// `all`, or the matching servers belong to several clusters.
 pub fn shutdown(
     selector: &ServerSelector,
     all: bool,
@@ -48,7 +48,8 @@ pub fn shutdown(
     let absolute = std::path::absolute(&pid_file)?;
     let selected = running.iter().find(|server| server.pid_file == absolute);
     if let (Some(server), Some(cluster), false) = (selected, &selector.cluster, selector.is_exact) {
-        // The default pid file belongs to the first server of any cluster.
+        // The default pid file belongs to whichever server started first, which may be in another
+        // cluster.
         if !in_cluster(server, cluster) {
             writeln!(out, "no server in cluster {cluster} is running")?;
             return Ok(EXIT_NOT_RUNNING);
@@ -165,8 +166,10 @@ fn signal(server: &RunningServer, pid_file: &Path) -> anyhow::Result<()> {
     }
 }
 
-/// Returns `true` if it is safe to signal the process named in a pid file. The file's owner
-/// controls that pid, and so must be root, the caller or the owner of the process.
+/// Returns `true` if it is safe to signal the process named in a pid file.
+///
+/// The file's owner could have written any pid into it. The owner must therefore be root, the
+/// caller, or the user who runs that process.
 fn is_trusted(file_uid: u32, caller_uid: u32, process_uid: Option<u32>) -> bool {
     file_uid == 0 || file_uid == caller_uid || Some(file_uid) == process_uid
 }

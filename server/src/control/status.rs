@@ -203,6 +203,7 @@ fn request_stats(addr: SocketAddr, token: Option<&str>) -> anyhow::Result<Option
     /// The fields of a reply line that are needed here.
     #[derive(Deserialize)]
     struct Reply {
+        /// The id of the command that this line replies to.
         re: Option<u64>,
         ok: Option<StatsReply>,
         error: Option<ReplyError>,
@@ -263,8 +264,8 @@ fn request_stats(addr: SocketAddr, token: Option<&str>) -> anyhow::Result<Option
             }) => {
                 bail!("request rejected: {}", escape_text(&error.message))
             }
-            // Skip greetings and notices, but report a closing error, for example from a full
-            // server.
+            // Skip greetings and notices. But report an error that the server sends before it
+            // closes the connection, for example because it is full.
             _ => {
                 if let Some(error) = ProtocolError::from_closing_line(line.as_bytes()) {
                     if error.code == Code::NotAllowed {

@@ -26,8 +26,10 @@ const TOKEN_USE_INTERVAL_MS: i64 = 60_000;
 /// Synchronizes a server's [`AccessControl`] cache with the database.
 pub struct AclSync {
     cluster: Arc<ServerManager>,
-    /// Serializes cache updates. A commit holds it until its change is in the cache. The value is
-    /// `true` while reads are failing.
+    /// Serializes cache updates. A commit holds this lock until its change is in the cache.
+    ///
+    /// The guarded flag is `true` while database reads are failing, so that the failure is logged
+    /// only once.
     update_lock: rt::Mutex<bool>,
     /// Commits that are waiting for connected clients to be re-authorized.
     enforcement_waiters: Mutex<Vec<oneshot::Sender<()>>>,
@@ -56,12 +58,14 @@ impl AclSync {
         }
     }
 
-    /// Commits the changes returned by `plan` and deletes the tokens that they revoke.
+    /// Commits the changes returned by `plan`, and deletes the tokens that these changes revoke.
     ///
-    /// `plan` runs on the writer thread, possibly more than once, with the cache up to date and
-    /// other servers locked out. `on_commit` runs just before the cache is updated. The future
-    /// completes once this server has re-authorized its clients and each peer has done so or timed
-    /// out. It must not be canceled.
+    /// `plan` runs on the database writer thread, possibly more than once. While it runs, the cache
+    /// is up to date and no other server can change the ACLs. `on_commit` runs just before the
+    /// cache is updated.
+    ///
+    /// The future completes once this server has re-authorized its clients and each peer has done
+    /// so or timed out. It must not be canceled.
     ///
     /// # Errors
     ///
@@ -144,11 +148,10 @@ impl AclSync {
         })
     }
 
-    /// Starts applying changes made by other servers: immediately for linked peers, otherwise by
-    /// polling.
+    /// Starts applying the changes that other servers make. Changes by connected peers are applied
+    /// immediately, and all others at the next database poll.
     ///
-    /// Must be called before the first link is established and before the first
-    /// [`AclSync::commit`].
+    /// Must be called before the first peer connects and before the first [`AclSync::commit`].
     pub fn start(self: &Arc<Self>, engine: &Engine, writer: &Arc<Writer>) {
         let (this, engine) = (self.clone(), engine.clone());
         let refresh = move |trigger| this.clone().handle_refresh(engine.clone(), trigger);

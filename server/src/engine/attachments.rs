@@ -34,16 +34,18 @@ pub(crate) struct Attachments {
     /// Maximum total size of all attachments, in bytes.
     pub budget: usize,
     store: Arc<Store>,
-    /// Serializes chunk writes and purges, so that concurrent uploads do not inflate a single group
-    /// commit.
+    /// Serializes chunk writes and purges. The database writer batches queued writes into one
+    /// transaction, which concurrent uploads would otherwise make very large.
     write_lock: futures::lock::Mutex<()>,
     /// Bytes written by this server's incomplete uploads, by tenant ID.
     in_flight_bytes: Mutex<HashMap<u64, usize>>,
 }
 
-/// An upload in progress. It is deleted if dropped before completion, and expires after a crash.
+/// An upload in progress. Its data is deleted if it is dropped before completion, and expires if
+/// the server crashes.
 ///
-/// Eviction happens only on completion, so an aborted upload never displaces another file.
+/// Other attachments are evicted only when the upload completes, so an aborted upload never
+/// displaces another file.
 pub(crate) struct Upload {
     attachments: Arc<Attachments>,
     name: String,
@@ -88,7 +90,7 @@ impl Attachments {
         channel: Option<String>,
         tenant: Tenant,
     ) -> Result<Upload, ProtocolError> {
-        // Create the guard first, so that the row is deleted even if this future is dropped.
+        // Create the `Upload` first. Its `Drop` deletes the row even if this future is canceled.
         let mut upload = Upload {
             attachments: self.clone(),
             name: name.clone(),
@@ -115,7 +117,8 @@ impl Attachments {
         let (id, needs_purge) = create.await?;
         upload.id = id;
 
-        // Deleted attachments occupy space but count toward no quota, so purge them first.
+        // The chunks of deleted attachments occupy space until they are purged, but count toward no
+        // quota. Purge them before adding more.
         if needs_purge {
             self.purge().await?;
         }
@@ -182,7 +185,8 @@ impl Attachments {
                 ))
             });
             if let Ok((mut expired, needs_purge, now_ms)) = read.await {
-                // Expiry uses the database's clock, which may be on another machine.
+                // Expiry uses the database's clock, which may be on another machine. Expire nothing
+                // if that clock has jumped recently.
                 let now = Now {
                     instant: Instant::now(),
                     unix_ms: now_ms,
@@ -284,7 +288,8 @@ impl Upload {
         let size = offset + last_chunk.len();
         if !last_chunk.is_empty() {
             let _guard = write_lock.lock().await;
-            // Lock the usage before the attachment, in the same order as a deletion.
+            // Lock the usage before the attachment. A deletion locks them in the same order, which
+            // prevents a deadlock.
             let write = move |sql: &mut dyn Transaction| {
                 attachment::lock_usage(sql)?;
                 attachment::write_chunk(sql, id, offset, &last_chunk)
@@ -296,7 +301,8 @@ impl Upload {
                 .ok_or_else(upload_deleted_error)?;
         }
 
-        // This fsync also covers the chunks, which precede it in the log.
+        // The chunks were committed without an fsync. This commit syncs them too, because they
+        // precede it in the write-ahead log.
         let complete = store.transact(move |sql| {
             let usage = Usage::lock(sql, tenant, budget)?;
             let Some(victims) = select_victims(sql, usage, size)? else {
@@ -311,7 +317,7 @@ impl Upload {
         let (created_ms, has_evicted) = complete.await??;
         self.is_complete = true;
         if has_evicted {
-            // On failure, the next upload or cleanup purges instead.
+            // If this fails, the next upload or cleanup pass does the purge.
             let _ = self.attachments.purge().await;
         }
         Ok(created_ms + RETENTION_MS)
@@ -334,7 +340,8 @@ impl Upload {
         let other_tenants = used + bytes - tenant_total;
 
         if used + bytes > capacity || !self.tenant.may_hold(tenant_total, other_tenants, capacity) {
-            // If this is the only upload, a retry would fail as well.
+            // If this is the only upload in progress, a retry would fail too, so report the file as
+            // too large.
             return Err(if used == self.written {
                 over_quota_error()
             } else {
@@ -381,7 +388,8 @@ fn upload_deleted_error() -> ProtocolError {
     )
 }
 
-/// Returns the owner that a tenant's attachments are charged to. All unlimited tenants share one.
+/// Returns the owner that a tenant's attachments are charged to. All tenants without a quota share
+/// one owner.
 pub(crate) fn owner(tenant: Tenant) -> String {
     if tenant.is_limited() {
         tenant

@@ -21,7 +21,7 @@ pub struct Barrier(Arc<Rpc>);
 
 impl Barrier {
     /// Starts serving barrier requests from peers. Each request is acknowledged once `step`
-    /// completes.
+    /// completes. `name` identifies this barrier in the messages between servers.
     pub fn start<F: Future + Send + 'static>(
         name: &'static str,
         cluster: &Arc<ServerManager>,
@@ -33,7 +33,8 @@ impl Barrier {
         })))
     }
 
-    /// Waits up to `timeout` until every peer has completed the step or lost its link.
+    /// Asks every connected peer to perform the step. Waits until each has done so or disconnected,
+    /// but at most for `timeout`.
     pub async fn wait(&self, timeout: Duration) {
         join_all(
             self.0
@@ -55,6 +56,7 @@ enum RpcMessage<T> {
 
 /// The client and server side of an RPC whose response is success or failure.
 pub struct Rpc {
+    /// Identifies this RPC in the messages between servers.
     name: &'static str,
     cluster: Arc<ServerManager>,
     writer: Arc<Writer>,
@@ -97,8 +99,11 @@ impl Rpc {
         rpc
     }
 
-    /// Sends a request immediately to the peer whose origin is `to`. The future resolves to the
-    /// response, or to `false` on link loss or timeout.
+    /// Sends a request immediately to the peer `to`, which is identified by its origin (a name that
+    /// is unique to each start of a server).
+    ///
+    /// The future resolves to the response. It resolves to `false` if the peer disconnects or the
+    /// request times out.
     pub fn call(
         self: &Arc<Self>,
         to: Arc<str>,

@@ -30,8 +30,8 @@ pub struct ChannelSync {
     hub: Arc<Hub>,
     cluster: Arc<ServerManager>,
     quotas: Arc<Quotas>,
-    /// The cache's position in the change feed, or `None` before the first load. Locked during
-    /// updates.
+    /// How far the cache has read the database's log of channel changes, or `None` before the first
+    /// load. Locked during updates.
     cursor: Mutex<Option<FeedCursor>>,
     /// Makes peers refresh their caches.
     barrier: OnceLock<Arc<Barrier>>,
@@ -89,7 +89,8 @@ impl ChannelSync {
         let transaction = engine
             .store
             .transact_channels(vec![name.clone()], move |sql| {
-                // Flush staged messages so that `plan` can tell whether the channel has been used.
+                // Write the channel's buffered messages first, so that `plan` can tell whether the
+                // channel has been used.
                 sql.flush_channel(&name)?;
                 let planned = plan(sql)?;
                 match &planned {
@@ -119,6 +120,8 @@ impl ChannelSync {
             .get()
             .expect("ChannelSync::start was called at startup");
         futures::join!(self.refresh(&engine), barrier.wait(SYNC_TIMEOUT)).0?;
+        // An unreachable peer sees the change only when it polls the database, so give it time to
+        // do so.
         if affects_messages && !self.cluster.all_targets().missing.is_empty() {
             rt::sleep(deadline.saturating_duration_since(Instant::now())).await;
         }
@@ -136,11 +139,10 @@ impl ChannelSync {
             .query(Tenant::default().id, move |sql| this.update(sql))
     }
 
-    /// Starts applying changes made by other servers: immediately for linked peers, otherwise by
-    /// polling.
+    /// Starts applying the changes that other servers make. Changes by connected peers are applied
+    /// immediately, and all others at the next database poll.
     ///
-    /// Must be called before the first link is established and before the first
-    /// [`ChannelSync::commit`].
+    /// Must be called before the first peer connects and before the first [`ChannelSync::commit`].
     pub fn start(self: &Arc<Self>, engine: &Engine, writer: &Arc<Writer>) {
         let (this, engine) = (self.clone(), engine.clone());
         self.barrier.get_or_init(|| {

@@ -11,7 +11,7 @@ use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_store::repository::history::{self, Query};
 use hubbub_store::{Error, HlcRange, Reader};
 
-/// Page size limit in bytes, roughly a few milliseconds of work.
+/// Page size limit in bytes. Reading a page takes a few milliseconds.
 const PAGE_BYTES: usize = 2 << 20;
 
 /// The starting point and direction of a read.
@@ -27,7 +27,8 @@ impl Seek {
     /// Reads backward from the newest message.
     pub const NEWEST: Seek = Seek::Before(MessageId::durable(u64::MAX));
 
-    /// Reads forward from the first message after the given [`MessageId::hlc`].
+    /// Reads forward from the first message whose hybrid logical clock value ([`MessageId::hlc`])
+    /// is greater than `hlc`.
     pub fn after_hlc(hlc: u64) -> Seek {
         Seek::After(Cursor {
             id: MessageId {
@@ -91,7 +92,8 @@ fn read_after(
     limit: usize,
     server: u16,
 ) -> Result<Page, Error> {
-    // Include the cursor's own clock value, since other servers may have IDs with the same one.
+    // Start at the cursor's own clock value, not after it, because messages from other servers may
+    // have the same value.
     let after = cursor
         .id
         .hlc
@@ -101,8 +103,9 @@ fn read_after(
     let names = (!filter.has_wildcards()).then_some(&name[..]);
     let accept = &|name: &str| filter.matches(name);
 
-    // Read the head first, because a durable message committed later may still sort before the end
-    // of the page.
+    // Read the database's last position before the page. A durable message that is committed after
+    // this point may still sort before the end of the page, so the next cursor must not advance
+    // past this position.
     let last_position = history::last_position(reader)?;
     let query = Query {
         after: Some(after),
@@ -152,8 +155,8 @@ fn read_before(
         .map(|(_, record)| record.hlc)
         .filter(|_| page.has_more());
     if let Some(hlc) = oldest {
-        // Read again without a limit, in case it split messages from several servers with the same
-        // clock value.
+        // The limit may have cut between messages from different servers that share a clock value.
+        // Read the same range again without a limit, so that the page includes all of them.
         page = history::newest(
             reader,
             channel,

@@ -1,9 +1,10 @@
 //! Delivers offline direct messages from an account's inbox to one of its connections.
 //!
-//! The protocol does not acknowledge direct messages, so delivery is inferred from TCP: closing a
-//! socket with unread data resets the connection. A message is deleted once it has been written and
-//! the connection has either stayed open for [`CONFIRMATION_DELAY`] or closed without a reset.
-//! Until then the message is leased, so no other connection receives it.
+//! The protocol does not acknowledge direct messages, so delivery is inferred from TCP: a client
+//! that closes its socket with unread data resets the connection. After a message has been written,
+//! it is deleted if the connection stays open for [`CONFIRMATION_DELAY`] or closes without a reset.
+//! Until then the message is leased (reserved in the database for a limited time), so that no other
+//! connection receives it.
 
 use super::{ClaimOutcome, Engine, POLL_INTERVAL};
 use crate::cluster::peers::hints::Hint;
@@ -26,7 +27,8 @@ use std::time::{Duration, Instant};
 
 /// How long a connection must stay open after a write for the message to count as delivered.
 const CONFIRMATION_DELAY: Duration = Duration::from_secs(5);
-/// How long to wait for a reset from a closed connection. Covers a slow round trip.
+/// How long to wait for a TCP reset after a connection has closed. This is enough for a slow round
+/// trip.
 const RESET_GRACE: Duration = Duration::from_millis(500);
 /// How long messages stay leased if their server crashes. Must exceed one renewal interval plus
 /// [`CONFIRMATION_DELAY`].
@@ -35,13 +37,14 @@ const LEASE_DURATION: Duration = Duration::from_secs(15);
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// Delay before retrying after a database error.
 const RETRY_DELAY: Duration = Duration::from_secs(3);
-/// Maximum messages per claim, roughly a millisecond of encoding.
+/// Maximum number of messages leased at once. Encoding them takes roughly a millisecond.
 const MAX_CLAIM: usize = 100;
 
 /// Tracks the logged-in connections that may still have offline messages to receive.
 #[derive(Default)]
 pub struct Inboxes {
-    /// The connections of each account with a running or scheduled delivery task, in login order.
+    /// The connections of each account, in login order. An account has an entry while its delivery
+    /// task is running or about to start.
     readers: Mutex<HashMap<AccountId, Readers>>,
     /// Accounts whose delivery task has not been spawned yet.
     new_accounts: Mutex<Vec<AccountId>>,
@@ -51,8 +54,8 @@ pub struct Inboxes {
 #[derive(Default)]
 struct Readers {
     clients: Vec<Weak<Client>>,
-    /// Whether the inbox must be read again because a login or hint arrived after the last read
-    /// began.
+    /// Whether the inbox must be read again, because a client has logged in or a message has been
+    /// stored since the last read began.
     is_stale: bool,
 }
 
@@ -90,7 +93,8 @@ impl Inboxes {
                 rt::spawn(self.clone().drain(account, engine.clone(), writer.clone()));
             }
 
-            // The recipient may have logged in while its message was being committed.
+            // An inbox hint signals that a message was stored. Its recipient may have logged in
+            // during the commit, too early to find the message.
             if let Either::Left((hints, _)) = select(pin!(hints.next()), account_added).await {
                 for hint in hints {
                     let Hint::Inbox(name) = hint else {
@@ -131,8 +135,8 @@ impl Inboxes {
         }
     }
 
-    /// Returns the account's most recent eligible connection, or unregisters the account and
-    /// returns `None` if delivery is finished.
+    /// Returns the account's newest connection that can receive messages. If there is none, or the
+    /// inbox is empty, unregisters the account and returns `None`.
     fn next_reader(&self, account: &AccountId, is_empty: bool) -> Option<Arc<Client>> {
         let clients = {
             let mut accounts = self.readers.lock();
@@ -255,8 +259,8 @@ async fn confirm(engine: Engine, client: Arc<Client>, leases: Vec<Lease>) {
         rt::sleep(CHECK_INTERVAL).await;
     };
 
-    // Holding the client keeps its socket open, which makes a stopping server wait for the first
-    // attempt.
+    // Keep the client, and with it the socket, alive until the first attempt has finished. A
+    // stopping server waits for open sockets, so it will not exit before that attempt.
     let mut client = Some(client);
     let complete = if is_reset { queue::release } else { queue::ack };
     loop {

@@ -31,7 +31,8 @@ use hubbub_hub::{Now, TurnContext};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Interval at which caches and consumers poll the database in case an invalidation hint was lost.
+/// Interval at which caches and queue consumers poll the database. Changes are normally signaled
+/// immediately by an invalidation hint, but a hint can be lost.
 pub const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A cheaply cloneable handle to the database shared by all servers of the hub.
@@ -41,7 +42,8 @@ pub const POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub struct Engine {
     /// Runs transactions and queries.
     pub store: Arc<Store>,
-    /// Distributes invalidation hints locally and to peers.
+    /// Distributes invalidation hints, which signal that something in the database has changed,
+    /// within this server and to peers.
     pub hints: Arc<Hints>,
 }
 

@@ -1,5 +1,7 @@
-//! Schedules cache refreshes: after each invalidation hint, and periodically in case a hint was
-//! lost.
+//! Schedules cache refreshes.
+//!
+//! A cache is refreshed after each invalidation hint, which is a notice that the database has
+//! changed. Hints can be lost, so the cache is also refreshed periodically.
 
 use super::{Barrier, Engine, POLL_INTERVAL};
 use crate::cluster::ServerManager;
@@ -13,8 +15,8 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Maximum wait for peers to refresh a cache. After two poll intervals, even an unlinked server has
-/// refreshed.
+/// Maximum time to wait for peers to refresh a cache. After two poll intervals, even a server that
+/// cannot be reached has polled the database.
 pub(super) const SYNC_TIMEOUT: Duration = POLL_INTERVAL.saturating_mul(2);
 
 /// The event that triggered a cache refresh.
@@ -64,8 +66,8 @@ impl Poller {
 }
 
 impl Barrier {
-    /// Starts a barrier that keeps a cache in sync with the database. `refresh` runs for each
-    /// barrier request and on every poll.
+    /// Starts a barrier that keeps a cache in sync with the database. `refresh` runs whenever a
+    /// peer requests it, and once per [`POLL_INTERVAL`].
     pub(super) fn for_cache<F: Future<Output = Result<(), ProtocolError>> + Send + 'static>(
         name: &'static str,
         cluster: &Arc<ServerManager>,
@@ -82,8 +84,8 @@ impl Barrier {
             let refreshed = refresh(RefreshTrigger::Hint);
             async move {
                 if refreshed.await.is_err() {
-                    // Delay the acknowledgment, since the next poll may still apply the change in
-                    // time.
+                    // The refresh failed. Delay the acknowledgment, so that the next poll has a
+                    // chance to apply the change before the peer continues.
                     rt::sleep(SYNC_TIMEOUT).await;
                 }
             }

@@ -33,7 +33,8 @@ pub struct Envelope {
     /// The key chosen by the sender, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
-    /// Requested publish time, in Unix milliseconds. Unaffected by leases and retries.
+    /// Requested publish time, in Unix milliseconds. Unlike the timer's due time, it does not
+    /// change when publishing is attempted or retried.
     pub at_ms: i64,
     /// Creation time, in Unix milliseconds.
     pub created_ms: i64,
@@ -68,8 +69,8 @@ impl Sender {
 }
 
 impl Schedule {
-    /// Creates a schedule. `scope` is the namespace of the sender's keys. The ID is used if the
-    /// envelope has no key.
+    /// Creates a schedule. `scope` separates the sender's keys from those of other senders. If the
+    /// envelope has no key, its ID serves as the key.
     pub fn new(scope: &str, channel: &str, envelope: Envelope, message: Message<'_>) -> Schedule {
         let key = envelope
             .key
@@ -112,8 +113,8 @@ pub struct Schedules {
     /// The queue that holds the schedules.
     pub timers: Queue,
     engine: Engine,
-    /// When the total size of all schedules was last computed, and that total in bytes, adjusted
-    /// for local changes since.
+    /// The total size of all schedules in bytes, and the time at which it was read from the
+    /// database. This server's later changes are added to the total.
     cached_total: Arc<Mutex<Option<(Instant, usize)>>>,
 }
 
@@ -296,7 +297,8 @@ impl Schedules {
     }
 }
 
-/// Checks that a tenant using `tenant_bytes` of `total` may schedule another `bytes`.
+/// Checks that a tenant may schedule another `bytes`. The tenant already uses `tenant_bytes`, and
+/// the whole hub uses `total`.
 fn check_quota(
     bytes: usize,
     tenant_bytes: usize,

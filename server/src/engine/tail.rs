@@ -1,4 +1,8 @@
-//! Catch-up reads for durable messages that did not arrive in order. See
+//! Catch-up reads of durable messages.
+//!
+//! Every server delivers durable messages in the order of their *positions*, which the database
+//! assigns. A server's `tail` is the position up to which it has delivered them. If a message is
+//! lost or arrives out of order, the server reads it from the database instead. See
 //! [`hubbub_hub::channel::tail`].
 
 use super::POLL_INTERVAL;
@@ -15,13 +19,13 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Page limits in messages and bytes, roughly a few milliseconds of work.
+/// Maximum messages per page. Delivering a page takes a few milliseconds.
 const PAGE_SIZE: usize = 1_000;
 const PAGE_BYTES: usize = 2 << 20;
 /// Delay before retrying a failed read.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
-/// Polling interval of [`await_commits`], roughly the duration of one read. Polling keeps
-/// notifications off the delivery path.
+/// Interval at which [`await_commits`] checks for progress, roughly the duration of one read. It
+/// polls so that the delivery path does not have to notify waiters.
 const CATCH_UP_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Reads and delivers committed messages whenever this server is behind, and periodically in case
@@ -37,7 +41,8 @@ pub async fn follow_commits(store: Arc<Store>, writer: Arc<Writer>) {
 
         let after = tail.lock().position();
         let read = store.query(Tenant::default().id, move |reader| {
-            // Read the head first, so that the page covers all positions up to it.
+            // Read the last position before the page, so that the page covers all positions up to
+            // it.
             let last_position = history::last_position(reader)?;
             if last_position <= after {
                 return Ok((last_position, Page::default()));
@@ -83,7 +88,8 @@ pub async fn await_commits(store: &Store, hub: &Hub) {
     }
 }
 
-/// Delivers the messages after position `previous`. `head` is the last position in the database.
+/// Delivers the messages after position `previous`. `last_position` is the newest position in the
+/// database.
 async fn deliver(writer: &Writer, mut previous: u64, last_position: u64, page: &Page) {
     let (hub, mut turn) = (&writer.hub, TurnContext::new(Now::read()));
     let tail = &hub.channels.tail;
@@ -103,8 +109,8 @@ async fn deliver(writer: &Writer, mut previous: u64, last_position: u64, page: &
     for mut remaining in messages.chunk_by(is_same_batch) {
         while let Some((channel, first)) = remaining.first() {
             writer.yield_if_needed(&mut turn).await;
-            // Split at the original batch boundary, since two connections may publish under the
-            // same name.
+            // Messages from two connections with the same name look like one batch. Split them at
+            // the original boundary, so that each batch is matched with its own publisher.
             let boundary = tail.lock().batch_boundary(first.hlc);
             let length = boundary.map_or(remaining.len(), |end| {
                 remaining.len().min((end - first.hlc) as usize)
@@ -139,8 +145,8 @@ async fn deliver(writer: &Writer, mut previous: u64, last_position: u64, page: &
     writer.finish_turn(turn).await;
 }
 
-/// Disconnects clients that missed messages during a database outage, so that they resume from
-/// their cursors.
+/// Disconnects the clients that missed messages during a database outage. When they reconnect, they
+/// replay those messages.
 fn close_clients_with_gaps(hub: &Hub, turn: &mut TurnContext) {
     let lagging = hub.channels.tail.lock().lagging();
     for (key, client) in lagging {

@@ -1,8 +1,8 @@
 //! The data directory: its lock, its permissions, and the marker file that identifies its database.
 //!
 //! A hub with an empty database is open to anonymous clients, so startup must distinguish a first
-//! start from data loss. The marker is stored outside the database for that purpose. Its first line
-//! is a [`Location`], and each further line is a [`Flag`].
+//! start from data loss. The marker file makes that possible, because it is stored outside the
+//! database. Its first line is a [`Location`], and each further line is a [`Flag`].
 
 use crate::files;
 use anyhow::{Context, bail};
@@ -75,8 +75,9 @@ pub(crate) fn lock(data_dir: &Path) -> anyhow::Result<File> {
 pub enum Flag {
     /// An account, rule or ban has been committed to the database.
     HasAcl,
-    /// The database is known to belong to the cluster whose default directory contains it. A file
-    /// from an earlier version may belong to any cluster.
+    /// The database is known to belong to the cluster in whose default directory it is stored.
+    /// Without this flag, the file may have been left there by an earlier version for a different
+    /// cluster.
     ClusterKnown,
 }
 

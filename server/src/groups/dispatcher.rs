@@ -1,8 +1,9 @@
-//! Dispatches jobs to local group members, and commits their acknowledgments, retries and dead
-//! letters.
+//! Dispatches jobs to the group members on this server, and commits their acknowledgments, retries
+//! and dead letters.
 //!
-//! Each round is one transaction without an fsync. It applies the outcomes of finished deliveries,
-//! renews the leases of jobs in flight, and claims as many jobs as the members have capacity for.
+//! The dispatcher works in rounds. Each round is one transaction without an fsync. It applies the
+//! outcomes of finished deliveries, renews the leases (time-limited claims) on jobs in flight, and
+//! claims as many jobs as the members have capacity for.
 //!
 //! A retried job returns to the queue with a delay and may then be claimed by any server. The
 //! choice between retrying and dead-lettering is made in [`hubbub_hub::groups`].
@@ -24,8 +25,8 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Duration of a lease in the database. It bounds how long a crashed server holds jobs,
-/// independently of the ack timeout.
+/// Duration of a lease in the database. If a server crashes, its jobs become available again after
+/// this time, regardless of their ack timeout.
 pub(super) const LEASE_DURATION: Duration = Duration::from_secs(5);
 pub(super) const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay after a failed transaction.
@@ -44,13 +45,14 @@ pub(super) struct Dispatcher {
     server: Arc<Server>,
     writer: Arc<Writer>,
     engine: Engine,
+    /// Invalidation hints, each of which signals that a group's queue has changed.
     hints: HintSubscription,
     /// The earliest time at which each group may have a due job. Groups known to be empty have no
     /// entry.
     due: HashMap<GroupId, Instant>,
     renew_at: Option<Instant>,
-    /// Whether the last transaction failed. If so, the next one omits claims, because a full disk
-    /// may still accept acknowledgments.
+    /// Whether the last transaction failed. If so, the next one claims no jobs. On a full disk, a
+    /// transaction with only acknowledgments may still succeed.
     has_failed: bool,
 }
 
@@ -67,6 +69,7 @@ enum JobUpdate {
     Ack,
     /// Makes the job due again after the delay.
     Retry(Duration),
+    /// Returns the job to the queue immediately.
     Release,
     DeadLetter(Failure, DeadLetterQuotas),
 }
@@ -97,7 +100,8 @@ impl Dispatcher {
         }
     }
 
-    /// Runs until `stop` is closed and all completions are committed, or a commit fails after that.
+    /// Runs until `stop` is closed. Then commits the remaining completions, but gives up if a
+    /// commit fails.
     pub(super) async fn run(mut self, stop: async_channel::Receiver<()>) {
         let hub = self.server.hub.clone();
         loop {
@@ -143,6 +147,7 @@ impl Dispatcher {
                 let hints = {
                     let (hints, stopped) = (pin!(self.hints.next()), pin!(stop.recv()));
                     let woken = select(hints, select(activity, stopped));
+                    // Without a deadline, any long timeout will do.
                     match rt::timeout_at(wake_at.unwrap_or(now + Duration::from_secs(3_600)), woken)
                         .await
                     {
@@ -159,7 +164,8 @@ impl Dispatcher {
         let now = Instant::now();
         for hint in hints {
             if let Hint::Queue(group) = hint {
-                // Keep an earlier time, which preserves the group's round-robin position.
+                // If the group is already due, keep its earlier time, so that it does not lose its
+                // place in the round-robin order.
                 self.due
                     .entry(group)
                     .and_modify(|at| *at = now.min(*at))

@@ -90,13 +90,15 @@ impl GroupTasks {
         }))
     }
 
-    /// Catches up with the cluster. Call it after this server is linked and before it accepts
-    /// clients.
+    /// Catches up with the cluster. Call this after the server has connected to its peers and
+    /// before it accepts clients.
     pub(crate) async fn on_peers_connected(&self) {
         let TaskContext { server, engine, .. } = &self.context;
-        // Hints sent before linking were missed. On error, the next poll reloads instead.
+        // Notifications of group changes were missed until now, so reload the groups. If this
+        // fails, the next poll reloads them.
         let _ = self.context.reload().await;
-        // Dead letters could not reach subscribers on other servers before linking.
+        // Start this task only now, because dead letters must also reach the subscribers on other
+        // servers.
         rt::spawn(self.context.clone().relay_dead_letters());
 
         let peers = server.cluster.all_targets();
@@ -104,8 +106,9 @@ impl GroupTasks {
             && peers.missing.is_empty()
             && !server.hub.groups.all().is_empty()
         {
-            // Without peers, any active leases probably belong to a crashed server. A live holder
-            // still has time to renew them.
+            // There are no peers, so any leased jobs probably belong to a crashed server. Shorten
+            // the leases to free those jobs sooner. If that server is in fact running, it still has
+            // time to renew them.
             let reduction = LEASE_DURATION - RENEWAL_INTERVAL.mul_f32(1.5);
             drop(
                 engine
@@ -171,8 +174,8 @@ impl TaskContext {
         Ok(())
     }
 
-    /// Polls the database to detect expired leases and changes whose hints were lost. Also stores
-    /// each group's last use.
+    /// Polls the database for jobs whose leases have expired, and for changes that this server was
+    /// not notified of. Also stores the time of each group's last use.
     async fn poll_database(self, wake_maintenance: async_channel::Sender<()>) {
         let (Engine { store, hints }, cache) = (&self.engine, &self.server.hub.groups);
         let mut poller = Poller::new(&self.engine, Hint::Groups);

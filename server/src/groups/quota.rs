@@ -1,9 +1,11 @@
-//! Enforces `--max-job-bytes` by dead-lettering the oldest waiting jobs of a group that exceeds its
-//! share.
+//! Enforces `--max-job-bytes`, which is divided evenly among the groups of one owner. If a group
+//! exceeds its share, its oldest waiting jobs are dead-lettered.
 //!
-//! Rejecting the publish instead would let a consumer block a channel's publishers. Every server
-//! runs this task. All of them select the same jobs to retain, so concurrent passes do not evict
-//! too much.
+//! The publish itself is not rejected, because a slow consumer could then block a channel's
+//! publishers.
+//!
+//! Every server runs this task. All servers select the same jobs to keep, so concurrent passes do
+//! not evict too many.
 
 use super::TaskContext;
 use crate::engine::{Failure, Hint, POLL_INTERVAL};
@@ -14,7 +16,7 @@ use hubbub_hub::quota::Tenant;
 use hubbub_store::repository::groups::{self, DEAD_LETTER_QUEUE, JobOrder};
 use std::time::Duration;
 
-/// Job sizes read per query, roughly 5 ms of work or a tenth of [`QUERY_PAUSE`].
+/// Job sizes read per query. A query takes roughly 5 ms, which is a tenth of [`QUERY_PAUSE`].
 const PAGE_SIZE: usize = 5_000;
 const QUERY_PAUSE: Duration = Duration::from_millis(50);
 /// Jobs evicted per transaction, roughly 10 ms of work.

@@ -9,18 +9,19 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 use std::time::Instant;
 
-/// The burst size for failed logins, in seconds' worth of the log rate limit.
+/// The burst of failed logins that may be logged, as a number of seconds' worth of the log's rate
+/// limit.
 const BURST_S: u32 = 60;
 
-/// Rate limits keyed by login method and by whether the attempt was throttled, so that a flood of
-/// cheap failures cannot hide password guesses.
+/// The log's rate limiters, keyed by login method and by whether the attempt was throttled. They
+/// are separate so that a flood of one kind of failure cannot keep password guesses out of the log.
 static LIMITS: Mutex<BTreeMap<(&str, bool), LogLimit>> = Mutex::new(BTreeMap::new());
 
 /// Login counters, labeled by `method` and `result`.
 pub(crate) static LOGINS: LazyLock<Family<[(&str, &str); 2], Counter>> =
     LazyLock::new(Family::default);
 
-/// Counts a successful login. `method` is as for [`login_failed`].
+/// Counts a successful login. `method` is `password`, `token` or `certificate`.
 pub(crate) fn login_succeeded(method: &'static str) {
     LOGINS
         .get_or_create(&[("method", method), ("result", "accepted")])

@@ -223,8 +223,8 @@ fn write_lines(
     }
 }
 
-/// Writes `lines`, or counts them as dropped on failure. `torn` tracks whether the previous write
-/// may have ended mid-line, in which case a newline is written first.
+/// Writes `lines`, or counts them as dropped on failure. `is_mid_line` tracks whether the previous
+/// write may have ended in the middle of a line, in which case a newline is written first.
 fn write_or_count(
     output: &mut impl Write,
     lines: &str,

@@ -28,7 +28,7 @@ pub(super) struct Style {
     pub color: bool,
 }
 
-/// A log event, as parsed from femme's JSON output.
+/// A log event, as parsed from the JSON output of the femme logger.
 #[derive(Debug, PartialEq)]
 pub(super) struct Event {
     time_ms: i64,

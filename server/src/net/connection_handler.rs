@@ -1,8 +1,8 @@
 //! The per-client connection task and the [`Protocol`] trait that it drives.
 //!
 //! A [`ConnectionHandler`] reads from the client's stream, passes the bytes to the protocol, and
-//! waits for the resulting output to be flushed before it reads again. An idle connection holds no
-//! read buffer.
+//! waits for the resulting output to be flushed before it reads again. Each such round is a *turn*,
+//! and has a limited work budget. An idle connection holds no read buffer.
 
 use super::listener::Port;
 use super::writer::{PendingFlush, Writer};
@@ -23,22 +23,25 @@ use std::time::{Duration, Instant};
 
 /// Bytes per read. With 4 KiB reads, fan-out was measured to cost 3.4 times as much.
 const READ_SIZE: usize = 64 << 10;
-/// Maximum number of unread bytes that are copied in front of the next read. A longer partial frame
-/// accumulates in a per-connection buffer.
+/// An incomplete frame of up to this many bytes is copied to the start of the shared read buffer
+/// before the next read. A longer one accumulates in a per-connection buffer.
 const MAX_CARRY_OVER: usize = 4 << 10;
-/// Input buffers up to this size in bytes, enough for one read, are not charged to a quota.
+/// Input buffers of up to this many bytes, enough for one read, are not charged to the client's
+/// memory quota.
 const UNCHARGED_INPUT: usize = MAX_CARRY_OVER + READ_SIZE;
 /// Bytes per read while receiving a large frame.
 const LARGE_READ_SIZE: usize = 256 << 10;
-/// Frame size in bytes from which the next read uses a per-connection buffer. Smaller payloads are
-/// always copied, so they would not benefit.
+/// After a frame of at least this many bytes, the next read uses a per-connection buffer, so that
+/// payloads can be retained without copying. Smaller payloads are always copied, so they would not
+/// benefit.
 pub const LARGE_FRAME_THRESHOLD: usize = (LARGE_READ_SIZE + READ_SIZE) / MAX_PINNED_RATIO;
 
-/// Delay before a publisher's next read when a subscriber's outbox is more than half full.
+/// Delay before a publisher's next read when a subscriber's outbox (output queue) is more than half
+/// full.
 ///
-/// This throttles publishers that outpace their subscribers. It costs little if a subscriber has
-/// stopped reading, because its outbox overflows after 64 reads. NATS stalls publishers for the
-/// same time.
+/// This throttles publishers that outpace their subscribers. A subscriber that has stopped reading
+/// cannot delay a publisher for long, because its outbox overflows within 64 of the publisher's
+/// reads. NATS stalls publishers for the same time.
 pub const PUBLISHER_PAUSE: Duration = Duration::from_millis(10);
 /// How long to keep reading after the hub closes a connection, so that a TCP reset does not discard
 /// the final message. Covers several round trips on a slow network.
@@ -49,8 +52,8 @@ const DRAIN_LINGER: Duration = Duration::from_millis(500);
 /// longer exists, the keepalive breaks the connection, which cancels its requests.
 const HALF_CLOSE_KEEPALIVE: Duration = Duration::from_secs(1);
 
-/// Removing a client with more subscriptions than this (roughly 30 µs of work) is scheduled as
-/// long-running work.
+/// Removing up to this many subscriptions takes roughly 30 µs. A client with more waits for a time
+/// slice for long-running work before it is removed.
 const MAX_INLINE_UNSUBSCRIBES: usize = 16;
 
 /// The close reason recorded when a client closes its connection cleanly.
@@ -258,8 +261,8 @@ pub fn start(writer: &Arc<Writer>, port: &Arc<Port>, stream: Box<dyn Stream>, ad
 impl ConnectionHandler {
     /// Runs the connection to completion.
     ///
-    /// Every future awaited here adds to the size of an idle connection, so all are boxed except
-    /// the wait for input.
+    /// Every future awaited here adds to the memory used by an idle connection. All of them are
+    /// therefore boxed, except for the wait for input.
     #[expect(
         clippy::manual_async_fn,
         reason = "an async fn stores its arguments twice"
@@ -331,7 +334,8 @@ impl ConnectionHandler {
             }
         }
 
-        // The hub has not been notified yet if it was the writer that detected the failure.
+        // If the writer detected the failure, the client is still registered with the hub, so
+        // remove it. The reason is ignored if the client was already closed.
         Box::pin(self.disconnect("connection reset")).await;
         false
     }
@@ -371,7 +375,7 @@ impl ConnectionHandler {
     /// of the turn's output.
     fn run_turn(&mut self, wake_reason: WakeReason) -> (ReadStatus, bool, PendingFlush) {
         let mut turn = match wake_reason {
-            // The task has already waited to be scheduled, so it receives a full budget.
+            // The task has already waited for a time slice, so the turn gets a full budget.
             WakeReason::Resume => TurnContext::new(Now::read()),
             _ => self.writer.begin_turn(),
         };
@@ -473,8 +477,8 @@ impl ConnectionHandler {
             stream.quick_ack();
         }
         self.store_unread(unread);
-        // Deferred commands are bounded by the read size. Only an incomplete command can keep
-        // growing.
+        // Check memory only if an incomplete command is buffered, because only that can keep
+        // growing. Commands that were postponed to a later turn are bounded by the read size.
         if !turn.should_yield() && !self.is_deferred && !memory::may_hold(self.unread.capacity()) {
             self.unread = Vec::new();
             self.hub().close(

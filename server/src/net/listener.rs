@@ -21,11 +21,13 @@ use std::time::{Duration, Instant};
 /// The listen backlog. With the usual 128, 10,000 simultaneous connects were measured to take 6 s
 /// instead of 1 s.
 const BACKLOG: i32 = 4096;
-/// Idle time before TCP keepalive starts. With two probes 15 s apart, a dead connection is detected
-/// within 90 s, which matches [`USER_TIMEOUT`] for unacknowledged data.
+/// Idle time before TCP keepalive starts. With two probes 15 s apart, an idle dead connection is
+/// detected within 90 s.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 const KEEPALIVE_PROBES: u32 = 2;
+/// How long sent data may remain unacknowledged (`TCP_USER_TIMEOUT`). Matches the time that
+/// keepalive needs to detect a dead connection.
 const USER_TIMEOUT: Duration = Duration::from_secs(90);
 /// Connections accepted before yielding to other tasks, roughly a millisecond of work.
 const ACCEPTS_PER_YIELD: u64 = 16;
@@ -227,7 +229,7 @@ async fn evict_if_full(writer: &Writer) {
             .close(&victim, CloseReason::Error(error), &mut turn);
         writer.finish_turn(turn).await;
 
-        // A lingering socket would keep its slot.
+        // Shut the socket down now. Otherwise it would linger and keep its slot.
         if let Some(stream) = victim.stream() {
             stream.shutdown(Shutdown::Both);
         }
@@ -243,7 +245,8 @@ fn open_spare_fd() -> Option<File> {
 /// Sends a `too-many` error and shuts down the write side. Returns `false` if the format cannot
 /// encode errors.
 ///
-/// On the client port the error is a line of text, which JSON clients ignore.
+/// On the main client port, the error is a line of text, because the client's protocol is still
+/// unknown. JSON clients ignore that line.
 fn send_rejection(mut socket: &TcpStream, format: &Format, reason: String) -> bool {
     let mut bytes = Vec::new();
     (format.encode_output)(

@@ -28,11 +28,12 @@ pub fn push_binary(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
     push_unless_empty(Data::Binary, out, write);
 }
 
-/// Splits an encoded binary frame in two in order to replace a prefix of its payload.
+/// Replaces a prefix of an encoded binary frame's payload, without copying the rest. The result is
+/// two frames: one for the new prefix, and one for the unchanged suffix.
 ///
-/// `rewrite` receives the payload, appends the new prefix and returns the offset of the unchanged
-/// suffix. This function appends the prefix as one frame, followed by the header of a frame for the
-/// suffix, and returns the suffix's offset in `frame`.
+/// `rewrite` receives the payload, appends the new prefix, and returns the offset of the suffix in
+/// the payload. This function appends the first frame and the header of the second to `out`. It
+/// returns the offset of the suffix in `frame`, and the caller must send those bytes next.
 pub fn rewrite_binary(
     frame: &[u8],
     out: &mut Vec<u8>,
@@ -301,7 +302,7 @@ impl Decoder {
             partial.validated +=
                 match simdutf8::compat::from_utf8(&partial.payload[partial.validated..]) {
                     Ok(text) => text.len(),
-                    // The rest of the last character may follow.
+                    // The last character is incomplete, but its remaining bytes may still arrive.
                     Err(error) if error.error_len().is_none() && !is_complete => {
                         error.valid_up_to()
                     }

@@ -1,9 +1,13 @@
 //! The write half of all connections.
 //!
-//! Output is written in *flush cycles*. A cycle collects the outboxes of all turns that ran since
-//! the previous one, so that messages from several publishers to one recipient are coalesced into a
-//! single write. Large fan-outs go to a separate bulk queue, where they cannot delay short replies.
-//! If a stream would block, a dedicated task drains that recipient's outbox.
+//! Output is queued in each recipient's *outbox* during a *turn*, one scheduling slice of a
+//! connection. It is written in *flush cycles*. A cycle collects the outboxes of all turns that ran
+//! since the previous cycle, so that messages from several publishers to one recipient are
+//! coalesced into a single write.
+//!
+//! Output normally goes through the priority queue. Large fan-outs go to a separate bulk queue,
+//! where they cannot delay short replies. If a stream would block, a dedicated task drains that
+//! recipient's outbox.
 
 use super::tcp::SocketCounter;
 use crate::rt;
@@ -28,8 +32,8 @@ use std::time::{Duration, Instant};
 const RECIPIENTS_PER_YIELD: usize = 128;
 /// Bytes written before yielding, roughly 2 ms of work.
 const BYTES_PER_YIELD: usize = 4 << 20;
-/// Output within this limit and [`SMALL_OUTPUT_BYTES`], typically a reply, always uses the priority
-/// queue.
+/// A turn's output always uses the priority queue if it has at most this many recipients and at
+/// most [`SMALL_OUTPUT_BYTES`]. Such output is typically a reply.
 const SMALL_OUTPUT_RECIPIENTS: usize = 4;
 const SMALL_OUTPUT_BYTES: usize = 1 << 20;
 /// Capacity of one cycle of the priority queue, roughly 20 ms of work. The excess goes to the bulk
@@ -41,10 +45,11 @@ const MAX_CYCLE_BYTES: usize = 64 << 20;
 const CYCLE_BUDGET: usize = 20 * MAX_WORK;
 /// Budget of each turn once [`CYCLE_BUDGET`] is exhausted, roughly 60 µs.
 const MIN_TURN_BUDGET: usize = MAX_WORK / 16;
-/// Time after which the cycle budget resets even without a flush, since turns that produce no
-/// output never trigger one.
+/// Time after which the cycle budget resets even without a flush. This is needed because turns that
+/// produce no output never trigger a flush.
 const MAX_CYCLE_MS: i64 = 50;
-/// Draining a chunk larger than this (roughly 50 µs) is scheduled as long-running work.
+/// A chunk larger than this takes over 50 µs to write, so a draining task first waits for a time
+/// slice for long-running work.
 const LARGE_CHUNK_BYTES: usize = 128 << 10;
 
 /// Flushes the outboxes of a hub's clients and peers.
@@ -108,8 +113,8 @@ impl Writer {
 
     /// Begins a turn for a client that has sent input.
     ///
-    /// Under overload the turn has a reduced budget: each client's first commands still run
-    /// immediately, and the rest is scheduled as long-running work.
+    /// Under overload the turn has a reduced budget. Each client's first commands still run
+    /// immediately, and the rest wait for a time slice for long-running work.
     pub fn begin_turn(&self) -> TurnContext {
         let mut turn = TurnContext::new(Now::read());
         if self.is_overloaded() {
@@ -208,7 +213,7 @@ impl Writer {
                 poll_fn(|context| queue.poll_take(context)).await;
             self.begin_cycle(Now::read().unix_ms);
 
-            // Flush peers first, since their messages have an extra hop.
+            // Flush to other servers first, since those messages have an extra hop ahead of them.
             for peer in &peers {
                 self.flush(peer);
             }
@@ -235,8 +240,8 @@ impl Writer {
 }
 
 impl FlushQueue {
-    /// Adds recipients to the next cycle and returns its number. If `is_bounded` and they exceed
-    /// the cycle's capacity, returns them as the error.
+    /// Adds recipients to the next cycle and returns the cycle's number. If `is_bounded` is set and
+    /// the recipients exceed the cycle's capacity, they are returned as the error instead.
     fn add(
         &self,
         dirty: DirtyOutboxes,
@@ -315,7 +320,7 @@ enum WriteStatus {
     Failed,
 }
 
-/// A client or peer whose outbox the [`Writer`] flushes.
+/// A client or peer (another server) whose outbox the [`Writer`] flushes.
 pub trait Recipient: Clone + Send + 'static {
     fn outbox(&self) -> &Outbox;
     /// Returns the stream to write to, or `None` in tests.
@@ -373,7 +378,7 @@ impl Recipient for Arc<dyn Remote> {
         Remote::wake(&**self);
     }
 
-    /// Only logs, since the link's task detects the closed connection.
+    /// Only logs the stall. The task that reads from the peer detects the closed connection.
     fn on_stalled(&self, _: &Arc<Writer>, timeout: Duration) {
         let message = stall_message(timeout);
         log::warn!(server = &**self.name(); "closing link: {message}");
@@ -483,8 +488,8 @@ impl Writer {
                         self.hub.counters.bytes_out.add(n as u64);
                     }
                     written += n;
-                    // A short write means that the stream is full. Also stop after one slice, to
-                    // let other tasks run.
+                    // A short write means that the stream is full. Also stop after
+                    // `BYTES_PER_YIELD`, to let other tasks run.
                     if n < offered || written >= BYTES_PER_YIELD && chunk.remaining() > 0 {
                         return WriteStatus::Blocked;
                     }

@@ -42,7 +42,8 @@ pub(super) struct Dispatcher {
     pub pending: PendingReplies,
     pub pool: Arc<WorkerPool>,
     pub requests: u64,
-    /// The keys and disconnect times of providers that still have requests assigned.
+    /// Providers that disconnected while requests were still assigned to them, as pairs of client
+    /// or peer key and disconnect time.
     pub orphaned: Vec<(u64, Instant)>,
     /// Services that recently lost their last provider, oldest first.
     pub departed: VecDeque<Arc<str>>,
@@ -133,8 +134,8 @@ impl Dispatcher {
             next.and_then(|service| service.next_provider(&request.tried, may_forward))
         else {
             return match builtin {
-                // Requests from peers fail instead, so that the originating server uses its own
-                // pool.
+                // A request forwarded by a peer does not use this pool. It fails below, and the
+                // peer then runs it in its own pool.
                 Some(builtin) if may_forward => self.submit_to_pool(builtin, pending, hub, turn),
                 _ => {
                     let message = format!(
@@ -241,8 +242,10 @@ impl Dispatcher {
     }
 }
 
-/// Sends `result` to the caller. For a scatter-gather, an `Ok` result means that the reply is built
-/// from the responses received so far.
+/// Sends `result` to the caller.
+///
+/// For a scatter-gather query, the payload of an `Ok` result is ignored. The reply is built from
+/// the responses received so far.
 #[allow(clippy::boxed_local)] // unboxing would copy it
 pub(super) fn reply(
     pending: Box<Pending>,
@@ -259,8 +262,8 @@ pub(super) fn reply(
             ..
         }) => match &reply_to {
             ReplyTo::Client(client, command_id) => {
-                // Cache only final results. Errors are retryable unless the service itself returned
-                // them.
+                // Cache only results that a retry must not change: successes, and errors that the
+                // service itself returned, which have the code `Internal`.
                 let is_final = result
                     .as_ref()
                     .map_or_else(|error| error.code == Code::Internal, |_| true);

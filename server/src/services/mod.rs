@@ -47,19 +47,21 @@ const REQUEST_OVERHEAD: u64 = 768;
 /// can reconnect and retry.
 const RETRY_WINDOW: Duration = Duration::from_secs(30);
 
-/// Turn budget consumed by completing or reassigning one pending reply, roughly 2 µs.
+/// The share of a turn's work budget that completing or reassigning one pending reply consumes,
+/// roughly 2 µs.
 const PENDING_REPLY_COST: usize = 512;
 
-/// Estimated memory per service with a long description, in bytes.
+/// The memory charged for each offered service, in bytes. The estimate assumes a long description.
 const SERVICE_BYTES: usize = 4 << 10;
 
 /// Number of removed service names retained, so that requests for them fail with `no-responders`
 /// rather than `no-such-service`.
 const MAX_DEPARTED: usize = 1_000;
 
-/// The key that identifies the worker pool in the key space of clients and peers.
+/// Pending replies identify their responder by a client or peer key. This reserved key stands for
+/// the worker pool.
 const POOL_KEY: u64 = u64::MAX;
-/// The key that identifies the database in the key space of clients and peers.
+/// The reserved responder key that stands for the database.
 const DATABASE_KEY: u64 = u64::MAX - 1;
 
 /// A client's request to a service.
@@ -69,15 +71,16 @@ pub struct NewRequest<'a> {
     pub timeout: Duration,
     /// The command ID to echo in the reply.
     pub command_id: Option<&'a str>,
-    /// Replaces the client's key for fair queuing in the pool, for protocols that open a connection
-    /// per request.
+    /// Identifies the caller for fair queuing in the worker pool. Defaults to the client's key.
+    /// Protocols that open a connection per request set it, so that all of a caller's requests
+    /// count together.
     pub fairness_key: Option<u64>,
     /// Identifies retries of this request.
     pub idempotency_key: Option<&'a str>,
 }
 
-/// Checks a client's permission on the named service at a time in Unix milliseconds. Calling
-/// requires `Write`, and providing requires `Read`.
+/// Checks a client's permission on the named service. The last argument is the current time in Unix
+/// milliseconds. Calling a service requires `Write`, and providing it requires `Read`.
 pub type Authorizer =
     Box<dyn Fn(&Client, Permission, &str, i64) -> Result<(), ProtocolError> + Send>;
 
@@ -86,13 +89,14 @@ pub struct Services {
     dispatch: Mutex<Dispatcher>,
     /// Notified when a new deadline is earlier than all others.
     pub deadline_changed: Event,
-    /// Notified during a drain, after each turn that completed a pending reply.
+    /// While the server is draining, notified after each turn that completed a pending reply.
     pub reply_sent: Event,
-    /// The reply counter as of the last turn during a drain.
+    /// The hub's reply counter at the end of the previous turn. Updated only while the server is
+    /// draining.
     last_reply_count: AtomicU64,
     /// Runs slow requests to built-in services.
     pub pool: Arc<WorkerPool>,
-    /// Set if the server has a database.
+    /// Reads stored messages from the database. Unset if the server has no database.
     pub archive: OnceLock<Arc<dyn Archive>>,
 }
 
@@ -148,8 +152,8 @@ impl Services {
         let name: Arc<str> = name.into();
         let memory_charge = client.lease_memory(SERVICE_BYTES)?;
         let mut dispatch = self.dispatch.lock();
-        // No race: if the client closes after this check, its removal waits for the lock and then
-        // finds the new service.
+        // If the client closes right after this check, `client_closed` waits for the lock and then
+        // removes the new service.
         if client.is_closed() {
             return Ok(());
         }
@@ -310,7 +314,7 @@ impl Services {
         }
 
         let charged_bytes = REQUEST_OVERHEAD + payload.len() as u64;
-        // A caller's pending requests share the size limit of its outbox.
+        // Limit the total size of a caller's pending requests to the size limit of its outbox.
         let pending_bytes = caller.pending_bytes.load(Ordering::Relaxed) + charged_bytes;
         if !memory::may_hold(pending_bytes as usize) {
             return Err(memory::exhausted_error());
@@ -420,8 +424,9 @@ impl Services {
 
     /// Records a finished request and replies to its caller.
     ///
-    /// The lock is released first because the reply may be large. With an idempotency key it stays
-    /// held, so that a retry finds the request either pending or cached.
+    /// The reply may be large, so the lock is normally released first. For a request with an
+    /// idempotency key, the lock is held until the response is cached. A retry thus always finds
+    /// either the pending request or its response.
     fn complete(
         mut dispatch: MutexGuard<'_, Dispatcher>,
         pending: Box<Pending>,
@@ -505,8 +510,9 @@ impl Services {
             .or_else(|| dispatch.pending.next_deadline())
     }
 
-    /// Times out overdue replies and reassigns orphaned requests until the turn's budget is
-    /// exhausted. Any remaining work is due immediately.
+    /// Times out overdue replies and reassigns the requests of disconnected providers, until the
+    /// turn's budget is exhausted. If work remains, [`Services::next_deadline`] returns a time in
+    /// the past.
     pub fn expire(&self, hub: &Hub, turn: &mut TurnContext) {
         let next = |turn: &mut TurnContext| {
             if turn.should_yield() {
@@ -526,8 +532,8 @@ impl Services {
             let is_queued = matches!(&pending.kind, PendingKind::Request(Request { ticket: Some(ticket), .. }) if ticket.is_waiting());
             Some((pending, is_queued))
         };
-        // Collect before replying. A reply cancels its work, which would let a worker start the
-        // next expired request.
+        // Remove the expired requests before replying to any of them. A reply cancels the request's
+        // job, and the freed worker could otherwise start a job that has also expired.
         let expired: Vec<(Box<Pending>, bool)> = std::iter::from_fn(|| next(turn)).collect();
 
         for (mut pending, is_queued) in expired {
@@ -647,8 +653,8 @@ impl Services {
 }
 
 impl Observer for Services {
-    /// Unregisters the client's services and reassigns the requests that it was handling. Drops the
-    /// requests that it made, unless they can be retried.
+    /// Unregisters the client's services and reassigns the requests that it was handling. The
+    /// client's own requests are dropped, except those with an idempotency key, which it may retry.
     fn client_closed(
         &self,
         hub: &Hub,

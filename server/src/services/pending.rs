@@ -1,7 +1,7 @@
 //! The table of pending replies: service requests, worker pool jobs and scatter-gather queries.
 //!
-//! An entry is completed by a response, its deadline or a disconnect. It is always removed first,
-//! so it is completed exactly once.
+//! A response, a timeout or a disconnect completes an entry. Each of them removes the entry from
+//! the table before acting on it, so an entry is completed exactly once.
 
 use super::pool::Ticket;
 use super::{DATABASE_KEY, DATABASE_TIMEOUT, RemoteServer};
@@ -68,7 +68,7 @@ pub(super) struct Request {
     pub payload: Arc<PayloadBuf<'static>>,
     /// Bytes counted toward the caller's limit on pending requests.
     pub charged_bytes: u64,
-    /// Holds `charged_bytes` of the caller's tenant quota.
+    /// Reserves `charged_bytes` of the caller's memory quota until the request is dropped.
     pub _memory_charge: Lease,
     /// Identifies the caller for fair queuing in the pool.
     pub fairness_key: u64,
@@ -162,7 +162,8 @@ impl PendingReplies {
         if let (PendingKind::Request(request), ReplyTo::Client(client, _)) =
             (&pending.kind, &pending.reply_to)
         {
-            // A detached request is being reinserted for another provider.
+            // This request is being reinserted for another provider after its caller disconnected,
+            // so it remains detached.
             if request.idempotency_key.is_some() && client.is_closed() {
                 self.detached.insert(id);
                 self.detached_bytes += request.charged_bytes;
@@ -220,9 +221,9 @@ impl PendingReplies {
 
     /// Removes and returns the entries of a disconnected client.
     ///
-    /// Requests with an idempotency key that are not in the pool are instead retained until
-    /// `retry_deadline`, so that the client can retry. If these exceed their size limit, the oldest
-    /// are removed.
+    /// A request with an idempotency key is detached instead, unless it runs in the worker pool. It
+    /// stays in the table until `retry_deadline`, so that the client can reconnect and retry it. If
+    /// the detached requests exceed their total size limit, the oldest are removed.
     #[allow(clippy::vec_box)] // they are boxed already
     pub(super) fn detach_client(
         &mut self,
@@ -321,8 +322,11 @@ impl PendingReplies {
         }
     }
 
-    /// Extends an overdue scatter-gather that is waiting for the database to [`DATABASE_TIMEOUT`],
-    /// and marks outstanding peers as missing. Returns `true` if it was extended.
+    /// Grants an overdue scatter-gather more time if it is still waiting for the database. The new
+    /// deadline is [`DATABASE_TIMEOUT`] after its start. Peers that have not responded get no more
+    /// time and are marked as missing.
+    ///
+    /// Returns `true` if the deadline was extended.
     fn extend_for_database(&mut self, id: u64, now: Instant) -> bool {
         let Some(Pending {
             started,

@@ -11,11 +11,11 @@ use hubbub_shared::protocol::error::{Code, ProtocolError};
 use parking_lot::{Condvar, Mutex};
 use std::sync::Arc;
 
-/// The nice value of [`Priority::Low`]. With the lowest priority (19), requests timed out on busy
+/// The nice value of [`Priority::Low`]. The maximum, 19, would cause requests to time out on busy
 /// machines.
 const NICENESS: i32 = 10;
-/// Results buffered before the workers block. Kept small because each can be as large as the
-/// largest reply.
+/// The number of results that can be buffered before the workers block. It is small because a
+/// result can be very large.
 const MAX_OUTCOMES: usize = 16;
 
 /// The scheduling priority of a pool's threads.

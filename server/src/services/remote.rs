@@ -21,7 +21,7 @@ use std::time::Duration;
 pub trait RemoteServer: Remote {
     /// Returns the round-trip time, in microseconds.
     fn rtt_us(&self) -> u32;
-    /// Appends a request in the link encoding.
+    /// Appends a request to `out`, encoded for the connection to this peer.
     fn push_request(&self, request: &RemoteRequest<'_>, out: &mut Vec<u8>);
     /// Appends the reply to a request from this peer.
     fn push_reply(&self, id: u64, result: Result<Payload<'_>, &ProtocolError>, out: &mut Vec<u8>);
@@ -81,28 +81,29 @@ pub enum Lookup {
     /// The next messages in the channels that match `patterns`. The result is a [`Page`].
     After {
         patterns: Vec<Pattern>,
-        /// The ID clock value after which non-durable messages are read.
+        /// Non-durable messages are read after this value of the hybrid logical clock (HLC) in
+        /// their IDs.
         hlc: u64,
-        /// The position after which durable messages are read.
+        /// Durable messages are read after this position in their global order.
         position: u64,
         /// Whether to fill in [`Page::evicted`].
         include_evicted: bool,
     },
 }
 
-/// The retention of a non-durable channel, which covers its messages in memory and in the database
-/// together.
+/// The retention limits of a non-durable channel, which apply to its messages in memory and in the
+/// database combined.
 ///
-/// The database is updated asynchronously and trimmed lazily, so it may still hold evicted
-/// messages.
+/// Old messages are deleted from the database lazily. A lookup uses this window to skip those that
+/// are already outside the limits.
 #[derive(Debug, Clone)]
 pub struct RetentionWindow {
     /// The maximum number of messages, and their maximum total size.
     pub limits: HistoryLimits,
     /// The IDs and sizes in bytes of the messages in memory.
     pub in_memory: Vec<(MessageId, usize)>,
-    /// The ID clock value up to which this server evicted messages that may never have been
-    /// flushed, or 0.
+    /// The HLC timestamp of the newest message that this server evicted from memory, or 0 if there
+    /// is none. Messages up to that timestamp may never have been written to the database.
     pub evicted_hlc: u64,
 }
 
@@ -142,11 +143,11 @@ pub struct Page {
     /// Whether any of the channels exists on a server, even without messages.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_known: bool,
-    /// The last position of a durable message, if the database was read.
+    /// The position of the newest durable message, or `None` if the database was not read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub head: Option<u64>,
-    /// Channels whose retention removed messages after the start of the page, each with the last
-    /// removed ID.
+    /// The channels that are missing messages because retention removed some after the start of the
+    /// page. Each is paired with the ID of its last removed message.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub evicted: Vec<(String, MessageId)>,
 }
@@ -154,8 +155,8 @@ pub struct Page {
 impl Page {
     /// Truncates the page to the given limits, retaining at least one message, and updates `until`.
     ///
-    /// Messages with the same ID clock value are never split, because the next page starts after
-    /// that value.
+    /// Messages whose IDs have the same HLC timestamp stay on one page, because the next page
+    /// starts after that timestamp.
     pub fn truncate(&mut self, limit: usize, max_bytes: usize) {
         let mut bytes = 0;
         let fits = self.messages.iter().take(limit).take_while(|message| {
@@ -213,10 +214,10 @@ pub fn database_read_error() -> ProtocolError {
     )
 }
 
-/// A source of stored messages that are no longer in memory.
+/// The interface through which scatter-gather queries read stored messages from the database.
 pub trait Archive: Send + Sync {
-    /// Queues a lookup charged to `tenant`. The result is passed to
-    /// [`Services::on_archive_response`].
+    /// Queues a lookup on behalf of `tenant`, the account or address whose quota it counts toward.
+    /// The result is passed to [`Services::on_archive_response`].
     fn lookup(&self, query_id: u64, tenant: u64, lookup: Lookup);
 }
 
@@ -385,8 +386,8 @@ impl Services {
         }
     }
 
-    /// Handles a lost link: reassigns the requests forwarded to the peer and drops those received
-    /// from it.
+    /// Handles a lost connection to a peer. Reassigns the requests that were forwarded to the peer,
+    /// and drops the requests that were received from it.
     pub fn on_peer_lost(&self, key: u64, hub: &Hub, turn: &mut TurnContext) {
         drop(self.dispatch.lock().pending.take_by_caller(key));
         self.on_responder_lost(key, hub, turn);

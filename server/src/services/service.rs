@@ -10,12 +10,14 @@ use std::time::Duration;
 
 /// The state of one service.
 pub(super) struct Service {
+    /// The description shown in the list of services.
     pub about: String,
     /// Local clients that offer the service.
     pub providers: Vec<Arc<Client>>,
     /// Per-provider names for the service, by client key.
     pub aliases: BTreeMap<u64, Arc<str>>,
-    /// The quota charge of each provider, by client key.
+    /// The memory quota that each provider is charged for its offer, by client key. Released on
+    /// drop.
     pub memory_charges: BTreeMap<u64, Lease>,
     /// Peers that have providers.
     pub servers: Vec<Arc<dyn RemoteServer>>,

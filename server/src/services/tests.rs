@@ -231,6 +231,7 @@ fn light_requests_run_inline_and_heavy_in_pool() {
     );
     assert!(client.pending_bytes.load(Ordering::Relaxed) > 0);
     fixture.complete_pool_job();
+    // The result has 25,332 digits.
     assert_eq!(
         received_lines(&client)[0].len(),
         "ok fibonacci: ".len() + 25_332
@@ -394,6 +395,7 @@ fn idempotent_request_outlives_caller_for_retry_window() {
         fixture.close(&send(&long, &format!("long{n}")));
         received_lines(&worker);
     }
+    // The retried request remains, along with the 15 large requests that fit within the limit.
     assert_eq!(fixture.pending_requests(), 1 + 15);
     fixture.close(&retrying_client);
     fixture.expire(RETRY_WINDOW);

@@ -19,7 +19,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 /// Entries retained in the change log, enough for a few minutes of disconnection from a busy hub.
 const LOG_LENGTH: i64 = 1_000;
-/// Maximum rows in an incremental update, which holds the cache's lock for a few milliseconds.
+/// Maximum rows in an incremental cache update. An update of this size holds the cache's lock for a
+/// few milliseconds.
 const MAX_KEYS: usize = 2_500;
 
 /// Maximum channel names listed in a notification to admins.
@@ -568,8 +569,11 @@ fn write_rules_and_bans(
     execute_all(sql, upsert, rows)
 }
 
-/// Marks imported rows as superseded by `changes`, so that `hubbubd migrate` cannot restore their
-/// old values.
+/// Marks the rows imported from earlier versions as superseded by `changes`, so that
+/// `hubbubd migrate` cannot restore their old values.
+///
+/// In the `access` table, the entry `''` marks an imported row that still exists, and `'-'` marks a
+/// deleted one.
 fn supersede_imported(sql: &mut dyn Sql, changes: &Changes) -> Result<(), Error> {
     let accounts = changes
         .accounts

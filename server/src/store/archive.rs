@@ -56,8 +56,9 @@ impl Archive for DatabaseArchive {
     }
 }
 
-/// Returns a message's timestamp in Unix milliseconds and the clock value of its ID, or `None` if
-/// the timestamp is invalid. Without an ID, the clock value is derived from the timestamp.
+/// Returns a message's timestamp in Unix milliseconds and the hybrid logical clock (HLC) value of
+/// its ID, or `None` if the timestamp is invalid. If the message has no ID, the HLC value is
+/// derived from the timestamp.
 pub fn timestamp_and_hlc(message: &Message) -> Option<(i64, u64)> {
     let at_ms = chrono::DateTime::parse_from_rfc3339(&message.at)
         .ok()?
@@ -155,8 +156,8 @@ pub fn to_message(channel: &str, record: &Record<'_>, server: u16) -> Option<Mes
 /// Executes a lookup and returns the result as JSON.
 fn execute_lookup(reader: &mut dyn Reader, lookup: &Lookup, server: u16) -> Result<String, Error> {
     let message = |(channel, record): (&str, Record<'_>)| {
-        // Every server publishes events about its peers, so a shared database holds one copy per
-        // server. Keep only the local copy.
+        // Every server publishes events about its peers, so a shared database holds one copy of
+        // each event per server. Return only this server's copy.
         let is_peer_copy = record.server != Some(server) && is_server_local(channel);
         to_message(channel, &record, server).filter(|_| !is_peer_copy)
     };
@@ -167,7 +168,8 @@ fn execute_lookup(reader: &mut dyn Reader, lookup: &Lookup, server: u16) -> Resu
             limit,
             window,
         } => {
-            // Another server may have made the channel durable.
+            // `window` limits the history of a non-durable channel. Ignore it if another server has
+            // since made the channel durable.
             let window = match window {
                 Some(window) if channels::get(reader, channel)?.metadata.retention.is_none() => {
                     Some(window)
@@ -205,8 +207,9 @@ fn execute_lookup(reader: &mut dyn Reader, lookup: &Lookup, server: u16) -> Resu
             let mut truncated = page.has_more() && page.len() < limit;
 
             if let Some((window, retained)) = window.zip(retained) {
-                // History must be contiguous, so drop everything up to the last eviction. Read that
-                // last, so that it reflects every flush visible in the page.
+                // The returned history must have no gaps, so drop everything up to the last lost
+                // message. Read the eviction mark after the page, so that it reflects every write
+                // that the page includes.
                 let evicted_until = window
                     .evicted_hlc
                     .max(history::evicted_hlc(reader, channel)?);
@@ -261,7 +264,8 @@ fn execute_lookup(reader: &mut dyn Reader, lookup: &Lookup, server: u16) -> Resu
                 server: u16::MAX,
             });
             let evicted = if *include_evicted {
-                // Read the watermark last, so that it covers rows removed concurrently.
+                // Call `possible_evictions` last, so that it accounts for channel rows that are
+                // deleted while the other queries run.
                 let (recorded, patterns) = (
                     history::evictions(reader, &query)?,
                     patterns.iter().map(|pattern| pattern.as_str()),

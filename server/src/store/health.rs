@@ -4,9 +4,12 @@ use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::reply::StoreInfo;
 use hubbub_store::{Error, ErrorKind, Replication};
 
-/// Describes the replication state for `servers` and `/v1/health`. Returns `None` for a healthy
-/// SQLite database.
+/// Describes the replication state for the `servers` command and `/v1/health`. Returns `None` for a
+/// healthy SQLite database.
 pub(super) fn describe(replication: Replication) -> Option<StoreInfo> {
+    // The codes are part of the protocol. They state on how many machines an acknowledged message
+    // is stored: `two-machines-soon` means that the second copy is made shortly after the
+    // acknowledgment.
     let (code, description) = match replication {
         Replication::LocalFile => return None,
         Replication::Sync => (

@@ -1,7 +1,7 @@
 //! Write-behind persistence of channel history and counters, run on the writer thread.
 //!
-//! Flushing is paced. If publishers outrun the database, channels wait longer, and their older
-//! messages are evicted without ever being written.
+//! Flushes are rate-limited. If publishers outrun the database, each channel is flushed less often,
+//! and its older messages may be evicted from memory without ever being written.
 
 use super::Callback;
 use async_channel::Sender;
@@ -14,8 +14,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-/// Interval between flushes, which bounds what a crash can lose as long as the database keeps up.
-/// It also bounds the cost of low traffic, since even a tiny commit writes several pages.
+/// Interval between flushes. As long as the database keeps up, a crash loses at most this much
+/// history. Flushing more often would be costly at low traffic, because even a tiny commit writes
+/// several pages.
 const FLUSH_INTERVAL: Duration = Duration::from_secs(2);
 /// Number of flushes allowed at [`BURST_INTERVAL`] after an idle period.
 const BURST_FLUSHES: u32 = 3;
@@ -26,14 +27,15 @@ const MAX_STAGED_CHANNELS: usize = 256;
 const TIME_SLICE: Duration = Duration::from_millis(20);
 /// Maximum time for which [`HistoryWriter::flush`] may delay other writes.
 const MAX_FORCED_FLUSH: Duration = Duration::from_millis(200);
-/// Pairs of a maximum publish rate (messages per second) and the pause as a multiple of the time
-/// spent flushing.
+/// The length of the pause after a flush, depending on the load. Each pair holds a maximum publish
+/// rate in messages per second, and the pause as a multiple of the time spent flushing.
 ///
 /// Flushing uses up to 50% of a core on a quiet server, 5% on a busy one, and 1% under extreme
 /// load, when most messages would soon be trimmed anyway.
 const PAUSE_FACTORS: [(f64, u32); 3] = [(1_000.0, 1), (50_000.0, 19), (f64::INFINITY, 99)];
 const MAX_PAUSE: Duration = Duration::from_secs(5);
-/// Messages per transaction, on the order of 10 ms during which other writes wait.
+/// Maximum messages per transaction. Writing this many takes about 10 ms, during which other writes
+/// wait.
 const MAX_MESSAGES: usize = 2_000;
 /// Delay before retrying after an error.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -52,7 +54,7 @@ const MAX_ATTEMPTS: usize = 3;
 /// When to call [`HistoryWriter::tick`] next.
 pub(super) struct NextTick {
     pub at: Instant,
-    /// An alternative time that applies if a channel changes before `at`.
+    /// If a channel changes before `at`, tick at this time instead, provided that it is earlier.
     pub on_change: Option<Instant>,
 }
 
@@ -65,15 +67,15 @@ pub(super) struct HistoryWriter {
     pub last_error: Option<ErrorKind>,
     /// The earliest time for the next flush.
     next_flush: Instant,
-    /// The theoretical arrival time of the generic cell rate algorithm (GCRA), which paces flushes
-    /// to one per [`FLUSH_INTERVAL`].
+    /// Limits the average flush rate to one per [`FLUSH_INTERVAL`] while allowing short bursts.
+    /// This is the theoretical arrival time of the generic cell rate algorithm (GCRA).
     paced_until: Instant,
     /// The time of the last flush and the publish counter at that time.
     last_flush: (Instant, u64),
     /// The earliest time for the next sweep.
     next_sweep: Instant,
-    /// Bytes flushed since the last sweep. `None` if no channel can have grown or had its limit
-    /// lowered.
+    /// Bytes flushed since the last sweep, or `None` if no sweep is needed. `Some(0)` means that
+    /// another write may have grown a channel or lowered its limit.
     unswept_bytes: Option<usize>,
     /// When to delete expired messages next.
     pub(super) next_cleanup: Instant,
@@ -176,7 +178,7 @@ impl HistoryWriter {
         }
     }
 
-    /// Deletes a batch of obsolete messages if a cleanup is due. The work is proportional to the
+    /// Deletes a batch of obsolete messages if a cleanup is due. Cleanup has to keep up with the
     /// write volume, so it may use up to half of the thread's time.
     fn cleanup(&mut self) {
         let started = Instant::now();
@@ -288,8 +290,8 @@ impl HistoryWriter {
             for (channel, unsaved) in channels {
                 let name = &*channel.name;
                 if transaction.channel_state(name)?.deleted_version > unsaved.epoch {
-                    // These messages predate the channel's deletion, which the cache has yet to
-                    // apply.
+                    // The channel was deleted in the database after these messages were published,
+                    // and the in-memory channel does not reflect that yet.
                     continue;
                 }
                 if !unsaved.is_removed || channel.is_durable() {
@@ -297,8 +299,9 @@ impl HistoryWriter {
                     continue;
                 }
 
-                // A channel evicted from memory retains its stored history unless the database is
-                // at its channel limit. A channel that has since been reopened always retains it.
+                // A channel that was evicted from memory keeps its stored history, unless the
+                // database is at its channel limit. If the channel has been reopened since the
+                // eviction, it keeps its history in any case.
                 channel
                     .is_discarded
                     .fetch_or(is_at_channel_limit, Ordering::Relaxed);
@@ -361,8 +364,8 @@ impl HistoryWriter {
         result
     }
 
-    /// Records the result of a database operation, and logs and announces transitions between
-    /// failure and recovery.
+    /// Records the result of a database operation. When the database starts failing or recovers,
+    /// logs the change and publishes a system event.
     pub(super) fn record_result(&mut self, result: &Result<(), Error>) {
         if result.is_ok()
             && self.last_error == Some(ErrorKind::Full)
@@ -520,7 +523,7 @@ mod tests {
             writer.flush_all().unwrap();
             channel.try_evict(true, &Default::default());
             hub.channels.history.mark_changed(&channel);
-            // This removes a retired channel.
+            // Setting the metadata removes the evicted channel from the channel table.
             hub.channels
                 .set_metadata(&channel.name, Metadata::default(), 0, Now::read());
             writer.flush_all().unwrap();

@@ -1,8 +1,8 @@
 //! Runs database work ([`hubbub_store`]) on one writer thread and one reader thread.
 //!
 //! The writer applies queued [`WriteOp`]s in a group commit and reports their results only
-//! afterwards. Between commits, it flushes the write-behind history. Results return to the executor
-//! as [`Callback`]s.
+//! afterward. Between commits, it saves the buffered messages of non-durable channels. Results
+//! return to the async executor as [`Callback`]s.
 
 pub(crate) mod acl;
 mod archive;
@@ -60,8 +60,10 @@ pub trait WriteOp: Send {
     fn writes_acl(&self) -> bool {
         false
     }
-    /// Returns the receipt shared by all operations of a pipeline. After one of them fails, the
-    /// writer rejects the later ones, so that they cannot overtake its retry.
+    /// Returns the receipt shared by all operations that a client has pipelined.
+    ///
+    /// Once one of these operations fails, the writer rejects the later ones. Otherwise, they would
+    /// be stored before the client's retry of the failed one.
     fn pipeline_receipt(&self) -> Option<&CommitReceipt> {
         None
     }
@@ -69,8 +71,8 @@ pub trait WriteOp: Send {
     fn write(&mut self, transaction: &mut dyn Transaction, hub: &Hub) -> Result<(), Error>;
     /// Visits each batch of durable messages added by [`WriteOp::write`].
     fn for_each_batch(&self, _visit: &mut dyn FnMut(&AcceptedBatch<'_>)) {}
-    /// Returns an operation that determines the outcome of an in-doubt commit, or `None` if no
-    /// follow-up is needed.
+    /// Returns an operation that determines whether this one was stored, for use after the database
+    /// failed to confirm the commit. Returns `None` if no such check is needed.
     fn in_doubt_check(&self) -> Option<Box<dyn WriteOp>> {
         None
     }
@@ -101,8 +103,8 @@ pub type Callback = Box<dyn FnOnce(&Hub, &mut TurnContext) + Send>;
 /// A closure that runs on the reader thread.
 type ReadOp = Box<dyn FnOnce(&mut dyn Reader) -> Callback + Send>;
 
-/// Restores the hub's channels from the database and applies the `--keep` rules to them. Must be
-/// called before clients are accepted.
+/// Restores the hub's channels from the database and applies the `--keep` retention rules to them.
+/// Must be called before clients are accepted.
 pub fn restore(
     database: &mut dyn Database,
     policy: &RetentionPolicy,
@@ -139,6 +141,8 @@ pub fn restore(
         log::warn!("cannot apply --keep to the stored channels: {error}");
     }
 
+    // Delivery of durable messages starts after the last stored one. New IDs must be greater than
+    // its position.
     let position = history::last_position(&mut *reader)?;
     hub.channels.history.observe(position);
     let current_id = hub
@@ -197,7 +201,8 @@ struct WriteQueue {
 }
 
 impl Store {
-    /// Starts the threads. The hub must already have been restored from the database.
+    /// Starts the threads. The hub must already have been restored from the database. `marker` is
+    /// the data directory's marker file, or `None` for an in-memory database.
     pub fn start(
         database: Box<dyn Database>,
         marker: Option<Marker>,
@@ -388,9 +393,10 @@ impl Store {
 /// The state of the writer thread.
 struct WriterThread {
     history_writer: HistoryWriter,
+    /// The data directory's marker file, which records that the hub has access control.
     marker: Option<Marker>,
-    /// Operations that resolve in-doubt commits. They are prepended to every transaction until one
-    /// commits.
+    /// Operations that determine the outcome of unconfirmed (in-doubt) commits. They are prepended
+    /// to every transaction until a transaction commits.
     in_doubt: Vec<Box<dyn WriteOp>>,
     shared: Arc<Shared>,
     callbacks: async_channel::Sender<Vec<Callback>>,
@@ -413,7 +419,8 @@ impl WriterThread {
             }
 
             if *self.shared.replication.lock() == Some(Replication::ReplicaDown) {
-                // Publishers cannot retry meanwhile, so their idempotency keys must not expire.
+                // Publishers cannot retry while the replica is down. Postpone cleanup so that their
+                // idempotency keys do not expire.
                 self.history_writer.next_cleanup = self
                     .history_writer
                     .next_cleanup
@@ -556,8 +563,8 @@ impl WriterThread {
         }
 
         if commit_result.is_ok() && ops.iter().any(|op| op.writes_acl()) {
-            // Checkpoint so that a revocation survives a lost or corrupt WAL, which SQLite silently
-            // ignores.
+            // SQLite silently ignores a lost or corrupt write-ahead log. Checkpoint now, so that
+            // such a loss cannot undo a revocation.
             if let Err(error) = self.history_writer.database.checkpoint() {
                 log::warn!("cannot checkpoint the database: {error}");
             }

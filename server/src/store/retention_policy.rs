@@ -16,8 +16,10 @@ const BATCH_SIZE: usize = 1_000;
 /// The configured retention options, combined with those stored by earlier starts.
 pub struct RetentionPolicy {
     rules: Vec<(Pattern, Retention)>,
-    /// The last explicit value of each limit, and a key for every `--keep` rule ever configured.
+    /// The options stored by earlier starts: the last explicit value of each limit, and one key for
+    /// every `--keep` rule ever configured.
     stored: HashMap<String, String>,
+    /// The options given on this start, as keys and values to store.
     configured: Vec<(String, String)>,
 }
 
@@ -47,7 +49,8 @@ impl RetentionPolicy {
         })
     }
 
-    /// Records a limit that was set explicitly, or raises a default to the stored value.
+    /// Resolves one limit. If it was set explicitly, it is recorded for [`RetentionPolicy::save`].
+    /// Otherwise, `limit` holds the default and is raised to the stored value.
     pub fn resolve_limit(&mut self, option: &str, limit: &mut usize, is_explicit: bool) {
         let stored = self
             .stored
@@ -72,8 +75,8 @@ impl RetentionPolicy {
             return Ok(());
         }
 
-        // Not `Durability::Disk`: a server must be able to start while a synchronous replica is
-        // down.
+        // Not `Durability::Sync`, because a server must be able to start while a synchronous
+        // replica is down.
         let mut transaction = database.begin(Durability::Relaxed, &[])?;
         for (key, value) in &self.configured {
             let upsert = "INSERT INTO access (key, at_ms, entry) VALUES ($1, now_ms(), $2)
@@ -105,7 +108,8 @@ impl RetentionPolicy {
     /// Returns `true` if the first matching `--keep` rule replaces a channel's stored retention.
     ///
     /// A rule may always extend retention. It may shorten retention only if the stored value came
-    /// from a pattern that is still configured, rather than from a command or an omitted rule.
+    /// from a `--keep` pattern that is still configured. A value that was set by a command, or by a
+    /// rule that has since been removed, is never shortened.
     fn replaces(&self, channel: &str, stored: Retention) -> bool {
         let mut matching = self
             .rules

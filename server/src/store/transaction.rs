@@ -12,13 +12,13 @@ impl Store {
     /// durable.
     ///
     /// The work is queued immediately, in call order, and runs even if the future is dropped. It
-    /// shares a group commit with other work and runs again if that is rolled back. It must
-    /// therefore have no side effects outside the transaction, and must reject a request before
-    /// writing anything.
+    /// shares a group commit with other work, and runs again if that commit is rolled back. It must
+    /// therefore have no side effects outside the transaction. If it decides to reject a request,
+    /// it must do so before writing anything, because its writes are committed regardless.
     ///
     /// # Errors
     ///
-    /// Fails with `storage` if the commit failed or its outcome is unknown.
+    /// Fails with [`Code::Storage`] if the commit failed or its outcome is unknown.
     pub fn transact<T, W>(
         &self,
         work: W,
@@ -30,7 +30,7 @@ impl Store {
         self.submit(Durability::Sync, Vec::new(), work, |_| false)
     }
 
-    /// Like [`Store::transact`], with channels locked from the start of the transaction.
+    /// Like [`Store::transact`], but locks `channels` at the start of the transaction.
     pub fn transact_channels<T, W>(
         &self,
         channels: Vec<String>,
@@ -43,8 +43,8 @@ impl Store {
         self.submit(Durability::Sync, channels, work, |_| false)
     }
 
-    /// Like [`Store::transact`], for an access control change. `writes_acl` derives
-    /// [`WriteOp::writes_acl`] from the result.
+    /// Like [`Store::transact`], for an access control change. `writes_acl` receives the result of
+    /// `work` and returns the value for [`WriteOp::writes_acl`].
     pub fn transact_acl<T, W>(
         &self,
         work: W,
@@ -71,13 +71,13 @@ impl Store {
     }
 
     /// Runs `work` on the reader thread, which serves tenants round-robin. All completed
-    /// transactions are visible to it.
+    /// transactions are visible to `work`.
     ///
     /// The work is queued immediately, and skipped if the future is dropped before it starts.
     ///
     /// # Errors
     ///
-    /// Fails with `storage` if the database cannot be read.
+    /// Fails with [`Code::Storage`] if the database cannot be read.
     pub fn query<T, W>(
         &self,
         tenant: u64,

@@ -1,7 +1,8 @@
-//! Imports accounts, tokens, rules, bans and offline direct messages from the table `access`.
+//! Imports accounts, tokens, rules, bans and offline direct messages from the `access` table of
+//! earlier versions.
 //!
-//! A row's `entry` is JSON, or `NULL` for a deletion. Imported rows remain as tombstones, with
-//! `entry` set to `''` (or `'-'` for a deletion), so that `hubbubd migrate` can merge more files
+//! A row's `entry` is JSON, or `NULL` for a deletion. After the import, the row remains with
+//! `entry` set to `''`, or to `'-'` for a deletion. This lets `hubbubd migrate` merge more files
 //! later without undoing a deletion.
 
 use crate::auth::AclCache;

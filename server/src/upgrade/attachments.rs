@@ -90,8 +90,8 @@ fn import(database: &mut dyn Database, file: &LegacyFile, content: &[u8]) -> any
         filename: None,
         channel: None,
         owner: &attachments::owner(file.owner),
-        // Backdated only on completion, because an old incomplete attachment would be deleted as an
-        // orphan.
+        // Use the current time until the import completes. An incomplete attachment with an old
+        // timestamp would be deleted as an abandoned upload.
         created_ms: Now::read().unix_ms,
         size: content.len(),
         charged: content.len().max(MIN_CHARGE),

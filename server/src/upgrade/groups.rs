@@ -27,8 +27,8 @@ pub(super) fn import(sql: &mut dyn Transaction) -> Result<(), Error> {
         };
         import_jobs(sql, id, group.queue)?;
 
-        // After a crash, messages newer than `seen` exist only in the history and must be
-        // backfilled.
+        // The `seen` column marks the last message that was queued. After a crash, newer messages
+        // exist only in the history, so schedule them to be copied into the queue.
         let after = row.get::<u64>(4)?.max(MessageId::before(row.get(3)?).hlc);
         groups::add_backfill(
             sql,

@@ -1,5 +1,5 @@
-//! Imports data from earlier versions, which a schema migration or `hubbubd migrate` has placed in
-//! staging tables.
+//! Imports data from earlier versions. A schema migration or `hubbubd migrate` has placed that data
+//! in the tables `access` and `legacy_*`.
 //!
 //! Each importer consumes the rows that it converts, preserves their IDs, and merges them with
 //! existing data.

@@ -1,5 +1,5 @@
-//! Imports MQTT state from the rows `value/mqtt/…` of the table `access`. A row without an entry is
-//! a deletion.
+//! Imports the MQTT state of earlier versions from the `access` table, where its keys start with
+//! `value/mqtt/`. A row whose `entry` is `NULL` represents a deletion.
 
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::{AccountId, Credential, Principal};
@@ -54,6 +54,7 @@ pub(super) fn import_retained(sql: &mut dyn Transaction) -> Result<(), Error> {
     Ok(())
 }
 
+/// A session in the format of earlier versions.
 #[derive(Deserialize)]
 struct Session {
     name: String,
@@ -66,7 +67,7 @@ struct Session {
     will: Option<Value>,
 }
 
-/// A principal, or the account name and token id of an older record.
+/// A principal, or the account name and token id that even older records store instead.
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum StoredPrincipal {
@@ -104,6 +105,7 @@ struct Filter {
     lacks_retained: bool,
 }
 
+/// A queued message in the format of earlier versions.
 #[derive(Deserialize)]
 struct QueuedMessage {
     delivery: Value,
@@ -220,6 +222,7 @@ fn import_session(
             .chain([Change::Detach { expiry_s, will }])
             .collect::<Vec<_>>(),
     )?;
+    // `Detach` recorded the current time. Move it back to when the client actually disconnected.
     if let (Some(left_ms), Some((_, Some(now_ms)))) = (left_ms, sessions::find(sql, key)?) {
         sessions::backdate(sql, fence.session, key, (now_ms - left_ms).max(0))?;
     }

@@ -1,4 +1,4 @@
-//! Converts the rows of `legacy_schedule` to durable timers.
+//! Imports the scheduled messages of earlier versions from the `legacy_schedule` table.
 
 use crate::engine::schedules::{Envelope, Schedule, Sender};
 use hubbub_hub::{Item, Principal};
@@ -8,7 +8,7 @@ use hubbub_shared::names::migrate_stored_name;
 use hubbub_store::repository::{queue, schedule};
 use hubbub_store::{Error, Row, Transaction};
 
-/// Imports the staged schedules, skipping any whose ID already exists.
+/// Converts each row to a timer in the durable queue, skipping any whose ID already exists.
 pub(super) fn import(sql: &mut dyn Transaction) -> Result<(), Error> {
     let select =
         "SELECT server, id, due_ms, created_ms, channel, sender, principal, is_json, payload, headers, reply

@@ -49,21 +49,24 @@ pub(crate) fn unmerged_directories(db_dir: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// Ensures that a server without `--data-dir` does not abandon an older SQLite file when it
-/// switches to the cluster's file in `db_dir`. If the server's own file is the only one, copies it
-/// there.
+/// Checks for per-server SQLite files before a server without `--data-dir` switches to the
+/// cluster's shared file in `db_dir`, so that their data is not silently left behind.
+///
+/// If this server's own file is the only one, it is copied to `db_dir`.
 ///
 /// # Errors
 /// Fails with instructions if there are other files to merge.
 pub(crate) fn adopt_default_directories(db_dir: &Path, data_dir: &Path) -> anyhow::Result<()> {
     let has_cluster_file = has_own_database(db_dir)?;
-    // The first server of any cluster uses the base directory, which also holds the default
-    // cluster's file. `check_default_file` handles that case.
+    // The first server of any cluster uses the base directory as its data directory. The file in
+    // that directory may be the default cluster's shared file rather than this server's own.
+    // `check_default_file` handles that case.
     let is_default_cluster_dir =
         db_dir.parent() == Some(data_dir) && !Sqlite::is_legacy(data_dir).unwrap_or(false);
     let has_own_file = data_dir != db_dir && !is_default_cluster_dir && has_own_database(data_dir)?;
 
-    // Once the cluster's file is upgraded, another server's unmerged file blocks only that server.
+    // Once the cluster's file has been upgraded, ignore the unmerged files of other servers. Each
+    // such file then prevents only its own server from starting.
     let is_upgraded = has_cluster_file && !Sqlite::is_legacy(db_dir).unwrap_or(false);
     let mut sources = if is_upgraded {
         Vec::new()
@@ -103,11 +106,12 @@ pub(crate) fn adopt_default_directories(db_dir: &Path, data_dir: &Path) -> anyho
     }
 }
 
-/// Ensures that an unnamed server of the cluster in `db_dir` does not abandon its data in the
-/// default directory `base`.
+/// Checks that a server without a name, whose cluster uses `db_dir`, does not leave its old data
+/// behind in the default directory `base`.
 ///
-/// Earlier versions stored the first unnamed server's file there regardless of its cluster, and a
-/// server of the default cluster may have upgraded the file since.
+/// Earlier versions stored the first unnamed server's file in `base`, regardless of its cluster.
+/// The file's format does not reveal its cluster either, because a server of the default cluster
+/// may have upgraded it since.
 ///
 /// # Errors
 /// Fails with instructions until the operator has assigned the file to a cluster.
@@ -136,8 +140,8 @@ pub(crate) fn check_default_file(
     )
 }
 
-/// Copies the database in `source` to `db_dir`, which must have none, and points the marker of
-/// `source` to the copy.
+/// Copies the database in `source` to `db_dir`, which must not have one yet. Then updates the
+/// marker file in `source` to point to the copy.
 fn copy(source: &Path, db_dir: &Path) -> anyhow::Result<()> {
     let _lock = Sqlite::lock_exclusive(source)?;
     let partial = db_dir.join("partial-copy.db");

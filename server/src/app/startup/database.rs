@@ -1,7 +1,7 @@
 //! Opens the database at startup.
 //!
-//! A corrupt or missing database is never replaced with an empty one, because a hub without access
-//! records is open to anonymous clients.
+//! A corrupt or missing database is never replaced with an empty one. An empty database has no
+//! accounts or ACL rules, so it would open the hub to anonymous clients.
 
 use super::locate::locate;
 use crate::config::{Config, StoreConfig};
@@ -17,8 +17,8 @@ use hubbub_store::{Database, Error, ErrorKind, Postgres, PostgresUrl, Sqlite};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// How long to keep retrying while the database is unavailable or in use, either by this server's
-/// previous incarnation or by another server's migration.
+/// How long to keep retrying while the database is unavailable or in use. It may be in use because
+/// this server's previous process is still exiting, or because another server is migrating it.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
 /// An in-memory database may use `--max-memory` divided by this value.
 const MEMORY_DIVISOR: usize = 2;
@@ -26,7 +26,8 @@ const MEMORY_DIVISOR: usize = 2;
 pub(crate) struct OpenDatabase {
     /// The write connection.
     pub database: Box<dyn Database>,
-    /// The directory whose marker describes the database. `None` for an in-memory database.
+    /// The directory whose marker file records where the database is and whether it has accounts.
+    /// `None` for an in-memory database.
     pub marker_dir: Option<PathBuf>,
     /// The path or URL to publish in the ready file.
     pub description: Option<String>,
@@ -151,7 +152,8 @@ pub(super) fn open(
     Ok(opened)
 }
 
-/// Returns the database recorded for `directory`. Fails if that is PostgreSQL but `--store` is not.
+/// Returns the database location that the marker file of `directory` records. Fails if the marker
+/// names a PostgreSQL database but `--store` does not select PostgreSQL.
 fn check_location(config: &Config, directory: &Path) -> anyhow::Result<Option<Location>> {
     let marker = Marker::new(directory);
     let location = marker
@@ -249,8 +251,8 @@ fn ignored_sqlite_file(
     Ok(Some((file, had_acl)))
 }
 
-/// Persists the configured retention options. Limits that are not configured take their stored
-/// values.
+/// Loads the retention policy and reconciles it with `config`. Options that were set explicitly are
+/// saved in the database. For all others, the saved value replaces the default in `config`.
 pub(crate) fn load_retention(
     database: &mut dyn Database,
     config: &mut Config,
@@ -279,8 +281,8 @@ pub(crate) fn load_retention(
     Ok(policy)
 }
 
-/// Adds recovery instructions to an error from opening or loading the database. `store` is `None`
-/// for SQLite.
+/// Adds recovery instructions to an error from opening or loading the database. `postgres` is
+/// `None` for SQLite.
 pub(crate) fn with_recovery_hint(
     error: Error,
     data_dir: &Path,

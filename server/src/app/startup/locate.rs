@@ -15,8 +15,9 @@ pub(super) struct SqliteDir {
     pub must_exist: bool,
 }
 
-/// Locates the SQLite file. An empty, explicitly configured data directory is linked to the running
-/// cluster's database.
+/// Locates the SQLite file. If the data directory was configured explicitly and has no database
+/// yet, this server uses the database of the running cluster and records that choice in the
+/// directory's marker file.
 ///
 /// Must be called with the runtime directory locked. `cluster` lists the running servers of the
 /// same cluster.

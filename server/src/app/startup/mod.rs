@@ -161,14 +161,15 @@ pub(crate) fn start(
         );
     }
 
-    // Create the token last, so that a failed start cannot replace the token of a server that uses
-    // this directory.
+    // Create the operator token last. Otherwise a start that fails could overwrite the token of a
+    // running server that uses the same directory.
     let token = OperatorToken::create(&data_dir)
         .with_context(|| format!("cannot write the operator token in {}", data_dir.display()))?;
 
     let services = Arc::<Services>::default();
     let is_local = |addr: &SocketAddr| addr.ip().is_loopback();
-    // Behind a proxy, remote clients connect from loopback too.
+    // Loopback listeners alone do not make a server private: behind a reverse proxy, remote clients
+    // connect from loopback too.
     let is_private = legacy_addrs.values().chain([&client_addr]).all(is_local)
         && config.ports.iter().all(|(_, addr)| is_local(addr))
         && !config.web.is_public();
@@ -325,8 +326,8 @@ fn with_number(name: &str, number: usize) -> String {
 }
 
 /// Chooses the data directory. If `--data-dir` or `--name` is set, the configuration already has
-/// the final path. Otherwise the first server uses the default directory, and later servers use a
-/// subdirectory.
+/// the final path. Otherwise the first server on this machine uses the default directory, and each
+/// later server uses a subdirectory named after itself.
 fn choose_data_dir(config: &Config, name: &str, running: &[RunFile]) -> anyhow::Result<PathBuf> {
     let MaybeDefault {
         value: base,
@@ -407,8 +408,8 @@ fn take_inherited(sockets: &mut Vec<TcpListener>, addr: SocketAddr) -> Option<Tc
     Some(sockets.swap_remove(index))
 }
 
-/// Returns an absolute path for publishing as JSON. Invalid UTF-8 is replaced, so other processes
-/// cannot use such a path.
+/// Returns `path` as an absolute path that can be written to JSON. Invalid UTF-8 is replaced, in
+/// which case the result no longer refers to the original file.
 fn absolute_utf8(path: &Path) -> anyhow::Result<PathBuf> {
     let absolute =
         std::path::absolute(path).with_context(|| format!("cannot resolve {}", path.display()))?;
@@ -420,6 +421,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
+    /// Returns a run file for each pair of server name and cluster name.
     fn running(names: &[(&str, &str)]) -> Vec<RunFile> {
         let run_file = |(name, cluster): &(&str, &str)| RunFile {
             id: uuid::Uuid::now_v7().to_string(),

@@ -1,8 +1,8 @@
-//! Enqueues stored messages for a consumer group: history for `since`, and dead letters that are
-//! retried.
+//! Backfills: copies stored messages into a consumer group's queue. The messages are either history
+//! that was requested with `since`, or dead letters that are being retried.
 //!
-//! Each page is committed with a compare-and-swap on its cursor, so any server can resume the copy
-//! and no page is enqueued twice.
+//! Each page is committed with a compare-and-swap on the backfill's cursor. Any server can
+//! therefore resume the copy, and no page is enqueued twice.
 
 use super::group_job::{Failure, GroupJob};
 use crate::cluster::peers::hints::Hint;
@@ -77,7 +77,8 @@ impl Engine {
         tenant: u64,
     ) -> Result<usize, ProtocolError> {
         let (id, channel) = (group.id, Pattern::parse(&format!("$dead.{}", group.key.1))?);
-        // Fix the end position up front, so that jobs that fail again do not prolong the loop.
+        // Determine the end before starting. Otherwise jobs that fail again would be retried in an
+        // endless loop.
         let (newest, _) = self.read(channel.clone(), Seek::NEWEST, 1, tenant).await?;
         let until = newest.first().map_or(0, |letter| letter.envelope.id.hlc);
         let mut retried = 0;

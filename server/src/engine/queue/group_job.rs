@@ -14,9 +14,9 @@ use std::borrow::Cow;
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Envelope {
     pub id: MessageId,
-    /// The origin that assigned `seq`.
+    /// The server or database that assigned `seq`.
     pub origin: String,
-    /// The sequence number within the channel and origin.
+    /// The sequence number, which is consecutive for each channel and `origin`.
     pub seq: u64,
     /// Publish time, in Unix milliseconds.
     pub at_ms: i64,
@@ -36,8 +36,8 @@ pub struct Failure {
     pub attempts: u32,
 }
 
-/// The headers added to a dead letter. Conflicting publisher headers are renamed with
-/// [`ORIGINAL_PREFIX`].
+/// The headers added to a dead letter. If the job already has such a header, that header is renamed
+/// with [`ORIGINAL_PREFIX`].
 const FAILURE_HEADERS: [&str; 3] = ["attempts", "channel", "reason"];
 const ORIGINAL_PREFIX: &str = "original-";
 
@@ -65,9 +65,9 @@ impl Failure {
 
     /// Returns `true` if this group has already dead-lettered the job.
     ///
-    /// Each dead-lettering renames the previous `channel` header, so these headers record the job's
-    /// path. The path ends at the first ordinary channel, since any further headers were set by the
-    /// publisher.
+    /// Each time a job is dead-lettered, its previous `channel` header gains another `original-`
+    /// prefix. These headers therefore list the channels that the job has passed through. Headers
+    /// beyond the first ordinary channel are ignored, because the publisher set them.
     pub fn is_cycle(&self, channel: &str, job_headers: &Headers<'_>) -> bool {
         let earlier = (0..).map_while(|depth| {
             job_headers.get(&format!("{}channel", ORIGINAL_PREFIX.repeat(depth)))

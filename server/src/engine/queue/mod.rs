@@ -1,4 +1,6 @@
 //! Named durable queues, and the consumers that claim and complete their jobs.
+//!
+//! Claiming a job takes a *lease* on it, which hides it from other consumers for a limited time.
 
 pub(crate) mod backfill;
 pub(crate) mod group_job;
@@ -13,7 +15,8 @@ use hubbub_store::repository::queue::{self, Claim, Job, Lease, QueueId};
 use hubbub_store::{Error, Sql};
 use std::time::{Duration, Instant};
 
-/// Delay after losing a claim to another server, roughly the duration of its transaction.
+/// Delay after another server has claimed the due jobs first. This is roughly the duration of that
+/// server's transaction.
 const CONTENTION_PAUSE: Duration = Duration::from_millis(10);
 
 /// The result of one attempt to claim jobs.
@@ -128,8 +131,8 @@ impl Queue {
         }
     }
 
-    /// Returns a consumer for timers that delete data. It pauses for an hour after a wall-clock
-    /// jump.
+    /// Returns a consumer for timers that delete expired data. It pauses for an hour after the wall
+    /// clock jumps, so that a wrong clock does not delete data early.
     pub fn expiry_consumer(&self) -> Consumer {
         Consumer {
             pauses_on_clock_jump: true,

@@ -7,19 +7,20 @@ use hubbub_store::repository::queue::{Job, NewJob};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// A timer that carries a message in an [`envelope`] of type `T`.
+/// A timer that carries a message and metadata of type `T`. Both are stored in the job's
+/// [`envelope`].
 #[derive(Debug, Clone, PartialEq)]
 pub struct Timer<T> {
     /// Identifies the timer within its [`Queue`](crate::engine::Queue). Setting a timer replaces
     /// the one with the same key.
     pub key: String,
-    /// The tenant charged for the timer. Deleting an account deletes the timers owned by its
-    /// `Principal::namespace`.
+    /// The account or address that the timer is charged to. For an account this is its
+    /// `Principal::namespace`, and deleting the account deletes the timer.
     pub owner: Option<String>,
     /// The associated channel. Deleting the channel deletes the timer.
     pub channel: Option<String>,
-    /// Due time by the database clock, in Unix milliseconds. After the timer fires, this is the
-    /// expiry of its lease.
+    /// Due time by the database clock, in Unix milliseconds. Once a server has claimed the timer,
+    /// this is the time at which that claim expires.
     pub due_ms: i64,
     /// The metadata stored in the envelope.
     pub value: T,
@@ -27,7 +28,7 @@ pub struct Timer<T> {
 }
 
 impl<T: Serialize + DeserializeOwned> Timer<T> {
-    /// Calls `work` with the timer's job, for use inside a transaction.
+    /// Calls `work` with the timer encoded as a queue job, for use inside a transaction.
     pub fn with_job<R>(&self, work: impl FnOnce(NewJob<'_>) -> R) -> R {
         work(NewJob {
             key: Some(&self.key),

@@ -135,12 +135,12 @@ impl TlsFiles {
     }
 }
 
-/// Returns the files of the server's self-signed certificate, which the first call creates for
-/// `names` and `public_host`.
+/// Returns the files of the server's self-signed certificate. The first call creates the
+/// certificate for `names` and `public_host`.
 ///
-/// An existing certificate that lacks `public_host` is reissued for the same key. Its predecessors
-/// follow it in the chain, so that a client that has pinned one of their fingerprints can verify
-/// that the key is unchanged.
+/// An existing certificate that lacks `public_host` is reissued for the same key. The earlier
+/// certificates follow it in the chain. A client that trusts one of their fingerprints can then
+/// verify that the key is unchanged.
 pub(crate) fn self_signed(
     data_dir: &Path,
     server: &str,
@@ -299,7 +299,7 @@ fn read_private_key(path: &Path) -> anyhow::Result<PrivateKeyDer<'static>> {
 }
 
 /// Returns a warning if the certificate has expired or is not yet valid. Clients reject such a
-/// certificate unless they pin its fingerprint.
+/// certificate unless they are configured to trust its fingerprint.
 fn validity_problem(certificate: &CertificateDer<'_>) -> Option<String> {
     let certificate = Certificate::from_der(certificate).ok()?;
     let validity = certificate.tbs_certificate().validity();

@@ -29,7 +29,8 @@ use std::time::Duration;
 const HANDSHAKE_RECORD: u8 = 0x16;
 /// Bytes per read, the same as for plaintext connections.
 const READ_SIZE: usize = 64 << 10;
-/// Maximum ciphertext buffered per connection, in bytes. It does not count toward the outbox limit.
+/// Maximum ciphertext buffered per connection, in bytes. It does not count toward the limit of the
+/// client's output queue.
 const SEND_BUFFER_LIMIT: usize = 64 << 10;
 /// Interval between checks of the certificate files for changes.
 const RELOAD_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -156,7 +157,8 @@ impl MaybeTlsStream {
                 bytes_sent: 0,
             };
             let _ = self.session.set(Some(Box::new(Mutex::new(session))));
-            // Defer the handshake to the next read, which is scheduled as long-running work.
+            // Defer the handshake to the next read, which first waits for a time slice for
+            // long-running work.
             return Err(ErrorKind::WouldBlock.into());
         }
 
@@ -176,6 +178,7 @@ impl MaybeTlsStream {
                 &mut line,
             );
             let _ = self.tcp.try_write(&[IoSlice::new(&line)]);
+            // `classify_read_error` reports this error kind as "not encrypted".
             return Err(ErrorKind::PermissionDenied.into());
         }
         Ok(())
@@ -255,8 +258,8 @@ impl Stream for MaybeTlsStream {
 /// One client's TLS session.
 struct Session {
     tls: ServerConnection,
-    /// A pending wait in the queue for long-running work. Each handshake step waits there, because
-    /// a handshake costs up to a millisecond and thousands may start simultaneously.
+    /// The pending wait for a time slice for long-running work. Each handshake step waits for one,
+    /// because a handshake costs up to a millisecond and thousands may start simultaneously.
     time_slice_wait: Option<BoxFuture<'static, ()>>,
     /// Set when the input ends: `Ok` after `close_notify`, otherwise the error.
     read_closed: Option<Result<(), ErrorKind>>,
@@ -299,8 +302,8 @@ impl Session {
             // Send handshake messages and alerts. Whatever would block is sent with the next write.
             let _ = self.flush(tcp);
             if was_handshaking && buffer.len() == initial_len {
-                // Many clients send their first command only after this ACK, which the kernel would
-                // delay by 40 ms.
+                // Acknowledge the client's last handshake message now. Many clients send their
+                // first command only after that ACK, which the kernel would delay by 40 ms.
                 tcp.quick_ack();
             }
         }
@@ -321,6 +324,8 @@ impl Session {
             let state = self.tls.process_new_packets().map_err(|error| {
                 log::debug!("TLS connection failed: {error}");
                 match error {
+                    // `classify_read_error` reports this error kind as a rejected client
+                    // certificate.
                     rustls::Error::InvalidCertificate(_) => ErrorKind::ConnectionRefused,
                     _ => ErrorKind::InvalidData,
                 }
