@@ -14,7 +14,7 @@ const MAX_LINES: usize = 1000;
 /// Maximum number of bytes read from the end of the file.
 const MAX_BYTES: u64 = 1 << 20;
 
-/// Append handle to the history file. Discards lines if the file is unusable.
+/// The history file, open for appending. If the file is unusable, new lines are not saved.
 pub(crate) struct History {
     file: Option<File>,
 }

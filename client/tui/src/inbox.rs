@@ -56,12 +56,12 @@ pub(crate) struct Inbox {
     round_robin: (usize, usize),
     services: Vec<(String, Requests)>,
     requests: VecDeque<IncomingRequest>,
-    /// A `Reconnected` event that is deferred until the replayed messages have been yielded, and
-    /// the number of subscriptions still replaying.
+    /// A `Reconnected` event, and the number of subscriptions that are still replaying missed
+    /// messages. The event is held back until those messages have been yielded.
     pending_reconnect: Option<(Event, usize)>,
     closed: bool,
-    /// The hub's error, if it was the most recent event. Reported as the reason if the connection
-    /// closes next.
+    /// The error that the hub sent, if that was the most recent event. If the connection closes
+    /// next, this error is reported as the reason.
     last_error: Option<String>,
 }
 
@@ -178,7 +178,8 @@ impl Inbox {
                     ..
                 }) = &event
                 {
-                    // The notice itself gives the user the reason.
+                    // The hub has revoked this subscription. Remove it silently, because the notice
+                    // already gives the user the reason.
                     self.subscriptions
                         .retain(|joined| joined.pattern.as_str() != channel);
                 }
@@ -265,7 +266,8 @@ impl Inbox {
         Poll::Pending
     }
 
-    /// Returns `false` if the first subscription that matches `channel` is not the one at `index`.
+    /// Returns `true` if the subscription at `index` is the first that matches `channel`, or if
+    /// none matches.
     fn is_first_match(&self, index: usize, channel: &str) -> bool {
         self.joined()
             .position(|pattern| pattern.matches(channel))
@@ -274,8 +276,9 @@ impl Inbox {
 
     fn filter_delivery(&mut self, index: usize, delivery: Delivery) -> Option<Incoming> {
         match delivery {
-            // The library delivers a message to every matching subscription, so drop the
-            // duplicates. Gaps are treated likewise, unless they summarize several channels.
+            // The library delivers a message or gap to every matching subscription, so keep only
+            // the first subscription's copy. A gap that summarizes several channels matches no
+            // subscription and is always kept.
             Delivery::Message(message) => self
                 .is_first_match(index, &message.channel)
                 .then_some(Incoming::Message(message)),

@@ -6,9 +6,9 @@ use crate::full::input::completion::ArgType;
 /// Identifies a [`LocalCommand`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LocalOp {
-    /// Sends an IRC-style action.
+    /// Sends an IRC-style action, such as `/me waves`.
     Me,
-    /// Starts a direct conversation.
+    /// Starts a direct (one-to-one) conversation with a user, like IRC's `/query`.
     Query,
     /// Switches to a conversation.
     Go,
@@ -59,6 +59,7 @@ const fn row(
     }
 }
 
+/// The columns are the fields of [`LocalCommand`], in order. The final flag is `full_screen_only`.
 #[rustfmt::skip]
 pub(crate) const LOCAL_COMMANDS: &[LocalCommand] = &[
     row(LocalOp::Me, "me", &["action"], "TEXT…", "send an action: /me waves", &[ArgType::Text], false),
@@ -82,7 +83,8 @@ impl LocalCommand {
             .find(|local| matches_word(&local.name) || local.aliases.iter().any(matches_word))
     }
 
-    /// Returns `true` if the command has a required argument.
+    /// Returns `true` if the command has a required argument, which its synopsis shows without
+    /// brackets.
     pub(crate) fn requires_args(&self) -> bool {
         self.usage.starts_with(|c: char| c.is_ascii_uppercase())
     }

@@ -63,7 +63,7 @@ pub(crate) enum Action {
         patterns: Vec<Pattern>,
         group: Option<String>,
     },
-    /// Unsubscribes from the patterns.
+    /// Unsubscribes from the patterns (`/part`, as on IRC).
     Part {
         patterns: Vec<Pattern>,
     },
@@ -92,7 +92,7 @@ pub(crate) enum Action {
     CloseDirect {
         user: String,
     },
-    /// A full-screen command and its arguments.
+    /// A command that only the full-screen interface implements, and its arguments.
     Local(LocalOp, String),
     /// Any other command, which is forwarded to the hub.
     Forward(HubCommand),
@@ -287,6 +287,7 @@ pub(crate) fn parse_user(name: &str) -> Result<String, ProtocolError> {
     }
 }
 
+/// Converts a parsed hub command into the action that executes it.
 fn to_action(to_action: &Command<'_>, context: ParseContext<'_>) -> Result<Action, ProtocolError> {
     let optional = |name: &str| to_action.text(name).map(|t| t.map(|t| t.into_owned()));
     let required = |name: &str| to_action.required(name).map(|t| t.into_owned());
@@ -394,7 +395,8 @@ pub(crate) fn last_channel(patterns: &[Pattern]) -> Option<ChannelName> {
     patterns.iter().rev().find_map(Pattern::to_channel)
 }
 
-/// Arguments sent as JSON numbers. All others remain strings, because a client can be named `7`.
+/// The arguments that are sent as JSON numbers. Other arguments remain strings even if they look
+/// numeric, because a client can be named `7`.
 const NUMERIC_ARGS: &[&str] = &["limit", "deadline_ms"];
 
 fn json_arguments(command: &Command<'_>) -> Map<String, Value> {
@@ -445,6 +447,8 @@ mod tests {
         parse_line(line, with_target(&ops_channel(), InputMode::Interactive)).unwrap()
     }
 
+    /// Returns the name, the arguments and `requires_operator` of the hub command that `line`
+    /// produces.
     fn forwarded(line: &str) -> (&'static str, Value, bool) {
         match parse(line) {
             Action::Forward(command) => (

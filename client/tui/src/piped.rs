@@ -1,8 +1,8 @@
 //! The non-interactive front end, which executes commands from standard input sequentially, one per
 //! line.
 //!
-//! Replies and messages go to standard output and errors to standard error. The exit code is the
-//! most severe one of any line.
+//! Replies and messages go to standard output and errors to standard error. If several lines fail,
+//! the process exits with the most severe of their exit codes.
 
 use crate::parser::InputMode;
 use crate::session::{Execution, Outcome, Session};
@@ -89,7 +89,8 @@ impl Script {
     /// Waits for the hub to process all commands, then prints the remaining messages.
     async fn finish(&mut self) -> Result<(), Failure> {
         match self.session.flush().await {
-            // The script requested the drain, so a closed connection is expected.
+            // The script asked the server to drain or shut down, so a closed connection is
+            // expected.
             Err(_) if self.session.is_draining() => {}
             result => result?,
         }

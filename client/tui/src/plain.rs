@@ -1,8 +1,8 @@
 //! The line-based interactive front end: a prompt at the bottom, with incoming messages printed
 //! above it.
 //!
-//! The client library reads the socket on its own task, so neither a slow terminal nor a slow
-//! command makes this client a slow consumer.
+//! The client library reads the socket on its own task. The hub therefore does not disconnect this
+//! client as a slow consumer when the terminal or a command is slow.
 
 use crate::history::{History, contains_secret};
 use crate::parser::{InputMode, needs_password_prompt};
@@ -21,13 +21,15 @@ use std::collections::VecDeque;
 use std::io::{ErrorKind, Write};
 use std::time::{Duration, Instant};
 
-/// Number of messages buffered while the terminal lags: ten times the library's default.
+/// Maximum number of messages buffered while the terminal cannot keep up. This is ten times the
+/// client library's default.
 const QUEUE_CAPACITY: usize = 1_000_000;
 
 /// A second Ctrl-C within this interval quits.
 const DOUBLE_INTERRUPT_WINDOW: Duration = Duration::from_secs(2);
 
-/// A command in flight. The flag in its output is `true` if it was exclusive.
+/// A command in flight. The flag in its output is `true` if the command was exclusive, meaning that
+/// later input lines had to wait for it.
 type CommandFuture = LocalBoxFuture<'static, (bool, Outcome)>;
 
 /// Runs until the user quits.
@@ -152,8 +154,8 @@ pub(crate) async fn run(globals: &Globals, join: &[String]) -> Result<Exit, Fail
 fn open_editor(prompt: &str, entries: Vec<String>) -> Result<(Readline, Printer), Failure> {
     let (mut readline, writer) = Readline::new(prompt.to_owned()).map_err(terminal_error)?;
     readline.set_history_entries(entries);
-    // Erase a line on Ctrl-C, but leave a submitted line visible, because the hub's echo is
-    // suppressed.
+    // Leave a submitted line visible, because the user's own messages are not printed when they
+    // come back from the hub. Erase a line that is abandoned with Ctrl-C.
     readline.should_print_line_on(true, false);
     Ok((readline, Printer { writer }))
 }

@@ -76,7 +76,8 @@ fn parse_reply(command: &HubCommand, raw: &RawValue) -> Result<Reply, serde_json
         Op::Discard => return done(format!("discarded session {}", command.text("session_id"))),
         Op::Ping => Reply::Pong(serde_json::from_str(raw)?),
         Op::Stats => Reply::Stats(serde_json::from_str(raw)?),
-        // The JSON form of these three replies omits the subject, so copy it from the command.
+        // The JSON form of the next three replies omits the channel, recipient or service, so copy
+        // that name from the command.
         Op::Topic => {
             let mut reply: hubbub_client::reply::TopicReply = serde_json::from_str(raw)?;
             reply.channel = command.text("channel").to_owned();

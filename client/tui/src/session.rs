@@ -34,19 +34,20 @@ const HELP: &str = "\
 * commands start with /; other lines are sent to the channel or user shown in the prompt
 * /join CHANNEL and /query NAME change the recipient, // escapes a leading slash, Ctrl-D quits
 ";
-/// Usage notes for the full-screen interface. They are part of the `ok` line, which it displays
-/// first.
+/// Usage notes for the full-screen interface. They are appended to the `ok` line of the help
+/// output, because that interface displays the `ok` line first.
 const FULL_SCREEN_HELP: &str = "commands start with /, other lines are sent to the current conversation, // escapes a \
      leading slash, F1 shows the key bindings";
 
 /// Size limit of one batch of output: a few screens, so that writing it does not delay key presses.
 const MAX_BATCH_BYTES: usize = 64 << 10;
 
-/// Inactivity after which an interactive connection is considered dead. Users should notice an
-/// outage within 15 s, and a busy hub still answers a ping sooner.
+/// Inactivity after which an interactive connection is considered dead. It is short enough for
+/// users to notice an outage within 15 s, and long enough for a busy hub to answer a ping.
 pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(12);
 
-/// A connection to the hub with its subscriptions and current target.
+/// A connection to the hub, with its subscriptions and its target (the channel or user that
+/// receives typed text).
 pub(crate) struct Session {
     client: Client,
     globals: Globals,
@@ -152,8 +153,8 @@ impl Session {
         self.draining
     }
 
-    /// Returns `true` if successful publishes are confirmed. Interactive users already see what
-    /// they typed.
+    /// Returns `true` if a confirmation should be printed after a publish. Interactive users need
+    /// none, because they already see what they typed.
     fn confirms_publishes(&self) -> bool {
         self.mode == InputMode::Script && !self.quiet
     }
@@ -424,8 +425,9 @@ impl Session {
         let is_interactive = self.mode == InputMode::Interactive;
         let full_screen = self.full_screen;
 
-        // Without an account, log in with the operator token if it is available on this machine.
-        // Otherwise, let the hub reject the command.
+        // The command may need operator access. If the user is not logged in to an account, log in
+        // with the operator token, provided that it is stored on this machine. Without the token,
+        // the hub rejects the command.
         let needs_token = command.requires_operator && self.client.account().is_none();
         let token = needs_token
             .then(|| globals.operator_token(&self.client).ok().flatten())
@@ -540,8 +542,9 @@ impl Session {
                 self.ensure_target();
             }
             match (&incoming, &identity) {
-                // Suppress the echo of the user's own messages. The hub must still send them,
-                // because the library uses them to detect gaps.
+                // Do not print the user's own messages. The hub must still send them, because the
+                // library detects gaps from their sequence numbers. `origin` identifies the server
+                // that a message was published on.
                 (Incoming::Message(m), Some(identity))
                     if m.from == identity.name && m.origin == identity.origin => {}
                 _ => push_incoming(&incoming, self.format, self.style, &mut out),
@@ -558,7 +561,8 @@ impl Session {
         ok_line(self.format, summary)
     }
 
-    /// Waits until the hub has processed all previous commands, and their echoes have arrived.
+    /// Waits until the hub has processed all previous commands, and this session has received its
+    /// own published messages.
     pub(crate) async fn flush(&self) -> Result<(), Failure> {
         Ok(self.client.flush().await?)
     }
@@ -591,8 +595,8 @@ fn push_help(lines: &mut Vec<u8>) {
     }
 }
 
-/// Appends all hub and local commands unwrapped, because the full-screen interface wraps them
-/// itself.
+/// Appends all hub and local commands, one per line. Long lines are not wrapped here, because the
+/// full-screen interface wraps them itself.
 fn push_full_screen_help(reply: &RawValue, lines: &mut Vec<u8>) -> serde_json::Result<()> {
     let hub_commands = without_json_only(serde_json::from_str(reply.get())?).commands;
     let hub_commands = hub_commands

@@ -33,8 +33,8 @@ use std::path::Path;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-/// Number of messages buffered while the terminal lags: ten times the library's default, because a
-/// terminal on a slow link can stall for seconds.
+/// Maximum number of messages buffered while the terminal cannot keep up. This is ten times the
+/// client library's default, because a terminal on a slow connection can stall for seconds.
 const QUEUE_CAPACITY: usize = 1_000_000;
 /// Interval between calls to [`App::tick`].
 const TICK_INTERVAL: Duration = Duration::from_millis(250);
@@ -46,17 +46,20 @@ const SHUTDOWN_GRACE: Duration = Duration::from_secs(3);
 /// as one event per character.
 const MAX_INPUT_EVENTS: usize = 512;
 
-/// Maximum number of queries in flight. Each joined channel needs two, and the hub forwards each to
-/// all servers.
+/// Maximum number of background queries in flight. The limit matters because every joined channel
+/// needs two queries, and the hub forwards each query to all servers.
 const MAX_CONCURRENT_QUERIES: usize = 8;
 
 /// An executed input line and its outcome.
 struct CompletedLine {
+    /// Whether later lines had to wait for this one.
     exclusive: bool,
     /// Whether the client was disconnected when the line started.
     offline: bool,
     line: String,
+    /// The recipient of text when the line was entered.
     target: Option<Target>,
+    /// The conversation in which the line was entered.
     source: ConversationKind,
     outcome: Outcome,
 }
@@ -246,9 +249,10 @@ struct EventLoop {
     running_queries: FuturesUnordered<LocalBoxFuture<'static, QueryResult>>,
     /// Whether a line is running that blocks all later lines.
     exclusive: bool,
-    /// The text of that line, reported if the user quits before it completes.
+    /// The text of the line that blocks later lines. It is reported if the user quits before it
+    /// completes.
     exclusive_line: Option<String>,
-    /// Whether the last session has been restored.
+    /// Whether the state saved by the previous session has been restored.
     restored: bool,
     /// Whether the state has changed since the last frame.
     dirty: bool,
@@ -355,8 +359,8 @@ impl EventLoop {
         self.dirty = true;
     }
 
-    /// Synchronizes the conversations with the subscriptions. Returns the index of a newly added
-    /// one.
+    /// Updates the list of conversations to match the subscriptions. Returns the index of a newly
+    /// added conversation, if any.
     fn sync_channels(&mut self) -> Option<usize> {
         let joined: Vec<Pattern> = self.session.inbox.joined().cloned().collect();
         self.app.sync_channels(&joined)
@@ -364,7 +368,7 @@ impl EventLoop {
 
     fn tick(&mut self) {
         self.app.set_now(now());
-        // The status line displays these as running timers or transient messages.
+        // Redraw while the status line shows a running timer or a temporary message.
         let connection = &self.app.connection;
         self.dirty |= connection.lost_at.is_some()
             || connection.ping_pending_since.is_some()
@@ -426,8 +430,8 @@ impl EventLoop {
                     } => self.queued_lines.push_back((line, target, source)),
                     Effect::Query(query) if self.queued_queries.contains(&query) => {}
                     Effect::Query(query) => {
-                        // Insert ahead of the low-priority queries, preserving the order within
-                        // each class.
+                        // Insert a normal query ahead of the low-priority ones. Queries of equal
+                        // priority keep their order.
                         let first_low_priority =
                             self.queued_queries.iter().position(Query::is_low_priority);
                         let index = first_low_priority
@@ -540,7 +544,8 @@ impl EventLoop {
             sent_direct,
             ..
         } = completed.outcome;
-        // A line that was started offline and failed was certainly not sent.
+        // After a timeout or disconnect, the hub may or may not have received the line. But if the
+        // client was already offline when the line started, it was certainly not sent.
         let is_in_doubt =
             |failure: &Failure| matches!(failure.exit, Exit::Timeout | Exit::NoConnection);
         let result = LineResult {

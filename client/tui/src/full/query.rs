@@ -106,8 +106,9 @@ async fn try_query(
         }
         Query::SetAway(text) => {
             let info: ClientInfo = command(client, "whoami", json!({})).await?;
-            // The command may have taken effect even if it failed, so the previous text must be
-            // restored either way.
+            // The away status is stored as the client's `welcome` text. Ignore an error here: the
+            // command may have taken effect anyway, so the caller needs the previous text in order
+            // to restore it later.
             let _: Result<TextReply, Error> =
                 command(client, "welcome", json!({ "text": text })).await;
             QueryResult::AwaySet {

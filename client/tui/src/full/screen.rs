@@ -73,8 +73,8 @@ impl Screen {
     pub(super) fn draw(&mut self, app: &mut App) -> io::Result<()> {
         queue!(self.terminal.backend_mut(), BeginSynchronizedUpdate)?;
         if std::mem::take(&mut self.needs_full_redraw) {
-            // Resize instead of `clear`, which queries the cursor position; the event stream would
-            // consume the response.
+            // Force the redraw with `resize`. `clear` would query the cursor position, and the
+            // input event stream would consume the terminal's response.
             let size = self.terminal.size()?;
             self.terminal.resize(Rect::from((Position::ORIGIN, size)))?;
         }
@@ -99,7 +99,7 @@ impl Screen {
         execute!(self.terminal.backend_mut(), Bell)
     }
 
-    /// Copies a text to the clipboard, if the terminal allows it (OSC 52).
+    /// Copies `text` to the clipboard, if the terminal allows it (OSC 52).
     pub(super) fn copy(&mut self, text: &str) -> io::Result<()> {
         execute!(
             self.terminal.backend_mut(),
@@ -188,7 +188,7 @@ fn restore_terminal() {
 struct Bell;
 /// Pushes the window title onto the terminal's title stack (XTWINOPS 22).
 struct PushTitle;
-/// Pops the window title from that stack (XTWINOPS 23).
+/// Pops the window title from the terminal's title stack (XTWINOPS 23).
 struct PopTitle;
 
 macro_rules! sequence {
@@ -245,12 +245,15 @@ mod tests {
                 .find(part)
                 .unwrap_or_else(|| panic!("no {part:?} in {written:?}"))
         };
+        // These sequences enter and leave the alternate screen.
         let (entered, restored) = (offset_of("\x1b[?1049h"), offset_of("\x1b[?1049l"));
         let reported = offset_of("intentional panic");
         assert!(
             entered < restored && restored < reported,
             "the panic message must follow the restore: {written:?}"
         );
+        // Bracketed paste, focus reporting and mouse capture must be disabled, and the cursor and
+        // title restored. `offset_of` panics if a sequence is missing.
         for part in [
             "\x1b[?2004l",
             "\x1b[?1004l",

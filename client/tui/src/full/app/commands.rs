@@ -204,7 +204,7 @@ impl App {
             self.conversations[index].push_notice(now, summary);
         }
 
-        // The joins at startup are reported with an empty line.
+        // `line` is empty for the automatic joins at startup.
         let is_text = !line.is_empty() && is_message(line);
         for failure in &result.failures {
             let text = match (is_text, result.in_doubt) {
@@ -221,7 +221,8 @@ impl App {
         }
 
         self.stash_in_history(line);
-        // Restore the draft only if the line was certainly not sent, or Enter could send it twice.
+        // Restore the draft only if the line was certainly not sent. Otherwise, pressing Enter
+        // could send it twice.
         if source_index.is_some() && !result.in_doubt && self.conversations[index].draft.is_empty()
         {
             self.conversations[index].draft.set(line);
@@ -291,6 +292,7 @@ impl App {
             self.find_by_name(name)
         };
         let Some(index) = index else {
+            // There is no such conversation, so this displays the error.
             return self.activate_by_name(name);
         };
         let conversation = &mut self.conversations[index];

@@ -8,8 +8,8 @@ use crate::parser::Target;
 use hubbub_shared::names::Pattern;
 use serde_json::value::RawValue;
 
-/// Maximum number of direct conversations. Beyond it, messages from new senders go to the hub
-/// conversation, unless an idle conversation can be evicted.
+/// Maximum number of direct conversations. At the limit, a new sender evicts an idle conversation.
+/// If there is none, the message goes to the hub conversation.
 const MAX_DIRECT_CONVERSATIONS: usize = 500;
 /// Size limit of all scrollbacks together: several days of traffic for a busy team.
 const MAX_TOTAL_BYTES: usize = 128 << 20;
@@ -40,7 +40,8 @@ impl App {
             }
             Target::User(name) => {
                 let index = self.open_direct(name);
-                // Resolve a bare name again, because its owner may have changed.
+                // Look up the server of a bare name again, because another user may have taken the
+                // name.
                 if split_user(name).1.is_none() {
                     self.conversations[index].server = None;
                     self.send_query(Query::UserServer(name.clone()));
@@ -105,7 +106,8 @@ impl App {
         let (bare, server) = split_user(name);
         let index = match self.find_direct(name) {
             Some(index) => index,
-            // The bare name is in use for another server, so keep the qualified name.
+            // A user on another server already has a conversation under the bare name, so name this
+            // one `NAME@SERVER`.
             None if self.find_direct(bare).is_some() => {
                 self.add_conversation(ConversationKind::Direct(name.to_owned()))
             }
@@ -122,8 +124,8 @@ impl App {
     /// A conversation with a draft is never reassigned to another server, so that the draft cannot
     /// reach the wrong user.
     pub(super) fn direct_for_sender(&mut self, name: &str, server: Option<&str>) -> Option<usize> {
-        // Scripts get a new generated name on every connection, so they share one conversation
-        // unless the user has written to them.
+        // Scripts get a new generated name on every connection, so all such senders share one
+        // conversation. The exception is a sender that the user has written to, which has its own.
         if is_anonymous(name) && self.find_direct(name).is_none() {
             return Some(self.open_anonymous());
         }
@@ -142,7 +144,8 @@ impl App {
             }
         }
 
-        // If the previous server is no longer alive, assume that the user has failed over.
+        // If the sender's previous server is no longer alive, assume that the same user has
+        // reconnected to another server.
         if let Some(index) = self.find_direct(name) {
             let c = &self.conversations[index];
             let server_is_dead = c
@@ -192,8 +195,8 @@ impl App {
         }
     }
 
-    /// Returns `true` if another direct conversation fits, evicting the least recently active idle
-    /// one if necessary.
+    /// Returns `true` if another direct conversation can be added. At the limit, evicts the idle
+    /// conversation that has been inactive the longest.
     fn reserve_direct_slot(&mut self) -> bool {
         let is_direct = |c: &Conversation| matches!(c.kind, ConversationKind::Direct(_));
         if self.conversations.iter().filter(|c| is_direct(c)).count() < MAX_DIRECT_CONVERSATIONS {
@@ -303,7 +306,8 @@ impl App {
         }
     }
 
-    /// Returns the state to save for the next session. Unpinned direct conversations are omitted.
+    /// Returns the state to save for the next session. A direct conversation is included only if it
+    /// is pinned, meaning that the user opened it or wrote to it.
     pub(crate) fn saved_state(&self) -> SavedState {
         let all = || self.conversations.iter();
         let channel = |c: &Conversation| match &c.kind {

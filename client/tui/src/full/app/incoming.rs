@@ -101,6 +101,7 @@ impl App {
     }
 
     fn handle_gap(&mut self, gap: &Gap) {
+        // Fall back to the hub conversation, at index 0.
         let index = self.find_channel(&gap.channel).unwrap_or(0);
         let now = self.now;
         if index == 0 {
@@ -113,7 +114,7 @@ impl App {
     }
 
     fn handle_direct(&mut self, direct: Direct) {
-        // An origin has the form `SERVER-XXXXXX`, with six hex digits.
+        // `origin` identifies the sender's server, in the form `SERVER-XXXXXX` with six hex digits.
         let server = direct
             .origin
             .rsplit_once('-')
@@ -199,7 +200,8 @@ impl App {
             Event::Notice(ref notice) => {
                 self.poll_times.servers = 0;
                 if notice.code == "access" {
-                    // Revoked access may close the conversation that displays the notice.
+                    // Losing access may close the conversation that displays the notice, so show
+                    // the notice in the status line too.
                     self.flash(notice.message.clone());
                 }
             }
@@ -257,8 +259,9 @@ impl App {
         self.identity = identity;
     }
 
-    /// Returns `true` if this client sent `message`. The previous origin also counts, because its
-    /// messages can arrive after a failover.
+    /// Returns `true` if this client sent `message`, judging by the sender's name and server. The
+    /// previously connected server also counts, because messages published there can still arrive
+    /// after a failover.
     pub(super) fn is_own(&self, message: &Message) -> bool {
         message.from == self.identity.name
             && (message.origin == self.identity.origin || message.origin == self.previous_origin)

@@ -316,6 +316,8 @@ impl App {
         self.active_mut().draft.editor_mut().move_cursor(to);
     }
 
+    /// Moves the cursor up or down one line. At the edge of the draft, recalls an input history
+    /// entry instead.
     fn move_or_recall(&mut self, up: bool) {
         if self.active().draft.is_at_edge(up) {
             self.recall_history(up);
@@ -353,6 +355,7 @@ impl App {
         }
     }
 
+    /// Deletes the last typed character, or all typed text, while a popup list is open.
     fn erase_in_list(&mut self, all: bool) {
         match &mut self.mode {
             Mode::Completion(_) => {
@@ -476,8 +479,8 @@ impl App {
         }
     }
 
-    /// Returns the scrollback indices selected in copy mode. `None` in other modes, or if an end of
-    /// the selection was evicted.
+    /// Returns the scrollback indices selected in copy mode. Returns `None` in other modes, or if
+    /// the first or last selected entry has been evicted.
     pub(crate) fn selected_range(&self) -> Option<std::ops::RangeInclusive<usize>> {
         let Mode::Copy(Selection { cursor, mark }) = self.mode else {
             return None;

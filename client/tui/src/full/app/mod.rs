@@ -27,7 +27,7 @@ use ratatui::layout::Rect;
 
 /// Capacity of the input history.
 const MAX_HISTORY_LINES: usize = 1_000;
-/// How long a flash message stays in the status line.
+/// How long a flash (a temporary message) stays in the status line.
 const FLASH_DURATION_MS: i64 = 4_000;
 /// A second Ctrl-C within this interval quits.
 const DOUBLE_INTERRUPT_WINDOW_MS: i64 = 2_000;
@@ -70,7 +70,8 @@ pub(super) struct Identity {
     pub account: Option<String>,
     /// The name of the connected server.
     pub server: String,
-    /// The origin ID of that server's current incarnation.
+    /// The ID with which that server labels the messages published on it. It changes when the
+    /// server restarts.
     pub origin: String,
 }
 
@@ -164,7 +165,7 @@ pub(super) struct App {
     pub theme: Theme,
     pub keymap: Keymap,
     pub identity: Identity,
-    /// The origin ID of the previously connected server.
+    /// The [`Identity::origin`] of the previously connected server.
     previous_origin: String,
     pub connection: ConnectionStatus,
     /// All conversations in list order. Index 0 is always the hub conversation.
@@ -185,7 +186,7 @@ pub(super) struct App {
     pub last_frame: FrameLayout,
     /// Whether the connection is permanently closed.
     pub closed: bool,
-    /// When the exclusive command in flight was started.
+    /// When the running command started, if later input lines have to wait for it.
     pub sending_since: Option<i64>,
     /// Converts a timestamp to local time. Replaced in tests.
     pub clock: fn(i64) -> chrono::NaiveDateTime,
@@ -193,7 +194,8 @@ pub(super) struct App {
     last_input_at: i64,
     interrupted_at: Option<i64>,
     last_bell_at: i64,
-    /// The index of the conversation that received the last channel message; a lookup cache.
+    /// The index of the conversation that received the last channel message, cached to speed up the
+    /// next lookup.
     last_channel_index: usize,
     focused: bool,
     mouse_released: bool,
@@ -204,7 +206,8 @@ pub(super) struct App {
 /// The user's away status.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Away {
-    /// The away message, which is published as the user's welcome text.
+    /// The away message. The hub has no away status, so this is stored as the user's welcome text,
+    /// which other users see in `/whois`.
     pub text: String,
     /// The welcome text to restore on return. `None` until the hub has replied.
     pub previous_welcome: Option<String>,
@@ -251,8 +254,9 @@ impl App {
         }
     }
 
-    /// Switches to the conversation that a command selected or created, unless the user has since
-    /// left `source` or started typing.
+    /// Switches to the conversation that a command selected or created. The command was typed in
+    /// `source`. If the user has since left that conversation or started typing, stays in the
+    /// current one.
     pub(super) fn switch_after_command(
         &mut self,
         source: &ConversationKind,
@@ -274,8 +278,8 @@ impl App {
 
     /// Returns and clears the pending effects.
     pub(super) fn take_effects(&mut self) -> Vec<Effect> {
-        // Release the mouse during copy mode. Deriving this from the mode covers every way of
-        // entering or leaving it.
+        // Disable mouse capture during copy mode. Checking the mode here covers every way of
+        // entering or leaving copy mode.
         let copying = matches!(self.mode, Mode::Copy(_));
         if std::mem::replace(&mut self.mouse_released, copying) != copying {
             self.effects.push(Effect::CaptureMouse(!copying));
@@ -358,8 +362,8 @@ impl App {
         self.conversations[0].push_notice(self.now, text);
     }
 
-    /// Activates the first existing conversation among `labels`. Anything typed during startup
-    /// moves with it, because the hub conversation cannot send messages.
+    /// Activates the first existing conversation among `labels`. Text typed during startup is moved
+    /// there from the hub conversation, which cannot send messages.
     pub(super) fn activate_initial(&mut self, labels: &[String]) {
         let index_of = |label: &String| self.conversations.iter().position(|c| c.label() == *label);
         let Some(index) = labels

@@ -1,5 +1,5 @@
-//! Background queries for latency, servers, channel members, topics, history and completion names,
-//! and the away status.
+//! Issues background queries and applies their results. The queries fetch the latency, servers,
+//! channel members, topics, history and names for completion, and set the away status.
 
 use super::{App, Away};
 use crate::full::input::completion::ArgType;
@@ -43,7 +43,8 @@ pub(crate) enum Query {
     Clients,
     /// Lists all services.
     Services,
-    /// Replaces the user's welcome text with an away message, and returns the previous text.
+    /// Replaces the user's welcome text (the text that `/whois` shows) with an away message, and
+    /// returns the previous text.
     SetAway(String),
     /// Sets the user's welcome text.
     SetWelcome(String),
@@ -59,8 +60,10 @@ impl Query {
 /// The result of a [`Query`].
 #[derive(Debug)]
 pub(crate) enum QueryResult {
+    /// The round-trip time in microseconds.
     Ping(u64),
     Servers(Vec<String>),
+    /// A user's name and server, which is `None` if the user is not connected.
     UserServer(String, Option<String>),
     Members(String, Vec<Member>),
     Topic(String, TopicReply),
@@ -173,6 +176,7 @@ impl App {
 
     /// Applies the result of a background query.
     pub(crate) fn handle_query_result(&mut self, result: QueryResult) {
+        // The index into the `requested_at` and `in_flight` arrays of the name cache.
         let slot = match result {
             QueryResult::Channels(_) | QueryResult::NoData(Query::Channels) => Some(0),
             QueryResult::Clients(_) | QueryResult::NoData(Query::Clients) => Some(1),
@@ -232,8 +236,8 @@ impl App {
         }
     }
 
-    /// Records the server of a direct conversation's user, unless it is already set. The same name
-    /// on another server is a different user.
+    /// Records the server of a direct conversation's user. A known server is never replaced,
+    /// because the same name on another server is a different user.
     fn set_user_server(&mut self, name: &str, server: Option<String>) {
         let Some(index) = self.find_direct(name) else {
             return;

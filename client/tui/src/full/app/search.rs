@@ -67,6 +67,8 @@ impl App {
         let Some(mut menu) = self.build_menu(&line, cursor, &CommandInfo::all()) else {
             return;
         };
+        // Move the selection back to the candidate that was selected before, or to the first if
+        // there was none.
         for _ in 0..menu.candidates().len() {
             menu.next();
             if selected

@@ -46,7 +46,8 @@ pub(super) struct Config {
     pub scrollback: usize,
     /// Number of messages to fetch when joining a channel, from 0 to 1,000.
     pub history_limit: u32,
-    /// Messages with more lines than this require confirmation. From 0 (always confirm) to 1,000.
+    /// Sending a message with more lines than this requires confirmation. From 0 (always confirm)
+    /// to 1,000.
     pub paste_lines: usize,
     /// The `strftime` format of timestamps, at most 12 columns wide. Empty to hide them.
     pub time_format: String,

@@ -109,7 +109,7 @@ impl Theme {
         Theme::colored(light, name_palette)
     }
 
-    /// Returns the style for messages of this priority.
+    /// Returns the style for messages of this notification priority, from 1 (lowest) to 5.
     pub(crate) fn priority(&self, priority: u8) -> Style {
         match priority {
             ..DEFAULT_PRIORITY => self.dim,
@@ -168,8 +168,8 @@ impl Theme {
         }
     }
 
-    /// Uses the DIM modifier rather than "bright black", which some palettes make equal to the
-    /// background.
+    /// Builds a theme with colors. Secondary text uses the DIM modifier rather than "bright black",
+    /// which some palettes make equal to the background.
     fn colored(light: bool, name_palette: NamePalette) -> Theme {
         let plain = Style::new();
         let bold = plain.add_modifier(Modifier::BOLD);

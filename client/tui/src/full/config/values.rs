@@ -116,7 +116,7 @@ pub(super) fn name(value: Value<'_>) -> Result<Option<String>, ConfigError> {
     Ok(Some(name.to_string()))
 }
 
-/// Parses a list of up to `max_len` strings, converting each with `check`.
+/// Parses a list of up to `max_len` strings, converting each with `convert`.
 fn list<T>(
     value: Value<'_>,
     max_len: usize,
@@ -209,8 +209,9 @@ pub(super) fn time(value: Value<'_>) -> Result<String, ConfigError> {
 
 /// Returns the maximum width of a timestamp in this format.
 ///
-/// Samples the last nanosecond of a two-digit day for every combination of month and weekday, which
-/// covers everything that affects the width.
+/// Formats one sample time for every combination of month and weekday, because their names vary in
+/// length. The samples use a two-digit day and the last nanosecond of that day, so every numeric
+/// field is at its widest.
 fn max_time_width(format: &str) -> Result<usize, String> {
     const INVALID: &str = "is not a valid time format: use %H (hour), %M (minute), %S (second), %d (day), %m \
          (month) or %%";
@@ -227,7 +228,7 @@ fn max_time_width(format: &str) -> Result<usize, String> {
 
     let mut widest = 0;
     for (month, day) in (1..=12).flat_map(|month| (22..=28).map(move |day| (month, day))) {
-        // Messages are also formatted without a time zone.
+        // Use a time without a zone, because message timestamps are formatted that way too.
         let day = NaiveDate::from_ymd_opt(2025, month, day).ok_or(INVALID)?;
         let time = day
             .and_hms_nano_opt(23, 59, 59, 999_999_999)

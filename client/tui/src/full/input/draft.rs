@@ -5,16 +5,16 @@ use crate::full::text::wrap::count_rows;
 use ratatui::style::Style;
 use ratatui_textarea::{CursorMove, TextArea, WrapMode};
 
-/// Maximum size of a draft, which is rewrapped on every key press. Larger messages can be sent with
-/// `hubbub pub`.
+/// Maximum size of a draft. The limit exists because the whole draft is rewrapped on every key
+/// press. Larger messages can be sent with `hubbub pub`.
 pub(crate) const MAX_DRAFT_BYTES: usize = 64 << 10;
 
 /// The unsent text of a conversation.
 #[derive(Debug)]
 pub(crate) struct Draft {
     editor: TextArea<'static>,
-    /// While browsing the history: the index of the displayed line (0 is the newest) and the
-    /// stashed draft.
+    /// Set while the user browses the input history. Holds the index of the displayed line (0 is
+    /// the newest) and the draft to restore afterward.
     browsing: Option<(usize, String)>,
 }
 
@@ -119,7 +119,8 @@ impl Draft {
             .move_cursor(CursorMove::Jump(to_u16(row), to_u16(column)));
     }
 
-    /// Returns `true` if the cursor is on the first line (if `first`) or the last line (otherwise).
+    /// Returns `true` if the cursor is on the first line. If `first` is `false`, checks for the
+    /// last line instead.
     pub(crate) fn is_at_edge(&self, first: bool) -> bool {
         let row = self.editor.cursor().0;
         if first {
@@ -151,7 +152,8 @@ impl Draft {
             return;
         };
         let stashed = match self.browsing.take() {
-            // Keep the stashed draft, unless the recalled line was edited and so replaces it.
+            // Keep the stashed draft if the recalled line is unchanged. If the user has edited that
+            // line, stash the edited text instead.
             Some((index, stashed))
                 if history
                     .iter()

@@ -13,14 +13,15 @@ mod points {
     pub(super) const START: i32 = 14;
     /// Bonus for an uppercase letter after a lowercase one.
     pub(super) const CAMEL_CASE: i32 = 9;
-    /// Each skipped character costs one point, up to this limit, so that a distant boundary match
-    /// still scores well.
+    /// Maximum penalty for a gap between matches. Each skipped character costs one point. The cap
+    /// lets a distant match at a word boundary still score well.
     pub(super) const MAX_GAP_PENALTY: usize = 8;
     /// Bonus for matching the entire item.
     pub(super) const EXACT: i32 = 40;
 }
 
-/// Maximum query length in characters, which keeps ranking thousands of items within one frame.
+/// Maximum query length in characters. The limit ensures that thousands of items can be ranked
+/// within one frame.
 pub(crate) const MAX_QUERY_CHARS: usize = 64;
 
 /// Returns the indices of the matching items, stably sorted from best to worst.
@@ -49,10 +50,10 @@ fn is_subsequence(query: &[char], item: &str) -> bool {
     query.iter().all(|expected| chars.any(|c| c == *expected))
 }
 
-/// Returns the best score over all alignments of the case-folded `query` in `item`, or `None` if
-/// there is none.
+/// Returns the best score over all ways to match the lowercase `query` as a subsequence of `item`,
+/// or `None` if it does not match.
 fn score(query: &[char], item: &str) -> Option<i32> {
-    // Reject non-matching items cheaply before running the dynamic program.
+    // Reject non-matching items cheaply before the dynamic programming below.
     if !is_subsequence(query, item) {
         return None;
     }
@@ -68,8 +69,8 @@ fn score(query: &[char], item: &str) -> Option<i32> {
         let mut next_ends = vec![None; chars.len()];
         let mut best_distant = None;
         for index in 0..chars.len() {
-            // Beyond the maximum gap the penalty is constant, so a running maximum suffices and the
-            // loop stays linear.
+            // All earlier matches that are further back than the maximum gap have the same penalty.
+            // Only the best of them matters, so keep a running maximum instead of rescanning them.
             if let Some(from) = index
                 .checked_sub(points::MAX_GAP_PENALTY + 1)
                 .filter(|_| query_index > 0)
@@ -97,8 +98,8 @@ fn score(query: &[char], item: &str) -> Option<i32> {
     best.map(|best| best + exact_bonus)
 }
 
-/// Returns the best score of a preceding match that can be extended at `index`, including the gap
-/// penalty or consecutive bonus.
+/// Returns the best score with which the previous query character can be matched before `index`.
+/// The score includes the gap penalty, or the bonus for a consecutive match.
 fn best_predecessor(ends: &[Option<i32>], best_distant: Option<i32>, index: usize) -> Option<i32> {
     let near = ends[index.saturating_sub(points::MAX_GAP_PENALTY)..index]
         .iter()

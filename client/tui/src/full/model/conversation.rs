@@ -12,7 +12,7 @@ pub(crate) const HUB_NAME: &str = "(hub)";
 /// The name of the conversation shared by all anonymous senders.
 const ANONYMOUS_NAME: &str = "(anonymous)";
 
-/// The counterpart of a conversation.
+/// What a conversation is with: the hub, a channel or other users.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum ConversationKind {
     /// The hub itself: notices, service requests and command output.
@@ -28,7 +28,7 @@ pub(crate) enum ConversationKind {
 /// A subscriber of a channel.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Member {
-    /// The lowercase name. It comes first because `Ord` is derived.
+    /// The lowercase name. It is the first field, so that the derived `Ord` sorts by it.
     sort_key: String,
     pub name: String,
     /// The server that the subscriber is connected to.
@@ -73,8 +73,8 @@ pub(crate) struct Conversation {
     pub undrawn: u64,
     /// In a direct conversation, the other user's server, if known.
     pub server: Option<String>,
-    /// Whether the user opened or wrote to this direct conversation, so that the next session
-    /// restores it.
+    /// Whether the user opened or wrote to this direct conversation. A pinned conversation is never
+    /// evicted, and the next session restores it.
     pub pinned: bool,
 }
 
@@ -111,8 +111,8 @@ impl Conversation {
         }
     }
 
-    /// Returns a unique name. Users are prefixed with `@`, because a channel can have the same
-    /// name.
+    /// Returns a name that is unique among the conversations. User names are prefixed with `@`,
+    /// because a channel and a user can have the same name.
     pub(crate) fn label(&self) -> String {
         match &self.kind {
             ConversationKind::Direct(name) => format!("@{name}"),
@@ -120,7 +120,7 @@ impl Conversation {
         }
     }
 
-    /// Returns the channel name, unless this is a wildcard pattern or not a channel.
+    /// Returns the channel name, or `None` if the conversation is not for exactly one channel.
     pub(crate) fn channel(&self) -> Option<String> {
         match &self.kind {
             ConversationKind::Channel(pattern) => pattern
@@ -135,8 +135,8 @@ impl Conversation {
         match &self.kind {
             ConversationKind::Hub | ConversationKind::Anonymous => None,
             ConversationKind::Channel(_) => self.channel().map(Target::Channel),
-            // Address the user's own server, because a bare name resolves on the local server
-            // first.
+            // Include the other user's server if it is known. The hub would look for a bare name on
+            // the server that we are connected to first, and might find a different user there.
             ConversationKind::Direct(name) => Some(Target::User(match &self.server {
                 Some(server) if !name.contains('@') => format!("{name}@{server}"),
                 _ => name.clone(),

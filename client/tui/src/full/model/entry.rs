@@ -24,8 +24,8 @@ const ENTRY_OVERHEAD: usize = size_of::<Entry>() + 48;
 /// An item in the scrollback.
 #[derive(Debug, Clone)]
 pub(crate) struct Entry {
-    /// Unique within the scrollback and increasing in insertion order. Fetched history is inserted
-    /// out of order.
+    /// Unique within the scrollback and increasing in insertion order. This can differ from display
+    /// order, because fetched history is inserted before existing entries.
     pub id: u64,
     /// Unix milliseconds: the hub's time for a message, otherwise the local time.
     pub timestamp: i64,
@@ -55,8 +55,8 @@ pub(crate) struct ChatMessage {
     pub data: Box<RawValue>,
     /// The channel name, set only in conversations for a wildcard pattern.
     pub channel: Option<Box<str>>,
-    /// The origin and sequence number, used for deduplication. `None` for direct and transient
-    /// messages.
+    /// The origin (the server or database that numbered the message) and the sequence number, used
+    /// for deduplication. `None` for direct and transient messages, which are not numbered.
     pub origin_seq: Option<(Box<str>, u64)>,
     /// Whether the user sent it.
     pub own: bool,

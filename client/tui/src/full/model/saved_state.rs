@@ -1,8 +1,8 @@
 //! Persists the open conversations between sessions.
 //!
-//! The state file is readable only by its owner and has one entry per `--server` value. Concurrent
-//! terminals update only their own entry, under a file lock. A corrupt file is treated as empty and
-//! renamed before it is replaced.
+//! The state file is readable only by its owner and has one entry per `--server` value. Each
+//! running client updates only its own entry, under a file lock. A corrupt file is treated as
+//! empty, and is renamed to `terminal.json.bad` on the next save.
 
 use crate::parser::parse_user;
 use hubbub_console::connect::state_dir;
@@ -19,10 +19,10 @@ pub(crate) const MAX_LIST_LEN: usize = 1000;
 const MAX_LIST_BYTES: usize = 256 * MAX_LIST_LEN;
 /// Maximum number of server entries. The least recently used are dropped.
 pub(crate) const MAX_SERVERS: usize = 100;
-/// Maximum file size, enforced by dropping the least recently used entries. One entry takes at most
-/// half of it.
+/// Maximum file size, enforced by dropping the least recently used entries. A single entry is at
+/// most half this size.
 const MAX_FILE_BYTES: usize = 4 << 20;
-/// Maximum number of saved anonymous messages: about one night of script output.
+/// Maximum number of saved messages from anonymous senders: about one night of script output.
 const MAX_MESSAGES: usize = 100;
 /// Maximum total size of the saved anonymous messages.
 const MAX_MESSAGES_BYTES: usize = 64 << 10;
@@ -34,8 +34,8 @@ const MAX_LABEL_BYTES: usize = hubbub_shared::protocol::limits::MAX_ENCODED_CHAN
 pub(crate) struct SavedState {
     /// The joined channels and patterns, in list order.
     pub channels: Vec<Pattern>,
-    /// The users of pinned direct conversations in list order, as `NAME@SERVER` where the server is
-    /// known.
+    /// The users of the direct conversations to restore, in list order. Each is written as
+    /// `NAME@SERVER` if the server is known.
     pub users: Vec<String>,
     /// The labels of the muted conversations.
     pub muted: Vec<String>,
@@ -97,7 +97,7 @@ impl StateStore {
         )
     }
 
-    /// Saves `state` if it has changed. Of consecutive failures, only the first is returned as an
+    /// Saves `state` if it has changed. If several saves fail in a row, only the first returns an
     /// error.
     pub(crate) fn save(&mut self, state: &SavedState) -> Result<(), String> {
         if *state == self.saved {
@@ -239,8 +239,8 @@ impl StateFile {
         self.servers.drain(..excess);
     }
 
-    /// Serializes the file with one line per server, dropping the oldest entries that exceed
-    /// [`MAX_FILE_BYTES`].
+    /// Serializes the file with one line per server. Drops the oldest entries if the file would
+    /// exceed [`MAX_FILE_BYTES`].
     fn to_bytes(&self) -> io::Result<Vec<u8>> {
         const START: &[u8] = b"{\"servers\":[\n";
         const END: &[u8] = b"\n]}\n";
@@ -291,8 +291,8 @@ fn update_file(dir: &Path, entry: ServerEntry) -> io::Result<()> {
     let path = dir.join(FILE_NAME);
     let mut file = match read_file(dir)? {
         Some(file) => file,
-        // Rename under the lock, so that a valid file just written by another terminal is not
-        // moved.
+        // Move the corrupt file aside. This must happen under the lock, or it could move a valid
+        // file that another client has just written.
         None => {
             std::fs::rename(&path, path.with_extension("json.bad"))?;
             StateFile::default()
@@ -303,7 +303,7 @@ fn update_file(dir: &Path, entry: ServerEntry) -> io::Result<()> {
     // Dropping `lock` releases it.
 }
 
-/// Collects leading names, up to [`MAX_LIST_LEN`] and [`MAX_LIST_BYTES`].
+/// Collects names until [`MAX_LIST_LEN`] or [`MAX_LIST_BYTES`] is reached.
 fn collect_within_limits(names: impl Iterator<Item = String>) -> Vec<String> {
     let mut bytes = 0;
     let fits = |name: &String| {

@@ -43,8 +43,7 @@ impl ScrollPosition {
         }
     }
 
-    /// Returns the visible rows from top to bottom: `height` of them, unless the scrollback has
-    /// fewer.
+    /// Returns up to `height` visible rows, from top to bottom.
     pub(crate) fn visible_rows(
         self,
         scrollback: &Scrollback,

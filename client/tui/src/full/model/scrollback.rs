@@ -13,8 +13,8 @@ pub(crate) struct Scrollback {
     bytes: usize,
     next_id: u64,
     max_entries: usize,
-    /// The highest sequence number fetched from history, per origin. Live messages up to it may be
-    /// duplicates.
+    /// The highest sequence number fetched from history, per origin (the server or database that
+    /// numbered the messages). A live message with this or a lower number may be a duplicate.
     max_fetched_seq: HashMap<Box<str>, u64>,
 }
 
@@ -176,7 +176,8 @@ impl Scrollback {
         self.entries.iter()
     }
 
-    /// Iterates mutably over the entries. Callers must not change their size.
+    /// Iterates mutably over the entries. Callers must not change [`Entry::size`], because the
+    /// total is cached.
     pub(crate) fn iter_mut(&mut self) -> impl DoubleEndedIterator<Item = &mut Entry> {
         self.entries.iter_mut()
     }

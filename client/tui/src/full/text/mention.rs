@@ -28,8 +28,8 @@ pub(crate) fn mentions_any(raw: &str, words: &[String]) -> bool {
         return false;
     }
 
-    // Unescape before checking word boundaries, because the preceding character may be part of an
-    // escape sequence.
+    // Unescape before checking word boundaries. In raw JSON, a word after an escaped line break
+    // would appear to be preceded by the letter `n`.
     let Some(text) = wire::parse_string(raw) else {
         return false;
     };

@@ -1,8 +1,8 @@
 //! Sanitizes untrusted text for the terminal and measures its width.
 //!
 //! Control characters become visible escapes, invisible characters are dropped, and combining marks
-//! are limited per character. Every remaining character is 1 or 2 columns wide, or is a mark that
-//! shares the cell of its base.
+//! are limited per character. Every remaining character is 1 or 2 columns wide, except that a
+//! combining mark shares the cell of the base character before it.
 //!
 //! Like a terminal, this module counts columns per character rather than per grapheme cluster, so
 //! emoji sequences are split into their parts. It runs for every row drawn, so ASCII has a fast
@@ -39,7 +39,9 @@ pub(crate) enum Unprintable {
 /// The role of a character in a terminal cell.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum CharClass {
+    /// A character with this width in columns.
     Visible(u16),
+    /// A combining mark, which has no width of its own.
     Mark,
     /// ZWJ and ZWNJ, which shape the letters of some scripts.
     Joiner,
@@ -131,8 +133,8 @@ fn replace_unprintable(
     mut replace: impl FnMut(char, Unprintable, &mut String),
 ) -> Cow<'_, str> {
     let mut out: Option<String> = None;
-    // The current base character and its number of marks. They track the output rather than the
-    // input, which makes sanitizing idempotent.
+    // The current base character and its number of marks. Both describe the output rather than the
+    // input, so that sanitizing the output again changes nothing.
     let mut base: Option<char> = None;
     let mut marks = 0;
     let mut chars = text.char_indices().peekable();
@@ -192,8 +194,8 @@ fn is_letter(ch: char) -> bool {
     ch.is_alphabetic() && classify(ch) == CharClass::Visible(1)
 }
 
-/// Returns `true` if `text` has only printable ASCII and line feeds. Like [`is_printable_ascii`],
-/// it has no early exit.
+/// Returns `true` if `text` has only printable ASCII and line feeds. The loop has no early exit, so
+/// that the compiler can vectorize it.
 fn is_ascii_lines(text: &str) -> bool {
     text.bytes().fold(true, |plain, b| {
         plain & ((0x20..0x7f).contains(&b) | (b == b'\n'))

@@ -7,16 +7,16 @@ use super::sanitize::{Cells, cells};
 use hubbub_shared::encoding::escape::is_printable_ascii;
 use std::ops::Range;
 
-/// Maximum row width for the ASCII fast path. Its check runs once per row, so without a bound
-/// wrapping would be quadratic.
+/// Maximum row width for the ASCII fast path. The fast path scans up to one row width for every
+/// row, so an unbounded width could make wrapping quadratic.
 const MAX_FAST_PATH_WIDTH: usize = 1024;
 
 /// Wraps sanitized `text` and returns the byte range of each row.
 ///
-/// The first row is `first` columns wide and the others `rest`; 0 is treated as 1. Spaces at a wrap
-/// point are dropped, while leading spaces of a line are preserved as far as they fit. An empty
-/// line yields an empty row, so the result is never empty. A wide character that does not fit in a
-/// one-column row overflows it.
+/// The first row is `first_width` columns wide and all later rows are `rest_width` columns wide. A
+/// width of 0 is treated as 1. Spaces at a wrap point are dropped, while leading spaces of a line
+/// are preserved as far as they fit. An empty line yields an empty row, so the result is never
+/// empty. A two-column character overflows a row that is only one column wide.
 pub(crate) fn wrap(text: &str, first_width: usize, rest_width: usize) -> Vec<Range<usize>> {
     rows(text, first_width, rest_width).collect()
 }

@@ -125,8 +125,8 @@ fn format_latency(micros: u64) -> String {
     }
 }
 
-/// Lists the other conversations with unread messages, in case the conversation list is hidden or
-/// scrolled.
+/// Lists the other conversations with unread messages. They may not be visible in the conversation
+/// list, which can be hidden or scrolled.
 fn unread_summary(app: &App) -> Vec<Segment> {
     let mut segments: Vec<Segment> = Vec::new();
     let unread = app
@@ -233,7 +233,7 @@ pub(super) fn draw_input(app: &mut App, buffer: &mut Buffer, area: Rect) -> Opti
 
     let editor = app.active_mut().draft.editor_mut();
     editor.set_style(text_style);
-    // Hide the editor's drawn cursor, because the terminal's own is used.
+    // Hide the cursor that the editor draws, because the terminal's cursor is used instead.
     editor.set_cursor_style(text_style);
     (&*editor).render(area, buffer);
     let (cursor, scroll_offset) = (editor.screen_cursor(), editor.scroll_offset());

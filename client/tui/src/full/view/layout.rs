@@ -14,11 +14,11 @@ use ratatui::style::{Modifier, Style};
 use std::borrow::Cow;
 use std::ops::Range;
 
-/// Maximum height of a folded entry.
+/// Maximum height of a folded (not expanded) entry.
 const MAX_FOLDED_ROWS: usize = 12;
-/// Maximum height of an expanded entry. Copy mode is not subject to this limit.
+/// Maximum height of an expanded entry. Copying an entry still yields its full text.
 const MAX_EXPANDED_ROWS: usize = 1_000;
-/// Maximum amount of text laid out for a folded entry; more than its rows can hold.
+/// Maximum amount of text laid out for a folded entry. This is more than its rows can display.
 const MAX_FOLDED_BYTES: usize = 16 << 10;
 /// Maximum amount of text laid out for an expanded entry.
 const MAX_EXPANDED_BYTES: usize = 256 << 10;

@@ -59,7 +59,7 @@ pub(super) fn draw_messages(app: &mut App, buffer: &mut Buffer, area: Rect) -> V
         app.active_mut().scroll = position;
     }
 
-    // Record this frame first, so that the indicator includes the messages it skips.
+    // Count the messages that this frame skips before building the indicator that reports them.
     let visible = app.active().scroll.visible_rows(
         &app.active().scrollback,
         &app.layout_options(usize::from(area.width)),
@@ -117,7 +117,9 @@ pub(super) fn draw_messages(app: &mut App, buffer: &mut Buffer, area: Rect) -> V
     row_entries
 }
 
-/// Returns the text of the bottom indicator, if messages were skipped or are below the viewport.
+/// Returns the text of the indicator below the messages, or `None` if it is not needed. The
+/// indicator counts the messages that scrolled past without being drawn, or those below the
+/// viewport.
 fn scroll_indicator(conversation: &Conversation) -> Option<String> {
     let below = conversation.scroll.entries_below(&conversation.scrollback);
     match (

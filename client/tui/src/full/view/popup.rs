@@ -92,8 +92,8 @@ fn draw_picker(
     ))
 }
 
-/// Draws a list that ends just above row `bottom` and returns its area. Each row has one or two
-/// columns and a flag that marks the selection.
+/// Draws a list that ends just above row `bottom` and returns its area. Each of `rows` has one or
+/// two columns of text and a flag that is `true` if the row is selected.
 fn draw_list(
     app: &App,
     buffer: &mut Buffer,

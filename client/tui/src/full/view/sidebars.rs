@@ -105,7 +105,8 @@ pub(super) fn draw_members(app: &App, buffer: &mut Buffer, area: Rect) {
     let columns = usize::from(area.width);
 
     let count = match members.len() {
-        // A joined channel has at least one member, so the list has not been loaded yet.
+        // A joined channel always has at least one member, so an empty list has not been loaded
+        // yet.
         0 => String::new(),
         1 => " 1 member".to_owned(),
         n => format!(" {n} members"),

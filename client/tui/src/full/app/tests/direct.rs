@@ -179,6 +179,7 @@ fn flood_of_senders_does_not_evict_opened_conversation() {
     for n in 0..600 {
         receive_direct(&mut app, &format!("p{n}"), "beta-1234ab", "buy");
     }
+    // The hub conversation and two channels, plus the limit on direct conversations.
     assert_eq!(app.conversations.len(), 3 + 500);
     let boss = app.find_direct("boss@beta").unwrap();
     assert_eq!(app.conversations[boss].draft.text(), "half a sen");

@@ -144,6 +144,7 @@ fn names(app: &App) -> Vec<&str> {
     app.conversations.iter().map(|c| c.name()).collect()
 }
 
+/// Returns the numbers of unread messages and unread mentions.
 fn unread_counts(app: &App, name: &str) -> (u64, u64) {
     let c = app.conversations.iter().find(|c| c.name() == name).unwrap();
     (c.unread, c.mentions)

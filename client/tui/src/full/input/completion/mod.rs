@@ -4,11 +4,11 @@ use crate::local_commands::{LOCAL_COMMANDS, LocalCommand};
 use hubbub_shared::encoding::text;
 use hubbub_shared::protocol::command::{Arg, ArgKind, COMMANDS, CommandSpec, Encodings, Op};
 
-/// Maximum number of candidates. With more than this, typing another letter is faster than
+/// Maximum number of candidates. In a longer list, typing another letter would be faster than
 /// scrolling.
 pub(crate) const MAX_CANDIDATES: usize = 50;
 
-/// Minimum prefix length for matching in the middle of a word.
+/// Minimum length of the typed text for it to match in the middle of a word.
 const MIN_SUBSTRING_LEN: usize = 2;
 
 /// The type of an argument, which determines its completion candidates.
@@ -33,7 +33,7 @@ pub(crate) enum ArgType {
 pub(crate) struct CommandInfo<'a> {
     /// The name, without the slash.
     pub name: &'a str,
-    /// Alternative names, offered only if the input is a prefix of one.
+    /// Alternative names. An alias is offered only if it starts with the typed text.
     pub aliases: &'a [&'static str],
     /// The argument synopsis; empty if the command has no arguments.
     pub usage: &'a str,
@@ -301,7 +301,7 @@ fn argument_candidates(
     prefix: &str,
     sources: &CompletionSources<'_>,
 ) -> Vec<Candidate> {
-    // Drop a leading sigil, because the hub expects bare names.
+    // Drop a leading `#`, `@`, `/` or quote, because the candidates are bare names.
     let name = prefix.trim_start_matches(match arg_type {
         ArgType::Channel => &['#', '"'][..],
         ArgType::User => &['@'],
@@ -355,8 +355,8 @@ fn name_candidates(
         .collect()
 }
 
-/// Returns the matching commands, ranked by name prefix, then alias prefix, then matches inside the
-/// name.
+/// Returns the matching commands. Commands whose name starts with `prefix` come first, then those
+/// with such an alias, then those that contain `prefix` elsewhere in their name.
 fn command_candidates(prefix: &str, commands: &[CommandInfo<'_>], sigil: &str) -> Vec<Candidate> {
     let alias = |command: &CommandInfo<'_>| {
         let matching = command
@@ -395,7 +395,7 @@ fn command_candidates(prefix: &str, commands: &[CommandInfo<'_>], sigil: &str) -
     candidates
 }
 
-/// The number of match classes: the three of [`rank`], plus one for command aliases.
+/// The number of distinct ranks: the three that [`rank`] returns, plus one for command aliases.
 const RANK_CLASSES: usize = 4;
 
 /// Returns up to [`MAX_CANDIDATES`] distinct matches, stably sorted by rank.

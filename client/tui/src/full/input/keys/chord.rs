@@ -45,8 +45,8 @@ pub(super) fn normalize(code: KeyCode, modifiers: KeyModifiers) -> Chord {
     match code {
         KeyCode::BackTab => (KeyCode::Tab, modifiers | KeyModifiers::SHIFT),
         KeyCode::Char(c) if ctrl => match c {
-            // Terminals send the same byte for both keys of each pair, and crossterm reports 0x1C
-            // to 0x1F as Ctrl with a digit.
+            // Terminals send the same byte for Ctrl-I and Tab, for Ctrl-M and Enter, and so on. In
+            // addition, crossterm reports the bytes 0x1C to 0x1F as Ctrl-4 to Ctrl-7.
             'i' | 'I' => (KeyCode::Tab, modifiers - KeyModifiers::CONTROL),
             'm' | 'M' => (KeyCode::Enter, modifiers - KeyModifiers::CONTROL),
             '[' => (KeyCode::Esc, modifiers - KeyModifiers::CONTROL),
@@ -69,8 +69,9 @@ pub(super) fn normalize(code: KeyCode, modifiers: KeyModifiers) -> Chord {
     }
 }
 
-/// Normalizes a character that is not an uppercase letter. Shift is dropped unless it is a
-/// lowercase letter, because a symbol already reflects it.
+/// Normalizes any character other than an uppercase letter. Shift is kept for a lowercase letter.
+/// It is dropped for a symbol such as `!`, where the character itself already shows the effect of
+/// Shift.
 fn normalize_symbol(c: char, modifiers: KeyModifiers) -> Chord {
     let keep_shift = upper(c).is_some();
     (

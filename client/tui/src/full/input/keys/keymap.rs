@@ -74,7 +74,7 @@ impl Keymap {
                     .find(|chord| chords_by_binding[first].contains(chord));
                 if let Some(conflict) = conflict.filter(|_| binding.context.overlaps(other.context))
                 {
-                    // Report the conflict on the overridden action.
+                    // Report the conflict on the action that the user rebound.
                     let (reported, conflicting) = if overrides.contains_key(binding.name) {
                         (binding, other)
                     } else {

@@ -121,8 +121,8 @@ impl KeyContext {
         }
     }
 
-    /// Returns `true` if unmodified characters are text input in this context, and so cannot be
-    /// bound.
+    /// Returns `true` if character keys type text in this context. They can then be bound only
+    /// together with Ctrl or Alt.
     pub(crate) fn accepts_text(self) -> bool {
         self != KeyContext::Copy
     }

@@ -80,8 +80,8 @@ impl<'a> Lexer<'a> {
         Some((kind, &self.raw[start..self.pos]))
     }
 
-    /// Skips from the start of a member past the end of its container, and returns the number of
-    /// members skipped.
+    /// Skips the remaining members of the current object or array, and its closing bracket. The
+    /// lexer must be at the start of a member. Returns the number of members skipped.
     pub(super) fn skip_members(&mut self) -> usize {
         let (mut depth, mut members) = (0usize, 1);
         while let Some((kind, _)) = self.next() {
@@ -105,8 +105,8 @@ fn string_len(bytes: &[u8]) -> usize {
         if bytes[pos] == b'"' {
             return pos + 1;
         }
-        // Skip the escaped byte only if it is ASCII, to avoid stopping inside a character in
-        // invalid JSON.
+        // Skip the backslash and the byte that it escapes. In invalid JSON, that byte may start a
+        // multi-byte character. Leave it in that case, so that `pos` stays on a character boundary.
         pos += 1 + usize::from(bytes.get(pos + 1).is_some_and(u8::is_ascii));
     }
     bytes.len()

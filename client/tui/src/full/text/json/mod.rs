@@ -25,7 +25,7 @@ const MAX_KEY_COLUMNS: usize = 40;
 /// Maximum width of a scalar value in an abbreviated payload.
 const MAX_SCALAR_COLUMNS: usize = 60;
 
-/// A scalar is omitted rather than truncated if fewer columns than this remain.
+/// If fewer columns than this remain, a scalar value is omitted instead of being truncated.
 const MIN_SCALAR_COLUMNS: usize = 12;
 
 /// Columns reserved for `, …N more}`, allowing 11 digits for the count.
@@ -97,8 +97,8 @@ pub(crate) fn folded(raw: &str) -> HighlightedText {
 
 /// Pretty-prints `raw` with two-space indentation.
 ///
-/// The result is equivalent JSON unless it exceeds [`MAX_EXPANDED_LINES`], in which case a last
-/// line counts the omitted ones. Invalid JSON is treated as plain text.
+/// The result is equivalent JSON, unless it exceeds [`MAX_EXPANDED_LINES`]. It is then truncated,
+/// and a final line gives the number of omitted lines. Invalid JSON is treated as plain text.
 pub(crate) fn expanded(raw: &str) -> HighlightedText {
     let mut out = HighlightedText::default();
     let mut lines = 1;
@@ -174,7 +174,8 @@ fn is_identifier(key: &str) -> bool {
             .all(|b| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'-'))
 }
 
-/// Writes a payload on one line, tracking its width. Each `limit` is an absolute column.
+/// Writes a payload on one line, tracking its width. In its methods, `limit` is the maximum width
+/// of the whole line, not of the part being written.
 struct FoldWriter<'a> {
     raw: &'a str,
     out: HighlightedText,
