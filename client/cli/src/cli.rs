@@ -182,7 +182,8 @@ Examples:
     LegacyAlias(LegacyCommand),
 }
 
-/// The protocol's `list …` aliases.
+/// Subcommands of the hidden `list` command. As in the text protocol, `list clients` is an alias of
+/// `clients`, and so on.
 #[derive(Debug, Subcommand)]
 pub(crate) enum List {
     Clients(lists::ClientsArgs),
@@ -193,7 +194,7 @@ pub(crate) enum List {
     Schedules(schedules::SchedulesArgs),
 }
 
-/// The protocol's `get …` and `set …` aliases.
+/// Subcommands of the hidden `get` and `set` commands, which mirror those of the text protocol.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Property {
     Name(properties::NameArgs),
@@ -210,8 +211,8 @@ const HELP_HEADINGS: [(&str, &str); 5] = [
     ("ping", "Operations"),
 ];
 
-/// Commands that share a row so that `--help` fits on one screen. They must be adjacent in
-/// [`Command`].
+/// Commands that share a row so that `--help` fits on one screen, as (names, description). The
+/// commands in a row must be adjacent in [`Command`].
 const COMBINED_ROWS: [(&str, &str); 11] = [
     ("create, delete", "Create or delete a channel"),
     (
@@ -256,6 +257,7 @@ fn help_template() -> String {
             .iter()
             .find(|(names, _)| names.split(", ").any(|other| other == name));
         let (names, about) = combined.copied().unwrap_or((name, &about));
+        // A combined row is printed once, for its first command.
         if names.starts_with(name) {
             commands.push_str(&format!("  {names:<16}  {about}\n"));
         }
@@ -406,7 +408,7 @@ fn missing_subcommand_message(error: &clap::Error) -> String {
     format!("missing command, one of: {}; see --help", names.join(", "))
 }
 
-/// Replacements for the standard library's number parsing errors.
+/// Friendlier versions of the standard library's number parsing errors, as (original, replacement).
 const NUMBER_ERRORS: [(&str, &str); 3] = [
     (
         "invalid digit found in string",
@@ -465,7 +467,7 @@ mod tests {
         visible.flat_map(with_descendants).collect()
     }
 
-    /// clap would fill two arguments with the same ID from one value.
+    /// If two arguments had the same ID, clap would assign one value to both.
     #[test]
     fn subcommand_argument_ids_differ_from_global_ids() {
         let cli = Cli::command();

@@ -13,10 +13,13 @@ pub(crate) fn free_text() -> impl TypedValueParser<Value = String> {
     OsStringValueParser::new().map(|word| lossy::decode(word.as_encoded_bytes()).into_owned())
 }
 
-/// Moves options before positional arguments and inserts `--` between them.
+/// Rearranges a command line so that clap does not mistake free text for options.
 ///
-/// This applies only to subcommands that accept free text, that is, have a positional argument that
-/// allows hyphens.
+/// All options are placed first, followed by `--` and the positional arguments. For example,
+/// `pub ops -5 --json` becomes `pub --json -- ops -5`.
+///
+/// Only subcommands that accept free text are affected. They are recognized by a positional
+/// argument with `allow_hyphen_values`.
 pub(crate) fn reorder(
     mut root: Command,
     args: impl IntoIterator<Item = OsString>,
@@ -35,6 +38,7 @@ pub(crate) fn reorder(
             reordered.push(arg);
             reordered.extend(args.by_ref().take(usize::from(takes_next)));
         } else if std::ptr::eq(command, &root) {
+            // The first word that is not an option names the subcommand.
             let subcommand = root.find_subcommand(&arg);
             reordered.push(arg);
             match subcommand.filter(|subcommand| {
@@ -59,11 +63,15 @@ pub(crate) fn reorder(
     reordered
 }
 
-/// Returns `None` if `word` is text. For an option, returns whether the next argument is its value.
+/// Decides whether `word` is an option or text.
 ///
-/// Any `--name` is an option, so that typos are reported, whereas `-x` is one only if it is
-/// defined. A word with whitespace before its first `=` is text. Once the text has started, `-new`
-/// is text even if `-n` is an option.
+/// Returns `None` for text, `Some(true)` for an option whose value is the next argument, and
+/// `Some(false)` for any other option. The rules are:
+///
+/// - `--name` is an option even if it is undefined, so that clap reports typos.
+/// - `-x` is an option only if it is defined.
+/// - A word with whitespace before its first `=` is text.
+/// - Once the text has started, `-new` is text even if `-n` is an option.
 fn classify_option(command: &Command, word: &str, text_has_started: bool) -> Option<bool> {
     let (name, value) = word
         .split_once('=')
@@ -80,7 +88,8 @@ fn classify_option(command: &Command, word: &str, text_has_started: bool) -> Opt
             .starts_with(|c: char| c.is_ascii_alphabetic())
             .then_some(takes_next);
     }
-    // Short options can be combined, and the first that takes a value consumes the rest: `-qc3`.
+    // Short options can be combined. The first one that takes a value consumes the rest of the
+    // word, so `-qc3` means `-q -c 3`.
     let mut letters = after_dash.chars();
     let first = letters.next()?;
     let find = |letter| {
@@ -107,6 +116,7 @@ mod tests {
     use super::*;
     use clap::ArgAction;
 
+    /// Applies [`reorder`] to a command line whose arguments are separated by `|`.
     fn reordered(args: &str) -> String {
         let flag = |name: &'static str, short| {
             Arg::new(name)

@@ -1,4 +1,7 @@
-//! Global options, and connecting and authenticating with them.
+//! The global command-line options, and the methods that use them to connect and log in to a hub.
+//!
+//! Each server stores an *operator token* in its data directory. The token grants admin privileges,
+//! so the user who runs a server can administer it without an account.
 
 use crate::exit::Failure;
 use crate::local_servers::{self, LiveServer};
@@ -154,8 +157,8 @@ impl Globals {
             .reconnect(on_disconnect == OnDisconnect::Reconnect)
             // Most commands do not display direct messages.
             .direct_messages(false)
-            // Long-running commands may be redirected to another server. One-shot commands such as
-            // `drain` and `stats` must reach the specified one.
+            // Commands that reconnect also follow redirects to other servers. One-shot commands
+            // such as `drain` and `stats` do not, because they must reach the specified server.
             .follow_redirects(on_disconnect == OnDisconnect::Reconnect)
             .fingerprint_verifier(move |addr, fingerprint| {
                 known_servers::is_trusted(addr, fingerprint, expected_fingerprint)
@@ -196,8 +199,8 @@ impl Globals {
         }))
     }
 
-    /// Returns the data directory of the server at the other end of a connection, if this user runs
-    /// it.
+    /// Returns the data directory of the connected server, if the current user runs that server on
+    /// this machine. `addrs` holds the local and the remote address of the connection.
     fn local_data_dir(&self, addrs: (SocketAddr, SocketAddr)) -> Option<PathBuf> {
         local_servers::data_dir_of_peer(&self.runtime_dir(), default_data_dir(), addrs)
     }
@@ -318,7 +321,8 @@ impl Globals {
 
     /// Like [`Self::run_command`], but uses and then closes an existing connection.
     ///
-    /// If the command requires a login and this user runs the server, retries it as the operator.
+    /// If the hub requires a login and the current user runs the server, logs in with the operator
+    /// token and retries the command.
     pub async fn run_command_on<T: DeserializeOwned>(
         &self,
         client: Client,
@@ -354,8 +358,8 @@ impl Globals {
 
     /// Logs in with the operator token, if one is available.
     ///
-    /// Fails if there is none and the client is anonymous. Otherwise the hub decides whether the
-    /// current login suffices.
+    /// Fails if no operator token is available and the client is anonymous. If the client is
+    /// already logged in, the hub decides whether that login is sufficient.
     pub async fn login_as_operator(&self, client: &Client) -> Result<(), Failure> {
         if let Some(token) = self.operator_token(client)? {
             let _: Box<RawValue> = client.command("login", json!({ "token": token })).await?;
@@ -382,11 +386,11 @@ impl Globals {
             .transpose()
     }
 
-    /// Returns the operator token from `--data-dir`, or else that of the connected server if this
-    /// user runs it on this machine.
+    /// Returns the operator token from `--data-dir`. Without that option, looks for the token of
+    /// the connected server on this machine.
     ///
-    /// A token that was found automatically is only ever sent to the process it belongs to. Returns
-    /// `None` with `--token`, because the client is then already logged in.
+    /// This search cannot leak one server's token to another process. Returns `None` if `--token`
+    /// is set, because the client is then already logged in.
     pub fn operator_token(&self, client: &Client) -> Result<Option<String>, Failure> {
         if self.token.is_some() {
             return Ok(None);
@@ -485,8 +489,8 @@ fn read_token(path: &Path) -> Result<String, Failure> {
     }
 }
 
-/// Returns the server's default data directory according to the XDG Base Directory Specification,
-/// which ignores relative paths.
+/// Returns the server's default data directory according to the XDG Base Directory Specification.
+/// Relative paths in the environment are ignored, as the specification requires.
 pub fn default_data_dir() -> Option<PathBuf> {
     xdg_dir("XDG_DATA_HOME", |xdg| Some(xdg.data_dir()))
 }

@@ -1,5 +1,7 @@
-//! Credentials saved by `hubbub login`: an account and a token per server, in an owner-only file in
-//! the configuration directory.
+//! Credentials saved by `hubbub login`.
+//!
+//! An account name and a token are stored for each server, in a file in the configuration directory
+//! that only its owner can read.
 
 use crate::connect::config_dir;
 use crate::exit::Failure;

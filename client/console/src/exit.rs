@@ -60,8 +60,8 @@ impl Failure {
         Failure::new(Exit::Timeout, message)
     }
 
-    /// Creates a failure for a subscription or service that ended with `error`, or because the
-    /// connection closed.
+    /// Creates a failure for a subscription or service that has ended. `error` is the reason given
+    /// by the hub, or `None` if the connection closed.
     pub fn stream_ended(error: Option<ProtocolError>) -> Self {
         error.map_or_else(
             || Failure::new(Exit::NoConnection, "connection closed"),
@@ -95,7 +95,7 @@ impl From<Error> for Failure {
             Error::Connect { .. } | Error::Disconnected { .. } => Exit::NoConnection,
             Error::Timeout { .. } => Exit::Timeout,
             Error::BadArgument { .. } => Exit::Usage,
-            // This includes endpoints that do not implement the hub's protocol.
+            // For example, the address belongs to a program that is not a hub.
             _ => Exit::NoConnection,
         };
         Failure::new(exit, escape_text(&error.to_string()))

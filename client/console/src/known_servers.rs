@@ -10,7 +10,7 @@ use hubbub_shared::encoding::escape::escape_text;
 use std::io::{self, IsTerminal, Write};
 use std::path::PathBuf;
 
-/// The file in the configuration directory. Each line holds `HOST:DEFAULT_PORT` and a fingerprint.
+/// The file in the configuration directory. Each line holds `HOST:PORT` and a fingerprint.
 const FILE_NAME: &str = "known_servers";
 
 fn path() -> Option<PathBuf> {
@@ -49,6 +49,7 @@ fn save(addr: &str, fingerprint: Fingerprint) {
     };
     let mut lines = read_lines();
     lines.retain(|line| !is_entry_for(line, addr));
+    // The empty string adds a trailing newline.
     lines.extend([format!("{addr} {fingerprint}"), String::new()]);
 
     let written = path.parent().map_or(Ok(()), create_private_dir);
@@ -60,8 +61,8 @@ fn save(addr: &str, fingerprint: Fingerprint) {
     }
 }
 
-/// Returns `true` if `fingerprint` matches the saved or the `pinned` one. A matching pinned
-/// fingerprint is saved.
+/// Returns `true` if `fingerprint` matches the one saved for `addr`, or the `expected` one from
+/// `--fingerprint`. In the second case, the fingerprint is saved for later connections.
 pub fn is_trusted(addr: &str, fingerprint: Fingerprint, expected: Option<Fingerprint>) -> bool {
     if find(addr) == Some(fingerprint) {
         return true;

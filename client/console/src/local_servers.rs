@@ -1,5 +1,7 @@
-//! Discovery of the servers that the current user runs on this machine, through the runtime
-//! directory.
+//! Finds the servers that the current user runs on this machine.
+//!
+//! Each server registers by writing a *run file* to the runtime directory. The file holds the
+//! server's addresses, data directory and pid file path.
 
 use hubbub_shared::run_file::{
     MAX_RUN_FILE_BYTES, MAX_RUN_FILES, RUN_FILE_SUFFIX, RunFile, SERVICE_DATA_DIR,
@@ -36,11 +38,11 @@ const MAX_PID_FILE_BYTES: u64 = 64;
 /// The default name of the pid file in a server's data directory. Must match the server.
 const PID_FILE: &str = "hubbubd.pid";
 
-/// Returns the data directory of the server at the other end of a connection, or `None` unless this
-/// user runs it on this machine. `addrs` holds the local and the peer address.
+/// Returns the data directory of the server at the other end of a connection, if the current user
+/// runs that server on this machine. `addrs` holds the local and the remote address.
 ///
-/// The process is identified through the kernel, because any program could bind the port and
-/// impersonate a server.
+/// Any program could bind the port and impersonate a server, so this checks in `/proc` which
+/// process owns the remote socket.
 pub fn data_dir_of_peer(
     runtime_dir: &Path,
     default_dir: Option<PathBuf>,
@@ -60,8 +62,8 @@ pub fn data_dir_of_peer(
         .map(|(dir, _)| dir)
 }
 
-/// Returns the peer socket of a local connection, as named by the links in `/proc/PID/fd`. Works
-/// only on Linux.
+/// Returns the name of the socket at the other end of a local connection, in the form
+/// `socket:[INODE]` that `/proc/PID/fd` uses. Works only on Linux.
 fn peer_socket((local, peer): (SocketAddr, SocketAddr)) -> Option<String> {
     // A server that listens on [::] sees IPv4 clients at mapped IPv6 addresses.
     let canonical = |addr: SocketAddr| SocketAddr::new(addr.ip().to_canonical(), addr.port());
@@ -79,6 +81,7 @@ fn peer_socket((local, peer): (SocketAddr, SocketAddr)) -> Option<String> {
                 }
                 _ => false,
             })?;
+            // The tenth column is the inode.
             Some(format!("socket:[{}]", row.get(9)?))
         })
 }
@@ -137,7 +140,7 @@ pub struct LiveServer {
 }
 
 impl LiveServer {
-    /// Returns the server described by `run`, if its process is still running.
+    /// Returns the server described by `run_file`, if its process is still running.
     pub fn from_run_file(run_file: &RunFile) -> Option<LiveServer> {
         LiveServer::from_pid_file(&run_file.pid_file)
             .filter(|server| server.pid == run_file.ready.pid)

@@ -80,8 +80,9 @@ pub fn push_payload(data: &RawValue, format: OutputFormat, out: &mut Vec<u8>) {
     }
 }
 
-/// Appends valid JSON in compact form, escaping characters that could control a terminal. These
-/// only occur in strings, so the value is unchanged.
+/// Appends valid JSON in compact form, escaping characters that could control a terminal.
+///
+/// Such characters can only occur inside JSON strings, so escaping them does not change the value.
 pub fn push_json(raw: &str, out: &mut Vec<u8>) {
     let compact = json::compact(raw);
     if is_printable_ascii(compact.as_bytes()) {

@@ -1,7 +1,8 @@
 //! Prompts for names, passwords and tokens.
 //!
-//! Secrets are never passed as arguments, which other users of the machine could read. If standard
-//! input is not a terminal, each prompt consumes one line of it.
+//! Secrets are never passed as command-line arguments, because other users of the machine could
+//! read them there. If standard input is not a terminal, each prompt reads one line from standard
+//! input.
 
 use crate::exit::{Exit, Failure};
 use hubbub_shared::protocol::limits::MIN_PASSWORD_BYTES;
@@ -106,7 +107,8 @@ impl<'a> EchoGuard<'a> {
     fn new(stdin: &'a Stdin) -> io::Result<EchoGuard<'a>> {
         let original = tcgetattr(stdin)?;
         let mut modes = original.clone();
-        // Make Ctrl-C end the line instead of killing the process, which would leave echo disabled.
+        // Killing the process with Ctrl-C would leave echo disabled, so make Ctrl-C end the line
+        // instead.
         modes
             .local_modes
             .remove(LocalModes::ECHO | LocalModes::ISIG);

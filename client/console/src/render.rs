@@ -59,8 +59,8 @@ pub fn push_message(message: &Message, format: OutputFormat, style: Style, out: 
     out.push(b'\n');
 }
 
-/// Returns the text that follows a message's payload for its attached file: the name and the URL,
-/// each after a space.
+/// Formats the name and URL of an attached file, for display after the message's payload. The
+/// result starts with a space.
 pub fn attachment(file: &Attachment, message: &Message) -> String {
     match json::parse_string(message.data.get()) {
         // A file sent without text has its name as the payload.
@@ -114,7 +114,7 @@ pub fn event(event: &Event, style: Style) -> Option<String> {
             name, server, addr, ..
         } => status(&format!("connected to {server} at {addr} as {name}")),
         Event::Lagged(n) => status(&format!("{} not shown", pluralize(*n, "event"))),
-        // The subscription reports gaps at the point where messages are missing.
+        // Subscriptions report their own gaps, in order with their messages.
         Event::Gap(_) => None,
         _ => None,
     }
@@ -191,7 +191,8 @@ pub fn servers(servers: &[ServerInfo], style: Style) -> String {
     table.render(style)
 }
 
-/// Renders a table of clients, with additional columns if any of them has disconnected.
+/// Renders a table of clients. If any client has disconnected, shows message counts and close
+/// reasons instead of channels.
 pub fn clients(clients: &[ClientInfo], style: Style) -> String {
     let any_closed = clients.iter().any(|client| client.closed_at.is_some());
     let common_cells = |client: &ClientInfo| {

@@ -41,7 +41,8 @@ impl Style {
         self.wrap("\x1b[31m", text)
     }
 
-    /// Returns the escape sequences to print before and after a message with this priority.
+    /// Returns the escape sequences to print before and after a message with this priority, which
+    /// ranges from 1 (lowest) to 5 (highest).
     pub fn priority(self, priority: Option<u8>) -> (&'static str, &'static str) {
         let start = match priority {
             _ if !self.color => "",

@@ -278,7 +278,8 @@ pub(crate) async fn groups(globals: &Globals, args: GroupsArgs) -> Result<(), Fa
         _ => None,
     };
     if let Some((action, group, channel)) = change {
-        // The group's owner does not need to be the operator, so ignore a failure.
+        // The operator login allows changing other users' groups. Ignore a failed login, because
+        // owners can always change their own.
         let client = globals.connect(OnDisconnect::Exit).await?;
         let _ = globals.login_as_operator(&client).await;
         let command = json!({ "action": action, "group": group, "channel": channel });
@@ -398,6 +399,9 @@ fn push_history_line(message: &Message, format: OutputFormat, out: &Output, line
 }
 
 /// Prints a rendered table, with notices on standard error if it is incomplete or empty.
+///
+/// `truncated` means that the hub omitted rows, and `missing_servers` names the servers that did
+/// not respond.
 pub(crate) fn print_list(
     out: &mut Output,
     table: &str,

@@ -63,7 +63,8 @@ pub(crate) async fn login(globals: &Globals, args: LoginArgs) -> Result<(), Fail
 
     let from_password = !args.with_token;
     let saved = match &previous {
-        // Replacing an equivalent login would revoke the tokens that were created with it.
+        // Keep an existing password login that is still valid. Replacing it would revoke its token,
+        // and with it all tokens that were created using that token.
         Some(previous)
             if from_password
                 && previous.from_password
@@ -88,7 +89,8 @@ pub(crate) async fn login(globals: &Globals, args: LoginArgs) -> Result<(), Fail
     out.flush()?;
     let _ = client.close().await;
 
-    // Revoking the token that was given would revoke the new one, which is derived from it.
+    // Revoke the previously saved token, unless it is still saved or was just used to log in. In
+    // the latter case, the new token was created with it and would be revoked too.
     if let Some(previous) = previous
         .filter(|previous| *previous != saved && Some(&previous.token) != globals.token.as_ref())
     {
@@ -134,8 +136,10 @@ fn with_server(globals: &Globals, hub: Option<String>) -> Globals {
     }
 }
 
-/// Creates a token for this machine. A restricted token cannot create others, so in that case it is
-/// returned itself.
+/// Creates the token to save on this machine.
+///
+/// If the client logged in with a restricted token, which may not create other tokens, returns that
+/// token instead.
 pub(crate) async fn create_machine_token(
     globals: &Globals,
     client: &Client,

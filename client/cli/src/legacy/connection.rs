@@ -112,7 +112,7 @@ pub(super) async fn select_address(
     Err(last_failure)
 }
 
-/// Resolves `HOST:DEFAULT_PORT` to all of its addresses.
+/// Resolves `HOST:PORT` to all of its addresses.
 pub(super) async fn resolve(at: &str, timeout: Duration) -> Result<Vec<SocketAddr>, Failure> {
     let host_port = at.to_owned();
     // Use the standard library's resolver, whose error message contains only the cause.

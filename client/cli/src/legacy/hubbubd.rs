@@ -60,7 +60,7 @@ pub(super) fn path_failure(path: &Path, error: io::Error) -> Failure {
     Failure::usage(format!("cannot use {}: {error}", path.display()))
 }
 
-/// Waits until the server has written its ready file.
+/// Waits until the server has written its ready file, which signals that it accepts connections.
 ///
 /// Fails with the exit status if the server exits first, or with `None` on timeout.
 pub(super) async fn wait_until_ready(

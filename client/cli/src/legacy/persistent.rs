@@ -1,5 +1,5 @@
-//! `hubbub legacy persistent`: a client for the persistent protocol, in plain JSON or jsonpickle
-//! form.
+//! `hubbub legacy persistent`: a client for the legacy "persistent" protocol, which sends many
+//! requests over one connection. Messages are plain JSON, or Python's jsonpickle format.
 
 use crate::commands::bench::report::{Latencies, round};
 use crate::commands::ping::PingArgs;
@@ -16,7 +16,8 @@ use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
-/// The latency that indicates a TCP delayed ACK. This is Linux's minimum delay.
+/// The latency from which a request counts as stalled by a TCP delayed ACK. This is the minimum ACK
+/// delay on Linux.
 const STALL_THRESHOLD: Duration = Duration::from_millis(40);
 /// The maximum `--size`, in bytes.
 const MAX_SIZE: u64 = 1 << 20;
@@ -283,8 +284,8 @@ async fn shutdown(globals: &Globals, connect: &ConnectArgs) -> Result<(), Failur
 
 /// Prints `field` of the response, or the whole response with `--json`.
 ///
-/// Also prints the whole response if the field is missing, which happens when a client overrides a
-/// built-in service.
+/// Also prints the whole response if the field is missing. That can happen when another client
+/// provides a service with the same name as a built-in one.
 fn print_field(
     response: &RawValue,
     field: &str,

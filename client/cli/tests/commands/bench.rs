@@ -75,6 +75,7 @@ fn subscriber_reports_lost_messages() {
     let mut stderr_text = String::new();
     stderr.read_line(&mut stderr_text).expect("a line");
     assert_eq!(stderr_text, "* subscribed to test\n");
+    // Sequence numbers 2 and 3 are skipped, as if those messages had been lost.
     for (seq, word) in [(1, "one"), (4, "four"), (5, "five")] {
         hub.deliver("beta-1", seq, "test", &format!("{word:?}"));
     }

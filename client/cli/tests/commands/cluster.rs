@@ -21,6 +21,7 @@ fn text(bytes: &[u8]) -> &str {
 fn incomplete_list_warns_but_succeeds() {
     run(async {
         let hub = Hub::start("alpha");
+        // Neither peer address is reachable.
         hub.set_peers(&["127.0.0.1:1", "127.0.0.1:2"], 0);
         let missing = r#""missing":["server0","server1"]"#;
         for args in ["clients", "who ops", "channels", "services", "history ops"] {
@@ -71,6 +72,7 @@ fn clients_are_listed_with_their_servers() {
 fn publish_follows_redirects_but_server_query_does_not() {
     run(async {
         let (alpha, beta) = (Hub::start("alpha"), Hub::start("beta"));
+        // Beta has capacity for 100 clients, so alpha redirects clients to it.
         alpha.set_peers(&[beta.addr()], 100);
         assert!(
             hubbub(alpha.addr(), "servers")
@@ -101,6 +103,7 @@ fn publish_follows_redirects_but_server_query_does_not() {
 fn subscriber_reports_failover_and_gaps() {
     run(async {
         let (mut alpha, beta) = (Hub::start("alpha"), Hub::start("beta"));
+        // A capacity of 0 prevents redirects, so the client starts on alpha.
         alpha.set_peers(&[beta.addr()], 0);
         let mut sub = hubbub(alpha.addr(), "--name bob --timeout 20s sub ops --count 2")
             .stdout(Stdio::piped())
@@ -128,6 +131,7 @@ fn subscriber_reports_failover_and_gaps() {
             line.ends_with(&format!("connected to beta at {} as bob", beta.addr())),
             "{line}"
         );
+        // Deliver alpha's fourth message through beta, skipping the second and third.
         beta.deliver(&alpha.server.hub.origin, 4, "ops", "4");
         assert!(
             stderr

@@ -56,6 +56,7 @@ fn expect_failure(addr: SocketAddr, args: &str, exit_code: i32) -> String {
     String::from_utf8(output.stderr).unwrap()
 }
 
+/// Prefixes `json` with its length as a little-endian `u32`.
 fn framed(json: &str) -> Vec<u8> {
     [&(json.len() as u32).to_le_bytes()[..], json.as_bytes()].concat()
 }
@@ -102,6 +103,7 @@ fn blob_response(request: &str) -> &str {
     }
 }
 
+/// Starts a mock blob server that accepts both length-prefixed and unframed (`--bare`) requests.
 fn blob_server() -> SocketAddr {
     spawn_server(|mut client| {
         let mut prefix = [0; 4];

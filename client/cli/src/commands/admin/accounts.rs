@@ -242,7 +242,7 @@ async fn change_password(globals: &Globals) -> Result<(), Failure> {
         .command("password", json!({ "password": new_password }))
         .await?;
 
-    // The saved token was revoked with the old password.
+    // Changing the password revoked the saved token, so replace it.
     if let Some(mut saved) = saved.filter(|saved| saved.account.eq_ignore_ascii_case(&name)) {
         saved.token =
             crate::commands::login::create_machine_token(globals, &client, &saved.account).await?;
@@ -321,6 +321,7 @@ pub(crate) async fn token(globals: &Globals, command: TokenCommand) -> Result<()
         TokenCommand::Delete(DeleteTokenArgs { id }) => {
             let params =
                 command_params([("action", Some("delete".into())), ("of", Some(id.clone()))]);
+            // The argument may be the secret token itself, which must not be printed.
             let label = if id.starts_with("tk_") {
                 "the token"
             } else {
@@ -394,8 +395,8 @@ pub(crate) async fn allow(globals: &Globals, args: AllowArgs) -> Result<(), Fail
     globals.run_admin_command("allow", params, &message).await
 }
 
-/// Returns the confirmation for a changed rule. It is empty for an invalid subject, which the hub
-/// rejects anyway.
+/// Returns the confirmation message for a changed rule. If `subject` is invalid, returns an empty
+/// string, which is never shown because the hub rejects the command.
 fn confirmation(who: &str, subject: &str, access: Option<Access>) -> String {
     subject
         .parse()

@@ -51,7 +51,8 @@ pub(crate) fn spawn<T: Send + 'static>(
     async_std::task::spawn(work)
 }
 
-/// Awaits `work` while displaying its progress.
+/// Awaits `work` while displaying a progress bar. `done` returns how many of the `total` items are
+/// complete.
 pub(crate) async fn with_progress<T>(
     work: impl Future<Output = T>,
     total: u64,

@@ -72,6 +72,7 @@ struct Benchmark {
     args: PubArgs,
     start: Instant,
     schedule: Schedule,
+    /// Flow control for the publishers. Present only with subscribers and without `--rate`.
     window: Option<Window>,
     idle_timeout: Duration,
     sent: AtomicU64,
@@ -160,6 +161,7 @@ async fn publish(
     let mut events = client.events();
     let mut text = stamp::blank_payload(args.size);
     let mut ack_latencies = Latencies::new();
+    // Messages numbered below `limit` may be sent without consulting the window again.
     let mut limit = 0;
     for number in 0..client_share(args.msgs, args.pubs, index) {
         let sent_at = match bench.schedule.send_time(number * args.pubs + index) {
@@ -211,8 +213,10 @@ fn window_size(args: &PubArgs) -> u64 {
         .unwrap_or_else(|| (MAX_BYTES / (args.size as u64 + ENVELOPE_BYTES)).clamp(1, MAX_MESSAGES))
 }
 
-/// Waits until the window permits message `number`, and returns the new limit. Fails on a hub error
-/// or a stalled subscriber.
+/// Waits until the flow-control window allows publisher `index` to send message `number`.
+///
+/// Returns the new limit, below which message numbers may be sent without waiting. `limit` is the
+/// result of the previous call. Fails if the hub reports an error or a subscriber stalls.
 async fn wait_for_window(
     bench: &Benchmark,
     index: u64,
@@ -268,6 +272,7 @@ fn check_event(event: Option<Event>) -> Result<(), Failure> {
 struct SubscriberStats {
     tally: Tally,
     gaps: u64,
+    /// The arrival time of the last message, relative to the start of the benchmark.
     last_arrival: Duration,
     latencies: Latencies,
 }
@@ -301,7 +306,8 @@ async fn receive(
                 }
             }
             Item::Gap(missed) => gaps += missed,
-            // The first idle period may have started before the publishers finished.
+            // Give up only at the second idle timeout, because the first one may have started
+            // counting before the publishers finished.
             Item::Idle if bench.is_publishing_done.load(Ordering::Relaxed) => {
                 idle_periods += 1;
                 if idle_periods > 1 {

@@ -54,13 +54,14 @@ impl Receiver {
         match delivery {
             Some(Delivery::Message(message)) => Item::Message(message),
             Some(Delivery::Gap(gap)) => Item::Gap(gap.missed),
-            // Do not continue after a disconnect, because its gap would be indistinguishable from
-            // message loss.
+            // Stop at a disconnect. Messages missed while disconnected could not be distinguished
+            // from messages that the hub lost.
             Some(Delivery::Disconnected | Delivery::Reconnected) | None => Item::Closed,
         }
     }
 
-    /// Returns the reason that the connection closed, as far as its events report one.
+    /// Returns the reason that the connection closed, preferring the hub's explanation if it sent
+    /// one.
     pub(super) fn close_reason(&mut self) -> String {
         let mut reason = None;
         while let Some(Some(event)) = self.events.next().now_or_never() {

@@ -100,13 +100,15 @@ pub(crate) struct RoleTotals {
 /// The results of a benchmark.
 #[derive(Debug)]
 pub(crate) struct Report {
+    /// The name of the subcommand, such as `pub`.
     pub kind: &'static str,
     /// The channels or the service.
     pub target: String,
     pub roles: Vec<RoleTotals>,
     /// The latency histograms, each with the label from which its JSON key is derived.
     pub latencies: Vec<(&'static str, Latencies)>,
-    /// The point from which latency is measured: `due` or `sending`.
+    /// The point from which latency is measured: `"due"` for a message's scheduled send time, or
+    /// `"sending"` for its actual send time.
     pub measured_from: &'static str,
     /// The target rate of the first role, in messages per second.
     pub rate: Option<u64>,

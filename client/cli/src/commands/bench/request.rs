@@ -138,7 +138,7 @@ pub(super) async fn run(globals: &Globals, args: RequestArgs) -> Result<(), Fail
 async fn echo(requests: Requests) {
     let respond = |request: hubbub_client::IncomingRequest| async move {
         let data = request.data.clone();
-        // The caller counts a failed response.
+        // Ignore errors, because the caller counts a missing response as a failure.
         let _ = request.respond(data).await;
     };
     requests.for_each_concurrent(None, respond).await;

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-/// Send times at even intervals, or no pacing if there is no rate.
+/// A pacing schedule that spaces send times evenly. Without a rate, messages are not paced.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Schedule {
     start: Instant,

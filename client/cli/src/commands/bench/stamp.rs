@@ -5,6 +5,7 @@ use std::time::Duration;
 /// The encoded size of a stamp in bytes, and thus the minimum payload size.
 pub(super) const SIZE: usize = 16;
 
+/// The number of leading digits that hold the timestamp. The rest hold the message number.
 const TIME_DIGITS: usize = 9;
 const ALPHABET: &[u8; 64] = b"0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ-_";
 
@@ -18,7 +19,7 @@ pub(super) struct Stamp {
     pub number: u64,
 }
 
-/// Returns a padding payload of `size` bytes, but at least [`SIZE`].
+/// Returns a payload that consists of `size` bytes of padding, or [`SIZE`] bytes if that is larger.
 pub(super) fn blank_payload(size: usize) -> String {
     ".".repeat(size.max(SIZE))
 }

@@ -5,10 +5,11 @@
 use event_listener::Event;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// A sliding window over each subscriber's position in each publisher's messages.
+/// A sliding window that limits each publisher's messages in flight.
 #[derive(Debug)]
 pub(super) struct Window {
-    /// Indexed by subscriber, then by publisher.
+    /// The number of the next message that each subscriber expects from each publisher. Indexed by
+    /// subscriber, then by publisher.
     positions: Vec<Vec<AtomicU64>>,
     /// The maximum number of messages in flight per publisher.
     size: u64,
@@ -28,7 +29,8 @@ impl Window {
     /// Records that `subscriber` has reached `position` in the messages of `publisher`.
     pub(super) fn advance(&self, subscriber: usize, publisher: usize, position: u64) {
         let previous = self.positions[subscriber][publisher].swap(position, Ordering::Release);
-        // A waiting task is a whole window ahead, so a few wake-ups per window are enough.
+        // A blocked publisher is a whole window ahead, so it does not need to wake for every
+        // message. Notify only four times per window.
         let step = (self.size / 4).max(1);
         if previous / step != position / step {
             self.advanced.notify(usize::MAX);
@@ -43,10 +45,10 @@ impl Window {
         self.advanced.notify(usize::MAX);
     }
 
-    /// Waits until `publisher` may send message `number`, and returns the exclusive upper bound of
-    /// the numbers that it may send.
+    /// Waits until `publisher` may send message `number`.
     ///
-    /// `limit` is the previously returned bound, which serves as a fast path.
+    /// Returns the new limit: the publisher may send all messages numbered below it. Passing that
+    /// value as `limit` in the next call avoids scanning the subscribers again.
     pub(super) async fn wait_for_capacity(&self, publisher: usize, number: u64, limit: u64) -> u64 {
         if number < limit {
             return limit;
@@ -57,6 +59,7 @@ impl Window {
                 return limit;
             }
             let advanced = self.advanced.listen();
+            // Check again after registering the listener, so that no notification is missed.
             let limit = self.limit(publisher);
             if number < limit {
                 return limit;

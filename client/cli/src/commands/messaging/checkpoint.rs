@@ -1,5 +1,9 @@
 //! The checkpoint of `hubbub sub --resume NAME`: a file in the user's state directory that records
 //! which messages have been processed.
+//!
+//! The file holds the position at which to resume, and the last sequence number for each channel
+//! and origin. An *origin* is the server process or database that numbered a message. The next
+//! invocation uses these numbers to detect duplicates and gaps.
 
 use hubbub_client::{Cursor, Gap, Message, Since};
 use hubbub_console::connect::state_dir;
@@ -15,14 +19,14 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// The interval between periodic saves, which bounds the messages repeated after the process is
-/// killed.
+/// The interval between periodic saves. If the process is killed, the messages processed since the
+/// last save are repeated.
 const SAVE_INTERVAL: Duration = Duration::from_millis(100);
-/// The minimum interval between syncs of the backup copy, which bounds the messages repeated after
-/// a power failure.
+/// The minimum interval between writes of the backup copy, which is synced to disk. After a power
+/// failure, the messages processed since the last backup may be repeated.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
-/// The maximum number of (channel, origin) pairs in the file. The least recently active are
-/// evicted, so their duplicates and gaps go undetected.
+/// The maximum number of (channel, origin) pairs in the file. The least recently active pairs are
+/// evicted, and duplicates and gaps are no longer detected for them.
 const MAX_SEEN_ENTRIES: usize = 1000;
 
 /// The last processed message per channel and origin.
@@ -51,23 +55,25 @@ pub(crate) struct Checkpoint {
     path: PathBuf,
     /// Prevents concurrent use of the same name.
     lock: File,
+    /// The current position, which advances as messages are processed.
     since: Option<Since>,
     /// The cursor at which this invocation started.
     resumed_at: Option<Cursor>,
     seen: Seen,
-    /// The previous invocation's last sequence numbers, for channels that have had no new message
-    /// since.
+    /// The last sequence numbers that the previous invocation processed, by channel and origin. An
+    /// entry is removed when the first new message for it arrives.
     previous_seqs: HashMap<(String, String), u64>,
     /// A logical clock that advances with each processed message.
     clock: u64,
-    /// The messages being processed, oldest first, each with a flag that is set on completion.
+    /// The messages being processed, oldest first, as (message, is completed).
     in_flight: VecDeque<(Message, bool)>,
-    /// The number of messages removed from the front of `in_flight`.
+    /// The number of messages removed from the front of `in_flight`. This is also the ticket of the
+    /// first remaining message.
     committed: u64,
     is_dirty: bool,
     saved_at: Option<Instant>,
     synced_at: Option<Instant>,
-    /// Whether the current series of write errors has been reported.
+    /// Whether a write error has been reported since the last successful save.
     is_error_reported: bool,
 }
 
@@ -167,14 +173,15 @@ impl Checkpoint {
         self.save();
     }
 
-    /// Checks a message for duplicates and gaps across invocations. The client library does this
-    /// within one invocation.
+    /// Detects duplicates and gaps relative to the previous invocation. Within one invocation, the
+    /// client library detects them.
     pub(crate) fn check_continuity(&mut self, message: &Message) -> Continuity {
         if self.previous_seqs.is_empty() || message.seq == TRANSIENT_SEQ {
             return Continuity::InOrder;
         }
         let key = (message.channel.clone(), message.origin.clone());
-        // After the database is restored from a backup, `seq` repeats, but positions do not.
+        // Restoring the database from a backup causes sequence numbers to be reused. A durable
+        // message beyond the saved cursor is therefore new, whatever its sequence number.
         let durable_id = message.id.filter(|id| id.position().is_some());
         let is_beyond_cursor = self
             .resumed_at
@@ -247,7 +254,7 @@ impl Checkpoint {
         }
     }
 
-    /// Evicts the least recently active channels beyond [`MAX_SEEN_ENTRIES`].
+    /// Evicts all but the [`MAX_SEEN_ENTRIES`] most recently active entries.
     fn evict(&mut self) {
         let mut ticks: Vec<u64> = self.seen.values().map(|last| last.tick).collect();
         ticks.sort_unstable_by(|a, b| b.cmp(a));
@@ -269,8 +276,8 @@ impl Checkpoint {
         self.saved_at.is_none_or(|at| at.elapsed() > SAVE_INTERVAL)
     }
 
-    /// Writes the file if anything has changed. Of consecutive failures, only the first is
-    /// reported.
+    /// Writes the file if anything has changed. If several saves fail in a row, only the first
+    /// failure is reported.
     pub(crate) fn save(&mut self) {
         if !self.is_dirty {
             return;
@@ -314,7 +321,8 @@ impl Checkpoint {
 impl Drop for Checkpoint {
     fn drop(&mut self) {
         self.save();
-        // Closing is not enough: a forked child shares the lock until its `exec`.
+        // Unlock explicitly. Closing the file is not enough, because a forked child process shares
+        // the lock until it calls `exec`.
         let _ = self.lock.unlock();
     }
 }

@@ -25,7 +25,8 @@ const MIN_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
 
-/// The delay before a wait is reported without a terminal, so that quick restarts stay out of logs.
+/// How long to retry before printing a notice when standard error is not a terminal. The delay
+/// keeps quick restarts out of log files.
 const NOTICE_DELAY: Duration = Duration::from_secs(3);
 
 /// A client connection that tolerates temporary outages.
@@ -35,7 +36,7 @@ pub(crate) struct RetryingConnection {
     timeout: Duration,
     /// The reason for the current outage, or `None` while connected.
     disconnect_reason: Option<String>,
-    /// The first error for a command whose reply is not awaited.
+    /// The first error that the hub reported for a command sent without waiting for a reply.
     first_error: Option<ProtocolError>,
     status: StatusLine,
 }
@@ -100,8 +101,8 @@ impl RetryingConnection {
         }
     }
 
-    /// Awaits `work` while processing connection events. A timeout during an outage is reported as
-    /// a lost connection.
+    /// Awaits `work` while processing connection events. If `work` times out while the client is
+    /// disconnected, the failure is reported as a lost connection.
     pub(crate) async fn drive<T>(
         &mut self,
         work: impl Future<Output = Result<T, Error>>,

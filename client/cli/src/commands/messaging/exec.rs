@@ -16,8 +16,8 @@ use std::os::unix::process::CommandExt;
 use std::process::ExitStatus;
 use std::time::Duration;
 
-/// The maximum length of an environment value; Linux rejects 128 KiB. Larger payloads are available
-/// only on standard input.
+/// The maximum length of an environment variable's value. Linux rejects values of 128 KiB or more.
+/// Larger payloads are available only on standard input.
 const MAX_ENV_VALUE_BYTES: usize = 64 << 10;
 /// The number of trailing bytes of standard error retained to find its last line.
 const STDERR_TAIL_BYTES: usize = 8 << 10;

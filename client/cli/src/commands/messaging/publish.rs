@@ -29,11 +29,11 @@ use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The number of messages between checks for errors from the hub. An error stops publishing within
-/// a fraction of a second.
+/// The number of messages between checks for errors from the hub. Checking this often stops
+/// publishing within a fraction of a second of an error.
 const MESSAGES_PER_CHECK: u64 = 256;
-/// The maximum number of messages between flushes, so that an error can report how many were
-/// accepted.
+/// The maximum number of messages between flushes. Each flush confirms the messages sent so far,
+/// which lets an error report say how many were accepted.
 const MESSAGES_PER_FLUSH: u64 = 20_000;
 
 const EXAMPLES: &str = "\
@@ -296,7 +296,8 @@ async fn publish_text(
     Ok(())
 }
 
-/// Publishes or schedules `text`. `data` is the payload of its first message.
+/// Publishes or schedules `text`. `data` is `text` converted to a payload, and is used only for
+/// scheduling.
 async fn send(
     globals: &Globals,
     args: &PubArgs,
@@ -579,7 +580,8 @@ impl<'a> Publisher<'a> {
         Ok(())
     }
 
-    /// If `outcome` is an error, flushes the preceding messages and adds their count to it.
+    /// Passes a successful `outcome` through. For an error, first flushes the messages sent so far,
+    /// and appends their number to the error message.
     async fn flush_on_error<T>(&mut self, outcome: Result<T, Failure>) -> Result<T, Failure> {
         match outcome {
             Ok(value) => Ok(value),
@@ -595,6 +597,7 @@ impl<'a> Publisher<'a> {
         }
     }
 
+    /// Waits until all messages are accepted, prints a summary and closes the connection.
     async fn finish(mut self) -> Result<(), Failure> {
         self.flush().await?;
         self.progress.clear();

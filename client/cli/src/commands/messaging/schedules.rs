@@ -53,8 +53,8 @@ pub(crate) struct ScheduleRequest<'a> {
 }
 
 impl<'a> ScheduleRequest<'a> {
-    /// Creates a request. With a `key`, it replaces the sender's schedule with that key in the
-    /// channel.
+    /// Creates a request. If `key` is set, the message replaces any that the same sender has
+    /// scheduled in this channel with this key.
     pub(crate) fn new(
         when: &ScheduleTime,
         channel: &'a str,
@@ -151,7 +151,8 @@ pub(crate) async fn schedules(globals: &Globals, args: SchedulesArgs) -> Result<
         return cancel(globals, &id).await;
     }
     if let Some(key) = args.cancel_key {
-        // Do not log in as the operator, whose keys are in a different namespace.
+        // Keys are scoped to the user who scheduled the message. Do not log in as the server's
+        // operator, because that would look up the operator's key instead.
         let params = json!({ "channel": args.pattern, "key": key });
         let confirmation = format!("canceled {}\n", escape_text(&key));
         let client = globals.connect(OnDisconnect::Exit).await?;
@@ -200,7 +201,8 @@ pub(crate) async fn schedules(globals: &Globals, args: SchedulesArgs) -> Result<
 }
 
 async fn cancel(globals: &Globals, id: &str) -> Result<(), Failure> {
-    // The schedule's owner does not need to be the operator, so ignore a failed login.
+    // The operator login allows canceling other users' messages. Ignore a failed login, because
+    // users can always cancel their own.
     let client = globals.connect(OnDisconnect::Exit).await?;
     let _ = globals.login_as_operator(&client).await;
     let confirmation = format!("canceled {}\n", escape_text(id));

@@ -22,8 +22,8 @@ use serde_json::value::RawValue;
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
-/// The time that in-flight requests get to finish after the first signal. It is slightly less than
-/// service managers allow.
+/// The time that in-flight requests get to finish after the first signal. It is slightly shorter
+/// than the time that service managers wait before they kill a process.
 const SHUTDOWN_GRACE_PERIOD: Duration = Duration::from_secs(8);
 
 /// Provide a service that runs a shell command
@@ -120,6 +120,7 @@ pub(crate) async fn run(globals: &Globals, args: ServeArgs) -> Result<(), Failur
     Ok(())
 }
 
+/// Withdraws the service, so that no new requests arrive.
 async fn unserve(requests: Requests) -> Result<(), Failure> {
     match requests.unserve().await {
         // A disconnect has already withdrawn the service.

@@ -1,7 +1,10 @@
 //! `hubbub sub`: prints messages as they arrive, or runs a command for each.
 //!
-//! After a reconnect, missed messages are replayed. Those that are no longer available are reported
-//! as a gap.
+//! After a reconnect, missed messages are replayed. Messages that are no longer available are
+//! reported as a gap.
+//!
+//! With both `--group` and `--exec`, messages are *jobs*: the hub redelivers a job unless it is
+//! acknowledged within the ack timeout.
 
 use crate::commands::messaging::checkpoint::{self, Checkpoint, Continuity};
 use crate::commands::messaging::exec::{self, ShellCommand, describe_status};
@@ -28,7 +31,8 @@ use std::time::{Duration, Instant};
 
 /// The maximum connect timeout, equal to the library's default.
 const MAX_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The interval at which a running job's lease is extended: a third of the ack timeout.
+/// The interval at which a running job is reported as in progress, which renews its lease and
+/// prevents redelivery. This is a third of the ack timeout.
 const LEASE_RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
 /// The redelivery delay after the first failure. It quadruples with each attempt, so five attempts
 /// take about 20 seconds.
@@ -167,8 +171,8 @@ pub(crate) async fn run(globals: &Globals, args: SubArgs) -> Result<(), Failure>
     Ok(())
 }
 
-/// Returns the position at which to start: the checkpoint, or else `--since` or the current
-/// position.
+/// Returns the position at which to start. An existing checkpoint takes precedence over `--since`.
+/// With neither, starts at the hub's current position.
 async fn start_position(
     checkpoint: &mut Checkpoint,
     client: &Client,
@@ -179,7 +183,7 @@ async fn start_position(
     }
     let since = match args.since {
         Some(since) => since,
-        // Only the hub can provide the current position.
+        // Subscribe briefly to obtain the hub's current position.
         None => client
             .subscribe(&args.channels)
             .await?
@@ -196,6 +200,7 @@ struct Subscriber {
     subscription: Fuse<Subscription>,
     events: Fuse<Events>,
     deadline: Option<Instant>,
+    /// The value of `--timeout`, for the error message.
     timeout: Duration,
     format: OutputFormat,
     /// Present with `--resume`.
@@ -264,7 +269,8 @@ impl Subscriber {
         }
     }
 
-    /// Records in the checkpoint that the command for a message has exited.
+    /// Records in the checkpoint that the command for a message has exited. `ticket` comes from
+    /// [`Checkpoint::begin`], and is `None` without `--resume`.
     fn complete(&mut self, ticket: Option<u64>) {
         if let (Some(checkpoint), Some(ticket)) = (&mut self.checkpoint, ticket) {
             checkpoint.complete(ticket);
@@ -359,12 +365,14 @@ async fn print_to(
     let mut is_save_due = false;
 
     while remaining > 0 {
-        // Under sustained load, the idle flush below never happens.
+        // Under sustained load, an item is always ready and the flush below never runs. Flush
+        // periodically here, so that the checkpoint still advances.
         if std::mem::take(&mut is_save_due) {
             flush(out, subscriber)?;
             subscriber.save();
         }
-        // Flush only when no item is ready, which batches bursts without delaying single messages.
+        // Flush only when no item is ready. This batches the output of a burst without delaying a
+        // single message.
         let item = match subscriber.try_next() {
             Some(item) => item?,
             None => {
@@ -396,7 +404,8 @@ async fn print_to(
     Ok(())
 }
 
-/// Runs the command for each message until `--count`, the deadline or a signal.
+/// Runs the command for each message, until `--count` is reached, the deadline passes or a signal
+/// arrives.
 async fn execute(
     mut subscriber: Subscriber,
     args: &SubArgs,
@@ -413,6 +422,7 @@ async fn execute(
         if remaining == 0 && running.is_empty() {
             return Ok(());
         }
+        // `Ok` holds the subscriber's next item, and `Err` the ticket of a command that has exited.
         let item = {
             let next = if remaining > 0 && running.len() < args.parallel.get() {
                 Either::Left(subscriber.next().boxed_local())
@@ -420,7 +430,7 @@ async fn execute(
                 Either::Right(pending())
             };
             futures::select_biased! {
-                // Dropping the futures kills their process groups.
+                // Returning drops `running`, which kills the commands that are still running.
                 _ = signals.next() => return Ok(()),
                 ticket = running.select_next_some() => Err(ticket),
                 item = FutureExt::fuse(next) => Ok(item),

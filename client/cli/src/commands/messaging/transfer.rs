@@ -19,9 +19,11 @@ use std::io::{BufRead, BufReader, IsTerminal, stdin};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The default timeout for a page or batch. It exceeds the hub's ten-second database timeout.
+/// The default timeout for each exported page or imported batch. It is longer than the hub's own
+/// ten-second database timeout.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
-/// The maximum size of an import batch, which the hub should commit within milliseconds.
+/// The maximum size of an import batch. It is small enough for the hub to commit within
+/// milliseconds.
 const MAX_BATCH_BYTES: usize = 256 << 10;
 
 async fn connect(globals: &Globals) -> Result<Client, Failure> {
@@ -33,7 +35,7 @@ async fn connect(globals: &Globals) -> Result<Client, Failure> {
         .await
 }
 
-/// Writes the retained messages of a channel to standard output, oldest first.
+/// Writes the stored history of a channel to standard output, oldest message first.
 pub(crate) async fn export(
     globals: &Globals,
     channel: &str,
@@ -64,6 +66,7 @@ pub(crate) async fn export(
         count += page.messages.len() as u64;
         missing_servers.extend(page.missing);
 
+        // Estimate the progress from how close the timestamps have come to the present.
         let to_millis = |at: &str| {
             DateTime::parse_from_rfc3339(at)
                 .ok()
@@ -227,11 +230,12 @@ struct Importer {
     /// The line number at which the current batch starts.
     first_line: u64,
     batch: Vec<Box<RawValue>>,
+    /// The number of messages that the hub has stored, excluding those it skipped.
     added: u64,
 }
 
 impl Importer {
-    /// Sends the current batch, which ends at line `last`.
+    /// Sends the current batch, which ends at `last_line`.
     async fn send(&mut self, last_line: u64) -> Result<(), Failure> {
         let batch = std::mem::take(&mut self.batch);
         let first_line = std::mem::replace(&mut self.first_line, last_line + 1);

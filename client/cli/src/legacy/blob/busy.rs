@@ -1,7 +1,8 @@
 //! `hubbub legacy blob busy`: a load test with concurrent clients.
 //!
-//! Each client sends the four requests of the original benchmark, one per connection, and verifies
-//! the responses. The original server's published results are printed for comparison.
+//! It reproduces the benchmark of the original blob server, which Hubbub replaces. Each client
+//! sends four requests, one per connection, and verifies the responses. The original server's
+//! published results are printed for comparison.
 
 use super::wire::{Endpoint, Framing};
 use crate::commands::bench::common::with_progress;
@@ -341,8 +342,8 @@ impl Report {
         })
     }
 
-    /// Returns a failure if any request failed. If none succeeded, it has the exit code of the
-    /// first failed request.
+    /// Returns a failure if any request failed. If all requests failed, the exit code is that of
+    /// the first one. Otherwise it is [`Exit::Rejected`].
     fn failure(&self) -> Option<Failure> {
         let (code, first_error) = self.failures.first()?;
         let message = format!(

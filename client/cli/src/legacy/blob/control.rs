@@ -54,7 +54,8 @@ impl RunningServer {
         format!("pid {}, {}", self.run_file.ready.pid, self.addr)
     }
 
-    /// Returns the start time, taken from the timestamp in the run ID (a UUIDv7).
+    /// Returns the start time, taken from the timestamp in the run file's ID. The ID is a UUIDv7
+    /// that the server generates at startup.
     fn started_at(&self) -> Option<DateTime<Local>> {
         let (seconds, _) = Uuid::parse_str(&self.run_file.id)
             .ok()?
@@ -109,8 +110,8 @@ impl RunningServer {
     }
 }
 
-/// Returns the running servers that have a blob listener, starting with the one launched by
-/// `start`.
+/// Returns the running servers that have a blob listener. A server launched by
+/// `hubbub legacy blob start` is listed first.
 pub(super) fn find_servers(globals: &Globals) -> Vec<RunningServer> {
     let to_server = |run_file: RunFile| {
         let addr = *run_file.ready.legacy.get(BLOB)?;
@@ -216,8 +217,8 @@ pub(super) async fn shutdown(globals: &Globals, at: Option<SocketAddr>) -> Resul
 async fn wait_for_exit(process: LiveServer, pid: u32, timeout: Duration) -> Result<(), Failure> {
     let started = Instant::now();
     let mut status = StatusLine::default();
-    // `flock` has no timeout, so on timeout the blocked thread is abandoned and exits with the
-    // process.
+    // `flock` has no timeout. If the timeout expires, the blocked thread is abandoned and ends when
+    // this process exits.
     let exited = async_std::task::spawn_blocking(move || process.wait_for_exit()).fuse();
     pin_mut!(exited);
     loop {

@@ -1,5 +1,5 @@
-//! `hubbub legacy blob demo`: sends one request of each kind and logs the traffic in the original
-//! clients' format.
+//! `hubbub legacy blob demo`: sends one request of each kind and logs the traffic in the same
+//! format as the protocol's original clients.
 
 use super::wire::{self, Endpoint, Request};
 use chrono::{DateTime, Local};

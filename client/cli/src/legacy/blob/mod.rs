@@ -1,5 +1,7 @@
-//! `hubbub legacy blob`: a client for the blob protocol, plus the original server's management
-//! commands.
+//! `hubbub legacy blob`: a client for the legacy blob protocol, and commands that start, inspect
+//! and stop a server for it.
+//!
+//! The protocol has three JSON requests: prime factors, palindrome checks and Fibonacci numbers.
 
 mod busy;
 mod control;
@@ -19,8 +21,8 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 use wire::{Endpoint, Framing, Request, parse_integer};
 
-/// The default `--timeout` for each step of a request. The largest allowed request takes far less,
-/// but may be queued behind many others.
+/// The default `--timeout` for each step of a request. Even the largest allowed request is computed
+/// much faster, but it may be queued behind many others.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Send requests using the blob protocol, or run a server for it

@@ -1,7 +1,7 @@
 //! `hubbub legacy blob start`: launches `hubbubd` as a background server for the blob protocol.
 //!
-//! The server runs in a new session so that it outlives this command and its terminal. Only one
-//! instance runs at a time.
+//! The server runs in a new session (`setsid`), so that it outlives this command and its terminal.
+//! Only one instance runs at a time.
 
 use super::control::{BLOB, RunningServer, find_servers};
 use crate::legacy::connection::{RequestError, with_timeout};
@@ -36,8 +36,8 @@ const LOCK_FILE: &str = "start.lock";
 const READY_FILE: &str = "ready.json";
 /// The default `--timeout` for startup, which normally takes milliseconds.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(15);
-/// Environment variables that the server must not inherit, because they set another server's
-/// identity, listeners or lifetime.
+/// Environment variables that the server must not inherit. They are meant for another server, and
+/// would change this server's identity, listeners or lifetime.
 const EXCLUDED_ENV_VARS: &[&str] = &[
     "HUBBUB_CONFIG",
     "HUBBUB_JOIN",
@@ -48,7 +48,7 @@ const EXCLUDED_ENV_VARS: &[&str] = &[
     "HUBBUB_DOORS",
     "HUBBUB_LEGACY",
     "HUBBUB_PID_FILE",
-    // The server's stdin is `/dev/null`, so it would stop immediately.
+    // The server's stdin is `/dev/null`, so this setting would stop it immediately.
     "HUBBUB_UNTIL_STDIN_ENDS",
 ];
 
@@ -110,6 +110,8 @@ pub(super) async fn run(
         .map_err(|error| path_failure(&data_dir, error))?;
 
     let _lock = acquire_start_lock(&data_dir.join(LOCK_FILE), timeout).await?;
+    // Check again, because another `start` command may have finished while this one waited for the
+    // lock.
     if let Some(server) = find_servers(globals).first() {
         return Err(already_running(server));
     }
@@ -135,7 +137,7 @@ pub(super) async fn run(
         "--log-format",
         "text",
     ]);
-    // The `info` level logs every connection, and this log is never rotated.
+    // The `info` level logs every connection, and the log is not rotated while the server runs.
     if std::env::var_os("HUBBUB_LOG_LEVEL").is_none() {
         command.args(["--log-level", "warn"]);
     }
@@ -197,10 +199,13 @@ fn print_started(globals: &Globals, info: &ReadyInfo, log: &Path) -> Result<(), 
     out.flush()
 }
 
-/// Runs `hubbub legacy blob in-session`, through which `start` executes the server in a new
-/// session. Returns only on failure.
+/// Runs the hidden command `hubbub legacy blob in-session`, which starts a new session and replaces
+/// this process with the given program. `start` launches the server through it.
+///
+/// Returns only on failure.
 pub(super) fn exec_in_new_session(args: SessionArgs) -> Failure {
-    // `setsid` fails only for a process group leader, which `start` never creates.
+    // `setsid` fails only in a process group leader, and `start` does not spawn this process as
+    // one.
     let _ = rustix::process::setsid();
     if let Err(error) = set_cloexec_on_inherited_fds() {
         return Failure::usage(format!("cannot close inherited file descriptors: {error}"));
@@ -279,8 +284,8 @@ async fn acquire_start_lock(path: &Path, timeout: Duration) -> Result<File, Fail
     })
 }
 
-/// Builds a command that runs `program` through `in-session`. The caller adds the server's
-/// arguments.
+/// Builds a command that runs `program` in a new session, through [`exec_in_new_session`]. The
+/// caller adds the server's arguments.
 fn detached_command(program: &Path, log: File) -> io::Result<Command> {
     let mut command = Command::new(std::env::current_exe()?);
     command

@@ -20,8 +20,8 @@ impl<T: Into<Failure>> From<T> for Abort {
 }
 
 impl Abort {
-    /// Returns the failure to report. For a signal, exits the process with 128 plus the signal
-    /// number instead.
+    /// Returns the failure to report. If a signal caused the abort, does not return: the process
+    /// exits with 128 plus the signal number.
     pub(super) fn into_failure(self) -> Failure {
         let signal = match self {
             Abort::Failure(failure) => return failure,

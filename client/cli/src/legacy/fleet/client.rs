@@ -1,6 +1,8 @@
-//! `hubbub legacy fleet client`: one test client of a fleet.
+//! `hubbub legacy fleet client`: one client of a disk write test.
 //!
-//! A child process writes the files, so a slow disk never delays messages to the coordinator.
+//! The client writes files for a fixed time and reports its progress to the coordinator, a server
+//! that runs a fleet of such clients. A child process does the writing, so a slow disk never delays
+//! messages to the coordinator.
 
 use super::abort::{Abort, interruptible, local_error, stop_signals};
 use super::monitor::{ProcessMonitor, Sample};
@@ -30,8 +32,8 @@ const STATS_INTERVAL: Duration = Duration::from_secs(10);
 /// The default timeout for connecting and for the coordinator's responses to `ready` and `done`.
 /// Matches the client library's default.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long to wait for an id before assuming that the client is queued. Well above normal network
-/// latency.
+/// How long to wait for a client ID before assuming that the coordinator has queued this client.
+/// Well above normal network latency.
 const QUEUED_NOTICE_DELAY: Duration = Duration::from_millis(700);
 
 /// Run one test client
@@ -196,6 +198,7 @@ async fn run_test(
     session.run(writer, signals, timeout, globals.timeout).await
 }
 
+/// The state of one test, from requesting a client ID until the coordinator closes the connection.
 struct Session<'a> {
     plan: &'a Plan,
     quiet: bool,
@@ -241,8 +244,9 @@ impl Session<'_> {
             .supervise_writer(writer, signals, &mut monitor, started)
             .await?;
 
-        // Send a final sample if there has been none yet. Otherwise skip it if it covers less than
-        // half an interval, because the coordinator weights all samples equally.
+        // Send a final sample, unless it would cover less than half an interval. The coordinator
+        // weights all samples equally, so a short one would skew the average. A test without any
+        // sample always sends one.
         if self.memory_samples.is_empty() || monitor.time_since_last_sample() >= STATS_INTERVAL / 2
         {
             self.send_stats(&mut monitor, started).await?;
@@ -271,8 +275,8 @@ impl Session<'_> {
         }
     }
 
-    /// Requests an id. If five clients are already running, the response arrives only after one of
-    /// them disconnects.
+    /// Requests a client ID. If five clients are already running, the response arrives only after
+    /// one of them disconnects.
     async fn request_id(
         &mut self,
         signals: &mut Signals,
@@ -316,7 +320,7 @@ impl Session<'_> {
         }
     }
 
-    /// Waits for the coordinator's `wait_for_run_tests` line.
+    /// Waits for the coordinator's `run_tests` line, which starts the test.
     async fn wait_for_run_tests(
         &mut self,
         signals: &mut Signals,
@@ -402,8 +406,8 @@ impl Session<'_> {
                 select_biased! {
                     line = self.coordinator.recv(signals).fuse() => Event::Coordinator(line?),
                     progress = writer.next_progress().fuse() => Event::Writer(progress?),
-                    // Lowest priority, so that a client resumed after SIGSTOP reads the writer's
-                    // pending output before it checks the deadline.
+                    // The timer has the lowest priority. After being suspended and resumed, the
+                    // client must read the writer's pending output before it checks the deadline.
                     _ = FutureExt::fuse(Timer::at(due)) => Event::Tick,
                 }
             };

@@ -1,5 +1,5 @@
-//! `hubbub legacy fleet demo`: runs a temporary coordinator and three differently configured
-//! clients, and prints their report.
+//! `hubbub legacy fleet demo`: runs a temporary hub as the test coordinator, starts three disk
+//! write test clients with different settings, and prints their report.
 
 use super::abort::{Abort, interruptible, local_error, stop_signals};
 use super::plan::Plan;
@@ -34,7 +34,7 @@ use std::time::{Duration, Instant};
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The time allowed for a child process to exit gracefully.
 const GRACE_PERIOD: Duration = Duration::from_secs(8);
-/// Each client's fraction of the run time, chunk size in MB and file size in MB.
+/// The settings of each client, as (fraction of `--runtime`, chunk size in MB, file size in MB).
 const CLIENTS: [(f64, u32, u32); 3] = [(0.8, 10, 10), (0.9, 10, 20), (1.0, 20, 20)];
 
 /// Run a coordinator and three clients, and print their report
@@ -166,11 +166,13 @@ async fn run_demo(
     let deadline = Instant::now() + args.runtime + TIMEOUT;
     let mut last_draw = None;
     let report = loop {
+        // The first child is the hub, and the rest are the clients.
         let all_exited = children
             .iter_mut()
             .skip(1)
             .all(|child| matches!(child.try_status(), Ok(Some(_))));
-        // If a client started late or was rejected, no single report covers all clients.
+        // If a client started late or was rejected, no report will cover all clients. In that case,
+        // accept a partial report once they have all exited.
         if let Some(report) = monitor
             .report
             .take_if(|report| all_exited || report.clients.len() == CLIENTS.len())
@@ -196,6 +198,7 @@ async fn run_demo(
     // Dropping the rows erases their bars.
     monitor.rows.clear();
 
+    // Forward the clients' error messages.
     if !matches!(report, Err(Abort::Signal(_))) {
         let outputs = join_all(
             client_stderrs
@@ -216,8 +219,8 @@ async fn run_demo(
     report
 }
 
-/// Builds a command without `HUBBUB_*` variables that runs in its own process group, so that only
-/// this process receives Ctrl-C.
+/// Builds a command that does not inherit `HUBBUB_*` variables. It runs in its own process group,
+/// so that Ctrl-C reaches only this process.
 fn isolated_command(name: &str, path: std::io::Result<PathBuf>) -> Result<Command, Failure> {
     let path = path.map_err(|error| Failure::usage(format!("cannot find {name}: {error}")))?;
     let mut command = std::process::Command::new(path);
@@ -268,7 +271,7 @@ async fn start_hub(
         .arg(dir.join("data"))
         .arg("--ready-file")
         .arg(&ready_file);
-    // The pipe closes however this process exits, which stops the hub.
+    // The hub stops when its stdin pipe closes, which happens even if this process is killed.
     command
         .arg("--until-stdin-ends")
         .current_dir(dir)
@@ -297,8 +300,9 @@ async fn start_hub(
 
 /// Stops a child gracefully, and kills it after the grace period.
 ///
-/// The hub stops when `Child::status` closes its stdin. It is not also sent SIGTERM, because a
-/// second shutdown request forces an immediate exit.
+/// Clients are stopped with SIGTERM. The hub is stopped by `Child::status`, which closes its stdin.
+/// It must not receive SIGTERM as well, because a second shutdown request makes it exit
+/// immediately.
 async fn terminate(child: &mut Child) {
     let stops_on_eof = child.stdin.is_some();
     if let Some(pid) = i32::try_from(child.id()).ok().and_then(Pid::from_raw)
@@ -321,7 +325,7 @@ async fn terminate(child: &mut Child) {
     }
 }
 
-/// The state of the run, built from its events.
+/// The progress of the test run, built from the events that the coordinator publishes.
 struct RunMonitor {
     events: Subscription,
     bars: MultiProgress,

@@ -1,5 +1,7 @@
-//! `hubbub legacy fleet`: a test client, a demo and run reports for the fleet protocol. The
-//! coordinator is part of the server.
+//! `hubbub legacy fleet`: a test client, a demo and reports for the legacy fleet protocol.
+//!
+//! The protocol coordinates a disk write test. Several clients write files and report their
+//! progress to a coordinator, which is part of the server.
 
 mod abort;
 mod client;

@@ -83,8 +83,8 @@ fn read_stat(pid: u32) -> io::Result<(u64, u64)> {
 }
 
 fn parse_stat(stat: &str) -> Option<(u64, u64)> {
-    // The parenthesized command name may contain any character. Counting from after it, `utime` and
-    // `stime` are fields 12 and 13, and `rss` is field 22.
+    // The command name in parentheses may contain any character, so split after it. Among the
+    // remaining fields, `utime` has index 11, `stime` 12 and `rss` 21.
     let (_, fields) = stat.rsplit_once(')')?;
     let fields: Vec<&str> = fields.split_ascii_whitespace().collect();
     let number = |index: usize| fields.get(index)?.parse::<u64>().ok();
@@ -109,7 +109,8 @@ mod tests {
     fn current_process_reports_nonzero_usage() {
         let mut monitor = ProcessMonitor::new(std::process::id()).unwrap();
         let started = Instant::now();
-        // Spin until ticks accumulate; under load, a fixed duration may not yield any.
+        // Spin until CPU time has accumulated. On a loaded machine, spinning for a fixed duration
+        // might not consume any.
         while read_stat(monitor.pid).unwrap().0 < monitor.initial_ticks + 6 {
             assert!(
                 started.elapsed() < Duration::from_secs(60),

@@ -1,4 +1,4 @@
-//! The parameters of a test client and their validation.
+//! The parameters of a fleet client's disk write test, and their validation.
 
 use std::time::Duration;
 

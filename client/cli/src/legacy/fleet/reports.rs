@@ -1,5 +1,5 @@
-//! `hubbub legacy fleet report` and `runs`, which read the reports of finished runs from the hub's
-//! history.
+//! `hubbub legacy fleet report` and `hubbub legacy fleet runs`, which read the reports of finished
+//! test runs from the hub's history.
 
 use clap::Args;
 use hubbub_client::Error;

@@ -1,4 +1,4 @@
-//! A test client's line-based connection to the coordinator.
+//! A fleet test client's line-based connection to the coordinator, the server that runs the test.
 
 use super::abort::{Abort, interruptible};
 use crate::legacy::connection::{RequestError, resolve, with_timeout};
@@ -34,7 +34,7 @@ pub(super) enum Stage {
 
 /// The connection to the coordinator.
 pub(super) struct Coordinator {
-    /// The coordinator's address, as `HOST:DEFAULT_PORT`.
+    /// The coordinator's address, as `HOST:PORT`.
     pub addr: String,
     stream: TcpStream,
     pub stage: Stage,
@@ -88,8 +88,8 @@ impl Coordinator {
         }
     }
 
-    /// Creates the error for an invalid response to `get_cid`, which suggests that the peer is not
-    /// a coordinator.
+    /// Creates the error for an invalid response to the ID request (`get_cid`). Such a response
+    /// suggests that the server is not a coordinator.
     pub(super) fn not_a_coordinator(&self, response: &str) -> Abort {
         let message = format!(
             "no coordinator at {}: unexpected response {}; {START_COORDINATOR_HINT}",

@@ -1,7 +1,7 @@
 //! The temporary working directory of a test client.
 //!
-//! The client removes the directory on drop. If the client dies first, its writer process removes
-//! it.
+//! The client normally removes the directory itself. If the client is killed, the child process
+//! that writes its files removes the directory instead.
 
 use rustix::process::geteuid;
 use std::fs::{self, DirBuilder};
@@ -33,7 +33,8 @@ impl WorkDir {
         }
     }
 
-    /// Leaves the directory in place, for when removing it could block indefinitely.
+    /// Leaves the directory in place. Use this if the disk is unresponsive, because removing the
+    /// directory could then block indefinitely.
     pub(super) fn leak(self) {
         std::mem::forget(self);
     }

@@ -62,7 +62,7 @@ pub(super) fn run(args: &WriterArgs) -> Result<(), Failure> {
     // Install the cleanup handler before requesting the parent-death signal.
     let signal_handler = spawn_signal_handler(args.dir.clone());
     // The parent's death is detected by this signal or by EOF on stdin, whichever comes first. EOF
-    // also covers a parent that has already died.
+    // also covers the case that the parent died before the signal was requested.
     let death_signal = set_parent_process_death_signal(Some(rustix::process::Signal::TERM));
     signal_handler
         .and(death_signal.map_err(io::Error::from))
@@ -94,7 +94,7 @@ pub(super) fn run(args: &WriterArgs) -> Result<(), Failure> {
 
     if let Err(error) = result {
         let message = writer.describe_error(&error);
-        // The parent also removes the directory, but it may already have exited.
+        // Remove the directory here, because the parent may already have exited.
         let _ = report(&format!("failed {message}"));
         work_dir::remove(&args.dir);
         return Err(Failure::silent(Exit::Usage));
@@ -103,6 +103,7 @@ pub(super) fn run(args: &WriterArgs) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Writes a progress line to stdout, for the parent process.
 fn report(line: &str) -> io::Result<()> {
     let mut out = io::stdout().lock();
     writeln!(out, "{line}")?;
@@ -122,7 +123,8 @@ fn spawn_signal_handler(dir: PathBuf) -> io::Result<()> {
 /// Spawns a thread that forwards each byte on stdin as an acknowledgment. On EOF, it removes the
 /// directory and exits the process.
 fn spawn_ack_reader(dir: PathBuf) -> io::Result<Receiver<()>> {
-    // The parent cannot acknowledge more chunks than are outstanding.
+    // The parent never acknowledges more chunks than are outstanding, so this capacity is
+    // sufficient.
     let (sender, receiver) = sync_channel(MAX_UNACKED_CHUNKS);
     spawn_thread("input", move || {
         for byte in io::stdin().lock().bytes() {
@@ -201,7 +203,8 @@ impl<'a> Writer<'a> {
             {
                 self.current_file = None;
                 self.completed_files += 1;
-                // Keep at most two files on disk: the last complete one and the next.
+                // Keep at most two files on disk: the one just completed and the one about to be
+                // written.
                 if let Some(oldest) = self.completed_files.checked_sub(2) {
                     remove_file(&self.path(oldest))?;
                 }
@@ -228,6 +231,7 @@ impl<'a> Writer<'a> {
             if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
                 return Ok(false);
             }
+            // Make each block unique, so that the storage cannot deduplicate it.
             let marker = self.bytes_written.to_le_bytes();
             self.block[..marker.len()].copy_from_slice(&marker);
             let len = usize::try_from(remaining)

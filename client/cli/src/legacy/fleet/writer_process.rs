@@ -1,4 +1,5 @@
-//! The test client's handle to its writer process.
+//! A fleet test client's handle to the child process that writes its files. See [`super::writer`]
+//! for the protocol between them.
 
 use super::abort::{Abort, local_error};
 use super::monitor::ProcessMonitor;
@@ -19,7 +20,7 @@ pub(super) const WRITER_GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 /// A progress message from the writer.
 pub(super) enum Progress {
-    /// The trial chunk was written in this time.
+    /// The trial chunk, which measures the disk's speed before the test, took this long to write.
     Trial(Duration),
     /// A chunk was written. Holds the total number of bytes so far.
     ChunkWritten(u64),
@@ -178,7 +179,8 @@ impl WriterProcess {
     }
 }
 
-/// Creates the error for a writer that is still running a grace period after `event`.
+/// Creates the error for a writer that did not stop within the grace period. `event` describes when
+/// that period began.
 pub(super) fn hang_error(event: &str) -> Abort {
     let seconds = WRITER_GRACE_PERIOD.as_secs();
     local_error(format!(

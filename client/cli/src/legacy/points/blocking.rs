@@ -1,6 +1,6 @@
 //! The baseline server for the `hubbub legacy points` load test.
 //!
-//! Like the original server, it uses blocking I/O and serves one client at a time.
+//! Like the protocol's original server, it uses blocking I/O and serves one client at a time.
 
 use hubbub_shared::legacy::points::{RANDOM_LEN, encode_response};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, listen, socket_with, sockopt};
@@ -37,7 +37,7 @@ impl BlockingServer {
                     if stopped.load(Ordering::Relaxed) {
                         return;
                     }
-                    // Clients report their own failures.
+                    // Ignore errors, because the load test counts them on the client side.
                     let _ = client.and_then(serve);
                 }
             })?;
@@ -56,6 +56,7 @@ impl BlockingServer {
 impl Drop for BlockingServer {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
+        // Connect once to unblock `accept`, so that the thread sees the flag.
         let woken = TcpStream::connect_timeout(&self.addr, WAKE_TIMEOUT).is_ok();
         if let Some(thread) = self.thread.take().filter(|_| woken) {
             let _ = thread.join();

@@ -170,8 +170,8 @@ fn write_failure(path: &Path, error: std::io::Error) -> Failure {
     Failure::usage(format!("cannot write {}: {error}", path.display()))
 }
 
-/// Checks that there are enough ephemeral ports: each concurrent connection to the same address
-/// needs its own.
+/// Checks that there are enough ephemeral ports, since each concurrent connection to the same
+/// address needs its own. `range` is the content of [`PORT_RANGE_PATH`], if it could be read.
 fn check_ports(concurrency: u64, range: Option<&str>) -> Result<(), Failure> {
     let Some((first, last)) = range.and_then(|range| {
         let mut bounds = range

@@ -33,6 +33,7 @@ struct TimeAxis {
 }
 
 impl TimeAxis {
+    /// Returns the smallest axis that covers the latencies of all `servers`.
     fn covering(servers: &[ServerResult]) -> TimeAxis {
         let latencies = || {
             servers
@@ -52,6 +53,7 @@ impl TimeAxis {
         }
     }
 
+    /// Returns the x coordinate of a time in microseconds.
     fn x(&self, us: f64) -> f64 {
         let fraction = (us.log10() - f64::from(self.low)) / f64::from(self.high - self.low);
         MARGIN_LEFT + fraction.clamp(0.0, 1.0) * (WIDTH - MARGIN_LEFT - MARGIN_RIGHT)
@@ -62,6 +64,7 @@ fn to_micros(latency: Duration) -> f64 {
     (latency.as_nanos() as f64 / 1e3).max(0.001)
 }
 
+/// Returns the y coordinate of a fraction of clients, from 0 to 1.
 fn y(fraction: f64) -> f64 {
     HEIGHT - MARGIN_BOTTOM - fraction * (HEIGHT - MARGIN_TOP - MARGIN_BOTTOM)
 }

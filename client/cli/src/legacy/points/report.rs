@@ -26,7 +26,8 @@ pub(super) struct Report {
     pub servers: Vec<ServerResult>,
 }
 
-/// The JSON keys of the two servers. The first is named `door` for compatibility.
+/// The JSON keys of the server under test and of the blocking server. The name `door` is kept for
+/// compatibility with existing scripts.
 const JSON_KEYS: [&str; 2] = ["door", "blocking"];
 
 impl Report {
