@@ -1,5 +1,5 @@
-//! Compares serializing and deserializing a typed 295 kB message in the persistent protocol with
-//! doing so for the same content as a `serde_json::Value`.
+//! Measures the cost of serializing and deserializing a typed 295 kB message in the legacy
+//! `persistent` protocol. The baseline is the same content as a plain `serde_json::Value`.
 //!
 //! Prints a table of ratios, followed by divan's results. Run with
 //! `cargo bench -p hubbub-client --bench typed_message`.

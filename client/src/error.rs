@@ -40,13 +40,15 @@ pub enum Error {
         /// The underlying I/O error.
         source: std::io::Error,
     },
-    /// The server's certificate is neither issued by a trusted certificate authority nor
-    /// [pinned](crate::Options::fingerprint).
+    /// The server's certificate was not issued by a trusted certificate authority, and its
+    /// fingerprint has not been accepted with
+    /// [`Options::fingerprint`](crate::Options::fingerprint).
     #[error("the certificate of {addr} is not trusted; its fingerprint is {fingerprint}")]
     UntrustedCertificate {
-        /// The server's address, as `HOST:DEFAULT_PORT`.
+        /// The server's address, as `HOST:PORT`.
         addr: String,
-        /// The certificate's fingerprint. The server logs its own at startup for comparison.
+        /// The certificate's fingerprint. Compare it with the fingerprint that the server logs at
+        /// startup.
         fingerprint: Fingerprint,
     },
     /// An operation timed out. The hub may or may not have executed the command.

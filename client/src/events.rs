@@ -28,6 +28,7 @@ impl QueueItem for Delivery {
         match self {
             Delivery::Message(message) => {
                 let headers = message.headers.bytes();
+                // 128 bytes is an estimate of the memory used by the message's other strings.
                 size_of::<Delivery>()
                     + message.data.get().len()
                     + message.channel.len()
@@ -49,7 +50,7 @@ const MAX_BYTES: usize = 8 << 20;
 pub struct Gap {
     /// The channel name, or `>` if losses on too many channels were merged into one gap.
     pub channel: String,
-    /// The run ID of the server that accepted the messages. Empty for a merged gap.
+    /// The source that numbered the messages; see [`Message::origin`]. Empty for a merged gap.
     pub origin: String,
     /// The number of lost messages.
     pub missed: u64,

@@ -28,8 +28,8 @@
 //! client reconnects with exponential backoff and jitter ([`Backoff`]), trying both the configured
 //! addresses and those advertised by the cluster. It then logs in again, reclaims its name,
 //! restores its subscriptions and services, and emits [`Event::Reconnected`] and
-//! [`Delivery::Reconnected`]. Welcome texts are not restored. If the hub rejects the login, the
-//! client emits [`Event::Rejected`] and closes.
+//! [`Delivery::Reconnected`]. A text set with the `welcome` command is not restored. If the hub
+//! rejects the login, the client emits [`Event::Rejected`] and closes.
 //!
 //! Publishes, direct messages and requests that were in flight are resent with idempotency keys, so
 //! that the hub can discard duplicates. Other in-flight commands fail with [`Error::Disconnected`].
@@ -38,10 +38,12 @@
 //! # Delivery guarantees
 //!
 //! After a reconnect, each subscription resumes after the last message it received, even on a
-//! different server. Every origin assigns consecutive sequence numbers to the messages of a
-//! channel, so lost messages are detected and reported as a [`Gap`]. A message is delivered twice
-//! only if its publisher resends it after the publisher's server was killed. Consumer groups with
-//! acknowledgments ([`Client::subscribe_jobs`]) provide at-least-once processing.
+//! different server. The messages that a server accepts on a channel have consecutive sequence
+//! numbers, so the client detects lost messages and reports them as a [`Gap`].
+//!
+//! A message is delivered twice only if its publisher resends it after the publisher's server was
+//! killed. Consumer groups with acknowledgments ([`Client::subscribe_jobs`]) provide at-least-once
+//! processing.
 //!
 //! While the hub's database is unavailable, publishes, direct messages and idempotent commands are
 //! retried until they time out. Retried messages to durable channels keep their order and are

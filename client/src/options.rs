@@ -57,9 +57,8 @@ pub struct Options {
 impl Options {
     /// Creates the default options for connecting to `addr`.
     ///
-    /// The address is `HOST:DEFAULT_PORT` for plain TCP or `tls://HOST:PORT` for TLS.
-    /// `http://HOST:PORT` and `https://HOST:PORT` connect over a WebSocket, which works through
-    /// HTTP proxies.
+    /// The address is `HOST:PORT` for plain TCP or `tls://HOST:PORT` for TLS. `http://HOST:PORT`
+    /// and `https://HOST:PORT` connect over a WebSocket, which works through HTTP proxies.
     pub fn new(addr: impl Into<String>) -> Self {
         Options {
             servers: vec![addr.into()],
@@ -119,8 +118,8 @@ impl Options {
 
     /// Sets a callback that decides whether to accept a certificate that is not otherwise trusted.
     ///
-    /// The callback receives the server's `HOST:DEFAULT_PORT` and the certificate's fingerprint. It
-    /// must not block.
+    /// The callback receives the server's `HOST:PORT` and the certificate's fingerprint. It must
+    /// not block.
     pub fn fingerprint_verifier(
         mut self,
         verify: impl Fn(&str, Fingerprint) -> bool + Send + Sync + 'static,
@@ -141,8 +140,9 @@ impl Options {
 
     /// Applies the configured transport to addresses advertised by the hub.
     ///
-    /// If any configured address uses TLS, all advertised addresses do. If any uses HTTP, they are
-    /// discarded, because they would bypass the proxy and its encryption.
+    /// If any configured address uses TLS, the advertised addresses are changed to use TLS too. If
+    /// any configured address uses HTTP, the advertised addresses are discarded, because connecting
+    /// to them would bypass the proxy and its encryption.
     pub(crate) fn apply_transport(&self, advertised: &mut Vec<String>) {
         if self.servers.iter().any(|server| is_http(server)) {
             advertised.clear();
@@ -160,7 +160,8 @@ impl Options {
     /// Logs in with an access token on every connection. The token is never logged or included in
     /// `Debug` output.
     ///
-    /// The operator token from a server's data directory also works, until that server restarts.
+    /// The operator token (the admin token that a server writes to its data directory) also works,
+    /// until that server restarts.
     pub fn token(mut self, token: impl Into<String>) -> Self {
         self.login = Some(Login::Token(token.into()));
         self
@@ -251,9 +252,11 @@ impl Options {
     /// Sets how long the client waits without receiving any data before it considers the connection
     /// dead. Defaults to five [heartbeat intervals](Self::heartbeat).
     ///
-    /// The client pings the hub several times within this period. Too short a timeout drops
-    /// connections to a busy hub. With neither heartbeats nor an idle timeout, only TCP detects a
-    /// dead host, which takes about 15 minutes or never happens.
+    /// The client pings the hub several times within this period. If the timeout is too short, the
+    /// client may drop its connection to a hub that is merely busy.
+    ///
+    /// Without heartbeats or an idle timeout, the client relies on TCP to detect a dead host. TCP
+    /// takes about 15 minutes to do so, and may never do so on an idle connection.
     pub fn idle_timeout(mut self, timeout: Duration) -> Self {
         self.idle_timeout = Some(timeout);
         self

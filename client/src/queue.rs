@@ -19,8 +19,8 @@ const BATCH_BYTES: usize = 1 << 20;
 
 /// An item with a size that counts against the queue's capacity.
 pub(crate) trait QueueItem {
-    /// Returns the approximate memory usage in bytes, or zero for markers that must never be
-    /// dropped.
+    /// Returns the approximate memory usage in bytes. Returns zero for a *marker*: an item that
+    /// must never be dropped, such as the report of a gap or a disconnect.
     fn cost(&self) -> usize;
 }
 

@@ -8,8 +8,8 @@ use std::time::Duration;
 pub(crate) use async_std::net::TcpStream;
 pub(crate) use async_std::task::{JoinHandle, sleep, spawn, spawn_blocking, yield_now};
 
-/// Connects to `HOST:DEFAULT_PORT`, trying each resolved address. Disables Nagle's algorithm,
-/// because writes are already batched.
+/// Connects to `HOST:PORT`, trying each resolved address. Disables Nagle's algorithm, because
+/// writes are already batched.
 pub(crate) async fn connect(addr: &str) -> io::Result<TcpStream> {
     let stream = TcpStream::connect(addr).await?;
     stream.set_nodelay(true)?;

@@ -12,8 +12,9 @@ use std::time::Duration;
 impl Client {
     /// Subscribes as a member of a consumer group with acknowledgments.
     ///
-    /// Each message is redelivered until a member calls [`Client::ack`] or its attempts are
-    /// exhausted, so it may be received more than once. The group persists while it has no members.
+    /// The hub treats each message as a *job*, and redelivers it until a member calls
+    /// [`Client::ack`] or its attempts are exhausted. A job may therefore be received more than
+    /// once. The group continues to exist while it has no members.
     ///
     /// # Examples
     ///

@@ -60,7 +60,8 @@ pub struct Client {
 pub(crate) struct Shared {
     pub(crate) options: Options,
     pub(crate) send_buffer: SendBuffer,
-    /// Held briefly, at most while processing one read. Lock order: `send_buffer`, then `session`.
+    /// This lock is held only briefly, at most while the data from one socket read is processed.
+    /// Lock order: `send_buffer`, then `session`.
     pub(crate) session: Mutex<Session>,
     /// The random prefix of this client's idempotency keys.
     key_prefix: String,
@@ -92,7 +93,7 @@ impl fmt::Debug for Client {
 }
 
 impl Client {
-    /// Connects to `HOST:DEFAULT_PORT` with the default [`Options`].
+    /// Connects to `HOST:PORT` with the default [`Options`].
     ///
     /// # Errors
     /// See [`Options::connect`].
@@ -162,8 +163,8 @@ impl Client {
 
     /// Logs in with an access token, and stores it for use after a reconnect.
     ///
-    /// The operator token is accepted but not stored, because it changes whenever the server
-    /// restarts.
+    /// The operator token (the admin token in a server's data directory) is accepted too. It is not
+    /// stored, because it changes whenever the server restarts.
     ///
     /// # Errors
     /// See [`Self::login`].
@@ -335,7 +336,8 @@ impl Client {
         }
     }
 
-    /// Waits until all retries of unacked publishes have finished.
+    /// Waits until the client has finished retrying the messages that were sent with
+    /// [`PublishBuilder::send_unacked`] and failed with a `storage` error.
     async fn wait_for_retries(&self) -> Result<(), Error> {
         let Shared {
             options,
@@ -384,12 +386,12 @@ impl Client {
     /// first, followed by live messages with no gap in between.
     ///
     /// The subscription is lossless: when its [queue](crate::Options::queue_capacity) is full, the
-    /// client stops reading from the connection, which also stalls its other subscriptions and
-    /// commands. Commands also wait for the replay to finish. Use a second client if you publish or
-    /// send a request for each message received.
+    /// client stops reading from the connection. That also stalls the client's other subscriptions
+    /// and its commands. In addition, commands wait until the replay has finished. If you publish
+    /// or send a request for each message received, use a second client to do so.
     ///
-    /// In a cluster, non-durable messages from the five seconds before a cursor may be delivered
-    /// again.
+    /// In a cluster, the replay may repeat non-durable messages that were published up to five
+    /// seconds before the given message ID.
     ///
     /// # Examples
     ///
@@ -426,8 +428,8 @@ impl Client {
         P::Item: AsRef<str>,
     {
         let (patterns, since) = (parse_patterns(patterns)?, since.into());
-        // Drain in-flight messages of an earlier subscription to the same channels: they precede
-        // the reply to this ping.
+        // Messages for an earlier subscription to the same channels may still be in flight, and
+        // must not be mistaken for the replay. They all arrive before the reply to this ping.
         self.ping().await?;
         self.subscribe_inner(patterns, None, Some(since)).await
     }
@@ -493,7 +495,8 @@ impl Client {
             Ok((id, line))
         })?;
 
-        // Created before sending, so that an error or cancellation drops it and unsubscribes.
+        // Create the `Subscription` before sending the command. If the command fails or is
+        // canceled, dropping the `Subscription` unsubscribes.
         let mut subscription = Subscription {
             client: self.clone(),
             id,
@@ -600,8 +603,8 @@ impl Client {
             )));
         }
 
-        // Created before sending, so that an error or cancellation drops it and unregisters the
-        // service.
+        // Create the stream before sending the command. If the command fails or is canceled,
+        // dropping the stream unregisters the service.
         let requests = Requests {
             client: self.clone(),
             service: service.to_owned(),
@@ -686,6 +689,8 @@ impl Client {
         .await
     }
 
+    /// Sends a command and waits for its reply. If the command times out while it is being retried,
+    /// returns the error that caused the retries instead of a timeout.
     async fn exchange(
         &self,
         op: &str,
@@ -733,8 +738,8 @@ impl Client {
         })
     }
 
-    /// Runs `future` with a timeout that is extended while a replay is making progress, because the
-    /// hub does not process commands during a replay.
+    /// Runs `future` with a timeout. The timeout is extended as long as replayed history keeps
+    /// arriving, because the hub does not process commands during a replay.
     async fn with_timeout<T>(
         &self,
         timeout: Duration,
@@ -780,7 +785,8 @@ impl Client {
             .then(|| (key_prefix.as_str(), key_counters.lock().next(channel)))
     }
 
-    /// Queues a line that has no reply, waiting for space in the send buffer.
+    /// Queues a line to which the hub does not reply on success. Waits for space in the send
+    /// buffer.
     pub(crate) async fn send_unacked(&self, line: Vec<u8>) -> Result<(), Error> {
         self.check_length(&line)?;
         let shared = &self.handle.shared;
@@ -823,10 +829,10 @@ impl Client {
     }
 }
 
-/// Rejects a command that the hub could not parse as far as its trailing `id`.
+/// Rejects a command if the hub would fail to parse it before reaching the `id` at its end.
 ///
-/// The hub's error reply would have no `id`, so the caller would wait until the timeout. All other
-/// validation is left to the hub.
+/// The hub's error reply to such a command has no `id`, so the caller would wait until the timeout.
+/// All other validation is left to the hub.
 fn check_id_parses(line: &[u8], id: u64) -> Result<(), Error> {
     let text = std::str::from_utf8(line)
         .map_err(|error| ProtocolError::new(Code::NotUtf8, error.to_string()))?;

@@ -12,14 +12,15 @@ use serde_json::value::RawValue;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-/// Capacity of a service's request queue. Further requests fail immediately, since a provider that
-/// far behind would respond too late.
+/// The capacity of a service's request queue. When the queue is full, further requests fail
+/// immediately, because the provider would respond to them too late.
 pub(crate) const MAX_REQUESTS: usize = 1_000;
 /// Capacity of a service's request queue in bytes.
 pub(crate) const MAX_BYTES: usize = 16 << 20;
 
 impl QueueItem for Request {
     fn cost(&self) -> usize {
+        // 256 bytes is an estimate of the memory used by the other fields.
         256 + self.data.get().len()
     }
 }
@@ -85,7 +86,8 @@ impl Stream for Requests {
 
 impl Drop for Requests {
     fn drop(&mut self) {
-        // If the hub has ended this service, the name may since have been registered again.
+        // If the hub has already ended this service, do not unregister it. The client may have
+        // registered a new service with the same name since then.
         if !self.receiver.is_ended() {
             self.client.end_service(&self.service);
         }
@@ -168,8 +170,8 @@ impl IncomingRequest {
 impl Responder {
     async fn send(mut self, line: Line) -> Result<(), Error> {
         let client = self.client.clone();
-        // Disarm the drop guard: either the response reaches the hub, or the connection that
-        // delivered the request is lost.
+        // Clear the ID so that `drop` does not send a second response. None is needed: either this
+        // response reaches the hub, or the connection that delivered the request is lost.
         self.request_id.clear();
         client.call_raw("respond", line).await.map(drop)
     }

@@ -1,4 +1,4 @@
-//! The starting point of a replay.
+//! The point in a channel's history from which a subscription replays messages.
 
 use hubbub_shared::message::cursor::Cursor;
 use hubbub_shared::message::id::MessageId;
@@ -8,7 +8,8 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::{Duration, Instant, SystemTime};
 
-/// The starting point of a replay: a cursor, a point in time or an age.
+/// The starting point of a history replay: a [`Cursor`] (just after a given message), a point in
+/// time or an age.
 ///
 /// ```
 /// use hubbub_client::Since;
@@ -29,8 +30,9 @@ pub struct Since(Point);
 enum Point {
     After(Cursor),
     Time(SystemTime),
-    /// An age as of the given instant. It is sent as a duration, including the time elapsed since,
-    /// so that the hub applies its own clock.
+    /// An age, and the instant at which it was specified. The hub receives the age plus the time
+    /// elapsed since that instant. Sending a duration instead of a time avoids depending on the
+    /// client's clock.
     Ago(Duration, Instant),
 }
 

@@ -1,4 +1,7 @@
-//! Reconnection timing. Sans-I/O: the caller supplies the randomness and does the waiting.
+//! Reconnection timing. The client reconnects in *rounds*, each of which tries every known address
+//! once.
+//!
+//! This module performs no I/O: the caller supplies the randomness and does the waiting.
 
 use std::time::Duration;
 
@@ -37,8 +40,8 @@ impl Backoff {
     }
 }
 
-/// Attempts are staggered by their timeout divided by this value, which bounds how many run
-/// concurrently.
+/// The maximum number of concurrent connection attempts. It is enforced by starting the attempts
+/// `timeout / MAX_CONCURRENT_ATTEMPTS` apart.
 const MAX_CONCURRENT_ATTEMPTS: u32 = 4;
 /// The timeout per attempt in the first round when there are several addresses. It is short enough
 /// to skip several unresponsive hosts within two seconds, and doubles each round to accommodate
@@ -70,8 +73,8 @@ impl Round {
     }
 }
 
-/// The sequence of rounds after one disconnect. Backoff applies only between rounds, because one
-/// unreachable address says nothing about the next.
+/// The sequence of rounds after one disconnect. There is no backoff within a round, because the
+/// next address may be reachable even if the previous one was not.
 #[derive(Debug)]
 pub(crate) struct ReconnectSchedule {
     backoff: Backoff,
@@ -81,14 +84,14 @@ pub(crate) struct ReconnectSchedule {
     previous_rounds: u32,
     /// The delay requested by the hub. Applies only to the first round.
     requested_delay: Duration,
-    /// Whether the hub redirected the client. The first round then adds no backoff to the requested
-    /// delay, because the hub already spreads out its clients.
+    /// Whether the hub redirected the client. If so, the first round waits only for the requested
+    /// delay. No backoff is added, because the hub already staggers the delays of its clients.
     redirected: bool,
 }
 
 impl ReconnectSchedule {
-    /// Creates a schedule. `previous_rounds` continues the backoff of an earlier schedule whose
-    /// connection was short-lived.
+    /// Creates a schedule. If the previous connection was short-lived, pass the rounds of its
+    /// schedule as `previous_rounds`, so that the backoff continues to grow.
     pub(crate) fn new(
         backoff: Backoff,
         connect_timeout: Duration,

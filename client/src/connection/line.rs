@@ -10,9 +10,11 @@ use serde::Serialize;
 use std::collections::HashMap;
 use std::io::Write as _;
 
-/// Terminates a command that is resent after a reconnect.
+/// Terminates a command that is resent after a reconnect. `repeat` makes the server check whether
+/// one of its peers has already accepted the command.
 pub(crate) const REPEAT_SUFFIX: &[u8] = b",\"repeat\":true}\n";
-/// Terminates the first publish of a retry round.
+/// Terminates the first publish that is retried after a `storage` error. `resume` makes the hub
+/// accept durable publishes again; see [`HelloOptions::ordered`].
 pub(crate) const RESUME_SUFFIX: &[u8] = b",\"resume\":true}\n";
 /// The maximum number of bytes added to a line when it is resent: an ID and one of the suffixes.
 pub(crate) const MAX_GROWTH: usize = r#","id":18446744073709551615"#.len() + REPEAT_SUFFIX.len();
@@ -228,8 +230,8 @@ impl KeyCounters {
             if self.by_channel.len() == MAX_KEY_COUNTERS {
                 self.by_channel.clear();
             }
-            // Start above any number that this channel may have used before its counter was
-            // evicted.
+            // This channel may have had a counter that was evicted. Start above the highest number
+            // used so far, so that no key is repeated.
             self.by_channel.insert(channel.to_owned(), self.highest + 1);
             self.highest + 1
         };

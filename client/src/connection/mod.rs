@@ -1,7 +1,8 @@
 //! A single connection to a hub: the handshake, the read and write loops, and idle detection.
 //!
-//! The reader never waits for a subscription unless that subscription is lossless. The writer sends
-//! all queued lines in one write.
+//! The reader does not wait for slow subscribers. The exception is a *lossless* subscription (see
+//! [`crate::Client::subscribe_since`]), which pauses the reader while its queue is full. The writer
+//! sends all queued lines in one write.
 
 pub(crate) mod backoff;
 pub(crate) mod line;
@@ -31,9 +32,9 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// The initial read size in bytes. It is small for programs with thousands of idle clients, and
-/// grows whenever a read fills the buffer: under load, 4 KiB reads cost 3.4 times as much as 64 KiB
-/// reads.
+/// The initial read size in bytes. It is small, to save memory in programs with thousands of idle
+/// clients. The size grows whenever a read fills the buffer, because under load 4 KiB reads cost
+/// 3.4 times as much as 64 KiB reads.
 const MIN_READ: usize = 4 << 10;
 const MAX_READ: usize = 64 << 10;
 /// The maximum length of an incoming line in bytes. List replies can be as large as the hub's
@@ -42,8 +43,8 @@ const MAX_LINE: usize = 64 << 20;
 /// How long to wait for the closing event after a rejected `hello`. The hub sends both in the same
 /// write.
 const CLOSING_EVENT_TIMEOUT: Duration = Duration::from_millis(500);
-/// The number of checks per idle timeout, chosen so that a lost packet or a long pause does not end
-/// the connection.
+/// The number of times per idle timeout that the client checks whether data has arrived. There are
+/// several checks so that one lost packet or one long pause does not end the connection.
 pub(crate) const IDLE_CHECKS: u32 = 5;
 /// The interval between keepalives while reading is paused. Equals the shortest possible heartbeat
 /// interval.
@@ -66,7 +67,8 @@ pub(crate) struct Connection {
     early_events: Vec<Incoming>,
 }
 
-/// The reason a connection ended, with the hub's hints for reconnecting.
+/// The reason a connection ended, and the delay and addresses that the hub suggested for
+/// reconnecting.
 #[derive(Debug, Default)]
 pub(crate) struct Disconnect {
     pub(crate) reason: String,
@@ -311,6 +313,7 @@ async fn handshake(
                 Error::BadReply(format!("{addr} does not appear to be a hub: {error}"))
             })?;
             match incoming {
+                // `hello` is always sent with command ID 0.
                 Incoming::Reply { re, result: Ok(ok) }
                     if re.as_ref().is_some_and(|re| re.get() == "0") =>
                 {
@@ -399,7 +402,8 @@ async fn read_loop(
             }
             match Incoming::parse(line) {
                 Ok(item) => incoming.push(item),
-                // If this was a message, the next one reveals the gap.
+                // If this line was a message, the sequence number of the next message reveals the
+                // loss.
                 Err(error) => log::warn!(
                     "ignoring an invalid line of {} bytes from the hub: {error}",
                     line.len()
@@ -428,8 +432,9 @@ fn dispatch(incoming: &mut Vec<Incoming>, shared: &Shared) -> Option<Disconnect>
 
     let mut effects = Effects::default();
     let mut needs_login = false;
-    // When a stream ends here, its consumer may resubscribe immediately, so the `unsubscribe` must
-    // be queued under the same lock.
+    // Handling an item may end a subscription, whose consumer may resubscribe immediately. Hold the
+    // send buffer's lock throughout, so that the `unsubscribe` is queued before the new
+    // `subscribe`.
     shared.send_buffer.send_now_or_adopt(|bytes, unconfirmed| {
         let mut session = shared.session.lock();
         for item in incoming.drain(..) {
@@ -443,8 +448,9 @@ fn dispatch(incoming: &mut Vec<Incoming>, shared: &Shared) -> Option<Disconnect>
             session.on_reconnected();
         }
         bytes.append(&mut effects.lines);
-        // Adopt under this lock too, so that a ping reply following the error cannot confirm the
-        // rejected lines.
+        // An unacked publish has failed, so the session adopts (takes over) all unconfirmed
+        // publishes to retry them. This must happen under the same lock. Otherwise, the reply to a
+        // later ping could mark the rejected publishes as confirmed.
         if let Some(error) = &effects.unacked_storage_error {
             session.adopt_unconfirmed(unconfirmed, error, Instant::now());
         }
@@ -485,8 +491,9 @@ fn dispatch(incoming: &mut Vec<Incoming>, shared: &Shared) -> Option<Disconnect>
     })
 }
 
-/// Returns `true` if a previously unrestricted hub has revoked a permission that reconnecting with
-/// the fallback token would restore.
+/// Returns `true` if the client should reconnect in order to log in with its fallback token. This
+/// is the case when a hub that did not restrict anonymous clients revokes one of this client's
+/// permissions.
 fn needs_fallback_login(incoming: &Incoming, session: &Session, options: &Options) -> bool {
     let (Some(source), Some((local, peer))) = (&options.fallback_token, session.socket_addrs)
     else {
@@ -508,6 +515,7 @@ async fn wait_for_consumers(shared: &Shared, received: &AtomicU64) {
             .await
             .is_none()
         {
+            // Count the pause as activity, so that the idle timeout does not fire.
             received.fetch_add(1, Ordering::Relaxed);
             shared.send_buffer.send_now(|lines| lines.push(b'\n'));
         }
@@ -517,8 +525,8 @@ async fn wait_for_consumers(shared: &Shared, received: &AtomicU64) {
 /// Resends commands that failed with a `storage` error, with backoff. Never returns.
 async fn retry_loop(shared: &Shared) -> Disconnect {
     loop {
-        // The reader runs in the same task, so no notification can be missed between the last round
-        // and this call.
+        // No notification can be missed between the last round and this call, because the reader
+        // that sends them runs in the same task.
         shared.send_buffer.retry_needed.listen().await;
         for round in 0.. {
             rt::sleep(shared.options.backoff.delay(round, fastrand::f64())).await;
@@ -557,7 +565,8 @@ async fn write_loop(mut stream: &Stream, send_buffer: &SendBuffer) -> Disconnect
 
 /// Returns when no data has arrived within the idle timeout.
 ///
-/// Pings an idle hub, because a hub that is receiving data from the client may not send heartbeats.
+/// Pings the hub while no data arrives. Waiting for heartbeats is not enough, because the hub may
+/// omit them while it is receiving data from the client.
 async fn detect_idle(shared: &Shared, received: &AtomicU64) -> Disconnect {
     let Some(timeout) = shared.options.effective_idle_timeout() else {
         return std::future::pending().await;
@@ -582,8 +591,9 @@ async fn detect_idle(shared: &Shared, received: &AtomicU64) -> Disconnect {
 
 /// Counts consecutive checks during which no data arrived.
 ///
-/// Counting checks instead of elapsed time tolerates suspension: an hour of sleep counts as one
-/// check, so data that arrived in the meantime is still read.
+/// The detector counts checks instead of measuring time, so that it tolerates a suspended machine.
+/// An hour of sleep counts as one check, and the client can still read the data that arrived in the
+/// meantime.
 #[derive(Debug, Default)]
 struct IdleDetector {
     received: u64,
@@ -610,8 +620,8 @@ impl IdleDetector {
     }
 }
 
-/// Returns `true` for blank lines, and for text lines that the hub sent before it detected the
-/// encoding.
+/// Returns `true` for blank lines, and for text notices (`* …`) that the hub sent before it
+/// detected that this client uses JSON.
 fn is_ignorable(line: &[u8]) -> bool {
     matches!(line.trim_ascii_start().first(), None | Some(b'*'))
 }

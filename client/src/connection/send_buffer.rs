@@ -4,8 +4,12 @@
 //! commands are admitted only while the client is connected and its session is fully restored.
 //!
 //! An *unacked* line is a publish without a command ID, to which the hub does not reply on success.
-//! With reconnection enabled, unacked lines are stored for resending until a *checkpoint* ping
-//! confirms that the hub has processed them. One checkpoint is in flight whenever such lines exist.
+//! With reconnection enabled, the buffer stores unacked lines so that it can resend them. They
+//! remain *unconfirmed* until the hub replies to a later ping, called a *checkpoint*. One
+//! checkpoint is in flight whenever there are unconfirmed lines.
+//!
+//! If an unacked line fails with a `storage` error, the session *adopts* all unconfirmed lines: it
+//! takes them over from this buffer, and retries them as commands with IDs.
 
 use crate::error::Error;
 use event_listener::Event;
@@ -14,11 +18,11 @@ use std::collections::VecDeque;
 use std::io::Write as _;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// The number of buffered bytes at which senders wait; the last line may exceed it. A loopback
-/// socket accepts about 200 KiB per write.
+/// Senders wait once this many bytes are buffered. The last line that is admitted may exceed the
+/// limit. For comparison, a loopback socket accepts about 200 KiB per write.
 const MAX_BUFFERED: usize = 256 << 10;
-/// The number of unconfirmed bytes at which senders of unacked lines wait; the last line may exceed
-/// it. Allows 10 MB/s at a round-trip time of 100 ms.
+/// Senders of unacked lines wait once this many bytes are unconfirmed. The last line that is
+/// admitted may exceed the limit. This value allows 10 MB/s at a round-trip time of 100 ms.
 const MAX_UNCONFIRMED: usize = 1 << 20;
 /// A write buffer that has grown beyond this many bytes is freed instead of reused.
 const MAX_IDLE_CAPACITY: usize = 1 << 20;
@@ -46,8 +50,8 @@ struct State {
     unacked_sent: u64,
     /// The number of unacked lines that the hub has confirmed.
     unacked_confirmed: u64,
-    /// The disconnect reason, if unacked lines may have been lost and this has not been reported
-    /// yet.
+    /// The reason for a disconnect in which unacked lines may have been lost. Cleared once the loss
+    /// has been reported.
     loss_reason: Option<String>,
     /// Whether unacked lines are stored for resending.
     resends_unacked: bool,
@@ -70,8 +74,8 @@ pub(crate) struct UnackedSegment {
     lines: Vec<u8>,
 }
 
-/// A transfer of unconfirmed lines to the session for retrying. Adopted lines count against
-/// [`MAX_UNCONFIRMED`] until they are released.
+/// A change in the lines that the session has adopted for retrying. Adopted lines count against
+/// [`MAX_UNCONFIRMED`] until they succeed or fail permanently.
 #[derive(Debug, Default)]
 pub(crate) struct AdoptionChange {
     /// Whether the session has adopted all unconfirmed lines.
@@ -137,7 +141,8 @@ impl State {
 /// The prefix of a checkpoint's command ID, followed by the number of unacked lines sent.
 const CHECKPOINT_PREFIX: &str = "sent-";
 
-/// Returns the number of confirmed lines if `re` is the ID of a checkpoint.
+/// Returns the number of confirmed lines if `re`, the raw command ID in a reply, identifies a
+/// checkpoint.
 pub(crate) fn parse_checkpoint(re: &str) -> Option<u64> {
     re.strip_prefix('"')?
         .strip_prefix(CHECKPOINT_PREFIX)?
@@ -159,8 +164,8 @@ enum Gate {
 }
 
 impl SendBuffer {
-    /// Creates an empty, disconnected buffer. If `resends` is set, unacked lines are stored for
-    /// resending after a reconnect.
+    /// Creates an empty, disconnected buffer. If `resends_unacked` is set, unacked lines are stored
+    /// for resending after a reconnect.
     pub(crate) fn new(resends_unacked: bool) -> Self {
         SendBuffer {
             state: Mutex::new(State {
@@ -227,8 +232,8 @@ impl SendBuffer {
     /// Appends the output of `write` immediately, ignoring the size limit. Intended for short
     /// control lines.
     ///
-    /// `write` always runs, ordered with all other sends. Its output is discarded if there is no
-    /// connection.
+    /// `write` is always called, under the buffer's lock, so its output is ordered with all other
+    /// sends. The output is discarded if there is no connection.
     pub(crate) fn send_now(&self, write: impl FnOnce(&mut Vec<u8>)) {
         self.send_now_or_adopt(|lines, _| {
             write(lines);
@@ -394,8 +399,8 @@ impl SendBuffer {
         self.state.lock().unacked_sent
     }
 
-    /// Confirms the first `count` unacked lines. Returns the disconnect reason if any may have been
-    /// lost since the previous call.
+    /// Confirms the first `count` unacked lines. If a disconnect since the previous call may have
+    /// lost unacked lines, returns the reason for that disconnect.
     pub(crate) fn confirm(&self, count: u64) -> Option<String> {
         let state = &mut *self.state.lock();
         state.unacked_confirmed = state.unacked_confirmed.max(count);
@@ -555,6 +560,7 @@ mod tests {
         assert_eq!(send_buffer.confirm(3), None, "nothing was lost");
         let long = "x".repeat(MAX_UNCONFIRMED) + "\n";
         send(&long);
+        // The long line is followed by a checkpoint of 28 bytes.
         assert_eq!(try_take(&send_buffer).unwrap().len(), long.len() + 28);
         let mut late = Box::pin(send_buffer.send(b"late\n", true, |_| ()));
         assert!(

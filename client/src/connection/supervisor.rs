@@ -23,8 +23,8 @@ pub(crate) async fn connect(options: &Options) -> Result<Connection, Error> {
         login: options.login.as_ref(),
     };
     let attempt = |addr| connect_with_redirect(addr, identity, options, round).boxed();
-    // Do not fail over on errors such as a bad login: other servers would reject it too, or the
-    // user meant this server.
+    // Do not try the next address after an error such as a bad login. Either the other servers
+    // would reject the login too, or it was intended for this particular server.
     let is_fatal = |error: &Error| matches!(error, Error::Rejected(rejection) if !is_server_specific(rejection));
     let result = race(
         options.servers.iter().map(String::as_str),
@@ -130,6 +130,7 @@ pub(crate) async fn run(shared: Arc<Shared>, mut connection: Connection) {
         let addr = connection.addr.clone();
         let start = Instant::now();
         let disconnect = connection.run(&shared).await;
+        // Reset the backoff after a connection that was not short-lived.
         if start.elapsed() > shared.options.backoff.max {
             rounds = 0;
         }
@@ -214,8 +215,8 @@ async fn reconnect(
             if let Some(error) = failures.iter().find_map(login_rejection) {
                 return Err(error.clone());
             }
-            // The previous connection does not reserve the name, so another client holds it. Stop
-            // requesting it.
+            // If the name is taken, it belongs to another client and not to this client's previous
+            // connection. Stop requesting it.
             name = name.filter(|_| !failures.iter().any(is_name_error));
             if let Some(error) = failures.last() {
                 log::debug!("reconnect failed: {error}");
@@ -238,8 +239,10 @@ fn give_up(shared: &Shared, error: &ProtocolError) {
     shared.session.lock().emit(Event::Rejected(error.clone()));
 }
 
-/// Returns the rejection if `error` is a failed login. Servers share their accounts, so one such
-/// rejection is conclusive when no server accepts the client.
+/// Returns the rejection if `error` is a failed login.
+///
+/// All servers share the same accounts. If no server accepted the client and one of them rejected
+/// its login, retrying is therefore pointless.
 fn login_rejection(error: &Error) -> Option<&ProtocolError> {
     match error {
         Error::Rejected(rejection) if rejection.code == Code::NotAllowed => Some(rejection),

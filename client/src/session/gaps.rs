@@ -1,15 +1,20 @@
-//! Detects gaps and duplicates from per-origin sequence numbers.
+//! Detects gaps and duplicates from sequence numbers.
+//!
+//! Sequence numbers are consecutive per channel and *origin*. The origin is the source that
+//! numbered a message: one run of a server, or the database for durable messages.
 
 use hubbub_shared::message::TRANSIENT_SEQ;
 
-/// The number of origins tracked per channel; the least recently seen is evicted first. Larger than
-/// any cluster, because each server restart creates a new origin.
+/// The maximum number of origins tracked per channel. The least recently seen origin is evicted
+/// first. The limit exceeds the size of any cluster, because each server restart creates a new
+/// origin.
 const MAX_ORIGINS: usize = 64;
 
 /// The relation of a message to the previous message from its origin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SeqStatus {
-    /// The message is the next in sequence, the first from its origin, or transient.
+    /// The message is the next in sequence or the first from its origin, or it is transient and so
+    /// has no sequence number.
     InOrder,
     /// This many preceding messages are missing.
     Gap(u64),
@@ -27,8 +32,9 @@ type LastSeen = (u64, Option<u64>);
 impl SeqTracker {
     /// Records a message and classifies it. The first message from an origin sets the baseline.
     ///
-    /// Durable messages are deduplicated by `position`, because sequence numbers repeat after the
-    /// database is restored from a backup.
+    /// Durable messages are deduplicated by their `position` in the database's commit order. Their
+    /// sequence numbers are not reliable, because they repeat after the database is restored from a
+    /// backup.
     pub(crate) fn record(&mut self, origin: &str, seq: u64, position: Option<u64>) -> SeqStatus {
         if seq == TRANSIENT_SEQ {
             return SeqStatus::InOrder;

@@ -39,8 +39,9 @@ pub(crate) struct Session {
     addr: String,
     /// The local and peer socket addresses of the current connection.
     pub(crate) socket_addrs: Option<(SocketAddr, SocketAddr)>,
-    /// The server name and run ID of the previous connection.
+    /// The name of the previous connection's server.
     previous_server: String,
+    /// The `origin` of the messages that the previous connection's server accepted.
     previous_origin: String,
     /// Whether subscriptions receive the client's own messages.
     echo: bool,
@@ -60,10 +61,12 @@ pub(crate) struct Session {
     event_queues: Vec<Arc<Queue<Event>>>,
     /// The first event stream, which buffers events until the user requests it.
     first_event_stream: Option<Receiver<Event>>,
-    /// The number of restore commands still awaiting a reply.
+    /// The number of `subscribe` and `serve` commands that were sent to restore the session after a
+    /// reconnect, and are still awaiting a reply.
     pending_restores: usize,
     ended: bool,
-    /// The first rejection of an unacked command since the last flush.
+    /// The first rejection since the last flush of an *unacked* command, which is a command sent
+    /// without an ID.
     unacked_error: Option<ProtocolError>,
     /// Set once `close` has been sent, so that the disconnect is not reported as a failure.
     pub(crate) is_closing: bool,
@@ -104,7 +107,8 @@ pub(crate) struct Effects {
     pub(crate) lines: Vec<u8>,
     /// Whether the last subscription or service has just been restored.
     pub(crate) restored: bool,
-    /// The number of unacked lines that the hub has processed, if a checkpoint reply arrived.
+    /// The number of unacked lines that the hub has processed. Set when the reply to one of the
+    /// send buffer's checkpoint pings arrives.
     pub(crate) checkpoint: Option<u64>,
     /// The hub's closing event.
     pub(crate) closing: Option<Closing>,
@@ -112,7 +116,8 @@ pub(crate) struct Effects {
     pub(crate) needs_retry: bool,
     /// A `storage` error without a command ID, caused by an unacked publish.
     pub(crate) unacked_storage_error: Option<ProtocolError>,
-    /// The total size of the adopted publishes that have completed.
+    /// The total size of the unacked publishes whose retries have finished. The send buffer can
+    /// release this many bytes of its limit.
     pub(crate) released_bytes: usize,
 }
 
@@ -165,8 +170,10 @@ impl Session {
         self.has_explicit_name = true;
     }
 
-    /// Records a successful login for reuse after a reconnect. The operator token, which has no
-    /// account, is not stored because it changes when the server restarts.
+    /// Records a successful login for reuse after a reconnect.
+    ///
+    /// A login without an account used the operator token. That token is not stored, because it
+    /// changes when the server restarts.
     pub(crate) fn on_login(&mut self, hello: HelloReply, login: Login) {
         self.login = Some(login).filter(|_| hello.account.is_some());
         self.hello = hello;
@@ -197,8 +204,8 @@ impl Session {
         );
     }
 
-    /// Unregisters a command whose caller has stopped waiting. A `subscribe` that was completed
-    /// early stays registered until its reply arrives.
+    /// Unregisters a command whose caller has stopped waiting. A `subscribe` that
+    /// [`Self::on_replay_started`] has already completed stays registered until its reply arrives.
     pub(crate) fn cancel_pending(&mut self, id: u64) {
         if self
             .pending
@@ -302,7 +309,8 @@ impl Session {
         }
     }
 
-    /// Ends the subscription or service named in an `access` notice.
+    /// Ends the subscription or service named in an `access` notice, which the hub sends when it
+    /// revokes a permission.
     fn revoke(&mut self, notice: Notice, lines: &mut Vec<u8>) {
         let error = ProtocolError::new(Code::NotAllowed, notice.message);
         if let Some(channel) = &notice.channel {
@@ -318,9 +326,9 @@ impl Session {
 
     /// Returns `true` if `message` is a replay of one of this client's own messages.
     ///
-    /// With echo disabled, the hub sends those only during a replay, that is, while a subscription
-    /// is unconfirmed. At other times, a message with this client's name comes from another
-    /// connection with the same name.
+    /// With echo disabled, the hub sends the client's own messages only during a replay. A replay
+    /// is possible only while a `subscribe` is awaiting its reply. At any other time, a message
+    /// with this client's name comes from another connection with the same name.
     fn is_own_replayed(&self, message: &event::Message) -> bool {
         message.from == self.hello.name
             && (message.origin == self.hello.origin
@@ -334,8 +342,8 @@ impl Session {
 
     /// Completes a pending `subscribe` as soon as its replay starts.
     ///
-    /// The hub replies only after the last replayed message, so the caller must be able to consume
-    /// the stream before then.
+    /// The hub replies to `subscribe` only after the last replayed message. The caller cannot wait
+    /// for that reply, because it must consume the stream for the replay to make progress.
     fn on_replay_started(&mut self, id: SubscriptionId) {
         let is_match = |pending: &&mut PendingCommand| matches!(pending.kind, CommandKind::Subscribe(other) if other == id);
         let reply_tx = self
@@ -385,6 +393,7 @@ impl Session {
             }
         }
 
+        // A retried unacked publish has no caller to notify.
         if let Some(bytes @ 1..) = pending.resend.as_ref().map(Resend::adopted_bytes) {
             effects.released_bytes += bytes;
             if let Err(error) = result {

@@ -1,9 +1,13 @@
 //! Retries commands that fail with a `storage` error until they time out.
 //!
-//! Publishes are retried go-back-N. After one failure, the hub fences the connection and rejects
-//! all of its later durable publishes (`ordered` in `hello`). A retry round lifts the fence with
-//! `resume` and resends all outstanding publishes in their original order. The hub discards
-//! duplicates by their idempotency keys.
+//! Publishes are retried in the manner of go-back-N. After one publish fails, the hub rejects all
+//! later durable publishes on that connection (the `ordered` option of `hello`). A *retry round*
+//! resends all outstanding publishes in their original order. The first one carries `resume`, which
+//! makes the hub accept publishes again. The hub discards duplicates by their idempotency keys.
+//!
+//! An *unacked* publish has no command ID, and normally stays in the send buffer until a ping
+//! confirms it. To retry such a publish, the session *adopts* it: it assigns an ID and tracks the
+//! publish as a pending command.
 
 use super::{CommandKind, PendingCommand, Session};
 use crate::connection::line;
@@ -29,14 +33,14 @@ pub(crate) struct Resend {
     is_rejected: bool,
     /// Whether the latest attempt was part of a retry round.
     is_resent: bool,
-    /// For an adopted publish: the start of its timeout, and the bytes it counts against the send
-    /// buffer's limit.
+    /// Set for an adopted publish: when it was adopted, and the number of bytes that it counts
+    /// against the send buffer's limit.
     adopted: Option<(Instant, usize)>,
 }
 
 impl Resend {
-    /// Returns `None` if the command is not idempotent. Commands have idempotency keys only if
-    /// reconnection is enabled.
+    /// Returns `None` if the command cannot be resent safely. `has_key` is whether it has an
+    /// idempotency key, and `reconnects` is whether reconnection is enabled.
     pub(crate) fn new(
         op: Op,
         line: Arc<Vec<u8>>,
@@ -62,8 +66,8 @@ impl Resend {
         })
     }
 
-    /// Records a `storage` error and returns whether to retry. Requests are not retried, because
-    /// the hub caches their result by idempotency key.
+    /// Records a `storage` error and returns whether to retry. A service request is not retried,
+    /// because the hub would only return the result that it has cached under the idempotency key.
     pub(super) fn record_failure(&mut self, latest: &ProtocolError) -> bool {
         // Keep earlier errors, which may report that the message was possibly stored.
         let error = self.error.get_or_insert_with(|| latest.clone());
@@ -84,8 +88,8 @@ impl Resend {
 }
 
 impl Session {
-    /// Converts all unconfirmed publishes into pending commands, because an error without an ID
-    /// could refer to any of them.
+    /// Adopts all unconfirmed publishes, converting them into pending commands. `error` has no
+    /// command ID, so it could refer to any of them.
     pub(crate) fn adopt_unconfirmed(
         &mut self,
         unconfirmed: &VecDeque<UnackedSegment>,
@@ -160,7 +164,8 @@ impl Session {
             return false;
         }
 
-        // Also resend in-flight publishes: the old fence rejects them, and newer publishes would
+        // Also resend the publishes that are still in flight. They were sent before `resume`, so
+        // the hub will reject them. If they were left for a later round, newer publishes would
         // overtake them.
         let is_due = |resend: &Resend| resend.is_rejected || resend.op == Op::Publish;
         let mut has_resumed = false;
@@ -236,8 +241,8 @@ impl Session {
         }
     }
 
-    /// Returns the error that a command is being retried for, or `None` while an attempt is in
-    /// flight and may still succeed.
+    /// Returns the error that caused command `id` to be retried. Returns `None` while an attempt is
+    /// in flight, because that attempt may still succeed.
     pub(crate) fn retry_error(&self, id: u64) -> Option<ProtocolError> {
         self.pending
             .get(&id)?

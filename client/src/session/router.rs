@@ -4,8 +4,12 @@
 //! The hub sends one copy of a message per connection, however many patterns match, so the router
 //! fans it out locally. The matching subscriptions are cached per channel.
 //!
-//! The replay after a reconnect may overlap messages that were already delivered. Each subscription
-//! tracks sequence numbers per channel and origin to discard these duplicates.
+//! After a reconnect, the hub replays the messages that the client missed. The replay may overlap
+//! messages that were already delivered. To discard these duplicates, each subscription tracks
+//! sequence numbers per channel and *origin* (the server run or database that numbered a message).
+//!
+//! A subscription that was created with `since` also has an *initial replay* of history before it
+//! becomes live.
 
 use crate::client::consumer::Membership;
 use crate::client::since::Since;
@@ -22,9 +26,9 @@ use std::sync::Arc;
 /// Capacity of the channel cache, equal to the hub's default channel limit. When it is full, the
 /// cache is cleared and gap detection restarts with each channel's next message.
 const MAX_CHANNELS: usize = 1 << 20;
-/// The maximum number of sequence counters, each for one subscription, channel and origin. Beyond
-/// this, only the latest origin of each channel is retained. Every server restart creates a new
-/// origin, so stale counters accumulate.
+/// The maximum number of sequence counters. There is one counter per subscription, channel and
+/// origin. Every server restart creates a new origin, so stale counters accumulate. At the limit,
+/// only the latest origin of each channel is retained.
 const MAX_COUNTERS: usize = 2 * MAX_CHANNELS;
 /// The maximum number of separate gaps at the end of a full queue. Further gaps are merged.
 const MAX_GAPS: usize = 64;
@@ -48,7 +52,8 @@ pub(crate) struct Router {
     /// since.
     counters: usize,
     max_counters: usize,
-    /// Disabled when echo is off, because the client's own messages would appear as gaps.
+    /// Disabled when the client does not receive its own messages, because they would appear as
+    /// gaps.
     detect_gaps: bool,
     /// Subscriptions whose initial replay is in progress.
     replaying: Vec<SubscriptionId>,
@@ -63,7 +68,8 @@ pub(crate) struct Router {
     is_restoring: bool,
     /// The total number of replayed messages received.
     replayed_count: u64,
-    /// The queues of lossless subscriptions that have filled up.
+    /// The full queues of lossless subscriptions. The connection stops reading until they have
+    /// drained.
     full_queues: Vec<Arc<Queue<Delivery>>>,
 }
 
@@ -81,8 +87,8 @@ struct SubscriptionState {
 
 #[derive(Debug, PartialEq)]
 enum Stage {
-    /// Not yet confirmed by the hub. Messages are ignored, because they may belong to an earlier
-    /// subscription and would set the wrong baseline for gap detection.
+    /// Not yet confirmed by the hub. Messages are ignored in this stage. They may have been sent
+    /// for an earlier subscription, and would then give gap detection the wrong starting point.
     Unconfirmed,
     /// Receiving history. After a reconnect, the replay resumes from this point.
     Replaying(Since),
@@ -170,14 +176,15 @@ impl Router {
         }
         self.replaying.retain(|other| *other != id);
         if let Some(start) = start {
-            // The position applies to the whole connection, and moves backward if this subscription
-            // could not catch up.
+            // Take the durable position from the hub's reply instead of advancing it. The position
+            // applies to the whole connection, so it moves backward if this subscription has not
+            // received all durable messages yet.
             self.live_cursor = Some(Cursor {
                 id: Cursor::advance(self.live_cursor, start.id).id,
                 ..start
             });
         }
-        // Uncached channels are resolved when their next message arrives.
+        // Channels that are not cached pick up this subscription when their next message arrives.
         for_each_matching(&mut self.channels, &sub.patterns, |channel| {
             channel.add(id, sub)
         });
@@ -220,9 +227,9 @@ impl Router {
     /// Removes a revoked pattern from all subscriptions, and returns any other patterns that are
     /// now unused.
     ///
-    /// A subscription ends when it loses its last pattern. A lossless subscription ends
-    /// immediately, because its consumer has a single cursor, which the remaining patterns would
-    /// advance past the revoked pattern's messages.
+    /// A subscription ends when it loses its last pattern. A lossless subscription ends as soon as
+    /// it loses any pattern. Its consumer has a single cursor, and messages for the remaining
+    /// patterns would advance that cursor past the messages missed on the revoked pattern.
     pub(crate) fn revoke(&mut self, pattern: &str, error: &ProtocolError) -> Vec<Pattern> {
         let mut unused = Vec::new();
         let affected = self
@@ -255,8 +262,9 @@ impl Router {
 
     /// Returns the arguments for restoring every subscription on a new connection.
     ///
-    /// Subscriptions in their initial replay come last, so that messages replayed to them alone
-    /// cannot mask messages that the others missed.
+    /// Subscriptions that are still in their initial replay come last. Only they receive the
+    /// messages of that replay, so if it came first, the other subscriptions would never see the
+    /// messages that they missed.
     pub(crate) fn restore_args(&self) -> Vec<RestoreArgs<'_>> {
         let since = |sub: &SubscriptionState| match sub.stage {
             Stage::Unconfirmed => None,
@@ -354,7 +362,8 @@ impl Router {
                     SeqStatus::InOrder | SeqStatus::Gap(_) => {}
                 }
             }
-            // Push one target behind, so that the last recipient takes the message without a clone.
+            // Deliver to the previous recipient and defer this one. The last recipient can then
+            // take the message without a clone.
             let target: &Target = target;
             if let Some(previous) = last.replace(target) {
                 push(previous, message.clone(), &mut self.full_queues);
@@ -416,8 +425,8 @@ impl Router {
         }
     }
 
-    /// Recounts the sequence counters and, if more than half of the limit is in use, retains only
-    /// the latest origin of each channel. The amortized cost per message is negligible.
+    /// Recounts the sequence counters. If they exceed half of the limit, retains only the latest
+    /// origin of each channel. This runs rarely, so the cost per message is negligible.
     fn prune_counters(&mut self) {
         let count = |channels: &HashMap<_, ChannelRoute>| {
             let targets = channels.values().flat_map(|channel| &channel.targets);
@@ -507,16 +516,17 @@ impl Target {
     /// Returns `true` if a message that arrives during a restore should be delivered to this
     /// subscription.
     ///
-    /// The replay for one subscription may include messages that predate another, or that were
-    /// delivered to other members of a group.
+    /// The hub replays messages to the connection, not to one subscription. The replay may
+    /// therefore include messages from before this subscription started, or messages that other
+    /// members of its group have already received.
     fn accepts_replayed(
         &self,
         message: &Message,
         resume_cursor: Option<Cursor>,
         subscriptions: &HashMap<SubscriptionId, SubscriptionState>,
     ) -> bool {
-        // Each server publishes system events independently, so sequence numbers cannot deduplicate
-        // them. Use the resume cursor instead.
+        // Each server publishes system events (`$…` channels) independently, so sequence numbers
+        // cannot deduplicate them. Skip the events up to the resume cursor instead.
         let mut lower_bounds = self
             .start
             .into_iter()
@@ -577,7 +587,8 @@ fn push(target: &Target, message: Message, full_queues: &mut Vec<Arc<Queue<Deliv
     }
 }
 
-/// Appends a gap to a queue regardless of capacity, merging it with a trailing gap if possible.
+/// Appends a gap to a queue, regardless of capacity. If possible, merges it into one of the gaps at
+/// the end of the queue.
 fn push_gap(queue: &Queue<Delivery>, gap: Gap) {
     queue.edit_markers(|items| {
         let mut gaps = 0;
@@ -607,8 +618,8 @@ fn push_gap(queue: &Queue<Delivery>, gap: Gap) {
     });
 }
 
-/// Appends a connection state change. Consecutive unread interruptions are coalesced, so that they
-/// do not accumulate for a stalled consumer.
+/// Appends a connection state change. If the consumer has not read the previous disconnect yet, the
+/// two outages are merged, so that they do not accumulate in the queue of a stalled consumer.
 fn push_connection_state(items: &mut VecDeque<Delivery>, connected: bool) {
     let mut tail = items.iter().rev();
     match (connected, tail.next(), tail.next()) {
@@ -657,7 +668,8 @@ mod tests {
         receiver
     }
 
-    /// Drains the queued deliveries as strings such as `ops 3`, `gap ops 2`, `off` and `on`.
+    /// Drains the queued deliveries as strings such as `ops 3` (channel and sequence number),
+    /// `gap ops 2` and `disconnected`.
     fn received(receiver: &mut Receiver<Delivery>) -> Vec<String> {
         std::iter::from_fn(|| receiver.next().now_or_never().flatten())
             .map(|delivery| match delivery {

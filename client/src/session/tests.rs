@@ -258,7 +258,8 @@ fn outstanding_commands_are_resent_in_order() {
 
 const STORAGE_ERROR: &str = r#""error":{"code":"storage","message":"down"}"#;
 
-/// Registers a command that was sent after `unacked_before` unacked lines.
+/// Registers a pending command. `unacked_before` is the number of publishes without a command ID
+/// that were sent before it.
 fn add_command(
     session: &mut Session,
     op: Op,

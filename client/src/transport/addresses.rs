@@ -3,12 +3,12 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-/// The maximum number of addresses accepted from one `hello` reply or `try` list. Far larger than
-/// any cluster.
+/// The maximum number of addresses accepted from one `hello` reply or redirect. Far larger than any
+/// cluster.
 pub(crate) const MAX_ADDRESSES: usize = 64;
-/// Addresses from earlier replies are retained up to this total, because a newly started server may
-/// not have discovered its peers yet. A round over this many unreachable addresses takes at most
-/// two seconds.
+/// If the latest reply lists fewer addresses than this, addresses from earlier replies fill up the
+/// list. A newly started server may not have discovered its peers yet, so its list may be
+/// incomplete. Trying this many unreachable addresses takes at most two seconds.
 const TARGET_ADDRESS_COUNT: usize = 8;
 /// The maximum address length in bytes: a 253-byte host name, a colon and a port.
 const MAX_ADDRESS_LEN: usize = 259;
@@ -32,7 +32,7 @@ pub(crate) fn require_tls(advertised: &mut [String]) {
     }
 }
 
-/// Returns `true` if the address ends in a valid `:DEFAULT_PORT`.
+/// Returns `true` if the address ends in a valid `:PORT`.
 pub(crate) fn has_port(addr: &str) -> bool {
     addr.rsplit_once(':')
         .is_some_and(|(_, port)| port.parse::<u16>().is_ok())
@@ -121,7 +121,7 @@ impl ClusterAddrs {
         );
         let mut rest: Vec<&str> = self.newest.iter().map(String::as_str).collect();
         rest.retain(|addr| !addresses.iter().any(|existing| existing == addr));
-        // Truncation gives each address the same probability.
+        // Rounding down gives each address the same chance of being first.
         let offset = (random.clamp(0.0, 1.0) * rest.len() as f64) as usize;
         rest.rotate_left(offset);
         extend_unique(

@@ -32,7 +32,7 @@ const SEND_BUFFER_LIMIT: usize = 64 << 10;
 /// The content types that a TLS record can start with (RFC 8446 §5.1).
 const CONTENT_TYPES: std::ops::RangeInclusive<u8> = 0x14..=0x17;
 
-/// A callback that accepts or rejects a certificate, given the server's `HOST:DEFAULT_PORT` and the
+/// A callback that accepts or rejects a certificate, given the server's `HOST:PORT` and the
 /// fingerprint.
 type FingerprintVerifier = Arc<dyn Fn(&str, Fingerprint) -> bool + Send + Sync>;
 
@@ -123,9 +123,9 @@ fn load_system_verifier() -> Option<Arc<WebPkiServerVerifier>> {
 /// Verifies the certificate of one connection.
 #[derive(Debug)]
 struct Verifier {
-    /// The acceptable server identities, as `HOST:DEFAULT_PORT` and TLS name: the dialed address,
-    /// then the configured ones. The latter are needed because a hub advertises its peers by IP
-    /// address, which certificates rarely include.
+    /// The servers that the certificate may be valid for, each as `HOST:PORT` and TLS name. The
+    /// dialed address comes first, followed by the configured addresses. Those are included because
+    /// a hub advertises its peers by IP address, and certificates rarely list IP addresses.
     servers: Vec<(String, ServerName<'static>)>,
     settings: TlsSettings,
     /// The fingerprint of the rejected certificate, for error reporting.
@@ -133,6 +133,8 @@ struct Verifier {
 }
 
 impl Verifier {
+    /// Returns `true` if the certificate is trusted by its fingerprint, without a certificate
+    /// authority.
     fn is_pinned(&self, certificate: &CertificateDer<'_>) -> bool {
         let fingerprint = Fingerprint::from_der(certificate);
         let is_accepted = |verify: &FingerprintVerifier| {
@@ -174,9 +176,10 @@ impl ServerCertVerifier for Verifier {
             return Ok(verified);
         }
 
-        // A hub that has reissued its certificate also sends the earlier ones. A pin on an earlier
-        // certificate counts only if it has the same public key, since that is the key whose
-        // possession the handshake proves.
+        // A hub that has reissued its certificate also sends its earlier certificates, whose
+        // fingerprints the client may have pinned. Accept such a pin only if the earlier
+        // certificate has the same public key as the current one. The handshake proves possession
+        // of that key only.
         let key = public_key(certificate);
         let has_same_key =
             |earlier: &CertificateDer<'_>| key.is_some() && public_key(earlier) == key;
@@ -221,7 +224,7 @@ impl ServerCertVerifier for Verifier {
     }
 }
 
-/// Pairs a `HOST:DEFAULT_PORT` address with the TLS server name of its host.
+/// Pairs a `HOST:PORT` address with the TLS server name of its host.
 fn with_server_name(addr: &str) -> Option<(String, ServerName<'static>)> {
     let host = addr
         .rsplit_once(':')?
@@ -231,7 +234,7 @@ fn with_server_name(addr: &str) -> Option<(String, ServerName<'static>)> {
     Some((addr.to_owned(), ServerName::try_from(host.to_owned()).ok()?))
 }
 
-/// Returns the `HOST:DEFAULT_PORT` of an address that requires TLS.
+/// Returns the `HOST:PORT` of an address that requires TLS.
 fn tls_authority(addr: &str) -> Option<&str> {
     addr.strip_prefix(TLS).or(addr.strip_prefix(HTTPS))
 }
@@ -480,8 +483,8 @@ impl TlsStream {
         Poll::Ready(Ok(()))
     }
 
-    /// Returns `Some` if the server responded in plaintext, with the hub's error if the response
-    /// contains one.
+    /// Checks whether the server responded in plaintext instead of TLS. If so, returns `Some`,
+    /// containing the hub's error if the response includes one.
     fn plaintext_response(&self) -> Option<Option<ProtocolError>> {
         let session = self.session.lock();
         let received = &session.ciphertext[..session.unread.end];

@@ -23,7 +23,8 @@ pub(crate) struct WebSocket {
 #[derive(Debug)]
 struct State {
     framing: WebSocketContext,
-    /// The unread part of the current message. Its trailing newline has not been returned yet.
+    /// The unread part of the current message. The newline that this transport appends to the
+    /// message has not been returned yet.
     incoming: Option<Bytes>,
     /// An incomplete outgoing line.
     outgoing: Vec<u8>,
@@ -33,7 +34,7 @@ impl WebSocket {
     /// Wraps a socket after the handshake. `unread` holds any bytes received beyond the handshake
     /// response.
     pub(crate) fn new(socket: Stream, unread: Vec<u8>) -> Self {
-        // The hub does not fragment its messages.
+        // The hub does not fragment its messages, so a frame may be as large as a message.
         let config = WebSocketConfig::default().read_buffer_size(READ_SIZE);
         let config = config.max_frame_size(config.max_message_size);
         let framing = WebSocketContext::from_partially_read(unread, Role::Client, Some(config));

@@ -526,6 +526,7 @@ fn invalid_lines_are_skipped_and_heartbeats_acknowledged() {
         });
         assert_eq!(notice.await, "hi");
         assert_eq!(next_deliveries(&mut ops, 1).await, ["ops: 1"]);
+        // The client acknowledges the heartbeat with an empty line.
         wait_until(|| received.lock().unwrap().ends_with("\n\n")).await;
     });
 }

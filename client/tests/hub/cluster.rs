@@ -116,6 +116,7 @@ fn unresponsive_address_does_not_hide_late_server() {
         let mut events = client.events();
         late.set_target(None);
         alpha.kill().await;
+        // The mock server logs "gone" when the client abandons the connection.
         wait_until(|| received.lock().unwrap().contains("gone")).await;
         late.set_target(Some(beta.addr()));
         assert_eq!(
@@ -355,7 +356,8 @@ fn drain_migrates_session_and_reports_gaps() {
         for sub in [&mut ops, &mut all] {
             assert_eq!(next_deliveries(sub, 2).await, ["ops: 1", "ops: 2"]);
         }
-        // A second live server would win the connection race if beta took more than 250 ms.
+        // Offer no other live server, because it would win the connection race if beta took more
+        // than 250 ms.
         alpha.set_peers(&[beta.addr(), &closed_port()], 100);
         let start = Instant::now();
         alpha.drain();

@@ -21,8 +21,8 @@ async fn connect(hub: &Hub, name: &str) -> Client {
     Options::new(hub.addr()).name(name).connect().await.unwrap()
 }
 
-/// Returns the next `count` deliveries as strings such as `ops: "text"`, `gap ops 2`, `off` and
-/// `on`.
+/// Returns the next `count` deliveries as strings, such as `ops: "text"` for a message, `gap ops 2`
+/// for two missed messages, `disconnected` and `reconnected`.
 async fn next_deliveries(
     stream: &mut (impl Stream<Item = Delivery> + Unpin),
     count: usize,

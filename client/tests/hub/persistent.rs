@@ -1,4 +1,4 @@
-//! Tests of the persistent-protocol client.
+//! Tests of the client for the legacy `persistent` protocol.
 
 use crate::{connect, run, wait_until};
 use futures::StreamExt;
@@ -24,7 +24,7 @@ fn order(id: u64) -> Order {
     }
 }
 
-/// Returns options for each dialect.
+/// Returns options for each of the protocol's dialects: plain and pickle.
 fn dialects(hub: &Hub) -> [Options; 2] {
     [Options::new(hub.addr()), Options::new(hub.addr()).pickle()]
 }

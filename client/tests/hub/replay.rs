@@ -115,11 +115,13 @@ fn idle_subscription_resumes_without_loss() {
     run(async {
         let mut hub = Hub::start("alpha");
         let beta = Hub::start("beta");
+        // Advertise beta for failover, but with no capacity, so that the client is not redirected.
         hub.set_peers(&[beta.addr()], 0);
         let client = options(hub.addr()).connect().await.unwrap();
         let mut quiet = client.subscribe(["quiet"]).await.unwrap();
         let mut busy = client.subscribe(["busy.*"]).await.unwrap();
-        // IDs from different servers are ordered only to the millisecond.
+        // Message IDs from different servers are ordered only to the millisecond, so wait for the
+        // next one.
         let start = busy.start_cursor().unwrap().id.unix_ms();
         wait_until(|| chrono::Utc::now().timestamp_millis() > start).await;
         hub.publish("busy.a", "1");

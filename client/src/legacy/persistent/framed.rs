@@ -1,6 +1,6 @@
-//! Length-prefixed framing for one persistent-protocol connection.
+//! Length-prefixed framing for one connection of the legacy *persistent* protocol.
 //!
-//! Exchanges are cancel-safe: the remainder of a canceled request's frame is written before the
+//! Exchanges are cancel-safe. If a request is canceled, the rest of its frame is written before the
 //! next request, and its response is discarded.
 
 use super::Error;
@@ -93,8 +93,8 @@ impl Framed {
             match self.stream.write(&self.out[self.written..]).await {
                 Ok(0) => return Err("the connection no longer accepts data".to_owned()),
                 Ok(count) => self.written += count,
-                // Prefer an error response that the server sent before closing, skipping the
-                // responses to earlier requests.
+                // The server may have sent an error response before closing the connection. If so,
+                // return that response instead of the write error.
                 Err(error) => {
                     return match self.read_last_response().await {
                         Ok(body) => Ok(body),
@@ -190,7 +190,8 @@ impl Framed {
         }
 
         serde_json::from_str(&message.payload()).or_else(|error| {
-            // Other server implementations may add members after the data.
+            // `parse_canonical` assumes that `data` is the last member, but other server
+            // implementations may add members after it. Retry with the general parser.
             let reparsed = Message::parse(text, self.dialect).ok();
             let data = reparsed.and_then(|message| serde_json::from_str(&message.payload()).ok());
             data.ok_or_else(|| Error::bad_reply(format!("response to {name}: {error}")))

@@ -1,8 +1,9 @@
 //! A client for the legacy *persistent* protocol, which sends many small requests over one
 //! connection.
 //!
-//! Both the plain and the jsonpickle dialect are supported. Use this module in programs that
-//! already use the protocol or that need only typed requests.
+//! The protocol has two dialects, and both are supported: plain JSON, and the format of Python's
+//! jsonpickle library. Use this module in programs that already use the protocol or that need only
+//! typed requests.
 //!
 //! ```no_run
 //! use hubbub_client::legacy::persistent::Options;
@@ -109,7 +110,7 @@ pub struct Options {
 }
 
 impl Options {
-    /// Creates the default options for connecting to `HOST:DEFAULT_PORT` with the plain dialect.
+    /// Creates the default options for connecting to `HOST:PORT` with the plain dialect.
     pub fn new(addr: impl Into<String>) -> Self {
         Options {
             addr: addr.into(),
@@ -274,7 +275,7 @@ impl fmt::Debug for Connection {
 }
 
 impl Connection {
-    /// Connects to `HOST:DEFAULT_PORT` with the default [`Options`].
+    /// Connects to `HOST:PORT` with the default [`Options`].
     ///
     /// # Errors
     /// See [`Options::connect`].
@@ -351,7 +352,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Shuts down the server, authenticating with its operator token.
+    /// Shuts down the server, authenticating with the operator token from its data directory.
     ///
     /// # Errors
     /// Returns [`Error::Rejected`] with code 403 if the token is invalid. See also [`Self::call`].
