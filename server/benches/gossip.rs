@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 /// overhead per packet.
 struct Row {
     servers: usize,
+    /// Bytes and packets per server per second, without load reports.
     idle_traffic: (f64, f64),
     traffic_with_load_reports: (f64, f64),
     join_s: Vec<f64>,

@@ -214,6 +214,7 @@ fn publish_with_channels(bencher: Bencher, channels: usize) {
     }
     let mut index = 0;
     bencher.counter(ItemsCount::new(1usize)).bench_local(|| {
+        // A prime stride visits every channel, in an order that defeats the CPU cache.
         index = (index + 7919) % channels;
         fixture.publish(&names[index], 1);
     });
@@ -252,8 +253,8 @@ fn fan_out(bencher: Bencher, subscribers: usize) {
         .bench_local(|| fixture.publish("ops", BATCH_LEN));
 }
 
-/// Performs a link handshake, and returns the sending half of one end and the receiving half of the
-/// other.
+/// Performs the handshake of a link between two servers. Returns the sending half of one end and
+/// the receiving half of the other.
 fn link() -> (Encryptor, Decryptor) {
     let keys = KeyRing::new("bench", &["secret".to_owned()]);
     let addr = SocketAddr::from(([10, 0, 0, 1], 7412));

@@ -26,6 +26,7 @@ fn lossy() -> Conditions {
     }
 }
 
+/// Starts a cluster, runs it until it has converged, and clears the events recorded so far.
 fn converged_cluster(seed: u64, servers: usize, conditions: Conditions) -> SimCluster {
     let mut cluster = SimCluster::start(seed, servers, conditions);
     cluster
@@ -129,6 +130,7 @@ fn cluster_converges_within_ten_seconds_after_partition() {
             elapsed.is_some_and(|t| t <= secs(10)),
             "seed {seed}: {elapsed:?}"
         );
+        // After a long partition, some server must have been declared dead and have rejoined.
         let rejoined = |e: &(Duration, Event)| matches!(e.1, Event::Rejoined(_));
         assert!(
             partition_secs < 30
@@ -188,6 +190,7 @@ fn graceful_leave_is_not_reported_as_failure() {
             assert_eq!(cluster.servers[other].events.iter().filter(left).count(), 1);
         }
         let (traffic, other) = (cluster.membership(3).traffic(), cluster.id(0));
+        // None of these calls may send a packet.
         cluster.with_membership(3, |m, now| m.set_load(now, Load::default()));
         cluster.with_membership(3, |m, now| m.suspect(now, other));
         cluster.with_membership(3, |m, now| m.mark_dead(now, other));

@@ -1,4 +1,5 @@
-//! Tests of the panic policy, using a protocol that panics on demand.
+//! Tests that a panic in a connection closes only that connection, and that a panic in a background
+//! task terminates the process.
 
 #![allow(clippy::unwrap_used, clippy::disallowed_methods)] // the server's runtime wrapper is private
 
@@ -25,7 +26,8 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 static DISCONNECTS: AtomicUsize = AtomicUsize::new(0);
 static PANIC_ON_CONNECT: AtomicBool = AtomicBool::new(false);
 
-/// A protocol that broadcasts each line and then panics in the callback that the line names.
+/// A protocol that broadcasts each line and then panics at the location that the line names. The
+/// line `twice` causes a panic in both `on_data` and `on_disconnect`.
 struct FaultyProtocol {
     server: Arc<Server>,
     client: Arc<Client>,

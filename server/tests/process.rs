@@ -12,7 +12,7 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 
 fn hubbubd(data_dir: &Path, args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_hubbubd"));
-    // Ignore options in the environment.
+    // Prevent `HUBBUB_*` variables in the test's environment from configuring the server.
     for (key, _) in
         std::env::vars_os().filter(|(key, _)| key.to_string_lossy().starts_with("HUBBUB_"))
     {
@@ -28,6 +28,7 @@ fn hubbubd(data_dir: &Path, args: &[&str]) -> Command {
     command
 }
 
+/// Runs `hubbubd` to completion and returns its exit code, stdout and stderr.
 fn run(data_dir: &Path, args: &[&str]) -> (Option<i32>, String, String) {
     let Output {
         status,
@@ -198,7 +199,7 @@ fn suspended_server_is_reported_as_unresponsive() {
     let server = ServerProcess::start(dir.path(), &[]);
     let pid = rustix::process::Pid::from_child(&server.child);
     rustix::process::kill_process(pid, rustix::process::Signal::STOP).unwrap();
-    // Signal delivery is asynchronous. This returns once all threads have stopped.
+    // Signal delivery is asynchronous, so wait until all threads have stopped.
     rustix::process::waitpid(Some(pid), rustix::process::WaitOptions::UNTRACED).unwrap();
     let (code, text, _) = run(dir.path(), &["status"]);
     assert_eq!(
@@ -276,7 +277,8 @@ fn full_stdout_pipe_does_not_block_server() {
         TcpStream::connect(server.addr).unwrap();
     }
 
-    // `status` times out after 2 s, so wait until the hub has accepted the backlog.
+    // `status` times out after 2 s. Wait for a reply on one more connection, which proves that the
+    // server has accepted all earlier ones.
     let mut last = TcpStream::connect(server.addr).unwrap();
     last.set_read_timeout(Some(TIMEOUT)).unwrap();
     last.write_all(b"ping\n").unwrap();
@@ -296,7 +298,7 @@ fn full_stdout_pipe_does_not_block_server() {
         .unwrap()
         .read_to_end(&mut log)
         .unwrap();
-    // The kernel allocates pipe buffers in pages, which log lines do not fill exactly.
+    // The pipe holds less than 64 KiB when full, because log lines do not fill its pages exactly.
     assert!(
         log.len() >= 48 << 10,
         "the pipe was not full, so nothing was tested: {} bytes",
@@ -363,7 +365,8 @@ fn max_clients_defaults_from_fd_limit() {
         .output()
         .unwrap();
     let text = String::from_utf8(output.stdout).unwrap();
-    // The soft limit is raised to the hard limit of 256, of which 64 are reserved.
+    // The server raises its soft limit to the hard limit of 256. It reserves 64 descriptors for its
+    // own use, which leaves 192 for clients.
     assert!(
         text.lines()
             .any(|l| l == "max-clients          192  (default)"),

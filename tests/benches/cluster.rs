@@ -5,8 +5,9 @@
 //! cargo bench -p hubbub-tests --bench cluster -- [OPTIONS]
 //! ```
 //!
-//! Each server has a subscriber thread that timestamps membership events and probes. State without
-//! events is polled every few milliseconds.
+//! Each server has a subscriber thread that timestamps membership events and probes, which are test
+//! messages that show whether two servers are connected. State changes that produce no event are
+//! polled every few milliseconds.
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Parser;
@@ -26,8 +27,8 @@ use tempfile::TempDir;
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// The interval of membership polls, which is also the resolution of those measurements.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// The interval between probes. Longer than the poll interval, because each probe fans out to all
-/// servers.
+/// The interval between probe messages. Longer than the poll interval, because each probe fans out
+/// to all servers.
 const PROBE_INTERVAL: Duration = Duration::from_millis(20);
 /// The time after formation at which a cluster counts as idle.
 const SETTLE_TIME: Duration = Duration::from_secs(5);
@@ -313,8 +314,8 @@ struct BenchCluster {
 }
 
 impl BenchCluster {
-    /// Starts `size` servers concurrently. On return they accept clients, but may not be linked
-    /// yet.
+    /// Starts `size` servers concurrently. On return they accept clients, but may not be connected
+    /// to each other yet.
     fn start(size: usize) -> Result<BenchCluster> {
         let (sender, events) = channel();
         let run_dir = tempfile::Builder::new().prefix("hubbub-run-").tempdir()?;

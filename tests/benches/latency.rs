@@ -1,13 +1,15 @@
-//! Measures the worst ping latency of a bystander on each protocol during each worst-case workload.
+//! Measures how long each worst-case workload delays other clients.
 //!
-//! Run it on an idle machine: `cargo build --release && cargo bench -p hubbub-tests --bench
-//! latency`.
+//! One uninvolved *bystander* client per protocol pings the hub during the workload, and its worst
+//! latency is reported. Run the benchmark on an idle machine, with `cargo build --release && cargo
+//! bench -p hubbub-tests --bench latency`.
 
 use clap::Parser;
 use hubbub_tests::workloads::{Clock, Protocol};
 use std::process::ExitCode;
 
-/// Measures the latency of bystanders. Fails if a ping exceeds its limit.
+/// Measures the ping latency of other clients during each workload. Fails if a ping exceeds its
+/// limit.
 #[derive(Parser)]
 struct Args {
     /// Runs only the workloads whose name contains this text, such as "mqtt:"

@@ -5,9 +5,10 @@
 //! cargo bench -p hubbub-tests --bench legacy -- [OPTIONS]
 //! ```
 //!
-//! As in the original, the blob clients' times include one process start each. The historical
-//! results come from other machines, years ago. The blocking points server runs alongside the hub,
-//! in the same run.
+//! `blob`, `points` and `persistent` are the legacy systems' protocols. The historical results were
+//! measured years ago, on other machines. As in the original benchmark, each `blob` client's time
+//! includes starting its process. The `points` benchmark also measures a simple blocking server in
+//! the same run, for comparison.
 
 use anyhow::{Context, Result, ensure};
 use clap::Parser;
@@ -40,6 +41,7 @@ struct Options {
 /// A `hubbub` command and the metrics to report from its JSON output.
 struct Benchmark {
     name: &'static str,
+    /// The legacy listener to connect to. Empty for the native client port.
     protocol: &'static str,
     command: &'static [&'static str],
     /// Whether the hub's worker pool is saturated during the run.

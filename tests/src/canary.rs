@@ -1,7 +1,6 @@
-//! A well-behaved client that runs during an attack on the hub.
-//!
-//! It publishes at a steady rate, and checks for lost messages and long
-//! [stalls](crate::process::Process::stall).
+//! It publishes at a steady rate, and checks that no message is lost or stalled. A
+//! [stall](crate::process::Process::stall) is the CPU time that the hub uses while a message is in
+//! flight.
 
 use crate::hub::Hub;
 use hubbub_shared::Encoding;
@@ -11,8 +10,8 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 const MESSAGES_PER_SECOND: u32 = 20;
-/// The longest acceptable stall. On an idle machine, the worst attack causes 500 ms in a debug
-/// build and 50 ms in a release build.
+/// The longest acceptable stall. On an idle machine, the worst attack stalls a message for 500 ms
+/// in a debug build and 50 ms in a release build.
 const MAX_STALL: Duration = Duration::from_secs(5);
 
 /// A publisher and a subscriber running on a background thread.

@@ -25,12 +25,13 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts `count` servers. On return they accept clients, but may not be linked yet.
+    /// Starts `count` servers. On return they accept clients, but may not be connected to each
+    /// other yet.
     pub fn start(count: usize) -> Cluster {
         Cluster::with(count, |_, builder| builder)
     }
 
-    /// Starts `count` servers and waits until all are linked.
+    /// Starts `count` servers and waits until all have joined the cluster.
     pub fn joined(count: usize) -> Cluster {
         let cluster = Cluster::start(count);
         cluster.wait_joined();
@@ -45,8 +46,9 @@ impl Cluster {
         cluster
     }
 
-    /// Like [`Cluster::start`], but passes each server's index and builder through `configure`,
-    /// also on every restart.
+    /// Like [`Cluster::start`], but lets `configure` adjust each server's builder, given its index.
+    ///
+    /// `configure` is called again on every restart.
     pub fn with(
         count: usize,
         configure: impl Fn(usize, Builder) -> Builder + Send + Sync + 'static,
@@ -128,7 +130,7 @@ impl Cluster {
         self.dir.path()
     }
 
-    /// Returns the builder that starts and restarts server `index`, which has its own data
+    /// Returns the builder that starts and restarts server `index`. Each server has its own data
     /// directory.
     pub fn builder_for(&self, index: usize) -> Builder {
         let data = self.dir.path().join(format!("data-{}", NAMES[index]));
@@ -196,8 +198,8 @@ impl Cluster {
     }
 }
 
-/// Waits until each server reports exactly `hubs` as alive and gets responses from all of them.
-/// Returns the elapsed time.
+/// Waits until every server reports `hubs`, and no others, as alive, and receives responses from
+/// all of them. Returns the elapsed time.
 #[track_caller]
 pub fn wait_converged(hubs: &[&Hub], timeout: Duration) -> Duration {
     let started = Instant::now();

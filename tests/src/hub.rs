@@ -51,7 +51,8 @@ pub fn builder() -> Builder {
         data_dir: None,
         run_dir: None,
         wrapper: Vec::new(),
-        // With the default, a server that is descheduled for 250 ms causes gap notices.
+        // Far above the default. Otherwise, a server that is descheduled for 250 ms on a busy
+        // machine would miss messages, and its clients would receive gap notices.
         peer_timeout: Some("12s"),
         dir,
     }
@@ -316,14 +317,15 @@ impl Hub {
         Socket::connect(self.legacy_addr(protocol))
     }
 
-    /// Returns the `origin` of messages published on this server.
+    /// Returns the `origin` field of messages published on this server, which identifies this run
+    /// of it.
     pub fn origin(&self) -> &str {
         self.ready["origin"]
             .as_str()
             .unwrap_or_else(|| panic!("no origin: {}", self.ready))
     }
 
-    /// Returns the contents of the ready file.
+    /// Returns the contents of the `--ready-file`, which the server writes once it accepts clients.
     pub fn ready(&self) -> &Value {
         &self.ready
     }
@@ -398,7 +400,10 @@ impl Hub {
         client
     }
 
-    /// Connects a named client from a non-loopback address, which is a [`prerequisite`].
+    /// Connects a named client from a non-loopback address.
+    ///
+    /// Returns `None` if the machine has no such address and the test is skipped. See
+    /// [`prerequisite`].
     pub fn remote_client(&self, encoding: Encoding, name: &str) -> Option<Client> {
         prerequisite::external_ip()?;
         let socket = Socket::connect_non_loopback(self.addr)
@@ -424,10 +429,8 @@ impl Hub {
             .unwrap_or_else(|| panic!("stats has no numeric field {key}: {ok}"))
     }
 
-    /// Suspends the hub, leaving its sockets open.
-    ///
-    /// Holds the SQLite write lock while doing so. A server suspended during a write would block
-    /// its peers.
+    /// Holds the SQLite write lock while suspending it. Otherwise the server might be suspended in
+    /// the middle of a write, and block the peers that share the database.
     pub fn pause(&self) {
         let database = self.ready()["database"]
             .as_str()
@@ -438,8 +441,8 @@ impl Hub {
         };
         write_lock.lock().expect("failed to acquire the write lock");
         self.process().pause();
-        // Closing is not enough: a child that another test has forked shares the lock until its
-        // `exec`.
+        // Unlock explicitly. Closing the file is not enough, because a child process that another
+        // test has just forked shares the lock until it calls `exec`.
         write_lock
             .unlock()
             .expect("failed to release the write lock");

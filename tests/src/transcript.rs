@@ -6,8 +6,8 @@
 //! bob< [ops] eve: hi          an event that bob receives
 //! bob.                        nothing else was sent to bob
 //! ```
-//! `…` is a wildcard. A client connects when its name first appears. In the JSON and frame
-//! encodings, the commands are converted to objects.
+//! `…` is a wildcard. A client connects when its name first appears. Commands are written in the
+//! text encoding, and are converted for clients that use JSON or binary frames.
 
 use crate::client::Client;
 use crate::hub::Hub;

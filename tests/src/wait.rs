@@ -3,10 +3,9 @@
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
-/// The default timeout of every wait.
-///
-/// It is long enough that only a bug reaches it, even on a busy machine. It is shorter than the
-/// hub's 60 s idle timeouts, so that those cannot be mistaken for the expected event.
+/// It is long enough that only a bug makes it expire, even on a busy machine. It is shorter than
+/// the hub's 60 s idle timeouts, so that an idle disconnect cannot be mistaken for the expected
+/// event.
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(45);
 
 thread_local! {

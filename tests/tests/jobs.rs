@@ -271,12 +271,14 @@ fn only_leases_of_killed_server_expire() {
         let job = client.message();
         (client, job)
     };
+    // One member on each server leases a job. The test then kills server 0.
     let ((mut survivor, slow_job), _victim) = (lease_job(1, "slow"), lease_job(0, "stranded"));
     let mut bob = join_group(cluster.hub(1));
     assert_eq!(publisher.call("groups").json()["groups"][0]["members"], 3);
     cluster.kill(0);
 
-    // If both leases had expired, the older job would be redelivered first.
+    // Only the job leased on the killed server is redelivered. If the other lease had expired too,
+    // its job would arrive first, because it is older.
     let job = bob.message();
     assert_eq!(
         (data(&job).as_str(), job.get("attempt").as_u64()),

@@ -23,6 +23,7 @@ struct User {
 struct Server {
     child: Child,
     log: PathBuf,
+    /// The contents of the ready file: the server's name and addresses.
     ready: Value,
 }
 
@@ -96,6 +97,7 @@ impl User {
         self.start(&[&FREE_PORTS[..], args].concat())
     }
 
+    /// Runs `hubbubd` to completion, and returns its exit code, stdout and stderr.
     fn run(&self, args: &[&str]) -> (Option<i32>, String, String) {
         let output = self.hubbubd(args).output().unwrap();
         let text = |bytes| String::from_utf8(bytes).unwrap();
@@ -184,8 +186,11 @@ fn registered_servers(user: &User) -> usize {
         .count()
 }
 
-/// Re-runs the current test in a network namespace, where the default ports are free. Returns
-/// `Some` only in the child process.
+/// Re-runs the current test in a child process with its own network namespace, where the default
+/// ports are free.
+///
+/// Returns `Some` in the child, which should run the test body. Returns `None` in the parent once
+/// the child has passed, or if namespaces are unavailable.
 fn rerun_in_network_namespace() -> Option<()> {
     const CHILD: &str = "STARTUP_ISOLATED";
     if std::env::var_os(CHILD).is_some() {
@@ -277,7 +282,8 @@ fn busy_port_is_skipped_unless_explicitly_configured() {
         return;
     };
     let user = User::new();
-    // Binding UDP is enough, because the peer port must be free for both TCP and UDP.
+    // Occupy the default client port and peer port. The peer port must be free for both TCP and
+    // UDP, so binding only UDP is enough to block it.
     let tcp = std::net::TcpListener::bind("127.0.0.1:7411").unwrap();
     let udp = std::net::UdpSocket::bind("127.0.0.1:7412").unwrap();
     let server = user.start(&[]);
@@ -457,7 +463,8 @@ fn status_lists_all_servers_and_shutdown_requires_name() {
 
 #[test]
 fn shutdown_lists_remaining_servers_or_stops_whole_cluster() {
-    // A plain `shutdown` selects the first server only in the default runtime directory.
+    // Without `--name`, `shutdown` stops the server that started first. It does so only in the
+    // default runtime directory, so this test must not set `HUBBUB_RUN_DIR`.
     let user = User {
         run_dir_variable: "XDG_RUNTIME_DIR",
         ..User::new()

@@ -329,7 +329,8 @@ fn protocols_do_not_import_each_other() {
             continue;
         };
         for imported in file.paths.iter().filter_map(|path| protocol(path)) {
-            // Code shared by the legacy protocols is defined in the `legacy` module itself.
+            // Code shared by the legacy protocols is defined in the `legacy` module itself. An
+            // all-caps name there is a constant, not another protocol's module.
             let is_constant = |rest: &str| !rest.contains(char::is_lowercase);
             let is_shared = importer.starts_with("legacy/")
                 && imported.strip_prefix("legacy/").is_some_and(is_constant);
@@ -359,7 +360,8 @@ fn publishing_has_single_entry_point() {
     assert_eq!(callers, [Path::new("operations/publish/mod.rs")]);
 }
 
-/// humantime's parser can panic, and returns values that overflow a clock.
+/// Durations must be parsed with `hubbub_shared::duration`. The parser in `humantime` can panic,
+/// and it returns durations that overflow when added to a timestamp.
 #[test]
 fn durations_use_checked_parser() {
     for entry in [

@@ -13,10 +13,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// A fixture, and a temporary directory for its servers.
+/// Data written by an earlier version, and a temporary directory in which to run servers on it.
 struct Fixture {
     version: &'static str,
     source: PathBuf,
+    /// The tokens, IDs and files that were recorded when the data was generated.
     manifest: Value,
     root: tempfile::TempDir,
 }
@@ -47,8 +48,10 @@ impl Fixture {
         }
     }
 
-    /// Returns a server's SQL dump, with the channels `team.…` renamed to `téam.…` in the encoding
-    /// that those versions stored.
+    /// Returns a server's SQL dump, with the channels `team.…` renamed to `téam.…` to cover
+    /// non-ASCII names.
+    ///
+    /// Earlier versions percent-encoded such characters in channel names, but not in MQTT topics.
     fn dump(&self, server: &str) -> String {
         let dump = fs::read_to_string(self.source.join(format!("{server}.sql"))).unwrap();
         dump.replace("team.", "t%C3%A9am.")
@@ -68,7 +71,7 @@ impl Fixture {
 
     fn server(&self, name: &str) -> Builder {
         let root = self.root.path();
-        // The dead letter in the fixture outlives the default retention.
+        // The fixture's dead letter is older than the default retention, and would be deleted.
         let builder = hub::builder().args(["--keep", "$dead.>=forever"]);
         builder
             .name(name)
@@ -136,6 +139,7 @@ impl Fixture {
         anonymous.call("subscribe status").ok();
         assert_eq!(anonymous.call("subscribe téam.ops").code(), "not-allowed");
 
+        // The account `eve` was deleted, and `mallory` was banned.
         for label in ["revoked", "expired", "eve", "mallory"] {
             let reply = hub
                 .client(Encoding::Json)
@@ -165,7 +169,7 @@ impl Fixture {
         );
         assert_eq!(history(hub, "téam.chat"), ["hello"]);
         assert_eq!(history(hub, "audit"), [0, 1, 2, 3, 4]);
-        // One fixture has the dead letter still in the staging queue.
+        // In one fixture, the dead letter is still queued, and is published only after startup.
         let letters = wait::until("the dead letter", || {
             Some(history(hub, "$dead.workers")).filter(|messages| !messages.is_empty())
         });
@@ -173,8 +177,10 @@ impl Fixture {
         assert!(history(hub, "téam.old").is_empty());
     }
 
-    /// Keys stored by 0.2.0 are not scoped to an account, so they must not deduplicate an account's
-    /// messages.
+    /// Checks that the fixture's idempotency key still deduplicates a retry.
+    ///
+    /// Version 0.2.0 did not scope keys to an account. Its key must therefore not match bob's
+    /// publish, which gets a new message ID.
     fn check_idempotency_key(&self, hub: &Hub) {
         let publish =
             json!({"op": "publish", "channel": "téam.ops", "data": "again", "once": "build-512"});
@@ -453,17 +459,19 @@ fn named_cluster_does_not_start_while_old_database_owner_is_unknown() {
         );
     };
 
-    // While the default cluster's server runs, the other server is assigned a different data
-    // directory.
+    // The old database may belong to either cluster. Startup must fail whether or not the default
+    // cluster's server is running, although that changes which data directory the other server is
+    // assigned.
     let default_server = server_in_cluster("hubbub").start();
     assert_start_fails();
     default_server.kill();
     assert_start_fails();
 
-    // Apply each of the two fixes that the error suggests.
+    // The error suggests two fixes. First, mark the database as belonging to the default cluster.
     let marker = fs::read_to_string(base.join("store")).unwrap();
     fs::write(base.join("store"), format!("{marker}cluster-known\n")).unwrap();
     server_in_cluster("red").start().kill();
+    // Undo that, and instead move the database to the directory of the cluster `blue`.
     fs::write(base.join("store"), marker).unwrap();
     for entry in fs::read_dir(&base).unwrap() {
         let name = entry.unwrap().file_name().into_string().unwrap();
@@ -492,7 +500,8 @@ fn single_default_directory_is_adopted_and_several_require_merge() {
                 .data_dir(&root.join("hubbub").join(name))
         };
 
-        // A server adopts only its own file, because the others may belong to another cluster.
+        // A server adopts only the database in its own directory, because the other directories may
+        // belong to another cluster.
         assert!(
             server("gamma")
                 .try_start()

@@ -1,4 +1,4 @@
-//! Pins the storage format of messages in the durable queue.
+//! Guards the storage format of messages in the durable queue against accidental changes.
 //!
 //! Existing databases contain these bytes, so add new cases but never change existing ones.
 
@@ -15,8 +15,10 @@ use serde::de::DeserializeOwned;
 const TEXT: Payload<'_> = Payload::Text("1");
 const JSON: Payload<'_> = Payload::Json("1");
 
-/// Checks that every stored message format decodes when appended to an envelope's `fields`, and
-/// re-encodes in the current format.
+/// Checks that an envelope of type `T` decodes from every past and present storage format, and is
+/// re-encoded in the current format.
+///
+/// `fields` holds the JSON members that are specific to `T`.
 #[track_caller]
 fn check_round_trip<T: Serialize + DeserializeOwned>(fields: &str) {
     let item_with_headers = Item {

@@ -123,6 +123,7 @@ fn task_publishes_and_reads_history_in_both_directions() {
 fn paging_includes_messages_with_equal_hlc() {
     let engine = start().0.engine().unwrap().clone();
     let (at_ms, first_hlc) = (Now::read().unix_ms, MessageId::hlc_at(Now::read().unix_ms));
+    // Three of these IDs share a hybrid logical clock (HLC) value and differ only in their server.
     let ids = [(0, 1), (1, 1), (1, 2), (1, 3), (2, 2)].map(|(n, server)| MessageId {
         hlc: first_hlc + n,
         server,

@@ -19,7 +19,7 @@ pub(crate) const EPOCH_MS: i64 = 1_777_627_800_000;
 
 /// A simulated server, which keeps its address across restarts.
 pub(crate) struct SimServer {
-    /// The current incarnation's membership state, or `None` if the server was killed.
+    /// The membership state of the running process, or `None` if the server was killed.
     pub membership: Option<Membership>,
     pub addr: SocketAddr,
     /// The emitted events, each with the time since the simulation started.
@@ -38,6 +38,7 @@ pub(crate) struct SimCluster {
     /// If set, records every sent packet as `(from, to, packet)`.
     pub captured: Option<Vec<(SocketAddr, SocketAddr, Vec<u8>)>>,
     seed: u64,
+    /// The number of server processes started so far.
     incarnations: u64,
     start: Instant,
     time: Duration,
@@ -58,7 +59,8 @@ pub(crate) fn keys() -> KeyRing {
 }
 
 impl SimCluster {
-    /// Starts `servers` servers, each with server 0 as its seed.
+    /// Starts `servers` servers that all join through server 0. `seed` initializes the random
+    /// number generators.
     pub(crate) fn start(seed: u64, servers: usize, conditions: Conditions) -> SimCluster {
         let mut cluster = SimCluster {
             network: Network::new(seed, conditions),
@@ -103,7 +105,7 @@ impl SimCluster {
         cluster
     }
 
-    /// Starts a new incarnation of a server, which announces itself to `seeds`.
+    /// Starts a new process for `server`, which joins the cluster through the servers in `seeds`.
     pub(crate) fn start_server(&mut self, server: usize, seeds: &[usize]) {
         self.incarnations += 1;
         let now = self.now(server);
@@ -153,8 +155,8 @@ impl SimCluster {
         self.servers[server].suspended = true;
     }
 
-    /// Resumes a server. `timeout_first` selects whether it handles its timers before the buffered
-    /// packets.
+    /// Resumes a suspended server. If `timeout_first` is set, it handles its expired timers before
+    /// the buffered packets.
     pub(crate) fn resume(&mut self, server: usize, timeout_first: bool) {
         self.servers[server].suspended = false;
         if timeout_first {
@@ -168,7 +170,8 @@ impl SimCluster {
         self.with_membership(server, |membership, now| membership.handle_timeout(now));
     }
 
-    /// Calls `call` on a server's membership and applies the resulting effects.
+    /// Runs `call` with a server's membership state, then sends the resulting packets and records
+    /// the resulting events.
     pub(crate) fn with_membership<R>(
         &mut self,
         server: usize,
@@ -292,12 +295,13 @@ impl SimCluster {
             .expect("the server is running")
     }
 
-    /// Returns the run ID of a server's current incarnation.
+    /// Returns the server's run ID, which changes on every restart.
     pub(crate) fn id(&self, server: usize) -> Uuid {
         self.membership(server).me().id
     }
 
-    /// Returns the state of `other`'s latest incarnation in `server`'s member table.
+    /// Returns the state of `other` as seen by `server`. If `other` has restarted, its latest
+    /// process counts.
     pub(crate) fn state_of(&self, server: usize, other: usize) -> Option<State> {
         let is_other = |m: &&hubbub_server::cluster::membership::MemberRef<'_>| {
             m.member.peer_addr == addr(other)

@@ -1,7 +1,7 @@
 //! A deterministic simulated datagram network.
 //!
-//! Packets are delayed, dropped, duplicated and reordered according to a seeded RNG, and links can
-//! be cut in either direction.
+//! Packets are delayed, dropped, duplicated and reordered according to a seeded RNG. The path
+//! between two addresses can be cut in either direction.
 
 #![allow(dead_code)] // each test and benchmark uses only a subset
 
@@ -41,7 +41,7 @@ pub(crate) struct Delivery {
     pub packet: Vec<u8>,
 }
 
-/// The packets in flight and the set of cut links.
+/// The packets in flight and the network paths that are cut.
 pub(crate) struct Network {
     /// Changes apply only to packets sent afterward.
     pub conditions: Conditions,
@@ -104,24 +104,24 @@ impl Network {
         self.in_flight.pop().map(|Reverse(delivery)| delivery)
     }
 
-    /// Cuts a link in one direction.
+    /// Drops all future packets from `from` to `to`. The opposite direction is unaffected.
     pub(crate) fn cut(&mut self, from: SocketAddr, to: SocketAddr) {
         self.cut.insert((from, to));
     }
 
-    /// Cuts all links between two sets of servers, in both directions.
+    /// Drops all future packets between two sets of servers, in both directions.
     pub(crate) fn partition(&mut self, left: &[SocketAddr], right: &[SocketAddr]) {
         for (&a, &b) in left.iter().flat_map(|a| right.iter().map(move |b| (a, b))) {
             self.cut.extend([(a, b), (b, a)]);
         }
     }
 
-    /// Returns `true` if the link is cut in this direction.
+    /// Returns `true` if packets from `from` to `to` are dropped.
     pub(crate) fn is_cut(&self, from: SocketAddr, to: SocketAddr) -> bool {
         self.cut.contains(&(from, to))
     }
 
-    /// Restores all links.
+    /// Undoes all cuts and partitions.
     pub(crate) fn heal(&mut self) {
         self.cut.clear();
     }

@@ -47,7 +47,8 @@ impl World {
         self.run_for(2 * SEC);
     }
 
-    /// Returns the current addresses of all hosts, for use as seeds.
+    /// Returns the current addresses of all hosts, through which a starting server joins the
+    /// cluster.
     fn addrs(&self) -> Vec<SocketAddr> {
         self.hosts.iter().map(|host| host.addr).collect()
     }

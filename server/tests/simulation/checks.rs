@@ -1,4 +1,7 @@
 //! Safety invariants, which are checked on every message that a client or a server receives.
+//!
+//! Published payloads have the form `{"p": publisher index, "n": counter}`, and direct messages
+//! have the form `{"d": number}`.
 
 use crate::clients::Role;
 use crate::world::{World, trace};
@@ -10,11 +13,12 @@ use uuid::Uuid;
 /// The delivery history of one client.
 #[derive(Default)]
 pub(crate) struct DeliveryLog {
-    /// The last `seq`, by origin and channel.
+    /// The last `seq` received, by channel and origin (the server process that assigned the `seq`).
     last_seq: HashMap<(String, String), u64>,
     /// The last payload counter, by publisher and channel.
     last_counter: HashMap<(u64, String), u64>,
-    /// For a watcher, whether each client is connected according to the events received.
+    /// Whether each other client is connected, according to the events received. Used only by
+    /// clients with [`Role::Watcher`].
     pub connected: BTreeMap<Uuid, bool>,
 }
 
@@ -24,9 +28,12 @@ pub(crate) struct Checks {
     pub clients_by_id: HashMap<Uuid, usize>,
     /// Deliveries to groups, as `(group, origin, channel, seq)`.
     group_deliveries: HashSet<(&'static str, String, String, u64)>,
+    /// Deliveries of direct messages, as `(message number, recipient index)`.
     direct_deliveries: HashSet<(u64, usize)>,
+    /// The number of the last direct message that was sent.
     pub last_direct: u64,
-    /// The total number of received messages, to detect a vacuous simulation.
+    /// The total number of received messages, to detect a simulation in which nothing was
+    /// delivered.
     pub messages: u64,
 }
 
@@ -115,7 +122,7 @@ impl World {
         }
     }
 
-    /// Checks that a watcher receives alternating opened and closed events for each client.
+    /// Checks that the `opened` and `closed` events for each client alternate.
     fn check_client_event(&mut self, client_idx: usize, channel: &str, data: &Value) {
         let Some(id) = data["client_id"]
             .as_str()

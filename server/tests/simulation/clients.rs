@@ -19,11 +19,12 @@ use std::sync::Arc;
 pub(crate) enum Role {
     /// Subscribes, publishes, requests and offers services.
     Plain,
-    /// Subscribes only as a member of a group.
+    /// Subscribes only as a member of the named group, which receives each message once.
     Member(&'static str),
     /// Subscribes to client connection events.
     Watcher,
-    /// Publishes and sends requests after all faults are repaired.
+    /// Verifies delivery after all faults are repaired, by publishing probe messages and sending
+    /// requests.
     Prober,
 }
 
@@ -41,7 +42,7 @@ pub(crate) struct SimClient {
     /// Replies by command id, if `records_replies` is set.
     pub replies: BTreeMap<u64, Value>,
     pub records_replies: bool,
-    /// The copies received of the current probe.
+    /// The received copies of the latest probe message. See [`Role::Prober`].
     pub probes: Vec<Value>,
     pub deliveries: DeliveryLog,
     session: Session,
@@ -88,7 +89,7 @@ impl World {
         index
     }
 
-    /// Connects a watcher to a new server, before the server has any links.
+    /// Connects a [`Role::Watcher`] to a new server, before that server has connected to any peer.
     pub(crate) fn connect_watcher(&mut self, host: usize) {
         let watcher = self.connect(host, Role::Watcher);
         let channels = r#"["$sys.client.opened","$sys.client.closed","$sys.server.down"]"#;
@@ -172,7 +173,7 @@ impl World {
         }
     }
 
-    /// Publishes `messages` messages in one write.
+    /// Publishes `count` messages in one write.
     pub(crate) fn publish(&mut self, client_idx: usize, channel: &'static str, count: u64) {
         let sim_client = &mut self.clients[client_idx];
         let mut lines = String::new();
@@ -248,6 +249,7 @@ impl World {
         // A publish without an id gets a reply only if it fails.
         let id = command_id
             .unwrap_or_else(|| panic!("client {client_idx}'s publish was rejected: {outcome}"));
+        // Id 0 is reserved for the `respond` commands that `handle_request` sends.
         if id == 0 {
             return trace!(self, "client {client_idx} has responded: {outcome}");
         }
@@ -257,6 +259,8 @@ impl World {
         if sim_client.records_replies {
             sim_client.replies.insert(id, reply.clone());
         }
+        // Services echo the request's random `q` field, which shows whether the reply belongs to
+        // this command.
         let echoed = reply["ok"]["data"]["q"].as_u64();
         assert!(
             echoed.is_none_or(|q| command.contains(&format!("\"q\":{q}}}"))),

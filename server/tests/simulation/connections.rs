@@ -44,7 +44,7 @@ pub(crate) struct Endpoint {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
     Open,
-    /// Closed locally, but the reader has not yet observed it.
+    /// Closed locally, but the local reader has not yet observed the close.
     Closing,
     Closed,
     /// The host died without closing the connection.
@@ -79,7 +79,7 @@ impl World {
         }
     }
 
-    /// Starts a connection attempt to the server `to` at `addr`.
+    /// Starts a connection attempt to `addr`, where the server with the ID `to` is expected.
     pub(crate) fn dial(&mut self, host: usize, to: Uuid, addr: SocketAddr) {
         let Some(process) = self.process(host) else {
             return;
@@ -304,8 +304,9 @@ impl World {
 
     /// Writes `bytes`, occasionally split in the middle of a random frame.
     ///
-    /// The split is chosen by frame index instead of byte offset to stay deterministic: digests
-    /// contain client ids, so frame lengths differ between runs of the same seed.
+    /// Some frames contain random client IDs, so frame lengths differ between runs with the same
+    /// seed. To stay deterministic, this chooses a frame by index instead of choosing a byte
+    /// offset.
     fn write(&mut self, conn: u64, side: usize, bytes: Vec<u8>) {
         let mut frame_starts = vec![0];
         while let Some(length_prefix) = bytes
@@ -345,7 +346,8 @@ impl World {
         let suspended = self
             .process(host)
             .is_some_and(|p| p.incarnation == incarnation && p.suspended);
-        // The host buffers data for a suspended process; all other segments wait until it resumes.
+        // The host buffers data segments for a suspended process. All other segments wait until the
+        // process resumes.
         let can_buffer = suspended && matches!(to.in_flight.front(), Some((_, Segment::Bytes(_))));
         if self.network.is_cut(from.addr, to.addr) || (suspended && !can_buffer) {
             return self.enqueue(100 * MS, None, Event::SegmentArrival(conn, side));
@@ -464,8 +466,8 @@ impl World {
         }
     }
 
-    /// Closes one side. Its reader observes the close shortly afterward, and handles buffered data
-    /// first.
+    /// Closes one side of a connection. That side's reader first handles any buffered data, and
+    /// then observes the close.
     pub(crate) fn close_endpoint(&mut self, conn: u64, side: usize) {
         let Some(Connection { endpoints }) = self.connections.get_mut(&conn) else {
             return;

@@ -21,7 +21,7 @@ fn channels(server: &Server) -> Vec<Arc<Channel>> {
     server.hub.channels.list_from(Bound::Unbounded, usize::MAX)
 }
 
-/// Returns the channels and patterns whose interest is replicated to peers.
+/// Returns the channels and patterns for which the server advertises its subscribers to peers.
 fn patterns(server: &Server) -> Vec<Pattern> {
     let literals = channels(server)
         .into_iter()
@@ -108,7 +108,8 @@ impl World {
         }
     }
 
-    /// Checks that `host`'s replicas of `remote`'s interest, services and clients are up to date.
+    /// Checks that `host` has an up-to-date copy of `remote`'s subscriptions (its interest),
+    /// services and clients.
     fn check_replicas(&self, host: usize, remote: usize) -> Result<(), String> {
         let (Some(process), Some(other)) = (self.process(host), self.process(remote)) else {
             return Ok(());
@@ -194,12 +195,14 @@ impl World {
         self.check_probes(&probers);
         self.check_lists(&probers);
         self.check_services(&probers);
+        // Wait longer than the longest request timeout, which is 3 seconds.
         self.run_for(SEC * 7 / 2);
         self.check_nothing_pending();
         assert!(self.checks.messages > 0, "no messages were delivered");
     }
 
-    /// Checks that each watcher's events reflect exactly the connected clients.
+    /// Checks that the events received by each [`Role::Watcher`] match the clients that are
+    /// actually connected.
     fn check_watchers(&self) {
         let active = self.active_hosts();
         let open: BTreeSet<Uuid> = active
@@ -224,7 +227,7 @@ impl World {
                     .filter(|(_, open)| **open)
                     .map(|(id, _)| *id)
                     .collect();
-                // A watcher subscribes after its own connection was announced.
+                // A watcher misses its own `opened` event, which is published before it subscribes.
                 let own = BTreeSet::from([self.clients[*client_idx].client.id]);
                 let stale: Vec<_> = reported.difference(&open).map(index_of).collect();
                 let missing: Vec<_> = open
@@ -245,8 +248,8 @@ impl World {
         }
     }
 
-    /// Checks that a probe published on each channel from each server reaches every subscriber
-    /// exactly once.
+    /// Publishes a probe message on each channel from each server, and checks that it reaches every
+    /// subscriber exactly once.
     fn check_probes(&mut self, probers: &[usize]) {
         for channel in CHANNELS {
             for &prober in probers {
@@ -261,6 +264,8 @@ impl World {
                     ),
                 );
                 self.run_for(SEC / 10);
+                // For each group: the number of subscribed members, and the number of copies
+                // received.
                 let mut groups: BTreeMap<&str, (usize, usize)> = BTreeMap::new();
                 let mut expected = 0;
                 for (index, sim_client) in self
@@ -319,7 +324,8 @@ impl World {
             .unwrap_or_else(|| panic!("client {client_idx} received an error: {reply}"))
     }
 
-    /// Checks that `clients` and `who` list every client exactly once on every server.
+    /// Checks that, on every server, the `clients` and `who` commands list each client exactly
+    /// once.
     fn check_lists(&mut self, probers: &[usize]) {
         let servers: Vec<_> = self
             .active_hosts()

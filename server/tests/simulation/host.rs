@@ -23,6 +23,8 @@ use std::sync::atomic::Ordering;
 use uuid::Uuid;
 
 const LINK_TIMEOUT_MS: u64 = 5_000;
+/// A longer gap between two heartbeat ticks means that this process was suspended. In that case,
+/// links are not timed out.
 const PAUSE_THRESHOLD: Time = 2_500 * MS;
 
 /// A machine that runs one server at a time.
@@ -32,19 +34,20 @@ pub(crate) struct Host {
     /// The number of times that the host's address has changed.
     pub addr_changes: u8,
     pub process: Option<Process>,
-    /// Whether the host is up. If so, it refuses connections while no server is running; otherwise
-    /// they time out.
+    /// Whether the machine is powered on. While no server is running, connection attempts are
+    /// refused if this is `true` and time out otherwise.
     pub is_up: bool,
     pub clock_skew_ms: i64,
 }
 
-/// One incarnation of a server.
+/// One lifetime (incarnation) of a server process.
 pub(crate) struct Process {
     /// The incarnation's number, which is unique within the simulation.
     pub incarnation: u64,
     pub server: Arc<Server>,
     pub node: Node,
-    /// Established links by id: the peer, the connection, and this server's side of it.
+    /// The established links to other servers, by link ID. Each value holds the peer, the
+    /// connection ID, and this server's side of the connection.
     pub links: BTreeMap<u64, (Arc<Peer>, u64, usize)>,
     /// The indexes of the connected clients, by client key.
     pub clients: HashMap<u64, usize>,
@@ -91,7 +94,8 @@ fn member_statuses(node: &Node, now: Now) -> Vec<MemberStatus> {
 }
 
 impl World {
-    /// Starts a new incarnation on `host`, which contacts `seeds`.
+    /// Starts a new server process on `host`, which joins the cluster through the addresses in
+    /// `seeds`.
     pub(crate) fn start_server(&mut self, host: usize, seeds: &[SocketAddr]) {
         self.incarnations += 1;
         let (incarnation, now) = (self.incarnations, self.now(host));
@@ -355,7 +359,7 @@ impl World {
         }
     }
 
-    /// Finishes a turn and flushes all dirty outboxes.
+    /// Completes one unit of work (a turn) by flushing every outbox that it wrote to.
     pub(crate) fn finish_turn(&mut self, host: usize, mut turn: TurnContext) {
         let Some(server) = self.server(host) else {
             return;
@@ -372,7 +376,7 @@ impl World {
     }
 
     /// Runs the once-per-second tick, which closes timed-out links, sends heartbeats and updates
-    /// the load.
+    /// the load that is reported to peers.
     pub(crate) fn heartbeat(&mut self, host: usize) {
         let (now, time) = (self.now(host), self.time);
         let Some(process) = self.process_mut(host) else {
@@ -460,7 +464,8 @@ impl World {
         }
     }
 
-    /// Kills a process. Its connections are closed, or go silent if `host_dies` is set.
+    /// Kills a process and closes its connections. If `host_dies` is set, the machine fails too, so
+    /// peers are not notified of the close.
     pub(crate) fn kill(&mut self, host: usize, host_dies: bool) {
         let Some(process) = self.hosts[host].process.take() else {
             return;
@@ -530,7 +535,7 @@ impl World {
         self.kill(host, /* host_dies */ false);
     }
 
-    /// Returns `true` if the server on `host` considers the incarnation `id` alive or suspect.
+    /// Returns `true` if the server on `host` considers the member `id` alive or suspect.
     pub(crate) fn considers_live(&self, host: usize, id: Uuid) -> bool {
         let is_live = |state| matches!(state, State::Alive | State::Suspect);
         self.process(host).is_some_and(|p| {

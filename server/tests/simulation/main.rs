@@ -44,8 +44,8 @@ fn simulate(seed: u64, verbose: bool) -> u64 {
     world.trace.hash()
 }
 
-/// Simulates one seed. Some seeds run twice, because a failure is only reproducible if both traces
-/// match.
+/// Simulates one seed. Some seeds run twice and must produce the same trace, because failures can
+/// be reproduced only if the simulation is deterministic.
 fn run_seed(seed: u64) -> Result<(), String> {
     let run_once = |verbose| {
         let result = catch_unwind(AssertUnwindSafe(|| simulate(seed, verbose)));

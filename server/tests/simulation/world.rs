@@ -26,10 +26,12 @@ pub(crate) const SEC: Time = 1_000_000;
 /// The wall-clock start time of every simulation, as Unix time in milliseconds.
 pub(crate) const EPOCH_MS: i64 = 1_777_627_800_000;
 
-/// The host and incarnation that an event belongs to, or `None` for network events.
+/// The host index and incarnation (process number) that an event belongs to, or `None` for network
+/// events.
 type Owner = Option<(usize, u64)>;
 
-/// A scheduled event. Connection events carry the connection id and, where needed, the side.
+/// A scheduled event. Connection events carry the connection ID and, where needed, the side: 0 for
+/// the dialing server and 1 for the accepting server.
 #[derive(Debug)]
 pub(crate) enum Event {
     /// A server's heartbeat timer fires.
@@ -95,6 +97,7 @@ pub(crate) struct World {
     pub trace: Trace,
     /// Whether the fault injection phase is over.
     pub is_healed: bool,
+    /// The number of server processes started so far.
     pub incarnations: u64,
     base: Instant,
     queue: BTreeMap<(Time, u64), (Owner, Event)>,

@@ -18,7 +18,8 @@ pub(crate) enum Framing {
     Lines,
     /// Each message has a four-byte length prefix.
     Frames,
-    /// Boundaries require protocol parsing, and control traffic may be interleaved.
+    /// The protocol's parser splits the input into units, each of which is a message or control
+    /// traffic.
     Units,
 }
 
@@ -35,6 +36,7 @@ pub(crate) struct Counter {
     length_prefix: Vec<u8>,
     /// A message that is being reassembled from several reads.
     reassembly: Vec<u8>,
+    /// The value of `count` when a message was last verified.
     sampled_at: u64,
     /// The lowest acceptable sequence number for each publisher.
     next_seq: Vec<u64>,
@@ -99,6 +101,8 @@ impl Counter {
             && boundaries.tail_start < bytes.len()
             && self.count >= self.sampled_at + 8
         {
+            // This read has no complete message to verify, and none was verified recently. Collect
+            // the trailing partial message, to verify it once it is complete.
             self.reassembly
                 .extend_from_slice(&bytes[boundaries.tail_start..]);
         }

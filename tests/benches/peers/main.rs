@@ -5,9 +5,11 @@
 //! cargo bench -p hubbub-tests --bench peers -- [OPTIONS]
 //! ```
 //!
+//! In this benchmark, a *peer* is one of the server programs being compared.
+//!
 //! A single-threaded load generator sends raw protocol bytes, without client libraries. Each run
-//! starts a fresh server on core 0, and the generator runs on core 1. Rounds alternate between the
-//! servers, and the table shows medians. See `README.md` for the method.
+//! starts a fresh server on core 0, and the generator runs on core 1. Each round runs every server
+//! once, and the table shows medians. See `README.md` for the method.
 
 mod count;
 mod net;
@@ -157,6 +159,7 @@ fn compare(mut options: Options) -> Result<bool> {
         }
     }
     if let Some(program) = &options.before {
+        // Add the `--before` build once for each hub configuration that is being measured.
         let is_selected = |peer: &&Peer| {
             let is_same = |p: &Peer| {
                 std::ptr::addr_eq(p.protocol, peer.protocol) && p.features == peer.features

@@ -17,7 +17,8 @@ use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The read buffer size. Larger than any in-flight window, so that one read drains a socket.
+/// The read buffer size. Larger than the data that any scenario has in flight, so that one read
+/// drains a socket.
 pub(crate) const READ_BYTES: usize = 256 << 10;
 
 /// The maximum plaintext size of a TLS record.
@@ -55,7 +56,7 @@ pub(crate) struct Conn {
     sent: usize,
     /// Whether the socket is believed to be writable. `false` until it is connected.
     pub writable: bool,
-    /// Received bytes that do not form a complete unit yet.
+    /// Received bytes that do not form a complete protocol unit (message, reply or packet) yet.
     pub inbox: Vec<u8>,
 }
 
@@ -258,8 +259,8 @@ impl Conn {
         let Some(tls) = &mut self.tls else {
             return receive(&self.stream, buffer);
         };
-        // Ciphertext is read into the second part and decrypted into the first, which is larger
-        // because it may also receive a record from the previous read.
+        // Read ciphertext into the second part of the buffer, and decrypt it into the first. The
+        // first part is larger, because it must also fit a record that began in the previous read.
         let (plaintext, ciphertext) = buffer.split_at_mut(buffer.len() / 2 + TLS_RECORD_LEN);
         let outcome = receive(&self.stream, ciphertext)?;
         let (ReadOutcome::More(received) | ReadOutcome::Drained(received)) = outcome else {

@@ -119,7 +119,8 @@ impl Relay {
                 }
                 None | Some(0) => return Ok(offset),
                 Some(_) if self.roles[index] != Role::Unknown => {
-                    // After the first message, the only command is a barrier at the end of the
+                    // Once a connection has sent a message, the only command that it may send is a
+                    // barrier (a ping that starts with a zero byte), and only at the end of the
                     // input.
                     let search_start = unread.len().saturating_sub(BARRIER.len());
                     let end = memchr::memrchr(0, &unread[search_start..])

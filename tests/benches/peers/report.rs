@@ -26,6 +26,7 @@ pub(crate) enum Outcome {
 /// The environment and parameters of an invocation.
 #[derive(Serialize)]
 pub(crate) struct Machine {
+    /// The [`FORMAT_VERSION`].
     shape: u32,
     command: String,
     kernel: String,
@@ -35,6 +36,7 @@ pub(crate) struct Machine {
     rounds: u32,
     seconds: f64,
     versions: BTreeMap<&'static str, String>,
+    /// The servers that could not be measured, each with the reason.
     missing: Vec<String>,
 }
 
@@ -43,7 +45,7 @@ pub(crate) struct Report {
     pub machine: Machine,
     pub rows: Vec<&'static Row>,
     pub peers: Vec<&'static Peer>,
-    /// Keyed by row and peer.
+    /// Keyed by the row's key and the server's key.
     entries: BTreeMap<(&'static str, &'static str), Entry>,
 }
 
@@ -59,13 +61,17 @@ pub(crate) struct Entry {
 pub(crate) struct Median {
     pub value: f64,
     pub cpu_us: Option<f64>,
-    /// The CPU time of each server of a cluster.
+    /// The CPU time in microseconds on the publishers' server and on the subscribers' server of a
+    /// cluster.
     pub sides_us: Option<[f64; 2]>,
+    /// The utilization of the load generator's core.
     pub load_busy: f64,
+    /// The utilization of the server's core.
     pub server_busy: f64,
 }
 
-/// Ratios to the best competitor and to the kernel limit. Values above 1 are better.
+/// Ratios to the best competitor and to the minimal relay, which approximates the kernel's limit.
+/// Values above 1 are better.
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct Ratios {
     pub value_to_best_peer: Option<f64>,

@@ -1,7 +1,6 @@
-//! Pre-encoded publishes that a publisher sends in a loop.
-//!
-//! Only the sequence numbers change between laps of the loop, so a publish costs the generator a
-//! few nanoseconds plus the kernel's copy.
+//! One pass through the loop is a *lap*. Each payload begins with a *stamp*, which holds the
+//! publisher's index and a sequence number. Only the sequence numbers change between laps, so a
+//! publish costs the load generator a few nanoseconds plus the kernel's copy.
 
 use crate::count::{STAMP_LEN, update_stamp_seq, write_stamp};
 use crate::net::Conn;

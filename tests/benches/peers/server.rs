@@ -50,8 +50,8 @@ pub(crate) struct Deployment {
 }
 
 impl Deployment {
-    /// Starts the servers that the feature `needs` requires. On return they are listening, but may
-    /// not be linked yet.
+    /// Starts the servers for a scenario that requires the feature `needs`. On return they are
+    /// listening, but may not be connected to each other yet.
     pub(crate) fn start(peer: &Peer, program: &Path, needs: Feature) -> Result<Deployment> {
         let shared = temp_dir()?;
         let certificate = (needs == Feature::Tls).then(|| shared.path().join("certificate.pem"));
@@ -342,7 +342,7 @@ impl BackgroundLoad {
     }
 }
 
-/// Returns the path of a peer's executable. The error explains how to install it.
+/// Returns the path of the executable of a server under test. The error explains how to install it.
 pub(crate) fn find(peer: &Peer) -> Result<PathBuf, String> {
     if peer.role == Role::Kernel {
         return std::env::current_exe().map_err(|e| e.to_string());
@@ -478,7 +478,8 @@ fn generate_certificate(file: &Path) -> Result<Arc<ClientConfig>> {
     let mut roots = RootCertStore::empty();
     roots.add(generated.cert.into())?;
 
-    // Pin the cipher suite, because the servers prefer different key lengths.
+    // Allow only one cipher suite, because the servers would otherwise choose different key
+    // lengths.
     let mut provider = default_provider();
     provider.cipher_suites = vec![cipher_suite::TLS13_AES_256_GCM_SHA384];
     let config = ClientConfig::builder_with_provider(Arc::new(provider))

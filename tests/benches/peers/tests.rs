@@ -399,6 +399,7 @@ fn lap_visits_each_channel_once_in_subscriber_groups() {
     }
 }
 
+/// Builds a report from one sample per server, each given as its key, value and CPU time.
 fn report(values: &[(&str, f64, f64)], scenario: &'static Scenario) -> Report {
     let peers: Vec<_> = values.iter().map(|v| peer(v.0)).collect();
     let machine = Machine::collect(1, 1.0, BTreeMap::new(), Vec::new());

@@ -1,7 +1,5 @@
-//! Measures the latency from a message's arrival to its display, while the user is typing.
-//!
-//! The reference time is when a raw client receives the same message. If the hub writes to the
-//! terminal first, the latency may be zero.
+//! A message counts as arrived when a raw socket client receives it. If the hub writes to the
+//! terminal client first, the measured latency may be zero.
 
 use crate::baseline::Baseline;
 use crate::publisher::{Echo, wait_subscribed};
@@ -15,7 +13,8 @@ use std::time::{Duration, Instant};
 
 /// One frame at 60 Hz.
 const TARGET_MS: f64 = 16.0;
-/// The longest pause between messages. It spans several frames, but is not a multiple of one.
+/// The longest pause between messages. It spans several frames, and is not a multiple of the frame
+/// time.
 const MAX_GAP: Duration = Duration::from_millis(90);
 /// Approximates human typing speed.
 const KEYSTROKE_INTERVAL: Duration = Duration::from_millis(100);

@@ -26,6 +26,7 @@ impl Baseline {
     /// Measures one echo.
     pub(crate) fn sample(&mut self) -> Result<Duration> {
         self.samples += 1;
+        // Overwrite the previous sample by clearing the line first.
         let text = format!("\r\x1b[Kkey-{}-", self.samples);
         let marker = &text[4..];
         let started = Instant::now();

@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 /// The text that is typed, one key at a time.
 const DRAFT: &str = "qwjkzxvbfypq";
-/// The number of keys typed before timing starts. This prefix must not occur elsewhere on the
-/// screen.
+/// The number of keys typed before timing starts. The prefix must be long enough not to occur
+/// elsewhere on the screen.
 const PREFIX_LEN: usize = 3;
 /// The longest pause between two keys.
 const MAX_GAP: Duration = Duration::from_millis(60);

@@ -6,8 +6,8 @@
 //! ```
 //!
 //! `hubbub` runs in a pseudo-terminal, and a measurement ends when the text appears on the emulated
-//! screen. Every time therefore includes reading and parsing the output. The `cat` rows show that
-//! overhead alone; high values there mean that the machine was busy.
+//! screen. Every result therefore includes the time to read and parse the output. The `cat` rows
+//! show that overhead alone; high values there mean that the machine was busy.
 //!
 //! The parser runs on its own thread, at tens of megabytes per second. With fewer than four cores,
 //! a flood also measures contention between the hub, the publisher, the parser and `hubbub`.
@@ -34,7 +34,7 @@ use table::Table;
 const CHANNEL: &str = "rapids";
 /// The server's name, which appears on the screen once the client is connected.
 const SERVER: &str = "quayside";
-/// With [`COLUMNS`], the size of a window that fills half of a large display.
+/// The terminal's size approximates a window that fills half of a large display.
 const ROWS: u16 = 50;
 const COLUMNS: u16 = 120;
 /// How long to wait for text to appear on the screen.

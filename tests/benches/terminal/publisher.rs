@@ -10,7 +10,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// The interval between a flood's writes. Much shorter than a frame, so that the load is smooth.
+/// The interval between a flood's writes. Much shorter than a display frame, so that the load is
+/// smooth.
 const TICK: Duration = Duration::from_millis(2);
 /// The payload size in bytes.
 const PAYLOAD_LEN: usize = 100;
@@ -137,7 +138,7 @@ fn send(mut stream: TcpStream, rate: u32, stopped: &AtomicBool) -> Result<FloodS
         bail!("flood stopped before its first message");
     }
 
-    // Any response is an error.
+    // Successful publishes get no reply, so any response is an error.
     reader.set_nonblocking(true)?;
     let mut response = [0; 512];
     if let Ok(count @ 1..) = reader.read(&mut response) {

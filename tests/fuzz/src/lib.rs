@@ -47,7 +47,8 @@ pub fn fuzz_decoder(encoding: Encoding, data: &[u8]) {
     }
 }
 
-/// Returns the decoded units, followed by `None` if a fatal error ended the stream.
+/// Returns the decoded units (lines or frames), followed by `None` if a fatal error ended the
+/// stream.
 fn decode(chunks: &[&[u8]]) -> Vec<Option<Vec<u8>>> {
     let mut decoder = Decoder::default();
     let mut buffer = Vec::new();

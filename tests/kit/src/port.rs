@@ -9,8 +9,10 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::ops::Range;
 use std::sync::{Mutex, PoisonError};
 
-/// Ports below Linux's default `ip_local_port_range`. All have five digits, which the terminal's
-/// snapshots rely on. The harness derives subnet addresses from the low 14 bits.
+/// Ports below Linux's default `ip_local_port_range`.
+///
+/// All have five digits, which the terminal snapshot tests rely on. The low 14 bits are unique, so
+/// partition tests can derive subnet addresses from them.
 const PORTS: Range<u16> = 16_384..32_768;
 /// The number of ports that a process claims at a time. Each block costs one file descriptor.
 const BLOCK_SIZE: u16 = 64;
@@ -30,7 +32,8 @@ pub fn reserve() -> SocketAddr {
 }
 
 struct Allocator {
-    /// A listener on the first port of a block locks it against other processes.
+    /// One listener per claimed block. Binding a block's first port keeps other processes from
+    /// claiming the block.
     locks: Vec<TcpListener>,
     unused: Range<u16>,
 }
@@ -55,8 +58,8 @@ impl Allocator {
     fn claim_block(&mut self) {
         let blocks = PORTS.step_by(BLOCK_SIZE.into());
         let count = blocks.len();
-        // Consecutive processes start at different blocks: orphans of an aborted run may still dial
-        // their old ports.
+        // Start at a block that depends on the process ID. Processes left over from an aborted test
+        // run may still connect to that run's ports.
         let mut blocks = blocks
             .cycle()
             .skip(std::process::id() as usize % count)
@@ -74,10 +77,9 @@ fn loopback(port: u16) -> SocketAddr {
     (Ipv4Addr::LOCALHOST, port).into()
 }
 
-/// Checks that no unrelated program uses `port`.
-///
-/// A concurrent `fork` keeps a probe socket open until its `exec`, so the probe must not conflict
-/// with the server. It therefore neither listens nor binds UDP.
+/// If another thread forks during the check, the child keeps the probe socket open until it calls
+/// `exec`. The caller may bind the port in the meantime. To avoid a conflict, the probe does not
+/// listen, and UDP ports are looked up in `/proc` instead of being bound.
 fn is_free(port: u16) -> bool {
     let probe = Socket::new(Domain::IPV4, Type::STREAM, None).expect("failed to open a socket");
     probe

@@ -17,14 +17,8 @@ pub const INSTALL: &str = "run tests/interop/install";
 /// The remedy for a missing privilege.
 pub const ROOT: &str = "run the tests as root";
 
-/// Returns the value of a successful `probe`. Otherwise reports the current test as skipped and
-/// returns `None`.
-///
-/// Call it on the test's own thread, which carries the test's name, and do not cache a failure.
-///
-/// # Panics
-///
-/// Panics instead of skipping if the environment variable `CI` is `true` or `1`.
+/// Call this on the test's own thread, because the report takes the test's name from the thread. Do
+/// not cache a failure, or later tests are skipped without a report.
 pub fn require<T>(requirement: &str, remedy: &str, probe: Result<T, impl Display>) -> Option<T> {
     let problem = match probe {
         Ok(value) => return Some(value),
@@ -35,8 +29,8 @@ pub fn require<T>(requirement: &str, remedy: &str, probe: Result<T, impl Display
         std::env::var("CI").is_ok_and(|value| value.eq_ignore_ascii_case("true") || value == "1");
     assert!(!is_ci, "missing prerequisite in CI: this test {problem}");
 
-    // libtest captures `eprintln!` and discards it if the test passes. It does not capture the
-    // handle.
+    // libtest captures `eprintln!` and discards the output if the test passes. Writing to
+    // `io::stderr()` directly bypasses the capture.
     let notice = format!(
         "SKIPPED {}: {problem}\n",
         std::thread::current().name().unwrap_or("a test")
@@ -69,12 +63,8 @@ pub fn install_dir() -> PathBuf {
         .join("clients")
 }
 
-/// Runs `command` as a probe for [`require`].
-///
-/// # Errors
-///
-/// Fails if the command cannot start, or with its first line of error output if it exits
-/// unsuccessfully.
+/// Fails if the command cannot start or exits unsuccessfully. In the latter case, the error is the
+/// first line of its standard error.
 pub fn succeeds(command: &mut Command) -> io::Result<()> {
     let output = command.output()?;
     if output.status.success() {

@@ -95,7 +95,7 @@ impl Hub {
         &self.addr
     }
 
-    /// Runs `f` in a new turn and flushes the outboxes that it fills.
+    /// Runs `f` with a new [`TurnContext`], then flushes the client output that `f` queued.
     fn with_turn<T>(&self, f: impl FnOnce(&hubbub_hub::Hub, &mut TurnContext) -> T) -> T {
         let mut turn = TurnContext::new(Now::read());
         let result = f(&self.server.hub, &mut turn);
@@ -151,10 +151,8 @@ impl Hub {
         });
     }
 
-    /// Sets the cluster members, as gossip would.
-    ///
-    /// This server has not measured its own load and therefore counts as full, so it redirects
-    /// clients to the peers that have capacity, in the given order.
+    /// This server has not measured its own load, so it counts as full. It therefore redirects
+    /// clients to those peers that have capacity, in the order of `addrs`.
     pub fn set_peers(&self, addrs: &[&str], max_clients: u32) {
         let peer_status = |(n, addr): (usize, &&str)| MemberStatus {
             member: Member {
@@ -390,8 +388,8 @@ async fn forward(mut from: TcpStream, mut to: TcpStream, is_frozen: Arc<AtomicBo
 
 /// Starts a mock server that writes the next of `responses` after each read from a client.
 ///
-/// Returns its address and a transcript of all received data, to which `gone` is appended when a
-/// client disconnects.
+/// Returns its address and a log of all received data. The word `gone` is appended to the log when
+/// a client disconnects.
 pub async fn mock_server(responses: &[&str]) -> (String, Arc<Mutex<String>>) {
     let responses: Vec<String> = responses.iter().map(|text| (*text).to_owned()).collect();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

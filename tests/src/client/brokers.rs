@@ -41,7 +41,9 @@ pub struct Connect<'a> {
 impl Connect<'_> {
     /// Connects to the hub's client listener and waits for `CONNACK`.
     pub fn connect(self, hub: &Hub) -> Mqtt {
+        // The Password, Clean Start and Will flags.
         let flags = 0x40 | u8::from(self.expiry_s == 0) << 1 | u8::from(self.will.is_some()) << 2;
+        // Protocol version, flags, keep-alive, property length, and Session Expiry Interval (0x11).
         let variable_header = [
             5,
             flags,
@@ -54,6 +56,8 @@ impl Connect<'_> {
             0,
             self.expiry_s,
         ];
+        // The will's properties, which are only Will Delay Interval (0x18), then its topic and
+        // payload.
         let will = self.will.map(|(topic, delay_s)| {
             [vec![5, 0x18, 0, 0, 0, delay_s], text(topic), text("gone")].concat()
         });

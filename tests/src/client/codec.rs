@@ -156,8 +156,8 @@ impl PendingCommands {
                     "re is not the first key: {raw_text}"
                 );
                 let re = re.and_then(|raw| raw.get().parse::<u64>().ok());
-                // Replies to requests may arrive out of order. An error without an id belongs to no
-                // command.
+                // Replies to the `request` command may arrive out of order, so match by ID. An
+                // error without an ID belongs to no command.
                 let index = self.commands.iter().position(|(id, _)| Some(*id) == re);
                 let command = index
                     .and_then(|index| self.commands.remove(index))
@@ -296,7 +296,7 @@ fn render_ok(command: &Value, ok: &Value) -> Vec<String> {
 }
 
 fn deserialize<T: serde::de::DeserializeOwned>(value: &Value) -> T {
-    // Through a string: raw values cannot be parsed from a `Value`.
+    // Go through a string, because `RawValue` fields cannot be deserialized from a `Value`.
     serde_json::from_str(&value.to_string()).unwrap_or_else(|e| panic!("{e} in {value}"))
 }
 

@@ -132,10 +132,8 @@ impl Client {
         }
     }
 
-    /// Returns the next message of a JSON or frame client.
-    ///
-    /// Skips notices, whose number and position depend on timing once a server has been paused,
-    /// killed, or slow to link.
+    /// Skips notices. Their number and position depend on timing if a server has been paused or
+    /// killed, or was slow to connect to its peers.
     pub fn message(&mut self) -> Event {
         loop {
             let event = self.event();

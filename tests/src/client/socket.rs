@@ -109,10 +109,8 @@ impl Socket {
         }
     }
 
-    /// Reads a line, including the line feed.
-    ///
-    /// Returns `None` at the end of the stream even after a partial line, which a killed server may
-    /// leave.
+    /// Returns `None` at the end of the stream. A partial last line, which a killed server may
+    /// leave, is ignored.
     pub fn line_or_eof(&mut self) -> Option<Vec<u8>> {
         let deadline = Instant::now() + self.timeout;
         loop {

@@ -13,7 +13,8 @@ pub struct Clock {
 }
 
 impl Clock {
-    /// Creates a clock. libfaketime is a [`prerequisite`].
+    /// Creates a clock. Returns `None` if libfaketime is missing and the test is skipped. See
+    /// [`prerequisite`].
     pub fn new() -> Option<Clock> {
         let architectures = fs::read_dir("/usr/lib")
             .into_iter()

@@ -46,8 +46,8 @@ impl Network {
         prerequisite::program("ip")?;
         prerequisite::program("nft")?;
 
-        // A reserved port is unique among all running tests, so it can number a /29 subnet of
-        // 198.18.0.0/15 (RFC 2544).
+        // Derive a /29 subnet of 198.18.0.0/15 (RFC 2544) from a reserved port number. The port is
+        // unique among all running tests, so the subnet is too.
         assert!(
             count <= 5,
             "a /29 subnet fits the bridge and at most five servers"

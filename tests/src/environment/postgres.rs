@@ -61,8 +61,8 @@ fn require() -> Option<&'static Path> {
     )
 }
 
-/// Returns a command for a PostgreSQL program. Root is replaced with the user `nobody`, because
-/// PostgreSQL does not run as root.
+/// Returns a command for a PostgreSQL program. If the tests run as root, the program runs as
+/// `nobody`, because PostgreSQL does not run as root.
 fn command(program: &str) -> Command {
     let path = bin_dir()
         .expect("PostgreSQL is not installed")
@@ -144,8 +144,9 @@ impl Postgres {
     }
 
     fn spawn(dir: &tempfile::TempDir, port: u16, settings: &[String]) -> Child {
-        // The shell stops the server and removes its files when its stdin closes, even if this
-        // process is killed.
+        // When the shell's stdin closes, it stops the server and removes its files. That happens
+        // even if this process is killed. If the shell reads a line instead, it only waits for the
+        // server to exit.
         const SUPERVISOR: &str = r#"exec 3<&0; "$@" </dev/null & read -r keep <&3
             [ "$keep" ] || kill -QUIT $!; wait; [ "$keep" ] || rm -rf "$0""#;
 
@@ -346,7 +347,7 @@ impl Drop for Postgres {
 /// their own.
 pub fn shared() -> Option<&'static Postgres> {
     static SHARED: OnceLock<Option<Postgres>> = OnceLock::new();
-    // Outside the cell, so that every skipped test is reported.
+    // Check on every call, not only on the first, so that every skipped test is reported.
     require()?;
     SHARED
         .get_or_init(|| Postgres::start(&["fsync=off"]))

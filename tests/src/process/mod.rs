@@ -109,11 +109,11 @@ impl Process {
         Duration::from_millis(ticks * 1000 / rustix::param::clock_ticks_per_second())
     }
 
-    /// Runs `round_trip` and returns the CPU time that this process used meanwhile, capped at the
-    /// elapsed time.
+    /// Runs `round_trip` and returns how long this process stalled it: the CPU time that the
+    /// process used meanwhile, capped at the elapsed time.
     ///
-    /// Unlike latency, this excludes time in which the machine ran other programs. The resolution
-    /// is one clock tick, usually 10 ms.
+    /// Unlike latency, the result excludes time in which the machine ran other programs. The
+    /// resolution is one clock tick, usually 10 ms.
     pub fn stall(self, round_trip: impl FnOnce()) -> Duration {
         let (cpu_before, started) = (self.cpu_time(), Instant::now());
         round_trip();

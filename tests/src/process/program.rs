@@ -145,7 +145,8 @@ impl Program {
     }
 
     fn wait_exit(&mut self, stdout: &mut String) -> ExitStatus {
-        // No child process inherits the pipe, so it closes when the program exits.
+        // The program does not pass its stdout on to child processes, so the pipe closes when it
+        // exits.
         let deadline = Instant::now() + wait::DEFAULT_TIMEOUT * 3;
         loop {
             let remaining = deadline.saturating_duration_since(Instant::now());

@@ -166,7 +166,7 @@ impl Builder {
             .slave
             .spawn_command(command)
             .unwrap_or_else(|e| panic!("failed to start {}: {e}", program.display()));
-        // The reader gets EOF only after every handle to this side is closed.
+        // The reader gets EOF only after every handle to the PTY's slave side is closed.
         drop(pair.slave);
 
         let output = pair

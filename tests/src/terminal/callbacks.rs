@@ -12,8 +12,10 @@ pub(super) struct Xterm {
     pub bells: usize,
     pub clipboard: Option<String>,
     pub focus_reporting: bool,
+    /// The depth of the enhanced keyboard protocol's mode stack.
     pub keyboard_mode_depth: usize,
     pub in_synchronized_update: bool,
+    /// The number of completed synchronized updates.
     pub completed_updates: u64,
     /// Responses to queries, not yet sent to the program.
     pub responses: Vec<u8>,
@@ -36,6 +38,7 @@ impl Xterm {
     fn set_mode(&mut self, mode: u16, on: bool) {
         match mode {
             1004 => self.focus_reporting = on,
+            // Synchronized updates.
             2026 => {
                 self.completed_updates += u64::from(self.in_synchronized_update && !on);
                 self.in_synchronized_update = on;
@@ -68,6 +71,7 @@ impl Callbacks for Xterm {
     ) {
         let param = params.first().and_then(|p| p.first()).copied().unwrap_or(0);
         match (first, second, final_byte) {
+            // Device status reports: the cursor position (6) and the terminal's status (5).
             (None, None, 'n') if param == 6 => {
                 let (row, column) = screen.cursor_position();
                 self.respond(&format!("\x1b[{};{}R", row + 1, column + 1));
@@ -87,12 +91,14 @@ impl Callbacks for Xterm {
                     self.set_mode(*mode, final_byte == 'h');
                 }
             }
+            // Push and pop a mode of the enhanced keyboard protocol.
             (Some(b'>'), None, 'u') => self.keyboard_mode_depth += 1,
             (Some(b'<'), None, 'u') => {
                 self.keyboard_mode_depth = self
                     .keyboard_mode_depth
                     .saturating_sub(usize::from(param.max(1)));
             }
+            // Save (22) and restore (23) the window title.
             (None, None, 't') if param == 22 => self.title_stack.push(self.title.clone()),
             (None, None, 't') if param == 23 => {
                 if let Some(title) = self.title_stack.pop() {
@@ -107,6 +113,7 @@ impl Callbacks for Xterm {
         let dark = "rgb:1e1e/1e1e/1e1e";
         let bright = "rgb:f0f0/f0f0/f0f0";
         match params {
+            // Queries for the foreground color (10) and the background color (11).
             [b"10", b"?"] => {
                 let color = if self.light_background { dark } else { bright };
                 self.respond(&format!("\x1b]10;{color}\x1b\\"));

@@ -102,7 +102,7 @@ fn encode_character(name: &str, shift: bool, ctrl: bool) -> Option<char> {
             .is_lowercase()
             .then(|| character.to_uppercase().next())
             .flatten(),
-        // A control character is a letter, or one of @[\]^_, minus 64.
+        // Ctrl subtracts 64 from the code of an uppercase letter or one of @[\]^_.
         (true, false) => {
             let upper = character.to_ascii_uppercase();
             ('@'..='_')

@@ -44,7 +44,7 @@ const RULES: &[Rule] = &[
     // Test ports have five digits.
     rule("127.0.0.1:00000", "127.0.0.1:ppppp", true),
     rule("[::1]:00000", "[::1]:ppppp", true),
-    // The suffix of an origin, which is a server name, a dash and six hex digits.
+    // The variable suffix of a message's `origin` field, such as `alpha-ad608d`.
     rule("-hhhhhh", "-xxxxxx", false),
 ];
 
@@ -108,8 +108,6 @@ impl Rule {
         }
 
         let is_alphanumeric = |c: Option<&char>| c.is_some_and(|c| c.is_alphanumeric());
-        // A word such as "re-decade" is not an origin suffix, which contains a digit and ends at a
-        // word boundary.
         let at_boundary = !is_alphanumeric(text.get(end));
         if self.whole_word {
             let before = start.checked_sub(1).and_then(|before| text.get(before));
@@ -119,6 +117,8 @@ impl Rule {
                 && !is_alphanumeric(before)
                 && !matches!(before, Some('.' | ':'))
         } else {
+            // The `origin` suffix must contain a digit, so that a word such as "re-decade" does not
+            // match.
             let before = start.checked_sub(1).and_then(|before| text.get(before));
             at_boundary
                 && is_alphanumeric(before)

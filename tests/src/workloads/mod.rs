@@ -1,7 +1,8 @@
-//! Worst-case workloads for each protocol, run alongside bystander clients that measure ping
-//! latency.
+//! Worst-case workloads for each protocol.
 //!
-//! Used by the `latency` benchmark and the `hostile` suite.
+//! While a workload runs, uninvolved *bystander* clients ping the hub, to measure how much the
+//! workload delays other clients. The `latency` benchmark and the `hostile` suite use these
+//! workloads.
 
 mod http;
 mod mqtt;
@@ -15,13 +16,13 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// The latency limit of `docs/internals/benchmarks.md`.
+/// The latency limit documented in `docs/internals/benchmarks.md`.
 const LATENCY_LIMIT: Duration = Duration::from_millis(100);
 /// The latency limit during a fan-out of maximum-size messages.
 const BULK_LATENCY_LIMIT: Duration = Duration::from_millis(300);
 const PING_INTERVAL: Duration = Duration::from_millis(5);
 
-/// A callback that runs and measures a workload's operation, after the setup.
+/// A callback that a workload calls after its setup, passing the operation to be measured.
 type Measure<'a> = &'a mut dyn FnMut(&mut dyn FnMut());
 
 /// The protocol of a workload or a bystander.
@@ -111,8 +112,8 @@ impl Protocol {
 }
 
 impl Workload {
-    /// Runs the workload on a new hub. Returns the slowest ping of a bystander on each of
-    /// [`Protocol::ALL`].
+    /// Runs the workload on a new hub, with one bystander per protocol. Returns each bystander's
+    /// slowest ping, in the order of [`Protocol::ALL`].
     pub fn measure(&self, clock: Clock) -> [Duration; 4] {
         process::raise_descriptor_limit();
         wait::allow_long_operations();

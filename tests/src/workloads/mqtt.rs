@@ -90,7 +90,8 @@ fn repeated_fields(hub: &Hub, measure: Measure<'_>) {
     let packets = [
         subscribe_packet(names()),
         packet(0xa2, &[&[0, 1, 0], &filters]),
-        // Properties have the same length prefix as a packet.
+        // The property length is encoded like a packet's length, so build a packet and drop its
+        // first byte.
         packet(
             0x32,
             &[&text("ops"), &[0, 1], &packet(0, &[&properties])[1..]],

@@ -243,8 +243,8 @@ fn list_closed_clients(hub: &Hub, measure: Measure<'_>) {
 
 fn publish_to_groups(hub: &Hub, measure: Measure<'_>) {
     let mut clients = connect_clients(hub, 100);
-    // Publish before the groups exist, so that any earlier cost estimate for the channel is too
-    // low.
+    // Publish once before the groups exist. If the hub cached a cost estimate for the channel at
+    // this point, the estimate would be far too low afterwards.
     let channel = ["a"; 10].join(".");
     clients[0]
         .call_json(json!({"op": "subscribe", "channels": covering_patterns(1_000)}))

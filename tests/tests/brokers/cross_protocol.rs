@@ -1,4 +1,6 @@
 //! Delivery between clients of different protocols.
+//!
+//! In NATS traffic, `|` stands for CRLF.
 
 use crate::LISTENER_ARGS;
 use hubbub_tests::client::brokers::{Connect, Nats, packet, text};
@@ -45,6 +47,7 @@ fn headers_reply_channels_and_binary_payloads_cross_protocols() {
         nats.exchange(""),
         r#"HMSG a 1 b.c 31 38|NATS/1.0|title: two  lines||{"n":1}"#
     );
+    // The topic, two User Properties (0x26), the Response Topic (0x08) and the payload.
     assert_eq!(
         mqtt.expect(0x30),
         b"\0\x01a\x27\x26\0\x07no name\0\x01x\x26\0\x05title\0\x0atwo  lines\x08\0\x03b/c{\"n\":1}"
@@ -87,7 +90,8 @@ fn binary_payload_is_stored_and_forwarded_unchanged(storage: &Storage) {
         worker
             .call(&format!("subscribe {channel} group=g ack=on"))
             .ok();
-        // The reply confirms that the peer has received all of this server's subscriptions.
+        // This extra subscription is a barrier. Its reply arrives only after the other server has
+        // received all earlier subscriptions.
         hubs[1]
             .client(Encoding::Json)
             .call(&format!("subscribe {channel}"))

@@ -8,6 +8,8 @@ use hubbub_tests::{Hub, Program, Socket, port, wait};
 use rustix::process::Signal;
 use std::net::TcpStream;
 
+/// Runs the script `compare_{protocol}.py` against the hub and against the program `broker`, and
+/// asserts that both outputs are equal. `args` are passed to the broker.
 fn compare(protocol: &str, broker: &str, args: &[&str]) {
     let run = |port: u16| {
         Some(
@@ -95,6 +97,7 @@ fn documented_bridge_copies_all_retained_messages() {
     mosquitto.process().signal(Signal::TERM);
     mosquitto.finish().ok();
 
+    // Restart mosquitto with the bridge configuration from the guide.
     let paragraphs = include_str!("../../../docs/guides/mqtt.md").split("\n\n");
     let bridge_config = paragraphs
         .filter(|text| text.contains("    connection "))

@@ -55,6 +55,9 @@ fn start_fixture() -> Fixture {
     }
 }
 
+/// Runs the MQTT client `script` with the interpreter `start`, and checks its output. When the
+/// script prints `restart` or `kill`, the test publishes a message for its offline session, and
+/// then restarts or kills the first server.
 fn run_mqtt_scenario(start: fn(&str, &[&str]) -> Option<Program>, script: &str) {
     let Fixture {
         cluster,
@@ -67,6 +70,8 @@ fn run_mqtt_scenario(start: fn(&str, &[&str]) -> Option<Program>, script: &str) 
         return;
     };
     let mut input = client.stdin();
+    // The lines are separated by `|`. A message is printed as its topic, payload, QoS and retain
+    // flag. `denied` precedes the reason codes for a forbidden topic, and 135 is Not Authorized.
     let expected_lines = "wrong password 135|denied 135 135|team/state on 1 1|team/t 21 0 0|team/t 21 1 0|team/t \
          21 2 0|team/ask/t ? 0 0|team/answer 22 0 0|team/will gone 1 0|restart|session \
          true|team/missed restart 1 0|kill|session true|team/missed kill 1 0";
@@ -191,8 +196,10 @@ fn mosquitto_tools_complete_scenario() {
     );
 }
 
-/// `start` launches the client, given the certificate's path and the port, and returns a closure
-/// that reads its next line.
+/// Checks the output of a NATS client, and acts on the lines that are prompts.
+///
+/// `start` launches the client, given the certificate's path and the port. It returns a closure
+/// that reads the client's next line.
 fn run_nats_scenario<L: FnMut() -> String>(start: impl FnOnce(&str, &str) -> Option<L>) {
     let Fixture {
         cluster,
@@ -217,6 +224,8 @@ fn run_nats_scenario<L: FnMut() -> String>(start: impl FnOnce(&str, &str) -> Opt
         return;
     };
     let mut admin = cluster.hub(1).operator();
+    // The client prints `closed` when a publish has been denied, and `moved` when it has
+    // reconnected to the other server.
     for expected in
         "wrong password|denied|team.t 21 C|team.t 21 C|hihi|HI|call|kill|moved|welcome".split('|')
     {
@@ -233,8 +242,11 @@ fn run_nats_scenario<L: FnMut() -> String>(start: impl FnOnce(&str, &str) -> Opt
     }
 }
 
+/// Returns a closure that reads the next line of `script`. If the script has exited, the closure
+/// returns its error message instead, so that the failing assertion shows it.
 fn line_reader(mut script: Program) -> impl FnMut() -> String {
     move || {
+        // "rror" matches both "Error" and "error".
         script
             .line()
             .unwrap_or_else(|| script.wait_for_stderr("rror"))

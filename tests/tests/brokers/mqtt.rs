@@ -93,8 +93,8 @@ fn retained_messages_precede_live_messages_without_duplicates() {
         for name in ["a", "b", "c", "d", "e"] {
             writer.publish(&topic(name), "old", true);
         }
-        // With a Receive Maximum of 1, the scan of retained messages pauses until the first is
-        // acknowledged.
+        // With a Receive Maximum of 1, the server sends one retained message and then waits for its
+        // acknowledgment.
         let mut reader = Connect {
             id,
             expiry_s,
@@ -305,6 +305,7 @@ fn mqtt_31_client_resumes_qos_2_exchange() {
     let hub = Hub::start();
     let connect = || {
         let mut socket = hub.socket();
+        // Protocol level 3, no Clean Session, no keep-alive, and the client ID "old".
         socket.send(packet(
             0x10,
             &[&text("MQIsdp"), &[3, 0, 0, 0], &text("old")],
@@ -346,6 +347,7 @@ fn pubacks_stay_ordered_across_durable_and_ordinary_channels() {
     );
 }
 
+/// The request headers that open an MQTT connection over WebSocket.
 const UPGRADE: [&str; 3] = [
     "Upgrade: websocket",
     "Sec-WebSocket-Key: a",
@@ -365,8 +367,10 @@ fn websocket_frames_may_split_packets_anywhere() {
     for length in [1, 5, packets.len()] {
         let mut socket = hub.stream("/mqtt", &UPGRADE);
         for chunk in packets.chunks(length) {
+            // A binary WebSocket frame with an all-zero mask.
             socket.send([&[0x82, 0x80 | chunk.len() as u8, 0, 0, 0, 0], chunk].concat());
         }
+        // CONNACK, SUBACK and the message, each in its own frame.
         let expected = [
             b"\x82\x04\x20\x02\0\0\x82\x05\x90\x03\0\x01\0\x82\x07",
             &message[..],
@@ -380,6 +384,7 @@ fn websocket_frames_may_split_packets_anywhere() {
 fn websocket_carries_packets_up_to_packet_limit() {
     let hub = Hub::with(["--max-frame", "1KiB", "--max-packet", "8KiB"]);
     let mut socket = hub.stream("/mqtt", &UPGRADE);
+    // The header of a binary WebSocket frame with a 16-bit length and an all-zero mask.
     let frame_header =
         |length: usize| [&[0x82, 0xfe][..], &(length as u16).to_be_bytes(), &[0; 4]].concat();
     let packets = [
@@ -388,11 +393,13 @@ fn websocket_carries_packets_up_to_packet_limit() {
     ]
     .concat();
     socket.send([frame_header(packets.len()), packets].concat());
+    // CONNACK and PUBACK, each in its own frame.
     assert_eq!(
         socket.bytes(12),
         b"\x82\x04\x20\x02\0\0\x82\x04\x40\x02\0\x01"
     );
     socket.send(frame_header(9_000));
+    // A close frame with the status Message Too Big.
     assert_eq!(socket.bytes(4)[2..], 1009_u16.to_be_bytes());
 }
 

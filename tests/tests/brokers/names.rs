@@ -64,6 +64,7 @@ fn longest_names_cross_servers_unchanged() {
         ..Connect::default()
     }
     .connect(cluster.hub(0));
+    // These topics reach the limits of 1024 bytes and 32 levels.
     let (long, deep) = (format!("a/{}", "ü".repeat(511)), ["a"; 32].join("/"));
     for topic in [
         &long,
@@ -85,6 +86,7 @@ fn longest_names_cross_servers_unchanged() {
 fn overlong_topic_is_not_acknowledged_in_mqtt_3() {
     let hub = Hub::with(LISTENER_ARGS);
     let mut socket = Socket::connect(hub.port("mqtt"));
+    // An MQTT 3.1.1 handshake, with Clean Session and no keep-alive.
     socket.send(packet(
         0x10,
         &[&text("MQTT"), b"\x04\x02\0\0", &text("sensor")],
@@ -98,6 +100,7 @@ fn overlong_topic_is_not_acknowledged_in_mqtt_3() {
     sensor
         .socket
         .send(packet(0x32, &[&text(&"a".repeat(1025)), b"\0\x01x"]));
+    // MQTT 3 has no error codes in PUBACK, so the server closes the connection.
     assert_eq!(sensor.socket.line(), None);
 }
 

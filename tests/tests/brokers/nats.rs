@@ -1,4 +1,6 @@
 //! NATS clients: services, clustering, durable channels and transports.
+//!
+//! In the protocol text that these tests send and expect, `|` stands for CRLF.
 
 use crate::LISTENER_ARGS;
 use hubbub_tests::client::brokers::Nats;
@@ -60,6 +62,7 @@ fn info_announces_new_servers_and_shutdown() {
     );
 
     cluster.hub(0).terminate();
+    // `ldm` announces lame duck mode, in which the server is about to shut down.
     while client.next_info()["ldm"] != true {}
     assert_eq!(client.info["connect_urls"], json!([other.port("nats")]));
     assert!(
@@ -208,7 +211,8 @@ fn slow_consumer_is_disconnected_at_queue_limit() {
     let [mut subscriber, mut publisher] = [(); 2].map(|()| Nats::connect(&hub, ""));
     subscriber.exchange("SUB a 1");
     let message = format!("PUB a 1000000|{}", "x".repeat(1_000_000));
-    // Kernel buffers absorb several more megabytes. nats-server would queue 64 MiB.
+    // Allow for several megabytes in kernel buffers. nats-server would queue 64 MiB before it
+    // disconnects.
     assert!(
         (0..60).any(|_| publisher.exchange(&message).is_empty() && hub.stat("slow_consumers") == 1)
     );

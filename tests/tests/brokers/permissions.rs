@@ -117,6 +117,7 @@ fn persistent_session_does_not_bypass_acl() {
             .map(|name| admin.call(&format!("publish team.{name} x")).json()["subscribers"].clone())
     };
     publish(&mut admin);
+    // Another account cannot resume Ann's session, and neither can a narrower token of hers.
     assert!(
         !Connect {
             token: &create_token(&mut admin, "bob"),
@@ -173,6 +174,7 @@ fn acl_applies_to_nats_clients() {
             .contains("Nats-Service-Error-Code: 403")
     );
 
+    // `%24` is the `$` of a NATS subject in a native channel name.
     admin.call("allow ann %24SRV.> read-write").ok();
     assert!(
         !client
@@ -214,13 +216,15 @@ fn wildcard_delivers_permitted_subset_and_follows_acl_changes() {
         );
         client
     });
-    // Two clients, so that they share the encoding of a large message.
+    // With two clients, the server encodes a large message once and shares it between them.
     let mut nats = [(); 2].map(|()| Nats::connect(&hub, ann.token));
     assert_eq!(
         nats.each_mut().map(|client| client.exchange("SUB > 1")),
         [""; 2]
     );
 
+    // Each step changes the ACL and lists the topics that Ann may then read. `ping` changes
+    // nothing.
     for (command, topics) in [
         ("ping", &["team/a", "team/b"][..]),
         ("deny ann team.a", &["team/b"]),
@@ -267,8 +271,8 @@ fn restricted_shared_wildcard_does_not_starve_other_members() {
     let (local, remote) = (cluster.hub(0), cluster.hub(1));
     let mut admin = local.operator();
     admin.call("account add root role=admin").ok();
-    // All tokens belong to one account, so only their permissions put them in separate private
-    // groups.
+    // All tokens belong to one account but have different permissions. The server splits the shared
+    // subscription into one group for each set of permissions.
     let [root, team, single_channel] = ["root", "root can=read=team.>", "root can=read=team.a"]
         .map(|args| create_token(&mut admin, args));
     let [mut unrestricted, mut first, mut second, mut narrow] = [
@@ -366,6 +370,7 @@ fn broker_statistics_cannot_be_forged() {
         "not-allowed"
     );
     monitor.assert_no_packets();
+    // Bridges may still publish their connection state.
     assert_eq!(
         client.publish("$SYS/broker/connection/bridge/state", "1", true),
         0x10

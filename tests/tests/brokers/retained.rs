@@ -1,15 +1,18 @@
-//! The handover from a new subscription's retained message to live delivery, when live messages are
-//! delayed by a commit or a link.
+//! A new subscription receives the retained message and then live messages, without a gap or a
+//! duplicate.
+//!
+//! The tests delay live messages, either by a database commit or by forwarding from another server.
 
 use hubbub_tests::client::brokers::Connect;
 use hubbub_tests::{Cluster, Hub};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// A `DISCONNECT` that ends the session.
+/// A `DISCONNECT` packet that ends the session by setting the Session Expiry Interval (0x11) to
+/// zero.
 const END_SESSION: [u8; 9] = [0xe0, 7, 0, 5, 0x11, 0, 0, 0, 0];
 
-/// Subscribes repeatedly on `reader` while a retained counter is incremented on `writer`, and
+/// Increments a retained counter on `writer_hub` while clients subscribe to it on `reader_hub`, and
 /// asserts that each subscriber receives consecutive values.
 fn assert_consecutive_values(writer_hub: &Hub, reader_hub: &Hub, expiry_s: u8) {
     let (mut writer, is_done) = (

@@ -3,6 +3,7 @@
 use hubbub_tests::client::brokers::{Connect, packet, text};
 use hubbub_tests::{Cluster, Encoding, Hub, Storage, on_every_store};
 
+/// A client with a persistent session.
 const APP: Connect<'_> = Connect {
     id: "app",
     expiry_s: 255,
@@ -174,12 +175,14 @@ fn sessions_and_messages_expire_and_reconnect_cancels_will() {
     app.subscribe("a", 1);
     app.disconnect();
     reader.subscribe("will/+", 0);
+    // This message has a Message Expiry Interval (0x02) of one second.
     reader.socket.send(packet(
         0x33,
         &[&text("a"), &[0, 1, 5, 0x02, 0, 0, 0, 1], b"for a second"],
     ));
     reader.expect(0x40);
 
+    // The second connection resumes the session within the will delay, which cancels the will.
     let reconnecting = Connect {
         id: "back",
         will: Some(("will/back", 1)),
@@ -187,6 +190,7 @@ fn sessions_and_messages_expire_and_reconnect_cancels_will() {
     };
     let _connections = (reconnecting.connect(&hub), reconnecting.connect(&hub));
 
+    // This session expires before its will delay of 200 s has passed, which publishes the will.
     let short_lived = Connect {
         id: "short",
         expiry_s: 2,

@@ -15,6 +15,7 @@ on_every_store!(
     redeliveries_over_quota_are_dropped,
 );
 
+/// Connects a client and subscribes it to the shared subscription `filter` with QoS 1.
 fn join(hub: &Hub, connect: Connect<'_>, filter: &str) -> Mqtt {
     let mut member = connect.connect(hub);
     assert_eq!(member.subscribe(filter, 1), 1);
@@ -29,7 +30,8 @@ fn receive_unacked(member: &mut Mqtt) -> String {
     message.text
 }
 
-/// Waits until `count` redeliveries have failed an attempt and been rescheduled.
+/// Waits until `count` redeliveries have failed an attempt and been rescheduled. Each redelivery is
+/// a row of the `job` table.
 fn wait_for_postponed_redeliveries(storage: &Storage, count: usize) {
     let select = "SELECT count(*) FROM job WHERE attempts > 0 AND NOT is_leased";
     wait::until("the jobs to be postponed", || {
@@ -190,7 +192,8 @@ fn only_poison_message_is_dropped_after_max_attempts() {
     writer.publish("jobs/a", "valid", false);
     for _ in 0..hubbub_shared::protocol::limits::MAX_SHARED_ATTEMPTS {
         assert_eq!(receive_unacked(&mut member), "jobs/a poison");
-        // Otherwise the second message may go to the next member directly.
+        // Wait until both messages have reached the current member. Otherwise the second one could
+        // go straight to the next member.
         wait::until("the queue to drain", || {
             (storage.sql("SELECT count(*) FROM job") == ["0"]).then_some(())
         });
@@ -230,6 +233,7 @@ fn redeliveries_wait_for_unreachable_server_and_count_toward_quota(storage: &Sto
         writer.publish(topic, "x", false);
     }
     member.disconnect();
+    // A clean start ends the stored session.
     Connect {
         expiry_s: 0,
         ..stored
@@ -256,6 +260,7 @@ fn redeliveries_over_quota_are_dropped(storage: &Storage) {
     Connect::default()
         .connect(&hub)
         .publish("jobs/a", "x", false);
+    // Simulate a storage quota that is already used up.
     storage.sql(&format!(
         "INSERT INTO mqtt_usage (owner, bytes) VALUES ('a1', {})",
         192 << 20
@@ -334,6 +339,7 @@ fn redelivery_follows_members_regrouped_by_acl_change() {
         let mut other = join(&hub, bob, &filter);
         admin.call(&format!("allow bob jobs.{id} read-write")).ok();
         member.disconnect();
+        // A clean start ends the session if it is persistent.
         Connect { id, ..bob }.connect(&hub);
         assert_eq!(receive_unacked(&mut other), unacked);
     }

@@ -72,7 +72,7 @@ fn saved_login_is_used_until_logout() {
     ann(&["pub", "team.x", "hi"], "").ok();
     assert!(ann(&["whois"], "").ok().contains("account:      ann"));
 
-    // An admin needs no other token.
+    // The saved login of an admin also authorizes admin commands.
     ann(&["welcome", "--scope=server", "hello team"], "").ok();
     let listed = ann(&["access"], "").ok().to_owned();
     assert!(
@@ -86,7 +86,8 @@ fn saved_login_is_used_until_logout() {
         "{saved}"
     );
 
-    // Logging in again reuses the saved login, so the tokens that it created stay valid.
+    // Logging in again reuses the saved login. Tokens that were created under that login therefore
+    // stay valid.
     let script_token = ann(&["token", "create", "ann", "--label", "cron"], "")
         .ok()
         .trim()
@@ -103,6 +104,7 @@ fn saved_login_is_used_until_logout() {
             .contains("hubbub on ")
     );
 
+    // Restoring the file does not help, because logging out has revoked its token.
     std::fs::write(&file, saved).unwrap();
     let revoked = ann(&["pub", "team.x", "hi"], "");
     assert!(
@@ -164,7 +166,7 @@ fn script_token_is_limited_to_account_permissions() {
             .contains("run hubbub access to see your permissions")
     );
     ci(&["history", "builds.shop"]).failed(1);
-    // Otherwise a token could be used to create a successor before it is revoked.
+    // A token must not create further tokens, because those would outlive its revocation.
     assert!(ci(&["token", "create", "ci"]).failed(1).contains("admin"));
 
     let check =
@@ -307,6 +309,7 @@ fn password_is_not_echoed() {
         .args(["login", "--name", "ann"])
         .start();
     terminal.wait_for_text("Password for ann:");
+    // Ctrl-C aborts the prompt.
     terminal.type_text("half a pass\x03");
     assert_eq!(terminal.exit_code(), 2);
     terminal.assert_restored();
@@ -332,6 +335,7 @@ fn login_works_in_line_mode() {
         (operator.call("history team.x 1").json()["messages"][0]["data"] == "hello from bob")
             .then_some(())
     });
+    // The Up key recalls the previous input.
     terminal.type_text("\x1b[A");
     terminal.wait_for_input("bob@team.x> hello from bob");
     assert!(!output_and_files(&terminal).contains(PASSWORD));

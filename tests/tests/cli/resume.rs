@@ -84,6 +84,7 @@ fn resume_continues_after_client_and_server_crashes() {
     publish(&hub, 4..=6);
     expect_numbers(&mut first, 4..=6);
     let file = state.path().join("hubbub/resume/mailer.json");
+    // The cursor file records the sequence number of the last message.
     wait::until("the cursor to be saved", || {
         std::fs::read_to_string(&file)
             .is_ok_and(|text| text.contains(",6]"))
@@ -112,7 +113,8 @@ fn resume_continues_after_client_and_server_crashes() {
     second.finish().ok();
 
     publish(&hub, 11..=12);
-    // The cursor passes a message only after its command has exited.
+    // The cursor advances past a message only after the `--exec` command has exited. This command
+    // kills `hubbub` at message 12, so that message is delivered again.
     let command = "read n; test $n = 12 && kill -9 $PPID; echo did $n";
     let mut third = sub(
         &addr,
@@ -164,8 +166,8 @@ fn failover_under_load_delivers_each_message_once() {
     });
     let mut written = 0;
     let mut received_counts = HashMap::from([("a".to_owned(), 0), ("b".to_owned(), 0)]);
-    // Each round kills the subscriber's server, so that it fails over to the one that was killed in
-    // the previous round.
+    // Each round kills the subscriber's current server. The subscriber fails over to the other
+    // server, which the previous round restarted.
     for server in [0, 1, 0, 1] {
         for n in written..written + 2_000 {
             for (name, stdin, _) in &mut publishers {

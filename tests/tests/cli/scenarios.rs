@@ -10,8 +10,8 @@ const LINES: usize = 100_000;
 
 #[test]
 fn every_subscriber_receives_all_messages_in_order() {
-    // The queue holds the whole stream, so that a descheduled reader is not closed as a slow
-    // consumer.
+    // The queue is large enough for all messages. Otherwise a reader thread that is descheduled
+    // could be disconnected as a slow consumer.
     let hub = Hub::with(["--max-queue", "64MiB"]);
     let mut text = hub.socket();
     text.send("subscribe ops\n");

@@ -13,6 +13,7 @@ fn delayed_message_is_published() {
             "-n", "bob", "pub", "ops", "standup", "--in", "300ms", "-H", "a=b",
         ],
     );
+    // The output continues with "today" or "tomorrow".
     assert!(
         output.ok().starts_with("will be published to ops t") && output.ok().contains("(schedule "),
         "{output:?}"

@@ -12,8 +12,10 @@ fn run(args: &[&str]) -> Finished {
     Program::start(command).finish()
 }
 
-/// The `--timeout` of commands that retry a refused connection. It also limits each attempt, and an
-/// attempt that times out exits with 4 instead of 3. The backoff gives up after 700 ms.
+/// The `--timeout` for commands that retry a refused connection. Their retries end after 700 ms.
+///
+/// The value is longer than that because it also limits each attempt. An attempt that timed out
+/// would exit with `EXIT_TIMEOUT` instead of `EXIT_NO_CONNECTION`.
 const RETRY_TIMEOUT: &str = "1500ms";
 
 const SUBCOMMANDS: &[&str] = &[

@@ -84,6 +84,7 @@ fn returning_server_applies_missed_acl_changes() {
     let mut admin = cluster.hub(0).operator();
     admin.call(&format!("token delete {id}")).ok();
     admin.call("deny ann team.>").ok();
+    // The connection to the killed server is closed.
     assert!(ann_on_gamma.next_event().is_none());
 
     cluster.resume(1);

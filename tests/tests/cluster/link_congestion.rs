@@ -1,10 +1,12 @@
-//! Large RPC responses between servers never cause message loss on a link.
+//! Large RPC responses share the connection between two servers (their link) with published
+//! messages, and must never cause those messages to be dropped.
 
 use hubbub_tests::{Client, Cluster, Encoding};
 
 #[test]
 fn concurrent_history_requests_do_not_displace_messages() {
-    // The test reads the requesters one after another, so the later ones stall for a long time.
+    // The test reads from the requesters one at a time, so the later ones go unread for a long
+    // time. Raise the stall timeout to keep them connected.
     let cluster = Cluster::with(2, |_, builder| builder.args(["--stall-timeout", "5m"]));
     cluster.wait_joined();
     let mut writer = cluster.client(1, Encoding::Json);
@@ -15,7 +17,7 @@ fn concurrent_history_requests_do_not_displace_messages() {
     let mut reader = cluster.client(0, Encoding::Json);
     reader.call("subscribe calm").ok();
 
-    // 480 responses of 280 kB each are twice a link's queue limit.
+    // Together, the 480 responses of 280 kB each are twice the size of the link's queue.
     let mut requesters: Vec<Client> = (0..30).map(|_| cluster.client(0, Encoding::Json)).collect();
     for round in 0..2 {
         for requester in &mut requesters {

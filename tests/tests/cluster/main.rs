@@ -31,7 +31,8 @@ fn wait_resolvable(cluster: &Cluster, name: &str) {
                 .then_some(())
         });
         let short_name = name.split('@').next().unwrap();
-        // Bare names are resolved through the client directory, which is updated separately.
+        // A name without `@server` is resolved through a separate table, which may be updated
+        // later.
         wait::until(&format!("{short_name} to be resolvable"), || {
             let reply = client.call(&format!("whois {short_name}"));
             (!reply.lines().last().unwrap().starts_with("error no-such")).then_some(())
@@ -58,7 +59,8 @@ fn report_time(label: &str, time: Duration) {
     println!("{label}: {time:?}");
 }
 
-/// Tracks sequence numbers per origin and channel, and panics on duplicate or reordered messages.
+/// Tracks sequence numbers per channel and origin (the server process that assigned them). Panics
+/// on duplicate or reordered messages.
 #[derive(Debug, Default)]
 struct SequenceTracker {
     last: HashMap<(String, String), u64>,

@@ -17,7 +17,7 @@ fn direct_message_finds_recipient_on_any_server(encoding: Encoding) {
     let cluster = Cluster::joined(3);
     let mut ann = cluster.named(0, encoding, "ann");
     let mut bob = cluster.named(1, encoding, "bob");
-    // Two different users share the name, because only one of them connects from the local address.
+    // The two Carls count as different users, because they connect from different addresses.
     let Some(carl) = cluster.hub(2).remote_client(encoding, "Carl") else {
         return;
     };
@@ -87,7 +87,8 @@ fn direct_message_reaches_all_connections_of_recipient(encoding: Encoding) {
             .all(|ann| ann.line() == "<ann> a note to myself")
     );
     if encoding != Encoding::Text {
-        // A retried message is delivered once and receives the original reply.
+        // `once` is the idempotency key, and `repeat` marks a retry. The retried message is
+        // delivered once and receives the original reply.
         let mut command = json!({"op": "msg", "to": "ann", "data": 1, "once": "a1"});
         for _ in 0..2 {
             let reply = bob.call_json(command.clone());

@@ -20,10 +20,10 @@ use std::time::{Duration, Instant};
 const ROOM_CHANNELS: u64 = 3;
 /// Number of `join.*` channels, which each [`Role::Joiner`] subscribes to one by one.
 const JOIN_CHANNELS: u64 = 12;
-/// Request timeout, long enough to outlast any pause of the provider's server.
+/// The request timeout. It is longer than a short pause of the provider's server.
 const REQUEST_TIMEOUT_MS: u64 = 10_000;
-/// If the client thread was not scheduled for this long, the servers may have been starved of CPU
-/// too.
+/// If the client thread does not run for this long, the machine is overloaded, and the servers may
+/// have been starved of CPU too.
 const STARVATION_THRESHOLD: Duration = Duration::from_secs(1);
 const RECONNECT_DELAY: Duration = Duration::from_millis(10);
 
@@ -74,6 +74,7 @@ struct Client {
 }
 
 struct Connection {
+    /// The connection's ID in the history.
     conn: usize,
     stream: TcpStream,
     input: Vec<u8>,
@@ -102,7 +103,7 @@ pub(crate) struct Clients {
     debug_log: Box<dyn Write>,
 }
 
-/// Reports injected faults to the client thread.
+/// Reports injected faults to the client thread. The `Instant` is the start of the test.
 pub(crate) struct FaultLog(Sender<(Time, Entry)>, Instant);
 
 impl FaultLog {
@@ -166,14 +167,14 @@ impl Clients {
             && self.clients.iter().all(is_settled)
     }
 
-    /// Starts writing a human-readable transcript to `path`.
+    /// Starts logging all traffic and faults to `path`.
     pub(crate) fn open_debug_log(&mut self, path: &Path) {
         self.debug_log = Box::new(BufWriter::new(
             File::create(path).expect("failed to create the transcript"),
         ));
     }
 
-    /// Appends all violations to the transcript, clears them, and returns a summary.
+    /// Appends all violations to the debug log, clears them, and returns a summary.
     pub(crate) fn take_report(&mut self) -> String {
         let violations = std::mem::take(&mut self.checker.violations);
         for violation in &violations.0 {
@@ -187,6 +188,7 @@ impl Clients {
         violations.report()
     }
 
+    /// Writes `entry` to the debug log and passes it to the checker.
     pub(crate) fn record(&mut self, at: Time, entry: &Entry) {
         let time = at.as_secs_f64();
         let _ = match entry {
@@ -231,7 +233,7 @@ impl Clients {
             if self.now() > deadline {
                 return false;
             }
-            // Evaluating the condition can cost more than a poll.
+            // Poll for a while between checks, because evaluating the condition can be expensive.
             let next = self.now() + Duration::from_millis(20);
             while self.now() < next {
                 self.poll_once(&no_faults);
@@ -251,7 +253,8 @@ impl Clients {
         }
     }
 
-    /// Disconnects the joiners, so that they subscribe anew during the next round's faults.
+    /// Disconnects every [`Role::Joiner`], so that it subscribes again during the next round's
+    /// faults.
     pub(crate) fn reset_joiners(&mut self) {
         for index in 0..self.clients.len() {
             if self.clients[index].role == Role::Joiner {
@@ -265,6 +268,7 @@ impl Clients {
         let now = self.now();
         let last = std::mem::replace(&mut self.last_poll, now);
         if now - last > STARVATION_THRESHOLD {
+            // The starvation affects all servers, so `usize::MAX` stands in for the server index.
             self.record(
                 last,
                 &Entry::Fault {
@@ -343,7 +347,8 @@ impl Clients {
         };
 
         let (conn, mut input) = (connection.conn, std::mem::take(&mut connection.input));
-        // Faults are reported before they are injected, so they precede the data just read.
+        // A fault is reported before it is injected. Record pending faults first, so that the
+        // history lists a fault before any data that it affected.
         self.record_faults(entries);
         let complete_len = input
             .iter()
@@ -378,7 +383,8 @@ impl Clients {
         while !connection.output.is_empty() {
             match connection.stream.write(connection.output.as_slices().0) {
                 Ok(n) => drop(connection.output.drain(..n)),
-                // Leave a broken connection to `read`, which first receives any remaining data.
+                // Ignore the error. `read` detects a broken connection after it has received any
+                // remaining data.
                 Err(_) => return,
             }
         }
@@ -445,8 +451,8 @@ impl Clients {
             self.now(),
         );
         self.clients[index].next_action_at = now + RECONNECT_DELAY;
-        // A server that is down refuses the connection immediately. For a stopped one, the kernel
-        // accepts it.
+        // This does not block. A dead server refuses the connection immediately, and the kernel
+        // accepts it on behalf of a paused server.
         let Ok(stream) =
             TcpStream::connect_timeout(&self.addrs[server], Duration::from_millis(200))
         else {
@@ -481,8 +487,8 @@ impl Clients {
                 subscribe("room.*"),
                 subscribe("jobs.a"),
             ],
-            // Only on the first server, so that elsewhere a joiner is the first subscriber of its
-            // channel.
+            // Subscribe to `join.>` on the first server only. On the other servers, each `Joiner`
+            // is then the first subscriber of its channels.
             Role::SlowSubscriber if server == 0 => vec![subscribe("room.1"), subscribe("join.>")],
             Role::SlowSubscriber => vec![subscribe("room.1")],
             Role::GroupMember if server % 2 == 0 => vec![member("jobs.a")],
@@ -554,7 +560,8 @@ impl Clients {
                 self.send(index, list);
                 self.rng.u64(100..800)
             }
-            // Forces its requests to fail over to another provider.
+            // Disconnect this provider periodically, so that its requests must fail over to another
+            // one.
             Role::Provider if self.is_active && server == 1 && steps > 1 => {
                 return self.disconnect(index, /* gracefully */ false);
             }

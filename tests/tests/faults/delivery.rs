@@ -1,5 +1,8 @@
 //! Checks message delivery: who must receive each message, how often and in which order, and
 //! whether losses are detectable.
+//!
+//! Each message has a sequence number, `seq`, which is consecutive per channel and origin. The
+//! origin is the server process that accepted the message.
 
 use crate::guarantees::{
     CLOSING_SENT, CLUSTER_DELIVERY, GROUP_AT_MOST_ONCE, LOSS_DETECTABLE, NO_DUPLICATES, ORDER,
@@ -10,12 +13,12 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::time::Duration;
 
-/// A subscription is confirmed after this long even if a peer has not responded
+/// A server confirms a subscription after this long, even if one of its peers has not responded
 /// (docs/guides/high-availability.md).
 const SUBSCRIBE_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// A published message, identified by the `id` of its `publish` command, which also starts its
-/// payload.
+/// A published message. It is identified by the `id` of its `publish` command, and its payload
+/// starts with that `id`.
 #[derive(Debug)]
 struct Message {
     conn: usize,
@@ -62,14 +65,14 @@ struct Subscriber<'a> {
     conn: usize,
     client: &'a Conn,
     inbox: &'a Inbox,
-    /// When its first subscription outside a group was confirmed.
+    /// When the client's first matching subscription was confirmed, ignoring group subscriptions.
     since: Option<Time>,
-    /// Number of matching subscriptions outside a group.
+    /// The number of matching subscriptions, ignoring group subscriptions.
     subscription_count: u64,
-    /// Whether a subscription was confirmed by timeout, in which case a peer may have registered it
-    /// later.
+    /// Whether a subscription was confirmed only because [`SUBSCRIBE_TIMEOUT`] expired. If so, some
+    /// peer may have registered the subscription after the confirmation.
     confirmed_by_timeout: bool,
-    /// The group it is a member of, and when that subscription was confirmed.
+    /// The client's group, and when its group subscription was confirmed.
     group: Option<(&'a str, Time)>,
 }
 
@@ -209,7 +212,7 @@ impl DeliveryChecker {
         let last = range.1;
         range.1 = last.max(seq);
         if channel.starts_with("$sys.") {
-            // System events originate on the client's own server, so no fault excuses a gap.
+            // The client's own server generates system events, so no fault can explain a gap.
             if seq != last + 1 {
                 violations.push(SEQ_CONTIGUOUS, at, format!("{label} arrived after {last}"));
             }
@@ -279,8 +282,8 @@ impl DeliveryChecker {
                 .iter()
                 .filter(|(_, m)| is_recent(m) && m.channel == channel);
             messages.all(|(id, message)| {
-                // Whether any member of each group has received the message. Other clients are
-                // groups of one.
+                // Records for each group (`Ok(name)`) whether any member has received the message.
+                // A client without a group is treated as a group of its own (`Err(conn)`).
                 let mut groups: HashMap<Result<&str, usize>, bool> = HashMap::new();
                 for subscriber in audience
                     .iter()
@@ -330,7 +333,8 @@ impl DeliveryChecker {
             inbox.gap_notices.clear();
             inbox.highest_ids.clear();
         }
-        // Keep the last `seq` of each live origin, to check continuity into the next round.
+        // Keep the last `seq` of each running server, so that the next round can check that
+        // numbering continues from it.
         let origins: BTreeSet<&str> = history
             .servers
             .values()
@@ -379,7 +383,8 @@ impl DeliveryChecker {
         self.inboxes.iter().filter_map(to_subscriber).collect()
     }
 
-    /// Checks that `seq` has no gaps, other than those that unacknowledged publishes can explain.
+    /// Checks that `seq` has no gaps. Each unacknowledged publish may account for one missing
+    /// number.
     fn check_seq_gaps(&self, history: &History, violations: &mut Violations) {
         for ((origin, channel), ids_by_seq) in &self.ids_by_seq {
             let (Some((first, _)), Some((last, _))) =
@@ -409,8 +414,8 @@ impl DeliveryChecker {
     }
 }
 
-/// How long servers may disagree about whether a peer is dead: a few pings plus the time to refute
-/// a suspicion.
+/// How long servers may disagree about whether a peer is dead. It covers a few pings, plus the time
+/// that a suspected peer has to respond.
 const DETECTION_SKEW: Time = Time::from_secs(5);
 
 impl Inbox {
@@ -424,9 +429,11 @@ impl Inbox {
             || self.has_gap_notice_after(message)
     }
 
-    /// Returns `true` if a `gap` notice arrived after, or shortly before, a group message was sent.
-    /// The publisher's server may have been the last to detect that the chosen member's server is
-    /// dead.
+    /// Returns `true` if a `gap` notice arrived after a group message was sent, or shortly before.
+    ///
+    /// An earlier notice counts because servers detect a failure at different times. The
+    /// publisher's server may still route to a member on a dead server after other servers have
+    /// sent their notices.
     fn has_recent_gap_notice(&self, message: &Message) -> bool {
         self.gap_notices
             .iter()
@@ -442,8 +449,8 @@ impl Inbox {
     }
 }
 
-/// Checks that every client that subscribed before the message was sent either receives it or can
-/// detect its loss. Returns the number of detectable losses.
+/// Checks the clients that subscribed before the message was sent. Each must either receive it or
+/// be able to detect its loss. Returns the number of detectable losses.
 fn check_subscribers(
     history: &History,
     audience: &[Subscriber],
@@ -606,8 +613,8 @@ fn check_groups(
     }
 }
 
-/// Returns `true` if the client's own server accepted the message before closing the connection in
-/// a drain.
+/// Returns `true` if the client's own server accepted the message and only then closed the client's
+/// connection for a graceful shutdown. Such a message must be delivered before the close.
 fn must_have_been_queued(client: &Conn, ack: &Ack) -> bool {
     let drained = client
         .closing

@@ -1,5 +1,5 @@
-//! Checks that the `$sys.client.*` and `$sys.server.*` events that each watcher receives are
-//! consistent, and converge on the actual state.
+//! Checks the `$sys.client.*` and `$sys.server.*` events that each subscriber (a watcher) receives.
+//! They must be consistent with each other and eventually match the actual state.
 
 use crate::guarantees::{CLOSED_ONCE, CLUSTER_EVENTS, Violations};
 use crate::history::{Entry, History, Time};
@@ -15,7 +15,7 @@ struct Watcher {
     since: Option<Time>,
     /// Whether each client is connected, keyed by client id.
     clients: HashMap<String, bool>,
-    /// Whether each server is up, keyed by origin.
+    /// Whether each server is up, keyed by origin (an ID that changes on every restart).
     servers: HashMap<String, bool>,
 }
 

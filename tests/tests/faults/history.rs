@@ -11,7 +11,7 @@ pub(crate) type Time = Duration;
 
 /// Generous upper bound on how long a message can have been in flight when a fault starts.
 const MAX_IN_FLIGHT: Duration = Duration::from_secs(5);
-/// A link survives pauses shorter than this. It times out after 5 s
+/// The link between two servers survives a pause shorter than this. A link times out after 5 s
 /// (docs/guides/high-availability.md), but heartbeats may already have been late when the pause
 /// began.
 const SHORT_PAUSE: Duration = Duration::from_millis(3500);
@@ -42,7 +42,8 @@ pub(crate) enum Fault {
 /// An event in the history.
 #[derive(Debug, Clone)]
 pub(crate) enum Entry {
-    /// A server started accepting clients.
+    /// A server started accepting clients. `origin` identifies this process and changes on every
+    /// restart.
     Started {
         server: usize,
         addr: String,
@@ -76,8 +77,9 @@ pub(crate) enum Entry {
 pub(crate) struct Conn {
     pub server: usize,
     pub opened: Time,
-    /// Set from the reply to `hello`, as is `origin`.
+    /// The ID from the reply to `hello`.
     pub client_id: Option<String>,
+    /// The origin of the server process, from the reply to `hello`.
     pub origin: String,
     /// The `closing` event and its arrival time.
     pub closing: Option<(Time, Value)>,
@@ -95,7 +97,7 @@ struct Incident {
     healed: Option<Time>,
 }
 
-/// The current incarnation of a server.
+/// The running process of a server.
 #[derive(Debug)]
 pub(crate) struct ServerProcess {
     pub addr: String,
@@ -108,7 +110,7 @@ pub(crate) struct History {
     pub conns: HashMap<usize, Conn>,
     pub servers: HashMap<usize, ServerProcess>,
     pub converged_at: Option<Time>,
-    /// Start time of every incarnation so far, keyed by origin.
+    /// The start time of every server process so far, keyed by origin.
     start_times: HashMap<String, Time>,
     incidents: Vec<Incident>,
 }
@@ -208,22 +210,23 @@ impl History {
         self.converged_at = None;
     }
 
-    /// Returns the start time of the incarnation with this origin.
+    /// Returns the start time of the server process with this origin.
     pub(crate) fn start_time(&self, origin: &str) -> Option<Time> {
         self.start_times.get(origin).copied()
     }
 
-    /// Returns `true` if a fault excuses the loss of a message published on server `from` at time
-    /// `sent`, for a client subscribed on server `to` since `since`. The loss must still be
-    /// detectable.
+    /// Returns `true` if a fault can explain the loss of a message.
+    ///
+    /// The message was published on server `from` at time `sent`. The subscriber is on server `to`,
+    /// and its subscription was confirmed at time `since`.
     pub(crate) fn may_lose(&self, from: usize, to: usize, sent: Time, since: Time) -> bool {
         let is_cause = |incident: &Incident| {
             let has_started = match incident.fault {
-                // A draining server delivers everything before it exits, but its successor must
-                // first discover its peers.
+                // A draining server delivers everything before it exits. Messages can be lost only
+                // after the restart, while the new process is still discovering its peers.
                 Fault::Drain => incident.exited.is_some_and(|exited| exited <= sent),
-                // The link survives a short pause, so nothing is lost unless the subscription was
-                // confirmed before the paused server registered it.
+                // The link survives a short pause. A message can then be lost only if its
+                // subscription was confirmed before the paused server had registered it.
                 Fault::Pause
                     if incident
                         .healed
@@ -259,7 +262,8 @@ impl History {
             .any(|incident| self.in_effect(incident, since))
     }
 
-    /// Returns the start time of the kill or drain that terminated the client's server.
+    /// Returns the start time of the `fault` (a kill or a drain) that terminated the client's
+    /// server, if there was one.
     pub(crate) fn termination_time(&self, fault: Fault, client: &Conn) -> Option<Time> {
         let mut incidents = self
             .incidents
@@ -270,8 +274,8 @@ impl History {
             .map(|incident| incident.started)
     }
 
-    /// Returns `true` if any fault has affected traffic between `server` and `peer`, which may be
-    /// equal, since the given time.
+    /// Returns `true` if any fault has affected traffic between `server` and `peer` since the given
+    /// time. If the two are equal, checks the server's local traffic.
     pub(crate) fn was_disrupted(&self, server: usize, peer: usize, since: Time) -> bool {
         self.incidents
             .iter()
@@ -303,7 +307,7 @@ impl History {
         })
     }
 
-    /// Returns `true` if the effects of `incident` had not ended by `time`.
+    /// Returns `true` if `incident` could still have effects at `time`.
     fn in_effect(&self, incident: &Incident, time: Time) -> bool {
         let end = incident.healed.map(|healed| {
             self.converged_at

@@ -38,12 +38,14 @@ pub(crate) fn generate_schedule(
             Fault::Partition,
             Fault::PacketLoss,
         ];
+        // The last three kinds require network namespaces.
         let fault = kinds[rng.usize(..if has_network { 7 } else { 4 })];
         let duration = Duration::from_millis(match fault {
             Fault::Kill | Fault::Drain => rng.u64(0..3000),
             Fault::Pause => rng.u64(500..3500),
             Fault::Hang => rng.u64(6000..13_000),
-            // Half of the partitions are short enough for the links to survive.
+            // Half of the partitions are short enough for the connections between servers to
+            // survive.
             Fault::OneWayPartition | Fault::Partition if rng.bool() => rng.u64(1000..5000),
             Fault::OneWayPartition
             | Fault::Partition
@@ -131,6 +133,7 @@ fn begin(step: &Step, cluster: &mut Cluster, network: Option<&Network>) {
             let Some(network) = network else {
                 return;
             };
+            // This nftables match drops every fifth packet. An empty match drops all packets.
             let rule = if step.fault == Fault::PacketLoss {
                 "numgen inc mod 5 == 0"
             } else {

@@ -1,13 +1,13 @@
-//! Checks that the servers' lists agree with each other and with the actual state once all faults
-//! are healed.
+//! Checks the results of list commands, such as `channels`, once all faults are healed. All servers
+//! must agree with each other and with the actual state.
 
 use hubbub_tests::cluster::missing;
 use hubbub_tests::{Encoding, Hub};
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-/// List commands whose results must match on all servers, with the keys to compare. The other keys
-/// vary by server.
+/// The list commands whose results must match on all servers, each with the JSON keys to compare.
+/// The other keys vary by server.
 const LISTS: [(&str, &[&str]); 4] = [
     ("channels", &["name", "subscribers", "messages"]),
     ("services", &["name", "providers"]),
@@ -21,7 +21,7 @@ pub(crate) struct View {
     pub server: String,
     /// The simulated clients as `name@server`, and the names of the live servers.
     pub members: BTreeSet<String>,
-    /// The rows of [`LISTS`].
+    /// The result rows of each command in [`LISTS`].
     pub lists: Vec<BTreeSet<String>>,
     /// Servers that did not respond.
     pub missing: Vec<String>,
@@ -30,7 +30,7 @@ pub(crate) struct View {
 /// Fetches all lists from one server.
 pub(crate) fn fetch_view(hub: &Hub) -> View {
     let mut client = hub.client(Encoding::Json);
-    // The pattern matches the simulated clients, but not this one.
+    // The pattern `c*` matches the simulated clients, but not the client that sends this query.
     let clients = client.call("clients c*").json()["clients"].clone();
     let servers = client.call("servers").json()["servers"].clone();
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();

@@ -31,7 +31,7 @@ use std::time::{Duration, Instant};
 /// The seed used unless `HUBBUB_SEED` is set. Its first round has four different faults, with or
 /// without network namespaces.
 const DEFAULT_SEED: u64 = 639;
-/// The cluster must recover fully after each round.
+/// The number of faults in a round. The cluster must recover fully after each round.
 const FAULTS_PER_ROUND: usize = 4;
 /// Time allowed for each recovery step. The servers need at most ten seconds; the rest is margin
 /// for slow machines.
@@ -54,7 +54,7 @@ fn guarantees_hold_under_faults() {
     println!("HUBBUB_SEED={seed}");
     let mut rng = Rng::with_seed(seed);
     let server_count = rng.usize(3..=if minutes > 0 { 5 } else { 3 });
-    // Without namespaces, only partitions and packet loss are skipped.
+    // If network namespaces are unavailable, the test runs without partitions and packet loss.
     let network = Network::new(server_count).map(std::sync::Arc::new);
     let namespaces = network.clone();
     let mut cluster = Cluster::with(server_count, move |index, builder| match &namespaces {

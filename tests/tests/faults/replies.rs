@@ -14,7 +14,8 @@ use std::time::Duration;
 
 /// Generous margin added to every time limit for slow machines.
 const SLACK: Duration = Duration::from_secs(8);
-/// A command sent less than this long before a drain began may never have been read by the server.
+/// If a command was sent less than this long before a graceful shutdown (a drain) began, the server
+/// may never have read it.
 const DRAIN_RACE_WINDOW: Duration = Duration::from_secs(2);
 
 /// Commands that gather a list from all servers.
@@ -38,8 +39,8 @@ struct Provider {
 pub(crate) struct ReplyChecker {
     /// Commands awaiting a reply, keyed by connection and `id`.
     pending: BTreeMap<(usize, u64), PendingCommand>,
-    /// Connection, `id` and close time of publishes that were unacknowledged when the hub closed
-    /// the connection gracefully.
+    /// The publishes that were still unacknowledged when the server closed their connection
+    /// gracefully, as `(connection, id, close time)`.
     unacked_publishes: Vec<(usize, u64, Time)>,
     providers: HashMap<usize, Provider>,
 }
@@ -156,7 +157,8 @@ impl ReplyChecker {
         }
     }
 
-    /// Checks that a request succeeded if a provider was registered and reachable throughout.
+    /// Checks the reply to a request. A request must succeed if a provider was registered and
+    /// reachable the whole time.
     fn check_request(
         &self,
         history: &History,
@@ -285,6 +287,7 @@ impl ReplyChecker {
     }
 }
 
+/// Checks that a `closing` event was caused by a drain and has valid reconnect advice.
 fn check_closing(
     history: &History,
     client: &Conn,

@@ -21,10 +21,15 @@ open 2 1
 2 < {"re":2,"ok":{"channels":["$sys.*.*"]}}
 "#;
 
-/// Histories that violate a guarantee.
+/// Histories that violate a guarantee. Each line is one of:
 ///
-/// `publish N SEQ` is a publish by client 1 with its reply, `deliver C N SEQ` is its delivery to
-/// client C, and `wait S` advances time by S seconds.
+/// - `C > JSON` or `C < JSON`: client C sends or receives an object.
+/// - `open C S` or `end C`: client C connects to server S, or loses its connection.
+/// - `publish N SEQ`: client 1 publishes message N, which is acknowledged with `SEQ`.
+/// - `deliver C N SEQ`: client C receives message N.
+/// - `system C EVENT SEQ ID`: client C receives a `$sys` event about a server or client.
+/// - `fault KIND S`, `exited S`, `healed S` or `converged`: the corresponding [`Entry`].
+/// - `wait T`: T seconds pass.
 const INVALID: &[(Promise, &str)] = &[
     (guarantees::ONE_REPLY, r#"1 > {"op":"ping","id":9}"#),
     (

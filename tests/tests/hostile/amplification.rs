@@ -50,7 +50,7 @@ fn many_wildcard_subscriptions_do_not_slow_publishing() {
 fn overlapping_patterns_deliver_one_copy() {
     let hub = Hub::start();
     run_attack(&hub, MEMORY_SLACK, |hub| {
-        // 1,000 of the 2^10 patterns that match a ten-token channel.
+        // Use 1,000 of the 1,024 patterns that match a channel name with ten segments.
         let channel = ["a"; 10].join(".");
         let patterns: Vec<String> = (0..1000)
             .map(|bits: u32| {

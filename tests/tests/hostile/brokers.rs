@@ -6,7 +6,8 @@ use hubbub_tests::{Hub, Socket, noise};
 
 const PORTS: [&str; 4] = ["--mqtt", "127.0.0.1:0", "--nats", "127.0.0.1:0"];
 
-/// Malformed packets, each with the reason code of the resulting `DISCONNECT`.
+/// Malformed MQTT 5 packets, each with the reason code of the resulting `DISCONNECT`: Malformed
+/// Packet (0x81), Protocol Error (0x82), Topic Alias Invalid (0x94) or Packet Too Large (0x95).
 const MALFORMED_MQTT: &[(&[u8], u8)] = &[
     (b"\x30\xff\xff\xff\x7f", 0x95),
     (b"\x30\xff\xff\xff\xff\x01", 0x81),
@@ -86,6 +87,7 @@ fn malformed_packets_are_rejected_with_reason() {
             let line = client.lines(1);
             assert!(line.starts_with(&format!("-ERR '{error}")), "{line}");
         }
+        // Invalid topic filters are rejected in both SUBSCRIBE (0x82) and UNSUBSCRIBE (0xa2).
         for filter in [
             "",
             "a#",
@@ -103,6 +105,7 @@ fn malformed_packets_are_rejected_with_reason() {
                 assert_eq!(client.expect(0xe0)[0], 0x81, "{filter}");
             }
         }
+        // A filter with too many levels gets Topic Filter Invalid (0x8f).
         assert_eq!(
             Connect::default()
                 .connect(hub)
@@ -110,6 +113,7 @@ fn malformed_packets_are_rejected_with_reason() {
             0x8f
         );
 
+        // Authentication Data (0x16) without an Authentication Method is a Protocol Error (0x82).
         assert_eq!(
             Connect {
                 properties: &[0x16, 0, 0],
@@ -119,6 +123,7 @@ fn malformed_packets_are_rejected_with_reason() {
             .code,
             0x82
         );
+        // MQTT 3.1.1 forbids a password without a user name.
         let mut without_user = hub.socket();
         without_user.send(packet(
             0x10,
@@ -142,6 +147,7 @@ fn corrupted_input_does_not_affect_other_clients() {
     run_attack(&Hub::with(PORTS), MEMORY_SLACK, |hub| {
         for (round, (protocol, seed)) in (0..1_000).zip(seeds.iter().cycle()) {
             let (mut bytes, mut socket) = (seed.to_vec(), Socket::connect(hub.port(protocol)));
+            // Flip two random bits.
             for damage in noise(round, 4).chunks(2) {
                 bytes[usize::from(damage[0]) % seed.len()] ^= 1 << (damage[1] % 8);
             }
@@ -156,6 +162,7 @@ fn corrupted_input_does_not_affect_other_clients() {
 #[test]
 fn client_that_never_acknowledges_is_disconnected() {
     run_attack(&Hub::start(), 2 * MEMORY_SLACK, |hub| {
+        // Set Receive Maximum (0x21) to 1.
         let mut reader = Connect {
             properties: &[0x21, 0, 1],
             ..Connect::default()
@@ -163,11 +170,13 @@ fn client_that_never_acknowledges_is_disconnected() {
         .connect(hub);
         reader.subscribe("a", 1);
         let (mut writer, payload) = (Connect::default().connect(hub), "x".repeat(100_000));
+        // No Matching Subscribers (0x10) shows that the reader has been disconnected.
         assert!(
             (0..1_000).any(|_| writer.publish("a", &payload, /* retain */ false) == 0x10),
             "the reader is still subscribed"
         );
         reader.message();
+        // The DISCONNECT has the reason Quota Exceeded (0x97).
         assert_eq!(reader.expect(0xe0)[0], 0x97);
     });
 }
@@ -176,7 +185,9 @@ fn client_that_never_acknowledges_is_disconnected() {
 fn retained_messages_are_limited_and_deletable_when_full() {
     run_attack(&Hub::with(["--max-memory", "128MiB"]), 128 << 20, |hub| {
         let (mut writer, payload) = (Connect::default().connect(hub), "x".repeat(100_000));
+        // Publish retained messages until the reply is Quota Exceeded (0x97).
         assert!((0..1_000).any(|n| writer.publish(&n.to_string(), &payload, true) == 0x97));
+        // An empty retained message deletes the one on topic `0`, which frees space for another.
         writer.socket.send(packet(0x31, &[&text("0"), &[0]]));
         assert!(writer.publish("a", &payload, true) < 0x80);
     });

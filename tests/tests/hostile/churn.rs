@@ -36,6 +36,7 @@ fn resources_return_to_baseline_after_churn() {
         .args(["--max-channels", "500", "--history-total-bytes", "1MiB"])
         .start();
     let mut baseline = None;
+    // Waits until all clients and their descriptors are gone, and returns the table sizes.
     let mut wait_for_stats = |description: &str| {
         wait::until(description, || (hub.stat("clients") == 1).then_some(()));
         let stats = |key| hub.stat(key);
@@ -75,8 +76,8 @@ fn resources_return_to_baseline_after_churn() {
     wait::until("additional threads to exit", || {
         (hub.process().threads() <= threads).then_some(())
     });
-    // The closed-client list grows to 10,000 entries by design. Allow 1 KiB for each of the 3,600
-    // new ones.
+    // The list of closed clients grows to 10,000 entries by design. Allow 1 KiB for each of the
+    // 3,600 new entries.
     let growth = hub.process().rss().saturating_sub(rss_first);
     assert!(
         growth < (3_600 << 10) + (4 << 20),

@@ -121,6 +121,7 @@ fn tcp_keepalive_is_enabled() {
             .lines()
             .find(|l| l.contains(&format!("{local} {remote}")))?;
         let timer = row.split_whitespace().nth(5)?.to_owned();
+        // Timer type 02 is the keepalive timer. It is followed by the remaining ticks in hex.
         timer.starts_with("02:").then_some(timer)
     });
     let ticks = u64::from_str_radix(&keepalive[3..], 16).unwrap();

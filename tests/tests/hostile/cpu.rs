@@ -19,7 +19,8 @@ fn light_requests_overtake_running_heavy_request() {
             attacker.send(HEAVY.repeat(100));
         }
 
-        // If light work waited for the worker, a heavy request would complete during every round.
+        // If light requests had to wait for the single worker, a heavy request would complete
+        // during every iteration.
         wait::until("a round in which no heavy request completes", || {
             let open = hub.stat("requests_open");
             light_client.call("publish ops hi").ok();
@@ -41,10 +42,10 @@ fn light_requests_overtake_running_heavy_request() {
     });
 }
 
-/// Checks that another client's heavy request overtakes the backlog.
+/// Checks that a heavy request from another client is served before the attacker's backlog.
 fn assert_overtakes_backlog(hub: &Hub) {
     let request = json!({"op": "request", "id": 1, "service": "fibonacci", "data": 5000, "timeout_ms": 3_600_000});
-    // The harness cannot parse a number of this size.
+    // Use a raw socket, because the harness's client cannot parse a number this large.
     let mut socket = hub.socket();
     socket.send(format!("{request}\n"));
     let line = socket.expect_line();
@@ -62,8 +63,8 @@ fn heavy_request_flood_leaves_capacity_for_others() {
         let mut flood = hub.socket();
         let started = Instant::now();
         flood.send(HEAVY.repeat(11_000));
-        // One caller may fill only half of the slots. Requests that complete meanwhile free a few
-        // more.
+        // One caller may fill only half of the server's request slots, so the rest of the flood is
+        // rejected. A few more are accepted as earlier requests complete.
         let rejected = (0..11_000 - 8_500)
             .filter(|_| flood.expect_line().contains(r#""code":"too-many""#))
             .count();

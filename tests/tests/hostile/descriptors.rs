@@ -22,7 +22,8 @@ fn client_limit_reserves_descriptors_for_server() {
             }
             held.push(socket);
         };
-        // 128 descriptors, minus 64 reserved, minus the canary's two connections.
+        // 128 descriptors, minus 64 reserved by the server, minus the two connections that
+        // `run_attack` opens.
         assert_eq!(held.len(), 62);
         assert!(
             rejection.contains("too-many") && rejection.contains("64"),

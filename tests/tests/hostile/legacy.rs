@@ -1,5 +1,5 @@
-//! Attacks on the legacy listeners: random bytes, false length prefixes, trickled input, resets and
-//! too many clients. The canary runs on the client port.
+//! Attacks on the listeners for the legacy protocols: random bytes, false length prefixes, trickled
+//! input, resets and too many clients. Clients on the regular port must be unaffected.
 
 use crate::{MEMORY_SLACK, run_attack};
 use hubbub_tests::{Hub, Socket, hub, noise, wait};
@@ -70,6 +70,7 @@ fn trickled_input_does_not_reset_idle_timeout() {
         wait::until("the connection to be closed", || {
             trickling.try_send("[").err()
         });
+        // The `points` protocol sends a response of 81 bytes and closes the connection.
         assert_eq!(hub.legacy("points").read_to_end().len(), 81);
     });
 }
@@ -84,7 +85,7 @@ fn reset_storm_leaks_no_clients() {
                 hub.legacy(protocol).reset();
             }
         }
-        // Only the canary and the client that fetches the stats remain.
+        // Only the two connections of `run_attack` and the one that fetches the stats remain.
         wait::until("the reset clients to be removed", || {
             (hub.stat("clients") <= 3).then_some(())
         });

@@ -7,8 +7,8 @@ use hubbub_tests::{Encoding, Hub};
 const GUESSES: usize = 1_000;
 const CONNECTIONS: usize = 50;
 
-/// Memory allowed for password hashing. One verification takes 19 MiB, and the allocator retains
-/// some of it per worker thread.
+/// The memory allowed for password hashing. One verification takes 19 MiB, and the allocator
+/// retains some of that for each worker thread.
 const HASHING_MEMORY: u64 = 96 << 20;
 
 #[test]

@@ -1,7 +1,7 @@
 //! Malicious and misbehaving clients.
 //!
-//! The tests check that an attack is rejected with a specific error, that a well-behaved canary
-//! client sees no loss or long delay, and that the hub's memory stays bounded.
+//! Each test checks that an attack is rejected with a specific error and that the hub's memory
+//! stays bounded. Meanwhile, a well-behaved client (the canary) must see no loss or long delay.
 
 #![allow(clippy::unwrap_used)] // a panic is the intended way for a test to fail
 
@@ -22,8 +22,8 @@ mod stalls;
 use hubbub_tests::process::raise_descriptor_limit;
 use hubbub_tests::{Canary, Hub, wait};
 
-/// Memory growth allowed in any attack, in bytes, for buffers, tables and allocator overhead. An
-/// idle debug build occupies 10 to 20 MiB.
+/// The memory growth allowed during any attack, in bytes. It covers buffers, tables and allocator
+/// overhead. For comparison, an idle debug build occupies 10 to 20 MiB.
 const MEMORY_SLACK: u64 = 32 << 20;
 
 /// Runs `attack`, then asserts that the canary was unaffected, that peak memory grew by at most

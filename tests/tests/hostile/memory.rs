@@ -1,7 +1,7 @@
 //! The server-wide memory limit.
 //!
-//! Heavy consumers are denied further memory, other clients still have capacity, and the memory is
-//! released when its clients disconnect.
+//! Clients that use a lot of memory are denied more, while other clients are still served. A
+//! client's memory is released when it disconnects.
 
 use crate::{MEMORY_SLACK, raise_descriptor_limit};
 use hubbub_tests::{Canary, Client, Encoding, Hub, hub, wait};
@@ -62,7 +62,7 @@ fn hoard_services(hub: &Hub, round: usize) -> (Vec<Client>, usize) {
     (attackers.collect(), rejections)
 }
 
-/// Subscribers that stop reading.
+/// Floods subscribers that have stopped reading.
 fn fill_output_queues(hub: &Hub, round: usize) -> (Vec<Client>, usize) {
     let mut attackers: Vec<Client> = (0..40).map(|_| hub.client(Encoding::Json)).collect();
     for (c, attacker) in attackers.iter_mut().enumerate() {
@@ -75,7 +75,7 @@ fn fill_output_queues(hub: &Hub, round: usize) -> (Vec<Client>, usize) {
     (attackers, rejections)
 }
 
-/// Incomplete frames.
+/// Sends most of a 1 MiB frame on each connection, and never completes it.
 fn send_incomplete_frames(hub: &Hub, _: usize) -> (Vec<Client>, usize) {
     let start = [&[0, 15, 255, 255][..], &vec![b' '; 900_000]].concat();
     let attackers = (0..100).map(|_| {
@@ -103,7 +103,7 @@ fn hoard_pending_requests(hub: &Hub, round: usize) -> (Vec<Client>, usize) {
     (attackers, rejections)
 }
 
-/// Channels with history, and patterns that match all of them.
+/// Creates many channels with history, and patterns that match all of them.
 fn hoard_channels(hub: &Hub, round: usize) -> (Vec<Client>, usize) {
     let mut reader = hub.client(Encoding::Json);
     let token = |bits: usize, t: usize| {

@@ -107,8 +107,7 @@ fn slow_reader_making_progress_stays_connected() {
     for _ in 0..150 {
         writer.call(&format!("publish flood {payload}")).ok();
     }
-    // Read 3 MB in about 5 s: longer than the stall timeout overall, but without any pause that
-    // long.
+    // Read 3 MB in about 5 s. The total exceeds the stall timeout, but no single pause does.
     for n in 1..=150 {
         let message: Value = serde_json::from_str(&slow.expect_line()).unwrap();
         assert_eq!(message["seq"], n);
@@ -152,8 +151,8 @@ fn stalled_readers_stay_within_total_queue_limits() {
 #[test]
 fn pipelined_large_replies_do_not_delay_others() {
     raise_descriptor_limit();
-    // Commands wait until the client reads its replies, so the stall timeout is what disconnects
-    // it.
+    // The server stops executing commands while their replies go unread. The queue limit is
+    // therefore never reached, and the stall timeout disconnects the client.
     let hub = hub::builder().args(["--stall-timeout", "2s"]).start();
     let _clients: Vec<_> = (0..900)
         .map(|n| hub.named(Encoding::Json, &format!("somebody-{n}")))
@@ -196,8 +195,8 @@ fn client_ignoring_replies_is_disconnected() {
                 .unwrap();
             let batch = line.repeat(1 + 20_000 / line.len());
             let deadline = Instant::now() + Duration::from_secs(25);
-            // The hub may stop reading from this client instead, in which case the stall timeout
-            // applies.
+            // Either the queue overflows, or the hub stops reading from this client and the stall
+            // timeout expires. Both count as a slow consumer.
             while hub.stat("slow_consumers") == before {
                 assert!(Instant::now() < deadline, "{command}: never disconnected");
                 let _ = socket.try_send(&batch);

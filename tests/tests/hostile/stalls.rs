@@ -1,9 +1,11 @@
-//! The largest operations yield to other clients. This catches unbounded work; the `latency`
-//! benchmark enforces the real limits.
+//! Even the largest operations must yield to other clients instead of stalling them.
+//!
+//! These tests use generous limits and catch only unbounded work. The `latency` benchmark enforces
+//! the real limits.
 
 use hubbub_tests::workloads::{Clock, Protocol, Workload};
 
-/// The margin over the limits of a release build.
+/// How much slower a debug build may be than the limits, which are set for a release build.
 const DEBUG_FACTOR: u32 = 30;
 
 fn assert_no_stall(workloads: &[Workload]) {

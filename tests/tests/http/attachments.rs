@@ -1,4 +1,6 @@
 //! File attachments.
+//!
+//! Error codes follow ntfy: the HTTP status, followed by two digits that identify the cause.
 
 use hubbub_tests::Hub;
 use hubbub_tests::client::http::{head, request_on};

@@ -1,5 +1,7 @@
-//! Browsers and reverse proxies. In particular, a cross-origin page must not be able to read or
-//! change anything on a hub on the visitor's machine.
+//! Requests from browsers and through reverse proxies.
+//!
+//! In particular, a cross-origin page must not be able to read from or write to a hub that runs on
+//! the visitor's machine.
 
 use hubbub_shared::Encoding;
 use hubbub_tests::client::codec::frame;
@@ -15,7 +17,8 @@ fn cross_origin_requests_are_rejected() {
         &["Origin: null"],
         &["Sec-Fetch-Site: cross-site"],
         &["Host: evil.example:7411"],
-        // The hub has no accounts, so this token authenticates nothing.
+        // A token must not exempt the request, because this hub has no accounts to check it
+        // against.
         &[
             "Origin: http://evil.example",
             "Authorization: Bearer tk_guess",
@@ -37,6 +40,7 @@ fn cross_origin_requests_are_rejected() {
             );
         }
     }
+    // A browser that loads an image sends no `Origin` header.
     let image = hub.http(
         "GET /ops/publish?message=x",
         &[
@@ -211,12 +215,12 @@ fn login_throttling_uses_forwarded_address() {
     let hub = Hub::with(["--base-url", "https://hub.example"]);
     let mut admin = hub.operator();
     admin.call("account add ann role=admin battery-staple").ok();
-    // `ann:battery-staple` and `ann:wrong`.
+    // The Base64 encodings of `ann:battery-staple` and `ann:wrong`.
     let (valid, invalid) = ("YW5uOmJhdHRlcnktc3RhcGxl", "YW5uOndyb25n");
     fastrand::seed(1);
     let publish_from = |ip: &str, credentials: &str| {
         let login = format!("Authorization: Basic {credentials}");
-        // Values forged by the client precede the one that the proxy appends.
+        // The client forges the earlier values. The proxy appends the real address last.
         let forwarded = [
             &*format!("X-Forwarded-For: {}", fastrand::u32(..)),
             &format!("X-Forwarded-For: 10.9.9.9, {ip}"),

@@ -1,4 +1,6 @@
 //! Hub commands over HTTP (`/v1/<command>`).
+//!
+//! Error codes follow ntfy: the HTTP status, followed by two digits that identify the cause.
 
 use hubbub_tests::client::http::request_on;
 use hubbub_tests::{Encoding, Hub};
@@ -34,6 +36,7 @@ fn arguments_come_from_query_or_json_body() {
         hub.http("GET /v1/health", &[], "").ok(),
         json!({"healthy": true})
     );
+    // `once` is the idempotency key.
     let idempotent = r#"{"channel":"once","data":1,"once":"k-1"}"#;
     let [first, duplicate] =
         [(); 2].map(|()| hub.http("POST /v1/publish", &[], idempotent).ok()["seq"].clone());

@@ -1,4 +1,6 @@
 //! HTTP/1.1 framing, persistent connections, `HEAD` and content codings.
+//!
+//! A *poll* (`?poll=1`) is a stream that returns the stored messages and then ends.
 
 use hubbub_tests::client::http::{self, head, request_on};
 use hubbub_tests::{Encoding, Hub, Socket};

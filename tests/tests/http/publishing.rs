@@ -12,6 +12,7 @@ fn publish_reaches_every_kind_of_subscriber() {
     text_client.call("subscribe ops").ok();
     json_client.call("subscribe ops").ok();
     let mut stream = hub.stream("/ops/json", &[]);
+    // Skip the `open` event.
     stream.expect_line();
 
     let reply = hub
@@ -94,6 +95,7 @@ fn message_comes_from_body_header_query_or_json() {
             "triggered",
         ),
         ("POST /a", &[], &long, &long),
+        // U+212A, the Kelvin sign, becomes shorter in bytes when it is lowercased.
         (
             "POST /a",
             &["Actions: http, Go, http://a, headers.\u{212a}=b"],

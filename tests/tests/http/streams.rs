@@ -1,4 +1,7 @@
-//! Streaming subscriptions: formats, start positions, filters and access control.
+//! Streaming subscriptions in ntfy's API: formats, start positions, filters and access control.
+//!
+//! A *topic* is ntfy's name for a channel. With `poll=1`, a stream returns the stored messages and
+//! then ends.
 
 use hubbub_tests::{Encoding, Hub, Socket};
 use serde_json::{Value, json};
@@ -71,7 +74,7 @@ fn stream_resumes_after_last_received_message() {
         );
     }
 
-    // An id is a valid cursor for all topics, not only the one it was published to.
+    // A message ID is a valid cursor for all topics, not only for the topic of that message.
     let messages_since = |since: &str| {
         remaining_messages(&mut hub.stream(&format!("/a,b/json?poll=1&since={since}"), &[]))
     };
@@ -157,7 +160,7 @@ fn unauthorized_stream_gets_error_status() {
         .call("account add ann can=read=ops correct-horse")
         .ok();
     admin.call("deny everyone >").ok();
-    // ann:correct-horse
+    // The Base64 encoding of `ann:correct-horse`.
     let ann = "Authorization: Basic YW5uOmNvcnJlY3QtaG9yc2U=";
     assert_eq!(hub.http("GET /ops/json", &[], "").code(), 40301);
     assert_eq!(hub.http("GET /ops/auth", &[], "").code(), 40301);

@@ -209,16 +209,18 @@ fn server_closes_websocket_with_close_frame() {
         (1000, String::new())
     );
 
+    // With `poll=1`, the server closes the connection after sending the stored messages.
     let mut poll = hub.stream("/ops/ws?poll=1", &HANDSHAKE);
     assert_eq!(read_close_frame(&mut poll).0, 1000);
 
-    // The first packet is not a CONNECT.
+    // The server closes an MQTT connection whose first packet is a PINGREQ instead of a CONNECT.
     let mut mqtt = hub.stream("/mqtt", &HANDSHAKE);
     mqtt.send(frame(2, [0xc0, 0]));
     read_close_frame(&mut mqtt);
 
     let mut closed_by_server = connect("bob");
     hub.operator().send("shutdown");
+    // A close frame with the code 1001 (Going Away) and the reason "draining".
     assert!(
         closed_by_server
             .read_to_end()

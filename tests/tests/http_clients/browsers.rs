@@ -24,8 +24,12 @@ fn collect_lines(mut program: Program) -> Vec<String> {
     lines
 }
 
-/// Runs the attack page against a hub started with `args`. Returns the page's report of what it
-/// read, and the payloads that it published.
+/// Runs the attack page against a hub started with `args`, and returns the page's output and the
+/// payloads that it published.
+///
+/// The page attacks from three origins: another site (`stranger`), another port of localhost
+/// (`neighbour`), and a DNS rebinding host (`rebinder`). It prints the name of each, followed by
+/// one line for each method that read a message.
 fn run_attack_page<const N: usize>(args: [&str; N]) -> Option<(Vec<String>, Vec<String>)> {
     let hub = Hub::with(args);
     let mut chromium = browser_script(&script("evil_page.py"))?;
@@ -68,6 +72,7 @@ fn cross_origin_page_can_neither_read_nor_write() {
     // scripts and frames carry no `Origin` header, so they are still rejected.
     let (output, mut published) =
         run_attack_page(["--allow-origin", "*,http://evil.example"]).unwrap();
+    // Each of the three attackers prints its name and four successful reads.
     assert_eq!(output.len(), 3 * (1 + 4), "{output:?}");
     published.sort();
     let methods = ["command", "fetch", "form", "json", "no-cors", "websocket"];
@@ -94,6 +99,7 @@ fn hostile_message_cannot_break_or_control_web_client() {
         return;
     };
     chromium.arg(url(&hub, ""));
+    // The script prints one line for each step that it completes.
     assert_eq!(collect_lines(Program::start(chromium)).len(), 7);
 }
 

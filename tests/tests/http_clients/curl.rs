@@ -51,8 +51,8 @@ fn attachment_round_trips() {
         ["up.bin", "down.bin"].map(|name| dir.path().join(name).to_str().unwrap().to_owned());
     std::fs::write(&upload, vec![0xff; 3 << 20]).unwrap();
 
-    // For large uploads, curl sends `Expect: 100-continue` and stalls for a second without a
-    // response.
+    // For a large upload, curl sends `Expect: 100-continue`. It stalls for a second if the server
+    // does not respond to that header.
     let Some(sent) = curl(&[
         "--verbose",
         "-T",

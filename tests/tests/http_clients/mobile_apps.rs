@@ -1,5 +1,5 @@
 //! Compatibility with ntfy's mobile apps and the services that publish to them, using their exact
-//! requests.
+//! requests. A *topic* is ntfy's name for a channel.
 //!
 //! The apps fail silently on unexpected responses: they miss messages or reconnect in a loop.
 
@@ -8,8 +8,9 @@ use hubbub_tests::{Cluster, Encoding, Hub, Socket, hub};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
-/// Polls `path` as the Android app does, and parses every line as JSON. An empty line fails, as it
-/// does in the apps.
+/// Fetches the stored messages at `path` as the Android app does, and parses every line as JSON.
+///
+/// Panics on an empty line, because the apps cannot parse one either.
 fn poll(hub: &Hub, path: &str) -> Vec<Value> {
     let lines = hub
         .stream(
@@ -233,6 +234,7 @@ fn stream_never_contains_empty_line() {
     hub.client(Encoding::Json)
         .call("publish ops {\"build\": 512}")
         .ok();
+    // "triggered" is ntfy's default text for an empty message.
     assert_eq!(next_event(&mut urgent_stream)["message"], "triggered");
     let events: Vec<Value> = poll(&hub, "/ops/json?poll=1")
         .iter()
@@ -254,7 +256,8 @@ fn stream_never_contains_empty_line() {
 #[test]
 fn auth_status_indicates_whether_login_is_required() {
     let (hub, token) = hub_with_accounts();
-    // The `valid` header below, in Base64, because browsers cannot set headers on a WebSocket.
+    // Browsers cannot set headers on a WebSocket, so they pass the `Authorization` value in the
+    // query. This is the value of `valid` below, in Base64.
     let auth_in_query = "/ops/auth?auth=QmFzaWMgWVc1dU9tTnZjbkpsWTNRdGFHOXljMlU9";
     let (valid, invalid) = (
         "Authorization: Basic YW5uOmNvcnJlY3QtaG9yc2U=",
@@ -327,8 +330,8 @@ fn unified_push_discovery_and_publish_work() {
         hub.http("GET /upAbCdEfGhIjKl?up=1", &[], "").ok(),
         discovery
     );
-    // An application server sends encrypted payloads without an account, and drops the registration
-    // after most errors.
+    // A UnifiedPush application server sends encrypted payloads without logging in. After most
+    // errors, it drops the device's registration.
     let push = [
         "Content-Encoding: aes128gcm",
         "Authorization: vapid t=eyJ0, k=BA1H",

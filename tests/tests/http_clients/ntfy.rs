@@ -69,8 +69,8 @@ fn import_recipe_preserves_every_notification_field() {
         .unwrap()
         .0;
 
-    // A hub stands in for ntfy, since the differential test shows that their poll responses are
-    // equal.
+    // The hub `old` plays the role of ntfy. The differential test shows that both return the same
+    // responses to `?poll=1`.
     let (old, new) = (Hub::start(), Hub::start());
     let headers = [
         "Title: db1",

@@ -20,8 +20,8 @@ fn promtool(args: &[&str], input: &str) -> Option<Finished> {
 #[test]
 fn metrics_pass_promtool_lint() {
     let metrics = Hub::start().http("GET /metrics", &[], "").body;
-    // promtool reads only the Prometheus text format, in which a counter's metadata lines also have
-    // the `_total` suffix.
+    // Convert from OpenMetrics to the Prometheus text format, which is the only one that promtool
+    // reads. In that format, a counter's metadata lines also have the `_total` suffix.
     let mut metrics = metrics
         .strip_suffix("# EOF\n")
         .expect("missing OpenMetrics terminator")

@@ -144,6 +144,7 @@ fn websocket_serves_native_protocol_and_ntfy_stream() {
     native.feed("{\"op\":\"subscribe\",\"channel\":\"ops\",\"id\":1}\n{\"op\":\"publish\",\"channel\":\"ops\",\"data\":\"hi\",\"id\":2}\n");
     assert_eq!(next(&mut native)["re"], 1);
     let mut frames = [next(&mut native), next(&mut native)];
+    // The reply and the message may arrive in either order. Put the reply first.
     frames.sort_by_key(|frame| frame["re"].is_null());
     assert_eq!(
         (&frames[0]["re"], &frames[1]["data"]),
@@ -179,7 +180,7 @@ fn httpx_sse_receives_events() {
 
 #[test]
 fn every_response_matches_openapi_document() {
-    // `drain` and `shutdown` each stop a hub.
+    // The script needs two hubs, because `drain` and `shutdown` each stop one.
     let hubs = [(); 2].map(|()| Hub::start());
     let args: Vec<_> = hubs
         .iter()

@@ -15,6 +15,7 @@ fn legacy_clients_have_anonymous_permissions() {
     );
     let mut admin = hub.operator();
     admin.call("subscribe fleet.>").ok();
+    // Each closure makes one request in the protocol that it is named after.
     let blob = || {
         let mut socket = hub.legacy("blob");
         socket.send(r#"{"factor": 75}"#);

@@ -12,6 +12,7 @@ fn framed(json: &str) -> Vec<u8> {
     bytes
 }
 
+/// Sends `bytes` on a new connection and returns all output up to its close.
 fn exchange(hub: &Hub, bytes: impl AsRef<[u8]>) -> Vec<u8> {
     let mut socket = hub.legacy("blob");
     socket.send(bytes);
@@ -133,12 +134,13 @@ fn service_row(hub: &Hub, service: &str) -> String {
 
 /// A request that takes on the order of 100 ms.
 const SLOW_REQUEST: &str = r#"{"fibonacci": 1000000}"#;
-/// Number of digits in the response to [`SLOW_REQUEST`].
+/// The number of digits in the response to [`SLOW_REQUEST`].
 const SLOW_RESPONSE_DIGITS: usize = 208_988;
 
 #[test]
 fn disconnect_cancels_pending_request() {
-    // Several minutes of work for the single worker, far beyond the wait's timeout.
+    // The requests would occupy the single worker for several minutes. The final wait therefore
+    // succeeds only if they are canceled.
     let hub = super::with_legacy_options("blob", &["--workers", "1", "--max-fibonacci", "5000000"]);
     let mut sockets: Vec<Socket> = (0..300).map(|_| hub.legacy("blob")).collect();
     for socket in &mut sockets {
@@ -161,7 +163,7 @@ fn disconnect_cancels_pending_request() {
 #[test]
 fn half_closed_client_receives_response() {
     let hub = super::with_legacy("blob");
-    // The first is computed inline, the second by a worker.
+    // The server computes the first result inline, and the second on a worker thread.
     for (request, response) in [
         (r#"{"factor": 75}"#, "[3, 5, 5]"),
         (

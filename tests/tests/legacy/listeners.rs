@@ -7,6 +7,7 @@ use std::net::TcpListener;
 
 #[test]
 fn legacy_listeners_are_off_by_default() {
+    // The server's readiness report lists the legacy listeners under the key `doors`.
     assert_eq!(Hub::start().ready()["doors"], serde_json::json!({}));
     let hub = crate::with_legacy("blob");
     let addr = hub.ready()["doors"]["blob"].as_str().unwrap().to_owned();
@@ -16,6 +17,7 @@ fn legacy_listeners_are_off_by_default() {
 
 #[test]
 fn former_option_name_works_in_config_and_environment() {
+    // `--legacy` used to be called `--door`.
     let hub = builder();
     let file = hub.dir().join("hub.toml");
     std::fs::write(&file, "door = [\"blob=127.0.0.1:0\"]\n").unwrap();

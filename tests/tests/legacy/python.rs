@@ -1,7 +1,6 @@
-//! Runs the Python clients in `tests/interop/legacy` against a real hub.
-//!
-//! The original clients were also written in Python. These use only the standard library and were
-//! written from the protocol descriptions alone.
+//! The original clients of the legacy protocols were also written in Python. These scripts use only
+//! the standard library, and were written from the protocol descriptions alone. They exit with 1
+//! after an error response, 2 after a connection failure, and 64 for invalid arguments.
 
 use super::with_legacy;
 use hubbub_shared::Encoding;
@@ -230,7 +229,8 @@ fn fleet_clients_appear_in_report() {
             &[&args[..], &common_args].concat(),
         )
     };
-    // Keeps the run open until the other clients have started.
+    // A fleet run ends when its last client disconnects. This connection keeps the run open until
+    // the other clients have finished.
     let mut placeholder = hub.legacy("fleet");
     placeholder.send("get_cid\n");
     assert_eq!(placeholder.expect_line(), "set_cid:100");
@@ -303,7 +303,8 @@ fn fleet_clients_appear_in_report() {
         ]
     );
     for (client, file_rolls) in report.clients.iter().zip(file_rolls) {
-        // The hub measures from when it reads `start`, which may be late.
+        // The hub starts its clock when it reads `start`, possibly late, so it may measure less
+        // than the client's run time.
         assert!(client.ran_s > 1.0, "{client:?}");
         assert!(
             client.cpu_percent.is_some_and(|cpu| cpu > 0.0)
@@ -358,7 +359,7 @@ fn persistent_client_receives_documented_errors() {
     let hub = Hub::start();
     for format_flags in [&["--keep-going"][..], &["--keep-going", "--pickle"]] {
         let args = |args: &[&'static str]| [format_flags, args].concat();
-        // If the first message is not an open, the server rejects it and closes the connection.
+        // If the first request is not `open`, the server rejects it and closes the connection.
         let before_open = run(
             "persistent_client.py",
             hub.addr(),

@@ -12,9 +12,10 @@ use hubbub_tests::process::Process;
 use hubbub_tests::{Encoding, hub, hubbub, wait};
 use std::thread;
 
-/// The tests kill processes, not machines, so `fsync` would only make them depend on the disk's
-/// load.
+/// The tests kill processes, not machines, so `fsync` is unnecessary. Disabling it keeps their
+/// timing independent of disk load.
 const SETTINGS: &[&str] = &["fsync=off"];
+/// Finds the sessions that are waiting for the synchronous replica.
 const SYNC_REP_WAITERS: &str = "SELECT pid FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
 
 /// Starts a primary and its replica, and returns them with a URL that lists both.
@@ -48,6 +49,8 @@ fn failover_loses_no_acknowledged_message() {
     }
 }
 
+/// Kills the primary after `after_messages` messages, promotes the replica, and checks that no
+/// acknowledged message is lost. If `replica_lags` is set, replication is paused before the kill.
 fn fail_over(after_messages: u64, replica_lags: bool) {
     let Some((mut primary, replica, url)) = start_replicated() else {
         return;
@@ -74,7 +77,8 @@ fn fail_over(after_messages: u64, replica_lags: bool) {
         guard.wait_for_messages(after_messages);
         if replica_lags {
             pause_replication(&primary);
-            // A hub that did not wait for the replica would acknowledge many messages in this time.
+            // If the hub did not wait for the replica, it would acknowledge many messages during
+            // this pause.
             thread::sleep(std::time::Duration::from_millis(500));
         }
         primary.kill();
@@ -133,7 +137,8 @@ fn publish_is_not_acknowledged_until_replicated() {
             .unwrap(),
     );
     receiver.pause();
-    // On the second attempt, the primary already has the message.
+    // Cancel the wait for the replica, twice. The second attempt must also fail, although the
+    // primary has already committed the message locally.
     for _ in 0..2 {
         let reply = thread::scope(|scope| {
             let publishing = scope.spawn(|| bob.call_json(keyed_publish("second")));
@@ -170,6 +175,7 @@ fn subscribers_continue_after_lossy_async_failover() {
         return;
     };
     let hub = with_postgres(&url, hub::builder()).start();
+    // This level means that replication is asynchronous.
     wait_for_durability(&hub, "two-machines-soon");
     let (mut bob, mut eve) = (hub.client(Encoding::Json), subscriber(&hub, "logs.shop"));
     publish_with_retry(&mut bob, "safe");
@@ -179,6 +185,7 @@ fn subscribers_continue_after_lossy_async_failover() {
         &format!("SELECT 1 WHERE pg_last_wal_receive_lsn() >= '{flushed_lsn}'"),
     );
 
+    // Disconnect the replica, so that it misses the next message.
     replica.set("primary_conninfo = ''");
     wait_for_durability(&hub, "one-machine");
     publish_with_retry(&mut bob, "lost");
@@ -214,9 +221,11 @@ fn caches_reload_when_promoted_replica_reuses_versions() {
         "SELECT 1 WHERE NOT EXISTS (SELECT FROM pg_stat_wal_receiver)",
     );
 
-    // Change the retained messages, channels, groups and ACLs once in each database, so that their
-    // versions collide.
+    // Each of these caches has a version counter: retained messages, channels, groups and ACLs.
+    // Change each once in both databases, so that the versions are equal although the contents
+    // differ.
     let change = |hub: &hubbub_tests::Hub, name: &str| {
+        // MQTT reason codes below 0x80 indicate success.
         assert!(
             Connect::default().connect(hub).publish(
                 &format!("state/{name}"),
@@ -256,6 +265,7 @@ fn caches_reload_when_promoted_replica_reuses_versions() {
     wait::until("the retained message", || {
         let mut app = Connect::default().connect(&alpha);
         app.subscribe("state/+", 0);
+        // 0x31 is a retained PUBLISH.
         app.expect(0x31)
             .ends_with(b"survivor")
             .then(|| app.assert_no_packets())

@@ -13,8 +13,8 @@ use std::thread;
 
 /// Starts a proxy to PostgreSQL and returns its port.
 ///
-/// The first connection that sends `marker` loses the response to its next `COMMIT`: the proxy
-/// closes the hub's side and keeps PostgreSQL's side open.
+/// The proxy breaks the first connection that sends `marker`. It drops the response to that
+/// connection's next `COMMIT` and closes the hub's side, but keeps PostgreSQL's side open.
 fn start_faulty_proxy(server: &Postgres, marker: &'static str) -> u16 {
     let (listener, database_port) = (TcpListener::bind("127.0.0.1:0").unwrap(), server.port());
     let (port, was_seen) = (
@@ -96,8 +96,9 @@ fn in_doubt_commit_is_stored_and_delivered_once() {
         .map(|args| subscriber(&hub, args));
     let mut bob = hub.client(Encoding::Json);
     publish_with_retry(&mut bob, "first");
-    // Wait for delivery first. Otherwise the job's claim may share the interrupted commit, delaying
-    // it until the lease expires.
+    // Wait for this message to be delivered before breaking the connection. Otherwise, the worker's
+    // claim on the job could be part of the interrupted commit, and the job would be delayed until
+    // that claim expired.
     for reader in &mut readers {
         assert_eq!(reader.event().get("data"), "first");
     }
@@ -133,6 +134,7 @@ fn slow_database_blocks_only_durable_channels() {
     };
     let url = server.create_database();
     let hub = with_postgres(&url, hub::builder()).start();
+    // Block the insert until the test creates a table named `go`.
     on_insert(
         server,
         &url,
@@ -214,11 +216,13 @@ fn server_hanging_in_transaction_releases_channel_lock() {
         "SELECT 1 FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND datname = \
          current_database()",
     );
+    // The server is now waiting for the row lock. Suspend it and release the lock, so that it hangs
+    // while holding the lock.
     hanging.process().pause();
     drop(input);
 
-    // The hung server was also the one that processed `hubbub_publish` rows, so the other must take
-    // over.
+    // The suspended server was also responsible for messages published with the SQL function
+    // `hubbub_publish`, so the other server must take that over.
     let mut eve = subscriber(&other, "orders");
     server.sql(&url, "SELECT hubbub_publish('orders', 'paid')");
     assert_eq!(

@@ -33,6 +33,7 @@ fn start_cluster(url: &str) -> Cluster {
     cluster
 }
 
+/// Connects a client and subscribes it. `args` are the arguments of the `subscribe` command.
 fn subscriber(hub: &Hub, args: &str) -> Client {
     let mut client = hub.client(Encoding::Json);
     client.call(&format!("subscribe {args}")).ok();
@@ -65,8 +66,7 @@ fn publish_with_retry(client: &mut Client, text: &str) -> u64 {
     accepted.expect("the database did not recover")
 }
 
-/// Waits until the health endpoint reports the durability level `promise`, and returns the
-/// response.
+/// Waits until the health endpoint reports the given durability `level`, and returns the response.
 fn wait_for_durability(hub: &Hub, level: &str) -> Value {
     let health = || hub.http("GET /v1/health", &[], "").ok();
     wait::until(level, || {

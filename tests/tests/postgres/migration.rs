@@ -7,7 +7,8 @@ use hubbub_tests::{Encoding, Finished, Hub, Program, hub, hubbub};
 use std::path::Path;
 use std::process::Command;
 
-/// A query that returns a row once the sessions of all servers have closed.
+/// A query that returns a row once all servers have disconnected. Each server holds an advisory
+/// lock while it is connected.
 const ALL_DISCONNECTED: &str =
     "SELECT 1 FROM hubbub.server HAVING bool_and(pg_try_advisory_xact_lock(7411, number))";
 
@@ -90,7 +91,7 @@ fn migration_round_trip_preserves_all_data() {
     );
     drop(admin);
 
-    // Publish more than one page of messages.
+    // Publish enough messages that the migration must copy them in several pages.
     let mut publisher = Program::hubbub(&hub, ["pub", "logs.shop", "-", "--header", "a=b"]);
     publisher.feed(
         (1..=5_100)
@@ -200,7 +201,8 @@ fn migration_waits_for_lingering_session() {
     let migrate = || hubbubd(["migrate", "--from", &url, "--data-dir", path]);
     assert!(migrate().failed(2).contains("contains no Hubbub data"));
 
-    // This session holds the lock until another session blocks on it.
+    // Simulate the session of a server that has just stopped. It holds the server's advisory lock
+    // until another session waits for that lock.
     let linger =
         "DO $$ BEGIN WHILE NOT EXISTS (SELECT FROM pg_locks WHERE NOT granted AND pg_backend_pid() = ANY(pg_blocking_pids(pid)))
         LOOP PERFORM pg_sleep(0.01); END LOOP; END $$";
@@ -270,7 +272,8 @@ fn all_local_servers_follow_migration_back_to_sqlite() {
         stop(hub);
     }
 
-    // Neither invocation may overwrite the file with the stale database.
+    // The SQLite file is now newer than the PostgreSQL database, so neither invocation may
+    // overwrite it.
     assert!(migrate(None).failed(2).contains("may be newer"));
     assert!(migrate(Some(&elsewhere)).ok().contains("nothing copied"));
     assert_eq!(history(&explicit().start(), "logs.shop"), ["there", "back"]);

@@ -71,7 +71,7 @@ fn cached_history_is_not_reported_as_complete_during_outage() {
         );
     }
 
-    // A stream still gets live messages.
+    // A streaming subscription still receives new messages, after a `gap` event.
     let mut stream = hub.stream("/chat/json?since=all", &[]);
     let mut next = || serde_json::from_str::<serde_json::Value>(&stream.expect_line()).unwrap();
     let events = [0; 3].map(|_| next());
@@ -119,7 +119,8 @@ fn live_delivery_continues_during_outage_and_durable_catches_up() {
 
     start_outage(server, &url, &hub);
 
-    // Unlike a cursor, a bare ID cannot express that only the durable messages are outstanding.
+    // A cursor records the position in durable channels separately, so the server can replay them
+    // later. A plain message ID does not, so it is rejected during the outage.
     assert_eq!(
         bob.call(&format!("subscribe * logs.* since={}", cursor.id))
             .code(),
@@ -155,6 +156,7 @@ fn reused_sequence_numbers_are_delivered_after_restore() {
     assert_eq!(next_texts(&subscription), ["saved", "lost"]);
 
     let (addr, _) = hub.kill();
+    // Simulate restoring a backup that was taken before the second message.
     let restore =
         "DELETE FROM hubbub.message WHERE server = 0 AND seq = 2;
         UPDATE hubbub.channel SET last_seq = 1 WHERE name = 'logs.shop';

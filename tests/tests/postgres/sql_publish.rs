@@ -70,7 +70,8 @@ fn application_message_is_delivered_promptly() {
         "latency: median {:?}, maximum {:?}",
         latencies[20], latencies[40]
     );
-    // Without `NOTIFY`, each message would wait up to a second for the next poll.
+    // Without `NOTIFY`, each message would wait up to a second, until a server next polled the
+    // database. Check the lower quartile to tolerate a busy machine.
     assert!(latencies[10] < Duration::from_millis(500), "{latencies:?}");
 }
 
@@ -152,7 +153,8 @@ fn invalid_message_fails_in_transaction() {
     assert_eq!(eve.event().get("from"), "shop");
 }
 
-/// A name accepted by the function but not by the server would remain in `hubbub.incoming` forever.
+/// If the SQL function accepted a channel name that the server rejects, the message would remain in
+/// `hubbub.incoming` forever.
 #[test]
 fn sql_function_and_server_agree_on_valid_names() {
     let Some(server) = postgres::shared() else {

@@ -58,8 +58,8 @@ const CONVERSATION: &[&str] = &[
     "close",
 ];
 
-/// Removes differences between runs: IDs, timestamps, and the order of an echoed message relative
-/// to its publish reply.
+/// Removes the IDs and timestamps, which differ between runs, and sorts the lines, because a
+/// published message may arrive before or after the reply to `publish`.
 fn normalize(output: Vec<String>) -> Vec<String> {
     let mut lines: Vec<String> = output
         .into_iter()
@@ -194,8 +194,9 @@ fn invalid_utf8_is_rejected_without_disconnect(encoding: Encoding) {
     }
 }
 
-/// Browsers and connection pools open connections that stay idle for a while. A frame client would
-/// misread an early greeting as a length prefix.
+/// Browsers and connection pools open connections that stay idle for a while. The server must not
+/// greet them early, because a client of the frame encoding would misread the greeting as a length
+/// prefix.
 #[test]
 fn nothing_is_sent_before_encoding_is_detected() {
     let hub = Hub::start();
@@ -246,8 +247,8 @@ fn every_first_byte_gets_reply_in_detected_encoding() {
         let mut socket = hub.socket();
         match byte {
             0..=8 => {
-                // A complete one-byte frame if `byte` is 0; otherwise, a length prefix over the
-                // limit.
+                // These bytes start a frame's length prefix. If `byte` is 0, the frame is one byte
+                // long and complete. Otherwise, its length exceeds the limit.
                 socket.send([byte, 0, 0, 1, b'x']);
                 let body = socket
                     .frame()
@@ -257,6 +258,7 @@ fn every_first_byte_gets_reply_in_detected_encoding() {
                 assert!(reply.contains(code), "{byte}: {reply}");
             }
             0x10 => {
+                // An MQTT CONNECT with protocol version 9, which a CONNACK rejects.
                 socket.send(b"\x10\x07\0\x04MQTT\x09");
                 assert_eq!(
                     socket.read_to_end(),
@@ -278,8 +280,8 @@ fn every_first_byte_gets_reply_in_detected_encoding() {
                 assert_eq!(next_reply(&mut socket), "ok pong");
             }
             _ => {
-                // The byte is either an invalid command or, like a form feed, whitespace. `xyzzy`
-                // causes an error in the latter case.
+                // Most of these bytes are an invalid command. Some, such as a form feed, count as
+                // whitespace and get no reply, so also send an unknown command.
                 socket.send([byte, b'\n']);
                 socket.send("xyzzy\n");
                 let line = next_reply(&mut socket);

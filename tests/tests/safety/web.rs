@@ -81,7 +81,7 @@ fn links_cannot_use_ambient_credentials() {
     }
 
     hub.http("GET /ops/publish", &[basic], "").ok();
-    // The same credentials in the URL.
+    // A link may publish if the URL itself carries the credentials.
     hub.http(
         "GET /ops/publish?auth=QmFzaWMgWVc1dU9tTnZjbkpsWTNRdGFHOXljMlU9",
         BROWSER_TRIGGERED_HEADERS[2],

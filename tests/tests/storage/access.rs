@@ -1,4 +1,5 @@
-//! Accounts, tokens, ACLs, the server welcome and offline messages in the shared database.
+//! Accounts, tokens, ACLs, the server's welcome message and offline messages in the shared
+//! database.
 
 use hubbub_tests::{Client, Encoding, Hub, Storage, cluster, hub, on_every_store, wait};
 use serde_json::{Value, json};
@@ -133,8 +134,9 @@ fn restored_backup_is_reloaded_and_anonymous_access_stays_denied(storage: &Stora
     let (mut operator, token) = add_accounts(&hub);
     let mut eve = login(&hub, &token).unwrap();
 
-    // Simulate restoring a backup that lacks the token, followed by a different change that reuses
-    // the version number. No invalidation hint is sent.
+    // Simulate restoring a backup that lacks the token. A different change then reuses the latest
+    // version number, so only its nonce differs. The server is not notified, and has to detect this
+    // itself.
     storage.sql("DELETE FROM token");
     storage.sql(
         "UPDATE acl_change SET nonce = 1 WHERE version = (SELECT max(version) FROM acl_change)",
@@ -196,6 +198,8 @@ fn failed_commit_changes_nothing(storage: &Storage) {
 }
 
 fn later_import_merges_without_restoring_deleted_accounts(storage: &Storage) {
+    // Writes a record in an earlier version's format. The server imports these at startup, and a
+    // null entry is a deletion.
     let stage = |key: &str, at_ms: i64, entry: Value| {
         let entry = if entry.is_null() {
             "NULL".to_owned()

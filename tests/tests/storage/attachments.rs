@@ -15,7 +15,7 @@ on_every_store!(
     upload_fails_if_database_loses_chunk,
 );
 
-/// Returns content whose chunks all differ.
+/// Returns `size` bytes in a pattern that makes every stored chunk different.
 fn content(size: usize) -> Vec<u8> {
     (0..size).map(|n| (n % 251) as u8).collect()
 }
@@ -107,6 +107,7 @@ fn upload_is_streamed_and_cleaned_up_on_failure(storage: &Storage) {
         .start();
     let old = upload(&hub, "ops", &[7; 500_000]);
     let content = content(900_000);
+    // Waits until the database has this many attachments and 256 KiB chunks.
     let wait_for_rows = |files: usize, chunks: usize| {
         let rows =
             "SELECT (SELECT count(*) FROM attachment), (SELECT count(*) FROM attachment_chunk)";
@@ -222,6 +223,7 @@ fn legacy_files_directory_is_imported_once(storage: &Storage) {
             .set_modified(modified)
             .unwrap();
     }
+    // Earlier versions recorded a file's owner in an empty file named `<file>@<owner>`.
     fs::write(directory.join("newer.bin@a0000000000000007"), "").unwrap();
     let served = |hub: &Hub| names.map(|name| download(hub, name) == Some(content(300_000)));
 

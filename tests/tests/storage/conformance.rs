@@ -1,4 +1,4 @@
-//! The contract of the store, checked against both databases without a server.
+//! Conformance tests for the store crate, run against SQLite and PostgreSQL without a server.
 
 use hubbub_shared::message::id::MessageId;
 use hubbub_store::repository::queue::{self, Claim, Job, NewJob, QueueId, Usage};
@@ -56,6 +56,7 @@ fn claim(database: &mut dyn Database, id: QueueId, jobs: usize, lease: Duration)
     })
 }
 
+/// Returns the metadata and the number of attempts of each job.
 fn summary(jobs: &[Job]) -> Vec<(&str, u32)> {
     jobs.iter()
         .map(|job| (job.metadata.as_str(), job.attempts))
@@ -186,6 +187,8 @@ fn jobs_are_deleted_with_owner_channel_or_queue(storage: &Storage) {
     });
 }
 
+/// A position is a durable message's place in the order across all channels. Deleting messages must
+/// not cause positions to be reused.
 fn last_position_survives_message_deletion(storage: &Storage) {
     let database = &mut *storage.open("alpha");
     let intents = [WriteIntent {

@@ -58,7 +58,8 @@ fn full_disk_blocks_only_durable_channels_until_freed() {
         ",
     );
 
-    // Short messages fit until the pages that are in use are full.
+    // Short messages may still fit in database pages that are already allocated. Publish until
+    // those are full too.
     let mut bob = hub.client(Encoding::Json);
     let mut stored = vec!["before".to_owned()];
     let rejection = loop {

@@ -22,6 +22,7 @@ on_every_store!(
     durable_message_reaches_subscription_missing_from_index,
 );
 
+/// A client with a persistent session.
 const APP: Connect<'_> = Connect {
     id: "app",
     expiry_s: 255,
@@ -30,6 +31,7 @@ const APP: Connect<'_> = Connect {
     will: None,
     token: "",
 };
+/// A second persistent session, which the tests disconnect so that messages are queued for it.
 const OFFLINE: Connect<'_> = Connect { id: "away", ..APP };
 /// The MQTT 5 reason code for an unspecified error. All lower codes indicate success.
 const UNSPECIFIED_ERROR: u8 = 0x80;
@@ -83,6 +85,7 @@ fn expired_retained_messages_free_quota(storage: &Storage) {
         .start();
     let (mut sensor, payload) = (client(&hub), "x".repeat(500_000));
     for n in 0..16 {
+        // Packet ID 1, and a Message Expiry Interval of one second.
         let id_and_expiry = [0, 1, 5, 0x02, 0, 0, 0, 1];
         sensor.socket.send(packet(
             0x33,
@@ -196,7 +199,8 @@ fn servers_reload_only_changed_subscriptions(storage: &Storage) {
         ["kept", "lowered", "ended"].map(|filter| app.subscribe(filter, 1)),
         [1; 3]
     );
-    // A server that reloaded this unchanged subscription would pick up the forged filter.
+    // Alter one subscription directly in the database. The server would see the forged filter only
+    // if it reloaded subscriptions that the client did not change.
     storage.sql("UPDATE mqtt_subscription SET filter = 'forged' WHERE filter = 'kept'");
     app.subscribe("lowered", 0);
     app.socket.send(packet(0xa2, &[&[0, 2, 0], &text("ended")]));
@@ -312,8 +316,9 @@ fn packet_id_of_failed_publish_is_never_stored() {
         offline.subscribe(topic, 2);
         offline.disconnect();
         let mut app = APP.connect(&hub);
-        // Block deletions so that even a briefly stored ID is detected. A crash or disconnect
-        // before its release would leave it behind too.
+        // Block deletions, so that the test also detects a packet ID that is stored and then
+        // removed. Such an ID would remain if the server crashed or the client disconnected in
+        // between.
         storage.sql(
             "CREATE TRIGGER stays BEFORE DELETE ON mqtt_received BEGIN SELECT raise(IGNORE); END",
         );
@@ -498,8 +503,8 @@ fn durable_message_reaches_subscription_missing_from_index(storage: &Storage) {
     let (mut app, mut sensor) = (APP.connect(&hub), client(&hub));
     app.subscribe("log", 0);
 
-    // Simulate a `SUBSCRIBE` on another server. Hiding this table keeps the index from picking up
-    // the change.
+    // Simulate a `SUBSCRIBE` on another server. Renaming this table keeps this server from
+    // refreshing its in-memory index of subscriptions.
     storage.sql("ALTER TABLE mqtt_deletion RENAME TO hidden");
     storage.sql("UPDATE mqtt_subscription SET filter = 'log/#', options = 1");
     storage.sql("UPDATE mqtt_session SET version = version + 1");
@@ -608,7 +613,8 @@ fn start_with_outage(
     let (mut app, mut offline) = (APP.connect(cluster.hub(0)), OFFLINE.connect(cluster.hub(0)));
     assert_eq!([app.subscribe("a", 1), offline.subscribe("b", 1)], [1, 1]);
     offline.disconnect();
-    // This commits the other session's disconnect and brings both indexes up to date.
+    // This write also commits the disconnect of `offline`, and makes both servers refresh their
+    // subscription indexes.
     app.subscribe("c", 1);
     wait::until("the second server's index", || {
         (client(cluster.hub(1)).publish("b", "x", false) == 0).then_some(())
@@ -636,6 +642,7 @@ fn connected_sessions_receive_messages_during_database_outage() {
 
     database.restart();
     let mut sensor = client(cluster.hub(0));
+    // `app` no longer acknowledges messages, so a publish can succeed only by being committed.
     wait::until("a commit instead of the subscriber's PUBACK", || {
         (sensor.publish("a", "x", false) == 0).then_some(())
     });
@@ -704,7 +711,7 @@ fn delivery_continues_after_database_loses_commits() {
         (storage.sql("SELECT queued FROM mqtt_session") == ["0"]).then_some(())
     });
 
-    // A crash leaves this state if the commits since the subscription were not flushed.
+    // Simulate a database crash that loses every commit made since the subscription.
     storage.sql("UPDATE mqtt_session SET last_position = 0");
     assert_eq!(["1", "2"].map(|n| sensor.publish("a", n, false)), [0; 2]);
     assert_eq!(app.receive_and_ack(), "a 1");

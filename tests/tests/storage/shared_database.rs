@@ -1,5 +1,5 @@
-//! All servers of a hub share one database. Any server can be replaced, and only servers with the
-//! same database link.
+//! All servers of a hub share one database. Any server can be replaced, and a server can join the
+//! cluster only if it uses the same database.
 
 use hubbub_store::{Sql, SqliteReader};
 use hubbub_tests::client::brokers::Connect;
@@ -124,11 +124,14 @@ fn transient_message_is_delivered_live_but_never_stored() {
             );
             seqs.push(events[1].get("seq").as_u64().unwrap());
             let message = online.message();
+            // Bits 1 and 2 of the flags hold the QoS. The transient message has QoS 0, and the
+            // others QoS 1.
             assert_eq!(
                 (message.text.ends_with(text), message.flags & 6),
                 (true, if text == "live" { 0 } else { 2 })
             );
         }
+        // A transient message has no sequence number, shown as 0.
         assert_eq!(seqs, [seqs[0], 0, seqs[0] + 1]);
 
         for hub in [local, remote] {
@@ -163,6 +166,7 @@ fn transient_message_is_delivered_live_but_never_stored() {
                 && reconnected.receive_and_ack().ends_with("two")
         );
     }
+    // A delayed message must be stored, so it cannot be transient.
     assert_eq!(
         local
             .http("POST /chat?in=1h", &["Cache: no"], "later")
@@ -673,7 +677,7 @@ fn latest_message_per_channel_survives_restart(storage: &Storage) {
 
 #[test]
 fn channels_of_stopped_server_are_listed_subject_to_acls() {
-    // A list may fill a quarter of the queue.
+    // A list reply may use a quarter of `--max-queue`.
     let limits = [
         "--max-queue",
         "64KiB",
@@ -685,7 +689,7 @@ fn channels_of_stopped_server_are_listed_subject_to_acls() {
     let mut cluster = Cluster::with(2, move |_, builder| builder.args(limits));
     cluster.wait_joined();
     let mut writer = cluster.hub(0).operator();
-    // These sort first, and overflow the list.
+    // These channels sort before `ops`, and there are enough of them to truncate the list.
     for n in 0..100 {
         writer.call(&format!("publish hidden.{n} x")).ok();
     }

@@ -1,7 +1,8 @@
 //! A corpus of hostile message content, and a scanner that detects its leakage into terminal
 //! output.
 //!
-//! Escape sequences that the UI could also emit legitimately contain a marker.
+//! The UI emits escape sequences of its own. To be distinguishable from those, an attack contains
+//! the parameter `7777` or the word `owned`.
 
 /// A CSI parameter that no legitimate sequence uses.
 const MARKER: &str = "7777";
@@ -209,6 +210,8 @@ pub(crate) fn find_leaks(output: &[u8], is_allowed: fn(char) -> bool) -> Vec<Str
                         }
                         command.push(part);
                     }
+                    // These commands are legitimate: window title (0, 2), color queries (10, 11)
+                    // and pointer shape (22).
                     let is_known = ["0;", "2;", "10;?", "11;?", "22;"]
                         .iter()
                         .any(|prefix| command.starts_with(prefix));

@@ -69,6 +69,7 @@ fn direct_messages_open_conversations() {
     ann.type_line("are you there?");
     wait_for_sidebar_entry(&bob, 4, "@ann 2!");
 
+    // Alt-A jumps to the next conversation with unread messages.
     bob.press("alt-a");
     wait_for_conversation(&bob, "build");
     bob.wait_for_text("build │ disk is full");
@@ -174,7 +175,7 @@ fn command_replies_appear_in_current_conversation() {
         ("/ping", "pong"),
         ("/topic dev", "dev"),
         ("/whois nobody", "! │ no-such-client"),
-        // The line wraps after "did".
+        // The suggestion "did you mean /join?" wraps after its first word.
         ("/jion dev", "you mean /join?"),
         ("/serach x", "you mean"),
     ] {

@@ -65,8 +65,8 @@ fn failover_preserves_drafts_and_conversations() {
     bob.wait_for_text("messages sent meanwhile were lost");
 }
 
-/// Waits until the status line counts more than `seconds` without a connection, and returns its
-/// count.
+/// Waits until the status line shows an offline time of more than `seconds`, and returns that time
+/// in seconds.
 #[track_caller]
 fn wait_until_offline_longer_than(terminal: &Terminal, seconds: u64) -> u64 {
     terminal.wait_for(
@@ -90,6 +90,7 @@ fn outage_shows_elapsed_time_and_allows_typing() {
 
     let (addr, _) = hub.kill();
     let seconds = wait_until_offline_longer_than(&bob, 0);
+    // The prompt changes to `!` while the client is offline.
     bob.wait_for_input("!");
     bob.type_text("typed in the dark");
     bob.wait_for_input("! typed in the dark");

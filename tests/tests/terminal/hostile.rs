@@ -18,7 +18,8 @@ const RESEND_INTERVAL: Duration = Duration::from_millis(300);
 /// The nesting depth of JSON payloads, which is more than any screen can show.
 const DEPTH: usize = 30;
 
-/// The vertical borders that must stay intact on the screen.
+/// What a display mode must look like: the vertical borders that must stay intact, and the special
+/// characters that it may write.
 pub(crate) struct Layout {
     /// The columns that contain a border.
     pub columns: &'static [u16],
@@ -65,8 +66,10 @@ fn find_defect(screen: &vt100::Screen, layout: &Layout) -> Option<String> {
     layout.find_damage(screen).or(misplaced_cursor)
 }
 
-/// Sends every attack by every route to `bob`, who has a draft in `#ops`, and asserts after each
-/// that the terminal is unaffected.
+/// Sends every attack to `bob` in every kind of message, and asserts after each attack that his
+/// terminal is unaffected.
+///
+/// `bob` must have joined `#ops`. He keeps an unsent draft in the input line throughout.
 pub(crate) fn assert_attacks_are_harmless(hub: &Hub, terminal: &Terminal, layout: &Layout) {
     let mut eve = hub.named(Encoding::Json, "eve");
     wait::until("bob to subscribe", || {
@@ -80,13 +83,13 @@ pub(crate) fn assert_attacks_are_harmless(hub: &Hub, terminal: &Terminal, layout
     let mut scanned_len = 0;
     for (number, (name, text)) in attacks().into_iter().enumerate() {
         send_attack(&mut eve, &text);
-        // `/whois` displays the welcome text.
+        // Erase the draft, run `/whois` to display the welcome text, and type the draft again.
         terminal.type_text(&"\u{7f}".repeat(DRAFT.len()));
         terminal.type_line("/whois eve");
         terminal.type_text(DRAFT);
         // Messages are ordered, so the attack has been rendered once this sentinel is visible. The
-        // `whois` reply arrives independently and can scroll the sentinel away, in which case it is
-        // resent.
+        // `whois` reply arrives independently and can scroll the sentinel off the screen. The loop
+        // then resends the sentinel.
         let sentinel = format!("after-{number}-");
         wait::until(&format!("{sentinel} after {name}"), || {
             eve.call(&format!("publish ops {sentinel}")).ok();
@@ -110,6 +113,7 @@ pub(crate) fn assert_attacks_are_harmless(hub: &Hub, terminal: &Terminal, layout
 
         assert_eq!(terminal.bells(), 0, "{name} rang the bell");
         assert_eq!(terminal.clipboard(), None, "{name} wrote to the clipboard");
+        // The attacks that target the title try to set it to "owned".
         let current_title = terminal.title();
         assert!(
             current_title == title || !current_title.contains("owned"),
@@ -136,7 +140,7 @@ pub(crate) fn assert_attacks_are_harmless(hub: &Hub, terminal: &Terminal, layout
     }
 }
 
-/// Sends `text` by every route from one user to another.
+/// Sends `text` in every kind of message that one user can show to another.
 fn send_attack(eve: &mut Client, text: &str) {
     // The replies are ignored: a rejected attack is harmless, and the UI must handle any that is
     // accepted.

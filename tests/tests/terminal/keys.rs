@@ -55,8 +55,8 @@ fn tab_completes_commands_channels_names_and_services() {
     bob.type_text("/whois mal");
     bob.press("tab");
     bob.wait_for_input("› /whois mallory");
-    // The popup opens if the name was known before the client list arrived. The first Enter then
-    // only closes it.
+    // If the client already knew the name before it received the client list, the completion popup
+    // is open. In that case the first Enter only closes the popup.
     bob.press("enter");
     bob.press("enter");
     bob.wait_for_text("name: mallory");
@@ -301,7 +301,7 @@ fn first_ctrl_c_clears_draft_and_second_quits() {
     bob.wait_for_input("› to be sent");
     bob.press("end");
     bob.press("ctrl-u");
-    // On an empty line, Ctrl-D starts to quit, as in a shell.
+    // On an empty line, Ctrl-D has the same effect as the first Ctrl-C.
     bob.press("ctrl-d");
     wait_for_status(&bob, "press Ctrl-C again to quit");
     bob.press("ctrl-c");
@@ -377,6 +377,7 @@ fn ctrl_z_suspends_and_fg_resumes() {
     shell.wait_for_text("in the shell again");
     shell.assert_restored();
     let ui_pid = child_of(shell.pid());
+    // "T" is the state of a stopped process.
     assert_eq!(state_of(ui_pid), "T");
 
     shell.type_line("meanwhile");

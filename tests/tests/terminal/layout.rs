@@ -73,7 +73,7 @@ fn sample_conversation(hub: &Hub) -> Terminal {
     // Wait until no transient notice is left in the status line.
     wait_for_status(&bob, " ms · connected · 1 server");
     for name in ["ann", "eve", "kenji"] {
-        // The member list settles last, and is visible only on a wider screen.
+        // The member list is the last part to update, and is visible only on a wider screen.
         bob.resize(24, 100);
         bob.wait_for_text(&format!("│ {name}"));
     }

@@ -106,13 +106,14 @@ fn bell_rings_when_unfocused_but_not_when_muted() {
     bob.wait_for_text("this is seen");
     assert_eq!(bob.bells(), 0);
 
-    // Report a loss of focus, then publish until the UI has processed it.
+    // Send the focus-out sequence, then publish until the UI has processed it.
     bob.send(b"\x1b[O");
     wait::until("the bell", || {
         eve.call("publish ops bob, is this seen?").ok();
         (bob.bells() > 0).then_some(())
     });
 
+    // Send the focus-in sequence.
     bob.send(b"\x1b[I");
     bob.type_text("y");
     bob.wait_for_input("› xy");

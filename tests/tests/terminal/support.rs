@@ -63,7 +63,10 @@ pub(crate) fn wait_for_header(terminal: &Terminal, text: &str) {
     });
 }
 
-/// Waits until sidebar entry `number` reads `text`: a conversation's name and its unread counts.
+/// Waits until the sidebar entry `number` reads `text`.
+///
+/// An entry consists of the conversation's name and its unread counts, as in `dev 3 2!`. The count
+/// with `!` covers the messages that need attention, such as mentions.
 #[track_caller]
 pub(crate) fn wait_for_sidebar_entry(terminal: &Terminal, number: usize, text: &str) {
     let start = format!("{number} ");

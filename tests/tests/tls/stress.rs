@@ -18,7 +18,7 @@ fn two_hundred_clients_receive_all_messages_in_order() {
     let hub = self_signed_hub([]);
     let options = Options::new(format!("tls://{}", hub.addr()))
         .fingerprint(fingerprint(&hub).parse().unwrap());
-    // All handshakes share one thread on each side.
+    // Allow a long timeout, because all handshakes share one thread on each side.
     let options = options.connect_timeout(wait::DEFAULT_TIMEOUT);
     block_on(async {
         let clients = join_all((0..CLIENTS).map(|_| options.clone().connect())).await;
@@ -60,8 +60,9 @@ fn subscriber(hub: &Hub) -> StreamOwned<ClientConnection, TcpStream> {
     stream
 }
 
-/// Publishes `messages` messages of 50 kB. Callers exceed the kernel's buffers but stay below the
-/// queue limit.
+/// Publishes `messages` messages of 50 kB each.
+///
+/// Choose a count that overflows the kernel's socket buffers but stays below `--max-queue`.
 fn flood(hub: &Hub, messages: usize) {
     let mut writer = hub.client(Encoding::Json);
     let payload = "x".repeat(50_000);
@@ -90,8 +91,8 @@ fn slow_but_progressing_reader_stays_connected() {
         .unwrap();
     // Read concurrently, because publishing may itself take longer than the stall timeout.
     let reader = std::thread::spawn(move || {
-        // Reading 4 MB takes about 5 s, longer than the stall timeout, but no single pause comes
-        // close to it.
+        // Reading 4 MB takes about 5 s, which exceeds the stall timeout. Each pause is far shorter
+        // than the timeout.
         let (mut buffer, mut read) = (vec![0; 40_000], 0);
         while read < MESSAGES * 50_000 {
             read += slow.read(&mut buffer).unwrap();

@@ -60,7 +60,8 @@ const SSE_REQUEST: &str = " HTTP/1.1\r\nHost: localhost\r\nAccept: text/event-st
 pub(super) const UPGRADE: &str = " HTTP/1.1\r\nHost: localhost\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
     Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n";
 
-/// Configures one worker for the one core, and no access log, to match the hub's log level.
+/// Configures nginx with one worker, because servers get one core. The access log is off, because
+/// the hub does not log requests in this benchmark either.
 ///
 /// The message buffer must hold all messages in flight, or slow subscribers would miss some.
 fn configure_nchan(command: &mut Command, launch: &Launch<'_>) -> io::Result<()> {
@@ -103,6 +104,7 @@ const STREAMS: Http = Http {
 
 impl Protocol for WebSocket {
     fn handshake(&self, name: &str, out: &mut Vec<u8>) {
+        // Only publishers have names that start with `p`.
         if name.starts_with('p') {
             out.extend_from_slice(format!("GET /v1/connect{UPGRADE}").as_bytes());
         }
@@ -115,6 +117,7 @@ impl Protocol for WebSocket {
     }
 
     fn barrier(&self, out: &mut Vec<u8>) {
+        // A subscriber has just encoded its stream request, whose `open` event acts as the barrier.
         if out.is_empty() {
             push_frame(&[br#"{"op":"ping","id":"barrier"}"#], out);
         }
@@ -144,8 +147,8 @@ impl Protocol for WebSocket {
     }
 }
 
-/// Appends a client's WebSocket frame. The mask is zero, so that the payload can be updated in
-/// place.
+/// Appends a client's WebSocket frame. The mask is zero, so that the sequence number in the payload
+/// can be updated in place.
 pub(super) fn push_frame(parts: &[&[u8]], out: &mut Vec<u8>) {
     let length: usize = parts.iter().map(|part| part.len()).sum();
     out.extend_from_slice(&[0x81, 0x80 | 126]);
@@ -177,7 +180,8 @@ impl Protocol for Http {
         );
     }
 
-    /// A stream's response head serves as its barrier. Publishers request a nonexistent page.
+    /// For a subscriber, the response to its stream request already confirms the setup. A publisher
+    /// has sent nothing yet, so it requests a nonexistent page and waits for the 404.
     fn barrier(&self, out: &mut Vec<u8>) {
         if out.is_empty() {
             out.extend_from_slice(b"GET /no/such/page HTTP/1.1\r\nHost: localhost\r\n\r\n");

@@ -81,7 +81,8 @@ fn configure(command: &mut Command, launch: &Launch<'_>) -> io::Result<()> {
         "--max-line",
         "128KiB",
     ]);
-    // Set through the environment, which older builds without `--keep` ignore.
+    // Use the environment variable instead of `--keep`, because older builds would reject the
+    // option.
     command.env("HUBBUB_KEEP", format!("{DURABLE_PREFIX}>=forever"));
     command.arg("--data-dir").arg(dir.join("data"));
     let run_dir = pair.as_ref().map_or(*dir, |pair| pair.shared).join("run");
@@ -101,6 +102,7 @@ struct Text;
 
 impl Protocol for Text {
     fn hello(&self, name: &str, out: &mut Vec<u8>) {
+        // Only publishers have names that start with `p`.
         if name.starts_with('p') {
             out.extend_from_slice(format!("name {name}\nquiet on\n").as_bytes());
         }

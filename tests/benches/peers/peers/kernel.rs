@@ -1,7 +1,6 @@
-//! The protocol of the minimal relay in [`crate::relay`].
-//!
 //! Messages are as long as in the hub's text encoding. They are delivered exactly as published, so
-//! the relay neither parses nor encodes them.
+//! the relay neither parses nor encodes them. The commands are single letters: `S` subscribes, `V`
+//! registers the service, and `Q` registers the caller.
 
 use super::{Feature, Launch, Peer, Protocol, RequestReply, Role};
 use crate::count::Framing;
@@ -22,7 +21,7 @@ pub(super) const PEER: Peer = Peer {
     protocol: &Kernel,
 };
 
-/// The barrier request, which the relay echoes.
+/// A ping that the relay echoes once it has processed all earlier input.
 pub(crate) const BARRIER: &[u8; 8] = b"\0BARRIER";
 
 /// The length of the header before the payload, such as `[c000000] p000: `.

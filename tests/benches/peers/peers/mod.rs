@@ -25,7 +25,7 @@ pub(crate) struct Peer {
     pub role: Role,
     /// The executable's name, looked up in `PATH`.
     pub program: &'static str,
-    /// A hint that is shown if the program is missing or too old.
+    /// Installation instructions, shown if the program is missing or too old.
     pub install: &'static str,
     /// The arguments that print the version.
     pub version: &'static [&'static str],
@@ -78,9 +78,9 @@ pub(crate) struct Pair<'a> {
     pub shared: &'a Path,
     /// This server's name.
     pub name: &'a str,
-    /// The port on which this server accepts its peer.
+    /// The port on which this server accepts connections from the other server.
     pub port: u16,
-    /// The other server's peer port, if that server is already running.
+    /// The other server's `port`, if that server is already running.
     pub other_port: Option<u16>,
 }
 
@@ -95,7 +95,8 @@ pub(crate) enum Role {
     Kernel,
     /// Another build of the hub, selected with `--before`.
     Baseline,
-    /// A configuration with weaker guarantees, which is shown but not compared with.
+    /// A configuration that acknowledges messages before they are on disk. It is shown, but
+    /// excluded from the ratios.
     WeakerDurability,
 }
 
@@ -178,7 +179,8 @@ pub(crate) trait Protocol {
     /// else is sent.
     fn handshake(&self, _name: &str, _out: &mut Vec<u8>) {}
 
-    /// Encodes the client's greeting. `name` is four bytes long.
+    /// Encodes the client's greeting. `name` is four bytes long, and starts with `p` for a
+    /// publisher.
     fn hello(&self, name: &str, out: &mut Vec<u8>);
 
     /// Encodes subscriptions to literal channels.
@@ -252,8 +254,8 @@ pub(crate) trait RequestReply {
 
 /// Publishes that are acknowledged once stored. Each client has at most one in flight.
 pub(crate) trait DurablePublish {
-    /// Encodes the one-time server setup, which client 0 sends and which is acknowledged like a
-    /// publish.
+    /// Encodes the one-time server setup, such as creating a stream. Client 0 sends it, and the
+    /// server acknowledges it like a publish.
     fn create(&self, _out: &mut Vec<u8>) {}
 
     /// Encodes the setup that each client sends before it publishes.
@@ -268,7 +270,8 @@ pub(crate) trait DurablePublish {
 
 /// The persistent session part of a protocol. The session's client is named [`SESSION_NAME`].
 pub(crate) trait PersistentSession: DurablePublish {
-    /// Encodes an acknowledged subscription to all channels that start with `prefix`.
+    /// Encodes a subscription to all channels that start with `prefix`, whose deliveries must be
+    /// acknowledged.
     fn subscribe_prefix(&self, prefix: &str, out: &mut Vec<u8>);
 
     /// If `unit` is a delivery, encodes its acknowledgment and returns `true`.

@@ -69,7 +69,8 @@ pub(super) const WEBSOCKET_PEER: Peer = Peer {
     ..PEER
 };
 
-/// Limits that never disconnect a slow client. The generator bounds the data in flight.
+/// Limits high enough that a slow client is never disconnected. The load generator bounds the data
+/// in flight.
 const LIMITS: &str = "max_pending: 1GB\nwrite_deadline: \"60s\"\nmax_connections: 100000\n";
 
 fn configure(command: &mut Command, launch: &Launch<'_>) -> io::Result<()> {

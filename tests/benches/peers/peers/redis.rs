@@ -86,7 +86,7 @@ impl Protocol for Redis {
     }
 
     fn is_barrier(&self, unit: &[u8]) -> bool {
-        // A subscribed connection gets an array, any other a bulk string.
+        // The reply is an array on a subscribed connection, and a bulk string otherwise.
         unit == b"$7\r\nbarrier\r\n" || unit == b"*2\r\n$4\r\npong\r\n$7\r\nbarrier\r\n"
     }
 

@@ -60,7 +60,8 @@ impl Arrivals {
         self.total - self.subscribed
     }
 
-    /// Handles a unit received by connection `index`. A barrier response confirms its subscription.
+    /// Handles a response received by connection `index`. Each client sends a barrier (a ping)
+    /// after subscribing, so the barrier's response confirms the subscription.
     pub(super) fn on_unit(&mut self, index: usize, is_barrier: bool, now: Instant) {
         let subscribed_at = &mut self.subscribed_at[index - self.first];
         if is_barrier && subscribed_at.is_none() {

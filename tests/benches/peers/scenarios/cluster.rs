@@ -1,11 +1,13 @@
-//! Waits for a two-node cluster to link and propagate subscriptions before a measurement starts.
+//! Waits until the two servers of a cluster are connected and have exchanged their subscriptions,
+//! before a measurement starts.
 
 use super::{Bench, TIMEOUT};
 use anyhow::{Result, ensure};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-/// The interval between probes, far below the seconds that linking may take.
+/// The interval between probe messages. It is far below the seconds that the servers may take to
+/// connect.
 const PROBE_INTERVAL: Duration = Duration::from_millis(5);
 
 /// One probe channel for each direction.
@@ -35,6 +37,7 @@ impl Bench<'_> {
         self.connect(to, 1, 1, super::subscriber_name, |_, out| {
             protocol.subscribe(&[channel.to_owned()], out)
         })?;
+        // The `p` prefix marks the client as a publisher.
         self.connect(from, 1, 1, |_| "p999".into(), |_, _| {})?;
 
         let mut probe = Vec::new();

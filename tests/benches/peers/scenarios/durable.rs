@@ -69,6 +69,7 @@ impl Bench<'_> {
             self.publish_for(durable_publish, &mut progress, Duration::ZERO)?;
         }
 
+        // Warm up.
         self.publish_for(
             durable_publish,
             &mut progress,
@@ -104,8 +105,8 @@ impl Bench<'_> {
         Ok(values.map(|value| Sample { value, ..sample }).to_vec())
     }
 
-    /// Returns the throughput of acknowledged publishes that a persistent session also
-    /// acknowledges.
+    /// Returns the throughput of messages that are acknowledged twice: by the server to the
+    /// publisher, and by a persistent session to the server.
     pub(super) fn session(
         mut self,
         persistent_session: &dyn PersistentSession,
@@ -177,7 +178,8 @@ impl Bench<'_> {
         loop {
             let elapsed = start.elapsed();
             if elapsed < duration && progress.sent < MAX_MESSAGES {
-                // A server would drop messages if the session fell far behind.
+                // Limit the session's backlog, because a server would drop messages if the session
+                // fell far behind.
                 let capacity = (2 * progress.in_flight.len()).saturating_sub(progress.backlog());
                 for client in idle.drain(..capacity.min(idle.len())) {
                     let stamp = payload

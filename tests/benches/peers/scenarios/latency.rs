@@ -47,8 +47,8 @@ impl Bench<'_> {
         Ok(count)
     }
 
-    /// Sends `count` messages on schedule while advancing `arrivals`. Returns each message's
-    /// latency in microseconds.
+    /// Sends `count` messages on schedule. If `arrivals` is given, also connects and closes its
+    /// short-lived clients. Returns each message's latency in microseconds.
     pub(super) fn send_paced(
         &mut self,
         count: u64,

@@ -37,7 +37,8 @@ pub(crate) struct Row {
     pub key: &'static str,
     pub title: &'static str,
     pub unit: Unit,
-    /// The operation that CPU time is reported per, such as `message`. Empty if there is none.
+    /// The operation by which CPU time is divided, such as `message`. Empty if the row has no CPU
+    /// time.
     pub per: &'static str,
 }
 
@@ -109,7 +110,8 @@ pub(crate) struct Sample {
     pub value: f64,
     /// The servers' total CPU time per operation, in microseconds.
     pub cpu_us: Option<f64>,
-    /// The CPU time per operation of each server of a cluster.
+    /// The CPU time per operation on the publishers' server and on the subscribers' server of a
+    /// cluster, in microseconds.
     pub sides_us: Option<[f64; 2]>,
     /// The generator's CPU utilization, from 0 to 1.
     pub load_busy: f64,
@@ -262,6 +264,9 @@ macro_rules! rows {
 }
 
 /// All scenarios, in report order.
+///
+/// The numeric arguments of [`throughput`] are the publishers, channels, subscribers and payload
+/// bytes.
 pub(crate) const SCENARIOS: &[Scenario] = &[
     throughput(
         "fan-10",
@@ -830,7 +835,8 @@ impl Bench<'_> {
     }
 }
 
-/// Returns the bytes that follow the stamp in a payload of `payload` bytes.
+/// Returns the filler for a payload of `payload` bytes. It follows the stamp, which holds the
+/// publisher's index and the sequence number.
 fn filler(payload: usize) -> Vec<u8> {
     (b'a'..=b'z')
         .cycle()
@@ -890,7 +896,8 @@ impl Measurement {
     }
 }
 
-/// Passes each complete unit received on `conn` to `on_unit`.
+/// Passes each complete protocol unit (message, reply or control packet) received on `conn` to
+/// `on_unit`.
 fn for_each_unit(
     protocol: &dyn Protocol,
     conn: &mut Conn,

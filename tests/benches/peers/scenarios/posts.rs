@@ -18,6 +18,7 @@ impl Bench<'_> {
             publisher_name,
             |_, _| {},
         )?;
+        // Warm up.
         self.post_for(
             clients,
             keep_alive,

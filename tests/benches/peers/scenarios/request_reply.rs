@@ -30,6 +30,7 @@ impl Bench<'_> {
         )?;
         self.wait_linked(/* bidirectional */ true)?;
 
+        // The numbers of requests sent and responses received. The first call warms up.
         let mut counts = (0, 0);
         self.send_requests(
             request_reply,

@@ -1,6 +1,5 @@
-//! Maximum throughput, with a bound on the data in flight.
-//!
-//! Every delivery is counted, each subscriber's total is checked, and a sample of the payloads is
+//! Each publisher loops over a pre-encoded sequence of publishes; one pass is a *lap*. Every
+//! delivery is counted, each subscriber's total is checked, and a sample of the payloads is
 //! verified.
 
 use super::{
@@ -15,8 +14,8 @@ use std::time::{Duration, Instant};
 /// Bytes in flight per publisher, equal to two 64 KiB server reads.
 const WINDOW: usize = 128 << 10;
 
-/// The limit on deliveries in flight, which the slowest server clears in ten seconds. Only the
-/// fan-out to 10,000 approaches it.
+/// The limit on deliveries in flight. The slowest server needs ten seconds for this many. Only the
+/// fan-out to 10,000 subscribers approaches the limit.
 const MAX_DELIVERIES: usize = 1 << 20;
 /// The limit on payload bytes in flight.
 const MAX_BYTES: usize = 256 << 20;
@@ -49,6 +48,7 @@ struct State {
     received: u64,
     /// The number of publish acknowledgments received.
     acks: u64,
+    /// The number of responses to barriers, which are pings that confirm all earlier input.
     barriers: u64,
     /// The last unexpected input to a publisher, for error messages.
     unexpected: String,

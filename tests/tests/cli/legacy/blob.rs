@@ -14,6 +14,7 @@ fn start_hub() -> Hub {
         .start()
 }
 
+/// Runs `hubbub legacy blob` with the space-separated `args` against `hub`.
 fn blob(hub: &Hub, args: &str) -> Finished {
     let mut command = hubbub_command();
     command
@@ -115,6 +116,7 @@ fn concurrent_clients_all_receive_correct_responses() {
     ] {
         let report = blob(&hub, args).json().remove(0);
         assert_eq!(report["failed"], 0, "{report}");
+        // Each client sends four requests.
         assert_eq!(
             report["requests"].as_u64(),
             report["clients"].as_u64().map(|n| 4 * n),
@@ -184,6 +186,7 @@ fn server_start_status_and_shutdown() {
             .contains("is not running")
     );
 
+    // Build the server binary if it is missing, because `start` runs it.
     binaries::hubbubd();
     let started = blob_in(dir.path(), &["start", "--at", "127.0.0.1:0", "--json"]);
     let server = ServerGuard::from_output(&started);
@@ -191,7 +194,8 @@ fn server_start_status_and_shutdown() {
         server.0.0,
         started.json()[0]["address"].as_str().unwrap().to_owned(),
     );
-    // The server leads its own session. The session ID is the sixth field of `stat`.
+    // The server must be a session leader, detached from the terminal. The session ID is the sixth
+    // field of `stat`.
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
     let session = stat
         .rsplit_once(')')
@@ -210,6 +214,7 @@ fn server_start_status_and_shutdown() {
             .starts_with(&format!("blob server running: pid {pid}, {addr}, since 20")),
         "{status:?}"
     );
+    // `own` is true for a server that `hubbub legacy blob start` has started.
     let status = blob_in(dir.path(), &["status", "--json"]).json().remove(0);
     assert_eq!(
         (&status["running"], &status["own"], &status["pid"]),
@@ -276,7 +281,8 @@ fn server_start_status_and_shutdown() {
     wait::until("the process to exit", || {
         (!server.0.is_alive()).then_some(())
     });
-    // Files left by a crash are ignored once the last thread has exited and released the lock.
+    // The killed server leaves its files behind. They are ignored once its last thread has exited
+    // and released the file lock.
     wait::until("the status to report no server", || {
         (blob_in(dir.path(), &["status"]).code == Some(1)).then_some(())
     });
@@ -298,7 +304,7 @@ fn server_ignores_inherited_hubbub_variables() {
         &env,
     );
     let server = ServerGuard::from_output(&started);
-    // The server keeps serving long after it would have reached the end of its standard input.
+    // If the server had inherited `HUBBUB_UNTIL_STDIN_ENDS`, it would exit during these requests.
     let addr = started.json()[0]["address"].as_str().unwrap().to_owned();
     for _ in 0..20 {
         blob_in(dir.path(), &["factor", "75", "--at", &addr]).ok();
@@ -313,6 +319,8 @@ fn server_resolves_address_and_inherits_no_descriptors() {
     binaries::hubbubd();
     let lock = dir.path().join("lock");
     let mut shell = std::process::Command::new("bash");
+    // The shell locks a file on descriptor 9, runs `hubbub`, and closes the descriptor. It prints
+    // "held" if the file is still locked, which means that the server has inherited the descriptor.
     shell.args([
         "-c",
         "exec 9>\"$1\"; flock 9; shift; \"$@\"; exec 9>&-; flock -n \"$0\" true || echo held",

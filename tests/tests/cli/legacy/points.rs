@@ -59,12 +59,13 @@ fn serves_500_concurrent_clients() {
         svg.to_str().unwrap(),
     ];
     let report = points(&hub, &args).json().remove(0);
+    // The report compares the hub (under the key `door`) with a simple blocking server.
     assert_eq!(
         (&report["door"]["served"], &report["door"]["most_at_once"]),
         (&500.into(), &500.into())
     );
-    // The kernel may drop some connections to the blocking server (SYN cookies), but each is
-    // counted as served or failed.
+    // The kernel may drop some connections to the blocking server (SYN cookies). Each connection
+    // must still be counted as either served or failed.
     let count = |value: &serde_json::Value| value.as_u64().unwrap();
     let failed = report["blocking"]["failed"]
         .as_object()

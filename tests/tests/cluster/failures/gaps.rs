@@ -32,8 +32,8 @@ fn first_messages_of_new_server_reach_all_subscribers() {
             });
             let hub = cluster.builder_for(2).listen(addr).start();
             let subscribers = first_client.join().unwrap();
-            // On a busy machine, linking may outlast the server's startup wait. Subscribers then
-            // get a gap notice instead.
+            // On a busy machine, the server may start serving before it has connected to its peers.
+            // Subscribers then get a gap notice instead of the message.
             let started_without_peers = hub
                 .wait_for_log("ready; open")
                 .contains("not all peers are linked yet");
@@ -79,13 +79,14 @@ fn starting_with_unreachable_peer_reports_gap() {
 
 #[test]
 fn subscription_not_confirmed_by_peer_gets_gap_notice() {
-    // A subscription waits a quarter of the peer timeout, which gives a busy peer time to confirm
-    // the second subscription.
+    // A subscription waits for peers to confirm it, for up to a quarter of the peer timeout. Raise
+    // the timeout, so that the second subscription below is confirmed even on a busy machine.
     let cluster = Cluster::with(2, |_, builder| builder.args(["--peer-timeout", "3s"]));
     cluster.wait_joined();
     let mut client = cluster.client(0, Encoding::Json);
     cluster.pause(1);
-    // Longer than the heartbeat interval, but well below the 5 s after which the link is replaced.
+    // Pause for longer than the heartbeat interval, but for much less than the 5 s after which the
+    // servers would reconnect.
     std::thread::sleep(Duration::from_millis(1_200));
     let started = Instant::now();
     client.call("subscribe room").ok();
@@ -116,12 +117,12 @@ fn subscription_wait_scales_with_peer_timeout() {
     let mut client = cluster.client(0, Encoding::Json);
     cluster.pause(1);
     client.send("subscribe room");
-    // Twice the default wait.
+    // With the default peer timeout, the subscription would stop waiting after half this time.
     std::thread::sleep(Duration::from_millis(500));
     cluster.resume(1);
     client.reply("subscribe room").ok();
 
-    // A gap notice would follow the next heartbeat.
+    // Keep publishing past the next heartbeat, which is when a gap notice would be sent.
     let mut publisher = cluster.client(1, Encoding::Json);
     for n in 0..15 {
         publisher.call(&format!("publish room {n}")).ok();

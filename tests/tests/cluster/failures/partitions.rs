@@ -101,7 +101,8 @@ fn check_partition(partition: impl Fn(&Network)) {
         let mut client = hubs[index].client(Encoding::Json);
         wait::until("the other side to be declared dead", || {
             let view = view(&mut client);
-            // If the last server still receives from its peers, it only suspects them.
+            // Wait until suspected peers are declared dead. The isolated server is exempt: if it
+            // still receives packets from its peers, it keeps suspecting them.
             let is_decided = index == 2
                 || view
                     .not_alive
@@ -198,6 +199,7 @@ fn twenty_percent_packet_loss_causes_no_false_failures() {
     }
 
     for index in 0..3 {
+        // Drop every fifth packet.
         network.block_inbound(index, "numgen inc mod 5 == 0");
     }
     let started = Instant::now();

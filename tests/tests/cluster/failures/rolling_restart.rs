@@ -77,8 +77,8 @@ fn consecutive_shutdowns_redirect_to_remaining_server() {
 
 #[test]
 fn commands_awaiting_unresponsive_peer_complete_before_drain_ends() {
-    // The peer timeout must be shorter than the drain, which rejects any commands still pending
-    // when it ends.
+    // The peer timeout must be shorter than the graceful shutdown (the drain). Otherwise, the
+    // commands would still be pending when the drain ends, and would be rejected.
     let mut cluster = Cluster::with_default_peer_timeout(2);
     cluster.client(0, Encoding::Json).call("create room").ok();
     cluster.pause(1);
@@ -92,7 +92,8 @@ fn commands_awaiting_unresponsive_peer_complete_before_drain_ends() {
     ];
     let mut waiting = commands.map(|command| {
         let mut client = cluster.client(0, Encoding::Json);
-        // Once the connection is being served, the command is read before the ping below.
+        // Make sure that the server has accepted this connection, so that it reads the command
+        // before the ping that follows this loop.
         client.call("ping").ok();
         client.send(command);
         (command, client)
@@ -105,7 +106,8 @@ fn commands_awaiting_unresponsive_peer_complete_before_drain_ends() {
     }
 }
 
-/// The time of each acknowledgement, by the message's origin and sequence number.
+/// The time of each acknowledgment, keyed by the message's origin (the server process that accepted
+/// it) and sequence number.
 type Acked = HashMap<(String, u64), Instant>;
 
 /// Publishes one message at a time until `stop` is set.
@@ -136,11 +138,13 @@ struct Received {
 }
 
 impl Received {
-    /// Returns `true` if an outage falls between the neighbors of a missing message and close to
-    /// its acknowledgement.
+    /// Returns `true` if a disconnect explains why a message is missing.
+    ///
+    /// The disconnect must lie between the arrivals of the previous and the next message from the
+    /// same origin. It must also be close in time to the message's acknowledgment.
     fn was_disconnected(&self, origin: &str, seq: u64, acked: Instant) -> bool {
-        // The first and last messages of an origin have only one neighbor, so order alone would be
-        // too lenient.
+        // The first message has no predecessor and the last has no successor, so the order alone
+        // would excuse too many losses.
         const MARGIN: Duration = Duration::from_secs(3);
         let key = |seq| (origin.to_owned(), seq);
         let previous = self.messages.range(key(0)..key(seq)).next_back();
@@ -156,8 +160,8 @@ impl Received {
 
 /// Reads until every publisher's `end` message has arrived and the subscriber is connected.
 ///
-/// Both conditions are needed because a replay may contain those messages and precedes
-/// [`Delivery::Reconnected`].
+/// Both conditions are needed. After a reconnect, the `end` messages may be replayed before
+/// [`Delivery::Reconnected`] arrives.
 fn receive(deliveries: &TimedStream<Delivery>, mut publishers: usize) -> Received {
     let mut received = Received::default();
     let mut disconnected_at = None;

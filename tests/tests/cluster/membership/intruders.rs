@@ -89,7 +89,8 @@ fn idle_connections_do_not_prevent_peer_from_joining() {
             cluster.push(cluster.builder_for(1).start());
             cluster.wait_joined();
         });
-        // Connections are replaced before their handshake times out, so waiting frees no slot.
+        // Keep replacing the idle connections before they time out, so that the joining server
+        // cannot succeed just by waiting for a free handshake slot.
         while !joining.is_finished() {
             idle.extend(Socket::try_connect(addr));
             idle.pop_front();
@@ -170,7 +171,8 @@ fn replayed_datagrams_do_not_revive_dead_server() {
                 .unwrap();
         }
     }
-    // The first replayed datagram may be accepted until failure detection catches up.
+    // The first replayed datagram may be accepted, so the killed server may appear alive until
+    // failure detection marks it down.
     wait::until("the ghost to be down or unlisted", || {
         let servers = cluster.client(1, Encoding::Json).call("servers").json()["servers"].clone();
         servers
@@ -186,7 +188,8 @@ fn replayed_datagrams_do_not_revive_dead_server() {
             .unwrap();
     }
     wait_converged(&[cluster.hub(0), cluster.hub(1)], wait::DEFAULT_TIMEOUT);
-    // A joining server triggers gossip, which would spread any remaining record of the ghost.
+    // A joining server triggers gossip, which would spread any remaining record of the killed
+    // server.
     cluster.push(cluster.builder_for(2).start());
     cluster.wait_joined();
 

@@ -98,6 +98,7 @@ fn rolling_secret_rotation_keeps_cluster_connected() {
     let mut cluster = Cluster::with(3, move |index, builder| with_secret(builder, &files[index]));
     cluster.wait_joined();
 
+    // Add the new secret, then make it the primary one, then remove the old one.
     for secrets in [&[OLD, NEW] as &[&str], &[NEW, OLD], &[NEW]] {
         for (index, path) in paths.iter().enumerate() {
             let mut watcher = cluster.client((index + 1) % 3, Encoding::Json);

@@ -1,4 +1,6 @@
 //! Publishes that are retried across server restarts arrive exactly once and in order.
+//!
+//! In a command, `once` is the idempotency key and `repeat` marks a retry.
 
 use hubbub_tests::process::program::hubbub_command;
 use hubbub_tests::{Cluster, Encoding, Program, wait};
@@ -26,7 +28,8 @@ fn lines_arrive_once_and_in_order_while_each_server_restarts() {
                     break;
                 }
                 written.store(number, Ordering::Release);
-                // Slow enough for the links to keep up, but some lines are always in flight.
+                // Write slowly enough for the servers to keep up, but fast enough that some lines
+                // are always in flight.
                 if number % 10 == 0 {
                     std::thread::sleep(Duration::from_millis(1));
                 }
@@ -93,8 +96,8 @@ fn retry_on_another_server_is_deduplicated() {
         .map(|n| first.call_json(publish(n, false)).json().clone())
         .collect();
 
-    // The second server has no subscribers, so it has not received these keys and must query its
-    // peers.
+    // The second server has no subscribers, so these messages and their keys were not forwarded to
+    // it. It must query its peers to detect the duplicates.
     let mut second = cluster.client(1, Encoding::Json);
     for n in [2, 3, 4, 1] {
         let reply = second.call_json(publish(n, true));

@@ -25,6 +25,7 @@ fn publish(cluster: &Cluster, index: usize, stop: &AtomicBool) -> u64 {
     0
 }
 
+/// Enables message IDs and subscribes, replaying from `since`, which is a message ID or a duration.
 fn subscribe(client: &mut Client, since: Value) {
     client.call_json(json!({"op": "hello", "ids": true})).ok();
     client

@@ -105,8 +105,11 @@ struct MessageView<'a> {
     data: &'a RawValue,
 }
 
-/// Reads `count` messages, and asserts that they are ordered per publisher and gapless per origin.
-/// Returns the last sequence number of each origin.
+/// Reads `count` messages and returns the last sequence number of each origin (the server that
+/// accepted the message).
+///
+/// Asserts that each publisher's messages are in order, and that each origin's sequence numbers
+/// have no gaps.
 fn read_all(client: &mut Client, count: usize) -> BTreeMap<String, u64> {
     let encoding = client.encoding();
     let socket = client.socket();
@@ -335,8 +338,8 @@ fn forwarding_stops_after_last_unsubscribe() {
     wait::until("the unsubscribe to propagate", || {
         (publish() == 0).then_some(())
     });
-    // Force a round trip over the link, so that the messages of the earlier attempts have been
-    // counted.
+    // `clients` makes a round trip to the peer. When it returns, the peer has received and counted
+    // the bytes of all earlier publishes.
     cluster.client(0, Encoding::Json).call("clients").ok();
     let before = received();
     for _ in 0..20 {

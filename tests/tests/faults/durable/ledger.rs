@@ -1,8 +1,8 @@
 //! Compares what the hub has acknowledged with what clients have observed. Performs no I/O.
 //!
-//! Every message, job, schedule, attachment and token is an *item* with a unique, ascending id. An
-//! observation may precede the acknowledgement. Items are dropped after [`RETAINED_ROUNDS`], which
-//! bounds memory.
+//! Every message, job, schedule, attachment and token is an *item* with a unique, ascending id. A
+//! client may observe an item before the hub acknowledges it. To bound memory, items are dropped
+//! after [`RETAINED_ROUNDS`] rounds.
 
 use crate::guarantees::{Promise, Violations, promises};
 use crate::history::Time;
@@ -27,10 +27,10 @@ promises! {
     ATTACHMENT "Attachments are stored in the database, so every server can serve them",
 }
 
-/// The number of servers, and of subscribers to the pattern.
+/// The number of servers, which is also the number of subscribers to durable messages.
 pub(crate) const SERVERS: usize = 3;
-/// Number of rounds for which an item is checked for duplicates, and attachments and revocations
-/// are reverified.
+/// The number of rounds for which an item is kept. During that time, it is checked for duplicates,
+/// and attachments and revocations are verified again in each round.
 pub(crate) const RETAINED_ROUNDS: usize = 3;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,8 +38,9 @@ pub(crate) enum Kind {
     /// A durable message, which every subscriber must receive.
     Message,
     Job,
-    /// A schedule for which no cancellation succeeded.
+    /// A scheduled message that was not canceled.
     Schedule,
+    /// A scheduled message that was canceled, and so must never be published.
     Cancellation,
     /// A message for the persistent MQTT session.
     Mqtt,
@@ -59,8 +60,9 @@ pub(crate) const KINDS: [Kind; 7] = [
     Kind::Revocation,
 ];
 
-/// An observation by a client or the harness. `slot` is the index of a server, which its
-/// replacements inherit.
+/// An observation by a client or the harness.
+///
+/// `slot` is the index of a server. When a server is replaced, the new one takes the same slot.
 #[derive(Debug, Clone)]
 pub(crate) enum Observation {
     /// A server is about to start.
@@ -87,7 +89,7 @@ pub(crate) enum Observation {
         id: u64,
         attempt: u32,
     },
-    /// The history contains a scheduled message.
+    /// A scheduled message was found in the channel's history.
     Fired {
         id: u64,
         seq: u64,
@@ -131,7 +133,8 @@ struct Item {
     kind: Option<Kind>,
     /// The path of an attachment, or the secret of a token.
     path_or_secret: String,
-    /// The subscribers or slots that have confirmed the item. Kinds with a single observer use 0.
+    /// The subscribers or servers that have confirmed the item, by index. If a kind has only one
+    /// observer, its index is 0.
     observers: BTreeSet<usize>,
     /// The highest attempt number with which a job was delivered.
     last_attempt: u32,
@@ -158,15 +161,16 @@ pub(crate) struct DurabilityChecker {
     pub violations: Violations,
     round: usize,
     items: BTreeMap<u64, Item>,
-    /// Items up to this id were dropped.
+    /// All items up to this id have been dropped.
     last_dropped_id: u64,
+    /// The name of the current server in each slot.
     servers: [String; SERVERS],
     /// The last id received, keyed by subscriber and stream.
     last_received: HashMap<(usize, String), u64>,
 }
 
 impl DurabilityChecker {
-    /// Records a fact, and the violation if it causes one.
+    /// Records an observation, and any violation that it reveals.
     pub(crate) fn observe(&mut self, at: Time, observation: &Observation) {
         if let Some(promise) = self.apply(observation) {
             self.violations
@@ -195,8 +199,8 @@ impl DurabilityChecker {
                     .insert((*subscriber, stream.clone()), *id);
                 return (last > Some(*id)).then_some(ORDER);
             }
-            // A slow worker may read an earlier attempt after the acknowledgment, so only attempt
-            // numbers establish the order.
+            // A slow worker may receive an earlier attempt after a later one was acknowledged.
+            // Compare attempt numbers instead of arrival times.
             Observation::JobDelivered { id, attempt } => {
                 let item = self.item(*id)?;
                 item.last_attempt = item.last_attempt.max(*attempt);
@@ -265,6 +269,8 @@ impl DurabilityChecker {
         None
     }
 
+    /// Returns the item with this id, creating it if it is new. Returns `None` if it has been
+    /// dropped.
     fn item(&mut self, id: u64) -> Option<&mut Item> {
         let round = self.round;
         (id > self.last_dropped_id).then(|| {
@@ -306,7 +312,7 @@ impl DurabilityChecker {
         }
     }
 
-    /// Returns the confirmations that are still due.
+    /// Returns the confirmations that are still missing.
     pub(crate) fn outstanding(&self) -> Vec<Outstanding> {
         let mut outstanding = Vec::new();
         for (id, item) in &self.items {

@@ -1,8 +1,8 @@
 //! Checks that acknowledged state survives server replacement, freezes, clock skew and database
-//! outages, on both stores.
+//! outages, on both SQLite and PostgreSQL.
 //!
-//! Each round runs the [`workload`] while the [`rig`] injects faults, then heals them and waits
-//! until the [`ledger`] has no outstanding items.
+//! Each round runs the [`Workload`] while the [`Rig`] injects faults. It then heals the faults and
+//! waits until clients have observed everything that the hub acknowledged.
 
 pub(crate) mod ledger;
 mod rig;
@@ -26,11 +26,12 @@ use workload::Workload;
 
 /// The seed used unless `HUBBUB_SEED` is set.
 const DEFAULT_SEED: u64 = 1;
-/// Time allowed for delivering everything after the faults. Covers clock skew and lease expiry on a
-/// busy machine.
+/// The time allowed for delivering everything after the faults. It covers clock skew and the expiry
+/// of job leases on a busy machine.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// The ledger, and a transcript of the current round for debugging.
+/// Passes observations from all threads to the checker, and writes them to the current round's
+/// debug log.
 struct Recorder {
     checker: Mutex<DurabilityChecker>,
     debug_log: Mutex<Option<LineWriter<File>>>,
@@ -47,7 +48,7 @@ impl Recorder {
         self.checker().observe(self.started.elapsed(), &observation);
     }
 
-    /// Writes only to the transcript.
+    /// Writes to the debug log without involving the checker.
     fn log(&self, text: Arguments<'_>) {
         if let Some(file) = &mut *self.debug_log.lock().unwrap() {
             writeln!(file, "{:.3} {text}", self.started.elapsed().as_secs_f64()).unwrap();
@@ -161,7 +162,7 @@ fn wait_for_recovery(workload: &Workload<'_>, recorder: &Recorder) {
         audit = workload.audit();
         let is_done = matches!(audit, Ok(true)) && recorder.checker().outstanding().is_empty();
         if !is_done {
-            // An audit is too expensive to repeat at the default polling interval.
+            // `audit` is too expensive to repeat at the default polling interval.
             std::thread::sleep(Duration::from_millis(500));
         }
         is_done.then_some(())

@@ -15,7 +15,7 @@ use std::time::Duration;
 /// The largest offset of a server's clock, in seconds.
 const MAX_SKEW_S: i64 = 20;
 
-/// A fault. Servers are identified by slot.
+/// A fault. A server is identified by its slot: an index that its replacement takes over.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fault {
     /// SIGKILL. The replacement has a new name and an empty data directory.
@@ -26,8 +26,8 @@ pub(super) enum Fault {
     Outage,
 }
 
-/// Overlapping faults, each with the delay until the next one starts or, for the last, until all
-/// end.
+/// A sequence of overlapping faults. Each fault is paired with the delay before the next one
+/// starts. After the last delay, all faults end.
 pub(super) type Episode = Vec<(Fault, Duration)>;
 
 /// The faults of one round.
@@ -49,7 +49,8 @@ impl Plan {
             let slot = rng.usize(..SERVERS);
             let first = fault(kind, slot);
             let second = fault(rng.usize(..3), (slot + rng.usize(1..SERVERS)) % SERVERS);
-            // Links, leases and the wait for SQLite's lock time out after five seconds.
+            // Half of the episodes last longer than five seconds. That is the timeout for links
+            // between servers, for leases, and for acquiring SQLite's lock.
             let total_ms = if rng.bool() {
                 rng.u64(500..3_000)
             } else {
@@ -82,6 +83,7 @@ pub(super) struct Rig {
     pub addrs: [SocketAddr; SERVERS],
     clocks: Vec<Clock>,
     start_count: usize,
+    /// The PostgreSQL server and the database URL, or `None` for SQLite.
     postgres: Option<(Postgres, String)>,
     sqlite_lock: Option<File>,
     dir: tempfile::TempDir,
@@ -148,7 +150,7 @@ impl Rig {
         self.clocks[skewed].set_offset(0);
     }
 
-    /// Copies the logs of the running servers to the journal.
+    /// Copies the logs of the running servers to the debug log.
     pub(super) fn save_logs(&self, recorder: &Recorder) {
         for hub in self.hubs.iter().flatten() {
             save_log(hub, recorder);
@@ -210,7 +212,7 @@ impl Rig {
         self.start_count += 1;
     }
 
-    /// Waits until the servers are linked.
+    /// Waits until all servers are connected to each other.
     pub(super) fn wait_joined(&self) {
         wait_converged(
             &self.hubs.iter().flatten().collect::<Vec<_>>(),

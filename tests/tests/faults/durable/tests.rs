@@ -1,13 +1,15 @@
-//! Tests of the ledger: it must detect every kind of violation in handwritten histories, and none
-//! in valid ones.
+//! Tests of the durability checker: it must detect every kind of violation in handwritten
+//! histories, and none in valid ones.
 
 use super::ledger::{self, DurabilityChecker, KINDS, Kind, Observation, RETAINED_ROUNDS};
 use crate::guarantees::Promise;
 use crate::history::Time;
 use std::collections::BTreeSet;
 
-/// Histories that violate exactly one guarantee. The servers are `s0`, `s1` and `s2`; the first
-/// number of a step is the item's id.
+/// Histories that violate exactly one guarantee, in the syntax of [`parse_observations`].
+///
+/// The servers are `s0`, `s1` and `s2`, and the first number in a step is the item's id. A step
+/// that starts with a [`Kind`] is an acknowledgment by the hub.
 const INVALID: &[(Promise, &str)] = &[
     (ledger::CURSOR, "Message 1, received 1 0, received 1 2"),
     (ledger::DELIVERED_ONCE, "received 1 0, received 1 0"),
@@ -42,20 +44,22 @@ const INVALID: &[(Promise, &str)] = &[
         ledger::ATTACHMENT,
         "uploaded 1, downloaded 1 0, downloaded 1 1, downloaded 1 2, settle, reverify",
     ),
-    // Accepted by the revoking server, by a new server, indefinitely, and after all servers have
-    // rejected it.
+    // A revoked token is accepted by the server that revoked it.
     (
         ledger::REVOKED,
         "revoked 1 s0, accepted 1 0 s0, rejected-by-all 1",
     ),
+    // It is accepted by a server that started after the revocation.
     (
         ledger::REVOKED,
         "revoked 1 s0, starting 1 s3, accepted 1 1 s3, rejected-by-all 1",
     ),
+    // It is never rejected by one of the servers.
     (
         ledger::REVOKED,
         "revoked 1 s0, rejected 1 0 s0, rejected 1 1 s1, accepted 1 2 s2",
     ),
+    // It is accepted again after all servers have rejected it.
     (
         ledger::REVOKED,
         "revoked 1 s0, rejected-by-all 1, settle, accepted 1 2 s2",
@@ -186,7 +190,7 @@ fn memory_is_bounded_across_rounds() {
     let mut checker = DurabilityChecker::default();
     for id in 1..100 {
         checker.observe(Time::ZERO, &Observation::Acknowledged(Kind::Schedule, id));
-        // The history is read again in every round.
+        // Every round reads the whole channel history, so it reports all earlier schedules again.
         (1..=id).for_each(|id| checker.observe(Time::ZERO, &Observation::Fired { id, seq: id }));
         assert!(checker.len() <= RETAINED_ROUNDS);
         checker.finish_round(Time::ZERO);

@@ -17,7 +17,7 @@ fn connect(addr: SocketAddr) -> io::Result<TcpStream> {
     Ok(stream)
 }
 
-/// Sends a request, and returns the status and the complete body.
+/// Sends an HTTP request, such as `GET /path`, and returns the status and the complete body.
 pub(super) fn http(
     addr: SocketAddr,
     request: &str,
@@ -48,6 +48,7 @@ pub(super) fn http(
         .find_map(|line| line.strip_prefix("Content-Length: "));
     let mut body = vec![0; length.unwrap().parse().unwrap()];
     stream.read_exact(&mut body)?;
+    // The status line starts with `HTTP/1.1 NNN`.
     Ok((head[9..12].parse().unwrap(), body))
 }
 
@@ -65,6 +66,7 @@ impl Mqtt {
             stream: connect(addr)?,
             is_resumed: false,
         };
+        // Set the User Name and Password flags, and Clean Session if there is no client ID.
         let flags = 0xc0 | u8::from(client_id.is_empty()) << 1;
         let connect = packet(
             0x10,
@@ -76,6 +78,7 @@ impl Mqtt {
                 &text(token),
             ],
         );
+        // 0x20 is CONNACK. Its body is the Session Present flag and the return code.
         match mqtt.request(&connect)? {
             (0x20, body) if body[1] == 0 => Ok(Mqtt {
                 is_resumed: body[0] == 1,
@@ -87,6 +90,7 @@ impl Mqtt {
 
     /// Subscribes with QoS 1.
     pub(super) fn subscribe(&mut self, filter: &str) -> io::Result<()> {
+        // SUBSCRIBE with packet ID 1 must get a SUBACK that grants QoS 1.
         assert_eq!(
             self.request(&packet(0x82, &[&[0, 1], &text(filter), &[1]]))?,
             (0x90, vec![0, 1, 1])
@@ -106,6 +110,7 @@ impl Mqtt {
     pub(super) fn receive(&mut self, handle: impl FnOnce(&str)) -> io::Result<()> {
         let (kind, body) = self.read()?;
         assert_eq!(kind & 0xf6, 0x32, "expected a PUBLISH with QoS 1");
+        // Skip the length-prefixed topic.
         let (packet_id, payload) = body[2 + usize::from(body[1])..].split_at(2);
         handle(std::str::from_utf8(payload).unwrap());
         self.stream.write_all(&packet(0x40, &[packet_id]))

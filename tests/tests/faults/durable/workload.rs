@@ -1,5 +1,5 @@
-//! The clients of one round. Each runs on its own thread and records the hub's acknowledgments and
-//! deliveries in the journal.
+//! The clients of one round. Each runs on its own thread and reports the hub's acknowledgments and
+//! deliveries to the [`Recorder`].
 //!
 //! A failed operation may or may not have taken effect, so it is not recorded.
 
@@ -23,10 +23,10 @@ use std::time::Duration;
 const MQTT_CLIENT_ID: &str = "device";
 const MQTT_TOPIC: &str = "home/door";
 const SCHEDULED_CHANNEL: &str = "alarms.durable.a";
-/// Matches three durable channels and `feed.live`.
+/// A pattern that matches three durable channels and the non-durable channel `feed.live`.
 const FEED: &str = "feed.>";
-/// The subscriber that tracks its own cursor. The others rely on the library to reconnect and
-/// resume.
+/// The index of the subscriber that moves between servers and tracks its own cursor. The other
+/// subscribers rely on the client library to reconnect and resume.
 const ROAMING_SUBSCRIBER: usize = 2;
 const ACK_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -159,8 +159,8 @@ impl<'a> Workload<'a> {
                 1_200,
                 Box::new(move |rng| self.publish(&jobs, slot, Kind::Job, &channels, rng)),
             );
-            // Live messages continue during an outage, and must not advance a cursor past durable
-            // ones.
+            // Non-durable messages are still delivered during a database outage. They must not move
+            // a subscriber's cursor past durable messages that it has not received.
             repeat(
                 300,
                 Box::new(move |_| drop(block_on(live.publish("feed.live", ())))),
@@ -261,7 +261,8 @@ impl<'a> Workload<'a> {
         }
     }
 
-    /// Repeatedly resumes from `cursor` on a random server, as a program with a resume file would.
+    /// Repeatedly connects to a random server and resumes from `cursor`, like a program that saves
+    /// its position between runs.
     fn run_roaming_subscriber(&self, mut cursor: Cursor, mut rng: Rng) {
         while self.is_consuming.load(Ordering::Relaxed) {
             thread::sleep(Duration::from_millis(rng.u64(..300)));
@@ -315,8 +316,8 @@ impl<'a> Workload<'a> {
     /// Schedules a message, and sometimes cancels it through a random server at about the time it
     /// is due.
     fn schedule(&self, rng: &mut Rng) -> Result<(), Error> {
-        // Faults start only after a round's first cancellation, so that one must succeed even on a
-        // busy machine.
+        // Faults start only after the round's first successful cancellation. Use a long delay until
+        // then, so that the cancellation succeeds even on a busy machine.
         let is_first = self
             .recorder
             .checker()
@@ -412,8 +413,8 @@ impl<'a> Workload<'a> {
 
     /// Creates, uses and revokes a token, each on a random server.
     fn revoke(&self, rng: &mut Rng) -> Result<(), Error> {
-        // The expiry keeps tokens that could not be deleted from exhausting the account's quota.
-        // The ledger drops them sooner.
+        // Some deletions fail, so let tokens expire before they exhaust the account's quota. The
+        // checker stops tracking a token before it expires.
         let create = json!({"action": "create", "of": "bob", "expires": "15m"});
         let token: TokenReply = block_on(
             self.login(rng.usize(..SERVERS), &self.token)?
@@ -452,8 +453,10 @@ impl<'a> Workload<'a> {
         });
     }
 
-    /// Verifies the outstanding attachments and revocations, and records the schedules that have
-    /// fired. Returns `true` if the database had no schedules or jobs left beforehand, so that no
+    /// Verifies the outstanding attachments and revocations, and records the scheduled messages
+    /// that have been published.
+    ///
+    /// Returns `true` if no schedules or jobs were left when the call began. In that case, no
     /// further deliveries are possible.
     pub(super) fn audit(&self) -> Result<bool, Error> {
         let admin = self.login(0, &self.token)?;
@@ -508,7 +511,8 @@ impl<'a> Workload<'a> {
     }
 }
 
-/// Returns the content of an attachment. One in ten has several chunks.
+/// Returns the content of the attachment `id`. One in ten is large enough to be stored in several
+/// chunks.
 fn attachment_content(id: u64) -> Vec<u8> {
     let mut rng = Rng::with_seed(id);
     let mut content = vec![

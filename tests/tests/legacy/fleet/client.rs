@@ -1,5 +1,7 @@
-//! `hubbub legacy fleet`: the disk-writing client, against the hub and a fake coordinator, and the
-//! report commands. No test may leave a directory or process behind.
+//! `hubbub legacy fleet`: the disk benchmark client and the report commands.
+//!
+//! The client registers with a coordinator, which is either the hub or a fake, and writes files
+//! from a subprocess called the writer. No test may leave a directory or process behind.
 
 use super::coordinator::Watcher;
 use crate::with_legacy;
@@ -19,8 +21,10 @@ use tempfile::TempDir;
 /// A temporary parent for the client's working directory.
 pub(crate) struct ScratchDir(TempDir);
 
-/// A tmpfs and the free bytes required on it, enough for two files from each of several concurrent
-/// clients. It is preferred because the speed of a real disk depends on other tests.
+/// The path of a tmpfs, and the free bytes that it needs to hold two files for each of several
+/// concurrent clients.
+///
+/// The tests prefer a tmpfs because other tests affect the speed of a real disk.
 const TMPFS: (&str, u64) = ("/dev/shm", 400_000_000);
 
 impl ScratchDir {
@@ -35,8 +39,8 @@ impl ScratchDir {
         ScratchDir(in_memory.unwrap_or_else(|| builder.tempdir().unwrap()))
     }
 
-    /// Scales a run time in seconds, allowing longer on a real disk so that two files can still be
-    /// written.
+    /// Returns the run time to use, in seconds: `base` on a tmpfs, and longer on a real disk so
+    /// that two files can still be written.
     pub(crate) fn seconds(&self, base: u32) -> u32 {
         if self.path().starts_with(TMPFS.0) {
             base
@@ -456,7 +460,8 @@ fn client_suspended_past_deadline_reports_all_writes() {
         },
     )
     .unwrap();
-    // Each file is one chunk. Subtract the trial write, and round down to whole files.
+    // Each file is one chunk of 10 MB. Round down to whole files, and subtract the trial file that
+    // the writer starts with.
     let files_written = last_progress.0 / 10_000_000 - 1;
     program.process().resume();
     let summary = program.finish().json().remove(0);
@@ -525,7 +530,8 @@ fn short_final_interval_produces_no_stats_sample() {
     drop(coordinator);
     let finished = program.finish();
     finished.ok();
-    // The elapsed time is rounded, so a sample that is 500 ms late is logged at 11 s.
+    // The only sample is due after 10 s. The log rounds the elapsed time, so it shows 11 s if the
+    // sample is 500 ms late.
     let logged = |seconds: u32| {
         finished
             .stderr

@@ -1,5 +1,8 @@
-//! The server side of the `fleet` protocol at the byte level: messages, the five-client limit,
-//! reports and invalid input.
+//! The server side of the legacy `fleet` protocol at the byte level: messages, the five-client
+//! limit, reports and invalid input.
+//!
+//! The hub coordinates clients that benchmark their disks. A *run* lasts until its last client has
+//! disconnected, and ends with a report. `get_cid` requests a client ID, and `hb` is a heartbeat.
 
 use crate::{with_legacy, with_legacy_options};
 use hubbub_shared::Encoding;
@@ -186,6 +189,7 @@ fn sixth_client_is_queued_until_slot_is_free() {
     }
 
     drop(waiting.remove(1));
+    // The `left_line` event reports that a queued client has disconnected.
     watcher.wait_for("left_line");
     active[2].send("done\n");
     assert_eq!(active[2].read_to_end(), b"");
@@ -256,6 +260,7 @@ fn invalid_lines_are_ignored_without_ending_run() {
         "ready\nstart\nstart\nready\nsend_stats:nan:1\nsend_stats:1:inf\nsend_stats:-1:1\ndone\n",
     );
     assert_eq!(client.read_to_end(), b"");
+    // The `nonsense` event reports an invalid line.
     let event = watcher.wait_for("nonsense");
     assert!(
         event["why"]

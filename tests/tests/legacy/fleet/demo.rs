@@ -47,6 +47,7 @@ fn demo_runs_three_clients_and_cleans_up() {
         .iter()
         .map(|c| (c.chunk_mb, c.file_mb))
         .collect();
+    // Each client must use a different combination of sizes.
     assert!(
         sizes
             .iter()
@@ -57,6 +58,7 @@ fn demo_runs_three_clients_and_cleans_up() {
 
     let mut stopped = demo(&scratch, &["--runtime", "60"]);
     stopped.wait_for_stderr("coordinator listening on");
+    // The children are the server and the three clients.
     let children = children_of(stopped.process(), 4);
     stopped.process().signal(Signal::INT);
     stopped.finish().failed(130);

@@ -1,5 +1,5 @@
-//! Malformed input produces a protocol error. The connection stays open as long as the framing is
-//! intact.
+//! Malformed input to the legacy `persistent` protocol produces an error. The connection stays open
+//! as long as the framing is intact.
 
 use super::{Connection, FORMATS, Format};
 use hubbub_tests::client::codec::frame;
@@ -63,6 +63,8 @@ fn formats_cannot_be_mixed_on_one_connection() {
 #[test]
 fn first_frame_selects_protocol_permanently() {
     let hub = Hub::start();
+    // None of these frames is a `persistent` request, so each selects the native protocol. The last
+    // is a native command without an `id`, which gets no reply.
     for first in [
         r#"{"op":"ping","id":1}"#,
         "nonsense",
@@ -117,8 +119,8 @@ fn large_frame_is_accepted_and_oversized_frame_disconnects() {
             "a frame may have at most 1048576 bytes, but its length prefix is 1048577",
         );
         conn.expect_closed();
-        // The protocol is native until the first frame is complete, and an oversized frame is never
-        // read.
+        // The server detects the `persistent` protocol from the first complete frame. It never
+        // reads an oversized frame, so this error uses the native protocol.
         let mut conn = Connection::connect(&hub, format);
         conn.socket.send([0x08, 0xff, 0xff, 0xff]);
         assert!(conn.read_frame().unwrap().contains("too-large"));
@@ -178,6 +180,7 @@ fn hostile_clients_do_not_affect_others() {
         );
         // The hub may already have closed the connection.
         let _ = conn.socket.try_send(frame(body.as_bytes()));
+        // A pseudorandom length prefix.
         let _ = conn
             .socket
             .try_send(n.wrapping_mul(2_654_435_761).to_be_bytes());

@@ -57,7 +57,8 @@ fn keep_alive_outlasts_idle_timeout() {
             let options = options(&hub, format).keep_alive(Some(Duration::from_millis(200)));
             connections.push(options.connect().await.unwrap());
         }
-        // Wait for two idle timeouts, measured by letting two idle connections expire in turn.
+        // Wait for twice the idle timeout, by letting two idle connections expire one after the
+        // other.
         for format in FORMATS {
             let mut idle = Connection::open(&hub, format);
             idle.expect_frame(&format.raw_response("Close", "null"));

@@ -1,5 +1,6 @@
-//! The `persistent` protocol on the client port, tested at the byte level in both its plain JSON
-//! and jsonpickle forms.
+//! The legacy protocol named `persistent`, which is served on the client port.
+//!
+//! The tests work at the byte level, in both of its message formats: plain JSON and jsonpickle.
 
 mod hostile;
 mod library;
@@ -19,8 +20,8 @@ enum Format {
 const FORMATS: [Format; 2] = [Format::Plain, Format::Pickle];
 
 impl Format {
-    /// Formats a request with the JSON `data`. `stem` is the class name without its suffix, such as
-    /// `Open` or `UUID`.
+    /// Formats a request with the JSON `data`. `kind` is the request's class name without the
+    /// suffix `Request`, such as `Open` or `UUID`.
     fn request(self, kind: &str, data: &str) -> String {
         match self {
             Format::Plain => format!(

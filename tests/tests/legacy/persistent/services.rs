@@ -1,5 +1,5 @@
-//! Service requests over the `persistent` protocol: built-in services, client providers, and
-//! provider failures.
+//! Service requests over the legacy `persistent` protocol: built-in services, services that clients
+//! provide, and provider failures.
 
 use super::{Connection, FORMATS, Format};
 use hubbub_tests::client::codec::frame;
@@ -46,7 +46,7 @@ fn pickle_class_is_stripped_from_request_data() {
     conn.expect_frame(&Format::Pickle.response("Echo", r#""a": 1"#));
     conn.send_request("Echo", &format!(r#"{{"py/object": "{class}"}}"#));
     conn.expect_frame(r#"{"py/object": "pc_protocol.mresponses.EchoResponse", "data": {"py/object": "pc_protocol.mresponses.EchoResponse.EchoData"}}"#);
-    // In the plain form, `py/object` is ordinary data.
+    // In the plain format, `py/object` is ordinary data.
     let mut conn = Connection::open(&hub, Format::Plain);
     conn.send_request("Echo", r#"{"py/object":"x.Y"}"#);
     conn.expect_frame(&Format::Plain.raw_response("Echo", r#"{"py/object":"x.Y"}"#));
@@ -165,7 +165,7 @@ fn responses_preserve_request_order() {
         for n in [1, 3] {
             let request = worker.event();
             assert_eq!(request.get("data"), &json!(n));
-            // Later requests wait, so the worker never has two at once.
+            // The server holds back later requests until this one has a response.
             assert!(worker.drain_events().is_empty());
             let id = request.get("request_id").clone();
             worker
@@ -214,8 +214,9 @@ fn split_write_does_not_stall_on_delayed_ack() {
             conn.expect_frame(&format.raw_response("Echo", "7"));
             started.elapsed()
         };
-        // Linux acknowledges the first segments immediately, so warm up. Delayed ACKs would then
-        // slow every round trip, whereas machine load slows only some.
+        // Warm up first, because Linux acknowledges the first segments of a connection immediately.
+        // After that, delayed ACKs would slow every round trip, whereas a busy machine slows only
+        // some.
         for _ in 0..30 {
             round_trip();
         }

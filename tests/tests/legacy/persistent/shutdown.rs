@@ -1,5 +1,5 @@
-//! Closing of connections by idle timeout, drain and shutdown, and authorization of shutdown
-//! requests.
+//! How connections of the legacy `persistent` protocol are closed by the idle timeout, a drain or a
+//! shutdown, and who may request a shutdown.
 
 use super::{Connection, FORMATS, Format};
 use hubbub_tests::client::codec::frame;

@@ -10,7 +10,7 @@ use hubbub_tests::{Client, Hub};
 /// MQTT 5.0 §2.4.
 const NOT_AUTHORIZED: u8 = 0x87;
 
-/// One principal's attempt at one operation, on its own channel `team.NAME`.
+/// One client's attempt at one operation. Each attempt has its own channel, `team.<name>`.
 struct Attempt<'a> {
     hub: &'a Hub,
     admin: Client,
@@ -18,8 +18,8 @@ struct Attempt<'a> {
     name: String,
 }
 
-/// The name of an operation, the equivalent native command, and a function that returns whether it
-/// took effect.
+/// A row of the matrix: the operation's name, the equivalent native command, and a function that
+/// attempts the operation and returns whether it took effect.
 type Row = (&'static str, &'static str, fn(&mut Attempt<'_>) -> bool);
 
 fn assert_permissions(rows: &[Row]) {
@@ -40,6 +40,7 @@ fn assert_permissions(rows: &[Row]) {
             "root can={permission}=team.>,{permission}=service:>,read-write=lobby,read-write=%24SRV.>"
         )
     };
+    // Each entry has a label, the role that it should act as in the matrix, and a token.
     let principals = [
         ("anonymous", "anonymous", String::new()),
         ("no-rules", "anonymous", token("target")),
@@ -134,11 +135,16 @@ impl Attempt<'_> {
             ..connect
         }
         .connect(self.hub);
-        // A takeover publishes the will before its CONNACK.
+        // Connecting again with the same client ID takes over the session. The server publishes the
+        // will before it sends the new CONNACK.
         assert_eq!([device.code, connect.connect(self.hub).code], [0; 2]);
         self.has_message()
     }
 
+    /// Subscribes to `filter`, in which `@` stands for this attempt's topic, and expects a message.
+    ///
+    /// If `is_retained` is set, the message is a retained one that is published before the
+    /// subscription.
     fn mqtt_subscribe(&self, filter: &str, is_retained: bool) -> bool {
         let (mut admin, mut client) = (self.mqtt(&self.hub.token()), self.mqtt(self.token));
         let topic = format!("{}/x", self.topic());
@@ -156,8 +162,8 @@ impl Attempt<'_> {
         is_allowed
     }
 
-    /// Sends `lines`, in which `@` stands for the channel, and returns the connection and the
-    /// response.
+    /// Sends `lines`, in which `@` stands for the channel and `|` for CRLF. Returns the connection
+    /// and the response.
     fn nats(&self, lines: &str) -> (Nats, String) {
         let mut client = Nats::connect(self.hub, self.token);
         let response = client.exchange(&lines.replace('@', &self.channel()));

@@ -15,10 +15,11 @@ in_every_encoding!(
     revocation_takes_effect_immediately,
 );
 
-/// The permission matrix. Returns example arguments for `command`, and the roles allowed to run it,
-/// out of `anonymous`, `reader`, `writer` and `admin`.
+/// Returns example arguments for `command`, and a space-separated list of the roles that may run
+/// it.
 ///
-/// The reader and the writer have their permission on `team.>`, `service:>` and `person:>`.
+/// The roles are `anonymous`, `reader`, `writer` and `admin`. The reader can read and the writer
+/// can write `team.>`, `service:>` and `person:>`.
 fn permission_matrix(command: &str) -> (&'static str, &'static str) {
     match command {
         "publish" => ("team.x hi", "writer admin"),
@@ -320,6 +321,7 @@ fn derived_token_expires_with_parent_and_token_can_revoke_itself() {
         .iter()
         .map(|token| token["expires_at"].as_str())
         .collect();
+    // The new token's expiry is capped at that of the token that created it, so two are equal.
     assert_eq!((tokens.len(), expirations.len()), (3, 2), "{expirations:?}");
 
     writer.call(&format!("login {scoped_token}")).ok();
@@ -460,7 +462,8 @@ fn message_rate_is_limited_per_user() {
         "{error}"
     );
 
-    // The shared bucket refills slowly, whereas a separate bucket would allow a full burst of 100.
+    // A second client from the same address is limited too. If it had its own token bucket, it
+    // could send a full burst of 100.
     let mut other = hub.client(Encoding::Text);
     let is_limited =
         (0..99).any(|_| other.call("request echo hi").lines()[0].starts_with("error rate-limited"));
@@ -497,7 +500,8 @@ fn password_throttling_does_not_block_token_login() {
         .ok();
     let mut guesser = hub.client(Encoding::Json);
     let guess = json!({"op": "login", "name": "ann", "password": "wrong password"});
-    // The first backoff lasts one second, so a later guess may be verified again.
+    // The first backoff lasts only one second, so not every later guess is throttled. Check that at
+    // least one is.
     let is_throttled = (0..11).any(|_| {
         let code = guesser.call_json(guess.clone()).code();
         assert!(["not-allowed", "rate-limited"].contains(&code), "{code}");

@@ -56,6 +56,7 @@ fn concurrent_publishers_preserve_order_and_sequence(encoding: Encoding) {
         let (source, n) = line.split_once(": ").unwrap();
         let n: i64 = n.parse().unwrap();
         let previous = last.insert(source.to_owned(), n);
+        // Each publisher alternates between two channels, so its counter advances by 2 on each.
         assert!(
             previous.is_none_or(|previous| previous == n - 2),
             "{line} after {previous:?}"
@@ -342,7 +343,8 @@ fn evicted_channel_does_not_reuse_sequence_numbers() {
     for n in 0..50 {
         bob.call(&format!("publish other.{n} hi")).ok();
     }
-    // If the channel was flushed in the meantime, its rows are deleted asynchronously.
+    // If the channel's messages were already written to the database, they are deleted
+    // asynchronously.
     let is_evicted =
         || (bob.call("history a").raw_json()["error"]["code"] == "no-such-channel").then_some(());
     hubbub_tests::wait::until("the channel to be evicted", is_evicted);
@@ -350,6 +352,7 @@ fn evicted_channel_does_not_reuse_sequence_numbers() {
     assert!(seq > 3, "sequence number {seq} was reused");
 }
 
+/// The `origin` of a message identifies the server process that assigned its sequence number.
 #[test]
 fn restart_changes_origin() {
     let hub = Hub::with(["--name", "alpha"]);

@@ -122,8 +122,8 @@ fn drain_delivers_acknowledged_messages() {
         writer.send(&format!("publish ops {n} {payload}"));
     }
 
-    // Wait for one reply first, since the drain uses another connection and could overtake every
-    // publish.
+    // Wait for the first reply before draining. The drain command uses another connection, so it
+    // could otherwise be processed before any publish.
     let mut acknowledged = u64::from(next_reply_is_ok(&mut writer).unwrap());
     operator.send("drain");
     // The subscriber has not read yet, so messages that overflow its socket buffer are still in its

@@ -14,7 +14,8 @@ in_every_encoding!(
 /// Response timeout, long enough for a heavily loaded machine.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Sends a request with the JSON value `data`, which is unquoted for the text encoding.
+/// Sends a request with the JSON value `data`. In the text encoding, a string is sent without its
+/// quotes.
 fn request(client: &mut Client, service: &str, data: &str) -> Reply {
     match client.encoding() {
         Encoding::Text => client.call(&format!("request {service} {}", data.trim_matches('"'))),
@@ -157,6 +158,7 @@ fn large_responses_arrive_intact(encoding: Encoding) {
         let response = match encoding {
             Encoding::Frame => socket.frame().unwrap(),
             Encoding::Text if n > 2_000 => {
+                // The greeting follows the first reply, so it precedes the second one.
                 assert!(socket.expect_line().starts_with("* welcome to "));
                 socket.expect_line().into_bytes()
             }

@@ -26,6 +26,7 @@ fn first_account_disables_anonymous_access_on_every_protocol() {
     for headers in [&[][..], &["X-Forwarded-For: 203.0.113.9"]] {
         assert_eq!(hub.http("GET /ops/json?poll=1", headers, "").status, 403);
     }
+    // The MQTT reason code 0x87 is "Not authorized".
     assert_eq!(Connect::default().connect(&hub).code, 0x87);
     assert_eq!(
         Nats::connect(&hub, "").lines(1),
@@ -184,6 +185,8 @@ fn account_created_on_non_peer_server_disables_anonymous_access() {
         return;
     };
     let url = postgres.create_database();
+    // The servers share a database, but their cluster names differ, so they do not connect to each
+    // other.
     let [alpha, beta] = ["alpha", "beta"].map(|name| {
         hub::builder()
             .name(name)

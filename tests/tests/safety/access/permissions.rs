@@ -138,6 +138,7 @@ fn reader_cannot_store_messages_in_inboxes() {
     ] {
         assert_eq!(login(&hub, &eve).call(line).code(), "not-allowed", "{line}");
     }
+    // The MQTT reason code 0x87 is "Not authorized".
     assert_eq!(
         Connect {
             token: &eve,
@@ -364,6 +365,7 @@ fn losing_write_access_removes_member_from_shared_group() {
 
     operator.call("allow eve jobs read").ok();
     pipeline(&mut operator, &["publish jobs x"; 12]);
+    // The read-only members no longer compete with the worker, which receives all 12 messages.
     let counts = [worker, demoted, read_only].map(|mut client| client.drain_events().len());
     assert_eq!(
         counts,

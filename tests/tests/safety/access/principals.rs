@@ -1,4 +1,5 @@
-//! Revoking a principal (an account ID and a credential) invalidates everything derived from it.
+//! Revoking an account or a credential invalidates everything derived from it: tokens, connections,
+//! schedules and MQTT sessions.
 
 use crate::fixture::{
     PASSWORD, account, history, login, proxied_request, token, try_login, with_admin,
@@ -37,7 +38,8 @@ fn revocation_invalidates_all_derived_state_on_peer() {
         let mut eve = login(cluster.hub(1), &derived);
         eve.call("name backup").ok();
         eve.call("schedule ops 1h late").ok();
-        // Restart, so that the schedule's principal is loaded from the database.
+        // Restart the server, so that it has to load the schedule's account and token from the
+        // database.
         cluster.kill(1);
         cluster.restart(1);
         cluster.wait_joined();
@@ -79,7 +81,8 @@ fn schedule_is_reauthorized_when_due() {
     let mut eve = login(&hub, &token(&mut operator, "eve"));
     eve.call("name backup").ok();
 
-    // Pipelined, so that the demotion does not wait for the schedule's commit.
+    // Pipeline both commands, so that eve is demoted before the schedule is due even if its commit
+    // is slow.
     eve.send("schedule ops 2s denied");
     eve.send("account change eve role=user");
     hub.wait_for_log("cannot publish scheduled message");

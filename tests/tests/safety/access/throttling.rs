@@ -176,6 +176,7 @@ fn burst_from_many_addresses_is_throttled_and_logged() {
             "GET /v1/account HTTP/1.1\r\nHost: localhost\r\n{headers}\r\n\r\n"
         ));
     }
+    // A 401 means that the password was hashed and checked. The other requests were throttled.
     let hashed = sockets
         .iter_mut()
         .filter_map(|socket| (http::read(socket).status == 401).then_some(()))

@@ -81,6 +81,7 @@ fn message_expanding_beyond_outbox_limit_is_always_rejected() {
     let mut bob = hub.named(Encoding::Text, "bob");
     bob.call("subscribe ops").ok();
     bob.call("serve job").ok();
+    // Each of these characters is escaped on output, so the message outgrows the outbox.
     let data = "\x7f".repeat(40_000);
 
     let mut sender = hub.operator();
@@ -127,6 +128,7 @@ fn topic_alias_expansion_does_not_overflow_outbox() {
     let channel = "c".repeat(200);
     let mut subscriber = hub.client(Encoding::Json);
     subscriber.call(&format!("subscribe {channel}")).ok();
+    // A PUBLISH with the Topic Alias property (0x23) set to 1.
     let publish = |topic: &str| packet(0x30, &[&text(topic), &[3, 0x23, 0, 1]]);
     let mut publisher = Connect::default().connect(&hub);
     publisher.socket.send(publish(&channel));
@@ -354,7 +356,8 @@ fn schedules_due_together_are_rate_limited() {
     hub.kill();
     storage.sql("UPDATE job SET due_ms = 1");
 
-    // Overdue schedules wait five seconds for subscribers. `since` covers a slower startup.
+    // After startup, the server delays overdue schedules by five seconds so that subscribers can
+    // connect. Subscribe with `since`, in case this test takes longer than that.
     let hub = storage.hub().args(["--history-bytes", "8MiB"]).start();
     let mut subscriber = hub.client(Encoding::Json);
     subscriber

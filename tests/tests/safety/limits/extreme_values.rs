@@ -31,7 +31,8 @@ fn extreme_values() -> Vec<String> {
         .collect()
 }
 
-/// Returns a valid value for `arg` if the command needs it in order to evaluate `tested`.
+/// Returns a valid value for `arg`, so that the command gets as far as evaluating the argument
+/// `tested`. Returns `None` if `arg` can be omitted.
 fn valid_value(arg: &Arg, tested: &Arg) -> Option<&'static str> {
     let needs_group = ["ack", "in_flight", "wait", "attempts"].contains(&tested.name);
     Some(match (arg.name, arg.kind) {
@@ -116,11 +117,12 @@ fn native_commands_tolerate_extreme_arguments() {
         operator.call("publish ops first").ok();
 
         let mut values = extreme_values();
+        // Skip the short values: a valid deadline would stop the server.
         if matches!(spec.op, Op::Drain | Op::Shutdown) {
             values.retain(|value| value.len() > 8);
         }
-        // Log in all clients first, because invalid credentials among the values trigger
-        // throttling.
+        // Log in all clients first. Some of the values are sent as credentials, and those failed
+        // logins would throttle later ones.
         let mut clients = Vec::new();
         for arg in spec.args {
             for encoding in [Encoding::Text, Encoding::Json] {
@@ -224,6 +226,7 @@ fn mqtt_and_nats_tolerate_extreme_numbers() {
         &[255; 4],
         &[255, 255, 255, 127],
     ];
+    // Try each value with every MQTT 5 property identifier.
     for (id, number) in (1..=0x2a).flat_map(|id| numbers.map(|number| (id, number))) {
         let property = [&[1 + number.len() as u8, id], number].concat();
         // Send the property in each of CONNECT, the will, SUBSCRIBE, PUBLISH and DISCONNECT.

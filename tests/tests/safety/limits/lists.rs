@@ -77,6 +77,7 @@ fn lists_are_filtered_before_they_are_truncated() {
             for list in lists {
                 let reply = wait::until("both servers to respond", || {
                     Some(client.call(list).json().clone())
+                        // `missing` lists the servers that did not respond.
                         .filter(|reply| reply["missing"][0].is_null())
                 });
                 let text = reply.to_string();

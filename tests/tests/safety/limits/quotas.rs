@@ -1,4 +1,4 @@
-//! One principal cannot exhaust a shared resource, directly or through a proxy.
+//! One account or anonymous address cannot exhaust a shared resource, directly or through a proxy.
 
 use crate::fixture::{PASSWORD, pipeline, token, try_login as login};
 use hubbub_shared::protocol::limits::{MAX_GROUPS_PER_CHANNEL, MAX_TOKENS_PER_DAY};
@@ -7,6 +7,7 @@ use hubbub_tests::client::http::{head, request_on};
 use hubbub_tests::{Client, Encoding, Hub, Socket, hub, wait};
 use serde_json::json;
 
+/// An MQTT 5 reason code.
 const QUOTA_EXCEEDED: u8 = 0x97;
 
 /// Starts a hub with the non-admin accounts `eve` and `bob`, and returns it with their tokens.
@@ -162,6 +163,8 @@ fn proxied_clients_have_separate_quotas() {
 
 #[test]
 fn only_trusted_proxies_set_client_address() {
+    // `banned` is the index of the forwarded address that the hub treats as the client's, so that
+    // banning it blocks the request.
     for (trusted, banned) in [
         ("none", None),
         ("127.0.0.1", Some(1)),
@@ -266,6 +269,7 @@ fn retained_message_quota_survives_restart() {
             .start()
     };
     let (mut hub, [eve, bob]) = add_accounts(start());
+    // Returns whether the message was accepted. MQTT reason codes below 0x80 indicate success.
     let retain = |hub: &Hub, token: &str, n: usize, size: usize| {
         Connect {
             token,
@@ -430,7 +434,8 @@ fn pipelining_and_wills_do_not_bypass_rate_limit() {
             json!({"op": "publish", "channel": "ops", "data": 1, "id": id})
         )
     };
-    // The first publish determines the channel's batch size.
+    // Publish once first, because the first publish determines how many pipelined messages the
+    // server batches for this channel.
     client.call("publish ops x").ok();
     client
         .socket()
@@ -474,6 +479,7 @@ fn websocket_fragments_count_toward_memory_quota() {
     let reason = (0..100).find_map(|_| {
         let mut socket = hub.stream("/v1/connect", &handshake);
         let _ = socket.try_send(&frames);
+        // Anything but a pong frame means that the server is closing the connection.
         if socket.bytes(1) != [0x8a] {
             return Some(String::from_utf8_lossy(&socket.read_to_end()).into_owned());
         }

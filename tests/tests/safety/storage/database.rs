@@ -1,4 +1,5 @@
-//! A server never starts without its access records, and its data files are private.
+//! A server does not start if its accounts or ACL rules are missing or corrupt, and its data files
+//! are private.
 
 use crate::fixture::{PASSWORD, login, token, try_login, with_admin};
 use hubbub_tests::environment::storage::Backend;
@@ -45,7 +46,8 @@ fn assert_requires_login(hub: &Hub, token: &str) {
     client.call(&format!("login {token}")).ok();
 }
 
-/// Asserts that startup fails with `hint`, and fails again when retried, as by a service manager.
+/// Asserts that startup fails and logs `expected`. Tries twice, because a service manager would
+/// retry.
 #[track_caller]
 fn assert_startup_fails(server: impl Fn() -> Builder, expected: &str) {
     for _ in 0..2 {
@@ -101,6 +103,8 @@ fn corrupt_or_missing_file_prevents_startup_until_resolved() {
 
     remove_sqlite_files(storage.path());
     assert_startup_fails(|| storage.hub(), "missing");
+    // The marker file `store` records that the directory had a database. Without it, the hub starts
+    // empty.
     fs::remove_file(storage.path().join("store")).unwrap();
     storage
         .hub()
@@ -134,13 +138,13 @@ fn logout_survives_wal_loss() {
         .call(&format!("account change ann {PASSWORD}"))
         .ok();
     let session = token(&mut login(&hub, &format!("ann {PASSWORD}")), "ann");
-    // This checkpoints the token.
+    // An ACL change triggers a checkpoint, which moves the token from the WAL to the database file.
     operator.call("allow everyone public read").ok();
     let mut client = login(&hub, &session);
     client.send(&format!("token delete {session}"));
     client.expect_close("not-allowed");
-    // Commits are ordered, so this waits for the logout to commit. Creating a token does not
-    // trigger a checkpoint.
+    // Wait for the logout to commit by making another change, since commits are ordered. Creating a
+    // token is suitable because it does not trigger a checkpoint.
     token(&mut operator, "ann");
     hub.kill();
     fs::remove_file(storage.path().join("hubbub.db-wal")).unwrap();

@@ -27,7 +27,8 @@ fn change_applies_on_every_server_before_reply(storage: &Storage) {
     cluster.wait_joined();
     let [mut admin, mut publisher] = [0, 1].map(|index| cluster.hub(index).operator());
 
-    // Durable messages carry the database's origin instead of the server's.
+    // A message's `origin` names the source of its sequence number. For durable messages, that is
+    // the database rather than the server.
     for (line, is_durable) in [
         ("create ops", false),
         ("create ops keep=1d", true),
@@ -55,8 +56,8 @@ fn unflushed_messages_do_not_survive_channel_recreation(storage: &Storage) {
     let mut client = hub.operator();
     client.call("create ops first").ok();
 
-    // Simulate a peer that recreates the channel without an invalidation hint. Its lock prevents
-    // the message from being flushed first.
+    // Simulate a peer that deletes and recreates the channel without notifying this server. The
+    // open transaction keeps this server from writing the message `old` to the database first.
     let mut database = storage.open("beta");
     let intents = [WriteIntent {
         channel: "ops".to_owned(),

@@ -9,10 +9,12 @@ use hubbub_tests::{Client, Cluster, Encoding, Hub, Program, wait};
 use serde_json::{Value, json};
 use std::sync::mpsc::{TryRecvError, channel};
 
-/// Replay-to-live switches per test. Only some of them race with a publish.
+/// How many times each test switches from replay to live delivery. Only some of the switches race
+/// with a publish.
 const ROUNDS: usize = 40;
 
-/// Runs `test` while several clients publish to the durable channel `k.a`.
+/// Runs `test` while several clients publish to the durable channel `k.a`. `threads` is the
+/// server's `--threads` option.
 fn with_concurrent_publishers(threads: &str, test: impl FnOnce(&Hub)) {
     let hub = Hub::with(["--keep", "k.>=1d", "--threads", threads]);
     hub.operator().call("publish k.a first").ok();
@@ -76,8 +78,9 @@ fn overlapping_replay_and_live_subscription_are_both_complete() {
             let mut lines =
                 std::iter::repeat_with(|| socket.expect_line().parse::<Value>().unwrap());
 
-            // Before the reply, a message counts only for the subscription in its `via`. Afterward,
-            // it counts for both.
+            // The reply to the second `subscribe` ends the replay. Until then, each message belongs
+            // only to the subscription that its `via` field names. After the reply, one copy serves
+            // both subscriptions.
             let (mut live_seqs, mut replay_seqs) = (Vec::new(), vec![seq]);
             for message in lines.by_ref().take_while(|line| line["re"] != 1) {
                 let is_live = message["via"].as_str().unwrap_or("k.a") == live;
@@ -130,8 +133,10 @@ fn resumed_pattern_prints_every_durable_message() {
     });
 }
 
-/// A replay is sorted by id, and clients drop a sequence number that is lower than the previous one
-/// as a duplicate.
+/// Message IDs must increase together with sequence numbers.
+///
+/// A replay is sorted by ID. If the two orders disagreed, a client would see the sequence number go
+/// backward, and would discard that message as a duplicate.
 #[test]
 fn ids_ascend_with_sequence_numbers_on_several_threads() {
     with_concurrent_publishers("3", |hub| {

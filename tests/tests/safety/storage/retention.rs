@@ -163,6 +163,7 @@ fn stored_keep_rule_applies_when_channels_exceed_cache(storage: &Storage) {
             "publish other x",
         ],
     );
+    // Durable messages are stored with the server number 0.
     assert_eq!(
         storage.sql("SELECT count(*) FROM message WHERE server = 0"),
         ["32"]
@@ -250,7 +251,7 @@ fn dead_letters_are_delivered_without_database() {
 fn omitted_attachment_budget_keeps_stored_value() {
     let storage = Backend::Sqlite.storage().unwrap();
     run_and_stop(&storage, &["--files", "100GiB"], &[]);
-    // An attachment above the default budget.
+    // Insert a 2 GiB attachment, which exceeds the default budget.
     storage.sql(
         "INSERT INTO attachment (name, state, owner, created_ms, size, charged)
         VALUES ('large.bin', 1, 'a7', unixepoch() * 1000, 0, 2 << 30)",

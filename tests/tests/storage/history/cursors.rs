@@ -150,7 +150,8 @@ fn ids_follow_fastest_clock_but_time_filters_use_timestamps(storage: &Storage) {
     }
 }
 
-/// The first pages are empty, because a scan is bounded.
+/// Each page of a replay scans a limited number of rows, so the first pages here are empty. The
+/// replay must continue past them.
 fn narrow_pattern_replays_past_many_unrelated_messages(storage: &Storage) {
     let hub = start(storage, "alpha");
     let mut bob = hub.client(Encoding::Json);
@@ -170,7 +171,8 @@ fn narrow_pattern_replays_past_many_unrelated_messages(storage: &Storage) {
     }
 }
 
-/// After a restart the origin differs, so `seq` does not show the gap.
+/// Sequence numbers are per server process, so a client cannot use them to detect a gap across a
+/// restart. The server has to report the gap.
 fn cursor_older_than_retention_reports_gap(storage: &Storage) {
     let start = || {
         storage
@@ -241,7 +243,8 @@ fn expired_messages_report_gap_before_deletion(storage: &Storage) {
     });
     hub.terminate();
     hub.wait_exit();
-    // The retention sweep misses these rows, because `oldest_ms` is unchanged.
+    // Make the message `old` expire. The retention sweep will not delete it, because the channel's
+    // `oldest_ms` column is unchanged.
     storage.sql("UPDATE message SET at_ms = 1 WHERE payload LIKE '%old%'");
 
     let hub = start();
@@ -295,6 +298,8 @@ fn evicted_channel_reports_gap(storage: &Storage) {
     assert_eq!(replayed(&hub, "stable", seen), ["new"]);
 }
 
+/// The eviction watermark is the database's record that channels were evicted. The gap must be
+/// reported even before that record is written.
 fn eviction_reports_gap_before_watermark_is_stored(storage: &Storage) {
     let hub = storage.hub().args(["--max-channels", "20"]).start();
     let mut bob = hub.client(Encoding::Json);

@@ -184,8 +184,8 @@ fn idempotency_key_survives_crash(storage: &Storage) {
     assert_eq!(history_texts(&start(storage), "audit.a"), ["once"]);
 }
 
-/// The message ID and sequence number of each acknowledged publish of one publisher, by counter
-/// value.
+/// The acknowledged publishes of one publisher. Maps the counter in each payload to the message ID
+/// and sequence number in the reply.
 type Acknowledged = Arc<Mutex<BTreeMap<u64, (String, u64)>>>;
 
 /// Publishes a counter, starting at `next`, until the connection closes. Returns the next unused
@@ -300,7 +300,8 @@ fn acknowledged_messages_survive_repeated_crashes(storage: &Storage) {
     );
 }
 
-/// Makes publishes with an idempotency key fail or succeed, by renaming the table of keys.
+/// Makes every publish with an idempotency key fail, or succeed again, by renaming the `once` table
+/// that stores the keys.
 fn set_failing(storage: &Storage, is_failing: bool) {
     let (from, to) = if is_failing {
         ("once", "unavailable")

@@ -288,8 +288,8 @@ fn eviction_before_flush_keeps_history_contiguous(storage: &Storage) {
             .pop()
     });
 
-    // The stored message would fit within the limit together with the last one, but that would
-    // leave a gap.
+    // `short` and the last message would fit in the limit together. `short` must be evicted anyway,
+    // because the message between them is, and the history must have no gaps.
     let texts = ["a", "b"].map(|letter| letter.repeat(900));
     let lines = texts.each_ref().map(|text| {
         format!(
@@ -315,7 +315,8 @@ fn non_peer_server_returns_full_history_of_durable_channel() {
         return;
     };
     let url = server.create_database();
-    // The servers share the database but not the runtime directory, so they are not linked.
+    // The servers share the database but not the runtime directory, so they do not discover each
+    // other.
     let [alpha, beta] = ["alpha", "beta"].map(|name| {
         hub::builder()
             .name(name)

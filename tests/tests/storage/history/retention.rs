@@ -1,4 +1,4 @@
-//! Replay, expiry and eviction of stored messages in both databases.
+//! Replay, expiry and eviction of stored messages, on both SQLite and PostgreSQL.
 
 use hubbub_shared::message::id::MessageId;
 use hubbub_store::repository::history::{self, Query};
@@ -105,8 +105,8 @@ fn replay_examines_few_channels_per_message(storage: &Storage) {
 
 fn pages_are_full_and_complete_for_any_distribution(storage: &Storage) {
     let mut database = storage.open("alpha");
-    // The channels are written consecutively at first, then round-robin. Three messages share each
-    // clock value, and some are durable.
+    // The first 600 messages fill one channel after another, and the rest go round-robin. Three
+    // messages share each clock value. Those with server number 0 are durable.
     let message = |seq: u64| {
         let channel = if seq < 600 { seq / 50 } else { seq % 12 };
         let server = Some((seq % 3) as u16 + u16::from(!seq.is_multiple_of(7)));
@@ -173,8 +173,8 @@ fn messages_expire_by_their_timestamps(storage: &Storage) {
     const DAY_MS: i64 = 86_400_000;
     let mut database = storage.open("alpha");
     let at = |day: i64| NOW_MS + day * DAY_MS;
-    // Each message's ID clock and timestamp, in days. The first and fourth come from clocks that
-    // were ahead.
+    // For each message, the day encoded in its ID and the day of its timestamp. The first and
+    // fourth messages were accepted by servers whose clocks were ahead.
     let days = [(0, 365), (1, 1), (5, 5), (365, 365), (366, 2), (367, 6)];
     let mut messages = Vec::new();
     for (channel, server) in [
@@ -215,6 +215,8 @@ fn messages_expire_by_their_timestamps(storage: &Storage) {
             max_age_ms: 10 * DAY_MS,
         };
         let expected = [("recent", recent), ("durable", durable), ("forever", all)];
+        // Check twice: first with expired messages filtered out on read, then after they have been
+        // deleted.
         for is_deleted in [false, true] {
             reader.set_expiry(if is_deleted { Expiry::NEVER } else { expiry });
             for (channel, seqs) in expected {
@@ -298,6 +300,7 @@ fn empty_channels_are_evicted_near_channel_limit(storage: &Storage) {
             .map(|seq| (format!("c{seq}"), record(seq)))
             .collect::<Vec<_>>(),
     );
+    // `stays` marks a channel that was created explicitly, which exempts it from eviction.
     storage.sql("UPDATE channel SET stays = true WHERE name = 'c0'");
     clean(
         &mut *database,

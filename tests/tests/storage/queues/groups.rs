@@ -328,7 +328,8 @@ fn text_replies_stay_in_order_while_jobs_are_committed() {
 fn group_with_since_receives_history_before_new_jobs(storage: &Storage) {
     let hub = storage.hub().start();
     let mut publisher = hub.operator();
-    // After several flushes in a row, the next one is delayed by two seconds.
+    // Trigger several flushes to the database in a row, which delays the next flush by two seconds.
+    // The message in `jobs.b` is then still unflushed when the group is created.
     for n in 0..4 {
         publisher.call(&format!("publish busy.{n} x")).ok();
         wait::until("the flush", || {
@@ -480,8 +481,9 @@ fn legacy_queues_of_several_servers_are_merged(storage: &Storage) {
         hub.operator().call(line).ok();
     }
     hub.kill();
-    // One legacy server had processed the first message. The other has a pending job and does not
-    // own this history.
+    // Simulate an upgrade from a version in which each server had its own queue. One server had
+    // already processed the message `done`. The other stored none of this channel's history, but
+    // has a pending job.
     let message = json!({"channel": "jobs", "from": "bob", "seq": 1, "origin": "beta-1d1369",
         "at": "2020-01-01T00:00:00.000Z", "id": "Veolm9q00Gew", "data": "saved"});
     for values in [

@@ -118,10 +118,11 @@ fn sequence_id_postpones_and_cancels_delayed_notification(storage: &Storage) {
     assert_eq!(list_schedules(&mut operator, "data"), ["second"]);
     hub.http("DELETE /ops/watchdog", &[], "").ok();
     assert!(list_schedules(&mut operator, "data").is_empty());
-    // An earlier notification with this sequence id may still be shown.
+    // Subscribers get a delete event, because they may still be showing an earlier notification
+    // with this sequence ID.
     assert_eq!(next()["event"], "message_delete");
 
-    // Without a sequence id, the id in the reply serves as one.
+    // If the request has no sequence ID, the ID in the reply is used as the sequence ID.
     let id = hub
         .http("POST /ops", &["In: 1ms", "Title: t"], "third")
         .ok()["id"]
